@@ -20,9 +20,6 @@ const TURN_MESSAGES_MAX: usize = 1024;
 /// Bytes that the urgent lane may use beyond the queue's limit: no data can starve heartbeats and votes.
 const URGENT_BYTES_MORE: u64 = 64 << 10;
 
-/// How often a quiet link says that this node lives, unless there is a reason for another figure.
-pub const KEEP_ALIVE: Duration = Duration::from_millis(500);
-
 /// What an operator may choose.
 #[derive(Clone, Copy, Debug)]
 pub struct Settings {
@@ -292,6 +289,7 @@ mod tests {
 
     const SELF: NodeId = NodeId(1);
     const PEERS: [NodeId; 2] = [NodeId(2), NodeId(3)];
+    const KEEP_ALIVE: Duration = Duration::from_millis(500);
     const QUEUE: usize = 100_000;
 
     struct Rig {

@@ -188,6 +188,8 @@ canaries! {
     AcceptSecondPrePrepare = "pbft-accept-second-pre-prepare", "TOCS 2002, 4.3";
     /// Votes that the collector passes on count without their voters' tags.
     UncheckedBallots = "pbft-unchecked-ballots", "TOCS 2002, 5.2: an authenticator has a tag for each receiver";
+    /// A collector decides on the fast path by votes that it cannot pass on.
+    FastWithoutTags = "pbft-fast-without-tags", "TOCS 2002, 5.2: a link's tag convinces nobody else";
     /// What a quorum has accepted is decided without commits, as if all had.
     FastQuorum = "pbft-fast-quorum", "SBFT, DSN 2019, V: the fast path takes every replica's word";
     /// A view begins as if only commits decided anything: what all have accepted, and no quorum has called prepared, is forgotten.

@@ -52,7 +52,7 @@ const FAST_READS: u8 = 2;
 
 /// How often the members are asked whether they still are.
 const ASK_EVERY: Duration = Duration::from_secs(1);
-/// The same while something is not answered: those who do not answer may be members no more.
+/// The same while something is not answered for so long: those who do not answer may be members no more.
 const ASK_OPEN: Duration = Duration::from_millis(100);
 /// The same while somebody says that they are not: a liar may always say so.
 const ASK_PAUSE: Duration = Duration::from_millis(20);
@@ -231,6 +231,8 @@ pub struct Core {
     quorum: Quorum,
     /// The members, last those who were waited for in vain.
     ranked: Vec<NodeId>,
+    /// Those in whose place others had to answer: `f` at most, who stay last.
+    missed: NodeSet,
     /// When they were asked last whether they still are the members.
     asked: Option<Instant>,
     /// One has named a later epoch since.
@@ -270,6 +272,7 @@ impl Core {
             keys: Keyring::new(key, lineage.latest().signing_keys()),
             lineage,
             ranked: members.clone(),
+            missed: NodeSet::default(),
             members,
             quorum,
             asked: None,
@@ -391,11 +394,18 @@ impl Core {
     }
 
     /// Whoever was waited for too long is waited for last from now on, though its reply was the `last` that was needed. One whose reply others
-    /// have merely overtaken keeps its place, else a liar would come to the front by being quick.
+    /// have merely overtaken keeps its place, else a liar would come to the front by being quick. In a large group every
+    /// write takes so long and all take turns, but for those whose replies did not come or were wrong.
     fn rank(&mut self, now: Instant, answered: &Pending, last: NodeId, digest: Digest) {
         if answered.took(now).is_some_and(|took| LEISURE / 2 <= took) {
             let is_late = |node: &NodeId| *node == last || !answered.tally.has(*node, digest);
-            self.ranked.sort_by_key(|node| answered.awaited.contains(*node) && is_late(node));
+            self.missed.extend(answered.awaited.iter().filter(|node| !answered.tally.has(*node, digest)));
+            if self.quorum.f() < self.missed.len() {
+                self.missed = NodeSet::default();
+            }
+            self.ranked.sort_by_key(|node| {
+                (self.missed.contains(*node), answered.awaited.contains(*node) && is_late(node))
+            });
         }
     }
     /// Whose replies a batch waits for that has nothing beside it: so many as answer it. With fast reads everybody, for these ask all.
@@ -415,6 +425,7 @@ impl Core {
         self.keys = self.keys.renewed(self.settings.me, latest.signing_keys());
         self.members = latest.nodes().iter().collect();
         self.ranked.clone_from(&self.members);
+        self.missed = NodeSet::default();
         self.quorum = self.lineage.quorum();
         // An epoch begins in its first view.
         self.primary = self.members[0];
@@ -432,12 +443,13 @@ impl Core {
 
     /// When the members are to be asked whether they still are.
     fn ask_at(&self) -> Instant {
-        let pause = match self.is_behind {
-            true => ASK_PAUSE,
-            false if self.is_empty() => ASK_EVERY,
-            false => ASK_OPEN,
-        };
-        self.asked.map_or(Instant::ZERO, |asked| asked.after(pause))
+        let Some(asked) = self.asked else { return Instant::ZERO };
+        let regular = asked.after(if self.is_behind { ASK_PAUSE } else { ASK_EVERY });
+        let oldest = self.pending().map(|pending| pending.submitted).min();
+        oldest.map_or(regular, |oldest| regular.min(oldest.max(asked).after(ASK_OPEN)))
+    }
+    fn pending(&self) -> impl Iterator<Item = &Pending> {
+        [&self.writes, &self.ordered_reads, &self.fast_reads].into_iter().flat_map(|lane| lane.open.values())
     }
 
     /// Says in which epoch this client is, as a replica does that may have slept: who knows of a later one shows how it began.
@@ -453,6 +465,7 @@ impl Core {
             bodies: false,
             complains: false,
             directly: false,
+            moves: false,
             spoilt: Default::default(),
         };
         let message: wire::Message = status.into();
@@ -572,9 +585,7 @@ impl Core {
 
     /// When `timeout` has something to do.
     pub fn deadline(&self) -> Instant {
-        let lanes = [&self.writes, &self.ordered_reads, &self.fast_reads];
-        let pending = lanes.into_iter().flat_map(|lane| lane.open.values());
-        pending.map(|pending| pending.due(&self.settings)).chain([self.ask_at()]).min().expect("one at least")
+        self.pending().map(|pending| pending.due(&self.settings)).fold(self.ask_at(), Instant::min)
     }
 
     /// Sends what is to be sent.

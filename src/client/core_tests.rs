@@ -462,3 +462,18 @@ fn a_group_that_has_become_slow_is_soon_asked_once() {
         "what goes again gives no sample, but the silence stays long until one comes"
     );
 }
+
+#[test]
+fn where_every_write_takes_long_all_take_turns_but_one_that_did_not_reply() {
+    let (mut core, mut named) = (core(Auth::Sign, false), Vec::new());
+    for sequence in 1..=8 {
+        write(&mut core, Instant::ZERO, sequence);
+        let first = awaited(&mut core).concat();
+        for from in first.iter().chain(&[2, 3]).filter(|from| **from != 1) {
+            core.receive(Instant::ZERO.after(LEISURE), NodeId(*from), replied(0, WRITES, sequence, RIGHT));
+        }
+        named.extend(first);
+    }
+    assert_eq!(named.iter().filter(|node| **node == 1).count(), 1);
+    assert!(named.contains(&3) && named.contains(&4), "{named:?}");
+}

@@ -251,7 +251,7 @@ pub const KNOBS: &[Knob] = &[
         "group.fast_path",
         Boolean,
         Value("true"),
-        "In a pbft group a batch that all replicas have accepted is decided at once: one round of votes and one write fewer. Equal on all nodes. While one is silent or slow, and where votes go by way of the primary (group.collect_from), two rounds decide; false always takes these.",
+        "In a pbft group a batch that all replicas have accepted is decided at once: one round of votes and one write fewer. Equal on all nodes. While one is silent or slow two rounds decide; false always takes these.",
     ),
     knob(
         "group.clock_skew_max",

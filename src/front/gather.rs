@@ -25,6 +25,8 @@ pub struct Lingering {
     pub linger_few: Duration,
     /// While so many batches are not answered, the next waits for them, or to be full.
     pub open_max: usize,
+    /// A batch is full with so many bytes, if nothing else bounds it before.
+    pub bytes_max: usize,
 }
 
 impl Lingering {
@@ -34,6 +36,7 @@ impl Lingering {
         few: 0,
         linger_few: Duration::from_millis(1),
         open_max: usize::MAX,
+        bytes_max: usize::MAX,
     };
     /// For a group as its front is told of it (`front::Facts::replicas`).
     pub fn of(replicas: u64) -> Lingering {
@@ -53,6 +56,8 @@ impl Lingering {
             few: 16 * replicas as u32,
             linger_few: Duration::from_millis(16),
             open_max: 16,
+            // One batch of all that clients have in flight leaves the disks idle while it is executed, and the cores while it is written.
+            bytes_max: 128 << 10,
         }
     }
 }
@@ -232,7 +237,7 @@ impl Gather {
     }
     /// When gathered writes leave although others are on their way. None while there are none, or too many on their way.
     pub fn due(&self) -> Option<Instant> {
-        let Lingering { linger, few, linger_few, open_max } = self.lingering;
+        let Lingering { linger, few, linger_few, open_max, .. } = self.lingering;
         let linger = if self.writes.count < few { linger_few } else { linger };
         self.lingering_since.filter(|_| self.writes.pending.len() < open_max).map(|since| since.after(linger))
     }
@@ -351,7 +356,7 @@ mod tests {
     #[test]
     fn where_batches_are_dear_few_commands_wait_longer_and_no_more_leave_than_may_be_open() {
         let lingering = Lingering::all_to_all(4);
-        let Lingering { linger, few, linger_few, open_max } = lingering;
+        let Lingering { linger, few, linger_few, open_max, .. } = lingering;
         let mut gather = Gather::new(lingering);
         let mut now = Instant(1);
         let add = |gather: &mut Gather, count: u32, now: Instant| {

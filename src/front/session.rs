@@ -128,6 +128,14 @@ impl Desk {
             self.plans.push(Plan::Local { bytes, count: std::mem::take(&mut self.replied) });
         }
     }
+    /// Closes the write batch if it is too full for so many bytes of commands, with replies of so many.
+    #[inline]
+    fn make_room_in_writes(&mut self, bytes: usize, reply: u64) {
+        let bytes_max = self.options.batch_bytes_max.min(self.gather.lingering.bytes_max);
+        if self.gather.writes.is_full(bytes, reply, bytes_max) {
+            self.leave_writes();
+        }
+    }
     fn leave_writes(&mut self) {
         self.demands.extend(self.gather.leave_writes(self.now));
     }
@@ -452,9 +460,7 @@ impl Session {
             desk.counters.reads += 1;
             plan_read(desk, Range { batch, first, count: 1, silent });
         } else {
-            if desk.gather.writes.is_full(bytes, reply, desk.options.batch_bytes_max) {
-                desk.leave_writes();
-            }
+            desk.make_room_in_writes(bytes, reply);
             let (batch, first) = desk.gather.writes.place();
             desk.largest.note(bytes, op, args);
             desk.gather.writes.add(op, flags, cost, arguments);
@@ -472,9 +478,7 @@ impl Session {
     fn demote(&mut self, desk: &mut Desk, burst: &Burst) {
         let (id, first_moved) = (desk.gather.reads.place().0, burst.mark.count());
         let (bytes, reply) = (desk.gather.reads.len(), desk.gather.reads.reply());
-        if desk.gather.writes.is_full(bytes, reply, desk.options.batch_bytes_max) {
-            desk.leave_writes();
-        }
+        desk.make_room_in_writes(bytes, reply);
         let (sequence, first) = desk.gather.writes.place();
         let moved = desk.gather.demote(&burst.mark);
         for plan in &mut desk.plans {

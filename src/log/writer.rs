@@ -362,6 +362,10 @@ impl Log {
                 self.held = source();
                 taken += usize::from(self.held.is_some());
             }
+            if let Some(stored) = &self.held {
+                let most = self.active().room().min(record::batch_bytes(self.options.body_max));
+                building.grow_for(stored, most, driver);
+            }
             match self.held.take() {
                 Some(stored) if building.fits(&stored) => {
                     assert!(self.last_ticket < stored.ticket, "tickets rise");
@@ -529,6 +533,17 @@ impl Log {
 }
 
 impl Building {
+    /// A record too long for a usual batch takes a block of short ones before it along, up to `most` bytes: a write of their own
+    /// would cost as much as a long one.
+    fn grow_for(&mut self, stored: &Stored, most: usize, driver: &mut dyn Driver) {
+        let limit = (self.used + record::record_bytes(stored)).next_multiple_of(ALIGN);
+        if self.used <= ALIGN && self.limit < limit && limit <= most {
+            let mut buffer = driver.buffer(limit);
+            buffer.space()[..self.used].copy_from_slice(&self.buffer.space()[..self.used]);
+            driver.release(std::mem::replace(&mut self.buffer, buffer));
+            self.limit = limit;
+        }
+    }
     fn fits(&self, stored: &Stored) -> bool {
         self.used + record::record_bytes(stored) <= self.limit
     }

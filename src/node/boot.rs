@@ -425,6 +425,7 @@ pub(super) fn pbft_options(config: &Resolved, sizes: &Sizes) -> pbft::Options {
         sign_pause: SIGN_PAUSE,
         ..default
     }
+    .patient(config.cluster.members.len())
     .fitted(quorum_of(&members::genesis(config)))
 }
 

@@ -48,10 +48,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A link over which nothing was said for this long says that this node lives.
-const KEEP_ALIVE: Duration = Duration::from_millis(500);
+/// A link over which nothing was said for this long says that this node lives. Replicas of PBFT tell each other where they stand once a
+/// second, which does as well.
+const KEEP_ALIVE: Duration = Duration::from_millis(1100);
 /// A peer that hears nothing for this many keep-alives gives the link up.
-const SILENT_KEEP_ALIVES: u32 = 6;
+const SILENT_KEEP_ALIVES: u32 = 3;
 /// A handshake takes a few round trips; this is for a machine that is very busy.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
 /// How long one send may take before its link is given up.
@@ -390,10 +391,10 @@ fn triggers(config: &Resolved, sizes: &Sizes) -> Triggers {
     let ahead = (place * 1000 / members.len().max(1)) as u64;
     let within = SAVED_WITHIN + SAVED_WITHIN * ahead as u32 / 1000;
     if config.group.protocol == ProtocolKind::Pbft {
-        // There the core says when: all replicas at the same slots.
+        // There the core says when: all replicas at the same slots, so each takes its time.
         let options = pbft_options(config, sizes);
         let (beside, every) = (options.beside_snapshot_max(), options.snapshot_every);
-        return Triggers { entries: u64::MAX, bytes: u64::MAX, ahead: 0, beside, every, within };
+        return Triggers { entries: u64::MAX, bytes: u64::MAX, ahead: 0, beside, every, within: 2 * within };
     }
     Triggers {
         entries: config.raft.snapshot_threshold,

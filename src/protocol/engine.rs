@@ -8,7 +8,7 @@ use crate::base::{Instant, NodeId, NodeSet, Slot};
 use crate::crypto::{Check, SigningKey};
 use crate::wire::members::Membership;
 use crate::wire::pbft::{Charter, Vote};
-use crate::wire::{Batch, Message};
+use crate::wire::{Batch, Entry, Message};
 
 /// The closed set of cores.
 pub enum Engine {
@@ -145,6 +145,9 @@ impl Lead for Engine {
     }
     fn is_watched(&self) -> bool {
         matches!(self, Engine::Pbft(_))
+    }
+    fn is_answered(&self, entry: &Entry) -> bool {
+        matches!(self, Engine::Pbft(pbft) if pbft.is_answered(entry))
     }
     fn checked(&mut self, checks: Vec<Check>) {
         match self {

@@ -232,6 +232,10 @@ pub trait Lead: Protocol<Message = crate::wire::Message> {
     fn is_watched(&self) -> bool {
         false
     }
+    /// Whether the origin of a committed entry has said since that it waits for no reply to it any more.
+    fn is_answered(&self, _entry: &Entry) -> bool {
+        false
+    }
     /// What was found to hold of the signatures in the message that comes next.
     fn checked(&mut self, _checks: Vec<Check>) {}
     /// Signs a batch of this node's clients, where replicas ask for that.

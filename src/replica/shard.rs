@@ -515,7 +515,8 @@ impl<E: Lead> Shard<E> {
             if entry.origin == own {
                 let _: Verdict = seat.route.committed(entry.sequence, entry.floor);
             }
-            effects.decided.push(Decided::Commit { group, entry, at: now });
+            let is_answered = seat.engine.is_answered(&entry);
+            effects.decided.push(Decided::Commit { group, entry, at: now, is_answered });
         }
         effects.decided.extend(digests.map(|d| Decided::Digest { group, slot: d.slot, keep: d.keep }));
         for read in self.out.reads.drain(..) {

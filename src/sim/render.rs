@@ -130,14 +130,15 @@ fn pbft_text(message: &Pbft) -> String {
             let all: Vec<String> = certificates.iter().map(one).collect();
             format!("Collected: {phase:?} view {view} [{}]", all.join(" "))
         }
-        Pbft::Status { view, active, stable, executed, bodies, complains, directly, spoilt } => {
+        Pbft::Status { view, active, stable, executed, bodies, complains, directly, moves, spoilt } => {
             let (active, bodies) =
                 (if *active { "" } else { " changing" }, if *bodies { " bodies" } else { "" });
             let complains = if *complains { " complains" } else { "" };
             let directly = if *directly { " directly" } else { "" };
+            let moves = if *moves { " moves" } else { "" };
             let spoilt: String = spoilt.iter().map(|node| format!(" spoilt-by-{node}")).collect();
             format!(
-                "Status view {view}{active} stable {stable} executed {executed}{bodies}{complains}{directly}{spoilt}"
+                "Status view {view}{active} stable {stable} executed {executed}{bodies}{complains}{directly}{moves}{spoilt}"
             )
         }
         Pbft::Decided { entries, votes } => {

@@ -61,6 +61,8 @@ pub struct Scenario {
     pub checkpoint_every: u64,
     /// What all have accepted is decided without commits.
     pub fast_path: bool,
+    /// Votes go by way of the primary.
+    pub collects: bool,
 }
 
 /// What a story came to.
@@ -112,7 +114,8 @@ impl Scenario {
             rounds.push(round(prng.below(count), prng.below(members), &mut prng));
         }
         let checkpoint_every = [1, 2, 4][prng.below(3) as usize];
-        Scenario { nodes, twinned, rounds, checkpoint_every, fast_path: prng.chance(1, 2) }
+        let (fast_path, collects) = (prng.chance(1, 2), prng.chance(1, 2));
+        Scenario { nodes, twinned, rounds, checkpoint_every, fast_path, collects }
     }
 
     fn options(&self) -> Options {
@@ -125,6 +128,7 @@ impl Scenario {
             request_timeout_max: Duration::from_millis(800),
             status_every: Duration::from_millis(50),
             fast_path: self.fast_path,
+            collect_from: if self.collects { 1 } else { usize::MAX },
             ..Options::default()
         }
     }

@@ -9,6 +9,7 @@ use super::{Admission, Loading, Replies, Store};
 use crate::base::bounds::Bounds;
 use crate::base::ring::{Consumer, Producer};
 use crate::base::{GROUP_ONE, Instant, Number, Origin, Slot, place};
+use crate::config::limits::is_client;
 use crate::io::agent::FULL_PAUSE;
 use crate::io::driver::Doorbell;
 use crate::io::{Agent, Driver};
@@ -31,7 +32,7 @@ const REPLY_BYTES_PER_TURN: usize = 2 << 20;
 const REPLIES_HINT_MAX: usize = 256 << 10;
 /// Chunks of a load that are read in a turn.
 const LOADED_PER_TURN: usize = 2;
-/// Bytes of buckets that are saved in a turn, and hashed in one in which nothing is applied.
+/// Bytes of buckets that are saved in a turn.
 const SAVED_BYTES_PER_TURN: usize = 64 << 10;
 /// Chunks of a snapshot that are hashed and handed over in a turn.
 const CHUNKS_PER_TURN: usize = 4;
@@ -39,7 +40,7 @@ const CHUNKS_PER_TURN: usize = 4;
 const CHUNK_BYTES_MAX: usize = 32 << 20;
 /// A snapshot that somebody waits for is made in so much less time.
 const HASTE: u32 = 8;
-/// Bytes of buckets that are hashed in a turn in which something is applied.
+/// Bytes of buckets that are hashed in a turn.
 const HASHED_BYTES_PER_TURN: usize = 16 << 10;
 /// Things that are dropped in a turn, beside as many as its commands can have made: else whoever makes and deletes without end would be
 /// ahead of the dropping for ever.
@@ -144,6 +145,13 @@ enum Snapshot {
     End,
 }
 
+/// See [`Decided::Commit`].
+struct Held {
+    entry: Entry,
+    at: Instant,
+    is_answered: bool,
+}
+
 #[derive(Default)]
 struct Counts {
     entries: u64,
@@ -165,7 +173,7 @@ pub struct StoreAgent {
     triggers: Triggers,
     now: Instant,
     /// A decision that leaves a gap after what is applied: a load will fill it.
-    held: Option<(Entry, Instant)>,
+    held: Option<Held>,
     /// A digest that was asked for and is not begun: after which slot, and whether a snapshot is to be made of it.
     asked: Option<(Slot, bool)>,
     /// The pace of the digest in the making, if the core waits for it.
@@ -263,7 +271,7 @@ impl StoreAgent {
         let mut done = loaded + applied + self.answer_waiting();
         done += self.ports.vouching.as_mut().map_or(0, Vouching::say);
         done += self.save() + self.tell_digests();
-        done += self.digest(if applied == 0 { SAVED_BYTES_PER_TURN } else { HASHED_BYTES_PER_TURN });
+        done += self.digest();
         done += self.store.drop_step(DROPPED_PER_TURN + bytes / MADE_BY_BYTES_MIN);
         if done == 0 { self.begin_idle_digest() } else { done }
     }
@@ -294,17 +302,19 @@ impl StoreAgent {
                 count += 1;
                 continue;
             }
-            if let Some((entry, at)) = self.held.take() {
-                if self.store.applied().next() < entry.slot {
-                    self.held = Some((entry, at));
+            if let Some(held) = self.held.take() {
+                if self.store.applied().next() < held.entry.slot {
+                    self.held = Some(held);
                     break;
                 }
-                bytes += self.commit(entry, at, fresh);
+                bytes += self.commit(held, fresh);
                 count += 1;
                 continue;
             }
             match self.ports.decided.pop() {
-                Some(Decided::Commit { entry, at, .. }) => self.held = Some((entry, at)),
+                Some(Decided::Commit { entry, at, is_answered, .. }) => {
+                    self.held = Some(Held { entry, at, is_answered });
+                }
                 Some(Decided::Ask { origin, id, body, .. }) => {
                     count += 1;
                     self.ask(origin, id, &body);
@@ -331,7 +341,7 @@ impl StoreAgent {
     }
 
     /// Applies an entry if it is the next. Returns its size.
-    fn commit(&mut self, entry: Entry, at: Instant, fresh: &dyn Fn() -> Instant) -> usize {
+    fn commit(&mut self, Held { entry, at, is_answered }: Held, fresh: &dyn Fn() -> Instant) -> usize {
         let bytes = entry.body.len();
         place::enter_slot(GROUP_ONE, entry.slot);
         if entry.slot <= self.store.applied() {
@@ -342,7 +352,9 @@ impl StoreAgent {
         // The last entry of an epoch is still of it.
         let voices = self.store.sessions().members().now().map(|(_, members)| members.voices());
         let vouching = heeding(&mut self.ports, &self.store);
-        let vouched = !owed && vouching.is_some_and(|v| v.is_owed(entry.origin.node));
+        // A member's floor rises with its own log, while it still waits for others' words.
+        let is_answered = is_answered && is_client(entry.origin.node);
+        let vouched = !owed && !is_answered && vouching.is_some_and(|v| v.is_owed(entry.origin.node));
         let mut replies = (owed || vouched).then(|| {
             let (bytes, commands) = self.replies_hint;
             Replies { bytes: Vec::with_capacity(bytes), ends: Vec::with_capacity(commands), spent: 0 }
@@ -404,11 +416,11 @@ impl StoreAgent {
     }
 
     /// Goes on with the digest in the making.
-    fn digest(&mut self, budget: usize) -> usize {
+    fn digest(&mut self) -> usize {
         if self.store.digesting().is_none() || self.is_in_time() {
             return 0;
         }
-        if let Some((slot, digest)) = self.store.digest_step(budget) {
+        if let Some((slot, digest)) = self.store.digest_step(HASHED_BYTES_PER_TURN) {
             let first = digest.0.first_chunk().expect("32 bytes begin with eight");
             self.told.digest.set(u64::from_be_bytes(*first));
             self.told.digest_slot.set(slot.0);

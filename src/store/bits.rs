@@ -41,7 +41,7 @@ impl Bits {
     }
     /// All members, rising.
     pub fn iter(&self) -> impl Iterator<Item = usize> {
-        let words = self.words.iter().enumerate().filter(|(_, word)| **word != 0);
+        let words = self.words.iter().enumerate().skip(self.first).filter(|(_, word)| **word != 0);
         words.flat_map(|(at, word)| {
             (0..64).filter(move |bit| word >> bit & 1 == 1).map(move |bit| at * 64 + bit)
         })

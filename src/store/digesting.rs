@@ -6,6 +6,7 @@
 use super::format;
 use super::merkle::{Tree, leaf_digest};
 use super::table::Bucket;
+use super::warm;
 use crate::base::Digest;
 use crate::base::canary::{self, Canary};
 use std::sync::Arc;
@@ -37,13 +38,17 @@ impl Digesting {
     /// A bucket of the state is going to change. Its bytes, if they had to be written.
     pub fn before_change(&mut self, at: usize, bucket: &Bucket) -> Option<&[u8]> {
         let late = canary::on(Canary::DigestAfterChange);
-        let is_hashed = self.tree.is_pending(at) && self.frozen.is_none() && !late;
+        let is_hashed = self.lacks(at) && !late;
         if is_hashed {
             let (digest, _) = hash(&mut self.scratch, at, bucket);
             self.tree.settle(at, digest);
         }
         self.tree.mark(at);
         (is_hashed && !bucket.is_empty()).then_some(&self.scratch)
+    }
+    /// Whether the bucket has to be hashed before it changes.
+    pub fn lacks(&self, at: usize) -> bool {
+        self.tree.is_pending(at) && self.frozen.is_none()
     }
     /// The state drops all its buckets.
     pub fn freeze(&mut self, buckets: &Arc<Vec<Bucket>>) {
@@ -67,6 +72,7 @@ impl Digesting {
     /// Hashes about `budget` bytes of what is lacking; the digest when it is made. `live` are the state's buckets.
     pub fn step(&mut self, live: &[Bucket], budget: usize) -> Option<Digest> {
         let buckets = self.frozen.as_ref().map_or(live, |frozen| frozen.as_slice());
+        warm::whole(self.tree.pending().map(|at| &buckets[at]));
         let scratch = &mut self.scratch;
         let made = self.tree.step(budget, |at| hash(scratch, at, &buckets[at]));
         scratch.shrink_to(SCRATCH_BYTES);

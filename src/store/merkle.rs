@@ -81,6 +81,10 @@ impl Tree {
     pub fn is_pending(&self, leaf: usize) -> bool {
         self.pending.contains(leaf)
     }
+    /// The leaves that it lacks, in the order in which `step` takes them.
+    pub fn pending(&self) -> impl Iterator<Item = usize> {
+        self.pending.iter()
+    }
     /// A pending leaf's digest.
     pub fn settle(&mut self, leaf: usize, digest: Digest) {
         self.pending.remove(leaf);

@@ -133,6 +133,8 @@ impl Saving {
         while CHUNK_BYTES <= self.out.len() {
             self.cut(CHUNK_BYTES);
         }
+        // Growing by itself it would be copied twice.
+        self.out.reserve(CHUNK_BYTES + CHUNK_BYTES / 16 - self.out.len());
         written
     }
     fn finish(&mut self) {

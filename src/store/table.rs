@@ -153,6 +153,12 @@ impl Table {
         self.buckets[place.bucket as usize].iter_hash(spread(place.mark))
     }
 
+    /// The bucket of a place, if all of it has to be hashed before it changes.
+    pub fn unhashed(&self, place: Place) -> Option<&Bucket> {
+        let at = place.bucket as usize;
+        self.digesting.lacks(at).then(|| &self.buckets[at])
+    }
+
     /// Changes the record of `key`, if there is one. `change` leaves its key as it is.
     pub fn update<R>(
         &mut self,

@@ -5,7 +5,7 @@
 //! is all it does: skipping it changes no result.
 
 use super::record::Record;
-use super::table::{Place, Table};
+use super::table::{Bucket, Place, Table};
 use crate::resp::batch::{Command, Reader};
 
 /// Below so many keys the caches hold what matters, and asking beforehand only costs.
@@ -59,5 +59,19 @@ fn ask(table: &Table, reader: Reader<'_>) -> usize {
     }
     touched ^= records.iter().flatten().fold(0, |sum, record| sum ^ record.touch());
     std::hint::black_box(touched);
+    whole(places.iter().filter_map(|place| table.unhashed(*place)));
     count
+}
+
+/// Touches the first records of buckets that are going to be read from end to end.
+pub(super) fn whole<'t>(buckets: impl Iterator<Item = &'t Bucket>) {
+    let mut all: [Option<_>; TOGETHER] = [const { None }; TOGETHER];
+    for (records, bucket) in all.iter_mut().zip(buckets) {
+        *records = Some(bucket.iter());
+    }
+    let mut records: [Option<&Record>; 4 * TOGETHER] = [None; 4 * TOGETHER];
+    for (place, record) in records.iter_mut().zip(all.into_iter().flatten().flatten()) {
+        *place = Some(record);
+    }
+    std::hint::black_box(records.iter().flatten().fold(0, |sum, record| sum ^ record.touch()));
 }

@@ -69,7 +69,8 @@ struct StatusHead {
     bodies: bool,
     complains: bool,
     directly: bool,
-    zero: [u8; 4],
+    moves: bool,
+    zero: [u8; 3],
 }
 #[derive(Archive, Serialize, Deserialize)]
 struct DecidedHead {
@@ -198,14 +199,21 @@ pub(super) fn encode(out: &mut Heads, message: &Message) -> u8 {
             collected.encode(out);
             COLLECTED
         }
-        Message::Status { view, active, stable, executed, bodies, complains, directly, spoilt } => {
-            let (view, stable, executed, spoilt) = (view.0, stable.0, executed.0, spoilt.0);
-            let (active, bodies, complains, directly) = (*active, *bodies, *complains, *directly);
-            let zero = [0; 4];
-            put(
-                out,
-                &StatusHead { view, stable, executed, spoilt, active, bodies, complains, directly, zero },
-            );
+        &Message::Status { view, active, stable, executed, bodies, complains, directly, moves, spoilt } => {
+            let (view, stable, executed, spoilt, zero) = (view.0, stable.0, executed.0, spoilt.0, [0; 3]);
+            let head = StatusHead {
+                view,
+                stable,
+                executed,
+                spoilt,
+                active,
+                bodies,
+                complains,
+                directly,
+                moves,
+                zero,
+            };
+            put(out, &head);
             STATUS
         }
         Message::Decided { .. } | Message::Want { .. } | Message::Have { .. } => encode_values(out, message),
@@ -326,11 +334,11 @@ pub(super) fn decode(
 }
 
 fn decode_status(bytes: &mut &[u8]) -> Result<Message, CodecError> {
-    let StatusHead { view, stable, executed, spoilt, active, bodies, complains, directly, zero } =
+    let StatusHead { view, stable, executed, spoilt, active, bodies, complains, directly, moves, zero } =
         take(bytes)?;
     codec::all_zero(&zero)?;
     let (view, stable, executed, spoilt) = (View(view), Slot(stable), Slot(executed), NodeSet(spoilt));
-    Ok(Message::Status { view, active, stable, executed, bodies, complains, directly, spoilt })
+    Ok(Message::Status { view, active, stable, executed, bodies, complains, directly, moves, spoilt })
 }
 
 fn decode_epoch(kind: u8, bodies: &mut dyn Bodies) -> Result<Message, CodecError> {

@@ -209,6 +209,8 @@ pub enum Decided {
         entry: Entry,
         /// When it was seen to be committed.
         at: Instant,
+        /// Its origin has said that it waits for no reply to it any more.
+        is_answered: bool,
     },
     /// A native client asks what the store holds now.
     Ask {

@@ -94,6 +94,8 @@ pub enum Message {
         complains: bool,
         /// Whether the sender wants votes from their voters, and not by way of the primary.
         directly: bool,
+        /// Whether the sender is executing slot after slot, and says this only because it is time: what it lacks is on its way.
+        moves: bool,
         /// Voters whose votes, as the primary passed them on in this view, had tags that do not hold for the sender.
         spoilt: NodeSet,
     },

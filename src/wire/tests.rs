@@ -284,6 +284,7 @@ fn pbft_message() -> impl Strategy<Value = pbft::Message> {
             bodies,
             complains,
             directly,
+            moves: n[3] % 2 == 1,
             spoilt: NodeSet(n[3]),
         }),
         (entries(), votes()).prop_map(|(entries, votes)| M::Decided { entries, votes }),

@@ -75,6 +75,7 @@ pub const FINDERS: &[(Canary, Finder)] = &[
     (Canary::CollectUnstable, Liars { typical: 2, property: "pbft-certificates" }),
     (Canary::ProposeUnchecked, Liars { typical: 20, property: "no-correct-node-is-accused" }),
     (Canary::UncheckedBallots, room!(collectors::a_collector_cannot_make_votes_up)),
+    (Canary::FastWithoutTags, room!(collectors::a_vote_without_tags_ends_the_fast_path)),
     (Canary::FastQuorum, Liars { typical: 30, property: "pbft-certificates" }),
     (Canary::FastForgotten, room!(fast::what_was_decided_on_the_fast_path_outlives_the_view)),
     (Canary::OneVoiceDecides, Liars { typical: 30, property: "pbft-certificates" }),

@@ -235,6 +235,7 @@ fn asked_by_a_liar(mut stands: impl FnMut(u64) -> u64) -> Group {
             bodies: true,
             complains: false,
             directly: false,
+            moves: false,
             spoilt: Default::default(),
         };
         group.tell(1, Input::Receive { from: NodeId(4), message: status });

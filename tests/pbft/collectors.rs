@@ -1,12 +1,14 @@
 //! Votes by way of the primary, told at a table: what it costs, and what becomes of a group whose collector, or one of whose voters, lies.
 
+use crate::pbft::fast::{executed, fast};
 use crate::pbft::stories::{everybody, options};
 use quorate::base::{GROUP_ONE, NodeId, View};
 use quorate::crypto::Mac;
-use quorate::protocol::pbft::Options;
+use quorate::protocol::pbft::{LEISURE, Options};
 use quorate::sim::host::keys;
 use quorate::sim::table::{Letter, Table};
 use quorate::wire::pbft::{Ballot, Certificate, Collected, Message, Phase, Vote, digest, tagged_vote};
+use quorate::wire::{Batch, Entry};
 use std::cell::Cell;
 use std::time::Duration;
 
@@ -147,4 +149,151 @@ fn a_ballot_without_a_tag_for_each_is_refused() {
     let now = table.now;
     table.seats[0].hear(now, NodeId(4), Message::Ballot(ballot));
     assert_eq!(table.seats[0].faults.len(), 1);
+}
+
+/// Replicas with the fast path that have told each other where they stand, as they do at the start.
+fn fast_table() -> Table {
+    let request_timeout = Duration::from_millis(400);
+    let mut table = Table::of(
+        NODES,
+        &Options { collect_from: 1, fast_path: true, request_timeout, ..Options::default() },
+    );
+    table.pass_for(Duration::from_millis(1), everybody);
+    table
+}
+
+#[test]
+fn what_all_accept_costs_three_messages_a_backup() {
+    let (mut table, mut said) = (fast_table(), 0);
+    let standstills = order(&mut table, 1, |_, letter| {
+        said += usize::from(!matches!(letter.message, Message::Request { .. }));
+        Some(letter)
+    });
+    assert_eq!((standstills, said, fast(&table)), (0, 3 * (NODES - 1), vec![1; NODES]));
+}
+
+#[test]
+fn a_collector_waits_once_for_a_silent_voter_and_again_soon_after_it_is_back() {
+    let mut table = fast_table();
+    let silent = |from: usize, letter: Letter| (from != 3).then_some(letter);
+    let waits: Vec<usize> = (1..=5).map(|sequence| order(&mut table, sequence, silent)).collect();
+    assert_eq!((waits, fast(&table)), (vec![1, 0, 0, 0, 0], vec![0; NODES]));
+    (6..=10).for_each(|sequence| assert_eq!(order(&mut table, sequence, |_, letter| Some(letter)), 0));
+    assert_eq!(fast(&table), [3; NODES], "after two slots on which all have voted in time");
+}
+
+/// The collector knows that all have accepted the slot, and could convince nobody of it.
+#[test]
+pub fn a_vote_without_tags_ends_the_fast_path() {
+    let mut table = fast_table();
+    let began = table.now;
+    order(&mut table, 1, |from, mut letter| {
+        if let (3, Message::Ballot(Ballot { phase: Phase::Prepare, view, votes, .. })) =
+            (from, &letter.message)
+        {
+            letter.message = Message::Prepare { view: *view, votes: votes.clone() };
+        }
+        Some(letter)
+    });
+    assert_eq!(fast(&table), [0; NODES]);
+    assert!(table.now.since(began) < options().stall_after, "somebody had to ask");
+}
+
+#[test]
+fn spoilt_tags_cost_the_fast_path_and_one_standstill() {
+    for convinced in [0, 2, 4] {
+        let mut table = fast_table();
+        let spoils = |_: usize, letter: Letter| Some(spoil(convinced, letter));
+        assert!(0 < order(&mut table, 1, spoils), "somebody has to notice first");
+        let standstills: Vec<usize> = (2..=20).map(|sequence| order(&mut table, sequence, spoils)).collect();
+        assert_eq!(standstills, [0; 19], "{convinced} are convinced");
+        assert!(table.seats.iter().all(|seat| seat.core.view() == View(0)));
+    }
+}
+
+#[test]
+fn who_is_not_awaited_is_told_with_the_next_pre_prepare_or_after_a_moment() {
+    let mut table = fast_table();
+    for sequence in 1..=3 {
+        let mut batch = table.seats[1].batch(sequence, b"x");
+        batch.awaited = [1, 2, 3].map(NodeId).into_iter().collect();
+        table.ask(&batch, 0..1);
+        table.run_with(everybody, |_, letter| Some(letter));
+        assert_eq!(executed(&table, 0..3), [sequence; 3]);
+        assert_eq!(executed(&table, 3..NODES), [sequence - 1; NODES - 3]);
+    }
+    table.pass_for(LEISURE, everybody);
+    assert_eq!(executed(&table, 0..NODES), [3; NODES]);
+}
+
+/// The collector shows one backup that all have accepted two requests, and both are cut off. Nobody else knows that anything prepared.
+#[test]
+fn what_a_collector_has_shown_to_one_outlives_the_view() {
+    let mut table = fast_table();
+    // Whoever orders them anew begins with the lower node's.
+    for at in [2, 1] {
+        let batch = table.seats[at].batch(1, &[at as u8]);
+        table.ask(&batch, 0..NODES);
+        table.run_with(everybody, |_, letter| {
+            (!matches!(letter.message, Message::Collected(_)) || letter.to == NodeId(7)).then_some(letter)
+        });
+    }
+    assert_eq!(executed(&table, 0..NODES), [2, 0, 0, 0, 0, 0, 2]);
+    let rest = |from: usize, to: usize| (1..6).contains(&from) && (1..6).contains(&to);
+    while executed(&table, 1..6).iter().any(|executed| *executed < 2) {
+        assert!(table.seats[1].core.view() < View(8), "no view brings it back");
+        table.pass();
+        table.run_with(rest, |_, letter| {
+            (!matches!(letter.message, Message::Prepare { view: View(0), .. })).then_some(letter)
+        });
+    }
+    table.agree(0..NODES);
+}
+
+/// Both say that they are a slot behind.
+#[test]
+fn who_moves_is_not_answered_and_who_stands_still_is() {
+    let mut table = fast_table();
+    order(&mut table, 1, |_, letter| Some(letter));
+    let answers = [true, false].map(|moves| {
+        let (view, stable, executed, spoilt) = Default::default();
+        let (active, bodies, complains, directly) = (true, false, false, false);
+        let status =
+            Message::Status { view, active, stable, executed, bodies, complains, directly, moves, spoilt };
+        let (now, seat) = (table.now.after(LEISURE), &mut table.seats[2]);
+        seat.hear(now, NodeId(7), status);
+        seat.mail.iter().any(|letter| matches!(letter.message, Message::Decided { .. }))
+    });
+    assert_eq!(answers, [false, true]);
+}
+
+#[test]
+fn a_later_batch_of_the_same_origin_says_by_its_floor_what_needs_no_reply() {
+    let mut table = fast_table();
+    let origin = table.seats[1].batch(1, b"x").origin;
+    let first = Entry { origin, sequence: 1, ..Entry::default() };
+    for (at, sequence, floor, is_answered) in
+        [(1, 1, 1, false), (1, 2, 1, false), (2, 3, 3, false), (1, 3, 2, true)]
+    {
+        let mut batch = Batch { floor, ..table.seats[at].batch(sequence, b"x") };
+        table.seats[at].core.vouch(&mut batch);
+        table.ask(&batch, 0..1);
+        table.run_with(everybody, |_, letter| Some(letter));
+        assert_eq!(table.seats[6].core.is_answered(&first), is_answered, "batch {sequence} of seat {at}");
+    }
+}
+
+/// Two liars tell one backup alone of their prepares, and never commit. It has heard all, and the quorum needs its commit.
+#[test]
+fn who_hears_more_votes_than_the_collector_commits_all_the_same() {
+    let mut table = fast_table();
+    let lies = |from: usize, letter: Letter| match letter.message {
+        Message::Ballot(Ballot { phase, view, votes, .. }) if 5 <= from => {
+            let message = Message::Prepare { view, votes };
+            (phase == Phase::Prepare).then_some(Letter { to: NodeId(2), message, ..letter })
+        }
+        _ => Some(letter),
+    };
+    let waits: Vec<usize> = (1..=4).map(|sequence| order(&mut table, sequence, lies)).collect();
+    assert_eq!((waits, fast(&table)), (vec![1, 0, 0, 0], vec![0; NODES]));
 }

@@ -20,10 +20,10 @@ fn table() -> Table {
 fn without_last(from: usize, to: usize) -> bool {
     from != LAST && to != LAST
 }
-fn fast(table: &Table) -> Vec<u64> {
+pub fn fast(table: &Table) -> Vec<u64> {
     table.seats.iter().map(|seat| seat.core.standing().fast).collect()
 }
-fn executed(table: &Table, seats: std::ops::Range<usize>) -> Vec<u64> {
+pub fn executed(table: &Table, seats: std::ops::Range<usize>) -> Vec<u64> {
     table.seats[seats].iter().map(|seat| seat.core.executed().0).collect()
 }
 /// A request is told to all. How many letters about its slot there are until nobody writes any more.

@@ -134,6 +134,7 @@ fn whom_nobody_tells_what_two_say_they_have_executed_leaves_the_view() {
                 bodies: false,
                 complains: false,
                 directly: false,
+                moves: false,
                 spoilt: Default::default(),
             };
             table.seats[at].hear(now, LIAR, boast);

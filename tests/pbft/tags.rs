@@ -20,9 +20,11 @@ fn unsigned(sequence: u64) -> Batch {
 
 /// With the client's tag for each of these.
 fn tagged(sequence: u64, to: impl IntoIterator<Item = u8>) -> Batch {
+    with_tags(unsigned(sequence), to)
+}
+fn with_tags(mut batch: Batch, to: impl IntoIterator<Item = u8>) -> Batch {
     let replicas: Vec<NodeId> = to.into_iter().map(NodeId).collect();
     let keys = Keyring::new(key(CLIENT), replicas.iter().map(|replica| (*replica, key(*replica).public())));
-    let mut batch = unsigned(sequence);
     batch.macs = keys.authenticator(&replicas, &signed_batch(GROUP_ONE, &batch));
     batch
 }
@@ -263,4 +265,24 @@ fn what_some_hear_and_others_do_not_is_executed_by_all_or_by_none() {
         assert_eq!(last, Some(30), "seed {seed}: {executed:?}");
     }
     assert!(0 < views, "some of it cost views");
+}
+
+/// What has an old number has no effect, and is accepted without a tag. Its floor must not keep replicas from replying.
+#[test]
+fn a_primary_cannot_say_for_a_client_that_it_has_its_answer() {
+    let mut group = group();
+    let entry = |sequence| quorate::wire::Entry { origin: batch(1).origin, sequence, ..Default::default() };
+    for sequence in 1..=2 {
+        let batch = Batch { floor: sequence, ..unsigned(sequence) };
+        assert_eq!(group.propose_now(&with_tags(batch, 1..=REPLICAS)), None);
+        group.run();
+    }
+    assert_eq!([1, 2].map(|sequence| group.cores[1].is_answered(&entry(sequence))), [true, false]);
+    let (slot, kind) = (quorate::base::Slot(3), quorate::wire::EntryKind::Batch);
+    let forged = quorate::wire::Entry { slot, kind, stamp: Stamp(1), floor: 99, ..entry(1) };
+    let proposals = vec![Proposal { entry: forged, ..Proposal::default() }];
+    let message = Message::PrePrepare { view: View(0), proposals, signature: Signature([7; 64]) };
+    group.tell(2, Input::Receive { from: NodeId(1), message });
+    assert_eq!(group.cores[1].held().0, 3, "it has taken the slot");
+    assert!(!group.cores[1].is_answered(&entry(2)));
 }

@@ -66,6 +66,7 @@ impl Writer {
         while !bytes.is_empty() {
             let room = WRITE_BYTES - self.buffer.len();
             let (now, later) = bytes.split_at(room.min(bytes.len()));
+            self.buffer.reserve_exact(room);
             self.buffer.extend_from_slice(now);
             bytes = later;
             if self.buffer.len() == WRITE_BYTES {

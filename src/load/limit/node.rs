@@ -67,18 +67,14 @@ impl Stop {
 pub(super) enum Step {
     /// "I have stored it": a follower's acknowledgement, a backup's prepare. A primary's pre-prepare says it of what it brings.
     Stored,
-    /// "I have stored that a quorum has": a commit.
-    Prepared,
-    /// "A quorum has stored it": what a primary tells that collects prepares.
+    /// "All have stored it": what a primary tells that collects prepares.
     AllStored,
-    /// "A quorum has stored that a quorum has": the same of commits.
-    AllPrepared,
     /// "It is done": a reply.
     Done,
 }
 
 /// How far a process is in each step, in bytes of the stream.
-pub(super) type Steps = [u64; 5];
+pub(super) type Steps = [u64; 3];
 
 /// A connection with another process.
 pub(super) struct Link {

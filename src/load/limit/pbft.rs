@@ -1,11 +1,10 @@
 //! PBFT's messages (Castro and Liskov, TOCS 2002, 4.3), with the short cuts that real replicas take by default. The primary gives whatever
 //! has come to all others, who say once they have stored it (prepare). Few say that to each other, and whoever hears it from all replies
-//! (`group.fast_path`). Many say it to the primary (`group.collect_from`), which tells all what a quorum has stored; they store that, say so
-//! to the primary (commit), and reply when it tells that a quorum has. The clients' side, which believes `f + 1` replies, is at the
-//! primary's process.
+//! (`group.fast_path`). Many say it to the primary (`group.collect_from`), and reply when it tells that all have. The clients'
+//! side, which believes `f + 1` replies, is at the primary's process.
 //!
-//! All speak when the disk has what they speak of: two writes, one after the other, lie between a command and its replies, and three where
-//! replicas are many. What has come during a write shares the next one, and its messages.
+//! All speak when the disk has what they speak of: two writes, one after the other, lie between a command and its replies. What has come
+//! during a write shares the next one, and its messages.
 
 use super::log::Log;
 use super::node::{Link, Node, Step};
@@ -47,8 +46,7 @@ impl Node {
         let are_many = self.options.pbft.is_some_and(|collect_from| collect_from <= self.options.nodes);
         loop {
             if self.unspoken.words.is_empty() {
-                let prepared = if are_many { self.told([Step::Stored, Step::AllStored], quorum) } else { 0 };
-                self.compose(prepared);
+                self.compose();
             }
             if self.unspoken.words.is_empty() || !self.is_written() {
                 break;
@@ -56,7 +54,7 @@ impl Node {
             self.speak(are_many);
         }
         let decided = match are_many {
-            true => self.told([Step::Prepared, Step::AllPrepared], quorum),
+            true => self.told(),
             false => self.reached(Step::Stored, self.options.nodes),
         };
         self.reply(decided);
@@ -66,12 +64,13 @@ impl Node {
         self.send();
     }
 
-    /// How far a quorum is in a step, as the primary counts and tells.
-    fn told(&mut self, [step, all]: [Step; 2], quorum: Quorum) -> u64 {
+    /// How far all have stored, as the primary counts and tells.
+    fn told(&mut self) -> u64 {
+        let all = Step::AllStored;
         if let Some(primary) = self.primary() {
             return primary.said[all as usize];
         }
-        let end = self.reached(step, quorum.strong());
+        let end = self.reached(Step::Stored, self.options.nodes);
         if self.said[all as usize] < end {
             self.said[all as usize] = end;
             let parts = Word::new(all, end, None).parts;
@@ -80,22 +79,14 @@ impl Node {
         end
     }
 
-    /// Finds what there is to say, and appends what must be stored before: also that a quorum has stored everything before `prepared`.
-    fn compose(&mut self, prepared: u64) {
+    /// Finds what there is to say, and what must be stored before.
+    fn compose(&mut self) {
         let (brought, commands) = match self.primary() {
             Some(primary) => (primary.said[Step::Stored as usize], None),
             None => (self.received, self.clients.gather(self.received)),
         };
         if self.said[Step::Stored as usize] < brought {
             self.unspoken.words.push(Word::new(Step::Stored, brought, commands));
-        }
-        if self.said[Step::Prepared as usize] < prepared {
-            let word = Word::new(Step::Prepared, prepared, None);
-            if let Some(log) = &mut self.log {
-                log.reserve(&mut self.driver, MESSAGE_BYTES);
-                log.append(&word.parts[0]);
-            }
-            self.unspoken.words.push(word);
         }
         self.unspoken.until = self.log.as_ref().map_or(0, Log::appended);
     }

@@ -214,3 +214,16 @@ fn a_remnant_in_the_next_segment_does_not_hide_newer_statements() {
     world.entries(place, place + 30, 3000);
     world.restart();
 }
+
+#[test]
+fn a_short_record_shares_the_write_of_a_long_one_behind_it() {
+    let mut world = World::with(Options { batch_bytes: 2 * ALIGN, ..options(1) });
+    world.entries(1, 2, 100);
+    world.hold();
+    world.entry(G1, 2, 100);
+    world.append_one(3, 3 * ALIGN);
+    assert_eq!(world.log.flights.len(), 1);
+    world.lose_power_but(&[0]);
+    world.restart();
+    assert_eq!(world.history.len(), 3);
+}

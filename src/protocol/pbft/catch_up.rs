@@ -47,13 +47,23 @@ impl Pbft {
 
     /// Says it to all; one of them is asked for bodies.
     pub(super) fn say_status(&mut self, now: Instant, out: &mut Outbox) {
+        let moves = self.peers.is_routine(now) && self.keeps_up();
         self.peers.beat(now, self.options.status_every);
         self.collecting.judge(now, self.changing.patience.span() / 2);
         let asked = self.next_in_turn(Turn::Status);
         let others: Vec<NodeId> = self.others().collect();
         for node in others {
-            self.say_status_to(node, Some(node) == asked, out);
+            self.say_status_to(node, Some(node) == asked, moves, out);
         }
+    }
+
+    /// Whether this replica takes part in what is decided, and its checkpoints become stable in time.
+    fn keeps_up(&self) -> bool {
+        let overdue = self.checkpoints.stable.slot.0 + 2 * self.options.checkpoint_every;
+        let took_part = self.slots.get(self.executed).is_some_and(|place| place.accepted && place.counted);
+        // A primary may feed it so slowly that it never stands still.
+        let is_level = self.peers.vouched_executed(self.quorum.weak()) <= self.executed;
+        took_part && is_level && self.executed.0 < overdue && self.boundary().is_none()
     }
 
     /// Who is asked for what is long: each in turn, so that one that keeps it back costs a round. `None` of a group of one.
@@ -69,11 +79,12 @@ impl Pbft {
         }
     }
 
-    fn say_status_to(&self, node: NodeId, bodies: bool, out: &mut Outbox) {
+    fn say_status_to(&self, node: NodeId, bodies: bool, moves: bool, out: &mut Outbox) {
         let stable = self.checkpoints.stable.slot;
         let (view, active, executed, complains) = (self.view, self.active, self.executed, self.complains());
         let (directly, spoilt) = (self.collecting.wants_directly(), self.collecting.spoilt);
-        let message = Message::Status { view, active, stable, executed, bodies, complains, directly, spoilt };
+        let message =
+            Message::Status { view, active, stable, executed, bodies, complains, directly, moves, spoilt };
         self.say(Target::One(node), message, out);
     }
 
@@ -129,7 +140,7 @@ impl Pbft {
             if peer == self.primary() {
                 self.requests.untell();
             }
-            self.say_status_to(peer, true, out);
+            self.say_status_to(peer, true, false, out);
             self.accuse_again(now, peer, out);
             if let Some(word) = self.peers.word(peer) {
                 self.answer(now, peer, word, Asked::Lost, out);
@@ -153,7 +164,9 @@ impl Pbft {
         if word.complains {
             self.consider_complaints(now, out);
         }
-        if self.peers.may_answer(now, from) {
+        // Under load everybody is a slot behind somebody: among twenty the answers were a seventh of all messages.
+        let lacks_nothing = word.moves && word.view == self.view;
+        if !lacks_nothing && self.peers.may_answer(now, from) {
             self.answer(now, from, word, if bodies { Asked::Bodies } else { Asked::Status }, out);
             if word.active {
                 self.warn(now, from, word.view, out);
@@ -184,7 +197,7 @@ impl Pbft {
             self.answer_votes(now, to, word, asked, out);
         }
         if is_behind {
-            self.say_status_to(to, false, out);
+            self.say_status_to(to, false, false, out);
         }
     }
 

@@ -1,6 +1,7 @@
 //! Votes by way of a collector: each replica gives its votes to the primary, with a tag for every other one, and hears from it in one
-//! message what a quorum has voted. So a batch costs 5 n messages and not 2 n^2, at two more hops (SBFT has collectors too, and convinces
-//! with threshold signatures: Golan Gueta and others, DSN 2019, V; tags do it at a thousandth of the cost, TOCS 2002, 5.2).
+//! message what a quorum has voted. So a batch costs 5 n messages and not 2 n^2, at two more hops, and 3 n while all vote (`fast`). SBFT
+//! has collectors too, and convinces with threshold signatures (Golan Gueta and others, DSN 2019, V); tags do it at a thousandth of the cost
+//! (TOCS 2002, 5.2).
 //!
 //! The collector is trusted with nothing. It can forge no vote, only keep some back, or get some whose tags are for a few alone; then slots
 //! stand still, everybody says where it stands, and is told what it lacks by all (`catch_up`). Where the collector's word does not come
@@ -9,9 +10,11 @@
 //!
 //! A voter may give the collector no tags, or some that hold for nobody. So each member is told once the tags that are here make a quorum for
 //! it, and whom a voter's tag does not convince says so with where it stands: from then on it is told without that voter. Each says it for
-//! itself alone, so who says it falsely hurts nobody else.
+//! itself alone, so who says it falsely costs the others no more than its silence would: the fast path.
 
 use super::patience::Patience;
+use super::peers::Word;
+use super::slots::Place;
 use super::{Pbft, Vote};
 use crate::base::canary::{self, Canary};
 use crate::base::{Digest, Instant, NodeId, NodeSet, Slot, View};
@@ -42,6 +45,19 @@ pub struct Kept {
     digest: Digest,
     /// By place among the members.
     macs: Box<[Mac]>,
+}
+
+impl Place {
+    /// Everybody's prepares, for the member at a place. Its own is among them, as in no quorum's: that tells the two apart.
+    fn certificate_of_all(&self, vote: Vote, at: usize) -> Certificate {
+        let mut macs: Vec<_> =
+            self.ballots_for(Phase::Prepare, vote).map(|kept| (kept.from, kept.macs[at])).collect();
+        macs.sort_unstable_by_key(|(node, _)| *node);
+        Certificate { vote, macs }
+    }
+    fn ballots_for(&self, phase: Phase, vote: Vote) -> impl Iterator<Item = &Kept> {
+        self.ballots.iter().filter(move |kept| (kept.phase, kept.digest) == (phase, vote.digest))
+    }
 }
 
 /// What a replica knows of its collector, or does as one.
@@ -122,6 +138,25 @@ impl Pbft {
         self.options.collect_from <= self.members.len()
     }
 
+    /// Whether this replica is given the others' votes to pass them on.
+    pub(super) fn is_collector(&self) -> bool {
+        self.collects_votes() && self.is_primary()
+    }
+
+    /// Whether somebody says that what this view's collector passes on is not enough for it. It will not hear that all have voted, and needs
+    /// commits.
+    pub(super) fn is_collector_doubted(&self) -> bool {
+        let doubts = |word: Word| word.view == self.view && (word.directly || !word.spoilt.is_empty());
+        self.collects_votes() && self.peers.words().any(|(_, word)| doubts(word))
+    }
+
+    /// Whether others can come to know that all have accepted this. A collector needs everybody's tags for that.
+    pub(super) fn can_show_all(&self, vote: Vote) -> bool {
+        let ballots =
+            || self.slots.get(vote.slot).map_or(0, |place| place.ballots_for(Phase::Prepare, vote).count());
+        !self.is_collector() || ballots() + 1 == self.members.len() || canary::on(Canary::FastWithoutTags)
+    }
+
     /// Says own votes: to the collector, or to everybody.
     pub(super) fn vote(&self, phase: Phase, votes: &[Vote], out: &mut Outbox) {
         let view = self.view;
@@ -162,7 +197,7 @@ impl Pbft {
             let slot = votes.first().map_or(Slot::ZERO, |vote| vote.slot);
             return out.fault(from, FaultKind::Disordered { slot });
         }
-        if view == self.view && self.is_primary() && self.collects_votes() {
+        if view == self.view && self.is_collector() {
             for (vote, macs) in votes.iter().zip(macs.chunks(n)) {
                 if self.slots.contains(vote.slot) && self.wants_ballot(phase, *vote) {
                     let kept = Kept { phase, from, digest: vote.digest, macs: macs.into() };
@@ -210,21 +245,6 @@ impl Pbft {
         }
     }
 
-    fn count_votes(
-        &mut self,
-        now: Instant,
-        from: NodeId,
-        phase: Phase,
-        view: View,
-        votes: &[Vote],
-        out: &mut Outbox,
-    ) {
-        match phase {
-            Phase::Prepare => self.on_prepare(now, from, view, votes, out),
-            Phase::Commit => self.on_commit(now, from, view, votes, out),
-        }
-    }
-
     /// What a quorum has voted, as the primary passes it on. A vote without its voter's tag counts for nothing, and is held against nobody:
     /// either of the two may have spoilt it. The primary is told of it.
     pub(super) fn on_collected(
@@ -240,20 +260,24 @@ impl Pbft {
         }
         let strong = self.quorum.strong();
         for Certificate { vote, macs } in certificates {
-            // This replica's own word and the primary's need no tag.
-            let mut voters: NodeSet = [self.me, from].into_iter().collect();
+            if let Some(place) = self.slots.get_mut(vote.slot) {
+                place.is_unanimous |= phase == Phase::Prepare && macs.len() + 1 == self.members.len();
+            }
+            let mut voters = NodeSet::default();
             let bytes = tagged_vote(self.group, phase, view, &vote);
             for (node, mac) in macs {
-                let is_other = node != self.me && self.members.contains(&node);
-                let is_authentic =
-                    || self.keys.is_from(node, &bytes, &mac) || canary::on(Canary::UncheckedBallots);
-                if is_other && is_authentic() {
-                    voters.insert(node);
-                    self.count_votes(now, node, phase, view, &[vote], out);
-                } else if is_other {
+                if node == self.me || !self.members.contains(&node) {
+                    continue;
+                }
+                if !self.keys.is_from(node, &bytes, &mac) && !canary::on(Canary::UncheckedBallots) {
                     self.collecting.spoilt.insert(node);
+                } else if self.may_vote(node, phase, view, out) {
+                    voters.insert(node);
                 }
             }
+            self.count_vote(now, voters, phase, vote, out);
+            // This replica's own word and the primary's need no tag.
+            voters.extend([self.me, from]);
             if strong <= voters.len() {
                 self.collecting.owed.remove(&(vote.slot, phase));
             }
@@ -264,19 +288,21 @@ impl Pbft {
     /// A quorum's votes have been counted here: whoever gave them to this replica alone relies on it to pass them on.
     pub(super) fn counted(&mut self, phase: Phase, vote: Vote) {
         self.collecting.agreed.push((vote.slot, phase));
-        if self.is_primary() && self.collects_votes() {
+        // What all had accepted was passed on then.
+        if self.is_collector() && self.slots.get(vote.slot).is_some_and(|place| !place.by_all) {
             self.collecting.passes_on.push((phase, vote));
         }
     }
 
     /// Ends the burst: tells everybody in one message a phase what a quorum has voted.
-    pub(super) fn pass_on(&mut self, out: &mut Outbox) {
+    pub(super) fn pass_on(&mut self, now: Instant, out: &mut Outbox) {
         self.collecting.agreed.clear();
         if self.collecting.passes_on.is_empty() {
             return;
         }
         let all = std::mem::take(&mut self.collecting.passes_on);
         let most = (MACS_MAX / self.members.len()).max(1);
+        let awaited = self.awaited_of_collector(&all);
         for phase in [Phase::Prepare, Phase::Commit] {
             let votes: Vec<Vote> = all.iter().filter(|(of, _)| *of == phase).map(|(_, vote)| *vote).collect();
             let mut unconvinced: Vec<NodeSet> = votes.iter().map(|vote| self.hearers(phase, *vote)).collect();
@@ -294,8 +320,7 @@ impl Pbft {
                 while !certificates.is_empty() {
                     let rest = certificates.split_off(most.min(certificates.len()));
                     let collected = Collected { phase, view: self.view, certificates };
-                    // What it proves others have written, and the own vote was counted when that was durable.
-                    out.send(Target::One(*node), Message::Collected(collected));
+                    self.leisure.tell(now, *node, awaited, collected, out);
                     certificates = rest;
                 }
             }
@@ -332,9 +357,12 @@ impl Pbft {
     /// as do not hold for it.
     fn certificate(&self, phase: Phase, vote: Vote, at: usize, to: NodeId) -> Option<Certificate> {
         let place = self.slots.get(vote.slot)?;
+        if place.by_all {
+            return Some(place.certificate_of_all(vote, at));
+        }
         let spoilt = self.peers.spoilt_for(to, self.view);
-        let kept = place.ballots.iter().filter(|kept| (kept.phase, kept.digest) == (phase, vote.digest));
-        let kept = kept.filter(|kept| kept.from != to && !spoilt.contains(kept.from));
+        let kept =
+            place.ballots_for(phase, vote).filter(|kept| kept.from != to && !spoilt.contains(kept.from));
         // The pre-prepare has said that the primary accepts it.
         let (has_voted, votes) = match phase {
             Phase::Prepare => (self.primary_accepts(vote.slot), &place.prepares),

@@ -469,8 +469,17 @@ mod tests {
         let (stable, executed) = (Slot::ZERO, boundary);
         let (active, bodies, complains, directly) = (true, false, false, false);
         let spoilt = Default::default();
-        let message =
-            Message::Status { view: View(0), active, stable, executed, bodies, complains, directly, spoilt };
+        let message = Message::Status {
+            view: View(0),
+            active,
+            stable,
+            executed,
+            bodies,
+            complains,
+            directly,
+            moves: false,
+            spoilt,
+        };
         replica.step(Instant::ZERO, Input::Receive { from: NodeId(3), message }, &mut out);
         let word = out.sends.iter().find_map(|send| match &send.message {
             Any::Pbft(Message::Succession(word)) => Some(*word),

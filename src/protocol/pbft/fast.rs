@@ -6,14 +6,17 @@
 //!
 //! One replica that is silent or slow ends the fast path, and waiting for it must not cost more than is gained. So a commit is held back only
 //! while all have voted in time, slot after slot, and no longer than the round of commits takes, but where nobody waits (`leisure`). Whoever
-//! loses patience first sends its commit, and all who hear it send theirs. Where replicas are so many that votes are collected (`collect`) there
-//! is no fast path: among twenty that share two cores one was late so often that a batch took twice as long.
+//! loses patience first sends its commit, and all who hear it send theirs.
+//!
+//! Where votes are collected (`collect`) the primary alone waits. It passes on everybody's prepares, which decide the slot wherever they
+//! arrive, or a quorum's, which backups answer with their commits at once.
 
 use super::leisure::LEISURE;
 use super::slots::Place;
 use super::{Pbft, Vote};
 use crate::base::{Instant, Latency, Slot};
 use crate::protocol::Outbox;
+use crate::wire::pbft::Phase;
 use std::hash::{Hash, Hasher};
 use std::time::Duration;
 
@@ -21,6 +24,9 @@ use std::time::Duration;
 /// back in vain, and half as many after so many times that number.
 const STREAK_MAX: u32 = 1024;
 const FORGIVEN_AFTER: u32 = 8;
+/// Of many one is late now and then, and long streaks would never come about. A liar that is late whenever it is waited for costs one round in
+/// so many slots.
+const COLLECTOR_STREAK_MAX: u32 = 8;
 /// A commit is held back for so long while nothing is known of how long the round takes, and never for less.
 const HOLD_MIN: Duration = Duration::from_millis(1);
 
@@ -83,8 +89,8 @@ impl Fast {
         }
     }
     /// Somebody was waited for in vain.
-    fn fail(&mut self) {
-        (self.streak, self.needed) = (0, STREAK_MAX.min(2 * self.needed));
+    fn fail(&mut self, streak_max: u32) {
+        (self.streak, self.needed) = (0, streak_max.min(2 * self.needed));
     }
     /// See `Pbft::outline`.
     pub fn outline(&self, to: &mut impl Hasher) {
@@ -97,25 +103,33 @@ impl Pbft {
     /// Whether the slot can be decided on the fast path here. What the view began with its primary need not have accepted itself, for it may
     /// be behind.
     pub(super) fn may_be_fast(&self, slot: Slot) -> bool {
-        self.has_fast_path()
-            && self.begun < slot
-            && self.slots.get(slot).is_some_and(|place| place.committed.is_none())
+        let is_open = |place: &Place| place.committed.is_none() && !self.needs_commits(place);
+        self.options.fast_path && self.begun < slot && self.slots.get(slot).is_some_and(is_open)
+    }
+    /// Where votes are collected the collector chooses the path. Once it has asked for commits it owes everybody a quorum of them; and a backup
+    /// to which liars have told the votes that they kept from the collector must not keep its own from it.
+    fn needs_commits(&self, place: &Place) -> bool {
+        match self.is_collector() {
+            true => place.prepared || self.is_collector_doubted(),
+            false => self.collects_votes() && !place.is_unanimous,
+        }
     }
 
-    fn has_fast_path(&self) -> bool {
-        self.options.fast_path && !self.collects_votes()
-    }
     /// Whether slots are being decided on the fast path.
     pub(super) fn is_fast(&self) -> bool {
-        self.has_fast_path() && self.fast.is_expected()
+        self.options.fast_path && self.fast.is_expected()
     }
 
     /// All have accepted the slot: it is decided.
     pub(super) fn decide_fast(&mut self, now: Instant, vote: Vote, out: &mut Outbox) {
+        self.counted(Phase::Prepare, vote);
         let place = self.slots.at(vote.slot);
         (place.by_all, place.counted) = (true, true);
         self.fast.count += 1;
         self.commit(now, vote, out);
+        if self.is_collector_doubted() {
+            self.commit_too(now, vote, out);
+        }
     }
 
     /// A quorum has accepted the slot. Its commit is held back if the others may be expected to accept it, too, and nobody commits to it.
@@ -124,15 +138,22 @@ impl Pbft {
         if is_held || !self.fast.is_expected() {
             return is_held;
         }
-        let place = self.slots.at(vote.slot);
-        let (is_alone, awaited) = (place.commits.count(vote.digest) == 0, place.awaited());
-        if is_alone {
-            // Whom nobody waits for is told later, by each in its own time (`leisure`).
-            let later =
-                if awaited.is_empty() || awaited.contains(self.me) { Duration::ZERO } else { LEISURE };
-            self.fast.held.push((vote.slot, now.after(self.fast.round.usual() + later)));
+        let place = self.slots.get(vote.slot).filter(|place| place.commits.count(vote.digest) == 0);
+        let Some(span) = place.and_then(|place| self.hold_for(now, place)) else { return false };
+        self.fast.held.push((vote.slot, now.after(span)));
+        true
+    }
+
+    /// For how long the others are waited for, if at all.
+    fn hold_for(&self, now: Instant, place: &Place) -> Option<Duration> {
+        if self.collects_votes() {
+            // As long again as the quorum has taken. What earlier rounds took a liar could keep in force, by voting just in time.
+            let so_far = now.since(place.since).min(self.options.stall_after);
+            return self.is_primary().then_some(so_far.max(HOLD_MIN));
         }
-        is_alone
+        let (round, awaited) = (self.fast.round.usual(), place.awaited());
+        // Whom nobody waits for is told later, by each in its own time (`leisure`).
+        Some(if awaited.is_empty() || awaited.contains(self.me) { round } else { round + LEISURE })
     }
 
     /// Commits that were held back for long enough are said.
@@ -140,7 +161,7 @@ impl Pbft {
         if self.fast.deadline().is_none_or(|at| now < at) {
             return;
         }
-        self.fast.fail();
+        self.fast.fail(if self.collects_votes() { COLLECTOR_STREAK_MAX } else { STREAK_MAX });
         for (slot, _) in std::mem::take(&mut self.fast.held) {
             if let Some(digest) = self.slots.get(slot).and_then(|place| place.assigned) {
                 self.commit_too(now, Vote { slot, digest }, out);

@@ -5,12 +5,16 @@
 //! Nobody but that client may be kept waiting by it. So whoever is told of a vote is told of all before it, and everybody is told of everything
 //! once a batch of anybody else is under way. It lasts for as long as the fast path holds: a commit of anybody, or a replica that is late,
 //! ends it.
+//!
+//! Where votes are collected (`collect`) it is the primary that tells the others later, with its next pre-prepare. If that brings the client's
+//! next batch they see that it has its answer, and do not reply.
 
 use super::slots::Place;
 use super::{Pbft, Vote};
-use crate::base::{Instant, NodeSet};
+use crate::base::{Instant, NodeId, NodeSet, Origin};
 use crate::protocol::{Outbox, Target};
-use crate::wire::pbft::{Message, Phase};
+use crate::wire::Entry;
+use crate::wire::pbft::{Collected, Message, Phase};
 use std::time::Duration;
 
 /// For so long at most somebody is not told of a vote: about ten lone commands take that. One who is waited for and does not reply keeps its
@@ -25,17 +29,35 @@ pub(super) struct Leisure {
     votes: Vec<Vote>,
     /// Who knows them all.
     told: NodeSet,
+    /// While collector: that all have voted, and for whom.
+    untold: Vec<(NodeId, Collected)>,
     since: Instant,
+    /// Origin and floor of the newest batch whose signature or tag held here. To be accepted is not enough: what can have no effect is, whoever
+    /// has made it up (`tags`).
+    pub floor: (Origin, u64),
 }
 
 impl Leisure {
     /// Another view asks for other votes.
     pub fn leave_view(&mut self) {
         self.votes.clear();
+        self.untold.clear();
     }
     /// When everybody is told.
     pub fn deadline(&self) -> Option<Instant> {
-        (!self.votes.is_empty()).then(|| self.since.after(LEISURE))
+        (!self.votes.is_empty() || !self.untold.is_empty()).then(|| self.since.after(LEISURE))
+    }
+    /// Passes votes on, now or later. What they prove others have written, and the own vote was counted when that was durable.
+    pub fn tell(&mut self, now: Instant, to: NodeId, awaited: NodeSet, what: Collected, out: &mut Outbox) {
+        if awaited.contains(to) {
+            return out.send(Target::One(to), Message::Collected(what));
+        }
+        self.since = now;
+        self.untold.push((to, what));
+    }
+    /// Panics when an invariant does not hold.
+    pub fn check(&self, is_primary: bool) {
+        assert!(if is_primary { self.votes.is_empty() } else { self.untold.is_empty() });
     }
 }
 
@@ -58,7 +80,8 @@ impl Pbft {
         if votes.is_empty() && to != all {
             return;
         }
-        let Leisure { votes: mut missed, told, since } = std::mem::take(&mut self.leisure);
+        let Leisure { told, since, .. } = self.leisure;
+        let mut missed = std::mem::take(&mut self.leisure.votes);
         for node in to.iter().filter(|node| !missed.is_empty() && !told.contains(*node)) {
             self.say(Target::One(node), Message::Prepare { view, votes: missed.clone() }, out);
         }
@@ -70,7 +93,13 @@ impl Pbft {
         }
         let since = if missed.is_empty() { now } else { since };
         missed.extend(votes);
-        self.leisure = Leisure { votes: missed, told: to, since };
+        (self.leisure.votes, self.leisure.told, self.leisure.since) = (missed, to, since);
+    }
+
+    /// Whether its origin has said, with a later batch, that it has its answer to this one.
+    pub fn is_answered(&self, entry: &Entry) -> bool {
+        let (origin, floor) = self.leisure.floor;
+        origin == entry.origin && entry.sequence < floor
     }
 
     /// Whether everybody is told of everything now, with these votes or without any.
@@ -82,11 +111,31 @@ impl Pbft {
         is_over
             || VOTES_MAX < missed.len() + votes.len()
             || !self.speech.commits.is_empty()
+            || self.collects_votes()
             || !(self.options.leisure && self.is_fast())
             || missed.iter().any(|vote| self.is_being_committed(vote))
     }
     fn is_being_committed(&self, vote: &Vote) -> bool {
         self.slots.get(vote.slot).is_some_and(|place| place.commits.count(vote.digest) != 0)
+    }
+
+    /// Who has to know at once of what this collector passes on: everybody, unless that is the decision of the only slot that was under way.
+    pub(super) fn awaited_of_collector(&self, passed_on: &[(Phase, Vote)]) -> NodeSet {
+        let all = self.others().collect();
+        let is_alone = |slot| slot == self.executed && slot == self.assigned && self.options.leisure;
+        let is_decided = |slot| self.slots.get(slot).is_some_and(|place| place.by_all);
+        match passed_on {
+            [(_, vote)] if is_alone(vote.slot) && is_decided(vote.slot) => self.awaited(&[*vote], all),
+            _ => all,
+        }
+    }
+    /// Passes on what nobody has waited for, when it is time or the next pre-prepare takes it along.
+    pub(super) fn tell_untold(&mut self, now: Instant, assigns: bool, out: &mut Outbox) {
+        if assigns || self.leisure.deadline().is_some_and(|at| at <= now) {
+            for (to, collected) in std::mem::take(&mut self.leisure.untold) {
+                self.say(Target::One(to), Message::Collected(collected), out);
+            }
+        }
     }
 
     /// Who of `all` has to know of these votes now.

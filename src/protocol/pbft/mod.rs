@@ -269,7 +269,7 @@ impl Protocol for Pbft {
         self.past.check(self.executed);
         self.delivery.check();
         assert!(self.is_primary() || (self.schedule.len() == 0 && self.speech.fresh.is_empty()));
-        assert!(!self.is_primary() || self.leisure.deadline().is_none());
+        self.leisure.check(self.is_primary());
         assert!(self.is_primary() || (self.collecting.passes_on.is_empty() && self.signing.is_done()));
         self.schedule.check();
         assert!(self.unspoken.iter().zip(self.unspoken.iter().skip(1)).all(|(a, b)| a.0 <= b.0));
@@ -312,10 +312,20 @@ impl Pbft {
             }
             Message::ViewChange(change) => self.on_view_change(now, from, change, out),
             Message::NewView(view) => self.on_new_view(now, view, out),
-            Message::Status { view, active, stable, executed, bodies, complains, directly, spoilt } => {
+            Message::Status {
+                view,
+                active,
+                stable,
+                executed,
+                bodies,
+                complains,
+                directly,
+                moves,
+                spoilt,
+            } => {
                 let (heard, since) = (now, now);
                 let standing =
-                    Word { view, active, stable, executed, complains, directly, spoilt, heard, since };
+                    Word { view, active, stable, executed, complains, directly, moves, spoilt, heard, since };
                 self.on_status(now, from, standing, bodies, out);
             }
             Message::Decided { entries, votes } => self.on_decided(now, from, entries, votes, out),

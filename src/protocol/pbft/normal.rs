@@ -3,7 +3,7 @@
 use super::slots::{Counted, OPEN_OF_BACKUP};
 use super::{Admitted, NUMBER_MAX, Pbft, READ_LANE, Spoken};
 use crate::base::canary::{self, Canary};
-use crate::base::{Body, Digest, Instant, NodeId, Origin, Slot, Stamp, Term, View};
+use crate::base::{Body, Digest, Instant, NodeId, NodeSet, Origin, Slot, Stamp, Term, View};
 use crate::crypto::Signature;
 use crate::protocol::{FaultKind, Outbox, RefusalKind, Room};
 use crate::wire::members::OPERATOR;
@@ -260,10 +260,11 @@ impl Pbft {
         }
         let by_tags = pbft::batch_of(&proposal).filter(|batch| self.is_by_tags(batch));
         self.slots.at(vote.slot).tagged = by_tags.is_some();
-        match by_tags {
-            Some(batch) if !self.is_tagged(&batch) => self.doubt(now, vote, proposal, out),
-            _ => self.accept(now, vote, Some(proposal), out),
+        if by_tags.is_some_and(|batch| !self.is_tagged(&batch)) {
+            return self.doubt(now, vote, proposal, out);
         }
+        self.leisure.floor = (proposal.entry.origin, proposal.entry.floor);
+        self.accept(now, vote, Some(proposal), out);
     }
 
     /// Whether so many bytes more may be held for a slot that is not executed. What is executed next always may, for nothing else makes
@@ -370,36 +371,65 @@ impl Pbft {
         own.is_none_or(|change| slot.0 <= change.stable.0.saturating_add(self.options.window))
     }
 
-    pub(super) fn on_prepare(
+    /// Votes from their voter.
+    pub(super) fn count_votes(
         &mut self,
         now: Instant,
         from: NodeId,
+        phase: Phase,
         view: View,
         votes: &[Vote],
         out: &mut Outbox,
     ) {
-        // The primary's pre-prepare has said it (B4).
-        if view.epoch() != self.epochs.number {
-            return;
-        }
-        let is_primary = from == self.primary_of(view) && !canary::on(Canary::PrimaryPreparesToo);
-        if is_primary {
-            out.fault(from, FaultKind::NotBackup { view });
+        if view.epoch() != self.epochs.number || !self.may_vote(from, phase, view, out) {
             return;
         }
         if view != self.view || !self.active {
-            self.ahead(view, votes);
+            return self.ahead(view, votes);
+        }
+        for vote in votes {
+            self.count_vote(now, [from].into_iter().collect(), phase, *vote, out);
+        }
+    }
+
+    /// A primary sends no prepare: its pre-prepare has said it (B4).
+    pub(super) fn may_vote(&self, from: NodeId, phase: Phase, view: View, out: &mut Outbox) -> bool {
+        let may =
+            phase == Phase::Commit || from != self.primary_of(view) || canary::on(Canary::PrimaryPreparesToo);
+        if !may {
+            out.fault(from, FaultKind::NotBackup { view });
+        }
+        may
+    }
+
+    /// What these voters say in the present view. All are counted before anything follows: they may be more than a quorum (`fast`).
+    pub(super) fn count_vote(
+        &mut self,
+        now: Instant,
+        voters: NodeSet,
+        phase: Phase,
+        vote: Vote,
+        out: &mut Outbox,
+    ) {
+        if voters.is_empty() || !self.slots.contains(vote.slot) {
             return;
         }
-        for vote in votes.iter().copied() {
-            if self.slots.contains(vote.slot) {
-                let counted = self.slots.at(vote.slot).prepares.add(from, vote.digest);
-                self.contradiction(from, vote, counted, out);
-                self.show_words(from, vote, out);
-                self.reconsider(vote.slot, out);
-                self.check_prepared(now, vote.slot, out);
+        let place = self.slots.at(vote.slot);
+        let tally = if phase == Phase::Prepare { &mut place.prepares } else { &mut place.commits };
+        for voter in voters.iter() {
+            if tally.add(voter, vote.digest) == Counted::Contradicts {
+                out.fault(voter, FaultKind::Contradicts { slot: vote.slot });
             }
         }
+        if phase == Phase::Commit {
+            self.commit_too(now, vote, out);
+            return self.check_committed(now, vote.slot, out);
+        }
+        if place.assigned != Some(vote.digest) {
+            voters.iter().for_each(|voter| self.show_words(voter, vote, out));
+        }
+        self.reconsider(vote.slot, out);
+        self.check_prepared(now, vote.slot, out);
     }
 
     /// Votes of a view that has not begun here are asked for once it has (B18).
@@ -422,7 +452,7 @@ impl Pbft {
         place.p = Some((digest, view));
         let (vote, has_ended) = (Vote { slot, digest }, place.prepared || place.by_all);
         let is_fast = self.may_be_fast(slot);
-        if is_fast && all <= accepted {
+        if is_fast && all <= accepted && self.can_show_all(vote) {
             self.decide_fast(now, vote, out);
         } else if !(has_ended || (is_fast && self.holds_back(now, vote))) {
             self.prepare(now, vote, out);
@@ -438,28 +468,6 @@ impl Pbft {
         let ticket = self.note(Note::Prepared { view, vote }, out);
         self.unspoken.push_back((ticket, Spoken::Prepared { view, vote }));
         self.speech.commits.push(vote);
-    }
-
-    pub(super) fn on_commit(
-        &mut self,
-        now: Instant,
-        from: NodeId,
-        view: View,
-        votes: &[Vote],
-        out: &mut Outbox,
-    ) {
-        if view != self.view || !self.active {
-            self.ahead(view, votes);
-            return;
-        }
-        for vote in votes.iter().copied() {
-            if self.slots.contains(vote.slot) {
-                let counted = self.slots.at(vote.slot).commits.add(from, vote.digest);
-                self.contradiction(from, vote, counted, out);
-                self.commit_too(now, vote, out);
-                self.check_committed(now, vote.slot, out);
-            }
-        }
     }
 
     /// A quorum's commits are enough, whatever this replica has seen of the prepares: at least f + 1 of them are correct ones' that
@@ -562,18 +570,12 @@ impl Pbft {
         }
         self.delivery.push(applied, is_shed.then_some(digest));
         self.heed(now, &entry);
-        let super::Options { cache_entries_max, cache_bytes_max, .. } = self.options;
-        self.past.push(digest, entry, self.checkpoints.floor, cache_entries_max, cache_bytes_max);
+        let (entries_max, bytes_max) = (self.options.cache_entries_max, self.past_bytes_max());
+        self.past.push(digest, entry, self.checkpoints.floor, entries_max, bytes_max);
         if is_shed {
             self.past.shed_all();
         }
         self.ask_digest();
-    }
-
-    fn contradiction(&mut self, from: NodeId, vote: Vote, counted: Counted, out: &mut Outbox) {
-        if counted == Counted::Contradicts {
-            out.fault(from, FaultKind::Contradicts { slot: vote.slot });
-        }
     }
 }
 

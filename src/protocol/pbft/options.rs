@@ -7,6 +7,9 @@ use crate::config::limits::NEW_VIEW_BYTES_MAX;
 use crate::wire::pbft::{Change, NewView};
 use std::time::Duration;
 
+/// See [`Options::patient`].
+const STALL_PER_MEMBER: Duration = Duration::from_millis(5);
+
 /// Times and limits of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
@@ -42,7 +45,7 @@ pub struct Options {
     /// `sign_pause`, or a message; backups look at it when two contradict each other, and now and then.
     pub sign_pre_prepares: bool,
     /// For how long assignments wait to be signed together (`signing`); so long a lying primary may part backups without leaving proof. With
-    /// zero each pre-prepare is signed before it is sent: the longest step on the way of a lone request.
+    /// zero each pre-prepare is signed before it is sent: the longest step on the way of a lone request. Where votes are collected it always is.
     pub sign_pause: Duration,
     /// Native clients may vouch for a batch by a tag for each replica instead of a signature (`tags`). Spares both sides the signature.
     pub client_tags: bool,
@@ -99,7 +102,7 @@ impl Default for Options {
             origin_batches_max: 512,
             open_bytes_max: 256 << 20,
             cache_entries_max: 16 << 10,
-            cache_bytes_max: 64 << 20,
+            cache_bytes_max: 32 << 20,
             piece_bytes_max: 128 << 10,
             new_view_bytes_max: NEW_VIEW_BYTES_MAX,
         }
@@ -144,6 +147,14 @@ impl Options {
         }
         self
     }
+    /// The same with a standstill that suits so many members. All of them ask all others then, and are answered: twenty on two cores need 60 ms
+    /// for that, which made the next standstill.
+    #[must_use]
+    pub fn patient(mut self, members: usize) -> Options {
+        let most = self.status_every.min(self.request_timeout / 4);
+        self.stall_after = self.stall_after.max(most.min(STALL_PER_MEMBER * members as u32));
+        self
+    }
     /// Panics when the options contradict each other. `config` says it more kindly before.
     pub fn check(&self) {
         assert!(1 <= self.checkpoint_every);
@@ -161,6 +172,12 @@ impl Options {
 mod tests {
     use super::*;
     use crate::config::limits::{FRAME_BYTES_MAX, NODES_MAX};
+
+    #[test]
+    fn many_members_bear_a_longer_standstill_but_ask_long_before_they_suspect_their_primary() {
+        let stall_ms = |members| Options::default().patient(members).stall_after.as_millis();
+        assert_eq!([1, 4, 16, NODES_MAX].map(stall_ms), [30, 30, 80, 100]);
+    }
 
     #[test]
     fn a_view_of_any_group_can_begin_with_a_quorum_of_full_windows() {

@@ -44,7 +44,7 @@ impl Place {
         (self.assigned, self.accepted, self.prepared, self.by_all, self.committed, self.noted, self.p)
             .hash(to);
         [&self.prepares, &self.commits, &self.decided].iter().for_each(|votes| votes.outline(to));
-        (self.tagged, self.doubted, self.said.digest()).hash(to);
+        (self.tagged, self.doubted, self.is_unanimous, self.said.digest()).hash(to);
         let mut values: Vec<_> =
             self.values.iter().map(|(digest, value)| (*digest, value.signature.0)).collect();
         values.sort_unstable();

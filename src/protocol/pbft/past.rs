@@ -2,10 +2,14 @@
 //! memory the log still has (`catch_up`), as long as no stable snapshot holds it; and so long its digest stays, for without that nobody
 //! could tell which of the log's values is the decided one.
 
+use super::Pbft;
 use crate::base::{Digest, Slot};
 use crate::wire::Entry;
 use crate::wire::pbft::Vote;
 use std::collections::VecDeque;
+
+/// While a snapshot is made, this part of the values stays.
+const BESIDE_SNAPSHOT: usize = 8;
 
 /// Consecutive slots, ending at the newest executed one.
 #[derive(Clone, Debug, Default)]
@@ -90,6 +94,15 @@ impl Past {
         assert!(self.entries.len() <= self.digests.len());
         assert_eq!(self.bytes, self.entries.iter().map(|entry| entry.body.len()).sum::<usize>());
         assert!(self.entries.back().is_none_or(|entry| entry.slot == self.last));
+    }
+}
+
+impl Pbft {
+    /// Most bytes of executed values that stay in memory now. They make way for what a snapshot copies before it changes: to get that
+    /// memory from the kernel took sixteen replicas a sixth of their machine, for seconds.
+    pub(super) fn past_bytes_max(&self) -> usize {
+        let is_saving = self.checkpoints.snapshot < self.checkpoints.asked_snapshot;
+        self.options.cache_bytes_max / if is_saving { BESIDE_SNAPSHOT } else { 1 }
     }
 }
 

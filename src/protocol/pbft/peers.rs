@@ -27,6 +27,8 @@ pub(super) struct Word {
     pub complains: bool,
     /// It wants votes from their voters.
     pub directly: bool,
+    /// It asks for nothing: slots come to their end there.
+    pub moves: bool,
     /// Whose votes do not convince it, as this view's primary passed them on.
     pub spoilt: NodeSet,
     /// When it was said.
@@ -212,6 +214,10 @@ impl Peers {
     pub fn status_at(&self) -> Instant {
         let stall = self.moved_at.after(self.pause);
         if self.stands { self.beat_at.min(stall) } else { self.beat_at }
+    }
+    /// Whether the regular status is due while slots are being executed.
+    pub fn is_routine(&self, now: Instant) -> bool {
+        self.beat_at <= now && now < self.executed_at.after(self.pause)
     }
     /// The own status is said. It is said again after `every` at the latest, if something stands still then.
     pub fn beat(&mut self, now: Instant, every: Duration) {

@@ -50,11 +50,11 @@ impl Signing {
 impl Pbft {
     /// Whether pre-prepares go out before they are signed.
     pub(super) fn signs_later(&self) -> bool {
-        self.options.sign_pre_prepares && !self.options.sign_pause.is_zero()
+        self.options.sign_pre_prepares && !self.signs_at_once()
     }
-    /// Whether pre-prepares bring their signature along.
+    /// Whether pre-prepares bring their signature along. Among many a message more to each costs more than to wait for it.
     pub(super) fn signs_at_once(&self) -> bool {
-        self.options.sign_pre_prepares && self.options.sign_pause.is_zero()
+        self.options.sign_pre_prepares && (self.options.sign_pause.is_zero() || self.collects_votes())
     }
     /// This primary has assigned it.
     pub(super) fn sign_later(&mut self, now: Instant, vote: Vote) {

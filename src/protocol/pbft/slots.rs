@@ -93,6 +93,8 @@ pub struct Place {
     pub prepared: bool,
     /// It was decided because all had accepted it, which took no commits.
     pub by_all: bool,
+    /// The collector has passed on everybody's prepares: it asks for no commits.
+    pub is_unanimous: bool,
     /// When it was assigned here, for the suspicion of a primary that does not bring it to an end.
     pub since: Instant,
     /// Its assignment came in time, from a primary that had room for others too: whom it is given to, it is a turn of (`turns`).
@@ -211,7 +213,7 @@ impl Place {
     /// Whether a quorum's votes of this phase are known.
     pub fn has_counted(&self, phase: Phase) -> bool {
         match phase {
-            Phase::Prepare => self.prepared,
+            Phase::Prepare => self.prepared || self.by_all,
             Phase::Commit => self.committed.is_some(),
         }
     }
@@ -225,7 +227,7 @@ impl Place {
     fn leave_view(&mut self) {
         (self.assigned, self.accepted, self.prepared) = (None, false, false);
         (self.by_all, self.tagged, self.doubted) = (false, false, false);
-        self.said = Body::EMPTY;
+        (self.said, self.is_unanimous) = (Body::EMPTY, false);
         self.ballots.clear();
         if !canary::on(Canary::VotesOutliveTheirView) {
             (self.prepares, self.commits) = (Tally::default(), Tally::default());

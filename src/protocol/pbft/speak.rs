@@ -62,6 +62,7 @@ impl Pbft {
     /// Ends the burst: its assignments and votes, one message a kind.
     pub(super) fn speak(&mut self, now: Instant, out: &mut Outbox) {
         let fresh = std::mem::take(&mut self.speech.fresh);
+        self.tell_untold(now, !fresh.is_empty(), out);
         for message in self.pre_prepares(fresh, self.signs_at_once()) {
             self.say(Target::Others, message, out);
         }
@@ -70,7 +71,7 @@ impl Pbft {
         self.say_accepted(now, &prepares, out);
         let commits = std::mem::take(&mut self.speech.commits);
         self.vote(Phase::Commit, &commits, out);
-        self.pass_on(out);
+        self.pass_on(now, out);
         if self.late_at().is_some_and(|at| at <= now) {
             self.write_late(out);
         }

@@ -72,7 +72,9 @@ fn entry(slot: u64, origin: Origin, sequence: u64, line: &str) -> Entry {
 
 impl Bench {
     fn commit(&mut self, entry: Entry) {
-        self.decided.push(Decided::Commit { group: GROUP_ONE, entry, at: self.now }).unwrap();
+        self.decided
+            .push(Decided::Commit { group: GROUP_ONE, entry, at: self.now, is_answered: false })
+            .unwrap();
     }
     fn read(&mut self, id: u64, slot: u64, line: &str) {
         let mut body = Vec::new();

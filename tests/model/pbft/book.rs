@@ -188,6 +188,7 @@ fn complaint(seat: &Seat) -> Message {
         bodies: false,
         complains,
         directly: false,
+        moves: false,
         spoilt: Default::default(),
     }
 }

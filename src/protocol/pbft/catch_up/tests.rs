@@ -46,6 +46,7 @@ fn ask(replica: &mut Pbft, now: Instant, out: &mut Outbox, is_such: fn(&Message)
         bodies: true,
         complains: false,
         directly: false,
+        moves: false,
         spoilt: Default::default(),
     };
     replica.step(now, Input::Receive { from: LIAR, message }, out);

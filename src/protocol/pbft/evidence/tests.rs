@@ -129,7 +129,17 @@ fn a_primary_that_signs_badly_is_found_out_although_it_does_its_work() {
         assert_eq!(faults(out), if is_liar { vec![FaultKind::BadSignature] } else { Vec::new() });
         let (view, active, stable, executed) = (View(0), true, Slot(0), Slot(0));
         let (bodies, complains, directly, spoilt) = (false, true, false, Default::default());
-        let status = Message::Status { view, active, stable, executed, bodies, complains, directly, spoilt };
+        let status = Message::Status {
+            view,
+            active,
+            stable,
+            executed,
+            bodies,
+            complains,
+            directly,
+            moves: false,
+            spoilt,
+        };
         tell(&mut two, 3, status);
         assert_eq!(two.view(), View(u64::from(is_liar)));
         assert_eq!(kinds(&two), [], "nobody else could be convinced");

@@ -167,7 +167,8 @@ pub fn mutate(mut message: Message, choice: u64) -> Message {
 }
 
 fn a_status(message: &mut Message, choice: u64) {
-    let Message::Status { view, active, stable, executed, bodies, complains, directly, spoilt } = message
+    let Message::Status { view, active, stable, executed, bodies, complains, directly, moves, spoilt } =
+        message
     else {
         unreachable!("the caller has looked")
     };
@@ -179,7 +180,7 @@ fn a_status(message: &mut Message, choice: u64) {
         3 | 4 => number(&mut stable.0, how),
         5 => number(&mut executed.0, how),
         6 => *complains = !*complains,
-        _ => *bodies = !*bodies,
+        _ => (*bodies, *moves) = (!*bodies, *bodies),
     }
 }
 
@@ -258,6 +259,7 @@ mod tests {
                 bodies: true,
                 complains: false,
                 directly: false,
+                moves: false,
                 spoilt: Default::default(),
             },
             Message::Ballot(Ballot {
