@@ -27,6 +27,11 @@ pub(super) fn left_path(directory: &Path) -> PathBuf {
     directory.join(format!("snapshot-left{TEMPORARY}"))
 }
 
+/// Where the file of a replaced snapshot waits for the next one to be written over it.
+pub(super) fn spare_path(directory: &Path) -> PathBuf {
+    directory.join(format!("snapshot-spare{TEMPORARY}"))
+}
+
 /// A snapshot file, by its name.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Found {

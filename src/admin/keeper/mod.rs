@@ -385,7 +385,7 @@ impl Core {
         if id.slot <= self.newest_slot(id.group) {
             return;
         }
-        match Writer::create(&self.options.directory, id, "own", None).await {
+        match Writer::recycle(&self.options.directory, id).await {
             Ok(writer) => *own = Own::Writing(writer),
             Err(error) => self.failed(id, &error.to_string()),
         }
@@ -466,7 +466,7 @@ impl Core {
         self.shelves.borrow().get(&group).map(Shelf::newest_slot).unwrap_or_default()
     }
 
-    /// Puts a durable snapshot on its shelf, and removes the file that it replaces.
+    /// Puts a durable snapshot on its shelf, and retires the file that it replaces.
     async fn place(&self, volume: Volume) -> Rc<Volume> {
         let (id, bytes, volume) = (volume.id, volume.bytes, Rc::new(volume));
         let replaced = {
@@ -484,10 +484,10 @@ impl Core {
             facts.snapshot.bytes = bytes;
             facts.snapshot.error = None;
         });
-        for path in replaced {
-            if let Err(error) = glommio::io::remove(&path).await {
+        for file in replaced {
+            if let Err(error) = writer::retire(&self.options.directory, file).await {
                 // It goes at the next start.
-                self.disk_error("removing an older snapshot", &error.into());
+                self.disk_error("removing an older snapshot", &error);
             }
         }
         volume

@@ -146,9 +146,22 @@ pub(super) struct Shelf {
     lost: Vec<PathBuf>,
 }
 
+/// The file of a snapshot that is to lose its name.
+pub(super) struct Replaced {
+    pub(super) path: PathBuf,
+    /// It is sound, and nobody reads it any more.
+    pub(super) is_reusable: bool,
+}
+
 struct Placed {
     volume: Rc<Volume>,
     asked_at: Option<Instant>,
+}
+
+impl Placed {
+    fn is_idle(&self, now: Instant) -> bool {
+        self.asked_at.is_none_or(|at| SHIP_PAUSE_MAX < now.duration_since(at))
+    }
 }
 
 impl Shelf {
@@ -156,28 +169,30 @@ impl Shelf {
         self.newest.as_ref().map_or(Slot::ZERO, |placed| placed.volume.id.slot)
     }
 
-    /// Puts a newer snapshot on the shelf. Returns the names of the files that it replaces, to be removed.
+    /// Puts a newer snapshot on the shelf. Returns the files that it replaces.
     pub(super) fn place(
         &mut self,
         volume: Rc<Volume>,
         keep_previous: bool,
         directory: &Path,
         now: Instant,
-    ) -> Vec<PathBuf> {
+    ) -> Vec<Replaced> {
         assert!(self.newest_slot() < volume.id.slot, "snapshots only become newer");
         let own = name(directory, &volume);
-        let mut replaced = std::mem::take(&mut self.lost);
+        let mut replaced: Vec<_> =
+            self.lost.drain(..).map(|path| Replaced { path, is_reusable: false }).collect();
         let mut retired = self.newest.replace(Placed { volume, asked_at: None });
         if keep_previous && retired.is_some() {
             retired = std::mem::replace(&mut self.previous, retired);
         }
         if let Some(retired) = retired {
-            replaced.push(name(directory, &retired.volume));
-            self.older.extend(Some(retired).filter(|placed| placed.asked_at.is_some()));
+            let is_reusable = retired.is_idle(now) && Rc::strong_count(&retired.volume) == 1;
+            replaced.push(Replaced { path: name(directory, &retired.volume), is_reusable });
+            self.older.push(retired);
         }
         self.forget_idle(now);
         // One of the same slot lies under the same name.
-        replaced.retain(|path| *path != own);
+        replaced.retain(|file| file.path != own);
         replaced
     }
 
@@ -201,8 +216,7 @@ impl Shelf {
 
     /// Closes older snapshots that nobody asks for any more, and those above the limit.
     pub(super) fn forget_idle(&mut self, now: Instant) {
-        let idle = |placed: &Placed| placed.asked_at.is_none_or(|at| SHIP_PAUSE_MAX < now.duration_since(at));
-        self.older.retain(|placed| !idle(placed));
+        self.older.retain(|placed| !placed.is_idle(now));
         if OLDER_MAX < self.older.len() {
             let surplus = self.older.len() - OLDER_MAX;
             self.older.drain(..surplus);

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use crossbeam::channel::Receiver;
 use glommio::{LocalExecutorBuilder, Placement};
 use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::thread::JoinHandle;
 
@@ -237,6 +238,8 @@ impl Plane {
     }
 }
 
+const SPARE: &str = "snapshot-spare.tmp";
+
 fn names(directory: &Path) -> Vec<String> {
     let entries = fs::read_dir(directory).unwrap();
     let mut names: Vec<_> = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
@@ -283,7 +286,40 @@ fn a_snapshot_that_is_begun_anew_or_too_late_leaves_nothing() {
     plane.store(Keep::Chunk(Bytes::from_static(b"stray")));
     plane.store(Keep::End);
     plane.snapshot(7, &content);
-    assert_eq!(names(scratch.path()), ["snapshot-1-7.qs"]);
+    assert_eq!(names(scratch.path()), ["snapshot-1-7.qs", SPARE]);
+    plane.stop();
+}
+
+#[test]
+fn a_snapshot_is_written_over_one_that_was_replaced_whether_longer_or_shorter() {
+    let scratch = Scratch::new("keeper-spare");
+    let mut plane = plane(scratch.path(), Vec::new());
+    let mut opened = Vec::new();
+    for (slot, bytes) in [(1, 700_000), (2, 1_000), (3, 300_001), (4, 600_000)] {
+        let (content, path) = (sealed(bytes, slot), path_of(scratch.path(), GROUP_ONE, Slot(slot)));
+        plane.snapshot(slot, &content);
+        assert_eq!(fs::read(&path).unwrap(), content);
+        // While a file is open no other gets its number.
+        opened.push(fs::File::open(&path).unwrap());
+    }
+    let numbers: Vec<u64> = opened.iter().map(|file| file.metadata().unwrap().ino()).collect();
+    assert_eq!(numbers[..2], numbers[2..]);
+    assert_eq!(names(scratch.path()), ["snapshot-1-4.qs", SPARE]);
+    plane.stop();
+}
+
+#[test]
+fn a_snapshot_that_is_shipped_or_has_another_name_is_not_written_over() {
+    let scratch = Scratch::new("keeper-wanted");
+    let mut plane = plane(scratch.path(), Vec::new());
+    let (shipped, linked, link) = (sealed(5_000, 1), sealed(5_000, 2), scratch.path().join("kept"));
+    plane.snapshot(1, &shipped);
+    plane.fetch(Some(1), 0, 1000).unwrap();
+    plane.snapshot(2, &linked);
+    fs::hard_link(path_of(scratch.path(), GROUP_ONE, Slot(2)), &link).unwrap();
+    (3..6).for_each(|slot| plane.snapshot(slot, &sealed(5_000, slot)));
+    assert_eq!(plane.ship(Some(1)), (id(1), shipped));
+    assert_eq!(fs::read(link).unwrap(), linked);
     plane.stop();
 }
 
@@ -416,7 +452,7 @@ fn the_snapshot_before_the_newest_is_there_for_who_may_not_take_the_newest() {
     assert_eq!(plane.ship(None), (id(30), contents[2].clone()));
     assert_eq!(plane.ship(Some(20)), (id(20), contents[1].clone()));
     assert_eq!(plane.fetch(Some(10), 0, 1), None);
-    let kept = ["snapshot-1-20.qs", "snapshot-1-30.qs"];
+    let kept = ["snapshot-1-20.qs", "snapshot-1-30.qs", SPARE];
     assert_eq!(names(scratch.path()), kept, "whoever starts again has both");
     plane.stop();
     let found = [20, 30].map(|slot| (id(slot), path_of(scratch.path(), GROUP_ONE, Slot(slot))));
@@ -447,7 +483,7 @@ fn two_leaders_snapshots_one_after_the_other_are_both_brought() {
         plane.kept(),
         Kept::Installed { id: id(60), bytes: second.len() as u64, head: StateHead::default() }
     );
-    assert_eq!(names(scratch.path()), ["snapshot-1-60.qs"]);
+    assert_eq!(names(scratch.path()), ["snapshot-1-60.qs", SPARE]);
     plane.stop();
 }
 

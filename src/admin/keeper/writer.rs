@@ -3,12 +3,17 @@
 //! Buffered writes with a sync every few megabytes: the page cache never holds much that is dirty, so the sync at the end is short
 //! and the log's own writes are not kept waiting behind a flood. glommio's direct files were left alone: they read block device
 //! settings with `unwrap`, and a keeper must never end the node.
+//!
+//! An own snapshot is written over the file of one that was replaced. Blocks that are freed a file system may discard at once, and the log's
+//! writes wait behind that: 0.3 to 0.4 s where sixteen nodes on one disk removed 29 MB each.
 
-use super::files::{path_of, temporary_path_of};
+use super::files::{path_of, spare_path, temporary_path_of};
 use super::pace::Pace;
+use super::shelf::Replaced;
 use crate::wire::hop::SnapshotId;
 use glommio::io::{BufferedFile, Directory, OpenOptions};
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
@@ -32,27 +37,37 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    /// Begins a file. `total` bytes are set aside when it is known, so that a full disk shows at once.
+    /// Begins a snapshot of the own store, in the spare file if there is one.
+    pub(super) async fn recycle(directory: &Path, id: SnapshotId) -> io::Result<Writer> {
+        Writer::open(directory, id, "own", OpenOptions::new().truncate(false)).await
+    }
+
+    /// Begins an empty file, which the spare one makes room for. `total` bytes are set aside when it is known, so that a full disk shows at once.
     pub(super) async fn create(
         directory: &Path,
         id: SnapshotId,
         what: &str,
         total: Option<u64>,
     ) -> io::Result<Writer> {
-        let path = temporary_path_of(directory, id.group, id.slot, what);
-        let mut options = OpenOptions::new();
-        options.read(true).write(true).create(true).truncate(true);
-        let file = options.buffered_open(&path).await?;
+        let writer = Writer::open(directory, id, what, OpenOptions::new().truncate(true)).await?;
         if let Some(total) = total.filter(|total| 0 < *total)
-            && let Err(error) = file.pre_allocate(total, true).await
+            && let Err(error) = writer.file.pre_allocate(total, true).await
         {
             let error = io::Error::from(error);
             if error.raw_os_error() == Some(libc::ENOSPC) {
-                discard(file, &path).await;
+                writer.discard().await;
                 return Err(error);
             }
             // A file system that cannot set space aside fills as it goes.
         }
+        Ok(writer)
+    }
+
+    async fn open(directory: &Path, id: SnapshotId, what: &str, how: &mut OpenOptions) -> io::Result<Writer> {
+        let path = temporary_path_of(directory, id.group, id.slot, what);
+        // Without a spare file a new one is made.
+        let _ = glommio::io::rename(spare_path(directory), &path).await;
+        let file = how.read(true).write(true).create(true).buffered_open(&path).await?;
         Ok(Writer { id, began: Instant::now(), file, path, buffer: Vec::new(), written: 0, synced: 0 })
     }
 
@@ -98,6 +113,9 @@ impl Writer {
     pub(super) async fn complete(&mut self, pace: &Pace) -> io::Result<()> {
         if !self.buffer.is_empty() {
             self.flush(pace).await?;
+        }
+        if self.written < self.file.file_size().await? {
+            self.file.truncate(self.written).await?;
         }
         self.file.fdatasync().await?;
         Ok(())
@@ -146,6 +164,17 @@ impl Writer {
     pub(super) async fn discard(self) {
         discard(self.file, &self.path).await;
     }
+}
+
+/// Takes the name from a snapshot that was replaced. Its file becomes the spare one, unless its bytes are still wanted: by the keeper, or by
+/// an operator who has given it another name.
+pub(super) async fn retire(directory: &Path, replaced: Replaced) -> io::Result<()> {
+    let Replaced { path, is_reusable } = replaced;
+    let has_one_name = || path.symlink_metadata().is_ok_and(|file| file.is_file() && file.nlink() == 1);
+    if is_reusable && has_one_name() && glommio::io::rename(&path, spare_path(directory)).await.is_ok() {
+        return Ok(());
+    }
+    Ok(glommio::io::remove(&path).await?)
 }
 
 /// What cannot be removed now goes at the next start (`files::sweep`).
