@@ -268,6 +268,25 @@ fn big_mac_client_costs_no_slot_and_no_view() {
 }
 
 #[test]
+fn who_goes_on_forging_is_listened_to_ever_more_rarely_and_forgiven_when_it_stops() {
+    let mut group = Group::new();
+    let forged = Batch { signature: Signature([7; 64]), ..batch(1) };
+    let mut looked_at_ms = Vec::new();
+    for ms in (0..8_000).step_by(50) {
+        if group.propose(forged.clone()) == Some(RefusalKind::Void) {
+            looked_at_ms.push(ms);
+        }
+        group.wait(Duration::from_millis(50));
+    }
+    assert_eq!(looked_at_ms, [0, 50, 150, 350, 750, 1_550, 3_150, 5_150, 7_150]);
+    assert_eq!(group.propose(batch_of(OTHER, 1)), None, "others are served meanwhile");
+    group.wait(2 * LONG);
+    assert_eq!(group.propose(forged), Some(RefusalKind::Void));
+    group.wait(Duration::from_millis(50));
+    assert_eq!(group.propose(batch(1)), None);
+}
+
+#[test]
 fn a_request_that_only_one_backup_hears_is_ordered() {
     let mut group = Group::new();
     group.tell(3, Input::Heard { from: CLIENT, batch: batch(1) });

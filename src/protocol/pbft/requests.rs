@@ -36,8 +36,10 @@ const SHARED_MAX: usize = 16;
 const SHARED_BYTES_MAX: usize = 256 << 10;
 
 /// Whoever passes on a batch that nobody has signed is not listened to for so long: a look at a signature costs more than to send a false
-/// one.
+/// one. A correct one may do it while keys change.
 const FORGER_PAUSE: Duration = Duration::from_millis(50);
+/// The pause doubles, up to this, for whoever does it again no longer than this after the last has ended.
+const FORGER_PAUSE_MAX: Duration = Duration::from_secs(2);
 
 /// Stands for no slot that was ever executed: what was kept just now is looked at in any case.
 pub(super) const KEPT_NOW: Option<Slot> = Some(Slot(u64::MAX));
@@ -121,8 +123,8 @@ pub(super) struct Requests {
     pub shown_at: Instant,
     /// At a primary: something that waits here found no room when this was executed last, or came since (`KEPT_NOW`).
     pub refused_at: Option<Slot>,
-    /// Who has passed on what nobody has signed, and when.
-    forgers: BTreeMap<NodeId, Instant>,
+    /// Who has passed on what nobody has signed, when, and for how long it is not listened to.
+    forgers: BTreeMap<NodeId, (Instant, Duration)>,
 }
 
 fn key(entry: &Entry) -> Assigned {
@@ -214,11 +216,13 @@ impl Requests {
     }
     /// What this one passes on is not worth a look now.
     pub fn is_forger(&self, now: Instant, node: NodeId) -> bool {
-        self.forgers.get(&node).is_some_and(|at| now.since(*at) < FORGER_PAUSE)
+        self.forgers.get(&node).is_some_and(|(at, pause)| now.since(*at) < *pause)
     }
     /// It has passed on what nobody has signed.
     pub fn forged(&mut self, now: Instant, node: NodeId) {
-        self.forgers.insert(node, now);
+        let lately = self.forgers.get(&node).filter(|(at, pause)| now.since(*at) < *pause + FORGER_PAUSE_MAX);
+        let pause = lately.map_or(FORGER_PAUSE, |(_, pause)| FORGER_PAUSE_MAX.min(2 * *pause));
+        self.forgers.insert(node, (now, pause));
     }
     /// What a state says that has taken effect, which was not executed here.
     pub fn recall(&mut self, origin: Origin, last: u64) {
@@ -311,6 +315,8 @@ impl Requests {
     }
     /// The keys of these nodes have changed: what they signed before is believed no more, and those who still are there sign it again.
     pub fn forget_nodes(&mut self, is_stale: impl Fn(NodeId) -> bool) {
+        // What seemed forged may have been signed with the new ones.
+        self.forgers.clear();
         for (_, queue) in self.queues.iter_mut().filter(|(node, _)| is_stale(**node)) {
             queue.heard.clear();
             queue.bytes = 0;

@@ -20,7 +20,11 @@ impl ForgedRequests {
     /// In some ways.
     pub fn new(scene: &mut Scene) -> ForgedRequests {
         let prng = &mut scene.prng;
-        ForgedRequests { invents: prng.chance(1, 2), often: [2, 10][prng.below(2) as usize], sequence: 0 }
+        ForgedRequests {
+            invents: prng.chance(1, 2),
+            often: [2, 10, 100][prng.below(3) as usize],
+            sequence: 0,
+        }
     }
 
     /// A batch of a node's clients, whoever makes it.
