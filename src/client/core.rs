@@ -455,19 +455,8 @@ impl Core {
     /// Says in which epoch this client is, as a replica does that may have slept: who knows of a later one shows how it began.
     fn ask_for_charters(&mut self, now: Instant) {
         (self.asked, self.is_behind) = (Some(now), false);
-        let (view, none) = (View::first_of(self.lineage.latest().epoch), Slot::ZERO);
-        let (stable, executed) = (none, none);
-        let status = pbft::Message::Status {
-            view,
-            active: true,
-            stable,
-            executed,
-            bodies: false,
-            complains: false,
-            directly: false,
-            moves: false,
-            spoilt: Default::default(),
-        };
+        let view = View::first_of(self.lineage.latest().epoch);
+        let status = pbft::Message::Status(pbft::Status::at(view, Slot::ZERO));
         let message: wire::Message = status.into();
         let group = self.settings.group;
         let to = self.members.iter();

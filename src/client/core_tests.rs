@@ -67,7 +67,9 @@ fn asked(core: &mut Core) -> (Vec<u8>, u64) {
     let mut epoch = 0;
     let mut to = Vec::new();
     core.outgoing.retain(|outgoing| {
-        let wire::Message::Pbft(pbft::Message::Status { view, .. }) = &outgoing.message else { return true };
+        let wire::Message::Pbft(pbft::Message::Status(pbft::Status { view, .. })) = &outgoing.message else {
+            return true;
+        };
         to.push(outgoing.to.0);
         epoch = view.epoch();
         false

@@ -255,7 +255,7 @@ impl World {
             (None, wire::Message::Forward(message)) => {
                 self.asked(usize::from(outgoing.to.0) - 1, from, message);
             }
-            (None, wire::Message::Pbft(pbft::Message::Status { view, .. })) => {
+            (None, wire::Message::Pbft(pbft::Message::Status(pbft::Status { view, .. }))) => {
                 self.show(usize::from(outgoing.to.0) - 1, from, view);
             }
             _ => (),

@@ -4,7 +4,7 @@ use crate::protocol::raft::Role;
 use crate::wire::forward::Message as Forward;
 use crate::wire::hop::Answer;
 use crate::wire::pbft::{
-    Accusation, Ballot, Certificate, Collected, Message as Pbft, Note, Proposal, Vote, Words, digest,
+    Accusation, Ballot, Certificate, Collected, Message as Pbft, Note, Proposal, Status, Vote, Words, digest,
 };
 use crate::wire::raft::{AppendOutcome, Message as Raft};
 use crate::wire::{Entry, Message, Record};
@@ -104,6 +104,15 @@ fn votes_text(votes: &[Vote]) -> String {
     votes.iter().map(one).collect::<Vec<_>>().join(" ")
 }
 
+fn status_text(status: Status) -> String {
+    let Status { view, active, stable, executed, bodies, complains, directly, moves, spoilt } = status;
+    let changing = if active { "" } else { " changing" };
+    let flags = [(bodies, " bodies"), (complains, " complains"), (directly, " directly"), (moves, " moves")];
+    let flags: String = flags.into_iter().filter_map(|(is_set, word)| is_set.then_some(word)).collect();
+    let spoilt: String = spoilt.iter().map(|node| format!(" spoilt-by-{node}")).collect();
+    format!("Status view {view}{changing} stable {stable} executed {executed}{flags}{spoilt}")
+}
+
 fn pbft_text(message: &Pbft) -> String {
     match message {
         Pbft::PrePrepare { view, proposals, .. } => {
@@ -130,17 +139,7 @@ fn pbft_text(message: &Pbft) -> String {
             let all: Vec<String> = certificates.iter().map(one).collect();
             format!("Collected: {phase:?} view {view} [{}]", all.join(" "))
         }
-        Pbft::Status { view, active, stable, executed, bodies, complains, directly, moves, spoilt } => {
-            let (active, bodies) =
-                (if *active { "" } else { " changing" }, if *bodies { " bodies" } else { "" });
-            let complains = if *complains { " complains" } else { "" };
-            let directly = if *directly { " directly" } else { "" };
-            let moves = if *moves { " moves" } else { "" };
-            let spoilt: String = spoilt.iter().map(|node| format!(" spoilt-by-{node}")).collect();
-            format!(
-                "Status view {view}{active} stable {stable} executed {executed}{bodies}{complains}{directly}{moves}{spoilt}"
-            )
-        }
+        Pbft::Status(status) => status_text(*status),
         Pbft::Decided { entries, votes } => {
             let slots: Vec<u64> =
                 entries.iter().map(|e| e.slot.0).chain(votes.iter().map(|v| v.slot.0)).collect();

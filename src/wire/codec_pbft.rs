@@ -9,6 +9,7 @@ use super::pbft_ballot::{authenticator_bytes, put_authenticator, take_authentica
 use super::{Batch, Entry};
 use crate::base::{Body, Digest, NodeSet, Slot, Stamp, View};
 use crate::crypto::Signature;
+use crate::wire::pbft::Status;
 use rkyv::{Archive, Deserialize, Serialize};
 use std::ops::RangeInclusive;
 
@@ -199,7 +200,9 @@ pub(super) fn encode(out: &mut Heads, message: &Message) -> u8 {
             collected.encode(out);
             COLLECTED
         }
-        &Message::Status { view, active, stable, executed, bodies, complains, directly, moves, spoilt } => {
+        &Message::Status(status) => {
+            let Status { view, active, stable, executed, bodies, complains, directly, moves, spoilt } =
+                status;
             let (view, stable, executed, spoilt, zero) = (view.0, stable.0, executed.0, spoilt.0, [0; 3]);
             let head = StatusHead {
                 view,
@@ -338,7 +341,8 @@ fn decode_status(bytes: &mut &[u8]) -> Result<Message, CodecError> {
         take(bytes)?;
     codec::all_zero(&zero)?;
     let (view, stable, executed, spoilt) = (View(view), Slot(stable), Slot(executed), NodeSet(spoilt));
-    Ok(Message::Status { view, active, stable, executed, bodies, complains, directly, moves, spoilt })
+    let status = Status { view, active, stable, executed, bodies, complains, directly, moves, spoilt };
+    Ok(Message::Status(status))
 }
 
 fn decode_epoch(kind: u8, bodies: &mut dyn Bodies) -> Result<Message, CodecError> {

@@ -90,7 +90,7 @@ impl Lane {
             | pbft::Message::Collected(_)
             | pbft::Message::Checkpoint { .. }
             | pbft::Message::Succession(_)
-            | pbft::Message::Status { .. }
+            | pbft::Message::Status(_)
             | pbft::Message::Want { .. }
             | pbft::Message::PieceWant { .. } => Lane::Urgent,
         }

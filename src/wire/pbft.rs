@@ -79,26 +79,7 @@ pub enum Message {
     /// The new primary's proof that its view may begin.
     NewView(NewView),
     /// Where the sender stands: asks for what it misses, and shows to others what they miss.
-    Status {
-        /// The sender's view.
-        view: View,
-        /// Whether it has begun, or is being changed to.
-        active: bool,
-        /// The newest stable checkpoint.
-        stable: Slot,
-        /// The newest executed slot.
-        executed: Slot,
-        /// Whether the receiver is the one to send bodies; others are asked for digests.
-        bodies: bool,
-        /// Whether the sender finds the view's primary slow or unfair.
-        complains: bool,
-        /// Whether the sender wants votes from their voters, and not by way of the primary.
-        directly: bool,
-        /// Whether the sender is executing slot after slot, and says this only because it is time: what it lacks is on its way.
-        moves: bool,
-        /// Voters whose votes, as the primary passed them on in this view, had tags that do not hold for the sender.
-        spoilt: NodeSet,
-    },
+    Status(Status),
     /// "These slots are decided, with these values."
     Decided {
         /// The values whose bodies were asked for.
@@ -162,6 +143,36 @@ pub enum Message {
     Succession(Succession),
     /// How an epoch began, for those who have not come there.
     Charter(Charter),
+}
+
+/// Where a replica stands (TOCS 2002, 5.2).
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Status {
+    /// The sender's view.
+    pub view: View,
+    /// Whether it has begun, or is being changed to.
+    pub active: bool,
+    /// The newest stable checkpoint.
+    pub stable: Slot,
+    /// The newest executed slot.
+    pub executed: Slot,
+    /// Whether the receiver is the one to send bodies; others are asked for digests.
+    pub bodies: bool,
+    /// Whether the sender finds the view's primary slow or unfair.
+    pub complains: bool,
+    /// Whether the sender wants votes from their voters, and not by way of the primary.
+    pub directly: bool,
+    /// Whether the sender is executing slot after slot, and says this only because it is time: what it lacks is on its way.
+    pub moves: bool,
+    /// Voters whose votes, as the primary passed them on in this view, had tags that do not hold for the sender.
+    pub spoilt: NodeSet,
+}
+
+impl Status {
+    /// Of one that works in `view`, has no stable checkpoint, and neither wishes nor complaints.
+    pub fn at(view: View, executed: Slot) -> Status {
+        Status { view, active: true, executed, ..Status::default() }
+    }
 }
 
 /// What a replica stores, beside floors, in the one stream of its shard.

@@ -250,6 +250,13 @@ fn proposal() -> impl Strategy<Value = pbft::Proposal> {
     (entry(), any::<u64>(), macs()).prop_map(proposal)
 }
 
+fn status() -> impl Strategy<Value = pbft::Status> {
+    any::<([u64; 4], [bool; 5])>().prop_map(|(n, [active, bodies, complains, directly, moves])| {
+        let (view, stable, executed, spoilt) = (View(n[0]), Slot(n[1]), Slot(n[2]), NodeSet(n[3]));
+        pbft::Status { view, active, stable, executed, bodies, complains, directly, moves, spoilt }
+    })
+}
+
 fn pbft_message() -> impl Strategy<Value = pbft::Message> {
     use pbft::Message as M;
     let votes = || prop::collection::vec(vote(), 0..6);
@@ -276,17 +283,7 @@ fn pbft_message() -> impl Strategy<Value = pbft::Message> {
             let changes = changes.into_iter().map(change).collect();
             M::NewView(pbft::NewView { view: View(view), changes, signature: signature(view) })
         }),
-        any::<([u64; 4], [bool; 4])>().prop_map(|(n, [active, bodies, complains, directly])| M::Status {
-            view: View(n[0]),
-            active,
-            stable: Slot(n[1]),
-            executed: Slot(n[2]),
-            bodies,
-            complains,
-            directly,
-            moves: n[3] % 2 == 1,
-            spoilt: NodeSet(n[3]),
-        }),
+        status().prop_map(M::Status),
         (entries(), votes()).prop_map(|(entries, votes)| M::Decided { entries, votes }),
         votes().prop_map(|votes| M::Want { votes }),
         entries().prop_map(|entries| M::Have { entries }),

@@ -10,7 +10,7 @@ use quorate::sim::host::keys;
 use quorate::sim::liars::sign;
 use quorate::sim::table::{Letter, Seat, Table};
 use quorate::wire::hop::StateHead;
-use quorate::wire::pbft::{self, Message, Vote};
+use quorate::wire::pbft::{self, Message, Status, Vote};
 use quorate::wire::{Entry, Message as Any};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -226,18 +226,7 @@ fn asked_by_a_liar(mut stands: impl FnMut(u64) -> u64) -> Group {
     group.cut = Some(NodeId(4));
     (1..=200).for_each(|sequence| assert_eq!(group.propose(batch(sequence)), None));
     for step in 0..100 {
-        let (view, stable, executed) = (View(0), Slot(0), Slot(stands(step)));
-        let status = Message::Status {
-            view,
-            active: true,
-            stable,
-            executed,
-            bodies: true,
-            complains: false,
-            directly: false,
-            moves: false,
-            spoilt: Default::default(),
-        };
+        let status = Message::Status(Status { bodies: true, ..Status::at(View(0), Slot(stands(step))) });
         group.tell(1, Input::Receive { from: NodeId(4), message: status });
         group.wait(Duration::from_millis(10));
     }

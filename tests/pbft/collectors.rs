@@ -7,7 +7,9 @@ use quorate::crypto::Mac;
 use quorate::protocol::pbft::{LEISURE, Options};
 use quorate::sim::host::keys;
 use quorate::sim::table::{Letter, Table};
-use quorate::wire::pbft::{Ballot, Certificate, Collected, Message, Phase, Vote, digest, tagged_vote};
+use quorate::wire::pbft::{
+    Ballot, Certificate, Collected, Message, Phase, Status, Vote, digest, tagged_vote,
+};
 use quorate::wire::{Batch, Entry};
 use std::cell::Cell;
 use std::time::Duration;
@@ -41,7 +43,7 @@ fn order(table: &mut Table, sequence: u64, mut read: impl FnMut(usize, Letter) -
 fn a_batch_costs_messages_in_proportion_to_the_replicas() {
     let (mut table, mut said) = (table(), 0);
     let standstills = order(&mut table, 1, |_, letter| {
-        said += usize::from(!matches!(letter.message, Message::Request { .. } | Message::Status { .. }));
+        said += usize::from(!matches!(letter.message, Message::Request { .. } | Message::Status(_)));
         Some(letter)
     });
     assert_eq!((standstills, said), (0, 5 * (NODES - 1)));
@@ -256,10 +258,7 @@ fn who_moves_is_not_answered_and_who_stands_still_is() {
     let mut table = fast_table();
     order(&mut table, 1, |_, letter| Some(letter));
     let answers = [true, false].map(|moves| {
-        let (view, stable, executed, spoilt) = Default::default();
-        let (active, bodies, complains, directly) = (true, false, false, false);
-        let status =
-            Message::Status { view, active, stable, executed, bodies, complains, directly, moves, spoilt };
+        let status = Message::Status(Status { moves, active: true, ..Status::default() });
         let (now, seat) = (table.now.after(LEISURE), &mut table.seats[2]);
         seat.hear(now, NodeId(7), status);
         seat.mail.iter().any(|letter| matches!(letter.message, Message::Decided { .. }))

@@ -154,7 +154,7 @@ fn who_has_missed_a_vote_is_given_commits() {
     let misses = |from: usize, letter: Letter| {
         let is_lost =
             matches!(letter.message, Message::Prepare { .. }) && from == 2 && letter.to == NodeId(4);
-        let tells = matches!(letter.message, Message::Status { .. } | Message::Decided { .. });
+        let tells = matches!(letter.message, Message::Status(_) | Message::Decided { .. });
         (!is_lost && !tells).then_some(letter)
     };
     ask(&mut table, 1, misses);

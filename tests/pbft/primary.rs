@@ -28,7 +28,8 @@ struct Behind {
 
 impl Adversary for Behind {
     fn fate(&mut self, _now: Instant, from: NodeId, to: NodeId, message: &Message) -> Fate {
-        let complains = matches!(message, Message::Pbft(pbft::Message::Status { complains: true, .. }));
+        let complains =
+            matches!(message, Message::Pbft(pbft::Message::Status(pbft::Status { complains: true, .. })));
         self.complaints.set(self.complaints.get() + u64::from(complains));
         (self.manner)(self.request_timeout, from, to, message)
     }
@@ -212,7 +213,7 @@ impl Adversary for StandsStill {
     fn fate(&mut self, now: Instant, from: NodeId, to: NodeId, message: &Message) -> Fate {
         let (mut unhappy, mut late) = self.seen.get();
         let is_unhappy = match message {
-            Message::Pbft(pbft::Message::Status { complains, .. }) => *complains,
+            Message::Pbft(pbft::Message::Status(pbft::Status { complains, .. })) => *complains,
             Message::Pbft(message) => matches!(message, pbft::Message::ViewChange(_)),
             _ => false,
         };

@@ -8,7 +8,7 @@ use quorate::protocol::pbft::choose::choose;
 use quorate::sim::host::keys;
 use quorate::sim::liars::sign;
 use quorate::sim::table::{Letter, Table};
-use quorate::wire::pbft::{Accepted, Change, Message, NewView, Prepared, Vote};
+use quorate::wire::pbft::{Accepted, Change, Message, NewView, Prepared, Status, Vote};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ fn kept_from(letter: Letter) -> Option<Letter> {
     let tells = match &letter.message {
         Message::Commit { .. } | Message::Decided { .. } => letter.from != LIAR,
         // That it waits in vain each of the two may tell the other.
-        Message::Status { .. } => letter.from == NodeId(1),
+        Message::Status(_) => letter.from == NodeId(1),
         _ => false,
     };
     (!tells || letter.to.0 <= 2).then_some(letter)
@@ -125,18 +125,7 @@ fn whom_nobody_tells_what_two_say_they_have_executed_leaves_the_view() {
     while table.now < end {
         let (now, view) = (table.now, table.seats[2].core.view());
         for at in BEHIND {
-            let (stable, executed) = (Slot(0), Slot(4));
-            let boast = Message::Status {
-                view,
-                active: true,
-                stable,
-                executed,
-                bodies: false,
-                complains: false,
-                directly: false,
-                moves: false,
-                spoilt: Default::default(),
-            };
+            let boast = Message::Status(Status::at(view, Slot(4)));
             table.seats[at].hear(now, LIAR, boast);
         }
         table.pass();

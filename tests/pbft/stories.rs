@@ -217,7 +217,7 @@ pub fn words_of_different_states_make_no_checkpoint_stable() {
                 state = Some(vote);
                 None
             }
-            Message::Status { .. } => None,
+            Message::Status(_) => None,
             _ => Some(letter),
         });
     }

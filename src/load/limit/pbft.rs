@@ -26,7 +26,7 @@ struct Word {
 /// What is said when the log is durable up to `until`.
 #[derive(Default)]
 pub(super) struct Unspoken {
-    words: Vec<Word>,
+    word: Option<Word>,
     until: u64,
 }
 
@@ -45,10 +45,10 @@ impl Node {
         let quorum = Quorum::most(self.options.nodes);
         let are_many = self.options.pbft.is_some_and(|collect_from| collect_from <= self.options.nodes);
         loop {
-            if self.unspoken.words.is_empty() {
+            if self.unspoken.word.is_none() {
                 self.compose();
             }
-            if self.unspoken.words.is_empty() || !self.is_written() {
+            if self.unspoken.word.is_none() || !self.is_written() {
                 break;
             }
             self.speak(are_many);
@@ -86,12 +86,12 @@ impl Node {
             None => (self.received, self.clients.gather(self.received)),
         };
         if self.said[Step::Stored as usize] < brought {
-            self.unspoken.words.push(Word::new(Step::Stored, brought, commands));
+            self.unspoken.word = Some(Word::new(Step::Stored, brought, commands));
         }
         self.unspoken.until = self.log.as_ref().map_or(0, Log::appended);
     }
 
-    /// Writes what must be stored before the next words, if the disk takes it; whether it is stored.
+    /// Writes what must be stored before the next word, if the disk takes it; whether it is stored.
     fn is_written(&mut self) -> bool {
         let Some(log) = &mut self.log else { return true };
         log.write(&mut self.driver);
@@ -101,7 +101,7 @@ impl Node {
     /// To all, or where these are many to the primary, whose link is the last.
     fn speak(&mut self, are_many: bool) {
         let first = if are_many && !self.leads() { self.options.nodes - 2 } else { 0 };
-        for word in self.unspoken.words.drain(..) {
+        if let Some(word) = self.unspoken.word.take() {
             self.said[word.step as usize] = word.end;
             self.links[first..].iter_mut().for_each(|link| link.queue.extend_from_slice(&word.parts));
         }

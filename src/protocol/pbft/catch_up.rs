@@ -10,7 +10,7 @@ use crate::base::canary::{self, Canary};
 use crate::base::{Digest, Instant, NodeId, NodeSet, Slot};
 use crate::protocol::{Fetch, Fetched, Outbox, Room, Target};
 use crate::wire::Entry;
-use crate::wire::pbft::{self, Message, NULL, Proposal, Vote};
+use crate::wire::pbft::{self, Message, NULL, Proposal, Status, Vote};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -83,9 +83,8 @@ impl Pbft {
         let stable = self.checkpoints.stable.slot;
         let (view, active, executed, complains) = (self.view, self.active, self.executed, self.complains());
         let (directly, spoilt) = (self.collecting.wants_directly(), self.collecting.spoilt);
-        let message =
-            Message::Status { view, active, stable, executed, bodies, complains, directly, moves, spoilt };
-        self.say(Target::One(node), message, out);
+        let status = Status { view, active, stable, executed, bodies, complains, directly, moves, spoilt };
+        self.say(Target::One(node), Message::Status(status), out);
     }
 
     /// What was asked and not answered, and what others need for a view to begin.

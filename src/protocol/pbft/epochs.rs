@@ -427,6 +427,7 @@ mod tests {
     use crate::crypto::{ClusterId, Keyring, PublicKey};
     use crate::protocol::{Input, Protocol};
     use crate::wire::Message as Any;
+    use crate::wire::pbft::Status;
 
     use crate::wire::members::Member;
 
@@ -466,20 +467,7 @@ mod tests {
         replica.learn_members(Instant::ZERO, vote, &Body::new(members.bytes().into()), &mut out);
         assert_eq!(replica.epochs.number, 1);
         out.sends.clear();
-        let (stable, executed) = (Slot::ZERO, boundary);
-        let (active, bodies, complains, directly) = (true, false, false, false);
-        let spoilt = Default::default();
-        let message = Message::Status {
-            view: View(0),
-            active,
-            stable,
-            executed,
-            bodies,
-            complains,
-            directly,
-            moves: false,
-            spoilt,
-        };
+        let message = Message::Status(Status::at(View(0), boundary));
         replica.step(Instant::ZERO, Input::Receive { from: NodeId(3), message }, &mut out);
         let word = out.sends.iter().find_map(|send| match &send.message {
             Any::Pbft(Message::Succession(word)) => Some(*word),

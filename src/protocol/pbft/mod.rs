@@ -69,7 +69,7 @@ use crate::base::{Digest, GroupId, Instant, JobId, NodeId, NodeSet, Slot, Stamp,
 use crate::crypto::{Check, ClusterId, Keyring};
 use crate::protocol::{Input, Outbox, Protocol, RefusalKind, Room, Target};
 use crate::wire::Entry;
-use crate::wire::pbft::{Message, NewView, Phase, Proposal, Vote};
+use crate::wire::pbft::{Message, NewView, Phase, Proposal, Status, Vote};
 use checkpoint::Checkpoints;
 use collect::Collecting;
 use deliver::Delivery;
@@ -284,7 +284,7 @@ impl Pbft {
         let is_peer = from != self.me && self.members.contains(&from);
         let message = match message {
             Message::Charter(charter) => return self.on_charter(now, charter, out),
-            Message::Status { view, .. }
+            Message::Status(Status { view, .. })
                 if view.epoch() < self.epochs.number && !(is_peer && self.is_member()) =>
             {
                 return self.show_charters(now, from, view.epoch(), out);
@@ -312,22 +312,7 @@ impl Pbft {
             }
             Message::ViewChange(change) => self.on_view_change(now, from, change, out),
             Message::NewView(view) => self.on_new_view(now, view, out),
-            Message::Status {
-                view,
-                active,
-                stable,
-                executed,
-                bodies,
-                complains,
-                directly,
-                moves,
-                spoilt,
-            } => {
-                let (heard, since) = (now, now);
-                let standing =
-                    Word { view, active, stable, executed, complains, directly, moves, spoilt, heard, since };
-                self.on_status(now, from, standing, bodies, out);
-            }
+            Message::Status(status) => self.on_status(now, from, Word::of(status, now), status.bodies, out),
             Message::Decided { entries, votes } => self.on_decided(now, from, entries, votes, out),
             Message::Want { votes } => self.on_want(from, votes, out),
             Message::Have { entries } => self.on_have(now, from, entries, out),

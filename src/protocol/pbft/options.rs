@@ -147,8 +147,8 @@ impl Options {
         }
         self
     }
-    /// The same with a standstill that suits so many members. All of them ask all others then, and are answered: twenty on two cores need 60 ms
-    /// for that, which made the next standstill.
+    /// The same with a standstill that suits so many members. All of them ask all others then, and are answered, which must not
+    /// be the next standstill.
     #[must_use]
     pub fn patient(mut self, members: usize) -> Options {
         let most = self.status_every.min(self.request_timeout / 4);

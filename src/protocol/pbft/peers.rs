@@ -5,7 +5,7 @@
 
 use crate::base::{Instant, Latency, NodeId, NodeSet, Slot, View};
 use crate::config::limits::NODES_MAX;
-use crate::wire::pbft::Vote;
+use crate::wire::pbft::{Status, Vote};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -35,6 +35,14 @@ pub(super) struct Word {
     pub heard: Instant,
     /// Since when it is known not to have executed more.
     pub since: Instant,
+}
+
+impl Word {
+    /// What was heard just now.
+    pub fn of(status: Status, now: Instant) -> Word {
+        let Status { view, active, stable, executed, complains, directly, moves, spoilt, .. } = status;
+        Word { view, active, stable, executed, complains, directly, moves, spoilt, heard: now, since: now }
+    }
 }
 
 /// What is long, and one thing at a time.

@@ -6,7 +6,7 @@ use quorate::protocol::Protocol;
 use quorate::protocol::pbft::Options;
 use quorate::protocol::pbft::choose::choose;
 use quorate::sim::table::{Letter, Seat, setup};
-use quorate::wire::pbft::{Change, Message, Vote, digest};
+use quorate::wire::pbft::{Change, Message, Status, Vote, digest};
 use quorate::wire::{Batch, Entry, EntryKind};
 use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -142,7 +142,7 @@ impl Book {
         // Who stands where is for those who catch up; requests are known to whom they shall be known to.
         let mail = std::mem::take(&mut seat.mail);
         let is_of_use = |letter: &Letter| {
-            let is_known = matches!(letter.message, Message::Status { .. } | Message::Request { .. });
+            let is_known = matches!(letter.message, Message::Status(_) | Message::Request { .. });
             !is_known && !self.liars.contains(letter.to)
         };
         let said: Vec<Letter> = mail.into_iter().filter(is_of_use).collect();
@@ -179,18 +179,7 @@ fn other_than(id: NodeId) -> NodeId {
 /// Of the view that the seat is in, by somebody who stands where it does.
 fn complaint(seat: &Seat) -> Message {
     let executed = seat.history.last().map_or(Slot::ZERO, |entry| entry.slot);
-    let (view, stable, active, complains) = (seat.core.view(), Slot::ZERO, true, true);
-    Message::Status {
-        view,
-        active,
-        stable,
-        executed,
-        bodies: false,
-        complains,
-        directly: false,
-        moves: false,
-        spoilt: Default::default(),
-    }
+    Message::Status(Status { complains: true, ..Status::at(seat.core.view(), executed) })
 }
 
 /// A value by what it says; its stamp is compared with the rest of it.

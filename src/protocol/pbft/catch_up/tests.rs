@@ -6,7 +6,7 @@ use crate::base::{GROUP_ONE, Stamp, View};
 use crate::crypto::{Keyring, Signature};
 use crate::protocol::{Input, Protocol};
 use crate::wire::members::Membership;
-use crate::wire::pbft::Charter;
+use crate::wire::pbft::{Charter, Status};
 
 const LIAR: NodeId = NodeId(3);
 
@@ -37,18 +37,7 @@ fn replica(me: u8, slots: u64) -> (Pbft, Outbox) {
 
 /// Says, as the liar, that nothing was executed there; how many of the answer's messages are such.
 fn ask(replica: &mut Pbft, now: Instant, out: &mut Outbox, is_such: fn(&Message) -> bool) -> usize {
-    let (view, stable, executed) = (View(0), Slot::ZERO, Slot::ZERO);
-    let message = Message::Status {
-        view,
-        active: true,
-        stable,
-        executed,
-        bodies: true,
-        complains: false,
-        directly: false,
-        moves: false,
-        spoilt: Default::default(),
-    };
+    let message = Message::Status(Status { bodies: true, ..Status::at(View(0), Slot::ZERO) });
     replica.step(now, Input::Receive { from: LIAR, message }, out);
     count(out, is_such)
 }

@@ -6,7 +6,7 @@ use crate::base::{Digest, GROUP_ONE, Instant, Stamp};
 use crate::crypto::{Keyring, SigningKey};
 use crate::protocol::pbft::{Options, Setup};
 use crate::protocol::{Input, Protocol};
-use crate::wire::pbft::{NewView, Proposal, digest};
+use crate::wire::pbft::{NewView, Proposal, Status, digest};
 use crate::wire::{Entry, Message as Any};
 use std::time::Duration;
 
@@ -122,24 +122,12 @@ fn a_primary_that_signs_badly_is_found_out_although_it_does_its_work() {
         out.enter(GROUP_ONE);
         two.step(now, Input::Timeout, &mut out);
         let complains = said(&out, |message| match message {
-            Message::Status { complains, .. } => Some(*complains),
+            Message::Status(Status { complains, .. }) => Some(*complains),
             _ => None,
         });
         assert_eq!((complains, two.view()), (vec![is_liar; 3], View(0)));
         assert_eq!(faults(out), if is_liar { vec![FaultKind::BadSignature] } else { Vec::new() });
-        let (view, active, stable, executed) = (View(0), true, Slot(0), Slot(0));
-        let (bodies, complains, directly, spoilt) = (false, true, false, Default::default());
-        let status = Message::Status {
-            view,
-            active,
-            stable,
-            executed,
-            bodies,
-            complains,
-            directly,
-            moves: false,
-            spoilt,
-        };
+        let status = Message::Status(Status { complains: true, ..Status::at(View(0), Slot::ZERO) });
         tell(&mut two, 3, status);
         assert_eq!(two.view(), View(u64::from(is_liar)));
         assert_eq!(kinds(&two), [], "nobody else could be convinced");

@@ -3,7 +3,7 @@
 use super::{Lie, Scene, Word, word};
 use crate::base::{Digest, NodeId, Slot};
 use crate::wire::Message as Any;
-use crate::wire::pbft::{Message, Vote};
+use crate::wire::pbft::{Message, Status, Vote};
 
 /// See the module.
 pub struct FalseCheckpoints {
@@ -35,7 +35,9 @@ impl Lie for FalseCheckpoints {
                 let lie = Message::Checkpoint { vote, signature: Default::default(), kept: *kept };
                 said.message = scene.signed(said.from, lie).into();
             }
-            Any::Pbft(Message::Status { stable, executed, .. }) if scene.prng.chance(self.boasts, 10) => {
+            Any::Pbft(Message::Status(Status { stable, executed, .. }))
+                if scene.prng.chance(self.boasts, 10) =>
+            {
                 let every = scene.options.checkpoint_every;
                 let more = every * [1, 5, 1 << 40][scene.prng.below(3) as usize];
                 *stable = Slot(executed.0 / every * every + more);

@@ -3,7 +3,7 @@
 use super::{Lie, Scene, Word, word};
 use crate::base::{NodeId, Slot};
 use crate::wire::Message as Any;
-use crate::wire::pbft::Message;
+use crate::wire::pbft::{Message, Status};
 use crate::wire::{Entry, pbft};
 
 /// See the module.
@@ -30,7 +30,7 @@ impl Lie for FalseDecisions {
     }
 
     fn overhear(&mut self, scene: &mut Scene, from: NodeId, said: &Message, out: &mut Vec<Word>) {
-        let Message::Status { executed, .. } = said else { return };
+        let Message::Status(Status { executed, .. }) = said else { return };
         if !scene.prng.chance(self.answers, 100) {
             return;
         }

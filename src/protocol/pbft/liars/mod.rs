@@ -33,7 +33,7 @@ use crate::base::{GROUP_ONE, Instant, NodeId, NodeSet, Prng, View};
 use crate::crypto::{Keyring, Mac, Signature};
 use crate::wire::Message as Any;
 use crate::wire::pbft::{
-    Ballot, Change, Message, Phase, Proposal, Vote, digest, signed_checkpoint, signed_proposals,
+    Ballot, Change, Message, Phase, Proposal, Status, Vote, digest, signed_checkpoint, signed_proposals,
 };
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -201,16 +201,17 @@ impl Scene {
     fn mac(&self, from: NodeId, to: NodeId, message: &[u8]) -> Mac {
         self.keys[&from].mac(to, message).unwrap_or_default()
     }
-    /// A corrupted replica speaks to each itself where it would have its votes passed on: so attacks can tell each something else.
-    fn spread(&self, word: Word) -> Vec<Word> {
-        let Any::Pbft(Message::Ballot(ballot)) = word.message else { return vec![word] };
-        let Ballot { phase, view, votes, .. } = ballot;
+    /// A ballot as votes that go to each replica itself: so attacks can tell each something else.
+    fn spread(&self, word: &Word) -> Option<Vec<Word>> {
+        let Any::Pbft(Message::Ballot(Ballot { phase, view, votes, .. })) = &word.message else {
+            return None;
+        };
         let message = match phase {
-            Phase::Prepare => Message::Prepare { view, votes },
-            Phase::Commit => Message::Commit { view, votes },
+            Phase::Prepare => Message::Prepare { view: *view, votes: votes.clone() },
+            Phase::Commit => Message::Commit { view: *view, votes: votes.clone() },
         };
         let others = self.all().filter(|node| *node != word.from);
-        others.map(|to| Word { to, message: message.clone().into(), ..word }).collect()
+        Some(others.map(|to| Word { to, message: message.clone().into(), ..*word }).collect())
     }
     /// Signs as a corrupted node.
     pub fn sign(&self, from: NodeId, message: &[u8]) -> Signature {
@@ -299,13 +300,19 @@ impl Liars {
     /// A corrupted node's replica wants to say `word`. What is said instead goes into `out`.
     pub fn instead(&mut self, now: Instant, word: Word, out: &mut Vec<Word>) {
         self.scene.now = now;
-        let mut words = self.scene.spread(word);
+        let Some(votes) = self.scene.spread(&word) else { return out.extend(self.twisted(vec![word])) };
+        let twisted = self.twisted(votes.clone());
+        // Votes without a ballot are a lie of their own, which ends the fast path: other attacks would never meet that.
+        out.extend(if twisted == votes { vec![word] } else { twisted });
+    }
+
+    fn twisted(&mut self, mut words: Vec<Word>) -> Vec<Word> {
         for attack in &mut self.attacks {
             let mut next = Vec::new();
             words.into_iter().for_each(|word| attack.twist(&mut self.scene, word, &mut next));
             words = next;
         }
-        out.append(&mut words);
+        words
     }
 
     /// Whether and when a corrupted node's replica is to hear of this.
@@ -404,7 +411,7 @@ fn view_of(message: &Message) -> Option<View> {
         Message::PrePrepare { view, .. }
         | Message::Prepare { view, .. }
         | Message::Commit { view, .. }
-        | Message::Status { view, .. } => Some(*view),
+        | Message::Status(Status { view, .. }) => Some(*view),
         Message::Ballot(ballot) => Some(ballot.view),
         Message::Collected(collected) => Some(collected.view),
         Message::ViewChange(change) => Some(change.view),
@@ -417,6 +424,20 @@ fn view_of(message: &Message) -> Option<View> {
 mod tests {
     use super::*;
     use crate::base::Slot;
+
+    #[test]
+    fn a_ballot_stays_as_it_is_unless_the_attack_is_about_votes() {
+        let (members, liar) = ((1..=7).map(NodeId).collect(), NodeId(4));
+        let votes = vec![Vote { slot: Slot(1), digest: digest(&Default::default()) }];
+        let ballot = Ballot { phase: Phase::Prepare, view: View(0), votes, macs: vec![Mac::default(); 7] };
+        let wanted = word(liar, NodeId(1), Message::Ballot(ballot));
+        for (attack, expected) in [(Attack::Slow, vec![wanted.clone()]), (Attack::Silent, Vec::new())] {
+            let (keys, mut said) = ([(liar, Keyring::modelled(liar, members))].into(), Vec::new());
+            let mut liars = Liars::new(Prng::from_seed(1), 7, Options::default(), keys, &[attack]);
+            liars.instead(Instant::ZERO, wanted.clone(), &mut said);
+            assert_eq!(said, expected);
+        }
+    }
 
     #[test]
     fn floods_of_requests_end_when_the_network_is_calm() {

@@ -4,7 +4,7 @@
 use super::{Lie, Scene, Word};
 use crate::base::{Body, Digest, NodeId, View};
 use crate::crypto::Signature;
-use crate::wire::pbft::{Message, Proposal, Vote};
+use crate::wire::pbft::{Message, Proposal, Status, Vote};
 use crate::wire::{Entry, EntryKind, Message as Any};
 
 /// See the module.
@@ -122,7 +122,7 @@ pub fn mutate(mut message: Message, choice: u64) -> Message {
             0 => number(&mut new_view.view.0, how),
             _ => list(&mut new_view.changes, how, a_change),
         },
-        Message::Status { .. } => a_status(&mut message, choice),
+        Message::Status(status) => a_status(status, choice),
         Message::Decided { entries, votes } => match choice % 2 {
             0 => list(entries, how, an_entry),
             _ => list(votes, how, one_vote),
@@ -166,12 +166,8 @@ pub fn mutate(mut message: Message, choice: u64) -> Message {
     message
 }
 
-fn a_status(message: &mut Message, choice: u64) {
-    let Message::Status { view, active, stable, executed, bodies, complains, directly, moves, spoilt } =
-        message
-    else {
-        unreachable!("the caller has looked")
-    };
+fn a_status(status: &mut Status, choice: u64) {
+    let Status { view, active, stable, executed, bodies, complains, directly, moves, spoilt } = status;
     let how = choice / 8;
     match choice % 8 {
         0 => number(&mut view.0, how),
@@ -251,17 +247,7 @@ mod tests {
         let vote = Vote { slot: Slot(4), digest: Digest([1; 32]) };
         let all = [
             Message::Prepare { view: View(1), votes: vec![vote; 2] },
-            Message::Status {
-                view: View(1),
-                active: true,
-                stable: Slot(0),
-                executed: Slot(3),
-                bodies: true,
-                complains: false,
-                directly: false,
-                moves: false,
-                spoilt: Default::default(),
-            },
+            Message::Status(Status { bodies: true, ..Status::at(View(1), Slot(3)) }),
             Message::Ballot(Ballot {
                 phase: Phase::Commit,
                 view: View(1),
