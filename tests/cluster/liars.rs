@@ -26,6 +26,9 @@ const MEMORY_MAX: usize = 64 << 20;
 /// So many nodes take load at most: more clients would take the time of a small machine from sixteen nodes.
 const LOADED_MAX: usize = 6;
 
+/// Groups that bear one, two and five liars.
+const SIZES: [usize; 3] = [4, 7, 16];
+
 /// A group whose `liars` are ready to play these attacks in turn.
 fn start(name: &str, nodes: usize, liars: &[usize], attacks: &[Attack], seed: u64) -> Cluster {
     start_all(Cluster::init_pbft(name, nodes, 0), liars, attacks, seed)
@@ -146,9 +149,9 @@ impl Siege {
     }
 }
 
-/// Four nodes whose first primary plays an attack.
-fn primary_of_four(attack: Attack, seed: u64) -> Siege {
-    let cluster = start(attack.name(), 4, &[1], &[attack], seed);
+/// So many nodes whose first primary plays an attack.
+fn primary_of(nodes: usize, attack: Attack, seed: u64) -> Siege {
+    let cluster = start(attack.name(), nodes, &[1], &[attack], seed);
     let siege = Siege::begin(cluster, &[1]);
     siege.endure_primary(attack);
     siege
@@ -156,41 +159,45 @@ fn primary_of_four(attack: Attack, seed: u64) -> Siege {
 
 #[test]
 fn a_primary_of_four_that_says_nothing() {
-    primary_of_four(Attack::Silent, 1).end();
+    primary_of(4, Attack::Silent, 1).end();
 }
 
 #[test]
 fn a_primary_of_four_that_says_nothing_to_some() {
-    primary_of_four(Attack::Omitting, 2).end();
+    primary_of(4, Attack::Omitting, 2).end();
 }
 
 #[test]
 fn a_primary_of_four_that_equivocates_is_convicted() {
-    let siege = primary_of_four(Attack::Equivocating, 1);
+    let siege = primary_of(4, Attack::Equivocating, 1);
     siege.is_convicted(1);
     siege.end();
 }
 
 #[test]
-fn a_primary_of_four_that_is_slow() {
-    // With this seed by 0.8 of the time-out.
-    primary_of_four(Attack::Slow, 3).end();
+fn a_primary_that_is_slow() {
+    for nodes in SIZES {
+        // With this seed by 0.8 of the time-out.
+        primary_of(nodes, Attack::Slow, 3).end();
+    }
 }
 
 #[test]
-fn a_primary_of_four_that_is_unfair() {
-    // With this seed one of the others is never heard.
-    primary_of_four(Attack::Unfair, 2).end();
+fn a_primary_that_is_unfair() {
+    for nodes in SIZES {
+        // With this seed one of the others is never heard.
+        primary_of(nodes, Attack::Unfair, 2).end();
+    }
 }
 
 #[test]
 fn a_primary_of_four_that_forges_requests() {
-    primary_of_four(Attack::ForgedRequests, 1).end();
+    primary_of(4, Attack::ForgedRequests, 1).end();
 }
 
 #[test]
 fn a_primary_of_four_whose_messages_are_a_little_wrong() {
-    primary_of_four(Attack::Mutating, 1).end();
+    primary_of(4, Attack::Mutating, 1).end();
 }
 
 /// None of these costs the primary its place, so one group endures them all.
@@ -224,61 +231,62 @@ fn until_other_views(liar: usize, done: impl Fn(&Cluster) -> bool) -> impl FnOnc
 }
 
 #[test]
-fn a_new_primary_of_four_that_leaves_out_what_binds_it_is_convicted() {
-    let siege = Siege::begin(start("omits", 4, &[2], &[Attack::OmitsPrepared], 1), &[2]);
-    // On a busy machine the others may have left its view before they hear how it is to begin: then it lies again in its next one.
-    siege.endure(Attack::OmitsPrepared, until_other_views(2, |cluster| convicts(cluster, 3).contains(&2)));
-    siege.is_convicted(2);
-    siege.end();
+fn a_new_primary_that_leaves_out_what_binds_it_is_convicted() {
+    for nodes in SIZES {
+        let siege = Siege::begin(start("omits", nodes, &[2], &[Attack::OmitsPrepared], 1), &[2]);
+        // On a busy machine the others may have left its view before they hear how it is to begin: then it lies again in its next one.
+        siege
+            .endure(Attack::OmitsPrepared, until_other_views(2, |cluster| convicts(cluster, 3).contains(&2)));
+        siege.is_convicted(2);
+        siege.end();
+    }
 }
 
 #[test]
-fn a_node_of_four_whose_view_changes_lie() {
-    let siege = Siege::begin(start("changes", 4, &[3], &[Attack::FalseChanges], 1), &[3]);
-    siege.endure(
-        Attack::FalseChanges,
-        until_other_views(3, |cluster| 0 < counted(cluster, 3, "quorate_lies_total")),
-    );
-    siege.end();
+fn a_node_whose_view_changes_lie() {
+    for nodes in SIZES {
+        let siege = Siege::begin(start("changes", nodes, &[3], &[Attack::FalseChanges], 1), &[3]);
+        siege.endure(
+            Attack::FalseChanges,
+            until_other_views(3, |cluster| 0 < counted(cluster, 3, "quorate_lies_total")),
+        );
+        siege.end();
+    }
 }
 
 #[test]
-fn two_primaries_of_seven_that_equivocate_are_convicted() {
+fn a_primary_of_seven_that_equivocates_with_an_accomplice_is_convicted() {
     let siege = Siege::begin(start("seven", 7, &[1, 2], &[Attack::Equivocating], 1), &[1, 2]);
     siege.endure_primary(Attack::Equivocating);
     siege.is_convicted(1);
     siege.end();
 }
 
-/// The first primary equivocates and is convicted. Nobody follows it any more, so the other attacks it plays as a backup.
-fn primary_then_backup(name: &str, nodes: usize, attacks: &[Attack]) {
-    let all = [&[Attack::Equivocating], attacks].concat();
-    let siege = Siege::begin(start(name, nodes, &[1], &all, 1), &[1]);
-    siege.endure_primary(Attack::Equivocating);
+/// The first primary makes small batches, then equivocates and is convicted. Nobody follows it any more, so the other attacks it plays as a
+/// backup. Votes go by way of the primary here: there is something to spoil.
+fn primary_then_backup(name: &str, nodes: usize) {
+    use Attack::{
+        Equivocating, FalseCheckpoints, FalseDecisions, Flooding, ForgedRequests, Greedy, Mutating, Omitting,
+        Replaying, Silent, SmallBatches, Spoiling, TwoFaced,
+    };
+    let (leading, votes) = ([SmallBatches, Equivocating], [Spoiling, TwoFaced, Omitting]);
+    let others =
+        [ForgedRequests, Greedy, FalseCheckpoints, FalseDecisions, Replaying, Flooding, Mutating, Silent];
+    let siege = Siege::begin(start(name, nodes, &[1], &[&leading[..], &votes, &others].concat(), 1), &[1]);
+    leading.iter().for_each(|attack| siege.endure_primary(*attack));
     siege.is_convicted(1);
-    attacks.iter().for_each(|attack| siege.endure(*attack, |_| ()));
+    votes.iter().chain(&others).for_each(|attack| siege.endure(*attack, |_| ()));
     siege.end();
 }
 
-/// Votes go by way of the primary here: there is something to spoil.
 #[test]
 fn a_node_of_seven_that_lies_in_many_ways_in_turn() {
-    use Attack::{
-        FalseCheckpoints, FalseDecisions, Flooding, ForgedRequests, Greedy, Mutating, Omitting, Replaying,
-        Silent, Spoiling, TwoFaced,
-    };
-    let votes = [Spoiling, TwoFaced, Omitting];
-    let others =
-        [ForgedRequests, Greedy, FalseCheckpoints, FalseDecisions, Replaying, Flooding, Mutating, Silent];
-    let attacks = [&votes[..], &others].concat();
-    primary_then_backup("seven-in-turn", 7, &attacks);
+    primary_then_backup("seven-in-turn", 7);
 }
 
 #[test]
 fn a_node_of_sixteen_that_lies_in_many_ways_in_turn() {
-    use Attack::{Flooding, ForgedRequests, Mutating, Spoiling};
-    let attacks = [Spoiling, ForgedRequests, Flooding, Mutating];
-    primary_then_backup("sixteen-in-turn", 16, &attacks);
+    primary_then_backup("sixteen-in-turn", 16);
 }
 
 /// Who has lost its state comes back as another node: its old name stands for what it has said. It asks the liar first.
@@ -310,19 +318,21 @@ fn a_node_without_its_state_is_not_poisoned() {
 
 /// A native client, and nodes that verify for theirs, believe what `f + 1` stores replied.
 #[test]
-fn a_node_of_four_that_lies_about_replies_is_believed_by_nobody() {
-    let cluster = Cluster::init_pbft("false-replies", 4, 1);
-    (1..=4).for_each(|node| cluster.set(node, "group", "verify", true));
-    // With this seed the unfair one hears late of whoever asks it first, be it the native client or a node.
-    let attacks = [Attack::FalseReplies, Attack::Unfair, Attack::Silent];
-    let cluster = start_all(cluster, &[1], &attacks, 1);
-    let (_clients, mut places) = native(&cluster, &[64]);
-    places.extend([2, 3].map(|node| (node, cluster.clients[node - 1].clone())));
-    let load = Load::at(places);
-    load.await_more(ENOUGH);
-    let siege = Siege { cluster, load, liars: vec![1] };
-    attacks.iter().for_each(|attack| siege.endure(*attack, |_| ()));
-    siege.end();
+fn a_node_that_lies_about_replies_is_believed_by_nobody() {
+    for nodes in SIZES {
+        let cluster = Cluster::init_pbft("false-replies", nodes, 1);
+        (1..=nodes).for_each(|node| cluster.set(node, "group", "verify", true));
+        // With this seed the unfair one hears late of whoever asks it first, be it the native client or a node.
+        let attacks = [Attack::FalseReplies, Attack::Unfair, Attack::Silent];
+        let cluster = start_all(cluster, &[1], &attacks, 1);
+        let (_clients, mut places) = native(&cluster, &[64]);
+        places.extend([2, 3].map(|node| (node, cluster.clients[node - 1].clone())));
+        let load = Load::at(places);
+        load.await_more(ENOUGH);
+        let siege = Siege { cluster, load, liars: vec![1] };
+        attacks.iter().for_each(|attack| siege.endure(*attack, |_| ()));
+        siege.end();
+    }
 }
 
 /// The attack of Berger, Reiser and Bessani (SRDS 2021). Clients that read beside the log wait for a quorum's replies to their writes, too.
