@@ -329,7 +329,9 @@ fn load_snapshot(
     // Whoever takes it checks its ranges; here it is enough to know of which slot it is.
     let previous = found.filter(|_| keeps_previous && !loaded.is_empty()).find_map(|candidate| {
         let mut file = snapshots.open(&candidate.path).ok()?;
-        Some((beginning(&mut file, &mut vec![0; READ_BYTES]).ok()?.0, candidate.path))
+        let (id, _) = beginning(&mut file, &mut vec![0; READ_BYTES]).ok()?;
+        // After a power cut a file that was being written over may have its old name again.
+        (id.slot == candidate.slot).then_some((id, candidate.path))
     });
     loaded.splice(0..0, previous);
     snapshots.sweep(loaded.first().map(|(id, _)| id.slot)).map_err(io)?;
@@ -591,6 +593,8 @@ mod tests {
         assert_eq!(slots(true), (30, vec![20, 30], vec![40, 30, 20]));
         assert_eq!(slots(false), (30, vec![30], vec![40, 30]));
         assert_eq!(slots(true), (30, vec![30], vec![40, 30]), "there is none before it");
+        std::fs::write(files::path_of(&directory, GROUP_ONE, Slot(20)), &whole).expect("a file");
+        assert_eq!(slots(true), (30, vec![30], vec![40, 30]), "nor is one that was written over");
         // The log may reach down to nothing: only whoever reads it knows.
         std::fs::remove_file(files::path_of(&directory, GROUP_ONE, Slot(30))).expect("it is there");
         assert_eq!(slots(true), (0, vec![], vec![40]));

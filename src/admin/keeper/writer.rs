@@ -12,6 +12,7 @@ use super::pace::Pace;
 use super::shelf::Replaced;
 use crate::wire::hop::SnapshotId;
 use glommio::io::{BufferedFile, Directory, OpenOptions};
+use std::fs::Metadata;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -67,7 +68,11 @@ impl Writer {
         let path = temporary_path_of(directory, id.group, id.slot, what);
         // Without a spare file a new one is made.
         let _ = glommio::io::rename(spare_path(directory), &path).await;
-        let file = how.read(true).write(true).create(true).buffered_open(&path).await?;
+        let opened = how.read(true).write(true).create(true).buffered_open(&path).await;
+        if opened.is_err() {
+            let _ = glommio::io::remove(&path).await;
+        }
+        let file = opened?;
         Ok(Writer { id, began: Instant::now(), file, path, buffer: Vec::new(), written: 0, synced: 0 })
     }
 
@@ -167,11 +172,12 @@ impl Writer {
 }
 
 /// Takes the name from a snapshot that was replaced. Its file becomes the spare one, unless its bytes are still wanted: by the keeper, or by
-/// an operator who has given it another name.
+/// an operator who has given it another name, or protected it.
 pub(super) async fn retire(directory: &Path, replaced: Replaced) -> io::Result<()> {
     let Replaced { path, is_reusable } = replaced;
-    let has_one_name = || path.symlink_metadata().is_ok_and(|file| file.is_file() && file.nlink() == 1);
-    if is_reusable && has_one_name() && glommio::io::rename(&path, spare_path(directory)).await.is_ok() {
+    let is_ours = |file: Metadata| file.is_file() && file.nlink() == 1 && !file.permissions().readonly();
+    let is_spare = is_reusable && path.symlink_metadata().is_ok_and(is_ours);
+    if is_spare && glommio::io::rename(&path, spare_path(directory)).await.is_ok() {
         return Ok(());
     }
     Ok(glommio::io::remove(&path).await?)

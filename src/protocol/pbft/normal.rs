@@ -35,7 +35,7 @@ impl Pbft {
         let is_authentic = batch == Batch::default() || is_by_tags || self.is_authentic(&batch);
         if !is_authentic && !canary::on(Canary::ProposeUnchecked) {
             // Whoever sent it could make no other replica believe it: nothing is assigned to it, and nobody waits for it (B11).
-            self.requests.forged(now, batch.origin.node);
+            self.requests.forged(now, batch.origin.node, batch.origin.node);
             out.fault(batch.origin.node, FaultKind::BadSignature);
             return Err(RefusalKind::Void);
         }

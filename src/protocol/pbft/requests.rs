@@ -36,7 +36,7 @@ const SHARED_MAX: usize = 16;
 const SHARED_BYTES_MAX: usize = 256 << 10;
 
 /// Whoever passes on a batch that nobody has signed is not listened to for so long: a look at a signature costs more than to send a false
-/// one. A correct one may do it while keys change.
+/// one.
 const FORGER_PAUSE: Duration = Duration::from_millis(50);
 /// The pause doubles, up to this, for whoever does it again no longer than this after the last has ended.
 const FORGER_PAUSE_MAX: Duration = Duration::from_secs(2);
@@ -125,6 +125,8 @@ pub(super) struct Requests {
     pub refused_at: Option<Slot>,
     /// Who has passed on what nobody has signed, when, and for how long it is not listened to.
     forgers: BTreeMap<NodeId, (Instant, Duration)>,
+    /// Whose keys changed when this epoch began. A correct replica that is behind passes on what they signed before.
+    rekeyed: BTreeSet<NodeId>,
 }
 
 fn key(entry: &Entry) -> Assigned {
@@ -218,10 +220,11 @@ impl Requests {
     pub fn is_forger(&self, now: Instant, node: NodeId) -> bool {
         self.forgers.get(&node).is_some_and(|(at, pause)| now.since(*at) < *pause)
     }
-    /// It has passed on what nobody has signed.
-    pub fn forged(&mut self, now: Instant, node: NodeId) {
+    /// It has passed on what `origin` has not signed.
+    pub fn forged(&mut self, now: Instant, node: NodeId, origin: NodeId) {
         let lately = self.forgers.get(&node).filter(|(at, pause)| now.since(*at) < *pause + FORGER_PAUSE_MAX);
-        let pause = lately.map_or(FORGER_PAUSE, |(_, pause)| FORGER_PAUSE_MAX.min(2 * *pause));
+        let again = lately.filter(|_| !self.rekeyed.contains(&origin));
+        let pause = again.map_or(FORGER_PAUSE, |(_, pause)| FORGER_PAUSE_MAX.min(2 * *pause));
         self.forgers.insert(node, (now, pause));
     }
     /// What a state says that has taken effect, which was not executed here.
@@ -317,6 +320,7 @@ impl Requests {
     pub fn forget_nodes(&mut self, is_stale: impl Fn(NodeId) -> bool) {
         // What seemed forged may have been signed with the new ones.
         self.forgers.clear();
+        self.rekeyed = (0..=u8::MAX).map(NodeId).filter(|node| is_stale(*node)).collect();
         for (_, queue) in self.queues.iter_mut().filter(|(node, _)| is_stale(**node)) {
             queue.heard.clear();
             queue.bytes = 0;
@@ -485,7 +489,7 @@ impl Pbft {
         let is_authentic = if from == self.me { self.is_authentic(&batch) } else { self.is_signed(&batch) };
         if !is_authentic && !canary::on(Canary::ProposeUnchecked) {
             // Whoever passes it on should have looked; its origin may never have heard of it.
-            self.requests.forged(now, from);
+            self.requests.forged(now, from, batch.origin.node);
             out.fault(from, FaultKind::BadSignature);
             return;
         }
@@ -755,5 +759,18 @@ mod tests {
         let order =
             |last| requests.unassigned(9, NodeId(last)).iter().map(|b| b.origin.node.0).collect::<Vec<_>>();
         assert_eq!((order(0), order(1), order(3)), (vec![1, 2, 3, 1], vec![2, 3, 1, 1], vec![1, 2, 3, 1]));
+    }
+
+    #[test]
+    fn who_passes_on_what_a_former_key_has_signed_is_soon_listened_to_again() {
+        let (relay, rekeyed, other) = (NodeId(2), NodeId(3), NodeId(4));
+        let is_shut_out = [rekeyed, other].map(|origin| {
+            let (mut requests, at) =
+                (Requests::default(), |pauses| Instant::ZERO.after(FORGER_PAUSE * pauses));
+            requests.forget_nodes(|node| node == rekeyed);
+            (0..2).for_each(|pauses| requests.forged(at(pauses), relay, origin));
+            requests.is_forger(at(2), relay)
+        });
+        assert_eq!(is_shut_out, [false, true]);
     }
 }
