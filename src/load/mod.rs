@@ -25,6 +25,7 @@ pub mod place;
 pub mod proxy;
 pub mod wan;
 
+pub mod disk;
 pub mod machine;
 pub mod page;
 pub mod record;

@@ -1,6 +1,7 @@
 //! A whole bench: make a cluster or take endpoints, measure the machine, the load and the limit, and put the result together.
 
 use super::attack::{Attack, Group, liars_max};
+use super::disk::DiskWatch;
 use super::error::LoadError;
 use super::etcd;
 use super::generator::{self, KilledAt, Measured, Observer, Phase};
@@ -126,6 +127,7 @@ pub fn run(
         Some(native) => as_native(native)?,
         None => own_driver()?,
     };
+    let disk = under.place.as_ref().and_then(|place| DiskWatch::begin(place.path()));
     let mut load = |witness| {
         generator::generate(driver.as_mut(), plan, &under.endpoints, killed_at.clone(), &mut watch, witness)
     };
@@ -137,6 +139,7 @@ pub fn run(
         }
         None => load(None)?,
     };
+    let disk_standstills = disk.and_then(DiskWatch::end);
     // A native client ends before the nodes do.
     drop(driver);
     let usage = watch.usage();
@@ -144,7 +147,8 @@ pub fn run(
     let host = Host::look(under.place.as_ref().map(Place::path));
     drop(under);
     let round_trip = RoundTrip { before, after: machine::core_round_trip_ns() };
-    let report = Report { endured, ..options.report(&measured, &usage, bare, round_trip, host) };
+    let report =
+        Report { disk_standstills, endured, ..options.report(&measured, &usage, bare, round_trip, host) };
     Ok(Outcome { report, measured, started: usage.started })
 }
 
@@ -379,6 +383,7 @@ impl Options {
             memory_bytes_per_node: usage.memory.map(|(mean, _)| mean),
             memory_bytes_of_largest: usage.memory.map(|(_, largest)| largest),
             core_round_trip_ns,
+            disk_standstills: None,
             verified: None,
             endured: None,
             recovery_ms: measured.recovery.map(|time| time.as_secs_f64() * 1e3),
