@@ -292,24 +292,30 @@ fn a_node_of_sixteen_that_lies_in_many_ways_in_turn() {
 /// Who has lost its state comes back as another node: its old name stands for what it has said. It asks the liar first.
 #[test]
 fn a_node_without_its_state_is_not_poisoned() {
+    // Sixteen need a minute to forget so much.
+    [4, 7].into_iter().for_each(replace_the_last_beside_a_poisoner);
+}
+
+fn replace_the_last_beside_a_poisoner(nodes: usize) {
     // With this seed the lie is a flipped bit in every piece.
-    let cluster = start("poisoned", 4, &[1], &[Attack::PoisonedState], 7);
+    let cluster = start("poisoned", nodes, &[1], &[Attack::PoisonedState], 7);
     let mut siege = Siege::begin(cluster, &[1]);
     // Who has all values since the beginning gives these, and no state.
     let cached = Options::default().cache_entries_max as u64;
     for slot in [0, cached / 2, cached] {
         let has_forgotten = |node: usize| slot < counted(&siege.cluster, node, "quorate_log_floor_slot");
-        let all_have = || (1..=3).all(has_forgotten).then_some(());
+        let all_have = || (1..nodes).all(has_forgotten).then_some(());
         await_some(all_have, || format!("logs begin after slot {slot}"));
     }
     siege.cluster.signal(1, libc::SIGUSR1);
-    siege.cluster.kill(4);
-    siege.cluster.join(5);
-    let newcomer = siege.cluster.config_path(5).display().to_string();
-    let fault = siege.load.fault("poisoned-state by 1 of 4, told to a node that replaces another");
-    change(&siege.cluster, &["members", "replace", "--id", "4", "--member", &newcomer]);
-    siege.cluster.start_node(5);
-    let accused = || accuses(&siege.cluster, 5, 1, "PoisonedState").then_some(());
+    siege.cluster.kill(nodes);
+    siege.cluster.join(nodes + 1);
+    let newcomer = siege.cluster.config_path(nodes + 1).display().to_string();
+    let fault =
+        siege.load.fault(&format!("poisoned-state by 1 of {nodes}, told to a node that replaces another"));
+    change(&siege.cluster, &["members", "replace", "--id", &nodes.to_string(), "--member", &newcomer]);
+    siege.cluster.start_node(nodes + 1);
+    let accused = || accuses(&siege.cluster, nodes + 1, 1, "PoisonedState").then_some(());
     await_some(accused, || "the newcomer refuses a poisoned range".to_string());
     siege.cluster.await_all();
     fault.recovered(ENOUGH);
