@@ -50,6 +50,10 @@ impl Body {
     pub fn digest(&self) -> Digest {
         self.digest
     }
+    /// BLAKE3 of the bytes, also of none.
+    pub fn hash(&self) -> Digest {
+        if self.is_empty() { Digest::of(&[]) } else { self.digest }
+    }
     /// Number of bytes.
     pub fn len(&self) -> usize {
         self.bytes.len()

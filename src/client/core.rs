@@ -152,12 +152,9 @@ impl Pending {
         }
     }
     /// What `enough` replicas reply, once it is here.
-    fn agreed(&self, enough: usize) -> Option<Bytes> {
+    fn agreed(&self, enough: usize) -> Option<Body> {
         let digest = self.tally.agreed(enough)?;
-        if digest == Digest::of(&[]) {
-            return Some(Bytes::new());
-        }
-        self.replies.iter().find(|reply| reply.digest() == digest).map(|reply| reply.bytes().clone())
+        self.replies.iter().chain([&Body::EMPTY]).find(|reply| reply.hash() == digest).cloned()
     }
     /// Whether it was sent, and enough replies should have come.
     fn is_silent(&self, now: Instant, settings: &Settings) -> bool {
@@ -373,16 +370,16 @@ impl Core {
         };
         let Some(pending) = lane.open.get_mut(&reply.sequence) else { return };
         pending.hear(from, &reply);
-        if let Some(bytes) = pending.agreed(enough) {
+        if let Some(agreed) = pending.agreed(enough) {
             let pending = lane.open.remove(&reply.sequence).expect("it is there");
             if let Some(took) = pending.took(now) {
                 latency.sample(took);
             }
-            let digest = Digest::of(&bytes);
+            let digest = agreed.hash();
             self.counters.contradicted += (pending.tally.len() - pending.tally.count(digest)) as u64;
             self.counters.fast += u64::from(reply.lane == FAST_READS);
             self.rank(now, &pending, from, digest);
-            self.answer(now, &pending, bytes);
+            self.answer(now, &pending, agreed.bytes().clone());
             return;
         }
         if pending.tally.agreed(enough).is_some() {

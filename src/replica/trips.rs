@@ -51,6 +51,9 @@ impl Trips {
                     Slot::ZERO
                 }
             };
+            if slot <= before {
+                continue;
+            }
             let arrived = self.left.partition_point(|(left, _)| *left <= slot);
             if let Some((left, at)) = arrived.checked_sub(1).map(|newest| self.left[newest])
                 && before < left

@@ -40,6 +40,8 @@ struct Lane {
     boot: u64,
     /// Invariant: sequences rise; at most `WINDOW`; together at most `BYTES_MAX` bytes of replies.
     kept: VecDeque<(u64, Kept)>,
+    /// Of their replies.
+    bytes: usize,
 }
 
 /// The last replies to all native clients.
@@ -53,17 +55,24 @@ pub fn is_kept(origin: Origin) -> bool {
     limits::is_client(origin.node) && origin.lane < LANES_MAX
 }
 
-impl Lane {
+impl Kept {
     fn bytes(&self) -> usize {
-        self.kept.iter().filter_map(|(_, kept)| kept.replies.as_ref()).map(Bytes::len).sum()
+        self.replies.as_ref().map_or(0, Bytes::len)
+    }
+}
+
+impl Lane {
+    fn push(&mut self, sequence: u64, kept: Kept) {
+        self.bytes += kept.bytes();
+        self.kept.push_back((sequence, kept));
     }
     fn shrink(&mut self) {
         if WINDOW < self.kept.len() {
-            self.kept.pop_front();
+            self.bytes -= self.kept.pop_front().map_or(0, |(_, oldest)| oldest.bytes());
         }
-        while BYTES_MAX < self.bytes() {
-            let oldest = self.kept.iter_mut().find(|(_, kept)| kept.replies.is_some());
-            oldest.expect("there are bytes").1.replies = None;
+        while BYTES_MAX < self.bytes {
+            let oldest = self.kept.iter_mut().find_map(|(_, kept)| kept.replies.take());
+            self.bytes -= oldest.expect("there are bytes").len();
         }
     }
 }
@@ -74,11 +83,11 @@ impl LastReplies {
         assert!(is_kept(origin));
         let lane = self.lanes.entry((origin.node, origin.lane)).or_default();
         if lane.boot != origin.boot {
-            *lane = Lane { boot: origin.boot, kept: VecDeque::new() };
+            *lane = Lane { boot: origin.boot, ..Lane::default() };
         }
         assert!(lane.kept.back().is_none_or(|(last, _)| *last < sequence), "a batch takes effect once");
         let digest = Digest::of(replies);
-        lane.kept.push_back((sequence, Kept { digest, replies: Some(Bytes::copy_from_slice(replies)) }));
+        lane.push(sequence, Kept { digest, replies: Some(Bytes::copy_from_slice(replies)) });
         lane.shrink();
     }
     /// What was replied to that batch, if it is one of the last.
@@ -136,13 +145,13 @@ impl LastReplies {
                 return None;
             }
             for _ in 0..count {
-                let reply = reply(&mut bytes)?;
-                if lane.kept.back().is_some_and(|(last, _)| reply.0 <= *last) {
+                let (sequence, kept) = reply(&mut bytes)?;
+                if lane.kept.back().is_some_and(|(last, _)| sequence <= *last) {
                     return None;
                 }
-                lane.kept.push_back(reply);
+                lane.push(sequence, kept);
             }
-            if BYTES_MAX < lane.bytes() {
+            if BYTES_MAX < lane.bytes {
                 return None;
             }
             all.lanes.insert(place, lane);

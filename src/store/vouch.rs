@@ -47,8 +47,8 @@ struct Listener {
 /// A native client.
 #[derive(Default)]
 struct Guest {
-    /// Its last replies, by lane. Invariant: those of a lane are of one boot, and their sequences rise.
-    last: BTreeMap<u8, VecDeque<Reply>>,
+    /// Its last replies and the sum of their bytes, by lane. Invariant: those of a lane are of one boot, and their sequences rise.
+    last: BTreeMap<u8, (VecDeque<Reply>, usize)>,
     pending: VecDeque<Reply>,
     /// What was replied to it beside the log since then.
     asked_bytes: usize,
@@ -61,11 +61,14 @@ fn bytes(replies: &VecDeque<Reply>) -> usize {
 
 impl Guest {
     fn keep(&mut self, reply: &Reply) {
-        let kept = self.last.entry(reply.lane).or_default();
-        kept.retain(|earlier| earlier.boot == reply.boot);
-        while WINDOW <= kept.len() || LANE_BYTES_MAX < bytes(kept) {
+        let (kept, bytes) = self.last.entry(reply.lane).or_default();
+        while let Some(oldest) = kept.front()
+            && (oldest.boot != reply.boot || WINDOW <= kept.len() || LANE_BYTES_MAX < *bytes)
+        {
+            *bytes -= oldest.body.len();
             kept.pop_front();
         }
+        *bytes += reply.body.len();
         kept.push_back(reply.clone());
     }
     fn tell(&mut self, reply: Reply) {
@@ -146,7 +149,7 @@ impl Vouching {
         let (epoch, is_mine) = (self.epoch, self.is_mine(lane, sequence));
         if let Some(guest) = self.guest(origin.node) {
             let body = Body::new(replies);
-            let digest = Digest::of(body.bytes());
+            let digest = body.hash();
             let mut reply = Reply { boot, lane, sequence, leader, epoch, digest, body };
             if is_kept(origin) {
                 guest.keep(&reply);
@@ -190,7 +193,7 @@ impl Vouching {
         let (leader, epoch) = (NodeId(self.leader.get() as u8), self.epoch);
         let Some(guest) = self.guest(origin.node) else { return };
         let Origin { boot, lane, .. } = origin;
-        let last = guest.last.get(&lane).into_iter().flatten();
+        let last = guest.last.get(&lane).into_iter().flat_map(|(kept, _)| kept);
         let found = last.rev().find(|reply| (reply.boot, reply.sequence) == (boot, sequence)).cloned();
         let of_state = |kept: &Kept| {
             let body = Body::new(kept.replies.clone().unwrap_or_default());

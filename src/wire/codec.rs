@@ -298,9 +298,13 @@ pub(super) fn take_entries(
     }
     let mut entries = Vec::with_capacity(count as usize);
     for _ in 0..count {
-        let head: EntryHead = take(bytes)?;
-        let body = commands_of(head.has_body(), bodies)?;
-        entries.push(head.entry(body)?);
+        entries.push(take_entry(bytes, bodies)?);
     }
     Ok(entries)
+}
+
+pub(super) fn take_entry(bytes: &mut &[u8], bodies: &mut dyn Bodies) -> Result<Entry, CodecError> {
+    let head: EntryHead = take(bytes)?;
+    let body = commands_of(head.has_body(), bodies)?;
+    head.entry(body)
 }

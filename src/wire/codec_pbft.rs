@@ -4,12 +4,11 @@ use super::codec::{
     self, Bodies, CodecError, EntryHead, Heads, OWN_HEAD_MAX, body_of, put, take, take_entries,
 };
 use super::codec_forward::{BatchHead, put_batch};
-use super::pbft::{Ballot, Change, Charter, Collected, Message, NewView, Proposal, Succession, Vote};
+use super::pbft::{Ballot, Change, Charter, Collected, Message, NewView, Proposal, Status, Succession, Vote};
 use super::pbft_ballot::{authenticator_bytes, put_authenticator, take_authenticator};
 use super::{Batch, Entry};
 use crate::base::{Body, Digest, NodeSet, Slot, Stamp, View};
 use crate::crypto::Signature;
-use crate::wire::pbft::Status;
 use rkyv::{Archive, Deserialize, Serialize};
 use std::ops::RangeInclusive;
 
@@ -157,7 +156,30 @@ fn take_list<T>(
     if bytes.len() < needed {
         return Err(CodecError::Truncated { needed, left: bytes.len() });
     }
-    (0..count).map(|_| one(bytes)).collect()
+    let mut list = Vec::with_capacity(count);
+    for _ in 0..count {
+        list.push(one(bytes)?);
+    }
+    Ok(list)
+}
+
+/// Entries, then their signatures, then their tags.
+fn take_proposals(
+    count: u32,
+    bytes: &mut &[u8],
+    bodies: &mut dyn Bodies,
+) -> Result<Vec<Proposal>, CodecError> {
+    let mut proposals = take_list(count as usize, ENTRY + SIGNATURE + TAGGED, bytes, |bytes| {
+        Ok(Proposal { entry: codec::take_entry(bytes, bodies)?, ..Proposal::default() })
+    })?;
+    for proposal in &mut proposals {
+        proposal.signature = take_signature(bytes)?;
+    }
+    for proposal in &mut proposals {
+        let TaggedHead { nodes, awaited } = take(bytes)?;
+        (proposal.macs, proposal.awaited) = (take_authenticator(NodeSet(nodes), bytes)?, NodeSet(awaited));
+    }
+    Ok(proposals)
 }
 
 /// Appends the whole message and says its kind.
@@ -283,14 +305,7 @@ pub(super) fn decode(
         PRE_PREPARE => {
             let ViewHead { view } = take(bytes)?;
             let signature = take_signature(bytes)?;
-            let entries = take_entries(count, bytes, bodies)?;
-            let signatures = take_list(count as usize, SIGNATURE, bytes, take_signature)?;
-            let tagged = take_list(count as usize, TAGGED, bytes, |bytes| {
-                let TaggedHead { nodes, awaited } = take(bytes)?;
-                Ok((take_authenticator(NodeSet(nodes), bytes)?, NodeSet(awaited)))
-            })?;
-            let one = |((entry, signature), (macs, awaited))| Proposal { entry, signature, macs, awaited };
-            let proposals = entries.into_iter().zip(signatures).zip(tagged).map(one).collect();
+            let proposals = take_proposals(count, bytes, bodies)?;
             Ok(Message::PrePrepare { view: View(view), proposals, signature })
         }
         PREPARE | COMMIT => {

@@ -2,7 +2,8 @@
 //! way outlives the view.
 
 use crate::pbft::stories::{everybody, options};
-use quorate::base::{NodeId, Slot, View};
+use quorate::base::{NodeId, Slot, Stamp, View};
+use quorate::protocol::Input;
 use quorate::protocol::pbft::{LEISURE, Options};
 use quorate::sim::table::{Letter, Table};
 use quorate::wire::Batch;
@@ -97,6 +98,29 @@ fn who_is_awaited_decides_at_once_and_the_others_a_moment_later() {
     }
     table.pass_for(LEISURE, everybody);
     assert_eq!((executed(&table, 0..NODES), fast(&table)), (vec![3; NODES], vec![3; NODES]));
+}
+
+#[test]
+fn all_backups_tell_the_others_with_the_same_slot() {
+    let mut table = calm_table();
+    for (sequence, stamp, told) in [(1, 2, 0), (2, 3, 0), (3, 4, 3), (4, 7, 3), (5, 8, 5)] {
+        table.seats[0].step(table.now, Input::Clock { clock: Stamp(stamp) });
+        ask_of(&mut table, &[1, 2], sequence, |_, letter| Some(letter));
+        assert_eq!(executed(&table, 0..NODES), [sequence, sequence, told, told]);
+    }
+}
+
+#[test]
+fn nobody_replies_to_what_its_origin_has_its_answer_to() {
+    let mut table = calm_table();
+    for sequence in 1..=2 {
+        ask_of(&mut table, &[2, 3], sequence, |_, letter| Some(letter));
+    }
+    table.pass_for(LEISURE, everybody);
+    for seat in &table.seats {
+        let answered: Vec<bool> = seat.history.iter().map(|entry| seat.core.is_answered(entry)).collect();
+        assert_eq!(answered, [true, false], "node {}", seat.id());
+    }
 }
 
 /// What one client waits for must not delay what another one does.

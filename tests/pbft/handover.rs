@@ -1,8 +1,10 @@
 //! A primary that goes down in order: the others need no time-out to go on without it.
 
 use super::clients::{CLIENT, Group, LONG, REPLICAS, batch, key};
+use super::stories::options;
 use quorate::base::{GROUP_ONE, Instant, NodeId, View};
 use quorate::protocol::{Input, Room};
+use quorate::sim::table::Table;
 use quorate::wire::pbft::{Change, Message};
 
 fn views(group: &Group) -> Vec<(View, bool)> {
@@ -126,4 +128,15 @@ fn where_no_disk_has_room_views_do_not_chase_each_other() {
     group.cores[primary].set_room(Room::None);
     group.run();
     assert_eq!(views(&group), [(before.next(), true); 4]);
+}
+
+#[test]
+fn a_primary_does_not_wait_for_an_heir_when_all_have_gone() {
+    let mut table = Table::of(4, &options());
+    let (timeout, nobody) = (options().request_timeout, |_, _| false);
+    table.seats[0].step(table.now, Input::Drain);
+    table.pass_for(timeout / 2, nobody);
+    assert!(!table.seats[0].core.is_drained(), "they may yet come");
+    table.pass_for(timeout + options().status_every, nobody);
+    assert!(table.seats[0].core.is_drained());
 }

@@ -31,10 +31,10 @@ enum Asked {
 impl Pbft {
     /// Whether something waits to be executed.
     pub(super) fn stands(&self) -> bool {
-        let behind = self.executed < self.peers.vouched_executed(self.quorum.weak());
+        let ahead = || self.peers.words().filter(|(_, word)| self.executed < word.executed).count();
         let unfinished = || self.slots.above(self.executed).next().is_some();
         let waits = self.requests.len() != 0 || self.boundary().is_some();
-        !self.active || behind || waits || unfinished()
+        !self.active || waits || unfinished() || self.quorum.weak() <= ahead()
     }
 
     /// Whether a correct replica commits what is next, and the primary has assigned nothing there for this one. While it leaves out `f` of
@@ -335,7 +335,7 @@ impl Pbft {
         }
         let view = self.view;
         // Those of this burst go to all anyway, after their records; these wait for everything written so far.
-        for message in self.pre_prepares(proposals, self.options.sign_pre_prepares) {
+        for message in self.pre_prepares(proposals.into_iter(), self.options.sign_pre_prepares) {
             self.say(Target::One(to), message, out);
         }
         if !prepares.is_empty() {

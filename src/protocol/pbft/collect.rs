@@ -239,9 +239,8 @@ impl Pbft {
     ) {
         self.collecting.agreed.clear();
         self.count_votes(now, from, phase, view, votes, out);
-        let agreed = std::mem::take(&mut self.collecting.agreed);
         if self.collects_votes() && !self.is_primary() && !self.collecting.wants_directly() {
-            self.collecting.owed.extend(agreed.into_iter().map(|key| (key, now)));
+            self.collecting.owed.extend(self.collecting.agreed.drain(..).map(|key| (key, now)));
         }
     }
 

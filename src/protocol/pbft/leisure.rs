@@ -11,17 +11,20 @@
 
 use super::slots::Place;
 use super::{Pbft, Vote};
-use crate::base::{Instant, NodeId, NodeSet, Origin};
+use crate::base::{Instant, NodeId, NodeSet, Origin, Slot};
 use crate::protocol::{Outbox, Target};
 use crate::wire::Entry;
 use crate::wire::pbft::{Collected, Message, Phase};
 use std::time::Duration;
 
-/// For so long at most somebody is not told of a vote: about ten lone commands take that. One who is waited for and does not reply keeps its
+/// For so long at most somebody is not told of a vote: about twenty lone commands take that. One who is waited for and does not reply keeps its
 /// client waiting for so long, once or twice.
 pub const LEISURE: Duration = Duration::from_millis(6);
 /// Nor of more votes than these.
-const VOTES_MAX: usize = 16;
+const VOTES_MAX: usize = 32;
+/// Everybody is told with the first vote in each span of so many milliseconds of the primary's stamps. So all backups choose the same slot,
+/// whose receivers wake once for them, and no time-out has to wake anybody.
+const BEAT_MS: u64 = 4;
 
 /// What some have not been told of.
 #[derive(Clone, Debug, Default)]
@@ -32,6 +35,8 @@ pub(super) struct Leisure {
     /// While collector: that all have voted, and for whom.
     untold: Vec<(NodeId, Collected)>,
     since: Instant,
+    /// No commit was heard of a later slot: that spares looking for one after each burst.
+    pub committed: Slot,
     /// Origin and floor of the newest batch whose signature or tag held here. To be accepted is not enough: what can have no effect is, whoever
     /// has made it up (`tags`).
     pub floor: (Origin, u64),
@@ -70,9 +75,10 @@ impl Place {
 }
 
 impl Pbft {
-    /// Says that these assignments are accepted here: now to those who have to know, to the others when it is time.
-    pub(super) fn say_accepted(&mut self, now: Instant, votes: &[Vote], out: &mut Outbox) {
-        if votes.is_empty() && self.leisure.votes.is_empty() {
+    /// Says what was accepted here in this burst: now to those who have to know, to the others when it is time.
+    pub(super) fn say_accepted(&mut self, now: Instant, out: &mut Outbox) {
+        let (votes, missed) = (&self.speech.prepares, &self.leisure.votes);
+        if votes.is_empty() && missed.is_empty() {
             return;
         }
         let (view, all) = (self.view, self.others().collect());
@@ -80,20 +86,21 @@ impl Pbft {
         if votes.is_empty() && to != all {
             return;
         }
-        let Leisure { told, since, .. } = self.leisure;
-        let mut missed = std::mem::take(&mut self.leisure.votes);
-        for node in to.iter().filter(|node| !missed.is_empty() && !told.contains(*node)) {
+        for node in to.iter().filter(|node| !missed.is_empty() && !self.leisure.told.contains(*node)) {
             self.say(Target::One(node), Message::Prepare { view, votes: missed.clone() }, out);
         }
         if to == all {
+            self.leisure.votes.clear();
             return self.vote(Phase::Prepare, votes, out);
         }
         for node in to.iter() {
-            self.say(Target::One(node), Message::Prepare { view, votes: votes.to_vec() }, out);
+            self.say(Target::One(node), Message::Prepare { view, votes: votes.clone() }, out);
         }
-        let since = if missed.is_empty() { now } else { since };
-        missed.extend(votes);
-        (self.leisure.votes, self.leisure.told, self.leisure.since) = (missed, to, since);
+        if missed.is_empty() {
+            self.leisure.since = now;
+        }
+        self.leisure.told = to;
+        self.leisure.votes.extend(votes);
     }
 
     /// Whether its origin has said, with a later batch, that it has its answer to this one.
@@ -104,11 +111,10 @@ impl Pbft {
 
     /// Whether everybody is told of everything now, with these votes or without any.
     fn ends_leisure(&self, now: Instant, votes: &[Vote]) -> bool {
-        let Leisure { votes: missed, since, .. } = &self.leisure;
-        // With the next vote early enough: a time-out would wake this replica for nothing else.
-        let gathers_for = if votes.is_empty() { LEISURE } else { LEISURE / 2 };
-        let is_over = !missed.is_empty() && gathers_for <= now.since(*since);
-        is_over
+        let missed = &self.leisure.votes;
+        let spans_beats = |(first, last)| self.beat_of(first) != self.beat_of(last);
+        self.leisure.deadline().is_some_and(|at| at <= now)
+            || missed.first().zip(votes.last()).is_some_and(spans_beats)
             || VOTES_MAX < missed.len() + votes.len()
             || !self.speech.commits.is_empty()
             || self.collects_votes()
@@ -116,7 +122,11 @@ impl Pbft {
             || missed.iter().any(|vote| self.is_being_committed(vote))
     }
     fn is_being_committed(&self, vote: &Vote) -> bool {
-        self.slots.get(vote.slot).is_some_and(|place| place.commits.count(vote.digest) != 0)
+        let has_commit = |place: &Place| place.commits.count(vote.digest) != 0;
+        vote.slot <= self.leisure.committed && self.slots.get(vote.slot).is_some_and(has_commit)
+    }
+    fn beat_of(&self, vote: &Vote) -> Option<u64> {
+        Some(self.slots.get(vote.slot)?.value(vote.digest)?.entry.stamp.0 / BEAT_MS)
     }
 
     /// Who has to know at once of what this collector passes on: everybody, unless that is the decision of the only slot that was under way.

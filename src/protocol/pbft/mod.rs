@@ -4,7 +4,7 @@
 //! [`Pbft`] is one replica of one group. It is told facts and writes what it wants into an outbox; it never waits, never fails,
 //! never reads a clock. One file a concern:
 //!
-//! - `quorum`: how many must agree. `slots`: the window of slots under agreement.
+//! - `quorum`: how many must agree. `slots`: the window of slots under agreement, `by_slot`: how one is found.
 //! - `normal`: pre-prepare, prepare, commit, execution (4.3). `speak`: when what it has to say is said, and what it has to write written.
 //!   `deliver`: what is executed, on its way to the store.
 //! - `fast`: a value that all have accepted needs no commits. `leisure`: who need not know that at once. `collect`: votes by way of the
@@ -25,6 +25,7 @@
 //! are counted when they are durable. So a replica that crashes and returns is a slow one, not a liar, and all of them may lose power
 //! at once. (As published, PBFT keeps this in memory.)
 
+mod by_slot;
 mod catch_up;
 mod checked;
 mod checkpoint;
@@ -176,7 +177,9 @@ pub struct Pbft {
     pub(super) checks: Vec<Check>,
     /// The wall clock, as last told.
     clock: Stamp,
-    draining: bool,
+    /// Since when this replica is going down in order, and whether it has waited long enough for a view that no quorum comes to.
+    draining: Option<Instant>,
+    is_deserted: bool,
     /// What the own log has room for, and when the own view was left for want of it last.
     room: Room,
     passed_on_at: Option<Instant>,
@@ -220,7 +223,7 @@ impl Protocol for Pbft {
             Input::Wanted { slot, ranges } => self.wanted(now, slot, ranges, out),
             Input::Poisoned { slot } => self.poisoned(now, slot, out),
             Input::Lost { peer } => self.lost(now, peer, out),
-            Input::Drain => self.draining = true,
+            Input::Drain => self.draining = self.draining.or(Some(now)),
             Input::Transfer { to } => self.hand_over(now, to, out),
             Input::Timeout => self.timeout(now, out),
         }
@@ -403,6 +406,7 @@ impl Pbft {
         }
         if self.peers.status_at() <= now {
             self.judge_view(now);
+            self.look_for_heir(now);
             self.suspect_tags(now);
             self.look_at_signatures(now, out);
             self.say_status(now, out);

@@ -112,10 +112,10 @@ impl Pbft {
 
     /// Whether what this primary has assigned takes so long that its view may be left for it.
     pub(super) fn see_own_pace(&mut self, now: Instant) {
-        let oldest = self.slots.above(self.executed).find(|(_, place)| place.accepted);
+        let oldest = || self.slots.above(self.executed).find(|(_, place)| place.accepted);
         let patience = self.changing.patience.span() / 4;
         self.is_slow =
-            self.is_primary() && oldest.is_some_and(|(_, place)| patience <= now.since(place.since));
+            self.is_primary() && oldest().is_some_and(|(_, place)| patience <= now.since(place.since));
     }
 
     /// Whether its origin signed it. The own batches need no check.
@@ -125,12 +125,16 @@ impl Pbft {
 
     /// Assigns slots to those who wait, one each in turn, and writes that.
     pub(super) fn pump(&mut self, now: Instant, out: &mut Outbox) {
+        if self.schedule.len() == 0 {
+            return;
+        }
         let newest_max = self.newest_max();
         while let Some(proposal) = self.next_proposal(newest_max) {
             let vote = Vote { slot: proposal.entry.slot, digest: pbft::digest(&proposal.entry) };
             let is_tagged = pbft::batch_of(&proposal).is_some_and(|batch| self.is_by_tags(&batch));
             let place = self.slots.at(vote.slot);
             (place.assigned, place.tagged) = (Some(vote.digest), is_tagged);
+            self.leisure.floor = (proposal.entry.origin, proposal.entry.floor);
             self.accept(now, vote, Some(proposal.clone()), out);
             self.speech.fresh.push(proposal);
             if self.signs_later() {
@@ -140,10 +144,15 @@ impl Pbft {
     }
 
     /// Assignments of this view, in as many messages as their bytes ask for, signed or not.
-    pub(super) fn pre_prepares(&self, proposals: Vec<Proposal>, is_signed: bool) -> Vec<Message> {
-        let (mut rest, mut messages) = (proposals.into_iter().peekable(), Vec::new());
-        while rest.peek().is_some() {
-            let (mut some, mut bytes) = (Vec::new(), 0);
+    pub(super) fn pre_prepares(
+        &self,
+        proposals: impl ExactSizeIterator<Item = Proposal>,
+        is_signed: bool,
+    ) -> impl Iterator<Item = Message> {
+        let mut rest = proposals.peekable();
+        std::iter::from_fn(move || {
+            rest.peek()?;
+            let (mut some, mut bytes) = (Vec::with_capacity(rest.len().min(self.options.proposals_max)), 0);
             while let Some(proposal) = rest.next_if(|p| {
                 some.is_empty()
                     || (some.len() < self.options.proposals_max
@@ -157,9 +166,8 @@ impl Pbft {
                 true => self.keys.sign(&pbft::signed_proposals(self.group, self.view, &votes())),
                 false => Signature::NONE,
             };
-            messages.push(Message::PrePrepare { view: self.view, proposals: some, signature });
-        }
-        messages
+            Some(Message::PrePrepare { view: self.view, proposals: some, signature })
+        })
     }
 
     /// "A backup accepts the pre-prepare message provided ..." (4.3).
@@ -422,6 +430,7 @@ impl Pbft {
             }
         }
         if phase == Phase::Commit {
+            self.leisure.committed = self.leisure.committed.max(vote.slot);
             self.commit_too(now, vote, out);
             return self.check_committed(now, vote.slot, out);
         }

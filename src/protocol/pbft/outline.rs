@@ -20,7 +20,7 @@ impl Pbft {
         );
         (self.epochs.number, self.boundary()).hash(to);
         (self.view, self.active, self.executed, self.stamp, self.clock).hash(to);
-        (self.assigned, self.assigned_stamp, self.draining, self.unspoken.len()).hash(to);
+        (self.assigned, self.assigned_stamp, self.draining.is_some(), self.unspoken.len()).hash(to);
         self.schedule.iter().for_each(|batch| (batch.origin, batch.sequence, batch.floor).hash(to));
         self.past.from(Slot::ZERO).for_each(|(_, digest, _)| digest.hash(to));
         (self.slots.low(), self.slots.base(), self.slots.count(), self.bound).hash(to);

@@ -4,7 +4,6 @@
 //! once: an answer must not cost a correct replica more than the question costs a liar. Whoever does lack it asks others in turn meanwhile.
 
 use crate::base::{Instant, Latency, NodeId, NodeSet, Slot, View};
-use crate::config::limits::NODES_MAX;
 use crate::wire::pbft::{Status, Vote};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -265,12 +264,7 @@ impl Peers {
         self.vouched(weak, |word| word.executed)
     }
     fn vouched(&self, weak: usize, of: impl Fn(&Word) -> Slot) -> Slot {
-        // Asked before every sleep, so it allocates nothing.
-        let (mut said, mut count) = ([Slot::ZERO; NODES_MAX], 0);
-        for (place, word) in said.iter_mut().zip(self.words.values()) {
-            (*place, count) = (of(word), count + 1);
-        }
-        let said = &mut said[..count];
+        let mut said: Vec<Slot> = self.words.values().map(of).collect();
         said.sort_unstable_by(|a, b| b.cmp(a));
         said.get(weak - 1).copied().unwrap_or(Slot::ZERO)
     }

@@ -321,7 +321,7 @@ impl Requests {
         // What seemed forged may have been signed with the new ones.
         self.forgers.clear();
         self.rekeyed = (0..=u8::MAX).map(NodeId).filter(|node| is_stale(*node)).collect();
-        for (_, queue) in self.queues.iter_mut().filter(|(node, _)| is_stale(**node)) {
+        for (_, queue) in self.queues.iter_mut().filter(|(node, _)| self.rekeyed.contains(node)) {
             queue.heard.clear();
             queue.bytes = 0;
         }

@@ -1,10 +1,11 @@
 //! The window of slots under agreement: what is said of each in the present view, and what earlier views left behind.
 
+use super::by_slot::BySlot;
 use super::collect::Kept;
 use crate::base::canary::{self, Canary};
 use crate::base::{Body, Digest, Instant, NodeId, NodeSet, Slot, View};
 use crate::wire::pbft::{Accepted, NULL, Phase, Prepared, Proposal, Vote};
-use std::collections::BTreeMap;
+use smallvec::SmallVec;
 use std::hash::{Hash, Hasher};
 
 /// Most values that are kept of one slot, and most elements of its Q. Dropping the oldest of Q costs liveness in a run in which more
@@ -14,11 +15,14 @@ pub(crate) const VALUES_MAX: usize = 8;
 /// A backup may hold so many times the bytes that a primary has under way, for it may be behind in executing them.
 pub(crate) const OPEN_OF_BACKUP: usize = 2;
 
+/// One, unless somebody lies or a view has ended: that one takes no memory of its own.
+type Few<T> = SmallVec<[T; 1]>;
+
 /// Who has said what about one slot in one phase. Only the first word of each counts.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Tally {
     voters: NodeSet,
-    votes: Vec<(Digest, NodeSet)>,
+    votes: Few<(Digest, NodeSet)>,
     /// Words that were counted twice: a canary's.
     repeated: usize,
 }
@@ -113,13 +117,13 @@ pub struct Place {
     /// It is written that it is decided.
     pub noted: bool,
     /// Values that are known, with their origins' signatures where those are known.
-    pub values: Vec<(Digest, Proposal)>,
+    pub values: Few<(Digest, Proposal)>,
     /// Digests of values that are on the own disk.
-    pub stored: Vec<Digest>,
+    pub stored: Few<Digest>,
     /// What prepared here last, and in which view: this slot's element of P.
     pub p: Option<(Digest, View)>,
     /// What was accepted here, each with the last view: this slot's elements of Q.
-    pub q: Vec<(Digest, View)>,
+    pub q: Few<(Digest, View)>,
     /// While primary: votes that were given to this replica to pass on, with their tags.
     pub ballots: Vec<Kept>,
     /// The primary's signed words that assigned it (`evidence`).
@@ -248,7 +252,7 @@ pub struct Slots {
     pub fence: Option<Slot>,
     /// Invariant: above the executed slot or `low`, whichever is lower, and at most three windows of them above `base`: two for what others
     /// call decided, one for a view that is about to begin above it.
-    places: BTreeMap<Slot, Place>,
+    places: BySlot<Place>,
     /// Of the bodies of their values.
     bytes: usize,
 }
@@ -256,7 +260,7 @@ pub struct Slots {
 impl Slots {
     /// No place yet.
     pub fn new(low: Slot, window: u64) -> Slots {
-        Slots { low, base: low, window, fence: None, places: BTreeMap::new(), bytes: 0 }
+        Slots { low, base: low, window, fence: None, places: BySlot::default(), bytes: 0 }
     }
     /// The low water mark (h).
     pub fn low(&self) -> Slot {
@@ -281,7 +285,7 @@ impl Slots {
     /// Other members, other quorums: who said what is decided is to say it again. What `f + 1` of the last epoch had to say, fewer may have
     /// to in this one, and liars who have left must not be among them.
     pub fn forget_voices(&mut self) {
-        self.places.values_mut().for_each(|place| place.decided = Tally::default());
+        self.places.iter_mut().for_each(|(_, place)| place.decided = Tally::default());
     }
     /// Whether the slot belongs to this epoch or an earlier one, as far as is known.
     pub fn is_before(&self, slot: Slot) -> bool {
@@ -289,26 +293,26 @@ impl Slots {
     }
     /// The place, if anything is known of it.
     pub fn get(&self, slot: Slot) -> Option<&Place> {
-        self.places.get(&slot)
+        self.places.get(slot)
     }
     /// See `get`.
     pub fn get_mut(&mut self, slot: Slot) -> Option<&mut Place> {
-        self.places.get_mut(&slot)
+        self.places.get_mut(slot)
     }
     /// The place, made if need be. The caller has looked whether it may be there.
     pub fn at(&mut self, slot: Slot) -> &mut Place {
-        self.places.entry(slot).or_default()
+        self.places.at(slot)
     }
     /// Keeps a value at its slot, as `Place::keep` does.
     pub fn keep(&mut self, vote: Vote, proposal: Proposal, wanted: bool) {
-        let place = self.places.entry(vote.slot).or_default();
+        let place = self.places.at(vote.slot);
         let before = place.bytes();
         place.keep(vote.digest, proposal, wanted);
         self.bytes = self.bytes + place.bytes() - before;
     }
     /// The state at this slot is known here. What its values were `Past` remembers for a while, and then the log.
     pub fn pass(&mut self, slot: Slot) {
-        if let Some(place) = self.places.get_mut(&slot) {
+        if let Some(place) = self.places.get_mut(slot) {
             let before = place.bytes();
             place.pass();
             self.bytes = self.bytes + place.bytes() - before;
@@ -316,8 +320,8 @@ impl Slots {
     }
     /// The same of all slots up to this one.
     pub fn pass_all(&mut self, upto: Slot) {
-        self.places.range_mut(..=upto).for_each(|(_, place)| place.pass());
-        self.bytes = self.places.values().map(Place::bytes).sum();
+        self.places.iter_mut().take_while(|(slot, _)| *slot <= upto).for_each(|(_, place)| place.pass());
+        self.bytes = self.sum(Place::bytes);
     }
     /// Bytes of the bodies that are here.
     pub fn bytes(&self) -> usize {
@@ -325,11 +329,11 @@ impl Slots {
     }
     /// All of them, rising.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = (Slot, &Place)> {
-        self.places.iter().map(|(slot, place)| (*slot, place))
+        self.places.from(Slot::ZERO)
     }
     /// Those above `slot`.
     pub fn above(&self, slot: Slot) -> impl Iterator<Item = (Slot, &Place)> {
-        self.places.range(slot.next()..).map(|(slot, place)| (*slot, place))
+        self.places.from(slot.next())
     }
     /// How many there are.
     pub fn count(&self) -> usize {
@@ -337,7 +341,10 @@ impl Slots {
     }
     /// Bytes of values that are here because somebody showed them, and that nothing asks for yet.
     pub fn shown_bytes(&self) -> usize {
-        self.places.values().map(Place::shown_bytes).sum()
+        self.sum(Place::shown_bytes)
+    }
+    fn sum(&self, of: fn(&Place) -> usize) -> usize {
+        self.iter().map(|(_, place)| of(place)).sum()
     }
     /// Raises the low water mark.
     pub fn raise(&mut self, low: Slot) {
@@ -359,19 +366,19 @@ impl Slots {
         if near < base {
             // What was said within the water marks a view-change still has to tell.
             let stays = |slot: Slot| slot <= near || (low < slot && slot <= high) || base < slot;
-            self.places.retain(|slot, _| stays(*slot));
-            self.bytes = self.places.values().map(Place::bytes).sum();
+            self.places.retain(stays);
+            self.bytes = self.sum(Place::bytes);
         }
     }
     /// Drops what lies at and below `slot`: mostly nothing, and that must cost nothing, for it is asked after every batch.
     pub fn forget(&mut self, slot: Slot) {
-        while self.places.first_key_value().is_some_and(|(first, _)| *first <= slot) {
-            self.bytes -= self.places.pop_first().map_or(0, |(_, place)| place.bytes());
+        while let Some(place) = self.places.pop_upto(slot) {
+            self.bytes -= place.bytes();
         }
     }
     /// Another view begins.
     pub fn leave_view(&mut self) {
-        self.places.values_mut().for_each(Place::leave_view);
+        self.places.iter_mut().for_each(|(_, place)| place.leave_view());
     }
     /// P: what prepared above `stable` (TOCS 2002, 4.5).
     pub fn prepared(&self, stable: Slot) -> Vec<Prepared> {
@@ -395,13 +402,13 @@ impl Slots {
     }
     /// Panics when an invariant does not hold.
     pub fn check(&self, executed: Slot) {
-        let first = self.places.keys().next().copied();
+        let first = self.iter().next().map(|(slot, _)| slot);
         assert!(first.is_none_or(|first| self.low.min(executed) < first));
         assert!(self.low <= self.base);
-        assert_eq!(self.bytes, self.places.values().map(Place::bytes).sum::<usize>());
+        assert_eq!(self.bytes, self.sum(Place::bytes));
         let within = self.above(self.base).count() as u64;
         assert!(canary::on(Canary::NoWaterMarks) || within <= 3 * self.window);
-        for place in self.places.values() {
+        for (_, place) in self.iter() {
             assert!(!place.prepared || place.accepted);
             assert!(!place.accepted || place.assigned.is_some_and(|d| place.knows(d)));
             assert!(!place.doubted || (place.tagged && !place.accepted));

@@ -61,16 +61,21 @@ impl Pbft {
 
     /// Ends the burst: its assignments and votes, one message a kind.
     pub(super) fn speak(&mut self, now: Instant, out: &mut Outbox) {
-        let fresh = std::mem::take(&mut self.speech.fresh);
-        self.tell_untold(now, !fresh.is_empty(), out);
-        for message in self.pre_prepares(fresh, self.signs_at_once()) {
-            self.say(Target::Others, message, out);
+        self.tell_untold(now, !self.speech.fresh.is_empty(), out);
+        if !self.speech.fresh.is_empty() {
+            let mut fresh = std::mem::take(&mut self.speech.fresh);
+            for message in self.pre_prepares(fresh.drain(..), self.signs_at_once()) {
+                self.say(Target::Others, message, out);
+            }
+            self.speech.fresh = fresh;
         }
         self.sign_assigned(now, out);
-        let prepares = std::mem::take(&mut self.speech.prepares);
-        self.say_accepted(now, &prepares, out);
-        let commits = std::mem::take(&mut self.speech.commits);
-        self.vote(Phase::Commit, &commits, out);
+        self.say_accepted(now, out);
+        if !self.speech.commits.is_empty() {
+            self.vote(Phase::Commit, &self.speech.commits, out);
+        }
+        self.speech.prepares.clear();
+        self.speech.commits.clear();
         self.pass_on(now, out);
         if self.late_at().is_some_and(|at| at <= now) {
             self.write_late(out);

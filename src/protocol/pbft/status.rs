@@ -11,7 +11,7 @@ use crate::wire::pbft::{NewView, Vote, signed_batch};
 impl Pbft {
     /// Whether this replica assigns slots, and takes new batches.
     pub fn is_leader(&self) -> bool {
-        self.is_primary() && !self.draining
+        self.is_primary() && self.draining.is_none()
     }
     /// To whom batches go. While the own view is being changed, the primary of the view that others are in: this replica may be the
     /// only one that lost patience. If that is this replica itself, somebody else must hear of the batches, to lose patience as well.
@@ -20,7 +20,7 @@ impl Pbft {
             return None;
         }
         if self.active {
-            return Some(self.primary()).filter(|primary| *primary != self.me || !self.draining);
+            return Some(self.primary()).filter(|primary| *primary != self.me || self.draining.is_none());
         }
         let view = self.peers.vouched_view(self.quorum.weak())?;
         [view, self.view, self.view.next()]
@@ -82,10 +82,10 @@ impl Pbft {
     pub fn is_transferring(&self) -> bool {
         self.transfer.is_coming()
     }
-    /// Whether somebody else leads after `Input::Drain`.
+    /// Whether somebody else leads after `Input::Drain`, or nobody is left to.
     pub fn is_drained(&self) -> bool {
         let is_led = (self.active && !self.is_primary()) || !self.is_member();
-        self.draining && (is_led || self.members.len() == 1)
+        self.draining.is_some() && (is_led || self.is_deserted || self.members.len() == 1)
     }
     /// What the own log has room for.
     pub fn set_room(&mut self, room: Room) {

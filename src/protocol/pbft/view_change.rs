@@ -180,10 +180,16 @@ impl Pbft {
         let pause = self.options.request_timeout_max;
         let passes_on =
             self.room != Room::Enough && self.passed_on_at.is_none_or(|at| pause <= now.since(at));
-        if (self.draining || passes_on) && self.is_primary() && 1 < self.members.len() {
+        if (self.draining.is_some() || passes_on) && self.is_primary() && 1 < self.members.len() {
             self.passed_on_at = Some(now);
             self.leave(now, self.view.next(), out);
         }
+    }
+
+    /// Who goes down waits for the next view only if a quorum has come to it in time: all may be going down.
+    pub(super) fn look_for_heir(&mut self, now: Instant) {
+        let has_waited = self.draining.is_some_and(|since| self.options.request_timeout <= now.since(since));
+        self.is_deserted = has_waited && !self.active && self.changing.deadline.is_none();
     }
 
     /// Who leads when this view is left.
