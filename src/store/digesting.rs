@@ -50,6 +50,10 @@ impl Digesting {
     pub fn lacks(&self, at: usize) -> bool {
         self.tree.is_pending(at) && self.frozen.is_none()
     }
+    /// See [`Tree::touch`].
+    pub fn touch(&self, at: usize) -> usize {
+        self.tree.touch(at)
+    }
     /// The state drops all its buckets.
     pub fn freeze(&mut self, buckets: &Arc<Vec<Bucket>>) {
         if self.waits() {

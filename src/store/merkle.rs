@@ -81,6 +81,10 @@ impl Tree {
     pub fn is_pending(&self, leaf: usize) -> bool {
         self.pending.contains(leaf)
     }
+    /// Reads the digest that a pending leaf had, which `settle` will compare with (`warm`).
+    pub fn touch(&self, leaf: usize) -> usize {
+        if self.is_pending(leaf) { self.levels[0][leaf].0[0].into() } else { 0 }
+    }
     /// The leaves that it lacks, in the order in which `step` takes them.
     pub fn pending(&self) -> impl Iterator<Item = usize> {
         self.pending.iter()

@@ -158,6 +158,10 @@ impl Table {
         let at = place.bucket as usize;
         self.digesting.lacks(at).then(|| &self.buckets[at])
     }
+    /// Reads that bucket's last digest.
+    pub fn touch_digest(&self, place: Place) -> usize {
+        self.digesting.touch(place.bucket as usize)
+    }
 
     /// Changes the record of `key`, if there is one. `change` leaves its key as it is.
     pub fn update<R>(

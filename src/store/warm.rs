@@ -49,6 +49,7 @@ fn ask(table: &Table, reader: Reader<'_>) -> usize {
     }
     let places = &places[..count];
     let mut touched = places.iter().fold(0, |sum, place| sum ^ table.buckets()[place.bucket as usize].len());
+    touched ^= places.iter().fold(0, |sum, place| sum ^ table.touch_digest(*place));
     let mut searches: [Option<_>; TOGETHER] = [const { None }; TOGETHER];
     for (search, place) in searches.iter_mut().zip(places) {
         *search = Some(table.search(*place));
