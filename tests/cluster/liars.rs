@@ -292,8 +292,7 @@ fn a_node_of_sixteen_that_lies_in_many_ways_in_turn() {
 /// Who has lost its state comes back as another node: its old name stands for what it has said. It asks the liar first.
 #[test]
 fn a_node_without_its_state_is_not_poisoned() {
-    // Sixteen need a minute to forget so much.
-    [4, 7].into_iter().for_each(replace_the_last_beside_a_poisoner);
+    SIZES.into_iter().for_each(replace_the_last_beside_a_poisoner);
 }
 
 fn replace_the_last_beside_a_poisoner(nodes: usize) {
@@ -302,10 +301,12 @@ fn replace_the_last_beside_a_poisoner(nodes: usize) {
     let mut siege = Siege::begin(cluster, &[1]);
     // Who has all values since the beginning gives these, and no state.
     let cached = Options::default().cache_entries_max as u64;
-    for slot in [0, cached / 2, cached] {
-        let has_forgotten = |node: usize| slot < counted(&siege.cluster, node, "quorate_log_floor_slot");
-        let all_have = || (1..nodes).all(has_forgotten).then_some(());
-        await_some(all_have, || format!("logs begin after slot {slot}"));
+    let commit = || counted(&siege.cluster, 2, "quorate_commit_slot");
+    while (1..nodes).any(|node| counted(&siege.cluster, node, "quorate_log_floor_slot") <= cached) {
+        // Step by step: sixteen need a minute for all of it.
+        let slot = commit() + Options::default().checkpoint_every;
+        assert!(slot < 16 * cached, "logs never begin after slot {cached}");
+        await_some(|| (slot <= commit()).then_some(()), || format!("slot {slot} is decided"));
     }
     siege.cluster.signal(1, libc::SIGUSR1);
     siege.cluster.kill(nodes);

@@ -286,6 +286,32 @@ fn during_a_view_change() {
     assert_eq!(epochs(&table), [1; 4], "who was away follows");
 }
 
+/// All of it together takes many times a request's patience.
+#[test]
+fn a_slow_group_serves_its_clients_on_the_way_to_its_boundary_and_keeps_its_view() {
+    let mut table = Table::of(4, &options());
+    amend(&mut table, &rotated());
+    let (batch, began) = (table.seats[1].batch(1, b"meanwhile"), table.now);
+    table.seats.iter_mut().for_each(|seat| seat.writes_wait = true);
+    while epochs(&table) == [0; 4] {
+        assert!(
+            table.seats.iter().all(|seat| seat.core.view().number() == 0) && table.now.since(began) < LONG
+        );
+        if table.seats[0].core.executed() == Slot(2) {
+            table.ask(&batch, 0..4);
+        }
+        table.now = table.now.after(options().request_timeout / 8);
+        for seat in &mut table.seats {
+            seat.finish_writes(table.now);
+            seat.tick(table.now);
+        }
+        table.run(everybody);
+    }
+    assert!(4 * options().request_timeout < table.now.since(began));
+    let served = table.seats[0].history.iter().find(|entry| entry.origin == batch.origin);
+    assert_eq!(served.map(|entry| entry.slot), Some(Slot(4)), "behind the one step that was under way");
+}
+
 /// A primary that never fills the way to the boundary is replaced.
 #[test]
 fn a_primary_that_keeps_the_group_in_its_epoch_is_left() {

@@ -29,8 +29,8 @@ use std::collections::BTreeMap;
 const CHARTERS_MAX: usize = 64;
 /// Most charters in one answer: who has slept for longer asks again from where they lead.
 const SHOWN_MAX: usize = 8;
-/// The way to a boundary is longer than a request's, and may take so many times as long.
-const PATIENCE_FACTOR: u32 = 4;
+/// In so many steps a primary fills the way from one checkpoint to the next. Each may take as long as a request.
+const PAD_STEPS: u32 = 4;
 
 /// The epoch whose members a replica is configured with, and the state above which it begins: the first one, unless the replica joins a
 /// group later.
@@ -53,7 +53,7 @@ pub(super) struct Epochs {
     membership: Option<Membership>,
     /// What the executed log says of members.
     pub state: Members,
-    /// Since when an amendment waits for its boundary.
+    /// Since when an amendment waits for the next checkpoint on the way to its boundary.
     pub waits_since: Option<Instant>,
     /// Words that this epoch ends: the first of each of its members.
     words: BTreeMap<NodeId, Succession>,
@@ -203,7 +203,8 @@ impl Pbft {
         let is_batch = entry.kind == EntryKind::Batch && entry.origin.node == OPERATOR;
         let is_amended = is_batch && self.epochs.state.amend(entry.slot, entry.body.bytes());
         let is_reached = self.epochs.state.reach(entry.slot);
-        if is_amended && self.boundary().is_some() {
+        let is_checkpoint = entry.slot.0.is_multiple_of(self.options.checkpoint_every);
+        if (is_amended || is_checkpoint) && self.boundary().is_some() {
             self.epochs.waits_since = Some(now);
         }
         if is_amended || is_reached {
@@ -216,10 +217,13 @@ impl Pbft {
         self.slots.fence = self.boundary();
     }
 
-    /// The primary fills the way to the boundary, else a group in which nobody writes would never come there.
+    /// The primary fills the way to the boundary, else a group in which nobody writes would never come there. Step by step, with
+    /// clients' batches in between: a whole window at once takes a large group longer than its patience.
     pub(super) fn pad(&mut self) {
         let Some(boundary) = self.boundary().filter(|_| self.is_primary()) else { return };
-        while self.last() < boundary {
+        let step = self.options.checkpoint_every.div_ceil(PAD_STEPS.into());
+        let upto = self.executed.max(self.slots.base()).0 + step;
+        while self.last() < boundary && self.newest().0 + self.schedule.empty_values() < upto {
             let assigned = self.assign(Batch::default());
             assert!(assigned.is_ok(), "what carries a stamp alone is never refused");
         }
@@ -230,7 +234,7 @@ impl Pbft {
         let waits_since = self.epochs.waits_since.filter(|_| !self.is_primary())?;
         let is_ahead = self.boundary().is_some_and(|boundary| self.executed < boundary);
         let since = waits_since.max(self.changing.entered);
-        is_ahead.then(|| since.after(PATIENCE_FACTOR * self.changing.patience.span()))
+        is_ahead.then(|| since.after(PAD_STEPS * self.changing.patience.span()))
     }
 
     /// The own state at a checkpoint is on the disk. At the boundary that is the time to say who is next.

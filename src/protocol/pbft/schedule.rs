@@ -46,6 +46,10 @@ impl Schedule {
     pub fn len(&self) -> usize {
         self.len
     }
+    /// How many of them are nobody's.
+    pub fn empty_values(&self) -> u64 {
+        self.lines.get(&NOBODY).map_or(0, |line| line.batches.len() as u64)
+    }
     /// Bytes of their bodies.
     pub fn bytes(&self) -> usize {
         self.bytes
