@@ -115,6 +115,12 @@ fn put_vote(out: &mut Vec<u8>, vote: &Vote) {
     out.put_slice(&vote.digest.0);
 }
 
+/// Finds a value in P or Q. Nearly always it stands where it does in the other.
+fn find<'a, T>(list: &'a [T], likely: usize, vote: &Vote, of: impl Fn(&T) -> Vote) -> Option<&'a T> {
+    let there = list.get(likely).filter(|there| of(there) == *vote);
+    there.or_else(|| list.get(list.binary_search_by_key(vote, of).ok()?))
+}
+
 const VOTE: usize = 40;
 const PLACED: usize = 48;
 const SIGNATURE: usize = 64;
@@ -133,23 +139,22 @@ impl Change {
     }
     /// How many bytes it has.
     pub fn bytes(&self) -> usize {
-        let of_prepared = |p: &Prepared| {
-            let is_later = self.accepted_as(&p.vote).is_some_and(|view| view != p.view);
+        let of_prepared = |(at, p): (usize, &Prepared)| {
+            let is_later = self.accepted_as(at, &p.vote).is_some_and(|view| view != p.view);
             PLACED + 1 + if is_later { 8 } else { 0 }
         };
-        let prepared: usize = self.prepared.iter().map(of_prepared).sum();
+        let prepared: usize = self.prepared.iter().enumerate().map(of_prepared).sum();
         CHANGE_MIN + VOTE * self.checkpoints.len() + prepared + PLACED * self.others().count()
     }
-    /// In which view the value was accepted last.
-    fn accepted_as(&self, vote: &Vote) -> Option<View> {
-        let at = self.accepted.binary_search_by_key(vote, |accepted| accepted.vote).ok()?;
-        Some(self.accepted[at].view)
+    /// In which view the value at this place of P was accepted last.
+    fn accepted_as(&self, at: usize, vote: &Vote) -> Option<View> {
+        find(&self.accepted, at, vote, |accepted| accepted.vote).map(|accepted| accepted.view)
     }
     /// What was accepted and is not what prepared.
     fn others(&self) -> impl Iterator<Item = &Accepted> {
-        let prepared =
-            |vote: &Vote| self.prepared.binary_search_by_key(vote, |prepared| prepared.vote).is_ok();
-        self.accepted.iter().filter(move |accepted| !prepared(&accepted.vote))
+        let is_other =
+            |(at, q): &(usize, &Accepted)| find(&self.prepared, *at, &q.vote, |p| p.vote).is_none();
+        self.accepted.iter().enumerate().filter(is_other).map(|(_, accepted)| accepted)
     }
     /// What was accepted at a slot.
     pub fn accepted_at(&self, slot: Slot) -> &[Accepted] {
@@ -188,10 +193,10 @@ impl Change {
         out.put_u32_le(self.prepared.len() as u32);
         out.put_u32_le(self.others().count() as u32);
         self.checkpoints.iter().for_each(|vote| put_vote(&mut out, vote));
-        for Prepared { vote, view } in &self.prepared {
+        for (at, Prepared { vote, view }) in self.prepared.iter().enumerate() {
             put_vote(&mut out, vote);
             out.put_u64_le(view.0);
-            match self.accepted_as(vote) {
+            match self.accepted_as(at, vote) {
                 None => out.put_u8(NOT_ACCEPTED),
                 Some(accepted) if accepted == *view => out.put_u8(ACCEPTED_THEN),
                 Some(accepted) => {

@@ -6,7 +6,7 @@ use super::frame::{
     BODIES_MAX, FRAME_BYTES_AIM, FRAME_BYTES_MAX, HEADER_BOUND, HEADER_BYTES, Header, Lane, MESSAGES_MAX,
     TABLE_LINE, bytes_max,
 };
-use crate::base::{GroupId, NodeId};
+use crate::base::{Body, GroupId, NodeId};
 use crate::crypto::DirectionKeys;
 use crate::crypto::tag::CIPHER_OVERHEAD;
 use bytes::Bytes;
@@ -18,6 +18,8 @@ pub struct Sealer {
     /// Bytes of the largest frame.
     most: usize,
     drafts: [Draft; 2],
+    /// Of the message that is being taken; kept for its capacity.
+    bodies: Vec<Body>,
 }
 
 /// Messages that will share a frame.
@@ -60,7 +62,7 @@ pub enum NotTaken {
 impl Sealer {
     /// For a link that just came up.
     pub fn new(from: NodeId, keys: DirectionKeys) -> Sealer {
-        Sealer { from, keys, most: FRAME_BYTES_MAX, drafts: Default::default() }
+        Sealer { from, keys, most: FRAME_BYTES_MAX, drafts: Default::default(), bodies: Vec::new() }
     }
     /// Frames may be as long as this one takes them.
     pub fn allow(&mut self, to: NodeId) {
@@ -70,11 +72,11 @@ impl Sealer {
     pub fn push(&mut self, lane: Lane, group: GroupId, message: &Message) -> Result<(), NotTaken> {
         let overhead = if self.keys.encrypts() { CIPHER_OVERHEAD } else { 0 };
         let draft = &mut self.drafts[lane as usize];
-        let (mut bodies, mut bytes) = (0, codec::heads_bound(message));
-        codec::for_each_body(message, |body| {
-            bodies += 1;
-            bytes += TABLE_LINE + body.len();
-        });
+        // Once only: the body of a view-change is made and hashed for it.
+        codec::for_each_body(message, |body| self.bodies.push(body.clone()));
+        let bytes = codec::heads_bound(message)
+            + self.bodies.iter().map(|body| TABLE_LINE + body.len()).sum::<usize>();
+        let (bodies, taken) = (self.bodies.len(), self.bodies.drain(..));
         let alone = HEADER_BYTES + overhead + bytes;
         if self.most < alone || BODIES_MAX < bodies {
             return Err(NotTaken::TooLarge { bytes: alone, bodies });
@@ -86,13 +88,13 @@ impl Sealer {
             return Err(NotTaken::Full);
         }
         codec::encode(&mut draft.heads, group, message);
-        codec::for_each_body(message, |body| {
+        for body in taken {
             draft.table.extend_from_slice(&body.digest().0);
             draft.table.extend_from_slice(&(body.len() as u32).to_le_bytes());
             draft.table.extend_from_slice(&[0; 12]);
             draft.body_bytes += body.len();
             draft.bodies.push(body.bytes().clone());
-        });
+        }
         draft.messages += 1;
         Ok(())
     }
