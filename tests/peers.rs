@@ -7,7 +7,7 @@ use quorate::base::ring::{Consumer, Producer, ring};
 use quorate::base::{Body, GroupId, NodeId, Prng, Slot, Stamp, Term};
 use quorate::crypto::{ClusterId, Fingerprint, SecretKey, VerifyingKey};
 use quorate::io::driver::Driver;
-use quorate::io::{Agent, Completion, Entropy, Uring, UringOptions};
+use quorate::io::{Agent, Completion, Entropy, Uring, UringOptions, clock};
 use quorate::net::handshake::Identity;
 use quorate::net::rx::{self, Following, PeerAddress, Rings, Rx};
 use quorate::net::tx::Tx;
@@ -386,6 +386,20 @@ fn a_peer_that_went_away_is_linked_again_and_lost_says_so() {
         let from = nodes[gone].id.0;
         nodes[gone].say(stayed as u8 + 1, urgent(round));
         until(&mut nodes, |nodes| nodes[stayed].terms(from).last() == Some(&round));
+    }
+}
+
+#[test]
+fn a_peer_that_is_barred_has_no_link_until_its_time_is_over() {
+    let addresses = addresses(2);
+    let mut nodes = cluster(2, &addresses, |_| ());
+    // The dialled bars the dialler, and the other way round.
+    for (at, barred) in [(0, 2), (1, 1)] {
+        let (links, over) = (nodes[at].lost(barred), clock::monotonic().after(Duration::from_secs(2)));
+        nodes[at].numbers[&NodeId(barred)].barred.set(over.0);
+        until(&mut nodes, |nodes| links < nodes[at].lost(barred) && all_linked(nodes));
+        assert!(over <= clock::monotonic());
+        assert_eq!(nodes[at].lost(barred), links + 1, "none came up meanwhile");
     }
 }
 

@@ -39,6 +39,9 @@ const FAREWELL: Duration = Duration::from_secs(1);
 /// Accepting goes on after this long when it failed.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
+/// Why a peer has no link for a while.
+const BARRED: &str = "it has flooded this node, and is barred for some seconds";
+
 /// What an operator may choose.
 #[derive(Clone, Debug)]
 pub struct Settings {
@@ -135,13 +138,18 @@ impl Peer {
             refused: String::new(),
         }
     }
+    fn barred_until(&self) -> Instant {
+        Instant(self.numbers.barred.get())
+    }
     /// Its link, if another agent has found that it is beyond use, and why.
-    fn beyond_use(&self) -> Option<(u64, &'static str)> {
+    fn beyond_use(&self, now: Instant) -> Option<(u64, &'static str)> {
         let id = self.connection?;
         if self.numbers.refused.get() == id {
             Some((id, "it brought a frame that is not authentic, in order and well formed"))
         } else if self.numbers.stalled.get() == id {
             Some((id, "nothing more could be sent over it"))
+        } else if now < self.barred_until() {
+            Some((id, BARRED))
         } else {
             None
         }

@@ -372,10 +372,10 @@ fn heard(
         memory: store.memory.clone(),
         due: store.due.clone(),
         settled: store.settled.clone(),
-        lost: peers
+        peers: peers
             .iter()
             .filter(|(peer, _)| usize::from(peer.0) <= NODES_MAX)
-            .map(|(peer, numbers)| (*peer, numbers.lost.clone()))
+            .map(|(peer, numbers)| (*peer, numbers.clone()))
             .collect(),
         drain: ending.drain.clone(),
     }

@@ -1,6 +1,6 @@
 //! What a core asks of the outside: one lane a room. Data, not a trait: drained lane by lane, compared with `assert_eq!` in tests.
 
-use crate::base::{Body, GroupId, JobId, NodeId, Slot, Stamp, Term, Ticket, View};
+use crate::base::{Body, GroupId, Instant, JobId, NodeId, Slot, Stamp, Term, Ticket, View};
 use crate::wire::hop::Certified;
 use crate::wire::{Batch, Entry, Message, Record};
 
@@ -118,6 +118,11 @@ pub enum FaultKind {
     OtherBound {
         /// The slot where it shows.
         slot: Slot,
+    },
+    /// Much more than others say, and to no purpose. The host is asked to do without its link for a while.
+    Floods {
+        /// When it is heard again.
+        until: Instant,
     },
     /// A vote or checkpoint that differs from an earlier one of the same node.
     Contradicts {

@@ -16,10 +16,10 @@ use crate::io::driver::Doorbell;
 use crate::io::{Agent, Driver};
 use crate::meter::stages::Stage;
 use crate::meter::{Metered, Report, latencies};
-use crate::protocol::{Fault, Fetched, FollowerStanding, Lead};
+use crate::protocol::{Fault, FaultKind, Fetched, FollowerStanding, Lead};
 use crate::wire::hop::{
     Answer, Decided, Demand, Digested, FollowerNumbers, Keep, Kept, LogFetch, LogFetched, Opened, Outgoing,
-    SnapshotId, StateHead, Stored,
+    PeerNumbers, SnapshotId, StateHead, Stored,
 };
 use crate::wire::members::{Amendment, Membership};
 use crate::wire::pbft::Note;
@@ -119,8 +119,8 @@ pub struct Heard {
     pub due: Number,
     /// The newest sequence of this node's own front that the store has seen take effect.
     pub settled: Number,
-    /// For everybody who is, or may come to be, a peer a number that rises when something sent to it may be lost.
-    pub lost: Vec<(NodeId, Number)>,
+    /// Of everybody who is, or may come to be, a peer: `lost` is heard, and `barred` told.
+    pub peers: Vec<(NodeId, PeerNumbers)>,
     /// 1 once the node is going down.
     pub drain: Number,
 }
@@ -174,7 +174,7 @@ pub struct ReplicaAgent<E> {
     /// No input was taken then, because a ring was full.
     blocked_at: Option<Instant>,
     lost_seen: Vec<u64>,
-    /// The places in `heard.lost` of the peers that there are.
+    /// The places in `heard.peers` of the peers that there are.
     near: Vec<usize>,
     /// The epoch and its last slot, as last told.
     epoch: Option<(u64, Option<Slot>)>,
@@ -208,7 +208,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
     pub fn new(shard: Shard<E>, ports: Ports, heard: Heard, told: Told) -> ReplicaAgent<E> {
         let last = shard.seat(GROUP_ONE).map_or(Slot::ZERO, |seat| seat.engine.last());
         let catch_up = CatchUp::new(last);
-        let lost_seen = heard.lost.iter().map(|(_, n)| n.get()).collect();
+        let lost_seen = heard.peers.iter().map(|(_, numbers)| numbers.lost.get()).collect();
         ReplicaAgent {
             shard,
             ports,
@@ -270,8 +270,8 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             count += 1;
         }
         for &place in &self.near {
-            let ((peer, number), seen) = (&self.heard.lost[place], &mut self.lost_seen[place]);
-            let lost = number.get();
+            let ((peer, numbers), seen) = (&self.heard.peers[place], &mut self.lost_seen[place]);
+            let lost = numbers.lost.get();
             if *seen != lost {
                 *seen = lost;
                 self.shard.lost(now, *peer);
@@ -367,8 +367,8 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             (roll.membership, roll.base) = (membership.clone(), base);
         }
         roll.charters = seat.engine.charters();
-        let lost = self.heard.lost.iter().enumerate();
-        self.near = lost.filter(|(_, (id, _))| roll.contains(*id)).map(|(place, _)| place).collect();
+        let peers = self.heard.peers.iter().enumerate();
+        self.near = peers.filter(|(_, (id, _))| roll.contains(*id)).map(|(place, _)| place).collect();
         self.told.replicas.set(roll.membership.members.len() as u64);
         if roll != *latest {
             self.ports.roster.put(roll);
@@ -528,6 +528,11 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             self.ports.keeper.ring();
         }
         for fault in self.effects.faults.drain(..) {
+            if let FaultKind::Floods { until } = fault.kind
+                && let Some((_, numbers)) = self.heard.peers.iter().find(|(peer, _)| *peer == fault.peer)
+            {
+                numbers.barred.set(until.0);
+            }
             count_fault(&mut self.faults, fault);
         }
         self.answer_probes(Slot(self.applied_seen));

@@ -151,6 +151,8 @@ pub struct PeerNumbers {
     pub refused: Number,
     /// The last link over which nothing more could be sent. To `rx`, which closes it.
     pub stalled: Number,
+    /// Until when the replica wants no link to it, for it has flooded (`base::Instant`). To `rx`.
+    pub barred: Number,
 }
 
 /// What a leader knows of another member, for whoever tells clients and operators. From the replica; about every 50 ms.

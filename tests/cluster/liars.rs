@@ -280,6 +280,18 @@ fn primary_then_backup(name: &str, nodes: usize) {
 }
 
 #[test]
+fn a_primary_of_sixteen_that_floods_is_barred_and_replaced() {
+    // With this seed it floods very much.
+    let siege = Siege::begin(start("barred", 16, &[1], &[Attack::Flooding], 2), &[1]);
+    siege.endure(Attack::Flooding, |cluster| {
+        let is_barred = || siege.correct().any(|node| accuses(cluster, node, 1, "Floods")).then_some(());
+        await_some(is_barred, || "it is barred".to_string());
+        await_some(|| cluster.leader_of(&cluster.others(1)), || "another leads".to_string());
+    });
+    siege.end();
+}
+
+#[test]
 fn a_node_of_seven_that_lies_in_many_ways_in_turn() {
     primary_then_backup("seven-in-turn", 7);
 }

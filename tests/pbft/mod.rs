@@ -6,6 +6,7 @@ mod clients;
 pub mod collectors;
 mod crashes;
 pub mod fast;
+mod floods;
 mod handover;
 pub mod members;
 mod mutations;

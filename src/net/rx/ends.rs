@@ -61,7 +61,7 @@ impl Rx {
     pub(super) fn dial_later(&mut self, to: NodeId, now: Instant) {
         let peer = self.peers.get_mut(&to).expect("only peers are dialled");
         if peer.dials && peer.connection.is_none() && !peer.dialling {
-            let at = now.after(peer.backoff.pause(&mut self.prng));
+            let at = now.after(peer.backoff.pause(&mut self.prng)).max(peer.barred_until());
             peer.dial_at = Some(at);
             self.due_by(at);
         }

@@ -1,6 +1,6 @@
 //! Moving handshakes on, a few a turn, to a link or a refusal.
 
-use super::{FAREWELL, Rx, TURN_HANDSHAKES_MAX};
+use super::{BARRED, FAREWELL, Rx, TURN_HANDSHAKES_MAX};
 use crate::base::Instant;
 use crate::io::Driver;
 use crate::net::connection::{Linked, Stage};
@@ -37,6 +37,9 @@ impl Rx {
     pub(super) fn established(&mut self, id: u64, established: Established, driver: &mut dyn Driver) {
         let Established { peer, boot, keys, rest } = established;
         self.lives.insert(peer, boot);
+        if driver.now() < self.peers[&peer].barred_until() {
+            return self.end(id, BARRED, driver);
+        }
         let older = self.peers[&peer].connection.filter(|older| *older != id);
         if let Some(older) = older {
             self.end(older, "the peer has connected anew", driver);

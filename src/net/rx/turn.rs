@@ -1,6 +1,6 @@
 //! A turn: what others have found, what is due, what is to be told, what has come in.
 
-use super::{Announcement, Kind, Peer, Rx, TURN_FRAMES_MAX};
+use super::{Announcement, Kind, Rx, TURN_FRAMES_MAX};
 use crate::base::ring::{Load, Producer};
 use crate::base::{Instant, NodeId};
 use crate::config::limits::{INCOMING_BYTES_MAX, is_client};
@@ -38,8 +38,8 @@ impl Waiting {
 impl Rx {
     /// Ends links that others have found beyond use.
     pub(super) fn heed_numbers(&mut self, driver: &mut dyn Driver) -> usize {
-        let mut done = 0;
-        while let Some((id, why)) = self.peers.values().find_map(Peer::beyond_use) {
+        let (now, mut done) = (driver.now(), 0);
+        while let Some((id, why)) = self.peers.values().find_map(|peer| peer.beyond_use(now)) {
             self.end(id, why, driver);
             done += 1;
         }

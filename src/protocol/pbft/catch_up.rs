@@ -31,10 +31,14 @@ enum Asked {
 impl Pbft {
     /// Whether something waits to be executed.
     pub(super) fn stands(&self) -> bool {
-        let ahead = || self.peers.words().filter(|(_, word)| self.executed < word.executed).count();
         let unfinished = || self.slots.above(self.executed).next().is_some();
         let waits = self.requests.len() != 0 || self.boundary().is_some();
-        !self.active || waits || unfinished() || self.quorum.weak() <= ahead()
+        !self.active || waits || unfinished() || self.is_behind()
+    }
+
+    /// Whether a correct replica says that it has executed more.
+    pub(super) fn is_behind(&self) -> bool {
+        self.quorum.weak() <= self.peers.words().filter(|(_, word)| self.executed < word.executed).count()
     }
 
     /// Whether a correct replica commits what is next, and the primary has assigned nothing there for this one. While it leaves out `f` of
@@ -48,6 +52,7 @@ impl Pbft {
     /// Says it to all; one of them is asked for bodies.
     pub(super) fn say_status(&mut self, now: Instant, out: &mut Outbox) {
         let moves = self.peers.is_routine(now) && self.keeps_up();
+        self.floods.asks(now);
         self.peers.beat(now, self.options.status_every);
         self.collecting.judge(now, self.changing.patience.span() / 2);
         let asked = self.next_in_turn(Turn::Status);
@@ -62,7 +67,7 @@ impl Pbft {
         let overdue = self.checkpoints.stable.slot.0 + 2 * self.options.checkpoint_every;
         let took_part = self.slots.get(self.executed).is_some_and(|place| place.accepted && place.counted);
         // A primary may feed it so slowly that it never stands still.
-        let is_level = self.peers.vouched_executed(self.quorum.weak()) <= self.executed;
+        let is_level = !self.is_behind();
         took_part && is_level && self.executed.0 < overdue && self.boundary().is_none()
     }
 

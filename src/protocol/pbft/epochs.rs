@@ -223,7 +223,7 @@ impl Pbft {
         let Some(boundary) = self.boundary().filter(|_| self.is_primary()) else { return };
         let step = self.options.checkpoint_every.div_ceil(PAD_STEPS.into());
         let upto = self.executed.max(self.slots.base()).0 + step;
-        while self.last() < boundary && self.newest().0 + self.schedule.empty_values() < upto {
+        while self.newest().0 + self.schedule.empty_values() < upto.min(boundary.0) {
             let assigned = self.assign(Batch::default());
             assert!(assigned.is_ok(), "what carries a stamp alone is never refused");
         }

@@ -11,7 +11,7 @@
 //!   primary, where replicas are many.
 //! - `requests`: what waits to be ordered, a fair share for each node, and since when (4.3, 4.4; Aardvark 4.3). `schedule`: who is next.
 //! - `checked`: signatures that somebody has looked at before. `tags`: batches of native clients that nobody has signed.
-//! - `pace`: what a primary that is slow is held against, `turns`: one that is unfair (Aardvark 4.3).
+//! - `pace`: what a primary that is slow is held against, `turns`: one that is unfair (Aardvark 4.3). `floods`: who says too much.
 //! - `checkpoint`: equal states become stable, and what lies below is forgotten (4.2, 4.3).
 //! - `view_change`, `choose`: another primary, and what its view begins with (4.5, figure 4).
 //! - `past`, `catch_up`, `transfer`: what a replica has missed, from any other, believed only with `f + 1` voices or a certificate (4.6,
@@ -35,6 +35,7 @@ mod deliver;
 mod epochs;
 pub mod evidence;
 mod fast;
+mod floods;
 mod leisure;
 pub mod liars;
 pub mod lineage;
@@ -60,6 +61,7 @@ mod view_change;
 
 pub use epochs::Anchor;
 pub use evidence::Rules;
+pub use floods::BAR;
 pub use leisure::LEISURE;
 pub use lineage::Lineage;
 pub use options::Options;
@@ -77,6 +79,7 @@ use deliver::Delivery;
 use epochs::Epochs;
 use evidence::Evidence;
 use fast::Fast;
+use floods::Floods;
 use leisure::Leisure;
 use pace::Pace;
 use past::Past;
@@ -171,15 +174,15 @@ pub struct Pbft {
     /// What the present view began with, for those who missed it.
     new_view: Option<NewView>,
     peers: Peers,
+    floods: Floods,
     transfer: Transfer,
     evidence: Evidence,
     /// Of the signatures in what comes next, those that hold by these keys: looked at before their turn (`checked`).
     pub(super) checks: Vec<Check>,
     /// The wall clock, as last told.
     clock: Stamp,
-    /// Since when this replica is going down in order, and whether it has waited long enough for a view that no quorum comes to.
+    /// Since when this replica is going down in order, in this view.
     draining: Option<Instant>,
-    is_deserted: bool,
     /// What the own log has room for, and when the own view was left for want of it last.
     room: Room,
     passed_on_at: Option<Instant>,
@@ -284,20 +287,21 @@ impl Protocol for Pbft {
 impl Pbft {
     /// Takes a peer's message. What it says is not yet believed.
     fn receive(&mut self, now: Instant, from: NodeId, message: Message, out: &mut Outbox) {
-        let is_peer = from != self.me && self.members.contains(&from);
+        let is_peer = from != self.me && self.members.contains(&from) && self.is_member();
         let message = match message {
-            Message::Charter(charter) => return self.on_charter(now, charter, out),
-            Message::Status(Status { view, .. })
-                if view.epoch() < self.epochs.number && !(is_peer && self.is_member()) =>
-            {
+            Message::Charter(charter) if !is_peer => return self.on_charter(now, charter, out),
+            Message::Status(Status { view, .. }) if view.epoch() < self.epochs.number && !is_peer => {
                 return self.show_charters(now, from, view.epoch(), out);
             }
             message => message,
         };
         // Links know members and clients alone, so whoever is no member here is one of an epoch before or to come.
-        if !is_peer || !self.is_member() {
-            return;
+        if is_peer {
+            self.weigh(now, from, message, out);
         }
+    }
+
+    fn on_message(&mut self, now: Instant, from: NodeId, message: Message, out: &mut Outbox) {
         match message {
             Message::PrePrepare { view, proposals, signature } => {
                 self.on_pre_prepare(now, from, view, proposals, signature, out);
@@ -305,7 +309,7 @@ impl Pbft {
             Message::Shown { words } => self.on_shown(now, from, &words, out),
             Message::Accuse { proof } => self.on_accuse(from, proof, out),
             Message::Succession(word) => self.on_succession(from, word, out),
-            Message::Charter(_) => unreachable!("taken above"),
+            Message::Charter(charter) => self.on_charter(now, charter, out),
             Message::Prepare { view, votes } => self.on_votes(now, from, Phase::Prepare, view, &votes, out),
             Message::Commit { view, votes } => self.on_votes(now, from, Phase::Commit, view, &votes, out),
             Message::Ballot(ballot) => self.on_ballot(now, from, ballot, out),

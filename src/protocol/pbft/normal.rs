@@ -425,8 +425,10 @@ impl Pbft {
         let place = self.slots.at(vote.slot);
         let tally = if phase == Phase::Prepare { &mut place.prepares } else { &mut place.commits };
         for voter in voters.iter() {
-            if tally.add(voter, vote.digest) == Counted::Contradicts {
-                out.fault(voter, FaultKind::Contradicts { slot: vote.slot });
+            match tally.add(voter, vote.digest) {
+                Counted::New => self.floods.votes += 1,
+                Counted::Again => (),
+                Counted::Contradicts => out.fault(voter, FaultKind::Contradicts { slot: vote.slot }),
             }
         }
         if phase == Phase::Commit {

@@ -170,6 +170,9 @@ impl Pbft {
     /// Whether this replica finds its primary slow, or unfair to someone, or cannot follow in this view. It goes on with it until others
     /// find so too.
     pub(super) fn complains(&self) -> bool {
+        if self.has_primary_flooded() {
+            return true;
+        }
         if !self.active || self.is_primary() {
             // A primary has nothing to hold against itself, but it may be one of those that cannot follow.
             return self.active && (self.falls_behind || self.is_late);
@@ -194,6 +197,7 @@ impl Pbft {
 
     /// Holds the primary against what it and others were able to do, and this replica against the rest of the group.
     pub(super) fn judge_view(&mut self, now: Instant) {
+        self.floods.forgive(now);
         if !self.stands() {
             self.changing.patience.rest(now);
         }
@@ -203,7 +207,7 @@ impl Pbft {
         // A decision that one correct replica alone can tell of is believed only when a view has agreed on it anew. That takes its time:
         // a view that is left before would be followed by one that is left as well.
         let still = now.since(self.peers.executed_at.max(self.changing.entered));
-        let is_alone = self.peers.vouched_executed(self.quorum.weak()) <= self.executed;
+        let is_alone = !self.is_behind();
         let is_ahead = self.peers.is_ahead(now, self.disbelief(), self.executed);
         // Where `f + 1` are ahead they tell of it, or give a state, unless all but one of them lie.
         let is_kept_waiting = STUCK_FACTOR * patience <= still && !self.transfer.is_coming();
@@ -304,7 +308,8 @@ impl Pbft {
 
     /// `f + 1` that complain of the view or have left it, and so a correct one, are enough to leave it together.
     pub(super) fn consider_complaints(&mut self, now: Instant, out: &mut Outbox) {
-        if !self.active {
+        // Nobody runs ahead of a view to which no quorum has come.
+        if !self.active && self.changing.deadline.is_none() {
             return;
         }
         self.forget_unfairness(now);

@@ -257,14 +257,7 @@ impl Peers {
     }
     /// The highest slot that at least one correct replica calls stable.
     pub fn vouched_stable(&self, weak: usize) -> Slot {
-        self.vouched(weak, |word| word.stable)
-    }
-    /// The highest slot that at least one correct replica has executed.
-    pub fn vouched_executed(&self, weak: usize) -> Slot {
-        self.vouched(weak, |word| word.executed)
-    }
-    fn vouched(&self, weak: usize, of: impl Fn(&Word) -> Slot) -> Slot {
-        let mut said: Vec<Slot> = self.words.values().map(of).collect();
+        let mut said: Vec<Slot> = self.words.values().map(|word| word.stable).collect();
         said.sort_unstable_by(|a, b| b.cmp(a));
         said.get(weak - 1).copied().unwrap_or(Slot::ZERO)
     }

@@ -85,7 +85,7 @@ impl Pbft {
     /// Whether somebody else leads after `Input::Drain`, or nobody is left to.
     pub fn is_drained(&self) -> bool {
         let is_led = (self.active && !self.is_primary()) || !self.is_member();
-        self.draining.is_some() && (is_led || self.is_deserted || self.members.len() == 1)
+        self.draining.is_some() && (is_led || self.changing.is_deserted || self.members.len() == 1)
     }
     /// What the own log has room for.
     pub fn set_room(&mut self, room: Room) {

@@ -25,6 +25,8 @@ pub(super) struct Changing {
     pub deadline: Option<Instant>,
     /// Till then the primary of a view that could begin waits for view-changes that let it begin lower.
     pub hopes_until: Option<Instant>,
+    /// This replica is going down, and no quorum has come to its view in time.
+    pub is_deserted: bool,
     /// Values that the own view waits for; rising.
     missing: Vec<Vote>,
     /// How long requests and new views are waited for now.
@@ -40,7 +42,16 @@ impl Changing {
     pub fn new(now: Instant, options: &Options) -> Changing {
         let patience = Patience::new(now, options.request_timeout, options.request_timeout_max);
         let (changes, missing) = (BTreeMap::new(), Vec::new());
-        Changing { changes, deadline: None, hopes_until: None, missing, patience, entered: now, count: 0 }
+        Changing {
+            changes,
+            deadline: None,
+            hopes_until: None,
+            missing,
+            patience,
+            entered: now,
+            count: 0,
+            is_deserted: false,
+        }
     }
     /// An epoch begins with its first view.
     pub fn begin_epoch(&mut self, now: Instant) {
@@ -75,7 +86,9 @@ impl Pbft {
     pub(super) fn leave(&mut self, now: Instant, to: View, out: &mut Outbox) {
         assert!(self.view < to);
         let to = self.fit_view(to);
+        let is_in_time = !self.is_late && self.changing.deadline.is_none_or(|at| now < at);
         match self.pace.leave_view(self.quorum.f()) {
+            _ if self.has_primary_flooded() && is_in_time => self.changing.patience.end(now),
             // A longer time-out would only give the next slow primary more time. But if it has run out as well, it may be too short.
             Some(Blame::Primary) if !self.is_late => self.changing.patience.end(now),
             Some(Blame::Timeout) => self.changing.patience.lengthen(now),
@@ -120,6 +133,10 @@ impl Pbft {
     /// Whatever belongs to the present view ends with it.
     pub(super) fn quit_view(&mut self, now: Instant, to: View) {
         self.leave_doubts(now);
+        if self.active {
+            self.floods.former = (self.primary(), now);
+        }
+        (self.draining, self.changing.is_deserted) = (self.draining.and(Some(now)), false);
         self.changing.missing.clear();
         (self.view, self.active, self.new_view) = (to, false, None);
         (self.is_late, self.seems_unfair, self.unfair_at) = (false, false, None);
@@ -189,7 +206,7 @@ impl Pbft {
     /// Who goes down waits for the next view only if a quorum has come to it in time: all may be going down.
     pub(super) fn look_for_heir(&mut self, now: Instant) {
         let has_waited = self.draining.is_some_and(|since| self.options.request_timeout <= now.since(since));
-        self.is_deserted = has_waited && !self.active && self.changing.deadline.is_none();
+        self.changing.is_deserted = has_waited && !self.active && self.changing.deadline.is_none();
     }
 
     /// Who leads when this view is left.

@@ -63,7 +63,7 @@ fn heard(is_volatile: bool) -> Heard {
         memory: number(),
         due: number(),
         settled: number(),
-        lost: Vec::new(),
+        peers: Vec::new(),
         drain: number(),
     }
 }

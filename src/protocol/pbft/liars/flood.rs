@@ -1,7 +1,7 @@
 //! Floods: votes for slots and views that are far away, questions without end. What correct nodes hold must stay bounded.
 
 use super::{Lie, Scene, Word, word};
-use crate::base::{Body, Digest, NodeId, Slot, Stamp, View};
+use crate::base::{Body, Digest, NodeId, NodeSet, Slot, Stamp, View};
 use crate::crypto::Signature;
 use crate::wire::Entry;
 use crate::wire::pbft::{Message, Proposal, Vote};
@@ -10,12 +10,14 @@ use crate::wire::pbft::{Message, Proposal, Vote};
 pub struct Flooding {
     /// Of ten messages heard, so many are followed by nonsense.
     often: u64,
+    /// Other processes that flood. Each would else answer the others without end, and take the cores that a test's nodes share.
+    fellows: NodeSet,
 }
 
 impl Flooding {
     /// Much, or very much.
     pub fn new(scene: &mut Scene) -> Flooding {
-        Flooding { often: [1, 5][scene.prng.below(2) as usize] }
+        Flooding { often: [1, 5][scene.prng.below(2) as usize], fellows: NodeSet::default() }
     }
 }
 
@@ -27,11 +29,14 @@ fn far(scene: &mut Scene, near: u64) -> u64 {
 }
 
 impl Lie for Flooding {
-    fn overhear(&mut self, scene: &mut Scene, _: NodeId, _: &Message, out: &mut Vec<Word>) {
-        if !scene.prng.chance(self.often, 10) {
+    fn overhear(&mut self, scene: &mut Scene, sender: NodeId, said: &Message, out: &mut Vec<Word>) {
+        if let Message::Piece { total: u64::MAX, .. } = said {
+            self.fellows.insert(sender);
+        }
+        if self.fellows.contains(sender) || !scene.prng.chance(self.often, 10) {
             return;
         }
-        let (from, to) = (scene.any_liar(), scene.any_correct());
+        let (from, to) = (scene.any_liar(), scene.flooded());
         let view = scene.view;
         let ahead = View(far(scene, view.0));
         let view = if scene.prng.chance(1, 2) { view } else { ahead };
@@ -64,6 +69,10 @@ impl Lie for Flooding {
                 signature,
             },
         };
-        out.push(word(from, to, scene.signed(from, lie)));
+        let lie = scene.signed(from, lie);
+        // Large groups decide fewer slots a second, so there is less to answer.
+        for _ in 0..(scene.nodes / 4).pow(2).max(1) {
+            out.extend(to.iter().map(|to| word(from, to, lie.clone())));
+        }
     }
 }

@@ -193,6 +193,12 @@ impl Scene {
         let at = self.prng.below(count) as usize;
         self.correct().nth(at).expect("somebody is correct")
     }
+    /// Whom a flood goes to that answers one message: one of the correct, or all of them where votes are collected, for there a backup hears
+    /// so much less.
+    pub fn flooded(&mut self) -> NodeSet {
+        let (one, is_collected) = (self.any_correct(), self.options.collect_from <= self.nodes);
+        self.correct().filter(|node| is_collected || *node == one).collect()
+    }
     /// The message with whatever signature of `from` it needs.
     pub fn signed(&self, from: NodeId, message: Message) -> Message {
         sign(&self.keys[&from], message)

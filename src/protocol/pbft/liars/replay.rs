@@ -68,8 +68,8 @@ impl Lie for Replaying {
         }
         if !self.kept.is_empty() && scene.prng.chance(self.often, 100) {
             let old = self.kept[scene.prng.below(self.kept.len() as u64) as usize].clone();
-            let (from, to) = (scene.any_liar(), scene.any_correct());
-            out.push(word(from, to, old));
+            let (from, to) = (scene.any_liar(), scene.flooded());
+            out.extend(to.iter().map(|to| word(from, to, old.clone())));
         }
     }
 }

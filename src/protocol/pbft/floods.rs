@@ -1,0 +1,193 @@
+//! A member that floods is barred: for a while it has no link to this replica, and what it says is not even received (Clement and others,
+//! "Making Byzantine Fault Tolerant Systems Tolerate Byzantine Faults", NSDI 2009, 5.2).
+//!
+//! Aardvark counts all messages. Here only *waste* counts, what neither tells nor is answered, for a correct replica may have much more to
+//! say than others. Correct ones waste too when a group is in trouble, but all alike: so a flood is much waste, and many times that of all
+//! but `f`. A bar proves nothing, and is short, as it may hit a correct replica that a lying primary has led astray.
+//!
+//! Whoever was barred lately is complained of as primary, also of a view that has not begun: `f` of them in a row would else be waited for
+//! with a patience that doubles.
+
+use super::Pbft;
+use super::peers::Word;
+use crate::base::{Instant, NodeId, NodeSet, Slot, View};
+use crate::protocol::{FaultKind, Outbox};
+use crate::wire::Entry;
+use crate::wire::pbft::{Ballot, Message, Phase};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// For so long a member is barred.
+pub const BAR: Duration = Duration::from_secs(3);
+/// For so long after that it is not wanted as primary.
+const DISTRUST: Duration = Duration::from_secs(10);
+/// Who floods again within that time is barred for longer: each return costs a flood, and all that it has missed.
+const BAR_AGAIN: Duration = Duration::from_secs(8);
+/// Waste is summed over so much time.
+const SPAN: Duration = Duration::from_secs(1);
+/// So much anybody may waste in it, and so many times what a correct replica does beside that.
+const WASTE_MAX: usize = 256;
+const TIMES_MAX: usize = 8;
+/// A message counts once, and once more for so many bytes, but so often at most: a few long ones are no flood.
+const BYTES_PER_WEIGHT: usize = 4 << 10;
+const WEIGHT_MAX: usize = 16;
+/// Words about what is farther away are waste, or a liar could count on for ever.
+const VIEWS_APART_MAX: u64 = 2;
+const SLOTS_APART_MAX: u64 = 1 << 15;
+
+/// What one member has said.
+#[derive(Clone, Debug, Default)]
+struct Account {
+    waste: usize,
+    /// The newest that it has accepted, committed, executed and made a checkpoint of.
+    newest: [(View, Slot); 4],
+    barred_until: Instant,
+}
+
+/// What the others have wasted lately.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Floods {
+    accounts: BTreeMap<NodeId, Account>,
+    since: Instant,
+    /// So much more each may waste, for it was asked.
+    asked: usize,
+    /// The primary of the last view that had begun, and when that was left: much may still be on its way from it, and to it.
+    pub former: (NodeId, Instant),
+    /// Who was barred lately.
+    distrusted: NodeSet,
+    /// Votes that were not known before.
+    pub votes: u64,
+}
+
+impl Floods {
+    /// All are asked what this replica lacks. The answer that comes last is waste, and nobody's fault.
+    pub fn asks(&mut self, now: Instant) {
+        self.renew(now);
+        self.asked += WEIGHT_MAX;
+    }
+    fn renew(&mut self, now: Instant) {
+        if SPAN <= now.since(self.since) {
+            (self.since, self.asked) = (now, self.asked / 2);
+            self.accounts.values_mut().for_each(|account| account.waste = 0);
+        }
+    }
+    /// Bars of long ago are held against nobody.
+    pub fn forgive(&mut self, now: Instant) {
+        let is_recent = |node: &NodeId| now < self.accounts[node].barred_until.after(DISTRUST);
+        self.distrusted = self.distrusted.iter().filter(is_recent).collect();
+    }
+    /// Counts waste. Whether that makes it a flood.
+    fn charge(&mut self, now: Instant, node: NodeId, weight: usize, faulty: usize) -> bool {
+        self.renew(now);
+        let account = self.accounts.entry(node).or_default();
+        account.waste += weight;
+        let Some(surplus) = account.waste.checked_sub(WASTE_MAX + self.asked) else { return false };
+        let is_alike = |other: &&Account| now < other.barred_until || surplus <= TIMES_MAX * other.waste;
+        0 < surplus && self.accounts.values().filter(is_alike).count() <= faulty
+    }
+}
+
+/// How far its sender has come by this message, and in which of [`Account::newest`].
+fn reach(message: &Message, own: View) -> Option<(usize, View, Slot)> {
+    let (phase, view, votes) = match message {
+        Message::Prepare { view, votes } => (Phase::Prepare, view, votes),
+        Message::Commit { view, votes } => (Phase::Commit, view, votes),
+        Message::Ballot(Ballot { phase, view, votes, .. }) => (*phase, view, votes),
+        Message::Status(status) => return Some((2, own, status.executed)),
+        Message::Checkpoint { vote, .. } => return Some((3, own, vote.slot)),
+        _ => return None,
+    };
+    Some((usize::from(phase == Phase::Commit), *view, votes.last()?.slot))
+}
+
+fn weight(message: &Message) -> usize {
+    let of_entry = |entry: &Entry| size_of::<Entry>() + entry.body.len();
+    let bytes = match message {
+        Message::PrePrepare { proposals, .. } => proposals.iter().map(|p| of_entry(&p.entry)).sum(),
+        Message::Decided { entries, votes } => {
+            size_of_val(&votes[..]) + entries.iter().map(of_entry).sum::<usize>()
+        }
+        Message::Have { entries } => entries.iter().map(of_entry).sum(),
+        Message::Ballot(ballot) => size_of_val(&ballot.macs[..]),
+        Message::Collected(collected) => size_of_val(&collected.certificates[..]),
+        Message::Prepare { votes, .. } | Message::Commit { votes, .. } | Message::Want { votes } => {
+            size_of_val(&votes[..])
+        }
+        Message::Request { batch } => batch.body.len(),
+        Message::Piece { body, .. }
+        | Message::PieceWant { ranges: body, .. }
+        | Message::Shown { words: body }
+        | Message::Accuse { proof: body } => body.len(),
+        Message::ViewChange(change) => size_of_val(&change.accepted[..]),
+        Message::NewView(view) => view.changes.iter().map(|change| size_of_val(&change.accepted[..])).sum(),
+        _ => 0,
+    };
+    WEIGHT_MAX.min(1 + bytes / BYTES_PER_WEIGHT)
+}
+
+impl Pbft {
+    /// Whether this view's primary was barred lately. If more were than may lie, it was not their fault.
+    pub(super) fn has_primary_flooded(&self) -> bool {
+        let distrusted = self.floods.distrusted;
+        distrusted.contains(self.primary()) && distrusted.len() <= self.quorum.f()
+    }
+
+    /// Takes a member's message, unless it is barred, and bars it if that was one too many.
+    pub(super) fn weigh(&mut self, now: Instant, from: NodeId, message: Message, out: &mut Outbox) {
+        if now < self.floods.accounts.entry(from).or_default().barred_until {
+            return;
+        }
+        if self.is_due(now, from, &message) || self.goes_on(from, &message) {
+            return self.on_message(now, from, message, out);
+        }
+        let (weight, before) = (weight(&message), self.effects(out));
+        self.on_message(now, from, message, out);
+        let is_waste = self.effects(out) == before && self.can_tell_waste(now);
+        if is_waste && self.floods.charge(now, from, weight, self.quorum.f()) {
+            let is_first = self.floods.distrusted.insert(from);
+            let until = now.after(if is_first { BAR } else { BAR_AGAIN });
+            self.floods.accounts.entry(from).or_default().barred_until = until;
+            out.fault(from, FaultKind::Floods { until });
+        }
+    }
+
+    /// Who is behind cannot, in slots or by an epoch, nor who has too few others to compare with: after a start links come up one by one.
+    fn can_tell_waste(&self, now: Instant) -> bool {
+        let is_level = |word: &Word| self.is_fresh(now, word) && word.executed <= self.executed;
+        let level = self.peers.words().filter(|(_, word)| is_level(word)).count();
+        self.quorum.strong() <= level + 1 && !self.is_transferring() && self.boundary() != Some(self.executed)
+    }
+
+    /// What has other bounds: a primary is judged by what it gets done (`pace`), and each origin has its share (`requests`).
+    fn is_due(&self, now: Instant, from: NodeId, message: &Message) -> bool {
+        let (former, left) = self.floods.former;
+        let leads = |node| {
+            self.leader() == Some(node) || self.primary() == node || (former == node && now.since(left) < BAR)
+        };
+        match message {
+            Message::PrePrepare { .. } | Message::Collected(_) | Message::Shown { .. } => leads(from),
+            Message::Request { batch } if batch.origin.node == from => !self.requests.is_forger(now, from),
+            Message::Request { batch } => leads(self.me) && !self.requests.is_settled(batch),
+            _ => false,
+        }
+    }
+
+    /// Whether it has come farther than it had said. Over a slow link all words come too late, and after a pause of this replica too early.
+    fn goes_on(&mut self, from: NodeId, message: &Message) -> bool {
+        let Some((kind, view, slot)) = reach(message, self.view) else { return false };
+        let newest = &mut self.floods.accounts.entry(from).or_default().newest[kind];
+        let is_near = view.0.abs_diff(self.view.0) <= VIEWS_APART_MAX
+            && slot.0.abs_diff(self.executed.0) <= SLOTS_APART_MAX;
+        let goes_on = *newest < (view, slot) && is_near;
+        if goes_on {
+            *newest = (view, slot);
+        }
+        goes_on
+    }
+
+    /// Changes with every message that tells something or is answered.
+    fn effects(&self, out: &Outbox) -> impl PartialEq + use<> {
+        let asked = out.sends.len() + out.records.len() + out.ships.len();
+        (self.executed, self.slots.bytes(), self.requests.len(), self.floods.votes, asked)
+    }
+}
