@@ -320,7 +320,7 @@ mod tests {
             vouching.say();
         }
         let guest = &vouching.guests[&CLIENT];
-        let kept: usize = guest.last.values().map(bytes).sum();
+        let kept: usize = guest.last.values().map(|(kept, _)| bytes(kept)).sum();
         assert!(kept <= 2 * (LANE_BYTES_MAX + long().len()), "{kept}");
         assert!(bytes(&guest.pending) <= PENDING_BYTES_MAX + long().len());
     }
