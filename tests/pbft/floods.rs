@@ -116,6 +116,24 @@ fn a_replica_whose_votes_all_come_too_late_is_not_barred() {
 }
 
 #[test]
+fn a_backup_that_passes_every_request_on_too_late_is_not_barred() {
+    let mut table = acquainted(4, &options());
+    for sequence in 1..=MANY {
+        order(&mut table, sequence);
+        table.run(everybody);
+    }
+    let pass_all_on = |table: &mut Table| {
+        for sequence in 1..=MANY {
+            let batch = table.seats[2].batch(sequence, b"x");
+            table.seats[0].hear(table.now, NodeId(4), Message::Request { batch });
+        }
+        barred(table, 0)
+    };
+    assert!(pass_all_on(&mut table).is_empty());
+    assert_eq!(pass_all_on(&mut table), [4], "unless it does so again");
+}
+
+#[test]
 fn primaries_that_have_flooded_are_passed_over_without_a_time_out() {
     let options = Options { request_timeout: BAR, request_timeout_max: BAR, ..options() };
     let mut table = acquainted(7, &options);

@@ -34,6 +34,8 @@ const WEIGHT_MAX: usize = 16;
 /// Words about what is farther away are waste, or a liar could count on for ever.
 const VIEWS_APART_MAX: u64 = 2;
 const SLOTS_APART_MAX: u64 = 1 << 15;
+/// So many executed requests at once may a backup that is behind pass on.
+const LATE_REQUESTS_MAX: u64 = 2048;
 
 /// What one member has said.
 #[derive(Clone, Debug, Default)]
@@ -41,7 +43,18 @@ struct Account {
     waste: usize,
     /// The newest that it has accepted, committed, executed and made a checkpoint of.
     newest: [(View, Slot); 4],
+    /// Grows by one with each executed request that it passes on.
+    relayed: Slot,
     barred_until: Instant,
+}
+
+impl Account {
+    /// A backup that is behind passes on to the primary what that has executed already, but no more requests than were executed.
+    fn may_relay_late(&mut self, executed: Slot) -> bool {
+        let relayed = self.relayed.0.max(executed.0.saturating_sub(LATE_REQUESTS_MAX));
+        self.relayed = Slot(relayed + 1).min(executed);
+        relayed < executed.0
+    }
 }
 
 /// What the others have wasted lately.
@@ -159,7 +172,7 @@ impl Pbft {
     }
 
     /// What has other bounds: a primary is judged by what it gets done (`pace`), and each origin has its share (`requests`).
-    fn is_due(&self, now: Instant, from: NodeId, message: &Message) -> bool {
+    fn is_due(&mut self, now: Instant, from: NodeId, message: &Message) -> bool {
         let (former, left) = self.floods.former;
         let leads = |node| {
             self.leader() == Some(node) || self.primary() == node || (former == node && now.since(left) < BAR)
@@ -167,7 +180,10 @@ impl Pbft {
         match message {
             Message::PrePrepare { .. } | Message::Collected(_) | Message::Shown { .. } => leads(from),
             Message::Request { batch } if batch.origin.node == from => !self.requests.is_forger(now, from),
-            Message::Request { batch } => leads(self.me) && !self.requests.is_settled(batch),
+            Message::Request { batch } if leads(self.me) => {
+                let account = self.floods.accounts.entry(from).or_default();
+                !self.requests.is_settled(batch) || account.may_relay_late(self.executed)
+            }
             _ => false,
         }
     }
