@@ -257,7 +257,7 @@ impl Cluster {
                 command
             }
         };
-        // As the README says it: from the directory of the configuration, by its name alone.
+        // As `docs/OPERATIONS.md` says it: from the directory of the configuration, by its name alone.
         command
             .current_dir(&self.dir)
             .args(["start", "--config"])

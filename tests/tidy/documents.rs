@@ -187,34 +187,34 @@ fn every_word_of_the_glossary_is_used_and_has_one_meaning() {
 }
 
 #[test]
-fn the_readme_lists_every_exit_code_and_every_command() {
-    let readme = std::fs::read_to_string(root().join("README.md")).unwrap();
+fn the_page_of_commands_lists_every_exit_code_and_every_command() {
+    let page = std::fs::read_to_string(root().join("docs/COMMANDS.md")).unwrap();
     for (exit, meaning) in quorate::cli::Exit::ALL {
         let code = *exit as u8;
         assert!(
-            readme.contains(&format!("| {code} | {meaning}")),
-            "README.md does not say: {code} {meaning}"
+            page.contains(&format!("| {code} | {meaning}")),
+            "docs/COMMANDS.md does not say: {code} {meaning}"
         );
     }
     let command = quorate::cli::Cli::command();
     for shown in command.get_subcommands().filter(|c| !c.is_hide_set()) {
         let name = shown.get_name();
         // In the table of commands: `start --config F`, `bench`, `check history FILE`, or beside another: `version`.
-        let mut cells = readme.lines().filter_map(|line| line.strip_prefix("| `")?.split(" | ").next());
+        let mut cells = page.lines().filter_map(|line| line.strip_prefix("| `")?.split(" | ").next());
         let names = |cell: &str| {
             let parts = cell.split('`').step_by(2);
             parts.flat_map(|part| part.split(' ').next()).any(|first| first == name)
         };
-        assert!(cells.any(names), "README.md has no row for `quorate {name}`");
+        assert!(cells.any(names), "docs/COMMANDS.md has no row for `quorate {name}`");
     }
 }
 
 /// What a node shows at `/metrics`. Native clients have no service plane, and nobody is alerted by a node that counts its own lies.
 #[test]
-fn the_readme_lists_every_metric() {
-    let readme = std::fs::read_to_string(root().join("README.md")).unwrap();
+fn the_page_of_metrics_lists_every_metric() {
+    let page = std::fs::read_to_string(root().join("docs/METRICS.md")).unwrap();
     let is_word = |text: &str| text.chars().all(|c| c.is_ascii_lowercase() || c == '_');
-    let listed: BTreeSet<&str> = readme.split(|c: char| !(c.is_ascii_lowercase() || c == '_')).collect();
+    let listed: BTreeSet<&str> = page.split(|c: char| !(c.is_ascii_lowercase() || c == '_')).collect();
     let shows = |file: &File| {
         file.room().is_some_and(|room| !["client", "load", "sim"].contains(&room))
             && file.path != "src/node/liar.rs"
@@ -225,7 +225,7 @@ fn the_readme_lists_every_metric() {
         for name in
             code.split('"').filter_map(|text| text.strip_prefix("quorate_")).filter(|name| is_word(name))
         {
-            assert!(listed.contains(name), "README.md does not list the metric {name} of {}", file.path);
+            assert!(listed.contains(name), "docs/METRICS.md lacks the metric {name} of {}", file.path);
             count += 1;
         }
     }
