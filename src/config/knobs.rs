@@ -257,7 +257,7 @@ pub const KNOBS: &[Knob] = &[
         "group.clock_skew_max",
         duration(1, 86_400_000),
         Value("10s"),
-        "In a pbft group a backup refuses stamps that are so far ahead of its own clock: they would let keys expire too early.",
+        "In a pbft group a backup refuses stamps that are so far ahead of its own clock: they would let keys expire too early. It complains of a primary whose stamps stay so far behind.",
     ),
     knob(
         "group.request_timeout",

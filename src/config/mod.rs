@@ -1,6 +1,6 @@
 //! Configuration: as written in four layers, then resolved into plain checked structs ([`Resolved`]).
 //!
-//! - [`knobs`]: the table of all settings, each with unit, limits, default and cost. `config show` and the README print it.
+//! - [`knobs`]: the table of all settings, each with unit, limits, default and cost. `config show` prints it.
 //! - [`layers`]: flag over environment over file over default; every value remembers where it came from.
 //! - [`cluster`]: what is equal on every node. [`process`]: what may differ. [`cores`]: which roles share a thread.
 //!   [`limits`]: every maximum.

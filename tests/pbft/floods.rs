@@ -122,15 +122,82 @@ fn a_backup_that_passes_every_request_on_too_late_is_not_barred() {
         order(&mut table, sequence);
         table.run(everybody);
     }
-    let pass_all_on = |table: &mut Table| {
-        for sequence in 1..=MANY {
-            let batch = table.seats[2].batch(sequence, b"x");
-            table.seats[0].hear(table.now, NodeId(4), Message::Request { batch });
+    for sequence in 1..=MANY {
+        let batch = table.seats[2].batch(sequence, b"x");
+        for at in 0..2 {
+            table.seats[at].hear(table.now, NodeId(4), Message::Request { batch: batch.clone() });
         }
-        barred(table, 0)
-    };
-    assert!(pass_all_on(&mut table).is_empty());
-    assert_eq!(pass_all_on(&mut table), [4], "unless it does so again");
+    }
+    assert!(barred(&table, 0).is_empty());
+    assert_eq!(barred(&table, 1), [4], "but for telling them to who does not lead");
+}
+
+/// The liar tells a backup of many batches, and the primary of one that gives them all up: whatever the backup passes on comes too late.
+#[test]
+fn a_liar_cannot_have_a_correct_backup_barred_for_what_that_passes_on() {
+    let mut table = acquainted(4, &options());
+    for round in 1..=2 {
+        let last = round * MANY;
+        for sequence in last - MANY / 2..last {
+            let batch = table.seats[3].batch(sequence, b"x");
+            table.ask(&batch, [2]);
+        }
+        let relays = std::mem::take(&mut table.seats[2].mail);
+        let batch = table.seats[3].batch(last, b"x");
+        table.ask(&batch, [0]);
+        table.run(everybody);
+        assert!(!relays.is_empty() && table.seats[0].machine.last_of(batch.origin) == last);
+        table.seats[0].hear_at_once(table.now, relays);
+    }
+    assert!(barred(&table, 0).is_empty());
+}
+
+#[test]
+fn others_batches_are_waste_also_when_they_come_as_if_to_a_primary() {
+    let mut table = acquainted(4, &options());
+    order(&mut table, 1);
+    table.run(everybody);
+    let batch = table.seats[2].batch(1, b"x");
+    for _ in 0..MANY {
+        table.seats[1].step(table.now, Input::Heard { from: NodeId(4), batch: batch.clone() });
+    }
+    assert_eq!(barred(&table, 1), [4]);
+}
+
+/// Views of the last epoch are far away by their numbers, too.
+#[test]
+fn a_replica_whose_votes_are_several_views_late_is_not_barred() {
+    let mut table = acquainted(4, &options());
+    for primary in 0..3 {
+        table.seats[primary].step(table.now, Input::Transfer { to: None });
+        table.pass_for(options().request_timeout, everybody);
+    }
+    assert_eq!(table.seats[1].core.view(), View(3));
+    for slot in 1..=MANY {
+        let votes = vec![Vote { slot: Slot(slot), digest: Digest([1; 32]) }];
+        table.seats[1].hear(table.now, NodeId(3), Message::Commit { view: View(0), votes });
+    }
+    assert!(barred(&table, 1).is_empty());
+}
+
+/// Somehow the first has come to bar the third, and the fourth falls silent: no quorum hears each other. That must not be repeatable.
+#[test]
+fn who_stood_still_beside_a_bar_bars_nobody_for_a_long_time() {
+    for (silent, bars) in [(None, vec![3, 3]), (Some(3), vec![3])] {
+        let mut table = acquainted(4, &options());
+        flood(&mut table, 0, &[3]);
+        order(&mut table, 1);
+        let is_heard = |from, to| Some(from) != silent && (from, to) != (0, 2);
+        table.pass_for(BAR, is_heard);
+        assert_eq!(executed(&table, 0..1), [u64::from(silent.is_none())]);
+        table.pass_for(2 * BAR, |from, _| Some(from) != silent);
+        assert_eq!(executed(&table, 0..3), [1; 3]);
+        flood(&mut table, 0, &[3]);
+        assert_eq!(barred(&table, 0), bars);
+        table.pass_for(20 * BAR, everybody);
+        flood(&mut table, 0, &[4]);
+        assert_eq!(barred(&table, 0).last(), Some(&4), "but not for ever");
+    }
 }
 
 #[test]

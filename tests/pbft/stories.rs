@@ -392,8 +392,29 @@ fn a_primary_whose_stamps_fall_is_refused_and_replaced() {
     assert!(table.seats.iter().all(stamps));
 }
 
-/// A clock that is merely wrong costs no correct primary its view: a slow one stamps as its predecessors did, and where all clocks were an
-/// hour ahead and are put right, time stands still until they have come there again.
+/// While one leads whose stamps stand still, nothing expires.
+#[test]
+fn a_primary_whose_stamps_stand_still_is_replaced() {
+    for (frozen, view) in [(None, View(0)), (Some(0), View(1))] {
+        let (mut table, mut clock) = (table(), 100_000);
+        set_clocks(&mut table, clock);
+        for second in 1..=25 {
+            clock += 1_000;
+            let (now, running) = (table.now, (0..NODES).filter(|at| Some(*at) != frozen));
+            running.for_each(|at| table.seats[at].step(now, Input::Clock { clock: Stamp(clock) }));
+            order(&mut table, second);
+            table.pass_for(Duration::from_secs(1), everybody);
+            assert!(20 < second || table.seats[2].core.view() == View(0), "left after {second} s");
+        }
+        for seat in &table.seats[1..] {
+            assert_eq!((seat.core.view(), seat.history.last().expect("many").stamp), (view, Stamp(clock)));
+            assert_eq!(seat.faults, [], "its clock may have stopped");
+        }
+    }
+}
+
+/// A clock that is wrong for a moment costs no correct primary its view: a slow one stamps as its predecessors did, and where all clocks
+/// were an hour ahead and are put right, time stands still until they have come there again.
 #[test]
 fn a_primary_with_a_slow_clock_keeps_its_view_also_after_clocks_were_put_right() {
     let (mut table, clock) = (table(), 3_700_000);

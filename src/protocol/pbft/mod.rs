@@ -12,6 +12,7 @@
 //! - `requests`: what waits to be ordered, a fair share for each node, and since when (4.3, 4.4; Aardvark 4.3). `schedule`: who is next.
 //! - `checked`: signatures that somebody has looked at before. `tags`: batches of native clients that nobody has signed.
 //! - `pace`: what a primary that is slow is held against, `turns`: one that is unfair (Aardvark 4.3). `floods`: who says too much.
+//!   `stamps`: whether its time is believable.
 //! - `checkpoint`: equal states become stable, and what lies below is forgotten (4.2, 4.3).
 //! - `view_change`, `choose`: another primary, and what its view begins with (4.5, figure 4).
 //! - `past`, `catch_up`, `transfer`: what a replica has missed, from any other, believed only with `f + 1` voices or a certificate (4.6,
@@ -53,6 +54,7 @@ mod schedule;
 mod signing;
 pub mod slots;
 mod speak;
+mod stamps;
 pub mod status;
 mod tags;
 mod transfer;
@@ -205,6 +207,10 @@ impl Protocol for Pbft {
                 if let Err(why) = self.propose(now, batch.clone(), out) {
                     out.refuse(crate::protocol::Refused::Batch(batch), why);
                 }
+            }
+            // However a member has sent it, it may be part of a flood.
+            Input::Heard { from, batch } if from != self.me && self.members.contains(&from) => {
+                self.receive(now, from, Message::Request { batch }, out);
             }
             Input::Heard { from, batch } => self.heard(now, from, batch, out),
             Input::Clock { clock } => self.clock = clock,

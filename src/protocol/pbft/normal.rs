@@ -3,7 +3,7 @@
 use super::slots::{Counted, OPEN_OF_BACKUP};
 use super::{Admitted, NUMBER_MAX, Pbft, READ_LANE, Spoken};
 use crate::base::canary::{self, Canary};
-use crate::base::{Body, Digest, Instant, NodeId, NodeSet, Origin, Slot, Stamp, Term, View};
+use crate::base::{Body, Digest, Instant, NodeId, NodeSet, Origin, Slot, Term, View};
 use crate::crypto::Signature;
 use crate::protocol::{FaultKind, Outbox, RefusalKind, Room};
 use crate::wire::members::OPERATOR;
@@ -265,6 +265,7 @@ impl Pbft {
         place.said = said.clone();
         if self.executed < vote.slot {
             self.requests.assigned(&proposal.entry);
+            self.watch_stamp(now, proposal.entry.stamp);
         }
         let by_tags = pbft::batch_of(&proposal).filter(|batch| self.is_by_tags(batch));
         self.slots.at(vote.slot).tagged = by_tags.is_some();
@@ -291,18 +292,7 @@ impl Pbft {
         if entry.kind == EntryKind::Batch && entry.memory_mib_max != self.options.memory_mib_max {
             return Err(FaultKind::OtherBound { slot: entry.slot });
         }
-        let before = self.slots.get(entry.slot.prev());
-        let before = before.and_then(|place| place.assigned.and_then(|digest| place.value(digest)));
-        let before = before.map_or(Stamp::ZERO, |before| before.entry.stamp);
-        // A stamp that others have already is no lie: no primary may go below it, also after clocks that were ahead are put right.
-        let latest = Stamp(self.clock.0.saturating_add(self.options.clock_skew_max_ms));
-        if self.clock != Stamp::ZERO && latest.max(before).max(self.stamp) < entry.stamp {
-            return Err(FaultKind::StampAhead { stamp: entry.stamp, clock: self.clock });
-        }
-        // What the view began with may be stamped later: its primary need not know those values, and execution lets no stamp fall.
-        if self.begun < entry.slot.prev() && entry.stamp < before {
-            return Err(FaultKind::StampFalls { slot: entry.slot });
-        }
+        self.judge_stamp(entry)?;
         match pbft::batch_of(proposal) {
             Some(batch)
                 if !canary::on(Canary::UnauthenticatedBatch)

@@ -9,6 +9,7 @@
 
 use super::Pbft;
 use super::peers::{CALM, Word};
+use super::stamps::Lag;
 use crate::base::{Instant, NodeId};
 use crate::protocol::{Outbox, Target};
 use crate::wire::members::OPERATOR;
@@ -70,6 +71,8 @@ pub(super) struct Pace {
     blame: Blame,
     /// So many views in a row were left for their slow primaries.
     blamed: usize,
+    /// How the time of this view keeps up.
+    pub lag: Lag,
 }
 
 /// Why values take long.
@@ -95,6 +98,7 @@ impl Pace {
             slow: 0,
             blame: Blame::Primary,
             blamed: 0,
+            lag: Lag::default(),
         }
     }
     /// Another view has begun, in a group of so many: each of its primaries is remembered once.
@@ -104,7 +108,7 @@ impl Pace {
         while members < self.before.len() {
             self.before.pop_front();
         }
-        (self.view_at, self.period_at, self.slow) = (now, now, 0);
+        (self.view_at, self.period_at, self.slow, self.lag) = (now, now, 0, Lag::default());
         self.waits_since = self.waits_since.map(|_| now);
     }
     /// Whether somebody waits now.
@@ -181,6 +185,7 @@ impl Pbft {
         is_liar
             || self.signing.complains()
             || self.pace.complains()
+            || self.pace.lag.complains()
             || self.unfair_at.is_some()
             || self.falls_behind
             || self.is_late
@@ -197,7 +202,7 @@ impl Pbft {
 
     /// Holds the primary against what it and others were able to do, and this replica against the rest of the group.
     pub(super) fn judge_view(&mut self, now: Instant) {
-        self.floods.forgive(now);
+        self.review_bars(now);
         if !self.stands() {
             self.changing.patience.rest(now);
         }

@@ -1,0 +1,52 @@
+//! The primary's stamps are the group's time, by which keys expire (Castro and Liskov 1999, 4.6: what is not deterministic the
+//! primary chooses, and backups check). One that is too far ahead, or that falls, is refused. One that lags cannot be: it may have been long
+//! on its way. But stamps that go on lagging keep every key alive, and are complained of, be it a lie or a clock that has stopped.
+
+use super::Pbft;
+use crate::base::{Instant, Stamp};
+use crate::protocol::FaultKind;
+use crate::wire::Entry;
+use std::time::Duration;
+
+/// For so long stamps may lag. Where clocks disagree too much for any primary to suit `n - f`, each view at least lasts so long.
+const LAG_BORNE: Duration = Duration::from_secs(10);
+
+/// The watch over stamps that lag behind the own clock.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Lag {
+    /// When the first and the last of those came that have lagged in a row, in this view.
+    between: Option<(Instant, Instant)>,
+}
+
+impl Lag {
+    /// Whether they have lagged for too long.
+    pub fn complains(&self) -> bool {
+        self.between.is_some_and(|(first, last)| LAG_BORNE <= last.since(first))
+    }
+}
+
+impl Pbft {
+    /// Whether the stamp of an assignment is believable.
+    pub(super) fn judge_stamp(&self, entry: &Entry) -> Result<(), FaultKind> {
+        let before = self.slots.get(entry.slot.prev());
+        let before = before.and_then(|place| place.assigned.and_then(|digest| place.value(digest)));
+        let before = before.map_or(Stamp::ZERO, |before| before.entry.stamp);
+        // A stamp that others have already is no lie: no primary may go below it, also after clocks that were ahead are put right.
+        let latest = Stamp(self.clock.0.saturating_add(self.options.clock_skew_max_ms));
+        if self.clock != Stamp::ZERO && latest.max(before).max(self.stamp) < entry.stamp {
+            return Err(FaultKind::StampAhead { stamp: entry.stamp, clock: self.clock });
+        }
+        // What the view began with may be stamped later: its primary need not know those values, and execution lets no stamp fall.
+        if self.begun < entry.slot.prev() && entry.stamp < before {
+            return Err(FaultKind::StampFalls { slot: entry.slot });
+        }
+        Ok(())
+    }
+
+    /// Holds the stamp of a new assignment against the own clock.
+    pub(super) fn watch_stamp(&mut self, now: Instant, stamp: Stamp) {
+        let lags = self.options.clock_skew_max_ms < self.clock.0.saturating_sub(stamp.0);
+        let first = self.pace.lag.between.map_or(now, |(first, _)| first);
+        self.pace.lag.between = lags.then_some((first, now));
+    }
+}
