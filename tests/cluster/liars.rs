@@ -158,13 +158,17 @@ fn primary_of(nodes: usize, attack: Attack, seed: u64) -> Siege {
 }
 
 #[test]
-fn a_primary_of_four_that_says_nothing() {
-    primary_of(4, Attack::Silent, 1).end();
+fn a_primary_that_says_nothing() {
+    for nodes in SIZES {
+        primary_of(nodes, Attack::Silent, 1).end();
+    }
 }
 
 #[test]
-fn a_primary_of_four_that_says_nothing_to_some() {
-    primary_of(4, Attack::Omitting, 2).end();
+fn a_primary_that_says_nothing_to_some() {
+    for nodes in SIZES {
+        primary_of(nodes, Attack::Omitting, 2).end();
+    }
 }
 
 #[test]
@@ -191,13 +195,27 @@ fn a_primary_that_is_unfair() {
 }
 
 #[test]
-fn a_primary_of_four_that_forges_requests() {
-    primary_of(4, Attack::ForgedRequests, 1).end();
+fn a_primary_that_forges_requests() {
+    for nodes in SIZES {
+        primary_of(nodes, Attack::ForgedRequests, 1).end();
+    }
 }
 
 #[test]
-fn a_primary_of_four_whose_messages_are_a_little_wrong() {
-    primary_of(4, Attack::Mutating, 1).end();
+fn a_primary_whose_messages_are_a_little_wrong() {
+    for nodes in SIZES {
+        primary_of(nodes, Attack::Mutating, 1).end();
+    }
+}
+
+/// Four tell each other their votes, unless they are told otherwise.
+#[test]
+fn a_backup_of_four_that_spoils_collected_votes() {
+    let cluster = Cluster::init_pbft("spoiling", 4, 0);
+    (1..=4).for_each(|node| cluster.set(node, "group", "collect_from", 4));
+    let siege = Siege::begin(start_all(cluster, &[4], &[Attack::Spoiling], 1), &[4]);
+    siege.endure(Attack::Spoiling, |_| ());
+    siege.end();
 }
 
 /// None of these costs the primary its place, so one group endures them all.

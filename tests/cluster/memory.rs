@@ -13,12 +13,24 @@ pub fn peak_bytes(cluster: &Cluster, node: usize) -> usize {
     kib * 1024
 }
 
-/// Seven bytes ask for a megabyte: on each way that a value can take to a client (a read index, the log behind a write, a write that
-/// returns what was there), and by clients that take nothing for as long as somebody else is served.
 #[test]
 fn pipelines_of_long_replies_take_bounded_memory_and_are_answered_whole() {
+    ask_for_long_replies(Cluster::init("long-replies", 3));
+}
+
+/// Replies are held back until other nodes have confirmed them.
+#[test]
+fn so_they_do_in_a_pbft_group_that_verifies_them() {
+    let cluster = Cluster::init_pbft("long-verified", 4, 0);
+    (1..=4).for_each(|node| cluster.set(node, "group", "verify", true));
+    ask_for_long_replies(cluster);
+}
+
+/// Seven bytes ask for a megabyte: on each way that a value can take to a client (a read index, the log behind a write, a write that
+/// returns what was there), and by clients that take nothing for as long as somebody else is served.
+fn ask_for_long_replies(cluster: Cluster) {
     const EACH: usize = 200;
-    let cluster = Cluster::init("long-replies", 3).patient().serving();
+    let cluster = cluster.patient().serving();
     let leader = cluster.await_leader();
     let mut other = cluster.client(leader);
     assert_eq!(other.command(&["SET", "k", &"v".repeat(VALUE_BYTES)]).expect("it lives"), Reply::ok());
