@@ -25,11 +25,11 @@ pub mod place;
 pub mod proxy;
 pub mod wan;
 
-pub mod disk;
 pub mod machine;
 pub mod page;
 pub mod record;
 pub mod report;
+pub mod standstills;
 
 pub mod ask;
 pub mod error;

@@ -1,9 +1,9 @@
 //! What a bench says in the end: one value, printed as a table for people and as JSON for programs. The names in it are stable.
 
 use super::attack::Endured;
-use super::disk::Standstills;
 use super::machine::Host;
 use super::record::Tick;
+use super::standstills::Standstills;
 use super::words::{duration, grouped};
 use hdrhistogram::Histogram;
 use serde::Serialize;
@@ -62,6 +62,8 @@ pub struct Report {
     pub core_round_trip_ns: RoundTrip,
     /// Of the nodes' disk during the load, its warm-up included; none where that cannot be seen.
     pub disk_standstills: Option<Standstills>,
+    /// The same of the cores, which the host of a virtual machine may take away.
+    pub core_standstills: Option<Standstills>,
     /// Whether what clients saw is linearizable; none if it was not asked.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub verified: Option<Verified>,
@@ -242,11 +244,13 @@ impl Report {
         for (text, count) in &self.error_texts {
             rows.push(("", format!("{count} x {text}")));
         }
-        if let Some(Standstills { count: count @ 1.., total_ms, longest_ms }) = self.disk_standstills {
-            rows.push((
-                "disk",
-                format!("stood still {count} x, for {total_ms} ms in all and {longest_ms} ms at most"),
-            ));
+        for (name, standstills) in [("disk", self.disk_standstills), ("a core", self.core_standstills)] {
+            if let Some(Standstills { count: count @ 1.., total_ms, longest_ms }) = standstills {
+                rows.push((
+                    name,
+                    format!("stood still {count} x, for {total_ms} ms in all and {longest_ms} ms at most"),
+                ));
+            }
         }
         rows.push(("machine", self.machine()));
         let lines = rows.iter().map(|(name, text)| format!("{name:<14} {text}\n"));
@@ -317,6 +321,7 @@ pub(super) fn sample() -> Report {
         memory_bytes_of_largest: Some(60_000_000),
         core_round_trip_ns: RoundTrip { before: Some(90.0), after: None },
         disk_standstills: None,
+        core_standstills: None,
         verified: None,
         endured: None,
         recovery_ms: None,
@@ -343,7 +348,7 @@ mod tests {
         let json = sample().to_json();
         let names = "protocol nodes durability workload value_bytes connections in_flight offered_per_s achieved_per_s errors \
             indeterminate latency_us limit_per_s share_of_limit cpu_us_per_op memory_bytes_per_node memory_bytes_of_largest \
-            core_round_trip_ns disk_standstills host command timeline";
+            core_round_trip_ns disk_standstills core_standstills host command timeline";
         for name in names.split_whitespace() {
             assert!(json.get(name).is_some(), "{name}");
         }

@@ -1,7 +1,6 @@
 //! A whole bench: make a cluster or take endpoints, measure the machine, the load and the limit, and put the result together.
 
 use super::attack::{Attack, Group, liars_max};
-use super::disk::DiskWatch;
 use super::error::LoadError;
 use super::etcd;
 use super::generator::{self, KilledAt, Measured, Observer, Phase};
@@ -13,6 +12,7 @@ use super::plan::{IN_FLIGHT_MAX, Plan};
 use super::proxy::Shape;
 use super::readback::read_back;
 use super::report::{CpuPerOperation, Latency, Moment, Report, RoundTrip};
+use super::standstills::Lookout;
 use super::witness::Witness;
 use super::workload::{FRESH_BYTES, Workload};
 use crate::io::{Driver, Uring, UringOptions, clock, pipe, process};
@@ -127,7 +127,8 @@ pub fn run(
         Some(native) => as_native(native)?,
         None => own_driver()?,
     };
-    let disk = under.place.as_ref().and_then(|place| DiskWatch::begin(place.path()));
+    let disk = under.place.as_ref().and_then(|place| Lookout::of_disk(place.path()));
+    let cores = Lookout::of_cores();
     let mut load = |witness| {
         generator::generate(driver.as_mut(), plan, &under.endpoints, killed_at.clone(), &mut watch, witness)
     };
@@ -139,7 +140,7 @@ pub fn run(
         }
         None => load(None)?,
     };
-    let disk_standstills = disk.and_then(DiskWatch::end);
+    let [disk_standstills, core_standstills] = [disk, cores].map(|lookout| lookout?.end());
     // A native client ends before the nodes do.
     drop(driver);
     let usage = watch.usage();
@@ -147,8 +148,8 @@ pub fn run(
     let host = Host::look(under.place.as_ref().map(Place::path));
     drop(under);
     let round_trip = RoundTrip { before, after: machine::core_round_trip_ns() };
-    let report =
-        Report { disk_standstills, endured, ..options.report(&measured, &usage, bare, round_trip, host) };
+    let report = options.report(&measured, &usage, bare, round_trip, host);
+    let report = Report { disk_standstills, core_standstills, endured, ..report };
     Ok(Outcome { report, measured, started: usage.started })
 }
 
@@ -384,6 +385,7 @@ impl Options {
             memory_bytes_of_largest: usage.memory.map(|(_, largest)| largest),
             core_round_trip_ns,
             disk_standstills: None,
+            core_standstills: None,
             verified: None,
             endured: None,
             recovery_ms: measured.recovery.map(|time| time.as_secs_f64() * 1e3),

@@ -1,5 +1,6 @@
-//! Whether the disk stood still under a load: it held requests, and ended none. No durable write is answered meanwhile, so a tail of latencies
-//! that is as long is no matter of the protocol. Read from the kernel's counters (`Documentation/block/stat.rst`): it costs the disk nothing.
+//! Whether the machine stood still under a load: its disk held requests and ended none, or its host took a core away. No durable write is
+//! answered meanwhile, so a tail of latencies that is as long is no matter of the protocol. Read from the kernel's counters
+//! (`Documentation/block/stat.rst`; `steal` in proc_stat(5)): it costs the disk nothing.
 
 use crate::io::clock;
 use crossbeam::channel::{RecvTimeoutError, Sender, bounded};
@@ -16,8 +17,11 @@ const STANDSTILL_MIN: Duration = Duration::from_millis(50);
 /// Places among the counters: of reads, writes, discards and flushes that have ended, and of requests under way.
 const ENDED: [usize; 4] = [0, 4, 11, 15];
 const HELD: usize = 8;
+/// The place of stolen time in a core's line, and its unit (`USER_HZ`).
+const STOLEN: usize = 8;
+const STOLEN_TICK: Duration = Duration::from_millis(10);
 
-/// The times of 50 ms and more in which a disk ended none of the requests that it held.
+/// The times of 50 ms and more in which a disk ended none of the requests that it held, or a core did not run.
 #[derive(Clone, Copy, Debug, Default, Serialize, PartialEq, Eq)]
 pub struct Standstills {
     /// How many.
@@ -29,11 +33,11 @@ pub struct Standstills {
 }
 
 impl Standstills {
-    /// Among looks at a disk: when, and what [`ended_while_busy`] said.
-    fn among(looks: impl Iterator<Item = (Duration, Option<u64>)>) -> Standstills {
+    fn of_disk(looks: Looks) -> Standstills {
         let mut all = Standstills::default();
         let (mut first, mut last, mut before) = (Duration::ZERO, Duration::ZERO, None);
-        for (at, ended) in looks {
+        for (at, counters) in looks {
+            let ended = ended_while_busy(&counters);
             if ended.is_none() || ended != before {
                 all.add(last - first);
                 (first, before) = (at, ended);
@@ -41,6 +45,18 @@ impl Standstills {
             last = at;
         }
         all.add(last - first);
+        all
+    }
+
+    /// A core tells all that was taken from it at once, when it runs again.
+    fn of_cores(looks: Looks) -> Standstills {
+        let (mut all, mut before) = (Standstills::default(), Vec::new());
+        for (_, stat) in looks {
+            let stolen = stolen_ticks(&stat);
+            let most = stolen.iter().zip(&before).map(|(now, before)| now.saturating_sub(*before)).max();
+            all.add(STOLEN_TICK * most.unwrap_or(0) as u32);
+            before = stolen;
+        }
         all
     }
 
@@ -59,29 +75,45 @@ fn ended_while_busy(counters: &str) -> Option<u64> {
     (*counters.get(HELD)? != 0).then(|| ENDED.iter().filter_map(|place| counters.get(*place)).sum())
 }
 
-/// A thread that looks at a disk, until this is dropped.
-pub(super) struct DiskWatch {
+/// Of each core, the ticks in which it had work and its host ran something else.
+fn stolen_ticks(stat: &str) -> Vec<u64> {
+    let cores = stat.lines().filter(|line| line.starts_with("cpu") && !line.starts_with("cpu "));
+    cores.filter_map(|line| line.split_whitespace().nth(STOLEN)?.parse().ok()).collect()
+}
+
+/// When a file was read, and what stood in it.
+type Looks<'a> = &'a mut dyn Iterator<Item = (Duration, String)>;
+
+/// A thread that looks at counters of the kernel, until this is dropped.
+pub(super) struct Lookout {
     goes_on: Sender<()>,
     thread: JoinHandle<Standstills>,
 }
 
-impl DiskWatch {
+impl Lookout {
     /// Of the disk that `dir` lies on; `None` where its file system names none, as in a container.
-    pub(super) fn begin(dir: &Path) -> Option<DiskWatch> {
+    pub(super) fn of_disk(dir: &Path) -> Option<Lookout> {
         let device = dir.metadata().ok()?.dev();
         let path = format!("/sys/dev/block/{}:{}/stat", libc::major(device), libc::minor(device));
+        Lookout::begin(path, Standstills::of_disk)
+    }
+
+    /// Of this machine's cores.
+    pub(super) fn of_cores() -> Option<Lookout> {
+        Lookout::begin("/proc/stat".to_string(), Standstills::of_cores)
+    }
+
+    fn begin(path: String, find: fn(Looks) -> Standstills) -> Option<Lookout> {
         let read = move || std::fs::read_to_string(&path).ok();
         read()?;
         let ((goes_on, end), begun) = (bounded(0), clock::monotonic());
-        let looks = std::iter::from_fn(move || match end.recv_timeout(LOOK_EVERY) {
-            Err(RecvTimeoutError::Timeout) => {
-                Some((clock::monotonic().since(begun), ended_while_busy(&read()?)))
-            }
+        let mut looks = std::iter::from_fn(move || match end.recv_timeout(LOOK_EVERY) {
+            Err(RecvTimeoutError::Timeout) => Some((clock::monotonic().since(begun), read()?)),
             _ => None,
         });
         let thread =
-            std::thread::Builder::new().name("disk".into()).spawn(|| Standstills::among(looks)).ok()?;
-        Some(DiskWatch { goes_on, thread })
+            std::thread::Builder::new().name("lookout".into()).spawn(move || find(&mut looks)).ok()?;
+        Some(Lookout { goes_on, thread })
     }
 
     pub(super) fn end(self) -> Option<Standstills> {
@@ -98,7 +130,7 @@ mod tests {
     fn standstills(looks: &[(u64, u64)]) -> Standstills {
         let counters =
             looks.iter().map(|(ended, held)| format!("  7 0 56 1  {ended} 0 80 3  {held} 9 9 0 0 0 0 2 1\n"));
-        Standstills::among((1..).zip(counters).map(|(at, text)| (LOOK_EVERY * at, ended_while_busy(&text))))
+        Standstills::of_disk(&mut (1..).map(|at| LOOK_EVERY * at).zip(counters))
     }
 
     #[test]
@@ -112,5 +144,16 @@ mod tests {
     fn one_that_holds_requests_and_ends_none_does_also_when_the_load_ends_first() {
         let looks = [&[(5, 2); 6][..], &[(7, 0)], &[(7, 1); 4]].concat();
         assert_eq!(standstills(&looks), Standstills { count: 2, total_ms: 160, longest_ms: 100 });
+    }
+
+    #[test]
+    fn a_core_stands_still_when_much_is_taken_from_it_at_once() {
+        let stolen = [(900, 700), (904, 704), (914, 712), (914, 712), (915, 717)];
+        let stat = |(one, other)| {
+            let line = |name, ticks| format!("{name} 1 2 3 4 5 6 7 {ticks} 0 0\n");
+            line("cpu ", one + other) + &line("cpu0", one) + &line("cpu1", other) + "intr 1 2 3 4 5 6 7 8\n"
+        };
+        let found = Standstills::of_cores(&mut stolen.into_iter().map(|ticks| (Duration::ZERO, stat(ticks))));
+        assert_eq!(found, Standstills { count: 2, total_ms: 150, longest_ms: 100 });
     }
 }
