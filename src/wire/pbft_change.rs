@@ -156,6 +156,11 @@ impl Change {
             |(at, q): &(usize, &Accepted)| find(&self.prepared, *at, &q.vote, |p| p.vote).is_none();
         self.accepted.iter().enumerate().filter(is_other).map(|(_, accepted)| accepted)
     }
+    /// What prepared at a slot.
+    pub fn prepared_at(&self, slot: Slot) -> Option<&Prepared> {
+        let at = self.prepared.binary_search_by_key(&slot, |prepared| prepared.vote.slot).ok()?;
+        Some(&self.prepared[at])
+    }
     /// What was accepted at a slot.
     pub fn accepted_at(&self, slot: Slot) -> &[Accepted] {
         let from = self.accepted.partition_point(|accepted| accepted.vote.slot < slot);

@@ -178,26 +178,34 @@ fn a_replica_whose_votes_are_several_views_late_is_not_barred() {
         table.seats[1].hear(table.now, NodeId(3), Message::Commit { view: View(0), votes });
     }
     assert!(barred(&table, 1).is_empty());
+    for slot in 1..=MANY {
+        let votes = vec![Vote { slot: Slot(slot), digest: Digest([1; 32]) }];
+        table.seats[1].hear(table.now, NodeId(3), Message::Commit { view: View(1), votes });
+    }
+    assert_eq!(barred(&table, 1), [3], "unless it begins anew with each of them");
 }
 
-/// Somehow the first has come to bar the third, and the fourth falls silent: no quorum hears each other. That must not be repeatable.
+/// Markers of reads are ordered again, for a replica that has restarted may wait for one. They would fill the share of their origin.
 #[test]
-fn who_stood_still_beside_a_bar_bars_nobody_for_a_long_time() {
-    for (silent, bars) in [(None, vec![3, 3]), (Some(3), vec![3])] {
-        let mut table = acquainted(4, &options());
-        flood(&mut table, 0, &[3]);
-        order(&mut table, 1);
-        let is_heard = |from, to| Some(from) != silent && (from, to) != (0, 2);
-        table.pass_for(BAR, is_heard);
-        assert_eq!(executed(&table, 0..1), [u64::from(silent.is_none())]);
-        table.pass_for(2 * BAR, |from, _| Some(from) != silent);
-        assert_eq!(executed(&table, 0..3), [1; 3]);
-        flood(&mut table, 0, &[3]);
-        assert_eq!(barred(&table, 0), bars);
-        table.pass_for(20 * BAR, everybody);
-        flood(&mut table, 0, &[4]);
-        assert_eq!(barred(&table, 0).last(), Some(&4), "but not for ever");
+fn replayed_markers_take_few_slots() {
+    let mut table = acquainted(4, &options());
+    let mut markers = Vec::new();
+    for id in 1..=100 {
+        table.seats[2].step(table.now, Input::Read { id });
+        let is_marker = |letter: &&Letter| matches!(letter.message, Message::Request { .. });
+        markers.extend(table.seats[2].mail.iter().find(is_marker).map(|letter| letter.message.clone()));
+        table.run(everybody);
     }
+    assert_eq!((markers.len(), table.seats[0].core.executed()), (100, Slot(100)));
+    for (node, executed) in [(4, 101), (4, 101), (2, 102)] {
+        markers.iter().for_each(|marker| table.seats[0].hear(table.now, NodeId(node), marker.clone()));
+        table.run(everybody);
+        assert_eq!(table.seats[0].core.executed(), Slot(executed));
+    }
+    table.pass_for(options().request_timeout, everybody);
+    table.seats[0].hear(table.now, NodeId(4), markers[0].clone());
+    table.run(everybody);
+    assert_eq!(table.seats[0].core.executed(), Slot(103), "one that still waits is served later");
 }
 
 #[test]

@@ -372,7 +372,7 @@ impl Pbft {
     ) {
         let before = self.executed;
         // A liar may show as many as it likes. What finds no room is asked for once it is known to be decided.
-        let shown = if entries.is_empty() { 0 } else { self.slots.shown_bytes() };
+        let shown = if entries.is_empty() { 0 } else { self.slots.shown_bytes(self.executed) };
         let mut room = (2 * self.options.message_bytes_max).saturating_sub(shown);
         for entry in entries {
             let vote = Vote { slot: entry.slot, digest: pbft::digest(&entry) };

@@ -50,10 +50,10 @@ pub fn is_certified(checkpoint: Slot, changes: &[&Change], quorum: Quorum) -> bo
 /// What a view that starts from `checkpoint` assigns.
 fn above(checkpoint: Vote, changes: &[&Change], quorum: Quorum, window: u64) -> Option<Choice> {
     let high = checkpoint.slot.0.saturating_add(window);
-    let claims = || changes.iter().flat_map(|change| &change.prepared);
+    let claims = changes.iter().flat_map(|change| &change.prepared);
     let within = |slot: &u64| checkpoint.slot.0 < *slot && *slot <= high;
     let accepted = changes.iter().flat_map(|change| &change.accepted).map(|accepted| accepted.vote.slot.0);
-    let said = claims().map(|prepared| prepared.vote.slot.0).chain(accepted);
+    let said = claims.map(|prepared| prepared.vote.slot.0).chain(accepted);
     let last = said.filter(within).max().unwrap_or(checkpoint.slot.0);
     let mut values = Vec::new();
     for slot in (checkpoint.slot.0 + 1..=last).map(Slot) {
@@ -66,7 +66,10 @@ fn above(checkpoint: Vote, changes: &[&Change], quorum: Quorum, window: u64) -> 
     // hole: it may be what is decided there.
     let is_hole = |vote: &Vote| {
         vote.digest == NULL
-            && !claims().any(|claim| claim.vote == *vote)
+            && !changes
+                .iter()
+                .filter_map(|change| change.prepared_at(vote.slot))
+                .any(|claim| claim.vote == *vote)
             && accepted_last(changes, quorum, vote.slot).is_none()
     };
     while values.last().is_some_and(is_hole) {
@@ -90,9 +93,7 @@ fn checkpoints(changes: &[&Change], quorum: Quorum) -> Vec<Vote> {
 
 /// The value for one slot.
 fn value(changes: &[&Change], quorum: Quorum, slot: Slot) -> Option<Digest> {
-    let at = |change: &Change| {
-        change.prepared.iter().find(|p| p.vote.slot == slot).map(|p| (p.vote.digest, p.view))
-    };
+    let at = |change: &Change| change.prepared_at(slot).map(|p| (p.vote.digest, p.view));
     let mut claims: Vec<(View, Digest)> =
         changes.iter().filter_map(|change| at(change)).map(|(digest, view)| (view, digest)).collect();
     // The newest first: a value prepared in a later view has replaced those of earlier ones.
@@ -112,8 +113,7 @@ fn value(changes: &[&Change], quorum: Quorum, slot: Slot) -> Option<Digest> {
     // A2: "f+1 messages have an element of Q for n with the same digest and at least that view".
     let vouched = |(view, digest): &(View, Digest)| {
         let accepted = |change: &&&Change| {
-            let same = |v: &Vote| v.slot == slot && v.digest == *digest;
-            change.accepted.iter().any(|a| same(&a.vote) && *view <= a.view)
+            change.accepted_at(slot).iter().any(|a| a.vote.digest == *digest && *view <= a.view)
         };
         canary::on(Canary::FabricatedPrepared) || quorum.weak() <= changes.iter().filter(accepted).count()
     };

@@ -3,8 +3,7 @@
 //!
 //! Aardvark counts all messages. Here only *waste* counts, what neither tells nor is answered, for a correct replica may have much more to
 //! say than others. Correct ones waste too when a group is in trouble, but all alike: so a flood is much waste, and many times that of all
-//! but `f`. A bar proves nothing, and is short, as it may hit a correct replica that liars have led astray. If they then fall silent there
-//! is no quorum: so who has stood still beside a bar bars nobody for a long time, and a wrong one cannot stop the group again and again.
+//! but `f`. A bar proves nothing, and is short, as it may hit a correct replica that a lying primary has led astray.
 //!
 //! Whoever was barred lately is complained of as primary, also of a view that has not begun: `f` of them in a row would else be waited for
 //! with a patience that doubles.
@@ -24,9 +23,6 @@ pub const BAR: Duration = Duration::from_secs(3);
 const DISTRUST: Duration = Duration::from_secs(10);
 /// Who floods again within that time is barred for longer: each return costs a flood, and all that it has missed.
 const BAR_AGAIN: Duration = Duration::from_secs(8);
-/// Who waits for so long beside a bar, and executes nothing, bars nobody for the time of a truce.
-const STUCK: Duration = Duration::from_secs(2);
-const TRUCE: Duration = Duration::from_secs(60);
 /// Waste is summed over so much time.
 const SPAN: Duration = Duration::from_secs(1);
 /// So much anybody may waste in it, and so many times what a correct replica does beside that.
@@ -36,7 +32,7 @@ const TIMES_MAX: usize = 8;
 const BYTES_PER_WEIGHT: usize = 4 << 10;
 const WEIGHT_MAX: usize = 16;
 /// Words about what is farther away are waste, or a liar could count on for ever.
-const VIEWS_AHEAD_MAX: u64 = 2;
+const VIEWS_APART_MAX: u64 = 2;
 const SLOTS_APART_MAX: u64 = 1 << 15;
 
 /// What one member has said.
@@ -57,11 +53,8 @@ pub(super) struct Floods {
     asked: usize,
     /// The primary of the last view that had begun, and when that was left: much may still be on its way from it, and to it.
     pub former: (NodeId, Instant),
-    /// Who was barred lately, and when the last of them was.
+    /// Who was barred lately.
     distrusted: NodeSet,
-    barred_at: Instant,
-    /// Till then nobody is barred.
-    truce_until: Instant,
     /// Votes that were not known before.
     pub votes: u64,
 }
@@ -78,11 +71,15 @@ impl Floods {
             self.accounts.values_mut().for_each(|account| account.waste = 0);
         }
     }
+    /// Bars of long ago are held against nobody.
+    pub fn forgive(&mut self, now: Instant) {
+        let is_recent = |node: &NodeId| now < self.accounts[node].barred_until.after(DISTRUST);
+        self.distrusted = self.distrusted.iter().filter(is_recent).collect();
+    }
     /// Bars a member, and says until when.
     fn bar(&mut self, now: Instant, node: NodeId) -> Instant {
         let until = now.after(if self.distrusted.insert(node) { BAR } else { BAR_AGAIN });
         self.accounts.entry(node).or_default().barred_until = until;
-        self.barred_at = now;
         until
     }
     /// Counts waste. Whether that makes it a flood.
@@ -141,18 +138,6 @@ impl Pbft {
         distrusted.contains(self.primary()) && distrusted.len() <= self.quorum.f()
     }
 
-    /// Bars of long ago are held against nobody, nor those beside which the group stands still.
-    pub(super) fn review_bars(&mut self, now: Instant) {
-        let waits = !self.active || self.suspicion_at().is_some();
-        let Floods { accounts, distrusted, barred_at, truce_until, .. } = &mut self.floods;
-        let is_stuck = waits && STUCK <= now.since(self.peers.executed_at.max(*barred_at));
-        if is_stuck && accounts.values().any(|account| now < account.barred_until) {
-            (*distrusted, *truce_until) = (NodeSet::default(), now.after(TRUCE));
-        }
-        *distrusted =
-            distrusted.iter().filter(|node| now < accounts[node].barred_until.after(DISTRUST)).collect();
-    }
-
     /// Takes a member's message, unless it is barred, and bars it if that was one too many.
     pub(super) fn weigh(&mut self, now: Instant, from: NodeId, message: Message, out: &mut Outbox) {
         if now < self.floods.accounts.entry(from).or_default().barred_until {
@@ -163,8 +148,7 @@ impl Pbft {
         }
         let (weight, before) = (weight(&message), self.effects(out));
         self.on_message(now, from, message, out);
-        let is_waste =
-            self.effects(out) == before && self.floods.truce_until <= now && self.can_tell_waste(now);
+        let is_waste = self.effects(out) == before && self.can_tell_waste(now);
         if is_waste && self.floods.charge(now, from, weight, self.quorum.f()) {
             let until = self.floods.bar(now, from);
             out.fault(from, FaultKind::Floods { until });
@@ -196,8 +180,10 @@ impl Pbft {
     /// Whether it has come farther than it had said. Over a slow link all words come too late, and after a pause of this replica too early.
     fn goes_on(&mut self, from: NodeId, message: &Message) -> bool {
         let Some((kind, view, slot)) = reach(message, self.view) else { return false };
+        // All views of long ago, and so of earlier epochs, count as one.
+        let view = view.max(View(self.view.0.saturating_sub(VIEWS_APART_MAX)));
         let newest = &mut self.floods.accounts.entry(from).or_default().newest[kind];
-        let is_near = view.0.saturating_sub(self.view.0) <= VIEWS_AHEAD_MAX
+        let is_near = view.0.abs_diff(self.view.0) <= VIEWS_APART_MAX
             && slot.0.abs_diff(self.executed.0) <= SLOTS_APART_MAX;
         let goes_on = *newest < (view, slot) && is_near;
         if goes_on {

@@ -265,7 +265,6 @@ impl Pbft {
         place.said = said.clone();
         if self.executed < vote.slot {
             self.requests.assigned(&proposal.entry);
-            self.watch_stamp(now, proposal.entry.stamp);
         }
         let by_tags = pbft::batch_of(&proposal).filter(|batch| self.is_by_tags(batch));
         self.slots.at(vote.slot).tagged = by_tags.is_some();
@@ -552,6 +551,9 @@ impl Pbft {
         self.checkpoints.bytes += entry.body.len().max(shed_bytes) as u64;
         self.slots.pass(entry.slot);
         self.peers.progressed(now, accepted);
+        if let Some(accepted) = accepted.filter(|_| self.begun < entry.slot) {
+            self.watch_time(now, accepted);
+        }
         if !self.active {
             self.peers.follows();
         }

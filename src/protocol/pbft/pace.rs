@@ -202,7 +202,7 @@ impl Pbft {
 
     /// Holds the primary against what it and others were able to do, and this replica against the rest of the group.
     pub(super) fn judge_view(&mut self, now: Instant) {
-        self.review_bars(now);
+        self.floods.forgive(now);
         if !self.stands() {
             self.changing.patience.rest(now);
         }
@@ -220,7 +220,7 @@ impl Pbft {
     }
 
     /// How long a request waits here before others hear of it: early enough for a primary that has not, else it would be left for that.
-    fn shown_after(&self) -> Duration {
+    pub(super) fn shown_after(&self) -> Duration {
         self.changing.patience.span() / 4
     }
     /// When the requests that wait are looked after.

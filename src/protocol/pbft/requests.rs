@@ -109,6 +109,8 @@ struct Queue {
     assigned_bytes: usize,
     /// The newest boot of each lane, and its newest executed sequence.
     executed: BTreeMap<u8, (u64, u64)>,
+    /// When each has last had a marker ordered again.
+    repeated: BTreeMap<NodeId, Instant>,
 }
 
 /// All of them.
@@ -215,6 +217,21 @@ impl Requests {
     pub fn is_news(&self, batch: &Batch) -> bool {
         let is_done = self.queues.get(&batch.origin.node).is_some_and(|queue| queue.is_done(batch));
         !is_done && !self.is_full(batch.origin) && !self.has_heard(batch)
+    }
+    /// Whether a primary has to look at a batch that is news, and that `from` passes on. Not if it has a slot. A marker that was executed gets
+    /// another, but one in a `pause`: whoever replays them all would fill the share of their origin.
+    fn needs_slot(&mut self, now: Instant, from: NodeId, batch: &Batch, pause: Duration) -> bool {
+        let Some(queue) = self.queues.get_mut(&batch.origin.node) else { return true };
+        if is_assigned(&queue.assigned, batch) {
+            return false;
+        }
+        if queue.is_settled(batch) {
+            if queue.repeated.get(&from).is_some_and(|at| now.since(*at) < pause) {
+                return false;
+            }
+            queue.repeated.insert(from, now);
+        }
+        true
     }
     /// What this one passes on is not worth a look now.
     pub fn is_forger(&self, now: Instant, node: NodeId) -> bool {
@@ -482,7 +499,7 @@ impl Pbft {
             }
             return;
         }
-        if from != self.me && (!self.requests.is_news(&batch) || self.requests.is_forger(now, from)) {
+        if from != self.me && !self.is_worth_a_look(now, from, &batch) {
             return;
         }
         // A peer's word for an own batch is no better than for another's.
@@ -495,6 +512,17 @@ impl Pbft {
         }
         self.watch(now, batch, out);
         self.reconsider_all(out);
+    }
+
+    /// Whether anything would come of the batch: asked before its signature is looked at.
+    fn is_worth_a_look(&mut self, now: Instant, from: NodeId, batch: &Batch) -> bool {
+        if !self.requests.is_news(batch) || self.requests.is_forger(now, from) {
+            return false;
+        }
+        match self.is_primary() {
+            true => self.requests.needs_slot(now, from, batch, self.shown_after()),
+            false => !self.requests.is_settled(batch),
+        }
     }
 
     fn watch(&mut self, now: Instant, batch: Batch, out: &mut Outbox) {

@@ -184,9 +184,14 @@ impl Place {
     fn bytes(&self) -> usize {
         self.values.iter().map(|(_, proposal)| proposal.entry.body.len()).sum()
     }
-    /// What is stored need not be here any more.
+    /// What is stored need not be here any more, nor what was only shown beside the decided value.
     fn pass(&mut self) {
         self.is_past = true;
+        while self.committed.is_some()
+            && let Some(at) = self.values.iter().position(|(digest, _)| self.is_shown(*digest))
+        {
+            self.values.remove(at);
+        }
         let stored = &self.stored;
         for (digest, proposal) in self.values.iter_mut().filter(|(digest, _)| stored.contains(digest)) {
             let body = std::mem::replace(&mut proposal.entry.body, Body::EMPTY);
@@ -199,10 +204,12 @@ impl Place {
         let accepted = self.q.last().map(|(q, _)| *q);
         [self.assigned, self.committed, accepted, self.p.map(|(p, _)| p)].contains(&Some(digest))
     }
-    /// Bytes of values that were not accepted here and are not known to be decided.
+    /// Whether a value was neither accepted here nor is known to be decided.
+    fn is_shown(&self, digest: Digest) -> bool {
+        !self.needs(digest) && self.q.iter().all(|(q, _)| *q != digest)
+    }
     fn shown_bytes(&self) -> usize {
-        let is_shown = |d: Digest| !self.needs(d) && self.q.iter().all(|(q, _)| *q != d);
-        let shown = self.values.iter().filter(|(digest, _)| is_shown(*digest));
+        let shown = self.values.iter().filter(|(digest, _)| self.is_shown(*digest));
         shown.map(|(_, proposal)| proposal.entry.body.len()).sum()
     }
     /// The value was accepted in `view`.
@@ -339,9 +346,9 @@ impl Slots {
     pub fn count(&self) -> usize {
         self.places.len()
     }
-    /// Bytes of values that are here because somebody showed them, and that nothing asks for yet.
-    pub fn shown_bytes(&self) -> usize {
-        self.sum(Place::shown_bytes)
+    /// Bytes of values above `executed` that are here because somebody showed them, and that nothing asks for yet.
+    pub fn shown_bytes(&self, executed: Slot) -> usize {
+        self.above(executed).map(|(_, place)| place.shown_bytes()).sum()
     }
     fn sum(&self, of: fn(&Place) -> usize) -> usize {
         self.iter().map(|(_, place)| of(place)).sum()
@@ -453,6 +460,21 @@ mod tests {
         assert_eq!(slots.count(), 1, "not executed yet");
         slots.collect(Slot(6));
         assert_eq!(slots.count(), 0);
+    }
+
+    #[test]
+    fn what_was_only_shown_goes_when_its_slot_is_executed() {
+        let mut slots = Slots::new(Slot::ZERO, 8);
+        for (slot, value) in [(1, 1), (1, 2), (2, 3)] {
+            let mut proposal = Proposal::default();
+            proposal.entry.body = Body::new(vec![0; 10].into());
+            slots.keep(Vote { slot: Slot(slot), digest: digest(value) }, proposal, false);
+        }
+        assert_eq!(slots.shown_bytes(Slot::ZERO), 30);
+        slots.at(Slot(1)).committed = Some(digest(2));
+        slots.pass(Slot(1));
+        assert_eq!((slots.shown_bytes(Slot(1)), slots.bytes()), (10, 20));
+        assert!(slots.at(Slot(1)).knows(digest(2)));
     }
 
     #[test]

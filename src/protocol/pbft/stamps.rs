@@ -14,7 +14,7 @@ const LAG_BORNE: Duration = Duration::from_secs(10);
 /// The watch over stamps that lag behind the own clock.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Lag {
-    /// When the first and the last of those came that have lagged in a row, in this view.
+    /// When the first and the last of those were executed that have lagged in a row, in this view.
     between: Option<(Instant, Instant)>,
 }
 
@@ -43,9 +43,11 @@ impl Pbft {
         Ok(())
     }
 
-    /// Holds the stamp of a new assignment against the own clock.
-    pub(super) fn watch_stamp(&mut self, now: Instant, stamp: Stamp) {
-        let lags = self.options.clock_skew_max_ms < self.clock.0.saturating_sub(stamp.0);
+    /// Holds the group's time against the own clock as it was when the slot that was just executed was `accepted`. Only what is executed
+    /// counts: a fresh stamp at a slot that is far ahead moves no time.
+    pub(super) fn watch_time(&mut self, now: Instant, accepted: Instant) {
+        let clock = self.clock.0.saturating_sub(now.since(accepted).as_millis() as u64);
+        let lags = self.options.clock_skew_max_ms < clock.saturating_sub(self.stamp.0);
         let first = self.pace.lag.between.map_or(now, |(first, _)| first);
         self.pace.lag.between = lags.then_some((first, now));
     }

@@ -158,29 +158,24 @@ impl Pbft {
         if change.view.epoch() != self.epochs.number {
             return;
         }
-        // It is said again and again, and its signature is checked once.
-        let node = change.node;
-        if self.changing.changes.get(&node) == Some(&change) {
+        // It is said again and again, and anybody may replay it: its signature is checked only if it is news.
+        let (node, known) = (change.node, self.changing.changes.get(&change.node));
+        let is_over = change.view < self.view || (change.view == self.view && self.active);
+        if node == self.me
+            || is_over
+            || known.is_some_and(|known| change.view < known.view || *known == change)
+        {
             return;
         }
-        if !self.is_change_sane(&change) || !self.is_signed_change(&change) {
+        if !self.is_change_valid(&change) {
             out.fault(from, FaultKind::BadViewChange { view: change.view });
             return;
         }
-        if node == self.me || change.view < self.view || (change.view == self.view && self.active) {
+        if let Some(known) = known.filter(|known| known.view == change.view) {
+            let (one, other) = (Box::new(known.clone()), Box::new(change));
+            self.convict(node, Proof::Changes(one, other), out);
+            out.fault(node, FaultKind::Equivocates { view: self.view, slot: Slot::ZERO });
             return;
-        }
-        match self.changing.changes.get(&node) {
-            Some(known) if change.view < known.view => return,
-            Some(known) if change.view == known.view => {
-                if *known != change {
-                    let (one, other) = (Box::new(known.clone()), Box::new(change));
-                    self.convict(node, Proof::Changes(one, other), out);
-                    out.fault(node, FaultKind::Equivocates { view: self.view, slot: Slot::ZERO });
-                }
-                return;
-            }
-            Some(_) | None => (),
         }
         let resigns = self.active && node == self.primary() && self.view < change.view;
         self.changing.changes.insert(node, change.clone());
@@ -385,7 +380,8 @@ impl Pbft {
             return;
         }
         let is_valid = |change: &Change| {
-            change.view == view && self.is_change_sane(change) && self.is_signed_change(change)
+            let is_checked = self.changing.changes.get(&change.node) == Some(change);
+            change.view == view && (is_checked || self.is_change_valid(change))
         };
         let changes: Vec<&Change> = new_view.changes.iter().collect();
         let is_short =
@@ -495,13 +491,11 @@ impl Pbft {
         }
     }
 
-    fn is_change_sane(&self, change: &Change) -> bool {
+    fn is_change_valid(&self, change: &Change) -> bool {
         let Options { window, checkpoint_every, .. } = self.options;
-        self.members.contains(&change.node) && is_change_sane(change, window, checkpoint_every)
-    }
-
-    fn is_signed_change(&self, change: &Change) -> bool {
-        self.keys.verify(change.node, &change.signed(self.group), &change.signature)
+        self.members.contains(&change.node)
+            && is_change_sane(change, window, checkpoint_every)
+            && self.keys.verify(change.node, &change.signed(self.group), &change.signature)
     }
 }
 
