@@ -61,7 +61,8 @@ fn a_source_that_gives_a_state_byte_by_byte_is_left_for_the_next() {
     let behind = &mut table.seats[3];
     let (mut now, mut sources) = (table.now, BTreeSet::new());
     while sources.len() < 3 {
-        assert!(now < table.now.after(Duration::from_secs(60)), "only {sources:?} were asked");
+        // Each has 1.6 s: the second no more than the first, for both may lie.
+        assert!(now < table.now.after(Duration::from_secs(4)), "only {sources:?} were asked");
         now = now.after(Duration::from_millis(50));
         for node in (1..=3).map(NodeId) {
             let checkpoint = Message::Checkpoint { vote, signature: Signature::NONE, kept: true };

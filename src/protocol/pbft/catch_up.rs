@@ -144,9 +144,13 @@ impl Pbft {
             if peer == self.primary() {
                 self.requests.untell();
             }
-            self.say_status_to(peer, true, false, out);
+            // Who loses its link again and again is answered like one that keeps it: all that is said again may be lost for being too much.
+            let is_new = self.peers.may_tell(now, peer, Long::Lost, self.repeat_after());
+            if is_new {
+                self.say_status_to(peer, true, false, out);
+            }
             self.accuse_again(now, peer, out);
-            if let Some(word) = self.peers.word(peer) {
+            if let Some(word) = self.peers.word(peer).filter(|_| is_new) {
                 self.answer(now, peer, word, Asked::Lost, out);
             }
         }
@@ -307,8 +311,7 @@ impl Pbft {
         let (mut proposals, mut prepares, mut commits) = (Vec::<Proposal>::new(), Vec::new(), Vec::new());
         let is_primary = self.is_primary();
         let since = word.executed.min(self.executed).max(word.stable);
-        // Who loses its link again and again is answered like one that keeps it.
-        let again = asked == Asked::Lost && self.peers.may_tell(now, to, Long::Open, self.repeat_after());
+        let again = asked == Asked::Lost;
         let (first, pause) = (since.next(), self.repeat_after());
         let says_prepares = !is_primary && (again || self.peers.prepares.may_tell(now, to, first, pause));
         let says_commits = again || self.peers.commits.may_tell(now, to, first, pause);

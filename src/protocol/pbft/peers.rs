@@ -53,8 +53,8 @@ pub(super) enum Long {
     NewView,
     /// That the primary is convicted.
     Proof,
-    /// All that is open, because its link was lost.
-    Open,
+    /// Everything that it may have missed, after a link was lost.
+    Lost,
     /// Proposals that it may lack, because it stands still.
     Proposals,
     /// Signatures that it lacks: each answer costs one.

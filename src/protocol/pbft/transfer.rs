@@ -7,7 +7,7 @@
 //! here it is decided whom to ask.
 
 use super::{NUMBER_MAX, Pbft, Spoken};
-use crate::base::{Body, Instant, JobId, NodeId, Slot, Stamp, Term};
+use crate::base::{Body, Instant, JobId, NodeId, NodeSet, Slot, Stamp, Term};
 use crate::config::limits::RANGES_MAX;
 use crate::protocol::{FaultKind, Fetch, Fetched, Outbox, Target};
 use crate::wire::Record;
@@ -50,7 +50,8 @@ pub(super) struct Piece {
 /// Whoever has not answered a question after so many times the patience with a source that is silent, and a microsecond for each byte, is too
 /// slow, though something comes now and then: one byte at a time a liar would be the source for ever.
 const QUESTION_FACTOR: u32 = 8;
-/// Most doublings of the former, one for each source that was left for that: where links are slow, nobody is faster.
+/// Most doublings of the former, one for every `f + 1` sources that were left for that: where links are slow, nobody is faster. One for
+/// each would give every liar twice the time of the one before.
 const DOUBLINGS_MAX: u32 = 5;
 
 /// Transfers under way.
@@ -62,8 +63,9 @@ pub(super) struct Transfer {
     round: u64,
     /// Who did not have which state, or gave a false one, or was too slow: others are asked before it is asked again.
     vain: BTreeSet<(Slot, NodeId)>,
-    /// How many were too slow since the last state that came.
-    slow: u32,
+    /// Who was too slow since the last state that came, and how often somebody was.
+    slow: NodeSet,
+    slow_times: u32,
 }
 
 impl Coming {
@@ -84,8 +86,8 @@ impl Transfer {
         self.round
     }
     /// Whether the source takes too long for one question.
-    fn is_slow(&self, now: Instant, patience: Duration) -> bool {
-        let first = patience * QUESTION_FACTOR * (1 << self.slow.min(DOUBLINGS_MAX));
+    fn is_slow(&self, now: Instant, patience: Duration, weak: usize) -> bool {
+        let first = patience * QUESTION_FACTOR * (1 << (self.slow_times / weak as u32).min(DOUBLINGS_MAX));
         let longest = |coming: &Coming| first + Duration::from_micros(coming.next);
         self.coming.as_ref().is_some_and(|coming| longest(coming) <= now.since(coming.asked_at))
     }
@@ -126,8 +128,9 @@ impl Pbft {
             },
             // The keeper will say what is wanted next.
             Some(coming) if coming.is_answered() => (),
-            Some(_) if self.transfer.is_slow(now, patience) => {
-                self.transfer.slow += 1;
+            Some(coming) if self.transfer.is_slow(now, patience, self.quorum.weak()) => {
+                self.transfer.slow.insert(coming.source);
+                self.transfer.slow_times += 1;
                 self.fetch_state(now, None, out);
             }
             Some(coming) => coming.ask(out),
@@ -149,9 +152,10 @@ impl Pbft {
         let is_asked =
             |(slot, node): &(Slot, NodeId)| certified.iter().any(|(v, n)| (v.slot, n) == (*slot, node));
         self.transfer.vain.retain(is_asked);
-        let vain = &self.transfer.vain;
-        let open = || certified.iter().filter(|(vote, node)| !vain.contains(&(vote.slot, *node)));
-        let next = open().find(|(vote, _)| Some(*vote) == begun).or_else(|| open().next()).copied();
+        let Transfer { vain, slow, .. } = &self.transfer;
+        let open = certified.iter().filter(|(vote, node)| !vain.contains(&(vote.slot, *node)));
+        // Who was slow with one state comes last with the next, too.
+        let next = open.min_by_key(|(vote, node)| (slow.contains(*node), Some(*vote) != begun)).copied();
         let Some((target, source)) = next else {
             // Again from the first, once something else has been said.
             self.transfer.vain.clear();
@@ -277,7 +281,7 @@ impl Pbft {
         self.transfer.coming = None;
         self.delivery.clear();
         self.transfer.vain.clear();
-        self.transfer.slow = 0;
+        (self.transfer.slow, self.transfer.slow_times) = (NodeSet::default(), 0);
         (self.executed, self.stamp) = (slot, self.stamp.max(stamp));
         self.peers.progressed(now, None);
         self.past.clear();
