@@ -394,12 +394,16 @@ impl Pbft {
     fn lower_log(&mut self, out: &mut Outbox) {
         let slot = self.checkpoints.snapshot;
         if self.checkpoints.floor < slot && slot <= self.checkpoints.stable.slot {
-            self.checkpoints.floor = slot;
-            let stamp = Stamp::ZERO;
-            self.write_late(out);
-            self.note_epoch_above(slot, out);
-            out.append(Record::Floor { group: self.group, slot, term: Term::ZERO, stamp, reset: false });
+            self.raise_floor(slot, Stamp::ZERO, out);
         }
+    }
+
+    /// The log may forget what lies at and below `slot`, but not which epoch this is.
+    pub(super) fn raise_floor(&mut self, slot: Slot, stamp: Stamp, out: &mut Outbox) {
+        self.checkpoints.floor = slot;
+        self.write_late(out);
+        self.note_epoch_above(slot, out);
+        out.append(Record::Floor { group: self.group, slot, term: Term::ZERO, stamp, reset: false });
     }
 
     /// The newest own state that others can be given whole.

@@ -7,10 +7,9 @@
 //! here it is decided whom to ask.
 
 use super::{NUMBER_MAX, Pbft, Spoken};
-use crate::base::{Body, Instant, JobId, NodeId, NodeSet, Slot, Stamp, Term};
+use crate::base::{Body, Instant, JobId, NodeId, NodeSet, Slot, Stamp};
 use crate::config::limits::RANGES_MAX;
 use crate::protocol::{FaultKind, Fetch, Fetched, Outbox, Target};
-use crate::wire::Record;
 use crate::wire::hop::{Certified, StateHead};
 use crate::wire::pbft::{Message, Vote};
 use std::cmp::Reverse;
@@ -297,9 +296,7 @@ impl Pbft {
         let stable = slot <= vouched.max(self.epochs.base.slot).max(self.checkpoints.stable.slot);
         let ticket = self.note_checkpoint(vote, stable, out);
         if stable {
-            self.checkpoints.floor = slot;
-            let floor = Record::Floor { group: self.group, slot, term: Term::ZERO, stamp, reset: false };
-            out.append(floor);
+            self.raise_floor(slot, stamp, out);
             if self.checkpoints.stable.slot < slot {
                 self.stabilize(vote, out);
             }
