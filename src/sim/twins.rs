@@ -14,9 +14,9 @@
 
 use super::table::{Letter, Seat, Table};
 use super::violation::hold;
-use crate::base::{NodeId, NodeSet, Prng};
+use crate::base::{NodeId, NodeSet, Prng, View};
 use crate::protocol::pbft::{Options, Quorum};
-use crate::wire::pbft::{Message, NewView};
+use crate::wire::pbft::Message;
 use std::time::Duration;
 
 /// Replicas of a group, unless said otherwise.
@@ -187,10 +187,12 @@ impl Scenario {
     /// Letters are read as the round has it, or by everybody.
     fn read(&self, table: &mut Table, round: Option<&Round>, letters: &mut u64) {
         let may = |from: usize, to: usize| round.is_none_or(|round| round.parts[from] == round.parts[to]);
-        let is_heard = |letter: &Letter| match (round, &letter.message) {
-            (Some(round), Message::PrePrepare { view, .. } | Message::NewView(NewView { view, .. })) => {
-                view.number() % self.nodes as u64 + 1 == u64::from(round.leader.0)
-            }
+        let may_lead = |view: View| {
+            round.is_none_or(|round| view.number() % self.nodes as u64 + 1 == u64::from(round.leader.0))
+        };
+        let is_heard = |letter: &Letter| match &letter.message {
+            Message::PrePrepare { view, .. } => may_lead(*view),
+            Message::NewView(new_view) => may_lead(new_view.view),
             _ => true,
         };
         table.run_with(may, |_, letter| {

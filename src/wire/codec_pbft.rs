@@ -4,7 +4,9 @@ use super::codec::{
     self, Bodies, CodecError, EntryHead, Heads, OWN_HEAD_MAX, body_of, put, take, take_entries,
 };
 use super::codec_forward::{BatchHead, put_batch};
-use super::pbft::{Ballot, Change, Charter, Collected, Message, NewView, Proposal, Status, Succession, Vote};
+use super::pbft::{
+    Ballot, Change, Charter, Collected, Message, Proposal, SharedView, Status, Succession, Vote,
+};
 use super::pbft_ballot::{authenticator_bytes, put_authenticator, take_authenticator};
 use super::{Batch, Entry};
 use crate::base::{Body, Digest, NodeSet, Slot, Stamp, View};
@@ -333,7 +335,7 @@ pub(super) fn decode(
             change.map(Message::ViewChange).ok_or(CodecError::Malformed)
         }
         NEW_VIEW => {
-            let view = NewView::decode(body_of(true, bodies)?.bytes());
+            let view = SharedView::decode(body_of(true, bodies)?);
             view.map(Message::NewView).ok_or(CodecError::Malformed)
         }
         STATUS => decode_status(bytes),
@@ -409,7 +411,7 @@ pub(super) fn for_each_body(message: &Message, f: &mut dyn FnMut(&Body)) {
             entries.iter().for_each(|entry| f(&entry.body));
         }
         Message::ViewChange(change) => f(&change.body()),
-        Message::NewView(view) => f(&view.body()),
+        Message::NewView(view) => f(view.body()),
         Message::Succession(word) => f(&word.body()),
         Message::Charter(charter) => f(&charter.body()),
         Message::Request { batch } => f(&batch.body),

@@ -26,6 +26,7 @@ mod pbft_ballot;
 mod pbft_change;
 mod pbft_epoch;
 mod pbft_proof;
+mod pbft_shared;
 pub mod peek;
 pub mod raft;
 pub mod record;

@@ -12,6 +12,7 @@ pub use super::pbft_ballot::{Ballot, Certificate, Collected, Phase, tagged_vote}
 pub use super::pbft_change::{Accepted, Begun, Change, NewView, Prepared};
 pub use super::pbft_epoch::{Charter, Succession};
 pub use super::pbft_proof::{Accusation, Proof, Words};
+pub use super::pbft_shared::SharedView;
 
 /// A slot and what a replica says belongs there.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
@@ -77,7 +78,7 @@ pub enum Message {
     /// "I have left my view for this one, and this is what I bring along."
     ViewChange(Change),
     /// The new primary's proof that its view may begin.
-    NewView(NewView),
+    NewView(SharedView),
     /// Where the sender stands: asks for what it misses, and shows to others what they miss.
     Status(Status),
     /// "These slots are decided, with these values."

@@ -318,10 +318,6 @@ impl NewView {
         let whole = at.0.is_empty() && changes.is_sorted_by(|a, b| a.node < b.node);
         whole.then_some(NewView { view, changes, signature })
     }
-    /// As the body of a message or record.
-    pub fn body(&self) -> Body {
-        Body::new(Bytes::from(self.encode()))
-    }
 }
 
 fn signed(context: &str, group: GroupId, content: &[u8]) -> [u8; 32] {

@@ -281,7 +281,7 @@ fn pbft_message() -> impl Strategy<Value = pbft::Message> {
         new_view.prop_map(|(view, changes)| {
             let change = |(node, change)| pbft::Change { node: NodeId(node), ..change };
             let changes = changes.into_iter().map(change).collect();
-            M::NewView(pbft::NewView { view: View(view), changes, signature: signature(view) })
+            M::NewView(pbft::NewView { view: View(view), changes, signature: signature(view) }.into())
         }),
         status().prop_map(M::Status),
         (entries(), votes()).prop_map(|(entries, votes)| M::Decided { entries, votes }),

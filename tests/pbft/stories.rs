@@ -494,7 +494,7 @@ pub fn a_new_view_of_forged_view_changes_does_not_begin() {
         signature: Signature([node; 64]),
     };
     let new_view = NewView { view, changes: [1, 2, 4].map(forged).into(), signature: Signature::NONE };
-    let (now, said) = (table.now, sign(&keys(liar, NODES), Message::NewView(new_view)));
+    let (now, said) = (table.now, sign(&keys(liar, NODES), Message::NewView(new_view.into())));
     table.seats[2].hear(now, liar, said);
     assert_eq!(table.seats[2].core.new_view(), None, "a view has begun that nobody asked for");
     assert_eq!(table.seats[2].core.proofs().map(|(node, ..)| node).next(), Some(liar));
@@ -515,7 +515,7 @@ fn a_forged_new_view_of_a_far_view_takes_nobody_there() {
         order(&mut table, 1);
         let (view, liar) = (View(far), NodeId(4));
         let new_view = NewView { view, changes: Vec::new(), signature: Signature::NONE };
-        let (now, said) = (table.now, sign(&keys(liar, NODES), Message::NewView(new_view)));
+        let (now, said) = (table.now, sign(&keys(liar, NODES), Message::NewView(new_view.into())));
         let victim = &mut table.seats[1];
         victim.hear(now, liar, said);
         assert_eq!(victim.core.proofs().map(|(node, ..)| node).next(), Some(liar));
@@ -540,8 +540,8 @@ fn a_forged_new_view_convicts_its_primary_although_the_view_has_begun() {
     let replica = &mut table.seats[2];
     assert_eq!((replica.core.view(), replica.core.is_active()), (view, true), "the first primary was silent");
     let begun = replica.core.new_view().expect("it has begun").clone();
-    let mut hear = |new_view| {
-        replica.hear(table.now, primary, sign(&keys(primary, NODES), Message::NewView(new_view)));
+    let mut hear = |new_view: NewView| {
+        replica.hear(table.now, primary, sign(&keys(primary, NODES), Message::NewView(new_view.into())));
         replica.core.proofs().map(|(node, ..)| node).collect::<Vec<_>>()
     };
     assert_eq!(hear(begun.clone()), [], "the same again");
@@ -585,7 +585,7 @@ fn what_a_later_view_has_decided_is_not_accepted_in_one_that_began_otherwise() {
     };
     let new_view = NewView { view, changes: [1, 3, 4].map(change).to_vec(), signature: Signature::NONE };
     let say = |message| sign(&keys(primary, NODES), message);
-    table.seats[1].hear(now, primary, say(Message::NewView(new_view)));
+    table.seats[1].hear(now, primary, say(Message::NewView(new_view.into())));
     assert_eq!((table.seats[1].core.view(), table.seats[1].core.is_active()), (view, true));
     let again = say(Message::PrePrepare { view, proposals, signature });
     assert_eq!(prepared_upon(&mut table, again), []);
@@ -619,7 +619,7 @@ fn a_long_view_change_is_left_out_of_a_new_view_that_would_not_fit() {
     let long = |node: u8| signed(Change { view: View(2), ..change(node, options().window) });
     let changes = [1, 2, 4].map(long).to_vec();
     let new_view = NewView { view: View(2), changes, signature: Signature::NONE };
-    let (now, said) = (table.now, sign(&keys(NodeId(3), NODES), Message::NewView(new_view)));
+    let (now, said) = (table.now, sign(&keys(NodeId(3), NODES), Message::NewView(new_view.into())));
     table.seats[0].hear(now, NodeId(3), said);
     assert_eq!((table.seats[0].core.view(), table.seats[0].faults.len()), (view, 1));
 }

@@ -74,7 +74,7 @@ use crate::base::{Digest, GroupId, Instant, JobId, NodeId, NodeSet, Slot, Stamp,
 use crate::crypto::{Check, ClusterId, Keyring};
 use crate::protocol::{Input, Outbox, Protocol, RefusalKind, Room, Target};
 use crate::wire::Entry;
-use crate::wire::pbft::{Message, NewView, Phase, Proposal, Status, Vote};
+use crate::wire::pbft::{Message, Phase, Proposal, SharedView, Status, Vote};
 use checkpoint::Checkpoints;
 use collect::Collecting;
 use deliver::Delivery;
@@ -174,7 +174,7 @@ pub struct Pbft {
     seems_unfair: bool,
     unfair_at: Option<Instant>,
     /// What the present view began with, for those who missed it.
-    new_view: Option<NewView>,
+    new_view: Option<SharedView>,
     peers: Peers,
     floods: Floods,
     transfer: Transfer,

@@ -26,7 +26,7 @@ use crate::base::{Body, Digest, GroupId, Instant, JobId, NodeId, NodeSet, Origin
 use crate::crypto::{ClusterId, Keyring};
 use crate::protocol::{Hole, Outbox, Room};
 use crate::wire::members::{Members, Membership, OPERATOR};
-use crate::wire::pbft::{Change, Charter, NULL, NewView, Note, Proposal, Vote, digest};
+use crate::wire::pbft::{Change, Charter, NULL, Note, Proposal, SharedView, Vote, digest};
 use crate::wire::{Entry, Record};
 use std::collections::{BTreeMap, VecDeque};
 
@@ -239,7 +239,7 @@ impl Pbft {
         pbft.rebase(passed);
         let mut begun = Vec::new();
         if active && !proof.is_empty() {
-            let new_view = NewView::decode(proof.bytes()).ok_or(hole)?;
+            let new_view = SharedView::decode(proof.clone()).ok_or(hole)?;
             let changes: Vec<&Change> = new_view.changes.iter().collect();
             let choice = choose(&changes, pbft.quorum, pbft.options.window).ok_or(hole)?;
             if is_certified(choice.checkpoint.slot, &changes, pbft.quorum) {

@@ -34,7 +34,7 @@ impl Pbft {
     }
     /// What the present view began with, if not with nothing.
     pub fn new_view(&self) -> Option<&NewView> {
-        self.new_view.as_ref()
+        self.new_view.as_deref()
     }
     /// Whether it has begun.
     pub fn is_active(&self) -> bool {

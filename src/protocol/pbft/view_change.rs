@@ -11,7 +11,7 @@ use super::{NUMBER_MAX, Options, Pbft};
 use crate::base::canary::{self, Canary};
 use crate::base::{Instant, NodeId, Slot, View};
 use crate::protocol::{FaultKind, Outbox, RefusalKind, Room, Target};
-use crate::wire::pbft::{Change, Message, NULL, NewView, Note, Proof, Vote};
+use crate::wire::pbft::{Change, Message, NULL, NewView, Note, Proof, SharedView, Vote};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
@@ -280,7 +280,8 @@ impl Pbft {
         let changes = changes.into_iter().cloned().collect();
         let mut new_view = NewView { view: self.view, changes, signature: Default::default() };
         new_view.signature = self.keys.sign(&new_view.signed(self.group));
-        self.note(Note::View { view: self.view, active: true, proof: new_view.body() }, out);
+        let new_view = SharedView::from(new_view);
+        self.note(Note::View { view: self.view, active: true, proof: new_view.body().clone() }, out);
         self.say(Target::Others, Message::NewView(new_view.clone()), out);
         self.begin(now, new_view, choice, out);
         self.order_heard();
@@ -352,7 +353,7 @@ impl Pbft {
 
     /// "Backups accept a new-view message if it is signed properly, if the view-change messages it contains are valid for the view, and
     /// if they compute the same choice." The choice is not even asked for: it is computed.
-    pub(super) fn on_new_view(&mut self, now: Instant, new_view: NewView, out: &mut Outbox) {
+    pub(super) fn on_new_view(&mut self, now: Instant, new_view: SharedView, out: &mut Outbox) {
         let (view, primary) = (new_view.view, self.primary_of(new_view.view));
         let has_begun = view == self.view && self.active;
         if NUMBER_MAX <= view.0
@@ -373,7 +374,7 @@ impl Pbft {
             if self.evidence.may_judge(Judged::NewView) {
                 let proof = match &self.new_view {
                     Some(known) => Proof::NewViews(known.begun(), new_view.begun()),
-                    None => Proof::NewView(Box::new(new_view)),
+                    None => Proof::NewView(Box::new(new_view.into_inner())),
                 };
                 self.convict(primary, proof, out);
             }
@@ -393,7 +394,7 @@ impl Pbft {
         };
         let Some(choice) = choice else {
             out.fault(primary, FaultKind::BadNewView { view });
-            self.convict(primary, Proof::NewView(Box::new(new_view)), out);
+            self.convict(primary, Proof::NewView(Box::new(new_view.into_inner())), out);
             // Of a later view too it is proof. But whoever left for one liar's word would go wherever that wants, and alone.
             if view == self.view {
                 self.leave(now, view.next(), out);
@@ -401,12 +402,12 @@ impl Pbft {
             return;
         };
         self.quit_view(now, view);
-        self.note(Note::View { view, active: true, proof: new_view.body() }, out);
+        self.note(Note::View { view, active: true, proof: new_view.body().clone() }, out);
         self.begin(now, new_view, choice, out);
     }
 
     /// The view begins: its window, and what it assigns to the slots that earlier views may have decided.
-    fn begin(&mut self, now: Instant, new_view: NewView, choice: Choice, out: &mut Outbox) {
+    fn begin(&mut self, now: Instant, new_view: SharedView, choice: Choice, out: &mut Outbox) {
         let changes: Vec<&Change> = new_view.changes.iter().collect();
         let is_certified = is_certified(choice.checkpoint.slot, &changes, self.quorum);
         (self.active, self.new_view) = (true, Some(new_view));

@@ -241,7 +241,7 @@ fn a_new_view_that_its_view_changes_do_not_allow_convicts_its_primary() {
     let mut one = replica(1, 4);
     let mut new_view = NewView { view: View(1), changes: Vec::new(), signature: Signature::NONE };
     new_view.signature = key(2).sign(&new_view.signed(GROUP_ONE));
-    tell(&mut one, 3, Message::NewView(new_view));
+    tell(&mut one, 3, Message::NewView(new_view.into()));
     assert_eq!(kinds(&one), [(2, "bad-new-view")]);
     assert_eq!(one.view(), View(0), "one liar's word moves nobody");
     one.leave(Instant::ZERO, View(1), &mut Outbox::default());
@@ -263,9 +263,9 @@ fn begun_by(nodes: [u8; 3]) -> NewView {
 #[test]
 fn a_primary_that_begins_its_view_in_two_ways_is_convicted_by_both() {
     let mut one = replica(1, 4);
-    tell(&mut one, 2, Message::NewView(begun_by([1, 2, 3])));
+    tell(&mut one, 2, Message::NewView(begun_by([1, 2, 3]).into()));
     assert_eq!((one.view(), kinds(&one).len()), (View(1), 0));
-    let out = tell(&mut one, 3, Message::NewView(begun_by([1, 2, 4])));
+    let out = tell(&mut one, 3, Message::NewView(begun_by([1, 2, 4]).into()));
     assert_eq!((kinds(&one), one.view()), (vec![(2, "two-new-views")], View(2)));
     let mut three = replica(3, 4);
     tell(&mut three, 1, accusation(&out).expect("the others are told"));

@@ -80,7 +80,7 @@ impl Lie for FalseChanges {
             let lie = if scene.prng.chance(1, 2) {
                 Message::ViewChange(change)
             } else {
-                Message::NewView(begun_alone(scene, change))
+                Message::NewView(begun_alone(scene, change).into())
             };
             let lie = scene.signed(from, lie);
             out.extend(scene.correct().map(|to| word(from, to, lie.clone())));

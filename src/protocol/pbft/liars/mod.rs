@@ -386,12 +386,13 @@ pub fn sign(keys: &Keyring, message: Message) -> Message {
             change.signature = keys.sign(&change.signed(GROUP_ONE));
             Message::ViewChange(change)
         }
-        Message::NewView(mut view) => {
+        Message::NewView(view) => {
+            let mut view = view.into_inner();
             view.changes.iter_mut().for_each(order);
             view.changes.sort_by_key(|change| change.node);
             view.changes.dedup_by_key(|change| change.node);
             view.signature = keys.sign(&view.signed(GROUP_ONE));
-            Message::NewView(view)
+            Message::NewView(view.into())
         }
         Message::Succession(mut word) => {
             word.signature = keys.sign(&word.signed(GROUP_ONE));

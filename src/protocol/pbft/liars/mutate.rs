@@ -118,10 +118,14 @@ pub fn mutate(mut message: Message, choice: u64) -> Message {
         Message::Ballot(_) | Message::Collected(_) => a_ballot(&mut message, choice),
         Message::Checkpoint { vote, .. } => one_vote(vote, how),
         Message::ViewChange(change) => a_change(change, choice),
-        Message::NewView(new_view) => match choice % 8 {
-            0 => number(&mut new_view.view.0, how),
-            _ => list(&mut new_view.changes, how, a_change),
-        },
+        Message::NewView(shared) => {
+            let mut new_view = shared.clone().into_inner();
+            match choice % 8 {
+                0 => number(&mut new_view.view.0, how),
+                _ => list(&mut new_view.changes, how, a_change),
+            }
+            *shared = new_view.into();
+        }
         Message::Status(status) => a_status(status, choice),
         Message::Decided { entries, votes } => match choice % 2 {
             0 => list(entries, how, an_entry),

@@ -5,7 +5,7 @@ use crate::base::GROUP_ONE;
 use crate::crypto::Signature;
 use crate::protocol::{Fetch, Fetched, Input, Protocol};
 use crate::wire::EntryKind;
-use crate::wire::pbft::Message;
+use crate::wire::pbft::{Message, NewView};
 use bytes::Bytes;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -47,7 +47,7 @@ fn new_view(view: View, collected: u8) -> Message {
     let mut new_view = NewView { view, changes: (1..=3).map(change).collect(), signature: none };
     let primary = NodeId(1 + view.0 as u8);
     new_view.signature = Keyring::modelled(primary, members()).sign(&new_view.signed(GROUP_ONE));
-    Message::NewView(new_view)
+    Message::NewView(new_view.into())
 }
 
 /// It would else not tell of what it accepted above the lower window, which may be decided because all have (`fast`).

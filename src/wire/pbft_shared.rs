@@ -1,0 +1,60 @@
+//! A new-view as it travels: one value and one body, however many replicas it goes to.
+//!
+//! It holds everybody's view-change, up to 2 MiB. With a copy for each receiver, a primary of sixteen took 38 MB to begin its view.
+
+use super::pbft::NewView;
+use crate::base::Body;
+use std::ops::Deref;
+use std::sync::Arc;
+
+/// A [`NewView`] whose clones share it and its bytes.
+#[derive(Clone, Debug, PartialEq)]
+pub struct SharedView {
+    new_view: Arc<NewView>,
+    /// Invariant: the encoding of `new_view`.
+    body: Body,
+}
+
+impl SharedView {
+    /// Reads it from the body of a message or record, which it keeps. `None` as for [`NewView::decode`].
+    pub fn decode(body: Body) -> Option<SharedView> {
+        Some(SharedView { new_view: NewView::decode(body.bytes())?.into(), body })
+    }
+    /// As the body of a message or record.
+    pub fn body(&self) -> &Body {
+        &self.body
+    }
+    /// The value, to be changed or kept by itself.
+    pub fn into_inner(self) -> NewView {
+        Arc::unwrap_or_clone(self.new_view)
+    }
+}
+
+impl From<NewView> for SharedView {
+    fn from(new_view: NewView) -> SharedView {
+        SharedView { body: Body::new(new_view.encode().into()), new_view: new_view.into() }
+    }
+}
+impl Deref for SharedView {
+    type Target = NewView;
+    fn deref(&self) -> &NewView {
+        &self.new_view
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::View;
+    use crate::crypto::Signature;
+
+    #[test]
+    fn clones_share_value_and_bytes() {
+        let one =
+            SharedView::from(NewView { view: View(3), changes: Vec::new(), signature: Signature::NONE });
+        let other = one.clone();
+        assert!(std::ptr::eq(&*one, &*other));
+        assert_eq!(one.body().bytes().as_ptr(), other.body().bytes().as_ptr());
+        assert_eq!(SharedView::decode(one.body().clone()), Some(other));
+    }
+}
