@@ -4,6 +4,7 @@
 //! nothing says that a send has arrived. Every operation but `Close` and `StopReceive` completes exactly once, multishot ones once a
 //! happening and once more, with `last` set, when they end.
 
+use super::aligned::AlignedMemory;
 use crate::base::{Instant, Stamp};
 use crate::meter::Report;
 use bytes::Bytes;
@@ -44,34 +45,6 @@ pub struct Buffer {
 
 /// What direct I/O asks of memory, offsets and lengths, in bytes. Devices with 512-byte sectors accept it too.
 pub const ALIGN: usize = 4096;
-
-/// A page-aligned block of memory.
-pub struct AlignedMemory {
-    blocks: Box<[Block]>,
-}
-
-#[derive(Clone)]
-#[repr(align(4096))]
-struct Block {
-    _bytes: [u8; ALIGN],
-}
-
-impl AlignedMemory {
-    /// Zeroed memory of at least `bytes`, rounded up to whole blocks.
-    pub fn zeroed(bytes: usize) -> AlignedMemory {
-        AlignedMemory { blocks: vec![Block { _bytes: [0; ALIGN] }; bytes.div_ceil(ALIGN)].into_boxed_slice() }
-    }
-    /// All of it.
-    pub fn bytes(&self) -> &[u8] {
-        // SAFETY: blocks are plain bytes without padding (size is ALIGN, a multiple of the alignment), laid out one after another.
-        unsafe { std::slice::from_raw_parts(self.blocks.as_ptr().cast(), self.blocks.len() * ALIGN) }
-    }
-    /// All of it.
-    pub fn bytes_mut(&mut self) -> &mut [u8] {
-        // SAFETY: as in `bytes`; the borrow is unique.
-        unsafe { std::slice::from_raw_parts_mut(self.blocks.as_mut_ptr().cast(), self.blocks.len() * ALIGN) }
-    }
-}
 
 impl Buffer {
     /// An unregistered buffer of at least `capacity` bytes and length zero.
@@ -270,7 +243,7 @@ pub trait Driver {
     /// What `Op::SyncDirectory` does, for start-up. Blocks.
     fn sync_directory(&mut self, path: &std::path::Path) -> io::Result<()>;
 
-    /// A buffer for files of at least `capacity` bytes, from the registered pool when one is free and large enough.
+    /// A buffer for files of at least `capacity` bytes, of the kind that is written fastest at that length.
     fn buffer(&mut self, capacity: usize) -> Buffer;
     /// Gives a buffer back to the pool.
     fn release(&mut self, buffer: Buffer);

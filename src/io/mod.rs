@@ -5,6 +5,7 @@
 
 pub mod affinity;
 pub mod agent;
+mod aligned;
 pub mod clock;
 pub mod driver;
 pub mod entropy;

@@ -117,7 +117,7 @@ impl Log {
                 Op::Write { file, offset: 0, buffer, durable: true }
             }
             Step::Zeros => {
-                let buffer = self.zeros(filled);
+                let buffer = self.zeros(driver, filled);
                 // The last piece makes the file's size and extents durable, past the page cache that is all that zeros need: whatever else
                 // lies there does not verify.
                 let durable = bytes as usize <= filled as usize + buffer.len || self.is_buffered();
@@ -208,10 +208,11 @@ impl Log {
         Ok(())
     }
     /// The next piece of zeros.
-    fn zeros(&mut self, filled: u32) -> Buffer {
-        let mut buffer = self.zeros.take().unwrap_or_else(|| Buffer::unregistered(PIECE as usize));
-        let left = self.options.segment_bytes - filled;
-        buffer.len = (PIECE.min(left) as usize).next_multiple_of(ALIGN);
+    fn zeros(&self, driver: &mut dyn Driver, filled: u32) -> Buffer {
+        let len = (PIECE.min(self.options.segment_bytes - filled) as usize).next_multiple_of(ALIGN);
+        let mut buffer = driver.buffer(len);
+        buffer.space()[..len].fill(0);
+        buffer.len = len;
         buffer
     }
     /// The header, which says that the segment can be used.
@@ -240,12 +241,11 @@ impl Log {
                 preparing.not_before = driver.now().after(PACE);
                 if step == Step::Zeros {
                     preparing.filled += buffer.len as u32;
-                    self.zeros = Some(buffer);
                 } else {
-                    driver.release(buffer);
                     preparing.ready = true;
                     self.spares.push_back(Segment::empty(preparing.sequence, preparing.file, bytes));
                 }
+                driver.release(buffer);
                 // A disk that has space for a piece may not have it for a segment.
                 self.disk_full &= !preparing.ready;
                 if preparing.ready && bytes <= preparing.filled {
@@ -261,7 +261,8 @@ impl Log {
                 preparing.named = true;
                 self.named_count = self.file_count;
             }
-            Outcome::Failed { error, .. } if lacking(&error).is_some() => {
+            Outcome::Failed { error, buffer } if lacking(&error).is_some() => {
+                buffer.into_iter().for_each(|buffer| driver.release(buffer));
                 (self.disk_full, self.lacking) = (true, lacking(&error).unwrap_or_default());
                 preparing.not_before = driver.now().after(FULL_PAUSE);
             }

@@ -90,7 +90,7 @@ pub struct Options {
     pub established: bool,
     /// Size of a segment. Larger ones change less often; a new one costs that many bytes of zeros, once.
     pub segment_bytes: u32,
-    /// Up to how many bytes share a write. Beyond the registered buffers' size (64 KiB) each write takes fresh memory.
+    /// Up to how many bytes share a write.
     pub batch_bytes: usize,
     /// Largest body of a record.
     pub body_max: usize,

@@ -36,8 +36,6 @@ pub struct Log {
     /// May be used again.
     pub(super) free: Vec<Free>,
     pub(super) preparing: Option<super::compact::Preparing>,
-    /// A piece of zeros that has been written, for the next.
-    pub(super) zeros: Option<Buffer>,
     /// The file system cannot set space aside.
     pub(super) cannot_allocate: bool,
     /// How long writes have taken lately.
@@ -145,7 +143,7 @@ impl Figures {
 /// A batch that is being put together in its buffer.
 struct Building {
     buffer: Buffer,
-    /// Up to where it may grow: the buffer's capacity or the segment's room.
+    /// Up to where it may grow: a usual batch, a long record, or the segment's room.
     limit: usize,
     used: usize,
     records: u32,
@@ -167,7 +165,6 @@ impl Log {
             preparing: None,
             create_at: Instant::ZERO,
             lacking: 0,
-            zeros: None,
             cannot_allocate: false,
             disk_full: false,
             lately: Duration::ZERO,
@@ -334,7 +331,7 @@ impl Log {
             return self.begin(driver, self.carry.front().map_or(need, record::record_bytes));
         }
         let limit = first.max(self.options.batch_bytes).min(self.active().room());
-        let buffer = driver.buffer(limit);
+        let buffer = driver.buffer(first);
         let last = self.chain;
         Some(Building { buffer, limit, used: BATCH_HEADER, records: 0, first_ticket: Ticket::ZERO, last })
     }
@@ -354,7 +351,7 @@ impl Log {
         source: &mut impl FnMut() -> Option<Stored>,
     ) -> usize {
         while let Some(stored) = pop_if(&mut self.carry, |s| building.fits(s)) {
-            self.encode(&mut building, stored);
+            self.encode(driver, &mut building, stored);
         }
         let mut taken = 0;
         while self.carry.is_empty() {
@@ -364,13 +361,13 @@ impl Log {
             }
             if let Some(stored) = &self.held {
                 let most = self.active().room().min(record::batch_bytes(self.options.body_max));
-                building.grow_for(stored, most, driver);
+                building.grow_for(stored, most);
             }
             match self.held.take() {
                 Some(stored) if building.fits(&stored) => {
                     assert!(self.last_ticket < stored.ticket, "tickets rise");
                     self.last_ticket = stored.ticket;
-                    self.encode(&mut building, stored);
+                    self.encode(driver, &mut building, stored);
                 }
                 other => {
                     self.held = other;
@@ -381,13 +378,13 @@ impl Log {
         self.submit(driver, building);
         taken
     }
-    fn encode(&mut self, building: &mut Building, stored: Stored) {
+    fn encode(&mut self, driver: &mut dyn Driver, building: &mut Building, stored: Stored) {
         let segment = self.segments.back_mut().expect("a log has a segment");
         let position = segment.end + building.used as u32;
         let at = At { segment: segment.sequence, position, batch: self.number + 1 };
         let bytes = record::record_bytes(&stored);
-        let out = &mut building.buffer.space()[building.used..building.used + bytes];
-        building.last = record::write_record(&self.keys, &stored, at, building.last, out);
+        let (last, out) = (building.last, building.space_for(bytes, driver));
+        building.last = record::write_record(&self.keys, &stored, at, last, out);
         building.used += bytes;
         building.records += 1;
         if building.first_ticket == Ticket::ZERO {
@@ -535,14 +532,21 @@ impl Log {
 impl Building {
     /// A record too long for a usual batch takes a block of short ones before it along, up to `most` bytes: a write of their own
     /// would cost as much as a long one.
-    fn grow_for(&mut self, stored: &Stored, most: usize, driver: &mut dyn Driver) {
+    fn grow_for(&mut self, stored: &Stored, most: usize) {
         let limit = (self.used + record::record_bytes(stored)).next_multiple_of(ALIGN);
         if self.used <= ALIGN && self.limit < limit && limit <= most {
-            let mut buffer = driver.buffer(limit);
-            buffer.space()[..self.used].copy_from_slice(&self.buffer.space()[..self.used]);
-            driver.release(std::mem::replace(&mut self.buffer, buffer));
             self.limit = limit;
         }
+    }
+    /// Where the next record goes. A batch begins in a buffer for its first record, and moves when it outgrows that: short and long writes
+    /// are fastest from different memory.
+    fn space_for(&mut self, bytes: usize, driver: &mut dyn Driver) -> &mut [u8] {
+        if self.buffer.capacity() < self.used + bytes {
+            let mut buffer = driver.buffer(self.limit);
+            buffer.space()[..self.used].copy_from_slice(&self.buffer.space()[..self.used]);
+            driver.release(std::mem::replace(&mut self.buffer, buffer));
+        }
+        &mut self.buffer.space()[self.used..self.used + bytes]
     }
     fn fits(&self, stored: &Stored) -> bool {
         self.used + record::record_bytes(stored) <= self.limit

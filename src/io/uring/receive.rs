@@ -2,7 +2,8 @@
 //!
 //! They are shared by all sockets of the core, so idle connections cost none. They are no registered memory.
 
-use crate::io::driver::{ALIGN, AlignedMemory};
+use crate::io::aligned::AlignedMemory;
+use crate::io::driver::ALIGN;
 use io_uring::IoUring;
 use io_uring::types::BufRingEntry;
 use std::collections::VecDeque;

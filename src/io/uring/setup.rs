@@ -16,7 +16,7 @@ pub struct UringOptions {
     pub receive_buffers: u16,
     /// Bytes of each. All together should stay in the second-level cache.
     pub receive_bytes: u32,
-    /// Buffers for durable writes that are registered with the kernel; they count against `RLIMIT_MEMLOCK`.
+    /// Buffers for short durable writes that are registered with the kernel; they count against `RLIMIT_MEMLOCK`.
     pub write_buffers: u16,
     /// Bytes of each; a multiple of 4096.
     pub write_bytes: usize,
@@ -27,15 +27,15 @@ pub struct UringOptions {
 }
 
 impl UringOptions {
-    /// What a node uses unless told otherwise: 256 KiB of receive buffers, 128 KiB of registered memory.
+    /// What a node uses unless told otherwise: 256 KiB of receive buffers, 32 KiB of registered memory.
     pub const NODE: UringOptions = UringOptions {
         submissions: 256,
         completions: 2048,
         // Of 16 x 16, 32 x 8 and 64 x 4 KiB these cost least CPU with 64 pipelining connections.
         receive_buffers: 32,
         receive_bytes: 8 * 1024,
-        write_buffers: 2,
-        write_bytes: 64 * 1024,
+        write_buffers: 4,
+        write_bytes: 8 * 1024,
         spin: false,
         names_within: Duration::from_millis(20),
     };

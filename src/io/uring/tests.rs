@@ -497,10 +497,11 @@ fn durable_writes_are_read_back() {
         let options = OpenOptions { create: true, write: true, direct };
         let file = driver.open(&scratch.path(name), options).unwrap();
         assert!(direct || !driver.is_direct(file));
-        // Within the pool's buffers, and above them.
+        // From a registered buffer, from a part of the huge page, and from the heap.
         write_and_read_back(&mut driver, file, 2);
         assert_eq!(driver.file_len(file).unwrap(), 4 * 4096);
         write_and_read_back(&mut driver, file, 40);
+        write_and_read_back(&mut driver, file, 80);
         driver.close_file(file);
     }
     driver.sync_directory(&scratch.0).unwrap();
@@ -553,7 +554,20 @@ fn a_refused_write_gives_its_buffer_back() {
     let Outcome::Failed { error, buffer: Some(buffer) } = end.outcome else {
         panic!("{}", say(&end.outcome))
     };
-    assert_eq!((error.raw_os_error(), buffer.capacity()), (Some(libc::EBADF), 64 * 1024));
+    assert_eq!(
+        (error.raw_os_error(), buffer.capacity()),
+        (Some(libc::EBADF), UringOptions::NODE.write_bytes)
+    );
+}
+
+#[test]
+fn long_buffers_are_parts_of_the_huge_page_while_it_lasts_and_come_back() {
+    let mut driver = Bench::new(UringOptions::NODE);
+    for _ in 0..2 {
+        let buffers: Vec<Buffer> = (0..10).map(|_| driver.buffer(65_536)).collect();
+        assert_eq!(buffers.iter().take_while(|buffer| buffer.memory.is_part()).count(), 8);
+        buffers.into_iter().for_each(|buffer| driver.release(buffer));
+    }
 }
 
 #[test]
@@ -561,12 +575,12 @@ fn the_registered_pool_is_small_and_comes_back() {
     let mut driver = Bench::new(UringOptions::NODE);
     let registered = driver.capabilities().registered_bytes;
     assert!(registered < 384 * 1024);
-    let buffers: Vec<Buffer> = (0..4).map(|_| driver.buffer(65_536)).collect();
+    let buffers: Vec<Buffer> = (0..6).map(|_| driver.buffer(4096)).collect();
     let count = |buffers: &[Buffer]| buffers.iter().filter(|buffer| buffer.registered.is_some()).count();
-    assert_eq!(count(&buffers) * 64 * 1024, registered);
+    assert_eq!(count(&buffers) * UringOptions::NODE.write_bytes, registered);
     buffers.into_iter().for_each(|buffer| driver.release(buffer));
-    let again: Vec<Buffer> = (0..4).map(|_| driver.buffer(65_536)).collect();
-    assert_eq!(count(&again) * 64 * 1024, registered);
+    let again: Vec<Buffer> = (0..6).map(|_| driver.buffer(4096)).collect();
+    assert_eq!(count(&again) * UringOptions::NODE.write_bytes, registered);
     // Another driver's buffer is written as an unregistered one.
     let mut other = Bench::new(UringOptions::NODE);
     let scratch = Scratch::new("foreign");

@@ -1,0 +1,115 @@
+//! Memory as direct I/O wants it: aligned to pages, and for long writes in one piece physically too.
+//!
+//! A device is given a segment for each run of physical pages. From the heap that is one for each page; a part of a huge page is one in all.
+
+use super::driver::ALIGN;
+use std::sync::Arc;
+
+/// Bytes of a transparent huge page where pages have 4 KiB.
+const HUGE_PAGE: usize = 2 << 20;
+
+/// A page-aligned block of memory.
+pub struct AlignedMemory(Backing);
+
+enum Backing {
+    Heap(Box<[Block]>),
+    /// Invariant: the bytes lie within `_mapping`, and no other part overlaps them.
+    Part {
+        start: *mut u8,
+        len: usize,
+        _mapping: Arc<Mapping>,
+    },
+}
+
+// SAFETY: a part owns its bytes as a box does.
+unsafe impl Send for AlignedMemory {}
+
+#[derive(Clone)]
+#[repr(align(4096))]
+struct Block {
+    _bytes: [u8; ALIGN],
+}
+
+/// Anonymous memory that is given back with the last part of it.
+struct Mapping {
+    address: usize,
+    len: usize,
+}
+
+impl Drop for Mapping {
+    fn drop(&mut self) {
+        // SAFETY: it was mapped so, and no part is left.
+        unsafe { libc::munmap(self.address as *mut libc::c_void, self.len) };
+    }
+}
+
+impl AlignedMemory {
+    /// Zeroed memory of at least `bytes`, rounded up to whole blocks.
+    pub fn zeroed(bytes: usize) -> AlignedMemory {
+        AlignedMemory(Backing::Heap(vec![Block { _bytes: [0; ALIGN] }; bytes.div_ceil(ALIGN)].into()))
+    }
+
+    /// One huge page of zeros in parts of `len` bytes, a multiple of [`ALIGN`]. It takes memory once a part is touched. Where the kernel
+    /// has no huge page to give the parts are ordinary memory; where it has no memory there are none.
+    pub(super) fn parts_of_huge_page(len: usize) -> Vec<AlignedMemory> {
+        assert!(len.is_multiple_of(ALIGN));
+        // Twice as much has an aligned huge page in it; the rest is never touched.
+        let (mapped, access) = (2 * HUGE_PAGE, libc::PROT_READ | libc::PROT_WRITE);
+        let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS;
+        // SAFETY: the kernel chooses the place, so nothing is replaced.
+        let start = unsafe { libc::mmap(std::ptr::null_mut(), mapped, access, flags, -1, 0) };
+        if start == libc::MAP_FAILED {
+            return Vec::new();
+        }
+        let mapping = Arc::new(Mapping { address: start as usize, len: mapped });
+        let page = start.map_addr(|address| address.next_multiple_of(HUGE_PAGE));
+        // SAFETY: the page lies within the mapping. Failing only leaves its pages small.
+        unsafe { libc::madvise(page, HUGE_PAGE, libc::MADV_HUGEPAGE) };
+        let part = |number: usize| {
+            let start = page.cast::<u8>().wrapping_add(number * len);
+            AlignedMemory(Backing::Part { start, len, _mapping: mapping.clone() })
+        };
+        (0..HUGE_PAGE / len).map(part).collect()
+    }
+
+    /// Whether it came from [`AlignedMemory::parts_of_huge_page`].
+    pub(super) fn is_part(&self) -> bool {
+        matches!(self.0, Backing::Part { .. })
+    }
+
+    /// All of it.
+    pub fn bytes(&self) -> &[u8] {
+        let (start, len) = match &self.0 {
+            Backing::Heap(blocks) => (blocks.as_ptr().cast(), blocks.len() * ALIGN),
+            Backing::Part { start, len, .. } => (start.cast_const(), *len),
+        };
+        // SAFETY: blocks are plain bytes without padding, one after another; a part's bytes are mapped, and its own.
+        unsafe { std::slice::from_raw_parts(start, len) }
+    }
+    /// All of it.
+    pub fn bytes_mut(&mut self) -> &mut [u8] {
+        let (start, len) = match &mut self.0 {
+            Backing::Heap(blocks) => (blocks.as_mut_ptr().cast(), blocks.len() * ALIGN),
+            Backing::Part { start, len, .. } => (*start, *len),
+        };
+        // SAFETY: as in `bytes`; the borrow is unique.
+        unsafe { std::slice::from_raw_parts_mut(start, len) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parts_fill_one_aligned_page_and_outlive_each_other() {
+        let mut parts = AlignedMemory::parts_of_huge_page(HUGE_PAGE / 4);
+        assert!(parts.iter().all(|part| part.bytes().iter().all(|byte| *byte == 0)));
+        parts.iter_mut().zip(1..).for_each(|(part, number)| part.bytes_mut().fill(number));
+        let start = |part: &AlignedMemory| part.bytes().as_ptr() as usize % HUGE_PAGE / (HUGE_PAGE / 4);
+        assert_eq!(parts.iter().map(start).collect::<Vec<_>>(), [0, 1, 2, 3]);
+        let third = parts.swap_remove(2);
+        drop(parts);
+        assert!(third.bytes() == vec![3; HUGE_PAGE / 4]);
+    }
+}
