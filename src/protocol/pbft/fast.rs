@@ -5,8 +5,8 @@
 //! (`choose`). Nothing else can be chosen then, as if a quorum had committed it.
 //!
 //! One replica that is silent or slow ends the fast path, and waiting for it must not cost more than is gained. So a commit is held back only
-//! while all have voted in time, slot after slot, and no longer than the round of commits takes, but where nobody waits (`leisure`). Whoever
-//! loses patience first sends its commit, and all who hear it send theirs.
+//! if all have voted in time lately, and no longer than a round of votes takes, but where nobody waits (`leisure`). Whoever loses patience
+//! first sends its commit, and all who hear it send theirs.
 //!
 //! Where votes are collected (`collect`) the primary alone waits. It passes on everybody's prepares, which decide the slot wherever they
 //! arrive, or a quorum's, which backups answer with their commits at once.
@@ -20,13 +20,11 @@ use crate::wire::pbft::Phase;
 use std::hash::{Hash, Hasher};
 use std::time::Duration;
 
-/// So many slots in a row all must have accepted in time before a commit is held back again: one, twice as many after each that was held
-/// back in vain, and half as many after so many times that number.
-const STREAK_MAX: u32 = 1024;
+/// So many slots all must have accepted in time, since a commit was held back in vain, before one is held back again: one, twice as many after
+/// each such failure, and half as many after so many times that number. A liar that is late whenever it is waited for costs one wait in so
+/// many slots. They need not follow each other: under load somebody is late now and then, and the fast path would never come back.
+const STREAK_MAX: u32 = 8;
 const FORGIVEN_AFTER: u32 = 8;
-/// Of many one is late now and then, and long streaks would never come about. A liar that is late whenever it is waited for costs one round in
-/// so many slots.
-const COLLECTOR_STREAK_MAX: u32 = 8;
 /// A commit is held back for so long while nothing is known of how long the round takes, and never for less.
 const HOLD_MIN: Duration = Duration::from_millis(1);
 
@@ -35,7 +33,7 @@ const HOLD_MIN: Duration = Duration::from_millis(1);
 pub(super) struct Fast {
     /// Slots that a quorum has accepted, whose commits are held back, and until when.
     held: Vec<(Slot, Instant)>,
-    /// How many slots in a row all had accepted by the time they were decided, and how many it takes.
+    /// How many slots all had accepted by the time they were decided, since somebody was last waited for in vain, and how many it takes.
     streak: u32,
     needed: u32,
     /// Slots that were decided on the fast path.
@@ -83,14 +81,15 @@ impl Fast {
         if let Some((_, since)) = self.measured.take_if(|(measured, _)| *measured == slot) {
             self.round.sample(now.since(since));
         }
-        self.streak = if by_all { self.streak.saturating_add(1) } else { 0 };
+        // Somebody else may have lost patience first, and commits at once from now on: to wait for that would put one write behind another.
+        self.streak = if by_all { self.streak.saturating_add(1) } else { self.streak.min(self.needed - 1) };
         if FORGIVEN_AFTER * self.needed <= self.streak && 1 < self.needed {
             (self.needed, self.streak) = (self.needed / 2, self.needed);
         }
     }
     /// Somebody was waited for in vain.
-    fn fail(&mut self, streak_max: u32) {
-        (self.streak, self.needed) = (0, streak_max.min(2 * self.needed));
+    fn fail(&mut self) {
+        (self.streak, self.needed) = (0, STREAK_MAX.min(2 * self.needed));
     }
     /// See `Pbft::outline`.
     pub fn outline(&self, to: &mut impl Hasher) {
@@ -146,12 +145,13 @@ impl Pbft {
 
     /// For how long the others are waited for, if at all.
     fn hold_for(&self, now: Instant, place: &Place) -> Option<Duration> {
+        // As long again as the quorum has taken: long values take long to write.
+        let so_far = now.since(place.since).min(self.options.stall_after);
         if self.collects_votes() {
-            // As long again as the quorum has taken. What earlier rounds took a liar could keep in force, by voting just in time.
-            let so_far = now.since(place.since).min(self.options.stall_after);
+            // What earlier rounds took a liar could keep in force, by voting just in time.
             return self.is_primary().then_some(so_far.max(HOLD_MIN));
         }
-        let (round, awaited) = (self.fast.round.usual(), place.awaited());
+        let (round, awaited) = (self.fast.round.usual().max(so_far), place.awaited());
         // Whom nobody waits for is told later, by each in its own time (`leisure`).
         Some(if awaited.is_empty() || awaited.contains(self.me) { round } else { round + LEISURE })
     }
@@ -161,7 +161,7 @@ impl Pbft {
         if self.fast.deadline().is_none_or(|at| now < at) {
             return;
         }
-        self.fast.fail(if self.collects_votes() { COLLECTOR_STREAK_MAX } else { STREAK_MAX });
+        self.fast.fail();
         for (slot, _) in std::mem::take(&mut self.fast.held) {
             if let Some(digest) = self.slots.get(slot).and_then(|place| place.assigned) {
                 self.commit_too(now, Vote { slot, digest }, out);
@@ -177,5 +177,33 @@ impl Pbft {
         if self.slots.get(vote.slot).is_some_and(is_unsaid) {
             self.prepare(now, vote, out);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Whether a commit is held back after each of these slots, which all had accepted in time or not.
+    fn expected_after<const N: usize>(fast: &mut Fast, by_all: [u8; N]) -> [u8; N] {
+        by_all.map(|by_all| {
+            fast.decided(Instant::ZERO, Slot(1), by_all == 1);
+            fast.is_expected().into()
+        })
+    }
+
+    #[test]
+    fn the_fast_path_comes_back_although_somebody_is_late_now_and_then() {
+        let mut fast = Fast::new(HOLD_MIN);
+        (0..20).for_each(|_| fast.fail());
+        let late = [1, 1, 0, 1, 1, 0, 1, 1, 0, 1, 1];
+        assert_eq!(expected_after(&mut fast, late), [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1]);
+        assert_eq!(expected_after(&mut fast, [0, 0, 0, 1]), [0, 0, 0, 1], "but not while it stays late");
+        fast.fail();
+        assert_eq!(
+            expected_after(&mut fast, [1; 8]),
+            [0, 0, 0, 0, 0, 0, 0, 1],
+            "a liar costs one wait in so many"
+        );
     }
 }
