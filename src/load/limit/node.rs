@@ -106,7 +106,7 @@ pub(super) struct Node {
 
 /// Runs a node until it is stopped. `announce` gets its address once it serves, and what stops it.
 pub fn run(options: NodeOptions, announce: impl FnOnce(&str, Stop)) -> Result<(), NodeError> {
-    let mut driver = Uring::new(UringOptions { write_bytes: 256 * 1024, ..UringOptions::NODE })?;
+    let mut driver = Uring::new(UringOptions::NODE)?;
     let listener = driver.listen(&options.listen)?;
     let address = driver.local_address(listener)?;
     let log = options.file.as_ref().map(|file| Log::open(&mut driver, file)).transpose()?;

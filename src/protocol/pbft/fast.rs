@@ -4,7 +4,7 @@
 //! Whoever begins a later view hears a quorum, so `f + 1` correct replicas at least, and each tells in Q that this is what it accepted last
 //! (`choose`). Nothing else can be chosen then, as if a quorum had committed it.
 //!
-//! One replica that is silent or slow ends the fast path, and waiting for it must not cost more than is gained. So a commit is held back only
+//! One replica that is silent or slow ends the fast path, and waiting for it must cost little. So a commit is held back only
 //! if all have voted in time lately, and no longer than a round of votes takes, but where nobody waits (`leisure`). Whoever loses patience
 //! first sends its commit, and all who hear it send theirs.
 //!
@@ -20,10 +20,10 @@ use crate::wire::pbft::Phase;
 use std::hash::{Hash, Hasher};
 use std::time::Duration;
 
-/// So many slots all must have accepted in time, since a commit was held back in vain, before one is held back again: one, twice as many after
-/// each such failure, and half as many after so many times that number. A liar that is late whenever it is waited for costs one wait in so
-/// many slots. They need not follow each other: under load somebody is late now and then, and the fast path would never come back.
+/// So many slots all must have accepted in time, since this replica's wait ran out, before it waits again: one, and twice as many after each
+/// such failure. They need not follow each other: under load somebody is late now and then, and the fast path would never come back.
 const STREAK_MAX: u32 = 8;
+/// It takes half as many again after so many times that number in a row.
 const FORGIVEN_AFTER: u32 = 8;
 /// A commit is held back for so long while nothing is known of how long the round takes, and never for less.
 const HOLD_MIN: Duration = Duration::from_millis(1);
@@ -200,10 +200,6 @@ mod tests {
         assert_eq!(expected_after(&mut fast, late), [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1]);
         assert_eq!(expected_after(&mut fast, [0, 0, 0, 1]), [0, 0, 0, 1], "but not while it stays late");
         fast.fail();
-        assert_eq!(
-            expected_after(&mut fast, [1; 8]),
-            [0, 0, 0, 0, 0, 0, 0, 1],
-            "a liar costs one wait in so many"
-        );
+        assert_eq!(expected_after(&mut fast, [1; 8]), [0, 0, 0, 0, 0, 0, 0, 1], "a wait that ran out counts");
     }
 }
