@@ -2,9 +2,10 @@
 //!
 //! A device is given a segment for each run of physical pages. From the heap that is one for each page; a part of a huge page is one in all.
 
-use super::driver::ALIGN;
 use std::sync::Arc;
 
+/// What direct I/O asks of memory, offsets and lengths, in bytes. Devices with 512-byte sectors accept it too.
+pub const ALIGN: usize = 4096;
 /// Bytes of a transparent huge page where pages have 4 KiB.
 const HUGE_PAGE: usize = 2 << 20;
 

@@ -11,6 +11,8 @@ use bytes::Bytes;
 use std::io;
 use std::sync::Arc;
 
+pub use super::aligned::ALIGN;
+
 /// A socket, named by the driver. Never reused while a completion of it may still come.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
 pub struct Fd(pub u32);
@@ -42,9 +44,6 @@ pub struct Buffer {
     /// Index of the registered buffer, if it is one.
     pub(crate) registered: Option<u16>,
 }
-
-/// What direct I/O asks of memory, offsets and lengths, in bytes. Devices with 512-byte sectors accept it too.
-pub const ALIGN: usize = 4096;
 
 impl Buffer {
     /// An unregistered buffer of at least `capacity` bytes and length zero.

@@ -2,8 +2,7 @@
 //!
 //! They are shared by all sockets of the core, so idle connections cost none. They are no registered memory.
 
-use crate::io::aligned::AlignedMemory;
-use crate::io::driver::ALIGN;
+use crate::io::aligned::{ALIGN, AlignedMemory};
 use io_uring::IoUring;
 use io_uring::types::BufRingEntry;
 use std::collections::VecDeque;

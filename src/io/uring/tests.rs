@@ -554,10 +554,7 @@ fn a_refused_write_gives_its_buffer_back() {
     let Outcome::Failed { error, buffer: Some(buffer) } = end.outcome else {
         panic!("{}", say(&end.outcome))
     };
-    assert_eq!(
-        (error.raw_os_error(), buffer.capacity()),
-        (Some(libc::EBADF), UringOptions::NODE.write_bytes)
-    );
+    assert_eq!((error.raw_os_error(), buffer.capacity()), (Some(libc::EBADF), 8 * 1024));
 }
 
 #[test]
@@ -577,10 +574,10 @@ fn the_registered_pool_is_small_and_comes_back() {
     assert!(registered < 384 * 1024);
     let buffers: Vec<Buffer> = (0..6).map(|_| driver.buffer(4096)).collect();
     let count = |buffers: &[Buffer]| buffers.iter().filter(|buffer| buffer.registered.is_some()).count();
-    assert_eq!(count(&buffers) * UringOptions::NODE.write_bytes, registered);
+    assert_eq!(count(&buffers) * 8 * 1024, registered);
     buffers.into_iter().for_each(|buffer| driver.release(buffer));
     let again: Vec<Buffer> = (0..6).map(|_| driver.buffer(4096)).collect();
-    assert_eq!(count(&again) * UringOptions::NODE.write_bytes, registered);
+    assert_eq!(count(&again) * 8 * 1024, registered);
     // Another driver's buffer is written as an unregistered one.
     let mut other = Bench::new(UringOptions::NODE);
     let scratch = Scratch::new("foreign");
