@@ -80,7 +80,9 @@ fn the_last_node_answers_what_is_pending_and_ends() {
     for (client, pipeline) in
         clients.iter_mut().zip(["SET k 1\r\nGET k\r\n", "GET k\r\nGET k\r\n", "GET k\r\nSET k 2\r\n"])
     {
-        client.raw(pipeline.as_bytes()).expect("the leader lives");
+        // Pending is only what the node has read, and it reads no more once it is told to end: the answer to the first shows that it has.
+        client.raw(format!("ECHO read\r\n{pipeline}").as_bytes()).expect("the leader lives");
+        assert_eq!(client.reply().expect("the leader lives"), Reply::bulk("read"));
     }
     assert_eq!(cluster.stop(leader), Some(0));
     for mut client in clients {
