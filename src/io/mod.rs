@@ -11,6 +11,7 @@ pub mod driver;
 pub mod entropy;
 pub mod listener;
 pub mod memory;
+pub mod page_cache;
 pub mod patience;
 pub mod pipe;
 pub mod process;

@@ -309,6 +309,20 @@ fn a_snapshot_is_written_over_one_that_was_replaced_whether_longer_or_shorter() 
 }
 
 #[test]
+fn a_snapshot_does_not_stay_in_the_page_cache() {
+    let scratch = Scratch::new("keeper-cache");
+    let mut plane = plane(scratch.path(), Vec::new());
+    let (content, path) = (sealed(8 << 20, 1), path_of(scratch.path(), GROUP_ONE, Slot(1)));
+    plane.snapshot(1, &content);
+    match crate::io::page_cache::held_bytes(&fs::File::open(&path).unwrap()) {
+        Some(held) => assert!(held < content.len() / 8, "{held} bytes are held"),
+        None => eprintln!("not checked: {} lies in memory", path.display()),
+    }
+    assert!(fs::read(&path).unwrap() == content);
+    plane.stop();
+}
+
+#[test]
 fn a_snapshot_that_is_shipped_or_has_another_name_is_not_written_over() {
     let scratch = Scratch::new("keeper-wanted");
     let mut plane = plane(scratch.path(), Vec::new());

@@ -1,8 +1,8 @@
 //! A snapshot file in the making: written under a temporary name in large pieces, made durable, then named.
 //!
-//! Buffered writes with a sync every few megabytes: the page cache never holds much that is dirty, so the sync at the end is short
-//! and the log's own writes are not kept waiting behind a flood. glommio's direct files were left alone: they read block device
-//! settings with `unwrap`, and a keeper must never end the node.
+//! Buffered writes, each of which goes to the disk at once and then leaves the page cache: the sync at the end is short, the log's own writes
+//! are not kept waiting behind a flood, and a file that is rarely read takes no memory that the kernel would have to win back under load.
+//! glommio's direct files were left alone: they read block device settings with `unwrap`, and a keeper must never end the node.
 //!
 //! An own snapshot is written over the file of one that was replaced. Blocks that are freed a file system may discard at once, and the log's
 //! writes wait behind that: 0.3 to 0.4 s where sixteen nodes on one disk removed 29 MB each.
@@ -10,10 +10,12 @@
 use super::files::{path_of, spare_path, temporary_path_of};
 use super::pace::Pace;
 use super::shelf::Replaced;
+use crate::io::page_cache;
 use crate::wire::hop::SnapshotId;
 use glommio::io::{BufferedFile, Directory, OpenOptions};
 use std::fs::Metadata;
 use std::io;
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
@@ -111,7 +113,14 @@ impl Writer {
             self.file.fdatasync().await?;
             self.synced = self.written;
         }
+        self.release().await;
         Ok(())
+    }
+
+    /// Not on the service thread, which must answer while the disk does not.
+    async fn release(&self) {
+        let file = self.file.as_raw_fd();
+        glommio::executor().spawn_blocking(move || page_cache::release(file)).await;
     }
 
     /// Writes and syncs what is left. The file is whole and durable, but not yet named.
@@ -123,6 +132,7 @@ impl Writer {
             self.file.truncate(self.written).await?;
         }
         self.file.fdatasync().await?;
+        self.release().await;
         Ok(())
     }
 
