@@ -10,6 +10,10 @@ use std::collections::VecDeque;
 
 /// While a snapshot is made, this part of the values stays.
 const BESIDE_SNAPSHOT: usize = 8;
+/// After a start there is room for so many bytes of values, and then for this part of what is executed besides. Memory that is new to a process
+/// is dear: to fill all of it at once, while their stores grew too, took sixteen replicas a quarter of their machine for seconds.
+const FIRST_BYTES: usize = 2 << 20;
+const GROWTH: usize = 8;
 
 /// Consecutive slots, ending at the newest executed one.
 #[derive(Clone, Debug, Default)]
@@ -21,15 +25,18 @@ pub(super) struct Past {
     entries: VecDeque<Entry>,
     /// Of their bodies.
     bytes: usize,
+    /// By how many bytes the room for them has grown since the start.
+    grown: usize,
 }
 
 impl Past {
     /// The next slot was executed. Of digests the newest `entries_max` stay and all above `floor`, where the log begins: as many as it has
-    /// places for. Of values so many stay that their bodies have no more than `bytes_max`.
+    /// places for. Of values so many stay that their bodies have no more than `bytes_max`, and at first fewer.
     pub fn push(&mut self, digest: Digest, entry: Entry, floor: Slot, entries_max: usize, bytes_max: usize) {
         assert!(self.digests.is_empty() || self.last.next() == entry.slot);
         self.last = entry.slot;
         self.bytes += entry.body.len();
+        self.grown = self.grown.saturating_add(entry.body.len() / GROWTH);
         self.digests.push_back(digest);
         self.entries.push_back(entry);
         while entries_max < self.digests.len() && self.first().is_some_and(|first| first <= floor) {
@@ -38,7 +45,7 @@ impl Past {
             }
             self.digests.pop_front();
         }
-        while bytes_max < self.bytes {
+        while bytes_max.min(FIRST_BYTES.saturating_add(self.grown)) < self.bytes {
             self.shed();
         }
     }
@@ -136,6 +143,18 @@ mod tests {
             past.from(Slot(14)).count() + past.from(Slot(15)).count() + past.from(Slot(99)).count(),
             1
         );
+    }
+    #[test]
+    fn the_room_for_values_grows_by_an_eighth_of_what_is_executed() {
+        let (mut past, body) = (Past::default(), Body::new(vec![1; 1 << 20].into()));
+        let mut mebibytes_after = |slots: std::ops::RangeInclusive<u64>| {
+            for slot in slots {
+                let entry = Entry { slot: Slot(slot), body: body.clone(), ..Entry::default() };
+                past.push(Digest::default(), entry, Slot::ZERO, 1000, 8 << 20);
+            }
+            past.bytes() >> 20
+        };
+        assert_eq!([1..=7, 8..=8, 9..=32, 33..=48, 49..=99].map(&mut mebibytes_after), [2, 3, 6, 8, 8]);
     }
     #[test]
     fn digests_stay_for_as_long_as_the_log_has_their_values() {
