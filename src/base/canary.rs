@@ -150,6 +150,10 @@ canaries! {
     QuorumOfThirds = "pbft-quorum-of-thirds", "TOCS 2002, 2.1; Malkhi and Reiter 1998";
     /// B4: a prepare of the primary counts besides its pre-prepare.
     PrimaryPreparesToo = "pbft-primary-prepares-too", "TOCS 2002, 4.3";
+    /// A pre-prepare that has not waited for the primary's disk counts as its prepare.
+    EarlyIsPrepare = "pbft-early-is-prepare", "TOCS 2002, 4.5.1: who is counted for a value has it in Q";
+    /// A primary that may have forgotten early pre-prepares goes on in its view.
+    EarlyGoesOn = "pbft-early-goes-on", "TOCS 2002, 4.3: one request a view and number";
     /// B5: a view-change leaves out what prepared.
     OmitPrepared = "pbft-omit-prepared", "TOCS 2002, 4.5.1";
     /// B6: a new-view is believed without a look at its view-changes.

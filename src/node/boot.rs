@@ -425,6 +425,8 @@ pub(super) fn pbft_options(config: &Resolved, sizes: &Sizes) -> pbft::Options {
         new_view_bytes_max: sizes.new_view_bytes_max,
         note_pause: NOTE_PAUSE,
         sign_pause: SIGN_PAUSE,
+        // Nobody waits for a log that is not durable.
+        early_pre_prepares: config.log.durability == Durability::QuorumSync,
         ..default
     }
     .patient(config.cluster.members.len())

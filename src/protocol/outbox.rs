@@ -95,11 +95,6 @@ pub enum FaultKind {
         /// The view.
         view: View,
     },
-    /// A primary votes as if it were a backup.
-    NotBackup {
-        /// The view.
-        view: View,
-    },
     /// Something that must be signed and is not, or by another.
     BadSignature,
     /// A primary's stamp is too far ahead of this node's clock.

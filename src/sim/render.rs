@@ -116,7 +116,8 @@ fn status_text(status: Status) -> String {
 fn pbft_text(message: &Pbft) -> String {
     match message {
         Pbft::PrePrepare { view, proposals, .. } => {
-            let one = |p: &Proposal| format!("{}={:?}", p.entry.slot, digest(&p.entry));
+            let early = |p: &Proposal| if p.early { " early" } else { "" };
+            let one = |p: &Proposal| format!("{}={:?}{}", p.entry.slot, digest(&p.entry), early(p));
             let all: Vec<String> = proposals.iter().map(one).collect();
             format!("PrePrepare view {view} [{}]", all.join(" "))
         }

@@ -187,7 +187,9 @@ impl Swarm {
         let faulty_max = if options.faults.has(Fault::Liars) { faulty_max.map(fewer) } else { faulty_max };
         // With one of each state a replica outside the view would have no other way to follow, and its clients no replies.
         let snapshot_bytes = self::often(&mut apart, &[100, 300, 1_000, u64::MAX, u64::MAX, u64::MAX]);
+        let early_pre_prepares = self::often(&mut apart, &[0, 1, 1]) == 1;
         common.pbft = pbft::Options {
+            early_pre_prepares,
             open_bytes_max,
             sign_pause,
             faulty_max,

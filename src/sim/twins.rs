@@ -63,6 +63,8 @@ pub struct Scenario {
     pub fast_path: bool,
     /// Votes go by way of the primary.
     pub collects: bool,
+    /// Pre-prepares are no votes of the primary.
+    pub early: bool,
 }
 
 /// What a story came to.
@@ -114,8 +116,8 @@ impl Scenario {
             rounds.push(round(prng.below(count), prng.below(members), &mut prng));
         }
         let checkpoint_every = [1, 2, 4][prng.below(3) as usize];
-        let (fast_path, collects) = (prng.chance(1, 2), prng.chance(1, 2));
-        Scenario { nodes, twinned, rounds, checkpoint_every, fast_path, collects }
+        let (fast_path, collects, early) = (prng.chance(1, 2), prng.chance(1, 2), prng.chance(1, 2));
+        Scenario { nodes, twinned, rounds, checkpoint_every, fast_path, collects, early }
     }
 
     fn options(&self) -> Options {
@@ -128,6 +130,7 @@ impl Scenario {
             request_timeout_max: Duration::from_millis(800),
             status_every: Duration::from_millis(50),
             fast_path: self.fast_path,
+            early_pre_prepares: self.early,
             collect_from: if self.collects { 1 } else { usize::MAX },
             ..Options::default()
         }

@@ -50,6 +50,8 @@ struct SignatureHead {
 struct TaggedHead {
     nodes: u64,
     awaited: u64,
+    early: bool,
+    zero: [u8; 7],
 }
 #[derive(Archive, Serialize, Deserialize)]
 struct VoteHead {
@@ -166,6 +168,15 @@ fn take_list<T>(
 }
 
 /// Entries, then their signatures, then their tags.
+fn put_proposals(out: &mut Heads, proposals: &[Proposal]) {
+    proposals.iter().for_each(|p| put(out, &EntryHead::of(&p.entry)));
+    proposals.iter().for_each(|p| put_signature(out, &p.signature));
+    for Proposal { macs, awaited, early, .. } in proposals {
+        put(out, &TaggedHead { nodes: macs.nodes().0, awaited: awaited.0, early: *early, zero: [0; 7] });
+        put_authenticator(out, macs);
+    }
+}
+
 fn take_proposals(
     count: u32,
     bytes: &mut &[u8],
@@ -178,7 +189,9 @@ fn take_proposals(
         proposal.signature = take_signature(bytes)?;
     }
     for proposal in &mut proposals {
-        let TaggedHead { nodes, awaited } = take(bytes)?;
+        let TaggedHead { nodes, awaited, early, zero } = take(bytes)?;
+        codec::all_zero(&zero)?;
+        proposal.early = early;
         (proposal.macs, proposal.awaited) = (take_authenticator(NodeSet(nodes), bytes)?, NodeSet(awaited));
     }
     Ok(proposals)
@@ -190,12 +203,7 @@ pub(super) fn encode(out: &mut Heads, message: &Message) -> u8 {
         Message::PrePrepare { view, proposals, signature } => {
             put(out, &ViewHead { view: view.0 });
             put_signature(out, signature);
-            proposals.iter().for_each(|p| put(out, &EntryHead::of(&p.entry)));
-            proposals.iter().for_each(|p| put_signature(out, &p.signature));
-            for Proposal { macs, awaited, .. } in proposals {
-                put(out, &TaggedHead { nodes: macs.nodes().0, awaited: awaited.0 });
-                put_authenticator(out, macs);
-            }
+            put_proposals(out, proposals);
             PRE_PREPARE
         }
         Message::Prepare { view, votes } => {

@@ -34,6 +34,8 @@ pub struct Proposal {
     pub macs: Authenticator,
     /// See [`Batch::awaited`].
     pub awaited: NodeSet,
+    /// The primary may not have written it yet: it is assigned, but this is not the primary's prepare.
+    pub early: bool,
 }
 
 /// A message of a PBFT group.

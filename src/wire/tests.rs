@@ -245,8 +245,13 @@ fn view_change() -> impl Strategy<Value = pbft::Change> {
 }
 
 fn proposal() -> impl Strategy<Value = pbft::Proposal> {
-    let proposal =
-        |(entry, n, macs)| pbft::Proposal { entry, signature: signature(n), macs, awaited: awaited(n) };
+    let proposal = |(entry, n, macs)| pbft::Proposal {
+        entry,
+        signature: signature(n),
+        macs,
+        awaited: awaited(n),
+        early: n % 2 == 0,
+    };
     (entry(), any::<u64>(), macs()).prop_map(proposal)
 }
 

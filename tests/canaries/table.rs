@@ -2,7 +2,7 @@
 
 use super::Finder::{self, Liars, Nodes, Room, Scenario, Seeds};
 use super::{disk, rooms};
-use crate::pbft::{collectors, fast, members, primary, starts, stories};
+use crate::pbft::{collectors, early, fast, members, primary, starts, stories};
 use quorate::base::canary::Canary;
 use quorate::sim::full::Swarm;
 
@@ -69,6 +69,8 @@ pub const FINDERS: &[(Canary, Finder)] = &[
     (Canary::VotesOutliveTheirView, Liars { typical: 2, property: "pbft-certificates" }),
     (Canary::QuorumOfThirds, Liars { typical: 2, property: "pbft-certificates" }),
     (Canary::PrimaryPreparesToo, Liars { typical: 1, property: "pbft-certificates" }),
+    (Canary::EarlyIsPrepare, room!(early::an_early_pre_prepare_is_no_vote)),
+    (Canary::EarlyGoesOn, room!(early::a_primary_that_has_forgotten_what_it_sent_resigns)),
     (Canary::OmitPrepared, Liars { typical: 2, property: "no-correct-node-is-accused" }),
     (Canary::WeakCheckpoint, Liars { typical: 2, property: "pbft-certificates" }),
     (Canary::UnequalCheckpoint, room!(stories::words_of_different_states_make_no_checkpoint_stable)),

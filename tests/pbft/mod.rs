@@ -5,6 +5,7 @@ mod behind;
 mod clients;
 pub mod collectors;
 mod crashes;
+pub mod early;
 pub mod fast;
 mod floods;
 mod handover;

@@ -65,7 +65,9 @@ impl Stop {
 /// What a process can say of the stream of commands, up to some byte of it.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Step {
-    /// "I have stored it": a follower's acknowledgement, a backup's prepare. A primary's pre-prepare says it of what it brings.
+    /// "Here it is": a pre-prepare.
+    Assigned,
+    /// "I have stored it": a follower's acknowledgement, a prepare.
     Stored,
     /// "All have stored it": what a primary tells that collects prepares.
     AllStored,
@@ -74,7 +76,7 @@ pub(super) enum Step {
 }
 
 /// How far a process is in each step, in bytes of the stream.
-pub(super) type Steps = [u64; 3];
+pub(super) type Steps = [u64; 4];
 
 /// A connection with another process.
 pub(super) struct Link {

@@ -1,10 +1,10 @@
 //! PBFT's messages (Castro and Liskov, TOCS 2002, 4.3), with the short cuts that real replicas take by default. The primary gives whatever
-//! has come to all others, who say once they have stored it (prepare). Few say that to each other, and whoever hears it from all replies
+//! has come to all others, and each says once it has stored it (prepare). Few say that to each other, and whoever hears it from all replies
 //! (`group.fast_path`). Many say it to the primary (`group.collect_from`), and reply when it tells that all have. The clients'
 //! side, which believes `f + 1` replies, is at the primary's process.
 //!
-//! All speak when the disk has what they speak of: two writes, one after the other, lie between a command and its replies. What has come
-//! during a write shares the next one, and its messages.
+//! Pre-prepares are early: one write of each replica, all at the same time, lies between a command and its replies. What has come during a
+//! write shares the next one, and its messages.
 
 use super::log::Log;
 use super::node::{Link, Node, Step};
@@ -81,14 +81,23 @@ impl Node {
 
     /// Finds what there is to say, and what must be stored before.
     fn compose(&mut self) {
-        let (brought, commands) = match self.primary() {
-            Some(primary) => (primary.said[Step::Stored as usize], None),
-            None => (self.received, self.clients.gather(self.received)),
+        let brought = match self.primary() {
+            Some(primary) => primary.said[Step::Assigned as usize],
+            None => self.assign(),
         };
         if self.said[Step::Stored as usize] < brought {
-            self.unspoken.word = Some(Word::new(Step::Stored, brought, commands));
+            self.unspoken.word = Some(Word::new(Step::Stored, brought, None));
         }
         self.unspoken.until = self.log.as_ref().map_or(0, Log::appended);
+    }
+
+    /// Gives all that has come to the backups; how far that is.
+    fn assign(&mut self) -> u64 {
+        if let Some(commands) = self.clients.gather(self.received) {
+            let parts = Word::new(Step::Assigned, self.received, Some(commands)).parts;
+            self.links.iter_mut().for_each(|link| link.queue.extend_from_slice(&parts));
+        }
+        self.received
     }
 
     /// Writes what must be stored before the next word, if the disk takes it; whether it is stored.
@@ -98,9 +107,9 @@ impl Node {
         self.unspoken.until <= log.durable()
     }
 
-    /// To all, or where these are many to the primary, whose link is the last.
+    /// To all, or where these are many to the primary, whose link is the last, and which need not tell itself.
     fn speak(&mut self, are_many: bool) {
-        let first = if are_many && !self.leads() { self.options.nodes - 2 } else { 0 };
+        let first = if are_many { self.options.nodes - 2 + usize::from(self.leads()) } else { 0 };
         if let Some(word) = self.unspoken.word.take() {
             self.said[word.step as usize] = word.end;
             self.links[first..].iter_mut().for_each(|link| link.queue.extend_from_slice(&word.parts));

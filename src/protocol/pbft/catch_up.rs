@@ -7,7 +7,7 @@ use super::peers::{Long, Turn, Word};
 use super::slots::Place;
 use super::{NUMBER_MAX, Pbft};
 use crate::base::canary::{self, Canary};
-use crate::base::{Digest, Instant, NodeId, NodeSet, Slot};
+use crate::base::{Digest, Instant, NodeId, Slot};
 use crate::protocol::{Fetch, Fetched, Outbox, Room, Target};
 use crate::wire::Entry;
 use crate::wire::pbft::{self, Message, NULL, Proposal, Status, Vote};
@@ -313,7 +313,8 @@ impl Pbft {
         let since = word.executed.min(self.executed).max(word.stable);
         let again = asked == Asked::Lost;
         let (first, pause) = (since.next(), self.repeat_after());
-        let says_prepares = !is_primary && (again || self.peers.prepares.may_tell(now, to, first, pause));
+        // A primary too: its pre-prepare may have been early, and a backup that restarts does not know whether it was.
+        let says_prepares = again || self.peers.prepares.may_tell(now, to, first, pause);
         let says_commits = again || self.peers.commits.may_tell(now, to, first, pause);
         let mut room = if again { usize::MAX } else { self.room_for_proposals(now, to, word) };
         for (slot, place) in self.slots.above(since) {
@@ -326,7 +327,7 @@ impl Pbft {
             {
                 room = room.saturating_sub(entry.body.len());
                 let (entry, signature, macs) = (entry.clone(), known.signature, known.macs.clone());
-                proposals.push(Proposal { entry, signature, macs, awaited: NodeSet::default() });
+                proposals.push(Proposal { entry, signature, macs, ..Proposal::default() });
             }
             if says_prepares {
                 prepares.push(vote);

@@ -268,11 +268,15 @@ impl Pbft {
                 if node == self.me || !self.members.contains(&node) {
                     continue;
                 }
-                if !self.keys.is_from(node, &bytes, &mac) && !canary::on(Canary::UncheckedBallots) {
-                    self.collecting.spoilt.insert(node);
-                } else if self.may_vote(node, phase, view, out) {
+                if self.keys.is_from(node, &bytes, &mac) || canary::on(Canary::UncheckedBallots) {
                     voters.insert(node);
+                } else {
+                    self.collecting.spoilt.insert(node);
                 }
+            }
+            // A collector passes on prepares only once its own is durable, which an early pre-prepare has not said.
+            if phase == Phase::Prepare {
+                voters.insert(from);
             }
             self.count_vote(now, voters, phase, vote, out);
             // This replica's own word and the primary's need no tag.
@@ -362,7 +366,7 @@ impl Pbft {
         let spoilt = self.peers.spoilt_for(to, self.view);
         let kept =
             place.ballots_for(phase, vote).filter(|kept| kept.from != to && !spoilt.contains(kept.from));
-        // The pre-prepare has said that the primary accepts it.
+        // The primary's own prepare needs no tag.
         let (has_voted, votes) = match phase {
             Phase::Prepare => (self.primary_accepts(vote.slot), &place.prepares),
             Phase::Commit => (place.commits.has(self.me), &place.commits),

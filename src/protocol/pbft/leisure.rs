@@ -11,7 +11,7 @@
 
 use super::slots::Place;
 use super::{Pbft, Vote};
-use crate::base::{Instant, NodeId, NodeSet, Origin, Slot};
+use crate::base::{Instant, NodeId, NodeSet, Origin, Slot, Ticket};
 use crate::protocol::{Outbox, Target};
 use crate::wire::Entry;
 use crate::wire::pbft::{Collected, Message, Phase};
@@ -62,7 +62,7 @@ impl Leisure {
     }
     /// Panics when an invariant does not hold.
     pub fn check(&self, is_primary: bool) {
-        assert!(if is_primary { self.votes.is_empty() } else { self.untold.is_empty() });
+        assert!(is_primary || self.untold.is_empty());
     }
 }
 
@@ -140,10 +140,12 @@ impl Pbft {
         }
     }
     /// Passes on what nobody has waited for, when it is time or the next pre-prepare takes it along.
-    pub(super) fn tell_untold(&mut self, now: Instant, assigns: bool, out: &mut Outbox) {
-        if assigns || self.leisure.deadline().is_some_and(|at| at <= now) {
+    pub(super) fn tell_untold(&mut self, now: Instant, out: &mut Outbox) {
+        let next = self.speech.fresh.first();
+        if next.is_some() || self.leisure.deadline().is_some_and(|at| at <= now) {
+            let ticket = if next.is_some_and(|next| next.early) { Ticket::ZERO } else { out.last_ticket() };
             for (to, collected) in std::mem::take(&mut self.leisure.untold) {
-                self.say(Target::One(to), Message::Collected(collected), out);
+                out.send_after(ticket, Target::One(to), Message::Collected(collected));
             }
         }
     }

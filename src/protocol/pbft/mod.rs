@@ -6,7 +6,7 @@
 //!
 //! - `quorum`: how many must agree. `slots`: the window of slots under agreement, `by_slot`: how one is found.
 //! - `normal`: pre-prepare, prepare, commit, execution (4.3). `speak`: when what it has to say is said, and what it has to write written.
-//!   `deliver`: what is executed, on its way to the store.
+//!   `early`: pre-prepares that do not wait for the primary's disk. `deliver`: what is executed, on its way to the store.
 //! - `fast`: a value that all have accepted needs no commits. `leisure`: who need not know that at once. `collect`: votes by way of the
 //!   primary, where replicas are many.
 //! - `requests`: what waits to be ordered, a fair share for each node, and since when (4.3, 4.4; Aardvark 4.3). `schedule`: who is next.
@@ -22,9 +22,9 @@
 //! - `recover`: a start from what was stored. `status`: what others see of a replica. `outline`: what a model checker compares.
 //!
 //! # What waits for durability
-//! Everything that speaks of a slot or a view: pre-prepares too, for a primary that forgets one would assign the slot twice. Own votes
-//! are counted when they are durable. So a replica that crashes and returns is a slow one, not a liar, and all of them may lose power
-//! at once. (As published, PBFT keeps this in memory.)
+//! Everything that speaks of a slot or a view, but an `early` pre-prepare, which is no vote. Own votes are counted when they are durable.
+//! So a replica that crashes and returns is a slow one, not a liar, and all of them may lose power at once. (As published, PBFT keeps
+//! this in memory.)
 
 mod by_slot;
 mod catch_up;
@@ -33,6 +33,7 @@ mod checkpoint;
 pub mod choose;
 mod collect;
 mod deliver;
+mod early;
 mod epochs;
 pub mod evidence;
 mod fast;
@@ -78,6 +79,7 @@ use crate::wire::pbft::{Message, Phase, Proposal, SharedView, Status, Vote};
 use checkpoint::Checkpoints;
 use collect::Collecting;
 use deliver::Delivery;
+use early::Early;
 use epochs::Epochs;
 use evidence::Evidence;
 use fast::Fast;
@@ -153,6 +155,7 @@ pub struct Pbft {
     schedule: Schedule,
     /// What this primary has assigned takes long.
     is_slow: bool,
+    early: Early,
     speech: Speech,
     signing: Signing,
     collecting: Collecting,
@@ -381,6 +384,7 @@ impl Pbft {
                 if let Some(place) = self.slots.get_mut(vote.slot) {
                     place.prepares.add(self.me, vote.digest);
                 }
+                self.has_written(vote.slot);
                 self.check_prepared(now, vote.slot, out);
             }
             Spoken::Prepared { view, vote } if view == self.view && self.active => {

@@ -89,7 +89,7 @@ impl Pbft {
         let entry = Entry { term, slot, stamp, kind, origin, sequence, floor, memory_mib_max, body };
         self.requests.assigned(&entry);
         (self.assigned, self.assigned_stamp) = (slot, stamp);
-        Some(Proposal { entry, signature, macs, awaited })
+        Some(Proposal { entry, signature, macs, awaited, early: self.is_early(slot) })
     }
 
     /// Whether the batch must wait for others to be executed. One always finds room, whatever earlier views have left; so does an operator's,
@@ -136,6 +136,9 @@ impl Pbft {
             (place.assigned, place.tagged) = (Some(vote.digest), is_tagged);
             self.leisure.floor = (proposal.entry.origin, proposal.entry.floor);
             self.accept(now, vote, Some(proposal.clone()), out);
+            if proposal.early {
+                self.speech.prepares.push(vote);
+            }
             self.speech.fresh.push(proposal);
             if self.signs_later() {
                 self.sign_later(now, vote);
@@ -204,6 +207,9 @@ impl Pbft {
             return;
         }
         let said = self.evidence.said(view, &votes, &signature);
+        if !said.is_empty() {
+            self.signing.newest = said.clone();
+        }
         self.check_together(&proposals);
         for (vote, proposal) in votes.into_iter().zip(proposals) {
             self.on_proposal(now, from, vote, proposal, &said, out);
@@ -263,6 +269,10 @@ impl Pbft {
         }
         place.assigned = Some(vote.digest);
         place.said = said.clone();
+        // "the pre-prepare of the primary counts as its prepare": at the primary once it is durable, like every own vote.
+        if proposal.is_prepare() {
+            place.prepares.add(from, vote.digest);
+        }
         if self.executed < vote.slot {
             self.requests.assigned(&proposal.entry);
         }
@@ -320,7 +330,7 @@ impl Pbft {
     pub(super) fn accept(&mut self, now: Instant, vote: Vote, proposal: Option<Proposal>, out: &mut Outbox) {
         let (view, primary) = (self.view, self.primary());
         let is_primary = primary == self.me;
-        let is_prepared = !is_primary && self.primary_accepts(vote.slot);
+        let is_prepared = !is_primary && self.is_new_view_a_prepare(vote.slot);
         if let Some(proposal) = proposal {
             self.slots.keep(vote, proposal, true);
         }
@@ -335,7 +345,6 @@ impl Pbft {
         (place.accepted, place.since) = (true, now);
         place.is_turn = has_room && place.committed.is_none();
         place.accept(vote.digest, view);
-        // "the pre-prepare of the primary counts as its prepare": at the primary once it is durable, like every own vote.
         if is_prepared {
             place.prepares.add(primary, vote.digest);
         }
@@ -368,6 +377,11 @@ impl Pbft {
         own.is_none_or(|change| slot.0 <= change.stable.0.saturating_add(self.options.window))
     }
 
+    /// Whether the new-view stands for the primary's prepare of this slot.
+    pub(super) fn is_new_view_a_prepare(&self, slot: Slot) -> bool {
+        self.slots.base() < slot && slot <= self.begun && self.primary_accepts(slot)
+    }
+
     /// Votes from their voter.
     pub(super) fn count_votes(
         &mut self,
@@ -378,7 +392,7 @@ impl Pbft {
         votes: &[Vote],
         out: &mut Outbox,
     ) {
-        if view.epoch() != self.epochs.number || !self.may_vote(from, phase, view, out) {
+        if view.epoch() != self.epochs.number {
             return;
         }
         if view != self.view || !self.active {
@@ -387,16 +401,6 @@ impl Pbft {
         for vote in votes {
             self.count_vote(now, [from].into_iter().collect(), phase, *vote, out);
         }
-    }
-
-    /// A primary sends no prepare: its pre-prepare has said it (B4).
-    pub(super) fn may_vote(&self, from: NodeId, phase: Phase, view: View, out: &mut Outbox) -> bool {
-        let may =
-            phase == Phase::Commit || from != self.primary_of(view) || canary::on(Canary::PrimaryPreparesToo);
-        if !may {
-            out.fault(from, FaultKind::NotBackup { view });
-        }
-        may
     }
 
     /// What these voters say in the present view. All are counted before anything follows: they may be more than a quorum (`fast`).
@@ -443,10 +447,12 @@ impl Pbft {
     pub(super) fn check_prepared(&mut self, now: Instant, slot: Slot, out: &mut Outbox) {
         let (view, strong, again) = (self.view, self.quorum.strong(), canary::on(Canary::PrimaryPreparesToo));
         let all = if canary::on(Canary::FastQuorum) { strong } else { self.members.len() };
+        let (me, is_collector) = (self.me, self.is_collector());
         let Some(place) = self.slots.get_mut(slot) else { return };
         let Some(digest) = place.assigned.filter(|_| place.accepted) else { return };
         let accepted = place.prepares.count(digest) + usize::from(again);
-        if accepted < strong {
+        // What a collector passes on is its own prepare too.
+        if accepted < strong || (is_collector && !place.prepares.has(me)) {
             return;
         }
         place.p = Some((digest, view));

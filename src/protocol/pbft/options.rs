@@ -47,6 +47,8 @@ pub struct Options {
     /// For how long assignments wait to be signed together (`signing`); so long a lying primary may part backups without leaving proof. With
     /// zero each pre-prepare is signed before it is sent: the longest step on the way of a lone request. Where votes are collected it always is.
     pub sign_pause: Duration,
+    /// A pre-prepare need not wait for the primary's disk (`early`). Costs the primary a prepare, and its view when it restarts.
+    pub early_pre_prepares: bool,
     /// Native clients may vouch for a batch by a tag for each replica instead of a signature (`tags`). Spares both sides the signature.
     pub client_tags: bool,
     /// From so many members on votes go by way of the primary (`collect`). Costs two more hops a batch; spares 2 n^2 - 5 n messages.
@@ -93,6 +95,7 @@ impl Default for Options {
             memory_mib_max: 0,
             sign_pre_prepares: true,
             sign_pause: Duration::ZERO,
+            early_pre_prepares: false,
             client_tags: false,
             collect_from: usize::MAX,
             fast_path: true,

@@ -29,6 +29,7 @@ impl Pbft {
             place.outline(to);
         }
         (self.suspicion_at().is_some(), self.changing.waits(), self.complains()).hash(to);
+        self.early.hash(to);
         self.changing.outline(to);
         self.fast.outline(to);
         self.new_view.as_ref().map(|view| view.signature.0).hash(to);

@@ -1,10 +1,12 @@
 //! A start from what was stored: the newest durable snapshot, and the notes above it in the order of their writing. A replica that
 //! comes back says nothing that contradicts what it said before.
 
+use super::Pbft;
 use super::checkpoint::{Checkpoints, EMPTY};
 use super::choose::{choose, is_certified};
 use super::collect::Collecting;
 use super::deliver::Delivery;
+use super::early::Early;
 use super::epochs::{Anchor, Epochs};
 use super::evidence::Evidence;
 use super::fast::Fast;
@@ -20,7 +22,6 @@ use super::speak::Speech;
 use super::tags::Tags;
 use super::transfer::Transfer;
 use super::view_change::Changing;
-use super::{Pbft, set};
 use crate::base::canary::{self, Canary};
 use crate::base::{Body, Digest, GroupId, Instant, JobId, NodeId, NodeSet, Origin, Slot, Stamp, View};
 use crate::crypto::{ClusterId, Keyring};
@@ -261,6 +262,7 @@ impl Pbft {
         pbft.begun = begun.last().map_or(pbft.slots.base(), |vote| vote.slot);
         pbft.resume();
         pbft.bind(&begun);
+        pbft.doubt_own_log();
         Ok(pbft)
     }
 
@@ -299,7 +301,6 @@ impl Pbft {
         replay.slots.collect(slot);
         replay.slots.pass_all(slot);
         let checkpoints = replay.checkpoints(slot);
-        debug_assert_eq!(set(&members).len(), members.len());
         Pbft {
             cluster,
             group,
@@ -323,6 +324,7 @@ impl Pbft {
             assigned_stamp: stamp,
             schedule: Schedule::default(),
             is_slow: false,
+            early: Early::default(),
             speech: Speech::default(),
             signing: Default::default(),
             collecting: Collecting::new(now),
@@ -361,12 +363,12 @@ impl Pbft {
         self.requests.recall(origin, last);
     }
 
-    /// What was accepted and prepared in the present view counts, for it is durable. The primary goes on above it.
+    /// What was accepted and prepared in the present view counts, for it is durable. The primary goes on above it, or resigns (`early`).
     fn resume(&mut self) {
         let slots: Vec<Slot> = self.slots.iter().map(|(slot, _)| slot).collect();
         let (me, primary, now) = (self.me, self.primary(), self.peers.moved_at);
         for slot in slots {
-            let is_prepared = self.primary_accepts(slot);
+            let is_prepared = self.is_new_view_a_prepare(slot);
             let place = self.slots.at(slot);
             let Some(digest) = place.assigned else { continue };
             place.since = now;

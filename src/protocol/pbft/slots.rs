@@ -103,7 +103,7 @@ pub struct Place {
     pub since: Instant,
     /// Its assignment came in time, from a primary that had room for others too: whom it is given to, it is a turn of (`turns`).
     pub is_turn: bool,
-    /// Prepares of the present view; the primary's pre-prepare counts as its own.
+    /// Prepares of the present view; the primary's pre-prepare counts as its own, unless it is `early`.
     pub prepares: Tally,
     /// Commits of the present view.
     pub commits: Tally,

@@ -61,9 +61,13 @@ impl Pbft {
 
     /// Ends the burst: its assignments and votes, one message a kind.
     pub(super) fn speak(&mut self, now: Instant, out: &mut Outbox) {
-        self.tell_untold(now, !self.speech.fresh.is_empty(), out);
+        self.tell_untold(now, out);
         if !self.speech.fresh.is_empty() {
             let mut fresh = std::mem::take(&mut self.speech.fresh);
+            let early = fresh.partition_point(|proposal| proposal.early);
+            for message in self.pre_prepares(fresh.drain(..early), self.signs_at_once()) {
+                out.send(Target::Others, message);
+            }
             for message in self.pre_prepares(fresh.drain(..), self.signs_at_once()) {
                 self.say(Target::Others, message, out);
             }

@@ -66,12 +66,10 @@ impl Pbft {
 
     /// Takes an assignment whose batch this replica cannot believe yet.
     pub(super) fn doubt(&mut self, now: Instant, vote: Vote, proposal: Proposal, out: &mut Outbox) {
-        let primary = self.primary();
         self.slots.keep(vote, proposal, true);
         let place = self.slots.at(vote.slot);
         assert!(place.assigned == Some(vote.digest) && place.tagged && !place.accepted);
         (place.doubted, place.since) = (true, now);
-        place.prepares.add(primary, vote.digest);
         self.tags.doubts.insert(vote.slot);
         self.reconsider(vote.slot, out);
     }
@@ -98,7 +96,7 @@ impl Pbft {
         };
         let digest = place.assigned.expect("it is doubted because it was assigned");
         let batch = place.value(digest).and_then(batch_of);
-        // "f + 1 replicas have accepted it": the primary's assignment is one voice.
+        // "f + 1 replicas have accepted it": the primary is one of them.
         let vouched = self.quorum.weak() <= place.prepares.count(digest) || place.committed == Some(digest);
         if vouched || batch.is_some_and(|batch| self.is_believed(&batch)) {
             let since = place.since;

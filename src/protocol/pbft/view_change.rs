@@ -1,6 +1,7 @@
 //! View changes: a primary that does not do its work is replaced, and what may have been decided is carried over (TOCS 2002, 4.5).
 
 use super::choose::{self, Choice, choose, is_certified};
+use super::early::Early;
 use super::evidence::Judged;
 use super::options::{change_bytes_max, checkpoints_max};
 use super::pace::Blame;
@@ -141,6 +142,7 @@ impl Pbft {
         (self.view, self.active, self.new_view) = (to, false, None);
         (self.is_late, self.seems_unfair, self.unfair_at) = (false, false, None);
         self.schedule.leave_view();
+        self.early = Early::default();
         self.speech.leave_view();
         self.leisure.leave_view();
         self.signing.leave_view();
@@ -186,13 +188,15 @@ impl Pbft {
         self.gather(now, out);
     }
 
-    /// A primary that goes down in order leaves its view at once, and the others with it. So does one that has no room for values, but
-    /// not again before the longest time-out has passed: where no disk has room, views would only chase each other.
+    /// A primary that goes down in order leaves its view at once, and the others with it; so does one that may have forgotten what it has
+    /// assigned. One that has no room for values does not again before the longest time-out has passed: where no disk has room, views would
+    /// only chase each other.
     pub(super) fn resign(&mut self, now: Instant, out: &mut Outbox) {
         let pause = self.options.request_timeout_max;
         let passes_on =
             self.room != Room::Enough && self.passed_on_at.is_none_or(|at| pause <= now.since(at));
-        if (self.draining.is_some() || passes_on) && self.is_primary() && 1 < self.members.len() {
+        let resigns = self.draining.is_some() || self.early.has_forgotten || passes_on;
+        if resigns && self.is_primary() && 1 < self.members.len() {
             self.passed_on_at = Some(now);
             self.leave(now, self.view.next(), out);
         }

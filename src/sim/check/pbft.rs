@@ -1,4 +1,4 @@
-//! What a correct PBFT replica promises: it says nothing that its disk would not tell it again (durable before it speaks), it never says
+//! What a correct PBFT replica promises: it casts no vote that its disk would not tell it again (durable before it speaks), it never says
 //! two things in one place, whatever its lives (at most one value a view and slot), it calls prepared, decided and stable only what a
 //! quorum stands behind (TOCS 2002, 4.3), equal slots have equal states, and what it holds stays bounded whatever others say.
 
@@ -92,7 +92,9 @@ impl PbftChecks {
             Message::PrePrepare { view, proposals, .. } => {
                 for proposal in proposals {
                     let vote = Vote { slot: proposal.entry.slot, digest: digest(&proposal.entry) };
-                    self.accepts(host, *view, vote);
+                    if !proposal.early {
+                        self.accepts(host, *view, vote);
+                    }
                     once(&mut self.assigned, (*view, vote.slot), vote.digest, id);
                 }
             }
@@ -102,7 +104,9 @@ impl PbftChecks {
                 self.votes(hosts, host, *phase, *view, votes);
             }
             Message::Collected(Collected { phase, view, certificates }) => {
-                let is_own = |one: &&Certificate| one.macs.iter().any(|(voter, _)| *voter == id);
+                // Prepares that it passes on stand for its own.
+                let has_own_tag = |one: &Certificate| one.macs.iter().any(|(voter, _)| *voter == id);
+                let is_own = |one: &&Certificate| *phase == Phase::Prepare || has_own_tag(one);
                 let votes: Vec<Vote> = certificates.iter().filter(is_own).map(|one| one.vote).collect();
                 self.votes(hosts, host, *phase, *view, &votes);
             }

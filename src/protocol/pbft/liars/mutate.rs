@@ -97,6 +97,7 @@ fn an_entry(e: &mut Entry, how: u64) {
 
 fn a_proposal(p: &mut Proposal, how: u64) {
     match how % 4 {
+        0 if how & 4 == 0 => p.early = !p.early,
         0 => p.signature = Signature([(how >> 8) as u8; 64]),
         _ => an_entry(&mut p.entry, how / 4),
     }

@@ -1,0 +1,142 @@
+//! Early pre-prepares, told at a table: backups write while the primary's disk is still busy, and what it forgets makes no liar of it.
+
+use crate::pbft::fast::{executed, fast};
+use crate::pbft::stories::{everybody, options, order};
+use quorate::base::{Slot, View};
+use quorate::protocol::pbft::Options;
+use quorate::sim::table::{Letter, Table};
+use quorate::wire::pbft::Message;
+use std::time::Duration;
+
+const NODES: usize = 4;
+const PRIMARY: usize = 0;
+const LAST: usize = 3;
+
+fn early() -> Options {
+    Options { early_pre_prepares: true, fast_path: true, ..options() }
+}
+
+/// One request is executed, and the primary's disk stands still from now on.
+fn with_slow_primary(options: &Options) -> Table {
+    let mut table = Table::of(NODES, options);
+    order(&mut table, 1);
+    table.seats[PRIMARY].writes_wait = true;
+    table
+}
+
+/// The primary is asked for a request. All letters that follow without any time passing.
+fn ask(table: &mut Table, sequence: u64, may: impl Fn(usize, usize) -> bool) -> Vec<Letter> {
+    let (batch, mut letters) = (table.seats[1].batch(sequence, &[sequence as u8]), Vec::new());
+    table.ask(&batch, [PRIMARY]);
+    table.run_with(may, |_, letter| {
+        letters.push(letter.clone());
+        Some(letter)
+    });
+    letters
+}
+
+fn finish_writes(table: &mut Table) {
+    table.seats[PRIMARY].writes_wait = false;
+    table.seats[PRIMARY].finish_writes(table.now);
+}
+
+fn without_last(from: usize, to: usize) -> bool {
+    from != LAST && to != LAST
+}
+
+#[test]
+fn the_first_assignment_of_a_view_waits_for_the_disk() {
+    let mut table = Table::of(NODES, &early());
+    table.seats[PRIMARY].writes_wait = true;
+    assert_eq!(ask(&mut table, 1, everybody).len(), 0);
+    finish_writes(&mut table);
+    table.run(everybody);
+    assert_eq!(fast(&table), [1; NODES]);
+}
+
+#[test]
+fn backups_write_beside_the_primary_and_its_prepare_decides() {
+    let mut table = with_slow_primary(&early());
+    let letters = ask(&mut table, 2, everybody);
+    let prepares = letters.iter().filter(|letter| matches!(letter.message, Message::Prepare { .. }));
+    assert_eq!(prepares.map(|letter| letter.from.0).collect::<Vec<_>>(), [2, 2, 2, 3, 3, 3, 4, 4, 4]);
+    assert_eq!(executed(&table, 0..NODES), [1; NODES]);
+    finish_writes(&mut table);
+    table.run(everybody);
+    assert_eq!(fast(&table), [2; NODES]);
+}
+
+/// Two backups and a primary that may forget it are no quorum.
+#[test]
+pub fn an_early_pre_prepare_is_no_vote() {
+    let mut table = with_slow_primary(&Options { fast_path: false, ..early() });
+    let letters = ask(&mut table, 2, without_last);
+    assert!(!letters.iter().any(|letter| matches!(letter.message, Message::Commit { .. })));
+    finish_writes(&mut table);
+    table.run(without_last);
+    assert_eq!(executed(&table, 0..NODES), [2, 2, 2, 1]);
+}
+
+#[test]
+fn a_collector_passes_on_nothing_before_it_has_written_it() {
+    let mut table = with_slow_primary(&Options { collect_from: 1, fast_path: false, ..early() });
+    let letters = ask(&mut table, 2, everybody);
+    let count = |is: fn(&Message) -> bool| letters.iter().filter(|letter| is(&letter.message)).count();
+    assert_eq!(count(|message| matches!(message, Message::Ballot(_))), NODES - 1);
+    assert_eq!(count(|message| matches!(message, Message::Collected(_))), 0);
+    finish_writes(&mut table);
+    table.run(everybody);
+    assert_eq!(executed(&table, 0..NODES), [2; NODES]);
+}
+
+#[test]
+pub fn a_primary_that_has_forgotten_what_it_sent_resigns() {
+    let mut table = with_slow_primary(&early());
+    ask(&mut table, 2, everybody);
+    table.seats[PRIMARY].writes_wait = false;
+    table.seats[PRIMARY].restart(table.now);
+    let another = table.seats[2].batch(1, b"for the same slot");
+    table.ask(&another, 0..NODES);
+    table.run(everybody);
+    assert!(table.seats.iter().all(|seat| seat.core.view() == View(1)), "no time has passed");
+    table.pass_for(Duration::from_millis(60), everybody);
+    assert_eq!(executed(&table, 0..NODES), [3; NODES], "what all backups accepted is carried over");
+    assert!(table.seats.iter().all(|seat| seat.faults.is_empty() && seat.core.proofs().count() == 0));
+    table.agree(0..NODES);
+}
+
+#[test]
+fn a_primary_that_has_assigned_nothing_keeps_its_view_over_a_restart() {
+    let mut table = Table::of(NODES, &early());
+    table.seats[PRIMARY].restart(table.now);
+    order(&mut table, 1);
+    assert!(table.seats.iter().all(|seat| seat.core.view() == View(0)));
+}
+
+/// Its log does not say whether the pre-prepare was early.
+#[test]
+fn a_backup_that_restarts_is_told_the_primarys_prepare_again() {
+    let request_timeout = Duration::from_millis(1_600);
+    let mut table = with_slow_primary(&Options { fast_path: false, request_timeout, ..early() });
+    ask(&mut table, 2, without_last);
+    table.seats[1].restart(table.now);
+    table.pass_for(request_timeout / 8, without_last);
+    assert_eq!(executed(&table, 0..LAST), [1; LAST]);
+    finish_writes(&mut table);
+    table.burn();
+    table.pass_for(request_timeout / 8, without_last);
+    assert_eq!(executed(&table, 0..LAST), [2; LAST]);
+    assert!(table.seats[..LAST].iter().all(|seat| seat.core.view() == View(0)));
+}
+
+#[test]
+fn a_primary_does_not_run_far_ahead_of_its_disk() {
+    let options = Options { window: 256, checkpoint_every: 128, snapshot_every: 512, ..early() };
+    let mut table = with_slow_primary(&Options { fast_path: false, ..options });
+    (2..=100).for_each(|sequence| drop(ask(&mut table, sequence, everybody)));
+    assert_eq!(table.seats[PRIMARY].core.last(), Slot(100));
+    assert_eq!(executed(&table, 1..NODES), [65; NODES - 1], "the backups decide without it");
+    finish_writes(&mut table);
+    table.run(everybody);
+    assert_eq!(executed(&table, 0..NODES), [100; NODES]);
+}
