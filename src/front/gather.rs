@@ -57,7 +57,7 @@ impl Lingering {
             linger_few: Duration::from_millis(16),
             open_max: 16,
             // One batch of all that clients have in flight leaves the disks idle while it is executed, and the cores while it is written.
-            bytes_max: 128 << 10,
+            bytes_max: 160 << 10,
         }
     }
 }
