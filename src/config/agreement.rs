@@ -7,7 +7,7 @@ use crate::crypto::Fingerprint;
 
 /// Rises whenever PBFT replicas of two builds would misunderstand or convict each other: by how a state's digest is made, by what is signed
 /// and when, or by what a message holds.
-const PBFT_FORMAT: u8 = 9;
+const PBFT_FORMAT: u8 = 10;
 
 impl Resolved {
     /// The group that this node is a member of, as it began: its protocol, its first members' ids, and whose word changes them. A data

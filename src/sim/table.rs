@@ -170,9 +170,14 @@ impl Seat {
 
     /// All writes under way are durable.
     pub fn finish_writes(&mut self, now: Instant) {
-        self.disk.append(&mut self.writes);
-        let ticket = self.out.last_ticket();
-        for (_, to, message) in std::mem::take(&mut self.held) {
+        self.finish_first_writes(now, self.writes.len());
+    }
+    /// The oldest `count` of them are.
+    pub fn finish_first_writes(&mut self, now: Instant, count: usize) {
+        self.disk.extend(self.writes.drain(..count));
+        let ticket = self.durable();
+        let free = self.held.partition_point(|(after, ..)| *after <= ticket);
+        for (_, to, message) in self.held.drain(..free).collect::<Vec<_>>() {
             self.post(to, message);
         }
         self.core.step(now, Input::Durable { ticket }, &mut self.out);

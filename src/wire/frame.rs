@@ -23,7 +23,7 @@ use thiserror::Error;
 /// First bytes of a frame.
 pub const MAGIC: u32 = u32::from_le_bytes(*b"QRF1");
 /// Version of frames and heads. Nodes of different versions do not talk.
-pub const VERSION: u16 = 3;
+pub const VERSION: u16 = 2;
 
 /// Bytes of a header.
 pub const HEADER_BYTES: usize = 64;

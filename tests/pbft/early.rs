@@ -3,6 +3,7 @@
 use crate::pbft::fast::{executed, fast};
 use crate::pbft::stories::{everybody, options, order};
 use quorate::base::{Slot, View};
+use quorate::protocol::Input;
 use quorate::protocol::pbft::Options;
 use quorate::sim::table::{Letter, Table};
 use quorate::wire::pbft::Message;
@@ -48,10 +49,10 @@ fn without_last(from: usize, to: usize) -> bool {
 fn the_first_assignment_of_a_view_waits_for_the_disk() {
     let mut table = Table::of(NODES, &early());
     table.seats[PRIMARY].writes_wait = true;
-    assert_eq!(ask(&mut table, 1, everybody).len(), 0);
+    assert_eq!([1, 2].map(|sequence| ask(&mut table, sequence, everybody).len()), [0, 0]);
     finish_writes(&mut table);
     table.run(everybody);
-    assert_eq!(fast(&table), [1; NODES]);
+    assert_eq!(fast(&table), [2; NODES]);
 }
 
 #[test]
@@ -131,12 +132,40 @@ fn a_backup_that_restarts_is_told_the_primarys_prepare_again() {
 
 #[test]
 fn a_primary_does_not_run_far_ahead_of_its_disk() {
-    let options = Options { window: 256, checkpoint_every: 128, snapshot_every: 512, ..early() };
+    let options = Options { window: 512, checkpoint_every: 256, snapshot_every: 1024, ..early() };
     let mut table = with_slow_primary(&Options { fast_path: false, ..options });
-    (2..=100).for_each(|sequence| drop(ask(&mut table, sequence, everybody)));
-    assert_eq!(table.seats[PRIMARY].core.last(), Slot(100));
-    assert_eq!(executed(&table, 1..NODES), [65; NODES - 1], "the backups decide without it");
+    (2..=200).for_each(|sequence| drop(ask(&mut table, sequence, everybody)));
+    assert_eq!(executed(&table, 1..NODES), [129; NODES - 1], "128 prepares and commits are unwritten");
     finish_writes(&mut table);
     table.run(everybody);
-    assert_eq!(executed(&table, 0..NODES), [100; NODES]);
+    assert_eq!(executed(&table, 0..NODES), [200; NODES]);
+}
+
+/// Two of three are a quorum, so no tag of a third replica is passed on.
+#[test]
+fn a_collector_of_three_tells_its_own_prepare() {
+    let mut table = Table::of(3, &Options { collect_from: 1, fast_path: false, ..early() });
+    (1..=3).for_each(|sequence| drop(ask(&mut table, sequence, |from, to| from != 2 && to != 2)));
+    assert_eq!(executed(&table, 0..3), [3, 3, 0]);
+}
+
+/// Backups count it as its primary's prepare, and a primary that restarts makes up for nothing: it resigns.
+#[test]
+fn a_new_view_waits_until_its_primary_has_written_what_it_begins_with() {
+    let (mut table, heir) = (Table::of(NODES, &early()), 1);
+    order(&mut table, 1);
+    table.seats[heir].writes_wait = true;
+    table.seats[PRIMARY].step(table.now, Input::Drain);
+    table.run(everybody);
+    let (now, seat) = (table.now, &mut table.seats[heir]);
+    while !seat.mail.iter().any(|letter| matches!(letter.message, Message::NewView(_))) {
+        seat.finish_first_writes(now, 1);
+    }
+    seat.writes_wait = false;
+    seat.restart(now);
+    let Some(Message::ViewChange(change)) = seat.mail.first().map(|letter| &letter.message) else {
+        panic!("it does not resign: {:?}", seat.mail)
+    };
+    let accepted: Vec<_> = change.accepted.iter().map(|one| (one.vote.slot, one.view)).collect();
+    assert_eq!(accepted, [(Slot(1), View(1))]);
 }

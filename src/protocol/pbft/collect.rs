@@ -316,8 +316,8 @@ impl Pbft {
                         && let Some(certificate) = self.certificate(phase, *vote, at, *node)
                     {
                         unconvinced.remove(*node);
-                        // Two of three need nobody else's.
-                        certificates.extend(Some(certificate).filter(|of| !of.macs.is_empty()));
+                        // Without anybody's tag it is still the collector's prepare, which is all that two of three need.
+                        certificates.push(certificate);
                     }
                 }
                 while !certificates.is_empty() {

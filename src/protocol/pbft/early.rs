@@ -12,16 +12,21 @@ use super::{Pbft, Proposal};
 use crate::base::Slot;
 use crate::base::canary::{self, Canary};
 
-/// So many slots a primary is ahead of its disk at most. A group can decide without it, and what it has yet to write would gather.
-const AHEAD_MAX: u64 = 64;
+/// So many own words may wait for the primary's disk before it assigns no more. A group can decide without it, and they would pile up.
+const UNWRITTEN_MAX: usize = 256;
 
-/// How far the primary's log knows of the present view.
-#[derive(Clone, Debug, Default, Hash)]
-pub(super) struct Early {
-    /// The newest assignment of this life that is durable.
-    written: Option<Slot>,
-    /// An earlier life may have assigned more than it has written.
-    pub has_forgotten: bool,
+/// What the primary's log shows of its assignments in the present view.
+#[derive(Clone, Copy, Debug, Default, Hash, PartialEq, Eq)]
+pub(super) enum Early {
+    /// There is none, or none will be early.
+    #[default]
+    Unused,
+    /// The first is being written. Others wait for it, or they would overtake it.
+    Writing,
+    /// The first is durable: all others are early.
+    Allowed,
+    /// An earlier life may have sent more than it has written.
+    Forgotten,
 }
 
 impl Pbft {
@@ -29,22 +34,35 @@ impl Pbft {
         self.options.early_pre_prepares && 1 < self.members.len() && self.is_primary()
     }
 
-    /// Whether this slot's pre-prepare leaves before its record is durable.
-    pub(super) fn is_early(&self, slot: Slot) -> bool {
-        self.early.written.is_some_and(|written| slot.0 <= written.0 + AHEAD_MAX)
+    /// Whether the next assignment has to wait for the own disk.
+    pub(super) fn is_ahead_of_log(&self) -> bool {
+        match self.early {
+            Early::Unused => false,
+            Early::Allowed => UNWRITTEN_MAX <= self.unspoken.len(),
+            Early::Writing | Early::Forgotten => true,
+        }
+    }
+
+    /// A slot is being assigned. Whether its pre-prepare leaves before its record is durable.
+    pub(super) fn assign_early(&mut self) -> bool {
+        if self.early == Early::Unused && self.may_be_early() {
+            self.early = Early::Writing;
+        }
+        self.early == Early::Allowed
     }
 
     /// That this replica has accepted the slot in the present view is durable.
     pub(super) fn has_written(&mut self, slot: Slot) {
-        if self.may_be_early() && self.begun < slot {
-            self.early.written = Some(slot);
+        if self.early == Early::Writing && self.begun < slot {
+            self.early = Early::Allowed;
         }
     }
 
-    /// This replica has come back with what its log holds.
+    /// This replica has come back with what its log holds. Below a snapshot it cannot tell who assigned what.
     pub(super) fn doubt_own_log(&mut self) {
-        let has_assigned = self.may_be_early() && self.newest() != Slot::ZERO;
-        self.early.has_forgotten = has_assigned && !canary::on(Canary::EarlyGoesOn);
+        if self.may_be_early() && self.newest() != Slot::ZERO && !canary::on(Canary::EarlyGoesOn) {
+            self.early = Early::Forgotten;
+        }
     }
 }
 

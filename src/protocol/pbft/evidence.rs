@@ -1,7 +1,7 @@
 //! Signed words that contradict each other: proof that whoever holds the group's public keys can check without trusting anyone here.
 //!
 //! What only a tag vouches for (prepares, commits) convicts nobody; it is counted as a fault. A correct replica never signs two such
-//! words, over crashes too, since it writes them down before it says them.
+//! words, over crashes too: it writes them down before it says them, or else says nothing more in that view (`early`).
 //!
 //! A primary signs every assignment, and no backup looks at each of those signatures before it votes: they say nothing to it that the
 //! link's tag does not, and cost a seventh of its work. But a primary that signs badly could contradict itself in every view that it leads

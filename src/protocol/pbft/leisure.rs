@@ -139,13 +139,11 @@ impl Pbft {
             _ => all,
         }
     }
-    /// Passes on what nobody has waited for, when it is time or the next pre-prepare takes it along.
-    pub(super) fn tell_untold(&mut self, now: Instant, out: &mut Outbox) {
-        let next = self.speech.fresh.first();
-        if next.is_some() || self.leisure.deadline().is_some_and(|at| at <= now) {
-            let ticket = if next.is_some_and(|next| next.early) { Ticket::ZERO } else { out.last_ticket() };
+    /// Passes on what nobody has waited for, when it is time or the next pre-prepare, which leaves `after` this ticket, takes it along.
+    pub(super) fn tell_untold(&mut self, now: Instant, after: Ticket, out: &mut Outbox) {
+        if !self.speech.fresh.is_empty() || self.leisure.deadline().is_some_and(|at| at <= now) {
             for (to, collected) in std::mem::take(&mut self.leisure.untold) {
-                out.send_after(ticket, Target::One(to), Message::Collected(collected));
+                out.send_after(after, Target::One(to), Message::Collected(collected));
             }
         }
     }

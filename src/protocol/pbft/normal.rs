@@ -76,7 +76,7 @@ impl Pbft {
         let slot = self.newest().next();
         // What is decided there without this primary is of a later view.
         let is_decided = self.slots.get(slot).is_some_and(|place| place.committed.is_some());
-        if !self.is_primary() || is_decided || !self.slots.contains(slot) {
+        if !self.is_primary() || is_decided || !self.slots.contains(slot) || self.is_ahead_of_log() {
             return None;
         }
         let batch = self.schedule.next(slot, newest_max)?;
@@ -89,7 +89,7 @@ impl Pbft {
         let entry = Entry { term, slot, stamp, kind, origin, sequence, floor, memory_mib_max, body };
         self.requests.assigned(&entry);
         (self.assigned, self.assigned_stamp) = (slot, stamp);
-        Some(Proposal { entry, signature, macs, awaited, early: self.is_early(slot) })
+        Some(Proposal { entry, signature, macs, awaited, early: self.assign_early() })
     }
 
     /// Whether the batch must wait for others to be executed. One always finds room, whatever earlier views have left; so does an operator's,

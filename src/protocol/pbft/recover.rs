@@ -324,7 +324,7 @@ impl Pbft {
             assigned_stamp: stamp,
             schedule: Schedule::default(),
             is_slow: false,
-            early: Early::default(),
+            early: Early::Unused,
             speech: Speech::default(),
             signing: Default::default(),
             collecting: Collecting::new(now),

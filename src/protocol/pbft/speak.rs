@@ -13,7 +13,7 @@ use crate::wire::pbft::{Note, Phase};
 /// What waits to be said and written.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Speech {
-    /// Assignments, while primary.
+    /// Assignments, while primary. All are early, or none.
     pub fresh: Vec<Proposal>,
     pub prepares: Vec<Vote>,
     pub commits: Vec<Vote>,
@@ -61,15 +61,13 @@ impl Pbft {
 
     /// Ends the burst: its assignments and votes, one message a kind.
     pub(super) fn speak(&mut self, now: Instant, out: &mut Outbox) {
-        self.tell_untold(now, out);
+        let is_early = self.speech.fresh.first().is_some_and(|proposal| proposal.early);
+        let after = if is_early { Ticket::ZERO } else { out.last_ticket() };
+        self.tell_untold(now, after, out);
         if !self.speech.fresh.is_empty() {
             let mut fresh = std::mem::take(&mut self.speech.fresh);
-            let early = fresh.partition_point(|proposal| proposal.early);
-            for message in self.pre_prepares(fresh.drain(..early), self.signs_at_once()) {
-                out.send(Target::Others, message);
-            }
             for message in self.pre_prepares(fresh.drain(..), self.signs_at_once()) {
-                self.say(Target::Others, message, out);
+                out.send_after(after, Target::Others, message);
             }
             self.speech.fresh = fresh;
         }

@@ -142,7 +142,7 @@ impl Pbft {
         (self.view, self.active, self.new_view) = (to, false, None);
         (self.is_late, self.seems_unfair, self.unfair_at) = (false, false, None);
         self.schedule.leave_view();
-        self.early = Early::default();
+        self.early = Early::Unused;
         self.speech.leave_view();
         self.leisure.leave_view();
         self.signing.leave_view();
@@ -195,7 +195,7 @@ impl Pbft {
         let pause = self.options.request_timeout_max;
         let passes_on =
             self.room != Room::Enough && self.passed_on_at.is_none_or(|at| pause <= now.since(at));
-        let resigns = self.draining.is_some() || self.early.has_forgotten || passes_on;
+        let resigns = self.draining.is_some() || self.early == Early::Forgotten || passes_on;
         if resigns && self.is_primary() && 1 < self.members.len() {
             self.passed_on_at = Some(now);
             self.leave(now, self.view.next(), out);
@@ -286,8 +286,10 @@ impl Pbft {
         new_view.signature = self.keys.sign(&new_view.signed(self.group));
         let new_view = SharedView::from(new_view);
         self.note(Note::View { view: self.view, active: true, proof: new_view.body().clone() }, out);
-        self.say(Target::Others, Message::NewView(new_view.clone()), out);
-        self.begin(now, new_view, choice, out);
+        self.begin(now, new_view.clone(), choice, out);
+        // It stands for the own prepare of what the view begins with, so it waits for those records too.
+        self.say(Target::Others, Message::NewView(new_view), out);
+        self.say_status(now, out);
         self.order_heard();
     }
 
@@ -408,6 +410,7 @@ impl Pbft {
         self.quit_view(now, view);
         self.note(Note::View { view, active: true, proof: new_view.body().clone() }, out);
         self.begin(now, new_view, choice, out);
+        self.say_status(now, out);
     }
 
     /// The view begins: its window, and what it assigns to the slots that earlier views may have decided.
@@ -430,7 +433,6 @@ impl Pbft {
         self.assigned = self.begun.max(self.slots.base());
         self.assigned_stamp = self.stamp;
         self.assign_begun(now, values, out);
-        self.say_status(now, out);
     }
 
     /// What the view begins with stands at its slots; of that so much is accepted as is known and within the water marks.
