@@ -214,6 +214,23 @@ fn spoilt_tags_cost_the_fast_path_and_one_standstill() {
 }
 
 #[test]
+fn the_fast_path_comes_back_when_tags_hold_again() {
+    let mut table = fast_table();
+    order(&mut table, 1, |_, letter| Some(spoil(0, letter)));
+    let mut fast_among = |sequences: std::ops::Range<u64>, after: Duration| {
+        table.pass_for(after, everybody);
+        let before = fast(&table)[0];
+        for sequence in sequences {
+            order(&mut table, sequence, |_, letter| Some(letter));
+        }
+        fast(&table)[0] - before
+    };
+    assert_eq!(fast_among(2..22, Duration::from_secs(2)), 0, "they are not trusted again at once");
+    assert!(10 <= fast_among(22..42, Duration::from_secs(15)));
+    assert!(table.seats.iter().all(|seat| seat.core.view() == View(0)));
+}
+
+#[test]
 fn who_is_not_awaited_is_told_with_the_next_pre_prepare_or_after_a_moment() {
     let mut table = fast_table();
     for sequence in 1..=3 {

@@ -9,7 +9,7 @@
 //! as well. A collector that is only slow is not held to have kept anything back: more messages would make it slower.
 //!
 //! A voter may give the collector no tags, or some that hold for nobody. So each member is told once the tags that are here make a quorum for
-//! it, and whom a voter's tag does not convince says so with where it stands: from then on it is told without that voter. Each says it for
+//! it, and whom a voter's tag does not convince says so with where it stands: for a while it is told without that voter. Each says it for
 //! itself alone, so who says it falsely costs the others no more than its silence would: the fast path.
 
 use super::patience::Patience;
@@ -34,6 +34,9 @@ const MISSED_WITHIN: Duration = Duration::from_secs(2);
 /// For so long votes are wanted directly, the first time; it doubles while that does not help for long.
 const DIRECTLY: Duration = Duration::from_secs(1);
 const DIRECTLY_MAX: Duration = Duration::from_secs(16);
+/// So long after the last tag that did not hold, all voters have their chance again, and with them the fast path. Who is told without a
+/// voter cannot see that it has stopped; if it has not, finding out costs another standstill.
+const SPOILT_FOR: Duration = Duration::from_secs(15);
 
 /// What a voter gave the collector, of one slot.
 #[derive(Clone, Debug)]
@@ -77,6 +80,7 @@ pub(super) struct Collecting {
     patience: Patience,
     /// Voters whose votes, as this collector passed them on, had no tag that holds here.
     pub spoilt: NodeSet,
+    spoilt_at: Instant,
     /// Until when votes are wanted from their voters.
     until: Option<Instant>,
 }
@@ -96,6 +100,7 @@ impl Collecting {
             missed_since: now,
             patience,
             spoilt,
+            spoilt_at: now,
             until,
         }
     }
@@ -112,6 +117,9 @@ impl Collecting {
     }
     /// Looks for what is owed for longer than `late`, and decides anew from whom votes are wanted.
     pub fn judge(&mut self, now: Instant, late: Duration) {
+        if SPOILT_FOR <= now.since(self.spoilt_at) {
+            self.spoilt = NodeSet::default();
+        }
         if self.until.is_some_and(|until| until <= now) {
             self.until = None;
             self.patience.begin(now);
@@ -272,6 +280,7 @@ impl Pbft {
                     voters.insert(node);
                 } else {
                     self.collecting.spoilt.insert(node);
+                    self.collecting.spoilt_at = now;
                 }
             }
             // A collector passes on prepares only once its own is durable, which an early pre-prepare has not said.
