@@ -1,6 +1,6 @@
 //! Quorate: a thread-per-core, io_uring replication node.
 //!
-//! Read `docs/ARCHITECTURE.md` first. The rooms below stand in reading order.
+//! Read `docs/internals/ARCHITECTURE.md` first. The rooms below stand in reading order.
 
 // What is told.
 pub mod base;

@@ -59,7 +59,7 @@ fn random_faults_break_no_promise_of_any_size_of_group() {
 fn members_come_and_go_and_no_promise_is_broken() {
     let calm = Faults::NONE.with(Fault::Reconfigure);
     let sizes = [None, Some(4), Some(4), Some(5), Some(7)];
-    // The same for every commit: sweeps look at fresh ones (docs/SWEEPS.md).
+    // The same for every commit: sweeps look at fresh ones (scripts/sweep).
     let committed = sweep(setting("QUORATE_PBFT_SEED", 1), 40, |seed| Options {
         protocol: ProtocolName::Pbft,
         nodes: sizes[seed as usize % sizes.len()],

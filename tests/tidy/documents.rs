@@ -173,8 +173,8 @@ fn every_word_of_the_glossary_is_used_and_has_one_meaning() {
         ["flurb"]
     );
     let tree = tree();
-    let glossary = &tree.iter().find(|f| f.path == "docs/GLOSSARY.md").unwrap().text;
-    let others = tree.iter().filter(|f| f.path != "docs/GLOSSARY.md");
+    let glossary = &tree.iter().find(|f| f.path == "docs/internals/GLOSSARY.md").unwrap().text;
+    let others = tree.iter().filter(|f| f.path != "docs/internals/GLOSSARY.md");
     let said: String = others.map(|f| f.text.to_lowercase()).collect();
     assert_eq!(unused(glossary, &said), Vec::<String>::new(), "words of the glossary that nothing uses");
     let mut seen = BTreeSet::new();
