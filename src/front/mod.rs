@@ -30,7 +30,7 @@
 //!
 //! Nine bytes can ask for a megabyte. A command is handed on only when its reply has room, by an upper bound that is known before
 //! (`bound`): within what its connection may have on its way and unsent, and within what may be made for all connections at a time.
-//! Otherwise it waits where it is, and its connection is not read from. A batch is closed when the replies to it can be long, so that
+//! Otherwise it waits where it is, and what follows it is buffered only up to a limit (`seat::backlog`). A batch is closed when the replies to it can be long, so that
 //! the store makes them in turns of bounded length.
 
 mod bound;
@@ -91,6 +91,10 @@ pub struct Options {
     /// Most unsent bytes of all connections; while there are more, those that have a share wait, and are closed after a second in
     /// which they take none.
     pub unsent_bytes_total_max: u64,
+    /// Most bytes of commands buffered for a connection that writes on without reading its replies (`seat::backlog`).
+    pub backlog_bytes_max: usize,
+    /// The same for all connections together.
+    pub backlog_bytes_total_max: usize,
     /// A connection that must wait because of its unsent replies, and takes none of them for so long, is closed.
     pub stall_max: Duration,
     /// Reads go the way of writes, so that every replica answers them: no node's own word is enough.
@@ -112,6 +116,8 @@ impl Options {
             partial_bytes_max: 64 << 20,
             unsent_bytes_max: 32 << 20,
             unsent_bytes_total_max: 128 << 20,
+            backlog_bytes_max: 64 << 20,
+            backlog_bytes_total_max: 256 << 20,
             stall_max: Duration::from_secs(30),
             reads_in_log: false,
         }
