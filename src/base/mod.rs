@@ -6,8 +6,10 @@ pub mod body;
 pub mod bounds;
 pub mod canary;
 pub mod hex;
+pub(crate) mod incarnation;
 pub mod latency;
 pub mod latest;
+pub mod level;
 pub mod number;
 pub mod place;
 pub mod prng;
@@ -137,7 +139,7 @@ pub struct Origin {
     pub node: NodeId,
     /// Which of the node's fronts (one a shard).
     pub lane: u8,
-    /// The node's generation (superblock), rising by one each start, or when the client began: a later boot supersedes an earlier one.
+    /// The node's incarnation (`incarnation`), or when the client began. A higher one supersedes a lower one.
     pub boot: u64,
 }
 

@@ -337,6 +337,7 @@ impl Plan {
             text += "[client]\npassword_file = \"client.password\"\n\n";
         }
         text += &format!("[cluster]\nid = \"{}\"\n", self.layout.cluster);
+        text += &format!("initial_level = {}\n", crate::base::level::NEWEST);
         if let Some(operator) = &self.operator {
             text += &format!("operator = \"{}\"\n", operator.public());
         }

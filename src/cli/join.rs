@@ -151,7 +151,7 @@ impl Newcomer {
         if client.password.is_some() {
             text += "[client]\npassword_file = \"client.password\"\n\n";
         }
-        text += &format!("[cluster]\nid = \"{}\"\n", cluster.id);
+        text += &format!("[cluster]\nid = \"{}\"\ninitial_level = {}\n", cluster.id, cluster.initial_level);
         if let Some(operator) = &cluster.operator {
             text += &format!("operator = \"{operator}\"\n");
         }

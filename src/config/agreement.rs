@@ -19,6 +19,11 @@ impl Resolved {
         if let Some(operator) = self.cluster.operator.filter(|_| self.group.protocol == ProtocolKind::Pbft) {
             settings.extend_from_slice(&operator.0);
         }
+        // Clusters of release 0.1.0 keep their fingerprint.
+        if self.cluster.initial_level != crate::base::level::FIRST {
+            settings.extend_from_slice(b"level");
+            settings.extend_from_slice(&self.cluster.initial_level.to_le_bytes());
+        }
         Fingerprint::of(&settings)
     }
 

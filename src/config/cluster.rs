@@ -47,6 +47,8 @@ pub struct Cluster {
     pub joined: Option<Member>,
     /// The public half of the key that changes members and keys; without one they stay as they are.
     pub operator: Option<VerifyingKey>,
+    /// The feature level at which the cluster began.
+    pub initial_level: u64,
 }
 
 impl Cluster {

@@ -1,6 +1,7 @@
 //! The table of all settings: one row each, with its kind and limits, its default, what it does and what it costs.
 
 use super::limits;
+use crate::base::level;
 
 /// What values a setting takes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -110,6 +111,12 @@ pub const KNOBS: &[Knob] = &[
         Text,
         Derived("none: members and keys stay as they are"),
         "The public half of the key that signs the first change of a pbft group's members and keys, and the next ones until it is changed itself; equal on all nodes.",
+    ),
+    knob(
+        "cluster.initial_level",
+        integer(level::FIRST as usize, level::NEWEST as usize),
+        Value("1"),
+        "The feature level at which the cluster was created, written by `quorate init`. Never change it: the level rises by itself when all members support a higher one.",
     ),
     knob("node.id", integer(1, limits::NODES_MAX), Required, "Which member this node is."),
     knob("node.dir", Path, Required, "Where superblock, log and snapshots live; put it on a real disk."),

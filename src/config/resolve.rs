@@ -298,7 +298,8 @@ impl Layers {
         members.sort_by_key(|m| m.id);
         let clients = self.native_clients(&members)?;
         let (joined, operator) = (self.joined(&members)?, self.operator()?);
-        Ok(Cluster { id, members, clients, joined, operator })
+        let initial_level = self.integer("cluster.initial_level")?;
+        Ok(Cluster { id, members, clients, joined, operator, initial_level })
     }
 
     /// This node, where it is none of the first members.

@@ -33,6 +33,8 @@ pub struct Facts {
     pub applied: Number,
     /// How large the store is, and what it holds; `extent.memory` counts against the bound of memory.
     pub extent: Extent,
+    /// The group's feature level as far as this node has applied the log; 0 where it is unknown, as at a native client.
+    pub level: Number,
     /// Keys in the store.
     pub keys: Number,
     /// Those of them that expire.

@@ -146,7 +146,8 @@ pub fn boot(
 ) -> Result<Booted, RunError> {
     let Known { mut superblock, identity, origin, charters, begun } = known;
     let data = &config.node.dir;
-    let mut store = Store::new(store_options(config, sizes));
+    let mut store = Store::new(store_options(config, sizes))
+        .starting_at(config.cluster.initial_level, config.cluster.nodes());
     let Loaded { snapshots: found, mut passed_over } =
         load_snapshot(snapshots, &mut store, keeps_previous(config))?;
     let mut options =

@@ -539,6 +539,7 @@ fn client_view(
                 bounds: store.bounds.clone(),
                 memory: store.memory.clone(),
             },
+            level: store.level.clone(),
             keys: store.keys.clone(),
             expiring: store.expiring.clone(),
             followers: told.members.clone(),

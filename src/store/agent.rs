@@ -8,7 +8,7 @@ use super::vouch::Vouching;
 use super::{Admission, Loading, Replies, Store};
 use crate::base::bounds::Bounds;
 use crate::base::ring::{Consumer, Producer};
-use crate::base::{GROUP_ONE, Instant, Number, Origin, Slot, place};
+use crate::base::{GROUP_ONE, Instant, Number, Origin, Slot, incarnation, level, place};
 use crate::config::limits::is_client;
 use crate::io::agent::FULL_PAUSE;
 use crate::io::driver::Doorbell;
@@ -102,6 +102,8 @@ pub struct Told {
     pub digest_slot: Number,
     /// 1 when a snapshot could not be loaded: the state stays as it was and can only be cured by another snapshot.
     pub damaged: Number,
+    /// The feature level in force.
+    pub level: Number,
 }
 
 /// When snapshots are made.
@@ -192,6 +194,8 @@ pub struct StoreAgent {
     saving: Pace,
     /// The keeper has asked for one: it cannot read the last any more.
     wanted: bool,
+    /// The log holds batches of a later incarnation of this node.
+    is_superseded: bool,
     /// A ring was full in this turn.
     full: bool,
     entries_since: u64,
@@ -233,6 +237,7 @@ impl StoreAgent {
             snapshot: Snapshot::None,
             saving: Pace::of_snapshot(Instant::ZERO, 0, triggers.within),
             wanted: false,
+            is_superseded: false,
             full: false,
             entries_since: triggers.head_start(triggers.entries),
             bytes_since: triggers.head_start(triggers.bytes),
@@ -294,6 +299,8 @@ impl StoreAgent {
             && bytes < BODY_BYTES_PER_TURN
             && self.may_answer()
             && !self.waits_for_snapshot()
+            // Beyond its own level this build would diverge, so the node stops (`failure`).
+            && self.store.level() <= level::NEWEST
         {
             if let Some((slot, keep)) = self.asked {
                 if !self.begin_digest(slot, keep) {
@@ -369,7 +376,10 @@ impl StoreAgent {
             Admission::Applied => {}
             Admission::Duplicate => self.counts.duplicates += 1,
             Admission::Gap => self.counts.gaps += 1,
-            Admission::Stale => self.counts.stale += 1,
+            Admission::Stale => {
+                self.counts.stale += 1;
+                self.is_superseded |= owed;
+            }
         }
         let batch = entry.kind == crate::wire::EntryKind::Batch;
         if let Some(replies) = replies.filter(|_| admission == Admission::Applied && batch) {
@@ -670,6 +680,7 @@ impl StoreAgent {
         self.told.memory.set(self.store.memory());
         self.told.due.set(self.store.next_deadline().map_or(u64::MAX, |deadline| deadline.0));
         self.told.settled.set(self.store.last_sequence(self.own));
+        self.told.level.set(self.store.level());
         self.told.keys.set(self.store.len() as u64);
         self.told.expiring.set(self.store.expiring() as u64);
         let extent = self.store.extent();
@@ -693,6 +704,17 @@ impl Agent for StoreAgent {
     }
     fn deadline(&self) -> Option<Instant> {
         self.next_turn()
+    }
+    fn failure(&self) -> Option<String> {
+        if level::NEWEST < self.store.level() {
+            return Some(format!(
+                "the cluster is at feature level {}, and this build supports levels up to {}. Cure: install a newer release on this node",
+                self.store.level(),
+                level::NEWEST
+            ));
+        }
+        self.is_superseded
+            .then(|| incarnation::refusal("the log holds writes from a later start of this node"))
     }
 }
 

@@ -5,6 +5,7 @@ use super::execute::{execute, refuse};
 use super::extents::Extent;
 use super::format::Header;
 use super::last_replies;
+use super::level::Genesis;
 use super::load::{Damage, Loaded, Loader};
 use super::saving::Saving;
 use super::sessions::{Admission, Sessions};
@@ -13,7 +14,7 @@ use super::table::{HashKey, Table};
 use super::warm::Commands;
 use crate::base::bounds::Bounds;
 use crate::base::canary::{self, Canary};
-use crate::base::{Digest, GroupId, Origin, Prng, Slot, Stamp, Term};
+use crate::base::{Digest, GroupId, NodeSet, Origin, Prng, Slot, Stamp, Term};
 use crate::wire::hop::SnapshotId;
 use crate::wire::members::OPERATOR;
 use crate::wire::{Entry, EntryKind};
@@ -64,6 +65,7 @@ pub struct Store {
     options: Options,
     state: State,
     sessions: Sessions,
+    genesis: Genesis,
     applied: Slot,
     term: Term,
     /// Of the digest in the making: after which slot, and the digest of that state's head.
@@ -74,15 +76,30 @@ impl Store {
     /// The state before the first entry.
     pub fn new(options: Options) -> Store {
         let table = Table::new(options.key, options.bucket_bits);
-        let state = State { table, now: Stamp::ZERO, prng: Prng::from_seed(0), memory_max: 0 };
+        let genesis = Genesis::default();
+        let (prng, level) = (Prng::from_seed(0), genesis.level);
+        let state = State { table, now: Stamp::ZERO, prng, memory_max: 0, level };
         Store {
             options,
             state,
             sessions: Sessions::default(),
+            genesis,
             applied: Slot::ZERO,
             term: Term::ZERO,
             digesting: None,
         }
+    }
+
+    /// The empty store of a group that began at feature level `level` with `members`. Without this call a store is at the newest level.
+    #[must_use]
+    pub fn starting_at(mut self, level: u64, members: NodeSet) -> Store {
+        assert_eq!(self.applied, Slot::ZERO, "the store is empty");
+        (self.genesis, self.state.level) = (Genesis { level, members }, level);
+        self
+    }
+    /// The feature level in force.
+    pub fn level(&self) -> u64 {
+        self.state.level
     }
 
     /// Whose entries it applies.
@@ -143,6 +160,10 @@ impl Store {
         self.state.table.purge(self.state.now, count);
         let admission = self.admitted(entry, replies);
         self.sessions.members_mut().reach(entry.slot);
+        // A new level applies from the next entry on.
+        if entry.origin.lane == crate::wire::level::LANE {
+            self.state.level = self.genesis.level(&self.sessions);
+        }
         admission
     }
 
@@ -156,6 +177,9 @@ impl Store {
             return if is_amended { Admission::Applied } else { Admission::Stale };
         }
         let admission = self.sessions.admit(entry.origin, entry.sequence, entry.floor);
+        if admission == Admission::Applied && entry.origin.lane == crate::wire::level::LANE {
+            self.genesis.count_votes(&mut self.sessions);
+        }
         // What a native client is replied is part of the state, whoever waits for it.
         let mut kept = Replies::default();
         let is_kept = last_replies::is_kept(entry.origin);
@@ -272,6 +296,7 @@ impl Store {
             self.state.table.extents().succeed(old.extents());
             self.state.table.inherit(old);
             (self.applied, self.term, self.state.now) = (id.slot, id.term, id.stamp);
+            self.state.level = self.genesis.level(&sessions);
             self.sessions = sessions;
             self.digesting = None;
             if canary::on(Canary::LastRepliesForgotten) {

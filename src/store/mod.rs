@@ -24,6 +24,7 @@ mod hashes;
 pub mod inspect;
 mod keys;
 pub mod last_replies;
+mod level;
 mod load;
 mod merkle;
 mod numbers;

@@ -18,6 +18,7 @@ pub mod forward;
 pub mod frame;
 pub mod hello;
 pub mod hop;
+pub(crate) mod level;
 pub mod members;
 pub mod opened;
 pub mod opener;

@@ -128,8 +128,14 @@ impl Common {
             signing_key: swarm.pbft.as_ref().map(|_| secret.signing().public()),
         };
         let members = secrets.iter().enumerate().map(member).collect();
-        let cluster =
-            Cluster { id: ClusterId([7; 16]), members, clients: Vec::new(), joined: None, operator: None };
+        let cluster = Cluster {
+            id: ClusterId([7; 16]),
+            members,
+            clients: Vec::new(),
+            joined: None,
+            operator: None,
+            initial_level: crate::base::level::NEWEST,
+        };
         let (config, seed) = (swarm.config(cluster), prng.clone().next_u64());
         let gangs = |pbft| pbft::gangs(pbft, &config, &swarm.sizes, &secrets, seed);
         Common {

@@ -1,0 +1,95 @@
+//! The rule by which the replicated feature level rises.
+//!
+//! Votes (`wire::level`) are rows of the session table. So is the level once it has risen, under the operator's id: it must not fall
+//! when a member joins that has not voted.
+
+use super::sessions::Sessions;
+use crate::base::{NodeSet, level};
+use crate::wire::level::Vote;
+use crate::wire::members::OPERATOR;
+
+/// What a group began with. Equal on all its replicas.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Genesis {
+    pub level: u64,
+    pub members: NodeSet,
+}
+
+impl Default for Genesis {
+    fn default() -> Genesis {
+        Genesis { level: level::NEWEST, members: NodeSet::default() }
+    }
+}
+
+impl Genesis {
+    /// The level in force.
+    pub fn level(&self, sessions: &Sessions) -> u64 {
+        let raised = votes(sessions).find(|vote| vote.voter == OPERATOR);
+        raised.map_or(self.level, |vote| vote.level.max(self.level))
+    }
+
+    /// Raises the level as far as the votes allow.
+    pub fn count_votes(&self, sessions: &mut Sessions) {
+        let members = sessions.members().now().map_or(self.members, |(_, now)| now.nodes());
+        let cast: Vec<Vote> = votes(sessions).filter(|vote| members.contains(vote.voter)).collect();
+        let agreed =
+            cast.iter().map(|vote| vote.level).filter(|level| is_agreed(*level, &cast, members)).max();
+        if let Some(level) = agreed.filter(|agreed| self.level(sessions) < *agreed) {
+            let raised = Vote { voter: OPERATOR, level, excused: NodeSet::default() };
+            sessions.admit(raised.origin(), raised.sequence(), raised.sequence());
+        }
+    }
+}
+
+fn votes(sessions: &Sessions) -> impl Iterator<Item = Vote> {
+    sessions.lanes().filter_map(|(origin, last)| Vote::of(origin, last))
+}
+
+/// A majority supports the level, and each supporter excuses all other members. A majority holds a correct member, so Byzantine members
+/// can neither raise the level nor excuse a member on their own.
+fn is_agreed(level: u64, cast: &[Vote], members: NodeSet) -> bool {
+    let supporters = || cast.iter().filter(|vote| level <= vote.level);
+    let missing = members.0 & !supporters().map(|vote| vote.voter).collect::<NodeSet>().0;
+    members.len() < 2 * supporters().count() && supporters().all(|vote| missing & !vote.excused.0 == 0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::NodeId;
+
+    fn set(ids: &[u8]) -> NodeSet {
+        ids.iter().copied().map(NodeId).collect()
+    }
+
+    /// The level of a group of four after each vote: voter, level, excused.
+    fn levels(cast: &[(u8, u64, &[u8])]) -> Vec<u64> {
+        let genesis = Genesis { level: 1, members: set(&[1, 2, 3, 4]) };
+        let mut sessions = Sessions::default();
+        let after = |&(voter, level, excused): &(u8, u64, &[u8])| {
+            let vote = Vote { voter: NodeId(voter), level, excused: set(excused) };
+            sessions.admit(vote.origin(), vote.sequence(), vote.sequence());
+            genesis.count_votes(&mut sessions);
+            genesis.level(&sessions)
+        };
+        cast.iter().map(after).collect()
+    }
+
+    #[test]
+    fn the_level_rises_with_the_last_vote_to_the_lowest_supported() {
+        assert_eq!(
+            levels(&[(1, 3, &[]), (2, 2, &[]), (3, 9, &[]), (4, 3, &[]), (2, 3, &[])]),
+            [1, 1, 1, 2, 3]
+        );
+    }
+
+    #[test]
+    fn a_member_is_passed_only_when_all_others_excuse_it() {
+        assert_eq!(levels(&[(1, 2, &[4]), (2, 2, &[4]), (3, 2, &[]), (3, 2, &[4])]), [1, 1, 1, 2]);
+    }
+
+    #[test]
+    fn neither_a_minority_nor_a_client_raises_the_level() {
+        assert_eq!(levels(&[(1, 9, &[2, 3, 4]), (2, 9, &[3, 4]), (64, 9, &[3, 4])]), [1, 1, 1]);
+    }
+}

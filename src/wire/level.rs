@@ -1,0 +1,38 @@
+//! A member's vote for a feature level, as a batch.
+//!
+//! A vote is a batch without commands in a lane of its own: the incarnation field holds the level, and the sequence number holds the
+//! excused members. Release 0.1.0 orders such a batch and records it in its session table like any other, so votes keep the digests and
+//! snapshots of both releases equal, even if a Byzantine member votes early. In a PBFT group the batch's signature authenticates the voter.
+
+use super::Batch;
+use crate::base::{NodeId, NodeSet, Origin};
+
+/// The lane of votes.
+pub(crate) const LANE: u8 = 254;
+
+/// A member supports `level`, and agrees to raise the group to it without the votes of `excused`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Vote {
+    pub voter: NodeId,
+    pub level: u64,
+    /// A later vote for the same level replaces an earlier one only if this set has grown.
+    pub excused: NodeSet,
+}
+
+impl Vote {
+    /// No member has id 0, so that bit keeps the sequence number above zero.
+    pub fn sequence(&self) -> u64 {
+        self.excused.0 | 1
+    }
+    pub fn origin(&self) -> Origin {
+        Origin { node: self.voter, lane: LANE, boot: self.level }
+    }
+    pub fn batch(&self) -> Batch {
+        Batch { origin: self.origin(), sequence: self.sequence(), floor: self.sequence(), ..Batch::default() }
+    }
+    /// The vote that a batch or a row of the session table stands for, if it is one.
+    pub fn of(origin: Origin, sequence: u64) -> Option<Vote> {
+        let excused = NodeSet(sequence & !1);
+        (origin.lane == LANE).then_some(Vote { voter: origin.node, level: origin.boot, excused })
+    }
+}
