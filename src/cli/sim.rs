@@ -23,47 +23,47 @@ const SEEDS_THAT_REACH_ALL: u64 = 100;
 /// What is run.
 #[derive(Args, Debug)]
 pub struct SimArgs {
-    /// What the nodes run
+    /// Consensus protocol to simulate
     #[arg(long, value_enum, default_value_t)]
     protocol: ProtocolName,
-    /// How much of a node is real
+    /// How much of each node runs real code
     #[arg(long, value_enum, default_value_t)]
     level: Level,
-    /// The seeds from A up to, not including, B
+    /// Run the seeds from A up to but not including B
     #[arg(long, value_name = "A..B", value_parser = seeds, default_value = "0..100")]
     seeds: Range<u64>,
-    /// One seed
+    /// Run a single seed
     #[arg(long, conflicts_with = "seeds")]
     seed: Option<u64>,
-    /// Events under faults, before everything is healed
+    /// Number of events to run under faults before the cluster is healed
     #[arg(long, default_value_t = 20_000)]
     events: u64,
-    /// What may go wrong: all, none, or names with commas between them
+    /// Faults to inject: all, none, or a comma-separated list of names
     #[arg(long, value_name = "LIST", value_parser = Faults::parse, default_value = "all")]
     faults: Faults,
-    /// Nodes of the cluster [default: the seed decides]
+    /// Number of nodes [default: chosen by the seed]
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=Options::NODES_MAX as u64))]
     nodes: Option<u64>,
-    /// Seeds are numbers of stories of twins: PBFT replicas of which as many as may be faulty sit there twice, cut off from each other
-    /// in turns
+    /// Run Twins scenarios (PBFT only): each faulty replica runs as two copies with one identity, under changing partitions. Seeds
+    /// select the scenarios
     #[arg(long)]
     twins: bool,
-    /// Threads [default: one a core]
+    /// Number of seeds to run in parallel [default: one per core]
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=1024))]
     jobs: Option<u64>,
-    /// Stop after so many seconds, with whatever seeds were done by then
+    /// Start no more seeds after this many seconds, and report those that ran
     #[arg(long, value_name = "SECONDS")]
     time: Option<u64>,
-    /// Make what fails as small as can be: fewer events, faults and nodes
+    /// Minimise the first failing run to fewer events, faults and nodes
     #[arg(long)]
     shrink: bool,
-    /// Print what happens, one line an input and an effect
+    /// Print a line for each input and effect
     #[arg(long, requires = "seed")]
     trace: bool,
-    /// Put this bug in: something must be found
+    /// Enable a deliberate bug that the simulator should detect (needs the cargo feature `canaries`)
     #[arg(long, value_name = "NAME", value_parser = canary)]
     canary: Option<Canary>,
-    /// Print the names of the bugs that can be put in
+    /// List the bugs that --canary can enable
     #[arg(long)]
     list_canaries: bool,
 }

@@ -174,7 +174,8 @@ pub fn root() -> PathBuf {
 /// All files that people wrote.
 pub fn tree() -> Vec<File> {
     let mut files = Vec::new();
-    for top in ["src", "tests", "benches", "docs", "scripts", "tuning", ".ci", "README.md", "Cargo.toml"] {
+    let folders = ["src", "tests", "benches", "docs", "scripts", "tuning", ".ci"];
+    for top in folders.into_iter().chain(["README.md", "CONTRIBUTING.md", "Cargo.toml"]) {
         collect(&root().join(top), &mut files);
     }
     files.sort_by(|a, b| a.path.cmp(&b.path));
