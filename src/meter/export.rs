@@ -48,6 +48,17 @@ pub struct Figures {
     /// Put before the labels of every series, such as `node` and `group`.
     base: Labels,
     families: BTreeMap<&'static str, Family>,
+    declared: Vec<Declared>,
+}
+
+/// Counter series that start at 0. There are hundreds, so `merge` expands them on the admin thread and a core thread only lists them.
+#[derive(Clone, Debug)]
+struct Declared {
+    name: &'static str,
+    help: &'static str,
+    labels: Labels,
+    label: &'static str,
+    values: &'static [&'static str],
 }
 
 #[derive(Clone, Debug)]
@@ -137,16 +148,23 @@ fn seconds(nanos: u128) -> f64 {
 impl Figures {
     /// No figures yet; `base` goes before the labels of every series.
     pub fn new(base: &[(&'static str, &str)]) -> Figures {
-        Figures { base: owned(base), families: BTreeMap::new() }
+        Figures { base: owned(base), families: BTreeMap::new(), declared: Vec::new() }
     }
 
     /// Forgets the figures and keeps the base labels.
     pub fn clear(&mut self) {
         self.families.clear();
+        self.declared.clear();
     }
 
     /// Takes in what `other` holds. Equal series add up, gauges take the larger.
     pub fn merge(&mut self, other: &Figures) {
+        for Declared { name, help, labels, label, values } in &other.declared {
+            for value in *values {
+                let labels = labels.iter().cloned().chain([(*label, value.to_string())]).collect();
+                self.put(name, help, "counter", labels, Value::Counter(0));
+            }
+        }
         for (name, family) in &other.families {
             for (labels, value) in &family.series {
                 self.put(name, family.help, family.kind, labels.clone(), value.clone());
@@ -236,6 +254,17 @@ impl Report for Figures {
         value: u64,
     ) {
         self.report(name, help, labels, Value::Counter(value));
+    }
+    fn declare_counters(
+        &mut self,
+        name: &'static str,
+        help: &'static str,
+        labels: &[(&'static str, &str)],
+        label: &'static str,
+        values: &'static [&'static str],
+    ) {
+        let labels = [self.base.clone(), owned(labels)].concat();
+        self.declared.push(Declared { name, help, labels, label, values });
     }
     fn gauge(&mut self, name: &'static str, help: &'static str, labels: &[(&'static str, &str)], value: f64) {
         self.report(name, help, labels, Value::Gauge(value));

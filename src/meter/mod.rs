@@ -30,6 +30,16 @@ pub trait Report {
         labels: &[(&'static str, &str)],
         value: u64,
     );
+    /// Declares one counter series for each of `values` of the label `label`. A series that is not also reported is exported as 0.
+    fn declare_counters(
+        &mut self,
+        _name: &'static str,
+        _help: &'static str,
+        _labels: &[(&'static str, &str)],
+        _label: &'static str,
+        _values: &'static [&'static str],
+    ) {
+    }
     /// A number that rises and falls.
     fn gauge(&mut self, name: &'static str, help: &'static str, labels: &[(&'static str, &str)], value: f64);
     /// A distribution of nanoseconds, exported in seconds. Cumulative since the start.

@@ -54,7 +54,7 @@ impl Stage {
 
     /// Tells the stage's latencies. `of` says of what: of a group, or of the shard whose groups share the agent that times the stage.
     pub fn report(self, of: (&'static str, &str), nanos: &Histogram<u64>, to: &mut dyn Report) {
-        let help = "Time that commands spend in each stage of their way; stages before a group is asked are those of all groups of a shard.";
+        let help = "Time that batches of commands spend in each stage of processing.";
         to.latency("quorate_stage_seconds", help, &[of, ("stage", self.name())], nanos);
     }
 }

@@ -46,12 +46,12 @@ impl Turns {
 
 impl Metered for Turns {
     fn report(&self, to: &mut dyn Report) {
-        let help = "Longest turn of an agent since the last report.";
+        let help = "Longest time that one task held its core since the last report.";
         for longest in &self.agents {
             let seconds = longest.window as f64 / 1e9;
             to.gauge("quorate_turn_longest_seconds", help, &[("agent", longest.agent)], seconds);
         }
-        let help = "Longest turn of an agent since the start.";
+        let help = "Longest time that one task held its core since the node started.";
         for longest in &self.agents {
             let seconds = longest.ever as f64 / 1e9;
             to.gauge("quorate_turn_longest_ever_seconds", help, &[("agent", longest.agent)], seconds);

@@ -7,6 +7,7 @@
 mod tests;
 
 use super::catch_up::CatchUp;
+use super::fault_metrics;
 use super::shard::{Effects, Shard};
 use crate::base::ring::{Consumer, Producer};
 use crate::base::{GROUP_ONE, GroupId, Instant, NodeId, Number, Reign, Slot, Stamp, Ticket};
@@ -701,19 +702,13 @@ impl<E: Lead + Send> Metered for ReplicaAgent<E> {
             of_all,
             self.shard.held() as f64,
         );
-        for (fault, count) in &self.faults {
-            let peer = fault.peer.to_string();
-            let kind = format!("{:?}", fault.kind);
-            let kind = kind.split([' ', '{']).next().unwrap_or_default();
-            to.counter(
-                "quorate_faults_total",
-                "Misdeeds of peers.",
-                &[("shard", &shard), ("peer", &peer), ("kind", kind)],
-                *count,
-            );
-        }
+        let members = self.ports.roster.latest().membership.nodes();
+        fault_metrics::report_faults(to, &shard, members, &self.faults);
         for (group, seat) in self.shard.seats() {
             report_group(to, group, seat);
+            if seat.engine.is_watched() {
+                fault_metrics::report_evidence(to, group, members, &seat.engine.convicted());
+            }
             let followers = seat.engine.followers();
             // A list is whole whenever the lock is free.
             *self.told.followers.lock().unwrap_or_else(PoisonError::into_inner) = followers;
@@ -749,11 +744,6 @@ fn report_group<E: Lead>(to: &mut dyn Report, group: GroupId, seat: &super::seat
         let labels: &[(&str, &str)] = &[("group", &group), ("peer", &peer)];
         let behind = standing.last.0.saturating_sub(follower.matched.0) as f64;
         to.gauge("quorate_follower_behind", "Slots that a follower is not known to hold.", labels, behind);
-    }
-    for (node, kind) in seat.engine.convicted() {
-        let peer = node.to_string();
-        let labels: &[(&str, &str)] = &[("group", &group), ("peer", &peer), ("kind", kind)];
-        to.counter("quorate_evidence_total", "Proofs that a replica lies, kept by this node.", labels, 1);
     }
     Stage::Replicate.report(("group", &group), seat.trips(), to);
     Stage::Quorum.report(("group", &group), &seat.quorum, to);

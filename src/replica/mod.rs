@@ -8,6 +8,7 @@
 pub mod agent;
 mod catch_up;
 pub mod deadlines;
+mod fault_metrics;
 pub mod gate;
 pub mod reads;
 pub mod route;

@@ -60,13 +60,14 @@ fn accuses(cluster: &Cluster, node: usize, of: usize, kind: &str) -> bool {
     let (peer, kind) = (format!("peer=\"{of}\""), format!("kind=\"{kind}\""));
     let is_it =
         |line: &str| line.starts_with("quorate_faults_total") && line.contains(&peer) && line.contains(&kind);
-    text.lines().any(is_it)
+    text.lines().filter(|line| !line.ends_with(" 0")).any(is_it)
 }
 
 /// Against whom a node holds proof.
 fn convicts(cluster: &Cluster, node: usize) -> BTreeSet<usize> {
     let (_, text) = http_get(&cluster.admins[node - 1], "/metrics").expect("the service plane answers");
-    let lines = text.lines().filter(|line| line.starts_with("quorate_evidence_total"));
+    let lines =
+        text.lines().filter(|line| line.starts_with("quorate_evidence_total") && !line.ends_with(" 0"));
     let peers = lines.map(|line| line.split("peer=\"").nth(1).and_then(|rest| rest.split('"').next()));
     peers.map(|peer| peer.and_then(|peer| peer.parse().ok()).expect("a node")).collect()
 }

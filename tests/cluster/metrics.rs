@@ -1,6 +1,6 @@
 //! What operators read of a node under load: every stage is timed, and the text is what Prometheus takes.
 
-use super::harness::{Cluster, await_some, http_get};
+use super::harness::{Cluster, await_some, has, http_get};
 use super::load::Load;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -140,4 +140,53 @@ fn text_that_prometheus_refuses_is_noticed() {
     for text in bad {
         assert!(std::panic::catch_unwind(|| assert_is_prometheus(text)).is_err(), "{text}");
     }
+}
+
+#[test]
+fn counters_of_faults_and_evidence_start_at_zero() {
+    for (cluster, families) in [
+        (Cluster::start as fn(&str, usize) -> Cluster, &["quorate_faults_total"][..]),
+        (Cluster::start_pbft, &["quorate_faults_total", "quorate_evidence_total"]),
+    ] {
+        let cluster = cluster("metrics-zero", 4);
+        let published =
+            || http_get(&cluster.admins[0], "/metrics").filter(|(_, text)| text.contains("quorate_term"));
+        let (_, text) = await_some(published, || "the replica publishes its metrics".to_string());
+        assert_is_prometheus(&text);
+        for (family, peer) in families.iter().flat_map(|family| (1..=4).map(move |peer| (family, peer))) {
+            let peer = format!("peer=\"{peer}\"");
+            let mut series = text.lines().filter_map(sample);
+            assert!(
+                series.any(|s| s.name == *family && s.labels.contains(&peer) && s.value == 0.0),
+                "{family} {peer}"
+            );
+        }
+    }
+}
+
+/// The alert rules of the manual, with cases for `promtool test rules`.
+#[test]
+fn the_documented_alerts_fire_when_all_nodes_are_down_and_on_the_first_fault() {
+    let page = include_str!("../../docs/METRICS.md");
+    let rules = page
+        .split("```yaml\n")
+        .filter_map(|rest| rest.split("```").next())
+        .find(|block| block.starts_with("groups:"));
+    let rules = rules.expect("the page has a rule file");
+    assert!(rules.contains("absent(quorate_is_leader)"), "an expression over no series never fires");
+    if !has("promtool") {
+        eprintln!("skipped: promtool is not installed");
+        return;
+    }
+    let cluster = Cluster::init("metrics-alerts", 1);
+    std::fs::write(cluster.dir.join("rules.yml"), rules).unwrap();
+    std::fs::write(cluster.dir.join("cases.yml"), include_str!("alert_cases.yml")).unwrap();
+    let mut promtool = std::process::Command::new("promtool");
+    let out = promtool.args(["test", "rules", "cases.yml"]).current_dir(&cluster.dir).output().unwrap();
+    assert!(
+        out.status.success(),
+        "{}{}",
+        String::from_utf8_lossy(&out.stdout),
+        String::from_utf8_lossy(&out.stderr)
+    );
 }
