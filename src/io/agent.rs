@@ -31,4 +31,8 @@ pub trait Agent: Send {
     fn failure(&self) -> Option<String> {
         None
     }
+    /// Takes the warnings that the agent wants logged. Called once a second.
+    fn take_warnings(&mut self) -> Vec<String> {
+        Vec::new()
+    }
 }

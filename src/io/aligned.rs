@@ -2,6 +2,7 @@
 //!
 //! A device is given a segment for each run of physical pages. From the heap that is one for each page; a part of a huge page is one in all.
 
+use std::io;
 use std::sync::Arc;
 
 /// What direct I/O asks of memory, offsets and lengths, in bytes. Devices with 512-byte sectors accept it too.
@@ -44,7 +45,26 @@ impl Drop for Mapping {
     }
 }
 
+impl Mapping {
+    /// Maps `len` zeroed bytes at a page boundary.
+    fn new(len: usize) -> io::Result<(Arc<Mapping>, *mut libc::c_void)> {
+        let (access, flags) = (libc::PROT_READ | libc::PROT_WRITE, libc::MAP_PRIVATE | libc::MAP_ANONYMOUS);
+        // SAFETY: the kernel chooses the place, so nothing is replaced.
+        let start = unsafe { libc::mmap(std::ptr::null_mut(), len, access, flags, -1, 0) };
+        if start == libc::MAP_FAILED {
+            return Err(io::Error::last_os_error());
+        }
+        Ok((Arc::new(Mapping { address: start as usize, len }), start))
+    }
+}
+
 impl AlignedMemory {
+    /// Zeroed memory aligned to the kernel's page size, which is 16 or 64 KiB on some ARM and POWER systems.
+    pub(super) fn pages(len: usize) -> io::Result<AlignedMemory> {
+        let (mapping, start) = Mapping::new(len)?;
+        Ok(AlignedMemory(Backing::Part { start: start.cast(), len, _mapping: mapping }))
+    }
+
     /// Zeroed memory of at least `bytes`, rounded up to whole blocks.
     pub fn zeroed(bytes: usize) -> AlignedMemory {
         AlignedMemory(Backing::Heap(vec![Block { _bytes: [0; ALIGN] }; bytes.div_ceil(ALIGN)].into()))
@@ -55,14 +75,7 @@ impl AlignedMemory {
     pub(super) fn parts_of_huge_page(len: usize) -> Vec<AlignedMemory> {
         assert!(len.is_multiple_of(ALIGN));
         // Twice as much has an aligned huge page in it; the rest is never touched.
-        let (mapped, access) = (2 * HUGE_PAGE, libc::PROT_READ | libc::PROT_WRITE);
-        let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS;
-        // SAFETY: the kernel chooses the place, so nothing is replaced.
-        let start = unsafe { libc::mmap(std::ptr::null_mut(), mapped, access, flags, -1, 0) };
-        if start == libc::MAP_FAILED {
-            return Vec::new();
-        }
-        let mapping = Arc::new(Mapping { address: start as usize, len: mapped });
+        let Ok((mapping, start)) = Mapping::new(2 * HUGE_PAGE) else { return Vec::new() };
         let page = start.map_addr(|address| address.next_multiple_of(HUGE_PAGE));
         // SAFETY: the page lies within the mapping. Failing only leaves its pages small.
         unsafe { libc::madvise(page, HUGE_PAGE, libc::MADV_HUGEPAGE) };
@@ -101,6 +114,13 @@ impl AlignedMemory {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn pages_start_at_a_boundary_of_the_kernels_page_size() {
+        let memory = AlignedMemory::pages(16).unwrap();
+        assert_eq!(memory.bytes().as_ptr() as usize % crate::io::process::page_bytes(), 0);
+        assert_eq!(memory.bytes(), [0; 16]);
+    }
 
     #[test]
     fn parts_fill_one_aligned_page_and_outlive_each_other() {

@@ -231,6 +231,11 @@ pub trait Driver {
     /// The address of the other side of a connection.
     fn peer_address(&self, fd: Fd) -> io::Result<String>;
 
+    /// Bytes in a socket's send queue that the other side has not taken yet, if the driver can tell. Costs a system call.
+    fn unacknowledged(&self, _fd: Fd) -> Option<u64> {
+        None
+    }
+
     /// Opens a file. Blocks: for start-up, and for segments that are prepared ahead of their use.
     fn open(&mut self, path: &std::path::Path, options: OpenOptions) -> io::Result<FileId>;
     /// Whether the file is past the page cache.

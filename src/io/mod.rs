@@ -9,6 +9,7 @@ mod aligned;
 pub mod clock;
 pub mod driver;
 pub mod entropy;
+pub(crate) mod heap;
 pub mod listener;
 pub mod memory;
 pub mod page_cache;

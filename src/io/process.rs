@@ -50,14 +50,37 @@ pub fn user_signal_2(process: u32) -> bool {
 
 /// How many files and sockets this process may have open, from now on as many as its user may ask for: often a multiple.
 pub fn open_files_max() -> usize {
+    raise_limit(libc::RLIMIT_NOFILE as _)
+}
+
+/// Raises the soft limit of locked memory to the hard limit. Rings and registered buffers count against it.
+pub(super) fn raise_locked_memory() {
+    raise_limit(libc::RLIMIT_MEMLOCK as _);
+}
+
+/// The kernel's page size in bytes.
+pub(crate) fn page_bytes() -> usize {
+    // SAFETY: no pointers are passed.
+    usize::try_from(unsafe { libc::sysconf(libc::_SC_PAGESIZE) }).expect("Linux always reports its page size")
+}
+
+/// Resident memory of this process in bytes; 0 without `/proc`.
+pub(crate) fn resident_bytes() -> u64 {
+    let statm = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
+    let pages: u64 = statm.split(' ').nth(1).and_then(|pages| pages.parse().ok()).unwrap_or(0);
+    pages * page_bytes() as u64
+}
+
+/// Raises a soft limit to the hard limit and returns the limit now in force.
+fn raise_limit(resource: u8) -> usize {
     let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
     // SAFETY: `limit` is a valid rlimit that outlives the call.
-    if unsafe { libc::getrlimit(libc::RLIMIT_NOFILE, &mut limit) } != 0 {
+    if unsafe { libc::getrlimit(resource.into(), &mut limit) } != 0 {
         return usize::MAX;
     }
     let most = libc::rlimit { rlim_cur: limit.rlim_max, ..limit };
     // SAFETY: the same.
-    let is_raised = unsafe { libc::setrlimit(libc::RLIMIT_NOFILE, &most) } == 0;
+    let is_raised = unsafe { libc::setrlimit(resource.into(), &most) } == 0;
     if is_raised { most.rlim_cur as usize } else { limit.rlim_cur as usize }
 }
 

@@ -48,6 +48,8 @@ use std::time::Duration;
 const IGNORED: u64 = u64::MAX;
 /// Results of the poll of the doorbell's eventfd.
 const BELL: u64 = u64::MAX - 1;
+/// Set in the name of a request that provides a receive buffer; the low 16 bits are the buffer's number.
+const PROVIDE: u64 = 1 << 32;
 /// Writes to files go to the kernel behind at most this many other requests.
 const WRITES_BEHIND_MAX: usize = 8;
 /// `io_uring_enter`: also work out what has completed.
@@ -114,13 +116,16 @@ pub struct Uring {
 impl Uring {
     /// Makes the ring of the calling thread, in the best mode that the kernel offers.
     pub fn new(options: UringOptions) -> Result<Uring, DriverError> {
-        let (ring, mut capabilities) = setup::build(&options)?;
+        super::process::raise_locked_memory();
+        let (mut ring, mut capabilities) = setup::build(&options)?;
         let explain = |what, error| Machine::look().explain(what, error);
-        let buffers = ReceiveBuffers::new(&ring, options.receive_buffers, options.receive_bytes)
+        let buffers = ReceiveBuffers::new(&mut ring, options.receive_buffers, options.receive_bytes)
             .map_err(|error| explain("receive buffers", error))?;
         let pool = Pool::new(&ring, options.write_buffers, options.write_bytes)
             .map_err(|error| explain("registered write buffers", error))?;
-        let bell = Bell::new().map_err(|error| explain("the doorbell", error))?;
+        let bell = Bell::new().map_err(|error| explain("the wake-up eventfd", error))?;
+        capabilities.buffer_ring = buffers.has_ring();
+        capabilities.bundles &= buffers.has_ring();
         capabilities.registered_bytes = pool.registered_bytes();
         let mut uring = Uring {
             ring,
@@ -164,19 +169,19 @@ impl Uring {
             self.counters;
         let labels = &[("core", core)];
         for (name, help, value) in [
-            ("quorate_ring_enters_total", "System calls io_uring_enter.", enters),
-            ("quorate_ring_parks_total", "Of these, ones that could sleep.", parks),
-            ("quorate_ring_submissions_total", "Requests given to the kernel.", submissions),
-            ("quorate_ring_completions_total", "Results taken from the kernel.", completions),
+            ("quorate_ring_enters_total", "Calls of io_uring_enter.", enters),
+            ("quorate_ring_parks_total", "Calls of io_uring_enter that could sleep.", parks),
+            ("quorate_ring_submissions_total", "Requests submitted to the kernel.", submissions),
+            ("quorate_ring_completions_total", "Completions received from the kernel.", completions),
             ("quorate_ring_wakes_total", "Times that another core woke this one.", rings),
             (
                 "quorate_ring_buffers_exhausted_total",
-                "Receives that found no buffer, or no more, and were armed anew.",
+                "Receives that ran out of buffers and were submitted again.",
                 buffers_exhausted,
             ),
             (
                 "quorate_ring_accepts_put_off_total",
-                "Connections refused or put off for want of descriptors, memory or places.",
+                "Connections refused or delayed for lack of file descriptors, memory or socket slots.",
                 accepts_put_off,
             ),
         ] {
@@ -346,6 +351,10 @@ impl Driver for Uring {
         address::name(descriptor, address::End::Peer)
     }
 
+    fn unacknowledged(&self, fd: Fd) -> Option<u64> {
+        address::unacknowledged(self.sockets.descriptor(fd)?)
+    }
+
     fn open(&mut self, path: &Path, options: OpenOptions) -> io::Result<FileId> {
         self.files.open(path, options)
     }
@@ -388,7 +397,7 @@ impl Driver for Uring {
         raw.drain(..).for_each(|result| self.complete(result, out));
         self.raw = raw;
         while let Some(buffer) = self.buffers.unwanted.pop() {
-            self.buffers.recycle(buffer);
+            self.recycle(BufferId(buffer));
         }
         out.extend(self.ready.drain(..));
     }
@@ -414,7 +423,9 @@ impl Driver for Uring {
         self.buffers.bytes(buffer.0, len)
     }
     fn recycle(&mut self, buffer: BufferId) {
-        self.buffers.recycle(buffer.0);
+        if let Some(provide) = self.buffers.recycle(buffer.0) {
+            self.push(provide);
+        }
     }
     fn report(&self, core: &str, to: &mut dyn Report) {
         self.count(core, to);
@@ -443,5 +454,5 @@ impl Drop for Uring {
 }
 
 fn sockets_exhausted() -> String {
-    format!("a core has at most {} sockets", sockets::SOCKETS_MAX)
+    format!("a thread can have at most {} open sockets", sockets::SOCKETS_MAX)
 }

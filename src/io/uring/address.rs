@@ -110,8 +110,11 @@ fn unix(path: &Path) -> io::Result<libc::sockaddr_un> {
     let bytes = path.as_os_str().as_bytes();
     let mut raw = libc::sockaddr_un { sun_family: libc::AF_UNIX as libc::sa_family_t, sun_path: [0; 108] };
     if raw.sun_path.len() <= bytes.len() {
-        let message =
-            format!("a socket's path has at most 107 bytes, this has {}: {}", bytes.len(), path.display());
+        let message = format!(
+            "a Unix socket path can have at most 107 bytes, but this one has {}: {}",
+            bytes.len(),
+            path.display()
+        );
         return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
     }
     raw.sun_path.iter_mut().zip(bytes).for_each(|(to, from)| *to = *from as libc::c_char);
@@ -156,7 +159,7 @@ pub(super) fn listen(address: &str) -> io::Result<OwnedFd> {
         }
         None => {
             // SO_REUSEADDR is set by the standard library.
-            let listener = TcpListener::bind(address)?;
+            let listener = TcpListener::bind(&crate::io::listener::resolve(address)?[..])?;
             tune(listener.as_raw_fd())?;
             if listener.local_addr()?.ip().is_loopback() {
                 unpace(listener.as_raw_fd());
@@ -169,6 +172,14 @@ pub(super) fn listen(address: &str) -> io::Result<OwnedFd> {
         return Err(io::Error::last_os_error());
     }
     Ok(listener)
+}
+
+/// The length of a socket's send queue (`SIOCOUTQ`).
+pub(super) fn unacknowledged(descriptor: RawFd) -> Option<u64> {
+    let mut bytes: libc::c_int = 0;
+    // SAFETY: the request writes one int, and `bytes` outlives the call.
+    let result = unsafe { libc::ioctl(descriptor, libc::TIOCOUTQ, &raw mut bytes) };
+    u64::try_from(bytes).ok().filter(|_| result == 0)
 }
 
 /// Which end of a connection.

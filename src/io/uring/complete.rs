@@ -3,7 +3,7 @@
 use super::operations::{Operation, Pending};
 use super::sockets::{PausedAccept, Receive};
 use super::start::{accept, closed_here};
-use super::{ACCEPT_PAUSE, BELL, IGNORED, Raw, Uring};
+use super::{ACCEPT_PAUSE, BELL, IGNORED, PROVIDE, Raw, Uring};
 use crate::io::driver::{BufferId, Completion, Fd, Outcome};
 use crate::io::progress::Step;
 use io_uring::cqueue;
@@ -19,6 +19,11 @@ impl Uring {
                 if !cqueue::more(raw.flags) {
                     self.arm_bell();
                 }
+            }
+            // The kernel had no memory to take the buffer back. Without another try the buffer would be lost.
+            name if name & PROVIDE != 0 => {
+                let provide = self.buffers.provide(name as u16);
+                self.push(provide);
             }
             name => {
                 let index = u32::try_from(name).expect("a name that we gave");

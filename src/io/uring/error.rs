@@ -7,7 +7,7 @@ use std::io;
 pub enum DriverError {
     /// The system switch.
     #[error(
-        "io_uring is switched off on this machine: kernel.io_uring_disabled = {value}; \
+        "io_uring is disabled on this machine: kernel.io_uring_disabled = {value}; \
          set it to 0 (`sysctl -w kernel.io_uring_disabled=0`){}",
         if *.value == 1 { ", or run as a member of the group kernel.io_uring_group" } else { "" }
     )]
@@ -26,7 +26,7 @@ pub enum DriverError {
     },
     /// A kernel without it.
     #[error(
-        "this kernel ({release}) cannot do what is needed: {need}; Linux 5.19 or newer is, 6.1 or newer is better"
+        "this kernel ({release}) does not support {need}; Quorate needs Linux 5.19 or newer, and 6.1 or newer is recommended"
     )]
     Kernel {
         /// `uname -r`.

@@ -32,6 +32,9 @@ impl Files {
             Some(Err(error)) => return Err(error),
             None => Open { file: how.open(path)?, direct: false },
         };
+        if options.create {
+            overwrite_in_place(&open.file);
+        }
         let place = self.places.iter().position(Option::is_none).unwrap_or(self.places.len());
         if place == self.places.len() {
             self.places.push(None);
@@ -60,5 +63,26 @@ impl Files {
     fn get(&self, file: FileId) -> &Open {
         let open = self.places.get(file.0 as usize).and_then(Option::as_ref);
         open.unwrap_or_else(|| panic!("{file:?} is not open"))
+    }
+}
+
+/// Turns copy-on-write off for a new file on btrfs, as `chattr +C` does. With copy-on-write every overwrite needs new space, so a
+/// preallocated log segment would reserve nothing. The log has its own checksums. If this fails, the log retries writes that find no space.
+fn overwrite_in_place(file: &File) {
+    const FS_NOCOW_FL: libc::c_int = 0x0080_0000;
+    // The flag takes effect only on an empty file.
+    if !file.metadata().is_ok_and(|metadata| metadata.len() == 0) {
+        return;
+    }
+    let (descriptor, mut flags): (_, libc::c_int) = (file.as_raw_fd(), 0);
+    // SAFETY: all zero is a valid `statfs`. It and `flags` outlive the calls, and both requests take a pointer to an int.
+    unsafe {
+        let mut system: libc::statfs = std::mem::zeroed();
+        let is_btrfs = libc::fstatfs(descriptor, &mut system) == 0
+            && system.f_type as u32 == libc::BTRFS_SUPER_MAGIC as u32;
+        if is_btrfs && libc::ioctl(descriptor, libc::FS_IOC_GETFLAGS, &raw mut flags) == 0 {
+            flags |= FS_NOCOW_FL;
+            libc::ioctl(descriptor, libc::FS_IOC_SETFLAGS, &raw const flags);
+        }
     }
 }

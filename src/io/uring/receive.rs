@@ -1,10 +1,15 @@
 //! The receive buffers of a core: a ring of provided buffers that the kernel takes from as bytes come in.
 //!
 //! They are shared by all sockets of the core, so idle connections cost none. They are no registered memory.
+//!
+//! Some kernels refuse to register a buffer ring (reported for builds of Ubuntu's 6.8). There each buffer goes back to the kernel with an
+//! `IORING_OP_PROVIDE_BUFFERS` request, which costs one more submission per buffer and rules out bundles.
 
-use crate::io::aligned::{ALIGN, AlignedMemory};
-use io_uring::IoUring;
+use super::{IGNORED, PROVIDE};
+use crate::io::aligned::AlignedMemory;
+use io_uring::squeue::{Entry, Flags};
 use io_uring::types::BufRingEntry;
+use io_uring::{IoUring, opcode};
 use std::collections::VecDeque;
 use std::io;
 use std::sync::atomic::{AtomicU16, Ordering};
@@ -13,8 +18,8 @@ use std::sync::atomic::{AtomicU16, Ordering};
 pub(super) const GROUP: u16 = 0;
 
 pub(super) struct ReceiveBuffers {
-    /// Entries that the kernel reads; the tail lies in the first one's spare field.
-    ring: AlignedMemory,
+    /// Entries that the kernel reads; the tail lies in the first one's spare field. `None` if the kernel refused the ring.
+    ring: Option<AlignedMemory>,
     memory: AlignedMemory,
     bytes_each: usize,
     count: u16,
@@ -35,14 +40,17 @@ pub(super) struct ReceiveBuffers {
 }
 
 impl ReceiveBuffers {
-    pub(super) fn new(uring: &IoUring, count: u16, bytes_each: u32) -> io::Result<ReceiveBuffers> {
+    pub(super) fn new(uring: &mut IoUring, count: u16, bytes_each: u32) -> io::Result<ReceiveBuffers> {
         assert!(count.is_power_of_two());
         assert!(0 < bytes_each);
-        let ring = AlignedMemory::zeroed(usize::from(count) * size_of::<BufRingEntry>());
-        assert_eq!(ring.bytes().as_ptr() as usize % ALIGN, 0);
+        let ring = AlignedMemory::pages(usize::from(count) * size_of::<BufRingEntry>())?;
+        let address = ring.bytes().as_ptr() as u64;
+        // SAFETY: the ring's memory is page-aligned, large enough for `count` entries, and lives until the driver's drop has
+        // unregistered it.
+        let registered = unsafe { uring.submitter().register_buf_ring_with_flags(address, count, GROUP, 0) };
         let bytes_each = bytes_each as usize;
         let mut buffers = ReceiveBuffers {
-            ring,
+            ring: registered.is_ok().then_some(ring),
             memory: AlignedMemory::zeroed(usize::from(count) * bytes_each),
             bytes_each,
             count,
@@ -50,17 +58,48 @@ impl ReceiveBuffers {
             lent: 0,
             at_place: vec![0; usize::from(count)],
             place_of: vec![0; usize::from(count)],
-            is_lent: vec![true; usize::from(count)],
+            is_lent: vec![false; usize::from(count)],
             hungry: Default::default(),
             unwanted: Vec::new(),
         };
-        let address = buffers.ring.bytes().as_ptr() as u64;
-        // SAFETY: the ring's memory is page-aligned, large enough for `count` entries, and lives until the driver's drop has
-        // unregistered it.
-        unsafe { uring.submitter().register_buf_ring_with_flags(address, count, GROUP, 0) }?;
-        buffers.lent = count;
-        (0..count).for_each(|buffer| buffers.recycle(buffer));
+        if buffers.has_ring() {
+            (0..count).for_each(|buffer| buffers.publish(buffer));
+        } else {
+            buffers.provide_all(uring)?;
+        }
         Ok(buffers)
+    }
+
+    pub(super) fn has_ring(&self) -> bool {
+        self.ring.is_some()
+    }
+
+    /// Provides all buffers and waits for the result, so that a kernel that refuses this too is reported at start-up.
+    fn provide_all(&mut self, uring: &mut IoUring) -> io::Result<()> {
+        let entry = self.provide_from(0, self.count).user_data(IGNORED);
+        // SAFETY: the kernel writes to the buffers only for receives, and the driver's drop ends those before it frees the memory.
+        unsafe { uring.submission().push(&entry) }.expect("the queue is still empty");
+        loop {
+            match uring.submit_and_wait(1) {
+                Err(error) if error.kind() != io::ErrorKind::Interrupted => return Err(error),
+                _ => {}
+            }
+            match uring.completion().next().map(|done| done.result()) {
+                Some(error @ ..0) => return Err(io::Error::from_raw_os_error(-error)),
+                Some(_) => return Ok(()),
+                None => {}
+            }
+        }
+    }
+
+    /// The request that returns one buffer to a kernel without a buffer ring. It has a result only if it fails.
+    pub(super) fn provide(&mut self, buffer: u16) -> Entry {
+        self.provide_from(buffer, 1).flags(Flags::SKIP_SUCCESS).user_data(PROVIDE | u64::from(buffer))
+    }
+
+    fn provide_from(&mut self, first: u16, count: u16) -> Entry {
+        let start = self.memory.bytes_mut().as_mut_ptr().wrapping_add(usize::from(first) * self.bytes_each);
+        opcode::ProvideBuffers::new(start, self.bytes_each as i32, count, GROUP, first).build()
     }
 
     /// This receive is over.
@@ -82,17 +121,28 @@ impl ReceiveBuffers {
         self.at_place[usize::from(place)]
     }
 
-    /// Gives a lent buffer to the kernel again.
-    pub(super) fn recycle(&mut self, buffer: u16) {
+    /// Gives a lent buffer to the kernel again. Without a buffer ring, returns the request that the caller must submit for that.
+    #[must_use]
+    pub(super) fn recycle(&mut self, buffer: u16) -> Option<Entry> {
         assert!(buffer < self.count);
         assert!(self.is_lent[usize::from(buffer)], "buffer {buffer} was given back twice");
         self.is_lent[usize::from(buffer)] = false;
         self.lent -= 1;
+        if !self.has_ring() {
+            return Some(self.provide(buffer));
+        }
+        self.publish(buffer);
+        None
+    }
+
+    /// Appends a buffer to the buffer ring.
+    fn publish(&mut self, buffer: u16) {
+        let ring = self.ring.as_mut().expect("the caller checked that there is a ring");
         let place = self.tail & (self.count - 1);
         self.at_place[usize::from(place)] = buffer;
         self.place_of[usize::from(buffer)] = place;
         let start = self.memory.bytes().as_ptr() as u64 + usize::from(buffer) as u64 * self.bytes_each as u64;
-        let entries = self.ring.bytes_mut().as_mut_ptr().cast::<BufRingEntry>();
+        let entries = ring.bytes_mut().as_mut_ptr().cast::<BufRingEntry>();
         // SAFETY: `place` is below the count that `ring` was sized for; the kernel does not read this entry before the tail is
         // published. The setters leave the spare field, where the tail is, alone.
         let entry = unsafe { &mut *entries.add(usize::from(place)) };

@@ -24,6 +24,8 @@ pub struct UringOptions {
     pub spin: bool,
     /// For so long whoever connects by name waits for what that means. Who asks again later finds it.
     pub names_within: Duration,
+    /// Let one receive fill several buffers, where the kernel can.
+    pub receive_bundles: bool,
 }
 
 impl UringOptions {
@@ -38,6 +40,7 @@ impl UringOptions {
         write_bytes: 8 * 1024,
         spin: false,
         names_within: Duration::from_millis(20),
+        receive_bundles: true,
     };
 }
 
@@ -65,6 +68,8 @@ pub struct Capabilities {
     pub multishot_receive: bool,
     /// One receive may fill several buffers (Linux 6.10).
     pub bundles: bool,
+    /// Receive buffers are in a buffer ring. If the kernel refuses one, each buffer is provided by a request of its own.
+    pub buffer_ring: bool,
     /// Bytes registered for durable writes; 0 when the kernel refused them.
     pub registered_bytes: usize,
     /// `uname -r`.
@@ -84,7 +89,12 @@ impl fmt::Display for Capabilities {
             (true, true) => "multishot receive in bundles",
         };
         let registered = self.registered_bytes / 1024;
-        write!(f, "io_uring on Linux {}: {mode}, {receive}, {registered} KiB registered", self.kernel)
+        let buffers = if self.buffer_ring { "" } else { " with provided buffers (buffer ring refused)" };
+        write!(
+            f,
+            "io_uring on Linux {}: {mode}, {receive}{buffers}, {registered} KiB registered",
+            self.kernel
+        )
     }
 }
 
@@ -98,7 +108,8 @@ pub(super) fn build(options: &UringOptions) -> Result<(IoUring, Capabilities), D
                 let capabilities = Capabilities {
                     mode,
                     multishot_receive: mode != Mode::Cooperative,
-                    bundles: ring.params().is_feature_recvsend_bundle(),
+                    bundles: options.receive_bundles && ring.params().is_feature_recvsend_bundle(),
+                    buffer_ring: true,
                     registered_bytes: 0,
                     kernel: machine.release.clone(),
                 };

@@ -81,9 +81,10 @@ impl Uring {
         let connect = opcode::Connect::new(descriptor, storage, connecting.address.len).build();
         let limit = opcode::LinkTimeout::new(&raw const connecting.limit).build().user_data(IGNORED);
         let index = self.operations.insert(Operation { token, pending: Pending::Connect(connecting) });
-        // A time limit belongs to the request before it, in the same submission.
+        // A linked timeout must directly follow its request, in the same submission. `push` could put held writes between the two,
+        // and a refused connect would then cancel a log write.
         self.make_room(2);
-        self.push(connect.flags(Flags::IO_LINK).user_data(u64::from(index)));
+        self.queue(connect.flags(Flags::IO_LINK).user_data(u64::from(index)));
         self.push(limit);
     }
 
@@ -104,6 +105,7 @@ impl Uring {
     /// Hands a receive to the kernel, for the first time or again. The socket is open.
     pub(super) fn arm_receive(&mut self, fd: Fd, index: u32) {
         let (multishot, bundles) = (self.capabilities.multishot_receive, self.capabilities.bundles);
+        let len = self.buffers.bytes_each() as u32;
         let socket = self.sockets.get(fd).expect("receives are armed on open sockets");
         socket.receive = Receive::Armed(index);
         if let Pending::Receive { has_taken, .. } = &mut self.operations.get(index).pending {
@@ -113,7 +115,8 @@ impl Uring {
         let entry = match (multishot, bundles) {
             (true, true) => opcode::RecvMultiBundle::new(descriptor, receive::GROUP).build(),
             (true, false) => opcode::RecvMulti::new(descriptor, receive::GROUP).build(),
-            (false, _) => opcode::Recv::new(descriptor, std::ptr::null_mut(), 0)
+            // Linux 5.19 takes a length of 0 literally, so the receive would look like the end of the stream.
+            (false, _) => opcode::Recv::new(descriptor, std::ptr::null_mut(), len)
                 .buf_group(receive::GROUP)
                 .build()
                 .flags(Flags::BUFFER_SELECT),

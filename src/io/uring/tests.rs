@@ -715,3 +715,96 @@ fn the_start_line_names_mode_and_kernel() {
     let line = driver.capabilities().to_string();
     assert!(line.contains(&driver.capabilities().kernel) && line.contains("task run"), "{line}");
 }
+
+#[test]
+fn a_refused_connect_cancels_no_held_write() {
+    let scratch = Scratch::new("linked");
+    let mut driver = Bench::new(UringOptions::NODE);
+    let options = OpenOptions { create: true, write: true, direct: true };
+    let file = driver.open(&scratch.path("file"), options).unwrap();
+    let address = scratch.path("nobody").to_str().unwrap().to_string();
+    // With one of these counts the connect is the request that lets the held write go.
+    for before in 0..=WRITES_BEHIND_MAX {
+        driver.enter(0, None);
+        let mut buffer = driver.buffer(4096);
+        buffer.len = 4096;
+        driver.submit(Op::Write { file, offset: 0, buffer, durable: true }, token(1));
+        (0..before).for_each(|_| driver.push(opcode::Nop::new().build().user_data(IGNORED)));
+        driver.submit(Op::Connect { address: address.clone() }, token(2));
+        assert_eq!(say(&next(&mut driver, token(1)).outcome), "written 4096", "behind {before} requests");
+        let refused = say(&next(&mut driver, token(2)).outcome);
+        assert!(refused.contains("No such file"), "{refused}");
+    }
+}
+
+/// Echoes for more clients than there are buffers.
+fn echo_for_many(mut driver: Bench) {
+    let listener = driver.listen("127.0.0.1:0").unwrap();
+    let address = &driver.local_address(listener).unwrap();
+    std::thread::scope(|scope| {
+        for seed in 0..12 {
+            scope.spawn(move || {
+                let stream = TcpStream::connect(address).unwrap();
+                chat(&stream, &stream, || stream.shutdown(Shutdown::Write).unwrap(), &pattern(40_000, seed));
+            });
+        }
+        echo(driver, listener, 12);
+    });
+}
+
+#[test]
+fn receives_work_without_bundles_and_without_multishot() {
+    for multishot in [true, false] {
+        let mut driver = Bench::new(UringOptions { receive_bundles: false, ..small() });
+        assert!(!driver.capabilities().bundles);
+        driver.capabilities.multishot_receive &= multishot;
+        echo_for_many(driver);
+    }
+}
+
+/// Makes the kernel answer this thread's `IORING_REGISTER_PBUF_RING` with EINVAL.
+fn refuse_buffer_rings() {
+    const REGISTER_PBUF_RING: u32 = 22;
+    // The low half of the second argument in `seccomp_data`.
+    let second_argument = if cfg!(target_endian = "little") { 24 } else { 28 };
+    let (load, equal) =
+        (libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K);
+    let step = |code: u32, jf: u8, k: u32| libc::sock_filter { code: code as u16, jt: 0, jf, k };
+    let mut program = [
+        step(load, 0, 0),
+        step(equal, 3, libc::SYS_io_uring_register as u32),
+        step(load, 0, second_argument),
+        step(equal, 1, REGISTER_PBUF_RING),
+        step(libc::BPF_RET, 0, libc::SECCOMP_RET_ERRNO | libc::EINVAL as u32),
+        step(libc::BPF_RET, 0, libc::SECCOMP_RET_ALLOW),
+    ];
+    let filter = libc::sock_fprog { len: program.len() as u16, filter: program.as_mut_ptr() };
+    // SAFETY: the program outlives the second call, which copies it.
+    unsafe {
+        assert_eq!(libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0), 0);
+        assert_eq!(libc::prctl(libc::PR_SET_SECCOMP, libc::SECCOMP_MODE_FILTER, &raw const filter), 0);
+    }
+}
+
+#[test]
+fn a_kernel_that_refuses_buffer_rings_gets_provided_buffers() {
+    // The filter stays with its thread.
+    let refused = std::thread::spawn(|| {
+        refuse_buffer_rings();
+        for multishot in [true, false] {
+            let mut driver = Bench::new(small());
+            let Capabilities { buffer_ring, bundles, .. } = *driver.capabilities();
+            assert!(!buffer_ring && !bundles);
+            assert!(driver.capabilities().to_string().contains("provided buffers"));
+            driver.capabilities.multishot_receive &= multishot;
+            echo_for_many(driver);
+        }
+        a_socket_whose_bytes_never_end_starves_no_other();
+        a_receive_without_a_buffer_goes_on_when_one_comes_back();
+        a_stopped_receive_leaves_bytes_to_the_next_one();
+        a_hungry_receive_can_be_stopped_and_closed();
+        what_came_for_a_closed_socket_reaches_nobody();
+        a_driver_with_everything_outstanding_can_be_dropped();
+    });
+    refused.join().unwrap();
+}
