@@ -128,7 +128,7 @@ impl Agent for LogAgent {
         if self.log.failed().is_some() {
             return 0;
         }
-        let mut done = 0;
+        let mut done = self.log.retry(driver);
         if !self.lingers(driver.now()) {
             let records = &mut self.rings.records;
             done += self.log.append(driver, &mut || records.pop());
@@ -149,7 +149,10 @@ impl Agent for LogAgent {
         if self.log.failed().is_some() {
             return None;
         }
-        [self.log.seal_at(), self.log.prepare_at(), self.write_at].into_iter().flatten().min()
+        [self.log.seal_at(), self.log.prepare_at(), self.log.retry_at(), self.write_at]
+            .into_iter()
+            .flatten()
+            .min()
     }
     fn failure(&self) -> Option<String> {
         self.log.failed().map(|fatal| fatal.to_string())
@@ -163,24 +166,24 @@ impl Metered for LogAgent {
         let labels: &[(&str, &str)] = &[("shard", &shard)];
         let f = &self.log.figures;
         let counters: [(&'static str, &'static str, u64); 9] = [
-            ("quorate_log_batches_total", "Durable writes of the shard's log.", f.batches),
-            ("quorate_log_records_total", "Records written, of all groups.", f.records),
-            ("quorate_log_bytes_total", "Bytes of batches written.", f.bytes),
-            ("quorate_log_seals_total", "Empty batches that only say what is durable.", f.seals),
-            ("quorate_log_stalls_total", "Times that no prepared segment was there.", f.stalls),
-            ("quorate_log_segments_recycled_total", "Segments used again.", f.recycled),
-            ("quorate_log_segments_created_total", "Segments made.", f.created),
-            ("quorate_log_fetches_total", "Errands for old entries.", f.fetches),
-            ("quorate_log_fetched_bytes_total", "Bytes of bodies read back.", f.fetched_bytes),
+            ("quorate_log_batches_total", "Batches written to the log.", f.batches),
+            ("quorate_log_records_total", "Records written to the log.", f.records),
+            ("quorate_log_bytes_total", "Bytes written to the log.", f.bytes),
+            ("quorate_log_seals_total", "Empty batches written to mark earlier ones as durable.", f.seals),
+            ("quorate_log_stalls_total", "Times that a write had to wait for the next segment.", f.stalls),
+            ("quorate_log_segments_recycled_total", "Segment files reused.", f.recycled),
+            ("quorate_log_segments_created_total", "Segment files created.", f.created),
+            ("quorate_log_fetches_total", "Requests to read old entries from disk.", f.fetches),
+            ("quorate_log_fetched_bytes_total", "Bytes of old entries read from disk.", f.fetched_bytes),
         ];
         counters.into_iter().for_each(|(name, help, value)| to.counter(name, help, labels, value));
         let flag = |is: bool| f64::from(u8::from(is));
         let gauges = [
-            ("quorate_log_room_bytes", "Bytes that fit into prepared segments.", self.log.room() as f64),
-            ("quorate_log_segments", "Segments that are needed.", self.log.segment_count() as f64),
+            ("quorate_log_room_bytes", "Free bytes in preallocated segments.", self.log.room() as f64),
+            ("quorate_log_segments", "Segments in use.", self.log.segment_count() as f64),
             (
                 "quorate_log_disk_full",
-                "1 while no segment can be made for lack of space.",
+                "1 while the log cannot create a segment or write a batch for lack of space.",
                 flag(self.log.is_disk_full()),
             ),
             (
@@ -194,13 +197,8 @@ impl Metered for LogAgent {
             let group = group.to_string();
             let labels: &[(&str, &str)] = &[("group", &group), ("shard", &shard)];
             let entries = held.places().end - held.places().start;
-            to.gauge(
-                "quorate_log_entries",
-                "Entries of the group that the log holds.",
-                labels,
-                entries as f64,
-            );
-            let help = "The place up to which the group needs nothing of the log.";
+            to.gauge("quorate_log_entries", "Entries of the group in the log.", labels, entries as f64);
+            let help = "Index up to which the group's log is compacted.";
             to.gauge("quorate_log_floor_slot", help, labels, held.floor_place().0 as f64);
         }
         Stage::Append.report(("shard", &shard), &f.append, to);

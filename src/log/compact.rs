@@ -29,7 +29,7 @@ const LEAD: u64 = 2;
 const BUSY_FACTOR: u64 = 4;
 const BUSY_BEYOND: Duration = Duration::from_micros(500);
 /// Pause after the disk was found full.
-const FULL_PAUSE: Duration = Duration::from_secs(1);
+pub(super) const FULL_PAUSE: Duration = Duration::from_secs(1);
 
 const ENOSPC: i32 = 28;
 const ENFILE: i32 = 23;
@@ -63,7 +63,7 @@ enum Step {
 
 /// The error's number where there is no room for a segment now, on the disk or among the files that this process, or all, may have open: that
 /// ends by itself, and until then the log goes on in what it has.
-fn lacking(error: &io::Error) -> Option<i32> {
+pub(super) fn lacking(error: &io::Error) -> Option<i32> {
     error.raw_os_error().filter(|number| [ENOSPC, EDQUOT, EMFILE, ENFILE].contains(number))
 }
 

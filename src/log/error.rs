@@ -6,16 +6,15 @@ use std::io;
 use std::path::PathBuf;
 
 /// What every message ends with when the node must not go on under its identity.
-pub const REPLACE: &str = "It must not vote with what is left, since it may have acknowledged what is gone. Cure: leave it \
-                           down, the others go on as long as enough of them are left; in a PBFT group a fresh node under \
-                           another number takes its place (`quorate ctl members replace`), a Raft group cannot change its \
-                           members yet";
+pub const REPLACE: &str = "This node must not vote again, because it may have acknowledged data that is now lost. Cure: leave it down; the \
+                           cluster keeps working while a quorum remains. In a PBFT cluster, replace it with a new node under a new id \
+                           (`quorate ctl members replace`). A Raft cluster cannot change its members yet";
 
 /// Why a log cannot be recovered. The node refuses to start (exit code 6).
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
     /// Bytes that were durable no longer verify.
-    #[error("{} is damaged at offset {offset}: {flaw}, although a later batch calls it durable. {REPLACE}", file.display())]
+    #[error("{} is damaged at offset {offset}: {flaw}, although a later batch records it as durable. {REPLACE}", file.display())]
     Damaged {
         /// The segment's file.
         file: PathBuf,
@@ -45,13 +44,13 @@ pub enum LogError {
         files: u16,
     },
     /// The directory holds no log, although this node had one.
-    #[error("{} holds no log, although this node had one: it was emptied or wiped. {REPLACE}", directory.display())]
+    #[error("{} holds no log, although this node had one: the directory was emptied or wiped. {REPLACE}", directory.display())]
     Wiped {
         /// Where it should be.
         directory: PathBuf,
     },
     /// The bytes of another node.
-    #[error("{} belongs to {found} shard {found_shard}, this is {expected} shard {expected_shard}. Cure: give the node its own data directory", file.display())]
+    #[error("{} belongs to {found} shard {found_shard}, but this is {expected} shard {expected_shard}. Cure: give the node its own data directory", file.display())]
     Foreign {
         /// The segment's file.
         file: PathBuf,
@@ -65,7 +64,7 @@ pub enum LogError {
         expected_shard: u16,
     },
     /// The bytes of another version of this program.
-    #[error("{} has format version {found}, this program knows {known}. Cure: start the version that wrote it", file.display())]
+    #[error("{} has format version {found}, but this program supports version {known}. Start the release that wrote it", file.display())]
     Format {
         /// The segment's file.
         file: PathBuf,
@@ -85,7 +84,7 @@ pub enum LogError {
         superblock: u64,
     },
     /// The machine.
-    #[error("{}: {error}. Cure: see to the disk or file system, then start again", file.display())]
+    #[error("{}: {error}. Check the disk, its free space and the file system, then start the node again", file.display())]
     Io {
         /// The file or directory.
         file: PathBuf,
@@ -97,12 +96,12 @@ pub enum LogError {
     Fatal(Fatal),
 }
 
-/// Why a running log cannot go on: the node ends at once. A failed write or sync is never tried again, since the kernel may have
+/// Why a running log cannot go on: the node ends at once. A write or sync that fails for another reason than lack of space is never tried again, since the kernel may have
 /// dropped the pages and call the second sync a success (fsyncgate; Rebello et al., ATC '20).
 #[derive(Debug, thiserror::Error)]
 pub enum Fatal {
     /// A write, or its sync.
-    #[error("log: writing {} at offset {offset} failed: {error}. What was being written is not acknowledged. Cure: see to the disk, then start again", file.display())]
+    #[error("log: writing {} at offset {offset} failed: {error}. The write was not acknowledged. Check the disk, then start the node again", file.display())]
     Write {
         /// The segment's file.
         file: PathBuf,
@@ -112,7 +111,7 @@ pub enum Fatal {
         error: io::Error,
     },
     /// A read.
-    #[error("log: reading {} at offset {offset} failed: {error}. Cure: see to the disk, then start again", file.display())]
+    #[error("log: reading {} at offset {offset} failed: {error}. Check the disk, then start the node again", file.display())]
     Read {
         /// The segment's file.
         file: PathBuf,
@@ -122,7 +121,7 @@ pub enum Fatal {
         error: io::Error,
     },
     /// A file or directory could not be made.
-    #[error("log: {}: {error}. Cure: see to the disk and the directory's permissions, then start again", file.display())]
+    #[error("log: {}: {error}. Check the disk and the directory's permissions, then start the node again", file.display())]
     Open {
         /// The file or directory.
         file: PathBuf,

@@ -87,14 +87,14 @@ impl fmt::Display for Flaw {
         f.write_str(match self {
             Flaw::NoBatch => "no batch begins here",
             Flaw::BatchChecksum => "the batch header's checksum is wrong",
-            Flaw::Misplaced => "the bytes belong to another place",
+            Flaw::Misplaced => "the data belongs at another position",
             Flaw::BatchChain => "the batch does not follow the one before it",
-            Flaw::Length => "a length reaches beyond its container",
+            Flaw::Length => "a length exceeds its batch or segment",
             Flaw::RecordChecksum => "a record's checksum is wrong",
             Flaw::RecordChain => "a record does not follow the one before it",
             Flaw::Kind => "a record's kind is unknown",
-            Flaw::Body => "a record's body does not have its digest",
-            Flaw::Hole => "an entry leaves a hole in its group's places",
+            Flaw::Body => "a record's body does not match its digest",
+            Flaw::Hole => "an entry leaves a gap in the log",
         })
     }
 }

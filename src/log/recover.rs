@@ -85,7 +85,7 @@ impl Log {
             if let Some(fatal) = self.failed.take() {
                 return Err(LogError::Fatal(fatal));
             }
-            if self.disk_full {
+            if self.is_disk_full() {
                 let file = self.options.directory.clone();
                 return Err(LogError::Io { file, error: io::Error::from_raw_os_error(self.lacking) });
             }

@@ -3,6 +3,7 @@
 //! A burst is a batch is a write. Bursts that come while `window` batches are in flight wait in the ring and share the next one: the
 //! slower the disk, the larger the batch.
 
+use super::compact::{FULL_PAUSE, lacking};
 use super::index::{Index, Location};
 use super::record::{self, At, BATCH_HEADER, BatchHeader, Checksum, Keys};
 use super::segment::{self, Segment};
@@ -102,6 +103,10 @@ pub(super) struct Flight {
     oldest: u32,
     end: Location,
     submitted: Instant,
+    /// Its write has failed for lack of space and has not succeeded since.
+    is_blocked: bool,
+    /// Its bytes, and when to write them again.
+    retry: Option<(Buffer, Instant)>,
 }
 
 /// What the log counts.
@@ -252,11 +257,18 @@ impl Log {
     }
     /// The same while it can only fall; there is always more while segments can be made.
     pub fn room_known(&self) -> u64 {
-        if self.disk_full { self.room() } else { u64::MAX }
+        match (self.is_blocked(), self.disk_full) {
+            (true, _) => 0,
+            (false, true) => self.room(),
+            (false, false) => u64::MAX,
+        }
     }
-    /// Whether making a segment failed for lack of space; tried again every second.
+    /// Whether making a segment or writing a batch failed for lack of space; tried again every second.
     pub fn is_disk_full(&self) -> bool {
-        self.disk_full
+        self.disk_full || self.is_blocked()
+    }
+    fn is_blocked(&self) -> bool {
+        self.flights.iter().any(|flight| flight.is_blocked)
     }
     /// Nothing is in flight, and nothing more needs writing.
     pub fn is_quiet(&self) -> bool {
@@ -436,6 +448,8 @@ impl Log {
             oldest,
             end: Location { segment: segment.sequence, position: segment.end },
             submitted: now,
+            is_blocked: false,
+            retry: None,
         });
         self.sealed = building.records == 0;
         self.figures.batches += 1;
@@ -443,9 +457,33 @@ impl Log {
         self.figures.bytes += length as u64;
         let waited = now.since(self.waiting_since.take().unwrap_or(now));
         self.figures.append.saturating_record(waited.as_nanos() as u64);
+        self.write(driver, self.number, (file, offset), building.buffer);
+    }
+    fn write(&self, driver: &mut dyn Driver, number: u64, (file, offset): (u16, u64), buffer: Buffer) {
         let durable = self.options.durable && !canary::on(Canary::SyncSkipped);
-        let op = Op::Write { file: self.file(file), offset, buffer: building.buffer, durable };
-        driver.submit(op, self.token(self.number));
+        driver.submit(Op::Write { file: self.file(file), offset, buffer, durable }, self.token(number));
+    }
+
+    /// Writes the batches again that found no space and have waited long enough. Returns how many.
+    ///
+    /// A copy-on-write file system (ZFS, or btrfs after a snapshot) needs new space even to overwrite a preallocated segment. Repeating only
+    /// a sync would be unsafe, because the kernel may have dropped the pages; this writes the whole batch again from our own buffer.
+    pub(super) fn retry(&mut self, driver: &mut dyn Driver) -> usize {
+        let (now, mut count) = (driver.now(), 0);
+        for index in 0..self.flights.len() {
+            let flight = &mut self.flights[index];
+            let Some((buffer, _)) = flight.retry.take_if(|(_, at)| *at <= now) else { continue };
+            flight.submitted = now;
+            let (number, end) = (flight.number, flight.end);
+            let file = self.file_of(end.segment).expect("a segment in flight is needed");
+            self.write(driver, number, (file, u64::from(end.position) - buffer.len as u64), buffer);
+            count += 1;
+        }
+        count
+    }
+    /// When `retry` is due.
+    pub(super) fn retry_at(&self) -> Option<Instant> {
+        self.flights.iter().filter_map(|flight| Some(flight.retry.as_ref()?.1)).min()
     }
 
     /// Takes a completion in.
@@ -460,7 +498,7 @@ impl Log {
         let flight = &mut self.flights[index];
         match completion.outcome {
             Outcome::Written(buffer) => {
-                flight.done = true;
+                (flight.done, flight.is_blocked) = (true, false);
                 let took = driver.now().since(flight.submitted);
                 self.figures.sync.saturating_record(took.as_nanos() as u64);
                 self.lately = (7 * self.lately + took) / 8;
@@ -470,6 +508,10 @@ impl Log {
             Outcome::Failed { .. } if canary::on(Canary::WriteErrorIgnored) => {
                 flight.done = true;
                 self.advance(driver.now());
+            }
+            Outcome::Failed { error, buffer: Some(buffer) } if lacking(&error).is_some() => {
+                (flight.is_blocked, flight.retry) = (true, Some((buffer, driver.now().after(FULL_PAUSE))));
+                self.lacking = lacking(&error).unwrap_or_default();
             }
             Outcome::Failed { error, .. } => {
                 let Location { segment, position } = flight.end;

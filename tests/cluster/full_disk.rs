@@ -179,3 +179,53 @@ fn one_of_three_says_so_to_its_clients_and_disturbs_nobody() {
     (1..=3).for_each(|node| cluster.kill(node));
     drop(mount);
 }
+
+/// Fills a btrfs under a running node until a write is refused, frees the space, and checks that no acknowledged write is lost.
+fn fill_btrfs(name: &str, is_snapshotted: bool) {
+    let mut cluster = Cluster::init(name, 1);
+    let small = cluster.dir.join("small");
+    std::fs::create_dir_all(&small).expect("a directory");
+    let Some(mount) = is_root().then(|| Mounted::btrfs(&small, DISK_BYTES)).flatten() else {
+        println!("skipped: btrfs needs root, mkfs.btrfs and a loop device");
+        return;
+    };
+    move_data(&cluster, 1, &small);
+    cluster.start_node(1);
+    await_write(&cluster, 1);
+    if is_snapshotted {
+        // Blocks that a snapshot shares are copied on write, whatever the file's flags say.
+        let mut command = std::process::Command::new("btrfs");
+        let made = command.args(["subvolume", "snapshot"]).arg(&small).arg(small.join("snapshot")).output();
+        assert!(made.expect("btrfs runs").status.success());
+    }
+    let filler = small.join("filler");
+    fill(&filler);
+    let (mut client, value) = (cluster.client(1), "v".repeat(64 << 10));
+    let mut set = |key: &usize| client.command(&["SET", &format!("k{key}"), &value]).expect("it lives");
+    let acknowledged = (0..).take_while(|key| set(key) == Reply::ok()).count();
+    await_readiness(&cluster, 1, "disk: full");
+    let refused = cluster.client(1).command(&["SET", "refused", &value]).expect("it lives");
+    assert!(refused.is_error("OVERLOADED the disk is full"), "{refused:?}");
+    assert_eq!(cluster.client(1).command(&["GET", "again"]).expect("it lives"), Reply::bulk("1"));
+    std::fs::remove_file(&filler).expect("ours");
+    await_write(&cluster, 1);
+    cluster.kill(1);
+    cluster.start_node(1);
+    await_write(&cluster, 1);
+    for key in 0..acknowledged {
+        let read = cluster.client(1).command(&["GET", &format!("k{key}")]).expect("it lives");
+        assert!(read == Reply::bulk(&value), "key {key} of {acknowledged}");
+    }
+    cluster.kill(1);
+    drop(mount);
+}
+
+#[test]
+fn a_node_on_a_full_btrfs_refuses_writes_and_resumes() {
+    fill_btrfs("full-btrfs", false);
+}
+
+#[test]
+fn a_node_on_a_full_btrfs_resumes_although_a_snapshot_shares_its_segments() {
+    fill_btrfs("full-btrfs-snapshot", true);
+}

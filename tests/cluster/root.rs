@@ -22,6 +22,15 @@ impl Mounted {
     pub fn ramfs(at: &Path) -> Mounted {
         Mounted::of("ramfs", "mode=700", at)
     }
+    /// A btrfs in an image file beside `at`. `None` without btrfs-progs, loop devices or btrfs in the kernel.
+    pub fn btrfs(at: &Path, bytes: u64) -> Option<Mounted> {
+        let image = at.with_extension("image");
+        std::fs::File::create(&image).and_then(|file| file.set_len(bytes)).expect("an image file");
+        let works = |command: &mut Command| command.output().is_ok_and(|out| out.status.success());
+        let is_mounted = works(Command::new("mkfs.btrfs").arg("--mixed").arg(&image))
+            && works(Command::new("mount").args(["-o", "loop"]).arg(&image).arg(at));
+        is_mounted.then(|| Mounted(at.to_path_buf()))
+    }
     fn of(kind: &str, options: &str, at: &Path) -> Mounted {
         let done = Command::new("mount").args(["-t", kind, "-o", options, kind]).arg(at).status();
         assert!(done.expect("mount runs").success());

@@ -181,5 +181,5 @@ fn the_agent_says_why_the_node_must_end() {
     disk.borrow_mut().fail_next_write(5);
     agent.work(&mut driver);
     assert_eq!((turn(&mut driver, &mut agent), durable.get(), agent.deadline()), (0, 0, None));
-    assert!(agent.failure().unwrap().contains("Cure: see to the disk"));
+    assert!(agent.failure().unwrap().contains("Check the disk"));
 }

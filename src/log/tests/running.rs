@@ -249,6 +249,32 @@ fn a_full_disk_is_known_before_anything_is_half_written_and_is_survived() {
     assert_eq!(world.history.len(), place as usize - 1);
 }
 
+/// On a copy-on-write file system an overwrite needs space too.
+#[test]
+fn a_batch_that_finds_no_space_is_not_acknowledged_and_is_written_again() {
+    let mut world = World::new();
+    world.entries(1, 3, 3000);
+    let pause = |world: &mut World| {
+        world.reap();
+        assert!(world.log.is_disk_full() && world.log.failed().is_none());
+        assert_eq!((world.log.durable(), world.log.room_known()), (Ticket(2), 0));
+        assert_eq!(world.log.retry(&mut world.driver), 0, "not at once");
+        world.driver.advance(world.log.retry_at().unwrap().since(world.driver.now()));
+    };
+    world.disk.borrow_mut().fail_next_write(28);
+    // The second batch is written, behind the gap.
+    (3..=4).for_each(|place| world.append_one(place, 3000));
+    pause(&mut world);
+    world.disk.borrow_mut().fail_next_write(122);
+    assert_eq!(world.log.retry(&mut world.driver), 1);
+    pause(&mut world);
+    assert_eq!(world.log.retry(&mut world.driver), 1);
+    world.settle();
+    assert_eq!((world.log.durable(), world.log.room_known()), (Ticket(4), u64::MAX));
+    world.restart();
+    assert_eq!(world.history.len(), 4);
+}
+
 /// As many clients are connected as the process may have files open.
 #[test]
 fn where_no_file_can_be_made_the_log_goes_on_in_those_that_it_has() {
