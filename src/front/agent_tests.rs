@@ -1,5 +1,7 @@
 //! Take and reply together over sockets in memory, with a store in between that answers `+OK` to everything when it is told to.
 
+mod backlog;
+
 use super::gather::Lingering;
 use super::plan::Settled;
 use super::session::tests::view;
@@ -31,6 +33,8 @@ struct Socket {
     output: Vec<u8>,
     /// The client takes nothing.
     stalled: bool,
+    /// Length of the send queue.
+    queued: u64,
     /// The client has closed its side.
     ended: bool,
     closed: bool,
@@ -110,6 +114,9 @@ impl Driver for Sockets {
     }
     fn peer_address(&self, fd: Fd) -> io::Result<String> {
         Ok(format!("peer:{}", fd.0))
+    }
+    fn unacknowledged(&self, fd: Fd) -> Option<u64> {
+        Some(self.sockets[&fd.0].queued)
     }
     fn open(&mut self, _: &Path, _: OpenOptions) -> io::Result<FileId> {
         sockets_only()

@@ -212,7 +212,7 @@ impl Agent for Reply {
 impl Metered for Reply {
     fn report(&self, to: &mut dyn Report) {
         to.counter("quorate_commands_answered_total", "Commands answered.", &[], self.order.answered);
-        to.counter("quorate_client_sends_total", "Sends to clients.", &[], self.sends);
+        to.counter("quorate_client_sends_total", "Send operations to clients.", &[], self.sends);
         to.counter("quorate_client_sent_bytes_total", "Bytes sent to clients.", &[], self.bytes_out);
         Stage::Reply.report(("shard", SHARD), &self.reply, to);
         if let Some(verifier) = &self.verifier {
@@ -226,9 +226,9 @@ impl Metered for Reply {
             let help = "Replies of this node that too few nodes confirmed in time.";
             to.counter("quorate_replies_unconfirmed_total", help, &[("shard", SHARD)], verifier.unconfirmed);
         }
-        let help = "Client connections that could not be sent to, or did not take their replies.";
+        let help = "Client connections dropped because a send failed or the client did not read its replies.";
         to.counter("quorate_client_connections_broken_total", help, &[], self.order.broken);
-        let help = "Bytes of replies that are made and not yet sent.";
+        let help = "Bytes of replies waiting to be sent.";
         to.gauge("quorate_client_unsent_bytes", help, &[], self.order.unsent as f64);
     }
 }

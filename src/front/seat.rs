@@ -1,16 +1,18 @@
 //! What take holds of one connection: its session, the bytes that are not yet commands, and how its socket stands.
 
+mod backlog;
+
+pub(super) use backlog::{Totals, Verdict};
+
 use super::Options;
 use super::session::{Session, Stop};
 use crate::base::Instant;
 use crate::io::Fd;
 use crate::resp::parse::Parser;
-use std::time::Duration;
+use backlog::{Backlog, Rejection, Stall};
 
 /// Bytes that may wait behind a command that cannot go on before the socket is no longer read from: about one receive buffer.
 const WAITING_BYTES_MAX: usize = 16 << 10;
-/// How long a connection may take none of its replies while those of all are too many.
-const CUT_AFTER: Duration = Duration::from_secs(1);
 /// An empty buffer keeps at most this much memory.
 const KEPT_BYTES_MAX: usize = 16 << 10;
 
@@ -40,8 +42,14 @@ pub(super) struct Seat {
     /// Until when what still comes is read and dropped, of a connection that is given up: were it closed at once, what its client is still
     /// sending would reset it, and the client would never read why.
     pub linger: Option<Instant>,
-    /// Bytes sent, and since when there were no more. Running while the connection has more unsent bytes than it may.
-    pub stall: Option<(u64, Instant)>,
+    /// Bytes received so far.
+    pub received: u64,
+    /// What `rest` adds to the totals of all connections: as unfinished commands, and as backlog.
+    pub counted: (usize, usize),
+    /// Set while the connection is held because of its unread replies.
+    pub stall: Option<Stall>,
+    pub backlog: Option<Backlog>,
+    pub rejection: Option<Rejection>,
 }
 
 /// Why a seat is not read from.
@@ -70,7 +78,11 @@ impl Seat {
             finished: false,
             watched: false,
             linger: None,
+            received: 0,
+            counted: (0, 0),
             stall: None,
+            backlog: None,
+            rejection: None,
         }
     }
 
@@ -106,28 +118,6 @@ impl Seat {
         }
         let waits = self.stop != Stop::Starved && WAITING_BYTES_MAX <= self.rest.len();
         waits.then_some(Hold::Unfinished)
-    }
-
-    /// Notes what the client takes of its replies. Returns when it will be given up, were it to take nothing more.
-    pub fn watch_stall(
-        &mut self,
-        now: Instant,
-        hold: Option<Hold>,
-        options: &Options,
-        unsent: u64,
-    ) -> Option<Instant> {
-        if hold != Some(Hold::Unread) {
-            self.stall = None;
-            return None;
-        }
-        let sent = self.session.flow.sent();
-        let since = match self.stall {
-            Some((before, since)) if before == sent => since,
-            _ => now,
-        };
-        self.stall = Some((sent, since));
-        let cut = options.unsent_bytes_total_max < unsent;
-        Some(since.after(if cut { CUT_AFTER.min(options.stall_max) } else { options.stall_max }))
     }
 }
 

@@ -5,7 +5,7 @@
 
 use super::gather::Lingering;
 use super::plan::{Flow, Plan, Planned, Settled};
-use super::seat::{Hold, Seat};
+use super::seat::{Hold, Seat, Totals, Verdict};
 use super::session::{Desk, Identity, Session, Stop};
 use super::{Options, SHARD, View};
 use crate::base::Instant;
@@ -47,8 +47,13 @@ pub struct Take {
     watched: Vec<u32>,
     /// Lives given so far.
     lives: u32,
-    /// Bytes of all seats that are not yet commands.
+    /// Bytes of all seats that are not yet commands, without backlogs.
     rest_bytes: usize,
+    /// Bytes of all backlogs.
+    backlog_bytes: usize,
+    /// Lines for the log, and how many more there were since they were last taken.
+    warnings: Vec<String>,
+    warnings_dropped: u64,
     /// `Settled::broken` when it was last looked at.
     broken: u64,
     /// When the next connection that does not read is given up, or looked for.
@@ -70,9 +75,10 @@ const REFUSAL: u64 = 1 << 63;
 const LIVES: u32 = REFUSAL.wrapping_shr(32) as u32 - 1;
 /// How often connections are looked for that do not read.
 const SEARCH_EVERY: Duration = Duration::from_secs(1);
+/// Most warnings about clients that are logged per second.
+const WARNINGS_MAX: usize = 8;
 const TOO_MANY: &[u8] = b"-ERR max number of clients reached\r\n";
-const TOO_MUCH: &str =
-    "OVERLOADED too many bytes of unfinished commands; send smaller commands, or fewer at once";
+const TOO_MUCH: &str = "OVERLOADED incomplete commands of all clients use too much memory; send smaller commands, or fewer at once";
 
 impl Take {
     /// Listens once it is started.
@@ -89,6 +95,9 @@ impl Take {
             watched: Vec::new(),
             lives: 0,
             rest_bytes: 0,
+            backlog_bytes: 0,
+            warnings: Vec::new(),
+            warnings_dropped: 0,
             broken: 0,
             wake: None,
             search_at: Instant::ZERO,
@@ -173,23 +182,25 @@ impl Take {
     /// Has a session take what it can: of `fresh` bytes in place, or of those that were left, with the fresh ones behind them.
     fn run(&mut self, index: u32, fresh: &[u8]) {
         let Some(seat) = self.seats[index as usize].as_mut() else { return };
-        let before = seat.rest.len();
         // Before the run: an answer that comes meanwhile is news.
         (seat.answered, seat.sent) = (seat.session.flow.answered(), seat.session.flow.sent());
         self.desk.plans_room = self.ports.plans.room();
         self.desk.demands_room = self.ports.demands.room();
-        let ran = if seat.rest.is_empty() {
+        seat.stop = if seat.rejection.is_some() {
+            seat.rest.append(fresh);
+            let is_crowded = self.desk.options.partial_bytes_max < self.rest_bytes;
+            seat.reject(&mut self.desk, is_crowded)
+        } else if seat.rest.is_empty() {
             let ran = seat.session.run(&mut seat.parser, &mut self.desk, fresh);
             seat.rest.append(&fresh[ran.used..]);
-            ran
+            ran.stop
         } else {
             seat.rest.append(fresh);
             let ran = seat.session.run(&mut seat.parser, &mut self.desk, seat.rest.bytes());
             seat.rest.consume(ran.used);
-            ran
+            ran.stop
         };
-        seat.stop = ran.stop;
-        self.rest_bytes = self.rest_bytes + seat.rest.len() - before;
+        self.recount(index);
         self.bound_rest(index);
         self.hand_plans(index);
     }
@@ -208,12 +219,12 @@ impl Take {
             seat.session.give_up(&mut self.desk, TOO_MUCH);
             self.desk.flush_replies();
         }
-        if seat.session.closing {
-            self.rest_bytes -= seat.rest.len();
-            seat.rest.clear();
-        }
         if seat.session.astray {
             seat.linger.get_or_insert(self.desk.now.after(LINGER));
+        }
+        if seat.session.closing {
+            seat.rest.clear();
+            self.recount(index);
         }
     }
 
@@ -256,18 +267,19 @@ impl Take {
         }
         let Some(seat) = self.seats[place].as_mut() else { return };
         let hold = seat.hold(&self.desk.options, self.ports.settled.unsent.get());
+        let reads = self.stall(index, hold, driver) || hold.is_none();
+        let Some(seat) = self.seats[place].as_mut() else { return };
         let over = seat.ended || seat.finished;
         let (token_life, fd) = (seat.life, seat.fd);
-        if !over && hold.is_none() && !seat.receiving {
+        if !over && reads && !seat.receiving {
             seat.receiving = true;
             let token = self.token(index, token_life);
             driver.submit(Op::Receive { fd }, token);
-        } else if (seat.ended || hold.is_some()) && !seat.finished && seat.receiving && !seat.stopping {
+        } else if (seat.ended || !reads) && !seat.finished && seat.receiving && !seat.stopping {
             seat.stopping = true;
             let token = self.token(index, token_life);
             driver.submit(Op::StopReceive { fd }, token);
         }
-        self.stall(index, hold);
         if let Some(until) =
             self.seats[place].as_ref().and_then(|seat| seat.linger.filter(|_| !seat.finished))
         {
@@ -287,25 +299,60 @@ impl Take {
         let Some(seat) = self.seats[index as usize].as_mut() else { return };
         if self.ports.plans.push(Planned { seat: index, plan }).is_ok() {
             seat.finished = true;
-            self.rest_bytes -= seat.rest.len();
             seat.rest.clear();
+            self.recount(index);
         }
     }
 
-    /// Gives a connection up that does not take its replies.
-    fn stall(&mut self, index: u32, hold: Option<Hold>) {
-        let Some(seat) = self.seats[index as usize].as_mut() else { return };
-        if seat.finished {
-            return;
+    /// Deals with a connection that does not read its replies (`seat::backlog`). Returns whether to read from it despite its hold.
+    fn stall(&mut self, index: u32, hold: Option<Hold>, driver: &dyn Driver) -> bool {
+        let Some(seat) = self.seats[index as usize].as_mut() else { return false };
+        if seat.finished || hold != Some(Hold::Unread) {
+            seat.end_stall();
+            return false;
         }
-        match seat.watch_stall(self.desk.now, hold, &self.desk.options, self.ports.settled.unsent.get()) {
-            Some(until) if until <= self.desk.now => {
+        let (now, fd) = (self.desk.now, seat.fd);
+        let totals = Totals { unsent: self.ports.settled.unsent.get(), backlog: self.backlog_bytes };
+        // A rejected backlog is discarded before more is read.
+        let is_behind = seat.rejection.is_some() && matches!(seat.stop, Stop::Budget | Stop::Full);
+        match seat.judge_stall(now, &self.desk.options, totals, || driver.unacknowledged(fd)) {
+            Verdict::Wait { until, reads } => {
+                self.wake_by(until);
+                self.recount(index);
+                return reads && !is_behind;
+            }
+            Verdict::Rejected(why) => {
+                self.warn(index, &format!("rejected the rest of a pipeline: {why}"));
+                self.wake_by(now);
+            }
+            Verdict::Abandon(why) if 0 < self.ports.plans.room() => {
                 self.desk.counters.connections_abandoned += 1;
+                self.warn(index, &format!("closed the connection because {why}"));
                 self.finish(index, Plan::Abandon);
             }
-            Some(until) => self.wake_by(until),
-            None => {}
+            Verdict::Abandon(_) => {}
         }
+        false
+    }
+
+    fn warn(&mut self, index: u32, what: &str) {
+        if self.warnings.len() == WARNINGS_MAX {
+            self.warnings_dropped += 1;
+        } else if let Some(Identity { id, peer, .. }) = &self.desk.directory[index as usize] {
+            self.warnings.push(format!("client {peer} (id {id}): {what}"));
+        }
+    }
+
+    /// Brings the totals up to date after a seat's `rest` has changed.
+    fn recount(&mut self, index: u32) {
+        let Some(seat) = self.seats[index as usize].as_mut() else { return };
+        if seat.stop == Stop::Starved {
+            seat.backlog = None;
+        }
+        let counted = if seat.backlog.is_some() { (0, seat.rest.len()) } else { (seat.rest.len(), 0) };
+        let before = std::mem::replace(&mut seat.counted, counted);
+        self.rest_bytes = self.rest_bytes + counted.0 - before.0;
+        self.backlog_bytes = self.backlog_bytes + counted.1 - before.1;
     }
 
     /// Looks at the seats that wait for something. Returns how much was done.
@@ -428,15 +475,16 @@ impl Take {
 
     fn take_in(&mut self, index: u32, bytes: &[u8]) {
         let Some(seat) = self.seats[index as usize].as_mut() else { return };
+        seat.received += bytes.len() as u64;
         if seat.session.closing {
             return;
         }
-        if seat.stop == Stop::Starved {
+        if seat.stop == Stop::Starved || seat.rejection.is_some() {
             return self.run(index, bytes);
         }
         // Its turn comes with the others that wait.
         seat.rest.append(bytes);
-        self.rest_bytes += bytes.len();
+        self.recount(index);
     }
 }
 
@@ -463,7 +511,7 @@ impl Agent for Take {
             // The driver goes on by itself after whatever passes.
             Outcome::Failed { error, .. } if value == LISTEN && self.listener.is_some() => {
                 self.deaf =
-                    Some(format!("clients cannot be accepted any more ({error}); start the node anew"));
+                    Some(format!("cannot accept client connections any more ({error}); restart the node"));
             }
             _ if value == LISTEN => {}
             _ if value & REFUSAL != 0 => driver.submit(Op::Close { fd: Fd(value as u32) }, completion.token),
@@ -495,6 +543,12 @@ impl Agent for Take {
     fn failure(&self) -> Option<String> {
         self.deaf.clone()
     }
+
+    fn take_warnings(&mut self) -> Vec<String> {
+        let dropped = std::mem::take(&mut self.warnings_dropped);
+        let more = (0 < dropped).then(|| format!("{dropped} more clients did not read their replies"));
+        self.warnings.drain(..).chain(more).collect()
+    }
 }
 
 impl Metered for Take {
@@ -504,49 +558,63 @@ impl Metered for Take {
             ("quorate_client_connections_total", "Client connections accepted.", c.connections),
             (
                 "quorate_client_connections_refused_total",
-                "Client connections refused: too many.",
+                "Client connections refused because client.connections_max was reached.",
                 c.connections_refused,
             ),
             (
                 "quorate_client_connections_abandoned_total",
-                "Client connections closed because they did not take their replies.",
+                "Client connections closed because they did not read their replies.",
                 c.connections_abandoned,
             ),
-            ("quorate_commands_total", "Commands taken from clients.", c.commands),
-            ("quorate_write_commands_total", "Commands that went into the log.", c.writes),
-            ("quorate_read_commands_total", "Commands that were read by a read index.", c.reads),
+            ("quorate_commands_total", "Commands received from clients.", c.commands),
+            ("quorate_write_commands_total", "Write commands submitted to the log.", c.writes),
+            ("quorate_read_commands_total", "Read commands served with a read index.", c.reads),
             (
                 "quorate_read_commands_in_log_total",
-                "Reads that followed a write of their connection into the log.",
+                "Read commands sent through the log, for example behind a write of the same connection.",
                 c.reads_in_log,
             ),
-            ("quorate_batches_total", "Batches of commands handed on.", c.batches),
+            ("quorate_batches_total", "Batches of commands passed to the replica.", c.batches),
             ("quorate_client_received_bytes_total", "Bytes received from clients.", c.bytes_in),
             (
                 "quorate_client_protocol_errors_total",
-                "Connections closed for bytes that are no command.",
+                "Connections closed because of a protocol error.",
                 c.protocol_errors,
             ),
             (
                 "quorate_commands_refused_memory_total",
-                "Commands refused with -OOM by the front.",
+                "Commands refused with -OOM before replication.",
                 c.refused_memory,
             ),
             (
                 "quorate_commands_refused_overload_total",
-                "Commands refused with -OVERLOADED by the front.",
+                "Commands refused with -OVERLOADED before replication.",
                 c.refused_overload,
             ),
-            ("quorate_authentications_failed_total", "Wrong passwords.", c.authentications_failed),
+            (
+                "quorate_authentications_failed_total",
+                "Failed authentication attempts.",
+                c.authentications_failed,
+            ),
         ];
         for (name, help, value) in counters {
             to.counter(name, help, &[], value);
         }
         Stage::Receive.report(("shard", SHARD), &self.receive, to);
         to.gauge("quorate_client_connections", "Open client connections.", &[], self.open as f64);
-        let unfinished = self.rest_bytes as f64;
-        to.gauge("quorate_client_unfinished_bytes", "Bytes that are not yet commands.", &[], unfinished);
+        let unfinished = (self.rest_bytes + self.backlog_bytes) as f64;
+        to.gauge(
+            "quorate_client_unfinished_bytes",
+            "Bytes received from clients and not yet parsed.",
+            &[],
+            unfinished,
+        );
         let pending = self.desk.gather.pending_bytes() as f64;
-        to.gauge("quorate_client_pending_bytes", "Bytes of commands that wait for answers.", &[], pending);
+        to.gauge(
+            "quorate_client_pending_bytes",
+            "Bytes of commands that are waiting for a reply.",
+            &[],
+            pending,
+        );
     }
 }
