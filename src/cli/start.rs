@@ -12,25 +12,25 @@ use clap::Args;
 use serde_json::json;
 use std::io::Read;
 
-/// Which node, and what differs from its file.
+/// The node's configuration file, and settings that override it.
 #[derive(Args, Debug)]
 pub struct StartArgs {
     #[command(flatten)]
     settings: Settings,
-    /// End in order, as on SIGTERM, when standard input closes: a cluster of child processes dies with its parent
+    /// Shut down, as on SIGTERM, when standard input closes, so that the node ends with its parent process
     #[arg(long, hide_short_help = true)]
     stop_with_stdin: bool,
-    /// For tests of clocks: puts this node's wall clock forward by so much, such as 5min, or back, such as -5min
+    /// For tests: shift this node's wall clock forward (5min) or back (-5min)
     #[arg(long, hide_short_help = true, value_name = "TIME", default_value = "0s", value_parser = parse_skew, allow_hyphen_values = true)]
     clock_skew: i64,
-    /// For tests of PBFT, in a binary with the cargo feature `byzantine`: this node lies in this way; in the next one, after a comma,
-    /// from SIGUSR1 on, in none from SIGUSR2 on
+    /// For PBFT tests (needs the cargo feature `byzantine`): run these comma-separated attacks. SIGUSR1 switches to the next one, and
+    /// SIGUSR2 stops attacking
     #[arg(long, hide_short_help = true, value_name = "ATTACK", value_delimiter = ',', value_parser = parse_attack)]
     byzantine: Vec<Attack>,
-    /// Which of the variants of `--byzantine` are played
+    /// Seed that selects the variants of the `--byzantine` attacks
     #[arg(long, hide_short_help = true, value_name = "SEED", default_value_t = 1)]
     byzantine_seed: u64,
-    /// With `--byzantine`: honest until the first SIGUSR1
+    /// With `--byzantine`: behave correctly until the first SIGUSR1
     #[arg(long, hide_short_help = true, requires = "byzantine")]
     byzantine_waits: bool,
 }
@@ -40,7 +40,9 @@ fn parse_attack(name: &str) -> Result<Attack, String> {
     let attacks = || Attack::ALL.iter().filter(|attack| attack.is_of_a_replica());
     let known = || attacks().map(|attack| attack.name()).collect::<Vec<_>>().join(", ");
     let found = attacks().find(|attack| attack.name() == name);
-    found.copied().ok_or_else(|| format!("no replica plays {name:?}; there are {}", known()))
+    found
+        .copied()
+        .ok_or_else(|| format!("{name:?} is not an attack that a replica can run; choose from {}", known()))
 }
 
 /// Whether this node lies, and may: in a group that endures it, and a binary that is made for it.
@@ -49,14 +51,14 @@ fn lies(args: &StartArgs, config: &Resolved) -> Result<Option<Lies>, Failure> {
     match &config.group {
         _ if args.byzantine.is_empty() => Ok(None),
         _ if !cfg!(feature = "byzantine") => refuse(
-            "this binary cannot lie; for a test build one that can, with `cargo build --features byzantine`",
+            "this binary has no Byzantine test modes; build one with `cargo build --features byzantine`",
         ),
-        group if group.protocol != ProtocolKind::Pbft => {
-            refuse("only a group with group.protocol = \"pbft\" endures liars; see `quorate init --protocol`")
-        }
-        group if group.faulty == 0 => {
-            refuse("this group endures no liar (group.f is 0); four nodes endure one, seven two")
-        }
+        group if group.protocol != ProtocolKind::Pbft => refuse(
+            "only a group with group.protocol = \"pbft\" tolerates Byzantine replicas; see `quorate init --protocol`",
+        ),
+        group if group.faulty == 0 => refuse(
+            "this group tolerates no Byzantine replica (group.f is 0); 4 nodes tolerate one, 7 nodes two",
+        ),
         _ => Ok(Some(Lies {
             attacks: args.byzantine.clone(),
             seed: args.byzantine_seed,
@@ -69,7 +71,8 @@ fn lies(args: &StartArgs, config: &Resolved) -> Result<Option<Lies>, Failure> {
 fn parse_skew(text: &str) -> Result<i64, String> {
     let (sign, size) = text.strip_prefix('-').map_or((1, text), |size| (-1, size));
     let size = units::parse_duration(size).and_then(|size| i64::try_from(size.as_millis()).ok());
-    size.map(|size| sign * size).ok_or_else(|| format!("{text:?} is no time; write it as 90s, 5min or -5min"))
+    size.map(|size| sign * size)
+        .ok_or_else(|| format!("{text:?} is not a duration; write it like 90s, 5min or -5min"))
 }
 
 /// Runs the command.
@@ -103,6 +106,11 @@ impl StartArgs {
 
 impl From<node::RunError> for Failure {
     fn from(error: node::RunError) -> Failure {
+        // Supervisors are told not to restart after `Exit::Io`.
+        if error.is_temporary() {
+            let advice = "check the address, or start again once the network and DNS are up";
+            return Failure::new(Exit::Error, format!("{error}; {advice}"));
+        }
         Failure::new(Exit::Io, error.to_string())
     }
 }
@@ -118,7 +126,7 @@ pub fn stop_with_stdin() -> Result<(), Failure> {
     thread.map(drop).map_err(|e| {
         Failure::new(
             Exit::Io,
-            format!("no thread can be made ({e}); raise the limit of processes (ulimit -u)"),
+            format!("cannot start a thread ({e}); raise the limit of processes (ulimit -u)"),
         )
     })
 }

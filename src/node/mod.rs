@@ -13,7 +13,9 @@ pub mod members;
 pub mod outside;
 pub mod placement;
 mod probe;
+mod reclaim;
 pub mod run;
+mod signals;
 pub mod sizes;
 mod threads;
 mod watch;
@@ -30,7 +32,7 @@ use crate::base::{GROUP_ONE, NodeId, Number, Slot};
 use crate::config::cores::Role;
 use crate::config::{LineFormat, Resolved};
 use crate::crypto::SecretKey;
-use crate::io::{DriverError, SystemEntropy, process};
+use crate::io::{DriverError, SystemEntropy, listener, process};
 use crate::log::error::REPLACE;
 use crate::log::superblock::{self, SuperblockError};
 use crate::log::{FORMAT_VERSION, LogError};
@@ -40,13 +42,14 @@ use crate::protocol::Hole;
 use crate::wire::roster::Roster;
 use agent::NodeAgent;
 use boot::Booted;
-use crossbeam::channel::{Receiver, unbounded};
+use crossbeam::channel::Sender;
 use keys::Secrets;
 use liar::{Gang, Lies};
 use placement::Placement;
 use run::{Core, CoreError};
+use signals::signals;
 use sizes::Sizes;
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -89,7 +92,9 @@ pub enum RunError {
     #[error(transparent)]
     Hole(#[from] Hole),
     /// A record is whole, and says nothing that this version knows.
-    #[error("the log's record at slot {slot}: {why}; start the version that wrote it, or replace this node")]
+    #[error(
+        "cannot read the log record at index {slot}: {why}; start the release that wrote it, or replace this node"
+    )]
     Record {
         /// Its place.
         slot: Slot,
@@ -97,7 +102,7 @@ pub enum RunError {
         why: String,
     },
     /// A snapshot is not what was written, and what the log still has does not reach below it.
-    #[error("the snapshot {} is damaged: {why}. The log was cut at its slot, so nothing else here holds what it held. {REPLACE}", path.display())]
+    #[error("the snapshot {} is damaged: {why}. The log was compacted up to this snapshot, so the node has no other copy of its data. {REPLACE}", path.display())]
     Snapshot {
         /// The file.
         path: PathBuf,
@@ -105,7 +110,7 @@ pub enum RunError {
         why: String,
     },
     /// A node that came later does not know to which group it has come.
-    #[error("node {node} is not one of the group's first members, and its charter {}: {why}; `quorate ctl members add` writes it when it lets the node in", path.display())]
+    #[error("node {node} is not an initial member, and its epoch certificate {} (node.charter_file) cannot be used: {why}; `quorate ctl members add` writes that file when it adds the node", path.display())]
     Charter {
         /// Which node.
         node: NodeId,
@@ -115,7 +120,7 @@ pub enum RunError {
         why: String,
     },
     /// Snapshots, or proof that replicas lie, cannot be got at.
-    #[error("{}: {error}; see that the user that runs the node may read and write it, and that its disk is sound", path.display())]
+    #[error("{}: {error}; check that the node's user can read and write it, and that the disk works", path.display())]
     Unreadable {
         /// The file or directory.
         path: PathBuf,
@@ -128,6 +133,20 @@ pub enum RunError {
     /// A core ended.
     #[error(transparent)]
     Core(#[from] CoreError),
+}
+
+impl RunError {
+    /// Whether a listen address could not be resolved or is on no interface. That can pass by itself, so a restart makes sense.
+    pub(crate) fn is_temporary(&self) -> bool {
+        match self {
+            RunError::Machine { error, .. }
+            | RunError::Core(CoreError::Start { error, .. })
+            | RunError::Service(ServiceError::Bind { error, .. }) => {
+                error.kind() == std::io::ErrorKind::AddrNotAvailable
+            }
+            _ => false,
+        }
+    }
 }
 
 fn machine(what: impl Into<String>, cure: &'static str) -> impl FnOnce(std::io::Error) -> RunError {
@@ -162,7 +181,7 @@ pub fn run(mut config: Resolved, lies: Option<Lies>, announce: impl FnOnce(&Read
         LineFormat::Json => LogFormat::Json,
     };
     let (events, lines) = LogLines::start(format, config.node.id.0)
-        .map_err(machine("the thread of log lines", MORE_PROCESSES))?;
+        .map_err(machine("cannot start the logging thread", MORE_PROCESSES))?;
     let ended = live(&config, lies, &events, announce);
     drop(events);
     lines.join();
@@ -176,7 +195,7 @@ fn live(
     events: &EventSink,
     announce: impl FnOnce(&Ready),
 ) -> Result<(), RunError> {
-    let signals = signals()?;
+    let signals = signals(events, lies.is_some())?;
     let placement = Placement::of(&config.placement.cores);
     let mut threads = Threads::start(config, &placement)?;
     for what in threads.remarks.drain(..) {
@@ -187,7 +206,7 @@ fn live(
     let ahead = begun.clients.take().into_iter().flatten().zip([Role::Take, Role::Reply]);
     threads.run_ahead(ahead.map(|(agent, role)| (placement.place_of(role), agent)).collect());
     let Some(booted) = threads.booted(&signals)? else {
-        events.emit(Event::Stop { why: "a signal, before the log was read back".into() });
+        events.emit(Event::Stop { why: "a signal, before recovery had finished".into() });
         // There is no replica that could have anything left to do.
         begun.ending.replica.set(1);
         threads.drain(&begun.ending, config.times.drain_within);
@@ -200,8 +219,8 @@ fn live(
         events.emit(Event::Warning { what: what.clone() });
     }
     if booted.log.is_buffered() {
-        let what = "the log's file system refuses direct I/O: each write goes through the page cache and is synced all the same, which \
-                    costs CPU and memory";
+        let what = "the log's file system refuses direct I/O: writes go through the page cache and are still synced, which \
+                    costs more CPU and memory";
         events.emit(Event::Warning { what: what.into() });
     }
     let node = assemble(config, lies, &placement, &threads, begun, booted, events)?;
@@ -233,26 +252,13 @@ fn live(
     ended
 }
 
-/// SIGTERM and SIGINT, as messages.
-fn signals() -> Result<Receiver<i32>, RunError> {
-    use signal_hook::consts::{SIGINT, SIGTERM};
-    let cure = "see the error";
-    let mut caught =
-        signal_hook::iterator::Signals::new([SIGTERM, SIGINT]).map_err(machine("signal handlers", cure))?;
-    let (tell, signals) = unbounded();
-    std::thread::Builder::new()
-        .name("signals".into())
-        .stack_size(128 * 1024)
-        .spawn(move || caught.forever().try_for_each(|signal| tell.send(signal)))
-        .map_err(machine("the thread of signals", MORE_PROCESSES))?;
-    Ok(signals)
-}
-
 /// Everything but the threads.
 struct Node {
     cores: Vec<Core>,
     service: Service,
     ending: Ending,
+    /// The thread that returns free memory runs until this is dropped.
+    _reclaim: Sender<()>,
 }
 
 fn assemble(
@@ -283,6 +289,8 @@ fn assemble(
     };
     let snapshots = booted.snapshots.clone();
     let mut wired = wire(begun, config, &Sizes::NODE, secrets, booted, around);
+    let _reclaim = reclaim::start(wired.store.memory.clone())
+        .map_err(machine("cannot start the thread that returns free memory", MORE_PROCESSES))?;
     let keeper = keeping::keeper(config, wired.keeper, bell, snapshots, &status, events);
     let (mut links, mut sight) = (Some(wired.links), Some(wired.sight));
     let node = config.node.id.to_string();
@@ -313,12 +321,13 @@ fn assemble(
     let keys = Arc::new(wired.keys);
     let plane = Plane { status, board, probe: wired.probe, roster: wired.roster, keys };
     let service = serve(config, plane, keeper, events)?;
-    Ok(Node { cores, service, ending: wired.ending })
+    Ok(Node { cores, service, ending: wired.ending, _reclaim })
 }
 
 /// What a node that lies says instead of what its replica wants to, and when.
 fn lying(config: &Resolved, secret: &SecretKey, lies: &Lies) -> Result<(Vec<Gang>, Number), RunError> {
-    let turn = liar::watch(lies).map_err(machine("the thread of lies", MORE_PROCESSES))?;
+    let turn =
+        liar::watch(lies).map_err(machine("cannot start the thread for --byzantine", MORE_PROCESSES))?;
     Ok((lies.liars(config, secret), turn))
 }
 
@@ -361,11 +370,9 @@ fn serve(
     events: &EventSink,
 ) -> Result<Service, RunError> {
     let listen = &config.admin.listen;
-    let cure = "set [admin] listen to host:port";
-    let address =
-        listen.to_socket_addrs().map_err(machine(format!("the admin address {listen}"), cure))?.next();
-    let missing = || std::io::Error::from(std::io::ErrorKind::AddrNotAvailable);
-    let address = address.ok_or_else(|| machine(format!("the admin address {listen}"), cure)(missing()))?;
+    let cure = "set admin.listen to a host:port of this machine";
+    let address = listener::resolve(listen)
+        .map_err(machine(format!("cannot resolve the admin address {listen}"), cure))?[0];
     // Without a readable token nothing can be changed over HTTP; that is no reason not to serve.
     let token = Token::read(&config.admin.token_file)
         .inspect_err(|error| events.emit(Event::Warning { what: error.to_string() }))

@@ -112,7 +112,7 @@ impl Outside {
     }
 
     fn live(&self, id: NodeId, events: &EventSink, announce: impl FnOnce(NodeId)) -> Result<(), RunError> {
-        let (signals, shared) = (signals()?, Shared::default());
+        let (signals, shared) = (signals(events, false)?, Shared::default());
         let mut driver = self.driver()?;
         let core = self.core(id, events, &shared);
         let doorbell = crate::io::Driver::doorbell(&driver);

@@ -113,6 +113,8 @@ impl Running {
         core.watch.beat();
         if self.report_at <= driver.now() {
             self.report_at = driver.now().after(REPORT_EVERY);
+            let warnings = core.agents.iter_mut().flat_map(|agent| agent.take_warnings());
+            warnings.for_each(|what| core.watch.warn(what));
             core.watch.report(&core.agents, driver);
         }
         if 0 < done || has_completed {

@@ -117,7 +117,7 @@ impl Threads {
         let refused = found.iter().filter(|awake| !awake.is_placed).count();
         if 0 < refused {
             let what = format!(
-                "placement.pin: the kernel did not bind {refused} of {count} threads; they run where it puts them"
+                "placement.pin: the kernel refused to pin {refused} of {count} threads; they run unpinned"
             );
             threads.remarks.push(what);
         }
@@ -225,7 +225,11 @@ impl Threads {
             Word::Ended(Err(error)) => Some(error),
             _ => None,
         });
-        let silent = || machine("a core", "see the lines above")(std::io::ErrorKind::Other.into());
+        let silent = || {
+            machine("a data plane thread has ended", "see the log lines above")(
+                std::io::ErrorKind::Other.into(),
+            )
+        };
         errors.unwrap_or_else(silent)
     }
 }
@@ -236,13 +240,13 @@ fn remarks(config: &Resolved, allowed: &[usize], count: usize) -> Vec<String> {
     let mut remarks = Vec::new();
     if count < wanted {
         remarks.push(format!(
-            "placement.cores is {wanted}, but one shard uses at most {count} threads; {count} are started"
+            "placement.cores is {wanted}, but one shard uses at most {count} threads; starting {count}"
         ));
     }
     if config.placement.pin && affinity::plan(allowed, first, count).is_none() {
         remarks.push(format!(
-            "placement.pin: no thread is bound to a core, since {count} from core {first} on are more than the {} that this process may \
-             run on; lower placement.cores or placement.first_core, or set placement.pin = false",
+            "placement.pin: no thread is pinned, because {count} threads starting at core {first} do not fit on the {} cores that this \
+             process may use; lower placement.cores or placement.first_core, or set placement.pin = false",
             allowed.len()
         ));
     }
@@ -251,7 +255,7 @@ fn remarks(config: &Resolved, allowed: &[usize], count: usize) -> Vec<String> {
 
 fn spawn(name: &str, body: impl FnOnce() + Send + 'static) -> Result<std::thread::JoinHandle<()>, RunError> {
     let thread = std::thread::Builder::new().name(name.into()).spawn(body);
-    thread.map_err(machine(format!("the thread {name}"), MORE_PROCESSES))
+    thread.map_err(machine(format!("cannot start the thread {name}"), MORE_PROCESSES))
 }
 
 /// Reads back what was stored, with a ring of its own.

@@ -107,6 +107,11 @@ impl Watch {
         self.turns.note(index, took);
     }
 
+    /// Logs an agent's warning.
+    pub(super) fn warn(&self, what: String) {
+        self.events.emit(Event::Warning { what });
+    }
+
     /// The event loop turns.
     pub fn beat(&self) {
         self.status.beat(self.core);
@@ -280,7 +285,7 @@ impl ReplicaSight {
         facts.followers = followers.iter().map(follower).collect();
         facts.applied = self.applied.get();
         facts.memory.store_bytes = self.memory.get();
-        facts.memory.resident_bytes = resident_bytes();
+        facts.memory.resident_bytes = crate::io::process::resident_bytes();
         facts.connections = self.connections.get();
         facts.log.segments = self.log.segments.get();
         facts.log.bytes = self.log.bytes.get();
@@ -312,13 +317,6 @@ fn tell_link(status: &Status, events: &EventSink, event: LinkEvent) {
         }
         LinkEvent::Refused { who, why } => events.emit(Event::Refused { who, why: why.into() }),
     }
-}
-
-/// Of this process; 0 where the kernel does not say.
-fn resident_bytes() -> u64 {
-    let status = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
-    let pages: u64 = status.split(' ').nth(1).and_then(|p| p.parse().ok()).unwrap_or(0);
-    pages * 4096
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
-//! What the machine allows a node: locked memory, io_uring.
+//! What the machine allows a node: locked memory, io_uring, addresses, signals.
 
-use super::harness::{Cluster, Reply, quorate};
+use super::harness::{Cluster, Reply, await_some, quorate};
 use super::root::is_root;
 use std::io;
 use std::os::unix::fs::chown;
@@ -104,4 +104,77 @@ fn where_a_filter_refuses_io_uring_a_node_says_so_and_how_to_lift_it() {
         said.contains("seccomp") && said.contains("io_uring_setup"),
         "it names the rule and the cure: {said}"
     );
+}
+
+#[test]
+fn a_low_soft_limit_of_locked_memory_is_raised_to_the_hard_limit() {
+    let lower = || {
+        let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
+        // SAFETY: plain system calls with valid pointers, between fork and exec.
+        let done = unsafe {
+            libc::getrlimit(libc::RLIMIT_MEMLOCK, &mut limit) == 0
+                && libc::setrlimit(libc::RLIMIT_MEMLOCK, &libc::rlimit { rlim_cur: 64 << 10, ..limit }) == 0
+        };
+        if done { Ok(()) } else { Err(io::Error::last_os_error()) }
+    };
+    let mut cluster = Cluster::init("soft-memlock", 1);
+    cluster.start_prepared(1, |command| {
+        // SAFETY: the closure makes two system calls and allocates nothing.
+        unsafe { command.pre_exec(lower) };
+    });
+    let process = cluster.nodes[0].as_ref().expect("it runs").id();
+    let limits = std::fs::read_to_string(format!("/proc/{process}/limits")).expect("it runs");
+    let locked =
+        limits.lines().find_map(|line| line.strip_prefix("Max locked memory")).expect("Linux tells it");
+    let soft_and_hard: Vec<&str> = locked.split_whitespace().collect();
+    assert_eq!(soft_and_hard[0], soft_and_hard[1]);
+}
+
+#[test]
+fn without_a_network_a_node_exits_with_a_code_that_the_systemd_unit_restarts() {
+    if !is_root() {
+        println!("skipped: a network namespace needs root");
+        return;
+    }
+    let unit = include_str!("../../tuning/quorate@.service");
+    assert!(
+        unit.contains("\nRestartPreventExitStatus=2 6\n") && unit.contains("\nStartLimitIntervalSec=0\n")
+    );
+    // No lookup can leave an empty network namespace, so each fails as it does while a host boots.
+    let isolate = || {
+        // SAFETY: plain system call, between fork and exec.
+        if unsafe { libc::unshare(libc::CLONE_NEWNET) } == 0 {
+            Ok(())
+        } else {
+            Err(io::Error::last_os_error())
+        }
+    };
+    let cluster = Cluster::init("no-network", 1);
+    cluster.set(1, "client", "insecure", true);
+    let sections = ["client", "peer", "admin"];
+    for named in sections {
+        for (section, port) in sections.into_iter().zip(7001..) {
+            let host = if section == named { "node.invalid" } else { "0.0.0.0" };
+            cluster.set(1, section, "listen", format!("{host}:{port}"));
+        }
+        let mut command = quorate();
+        command.args(["start", "--config"]).arg(cluster.config_path(1));
+        // SAFETY: the closure makes one system call and allocates nothing.
+        let out = unsafe { command.pre_exec(isolate) }.output().expect("quorate runs");
+        let said = String::from_utf8_lossy(&out.stderr).into_owned();
+        assert_eq!(out.status.code(), Some(1), "{named}: {said}");
+        assert!(said.contains("node.invalid") && said.contains("DNS"), "{named}: {said}");
+    }
+}
+
+#[test]
+fn sighup_and_the_user_signals_are_logged_and_do_not_stop_a_node() {
+    let mut cluster = Cluster::start("hangup", 1);
+    for (signal, name) in [(libc::SIGHUP, "SIGHUP"), (libc::SIGUSR1, "SIGUSR1"), (libc::SIGUSR2, "SIGUSR2")] {
+        cluster.signal(1, signal);
+        let logged = || cluster.stderr(1).contains(&format!("ignored {name}")).then_some(());
+        await_some(logged, || format!("{name} is logged"));
+    }
+    assert_eq!(cluster.client(1).command(&["PING"]).expect("it lives"), Reply::Simple("PONG".into()));
+    assert_eq!(cluster.stop(1), Some(0));
 }

@@ -1,14 +1,18 @@
 //! What clients can make a node hold.
 
-use super::harness::{Client, Cluster, Reply};
+use super::harness::{Client, Cluster, Reply, await_some};
 
 const VALUE_BYTES: usize = 1 << 20;
 
 /// The most memory that the process has ever held, in bytes.
 pub fn peak_bytes(cluster: &Cluster, node: usize) -> usize {
+    status_bytes(cluster, node, "VmHWM:")
+}
+
+fn status_bytes(cluster: &Cluster, node: usize, field: &str) -> usize {
     let process = cluster.nodes[node - 1].as_ref().expect("it runs").id();
     let status = std::fs::read_to_string(format!("/proc/{process}/status")).expect("it runs");
-    let line = status.lines().find(|line| line.starts_with("VmHWM:")).expect("Linux tells it");
+    let line = status.lines().find(|line| line.starts_with(field)).expect("Linux tells it");
     let kib: usize = line.split_whitespace().nth(1).and_then(|n| n.parse().ok()).expect("a number");
     kib * 1024
 }
@@ -61,4 +65,45 @@ fn ask_for_long_replies(cluster: Cluster) {
     }
     let held = peak_bytes(&cluster, leader) - before;
     assert!(held < 96 << 20, "{held} bytes until all have read {} MB", 3 * EACH);
+}
+
+#[test]
+fn memory_returns_to_the_system_after_deletion() {
+    let cluster = Cluster::init("returned", 1).patient();
+    cluster.set(1, "raft", "tail_bytes", "1MiB");
+    let cluster = cluster.serving();
+    let (mut client, value) = (cluster.client(1), "v".repeat(30_000));
+    let resident = || status_bytes(&cluster, 1, "VmRSS:");
+    let empty = resident();
+    // The keys that stay are spread over the heap, so that it cannot simply shrink from the top.
+    let key = |number: usize| format!("k{number}");
+    (0..3000).for_each(|number| client.send(&["SET", &key(number), &value]).expect("it lives"));
+    (0..3000).for_each(|_| assert_eq!(client.reply().expect("it lives"), Reply::ok()));
+    let full = resident();
+    let (kept, deleted): (Vec<usize>, Vec<usize>) = (0..3000).partition(|number| number % 50 == 49);
+    deleted.iter().for_each(|number| client.send(&["DEL", &key(*number)]).expect("it lives"));
+    deleted.iter().for_each(|_| assert_eq!(client.reply().expect("it lives"), Reply::Integer(1)));
+    await_some(
+        || (resident() < empty.midpoint(full)).then_some(()),
+        || format!("{empty} bytes when empty, {full} when full, {} now", resident()),
+    );
+    for number in kept {
+        assert!(client.command(&["GET", &key(number)]).expect("it lives") == Reply::bulk(&value));
+    }
+}
+
+/// Writes `count` GETs of 300-byte values before it reads anything, as redis-py's pipeline does, and returns the replies.
+fn pipeline_before_reading(cluster: &Cluster, count: usize) -> Vec<Reply> {
+    let (mut client, key) = (cluster.client(1), "k".repeat(200));
+    assert_eq!(client.command(&["SET", &key, &"v".repeat(300)]).expect("it lives"), Reply::ok());
+    let get = format!("*2\r\n$3\r\nGET\r\n$200\r\n{key}\r\n");
+    client.raw(get.repeat(count).as_bytes()).expect("the node reads the whole pipeline");
+    (0..count).map(|_| client.reply().expect("each command gets a reply")).collect()
+}
+
+#[test]
+fn a_long_pipeline_written_before_reading_is_answered() {
+    let cluster = Cluster::init("long-pipeline", 1).patient().serving();
+    let value = Reply::bulk(&"v".repeat(300));
+    assert!(pipeline_before_reading(&cluster, 150_000).iter().all(|reply| *reply == value));
 }
