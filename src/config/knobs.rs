@@ -182,6 +182,18 @@ pub const KNOBS: &[Knob] = &[
         "Replies of one connection that may be unread or on their way. A command whose reply may not fit waits; a connection that then takes nothing for 30 s is closed. Costs that much memory a slow connection.",
     ),
     knob(
+        "client.input_bytes_max",
+        size(64 * KIB, 16 * 1024 * MIB),
+        Value("64MiB"),
+        "Commands buffered for one connection that keeps writing without reading its replies, as a long pipeline does. If it still does not read at the limit, its remaining commands get `-OVERLOADED` and it is closed. Costs up to twice that much memory.",
+    ),
+    knob(
+        "client.input_bytes_total_max",
+        size(64 * KIB, 64 * 1024 * MIB),
+        Value("256MiB"),
+        "The same limit as client.input_bytes_max, for all connections together.",
+    ),
+    knob(
         "client.pending_bytes_max",
         size(MIB, 16 * 1024 * MIB),
         Value("64MiB"),
@@ -417,6 +429,12 @@ pub const KNOBS: &[Knob] = &[
         Boolean,
         Value("false"),
         "Never sleeps. Saves 2 to 5 us a hop and costs whole cores.",
+    ),
+    knob(
+        "io.receive_bundles",
+        Boolean,
+        Value("true"),
+        "Lets one io_uring receive fill several buffers (Linux 6.10 and newer). Set it to false on a kernel with bugs in that feature; large transfers then need more completions.",
     ),
     knob("log_lines.format", OneOf(&["text", "json"]), Value("text"), "How lines on stderr look."),
 ];

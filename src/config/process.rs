@@ -33,6 +33,8 @@ pub struct Resolved {
     pub times: Times,
     /// `[placement]`
     pub placement: Placement,
+    /// `[io]`
+    pub io: Io,
     /// `[log_lines]`
     pub log_lines: LogLines,
 }
@@ -77,6 +79,10 @@ pub struct Client {
     /// Most bytes of answers that one connection leaves unread before it is no longer read from. One that then takes nothing
     /// for 30 s is closed.
     pub output_bytes_max: usize,
+    /// Most bytes of commands buffered for one connection that does not read its replies.
+    pub input_bytes_max: usize,
+    /// The same for all connections together.
+    pub input_bytes_total_max: usize,
     /// Most bytes of commands of all connections that wait for an answer.
     pub pending_bytes_max: usize,
 }
@@ -265,6 +271,13 @@ pub struct Placement {
     pub pin: bool,
     /// Never sleep: lower latency, a whole core each.
     pub spin: bool,
+}
+
+/// `[io]`: which features of io_uring are used.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Io {
+    /// Let one receive fill several buffers, where the kernel can.
+    pub receive_bundles: bool,
 }
 
 /// `[log_lines]`: what goes to stderr.

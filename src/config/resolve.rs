@@ -31,6 +31,7 @@ impl Layers {
             store: Store { maxmemory: self.size("store.maxmemory")? },
             times: self.times()?,
             placement: self.placement()?,
+            io: Io { receive_bundles: self.boolean("io.receive_bundles")? },
             log_lines: self.log_lines()?,
             cluster,
             node,
@@ -132,6 +133,8 @@ impl Layers {
             arguments_max: self.integer("client.arguments_max")? as usize,
             pipeline_max: self.integer("client.pipeline_max")? as usize,
             output_bytes_max: self.size("client.output_bytes_max")? as usize,
+            input_bytes_max: self.size("client.input_bytes_max")? as usize,
+            input_bytes_total_max: self.size("client.input_bytes_total_max")? as usize,
             pending_bytes_max: self.size("client.pending_bytes_max")? as usize,
             listen,
         };

@@ -43,6 +43,12 @@ fn members(view: &View) -> impl Iterator<Item = &Member> {
     first.chain(view.members.iter().filter(move |m| m.node != master))
 }
 
+/// Whether a member is this node, or this node has a link to it.
+fn is_up(view: &View, member: &Member) -> bool {
+    let unlinked = view.facts.unlinked.get().checked_shr(member.node.0.into()).unwrap_or(0);
+    member.node == view.node || unlinked & 1 == 0
+}
+
 fn info(view: &View) -> String {
     let state = if view.leader().is_some() { "ok" } else { "fail" };
     let nodes = view.members.len();
@@ -56,10 +62,12 @@ fn info(view: &View) -> String {
 
 fn slots(view: &View, out: &mut Writer) {
     out.array(1);
-    out.array(2 + view.members.len());
+    // Like Redis, list only the replicas that a client can expect to reach.
+    let listed = || members(view).filter(|member| member.node == master(view) || is_up(view, member));
+    out.array(2 + listed().count());
     out.integer(0);
     out.integer(i64::from(SLOTS - 1));
-    for member in members(view) {
+    for member in listed() {
         out.array(4);
         out.bulk(member.host.as_bytes());
         out.integer(i64::from(member.port));
@@ -92,7 +100,7 @@ fn shards(view: &View, out: &mut Writer) {
         out.bulk(b"replication-offset");
         out.integer(view.offset(member.node) as i64);
         out.bulk(b"health");
-        out.bulk(b"online");
+        out.bulk(if is_up(view, member) { b"online" } else { b"fail" });
     }
 }
 
@@ -104,9 +112,10 @@ fn nodes(view: &View) -> String {
         let myself = if member.node == view.node { "myself," } else { "" };
         let (role, of) = if leads { ("master", "-") } else { ("slave", leader.as_str()) };
         let slots = if leads { " 0-16383" } else { "" };
+        let (fail, link) = if is_up(view, member) { ("", "connected") } else { (",fail", "disconnected") };
         let written = writeln!(
             lines,
-            "{} {}:{}@0 {myself}{role} {of} 0 0 {} connected{slots}",
+            "{} {}:{}@0 {myself}{role}{fail} {of} 0 0 {} {link}{slots}",
             view.name_of(member.node),
             member.host,
             member.port,
@@ -142,6 +151,19 @@ fn crc16(bytes: &[u8]) -> u16 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_ipv6_address_is_shown_without_brackets() {
+        let mut view = crate::front::session::tests::view();
+        view.members = vec![Member::at(view.node, "[fd00::1]:7001")];
+        assert!(nodes(&view).contains(" fd00::1:7001@0 "), "{}", nodes(&view));
+        for write in [slots, shards] {
+            let mut reply = Vec::new();
+            write(&view, &mut Writer::new(&mut reply, crate::resp::reply::Version::Resp2));
+            let reply = String::from_utf8(reply).unwrap();
+            assert!(reply.contains("$7\r\nfd00::1\r\n") && !reply.contains('['), "{reply}");
+        }
+    }
 
     #[test]
     fn slots_of_the_cluster_specification() {

@@ -45,6 +45,8 @@ pub struct Facts {
     pub loaded: Number,
     /// 1 once the node is going down: what is asked is answered, nothing more is read.
     pub drain: Number,
+    /// Bit `n` is set while this node has no link to node `n`.
+    pub unlinked: Number,
     /// Published by `Take`: open connections.
     pub connections: Number,
     /// Published by `Take`: 1 when it is draining and every connection is answered and closed.
@@ -95,6 +97,8 @@ impl Member {
     /// The node that clients reach at `address`: `host:port`, or the path of a Unix socket.
     pub fn at(node: NodeId, address: &str) -> Member {
         let (host, port) = address.rsplit_once(':').unwrap_or((address, "0"));
+        // Redis gives an IPv6 address without brackets, and clients pass it to the resolver as it is.
+        let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
         Member { node, host: host.to_string(), port: port.parse().unwrap_or(0) }
     }
 }

@@ -292,6 +292,7 @@ fn assemble(
     let _reclaim = reclaim::start(wired.store.memory.clone())
         .map_err(machine("cannot start the thread that returns free memory", MORE_PROCESSES))?;
     let keeper = keeping::keeper(config, wired.keeper, bell, snapshots, &status, events);
+    let unlinked = wired.sight.unlinked.clone();
     let (mut links, mut sight) = (Some(wired.links), Some(wired.sight));
     let node = config.node.id.to_string();
     let mut cores = Vec::new();
@@ -304,6 +305,7 @@ fn assemble(
         let agents: Vec<Box<dyn NodeAgent>> = roles.iter().filter_map(&mut take).collect();
         let sights = Sights {
             links: links.take_if(|_| roles.contains(&Role::Rx)),
+            unlinked: unlinked.clone(),
             members: roles.contains(&Role::Replica).then(|| MembersSight::new(wired.roster.clone())),
             replica: sight.take_if(|_| roles.contains(&Role::Replica)),
         };

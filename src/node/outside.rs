@@ -11,7 +11,7 @@ use super::agent::NodeAgent;
 use super::beside::Beside;
 use super::members;
 use super::run::{self, Core as Agents};
-use super::threads::DRAIN_PAUSE;
+use super::threads::{DRAIN_PAUSE, ring_options};
 use super::watch::{MembersSight, Sights, Watch};
 use super::wiring::{self, Identified};
 use super::{RunError, STALL_AFTER, machine, signals};
@@ -28,7 +28,7 @@ use crate::crypto::SecretKey;
 use crate::front::plan::Settled;
 use crate::front::{self, Extent, Facts, Member, Reply, Take, TakePorts, View};
 use crate::io::driver::Doorbell;
-use crate::io::{SystemEntropy, Uring, UringOptions, clock};
+use crate::io::{SystemEntropy, Uring, clock};
 use crate::meter::Board;
 use crate::net::rx::{Following, Rings as RxRings};
 use crate::net::tx::Tx;
@@ -108,7 +108,7 @@ impl Outside {
     }
 
     fn driver(&self) -> Result<Uring, RunError> {
-        Ok(Uring::new(UringOptions { spin: self.config.placement.spin, ..UringOptions::NODE })?)
+        Ok(Uring::new(ring_options(&self.config))?)
     }
 
     fn live(&self, id: NodeId, events: &EventSink, announce: impl FnOnce(NodeId)) -> Result<(), RunError> {
@@ -150,7 +150,7 @@ impl Outside {
         let (status, board) = (Arc::new(Status::new(1, STALL_AFTER, facts)), Arc::new(Board::new(1)));
         let names: Vec<&'static str> = agents.iter().map(|agent| agent.name()).collect();
         let members = Some(MembersSight::new(roster));
-        let sights = Sights { links: Some(links), replica: None, members };
+        let sights = Sights { links: Some(links), members, ..Sights::default() };
         Watch::new(0, status, board, events.clone(), &names, &[("client", &id.to_string())], sights)
     }
 

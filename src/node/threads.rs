@@ -98,12 +98,12 @@ impl Threads {
         for index in 0..count {
             let (ahead, aheads) = bounded(1);
             let (hand, whole) = bounded(1);
-            let (tell, tell_bell, spin) = (tell.clone(), tell_bell.clone(), config.placement.spin);
+            let (tell, tell_bell, options) = (tell.clone(), tell_bell.clone(), ring_options(config));
             let pin = pins.clone().flatten().map(|cores| cores[index]);
             let body = move || {
                 let is_placed = pin.is_none_or(affinity::pin);
                 let bell = |doorbell, ring| Awake { index, doorbell, ring, is_placed };
-                let ended = core_thread(spin, &tell, tell_bell, bell, &aheads, &whole);
+                let ended = core_thread(options, &tell, tell_bell, bell, &aheads, &whole);
                 let _ = tell.send(Word::Ended(ended));
             };
             threads.handles.push(spawn(&format!("core-{index}"), body)?);
@@ -253,6 +253,15 @@ fn remarks(config: &Resolved, allowed: &[usize], count: usize) -> Vec<String> {
     remarks
 }
 
+/// The options of a data plane thread's ring.
+pub(super) fn ring_options(config: &Resolved) -> UringOptions {
+    UringOptions {
+        spin: config.placement.spin,
+        receive_bundles: config.io.receive_bundles,
+        ..UringOptions::NODE
+    }
+}
+
 fn spawn(name: &str, body: impl FnOnce() + Send + 'static) -> Result<std::thread::JoinHandle<()>, RunError> {
     let thread = std::thread::Builder::new().name(name.into()).spawn(body);
     thread.map_err(machine(format!("cannot start the thread {name}"), MORE_PROCESSES))
@@ -272,14 +281,14 @@ fn read_back(config: &Resolved, tell: &Sender<Word>) -> Result<(), RunError> {
 
 /// One core's thread: its driver, the agents that run ahead, and then its loop.
 fn core_thread(
-    spin: bool,
+    options: UringOptions,
     tell: &Sender<Word>,
     tell_bell: Sender<Awake>,
     bell: impl FnOnce(Arc<dyn Doorbell>, String) -> Awake,
     aheads: &Receiver<Vec<Ahead>>,
     whole: &Receiver<Core>,
 ) -> Result<(), RunError> {
-    let mut driver = Uring::new(UringOptions { spin, ..UringOptions::NODE })?;
+    let mut driver = Uring::new(options)?;
     // The main thread holds the other ends as long as it needs what is sent.
     let _ = tell_bell.send(bell(driver.doorbell(), driver.capabilities().to_string()));
     drop(tell_bell);

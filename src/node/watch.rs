@@ -29,6 +29,8 @@ const STALL: Duration = Duration::from_millis(50);
 pub struct Sights {
     /// Links that came and went (the core of `net`).
     pub links: Option<Consumer<LinkEvent>>,
+    /// Where that core publishes them for clients (`front::Facts::unlinked`).
+    pub unlinked: Number,
     /// Who leads (the core of the replica).
     pub replica: Option<ReplicaSight>,
     /// Who is in the group (the core of whoever says so).
@@ -54,6 +56,8 @@ pub struct ReplicaSight {
     pub memory: Number,
     /// Client connections.
     pub connections: Number,
+    /// For `Sights::unlinked`.
+    pub unlinked: Number,
     /// Who is in the group.
     pub roster: Roster,
     /// As last told: how many changes of it.
@@ -121,6 +125,7 @@ impl Watch {
     pub fn look(&mut self) {
         if let Some(links) = &mut self.sights.links {
             while let Some(event) = links.pop() {
+                publish_link(&self.sights.unlinked, &event);
                 tell_link(&self.status, &self.events, event);
             }
         }
@@ -187,6 +192,7 @@ impl ReplicaSight {
             applied: store.applied.clone(),
             memory: store.memory.clone(),
             connections: view.facts.connections.clone(),
+            unlinked: view.facts.unlinked.clone(),
             roster,
             rolls: 0,
             log,
@@ -294,6 +300,16 @@ impl ReplicaSight {
     }
 }
 
+fn publish_link(unlinked: &Number, event: &LinkEvent) {
+    // Native clients have ids above 63, and no bit.
+    let bit = |peer: &NodeId| 1u64.checked_shl(peer.0.into()).unwrap_or(0);
+    match event {
+        LinkEvent::Up { peer, .. } => unlinked.set(unlinked.get() & !bit(peer)),
+        LinkEvent::Down { peer, .. } => unlinked.set(unlinked.get() | bit(peer)),
+        LinkEvent::Refused { .. } => {}
+    }
+}
+
 fn tell_link(status: &Status, events: &EventSink, event: LinkEvent) {
     let set = |peer: NodeId, up: bool, why: Option<String>| {
         status.update(|facts| {
@@ -333,6 +349,7 @@ mod tests {
             applied: Number::default(),
             memory: Number::default(),
             connections: Number::default(),
+            unlinked: Number::default(),
             roster: Roster::new(Roll::new(membership, Default::default(), 1, 1)),
             rolls: 0,
             log: LogTold::default(),

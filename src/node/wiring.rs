@@ -501,6 +501,8 @@ pub(super) fn client_options(config: &Resolved) -> front::Options {
         pipeline_max: client.pipeline_max as u64,
         pending_bytes_max: client.pending_bytes_max as u64,
         unsent_bytes_max: client.output_bytes_max as u64,
+        backlog_bytes_max: client.input_bytes_max,
+        backlog_bytes_total_max: client.input_bytes_total_max,
         reads_in_log: config.group.verify,
         ..front::Options::at(&client.listen)
     }
@@ -546,6 +548,7 @@ fn client_view(
             loaded: told.loaded.clone(),
             drain: ending.drain.clone(),
             connections: Number::default(),
+            unlinked: Number::new(u64::MAX),
             drained: ending.clients.clone(),
         },
     }

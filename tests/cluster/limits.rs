@@ -1,4 +1,4 @@
-//! What the machine allows a node: locked memory, io_uring, addresses, signals.
+//! What the machine allows a node: locked memory, io_uring, addresses, signals. And what clients see of a node that is gone.
 
 use super::harness::{Cluster, Reply, await_some, quorate};
 use super::root::is_root;
@@ -177,4 +177,48 @@ fn sighup_and_the_user_signals_are_logged_and_do_not_stop_a_node() {
     }
     assert_eq!(cluster.client(1).command(&["PING"]).expect("it lives"), Reply::Simple("PONG".into()));
     assert_eq!(cluster.stop(1), Some(0));
+}
+
+#[test]
+fn receive_bundles_can_be_turned_off() {
+    let cluster = Cluster::init("no-bundles", 1);
+    cluster.set(1, "io", "receive_bundles", false);
+    let cluster = cluster.serving();
+    let started = || cluster.stderr(1).lines().find(|line| line.contains("io_uring on")).map(str::to_string);
+    let line = await_some(started, || "the start line is logged".to_string());
+    assert!(!line.contains("bundles"), "{line}");
+}
+
+/// Waits until `observer` shows all nodes as connected, or all but `dead`.
+fn await_topology(cluster: &Cluster, observer: usize, dead: Option<usize>) {
+    let ask = |what| format!("{:?}", cluster.client(observer).command(&["CLUSTER", what]).expect("it lives"));
+    let nodes = || match cluster.client(observer).command(&["CLUSTER", "NODES"]).expect("it lives") {
+        Reply::Bulk(Some(text)) => String::from_utf8(text).expect("text"),
+        other => panic!("{other:?}"),
+    };
+    let is_right = |line: &str| {
+        let is_dead = dead.is_some_and(|dead| line.contains(&cluster.clients[dead - 1]));
+        line.contains(",fail ") == is_dead
+            && line.contains(if is_dead { " disconnected" } else { " connected" })
+    };
+    let count = |text: String, part: Reply| text.matches(&format!("{part:?}")).count();
+    let down = usize::from(dead.is_some());
+    let agrees = || {
+        nodes().lines().all(is_right)
+            && count(ask("SHARDS"), Reply::bulk("fail")) == down
+            && count(ask("SLOTS"), Reply::bulk("127.0.0.1")) == cluster.nodes.len() - down
+    };
+    await_some(|| agrees().then_some(()), || format!("node {observer} with {dead:?} dead: {}", nodes()));
+}
+
+#[test]
+fn cluster_commands_show_a_dead_node_as_failed_on_every_node() {
+    for start in [|| Cluster::start("dead-raft", 3), || Cluster::start_pbft("dead-pbft", 4)] {
+        let mut cluster = start();
+        let dead = cluster.await_leader();
+        cluster.kill(dead);
+        cluster.running().into_iter().for_each(|node| await_topology(&cluster, node, Some(dead)));
+        cluster.start_node(dead);
+        cluster.running().into_iter().for_each(|node| await_topology(&cluster, node, None));
+    }
 }

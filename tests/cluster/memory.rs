@@ -107,3 +107,21 @@ fn a_long_pipeline_written_before_reading_is_answered() {
     let value = Reply::bulk(&"v".repeat(300));
     assert!(pipeline_before_reading(&cluster, 150_000).iter().all(|reply| *reply == value));
 }
+
+#[test]
+fn a_pipeline_beyond_the_limit_gets_errors_that_name_the_setting() {
+    let cluster = Cluster::init("too-long-pipeline", 1).patient();
+    cluster.set(1, "client", "input_bytes_max", "1MiB");
+    cluster.set(1, "client", "output_bytes_max", "64KiB");
+    let cluster = cluster.serving();
+    let replies = pipeline_before_reading(&cluster, 300_000);
+    let answered = replies.iter().take_while(|reply| matches!(reply, Reply::Bulk(_))).count();
+    let limit = "client.input_bytes_max (1MiB)";
+    assert!(
+        matches!(&replies[answered], Reply::Error(text) if text.contains(limit)),
+        "{:?}",
+        replies[answered]
+    );
+    assert!(replies[answered..].iter().all(|reply| reply.is_error("OVERLOADED pipeline too long")));
+    await_some(|| cluster.stderr(1).contains(limit).then_some(()), || "the limit is logged".to_string());
+}

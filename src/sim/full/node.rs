@@ -487,6 +487,8 @@ pub fn base_config(cluster: Cluster) -> Resolved {
             arguments_max: 64,
             pipeline_max: 64,
             output_bytes_max: 64 << 10,
+            input_bytes_max: 64 << 10,
+            input_bytes_total_max: 256 << 10,
             pending_bytes_max: 64 << 10,
         },
         peer: config::Peer {
@@ -529,6 +531,7 @@ pub fn base_config(cluster: Cluster) -> Resolved {
         store: config::Store { maxmemory: 64 << 20 },
         times: config::Times { write_wait: ms(1000), answer_within: ms(2000), drain_within: ms(2000) },
         placement: config::Placement { cores: Cores::Number(1), first_core: 0, pin: false, spin: false },
+        io: config::process::Io { receive_bundles: true },
         log_lines: config::LogLines { format: config::LineFormat::Text },
         cluster,
     }
