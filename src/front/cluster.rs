@@ -32,8 +32,11 @@ pub(super) fn answer(session: &mut Session, desk: &mut Desk, args: Args) {
 }
 
 /// Who is shown as the master: the leader, or while there is none this node, which tells whoever asks it so.
+///
+/// An unreachable leader is not shown as the master. A PBFT group replaces a dead primary only when a request times out, so clients that
+/// were sent to it would never cause that.
 fn master(view: &View) -> NodeId {
-    view.leader().unwrap_or(view.node)
+    view.leader().filter(|leader| is_up(view, *leader)).unwrap_or(view.node)
 }
 
 /// The members, the master first.
@@ -44,9 +47,9 @@ fn members(view: &View) -> impl Iterator<Item = &Member> {
 }
 
 /// Whether a member is this node, or this node has a link to it.
-fn is_up(view: &View, member: &Member) -> bool {
-    let unlinked = view.facts.unlinked.get().checked_shr(member.node.0.into()).unwrap_or(0);
-    member.node == view.node || unlinked & 1 == 0
+fn is_up(view: &View, node: NodeId) -> bool {
+    let unlinked = view.facts.unlinked.get().checked_shr(node.0.into()).unwrap_or(0);
+    node == view.node || unlinked & 1 == 0
 }
 
 fn info(view: &View) -> String {
@@ -63,7 +66,7 @@ fn info(view: &View) -> String {
 fn slots(view: &View, out: &mut Writer) {
     out.array(1);
     // Like Redis, list only the replicas that a client can expect to reach.
-    let listed = || members(view).filter(|member| member.node == master(view) || is_up(view, member));
+    let listed = || members(view).filter(|member| is_up(view, member.node));
     out.array(2 + listed().count());
     out.integer(0);
     out.integer(i64::from(SLOTS - 1));
@@ -100,7 +103,7 @@ fn shards(view: &View, out: &mut Writer) {
         out.bulk(b"replication-offset");
         out.integer(view.offset(member.node) as i64);
         out.bulk(b"health");
-        out.bulk(if is_up(view, member) { b"online" } else { b"fail" });
+        out.bulk(if is_up(view, member.node) { b"online" } else { b"fail" });
     }
 }
 
@@ -112,7 +115,8 @@ fn nodes(view: &View) -> String {
         let myself = if member.node == view.node { "myself," } else { "" };
         let (role, of) = if leads { ("master", "-") } else { ("slave", leader.as_str()) };
         let slots = if leads { " 0-16383" } else { "" };
-        let (fail, link) = if is_up(view, member) { ("", "connected") } else { (",fail", "disconnected") };
+        let (fail, link) =
+            if is_up(view, member.node) { ("", "connected") } else { (",fail", "disconnected") };
         let written = writeln!(
             lines,
             "{} {}:{}@0 {myself}{role}{fail} {of} 0 0 {} {link}{slots}",
