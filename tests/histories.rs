@@ -75,7 +75,6 @@ fn exit_codes_and_json_tell_the_verdict() {
     let folder = Folder::new("verdicts");
     let good = folder.file("good.jsonl", GOOD);
     let bad = folder.file("bad.jsonl", &format!("{GOOD}{BAD}"));
-    let json = |output: &Output| serde_json::from_slice::<serde_json::Value>(&output.stdout).unwrap();
     let (code, output) = check(&good, &["-o", "json"]);
     assert_eq!((code, &json(&output)["linearizable"]), (Some(0), &true.into()));
     let page = folder.0.join("page.html");
@@ -106,4 +105,51 @@ fn what_takes_too_long_is_undecided() {
     let file = folder.file("hard.jsonl", std::str::from_utf8(&text).unwrap());
     let (code, output) = check(&file, &["--timeout", "1", "--memory", "16"]);
     assert_eq!(code, Some(8), "{}", String::from_utf8_lossy(&output.stderr));
+}
+
+fn json(output: &Output) -> serde_json::Value {
+    serde_json::from_slice(&output.stdout).unwrap()
+}
+
+#[test]
+fn the_check_stops_at_the_first_violation_unless_asked_for_all_keys() {
+    let folder = Folder::new("first-violation");
+    // The search on this key would take the whole time-out.
+    let add = |n: u32| {
+        format!(r#"{{"client":{n},"key":"hard","op":"add","args":[{}],"start":{n},"end":100}}"#, 3u64.pow(n))
+    };
+    let hard = (0..30).map(add).collect::<Vec<_>>().join("\n");
+    let read = r#"{"client":99,"key":"hard","op":"read","result":-1,"start":200,"end":201}"#;
+    let file = folder.file("hard.jsonl", &format!("{hard}\n{read}\n{GOOD}{BAD}"));
+    let (code, output) = check(&file, &["-o", "json", "--timeout", "20"]);
+    let report = json(&output);
+    assert_eq!((code, &report["failed"][0], &report["undecided"][0]), (Some(7), &"k".into(), &"hard".into()));
+    assert!(report["steps"].as_u64().unwrap() < 1000, "{report}");
+
+    let one = format!("{GOOD}{BAD}");
+    let two = folder.file("two.jsonl", &format!("{one}{}", one.replace("\"k\"", "\"other\"")));
+    let failed = |more| json(&check(&two, more).1)["failed"].as_array().unwrap().len();
+    assert_eq!((failed(&["-o", "json"]), failed(&["-o", "json", "--all-keys"])), (1, 2));
+}
+
+#[test]
+fn a_history_above_the_size_limit_is_refused() {
+    let folder = Folder::new("too-large");
+    let good = folder.file("good.jsonl", GOOD);
+    assert_eq!(check(&good, &["--max-size", &GOOD.len().to_string()]).0, Some(0));
+    let sparse = folder.file("sparse.jsonl", GOOD);
+    std::fs::File::options().write(true).open(&sparse).unwrap().set_len(3 << 30).unwrap();
+    // The device has no size, like a pipe.
+    for (file, more, limit) in
+        [(&*sparse, &[][..], "2GiB"), (Path::new("/dev/zero"), &["--max-size", "1KiB"], "1KiB")]
+    {
+        let (code, output) = check(file, more);
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert!(
+            code == Some(1)
+                && error.contains(&format!("larger than {limit}"))
+                && error.contains("--max-size"),
+            "{error}"
+        );
+    }
 }

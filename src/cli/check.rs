@@ -2,6 +2,7 @@
 
 use super::exit::{Exit, Failure};
 use super::output::{Output, columns};
+use crate::config::units;
 use crate::sim::history::{
     self, Format, FormatError, History, Limits, Model, Offence, Report, Verdict, formats, timeline,
 };
@@ -9,41 +10,54 @@ use clap::{Args, Subcommand};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde_json::{Value, json};
 use std::fs::File;
-use std::io::{BufReader, IsTerminal};
+use std::io::{BufReader, IsTerminal, Read};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 /// What is checked.
 #[derive(Subcommand, Debug)]
 pub enum CheckCommand {
-    /// Is a recorded history linearizable? Exit 0: yes, 7: no, 8: undecided
+    /// Check whether a recorded history is linearizable (exit 0: yes, 7: no, 8: undecided)
     History(HistoryArgs),
 }
 
 /// A history and how to check it.
 #[derive(Args, Debug)]
 pub struct HistoryArgs {
-    /// The file
+    /// The history file
     file: PathBuf,
-    /// How it is written [default: guessed from its beginning]
+    /// File format [default: detected from the first lines]
     #[arg(long, value_enum)]
     format: Option<Format>,
-    /// What it is held against [default: what the file names, or the narrowest that has all its operations]
+    /// Model to check against [default: the one the file names, or the simplest that supports its operations]
     #[arg(long, value_enum)]
     model: Option<Model>,
-    /// Seconds until it is undecided (exit 8)
+    /// Give up after this many seconds (exit 8)
     #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..=7 * 86_400))]
     timeout: u64,
-    /// Megabytes for the memory of the search; with less it takes longer
+    /// Memory for the search in MiB; less memory makes it slower
     #[arg(long, default_value_t = 1024, value_parser = clap::value_parser!(u64).range(16..=1 << 20))]
     memory: u64,
-    /// Draw the offending part as an HTML page
+    /// Refuse larger files; loading a history takes up to about three times its size in memory
+    #[arg(long, default_value = "2GiB", value_parser = parse_size, value_name = "SIZE")]
+    max_size: u64,
+    /// Check the remaining keys after a violation is found
+    #[arg(long)]
+    all_keys: bool,
+    /// Write the counterexample as an HTML timeline
     #[arg(long, value_name = "FILE")]
     html: Option<PathBuf>,
 }
 
 /// Characters of an operation that are shown.
 const SHOWN_MAX: usize = 200;
+
+/// The default of `--max-size`.
+const FILE_BYTES_MAX: u64 = 2 << 30;
+
+fn parse_size(text: &str) -> Result<u64, String> {
+    units::parse_size(text).ok_or_else(|| "write a size such as 512MiB or 8GiB".to_string())
+}
 
 /// Runs the command.
 pub fn run(command: &CheckCommand, output: Output) -> Result<(), Failure> {
@@ -54,10 +68,10 @@ pub fn run(command: &CheckCommand, output: Output) -> Result<(), Failure> {
 
 fn check_history(args: &HistoryArgs, output: Output) -> Result<(), Failure> {
     let started = Instant::now();
-    let (history, format) = read_history(&args.file, args.format)?;
+    let (history, format) = read_at_most(&args.file, args.format, args.max_size)?;
     let within = Duration::from_secs(args.timeout);
     let mut watch = Watch::new(within, args.memory, history.operations.len(), started);
-    let report = history::check(&history, args.model, &mut watch)
+    let report = history::judge::check_keys(&history, args.model, &mut watch, args.all_keys)
         .map_err(|nonsense| Failure::new(Exit::Error, format!("{}: {nonsense}", args.file.display())))?;
     watch.finish();
     if let (Some(path), Verdict::NotLinearizable) = (&args.html, report.verdict) {
@@ -76,7 +90,7 @@ fn check_history(args: &HistoryArgs, output: Output) -> Result<(), Failure> {
             Err(Failure::new(Exit::CheckFailed, format!("{file}: the history is not linearizable")))
         }
         Verdict::Undecided => {
-            let cure = "give a longer --timeout or more --memory, or record fewer clients a key";
+            let cure = "raise --timeout or --memory, or record fewer clients per key";
             let count = report.undecided.len();
             let keys = if count == 1 { "1 key is".into() } else { format!("{count} keys are") };
             Err(Failure::new(
@@ -89,13 +103,35 @@ fn check_history(args: &HistoryArgs, output: Output) -> Result<(), Failure> {
 
 /// Reads the history of a file; how it is written is guessed unless it is told.
 pub fn read_history(path: &Path, format: Option<Format>) -> Result<(History, Format), Failure> {
+    read_at_most(path, format, FILE_BYTES_MAX)
+}
+
+/// [`read_history`] with another limit on the file's size.
+pub(super) fn read_at_most(
+    path: &Path,
+    format: Option<Format>,
+    bytes_max: u64,
+) -> Result<(History, Format), Failure> {
+    let too_large = || {
+        let (path, limit) = (path.display(), units::show_size(bytes_max));
+        let cure = "split it by key, or raise --max-size if there is enough memory";
+        Failure::new(Exit::Error, format!("{path}: the history is larger than {limit}; {cure}"))
+    };
     let file = File::open(path).map_err(|error| Failure::io(path, "open it", &error))?;
     let bytes = file.metadata().map_or(0, |meta| meta.len());
+    if bytes_max < bytes {
+        return Err(too_large());
+    }
+    // A pipe has no size, and a file may still grow.
+    let mut file = file.take(bytes_max.saturating_add(1));
     let bar = bar(bytes, "reading {wide_bar} {bytes}/{total_bytes}");
-    let read = formats::read(BufReader::with_capacity(1 << 20, file), format, &mut |done| {
+    let read = formats::read(BufReader::with_capacity(1 << 20, &mut file), format, &mut |done| {
         bar.set_position(done);
     });
     bar.finish_and_clear();
+    if file.limit() == 0 {
+        return Err(too_large());
+    }
     read.map_err(|error| match error {
         FormatError::Read(error) => Failure::io(path, "read it", &error),
         other => Failure::new(Exit::Error, format!("{}: {other}", path.display())),
@@ -175,12 +211,17 @@ pub fn offences_text(history: &History, report: &Report) -> String {
     if report.failed.len() > report.offences.len() {
         text += &format!("and {} more keys\n", report.failed.len() - report.offences.len());
     }
+    if !report.failed.is_empty() && !report.undecided.is_empty() {
+        let count = report.undecided.len();
+        text +=
+            &format!("keys not checked: {count} (`check history --all-keys` continues after a violation)\n");
+    }
     text
 }
 
 fn offence_text(history: &History, offence: &Offence) -> String {
     let key = &history.keys[offence.key as usize];
-    let mut text = format!("\nkey {key:?}, which holds {} before:\n", offence.before.join(" or "));
+    let mut text = format!("\nkey {key:?}, initial value {}:\n", offence.before.join(" or "));
     let row = |place: &u32| {
         let operation = &history.operations[*place as usize];
         let end = operation.end.map_or("never".into(), |end| end.to_string());
@@ -192,12 +233,12 @@ fn offence_text(history: &History, offence: &Offence) -> String {
         ]
     };
     text += &columns(&offence.core.iter().map(row).collect::<Vec<_>>());
-    text += "  no order explains these answers";
+    text += "  no order of these operations explains their results";
     if !offence.freed.is_empty() {
         let count = offence.freed.len();
-        text += &format!(", even if {count} other changes took effect at any time or never");
+        text += &format!(", even if {count} other writes took effect at any time or never");
     }
-    text += if offence.minimal { "\n" } else { " (perhaps not the smallest part)\n" };
+    text += if offence.minimal { "\n" } else { " (a smaller counterexample may exist)\n" };
     text
 }
 

@@ -14,14 +14,14 @@ use std::fs::File;
 use std::io::{IsTerminal, Read};
 use std::path::{Path, PathBuf};
 
-/// What to read. Exit 7 when it does not pass its check.
+/// What to read. Exit code 7 means that the files are damaged.
 #[derive(Subcommand, Debug)]
 pub enum InspectCommand {
-    /// The write-ahead log: every segment, batch and record
+    /// Verify and summarize the write-ahead log
     Log(LogArgs),
-    /// The snapshots: what each holds, its digest checked
+    /// Verify and summarize the snapshots
     Snapshot(DirArgs),
-    /// Who the node is, and how often it has started
+    /// Show the node's identity and how often it has started
     Superblock(DirArgs),
 }
 
@@ -37,7 +37,7 @@ pub struct DirArgs {
 pub struct LogArgs {
     /// The node's data directory
     dir: PathBuf,
-    /// Print every segment, batch and record, not only the sum
+    /// Print every segment, batch and record, not only the summary
     #[arg(long)]
     records: bool,
 }
@@ -74,7 +74,7 @@ fn superblock(dir: &Path, output: Output) -> Result<(), Failure> {
     let report = inspect::superblock(dir)?;
     output.print(
         || {
-            let begun = if report.established { "a log has been begun" } else { "never ran" };
+            let begun = if report.established { "has a log" } else { "never started" };
             format!(
                 "{}: cluster {}, node {}, generation {}, {begun}\nfirst copy: {}\nsecond copy: {}",
                 report.file.display(),
@@ -90,8 +90,8 @@ fn superblock(dir: &Path, output: Output) -> Result<(), Failure> {
     let damaged = ["first", "second"].into_iter().zip(&report.is_valid).find(|(_, valid)| !**valid);
     damaged.map_or(Ok(()), |(which, _)| {
         let why = format!(
-            "{}: the {which} copy does not verify; the node starts by the other one and then writes both anew. Unless power failed in \
-             the midst of a start, see to the disk",
+            "{}: the {which} copy is damaged; the node will start from the other copy and rewrite both. Check the disk, unless \
+             power failed while the node was starting",
             report.file.display()
         );
         Err(Failure::new(Exit::CheckFailed, why))
@@ -119,7 +119,7 @@ fn log(args: &LogArgs, output: Output) -> Result<(), Failure> {
 
 fn log_text(report: &LogReport) -> String {
     let mut text = format!(
-        "{} files, {} segments needed; {} batches of {} records, {} bytes\n\
+        "{} files, {} segments in use; {} batches with {} records, {} bytes\n\
          last batch {} of generation {}, durable through {}\n",
         report.files,
         report.segments,
@@ -131,14 +131,17 @@ fn log_text(report: &LogReport) -> String {
         report.durable_through
     );
     for group in &report.groups {
-        let vote = if group.vote { "a vote" } else { "no vote" };
-        text += &format!(
-            "group {}: slots {} to {}, floor {}, {vote}\n",
-            group.group, group.first, group.last, group.floor
-        );
+        let vote = if group.vote { "term or view recorded" } else { "no term or view recorded" };
+        let slots = match group.first <= group.last {
+            true => format!("slots {} to {}", group.first, group.last),
+            false => "no entries".to_string(),
+        };
+        text += &format!("group {}: {slots}, compacted through {}, {vote}\n", group.group, group.floor);
     }
     match &report.torn {
-        Some(flaw) => text + &format!("behind the last batch, and cut by a start: {flaw}\n"),
+        Some(flaw) => {
+            text + &format!("incomplete write after the last batch, which the next start discards: {flaw}\n")
+        }
         None => text + "ends cleanly\n",
     }
 }
@@ -171,7 +174,7 @@ fn snapshots(dir: &Path, output: Output) -> Result<(), Failure> {
         false => Err(Failure::new(
             Exit::CheckFailed,
             format!(
-                "{}; remove the file if an older one is whole, or leave this node down: the others go on",
+                "{}; remove the file if an older snapshot is intact, or keep this node stopped; the other nodes continue without it",
                 damaged.join("; ")
             ),
         )),
@@ -201,7 +204,7 @@ fn snapshot_of(found: &Found) -> Result<Result<Summary, String>, Failure> {
 
 fn snapshot_text(found: &Found, s: &Summary) -> String {
     format!(
-        "{}: slot {}, {} bytes, whole\n{} strings, {} hashes with {} fields, {} deadlines ({} passed), {} logical bytes\n\
+        "{}: slot {}, {} bytes, intact\n{} strings, {} hashes with {} fields, {} keys with a TTL ({} expired), {} logical bytes\n\
          {} buckets in use, at most {} keys in one; longest value {} bytes",
         found.path.display(),
         found.slot,

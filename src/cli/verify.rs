@@ -1,6 +1,6 @@
 //! `bench --verify`: the history of a real run, recorded while it is made and checked when it has ended.
 
-use super::check::{Watch, offences_text, read_history};
+use super::check::{Watch, offences_text, read_at_most};
 use super::exit::{Exit, Failure};
 use super::scratch::Scratch;
 use crate::load::report::Verified;
@@ -53,7 +53,8 @@ impl Book {
         drop(pen);
         recorder.finish().map_err(|error| Failure::io(&path, "write it", &error))?;
         let started = Instant::now();
-        let (history, _) = read_history(&path, None)?;
+        // The run has been paid for, so its history is checked whatever its size.
+        let (history, _) = read_at_most(&path, None, u64::MAX)?;
         let mut watch = Watch::new(CHECK_WITHIN, CHECK_MEMORY, history.operations.len(), started);
         let report = history::check(&history, None, &mut watch)
             .map_err(|nonsense| Failure::new(Exit::Error, format!("{}: {nonsense}", path.display())))?;
@@ -92,11 +93,12 @@ impl Judgement {
         match self.verdict {
             Verdict::Linearizable => Ok(()),
             Verdict::NotLinearizable => {
-                let text = format!("what clients saw is not linearizable: {file}{}", self.offences);
+                let text = format!("the history is not linearizable: {file}{}", self.offences);
                 Err(Failure::new(Exit::CheckFailed, text.trim_end()))
             }
             Verdict::Undecided => {
-                let cure = "load more --keys with fewer --connections, or give `check history` more time";
+                let cure =
+                    "use more --keys or fewer --connections, or run `check history` with a longer --timeout";
                 let text = format!("{file} is undecided after {} s: {cure}", CHECK_WITHIN.as_secs());
                 Err(Failure::new(Exit::Unknown, text))
             }

@@ -9,9 +9,11 @@ use super::segment;
 use super::superblock::{self, Copy, Superblock};
 use super::{Identity, LogError, SuperblockError};
 use crate::base::hex::to_hex;
+use crate::base::{GroupId, Slot};
+use crate::wire::hop::RecordKind;
 use bytes::Bytes;
 use serde::Serialize;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::fs::File;
 use std::io;
@@ -177,6 +179,7 @@ pub fn log(
     let total = survey.segments.range(survey.statements.oldest..).map(|(_, h)| u64::from(h.bytes)).sum();
     let mut report = LogReport { files: files.files.len(), ..LogReport::default() };
     let (mut index, mut done, mut began) = (Index::default(), 0, 0);
+    let mut values = BTreeSet::new();
     let end = expected.walk(&keys, &mut files, &survey, &mut |step| {
         match step {
             Step::Segment(header) => {
@@ -197,6 +200,9 @@ pub fn log(
                 let location = Location { segment: head.segment, position: head.position };
                 let stored = head.with_body(Bytes::copy_from_slice(body))?;
                 index.take(head.group, head.kind, head.place, location, || Ok(stored))?;
+                if head.kind == RecordKind::Value {
+                    values.insert((head.group, head.place));
+                }
                 tell(Line::record(head));
             }
         }
@@ -204,22 +210,25 @@ pub fn log(
     })?;
     progress(total, total);
     report.durable_through = survey.statements.durable_through;
-    report.groups = groups(&index);
+    report.groups = groups(&index, &values);
     if let Some(end) = end {
         (report.last_batch, report.generation) = (end.number, end.generation);
         report.torn = end.torn.map(|flaw| flaw.to_string());
     }
     Ok(report)
 }
-fn groups(index: &Index) -> Vec<GroupReport> {
-    let report = |(id, group): (crate::base::GroupId, &super::index::Group)| {
+/// Raft stores its entries in sequence. PBFT stores each as a value record, in any order; `values` are the places of these.
+fn groups(index: &Index, values: &BTreeSet<(GroupId, Slot)>) -> Vec<GroupReport> {
+    let report = |(id, group): (GroupId, &super::index::Group)| {
         let floor = group.floor_place().0;
-        let places = if group.places().is_empty() { floor + 1..floor + 1 } else { group.places() };
+        let values = values.range((id, Slot::ZERO)..=(id, Slot(u64::MAX))).map(|(_, place)| *place);
+        let live = values.filter(|place| group.entry(*place).is_some()).map(|place| place.0);
+        let places = group.places().chain(live);
         GroupReport {
             group: id.0,
             floor,
-            first: places.start,
-            last: places.end - 1,
+            first: places.clone().min().unwrap_or(floor + 1),
+            last: places.max().unwrap_or(floor),
             vote: group.vote.is_some(),
         }
     };
@@ -275,7 +284,7 @@ impl fmt::Display for Line {
             ),
             Line::Record { offset, group, kind, place, ticket, body_bytes, digest, .. } => write!(
                 f,
-                "    {kind} of group {group} at {offset}, place {place}, ticket {ticket}, body {body_bytes} bytes {}",
+                "    {kind} of group {group} at {offset}, slot {place}, write {ticket}, body {body_bytes} bytes {}",
                 &digest[..16]
             ),
         }

@@ -1,6 +1,6 @@
 //! What operators read of a node under load: every stage is timed, and the text is what Prometheus takes.
 
-use super::harness::{Cluster, await_some, has, http_get};
+use super::harness::{Cluster, Reply, await_some, has, http_get, quorate};
 use super::load::Load;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -189,4 +189,33 @@ fn the_documented_alerts_fire_when_all_nodes_are_down_and_on_the_first_fault() {
         String::from_utf8_lossy(&out.stdout),
         String::from_utf8_lossy(&out.stderr)
     );
+}
+
+#[test]
+fn inspect_log_shows_the_log_tail_of_raft_and_pbft() {
+    const WRITES: u64 = 20;
+    for start in [Cluster::start, Cluster::start_pbft] {
+        let mut cluster = start("inspect-log", 4);
+        let leader = cluster.await_leader();
+        let mut client = cluster.client(leader);
+        for _ in 0..WRITES {
+            let write =
+                || client.command(&["SET", "key", "value"]).ok().filter(|reply| *reply == Reply::ok());
+            await_some(write, || "a write succeeds".to_string());
+        }
+        assert_eq!(cluster.stop(leader), Some(0));
+        let inspect = |output| {
+            let out = quorate()
+                .args(["inspect", "log", "-o", output])
+                .arg(cluster.data_dir(leader))
+                .output()
+                .unwrap();
+            assert!(out.status.success(), "{}", String::from_utf8_lossy(&out.stderr));
+            String::from_utf8(out.stdout).unwrap()
+        };
+        let report: serde_json::Value = serde_json::from_str(&inspect("json")).unwrap();
+        let number = |name: &str| report["groups"][0][name].as_u64().unwrap();
+        assert!(number("first") == 1 && WRITES <= number("last"), "{report}");
+        assert!(inspect("text").contains(&format!("slots 1 to {}", number("last"))));
+    }
 }

@@ -111,7 +111,8 @@ impl Verb {
     ];
     /// The verb of that name.
     pub fn parse(name: &str) -> Option<Verb> {
-        let found = Verb::ALL.iter().find(|(_, own, _, others)| *own == name || others.contains(&name));
+        let is = |known: &&str| known.eq_ignore_ascii_case(name);
+        let found = Verb::ALL.iter().find(|(_, own, _, others)| is(own) || others.iter().any(is));
         found.map(|row| row.0)
     }
     /// The name that files use.
@@ -203,7 +204,7 @@ impl History {
 pub enum Misfit {
     /// A client is a sequence of operations.
     #[error(
-        "client {client} asks although its operation of line {line} has no end; give it another client number"
+        "client {client} starts an operation while its operation of line {line} is pending; use another client number"
     )]
     Busy {
         /// Who.
@@ -212,13 +213,13 @@ pub enum Misfit {
         line: u64,
     },
     /// An answer to nothing.
-    #[error("client {client} is answered but has asked nothing")]
+    #[error("client {client} has no pending operation to complete")]
     Idle {
         /// Who.
         client: u64,
     },
     /// Some events have a time and some have none.
-    #[error("events with and without a time are mixed; give each one or none")]
+    #[error("some events have a time and others do not; give a time for all or for none")]
     MixedTimes,
     /// It ends before it starts.
     #[error("the operation ends at {end}, before its start at {start}")]

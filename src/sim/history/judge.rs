@@ -51,7 +51,18 @@ pub struct Report {
 }
 
 /// Checks a history against the model: the one given, the one that the file names, or the narrowest that has all its verbs.
+/// Stops at the first violation, which decides the verdict; the remaining keys are reported as undecided.
 pub fn check(history: &History, model: Option<Model>, limits: &mut dyn Limits) -> Result<Report, Nonsense> {
+    check_keys(history, model, limits, false)
+}
+
+/// [`check`]; with `all_keys` it continues after a violation.
+pub(crate) fn check_keys(
+    history: &History,
+    model: Option<Model>,
+    limits: &mut dyn Limits,
+    all_keys: bool,
+) -> Result<Report, Nonsense> {
     let model = model.or(history.model).unwrap_or_else(|| Model::guess(&history.operations));
     let refused = history.operations.iter().find(|o| !model.has(o.verb));
     if let Some(Operation { line, verb, .. }) = refused {
@@ -64,6 +75,10 @@ pub fn check(history: &History, model: Option<Model>, limits: &mut dyn Limits) -
     let mut report = Report { verdict, model, failed: vec![], undecided: vec![], offences: vec![], steps: 0 };
     for steps_max in [FIRST_STEPS, u64::MAX] {
         for key in std::mem::take(&mut order) {
+            if !all_keys && !report.failed.is_empty() {
+                report.undecided.push(key);
+                continue;
+            }
             let mut budget = Budget { outer: limits, left: steps_max, used: 0, is_over: false };
             let found = judge(history, key, &parts[key as usize], &mut report, &mut budget)?;
             let (used, is_over) = (budget.used, budget.is_over);

@@ -14,11 +14,11 @@ pub enum Model {
     Register,
     /// read, write, cas, delete, add; an absent key reads as nil or 0
     Counter,
-    /// read, write, cas, delete, append; an absent key reads as nil or the empty text
+    /// read, write, cas, delete, append; an absent key reads as nil or the empty string
     Text,
     /// hget, hset, hdel, hincrby, hgetall, delete
     Hash,
-    /// all verbs on any key, as in Redis; an absent key reads as nil
+    /// all operations on any key, as in Redis; an absent key reads as nil
     Any,
 }
 
@@ -62,7 +62,7 @@ impl Model {
 #[derive(thiserror::Error, PartialEq, Eq, Debug)]
 pub enum Nonsense {
     /// The model has no such verb.
-    #[error("line {line}: the model {model} has no {verb}; use another --model, or none", model = model.name(), verb = verb.name())]
+    #[error("line {line}: the model {model} has no {verb} operation; choose another --model, or omit the option", model = model.name(), verb = verb.name())]
     Verb {
         /// Where.
         line: u64,
@@ -282,7 +282,7 @@ fn text(operation: &Operation, literal: &Literal) -> Result<Arc<str>, Nonsense> 
     match literal {
         Literal::Text(text) => Ok(Arc::from(&**text)),
         Literal::Integer(number) => Ok(Arc::from(number.to_string())),
-        other => Err(mistyped(operation, "the argument", "a text", other)),
+        other => Err(mistyped(operation, "the argument", "a string", other)),
     }
 }
 

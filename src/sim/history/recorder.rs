@@ -82,7 +82,7 @@ impl Recorder {
     /// Ends the history, once all pens are dropped; says how many operations it has.
     pub fn finish(self) -> io::Result<u64> {
         let sink = Arc::into_inner(self.shared)
-            .ok_or_else(|| io::Error::other("a pen is still out: drop all pens before the history ends"))?;
+            .ok_or_else(|| io::Error::other("a Pen is still in use: drop every Pen before calling finish"))?;
         let mut sink = sink.into_inner().unwrap_or_else(PoisonError::into_inner);
         sink.error.map_or(Ok(()), Err)?;
         sink.out.flush()?;

@@ -38,10 +38,11 @@ pub fn page(name: &str, history: &History, report: &Report) -> String {
     put(
         &mut html,
         format_args!(
-            "<p>{operations} operations on {keys} keys, held against the model {}; {} keys have no order{}.</p>",
+            "<p>{operations} operations on {keys} keys, checked against the model {}. Keys with a violation: {}{}. Keys not checked: {}.</p>",
             report.model.name(),
             report.failed.len(),
-            if report.offences.len() < report.failed.len() { ", the smallest ones are drawn" } else { "" },
+            if report.offences.len() < report.failed.len() { " (the smallest are shown)" } else { "" },
+            report.undecided.len(),
         ),
     );
     for offence in &report.offences {
@@ -55,18 +56,15 @@ fn section(html: &mut String, history: &History, offence: &Offence) {
     let named =
         if key.is_empty() { "The register".into() } else { format!("Key <code>{}</code>", escape(key)) };
     let before = offence.before.iter().map(|b| escape(b)).collect::<Vec<_>>().join("</code> or <code>");
-    put(html, format_args!("<h2>{named}</h2><p>Before, it holds <code>{before}</code>. "));
-    put(html, format_args!("No order of the framed operations explains all their answers"));
+    put(html, format_args!("<h2>{named}</h2><p>Its initial value is <code>{before}</code>. "));
+    put(html, format_args!("No order of the outlined operations explains their results"));
     if !offence.freed.is_empty() {
         let count = offence.freed.len();
-        put(html, format_args!(", even if {count} other changes may take effect at any time or never"));
+        put(html, format_args!(", even if {count} other writes may take effect at any time or never"));
     }
     put(html, format_args!("."));
     if !offence.minimal {
-        put(
-            html,
-            format_args!(" <span class=\"note\">An attempt to leave out more ended at its limit.</span>"),
-        );
+        put(html, format_args!(" <span class=\"note\">A smaller counterexample may exist.</span>"));
     }
     put(html, format_args!("</p><div class=\"scroll\">"));
     draw(html, history, offence);

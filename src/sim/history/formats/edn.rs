@@ -55,8 +55,8 @@ impl Event<'_> {
     pub fn tell(self, builder: &mut Builder) -> Result<(), FormatError> {
         let line = self.line;
         let at = |problem: String| FormatError::at(line, problem);
-        let verb = Verb::parse(self.function)
-            .ok_or_else(|| at(format!("no operation is called {:?}", self.function)))?;
+        let verb =
+            Verb::parse(self.function).ok_or_else(|| at(format!("unknown operation {:?}", self.function)))?;
         if matches!(self.function, "get" | "put") {
             builder.suggest(super::super::models::Model::Text);
         }
@@ -80,12 +80,15 @@ impl Event<'_> {
             "fail" => (Outcome::Fail, None),
             "info" => (Outcome::Unknown, None),
             other => {
-                return Err(at(format!("no type is called {other:?}; there are invoke, ok, fail, info")));
+                return Err(at(format!("unknown :type {other:?}; use invoke, ok, fail or info")));
             }
         };
         if let Some(asked) = builder.asked(self.process).filter(|asked| asked.verb != verb) {
             let asked = asked.verb.name();
-            return Err(at(format!("{} is answered where {asked} was asked", verb.name())));
+            return Err(at(format!(
+                "this event completes {}, but the pending operation is {asked}",
+                verb.name()
+            )));
         }
         builder.complete(self.process, outcome, result, self.time).map_err(FormatError::misfit(line))
     }
@@ -122,7 +125,7 @@ fn literal(form: &Form) -> Result<Literal, String> {
             let fields = pairs.iter().map(|(field, value)| Ok((name(field).into(), literal(value)?)));
             Ok(Literal::fields(fields.collect::<Result<Vec<_>, String>>()?))
         }
-        Form::Sequence(_) => Err("a list is no value".into()),
+        Form::Sequence(_) => Err("lists are not supported as values".into()),
     }
 }
 
@@ -138,11 +141,13 @@ fn name(form: &Form) -> String {
 #[derive(Default)]
 pub struct Reader {
     parser: Parser,
+    last_line: u64,
 }
 
 impl Reader {
     /// Reads one line.
     pub fn line(&mut self, builder: &mut Builder, text: &str, line: u64) -> Result<(), FormatError> {
+        self.last_line = line;
         let mut rest = text;
         while let Some(token) = next_token(&mut rest).map_err(|problem| FormatError::at(line, problem))? {
             if let Some(form) = self.parser.push(token).map_err(|problem| FormatError::at(line, problem))? {
@@ -158,22 +163,32 @@ impl Reader {
         if whole {
             Ok(())
         } else {
-            Err(FormatError::at(0, format!("the file ends inside {open} open forms")))
+            Err(FormatError::at(self.last_line, format!("the file ends with {open} unclosed brackets")))
         }
     }
 }
 
 fn event(builder: &mut Builder, form: &Form, line: u64) -> Result<(), FormatError> {
     let Form::Map(pairs) = form else {
-        return Err(FormatError::at(line, "an event is a map: {:process 0, :type :invoke, :f :read}"));
+        return Err(FormatError::at(
+            line,
+            "an event must be a map, such as {:process 0, :type :invoke, :f :read}",
+        ));
     };
     let get = |name: &str| pairs.iter().find(|(key, _)| *key == Form::Word(name.into())).map(|p| &p.1);
     let word = |name: &str| match get(name) {
         Some(Form::Word(word)) => Ok(word.as_str()),
-        _ => Err(FormatError::at(line, format!("there is no :{name}"))),
+        _ => Err(FormatError::at(line, format!("missing :{name}"))),
     };
-    // The nemesis is a process too, but no client.
-    let Some(Form::Integer(process)) = get("process") else { return Ok(()) };
+    let process = match get("process") {
+        Some(Form::Integer(process)) => process,
+        // Skipping an operation could change the verdict.
+        None if get("type").is_some() && get("f").is_some() => {
+            return Err(FormatError::at(line, "missing :process"));
+        }
+        // The nemesis is a process too, but no client.
+        _ => return Ok(()),
+    };
     let event = Event {
         process: u64::try_from(*process).map_err(|error| FormatError::at(line, error))?,
         kind: word("type")?,
@@ -198,11 +213,11 @@ pub fn parse_one(mut text: &str) -> Result<Form, String> {
     while let Some(token) = next_token(&mut text)? {
         let form = parser.push(token)?;
         if found.is_some() {
-            return Err("one value was expected, there are more".into());
+            return Err("expected one value, found several".into());
         }
         found = form;
     }
-    found.ok_or_else(|| "a value was expected".into())
+    found.ok_or_else(|| "expected a value".into())
 }
 
 /// What EDN is written with.
@@ -276,18 +291,18 @@ fn quoted(text: &mut &str) -> Result<String, String> {
                 Some((_, 'r')) => value.push('\r'),
                 Some((_, char @ ('"' | '\\'))) => value.push(char),
                 Some((_, 'u')) => value.push(code_point(&mut chars)?),
-                other => return Err(format!("no text has the escape {other:?}")),
+                other => return Err(format!("invalid escape {other:?} in a string")),
             },
             char => value.push(char),
         }
     }
-    Err("a text does not end on its line".into())
+    Err("unterminated string".into())
 }
 
 fn code_point(chars: &mut impl Iterator<Item = (usize, char)>) -> Result<char, String> {
     let digits: String = chars.take(4).map(|(_, digit)| digit).collect();
     let point = u32::from_str_radix(&digits, 16).ok().and_then(char::from_u32);
-    point.ok_or_else(|| format!("\\u{digits} is no character"))
+    point.ok_or_else(|| format!("\\u{digits} is not a valid character"))
 }
 
 /// Puts tokens together. A list around everything is taken apart, so that memory is bounded by one event.
@@ -310,7 +325,7 @@ impl Parser {
             }
             Token::Close(bracket) => {
                 let whole = self.stack.pop().filter(|(open, _)| closes(*open) == bracket);
-                let (open, forms) = whole.ok_or_else(|| format!("{bracket:?} closes nothing"))?;
+                let (open, forms) = whole.ok_or_else(|| format!("unmatched {bracket:?}"))?;
                 if self.stack.is_empty() && !self.is_value && open != '{' {
                     return Ok(None);
                 }
@@ -415,8 +430,10 @@ mod tests {
             assert!(read(text).is_err(), "{text}");
         }
         let error = from_text("[{:process 0, :type :invoke, :f :read}").unwrap_err().to_string();
-        assert!(error.contains("ends inside 1 open forms"), "{error}");
+        assert!(error.contains("line 1: the file ends with 1 unclosed brackets"), "{error}");
+        let error = from_text("{:proces 0, :type :invoke, :f :read}").unwrap_err().to_string();
+        assert!(error.contains("missing :process"), "{error}");
         let error = from_text("{:process 0, :type :go, :f :read}").unwrap_err().to_string();
-        assert!(error.contains("no type is called \"go\""), "{error}");
+        assert!(error.contains("unknown :type \"go\""), "{error}");
     }
 }

@@ -17,6 +17,7 @@ struct Line<'a> {
     format: Option<&'a str>,
     model: Option<&'a str>,
     event: Option<&'a str>,
+    #[serde(default, deserialize_with = "whole_number")]
     client: Option<u64>,
     #[serde(borrow)]
     key: Option<Cow<'a, str>>,
@@ -27,13 +28,48 @@ struct Line<'a> {
     #[serde(default, deserialize_with = "present")]
     result: Option<Value>,
     outcome: Option<&'a str>,
+    #[serde(default, deserialize_with = "whole_number")]
     start: Option<u64>,
+    #[serde(default, deserialize_with = "whole_number")]
     end: Option<u64>,
+    #[serde(default, deserialize_with = "whole_number")]
     time: Option<u64>,
 }
 
 fn present<'de, D: serde::Deserializer<'de>>(input: D) -> Result<Option<Value>, D::Error> {
     Value::deserialize(input).map(Some)
+}
+
+/// Accepts `7`, `7.0` and `"7"`: some languages write whole numbers as floats, and 64-bit integers as strings.
+fn whole_number<'de, D: serde::Deserializer<'de>>(input: D) -> Result<Option<u64>, D::Error> {
+    let value = Value::deserialize(input)?;
+    let number = match &value {
+        Value::Null => return Ok(None),
+        Value::Number(number) => number.as_u64().or_else(|| u64::try_from(integer(number)?).ok()),
+        Value::String(digits) => digits.parse().ok(),
+        _ => None,
+    };
+    let problem = || format!("{value} is not a whole number from 0 up (write times in nanoseconds)");
+    number.map(Some).ok_or_else(|| serde::de::Error::custom(problem()))
+}
+
+/// An integer, or a float that is exactly one.
+fn integer(number: &serde_json::Number) -> Option<i64> {
+    const EXACT_MAX: f64 = (1u64 << 53) as f64;
+    let is_whole = |float: &f64| float.fract() == 0.0 && float.abs() < EXACT_MAX;
+    number.as_i64().or_else(|| number.as_f64().filter(is_whole).map(|float| float as i64))
+}
+
+fn syntax_problem(text: &str, error: &serde_json::Error) -> String {
+    if text.starts_with('[') {
+        return "this is a JSON array, but one object per line is needed; convert it with jq -c '.[]'".into();
+    }
+    if text == "{" {
+        return "this object spans several lines, but one object per line is needed; convert it with jq -c ."
+            .into();
+    }
+    // The parser sees one line at a time, so its own line number is always 1.
+    error.to_string().replace(" at line 1 column ", " at column ")
 }
 
 /// Reads one line.
@@ -42,14 +78,14 @@ pub fn line(builder: &mut Builder, text: &str, number: u64) -> Result<(), Format
         return Ok(());
     }
     let at = |problem: String| FormatError::at(number, problem);
-    let line: Line<'_> = serde_json::from_str(text).map_err(|error| at(error.to_string()))?;
+    let line: Line<'_> = serde_json::from_str(text).map_err(|error| at(syntax_problem(text, &error)))?;
     if let Some(format) = line.format {
         if format != NAME {
             return Err(at(format!("the format is {format:?}; this program reads {NAME:?}")));
         }
         if let Some(name) = line.model {
             let model = Model::parse(name).ok_or_else(|| {
-                at(format!("no model is called {name:?}; there are register, counter, text, hash, any"))
+                at(format!("unknown model {name:?}; use register, counter, text, hash or any"))
             })?;
             builder.suggest(model);
         }
@@ -62,9 +98,8 @@ pub fn line(builder: &mut Builder, text: &str, number: u64) -> Result<(), Format
             builder.invoke(invocation(&line, time, number)?).map_err(FormatError::misfit(number))
         }
         Some(name) => {
-            let outcome = outcome(name).ok_or_else(|| {
-                at(format!("no event is called {name:?}; there are invoke, ok, fail, unknown"))
-            })?;
+            let outcome = outcome(name)
+                .ok_or_else(|| at(format!("unknown event {name:?}; use invoke, ok, fail or unknown")))?;
             let client = line.client.ok_or_else(|| lacks(number, "client"))?;
             let result = line.result.as_ref().map(|value| literal(value, number)).transpose()?;
             builder.complete(client, outcome, result, line.time).map_err(FormatError::misfit(number))
@@ -76,7 +111,7 @@ fn whole(builder: &mut Builder, line: Line<'_>, number: u64) -> Result<(), Forma
     let start = line.start.ok_or_else(|| lacks(number, "start"))?;
     let outcome = match line.outcome {
         Some(name) => outcome(name).ok_or_else(|| {
-            FormatError::at(number, format!("no outcome is called {name:?}; there are ok, fail, unknown"))
+            FormatError::at(number, format!("unknown outcome {name:?}; use ok, fail or unknown"))
         })?,
         None if line.end.is_some() => Outcome::Ok,
         None => Outcome::Unknown,
@@ -96,8 +131,8 @@ fn whole(builder: &mut Builder, line: Line<'_>, number: u64) -> Result<(), Forma
 
 fn invocation<'a>(line: &'a Line<'_>, time: Option<u64>, number: u64) -> Result<Invocation<'a>, FormatError> {
     let name = line.op.ok_or_else(|| lacks(number, "op"))?;
-    let verb = Verb::parse(name)
-        .ok_or_else(|| FormatError::at(number, format!("no operation is called {name:?}")))?;
+    let verb =
+        Verb::parse(name).ok_or_else(|| FormatError::at(number, format!("unknown operation {name:?}")))?;
     let key = line.key.as_deref().unwrap_or_default();
     let client = line.client.ok_or_else(|| lacks(number, "client"))?;
     let args = line.args.iter().map(|arg| literal(arg, number)).collect::<Result<_, _>>()?;
@@ -114,7 +149,7 @@ fn outcome(name: &str) -> Option<Outcome> {
 }
 
 fn lacks(line: u64, what: &str) -> FormatError {
-    FormatError::at(line, format!("there is no {what:?}"))
+    FormatError::at(line, format!("missing field {what:?}"))
 }
 
 fn literal(value: &Value, line: u64) -> Result<Literal, FormatError> {
@@ -123,13 +158,13 @@ fn literal(value: &Value, line: u64) -> Result<Literal, FormatError> {
         Value::Bool(flag) => Ok(Literal::Integer(i64::from(*flag))),
         Value::String(text) => Ok(Literal::text(text)),
         Value::Number(number) => {
-            Ok(number.as_i64().map_or_else(|| Literal::text(&number.to_string()), Literal::Integer))
+            Ok(integer(number).map_or_else(|| Literal::text(&number.to_string()), Literal::Integer))
         }
         Value::Object(fields) => {
             let fields = fields.iter().map(|(name, value)| Ok((name.as_str().into(), literal(value, line)?)));
             Ok(Literal::fields(fields.collect::<Result<Vec<_>, FormatError>>()?))
         }
-        Value::Array(_) => Err(FormatError::at(line, "a list is no value")),
+        Value::Array(_) => Err(FormatError::at(line, "lists are not supported as values")),
     }
 }
 
@@ -166,21 +201,33 @@ mod tests {
     }
 
     #[test]
+    fn numbers_and_names_are_read_as_other_programs_write_them() {
+        let plain = r#"{"client":1,"op":"add","args":[12],"result":12,"start":10,"end":20}"#;
+        let other = r#"{"client":"1","op":"INCRBY","args":[12.0],"result":12.0,"start":1e1,"end":"20"}"#;
+        assert_eq!(from_text(other).unwrap().0.operations, from_text(plain).unwrap().0.operations);
+        let error = from_text(r#"{"client":1,"op":"read","start":1.5}"#).unwrap_err().to_string();
+        assert!(error.contains("1.5 is not a whole number"), "{error}");
+    }
+
+    #[test]
     fn every_mistake_is_told_with_its_line() {
         for (line, says) in [
             (r#"{"client":1,"op":"read","start":1"#, "EOF"),
-            (r#"{"client":1,"op":"read","end":1}"#, "there is no \"start\""),
-            (r#"{"client":1,"op":"read","start":1,"outcome":"ok"}"#, "there is no \"end\""),
-            (r#"{"client":1,"op":"fly","start":1,"end":2}"#, "no operation is called \"fly\""),
+            (r#"{"client":1,"op":"read","end":1}"#, "missing field \"start\""),
+            (r#"{"client":1,"op":"read","start":1,"outcome":"ok"}"#, "missing field \"end\""),
+            (r#"{"client":1,"op":"fly","start":1,"end":2}"#, "unknown operation \"fly\""),
             (r#"{"client":1,"op":"cas","args":[1],"start":1,"end":2}"#, "cas takes 2 arguments, not 1"),
             (r#"{"client":1,"op":"read","start":3,"end":2}"#, "ends at 2, before its start at 3"),
-            (r#"{"op":"read","start":1,"end":2}"#, "there is no \"client\""),
-            (r#"{"client":1,"op":"write","args":[[]],"start":1,"end":2}"#, "a list is no value"),
+            (r#"{"op":"read","start":1,"end":2}"#, "missing field \"client\""),
+            (
+                r#"{"client":1,"op":"write","args":[[]],"start":1,"end":2}"#,
+                "lists are not supported as values",
+            ),
             (r#"{"client":1,"op":"read","start":1,"end":2,"colour":3}"#, "unknown field `colour`"),
-            (r#"{"event":"ok","client":4}"#, "client 4 is answered but has asked nothing"),
-            (r#"{"event":"begin","client":4}"#, "no event is called \"begin\""),
+            (r#"{"event":"ok","client":4}"#, "client 4 has no pending operation"),
+            (r#"{"event":"begin","client":4}"#, "unknown event \"begin\""),
             (r#"{"format":"quorate history 2"}"#, "this program reads"),
-            (r#"{"format":"quorate history 1","model":"queue"}"#, "no model is called \"queue\""),
+            (r#"{"format":"quorate history 1","model":"queue"}"#, "unknown model \"queue\""),
         ] {
             let error = from_text(&format!("\n{line}")).unwrap_err().to_string();
             assert!(error.starts_with("line 2: ") && error.contains(says), "{line}: {error}");

@@ -1,6 +1,7 @@
 //! The files that histories come in. One file a format; each reads lines or forms and tells a [`Builder`] what happened.
 
 pub mod edn;
+mod encoding;
 pub mod jepsen;
 pub mod jsonl;
 
@@ -10,13 +11,13 @@ use std::io::BufRead;
 /// How a history is written down.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
 pub enum Format {
-    /// One JSON object a line: an operation, or its invocation and its completion
+    /// One JSON object per line: an operation, an invocation or a completion
     Jsonl,
-    /// Maps of Jepsen: {:process 0, :type :invoke, :f :read, :value nil}
+    /// Jepsen's EDN maps: {:process 0, :type :invoke, :f :read, :value nil}
     Edn,
-    /// The same with :key, of a store with get, put and append
+    /// EDN maps with :key, for a store with get, put and append
     Kv,
-    /// Lines of Jepsen's log: INFO jepsen.util - 0 :invoke :read nil
+    /// Jepsen's log lines: INFO jepsen.util - 0 :invoke :read nil
     Jepsen,
 }
 
@@ -33,10 +34,14 @@ impl Format {
 
     /// The format that a file seems to have, from its beginning.
     pub fn guess(beginning: &str) -> Option<Format> {
-        let mut lines = beginning.lines().map(str::trim).filter(|l| !l.is_empty() && !l.starts_with(';'));
+        let mut lines =
+            beginning.split(['\n', '\r']).map(trim).filter(|l| !l.is_empty() && !l.starts_with(';'));
         let first = lines.next()?;
         let inside = first.trim_start_matches(['{', '[', '(']).trim_start();
-        if first.starts_with('{') && inside.starts_with('"') {
+        let is_array =
+            |text: &str| text.trim_start_matches(['[', '{', ' ', '\t', '\r', '\n', BOM]).starts_with('"');
+        // Arrays and indented objects are JSON too; the JSON reader explains how to convert them.
+        if first.starts_with(['{', '[']) && (inside.starts_with('"') || is_array(beginning)) {
             Some(Format::Jsonl)
         } else if first.starts_with(['{', '[', '(', '#']) {
             Some(if first.contains(":key ") { Format::Kv } else { Format::Edn })
@@ -52,6 +57,13 @@ pub const LINE_BYTES_MAX: usize = 16 << 20;
 /// Bytes from which a format is guessed.
 const GUESS_BYTES: usize = 64 << 10;
 
+/// A byte order mark. Concatenated files have one at the start of each part.
+const BOM: char = '\u{feff}';
+
+fn trim(line: &str) -> &str {
+    line.trim_start_matches(BOM).trim()
+}
+
 /// Why a file is no history.
 #[derive(thiserror::Error, Debug)]
 pub enum FormatError {
@@ -59,7 +71,9 @@ pub enum FormatError {
     #[error("cannot read it ({0})")]
     Read(#[from] std::io::Error),
     /// Nothing is like any format.
-    #[error("this is no history that I know; say which with --format jsonl, edn, kv or jepsen")]
+    #[error(
+        "the file does not begin like a history; decompress it if it is compressed, or give --format jsonl, edn, kv or jepsen"
+    )]
     Unlike,
     /// A line that makes no sense.
     #[error("line {line}: {problem}")]
@@ -76,7 +90,7 @@ pub enum FormatError {
         line: u64,
     },
     /// Nothing to check: most likely whatever should have written it did not.
-    #[error("it holds no operation, so nothing was checked; was it recorded at all?")]
+    #[error("the file contains no operations, so nothing was checked")]
     Empty,
 }
 
@@ -91,17 +105,19 @@ impl FormatError {
 
 /// Reads a history. `told` is told now and then how many bytes are read.
 pub fn read(
-    mut input: impl BufRead,
+    input: impl BufRead,
     format: Option<Format>,
     told: &mut dyn FnMut(u64),
 ) -> Result<(History, Format), FormatError> {
+    let mut input = encoding::utf8(input)?;
     let mut beginning = Vec::new();
     let mut total = 0;
     if format.is_none() {
         std::io::Read::read_to_end(&mut std::io::Read::take(&mut input, GUESS_BYTES as u64), &mut beginning)?;
     }
-    let format =
-        format.or_else(|| Format::guess(&String::from_utf8_lossy(&beginning))).ok_or(FormatError::Unlike)?;
+    let sample = String::from_utf8_lossy(&beginning);
+    let unknown = if trim(&sample).is_empty() { FormatError::Empty } else { FormatError::Unlike };
+    let format = format.or_else(|| Format::guess(&sample)).ok_or(unknown)?;
     let mut input = std::io::Read::chain(&beginning[..], input);
     let mut builder = Builder::default();
     let mut edn = edn::Reader::default();
@@ -110,22 +126,26 @@ pub fn read(
         text.clear();
         let limit = LINE_BYTES_MAX as u64 + 1;
         let bytes = std::io::Read::take(&mut input, limit).read_until(b'\n', &mut text)?;
-        line += 1;
         if bytes == 0 {
             break;
         }
         if bytes > LINE_BYTES_MAX {
-            return Err(FormatError::Long { line });
+            return Err(FormatError::Long { line: line + 1 });
         }
         total += bytes as u64;
         if line % 1024 == 0 {
             told(total);
         }
-        let text = std::str::from_utf8(&text).map_err(|error| FormatError::at(line, error))?.trim();
-        match format {
-            Format::Jsonl => jsonl::line(&mut builder, text, line)?,
-            Format::Edn | Format::Kv => edn.line(&mut builder, text, line)?,
-            Format::Jepsen => jepsen::line(&mut builder, text, line)?,
+        let not_utf8 =
+            |_| FormatError::at(line + 1, "the text is not UTF-8; convert the file, for example with iconv");
+        // A carriage return alone also ends a line.
+        for text in std::str::from_utf8(&text).map_err(not_utf8)?.trim_end().split('\r').map(trim) {
+            line += 1;
+            match format {
+                Format::Jsonl => jsonl::line(&mut builder, text, line)?,
+                Format::Edn | Format::Kv => edn.line(&mut builder, text, line)?,
+                Format::Jepsen => jepsen::line(&mut builder, text, line)?,
+            }
         }
     }
     edn.finish()?;
@@ -165,8 +185,46 @@ mod tests {
     }
 
     #[test]
+    fn byte_order_marks_and_line_ends_do_not_change_a_history() {
+        for text in [
+            "{\"client\":0,\"op\":\"write\",\"args\":[\"é😀\"],\"start\":1,\"end\":2}\n{\"client\":0,\"op\":\"read\",\"start\":3}\n",
+            "; recorded\n{:process 0, :type :invoke, :f :write, :value 1}\n{:process 0, :type :ok, :f :write}\n",
+            "{:process 0, :type :invoke, :f :put, :key \"k\", :value \"é\"}\n{:process 0, :type :ok, :f :put, :key \"k\"}\n",
+            "0 :invoke :write 4\n0 :ok :write 4\n",
+        ] {
+            let (expected, format) = from_text(text).unwrap();
+            let windows = format!("{BOM}{}", text.replace('\n', "\r\n"));
+            let utf16 =
+                |bytes: fn(u16) -> [u8; 2]| windows.encode_utf16().flat_map(bytes).collect::<Vec<u8>>();
+            let concatenated = text.replace('\n', &format!("\n{BOM}"));
+            let variants = [
+                utf16(u16::to_le_bytes),
+                utf16(u16::to_be_bytes),
+                windows.clone().into_bytes(),
+                concatenated.into_bytes(),
+                text.replace('\n', "\r").into_bytes(),
+            ];
+            for (variant, given) in
+                variants.iter().flat_map(|variant| [(variant, None), (variant, Some(format))])
+            {
+                let (history, found) = read(&variant[..], given, &mut |_| ()).unwrap();
+                assert_eq!((&history.operations, found), (&expected.operations, format), "{text}");
+            }
+        }
+    }
+
+    #[test]
+    fn json_that_is_not_one_object_per_line_is_refused_with_the_conversion() {
+        for text in ["[{\"client\":1}]", "[\n  {\n    \"client\": 1\n  }\n]", "{\n  \"client\": 1\n}"] {
+            let error = from_text(text).unwrap_err().to_string();
+            assert!(error.contains("jq -c"), "{text}: {error}");
+        }
+    }
+
+    #[test]
     fn a_file_without_operations_is_no_good_news() {
-        assert!(matches!(from_text(""), Err(FormatError::Unlike)));
+        assert!(matches!(from_text(""), Err(FormatError::Empty)));
+        assert!(matches!(from_text("hello"), Err(FormatError::Unlike)));
         assert!(matches!(from_text("{\"format\":\"quorate history 1\"}"), Err(FormatError::Empty)));
         let long = format!("{{\"client\": \"{}\"}}", "x".repeat(LINE_BYTES_MAX));
         assert!(matches!(from_text(&long), Err(FormatError::Long { line: 1 })));
