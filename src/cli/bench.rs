@@ -7,6 +7,7 @@ use super::verify::{Book, Judgement};
 use crate::load::LoadError;
 use crate::load::attack::Endured;
 use crate::load::cli::{self, BenchArgs, LimitNodeArgs};
+use crate::load::generator::Measured;
 use crate::load::report::Report;
 use crate::load::run::Outcome;
 use std::path::Path;
@@ -25,7 +26,7 @@ fn endure(each: &[BenchArgs], output: Output) -> Result<(), Failure> {
     for args in each {
         match measure(args, None) {
             Ok((outcome, judgement)) => {
-                failures.extend(some_succeeded(&outcome).err());
+                failures.extend(most_succeeded(&outcome.measured).err());
                 failures.extend(judgement.and_then(|judgement| judgement.outcome().err()));
                 let Report { endured, verified, .. } = outcome.report;
                 if let Some(endured) = endured {
@@ -47,13 +48,7 @@ fn endure(each: &[BenchArgs], output: Output) -> Result<(), Failure> {
     if output == Output::Json {
         put(&serde_json::json!({ "endured": all }).to_string());
     }
-    // A broken promise says most, and what is undecided least.
-    let weight = |failure: &Failure| match failure.exit {
-        Exit::CheckFailed => 0,
-        Exit::Unknown => 2,
-        _ => 1,
-    };
-    failures.into_iter().min_by_key(weight).map_or(Ok(()), Err)
+    most_severe(failures)
 }
 
 fn run_one(args: &BenchArgs, output: Output) -> Result<(), Failure> {
@@ -63,8 +58,8 @@ fn run_one(args: &BenchArgs, output: Output) -> Result<(), Failure> {
         cli::write_files(dir, &outcome)?;
     }
     output.print(|| outcome.report.to_text(), || outcome.report.to_json());
-    some_succeeded(&outcome)?;
-    judgement.map_or(Ok(()), |judgement| judgement.outcome())
+    let verdict = judgement.and_then(|judgement| judgement.outcome().err());
+    most_severe(most_succeeded(&outcome.measured).err().into_iter().chain(verdict))
 }
 
 /// One run, and with `--verify` what its history says, which goes to `results`.
@@ -79,15 +74,31 @@ fn measure(args: &BenchArgs, results: Option<&Path>) -> Result<(Outcome, Option<
     Ok((outcome, Some(judgement)))
 }
 
-/// Latencies of nothing are no result.
-fn some_succeeded(outcome: &Outcome) -> Result<(), Failure> {
-    if 0 < outcome.measured.ok {
+/// A run in which most commands fail does not measure the server's performance.
+fn most_succeeded(measured: &Measured) -> Result<(), Failure> {
+    let failed = measured.errors + measured.indeterminate;
+    if 0 < measured.ok && failed <= measured.succeeded {
         return Ok(());
     }
-    let most = outcome.measured.texts.iter().max_by_key(|(_, count)| **count);
-    let what =
-        most.map_or("nothing was answered".to_string(), |(text, count)| format!("{count} times: {text}"));
-    Err(Failure::new(Exit::ServerError, format!("no command succeeded; {what}")))
+    let what = match measured.ok {
+        0 => "no command succeeded".to_string(),
+        _ => format!("most commands failed ({failed} of {})", failed + measured.succeeded),
+    };
+    let why = match measured.texts.iter().max_by_key(|(_, count)| **count) {
+        Some((text, count)) if measured.unanswered < *count => format!("{count} times: {text}"),
+        _ => format!("{} commands got no reply", measured.unanswered),
+    };
+    Err(Failure::new(Exit::ServerError, format!("{what}; {why}")))
+}
+
+/// A violation matters most, and an undecided check least.
+fn most_severe(failures: impl IntoIterator<Item = Failure>) -> Result<(), Failure> {
+    let weight = |failure: &Failure| match failure.exit {
+        Exit::CheckFailed => 0,
+        Exit::Unknown => 2,
+        _ => 1,
+    };
+    failures.into_iter().min_by_key(weight).map_or(Ok(()), Err)
 }
 
 /// Runs one process of the bare machine, which `bench --limit` starts.

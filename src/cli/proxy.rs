@@ -18,30 +18,30 @@ use std::time::Duration;
 /// What to do with a proxy.
 #[derive(Subcommand, Debug)]
 pub enum ProxyCommand {
-    /// Stand between nodes until Ctrl-C
+    /// Relay traffic between nodes until Ctrl-C
     Run(RunArgs),
-    /// Change how links of a running proxy behave
+    /// Change the link settings of a running proxy
     Set(SetArgs),
-    /// Show how its links behave
+    /// Show the link settings of a running proxy
     Show(ShowArgs),
 }
 
 /// Which links, and how they behave.
 #[derive(Args, Debug)]
 pub struct RunArgs {
-    /// A port for FROM to dial instead of TO's (repeatable); what goes back on it is the link TO>FROM
+    /// Relay node FROM's connections to node TO: listen on LISTEN and forward to TARGET (repeatable). Return traffic is the link TO>FROM
     #[arg(long = "detour", required = true, value_parser = Detour::parse, value_name = "FROM,TO=LISTEN,TARGET")]
     detours: Vec<Detour>,
-    /// How links behave at first (repeatable, later ones win): such as '1>* latency=50ms,jitter=50ms', '* stall'
+    /// Initial link settings (repeatable; later ones win), such as '1>* latency=50ms,jitter=50ms', '* stall'
     #[arg(long = "shape", value_parser = parse_shape, value_name = "LINKS SHAPE")]
     shapes: Vec<(Pattern, Shape)>,
-    /// Where it takes `set` and `show`: host:port, or the path of a Unix socket
+    /// Control address for `set` and `show`: host:port or the path of a Unix socket
     #[arg(long, value_name = "ADDRESS")]
     control: Option<String>,
-    /// Draws latencies; another one each time unless it is given
+    /// Seed for the random delays [default: random]
     #[arg(long)]
     seed: Option<u64>,
-    /// End when standard input closes
+    /// Exit when standard input closes
     #[arg(long, hide_short_help = true)]
     stop_with_stdin: bool,
 }
@@ -52,9 +52,9 @@ pub struct SetArgs {
     /// The proxy's control address
     #[arg(long, value_name = "ADDRESS")]
     control: String,
-    /// Which directed links: 1>2, 1>*, *>2 or *
+    /// Directed links to change: 1>2, 1>*, *>2 or *
     links: String,
-    /// latency=50ms, jitter=50ms, bandwidth=1MiB, flips=10 (bits in a million bytes), stall, cut, clear; commas between them
+    /// Comma-separated settings: latency=50ms, jitter=50ms, bandwidth=1MiB, flips=10 (bit flips per million bytes), stall, cut, clear
     shape: String,
 }
 
@@ -84,7 +84,7 @@ pub fn run(command: &ProxyCommand, output: Output) -> Result<(), Failure> {
                     format!("the proxy has no link {}; see `proxy show`", args.links),
                 ));
             }
-            output.print(|| format!("{} links are {} now", answer["changed"], args.shape), || answer.clone());
+            output.print(|| format!("set {} links to {}", answer["changed"], args.shape), || answer.clone());
             Ok(())
         }
         ProxyCommand::Show(args) => {
@@ -106,12 +106,15 @@ fn table(answer: &Value) -> String {
 
 fn answer_of(control: &str, line: &str) -> Result<Value, Failure> {
     if line.contains('\n') || LINE_MAX <= line.len() {
-        return Err(Failure::new(Exit::Usage, format!("a request is one line below {LINE_MAX} bytes")));
+        return Err(Failure::new(
+            Exit::Usage,
+            format!("a request must be one line of less than {LINE_MAX} bytes"),
+        ));
     }
     let answer = ask(control, line).map_err(|error| {
         Failure::new(
             Exit::NoConnection,
-            format!("{control}: {error}; does the proxy run with this --control?"),
+            format!("{control}: {error}; check that the proxy is running with this --control address"),
         )
     })?;
     match answer["error"].as_str() {
@@ -131,7 +134,7 @@ fn stand_between(args: &RunArgs, output: Output) -> Result<(), Failure> {
     // Many receives between two turns: what waits in the kernel would look like latency.
     let names_within = Duration::from_secs(10);
     let ring = UringOptions { receive_buffers: 128, write_buffers: 0, names_within, ..UringOptions::NODE };
-    let mut driver = Uring::new(ring).map_err(|error| io("no proxy", &error))?;
+    let mut driver = Uring::new(ring).map_err(|error| io("cannot start the proxy", &error))?;
     let stop = Arc::new(AtomicBool::new(false));
     let (seen, bell) = (stop.clone(), driver.doorbell());
     let mut signals =
@@ -146,10 +149,7 @@ fn stand_between(args: &RunArgs, output: Output) -> Result<(), Failure> {
         stop_with_stdin()?;
     }
     let mut relay = Relay::new(&mut driver, &options).map_err(|error| {
-        Failure::new(
-            Exit::Io,
-            format!("a port of the proxy cannot be had ({error}); choose others, or port 0"),
-        )
+        Failure::new(Exit::Io, format!("the proxy cannot listen ({error}); choose other ports, or port 0"))
     })?;
     announce(&relay, output);
     relay.run(&stop);

@@ -66,7 +66,7 @@ fn read_line(reader: &mut impl BufRead) -> io::Result<String> {
 
 /// Which of the endpoints leads: the first whose `INFO` says `role:master`, and the last answer if none does.
 pub fn leader(endpoints: &[String], password: Option<&str>) -> Result<usize, String> {
-    let mut last = String::from("nobody was asked");
+    let mut last = String::from("no endpoints");
     for (index, endpoint) in endpoints.iter().enumerate() {
         match info(endpoint, password) {
             Ok(text) if text.lines().any(|line| line.trim_end() == "role:master") => return Ok(index),

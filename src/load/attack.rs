@@ -184,7 +184,7 @@ pub struct Endured {
 
 impl Endured {
     /// What stands above the rows of several.
-    pub const HEAD: &str = "| attack | lies | calm | under attack | share | longest pause | nine tenths again, amid it | after it | history |\n\
+    pub const HEAD: &str = "| attack | faulty actions | normal | under attack | share | longest pause | 90 % again, during attack | after attack | history |\n\
         |---|---|---|---|---|---|---|---|---|\n";
 
     /// Its row there.

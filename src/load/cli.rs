@@ -5,10 +5,11 @@ use super::etcd;
 use super::generator::{Observer, Phase};
 use super::limit::node::{self, NodeOptions};
 use super::page::page;
-use super::plan::{Distribution, Plan};
+use super::plan::{Distribution, Plan, Preload};
 use super::proxy::{Shape, profile};
 use super::run::{self, AsNative, Options, Outcome, Target};
 use super::witness::Witness;
+use super::words::grouped;
 use super::workload::KEY_PREFIX;
 use crate::config::units;
 use crate::io::entropy::{Entropy, SystemEntropy};
@@ -27,101 +28,101 @@ use std::time::Duration;
 /// What to measure, and how.
 #[derive(Args, Clone, Debug)]
 pub struct BenchArgs {
-    /// Load these servers (any that speak RESP) instead of a cluster of its own; repeatable or comma-separated. With etcd://HOST:PORT
-    /// all of them are etcd's, and writes are its Puts
+    /// Load these RESP servers instead of a local cluster (repeatable or comma-separated). With etcd://HOST:PORT, load etcd with Put
+    /// requests
     #[arg(long, value_delimiter = ',', value_name = "HOST:PORT|PATH")]
     pub endpoints: Vec<String>,
-    /// Processes of those servers on this machine, to account their CPU time and memory
+    /// Process ids of these servers, if they run on this machine, to report their CPU time and memory
     #[arg(long, value_delimiter = ',', requires = "endpoints", value_name = "PID")]
     pub processes: Vec<u32>,
-    /// Password of those servers
+    /// Password for these servers
     #[arg(long, env = "QUORATE_PASSWORD", hide_env_values = true, requires = "endpoints")]
     pub password: Option<String>,
-    /// Which rules the group of its own cluster obeys: raft, unless --native or --attack asks for pbft
+    /// Protocol of the local cluster [default: raft; pbft with --native or --attack]
     #[arg(long, value_name = "NAME", value_parser = ["raft", "pbft"])]
     pub protocol: Option<String>,
-    /// Nodes of its own cluster
+    /// Number of nodes in the local cluster
     #[arg(long, default_value_t = 5)]
     pub nodes: usize,
-    /// Where its own nodes write; the first real disk among the temporary directory, /var and the current one
+    /// Where the local cluster stores its data [default: the first real disk among the temporary directory, /var and the current directory]
     #[arg(long, value_name = "DIR")]
     pub dir: Option<PathBuf>,
-    /// When a write of its own nodes counts as stored: quorum-sync or none
+    /// When the local cluster acknowledges a write: after a quorum has synced it, or without syncing
     #[arg(long, value_name = "WHEN", default_value = "quorum-sync", value_parser = ["quorum-sync", "none"])]
     pub durability: String,
-    /// Its own nodes never sleep
+    /// Make the local nodes busy-poll instead of sleeping
     #[arg(long)]
     pub spin: bool,
-    /// Load all nodes, not the leader alone
+    /// Send load to all nodes, not only to the leader
     #[arg(long)]
     pub spread: bool,
-    /// Through a native client, which asks every node and believes f+1 equal replies; its own cluster's group is pbft
+    /// Use the native PBFT client, which accepts a result once f+1 nodes return it
     #[arg(long, conflicts_with_all = ["endpoints", "wan", "spread"])]
     pub native: bool,
-    /// Any further setting of its own nodes (repeatable)
+    /// Override a setting of the local nodes (repeatable)
     #[arg(long = "set", value_name = "KEY=VALUE")]
     pub set: Vec<String>,
-    /// Its own nodes lie apart: rack, region, continent, world, or a time such as 50ms for 50 ms +- 50 ms on every link one way
+    /// Simulate a network between the local nodes: rack, region, continent, world, or a one-way delay such as 50ms (50 ms +- 50 ms)
     #[arg(long, value_name = "NETWORK", value_parser = profile::parse, conflicts_with = "endpoints")]
     pub wan: Option<Shape>,
-    /// Commands a second (open loop: latency counts from when each is due), or `max` (closed loop)
+    /// Commands per second (open loop: latency counts from when a command is due), or `max` (closed loop)
     #[arg(long, default_value = "max", value_parser = parse_rate, value_name = "N|max")]
     pub rate: Rate,
-    /// Connections
+    /// Number of connections
     #[arg(long, short, default_value_t = 64)]
     pub connections: usize,
-    /// Commands in flight of each connection
+    /// Commands in flight per connection
     #[arg(long, short = 'P', default_value_t = 16)]
     pub in_flight: usize,
-    /// Bytes of a value
+    /// Size of a value in bytes
     #[arg(long, short = 'd', default_value_t = 256)]
     pub value_bytes: usize,
-    /// Different keys
+    /// Number of distinct keys
     #[arg(long, default_value_t = 100_000)]
     pub keys: u64,
-    /// How keys are drawn
+    /// How keys are chosen
     #[arg(long, value_enum, default_value_t = Distribution::Uniform)]
     pub distribution: Distribution,
-    /// Reads in a hundred commands
+    /// Percentage of commands that are reads
     #[arg(long, default_value_t = 0, value_name = "PERCENT")]
     pub reads: u8,
-    /// Open loop: so many commands that fall due one after another go to one connection, as a pipelining client sends them; as many as
-    /// may be in flight unless said otherwise
+    /// When to write every key before the run, so that reads find values. Existing values are kept
+    #[arg(long, value_enum, default_value_t = Preload::Auto, value_name = "WHEN")]
+    preload: Preload,
+    /// Open loop: consecutive commands sent on one connection [default: --in-flight]
     #[arg(long, value_name = "COMMANDS")]
     pub pipeline: Option<usize>,
-    /// Load before measuring
+    /// Time under load before measuring starts
     #[arg(long, default_value = "2s", value_parser = parse_duration, value_name = "TIME")]
     pub warm_up: Duration,
-    /// Measured time
+    /// Time to measure
     #[arg(long, short = 't', default_value = "10s", value_parser = parse_duration, value_name = "TIME")]
     pub duration: Duration,
-    /// The same seed draws the same commands, and with `--attack` the same variant of the lies
+    /// Seed for the commands, and for the variant of an --attack
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
-    /// Measure what this machine could do at best, too, and print the share of it: as many processes store and send what replicas of the
-    /// protocol must (for --endpoints: of raft), and do nothing else
+    /// Also measure a baseline: the same number of processes doing only the protocol's disk and network I/O (Raft's, with --endpoints)
     #[arg(long)]
     pub limit: bool,
-    /// Kill the leader this long after measuring begins, and print when writes resume
+    /// Kill the leader this long after measuring starts, and report when writes resume
     #[arg(long, value_parser = parse_duration, value_name = "TIME")]
     pub kill_leader_at: Option<Duration>,
-    /// In the second third of the measured time as many nodes as the group endures, its primary among them, lie in this way, while the load
-    /// goes through the others; its own cluster's group is pbft. Of several ways, or of `all`, each has a cluster of its own. Needs a binary
-    /// with the cargo feature `byzantine`
+    /// Make f PBFT nodes Byzantine during the middle third of the run, while the load goes through the others. With several names or `all`,
+    /// each attack gets a new cluster. Needs a binary built with the cargo feature `byzantine`
     #[arg(long, value_name = "NAME,...|all", value_parser = attack_parser(), value_delimiter = ',')]
     #[arg(conflicts_with_all = ["endpoints", "kill_leader_at"])]
     pub attack: Vec<String>,
-    /// Record what every client saw, read every key back in the end, and check that all of it is linearizable (exit 7: it is not, 8:
-    /// undecided); with --reads a stale answer shows too
+    /// Record the history, read every key back, and check linearizability (exit 7: violation, 8: undecided). Add --reads to detect stale
+    /// reads
     #[arg(long)]
     pub verify: bool,
-    /// Where report.json, latency.hlog, latency.hgrm and report.html go
+    /// Directory for report.json, latency.hlog, latency.hgrm and report.html
     #[arg(long, default_value = "bench-results", value_name = "DIR")]
     pub results: PathBuf,
-    /// Write none of them
+    /// Do not write result files
     #[arg(long, conflicts_with = "results")]
     pub no_results: bool,
-    /// Another build of this program for its own nodes
+    /// Run the local nodes from this quorate binary
     #[arg(long, value_name = "FILE", hide_short_help = true)]
     pub program: Option<PathBuf>,
     /// Which of several this is, for its progress
@@ -143,7 +144,7 @@ fn parse_rate(text: &str) -> Result<Rate, String> {
         return Ok(Rate::Max);
     }
     let digits = text.replace(['_', ','], "");
-    digits.parse().map(Rate::PerSecond).map_err(|_| format!("{text:?} is neither a number nor `max`"))
+    digits.parse().map(Rate::PerSecond).map_err(|_| format!("{text:?} is not a whole number or `max`"))
 }
 
 /// One after another.
@@ -191,7 +192,7 @@ impl BenchArgs {
         if self.needs_pbft() && self.protocol() != "pbft" {
             let what = if self.native { "--native" } else { "--attack" };
             return Err(LoadError::Usage(format!(
-                "{what} needs a pbft group; leave out --protocol {}",
+                "{what} needs a pbft group; omit --protocol {}",
                 self.protocol()
             )));
         }
@@ -302,12 +303,12 @@ pub fn run(
 ) -> Result<Outcome, LoadError> {
     args.check()?;
     let mut progress = Progress::new(&args.turn);
-    run::run(&args.options(), &mut progress, witness, as_native)
+    run::run_preloaded(&args.options(), args.preload, &mut progress, witness, as_native)
 }
 
 /// Writes the result in all its forms into `dir`.
 pub fn write_files(dir: &Path, outcome: &Outcome) -> Result<(), LoadError> {
-    std::fs::create_dir_all(dir).map_err(|source| LoadError::file(dir, "make it", source))?;
+    std::fs::create_dir_all(dir).map_err(|source| LoadError::file(dir, "create it", source))?;
     let json =
         serde_json::to_string_pretty(&outcome.report).expect("names are strings and numbers are finite");
     write_file(dir, "report.json", |to| writeln!(to, "{json}"))?;
@@ -354,7 +355,7 @@ impl Progress {
     fn new(turn: &str) -> Progress {
         let bar =
             if std::io::stderr().is_terminal() { ProgressBar::new(1000) } else { ProgressBar::hidden() };
-        let style = ProgressStyle::with_template("{msg:>12} [{bar:20}] {percent:>3} %  {prefix}/s");
+        let style = ProgressStyle::with_template("{msg:>12} [{bar:20}] {percent:>3} %  {prefix}");
         bar.set_style(style.expect("the template is a constant"));
         bar.set_message(format!("{turn}starting"));
         LazyLock::force(&INTERRUPTED);
@@ -371,12 +372,22 @@ impl Observer for Progress {
             Phase::Done => return self.bar.finish_and_clear(),
         };
         self.bar.reset();
+        self.bar.set_prefix("");
         self.bar.set_message(format!("{}{message}", self.turn));
     }
 
     fn progress(&mut self, thousandths: u64, per_second: u64) {
-        self.bar.set_prefix(super::words::grouped(per_second as f64));
+        self.bar.set_prefix(format!("{}/s", grouped(per_second as f64)));
         self.bar.set_position(thousandths);
+    }
+
+    fn preloading(&mut self, done: u64, total: u64) {
+        if done == 0 {
+            self.bar.reset();
+            self.bar.set_message(format!("{}preloading", self.turn));
+            self.bar.set_prefix(format!("{} keys", grouped(total as f64)));
+        }
+        self.bar.set_position(done * 1000 / total);
     }
 
     fn is_interrupted(&self) -> bool {
@@ -387,22 +398,22 @@ impl Observer for Progress {
 /// One process of the bare machine; `bench --limit` starts them.
 #[derive(Args, Clone, Debug)]
 pub struct LimitNodeArgs {
-    /// Where it listens
+    /// Address to listen on
     #[arg(long)]
     listen: String,
-    /// How many such processes there are
+    /// Number of baseline processes
     #[arg(long)]
     nodes: usize,
-    /// Another one's address; who is given all others' leads
+    /// Address of another process; the process that is given all others is the leader
     #[arg(long = "peer")]
     peers: Vec<String>,
-    /// They talk as PBFT's replicas do, which collect votes from so many on; without it as Raft's
+    /// Use PBFT's message pattern, with a vote collector from this group size on [default: Raft's pattern]
     #[arg(long, value_name = "COLLECT_FROM")]
     pbft: Option<usize>,
-    /// Where it writes; without it nothing is durable
+    /// Log file [default: none, nothing is durable]
     #[arg(long)]
     file: Option<PathBuf>,
-    /// Bytes of a command
+    /// Size of a command in bytes
     #[arg(long)]
     command_bytes: usize,
 }
@@ -427,7 +438,7 @@ pub fn run_limit_node(args: &LimitNodeArgs) -> Result<(), LoadError> {
         });
     };
     node::run(options, serve).map_err(|error| LoadError::Child {
-        what: format!("a process of the bare machine ended: {error}"),
+        what: format!("a baseline process of --limit failed: {error}"),
         cure: "run the bench again, or without --limit".to_string(),
     })
 }
@@ -475,6 +486,23 @@ mod tests {
     }
 
     #[test]
+    fn keys_are_preloaded_for_reads_unless_that_would_fill_a_server() {
+        for (flags, expected) in [
+            ("--reads 0", false),
+            ("--reads 50", true),
+            ("--reads 50 --verify", true),
+            ("--reads 50 --endpoints a:1", true),
+            ("--reads 50 --endpoints a:1 --verify", false),
+            ("--reads 50 --keys 1000000000", false),
+            ("--reads 50 --keys 1000000000 --preload always", true),
+            ("--reads 50 --preload never", false),
+        ] {
+            let args = parse(&format!("bench {flags}")).unwrap();
+            assert_eq!(args.options().preloads(args.preload).unwrap(), expected, "{flags}");
+        }
+    }
+
+    #[test]
     fn a_time_is_written_as_in_a_configuration_or_as_other_benches_take_it() {
         for (text, millis) in
             [("250ms", 250), ("3s", 3000), ("1.5", 1500), ("2m", 120_000), ("2min", 120_000)]
@@ -499,7 +527,7 @@ mod tests {
             [("--protocol raft --native", "--native"), ("--protocol raft --attack all", "--attack")]
         {
             let error = parse(&format!("bench {words}")).unwrap().check().unwrap_err().to_string();
-            assert_eq!(error, format!("{what} needs a pbft group; leave out --protocol raft"));
+            assert_eq!(error, format!("{what} needs a pbft group; omit --protocol raft"));
         }
     }
 }

@@ -35,6 +35,8 @@ pub(super) struct Connection {
     runs: VecDeque<Run>,
     /// Commands that it has issued in an open loop.
     pub(super) issued: u64,
+    /// Closed loop: when the connection was lost, until it sends again.
+    pub(super) down_since: Option<Instant>,
     /// Written, not yet handed to the driver.
     pub(super) out: BytesMut,
     pub(super) sending: bool,
@@ -56,6 +58,7 @@ impl Connection {
             outstanding: 0,
             runs: VecDeque::new(),
             issued: 0,
+            down_since: None,
             out: BytesMut::new(),
             sending: false,
             dirty: false,

@@ -27,8 +27,8 @@ pub enum LoadError {
     },
     /// Only memory to write to.
     #[error(
-        "{path} lies on {kind}, which is memory: nothing there is durable, and figures would flatter; choose a disk with --dir, or say \
-         --durability none"
+        "{path} is on {kind}, an in-memory file system, so writes would not be durable and results would be too good; choose a disk \
+         with --dir, or use --durability none"
     )]
     NoDisk {
         /// Where.
@@ -53,7 +53,7 @@ pub enum LoadError {
         exit: u8,
     },
     /// Nobody leads.
-    #[error("no node of {endpoints} says that it is the leader ({last}); is a majority of them running?")]
+    #[error("none of {endpoints} is the leader ({last}); check that a majority of the nodes is running")]
     NoLeader {
         /// Who was asked.
         endpoints: String,

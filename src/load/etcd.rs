@@ -132,9 +132,9 @@ impl Session {
             DATA if !content.is_empty() => drop(self.answered.insert(stream)),
             HEADERS if flags & END_STREAM != 0 => match self.answered.remove(&stream) {
                 true => replies.ok += 1,
-                false => failed("etcd refuses a Put", replies),
+                false => failed("etcd rejected a Put", replies),
             },
-            RST_STREAM => failed("etcd resets a stream", replies),
+            RST_STREAM => failed("etcd reset a stream", replies),
             SETTINGS if flags & ACK == 0 => frame(&mut self.out, SETTINGS, ACK, 0, &[]),
             PING if flags & ACK == 0 => frame(&mut self.out, PING, ACK, 0, content),
             WINDOW_UPDATE if stream == 0 => {

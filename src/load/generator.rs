@@ -5,12 +5,16 @@
 //! could be sent or not - a stalled server is charged for what it kept waiting (no coordinated omission). What is due needs no queue:
 //! it follows from the clock.
 
+mod account;
+mod preload;
+
 use super::connection::{Connection, State};
 use super::deal::{Deal, intended};
 use super::etcd::Session;
 use super::plan::Plan;
 use super::record::{Recorder, TICK};
-use super::reply::{Answer, Errors, ReplyReader};
+use super::reply::{Answer, Errors, Replies, ReplyReader};
+use super::report::Preloaded;
 use super::witness::{Testimony, Witness};
 use super::workload::Workload;
 use crate::base::Instant;
@@ -44,7 +48,7 @@ pub enum GenerateError {
         source: std::io::Error,
     },
     /// The password or the command was refused before the load began.
-    #[error("{endpoint} refuses the password: {text}")]
+    #[error("{endpoint} rejected the password: {text}")]
     Password {
         /// Who.
         endpoint: String,
@@ -83,6 +87,8 @@ pub trait Observer {
     fn phase(&mut self, phase: Phase);
     /// Part of the measured time is over, in thousandths, and this many commands a second were answered in the last tick.
     fn progress(&mut self, thousandths: u64, per_second: u64);
+    /// Before the first phase: `done` of `total` keys are preloaded.
+    fn preloading(&mut self, _done: u64, _total: u64) {}
     /// Whether the user wants it to end: asked at least once a tick.
     fn is_interrupted(&self) -> bool {
         false
@@ -93,6 +99,7 @@ pub trait Observer {
 pub type KilledAt = Arc<AtomicU64>;
 
 /// What a load has found.
+#[derive(Default)]
 pub struct Measured {
     /// Latencies and timeline.
     pub recorder: Recorder,
@@ -102,6 +109,16 @@ pub struct Measured {
     pub errors: u64,
     /// Commands whose outcome is unknown.
     pub indeterminate: u64,
+    /// Commands that got no reply. Those that were sent are also in `indeterminate`, the others in `errors`.
+    pub unanswered: u64,
+    /// Commands of the measured time that succeeded. Unlike `ok`, this includes replies that came after its end.
+    pub succeeded: u64,
+    /// Reads that found a value.
+    pub hits: u64,
+    /// Reads that found none.
+    pub misses: u64,
+    /// What the preload did, if there was one.
+    pub preloaded: Option<Preloaded>,
     /// The errors' texts.
     pub texts: Errors,
     /// Connections lost.
@@ -132,6 +149,22 @@ pub(super) struct Generator<'a> {
     dirty: Vec<usize>,
     retries: Vec<(Instant, usize)>,
     testimony: Option<Testimony<'a>>,
+    preload: Option<preload::Preload>,
+    /// See [`Setup::timeout`].
+    timeout: Duration,
+}
+
+/// What a load does before and after its plan.
+#[derive(Clone, Copy)]
+pub(super) struct Setup {
+    /// Write every key first.
+    pub preload: bool,
+    /// How long to wait for replies after the end of the load. The preload's time-outs derive from it.
+    pub timeout: Duration,
+}
+
+impl Setup {
+    pub(super) const PLAIN: Setup = Setup { preload: false, timeout: DRAIN_WITHIN };
 }
 
 /// Runs `plan` against `endpoints`, on the calling thread. The driver is this load's own: closed connections leave completions in it.
@@ -144,16 +177,29 @@ pub fn generate(
     observer: &mut dyn Observer,
     witness: Option<&mut dyn Witness>,
 ) -> Result<Measured, GenerateError> {
+    generate_with(Setup::PLAIN, driver, plan, endpoints, killed_at, observer, witness)
+}
+
+pub(super) fn generate_with(
+    setup: Setup,
+    driver: &mut dyn Driver,
+    plan: &Plan,
+    endpoints: &[String],
+    killed_at: KilledAt,
+    observer: &mut dyn Observer,
+    witness: Option<&mut dyn Witness>,
+) -> Result<Measured, GenerateError> {
     assert!(plan.check().is_ok(), "plans are checked where they come from");
     assert!(!endpoints.is_empty());
     let testimony = witness.map(|witness| Testimony::new(witness, plan.connections));
     let mut generator = Generator::new(driver, plan, endpoints, killed_at, testimony);
-    let connected = generator.connect();
-    if let Err(error) = connected {
-        generator.close();
-        return Err(error);
-    }
-    let outcome = generator.run(observer);
+    generator.timeout = setup.timeout;
+    let outcome = generator.connect().and_then(|()| {
+        if setup.preload {
+            generator.measured.preloaded = Some(generator.preload(observer)?);
+        }
+        generator.run(observer)
+    });
     generator.close();
     outcome.map(|()| generator.measured)
 }
@@ -166,16 +212,6 @@ impl<'a> Generator<'a> {
         killed_at: KilledAt,
         testimony: Option<Testimony<'a>>,
     ) -> Generator<'a> {
-        let measured = Measured {
-            recorder: Recorder::default(),
-            ok: 0,
-            errors: 0,
-            indeterminate: 0,
-            texts: Errors::new(),
-            lost: 0,
-            recovery: None,
-            touched: Vec::new(),
-        };
         let mut connections: Vec<Connection> =
             (0..plan.connections).map(|index| Connection::new(index, endpoints.len())).collect();
         connections.iter_mut().for_each(|connection| connection.replies = reader(&testimony));
@@ -185,7 +221,7 @@ impl<'a> Generator<'a> {
             endpoints,
             workload: Workload::new(plan, 0),
             connections,
-            measured,
+            measured: Measured::default(),
             killed_at,
             start: Instant(u64::MAX),
             measure: Instant(u64::MAX),
@@ -196,6 +232,8 @@ impl<'a> Generator<'a> {
             dirty: Vec::new(),
             retries: Vec::new(),
             testimony,
+            preload: None,
+            timeout: DRAIN_WITHIN,
         }
     }
 
@@ -242,7 +280,7 @@ impl<'a> Generator<'a> {
             phase = self.advance(phase, now, observer);
             self.take(&mut completions)?;
             match phase {
-                Phase::Drain if self.end.after(DRAIN_WITHIN) <= now => break,
+                Phase::Drain if self.end.after(self.timeout) <= now => break,
                 // What fell due before the end is still sent: leaving it out would spare a slow server its worst latencies.
                 _ => self.fall_due(now),
             }
@@ -251,19 +289,13 @@ impl<'a> Generator<'a> {
             }
             self.redial();
         }
-        let unanswered: usize = self.connections.iter().map(|connection| connection.outstanding).sum();
-        self.measured.indeterminate += unanswered as u64;
-        if let Some(testimony) = &mut self.testimony {
-            let now = self.driver.now();
-            (0..self.connections.len()).for_each(|index| testimony.lost(&self.workload, index, now));
-            self.measured.touched = testimony.touched();
+        let now = self.driver.now();
+        for index in 0..self.connections.len() {
+            self.abandon(index, now);
+            self.count_unsent(index, now);
         }
-        let unsent: u64 = (0..self.connections.len()).map(|index| self.unsent(index)).sum();
-        if 0 < unsent {
-            self.measured.errors += unsent;
-            self.measured
-                .texts
-                .insert("fell due and was never sent: the server was too slow".to_string(), unsent);
+        if let Some(testimony) = &self.testimony {
+            self.measured.touched = testimony.touched();
         }
         self.measured.recorder.finish();
         observer.phase(Phase::Done);
@@ -275,7 +307,7 @@ impl<'a> Generator<'a> {
         let tick = match phase {
             Phase::WarmUp => self.measure,
             Phase::Measure => self.tick_ends.min(self.end),
-            _ => self.end.after(DRAIN_WITHIN),
+            _ => self.end.after(self.timeout),
         };
         let due = match self.plan.rate {
             Some(rate) if phase != Phase::Drain => {
@@ -361,7 +393,7 @@ impl<'a> Generator<'a> {
     pub(super) fn issue(&mut self, index: usize) {
         let now = self.driver.now();
         let connection = &mut self.connections[index];
-        if connection.state != State::Ready {
+        if connection.state != State::Ready || self.start == Instant(u64::MAX) {
             return;
         }
         let (key_bytes, value_bytes) = (self.workload.key_bytes(), self.plan.value_bytes);
@@ -369,7 +401,7 @@ impl<'a> Generator<'a> {
         let room = connection.etcd.as_ref().map_or(free, |etcd| free.min(etcd.room(key_bytes, value_bytes)));
         let deal = Deal::of(self.plan);
         match self.plan.rate {
-            None if self.end <= now => return,
+            None if self.end <= now && connection.down_since.is_none_or(|since| self.end <= since) => return,
             None => {
                 for _ in 0..room {
                     let asked = connection.write(&mut self.workload);
@@ -377,7 +409,9 @@ impl<'a> Generator<'a> {
                         testimony.asks(index, now, asked);
                     }
                 }
-                connection.expect(now, room);
+                // After a lost connection, these commands have been waiting for the new one.
+                let due = connection.down_since.take().unwrap_or(now);
+                connection.expect(due, room);
             }
             Some(rate) => {
                 for _ in 0..room {
@@ -412,9 +446,8 @@ impl<'a> Generator<'a> {
     }
 
     /// Takes in that replies have come, and sends as many commands anew.
-    fn answered(&mut self, index: usize, replies: super::reply::Replies) -> Result<(), GenerateError> {
+    fn answered(&mut self, index: usize, mut replies: Replies) -> Result<(), GenerateError> {
         let connection = &mut self.connections[index];
-        let mut ok = replies.ok;
         let mut answers = connection.replies.answers();
         if connection.state == State::Authenticating && 0 < replies.total() {
             if replies.ok == 0 {
@@ -424,46 +457,17 @@ impl<'a> Generator<'a> {
                     text,
                 });
             }
-            ok -= 1;
+            replies.ok -= 1;
             answers.drain(..answers.len().min(1));
             connection.state = State::Ready;
             self.ready += 1;
         }
         let now = self.driver.now();
         self.testify(index, now, &answers);
-        let bad = replies.errors + replies.indeterminate;
-        let connection = &mut self.connections[index];
-        let measured = &mut self.measured;
-        let (measure, end) = (self.measure, self.end);
-        if measure <= now && now < end {
-            measured.ok += ok as u64;
-            measured.recorder.answered(ok as u64, bad as u64);
+        match &mut self.preload {
+            Some(preload) => preload.answered(index, now, &answers),
+            None => self.count_replies(index, now, replies),
         }
-        let (mut errors, mut indeterminate) = (replies.errors as u64, replies.indeterminate as u64);
-        // Where reads are mixed in, only a witness knows which answers are of writes.
-        let killed_at = match self.plan.read_percent {
-            0 => Instant(self.killed_at.load(Ordering::Relaxed)),
-            _ => Instant::ZERO,
-        };
-        connection.answered(ok + bad, |at, count| {
-            if at < measure || end <= at {
-                return;
-            }
-            // Errors are counted, but are no latencies: refusing is quicker than doing.
-            let failed = count.min(errors);
-            errors -= failed;
-            measured.errors += failed;
-            let unknown = (count - failed).min(indeterminate);
-            indeterminate -= unknown;
-            measured.indeterminate += unknown;
-            let done = count - failed - unknown;
-            if 0 < done {
-                measured.recorder.latency(now.since(at).as_nanos() as u64, done);
-                if killed_at != Instant::ZERO && killed_at <= at && measured.recovery.is_none() {
-                    measured.recovery = Some(now.since(killed_at));
-                }
-            }
-        });
         self.issue(index);
         Ok(())
     }
@@ -497,9 +501,7 @@ impl<'a> Generator<'a> {
             None => {
                 connection.state = State::Ready;
                 self.ready += 1;
-                if self.start != Instant(u64::MAX) {
-                    self.issue(index);
-                }
+                self.issue(index);
             }
         }
         self.soil(index);
@@ -522,18 +524,11 @@ impl<'a> Generator<'a> {
         if connection.state == State::Ready {
             self.ready -= 1;
         }
-        let (measure, end) = (self.measure, self.end);
-        let mut unknown = 0;
-        connection.answered(connection.outstanding, |at, count| {
-            if measure <= at && at < end {
-                unknown += count;
-            }
-        });
-        self.measured.indeterminate += unknown;
-        self.measured.recorder.answered(0, unknown);
-        if let Some(testimony) = &mut self.testimony {
-            testimony.lost(&self.workload, index, self.driver.now());
-        }
+        let now = self.driver.now();
+        connection.down_since.get_or_insert(now);
+        let abandoned = self.abandon(index, now);
+        self.measured.recorder.answered(0, abandoned);
+        let connection = &mut self.connections[index];
         connection.reset(self.endpoints.len(), reader(&self.testimony));
         self.retries.push((self.driver.now().after(RECONNECT_AFTER), index));
         Ok(())

@@ -203,12 +203,12 @@ impl Node {
                     format!("{} was not ready within {READY_WITHIN:?}", self.endpoint)
                 }
                 Err(std::sync::mpsc::RecvTimeoutError::Disconnected) => {
-                    format!("{} ended before it was ready", self.endpoint)
+                    format!("{} exited before it was ready", self.endpoint)
                 }
             };
             let log = std::fs::read_to_string(&self.log).unwrap_or_default();
             let last: Vec<&str> = log.lines().rev().take(3).collect();
-            let cure = format!("its last lines: {}", last.into_iter().rev().collect::<Vec<_>>().join(" | "));
+            let cure = format!("its last output: {}", last.into_iter().rev().collect::<Vec<_>>().join(" | "));
             return Err(LoadError::Child { what, cure });
         }
     }
@@ -251,7 +251,7 @@ fn init(options: &ClusterOptions) -> Result<Layout, LoadError> {
     let output = command.output().map_err(|source| LoadError::file(&options.program, "run it", source))?;
     let cure = String::from_utf8_lossy(&output.stderr).trim().to_string();
     if !output.status.success() {
-        return Err(LoadError::Child { what: format!("`init` ended with {}", output.status), cure });
+        return Err(LoadError::Child { what: format!("`init` failed with {}", output.status), cure });
     }
     serde_json::from_slice(&output.stdout)
         .map_err(|error| LoadError::Child { what: format!("`init` printed no layout ({error})"), cure })
@@ -269,12 +269,12 @@ fn free_ports(nodes: usize) -> Result<u16, LoadError> {
         }
     }
     let what = format!("no free ports in {PORT_TRIES} tries between 20000 and 30300");
-    Err(LoadError::Child { what, cure: "end what holds them".to_string() })
+    Err(LoadError::Child { what, cure: "stop the programs that use these ports".to_string() })
 }
 
 fn spawn(options: &ClusterOptions, node: &NodeLayout, index: usize, pin: bool) -> Result<Node, LoadError> {
     let path = options.dir.join(format!("node-{}.log", index + 1));
-    let log = std::fs::File::create(&path).map_err(|source| LoadError::file(&path, "make it", source))?;
+    let log = std::fs::File::create(&path).map_err(|source| LoadError::file(&path, "create it", source))?;
     let mut command = Command::new(&options.program);
     command.arg("start").arg("--config").arg(&node.config).arg("--stop-with-stdin");
     command.args(["--durability", &options.durability]);

@@ -38,6 +38,8 @@ mod connection;
 mod deal;
 mod lines;
 #[cfg(test)]
+mod stall_tests;
+#[cfg(test)]
 mod tests;
 mod words;
 

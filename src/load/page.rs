@@ -14,7 +14,13 @@ const MARGIN: f64 = 70.0;
 /// The page.
 pub fn page(report: &Report, recorder: &Recorder) -> String {
     let mut page = String::from(HEAD);
-    let title = format!("{} writes and reads a second", grouped(report.achieved_per_s));
+    let mut title = format!("{} commands per second", grouped(report.achieved_per_s));
+    if 0 < report.unanswered {
+        title += &format!(", {} commands unanswered", grouped(report.unanswered as f64));
+    }
+    if let Some(hit_rate) = report.hit_rate_text() {
+        title += &format!(", hit rate {hit_rate}");
+    }
     write_all(&mut page, format_args!("<h1>quorate bench</h1><p>{}</p>", escape(&title)));
     write_all(&mut page, format_args!("<pre>{}</pre>", escape(&report.to_text())));
     write_all(&mut page, format_args!("<h2>Latency by percentile</h2>{}", curve(recorder)));
@@ -92,7 +98,7 @@ impl Chart {
 
     fn legend(&mut self, names: &[(&str, &str)]) {
         for (index, (class, name)) in names.iter().enumerate() {
-            let x = self.x(0.02) + index as f64 * 90.0;
+            let x = self.x(0.02) + index as f64 * 110.0;
             write_all(
                 &mut self.body,
                 format_args!(
@@ -177,7 +183,7 @@ fn throughput(recorder: &Recorder) -> String {
     chart.line("a", recorder.ticks().iter().map(|tick| point(tick.at.as_secs_f64(), per_second(tick))));
     let bad = |count: u64| count as f64 / super::record::TICK.as_secs_f64();
     chart.line("b", recorder.ticks().iter().map(|tick| point(tick.at.as_secs_f64(), bad(tick.bad))));
-    chart.legend(&[("a", "done"), ("b", "failed")]);
+    chart.legend(&[("a", "succeeded"), ("b", "failed")]);
     chart.finish()
 }
 
@@ -220,6 +226,7 @@ mod tests {
         for outside in ["src=", "href=", "url(", "@import", "<script"] {
             assert!(!page.contains(outside), "{outside}");
         }
+        assert!(page.contains("2 commands unanswered, hit rate 75.0 %"));
         assert_eq!(page.matches("<svg").count(), 3);
         assert!(!page.contains("NaN") && !page.contains("inf"));
         assert!(page.contains("ERR no &amp; &lt;why&gt;"), "texts of servers are no markup");

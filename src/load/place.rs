@@ -35,7 +35,7 @@ impl Place {
         let count = COUNT.fetch_add(1, Ordering::Relaxed);
         let dir = parent.join(format!("quorate-bench-{}-{count}", std::process::id()));
         let made = if wanted { std::fs::create_dir_all(&dir) } else { std::fs::create_dir(&dir) };
-        made.map_err(|source| LoadError::file(&dir, "make it", source))?;
+        made.map_err(|source| LoadError::file(&dir, "create it", source))?;
         let place = Place { dir, keep: false };
         match Filesystem::of(&place.dir) {
             Some(found) if found.is_memory() && !volatile => {

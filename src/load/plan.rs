@@ -6,10 +6,21 @@ use std::time::Duration;
 #[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum, serde::Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Distribution {
-    /// Each key as often as any other.
+    /// Every key is equally likely
     Uniform,
-    /// Few keys often, most rarely (exponent 0.99, as YCSB does).
+    /// A few keys are hot (exponent 0.99, as in YCSB)
     Zipf,
+}
+
+/// Whether every key is written once before the run.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
+pub(super) enum Preload {
+    /// For runs with reads, up to 1 GiB of data; not with --verify on --endpoints
+    Auto,
+    /// For every run
+    Always,
+    /// Never
+    Never,
 }
 
 /// The load. What is not said here is measured elsewhere.
@@ -67,7 +78,7 @@ impl Plan {
         ];
         for (name, value, least, most) in limits {
             if !(least..=most).contains(&value) {
-                return Err(format!("{name} is {value}; it must lie between {least} and {most}"));
+                return Err(format!("{name} is {value}; it must be between {least} and {most}"));
             }
         }
         Ok(())

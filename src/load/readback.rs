@@ -47,7 +47,7 @@ pub fn read_back(
             if !left.is_empty() {
                 if limit <= clock::monotonic() {
                     let what = format!("{} keys could not be read back within {WITHIN:?}", left.len());
-                    return Err(LoadError::Child { what, cure: format!("the last answer: {last}") });
+                    return Err(LoadError::Child { what, cure: format!("last error: {last}") });
                 }
                 std::thread::sleep(PAUSE);
             }

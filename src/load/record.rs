@@ -6,8 +6,8 @@ use hdrhistogram::serialization::interval_log::IntervalLogWriterBuilder;
 use std::io::{self, Write};
 use std::time::{Duration, SystemTime};
 
-/// Latencies are nanoseconds up to a minute, to three digits; longer ones count as a minute.
-const NANOS_MAX: u64 = 60_000_000_000;
+/// Latencies are nanoseconds, to three digits. A stall can last as long as the longest run, which is a day.
+const NANOS_MAX: u64 = 100_000_000_000_000;
 /// A point of the timeline.
 pub const TICK: Duration = Duration::from_millis(100);
 /// Ticks of an interval of the log.
@@ -194,8 +194,8 @@ mod tests {
         assert_eq!((third.at, third.ok, third.bad), (TICK * 3, 10, 1));
         assert!(third.p50.abs_diff(4_000_000) < 4_000 && third.p50 <= third.max);
         assert!(
-            recorder.total().max().abs_diff(NANOS_MAX) < NANOS_MAX / 1000,
-            "longer than a minute counts as a minute"
+            recorder.total().max().abs_diff(90_000_000_000) < 90_000_000,
+            "a long stall is not cut short"
         );
     }
 

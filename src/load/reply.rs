@@ -44,7 +44,7 @@ pub enum Answer {
 
 /// The bytes are not RESP.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("the server sends what is no RESP reply: first byte {first:#04x}")]
+#[error("the reply is not RESP (first byte {first:#04x}); check that this is a client port")]
 pub struct NotResp {
     /// Of the offending line.
     pub first: u8,
@@ -63,6 +63,9 @@ pub struct ReplyReader {
     kept: Option<Vec<Answer>>,
     /// The reply that has begun, where they are kept.
     begun: Answer,
+    /// Bulk and nil replies since [`ReplyReader::take_hits_and_misses`]. In a load, only `GET` has them.
+    hits: u64,
+    misses: u64,
 }
 
 /// The texts of errors, and how often each came.
@@ -77,6 +80,11 @@ impl ReplyReader {
     /// The answers that ended since it was asked last.
     pub fn answers(&mut self) -> Vec<Answer> {
         self.kept.as_mut().map(std::mem::take).unwrap_or_default()
+    }
+
+    /// Reads that found a value, and reads that did not, since the last call.
+    pub(super) fn take_hits_and_misses(&mut self) -> (u64, u64) {
+        (std::mem::take(&mut self.hits), std::mem::take(&mut self.misses))
     }
 
     /// Takes bytes in. The counts are of replies that ended in them, in order; runs are enough, since an error among a thousand replies
@@ -143,6 +151,7 @@ impl ReplyReader {
                 -1 => self.nil(whole, replies),
                 len => {
                     self.skip = usize::try_from(len).map_err(|_| bad)? + 2;
+                    self.hits += u64::from(whole);
                     if whole && self.kept.is_some() {
                         self.begun = Answer::Value(Vec::new());
                     }
@@ -179,6 +188,7 @@ impl ReplyReader {
     }
 
     fn nil(&mut self, whole: bool, replies: &mut Replies) {
+        self.misses += u64::from(whole);
         if whole && self.kept.is_some() {
             self.begun = Answer::Nil;
         }

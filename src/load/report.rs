@@ -37,6 +37,16 @@ pub struct Report {
     pub errors: u64,
     /// Commands whose outcome is unknown.
     pub indeterminate: u64,
+    /// Commands that got no reply. They are in the latencies, and also in `errors` (never sent) or `indeterminate` (sent).
+    pub unanswered: u64,
+    /// Reads that found a value.
+    pub read_hits: u64,
+    /// Reads that found none.
+    pub read_misses: u64,
+    /// The fraction of reads that found a value; none without reads.
+    pub hit_rate: Option<f64>,
+    /// What was written before the run; none without a preload.
+    pub preload: Option<Preloaded>,
     /// Latencies; in an open loop from when a command was due.
     pub latency_us: Latency,
     /// What the bare machine reaches with the same load; none if it was not measured.
@@ -82,6 +92,25 @@ pub struct Report {
     pub host: Host,
     /// What was typed.
     pub command: String,
+}
+
+/// The result of writing every key before a run.
+#[derive(Clone, Debug, Default, Serialize, PartialEq)]
+pub struct Preloaded {
+    /// Keys that were written.
+    pub written: u64,
+    /// Keys that already had a value, which they keep.
+    pub existing: u64,
+    /// Why the remaining keys were not written.
+    pub error: Option<String>,
+}
+
+impl Preloaded {
+    fn to_text(&self) -> String {
+        let [written, existing] = [self.written, self.existing].map(|count| grouped(count as f64));
+        let stopped = self.error.as_ref().map_or(String::new(), |error| format!("; stopped early: {error}"));
+        format!("{written} keys written, {existing} already existed{stopped}")
+    }
 }
 
 /// What the check of the recorded history said.
@@ -205,37 +234,75 @@ impl Report {
         if let Some(links) = &self.links {
             rows.push(("links", links.clone()));
         }
+        if let Some(preload) = &self.preload {
+            rows.push(("preload", preload.to_text()));
+        }
         let offered =
             self.offered_per_s.map_or(String::new(), |rate| format!(" of {} offered", grouped(rate as f64)));
         rows.push(("throughput", format!("{}/s{offered}", grouped(self.achieved_per_s))));
         rows.push(("latency", self.latency_us.to_text()));
+        if 0 < self.unanswered {
+            let count = grouped(self.unanswered as f64);
+            rows.push(("unanswered", format!("{count} commands; latency counts the time they had waited")));
+        }
+        if let Some(hit_rate) = self.hit_rate_text() {
+            rows.push(("hit rate", hit_rate));
+        }
+        self.cost_rows(&mut rows);
+        self.fault_rows(&mut rows);
+        rows.push(("machine", self.machine()));
+        let lines = rows.iter().map(|(name, text)| format!("{name:<14} {text}\n"));
+        lines.collect()
+    }
+
+    pub(super) fn hit_rate_text(&self) -> Option<String> {
+        // Rounded down, so that 100.0 % means that no read missed.
+        let percent = (self.hit_rate? * 1000.0).floor() / 10.0;
+        let [hits, misses] = [self.read_hits, self.read_misses].map(|count| grouped(count as f64));
+        let hint = match self.preload {
+            None if 0 < self.read_misses => "; the keys were not preloaded, see --preload",
+            _ => "",
+        };
+        Some(format!("{percent:.1} % ({hits} hits, {misses} misses){hint}"))
+    }
+
+    fn cost_rows(&self, rows: &mut Vec<(&str, String)>) {
         if let (Some(limit), Some(share)) = (self.limit_per_s, self.share_of_limit) {
             rows.push((
-                "bare machine",
-                format!("{}/s; this is {:.1} % of it", grouped(limit), share * 100.0),
+                "baseline",
+                format!("{}/s; the cluster reached {:.1} % of it", grouped(limit), share * 100.0),
             ));
         }
         if let Some(latency) = &self.limit_latency_us {
-            rows.push(("  its latency", latency.to_text()));
+            rows.push(("  latency", latency.to_text()));
         }
         if let Some(cpu) = &self.limit_cpu_us_per_op {
-            rows.push(("  its CPU", cpu.to_text()));
+            rows.push(("  CPU", cpu.to_text()));
         }
         if let Some(latency) = &self.limit_latency_at_rate_us {
             rows.push(("  at this rate", latency.to_text()));
         }
-        rows.push(("CPU a command", self.cpu_us_per_op.to_text()));
+        rows.push(("CPU/command", self.cpu_us_per_op.to_text()));
         if let Some((mean, largest)) = self.memory_bytes_per_node.zip(self.memory_bytes_of_largest) {
             let [mean, largest] = [mean, largest].map(|bytes| bytes as f64 / 1e6);
-            rows.push(("memory a node", format!("{mean:.1} MB, the largest {largest:.1}")));
+            rows.push(("memory/node", format!("{mean:.1} MB mean, {largest:.1} MB largest")));
         }
+    }
+
+    fn fault_rows(&self, rows: &mut Vec<(&str, String)>) {
         if let Some(recovery) = self.recovery_ms {
-            rows.push(("recovery", format!("{recovery:.0} ms from the leader's end to the next write")));
+            rows.push((
+                "recovery",
+                format!("{recovery:.0} ms from killing the leader to the next successful write"),
+            ));
         }
         if let Some(endured) = &self.endured {
             let Endured { attack, liars, share, calm_per_s, .. } = endured;
             let calm = grouped(*calm_per_s);
-            rows.push(("attack", format!("{attack} by {liars}: {:.0} % of {calm}/s", share * 100.0)));
+            rows.push((
+                "attack",
+                format!("{attack} by {liars} of the nodes: {:.0} % of the normal {calm}/s", share * 100.0),
+            ));
         }
         if let Some(verified) = &self.verified {
             rows.push(("history", verified.to_text()));
@@ -244,17 +311,14 @@ impl Report {
         for (text, count) in &self.error_texts {
             rows.push(("", format!("{count} x {text}")));
         }
-        for (name, standstills) in [("disk", self.disk_standstills), ("a core", self.core_standstills)] {
+        for (name, standstills) in [("disk", self.disk_standstills), ("CPU steal", self.core_standstills)] {
             if let Some(Standstills { count: count @ 1.., total_ms, longest_ms }) = standstills {
                 rows.push((
                     name,
-                    format!("stood still {count} x, for {total_ms} ms in all and {longest_ms} ms at most"),
+                    format!("stalled {count} x, {total_ms} ms in total, longest {longest_ms} ms"),
                 ));
             }
         }
-        rows.push(("machine", self.machine()));
-        let lines = rows.iter().map(|(name, text)| format!("{name:<14} {text}\n"));
-        lines.collect()
     }
 
     fn machine(&self) -> String {
@@ -269,7 +333,7 @@ impl Report {
             .map_or(String::new(), |found| format!(", {} on {}", found.kind, found.source));
         let sync = host.sync_write_us.map_or(String::new(), |us| format!(" (4 KiB synced in {us:.0} us)"));
         format!(
-            "{} x {}, {memory:.0} GiB, Linux {}{disk}{sync}; core to core and back {trips} ns",
+            "{} x {}, {memory:.0} GiB, Linux {}{disk}{sync}; core-to-core round trip {trips} ns",
             host.cores, host.cpu, host.kernel
         )
     }
@@ -278,7 +342,7 @@ impl Report {
 impl CpuPerOperation {
     fn to_text(self) -> String {
         let nodes = self.nodes.map_or("not measured".to_string(), |us| format!("{us:.2} us"));
-        format!("{nodes} over all nodes, {:.2} us for the load", self.load)
+        format!("{nodes} over all nodes, {:.2} us in the load generator", self.load)
     }
 }
 
@@ -310,6 +374,11 @@ pub(super) fn sample() -> Report {
         achieved_per_s: 1_234_567.8,
         errors: 1,
         indeterminate: 2,
+        unanswered: 2,
+        read_hits: 3,
+        read_misses: 1,
+        hit_rate: Some(0.75),
+        preload: None,
         latency_us: Latency { p50: 1.0, p90: 2.0, p99: 3_000.0, p999: 4_000_000.0, max: 5_000_000.0 },
         limit_per_s: Some(3e6),
         share_of_limit: Some(0.4115),
@@ -348,7 +417,7 @@ mod tests {
         let json = sample().to_json();
         let names = "protocol nodes durability workload value_bytes connections in_flight offered_per_s achieved_per_s errors \
             indeterminate latency_us limit_per_s share_of_limit cpu_us_per_op memory_bytes_per_node memory_bytes_of_largest \
-            core_round_trip_ns disk_standstills core_standstills host command timeline";
+            core_round_trip_ns disk_standstills core_standstills host command timeline unanswered read_hits read_misses hit_rate preload";
         for name in names.split_whitespace() {
             assert!(json.get(name).is_some(), "{name}");
         }
@@ -364,7 +433,12 @@ mod tests {
         let text = sample().to_text();
         assert!(text.contains("throughput     1,234,568/s\n"), "{text}");
         assert!(text.contains("p50 1 us  p90 2 us  p99 3.00 ms  p99.9 4.00 s  max 5.00 s"), "{text}");
-        assert!(text.contains("this is 41.1 % of it") || text.contains("this is 41.2 % of it"), "{text}");
+        assert!(text.contains("reached 41.1 % of it") || text.contains("reached 41.2 % of it"), "{text}");
+        assert!(
+            text.contains("unanswered     2 commands")
+                && text.contains("hit rate       75.0 % (3 hits, 1 misses)"),
+            "{text}"
+        );
         assert_eq!([grouped(0.0), grouped(999.0), grouped(1000.0)], ["0", "999", "1,000"]);
     }
 

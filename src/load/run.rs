@@ -3,12 +3,12 @@
 use super::attack::{Attack, Group, liars_max};
 use super::error::LoadError;
 use super::etcd;
-use super::generator::{self, KilledAt, Measured, Observer, Phase};
+use super::generator::{self, KilledAt, Measured, Observer, Phase, Setup};
 use super::limit::{self, Bare, BareOptions};
 use super::local::{self, Cluster, ClusterOptions, NativeClient};
 use super::machine::{self, Host};
 use super::place::Place;
-use super::plan::{IN_FLIGHT_MAX, Plan};
+use super::plan::{IN_FLIGHT_MAX, Plan, Preload};
 use super::proxy::Shape;
 use super::readback::read_back;
 use super::report::{CpuPerOperation, Latency, Moment, Report, RoundTrip};
@@ -23,6 +23,11 @@ use std::time::{Duration, SystemTime};
 
 /// Under this durability nothing need be on a disk.
 const VOLATILE: &str = "none";
+
+/// Without `--preload always`, no more than this is preloaded: a large `--keys` must not fill a server.
+const PRELOAD_BYTES_MAX: u64 = 1 << 30;
+/// Roughly what a key takes in a server's memory, besides its value.
+const KEY_BYTES: u64 = 100;
 
 /// What is to be loaded.
 #[derive(Clone, Debug)]
@@ -111,8 +116,19 @@ pub fn run(
     witness: Option<&mut dyn Witness>,
     as_native: AsNative,
 ) -> Result<Outcome, LoadError> {
+    run_preloaded(options, Preload::Auto, observer, witness, as_native)
+}
+
+pub(super) fn run_preloaded(
+    options: &Options,
+    preload: Preload,
+    observer: &mut dyn Observer,
+    witness: Option<&mut dyn Witness>,
+    as_native: AsNative,
+) -> Result<Outcome, LoadError> {
     options.plan.check().map_err(LoadError::Usage)?;
     options.check()?;
+    let setup = Setup { preload: options.preloads(preload)?, ..Setup::PLAIN };
     process::sharpen_timers();
     let before = machine::core_round_trip_ns();
     let bare = if options.limit { Some(measure_limit(options, observer)?) } else { None };
@@ -130,7 +146,15 @@ pub fn run(
     let disk = under.place.as_ref().and_then(|place| Lookout::of_disk(place.path()));
     let cores = Lookout::of_cores();
     let mut load = |witness| {
-        generator::generate(driver.as_mut(), plan, &under.endpoints, killed_at.clone(), &mut watch, witness)
+        generator::generate_with(
+            setup,
+            driver.as_mut(),
+            plan,
+            &under.endpoints,
+            killed_at.clone(),
+            &mut watch,
+            witness,
+        )
     };
     let measured = match witness {
         Some(witness) => {
@@ -282,11 +306,11 @@ impl Options {
     fn check(&self) -> Result<(), LoadError> {
         let usage = |text: &str| Err(LoadError::Usage(text.to_string()));
         match &self.target {
-            Target::Endpoints { endpoints, .. } if endpoints.is_empty() => usage("--endpoints names nobody"),
+            Target::Endpoints { endpoints, .. } if endpoints.is_empty() => usage("--endpoints is empty"),
             Target::Endpoints { .. } if self.kill_leader_at.is_some() => {
-                usage("--kill-leader-at needs a cluster of its own: leave --endpoints out")
+                usage("--kill-leader-at needs a local cluster; omit --endpoints")
             }
-            Target::Local { nodes: 0, .. } => usage("--nodes is 0"),
+            Target::Local { nodes: 0, .. } => usage("--nodes is 0; it must be at least 1"),
             Target::Local { native: true, .. } if pipe::CONNECTIONS_MAX < self.plan.connections => {
                 let (asked, most) = (self.plan.connections, pipe::CONNECTIONS_MAX);
                 usage(&format!("--connections is {asked}, but --native takes at most {most}"))
@@ -294,36 +318,48 @@ impl Options {
             Target::Local { attack: Some(_), .. }
                 if !cfg!(feature = "byzantine") && self.program.is_none() =>
             {
-                usage(
-                    "--attack: this binary cannot lie; build one that can, with `cargo build --features byzantine`",
-                )
+                usage("--attack needs a binary built with `cargo build --features byzantine`")
             }
-            Target::Local { attack: Some(_), nodes, .. } if liars_max(*nodes) == 0 => {
-                usage(&format!("--attack: a group of {nodes} endures no liar; choose --nodes 4 or more"))
-            }
+            Target::Local { attack: Some(_), nodes, .. } if liars_max(*nodes) == 0 => usage(&format!(
+                "--attack: a group of {nodes} tolerates no Byzantine replica; use --nodes 4 or more"
+            )),
             _ if self.plan.etcd
                 && (0 < self.plan.read_percent || self.verify || self.plan.password.is_some()) =>
             {
-                usage("etcd:// takes writes alone: leave --reads, --verify and --password out")
+                usage("etcd:// supports only writes; omit --reads, --verify and --password")
             }
             _ if self.plan.etcd && etcd::VALUE_BYTES_MAX < self.plan.value_bytes => {
                 let (value, most) = (self.plan.value_bytes, etcd::VALUE_BYTES_MAX);
                 usage(&format!("--value-bytes is {value}, but etcd:// takes at most {most}"))
             }
             _ if self.kill_leader_at.is_some_and(|at| self.plan.duration <= at) => {
-                usage("--kill-leader-at lies behind the end; make --duration longer")
+                usage("--kill-leader-at is after the end of the run; use a longer --duration")
             }
             _ if self.kill_leader_at.is_some() && 0 < self.plan.read_percent && !self.verify => {
-                usage("--kill-leader-at measures when writes resume: leave --reads out, or say --verify")
+                usage("--kill-leader-at measures when writes resume; omit --reads, or add --verify")
             }
             _ if self.verify && self.plan.value_bytes < FRESH_BYTES => {
-                let least = format!(
-                    "--value-bytes is {}, but values are told apart by {FRESH_BYTES} bytes",
-                    self.plan.value_bytes
-                );
-                usage(&format!("{least}: choose at least that for --verify"))
+                let bytes = self.plan.value_bytes;
+                usage(&format!(
+                    "--value-bytes is {bytes}, but --verify needs at least {FRESH_BYTES} to make values unique"
+                ))
             }
             _ => Ok(()),
+        }
+    }
+
+    pub(super) fn preloads(&self, preload: Preload) -> Result<bool, LoadError> {
+        let plan = &self.plan;
+        let bytes = plan.keys.saturating_mul(plan.value_bytes as u64 + KEY_BYTES);
+        // Such a run uses new key names each time, so every preload would stay in the user's store.
+        let litters = self.verify && matches!(self.target, Target::Endpoints { .. });
+        match preload {
+            Preload::Always if plan.etcd => {
+                Err(LoadError::Usage("etcd:// does not support --preload always".to_string()))
+            }
+            Preload::Always => Ok(true),
+            Preload::Never => Ok(false),
+            Preload::Auto => Ok(0 < plan.read_percent && bytes <= PRELOAD_BYTES_MAX && !litters),
         }
     }
 
@@ -352,6 +388,7 @@ impl Options {
     ) -> Report {
         let plan = &self.plan;
         let achieved_per_s = measured.ok as f64 / plan.duration.as_secs_f64();
+        let reads = measured.hits + measured.misses;
         let limit_per_s = bare.as_ref().map(|bare| bare.per_s);
         Report {
             protocol: match &self.target {
@@ -374,6 +411,11 @@ impl Options {
             achieved_per_s,
             errors: measured.errors,
             indeterminate: measured.indeterminate,
+            unanswered: measured.unanswered,
+            read_hits: measured.hits,
+            read_misses: measured.misses,
+            hit_rate: (0 < reads).then(|| measured.hits as f64 / reads as f64),
+            preload: measured.preloaded.clone(),
             latency_us: Latency::of(measured.recorder.total()),
             limit_per_s,
             share_of_limit: limit_per_s.map(|limit| achieved_per_s / limit.max(1.0)),
@@ -506,6 +548,10 @@ impl Observer for Watch<'_> {
 
     fn progress(&mut self, thousandths: u64, per_second: u64) {
         self.next.progress(thousandths, per_second);
+    }
+
+    fn preloading(&mut self, done: u64, total: u64) {
+        self.next.preloading(done, total);
     }
 
     fn is_interrupted(&self) -> bool {

@@ -18,7 +18,7 @@ use std::sync::mpsc::channel;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-fn plan() -> Plan {
+pub(super) fn plan() -> Plan {
     Plan {
         connections: 4,
         in_flight: 3,
@@ -38,10 +38,10 @@ fn plan() -> Plan {
 }
 
 /// What a responder says to a command's name and its number on its connection; `None` closes the connection.
-type Answer = Box<dyn Fn(&str, u64) -> Option<Vec<u8>> + Send + Sync>;
+pub(super) type Answer = Box<dyn Fn(&str, u64) -> Option<Vec<u8>> + Send + Sync>;
 
 /// Serves every connection on a thread of its own, until nobody connects any more. Returns its address.
-fn responder(answer: Answer) -> String {
+pub(super) fn responder(answer: Answer) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let answer = Arc::new(answer);
@@ -66,7 +66,7 @@ fn serve(mut stream: TcpStream, answer: &Answer) {
 }
 
 /// Reads a command; its name.
-fn read_command(reader: &mut impl BufRead) -> Option<String> {
+pub(super) fn read_command(reader: &mut impl BufRead) -> Option<String> {
     let mut line = String::new();
     reader.read_line(&mut line).ok().filter(|count| 0 < *count)?;
     let count: usize = line.trim_end().strip_prefix('*')?.parse().ok()?;
@@ -88,7 +88,7 @@ fn obey(name: &str) -> Vec<u8> {
 }
 
 #[derive(Default)]
-struct Phases(Vec<Phase>);
+pub(super) struct Phases(Vec<Phase>);
 
 impl Observer for Phases {
     fn phase(&mut self, phase: Phase) {

@@ -63,12 +63,12 @@ impl Wan {
         let output = lines_of(&mut child);
         // From here on the child ends with this value, whatever fails.
         let mut wan = Wan { child, control: String::new() };
-        let failed = |what: String| LoadError::Child { what, cure: "see its line above".to_string() };
-        let line = output.recv_timeout(READY_WITHIN).map_err(|error| {
-            failed(format!("the proxy does not listen within {READY_WITHIN:?} ({error})"))
-        })?;
+        let failed = |what: String| LoadError::Child { what, cure: "see its error above".to_string() };
+        let line = output
+            .recv_timeout(READY_WITHIN)
+            .map_err(|error| failed(format!("the proxy did not start within {READY_WITHIN:?} ({error})")))?;
         let ready: Ready = serde_json::from_str(&line)
-            .map_err(|error| failed(format!("the proxy said {line:?} ({error})")))?;
+            .map_err(|error| failed(format!("unexpected output from the proxy: {line:?} ({error})")))?;
         wan.control = ready.control;
         for site in sites {
             let via = |to: u8| {

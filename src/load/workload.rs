@@ -69,6 +69,20 @@ impl Workload {
         Asked { key, write: (!read).then_some(self.count) }
     }
 
+    /// Appends a write of `key`. With `only_if_absent` it is a `SET NX`, which leaves an existing value alone.
+    pub(super) fn preload(&mut self, key: u64, only_if_absent: bool, out: &mut BytesMut) -> Asked {
+        self.count += 1;
+        self.set.fill(key, self.count);
+        if only_if_absent {
+            out.put_slice(b"*4");
+            out.put_slice(&self.set.bytes[b"*3".len()..]);
+            out.put_slice(b"$2\r\nNX\r\n");
+        } else {
+            out.put_slice(&self.set.bytes);
+        }
+        Asked { key, write: Some(self.count) }
+    }
+
     /// Hands the next write over, key and value, to whoever has another way of writing it down.
     pub fn put(&mut self, write: impl FnOnce(&[u8], &[u8])) -> Asked {
         let key = self.keys.draw(&mut self.random);

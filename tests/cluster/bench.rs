@@ -1,6 +1,6 @@
 //! The small form of the bench harness: a cluster of its own under load, and a report with the names that scripts rely on.
 
-use super::harness::{Cluster, has, quorate};
+use super::harness::{Cluster, Reply, has, quorate};
 use std::path::Path;
 use std::process::Command;
 
@@ -77,9 +77,80 @@ fn a_verified_bench_with_reads_outlives_its_leader() {
 #[test]
 fn a_bench_through_a_native_client_loses_and_doubts_nothing() {
     let turn = Cluster::init("bench-native", 1);
-    let args = "bench --native --nodes 4 --connections 8 --in-flight 4 --reads 20 --verify --duration 2s --warm-up 1s --limit --no-results -o json";
+    let args = "bench --native --nodes 4 --connections 8 --in-flight 4 --reads 20 --keys 2000 --verify --duration 2s --warm-up 1s --limit --no-results -o json";
     let report = bench(&turn, args);
     assert_eq!((report["protocol"].as_str(), report["errors"].as_u64()), (Some("pbft"), Some(0)), "{report}");
     assert!(0.0 < report["achieved_per_s"].as_f64().expect("a number"), "{report}");
+    assert_eq!(
+        (report["preload"]["written"].as_u64(), report["hit_rate"].as_f64()),
+        (Some(2000), Some(1.0)),
+        "{report}"
+    );
     assert!(0.0 < report["limit_per_s"].as_f64().expect("the bare machine ran, too"), "{report}");
+}
+
+#[test]
+fn a_read_bench_preloads_missing_keys_and_keeps_existing_values() {
+    let cluster = Cluster::start("bench-preload", 1);
+    let (mut client, key) = (cluster.client(1), "key:000000000007");
+    assert_eq!(client.command(&["SET", key, "mine"]).unwrap(), Reply::ok());
+    let endpoint = cluster.member(1, "client");
+    let args = format!(
+        "bench --endpoints {endpoint} --reads 100 --keys 50 -c 2 -t 500ms --warm-up 0 --no-results -o json"
+    );
+    let cold = bench(&cluster, &format!("{args} --preload never"));
+    assert!(cold["preload"].is_null() && cold["hit_rate"].as_f64().unwrap() < 0.5, "{cold}");
+    let warm = bench(&cluster, &args);
+    assert_eq!(warm["preload"], serde_json::json!({"written": 49, "existing": 1, "error": null}));
+    assert_eq!(warm["hit_rate"], 1.0);
+    assert_eq!(client.command(&["GET", key]).unwrap(), Reply::bulk("mine"));
+}
+
+#[test]
+fn a_bench_fails_when_most_commands_fail() {
+    let cluster = Cluster::start("bench-fails", 1);
+    // Two of the keys are hashes, so reading them fails.
+    assert_eq!(
+        cluster.client(1).command(&["HSET", "key:000000000000", "f", "v"]).unwrap(),
+        Reply::Integer(1)
+    );
+    assert_eq!(
+        cluster.client(1).command(&["HSET", "key:000000000001", "f", "v"]).unwrap(),
+        Reply::Integer(1)
+    );
+    let code = |keys: u32| {
+        let endpoint = cluster.member(1, "client");
+        let args = format!(
+            "bench --endpoints {endpoint} --reads 100 --keys {keys} -t 500ms --warm-up 0 --no-results"
+        );
+        let out = quorate().args(args.split(' ')).output().expect("quorate runs");
+        (out.status.code(), String::from_utf8_lossy(&out.stderr).into_owned())
+    };
+    let (status, error) = code(3);
+    assert!(
+        status == Some(4) && error.contains("most commands failed") && error.contains("WRONGTYPE"),
+        "{error}"
+    );
+    assert_eq!(code(10).0, Some(0));
+}
+
+#[test]
+fn the_measure_script_replaces_only_the_table_of_its_page() {
+    if !has("python3") {
+        eprintln!("skipped: python3 is not installed");
+        return;
+    }
+    let turn = Cluster::init("bench-measure", 1);
+    let (root, page) = (Path::new(env!("CARGO_MANIFEST_DIR")), turn.dir.join("page.md"));
+    let old = std::fs::read_to_string(root.join("docs/MEASURED.md")).unwrap();
+    std::fs::write(&page, &old).unwrap();
+    let mut script = Command::new(root.join("scripts/measure"));
+    script.args(["--smoke", "--rounds", "1", "--only", "reads", "--write"]).arg(&page);
+    let out = script.env("QUORATE", env!("CARGO_BIN_EXE_quorate")).output().unwrap();
+    assert!(out.status.success(), "{}", String::from_utf8_lossy(&out.stderr));
+    let table = String::from_utf8(out.stdout).unwrap();
+    assert!(table.contains("hit rate 100 %") && table.contains("Hardware: "), "{table}");
+    let (begin, end) =
+        (old.find("| Configuration").unwrap(), old.find("\n<!-- scripts/measure: end").unwrap());
+    assert_eq!(std::fs::read_to_string(page).unwrap(), format!("{}{table}{}", &old[..begin], &old[end..]));
 }

@@ -89,8 +89,8 @@ impl Bare {
         match line.strip_prefix("ready ") {
             Some(address) => Ok(address.to_string()),
             None => Err(LoadError::Child {
-                what: format!("process {index} of the bare machine did not get ready"),
-                cure: "its own line above says why".to_string(),
+                what: format!("baseline process {index} of --limit did not start"),
+                cure: "see its error above".to_string(),
             }),
         }
     }

@@ -43,7 +43,7 @@ pub enum NodeError {
     #[error(transparent)]
     Io(#[from] Error),
     /// One that it has connected to is gone.
-    #[error("another process of the bare machine is gone: {0}")]
+    #[error("another baseline process has exited: {0}")]
     Peer(Error),
 }
 

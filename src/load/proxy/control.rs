@@ -33,7 +33,7 @@ impl Request {
                 Ok(Request::Set(Pattern::parse(links)?, Shape::parse(shape)?))
             }
             _ => Err(format!(
-                "{line:?} is no request; write `show`, or `set LINKS SHAPE` such as `set 1>* stall`"
+                "{line:?} is not a request; write `show`, or `set LINKS SHAPE` such as `set 1>* stall`"
             )),
         }
     }

@@ -46,7 +46,7 @@ impl Detour {
         };
         parts().ok_or_else(|| {
             format!(
-                "{text:?} is no detour; write FROM,TO=LISTEN,TARGET, such as 2,1=127.0.0.1:8001,127.0.0.1:7101"
+                "{text:?} is not a valid detour; write FROM,TO=LISTEN,TARGET, such as 2,1=127.0.0.1:8001,127.0.0.1:7101"
             )
         })
     }
@@ -68,7 +68,7 @@ impl Pattern {
                 Ok(Pattern { from: any(from), to: any(to) })
             }
             None if text == "*" => Ok(Pattern { from: None, to: None }),
-            _ => Err(format!("{text:?} names no links; write 1>2, 1>*, *>2 or *")),
+            _ => Err(format!("{text:?} is not a link pattern; write 1>2, 1>*, *>2 or *")),
         }
     }
 

@@ -18,13 +18,13 @@ pub struct Profile {
 
 /// All of them.
 pub const PROFILES: &[Profile] = &[
-    Profile { name: "rack", latency_us: 100, jitter_us: 50, megabits: 10_000, about: "machines of one room" },
+    Profile { name: "rack", latency_us: 100, jitter_us: 50, megabits: 10_000, about: "machines in one rack" },
     Profile {
         name: "region",
         latency_us: 500,
         jitter_us: 200,
         megabits: 5_000,
-        about: "data centres of one city",
+        about: "data centres in one city",
     },
     Profile {
         name: "continent",
@@ -57,7 +57,7 @@ pub fn parse(text: &str) -> Result<Shape, String> {
     shape.ok_or_else(|| {
         let names: Vec<&str> = PROFILES.iter().map(|profile| profile.name).collect();
         format!(
-            "{text:?} is no network; use {}, or a time up to 60s such as 50ms for 50 ms +- 50 ms",
+            "{text:?} is not a known network; use {}, or a time up to 60s such as 50ms for 50 ms +- 50 ms",
             names.join(", ")
         )
     })

@@ -52,7 +52,7 @@ impl Shape {
                 _ => None,
             };
             good.ok_or_else(|| {
-                format!("{word:?} is no shape of a link; use latency=50ms, jitter=50ms (up to 60s), bandwidth=1MiB, flips=10 (bits in a million bytes), stall, cut or clear")
+                format!("{word:?} is not a link setting; use latency=50ms, jitter=50ms (up to 60s), bandwidth=1MiB, flips=10 (bit flips per million bytes), stall, cut or clear")
             })?;
         }
         Ok(shape)

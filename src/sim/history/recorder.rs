@@ -299,7 +299,7 @@ mod tests {
         assert_eq!(recorder.finish().unwrap_err().kind(), io::ErrorKind::StorageFull);
         let recorder = Recorder::new(Full(9), None).unwrap();
         let pen = recorder.pen();
-        assert!(recorder.finish().unwrap_err().to_string().contains("a pen is still out"));
+        assert!(recorder.finish().unwrap_err().to_string().contains("a Pen is still in use"));
         drop(pen);
     }
 }
