@@ -38,7 +38,7 @@ pub struct HistoryArgs {
     /// Memory for the search in MiB; less memory makes it slower
     #[arg(long, default_value_t = 1024, value_parser = clap::value_parser!(u64).range(16..=1 << 20))]
     memory: u64,
-    /// Refuse larger files; loading a history takes up to about three times its size in memory
+    /// Refuse larger files; a history takes several times its size in memory
     #[arg(long, default_value = "2GiB", value_parser = parse_size, value_name = "SIZE")]
     max_size: u64,
     /// Check the remaining keys after a violation is found
