@@ -79,7 +79,7 @@ const MEMLOCK_BYTES_MIN: u64 = 512 * 1024;
 
 /// Looks whether glommio can start. It panics where the kernel refuses a ring, so one is made beforehand: the smallest of our own,
 /// whose error names the switch, the filter or the limit.
-fn look_ahead() -> Result<(), ServiceError> {
+pub(crate) fn look_ahead() -> Result<(), ServiceError> {
     if let Some(limit) = memlock().filter(|limit| *limit < MEMLOCK_BYTES_MIN) {
         return Err(ServiceError::Memlock { limit, needed: MEMLOCK_BYTES_MIN });
     }

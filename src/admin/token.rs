@@ -1,6 +1,7 @@
 //! The bearer token that lets a request change something. It lives in a file that only its owner may read.
 
 use crate::base::hex::to_hex;
+use crate::config::text_file;
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
@@ -21,7 +22,7 @@ const TEXT_BYTES_MAX: usize = 512;
 #[derive(thiserror::Error, Debug)]
 pub enum TokenError {
     /// The file cannot be read or written.
-    #[error("the admin token {}: {error}; `quorate init` writes one", path.display())]
+    #[error("cannot use the admin token file {}: {error}; `quorate init` creates it, and admin.token_file names it", path.display())]
     Io {
         /// The file.
         path: PathBuf,
@@ -29,7 +30,7 @@ pub enum TokenError {
         error: io::Error,
     },
     /// Others may read the file.
-    #[error("the admin token {} may be read by others (mode {mode:04o}); run: chmod 600 {}", path.display(), path.display())]
+    #[error("the admin token file {} is accessible to other users (mode {mode:04o}); run: chmod 600 {}", path.display(), path.display())]
     Open {
         /// The file.
         path: PathBuf,
@@ -37,7 +38,7 @@ pub enum TokenError {
         mode: u32,
     },
     /// The file holds something else.
-    #[error("the admin token {} has {len} characters, expected {TEXT_BYTES_MIN} to {TEXT_BYTES_MAX} visible ones", path.display())]
+    #[error("the admin token file {} must hold one line of {TEXT_BYTES_MIN} to {TEXT_BYTES_MAX} printable ASCII characters without spaces (it has {len} bytes); restore the file that `quorate init` wrote", path.display())]
     Malformed {
         /// The file.
         path: PathBuf,
@@ -64,8 +65,8 @@ impl Token {
         if mode & 0o077 != 0 {
             return Err(TokenError::Open { path: path.to_path_buf(), mode });
         }
-        let raw = Zeroizing::new(fs::read_to_string(path).map_err(failed)?);
-        let text = Zeroizing::new(raw.trim_end().to_string());
+        let raw = text_file::read(path, text_file::SECRET_BYTES_MAX).map_err(failed)?;
+        let text = Zeroizing::new(raw.trim().to_string());
         let sound = (TEXT_BYTES_MIN..=TEXT_BYTES_MAX).contains(&text.len());
         if !sound || !text.bytes().all(|byte| byte.is_ascii_graphic()) {
             return Err(TokenError::Malformed { path: path.to_path_buf(), len: text.len() });

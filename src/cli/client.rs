@@ -6,6 +6,7 @@ use super::output::Output;
 use super::settings::Settings;
 use super::start::stop_with_stdin;
 use crate::base::NodeId;
+use crate::config::address;
 use crate::crypto::SecretKey;
 use crate::io::clock::wall;
 use crate::io::{Driver, process};
@@ -31,7 +32,7 @@ pub struct ClientArgs {
     #[arg(long, value_name = "FILE")]
     charter: Option<PathBuf>,
     /// Where Redis clients connect: host:port, or a path
-    #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:6379")]
+    #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:6379", value_parser = address::endpoint)]
     listen: String,
     /// End in order, as on SIGTERM, when standard input closes
     #[arg(long, hide_short_help = true)]

@@ -2,6 +2,7 @@
 
 use super::exit::{Exit, Failure};
 use super::output::{Output, columns};
+use super::preflight::{self, Findings};
 use super::settings::Settings;
 use crate::config::Layers;
 use crate::config::Origin;
@@ -37,6 +38,11 @@ fn check(settings: &Settings, output: Output) -> Result<(), Failure> {
         Exit::Usage => Failure { exit: Exit::CheckFailed, ..failure },
         _ => failure,
     })?;
+    let Findings { problems, notes } = preflight::examine(&config);
+    if !problems.is_empty() {
+        let message = format!("node {} cannot run with this configuration:", config.node.id);
+        return Err(Failure::new(Exit::CheckFailed, [vec![message], problems].concat().join("\n  - ")));
+    }
     let fingerprint = config.fingerprint();
     output.print(
         || {
@@ -44,12 +50,12 @@ fn check(settings: &Settings, output: Output) -> Result<(), Failure> {
             format!(
                 "good: node {} of {count}, cluster {}, fingerprint {fingerprint}",
                 config.node.id, config.cluster.id
-            )
+            ) + &notes.iter().map(|note| format!("\nnote: {note}")).collect::<String>()
         },
         || {
             json!({
                 "good": true, "node": config.node.id.0, "members": config.cluster.members.len(),
-                "cluster": config.cluster.id.to_string(), "fingerprint": fingerprint.to_string(),
+                "cluster": config.cluster.id.to_string(), "fingerprint": fingerprint.to_string(), "notes": notes,
             })
         },
     );

@@ -8,7 +8,7 @@ use super::output::{Output, columns};
 use super::settings::read;
 use crate::admin::client::{Client, ClientError, PATIENCE};
 use crate::admin::{Facts, Token};
-use crate::config::Resolved;
+use crate::config::{Resolved, address};
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use std::path::PathBuf;
@@ -112,7 +112,7 @@ type Answered = (String, Result<Facts, ClientError>);
 
 impl Nodes {
     fn of(args: &CtlArgs) -> Result<Nodes, Failure> {
-        let mut addresses = args.endpoints.clone();
+        let mut addresses = admin_endpoints(&args.endpoints)?;
         let config = args.config.as_ref().map(|path| read(path)).transpose()?;
         let is_offline = matches!(&args.what, Ask::Evidence(what) if what.is_offline());
         if let Some(config) = config.as_ref().filter(|_| addresses.is_empty() && !is_offline) {
@@ -149,6 +149,23 @@ impl Nodes {
         let failed: Vec<String> = failed.iter().map(ClientError::to_string).chain(differ).collect();
         members(shown, &failed, output)
     }
+}
+
+/// The admin endpoints that `--endpoints` names, each once: a node that is named twice must not count twice towards a majority.
+fn admin_endpoints(typed: &[String]) -> Result<Vec<String>, Failure> {
+    let usage = |message| Failure::new(Exit::Usage, message);
+    let mut found = Vec::new();
+    for endpoint in address::endpoints("--endpoints", typed).map_err(usage)? {
+        if endpoint.contains('/') {
+            return Err(usage(format!(
+                "--endpoints: `{endpoint}` is not an admin endpoint; write host:port, like 127.0.0.1:7201"
+            )));
+        }
+        if !found.contains(&endpoint) {
+            found.push(endpoint);
+        }
+    }
+    Ok(found)
 }
 
 /// What a node tells of its group.

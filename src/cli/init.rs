@@ -3,6 +3,7 @@
 //! It never overwrites: what is there may be the only copy of a key or of data.
 
 use super::exit::{Exit, Failure};
+use super::hosts;
 use super::output::{Output, columns};
 use crate::admin::Token;
 use crate::base::NodeId;
@@ -32,7 +33,7 @@ pub struct InitArgs {
     #[arg(long, value_name = "P", default_value_t = 7000)]
     pub base_port: u16,
     /// One host a node, in the order of their ids (repeatable or comma-separated); without it all nodes are on loopback
-    #[arg(long, value_name = "HOST", value_delimiter = ',')]
+    #[arg(long, value_name = "HOST", num_args = 1..)]
     pub hosts: Vec<String>,
     /// Which rules the group obeys: raft bears crashes, pbft bears f lying nodes of 3f+1
     #[arg(long, value_name = "NAME", default_value = "raft", value_parser = ["raft", "pbft"])]
@@ -100,13 +101,21 @@ pub struct NodeLayout {
 /// Runs the command.
 pub fn run(args: &InitArgs, output: Output) -> Result<(), Failure> {
     let layout = create(args)?;
-    output.print(|| layout.to_text(), || layout.to_json());
+    let warnings = hosts::warnings(&hosts::names(args, 1)?);
+    output.print(
+        || layout.to_text() + &warnings.iter().map(|text| format!("\nWarning: {text}.")).collect::<String>(),
+        || {
+            let mut json = layout.to_json();
+            json["warnings"] = json!(warnings);
+            json
+        },
+    );
     Ok(())
 }
 
 /// Writes a whole cluster. Fails before the first write when anything is in the way.
 pub fn create(args: &InitArgs) -> Result<Layout, Failure> {
-    let plan = Plan::new(args)?;
+    let plan = Plan::new(&InitArgs { hosts: hosts::names(args, 1)?, ..args.clone() })?;
     plan.refuse_to_overwrite()?;
     plan.write()
 }
@@ -210,11 +219,9 @@ impl Plan {
         if CLIENTS_MAX < args.clients {
             return usage(format!("--clients is {}, but a cluster has at most {CLIENTS_MAX}", args.clients));
         }
-        let Some(segment_bytes) = units::parse_size(&args.segment_bytes) else {
-            return usage(format!(
-                "--segment-bytes is {}, but it must be a size; write it like 64MiB",
-                args.segment_bytes
-            ));
+        let segment_bytes = match units::size(&args.segment_bytes) {
+            Ok(bytes) => bytes,
+            Err(why) => return usage(format!("--segment-bytes is {}, but {why}", args.segment_bytes)),
         };
         if args.faulty.is_some() && args.protocol != "pbft" {
             return usage(
@@ -537,7 +544,7 @@ mod tests {
             (InitArgs { faulty: Some(1), ..args(&dir, 4, &[]) }, "choose --protocol pbft"),
             (InitArgs { faulty: Some(2), protocol: "pbft".into(), ..args(&dir, 6, &[]) }, "bear at most 1"),
             (InitArgs { protocol: "pbft".into(), ..args(&dir, 3, &[]) }, "bears no node that lies"),
-            (InitArgs { segment_bytes: "big".into(), ..args(&dir, 3, &[]) }, "write it like 64MiB"),
+            (InitArgs { segment_bytes: "big".into(), ..args(&dir, 3, &[]) }, "write a size like"),
         ] {
             let error = create(&change).unwrap_err();
             assert!(error.message.contains(part), "{error}");

@@ -54,6 +54,13 @@ pub fn create(args: &InitArgs, of: &Path) -> Result<NodeLayout, Failure> {
             args.base_port
         )));
     }
+    let hosts = super::hosts::names(args, id)?;
+    if 1 < hosts.len() {
+        return Err(usage(format!(
+            "--hosts names {} hosts, but --join adds one node; name its host only",
+            hosts.len()
+        )));
+    }
     let far = group.cluster.members.iter().find(|member| !config::is_local(&member.peer));
     if let Some(member) = far.filter(|_| args.hosts.is_empty()) {
         return Err(usage(format!(
@@ -62,7 +69,7 @@ pub fn create(args: &InitArgs, of: &Path) -> Result<NodeLayout, Failure> {
         )));
     }
     let dir = std::path::absolute(&args.dir).map_err(|e| Failure::io(&args.dir, "make it absolute", &e))?;
-    let host = args.hosts.first().map_or("127.0.0.1", String::as_str).to_owned();
+    let host = hosts.first().map_or("127.0.0.1", String::as_str).to_owned();
     let node = NodeLayout::new(&dir, id, &InitArgs { hosts: vec![host; id.into()], ..args.clone() });
     let newcomer = Newcomer { group, node, dir, together: args.hosts.is_empty() };
     newcomer.write()

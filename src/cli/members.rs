@@ -11,7 +11,7 @@ use super::standing::Standing;
 use crate::admin::Token;
 use crate::admin::client::{Client, ClientError, PATIENCE};
 use crate::base::{GROUP_ONE, NodeId, NodeSet};
-use crate::config::{NativeClient, ProtocolKind, Resolved};
+use crate::config::{NativeClient, ProtocolKind, Resolved, text_file};
 use crate::crypto::{PublicKey, SigningKey, VerifyingKey};
 use crate::node::keys;
 use crate::node::members::{self, joining};
@@ -25,7 +25,6 @@ use serde_json::{Value, json};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
-use zeroize::Zeroizing;
 
 /// What to show or change of the members.
 #[derive(Subcommand, Debug)]
@@ -605,7 +604,7 @@ fn read_key(path: &Path) -> Result<SigningKey, Failure> {
         );
         return Err(Failure::new(Exit::Io, message));
     }
-    let text = Zeroizing::new(std::fs::read_to_string(path).map_err(io)?);
+    let text = text_file::read(path, text_file::SECRET_BYTES_MAX).map_err(io)?;
     SigningKey::parse(text.trim())
         .map_err(|error| Failure::new(Exit::Io, format!("the operator's key {}: {error}", path.display())))
 }

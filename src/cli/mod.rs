@@ -4,6 +4,7 @@
 
 pub mod bench;
 pub mod check;
+mod choices;
 pub mod client;
 pub mod cluster;
 pub mod completions;
@@ -12,6 +13,7 @@ pub mod ctl;
 pub mod demo;
 pub mod evidence;
 pub mod exit;
+mod hosts;
 pub mod init;
 pub mod inspect;
 pub mod join;
@@ -19,6 +21,7 @@ pub mod lineage;
 pub mod members;
 pub mod output;
 pub mod panic;
+mod preflight;
 pub mod proxy;
 pub mod scratch;
 pub mod settings;
@@ -33,7 +36,8 @@ pub use exit::{Exit, Failure};
 pub use output::Output;
 
 use crate::load::cli::{BenchArgs, LimitNodeArgs};
-use clap::{Parser, Subcommand};
+use clap::parser::ValueSource;
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 /// A thread-per-core io_uring replication node that stock Redis clients talk to
 #[derive(Parser, Debug)]
@@ -44,6 +48,9 @@ pub struct Cli {
     output: Output,
     #[command(subcommand)]
     command: Command,
+    /// Whether `init --nodes` was typed, which its default value hides.
+    #[arg(skip)]
+    has_nodes_flag: bool,
 }
 
 /// What to do.
@@ -90,7 +97,7 @@ enum Command {
 /// Parses the command line, does what it says, and ends the process.
 pub fn main() -> std::process::ExitCode {
     panic::install();
-    let cli = match Cli::try_parse() {
+    let cli = match Cli::from_words(std::env::args_os()) {
         Ok(cli) => cli,
         Err(error) if error.use_stderr() && wants_json(std::env::args_os()) => {
             let text = error.render().to_string();
@@ -114,10 +121,22 @@ pub fn main() -> std::process::ExitCode {
 }
 
 impl Cli {
+    fn from_words(words: impl IntoIterator<Item = std::ffi::OsString>) -> Result<Cli, clap::Error> {
+        let matches = choices::in_any_case(Cli::command()).try_get_matches_from(words)?;
+        let nodes = matches.subcommand_matches("init").and_then(|init| init.value_source("nodes"));
+        Ok(Cli {
+            has_nodes_flag: nodes == Some(ValueSource::CommandLine),
+            ..Cli::from_arg_matches(&matches)?
+        })
+    }
+
     fn run(&self) -> Result<(), Failure> {
         match &self.command {
             Command::Init(args) => match &args.join {
                 Some(of) => join::run(args, of, self.output),
+                None if self.has_nodes_flag => {
+                    hosts::check_count(args).and_then(|()| init::run(args, self.output))
+                }
                 None => init::run(args, self.output),
             },
             Command::Start(args) => start::run(args, self.output),
@@ -150,7 +169,7 @@ impl Cli {
 
 /// Whether a command line that cannot be parsed asks for JSON.
 fn wants_json(args: impl Iterator<Item = std::ffi::OsString>) -> bool {
-    let args: Vec<String> = args.map(|arg| arg.to_string_lossy().into_owned()).collect();
+    let args: Vec<String> = args.map(|arg| arg.to_string_lossy().to_lowercase()).collect();
     let apart = args.windows(2).any(|pair| (pair[0] == "-o" || pair[0] == "--output") && pair[1] == "json");
     apart || args.iter().any(|arg| ["-ojson", "-o=json", "--output=json"].contains(&arg.as_str()))
 }
@@ -167,11 +186,23 @@ fn report(output: Output, failure: &Failure) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use clap::CommandFactory;
 
     #[test]
     fn the_command_line_contradicts_itself_nowhere() {
         Cli::command().debug_assert();
+    }
+
+    #[test]
+    fn choices_are_taken_in_any_case_and_arrive_in_the_listed_spelling() {
+        let parse = |line: &str| Cli::from_words(line.split(' ').map(Into::into));
+        let cli = parse("quorate init --dir d --protocol PBFT -o JSON").unwrap();
+        assert_eq!(cli.output, Output::Json);
+        assert!(matches!(cli.command, Command::Init(args) if args.protocol == "pbft"));
+        let cli = parse("quorate bench --durability None --distribution Uniform").unwrap();
+        assert!(matches!(cli.command, Command::Bench(args) if args.durability == "none"));
+        assert!(
+            parse("quorate init --dir d --protocol paxos").unwrap_err().to_string().contains("raft, pbft")
+        );
     }
 
     #[test]

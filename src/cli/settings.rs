@@ -56,9 +56,10 @@ impl Settings {
     }
     /// Whether lines on standard error are to be JSON, as far as that can be told of settings that perhaps do not hold.
     pub fn logs_json(&self) -> bool {
-        let is_said = |layers: Layers| layers.settings.get("log_lines.format").map(|s| s.text == "json");
+        let is_json = |text: &str| text.trim().eq_ignore_ascii_case("json");
+        let is_said = |layers: Layers| layers.settings.get("log_lines.format").map(|s| is_json(&s.text));
         let said = self.layers().ok().and_then(is_said);
-        said.unwrap_or_else(|| self.over.log_format.as_deref() == Some("json"))
+        said.unwrap_or_else(|| self.over.log_format.as_deref().is_some_and(is_json))
     }
 }
 
@@ -90,7 +91,7 @@ impl Overrides {
                 let message = format!("flag --set: `{pair}` has no `=`; write --set raft.heartbeat=20ms");
                 return Err(Failure::new(super::Exit::Usage, message));
             };
-            layers.add_flag("--set", key.trim(), value.trim())?;
+            layers.add_flag("--set", &key.trim().to_lowercase(), value.trim())?;
         }
         Ok(())
     }

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     /// A file cannot be read.
-    #[error("{path}: cannot be read ({source}); name another file or mend its permissions", path = .path.display())]
+    #[error("cannot read {path}: {source}; {}", read_cure(.source), path = .path.display())]
     Read {
         /// Which.
         path: PathBuf,
@@ -46,6 +46,13 @@ pub enum ConfigError {
     },
 }
 
+fn read_cure(error: &std::io::Error) -> &'static str {
+    match error.kind() {
+        std::io::ErrorKind::InvalidData => "check that this is the right file, and save it as UTF-8",
+        _ => "check the path and the file's permissions",
+    }
+}
+
 /// A value outside its limits or of the wrong kind.
 #[derive(Debug, thiserror::Error)]
 #[error("{origin}: `{key}` is {value}, but {limit}; {cure}")]
@@ -64,5 +71,19 @@ pub struct BadValue {
 impl From<BadValue> for ConfigError {
     fn from(bad: BadValue) -> ConfigError {
         ConfigError::BadValue(Box::new(bad))
+    }
+}
+
+/// Why a typed value is refused. The caller adds the value and where it was typed.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("{cause}; {cure}")]
+pub(crate) struct Invalid {
+    pub cause: String,
+    pub cure: String,
+}
+
+impl Invalid {
+    pub fn new(cause: impl Into<String>, cure: impl Into<String>) -> Invalid {
+        Invalid { cause: cause.into(), cure: cure.into() }
     }
 }

@@ -6,6 +6,7 @@ use super::ConfigError;
 use super::error::BadValue;
 use super::knobs::{self, KNOBS, Knob};
 use super::origin::Origin;
+use super::text_file;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -51,7 +52,7 @@ const PREFIX: &str = "QUORATE_";
 impl Layers {
     /// Reads a file, the lowest layer above the defaults.
     pub fn from_file(path: &Path) -> Result<Layers, ConfigError> {
-        let text = std::fs::read_to_string(path)
+        let text = text_file::read(path, text_file::CONFIG_BYTES_MAX)
             .map_err(|source| ConfigError::Read { path: path.to_owned(), source })?;
         let mut layers = Layers::from_text(&text, path)?;
         // Directories are opened by absolute paths alone where io_uring does it, and nobody may depend on where a process was started.
@@ -178,8 +179,8 @@ impl Source<'_> {
                 origin: self.origin(value.span()),
                 key: array.into(),
                 value: format!("of type {}", value.get_ref().type_str()),
-                limit: "each is a table".into(),
-                cure: format!("write one [[{array}]] each"),
+                limit: "it must be an array of tables".into(),
+                cure: format!("write one [[{array}]] section per entry"),
             }
             .into()
         };
@@ -212,7 +213,7 @@ impl Source<'_> {
                 origin: self.origin(value.span()),
                 key: key.to_owned(),
                 value: format!("of type {}", other.type_str()),
-                limit: "a setting is a text, a decimal number, true or false".into(),
+                limit: "a setting must be a string, a decimal integer, true or false".into(),
                 cure: "write it like \"150ms\", 100 or true".into(),
             }
             .into()),

@@ -7,6 +7,7 @@
 //!
 //! Whoever runs with a [`Resolved`] never meets a missing or contradictory value.
 
+pub(crate) mod address;
 mod agreement;
 pub mod cluster;
 pub mod cores;
@@ -17,6 +18,7 @@ pub mod limits;
 mod origin;
 pub mod process;
 mod resolve;
+pub(crate) mod text_file;
 pub mod units;
 
 #[cfg(test)]

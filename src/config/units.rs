@@ -1,5 +1,6 @@
-//! Durations like `150ms` and sizes like `64MiB`, read and written.
+//! Durations like `150ms`, sizes like `64MiB`, integers and booleans, read as people type them.
 
+use super::error::Invalid;
 use std::time::Duration;
 
 const DURATIONS: [(&str, u64); 6] = [
@@ -10,24 +11,96 @@ const DURATIONS: [(&str, u64); 6] = [
     ("us", 1_000),
     ("ns", 1),
 ];
-const SIZES: [(&str, u64); 7] = [
-    ("GiB", 1 << 30),
-    ("MiB", 1 << 20),
-    ("KiB", 1 << 10),
-    ("GB", 1_000_000_000),
-    ("MB", 1_000_000),
-    ("kB", 1_000),
-    ("B", 1),
-];
+const SIZES: [(&str, u64); 4] = [("TiB", 1 << 40), ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
 
-/// Reads `150ms`, `1.5s`, `2min`. A bare number is refused (except 0): its unit would be a guess.
+/// Reads `150ms`, `1.5s`, `5m`, `1m30s`. A bare number is refused (except 0): its unit would be a guess.
 pub fn parse_duration(text: &str) -> Option<Duration> {
-    scaled(text, &DURATIONS, None).map(Duration::from_nanos)
+    duration(text).ok()
 }
 
-/// Reads `64MiB`, `1GB`, `4096` (bytes).
+/// Reads `64MiB`, `2Gi`, `1GB`, `512mb`, `4096` (bytes).
 pub fn parse_size(text: &str) -> Option<u64> {
-    scaled(text, &SIZES, Some(1))
+    size(text).ok()
+}
+
+/// [`parse_duration`] with the reason for a refusal.
+pub(crate) fn duration(text: &str) -> Result<Duration, Invalid> {
+    const FORM: &str = "write a duration like 150ms, 5s or 1m30s";
+    let (mut rest, mut nanos, mut previous) = (text.trim(), 0_u64, u64::MAX);
+    loop {
+        let (number, tail) = Number::take(rest, FORM)?;
+        let (unit, tail) = tail.split_at(tail.find(|c: char| !c.is_alphabetic()).unwrap_or(tail.len()));
+        let scale = match duration_scale(unit) {
+            Some(scale) if scale < previous => scale,
+            Some(_) => return Err(Invalid::new("its units are not in descending order", FORM)),
+            None if !unit.is_empty() => {
+                let cause = format!("`{unit}` is not a unit of time");
+                return Err(Invalid::new(cause, "use ns, us, ms, s, m, h or d"));
+            }
+            None if !tail.is_empty() => return Err(Invalid::new("it is not a duration", FORM)),
+            None if number.is_zero() => 1,
+            None => {
+                let cure = format!("add one, as in {0}ms or {0}s", number.text);
+                return Err(Invalid::new(format!("{} has no unit", number.text), cure));
+            }
+        };
+        let sum = number.times(scale).and_then(|part| nanos.checked_add(part));
+        nanos = sum.ok_or_else(|| Invalid::new("it is too long", FORM))?;
+        (rest, previous) = (tail.trim_start(), scale);
+        if rest.is_empty() {
+            return Ok(Duration::from_nanos(nanos));
+        }
+    }
+}
+
+/// [`parse_size`] with the reason for a refusal.
+pub(crate) fn size(text: &str) -> Result<u64, Invalid> {
+    const FORM: &str = "write a size like 4096, 64MiB or 1GB";
+    let (number, unit) = Number::take(text.trim(), FORM)?;
+    let lower = unit.to_ascii_lowercase();
+    let unknown = || {
+        let cure = "use B, KiB, MiB, GiB, TiB (powers of 1024) or kB, MB, GB, TB (powers of 1000)";
+        Invalid::new(format!("`{unit}` is not a unit of size"), cure)
+    };
+    let scale = if ["", "b", "byte", "bytes"].contains(&lower.as_str()) {
+        1
+    } else {
+        let place = ["k", "m", "g", "t"].iter().position(|p| lower.starts_with(p)).ok_or_else(unknown)?;
+        let (binary, decimal) = (1024_u64.pow(place as u32 + 1), 1000_u64.pow(place as u32 + 1));
+        match &lower[1..] {
+            "i" | "ib" => binary,
+            // The spelling of redis.conf keeps the meaning that it has there.
+            "b" if unit == lower => binary,
+            "b" if unit.ends_with('B') => decimal,
+            // `M` is 10^6 to Redis and Kubernetes but 2^20 to systemd and Docker. `Mb` may mean bits.
+            "" | "b" => {
+                let (text, prefix) = (number.text, unit[..1].to_ascii_uppercase());
+                let cure =
+                    format!("write {text}{prefix}iB (powers of 1024) or {text}{prefix}B (powers of 1000)");
+                return Err(Invalid::new(format!("the unit `{unit}` is ambiguous"), cure));
+            }
+            _ => return Err(unknown()),
+        }
+    };
+    number.times(scale).ok_or_else(|| Invalid::new("it is too large", FORM))
+}
+
+fn duration_scale(unit: &str) -> Option<u64> {
+    const SECOND: u64 = 1_000_000_000;
+    // Several tools read a capital `M` as months.
+    if unit == "M" {
+        return None;
+    }
+    Some(match unit.to_lowercase().as_str() {
+        "ns" | "nsec" | "nanosecond" | "nanoseconds" => 1,
+        "us" | "\u{b5}s" | "\u{3bc}s" | "usec" | "microsecond" | "microseconds" => 1_000,
+        "ms" | "msec" | "millisecond" | "milliseconds" => 1_000_000,
+        "s" | "sec" | "secs" | "second" | "seconds" => SECOND,
+        "m" | "min" | "mins" | "minute" | "minutes" => 60 * SECOND,
+        "h" | "hr" | "hrs" | "hour" | "hours" => 3_600 * SECOND,
+        "d" | "day" | "days" => 86_400 * SECOND,
+        _ => return None,
+    })
 }
 
 /// The shortest exact form.
@@ -40,29 +113,53 @@ pub fn show_duration(duration: Duration) -> String {
 
 /// The shortest exact form in binary units.
 pub fn show_size(bytes: u64) -> String {
-    let (unit, scale) = SIZES[..3].iter().find(|(_, s)| bytes.is_multiple_of(*s)).unwrap_or(&("B", 1));
+    let (unit, scale) = SIZES.iter().find(|(_, s)| bytes.is_multiple_of(*s)).unwrap_or(&("B", 1));
     if bytes == 0 { "0B".into() } else { format!("{}{unit}", bytes / scale) }
 }
 
-/// `number unit` in the smallest unit; at most nine digits after the point, so that the arithmetic is exact.
-fn scaled(text: &str, units: &[(&str, u64)], bare: Option<u64>) -> Option<u64> {
-    let text = text.trim();
-    let split = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
-    let (number, unit) = (&text[..split], text[split..].trim_start());
-    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-    if fraction.len() > 9 || (number.contains('.') && fraction.is_empty()) {
-        return None;
+/// A decimal number with at most nine digits after the point, so that the arithmetic is exact.
+struct Number<'a> {
+    text: &'a str,
+    whole: u64,
+    billionths: u64,
+}
+
+impl<'a> Number<'a> {
+    /// Splits the number off the start of `text`. `form` is the advice for a text that does not start with one.
+    fn take(text: &'a str, form: &str) -> Result<(Number<'a>, &'a str), Invalid> {
+        let refuse = |cause: &str| Invalid::new(cause, form);
+        let text = text.strip_prefix('+').unwrap_or(text);
+        let end = text.find(|c: char| !c.is_ascii_digit() && !"._,".contains(c)).unwrap_or(text.len());
+        let (number, rest) = text.split_at(end);
+        if !number.contains(|c: char| c.is_ascii_digit()) {
+            return Err(refuse(match text.chars().next() {
+                None => "it is empty",
+                Some('-') => "it is negative",
+                Some(_) => "a number is missing",
+            }));
+        }
+        if number.contains(',') {
+            let cure = "use a point for decimals, and no separator for thousands";
+            return Err(Invalid::new("a comma in a number is ambiguous", cure));
+        }
+        let digits = number.replace('_', "");
+        let (whole, fraction) = digits.split_once('.').unwrap_or((&digits, "0"));
+        if !(1..=9).contains(&fraction.len()) || fraction.contains('.') {
+            return Err(refuse("a decimal point must be followed by 1 to 9 digits"));
+        }
+        let whole = format!("0{whole}").parse().map_err(|_| refuse("it is too large"))?;
+        let billionths = format!("{fraction:0<9}").parse().expect("nine digits");
+        Ok((Number { text: number, whole, billionths }, rest.trim_start()))
     }
-    let whole: u64 = whole.parse().ok()?;
-    let zero = whole == 0 && fraction.bytes().all(|b| b == b'0');
-    let scale = match units.iter().find(|(name, _)| *name == unit) {
-        Some((_, scale)) => *scale,
-        None if unit.is_empty() => bare.or(zero.then_some(1))?,
-        None => return None,
-    };
-    let parts: u64 = if fraction.is_empty() { 0 } else { fraction.parse().ok()? };
-    let part = u128::from(parts) * u128::from(scale) / 10u128.pow(fraction.len() as u32);
-    whole.checked_mul(scale)?.checked_add(u64::try_from(part).ok()?)
+
+    fn is_zero(&self) -> bool {
+        self.whole == 0 && self.billionths == 0
+    }
+
+    fn times(&self, scale: u64) -> Option<u64> {
+        let part = u128::from(self.billionths) * u128::from(scale) / 1_000_000_000;
+        self.whole.checked_mul(scale)?.checked_add(u64::try_from(part).ok()?)
+    }
 }
 
 #[cfg(test)]
@@ -77,10 +174,17 @@ mod tests {
             ("2min", 120_000_000_000),
             ("0", 0),
             ("7us", 7_000),
+            ("7\u{b5}s", 7_000),
+            ("5m", 300_000_000_000),
+            ("1m30s", 90_000_000_000),
+            ("1h 0m 1.5s", 3_601_500_000_000),
+            (" 1 Hour\r", 3_600_000_000_000),
+            ("1d", 86_400_000_000_000),
+            (".5S", 500_000_000),
         ] {
             assert_eq!(parse_duration(text), Some(Duration::from_nanos(nanos)), "{text}");
         }
-        for bad in ["", "ms", "150", "-1s", "1.s", "1 hour", "1e3s", "99999999999999h"] {
+        for bad in ["", "ms", "150", "-1s", "1.s", "1 week", "1e3s", "99999999999999h"] {
             assert_eq!(parse_duration(bad), None, "{bad}");
         }
         for text in ["150ms", "2s", "1min", "0s", "1501us"] {
@@ -90,16 +194,48 @@ mod tests {
 
     #[test]
     fn sizes_are_read_exactly_and_written_back() {
-        for (text, bytes) in
-            [("64MiB", 64 << 20), ("4096", 4096), ("1 GB", 1_000_000_000), ("0.5KiB", 512), ("12B", 12)]
-        {
+        for (text, bytes) in [
+            ("64MiB", 64 << 20),
+            ("4096", 4096),
+            ("1 GB", 1_000_000_000),
+            ("0.5KiB", 512),
+            ("12B", 12),
+            ("2Gi", 2 << 30),
+            ("1TiB", 1 << 40),
+            ("64mib", 64 << 20),
+            ("512mb", 512 << 20),
+            ("512MB", 512_000_000),
+            ("1kB", 1_000),
+            ("2TB", 2_000_000_000_000),
+            ("1_024", 1024),
+        ] {
             assert_eq!(parse_size(text), Some(bytes), "{text}");
         }
-        for bad in ["", "MiB", "64mib", "1.2.3MB", "18446744073709551616"] {
+        for bad in ["", "MiB", "64\u{e9}", "1.2.3MB", "18446744073709551616"] {
             assert_eq!(parse_size(bad), None, "{bad}");
         }
-        for text in ["64MiB", "4KiB", "1GiB", "1000B", "0B"] {
+        for text in ["64MiB", "4KiB", "1GiB", "1TiB", "1000B", "0B"] {
             assert_eq!(show_size(parse_size(text).unwrap()), text);
+        }
+    }
+
+    #[test]
+    fn a_refusal_names_the_real_cause() {
+        for (refusal, part) in [
+            (duration("150").err(), "150 has no unit; add one, as in 150ms or 150s"),
+            (duration("1m30").err(), "30 has no unit"),
+            (duration("5M").err(), "`M` is not a unit of time"),
+            (duration("30s1m").err(), "descending order"),
+            (duration("1,5s").err(), "comma"),
+            (duration("-1s").err(), "negative"),
+            (duration("00:30").err(), "not a duration"),
+            (size("512M").err(), "`M` is ambiguous; write 512MiB (powers of 1024) or 512MB"),
+            (size("1Gb").err(), "`Gb` is ambiguous"),
+            (size("50%").err(), "`%` is not a unit of size"),
+            (size("99999999TiB").err(), "too large"),
+        ] {
+            let text = refusal.expect(part).to_string();
+            assert!(text.contains(part), "{text} lacks {part}");
         }
     }
 }

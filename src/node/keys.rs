@@ -4,7 +4,7 @@
 use super::{RunError, machine};
 use crate::admin::KeyMaker;
 use crate::base::NodeId;
-use crate::config::Resolved;
+use crate::config::{Resolved, text_file};
 use crate::crypto::{PublicKey, SecretKey, VerifyingKey};
 use crate::io::{Entropy, SystemEntropy};
 use crate::wire::roster::Roster;
@@ -54,7 +54,7 @@ fn next_file(own: &Path) -> PathBuf {
 
 /// Reads a private key. A file that holds none is [`ErrorKind::InvalidData`].
 pub fn read(path: &Path) -> io::Result<SecretKey> {
-    let text = Zeroizing::new(fs::read_to_string(path)?);
+    let text = text_file::read(path, text_file::SECRET_BYTES_MAX)?;
     SecretKey::parse(text.trim()).map_err(|error| io::Error::new(ErrorKind::InvalidData, error.to_string()))
 }
 

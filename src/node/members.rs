@@ -5,12 +5,15 @@ use super::boot::pbft_options;
 use super::sizes::Sizes;
 use crate::base::GROUP_ONE;
 use crate::base::hex::{from_hex, to_hex};
-use crate::config::{self, Resolved};
+use crate::config::{self, Resolved, text_file};
 use crate::protocol::pbft::Lineage;
 use crate::wire::members::{Member, Membership};
 use crate::wire::pbft::{Charter, Vote};
 use crate::wire::roster::Roll;
 use std::path::Path;
+
+/// Far above the longest certificate chain of the largest group.
+const CHARTER_FILE_BYTES_MAX: u64 = 64 << 20;
 
 /// The members with which the group began: epoch 0.
 pub fn genesis(config: &Resolved) -> Membership {
@@ -92,9 +95,9 @@ pub fn write(charters: &[Charter], path: &Path) -> std::io::Result<()> {
 /// Reads them, one at least, and the lineage that they make. What is signed must follow from the first members. What is not is what a
 /// newcomer begins with: whoever wrote it has it from more nodes than may lie.
 fn read(config: &Resolved, path: &Path) -> Result<(Vec<Charter>, Lineage), String> {
-    let text = std::fs::read_to_string(path).map_err(|error| error.to_string())?;
-    let read = |line: &str| Charter::decode(&from_hex(line.trim())?);
-    let charters: Option<Vec<Charter>> = text.lines().map(read).collect();
+    let text = text_file::read(path, CHARTER_FILE_BYTES_MAX).map_err(|error| error.to_string())?;
+    let read = |line: &str| Charter::decode(&from_hex(line)?);
+    let charters: Option<Vec<Charter>> = text.split_whitespace().map(read).collect();
     let charters = charters.filter(|charters| !charters.is_empty()).ok_or("it is no charter")?;
     let mut lineage = lineage(config);
     lineage.follow_all(charters.iter());

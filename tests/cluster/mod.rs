@@ -9,6 +9,7 @@ mod flood;
 mod full_disk;
 pub mod harness;
 mod identity;
+mod input;
 #[cfg(feature = "byzantine")]
 mod liars;
 mod limits;

@@ -1,0 +1,167 @@
+//! What `quorate config check` examines besides the settings: the files, addresses and kernel that `start` needs.
+//!
+//! It changes nothing and binds none of the node's ports, so it is safe beside a running node.
+
+use crate::admin::{Token, service};
+use crate::config::{ProtocolKind, Resolved};
+use crate::crypto::SecretKey;
+use crate::log::superblock::{self, SuperblockError};
+use crate::log::{self, Identity, LogError};
+use crate::node::keys::Secrets;
+use crate::node::{boot, members};
+use std::fs::{self, OpenOptions};
+use std::io::{self, ErrorKind};
+use std::net::{ToSocketAddrs, UdpSocket};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::path::Path;
+
+/// The outcome of all checks.
+#[derive(Debug, Default)]
+pub(super) struct Findings {
+    /// Each of these keeps the node from starting, or from working once it has.
+    pub problems: Vec<String>,
+    /// What could not be checked.
+    pub notes: Vec<String>,
+}
+
+pub(super) fn examine(config: &Resolved) -> Findings {
+    let mut notes = Vec::new();
+    let results = [
+        key(config, &mut notes),
+        Token::read(&config.admin.token_file).map(drop).map_err(|error| error.to_string()),
+        members::charters(config).map(drop).map_err(|error| error.to_string()),
+        data(config, &mut notes),
+        listener("client.listen", &config.client.listen),
+        listener("peer.listen", &config.peer.listen),
+        listener("admin.listen", &config.admin.listen),
+        service::look_ahead().map_err(|error| error.to_string()),
+    ];
+    Findings { problems: results.into_iter().filter_map(Result::err).collect(), notes }
+}
+
+fn key(config: &Resolved, notes: &mut Vec<String>) -> Result<(), String> {
+    let Secrets { own, next } = Secrets::read(config).map_err(|error| error.to_string())?;
+    let (id, file, listed) = (config.node.id, config.node.key_file.display(), config.own_member().key);
+    if own.public() == listed || next.as_ref().map(SecretKey::public) == Some(listed) {
+        return Ok(());
+    }
+    let cure = format!("set node.key_file to the key that `quorate init` wrote for node {id}");
+    if let Some(owner) = config.cluster.members.iter().find(|member| member.key == own.public()) {
+        return Err(format!("the key file {file} belongs to node {}, not to node {id}; {cure}", owner.id));
+    }
+    // A rotated key is listed in the replicated state only. Every rotation leaves a next key beside the node's own.
+    if config.group.protocol == ProtocolKind::Pbft && next.is_some() {
+        notes.push(format!(
+            "the key in {file} has been rotated, so it was not compared with the configuration"
+        ));
+        return Ok(());
+    }
+    Err(format!(
+        "the key file {file} has the public key {}, but the configuration lists {listed} for node {id}, so the other \
+         nodes would reject it; {cure}",
+        own.public()
+    ))
+}
+
+fn data(config: &Resolved, notes: &mut Vec<String>) -> Result<(), String> {
+    let (dir, identity) = (&config.node.dir, Identity { cluster: config.cluster.id.0, node: config.node.id });
+    let file = superblock::path(dir);
+    let bytes = fs::read(&file).map_err(|error| match error.kind() {
+        ErrorKind::NotFound => SuperblockError::Missing { file: file.clone() }.to_string(),
+        _ => no_access(&file, &error),
+    })?;
+    let found = superblock::judge(&file, &bytes, Some(identity)).map_err(|error| error.to_string())?;
+    if found.membership != [0; 32] && found.membership != config.membership().0 {
+        return Err(SuperblockError::Regrouped { file }.to_string());
+    }
+    let wal = log::directory(dir, 0);
+    can_write(&file).map_err(|error| no_access(&file, &error))?;
+    can_create_in(dir).map_err(|error| no_access(dir, &error))?;
+    can_use(&wal)?;
+    // A start creates these two if they are missing.
+    [boot::snapshots(dir), boot::evidence(dir)]
+        .iter()
+        .filter(|dir| dir.exists())
+        .try_for_each(|dir| can_use(dir))?;
+    if !found.established {
+        return Ok(());
+    }
+    if !is_listed_as_locked(&file) {
+        let error = match log::inspect::log(dir, identity, 0, &mut |_, _| (), &mut |_| ()) {
+            Ok(report) if found.generation < report.generation => {
+                LogError::Generation { log: report.generation, superblock: found.generation + 1 }
+            }
+            Ok(report) if 0 < report.segments => return Ok(()),
+            Ok(_) => LogError::Wiped { directory: wal },
+            Err(error) => error,
+        };
+        // A node in another container is not listed. The lock is tried only now, because holding it would make a start fail.
+        if !matches!(superblock::lock(dir), Err(SuperblockError::InUse { .. })) {
+            return Err(error.to_string());
+        }
+    }
+    notes.push("the node is running, so its log was not read".into());
+    Ok(())
+}
+
+/// Whether the kernel lists a lock on this file, such as `1: FLOCK ADVISORY WRITE 4711 08:01:393222 0 EOF`.
+fn is_listed_as_locked(file: &Path) -> bool {
+    let (Ok(locks), Ok(file)) = (fs::read_to_string("/proc/locks"), fs::metadata(file)) else { return false };
+    let name = format!(" {:02x}:{:02x}:{} ", libc::major(file.dev()), libc::minor(file.dev()), file.ino());
+    locks.lines().any(|line| line.contains("FLOCK") && line.contains(&name))
+}
+
+/// Whether this user may add files to a directory and write those that are in it.
+fn can_use(dir: &Path) -> Result<(), String> {
+    let entries =
+        can_create_in(dir).and_then(|()| fs::read_dir(dir)).map_err(|error| no_access(dir, &error))?;
+    for path in entries.flatten().map(|entry| entry.path()).filter(|path| path.is_file()) {
+        match can_write(&path) {
+            // A running node renames and removes files.
+            Err(error) if error.kind() != ErrorKind::NotFound => return Err(no_access(&path, &error)),
+            _ => (),
+        }
+    }
+    Ok(())
+}
+
+fn can_write(file: &Path) -> io::Result<()> {
+    OpenOptions::new().read(true).write(true).open(file).map(drop)
+}
+
+/// Asks for a file without a name, which leaves no trace. The kernel checks permissions first, so "unsupported" means allowed.
+fn can_create_in(dir: &Path) -> io::Result<()> {
+    match OpenOptions::new().write(true).custom_flags(libc::O_TMPFILE).open(dir) {
+        Err(error) if error.raw_os_error() != Some(libc::EOPNOTSUPP) => Err(error),
+        _ => Ok(()),
+    }
+}
+
+fn no_access(path: &Path, error: &io::Error) -> String {
+    format!(
+        "{}: {error}; it must exist, and the user that runs the node must be able to read and write it",
+        path.display()
+    )
+}
+
+fn listener(key: &str, address: &str) -> Result<(), String> {
+    if address.contains('/') {
+        let dir = Path::new(address).parent().unwrap_or(Path::new("/"));
+        return can_create_in(dir)
+            .map_err(|error| format!("{key} is {address}, in {}", no_access(dir, &error)));
+    }
+    let found = address.to_socket_addrs().map_err(|error| {
+        format!("{key} is {address}, which cannot be resolved ({error}); correct the name or set {key}")
+    })?;
+    // Any free UDP port shows whether the address is this machine's, and takes nothing from a node that starts meanwhile.
+    let is_local = |mut address: std::net::SocketAddr| {
+        address.set_port(0);
+        UdpSocket::bind(address).is_ok()
+    };
+    match found.into_iter().any(is_local) {
+        true => Ok(()),
+        false => Err(format!(
+            "{key} is {address}, which is not an address of this machine; run the check on the node's host, or set {key}"
+        )),
+    }
+}
