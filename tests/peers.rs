@@ -290,10 +290,10 @@ fn a_path_is_a_unix_socket() {
 fn a_node_that_does_not_fit_is_refused_and_both_sides_are_told_why() {
     type Change = fn(&mut Identity);
     let cases: [(Change, &str); 4] = [
-        (|identity| identity.cluster = ClusterId([7; 16]), "is of cluster 0707"),
+        (|identity| identity.cluster = ClusterId([7; 16]), "belongs to cluster 0707"),
         (|identity| identity.fingerprint = Fingerprint([7; 32]), "fingerprint 0707070707070707 at node 2"),
-        (|identity| identity.secret = secret(99), "node 2 proved a key with hash"),
-        (|identity| identity.node = NodeId(5), "expected a peer and met node 5"),
+        (|identity| identity.secret = secret(99), "node 2 presented a key with hash"),
+        (|identity| identity.node = NodeId(5), "expected a peer but reached node 5"),
     ];
     for (change, words) in cases {
         let addresses = addresses(2);
@@ -341,7 +341,7 @@ fn links_follow_the_members_and_their_keys_although_some_are_behind() {
             Node::following(nobody, &addresses, settings(&addresses[at]), Some((rosters[at].clone(), keys)))
         })
         .collect();
-    until(&mut nodes, |nodes| all_linked(&nodes[..2]) && nodes[2].was_refused("and met node 3"));
+    until(&mut nodes, |nodes| all_linked(&nodes[..2]) && nodes[2].was_refused("but reached node 3"));
     assert!(!nodes[0].is_linked(3) && !nodes[1].is_linked(3), "it is no member there");
     rosters[..2].iter().for_each(|roster| roster.put(second.clone()));
     until(&mut nodes, |nodes| all_linked(nodes));
@@ -351,7 +351,7 @@ fn links_follow_the_members_and_their_keys_although_some_are_behind() {
     until(&mut nodes, |nodes| !nodes[0].is_linked(2));
     until(&mut nodes, |nodes| all_linked(nodes));
     assert!(
-        nodes[0].was_refused("proved a key") && nodes[2].lost(2) == 1,
+        nodes[0].was_refused("presented a key") && nodes[2].lost(2) == 1,
         "the third is behind and notices nothing"
     );
     rosters[1].put(third.clone());
@@ -455,7 +455,7 @@ fn a_stranger_who_dawdles_is_hung_up_on() {
     let mut nodes = vec![Node::start(identity(1, 1), &addresses, hasty)];
     let mut stream = TcpStream::connect(&addresses[0]).expect("it listens");
     stream.write_all(b"QRH1").expect("it listens");
-    until(&mut nodes, |nodes| nodes[0].was_refused("it took too long"));
+    until(&mut nodes, |nodes| nodes[0].was_refused("timed out"));
     stream.set_nonblocking(true).expect("a socket");
     let mut byte = [0];
     until(
@@ -680,7 +680,7 @@ fn a_peer_that_falls_silent_is_given_up() {
     // The second keeps its links alive every 500 ms only, which is silence to the first.
     until(&mut nodes, |nodes| {
         nodes[0].told.iter().any(
-            |event| matches!(event, LinkEvent::Down { why, .. } if why.contains("nothing was heard for 50ms")),
+            |event| matches!(event, LinkEvent::Down { why, .. } if why.contains("received nothing for 50ms")),
         )
     });
     assert!(1 <= nodes[0].rx.counters().ended);

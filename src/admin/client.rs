@@ -33,7 +33,9 @@ pub struct Reply {
 #[derive(thiserror::Error, Debug)]
 pub enum ClientError {
     /// Nobody answers there.
-    #[error("no connection to {address}: {error}; is the node up, and is this its [admin] listen address?")]
+    #[error(
+        "no connection to {address}: {error}; is the node up, and is this its admin endpoint (admin.listen)?"
+    )]
     Connect {
         /// Where.
         address: String,
@@ -50,7 +52,7 @@ pub enum ClientError {
     },
     /// The answer to a request that changes something did not come.
     #[error(
-        "{address} was asked and did not answer: {error}; it may have been done, ask where the nodes stand"
+        "{address} did not answer the request: {error}; it may have taken effect, so check `quorate ctl status`"
     )]
     Unknown {
         /// Where.
@@ -59,7 +61,9 @@ pub enum ClientError {
         error: io::Error,
     },
     /// Something else listens there.
-    #[error("{address} does not speak like a Quorate node: {why}")]
+    #[error(
+        "{address} is not a Quorate admin endpoint: {why}; use the node's admin.listen address, not its client or peer port"
+    )]
     Foreign {
         /// Where.
         address: String,
@@ -146,7 +150,7 @@ impl Client {
 
     fn connect(&self, until: Instant) -> Result<Timed, ClientError> {
         let failed = |error| ClientError::Connect { address: self.address.clone(), error };
-        let mut last = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
+        let mut last = io::Error::new(io::ErrorKind::NotFound, "the host name resolves to no address");
         for address in self.address.to_socket_addrs().map_err(failed)? {
             match left(until).and_then(|left| TcpStream::connect_timeout(&address, left)) {
                 Ok(stream) => return Ok(Timed { stream, until }),
@@ -193,24 +197,27 @@ fn left(until: Instant) -> io::Result<Duration> {
 /// Reads a whole response. The length it tells must be the length it has: a shorter one was cut.
 fn read_reply(bytes: &[u8]) -> Result<Reply, String> {
     if RESPONSE_BYTES_MAX < bytes.len() as u64 {
-        return Err(format!("its answer is longer than {RESPONSE_BYTES_MAX} bytes"));
+        return Err(format!("its reply is longer than {RESPONSE_BYTES_MAX} bytes"));
     }
-    let end = bytes.windows(4).position(|four| four == b"\r\n\r\n").ok_or("its answer has no end of head")?;
-    let head = std::str::from_utf8(&bytes[..end]).map_err(|_| "its head is no text")?;
-    let body = std::str::from_utf8(&bytes[end + 4..]).map_err(|_| "its body is no text")?;
+    let end = bytes
+        .windows(4)
+        .position(|four| four == b"\r\n\r\n")
+        .ok_or("its reply has no complete HTTP header")?;
+    let head = std::str::from_utf8(&bytes[..end]).map_err(|_| "its reply header is not UTF-8")?;
+    let body = std::str::from_utf8(&bytes[end + 4..]).map_err(|_| "its reply body is not UTF-8")?;
     let mut lines = head.split("\r\n");
     let first = lines.next().unwrap_or_default();
     let status =
         first.strip_prefix("HTTP/1.1 ").and_then(|rest| rest.get(..3)).and_then(|code| code.parse().ok());
-    let status = status.ok_or_else(|| format!("its answer begins with {first:?}"))?;
+    let status = status.ok_or_else(|| format!("its reply begins with {first:?}"))?;
     let length = lines.find_map(|line| {
         let (name, value) = line.split_once(':')?;
         name.eq_ignore_ascii_case("content-length").then(|| value.trim().parse::<usize>().ok())?
     });
     match length {
         Some(length) if length == body.len() => Ok(Reply { status, body: body.to_string() }),
-        Some(length) => Err(format!("its answer has {} bytes of {length}", body.len())),
-        None => Err("its answer tells no length".to_string()),
+        Some(length) => Err(format!("its reply body has {} bytes instead of {length}", body.len())),
+        None => Err("its reply has no Content-Length".to_string()),
     }
 }
 

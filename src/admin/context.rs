@@ -38,7 +38,7 @@ impl Context {
         self.probe.ask(ask, give);
         match glommio::timer::timeout(self.probe_wait, async move { Ok(take.await) }).await {
             Ok(Some(answer)) => answer,
-            Ok(None) => Err("the data plane takes no questions now".to_string()),
+            Ok(None) => Err("the data plane is not accepting requests".to_string()),
             Err(_) => Err(format!("no answer within {} ms", self.probe_wait.as_millis())),
         }
     }

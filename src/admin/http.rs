@@ -58,22 +58,22 @@ impl Request {
 #[derive(thiserror::Error, Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Malformed {
     /// Not HTTP.
-    #[error("not a request: {0}")]
+    #[error("malformed request: {0}")]
     Syntax(&'static str),
     /// The head does not end in time.
-    #[error("the head is longer than {HEAD_BYTES_MAX} bytes or {FIELDS_MAX} fields")]
+    #[error("the header is longer than {HEAD_BYTES_MAX} bytes or {FIELDS_MAX} fields")]
     HeadTooLarge,
     /// The body is too long.
     #[error("the body is longer than {BODY_BYTES_MAX} bytes")]
     BodyTooLarge,
     /// A method that is not ours.
-    #[error("only GET, HEAD and POST are served")]
+    #[error("only GET, HEAD and POST are supported")]
     Method,
     /// A body whose length is not told beforehand.
-    #[error("transfer codings are not served, send Content-Length")]
+    #[error("Transfer-Encoding is not supported; send Content-Length")]
     TransferCoding,
     /// Another version.
-    #[error("only HTTP/1.0 and HTTP/1.1 are served")]
+    #[error("only HTTP/1.0 and HTTP/1.1 are supported")]
     Version,
 }
 
@@ -106,7 +106,7 @@ pub fn parse(bytes: &[u8]) -> Result<Option<(Request, usize)>, Malformed> {
     let (method, path, query, minor) = request_line(first)?;
     let fields = Fields::read(lines)?;
     if minor == 1 && fields.hosts != 1 || 1 < fields.hosts {
-        return Err(Malformed::Syntax("there must be one Host field"));
+        return Err(Malformed::Syntax("exactly one Host header is required"));
     }
     let keep_alive = if minor == 1 { !fields.close } else { fields.keep_alive && !fields.close };
     let body_bytes = fields.length.unwrap_or(0);
@@ -124,7 +124,7 @@ fn early(bytes: &[u8]) -> Result<(), Malformed> {
         Some((method, b' ')) if !method.is_empty() && method.len() <= METHOD_BYTES_MAX => {
             Err(Malformed::Method)
         }
-        _ => Err(Malformed::Syntax("the first line names no method")),
+        _ => Err(Malformed::Syntax("the request line has no valid method")),
     }
 }
 
@@ -154,16 +154,16 @@ fn request_line(line: &[u8]) -> Result<(Method, String, String, u8), Malformed> 
     let (Some(method), Some(target), Some(version), None) =
         (words.next(), words.next(), words.next(), words.next())
     else {
-        return Err(Malformed::Syntax("the first line is not: method, target, version"));
+        return Err(Malformed::Syntax("the request line must be: method, target, version"));
     };
     if method.is_empty() || !method.iter().all(|byte| is_token(*byte)) {
-        return Err(Malformed::Syntax("the first line names no method"));
+        return Err(Malformed::Syntax("the request line has no valid method"));
     }
     let minor = match version {
         b"HTTP/1.1" => 1,
         b"HTTP/1.0" => 0,
         other if other.starts_with(b"HTTP/") => return Err(Malformed::Version),
-        _ => return Err(Malformed::Syntax("the first line ends in no version")),
+        _ => return Err(Malformed::Syntax("the request line has no HTTP version")),
     };
     let method = match method {
         b"GET" => Method::Get,
@@ -199,12 +199,12 @@ impl Fields {
             let colon = line.iter().position(|byte| *byte == b':');
             let Some(colon) = colon.filter(|at| 0 < *at && line[..*at].iter().all(|byte| is_token(*byte)))
             else {
-                return Err(Malformed::Syntax("a field has no name"));
+                return Err(Malformed::Syntax("a header has no valid name"));
             };
             let value = line[colon + 1..].trim_ascii();
             // Bytes from 0x80 on are allowed and have no meaning (RFC 9110, 5.5); control characters are not.
             if !value.iter().all(|byte| *byte == b'\t' || (b' '..0x7f).contains(byte) || 0x80 <= *byte) {
-                return Err(Malformed::Syntax("a field holds a control character"));
+                return Err(Malformed::Syntax("a header contains a control character"));
             }
             fields.take(&line[..colon].to_ascii_lowercase(), value)?;
         }
@@ -217,7 +217,7 @@ impl Fields {
             b"content-length" => {
                 let length = length(value)?;
                 if self.length.replace(length).is_some() {
-                    return Err(Malformed::Syntax("there are two Content-Length fields"));
+                    return Err(Malformed::Syntax("duplicate Content-Length header"));
                 }
             }
             b"transfer-encoding" => return Err(Malformed::TransferCoding),
@@ -230,7 +230,7 @@ impl Fields {
             }
             b"authorization" => {
                 if self.bearer.is_some() {
-                    return Err(Malformed::Syntax("there are two Authorization fields"));
+                    return Err(Malformed::Syntax("duplicate Authorization header"));
                 }
                 self.bearer = bearer(value);
             }
@@ -242,7 +242,7 @@ impl Fields {
 
 fn length(value: &[u8]) -> Result<usize, Malformed> {
     if value.is_empty() || !value.iter().all(u8::is_ascii_digit) {
-        return Err(Malformed::Syntax("Content-Length is no number"));
+        return Err(Malformed::Syntax("Content-Length is not a number"));
     }
     let length = std::str::from_utf8(value).ok().and_then(|text| text.parse::<usize>().ok());
     // All digits, so what cannot be read is too large for a number, and so for us.

@@ -51,7 +51,7 @@ pub(super) async fn amend(context: &Context, request: &Request) -> Response {
     let Some(batch) = Signed::decode(&request.body) else {
         return Response::json(
             400,
-            &json!({ "error": "the body is no amendment as `quorate ctl members` makes them" }),
+            &json!({ "error": "the body is not a valid reconfiguration request; use `quorate ctl members`" }),
         );
     };
     match context.ask(Ask::Amend { batch }).await {

@@ -13,17 +13,17 @@ use serde_json::{Value, json};
 use std::fmt::Write;
 
 const INDEX: &str = "\
-GET  /metrics               Prometheus text
-GET  /metrics.json          the same with quantiles
-GET  /livez                 do the event loops turn
-GET  /readyz                can clients be served (?verbose: each check)
-GET  /statusz               where this node stands
-GET  /evidence              proof that replicas lie, whole
-GET  /members               who is in the group, and since which slot
-GET  /charters              how the members came about, signed
-POST /leader/transfer?to=N  hand leadership over (bearer token)
-POST /members               an operator's amendment (bearer token)
-POST /keys/next             make this node's next keys (bearer token)
+GET  /metrics               metrics in Prometheus text format
+GET  /metrics.json          metrics as JSON, with quantiles
+GET  /livez                 liveness: the event loops are running
+GET  /readyz                readiness: clients can be served (?verbose lists each check)
+GET  /statusz               this node's status
+GET  /evidence              evidence of Byzantine behaviour
+GET  /members               current membership and its first slot
+GET  /charters              epoch certificate chain
+POST /leader/transfer?to=N  transfer leadership (bearer token)
+POST /members               submit a reconfiguration request (bearer token)
+POST /keys/next             generate this node's next keys (bearer token)
 ";
 
 /// Answers a request.
@@ -49,7 +49,7 @@ pub async fn answer(context: &Context, request: &Request) -> Response {
             | "/charters",
             true,
         ) => Response::text(405, "use GET\n"),
-        _ => Response::text(404, format!("there is no such path; these are:\n{INDEX}")),
+        _ => Response::text(404, format!("no such path; the paths are:\n{INDEX}")),
     }
 }
 
@@ -84,7 +84,8 @@ fn live(status: &Status) -> Response {
     }
     let mut body = String::new();
     for (core, still) in stalled {
-        let _ = writeln!(body, "core {core} has not turned for {:.1} s", still.as_secs_f64());
+        let _ =
+            writeln!(body, "the event loop of core {core} has been stalled for {:.1} s", still.as_secs_f64());
     }
     Response::text(503, body)
 }
@@ -116,7 +117,7 @@ type Check = (&'static str, Result<String, String>);
 fn leader_known(facts: &Facts) -> Check {
     let outcome = match facts.leader {
         Some(leader) => Ok(format!("node {leader} leads {}", facts.reign())),
-        None if facts.role.is_empty() => Err("the log is being read back".to_string()),
+        None if facts.role.is_empty() => Err("recovering the log".to_string()),
         None => Err(format!("no leader is known in {}", facts.reign())),
     };
     ("leader", outcome)
@@ -150,7 +151,7 @@ fn evidence(status: &Status) -> Value {
 
 fn allowed(context: &Context, request: &Request) -> Result<(), Response> {
     let Some(token) = &context.token else {
-        return Err(Response::text(401, "this node has no admin token, so nothing can be changed here\n"));
+        return Err(Response::text(401, "this node has no admin token, so it accepts no changes\n"));
     };
     match &request.bearer {
         Some(shown) if token.matches(shown) => Ok(()),
@@ -165,7 +166,7 @@ async fn transfer(context: &Context, request: &Request) -> Response {
     let to = match request.parameter("to").map(str::parse::<u8>) {
         None => None,
         Some(Ok(node)) if 0 < node => Some(NodeId(node)),
-        Some(_) => return Response::text(400, "`to` is the number of a node\n"),
+        Some(_) => return Response::text(400, "`to` must be a node id\n"),
     };
     match context.ask(Ask::TransferLeader { to }).await {
         Ok(fact) => Response::json(202, &json!({ "outcome": fact })),

@@ -49,13 +49,18 @@ pub struct Counts {
 impl Metered for Counts {
     fn report(&self, to: &mut dyn Report) {
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-        to.counter("quorate_admin_requests_total", "Requests answered.", &[], read(&self.requests));
-        let help = "Connections closed because of bytes that were no request.";
+        to.counter(
+            "quorate_admin_requests_total",
+            "Admin HTTP requests answered.",
+            &[],
+            read(&self.requests),
+        );
+        let help = "Admin connections closed because of a malformed request.";
         to.counter("quorate_admin_malformed_total", help, &[], read(&self.malformed));
-        let help = "Connections turned away over the limit.";
+        let help = "Admin connections rejected at the connection limit.";
         to.counter("quorate_admin_turned_away_total", help, &[], read(&self.turned_away));
         let open = read(&self.connections) as f64;
-        to.gauge("quorate_admin_connections", "Connections of the service plane.", &[], open);
+        to.gauge("quorate_admin_connections", "Open admin connections.", &[], open);
     }
 }
 
@@ -79,7 +84,7 @@ pub async fn serve(listener: TcpListener, context: Rc<Context>, counts: Arc<Coun
         if limits.connections_max <= open.get() {
             counts.turned_away.fetch_add(1, Ordering::Relaxed);
             // The answer fits the socket's buffer; one that does not take it at once gets none.
-            let body = format!("{} connections are open, the limit\n", limits.connections_max);
+            let body = format!("too many connections; the limit is {}\n", limits.connections_max);
             let refusal = Response::text(503, body).to_bytes(false, true);
             glommio::spawn_local(async move {
                 let mut stream = stream;

@@ -35,11 +35,11 @@ pub struct ServiceOptions {
     pub limits: Limits,
 }
 
-/// Why the service plane does not start.
+/// Why cannot start the admin endpoint.
 #[derive(thiserror::Error, Debug)]
 pub enum ServiceError {
     /// Another process has the address, or the machine does not.
-    #[error("the admin address {address}: {error}; set another one as [admin] listen")]
+    #[error("cannot listen on the admin address {address}: {error}; change admin.listen")]
     Bind {
         /// The address.
         address: SocketAddr,
@@ -48,7 +48,7 @@ pub enum ServiceError {
     },
     /// Too little memory may be locked.
     #[error(
-        "the service plane needs a memlock limit of {needed} bytes, it is {limit}; raise it: `ulimit -l {}`, \
+        "the admin endpoint needs a memlock limit of {needed} bytes, but it is {limit}; raise it: `ulimit -l {}`, \
          LimitMEMLOCK= in the systemd unit, or --ulimit memlock= of the container", needed.div_ceil(1024)
     )]
     Memlock {
@@ -59,7 +59,7 @@ pub enum ServiceError {
     },
     /// What may be locked is used up.
     #[error(
-        "the service plane may lock no more memory: all processes of this user together have used up {limit} bytes; \
+        "the admin endpoint cannot lock memory: this user's processes have used up the memlock limit of {limit} bytes; \
          raise the limit (`ulimit -l`, LimitMEMLOCK=) or run fewer nodes as one user"
     )]
     Locked {
@@ -70,7 +70,7 @@ pub enum ServiceError {
     #[error(transparent)]
     Uring(#[from] DriverError),
     /// Something else.
-    #[error("the service plane does not start: {0}")]
+    #[error("cannot start the admin endpoint: {0}")]
     Other(String),
 }
 
@@ -149,7 +149,7 @@ impl Service {
         match listening.recv() {
             Ok(Ok(address)) => Ok(Service { address, stop, thread }),
             Ok(Err(error)) => Err(error),
-            Err(_) => Err(ServiceError::Other("its thread has died".to_string())),
+            Err(_) => Err(ServiceError::Other("its thread exited".to_string())),
         }
     }
 
@@ -238,7 +238,7 @@ struct EventCounts(EventSink);
 
 impl Metered for EventCounts {
     fn report(&self, to: &mut dyn Report) {
-        let help = "Events that were not written because too many waited.";
+        let help = "Log events dropped because the queue was full.";
         to.counter("quorate_events_dropped_total", help, &[], self.0.dropped());
     }
 }

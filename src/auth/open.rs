@@ -191,13 +191,18 @@ impl Agent for Open {
 impl Metered for Open {
     fn report(&self, to: &mut dyn Report) {
         let Counters { frames, bytes, messages, signatures, forged, disordered, malformed } = self.counters;
-        to.counter("quorate_peer_frames_opened_total", "Frames of peers that were authentic.", &[], frames);
-        to.counter("quorate_peer_received_bytes_total", "Bytes of opened frames.", &[], bytes);
+        to.counter(
+            "quorate_peer_frames_opened_total",
+            "Frames from peers that passed authentication.",
+            &[],
+            frames,
+        );
+        to.counter("quorate_peer_received_bytes_total", "Bytes of authenticated frames.", &[], bytes);
         to.counter("quorate_peer_messages_opened_total", "Messages handed to the replica.", &[], messages);
-        let help = "Signatures that were checked before the replica saw them, by a core of their own.";
+        let help = "Signatures verified on a separate core before they reached the replica.";
         to.counter("quorate_signatures_checked_ahead_total", help, &[], signatures);
         for (why, count) in [("tag", forged), ("counter", disordered), ("malformed", malformed)] {
-            let help = "Frames that ended their link.";
+            let help = "Invalid frames that closed their link.";
             to.counter("quorate_peer_frames_refused_total", help, &[("why", why)], count);
         }
     }

@@ -263,11 +263,12 @@ impl Agent for Seal {
 impl Metered for Seal {
     fn report(&self, to: &mut dyn Report) {
         let Counters { frames, bytes, messages, unlinked, overflowed, too_large } = self.counters;
-        to.counter("quorate_peer_frames_sealed_total", "Frames made for peers.", &[], frames);
-        to.counter("quorate_peer_sealed_bytes_total", "Bytes of frames made for peers.", &[], bytes);
-        to.counter("quorate_peer_messages_sealed_total", "Messages made into frames.", &[], messages);
+        to.counter("quorate_peer_frames_sealed_total", "Frames encoded for peers.", &[], frames);
+        to.counter("quorate_peer_sealed_bytes_total", "Bytes of frames encoded for peers.", &[], bytes);
+        to.counter("quorate_peer_messages_sealed_total", "Messages encoded into frames.", &[], messages);
         for (why, count) in [("no_link", unlinked), ("queue_full", overflowed), ("too_large", too_large)] {
-            let help = "Messages for peers that were dropped; the core repeats what still matters.";
+            let help =
+                "Messages for peers that were dropped; the protocol resends those that are still needed.";
             to.counter("quorate_peer_messages_dropped_total", help, &[("why", why)], count);
         }
         for peer in &self.peers {

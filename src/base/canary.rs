@@ -48,7 +48,7 @@ canaries! {
     VoteReplyAnyTerm = "vote-reply-any-term", "hazard R5; Xraft#33";
     /// A node raises its term without asking first whether it could win.
     NoPreVote = "no-pre-vote", "hazard R26; Raft thesis 9.6";
-    /// A leader that no majority hears goes on as one.
+    /// A leader that has lost its majority does not step down.
     NoCheckQuorum = "no-check-quorum", "hazard R26; Raft thesis 6.2";
 
     // Raft: the log.
@@ -64,7 +64,7 @@ canaries! {
     CommitScanStops = "commit-scan-stops", "hazard R14; RaftOS#30";
     /// The commit index is set to what a late message says, though it is lower.
     CommitFalls = "commit-falls", "hazard R7; PySyncObj#166";
-    /// A follower commits what its leader has not vouched for.
+    /// A follower commits entries that it has not matched against the leader's log.
     CommitUnverified = "commit-unverified", "hazard R11; WRaft#118";
     /// A late acknowledgement lowers what a leader knows of a follower.
     MatchFalls = "match-falls", "hazard R8; RaftOS#25, PySyncObj#167";
@@ -78,17 +78,17 @@ canaries! {
     ConflictCutsCommitted = "conflict-cuts-committed", "Raft thesis 3.5, figure 3.2";
     /// Writes of entries that were cut count for those that replaced them.
     CutKeepsWrites = "cut-keeps-writes", "Raft thesis 3.8, 10.2.1";
-    /// What was on its way before a reconnection does not count towards the window.
+    /// Appends in flight before a reconnection do not count towards the window.
     WindowOverrun = "window-overrun", "Raft thesis 10.2.1";
 
     // Raft: snapshots.
-    /// A heartbeat, which asks nothing of a follower's log, vouches for the whole of it.
+    /// A heartbeat counts as confirming the follower's whole log.
     HeartbeatVouches = "heartbeat-vouches", "hazard R12; WRaft#118";
-    /// A log that does not fit the snapshot which a life began with is added to all the same.
+    /// After a restart, a log that conflicts with the snapshot is appended to instead of reset.
     ResetUnpaid = "reset-unpaid", "Raft thesis 5, figure 5.3";
     /// A snapshot takes its last entry's term for the present one.
     TermFromSnapshot = "term-from-snapshot", "hazard R13; WRaft#118";
-    /// A follower that needs what has left the log is sent entries all the same.
+    /// A follower that needs compacted entries is sent entries instead of a snapshot.
     CompactionForgetsFollower = "compaction-forgets-follower", "hazard R29; etcd#18055";
     /// The log that follows a snapshot is cut while a follower takes that snapshot.
     FloorForgetsShipped = "floor-forgets-shipped", "Raft thesis 5.1.3; etcd, snapshot catch-up entries";
@@ -116,7 +116,7 @@ canaries! {
     UnorderedBucket = "unordered-bucket", "hazard R32; Tendermint, differing app hashes";
     /// A snapshot knows nothing of the batches that took effect.
     SnapshotWithoutSessions = "snapshot-without-sessions", "hazard R27; Raft thesis 6.3";
-    /// A state that came as a snapshot knows no last replies: a client that asks again is told nothing.
+    /// An installed snapshot lacks the cached replies, so a client that retries gets no answer.
     LastRepliesForgotten = "last-replies-forgotten", "hazard B15; Berger, Reiser and Bessani, SRDS 2021";
     /// A snapshot holds effects of entries above its slot.
     SaveAfterChange = "save-after-change", "hazard R28; etcd#13766";
@@ -130,13 +130,13 @@ canaries! {
     WriteErrorIgnored = "write-error-ignored", "hazard R31; Rebello et al., ATC 2020 (fsync failures)";
     /// A batch that was not wholly written is recovered.
     TornTailValid = "torn-tail-valid", "Pillai et al., OSDI 2014";
-    /// Damage in what was durable passes for an end that was never wholly written, and is cut.
+    /// Corruption of durable data is mistaken for a torn tail and truncated.
     DamageCutAsTorn = "damage-cut-as-torn", "hazard R30; Alagappan et al., FAST 2018 (PAR)";
-    /// A read of a file that brings fewer bytes than asked is taken for one that has come to the end of the file.
+    /// A short read is mistaken for the end of the file.
     ShortReadIsTheEnd = "short-read-is-the-end", "read(2): a smaller number is no error";
 
     // Between nodes.
-    /// A frame that was recorded is let in again.
+    /// A replayed frame is accepted.
     FrameReplayed = "frame-replayed", "Aublin et al., EuroSys 2013; RFC 4303, 3.4.3";
 
     // PBFT.
@@ -152,81 +152,81 @@ canaries! {
     PrimaryPreparesToo = "pbft-primary-prepares-too", "TOCS 2002, 4.3";
     /// A pre-prepare that has not waited for the primary's disk counts as its prepare.
     EarlyIsPrepare = "pbft-early-is-prepare", "TOCS 2002, 4.5.1: who is counted for a value has it in Q";
-    /// A primary that may have forgotten early pre-prepares goes on in its view.
+    /// A primary that may have lost early pre-prepares continues in its view.
     EarlyGoesOn = "pbft-early-goes-on", "TOCS 2002, 4.3: one request a view and number";
     /// B5: a view-change leaves out what prepared.
     OmitPrepared = "pbft-omit-prepared", "TOCS 2002, 4.5.1";
-    /// B6: a new-view is believed without a look at its view-changes.
+    /// B6: a new-view is accepted without checking its view-changes.
     NewViewUnchecked = "pbft-new-view-unchecked", "TOCS 2002, 4.5.2";
     /// B7: of two prepared values the one of the older view is chosen.
     OlderPreparedWins = "pbft-older-prepared-wins", "TOCS 2002, figure 4, condition A1";
-    /// A claim that something prepared is believed without others that accepted it.
+    /// A claim that a value prepared is accepted without support from other replicas.
     FabricatedPrepared = "pbft-fabricated-prepared", "TOCS 2002, figure 4, condition A2";
     /// B9: slots beyond the water marks are kept.
     NoWaterMarks = "pbft-no-water-marks", "TOCS 2002, 4.2";
-    /// B10: f + 1 equal words make a checkpoint stable.
+    /// B10: f + 1 matching votes make a checkpoint stable.
     WeakCheckpoint = "pbft-weak-checkpoint", "TOCS 2002, 4.3";
-    /// B10: a quorum's words make a checkpoint stable though they are of different states.
-    UnequalCheckpoint = "pbft-unequal-checkpoint", "TOCS 2002, 4.3: a quorum of words with the same digest";
-    /// B10: the own state is stable as soon as it is there, and what led to it forgotten.
+    /// B10: a quorum of votes for different states makes a checkpoint stable.
+    UnequalCheckpoint = "pbft-unequal-checkpoint", "TOCS 2002, 4.3: a quorum of votes with the same digest";
+    /// B10: a local checkpoint counts as stable at once, and the log before it is discarded.
     CollectUnstable = "pbft-collect-unstable", "TOCS 2002, 4.3";
     /// B8: a new view leaves the slots empty at which nothing prepared.
     HolesStayEmpty = "pbft-holes-stay-empty", "TOCS 2002, 4.4";
-    /// B11: a primary assigns slots to what no other replica can believe.
+    /// B11: a primary assigns slots to requests that no other replica can authenticate.
     ProposeUnchecked = "pbft-propose-unchecked", "Aardvark, NSDI 2009, 3: the big-MAC attack";
-    /// B18: words of views to come are kept until they begin.
+    /// B18: messages for future views are kept until they begin.
     KeepFutureViews = "pbft-keep-future-views", "Castro and Liskov 1999, 4.4; hazard B18";
-    /// B14: the watch over the primary begins anew with each request that is heard.
+    /// B14: every incoming request restarts the view-change timer.
     AnyProgressResetsTheWatch = "pbft-any-progress-resets-the-watch", "Aardvark, NSDI 2009, 3";
-    /// B14: views that fail do not lengthen the patience.
+    /// B14: failed views do not increase the view-change timeout.
     PatienceNeverGrows = "pbft-patience-never-grows", "TOCS 2002, 4.5.2";
     /// B14: nobody joins f + 1 others that left the view.
     NobodyJoins = "pbft-nobody-joins", "TOCS 2002, 4.5.2";
     /// B15: a request that took effect is ordered again.
     ReplayedRequest = "pbft-replayed-request", "TOCS 2002, 4.2";
-    /// B16: a state is taken in whatever its digest is.
+    /// B16: a transferred state is installed without checking its digest.
     UncertifiedState = "pbft-uncertified-state", "TOCS 2002, 6.2.2";
     /// B17: a batch is accepted that its origin did not sign.
     UnauthenticatedBatch = "pbft-unauthenticated-batch", "Aardvark, NSDI 2009, 4.1";
     /// B17: a second pre-prepare for a slot replaces the first.
     AcceptSecondPrePrepare = "pbft-accept-second-pre-prepare", "TOCS 2002, 4.3";
-    /// Votes that the collector passes on count without their voters' tags.
-    UncheckedBallots = "pbft-unchecked-ballots", "TOCS 2002, 5.2: an authenticator has a tag for each receiver";
+    /// Votes that the collector passes on count without valid MACs.
+    UncheckedBallots = "pbft-unchecked-ballots", "TOCS 2002, 5.2: an authenticator has a MAC for each receiver";
     /// A collector decides on the fast path by votes that it cannot pass on.
-    FastWithoutTags = "pbft-fast-without-tags", "TOCS 2002, 5.2: a link's tag convinces nobody else";
+    FastWithoutTags = "pbft-fast-without-tags", "TOCS 2002, 5.2: a link's MAC convinces no third party";
     /// What a quorum has accepted is decided without commits, as if all had.
-    FastQuorum = "pbft-fast-quorum", "SBFT, DSN 2019, V: the fast path takes every replica's word";
-    /// A view begins as if only commits decided anything: what all have accepted, and no quorum has called prepared, is forgotten.
+    FastQuorum = "pbft-fast-quorum", "SBFT, DSN 2019, V: the fast path needs every replica's vote";
+    /// A view change ignores values that the fast path may have committed.
     FastForgotten = "pbft-fast-forgotten", "SBFT, DSN 2019, V: the view change looks for what the fast path may have decided";
     /// What `f + 1` have accepted outweighs what prepared in the same view.
     FastOverPrepared = "pbft-fast-over-prepared", "Abraham and others 2017, Revisiting Fast Practical Byzantine Fault Tolerance";
-    /// One voice is enough to believe that a slot is decided.
+    /// One replica's claim is enough to treat a slot as committed.
     OneVoiceDecides = "pbft-one-voice-decides", "TOCS 2002, 6.2";
     /// B12: a native client takes f + 1 equal replies for enough although its reads are not ordered.
     FastReadWeakQuorum = "client-fast-read-weak-quorum", "Berger, Reiser and Bessani, SRDS 2021; TOCS 2002, 5.1.3";
     /// B12: a read on which too few replicas agree is asked again and again, and never ordered.
     FastReadNeverOrdered = "client-fast-read-never-ordered", "Berger, Reiser and Bessani, SRDS 2021";
-    /// B12: a replica that has just started shows a native client what its disk has, although it has shown more before.
+    /// B12: a restarted replica serves a fast read from a state older than one it served before.
     FastReadAfterAmnesia = "client-fast-read-after-amnesia", "TOCS 2002, 5.1.3: any two quorums share a correct replica, which must remember";
     /// A native client counts replies of two epochs together.
     ClientCountsOtherEpochs = "client-counts-other-epochs", "Lamport, Malkhi and Zhou 2010, Reconfiguring a State Machine; SRDS 2021";
-    /// B10: what a view begins above is stable at once, although one correct replica may be the only one that has come to it.
-    StartIsStable = "pbft-start-is-stable", "TOCS 2002, 4.3 and figure 4: f + 1 vouch for a start, a quorum for what is stable";
-    /// As many as were a quorum in the last epoch are one in the next.
+    /// B10: a new view's starting checkpoint counts as stable, although only one correct replica may have reached it.
+    StartIsStable = "pbft-start-is-stable", "TOCS 2002, 4.3 and figure 4: f + 1 attest a starting checkpoint, a quorum a stable one";
+    /// The previous epoch's quorum size is used in the next epoch.
     EpochKeepsQuorum = "pbft-epoch-keeps-quorum", "Lamport, Malkhi and Zhou 2010, Reconfiguring a State Machine, 2";
-    /// Whoever has left still counts among the `f + 1` who say what is decided, and fewer are enough.
+    /// Removed members still count towards the `f + 1` who attest that a slot is committed.
     EpochKeepsVoices = "pbft-epoch-keeps-voices", "Lamport, Malkhi and Zhou 2010, Reconfiguring a State Machine, 2";
-    /// What a key of the last epoch has signed is believed in the next.
-    EpochKeepsKeys = "pbft-epoch-keeps-keys", "TOCS 2002, 3: keys are refreshed, lest a thief use them";
-    /// Nothing says any more which epoch this is, once a snapshot lies above its beginning.
+    /// Signatures by a key of the previous epoch are accepted in the next.
+    EpochKeepsKeys = "pbft-epoch-keeps-keys", "TOCS 2002, 3: keys are refreshed so that stolen ones expire";
+    /// Log compaction discards the only record of the current epoch.
     EpochLeavesTheLog = "pbft-epoch-leaves-the-log", "Bessani and others, USENIX ATC 2013";
-    /// A snapshot that a crash has ended is not made again by whoever has signed its state.
-    LostSnapshotStaysLost = "pbft-lost-snapshot-stays-lost", "TOCS 2002, 6.2: a checkpoint that was spoken of can be fetched";
-    /// What an operator has signed for one cluster is good in another.
+    /// A replica does not recreate a snapshot that a crash interrupted, although it signed that checkpoint.
+    LostSnapshotStaysLost = "pbft-lost-snapshot-stays-lost", "TOCS 2002, 6.2: an announced checkpoint can be fetched";
+    /// A reconfiguration request for one cluster is accepted by another.
     AmendmentOfAnyCluster = "pbft-amendment-of-any-cluster", "Abadi and Needham 1996, Prudent Engineering Practice, principle 1";
-    /// Nobody looks whether a primary's signatures hold before it contradicts itself.
+    /// A primary's signatures are not verified until it equivocates.
     SignaturesUnseen = "pbft-signatures-unseen", "Haeberlen and others, PeerReview, SOSP 2007";
-    /// A replica that comes back has forgotten what it accepted.
+    /// A restarted replica has forgotten what it accepted.
     ForgetWhatWasSaid = "pbft-forget-what-was-said", "Bessani and others, USENIX ATC 2013";
 }
 

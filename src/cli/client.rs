@@ -25,16 +25,16 @@ use std::path::{Path, PathBuf};
 pub struct ClientArgs {
     #[command(flatten)]
     settings: Settings,
-    /// The client's private key, as `quorate init --clients` or `quorate ctl members add-client` wrote it
+    /// The client's private key, from `quorate init --clients` or `quorate ctl members add-client`
     #[arg(long, value_name = "FILE")]
     key_file: PathBuf,
-    /// How the members came about, as `quorate ctl members charter` wrote it: for when too few of the first members are left, or the client came later
+    /// Epoch certificate chain from `quorate ctl members charter`; needed if the client was added later, or too few initial members remain
     #[arg(long, value_name = "FILE")]
     charter: Option<PathBuf>,
-    /// Where Redis clients connect: host:port, or a path
+    /// Address for Redis clients: host:port, or the path of a Unix socket
     #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:6379", value_parser = address::endpoint)]
     listen: String,
-    /// End in order, as on SIGTERM, when standard input closes
+    /// Shut down cleanly when standard input closes
     #[arg(long, hide_short_help = true)]
     stop_with_stdin: bool,
 }
@@ -45,7 +45,7 @@ pub fn run(args: &ClientArgs, output: Output) -> Result<(), Failure> {
     let secret = read_key(&args.key_file)?;
     if config.client.password.is_none() && !config.client.insecure && !crate::config::is_local(&args.listen) {
         let message = format!(
-            "--listen is {}, but a port beyond loopback needs a password; set client.password_file, or say --insecure",
+            "--listen is {}, but a non-loopback address needs a password; set client.password_file, or pass --insecure",
             args.listen
         );
         return Err(Failure::new(Exit::Usage, message));

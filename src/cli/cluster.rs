@@ -84,15 +84,13 @@ impl Children {
                 Ok(Event::Closed(id)) => {
                     return Err(Failure::new(
                         Exit::Io,
-                        format!(
-                            "node {id} ended before it was ready; its own line above says why and what cures it"
-                        ),
+                        format!("node {id} exited before it was ready; see its error above"),
                     ));
                 }
                 Err(RecvTimeoutError::Timeout) | Err(RecvTimeoutError::Disconnected) => {
                     let ids: Vec<String> = waiting.iter().map(ToString::to_string).collect();
                     let text = format!(
-                        "node {} was not ready within {READY_WITHIN:?}; see its lines above",
+                        "node {} was not ready within {READY_WITHIN:?}; see its log lines above",
                         ids.join(", ")
                     );
                     return Err(Failure::new(Exit::Unhealthy, text));
@@ -181,7 +179,7 @@ mod tests {
             cluster(&scratch, "case $3 in *2.toml) exit 6;; esac; echo ready; cat >/dev/null");
         let failure = Children::start(&program, &layout, &[]).err().unwrap();
         assert_eq!(failure.exit, Exit::Io);
-        assert!(failure.message.starts_with("node 2 ended before"), "{failure}");
+        assert!(failure.message.starts_with("node 2 exited before"), "{failure}");
 
         let (program, layout) = cluster(&scratch, "echo ready; cat >/dev/null");
         let mut children = Children::start(&program, &layout, &[]).unwrap();

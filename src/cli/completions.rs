@@ -7,7 +7,7 @@ use std::io::Write;
 /// For which shell.
 #[derive(Args, Debug)]
 pub struct CompletionsArgs {
-    /// The shell
+    /// Shell to generate the script for
     shell: clap_complete::Shell,
 }
 

@@ -15,9 +15,9 @@ use std::time::Duration;
 /// What to do with it.
 #[derive(Subcommand, Debug)]
 pub enum ConfigCommand {
-    /// Say whether a node could start with it; exit 7 when not
+    /// Check the settings, key, token, data directory and listen addresses; exit 7 on a problem
     Check(Settings),
-    /// Print every setting with its value, where that comes from, its limits and its meaning
+    /// Print every setting with its value, source, allowed values and description
     Show(Settings),
 }
 

@@ -16,10 +16,10 @@ use std::path::PathBuf;
 /// Whom to ask, and what.
 #[derive(Args, Debug)]
 pub struct CtlArgs {
-    /// Service planes to ask, comma-separated; without them those of the configuration's members
+    /// Admin endpoints to query, comma-separated [default: those of the members in --config]
     #[arg(long, global = true, env = "QUORATE_ENDPOINTS", value_delimiter = ',', value_name = "HOST:PORT")]
     endpoints: Vec<String>,
-    /// A node's configuration: names all service planes
+    /// Any node's configuration file, which lists the admin endpoints
     #[arg(long, short, global = true, env = "QUORATE_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
     #[command(subcommand)]
@@ -29,21 +29,21 @@ pub struct CtlArgs {
 /// What to ask.
 #[derive(Subcommand, Debug)]
 enum Ask {
-    /// Where each node stands; exit 5 when no majority of those asked agrees on a leader
+    /// Show each node's status; exit 5 unless a majority of the queried nodes agrees on a leader
     Status,
-    /// Who is in the cluster, and whose links are up; or change who is, in a pbft group
+    /// List the members and their links, or change the membership of a PBFT cluster
     Members {
         #[command(subcommand)]
         what: Option<MembersAsk>,
     },
-    /// Change the keys of a pbft group's nodes, or its operator's
+    /// Rotate a node's keys or the operator key of a PBFT cluster
     Keys {
         #[command(subcommand)]
         what: KeysAsk,
     },
-    /// Proof that replicas of a PBFT group lie
+    /// List and verify evidence of Byzantine behaviour in a PBFT cluster
     Evidence(EvidenceArgs),
-    /// Who leads
+    /// Show the leader, or transfer leadership
     Leader {
         #[command(subcommand)]
         change: Option<LeaderAsk>,
@@ -53,12 +53,12 @@ enum Ask {
 /// What to change about the leader.
 #[derive(Subcommand, Debug)]
 enum LeaderAsk {
-    /// Hand leadership over, in order and without a time-out
+    /// Transfer leadership without waiting for an election timeout
     Transfer {
-        /// Which node is to lead; without it whoever is furthest
+        /// Id of the new leader [default: the most up-to-date node; in PBFT, the next primary]
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..))]
         to: Option<u8>,
-        /// The file that `quorate init` wrote; without it the one that the configuration names
+        /// The admin token [default: admin.token_file of the configuration]
         #[arg(long, env = "QUORATE_TOKEN_FILE", value_name = "FILE")]
         token_file: Option<PathBuf>,
     },
@@ -119,7 +119,7 @@ impl Nodes {
             addresses = present(config);
         }
         if addresses.is_empty() && !is_offline {
-            let message = "no node is named; say --endpoints HOST:PORT or --config FILE";
+            let message = "no nodes to query; pass --endpoints HOST:PORT or --config FILE";
             return Err(Failure::new(Exit::Usage, message));
         }
         let token_file = config.as_ref().map(|config| config.admin.token_file.clone());
@@ -145,7 +145,7 @@ impl Nodes {
             return Err(failed.pop().expect("at least one address is known").into());
         };
         let differ = told.iter().filter(|other| other.group != shown.group);
-        let differ = differ.map(|other| format!("{} tells of another group", other.address));
+        let differ = differ.map(|other| format!("{} reports a different membership", other.address));
         let failed: Vec<String> = failed.iter().map(ClientError::to_string).chain(differ).collect();
         members(shown, &failed, output)
     }
@@ -221,7 +221,7 @@ fn no_leader(answers: &[Answered]) -> Failure {
         return Failure::new(Exit::NoConnection, message);
     }
     let message = format!(
-        "of {} nodes {silent} do not answer and no majority agrees on a leader; start the missing nodes",
+        "{silent} of {} nodes do not answer, and no majority agrees on a leader; start the missing nodes",
         answers.len()
     );
     Failure::new(Exit::Unhealthy, message)
@@ -243,18 +243,8 @@ fn as_json((address, answer): &Answered) -> Value {
 }
 
 fn table(answers: &[Answered]) -> String {
-    let head = [
-        "NODE",
-        "ROLE",
-        "TERM",
-        "LEADER",
-        "COMMIT",
-        "APPLIED",
-        "PEERS UP",
-        "LOG",
-        "RESIDENT",
-        "SERVICE PLANE",
-    ];
+    let head =
+        ["NODE", "ROLE", "TERM", "LEADER", "COMMIT", "APPLIED", "PEERS UP", "LOG", "RESIDENT", "ADMIN"];
     let row = |(address, answer): &Answered| match answer {
         Err(error) => vec!["?".into(), format!("no answer: {error}")],
         Ok(f) => vec![
@@ -294,7 +284,7 @@ fn mebibytes(bytes: u64) -> String {
 
 fn members(Told { facts, answer, .. }: &Told, failed: &[String], output: Output) -> Result<(), Failure> {
     let link = |node: u8| match facts.peers.iter().find(|peer| peer.node == node) {
-        _ if node == facts.node => "up (the node that was asked)".to_owned(),
+        _ if node == facts.node => "up (the queried node)".to_owned(),
         Some(peer) if peer.up => "up".to_owned(),
         Some(peer) => peer.why.as_ref().map_or("down".to_owned(), |why| format!("down: {why}")),
         None => "down".to_owned(),
@@ -307,17 +297,17 @@ fn members(Told { facts, answer, .. }: &Told, failed: &[String], output: Output)
     let of_group = ["epoch", "f", "operator", "members", "clients", "retired", "boundary", "base_slot"];
     output.print(
         || {
-            let head = ["NODE", "PEERS", "CLIENTS", "SERVICE PLANE", "LINK"].map(String::from).to_vec();
+            let head = ["NODE", "PEERS", "CLIENTS", "ADMIN", "LINK"].map(String::from).to_vec();
             let rows = answer["members"].as_array().into_iter().flatten().map(row);
             let mut text = columns(&std::iter::once(head).chain(rows).collect::<Vec<_>>());
             if facts.protocol == "pbft" {
                 let (clients, operator) =
                     (&answer["clients"], answer["operator"].as_str().unwrap_or_default());
-                text += &format!("epoch {}, in which {} may lie\n", answer["epoch"], answer["f"]);
-                text += &format!("native clients {clients}, operator's key {operator}\n");
+                text += &format!("epoch {}, f = {}\n", answer["epoch"], answer["f"]);
+                text += &format!("native clients {clients}, operator key {operator}\n");
             }
             if let Some(boundary) = answer["boundary"].as_u64() {
-                text += &format!("an amendment is under way: other members from slot {boundary} on\n");
+                text += &format!("a reconfiguration is in progress and takes effect after slot {boundary}\n");
             }
             text + &failed.join("\n")
         },
@@ -350,14 +340,19 @@ fn transfer(
     output: Output,
 ) -> Result<(), Failure> {
     let path = token_file.ok_or_else(|| {
-        Failure::new(Exit::Usage, "changes need the token; say --token-file FILE or --config FILE")
+        Failure::new(
+            Exit::Usage,
+            "this change needs the admin token; pass --token-file FILE or --config FILE",
+        )
     })?;
     let token = Token::read(path).map_err(|error| Failure::new(Exit::Io, error.to_string()))?;
     let answers = nodes.ask();
     let leader = agreed(&answers).ok_or_else(|| no_leader(&answers))?;
     let leads = |answered: &&Answered| answered.1.as_ref().is_ok_and(|facts| facts.node == leader);
     let (address, _) = answers.iter().find(leads).ok_or_else(|| {
-        let message = format!("node {leader} leads and was not asked; name its service plane too");
+        let message = format!(
+            "node {leader} is the leader, but was not queried; add its admin endpoint to --endpoints"
+        );
         Failure::new(Exit::Usage, message)
     })?;
     let path = to.map_or("/leader/transfer".to_string(), |to| format!("/leader/transfer?to={to}"));

@@ -18,23 +18,23 @@ use std::time::Duration;
 /// How large, and where.
 #[derive(Args, Debug)]
 pub struct DemoArgs {
-    /// How many nodes [default: 5]
+    /// Number of nodes [default: 5]
     #[arg(long)]
     nodes: Option<usize>,
-    /// Where to keep it; a cluster that is there already is started again. Without it a temporary directory is removed at the end
+    /// Directory for the cluster; an existing cluster in it is restarted [default: a temporary directory, removed on exit]
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
-    /// Ports count from here [default: 7000]
+    /// Node K listens on P+K (clients), P+100+K (peers) and P+200+K (admin endpoint) [default: 7000]
     #[arg(long, value_name = "P")]
     base_port: Option<u16>,
-    /// Which rules the group obeys: raft or pbft [default: raft]
+    /// Consensus protocol [default: raft]
     #[arg(long, value_name = "NAME", value_parser = ["raft", "pbft"])]
     protocol: Option<String>,
-    /// How many nodes of a pbft group may lie [default: as many as it bears]
+    /// PBFT: number of Byzantine nodes to tolerate [default: (nodes - 1) / 3]
     #[arg(long = "f", value_name = "F")]
     faulty: Option<usize>,
-    /// When a write counts as stored: quorum-sync or none
-    #[arg(long, value_name = "WHEN")]
+    /// With `none`, writes are acknowledged before they are synced, so a crash can lose them
+    #[arg(long, value_name = "WHEN", value_parser = ["quorum-sync", "none"])]
     durability: Option<String>,
 }
 
@@ -46,13 +46,15 @@ pub fn run(args: &DemoArgs, output: Output) -> Result<(), Failure> {
     let stop = Arc::new(AtomicBool::new(false));
     for signal in [SIGINT, SIGTERM] {
         let registered = signal_hook::flag::register(signal, stop.clone());
-        registered.map_err(|e| Failure::new(Exit::Io, format!("signal {signal} cannot be handled ({e})")))?;
+        registered.map_err(|e| {
+            Failure::new(Exit::Io, format!("cannot install a handler for signal {signal} ({e})"))
+        })?;
     }
     let scratch = args.dir.is_none().then(|| Scratch::new("demo"));
     let dir = args.dir.clone().or_else(|| scratch.as_ref().map(|s| s.path().to_owned()));
     let layout = layout(args, dir.expect("one of the two is there"))?;
     let program = std::env::current_exe()
-        .map_err(|e| Failure::new(Exit::Io, format!("own program not found ({e})")))?;
+        .map_err(|e| Failure::new(Exit::Io, format!("cannot find the path of this executable ({e})")))?;
     let flags: Vec<String> =
         args.durability.iter().flat_map(|when| ["--durability".into(), when.clone()]).collect();
     let mut children = Children::start(&program, &layout, &flags)?;
@@ -62,7 +64,7 @@ pub fn run(args: &DemoArgs, output: Output) -> Result<(), Failure> {
     for (id, status) in children.stop() {
         tell(
             output,
-            &format!("node {id} ended ({status})"),
+            &format!("node {id} stopped ({status})"),
             json!({"ended": id.0, "success": status.success()}),
         );
     }
@@ -70,7 +72,7 @@ pub fn run(args: &DemoArgs, output: Output) -> Result<(), Failure> {
         0 => Ok(()),
         count => Err(Failure::new(
             Exit::Unhealthy,
-            format!("{count} of {} nodes died; their last lines say why", layout.nodes.len()),
+            format!("{count} of {} nodes died; see their log lines above", layout.nodes.len()),
         )),
     }
 }
@@ -113,7 +115,7 @@ fn same(args: &DemoArgs, found: Layout) -> Result<Layout, Failure> {
         {
             let dir = found.dir.display();
             let message = format!(
-                "{flag} is {typed}, but the cluster in {dir} was made with {is}; leave {flag} out, or name another --dir"
+                "{flag} is {typed}, but the cluster in {dir} was created with {is}; leave {flag} out, or use another --dir"
             );
             return Err(Failure::new(Exit::Usage, message));
         }
@@ -131,8 +133,7 @@ fn refuse_changed(layout: &Layout) -> Result<(), Failure> {
     }
     let ids: Vec<String> = now.iter().map(|id| id.to_string()).collect();
     let message = format!(
-        "the members of the cluster in {} are nodes {} now, and demo knows only those with which it began; \
-         run `quorate start --config` of each",
+        "the cluster in {} now consists of nodes {}, but demo can run only the initial members; start each node with `quorate start --config FILE`",
         layout.dir.display(),
         ids.join(", ")
     );
@@ -145,7 +146,10 @@ fn watch(children: &mut Children, stop: &AtomicBool, output: Output) -> usize {
     while !stop.load(Ordering::Relaxed) && !children.is_empty() {
         if let Some((id, status)) = children.ended(LOOK_EVERY) {
             died += 1;
-            let text = format!("node {id} died ({status}); {} left, nothing is restarted", children.len());
+            let text = format!(
+                "node {id} died ({status}); {} left, and demo does not restart nodes",
+                children.len()
+            );
             tell(output, &text, json!({"died": id.0, "left": children.len()}));
         }
     }
@@ -173,5 +177,5 @@ fn welcome(layout: &Layout) -> String {
     ] {
         text += &(line + "\n");
     }
-    text + "\nCtrl-C ends it."
+    text + "\nPress Ctrl-C to stop."
 }

@@ -21,14 +21,13 @@ use std::path::{Path, PathBuf};
 /// What to show, and how far to trust it.
 #[derive(Args, Debug)]
 pub struct EvidenceArgs {
-    /// Judge each proof anew with the keys that --config lists and those that follow from them; exit 7 when one does not hold, 8 when
-    /// nobody shows whose key is needed
+    /// Verify each proof, starting from the keys in --config; exit 7 if one is invalid, 8 if a needed key is unknown
     #[arg(long)]
     verify: bool,
-    /// How the members came about, as `quorate ctl members charter` wrote it: asks no node for that
+    /// Read the epoch certificate chain from this file (see `ctl members charter`) instead of asking nodes
     #[arg(long, value_name = "FILE")]
     charter: Option<PathBuf>,
-    /// Ask no node: read proofs from these files, or directories such as a node's `evidence`
+    /// Read proofs from these files or directories (such as a node's `evidence`) instead of asking nodes
     #[arg(long, value_name = "PATH", value_delimiter = ',')]
     from: Vec<PathBuf>,
 }
@@ -55,7 +54,7 @@ pub fn run(
     output: Output,
 ) -> Result<(), Failure> {
     if args.verify && config.is_none() {
-        let message = "to judge a proof takes the members' keys; say --config FILE";
+        let message = "--verify needs the members' keys; pass --config FILE";
         return Err(Failure::new(Exit::Usage, message));
     }
     let mut all: BTreeMap<Bytes, Vec<String>> = BTreeMap::new();
@@ -98,7 +97,7 @@ fn sum_up(exhibits: &[Exhibit], known: u64) -> Result<(), Failure> {
     let false_ones = exhibits.iter().filter(|one| matches!(one.verdict, Some(Verdict::Fails(_)))).count();
     if 0 < false_ones {
         let message = format!(
-            "{false_ones} of {all} proofs do not hold by the keys of the members of their time, which are known up to epoch {known}"
+            "{false_ones} of {all} proofs are invalid for the keys of their epoch (keys are known up to epoch {known})"
         );
         return Err(Failure::new(Exit::CheckFailed, message));
     }
@@ -106,8 +105,7 @@ fn sum_up(exhibits: &[Exhibit], known: u64) -> Result<(), Failure> {
     let whose: Vec<String> = unknown.map(|one| format!("node {}", claim(one).0)).collect();
     if !whose.is_empty() {
         let message = format!(
-            "{} of {all} proofs cannot be judged: the keys of {} are not known, for nobody has shown how the members came about beyond epoch {known}; \
-             name more nodes with --endpoints, or a file of `ctl members charter` with --charter",
+            "{} of {all} proofs cannot be verified: the keys of {} are not known, because no epoch certificate beyond epoch {known} was found; ask more nodes with --endpoints, or pass the output of `ctl members charter` with --charter",
             whose.len(),
             whose.join(", ")
         );
@@ -152,17 +150,17 @@ fn kept_at(address: &str) -> Result<Vec<Bytes>, ClientError> {
     let answer: Value = serde_json::from_str(&reply.body).unwrap_or_default();
     let proof = |one: &Value| one["proof"].as_str().and_then(from_hex).map(Bytes::from);
     let proofs = answer["evidence"].as_array().and_then(|all| all.iter().map(proof).collect());
-    let why = "it tells no proofs in hexadecimal digits".to_string();
+    let why = "its reply has no list of hexadecimal proofs".to_string();
     proofs.ok_or_else(|| ClientError::Foreign { address: address.to_string(), why })
 }
 
 fn verdict(exhibit: &Exhibit) -> String {
     match exhibit.verdict {
-        Some(Verdict::Convicts(0)) => "convicts".into(),
-        Some(Verdict::Convicts(epoch)) => format!("convicts, in epoch {epoch}"),
-        Some(Verdict::Fails(epoch)) => format!("does not hold by the keys of epoch {epoch}"),
-        Some(Verdict::Unknown) => "whose key is unknown".into(),
-        None => "not judged: say --config FILE".into(),
+        Some(Verdict::Convicts(0)) => "valid".into(),
+        Some(Verdict::Convicts(epoch)) => format!("valid in epoch {epoch}"),
+        Some(Verdict::Fails(epoch)) => format!("invalid for the keys of epoch {epoch}"),
+        Some(Verdict::Unknown) => "key unknown".into(),
+        None => "not verified: pass --config FILE".into(),
     }
 }
 
@@ -170,15 +168,15 @@ fn verdict(exhibit: &Exhibit) -> String {
 fn claim(exhibit: &Exhibit) -> (String, &'static str, String) {
     match Accusation::decode(&exhibit.proof) {
         Some(a) => (a.accused.to_string(), a.proof.name(), a.proof.describe()),
-        None => ("?".into(), "?", "it cannot be read".into()),
+        None => ("?".into(), "?", "cannot be decoded".into()),
     }
 }
 
 fn table(exhibits: &[Exhibit]) -> String {
     if exhibits.is_empty() {
-        return "no replica is known to lie".to_string();
+        return "no evidence of Byzantine behaviour".to_string();
     }
-    let head = ["ACCUSED", "KIND", "VERDICT", "WHAT", "KEPT BY"].map(String::from).to_vec();
+    let head = ["ACCUSED", "KIND", "VERDICT", "DETAILS", "HELD BY"].map(String::from).to_vec();
     let row = |exhibit: &Exhibit| {
         let (accused, kind, what) = claim(exhibit);
         vec![accused, kind.into(), verdict(exhibit), what, exhibit.seen_by.join(", ")]
@@ -225,8 +223,8 @@ mod tests {
         assert_eq!((&json["accused"], &json["kind"]), (&json!(3), &json!("two-checkpoints")));
         assert_eq!(json["proof"].as_str().and_then(from_hex).map(Bytes::from), Some(proof()));
         let text = table(&[exhibit]);
-        assert!(text.contains("does not hold") && text.contains("it signed two states at slot 8"), "{text}");
-        assert_eq!(table(&[]), "no replica is known to lie");
+        assert!(text.contains("invalid") && text.contains("it signed two states at slot 8"), "{text}");
+        assert_eq!(table(&[]), "no evidence of Byzantine behaviour");
     }
 
     #[test]

@@ -31,13 +31,13 @@ pub enum Exit {
 impl Exit {
     /// All of them, with what they mean to whoever writes a script.
     pub const ALL: &'static [(Exit, &'static str)] = &[
-        (Exit::Ok, "done"),
-        (Exit::Error, "error"),
-        (Exit::Usage, "wrong command line or configuration"),
+        (Exit::Ok, "success"),
+        (Exit::Error, "other error"),
+        (Exit::Usage, "invalid command line or configuration"),
         (Exit::NoConnection, "no connection"),
         (Exit::ServerError, "a node answered with an error"),
         (Exit::Unhealthy, "the cluster cannot serve writes"),
-        (Exit::Io, "a file, the disk or the kernel refused"),
+        (Exit::Io, "file, disk or kernel error"),
         (Exit::CheckFailed, "a check failed"),
         (Exit::Unknown, "the outcome is unknown"),
     ];
@@ -50,13 +50,13 @@ impl From<Exit> for ExitCode {
 
 /// For `--help`.
 pub const HELP: &str = "Exit codes:
-  0  done
-  1  error
-  2  wrong command line or configuration
+  0  success
+  1  other error
+  2  invalid command line or configuration
   3  no connection
   4  a node answered with an error
   5  the cluster cannot serve writes
-  6  a file, the disk or the kernel refused
+  6  file, disk or kernel error
   7  a check failed
   8  the outcome is unknown";
 

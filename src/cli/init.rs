@@ -23,34 +23,34 @@ use std::path::{Path, PathBuf};
 /// What kind of cluster is wanted.
 #[derive(Args, Debug, Clone)]
 pub struct InitArgs {
-    /// Where to write; made when it is not there
+    /// Directory to write to; created if missing
     #[arg(long, value_name = "DIR")]
     pub dir: PathBuf,
-    /// How many nodes, 1 to 63; odd numbers survive the most failures for their size
+    /// Number of nodes, 1 to 63; with --hosts, the number of hosts
     #[arg(long, default_value_t = 5)]
     pub nodes: usize,
-    /// Ports count from here: clients at P+K, peers at P+100+K, service plane at P+200+K
+    /// Node K listens on P+K (clients), P+100+K (peers) and P+200+K (admin endpoint)
     #[arg(long, value_name = "P", default_value_t = 7000)]
     pub base_port: u16,
-    /// One host a node, in the order of their ids (repeatable or comma-separated); without it all nodes are on loopback
+    /// One host name or IP address per node, in id order, separated by commas or spaces [default: all on 127.0.0.1]
     #[arg(long, value_name = "HOST", num_args = 1..)]
     pub hosts: Vec<String>,
-    /// Which rules the group obeys: raft bears crashes, pbft bears f lying nodes of 3f+1
+    /// Consensus protocol: raft tolerates crashes, pbft tolerates f Byzantine nodes out of 3f+1
     #[arg(long, value_name = "NAME", default_value = "raft", value_parser = ["raft", "pbft"])]
     pub protocol: String,
-    /// How many nodes of a pbft group may lie [default: as many as it bears, (N - 1) / 3; 0 only if that is said]
+    /// PBFT: number of Byzantine nodes to tolerate [default: (nodes - 1) / 3, which must be at least 1]
     #[arg(long = "f", value_name = "F")]
     pub faulty: Option<usize>,
-    /// Native clients that a pbft group lets in: each gets an id from 64 on and a key file
+    /// PBFT: number of native clients to create; each gets an id (from 64) and a key file
     #[arg(long, value_name = "N", default_value_t = 0)]
     pub clients: usize,
-    /// Make the files of one more node for a running pbft group: the configuration of any of its nodes
+    /// Create one new node for a running PBFT cluster; FILE is the configuration of any existing node
     #[arg(long, value_name = "FILE", requires = "id")]
     pub join: Option<PathBuf>,
-    /// With --join: the newcomer's number, never used before in its group
+    /// With --join: the id of the new node, which the cluster must never have used
     #[arg(long, value_name = "N", requires = "join")]
     pub id: Option<u8>,
-    /// Size of a log segment
+    /// Size of each log segment file
     #[arg(long, value_name = "SIZE", default_value = "64MiB")]
     pub segment_bytes: String,
 }
@@ -122,7 +122,7 @@ pub fn create(args: &InitArgs) -> Result<Layout, Failure> {
 
 /// Finds the cluster that an earlier `create` left in `dir`, by the configuration of its first node.
 pub fn open(dir: &Path) -> Result<Layout, Failure> {
-    let dir = std::path::absolute(dir).map_err(|e| Failure::io(dir, "make it absolute", &e))?;
+    let dir = std::path::absolute(dir).map_err(|e| Failure::io(dir, "resolve the path", &e))?;
     let first = config::Layers::from_file(&dir.join("node-1.toml"))?.resolve()?;
     let nodes = first.cluster.members.iter().map(|member| NodeLayout {
         id: member.id,
@@ -147,19 +147,19 @@ impl Layout {
         let mut text =
             format!("cluster {} of {} nodes in {}\n\n", self.cluster, self.nodes.len(), self.dir.display());
         text += &self.table();
-        text += "\nStart each node with its file:\n";
+        text += "\nStart each node:\n";
         for node in &self.nodes {
             text += &format!("  quorate start --config {}\n", node.config.display());
         }
         if !self.clients.is_empty() {
-            text += "\nA native client stands between Redis clients and the group, and trusts no node:\n";
+            text += "\nStart a native client, a local Redis proxy that trusts no single node:\n";
         }
         for client in &self.clients {
             text += &format!("  {}\n", client.command(&self.nodes[0].config));
         }
         if let Some(file) = &self.operator_file {
             text += &format!(
-                "\nWhoever has {} decides who is in the group. No node needs it: keep it elsewhere.\n",
+                "\nThe operator key {} authorizes membership changes. Nodes do not need it, so move it to a safe place.\n",
                 file.display()
             );
         }
@@ -167,10 +167,10 @@ impl Layout {
     }
     /// One line a node: where it listens; and how many of a pbft group may lie.
     pub fn table(&self) -> String {
-        let head = ["node", "clients", "peers", "service plane"].map(String::from).to_vec();
+        let head = ["node", "clients", "peers", "admin"].map(String::from).to_vec();
         let row = |n: &NodeLayout| vec![n.id.to_string(), n.client.clone(), n.peer.clone(), n.admin.clone()];
         let table = columns(&std::iter::once(head).chain(self.nodes.iter().map(row)).collect::<Vec<_>>());
-        let lie = |f: usize| format!("\n{f} of these {} nodes may lie.\n", self.nodes.len());
+        let lie = |f: usize| format!("\nUp to {f} of these {} nodes may be Byzantine.\n", self.nodes.len());
         table + &self.faulty.map(lie).unwrap_or_default()
     }
     /// For programs.
@@ -206,7 +206,7 @@ impl Plan {
         let count = if args.hosts.is_empty() { args.nodes } else { args.hosts.len() };
         if !(1..=NODES_MAX).contains(&count) {
             return usage(format!(
-                "{count} nodes were asked for, but a cluster has 1 to {NODES_MAX}; choose 3, 5 or 7"
+                "cannot create {count} nodes: a cluster has 1 to {NODES_MAX}; 3, 5 or 7 are usual"
             ));
         }
         if 65_535 < usize::from(args.base_port) + 200 + count {
@@ -224,22 +224,19 @@ impl Plan {
             Err(why) => return usage(format!("--segment-bytes is {}, but {why}", args.segment_bytes)),
         };
         if args.faulty.is_some() && args.protocol != "pbft" {
-            return usage(
-                "--f says how many nodes of a pbft group may lie; leave it out, or choose --protocol pbft"
-                    .into(),
-            );
+            return usage("--f applies only to PBFT; leave it out, or choose --protocol pbft".into());
         }
         let faulty = (args.protocol == "pbft").then(|| args.faulty.unwrap_or((count - 1) / 3));
         if faulty == Some(0) && args.faulty.is_none() {
             return usage(format!(
-                "a pbft group of {count} bears no node that lies; choose 4 nodes, or 3f + 1 for f that lie, or say --f 0"
+                "with {count} nodes, PBFT tolerates no Byzantine node; use at least 4 (3f + 1 tolerate f), or pass --f 0"
             ));
         }
         let mut entropy = SystemEntropy;
         let mut cluster = ClusterId::default();
         entropy.fill(&mut cluster.0);
         let dir =
-            std::path::absolute(&args.dir).map_err(|e| Failure::io(&args.dir, "make it absolute", &e))?;
+            std::path::absolute(&args.dir).map_err(|e| Failure::io(&args.dir, "resolve the path", &e))?;
         let nodes = (1..=count as u8).map(|id| NodeLayout::new(&dir, id, args)).collect();
         let client = |place| ClientLayout::new(&dir, NodeId((NODES_MAX + 1 + place) as u8));
         let clients = (0..args.clients).map(client).collect();
@@ -446,7 +443,7 @@ pub(super) fn write_new(path: &Path, text: &str, mode: u32) -> Result<(), Failur
 /// A directory that only its owner reads.
 pub(super) fn make_dir(path: &Path) -> Result<(), Failure> {
     let make = || fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
-    make().map_err(|e| Failure::io(path, "make it", &e))
+    make().map_err(|e| Failure::io(path, "create it", &e))
 }
 
 /// Makes the names in a directory durable.
@@ -543,7 +540,7 @@ mod tests {
             (InitArgs { segment_bytes: "1MiB".into(), ..args(&dir, 3, &[]) }, "from 4MiB to 1GiB"),
             (InitArgs { faulty: Some(1), ..args(&dir, 4, &[]) }, "choose --protocol pbft"),
             (InitArgs { faulty: Some(2), protocol: "pbft".into(), ..args(&dir, 6, &[]) }, "bear at most 1"),
-            (InitArgs { protocol: "pbft".into(), ..args(&dir, 3, &[]) }, "bears no node that lies"),
+            (InitArgs { protocol: "pbft".into(), ..args(&dir, 3, &[]) }, "tolerates no Byzantine node"),
             (InitArgs { segment_bytes: "big".into(), ..args(&dir, 3, &[]) }, "write a size like"),
         ] {
             let error = create(&change).unwrap_err();

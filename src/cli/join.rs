@@ -22,7 +22,7 @@ pub fn run(args: &InitArgs, of: &Path, output: Output) -> Result<(), Failure> {
     output.print(
         || {
             format!(
-                "node {id} is to come: its configuration is {config}\n\nLet it in, then start it:\n  \
+                "created node {id} with the configuration {config}\n\nAdd it to the cluster, then start it:\n  \
                  quorate ctl members add --config {} --member {config}\n  quorate start --config {config}",
                 of.display()
             )
@@ -38,14 +38,14 @@ pub fn create(args: &InitArgs, of: &Path) -> Result<NodeLayout, Failure> {
     let group = super::settings::read(of)?;
     if group.group.protocol != ProtocolKind::Pbft || group.cluster.operator.is_none() {
         return Err(usage(format!(
-            "{} is of a group whose members nobody can change; only a pbft group that began with an operator's key (`cluster.operator`) lets nodes in",
+            "the cluster of {} has a fixed membership; nodes can join only a PBFT cluster that was created with an operator key (`cluster.operator`)",
             of.display()
         )));
     }
-    let id = args.id.ok_or_else(|| usage("say which number the newcomer is to have: --id N".into()))?;
+    let id = args.id.ok_or_else(|| usage("--join needs the id of the new node; pass --id N".into()))?;
     if group.cluster.member(NodeId(id)).is_some() || !(1..=NODES_MAX).contains(&usize::from(id)) {
         return Err(usage(format!(
-            "--id is {id}, but it must be from 1 to {NODES_MAX} and no member's, present or past; choose a number that was never used"
+            "--id is {id}, but it must be from 1 to {NODES_MAX} and unused; choose an id that no current or former member has"
         )));
     }
     if 65_535 < usize::from(args.base_port) + 200 + usize::from(id) {
@@ -64,11 +64,11 @@ pub fn create(args: &InitArgs, of: &Path) -> Result<NodeLayout, Failure> {
     let far = group.cluster.members.iter().find(|member| !config::is_local(&member.peer));
     if let Some(member) = far.filter(|_| args.hosts.is_empty()) {
         return Err(usage(format!(
-            "node {} is at {}, which does not reach a newcomer on loopback; say where that will run: --hosts HOST",
+            "node {} is at {} and could not reach a new node on loopback; pass the new node's host with --hosts HOST",
             member.id, member.peer
         )));
     }
-    let dir = std::path::absolute(&args.dir).map_err(|e| Failure::io(&args.dir, "make it absolute", &e))?;
+    let dir = std::path::absolute(&args.dir).map_err(|e| Failure::io(&args.dir, "resolve the path", &e))?;
     let host = hosts.first().map_or("127.0.0.1", String::as_str).to_owned();
     let node = NodeLayout::new(&dir, id, &InitArgs { hosts: vec![host; id.into()], ..args.clone() });
     let newcomer = Newcomer { group, node, dir, together: args.hosts.is_empty() };
@@ -135,7 +135,7 @@ impl Newcomer {
         let (Resolved { cluster, group, log, store, client, .. }, node) = (&self.group, &self.node);
         let auth = if group.client_auth == ClientAuth::Mac { "mac" } else { "sign" };
         let mut text = format!(
-            "# Written by `quorate init --join`. [[cluster.members]] is with whom the group began, not who is in it now.\n\n\
+            "# Written by `quorate init --join`. [[cluster.members]] lists the initial members, not the current ones.\n\n\
              [node]\nid = {id}\ndir = \"node-{id}\"\nkey_file = \"node-{id}.key\"\ncharter_file = \"node-{id}.charter\"\n\n\
              [admin]\ntoken_file = \"admin.token\"\n\n\
              [log]\nsegment_bytes = \"{segment}\"\n\n\
@@ -233,9 +233,9 @@ mod tests {
         let dir = scratch.path().join("new");
         for (of, id, part) in [
             (&spread, Some(5), "node 4 is at 10.0.0.4:7104"),
-            (&raft, Some(5), "nobody can change"),
+            (&raft, Some(5), "fixed membership"),
             (&pbft, None, "--id N"),
-            (&pbft, Some(4), "no member's"),
+            (&pbft, Some(4), "unused"),
             (&pbft, Some(64), "from 1 to 63"),
         ] {
             let error = create(&args(&dir, "raft", id), &of.nodes[0].config).unwrap_err();

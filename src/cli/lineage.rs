@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 /// Where to write it.
 #[derive(Args, Debug)]
 pub struct CharterArgs {
-    /// The file; one that exists is replaced
+    /// File to write; an existing one is overwritten
     #[arg(long, value_name = "FILE")]
     to: PathBuf,
 }
@@ -34,7 +34,7 @@ pub fn read(
     let Some(path) = path else { return Ok(members::lineage(config)) };
     believe(config, path).map_err(|why| {
         let message = format!(
-            "{}: {why}; `quorate ctl members charter` writes what the nodes can show",
+            "{}: {why}; export the epoch certificate chain again with `quorate ctl members charter`",
             path.display()
         );
         Failure::new(Exit::Usage, message)
@@ -75,18 +75,21 @@ pub fn write(
     output: Output,
 ) -> Result<(), Failure> {
     let config = config.ok_or_else(|| {
-        Failure::new(Exit::Usage, "a charter is checked against the first members; say --config FILE")
+        Failure::new(
+            Exit::Usage,
+            "the certificate chain is verified against the initial members; pass --config FILE",
+        )
     })?;
     let lineage = shown(config, nodes);
     if lineage.charters().is_empty() {
-        let message = "no node shows that the members have ever changed: a configuration lists them all";
+        let message = "no node returned an epoch certificate; if the membership has never changed, the configuration file is all that a client needs";
         return Err(Failure::new(Exit::Unhealthy, message));
     }
     members::write(lineage.charters(), &args.to)
         .map_err(|error| Failure::io(&args.to, "write it", &error))?;
     let epoch = lineage.latest().epoch;
     output.print(
-        || format!("{} says how the members came about, up to epoch {epoch}", args.to.display()),
+        || format!("wrote the certificate chain up to epoch {epoch} to {}", args.to.display()),
         || json!({ "epoch": epoch, "charter": args.to }),
     );
     Ok(())

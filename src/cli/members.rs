@@ -11,7 +11,7 @@ use super::standing::Standing;
 use crate::admin::Token;
 use crate::admin::client::{Client, ClientError, PATIENCE};
 use crate::base::{GROUP_ONE, NodeId, NodeSet};
-use crate::config::{NativeClient, ProtocolKind, Resolved, text_file};
+use crate::config::{NativeClient, ProtocolKind, Resolved, text_file, units};
 use crate::crypto::{PublicKey, SigningKey, VerifyingKey};
 use crate::node::keys;
 use crate::node::members::{self, joining};
@@ -29,58 +29,66 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 /// What to show or change of the members.
 #[derive(Subcommand, Debug)]
 pub enum MembersAsk {
-    /// Who is in the group, in which epoch, and whose links are up
+    /// List the members, the epoch and the state of each link
     List,
-    /// Let a node in that `quorate init --join` has made, and write the charter with which it starts
+    /// Add a node created by `quorate init --join`, and write the epoch certificate chain that it needs to start
     Add(AddArgs),
-    /// Take a node out for good; its id never comes back
+    /// Remove a node permanently; its id cannot be reused
     Remove(RemoveArgs),
-    /// Take a node out for good and let another one in, in one step
+    /// Remove a node and add another in one step
     Replace(ReplaceArgs),
-    /// Let a native client in, or give one another key, and write the charter with which it starts
+    /// Add a native client or replace its key, and write the epoch certificate chain that it needs to start
     AddClient(AddClientArgs),
-    /// Take a native client out
+    /// Remove a native client
     RemoveClient(RemoveClientArgs),
-    /// Write how the members came about, for a native client that starts when the first members are gone
+    /// Export the epoch certificate chain, for a native client that starts after the initial members have left
     Charter(CharterArgs),
 }
 
 /// What to change of the keys.
 #[derive(Subcommand, Debug)]
 pub enum KeysAsk {
-    /// Give a running node a new key pair, which it makes itself; its old keys are refused from then on
+    /// Make a running node generate new keys, and revoke its old ones
     Rotate(RotateArgs),
-    /// Give the operator a new key; whatever the old one signs is refused from then on
+    /// Replace the operator key, and revoke the old one
     RotateOperator(OperatorArgs),
 }
 
 /// How a change is signed and handed in.
 #[derive(Args, Debug)]
 pub struct HowArgs {
-    /// The operator's private key; without it `operator.key` beside the configuration
+    /// The operator's private key [default: operator.key beside the configuration file]
     #[arg(long, env = "QUORATE_OPERATOR_KEY", value_name = "FILE")]
     operator_key: Option<PathBuf>,
-    /// The file with the token of the service planes; without it the one that the configuration names
+    /// The admin token [default: admin.token_file of the configuration]
     #[arg(long, env = "QUORATE_TOKEN_FILE", value_name = "FILE")]
     token_file: Option<PathBuf>,
-    /// How many members may lie from then on [default: as many as before]
+    /// Number of Byzantine nodes to tolerate after the change [default: unchanged]
     #[arg(long = "f", value_name = "F")]
     faulty: Option<u8>,
-    /// Change them even if too few members answer to write anything until others run
+    /// Apply the change even if the reachable members would not form a quorum afterwards
     #[arg(long)]
     force: bool,
-    /// How long to wait until the change is in force, in seconds
-    #[arg(long, value_name = "S", default_value_t = 60)]
+    /// How long to wait for the change to take effect: seconds, or a duration like 2m
+    #[arg(long, value_name = "TIME", default_value_t = 60, value_parser = parse_wait)]
     wait: u64,
+}
+
+/// Whole seconds, rounded up, from a bare number of seconds or from a duration.
+fn parse_wait(text: &str) -> Result<u64, String> {
+    let wait =
+        units::duration(&format!("{text}s")).ok().filter(|_| text.ends_with(|c: char| c.is_ascii_digit()));
+    let wait = wait.map_or_else(|| units::duration(text), Ok).map_err(|why| why.to_string())?;
+    Ok(wait.as_secs() + u64::from(0 < wait.subsec_nanos()))
 }
 
 /// Whom to let in.
 #[derive(Args, Debug)]
 pub struct AddArgs {
-    /// The newcomer's configuration, as `quorate init --join` wrote it
+    /// The new node's configuration file, from `quorate init --join`
     #[arg(long, value_name = "FILE")]
     member: PathBuf,
-    /// Where to write its charter; without it where its configuration looks for it
+    /// Where to write the epoch certificate chain [default: node.charter_file of the new node]
     #[arg(long, value_name = "FILE")]
     charter: Option<PathBuf>,
     #[command(flatten)]
@@ -90,7 +98,7 @@ pub struct AddArgs {
 /// Whom to take out.
 #[derive(Args, Debug)]
 pub struct RemoveArgs {
-    /// The node
+    /// Id of the node
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..64))]
     id: u8,
     #[command(flatten)]
@@ -100,7 +108,7 @@ pub struct RemoveArgs {
 /// Whom to take out, and whom to let in.
 #[derive(Args, Debug)]
 pub struct ReplaceArgs {
-    /// The node that leaves
+    /// Id of the node to remove
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..64))]
     id: u8,
     #[command(flatten)]
@@ -110,10 +118,10 @@ pub struct ReplaceArgs {
 /// Which native client to let in.
 #[derive(Args, Debug)]
 pub struct AddClientArgs {
-    /// The client; one that is in the group has this key from then on
+    /// Id of the client, 64 to 127; an existing client's key is replaced
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(64..128))]
     id: u8,
-    /// The file of its private key, which is made if it is not there; the charter is written beside it
+    /// The client's private key; created if missing. The epoch certificate chain is written beside it
     #[arg(long, value_name = "FILE")]
     key_file: PathBuf,
     #[command(flatten)]
@@ -123,7 +131,7 @@ pub struct AddClientArgs {
 /// Which native client to take out.
 #[derive(Args, Debug)]
 pub struct RemoveClientArgs {
-    /// The client
+    /// Id of the client
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(64..128))]
     id: u8,
     #[command(flatten)]
@@ -133,7 +141,7 @@ pub struct RemoveClientArgs {
 /// Whose keys to change.
 #[derive(Args, Debug)]
 pub struct RotateArgs {
-    /// The node
+    /// Id of the node
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..64))]
     id: u8,
     #[command(flatten)]
@@ -143,7 +151,7 @@ pub struct RotateArgs {
 /// Where the operator's next key is to lie.
 #[derive(Args, Debug)]
 pub struct OperatorArgs {
-    /// The file of the new private key, which is made if it is not there; keep it as the old one was kept
+    /// The new private key; created if missing. Store it as securely as the old one
     #[arg(long, value_name = "FILE")]
     to: PathBuf,
     #[command(flatten)]
@@ -190,13 +198,13 @@ pub fn change(
         }
         MembersAsk::Remove(args) => {
             let (membership, _) = group(&args.how)?.amend(|_| Ok(Change::Remove(NodeId(args.id))))?;
-            tell(&membership, &format!("node {} is no member any more; stop it", args.id), output);
+            tell(&membership, &format!("node {} was removed; stop its process", args.id), output);
             Ok(())
         }
         MembersAsk::AddClient(args) => add_client(&group(&args.how)?, args, output),
         MembersAsk::RemoveClient(args) => {
             let (membership, _) = group(&args.how)?.amend(|_| Ok(Change::RemoveClient(NodeId(args.id))))?;
-            tell(&membership, &format!("native client {} is refused from now on", args.id), output);
+            tell(&membership, &format!("native client {} was removed", args.id), output);
             Ok(())
         }
     }
@@ -218,7 +226,7 @@ pub fn change_keys(
                 make_secret(to)?;
                 Ok(Change::Operator(read_key(to)?.public()))
             })?;
-            let what = format!("the operator's key is the one in {}; the old one is refused", to.display());
+            let what = format!("the operator key is now {}; the old key is revoked", to.display());
             tell(&membership, &what, output);
             Ok(())
         }
@@ -237,7 +245,7 @@ fn add_client(group: &Group, args: &AddClientArgs, output: Output) -> Result<(),
     members::write(&charters, &charter).map_err(|error| Failure::io(&charter, "write it", &error))?;
     let (key_file, charter) = (args.key_file.display(), charter.display());
     let what =
-        format!("native client {id} is let in; start it with --key-file {key_file} --charter {charter}");
+        format!("native client {id} was added; start it with --key-file {key_file} --charter {charter}");
     tell(&membership, &what, output);
     Ok(())
 }
@@ -256,7 +264,7 @@ fn rotate(group: &Group, id: NodeId, output: Output) -> Result<(), Failure> {
         let member = member.ok_or_else(|| no_member(id, &standing.membership))?;
         let address = [&member.admin].into_iter().find(|address| !address.is_empty());
         let address = address.ok_or_else(|| {
-            Failure::new(Exit::Usage, format!("nobody knows where the service plane of node {id} is"))
+            Failure::new(Exit::Usage, format!("node {id} has no admin address in the membership"))
         })?;
         // No key is made for a change that could not come into force.
         group.after(standing, &Change::Rekey(id, member.key, member.signing_key))?;
@@ -268,15 +276,14 @@ fn rotate(group: &Group, id: NodeId, output: Output) -> Result<(), Failure> {
                 return Ok(Change::Rekey(id, key, signing_key));
             }
             if until <= Instant::now() {
-                let message = format!(
-                    "node {id} has not heard yet that its last new keys are in force, so it makes no others; rotate them again in a moment"
-                );
+                let message =
+                    format!("node {id} has not yet applied its previous key rotation; try again in a moment");
                 return Err(Failure::new(Exit::Unhealthy, message));
             }
             std::thread::sleep(PAUSE);
         }
     })?;
-    tell(&membership, &format!("node {id} has new keys; its old ones are refused"), output);
+    tell(&membership, &format!("node {id} has new keys; its old ones are revoked"), output);
     Ok(())
 }
 
@@ -285,7 +292,8 @@ fn next_keys(client: &Client, address: &str) -> Result<(PublicKey, VerifyingKey)
     let reply = client.post("/keys/next")?;
     let answer: Value = serde_json::from_str(&reply.body).unwrap_or_default();
     let text = |name: &str| answer[name].as_str().unwrap_or_default();
-    let foreign = |_| Failure::new(Exit::ServerError, format!("{address} told no keys: {}", reply.body));
+    let foreign =
+        |_| Failure::new(Exit::ServerError, format!("{address} did not return valid keys: {}", reply.body));
     let key = PublicKey::parse(text("key")).map_err(foreign)?;
     Ok((key, VerifyingKey::parse(text("signing_key")).map_err(foreign)?))
 }
@@ -296,7 +304,7 @@ fn tell(membership: &Membership, what: &str, output: Output) {
         || {
             let (epoch, f) = (membership.epoch, membership.faulty);
             let names: Vec<String> = ids.iter().map(u8::to_string).collect();
-            format!("epoch {epoch}: nodes {}, of which {f} may lie\n{what}", names.join(", "))
+            format!("epoch {epoch}: nodes {}, f = {f}\n{what}", names.join(", "))
         },
         || {
             json!({"epoch": membership.epoch, "f": membership.faulty, "members": ids,
@@ -316,7 +324,7 @@ impl Newcomer {
         let config = super::settings::read(&args.member)?;
         let member = joining(&config).ok_or_else(|| {
             let message = format!(
-                "{} is the configuration of first member {}; make a newcomer's with `quorate init --join`",
+                "{} is the configuration of initial member {}; create one for a new node with `quorate init --join`",
                 args.member.display(),
                 config.node.id
             );
@@ -326,7 +334,7 @@ impl Newcomer {
         // Told before the group has changed, not after.
         if charter.exists() {
             let message = format!(
-                "{} exists: that node has been let in already; remove it or choose another --charter",
+                "{} exists, so the node was probably added already; remove the file or choose another --charter",
                 charter.display()
             );
             return Err(Failure::new(Exit::Usage, message));
@@ -353,16 +361,16 @@ impl<'a> Group<'a> {
         how: &'a HowArgs,
     ) -> Result<Group<'a>, Failure> {
         let usage = |message: &str| Failure::new(Exit::Usage, message);
-        let missing = || usage("a change is made from what a node's configuration says; say --config FILE");
+        let missing = || usage("this change needs a node's configuration; pass --config FILE");
         let (config, file) = (config.ok_or_else(missing)?, file.ok_or_else(missing)?);
         if config.group.protocol != ProtocolKind::Pbft {
             return Err(usage(
-                "the members of a raft group are those of `init` and cannot be changed; only a pbft group's can",
+                "the membership of a Raft cluster is fixed at `init`; only PBFT supports reconfiguration",
             ));
         }
         if config.cluster.operator.is_none() {
             return Err(usage(
-                "`cluster.operator` is not set, so nobody can change this group: only a cluster that began with an operator's key has one",
+                "`cluster.operator` is not set; only a cluster that was created with an operator key can be reconfigured",
             ));
         }
         let beside = || file.with_file_name("operator.key");
@@ -385,7 +393,10 @@ impl<'a> Group<'a> {
         let id = newcomer.member.id;
         tell(
             &membership,
-            &format!("node {id} is a member; start it with {}", newcomer.charter.display()),
+            &format!(
+                "node {id} is a member; start it with the epoch certificate chain in {}",
+                newcomer.charter.display()
+            ),
             output,
         );
         Ok(())
@@ -419,7 +430,7 @@ impl<'a> Group<'a> {
             return Ok(());
         }
         let message = format!(
-            "{} is the key {}, but the operator's key of epoch {epoch} is {operator}; name the right one with --operator-key",
+            "{} has the public key {}, but the operator key of epoch {epoch} is {operator}; pass the right file with --operator-key",
             self.key_file.display(),
             self.key.public()
         );
@@ -461,7 +472,7 @@ impl<'a> Group<'a> {
         let told: Vec<String> = refusals.iter().map(ClientError::to_string).collect();
         let needed = usize::from(now.faulty) + 1;
         let message = format!(
-            "{taken} of {} nodes took the amendment, and {needed} must, one more than may lie:\n{}",
+            "{taken} of {} nodes accepted the reconfiguration request, but {needed} (f + 1) are needed:\n{}",
             self.addresses.len(),
             told.join("\n")
         );
@@ -480,13 +491,13 @@ impl<'a> Group<'a> {
                 }
                 let epoch = now.membership.epoch;
                 let message = format!(
-                    "the group is in epoch {epoch} with other members: another amendment came first; look at `ctl members list`"
+                    "another reconfiguration took effect first, and the cluster is now in epoch {epoch}; see `quorate ctl members list`"
                 );
                 return Err(Failure::new(Exit::CheckFailed, message));
             }
             if until <= Instant::now() {
                 let message = format!(
-                    "the nodes took the amendment and are not in epoch {} after {} s; it may still come into force, ask with `ctl members list`",
+                    "the nodes accepted the request but have not reached epoch {} after {} s; it may still take effect, so check `quorate ctl members list`",
                     membership.epoch, self.how.wait
                 );
                 return Err(Failure::new(Exit::Unknown, message));
@@ -498,8 +509,11 @@ impl<'a> Group<'a> {
 
 fn no_member(id: NodeId, membership: &Membership) -> Failure {
     let ids: Vec<String> = membership.members.iter().map(|member| member.id.to_string()).collect();
-    let message =
-        format!("node {id} is no member; the members of epoch {} are {}", membership.epoch, ids.join(", "));
+    let message = format!(
+        "node {id} is not a member; the members of epoch {} are {}",
+        membership.epoch,
+        ids.join(", ")
+    );
     Failure::new(Exit::Usage, message)
 }
 
@@ -522,15 +536,15 @@ fn next(now: &Membership, change: &Change, faulty: Option<u8>) -> Result<Members
         let id = member.id;
         if next.retired.contains(id) {
             return usage(format!(
-                "node {id} was a member before, and an id never comes back; make the newcomer's files with another `init --join --id`"
+                "node {id} is a former member, and ids cannot be reused; run `quorate init --join` with another --id"
             ));
         }
         if next.nodes().contains(id) {
-            return usage(format!("node {id} is a member already"));
+            return usage(format!("node {id} is already a member"));
         }
         if next.members.iter().any(|m| m.key == member.key || m.signing_key == member.signing_key) {
             return usage(format!(
-                "node {id} has the key of a member; make it keys of its own with `init --join`"
+                "node {id} has the key of a member; create new keys with `quorate init --join`"
             ));
         }
         next.members.push(member.clone());
@@ -542,7 +556,7 @@ fn next(now: &Membership, change: &Change, faulty: Option<u8>) -> Result<Members
     }
     if let Change::Operator(key) = change {
         if *key == now.operator {
-            return usage("that is the operator's key already; name another file with --to".to_string());
+            return usage("that is already the operator key; pass another file with --to".to_string());
         }
         next.operator = *key;
     }
@@ -554,19 +568,19 @@ fn next(now: &Membership, change: &Change, faulty: Option<u8>) -> Result<Members
         next.clients.sort_by_key(|client| client.id);
     }
     if next.clients == now.clients && matches!(change, Change::AddClient(_) | Change::RemoveClient(_)) {
-        return usage("it is so already; `quorate ctl members` lists the native clients, and `ctl members charter` writes what a later one starts with".to_string());
+        return usage("this would change nothing; `quorate ctl members` lists the native clients, and `quorate ctl members charter` exports the epoch certificate chain".to_string());
     }
     let (count, f) = (next.members.len(), next.faulty);
     let most = count.saturating_sub(1) / 3;
     if most < f.into() {
         return usage(format!(
-            "{count} members bear at most {most} that lie, and f is {f}; let another node in first, or say --f {most}"
+            "{count} members tolerate at most {most} Byzantine nodes, but f is {f}; add another node first, or pass --f {most}"
         ));
     }
     let stay = next.members.iter().filter(|member| now.nodes().contains(member.id)).count();
     if stay <= f.into() {
         return usage(format!(
-            "{stay} of the members stay, and {f} of them may lie: nobody honest need be left who has the state; change fewer at once"
+            "only {stay} current members would remain, but more than f = {f} must, so that a correct one holds the state; change fewer at once"
         ));
     }
     Ok(next)
@@ -581,8 +595,7 @@ fn stays_able(next: &Membership, answering: NodeSet) -> Result<(), Failure> {
         return Ok(());
     }
     let message = format!(
-        "{there} of the {} members would answer, and {needed} must: nothing could be written until others run, nor this be undone; \
-         start those that are down, `replace` one that is gone for good, or say --force",
+        "{there} of the {} members would be reachable, but a quorum is {needed}, so the cluster could neither write nor undo this change; start the nodes that are down, `replace` one that is lost, or pass --force",
         next.members.len()
     );
     Err(Failure::new(Exit::Unhealthy, message))
@@ -591,7 +604,7 @@ fn stays_able(next: &Membership, answering: NodeSet) -> Result<(), Failure> {
 fn read_key(path: &Path) -> Result<SigningKey, Failure> {
     let io = |error: std::io::Error| {
         let message = format!(
-            "the operator's key {}: {error}; `quorate init` wrote it, name it with --operator-key FILE",
+            "cannot read the operator key {}: {error}; pass the file that `quorate init` wrote with --operator-key FILE",
             path.display()
         );
         Failure::new(Exit::Io, message)
@@ -600,13 +613,14 @@ fn read_key(path: &Path) -> Result<SigningKey, Failure> {
     if mode & 0o077 != 0 {
         let path = path.display();
         let message = format!(
-            "the operator's key {path} may be read by others (mode {mode:04o}); run: chmod 600 {path}"
+            "the operator key {path} is accessible to other users (mode {mode:04o}); run: chmod 600 {path}"
         );
         return Err(Failure::new(Exit::Io, message));
     }
     let text = text_file::read(path, text_file::SECRET_BYTES_MAX).map_err(io)?;
-    SigningKey::parse(text.trim())
-        .map_err(|error| Failure::new(Exit::Io, format!("the operator's key {}: {error}", path.display())))
+    SigningKey::parse(text.trim()).map_err(|error| {
+        Failure::new(Exit::Io, format!("the operator key {} is invalid: {error}", path.display()))
+    })
 }
 
 #[cfg(test)]
@@ -645,6 +659,12 @@ mod tests {
     }
 
     #[test]
+    fn a_wait_is_a_number_of_seconds_or_a_duration() {
+        assert_eq!(["90", "1m30s", "500ms"].map(parse_wait), [Ok(90), Ok(90), Ok(1)]);
+        assert!(parse_wait("5M").unwrap_err().contains("not a unit of time"));
+    }
+
+    #[test]
     fn what_follows_is_the_present_membership_with_one_thing_changed() {
         let now = group(1..=4, 1, 0);
         let of = |change| next(&now, &change, None).expect("it can be");
@@ -675,18 +695,19 @@ mod tests {
         let remove = Change::Remove(NodeId(4));
         let below = why(&now, &remove, None);
         assert!(
-            below.contains("3 members bear at most 0 that lie, and f is 1") && below.contains("--f 0"),
+            below.contains("3 members tolerate at most 0 Byzantine nodes, but f is 1")
+                && below.contains("--f 0"),
             "{below}"
         );
         assert_eq!(next(&now, &remove, Some(0)).expect("three bear none").members.len(), 3);
         assert!(
             why(&now, &Change::Remove(NodeId(5)), None)
-                .contains("node 5 is no member; the members of epoch 3 are 1, 2, 3, 4")
+                .contains("node 5 is not a member; the members of epoch 3 are 1, 2, 3, 4")
         );
-        assert!(why(&now, &Change::Operator(now.operator), None).contains("the operator's key already"));
-        assert!(why(&now, &Change::RemoveClient(NodeId(65)), None).contains("it is so already"));
-        assert!(why(&now, &Change::Add(member(4)), None).contains("a member already"));
-        assert!(why(&now, &Change::Add(member(9)), None).contains("never comes back"));
+        assert!(why(&now, &Change::Operator(now.operator), None).contains("already the operator key"));
+        assert!(why(&now, &Change::RemoveClient(NodeId(65)), None).contains("would change nothing"));
+        assert!(why(&now, &Change::Add(member(4)), None).contains("already a member"));
+        assert!(why(&now, &Change::Add(member(9)), None).contains("cannot be reused"));
         assert!(
             why(&now, &Change::Add(Member { key: PublicKey([1; 32]), ..member(5) }), None)
                 .contains("the key of a member")
@@ -701,7 +722,11 @@ mod tests {
         let after = |change| next(&now, &change, None).expect("it can be");
         let why = stays_able(&after(Change::Add(member(5))), there).unwrap_err();
         assert_eq!(why.exit, Exit::Unhealthy);
-        assert!(why.message.starts_with("3 of the 5 members would answer, and 4 must"), "{}", why.message);
+        assert!(
+            why.message.starts_with("3 of the 5 members would be reachable, but a quorum is 4"),
+            "{}",
+            why.message
+        );
         assert!(stays_able(&after(Change::Replace(NodeId(4), member(5))), there).is_ok());
         assert!(stays_able(&after(Change::Add(member(5))), now.nodes()).is_ok());
     }

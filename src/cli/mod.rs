@@ -39,11 +39,11 @@ use crate::load::cli::{BenchArgs, LimitNodeArgs};
 use clap::parser::ValueSource;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
-/// A thread-per-core io_uring replication node that stock Redis clients talk to
+/// A replicated key-value store (Raft or PBFT) for standard Redis clients
 #[derive(Parser, Debug)]
 #[command(name = "quorate", version, after_help = exit::HELP, max_term_width = 110)]
 pub struct Cli {
-    /// How results are printed
+    /// Output format
     #[arg(short, long, global = true, value_enum, default_value_t)]
     output: Output,
     #[command(subcommand)]
@@ -56,41 +56,41 @@ pub struct Cli {
 /// What to do.
 #[derive(Subcommand, Debug)]
 enum Command {
-    /// Write the configurations, keys and empty data directories of a new cluster
+    /// Create the configuration files, keys and data directories for a new cluster
     Init(init::InitArgs),
-    /// Run one node until SIGTERM
+    /// Run one node until SIGTERM or SIGINT
     Start(start::StartArgs),
     /// Run a whole cluster on this machine until Ctrl-C
     Demo(demo::DemoArgs),
-    /// Measure a cluster of its own, or any server that speaks RESP
+    /// Benchmark a temporary local cluster, or any Redis-compatible server
     Bench(Box<BenchArgs>),
-    /// One process of the bare machine that `bench --limit` measures
+    /// Worker process of `bench --limit`
     #[command(hide = true)]
     LimitNode(LimitNodeArgs),
-    /// Stand between nodes as a network that behaves badly on purpose
+    /// Inject network faults between nodes: latency, stalls, cuts and corruption
     #[command(subcommand)]
     Proxy(proxy::ProxyCommand),
-    /// Stand between Redis clients and a pbft group as a client that trusts none of its nodes
+    /// Run a native PBFT client: a local Redis proxy that trusts no single node
     Client(client::ClientArgs),
-    /// Ask the nodes of a cluster where they stand
+    /// Query and administer a running cluster
     Ctl(ctl::CtlArgs),
-    /// Read and check what a stopped node has on disk
+    /// Read and verify the data directory of a stopped node
     #[command(subcommand)]
     Inspect(inspect::InspectCommand),
-    /// Check a configuration, or show where each value comes from
+    /// Check a node's configuration, or show its settings
     #[command(subcommand)]
     Config(configure::ConfigCommand),
-    /// Run seeds through the simulated world. Exit 7: a property does not hold
+    /// Run the deterministic simulator; exit 7 if a property is violated
     Sim(Box<sim::SimArgs>),
-    /// One process of `sim`: runs what it is told on standard input
+    /// Worker process of `sim`; reads its jobs from standard input
     #[command(hide = true)]
     SimWorker,
-    /// Check what was recorded
+    /// Check a recorded history for linearizability
     #[command(subcommand)]
     Check(check::CheckCommand),
-    /// Print a completion script for a shell
+    /// Print a shell completion script
     Completions(completions::CompletionsArgs),
-    /// Print versions and features
+    /// Print the version, format versions and build features
     Version,
 }
 

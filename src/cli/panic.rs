@@ -16,7 +16,7 @@ pub fn install() {
 fn line(place: Place, source: Option<&Location<'_>>, payload: &dyn Any) -> String {
     let text = payload.downcast_ref::<String>().map(String::as_str);
     let message = text.or_else(|| payload.downcast_ref::<&str>().copied()).unwrap_or("no message");
-    let source = source.map_or_else(|| "an unknown place".into(), ToString::to_string);
+    let source = source.map_or_else(|| "an unknown location".into(), ToString::to_string);
     format!("quorate: panic in {place}, at {source}: {}", message.replace('\n', " "))
 }
 

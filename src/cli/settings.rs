@@ -18,22 +18,22 @@ pub struct Settings {
 /// Flags that win over environment and file.
 #[derive(Args, Debug, Clone, Default)]
 pub struct Overrides {
-    /// Sets any key: --set raft.heartbeat=20ms (repeatable)
+    /// Override a setting, like --set raft.heartbeat=20ms (repeatable)
     #[arg(long = "set", value_name = "KEY=VALUE")]
     set: Vec<String>,
-    /// Allows a client port beyond loopback without a password
+    /// Allow a non-loopback client address without a password
     #[arg(long)]
     insecure: bool,
-    /// How lines on stderr look: text or json
+    /// Format of the log lines on stderr: text or json
     #[arg(long, value_name = "FORMAT")]
     log_format: Option<String>,
-    /// When a write counts as stored: quorum-sync or none
+    /// quorum-sync, or none (acknowledges before syncing; a crash can lose writes)
     #[arg(long, value_name = "WHEN")]
     durability: Option<String>,
-    /// Threads of the data plane, or the roles of each
+    /// Number of data-plane threads, or the roles of each (see placement.cores)
     #[arg(long, value_name = "N|ROLES")]
     cores: Option<String>,
-    /// Never sleep: lower latency for a whole core a thread
+    /// Busy-poll instead of sleeping: lower latency, but each thread uses a full core
     #[arg(long)]
     spin: bool,
 }

@@ -102,7 +102,7 @@ impl Answers {
             |(node, told): &(NodeId, Charter)| format!("node {node} in epoch {}", told.membership.epoch);
         let told: Vec<String> = self.found.iter().map(epoch).chain(self.failed.iter().cloned()).collect();
         let message = format!(
-            "too few of {asked} nodes say the same of their group: {}; start the missing ones, or name more with --endpoints",
+            "too few of {asked} nodes agree on the membership: {}; start the missing nodes, or add more with --endpoints",
             told.join(", ")
         );
         Failure::new(Exit::Unhealthy, message)
@@ -114,9 +114,9 @@ fn read(body: &str, config: &Resolved) -> Result<(NodeId, Charter), String> {
     let answer: Value = serde_json::from_str(body).map_err(|error| error.to_string())?;
     let (number, text) = (|name: &str| answer[name].as_u64(), |name: &str| answer[name].as_str());
     if text("cluster") != Some(&config.cluster.id.to_string()) {
-        return Err(format!("it is of another cluster than {}", config.cluster.id));
+        return Err(format!("it does not belong to cluster {}", config.cluster.id));
     }
-    let odd = || "it told no members".to_string();
+    let odd = || "its reply has no valid membership".to_string();
     let node = number("node").filter(|node| (1..=NODES_MAX as u64).contains(node)).ok_or_else(odd)?;
     let membership = match number("epoch").ok_or_else(odd)? {
         0 => genesis(config),

@@ -137,22 +137,22 @@ impl Metered for ClientAgent {
         let Counters { answered, indeterminate, again, fast, fallen_back, contradicted, of_other_epochs } =
             self.core.counters();
         for (name, help, value) in [
-            ("quorate_client_answered_total", "Batches answered by enough equal replies.", answered),
+            ("quorate_client_answered_total", "Batches answered by enough matching replies.", answered),
             ("quorate_client_indeterminate_total", "Batches whose outcome is unknown.", indeterminate),
-            ("quorate_client_again_total", "Batches that were sent again, to all.", again),
+            ("quorate_client_again_total", "Batches resent to all replicas.", again),
             ("quorate_client_fast_reads_total", "Reads answered without being ordered.", fast),
-            ("quorate_client_fallen_back_total", "Reads that had to be ordered after all.", fallen_back),
+            ("quorate_client_fallen_back_total", "Fast reads that fell back to ordering.", fallen_back),
             (
                 "quorate_client_contradicted_total",
-                "Replies that were not what enough others said.",
+                "Replies that differed from the accepted reply.",
                 contradicted,
             ),
             (
                 "quorate_client_other_epochs_total",
-                "Replies about another epoch than this client was in.",
+                "Replies from an epoch other than the client's.",
                 of_other_epochs,
             ),
-            ("quorate_client_dropped_total", "Messages that found the ring full.", self.dropped),
+            ("quorate_client_dropped_total", "Messages dropped because the queue was full.", self.dropped),
         ] {
             to.counter(name, help, &[], value);
         }

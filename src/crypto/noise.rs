@@ -25,7 +25,7 @@ pub enum Side {
 
 /// The handshake failed: somebody changed what was said in the clear, or the bytes are no handshake.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
-#[error("Noise message {message} does not open: the hellos or the handshake were altered on the way")]
+#[error("Noise handshake message {message} failed authentication: the handshake was altered in transit")]
 pub struct NoiseError {
     /// Which of the three, from 1.
     pub message: u8,

@@ -141,7 +141,7 @@ impl Connection {
             Stage::Shaking { inbox, dialled, .. } => {
                 let limit = if dialled.is_some() { DIALLED_BYTES_MAX } else { STRANGER_BYTES_MAX };
                 if limit < inbox.len() + bytes.len() {
-                    return Err(format!("more than {limit} bytes came in the midst of the handshake"));
+                    return Err(format!("received more than {limit} bytes during the handshake"));
                 }
                 inbox.extend_from_slice(bytes);
                 Ok(())
@@ -167,10 +167,10 @@ impl Connection {
     pub fn lateness(&self, now: Instant, silence_max: Duration) -> String {
         match &self.stage {
             Stage::Linked(_) if self.heard.after(silence_max) <= now => {
-                format!("nothing was heard for {silence_max:?}")
+                format!("received nothing for {silence_max:?}")
             }
-            Stage::Linked(_) => format!("a frame that began {FRAME_MAX:?} ago has not come to its end"),
-            Stage::Shaking { .. } | Stage::Closing { .. } => "it took too long".into(),
+            Stage::Linked(_) => format!("a frame is still incomplete after {FRAME_MAX:?}"),
+            Stage::Shaking { .. } | Stage::Closing { .. } => "timed out".into(),
         }
     }
     /// Whatever has not come until now could not come: this node did not listen.

@@ -88,7 +88,7 @@ pub enum HandshakeError {
         text: String,
     },
     /// The other side refused.
-    #[error("the other side refuses: {text}")]
+    #[error("the peer refused the connection: {text}")]
     RefusedByPeer {
         /// Why; `None` for a reason of a later version.
         code: Option<RefusalCode>,
@@ -99,7 +99,7 @@ pub enum HandshakeError {
     #[error("{0}")]
     Packet(#[from] PacketError),
     /// A packet that has no business here.
-    #[error("a packet came that the handshake does not expect here")]
+    #[error("unexpected packet during the handshake")]
     OutOfTurn,
 }
 
@@ -218,7 +218,7 @@ impl Handshake {
             (State::Hello, Packet::OtherVersion(version)) => Err(refused(
                 RefusalCode::Version,
                 format!(
-                    "the peer protocol of the other side has version {version}, that of node {} has {VERSION}; run the same release",
+                    "the peer uses protocol version {version}, but node {} uses {VERSION}; run the same release",
                     identity.node
                 ),
             )),
@@ -262,7 +262,7 @@ impl Handshake {
             return Err(refused(
                 RefusalCode::Cluster,
                 format!(
-                    "node {them} is of cluster {}, node {us} of cluster {}; one of the two addresses or directories is another cluster's",
+                    "node {them} belongs to cluster {}, but node {us} to cluster {}; check the addresses and data directories of both",
                     hello.cluster, identity.cluster
                 ),
             ));
@@ -281,15 +281,14 @@ impl Handshake {
             return Err(refused(
                 RefusalCode::UnknownNode,
                 format!(
-                    "node {us} expected {whom} and met node {them}; check the members' ids and addresses in both configurations, \
-                     or, where members have changed, `quorate ctl members`"
+                    "node {us} expected {whom} but reached node {them}; check the member ids and addresses in both configurations, or `quorate ctl members` if the membership has changed"
                 ),
             ));
         }
         if self.side == Side::Acceptor && them < us {
             return Err(refused(
                 RefusalCode::Direction,
-                format!("node {them} dialled node {us}, but the node with the higher id dials"),
+                format!("node {them} dialled node {us}, but only the node with the higher id may dial"),
             ));
         }
         Ok(())
@@ -340,7 +339,7 @@ impl Handshake {
         Err(refused(
             RefusalCode::Key,
             format!(
-                "node {them} proved a key with hash {}, the configuration of node {us} lists {} for it; one of the two is not the key that `init` made for node {them}",
+                "node {them} presented a key with hash {}, but the configuration of node {us} lists {} for it; one of the two is not the key that `init` created for node {them}",
                 proved.short(),
                 listed.short()
             ),
@@ -516,14 +515,14 @@ mod tests {
         let stranger = Identity { secret: secret(99), ..identity(2) };
         let (code, text) = refusal(&stranger, &identity(1));
         assert_eq!(code, RefusalCode::Key);
-        assert!(text.contains("node 2 proved a key"), "{text}");
+        assert!(text.contains("node 2 presented a key"), "{text}");
         for key in [secret(99), secret(2)] {
             assert!(text.contains(&key.public().short()), "{text}");
         }
         let stranger = Identity { secret: secret(98), ..identity(1) };
         let (code, text) = refusal(&identity(2), &stranger);
         assert_eq!(code, RefusalCode::Key);
-        assert!(text.contains("node 1 proved a key"), "{text}");
+        assert!(text.contains("node 1 presented a key"), "{text}");
     }
 
     #[test]
@@ -535,7 +534,7 @@ mod tests {
         // Node 3 dials the address of node 1 and meets node 2.
         let (code, text) = refusal(&identity(3), &identity(2));
         assert_eq!(code, RefusalCode::UnknownNode);
-        assert!(text.contains("expected node 1 and met node 2"), "{text}");
+        assert!(text.contains("expected node 1 but reached node 2"), "{text}");
     }
 
     #[test]

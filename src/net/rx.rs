@@ -40,7 +40,7 @@ const FAREWELL: Duration = Duration::from_secs(1);
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Why a peer has no link for a while.
-const BARRED: &str = "it has flooded this node, and is barred for some seconds";
+const BARRED: &str = "the peer flooded this node and is blocked for a few seconds";
 
 /// What an operator may choose.
 #[derive(Clone, Debug)]
@@ -145,9 +145,9 @@ impl Peer {
     fn beyond_use(&self, now: Instant) -> Option<(u64, &'static str)> {
         let id = self.connection?;
         if self.numbers.refused.get() == id {
-            Some((id, "it brought a frame that is not authentic, in order and well formed"))
+            Some((id, "received a frame that is unauthenticated, out of order or malformed"))
         } else if self.numbers.stalled.get() == id {
-            Some((id, "nothing more could be sent over it"))
+            Some((id, "sending on the link failed"))
         } else if now < self.barred_until() {
             Some((id, BARRED))
         } else {
@@ -166,9 +166,9 @@ enum Announcement {
 /// What has been done so far.
 #[derive(Clone, Copy, Default, Debug, PartialEq, Eq)]
 pub struct Counters {
-    /// Links that came up.
+    /// Peer links established.
     pub links: u64,
-    /// Links that ended.
+    /// Peer links closed.
     pub ended: u64,
     /// Connections taken in.
     pub accepted: u64,
@@ -317,27 +317,40 @@ impl Metered for Rx {
     fn report(&self, to: &mut dyn Report) {
         let c = self.counters;
         for (name, help, value) in [
-            ("quorate_peer_links_total", "Links that came up.", c.links),
-            ("quorate_peer_links_ended_total", "Links that ended.", c.ended),
-            ("quorate_peer_accepted_total", "Connections taken in on the port for peers.", c.accepted),
+            ("quorate_peer_links_total", "Peer links established.", c.links),
+            ("quorate_peer_links_ended_total", "Peer links closed.", c.ended),
+            ("quorate_peer_accepted_total", "Connections accepted on the peer port.", c.accepted),
             ("quorate_peer_dialled_total", "Attempts to connect to a peer.", c.dialled),
-            ("quorate_peer_handshakes_refused_total", "Handshakes that came to nothing.", c.refused),
+            ("quorate_peer_handshakes_refused_total", "Handshakes that failed.", c.refused),
             (
                 "quorate_peer_strangers_evicted_total",
-                "Strangers hung up on to make room for others.",
+                "Unauthenticated connections closed to admit newer ones.",
                 c.evicted,
             ),
             ("quorate_peer_link_bytes_total", "Bytes received over links.", c.bytes),
-            ("quorate_peer_frames_received_total", "Whole frames received.", c.frames),
-            ("quorate_peer_held_back_total", "Times that a link was not read from.", c.held_back),
-            ("quorate_peer_events_dropped_total", "Events of links that nobody took.", c.events_dropped),
+            ("quorate_peer_frames_received_total", "Complete frames received.", c.frames),
+            (
+                "quorate_peer_held_back_total",
+                "Times that backpressure paused reading from a link.",
+                c.held_back,
+            ),
+            (
+                "quorate_peer_events_dropped_total",
+                "Link events dropped because the queue was full.",
+                c.events_dropped,
+            ),
         ] {
             to.counter(name, help, &[], value);
         }
         for (id, peer) in &self.peers {
             let linked = peer.connection.and_then(|id| self.connections.get(&id));
             let up = linked.is_some_and(|c| matches!(c.stage, Stage::Linked(_)));
-            to.gauge("quorate_peer_up", "1 while there is a link.", &[("peer", &id.to_string())], up.into());
+            to.gauge(
+                "quorate_peer_up",
+                "1 while the link to the peer is up.",
+                &[("peer", &id.to_string())],
+                up.into(),
+            );
         }
     }
 }

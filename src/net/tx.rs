@@ -54,9 +54,9 @@ pub struct Counters {
     pub sends: u64,
     /// Frames taken in.
     pub frames: u64,
-    /// Bytes that the kernel has taken.
+    /// Bytes sent to peers.
     pub bytes: u64,
-    /// Bytes of frames that died with their link.
+    /// Bytes discarded because their link closed.
     pub discarded_bytes: u64,
     /// Sends that failed, and links given up because one took too long.
     pub failures: u64,
@@ -213,12 +213,12 @@ impl Agent for Tx {
 impl Metered for Tx {
     fn report(&self, to: &mut dyn Report) {
         let Counters { sends, frames, bytes, discarded_bytes, failures } = self.counters;
-        to.counter("quorate_peer_sends_total", "Sends handed to the kernel.", &[], sends);
-        to.counter("quorate_peer_frames_sent_total", "Frames handed to the kernel.", &[], frames);
-        to.counter("quorate_peer_sent_bytes_total", "Bytes that the kernel has taken.", &[], bytes);
-        let help = "Bytes of frames that died with their link.";
+        to.counter("quorate_peer_sends_total", "Send operations submitted to the kernel.", &[], sends);
+        to.counter("quorate_peer_frames_sent_total", "Frames submitted to the kernel.", &[], frames);
+        to.counter("quorate_peer_sent_bytes_total", "Bytes sent to peers.", &[], bytes);
+        let help = "Bytes discarded because their link closed.";
         to.counter("quorate_peer_discarded_bytes_total", help, &[], discarded_bytes);
-        let help = "Sends that failed or took too long.";
+        let help = "Sends that failed or timed out.";
         to.counter("quorate_peer_send_failures_total", help, &[], failures);
     }
 }

@@ -301,7 +301,7 @@ impl PassedOver {
             Flaw::Unreadable(error) => (self.path.display(), "cannot be read", error.to_string()),
         };
         format!(
-            "the snapshot {path} {kind}: {why}; nothing is lost, for the log reaches below it, but look after the disk"
+            "the snapshot {path} {kind}: {why}; no data is lost because the log still covers it, but check the disk"
         )
     }
 }
@@ -346,7 +346,7 @@ const READ_BYTES: usize = 256 << 10;
 fn beginning(file: &mut dyn Read, chunk: &mut [u8]) -> Result<(SnapshotId, usize), String> {
     let length = fill(file, chunk).map_err(|e| e.to_string())?;
     let id = store::id_of(&chunk[..length]);
-    Ok((id.map_err(|flaw| format!("{flaw}, as bytes 0 to {length} were read"))?, length))
+    Ok((id.map_err(|flaw| format!("{flaw}, while reading bytes 0 to {length}"))?, length))
 }
 
 fn load_one(file: &mut dyn Read, store: &mut Store) -> Result<SnapshotId, String> {
@@ -356,7 +356,7 @@ fn load_one(file: &mut dyn Read, store: &mut Store) -> Result<SnapshotId, String
     while 0 < length {
         let end = offset + length as u64;
         // Not every flaw has a place of its own.
-        let place = |flaw| format!("{flaw}, as bytes {offset} to {end} were read");
+        let place = |flaw| format!("{flaw}, while reading bytes {offset} to {end}");
         loading.feed(&chunk[..length]).map_err(place)?;
         length = fill(file, &mut chunk).map_err(|e| format!("at byte {end}: {e}"))?;
         offset = end;

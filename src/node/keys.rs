@@ -29,8 +29,9 @@ impl Secrets {
     /// Reads the files.
     pub fn read(config: &Resolved) -> Result<Secrets, RunError> {
         let (own, next) = (&config.node.key_file, next_file(&config.node.key_file));
-        let cure = "`quorate init` writes it; restore it from where it was kept";
-        let failed = |path: &Path| machine(format!("the key file {}", path.display()), cure);
+        let cure =
+            "check node.key_file and the file's permissions, or restore the key that `quorate init` wrote";
+        let failed = |path: &Path| machine(format!("cannot use the key file {}", path.display()), cure);
         let next = match read(&next) {
             Err(error) if error.kind() == ErrorKind::NotFound => None,
             found => Some(found.map_err(failed(&next))?),
@@ -115,10 +116,11 @@ impl Maker {
 
 impl KeyMaker for Maker {
     fn next(&self) -> Result<(PublicKey, VerifyingKey), String> {
-        let _alone = self.making.lock().map_err(|_| "an earlier key could not be made".to_string())?;
+        let _alone =
+            self.making.lock().map_err(|_| "an earlier attempt to create a key failed".to_string())?;
         let key = self.make().map_err(|error| {
             format!(
-                "the next key beside {}: {error}; see to the directory and its owner",
+                "cannot create the next key beside {}: {error}; check the directory's owner and permissions",
                 self.key_file.display()
             )
         })?;

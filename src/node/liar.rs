@@ -324,7 +324,7 @@ impl<R: NodeAgent> Agent for Liar<R> {
 impl<R: NodeAgent> Metered for Liar<R> {
     fn report(&self, to: &mut dyn Report) {
         self.replica.report(to);
-        let help = "What this node said, kept back or did not want to hear, as a correct one would not: it is part of a test.";
+        let help = "Messages that this node forged, withheld or ignored because of --byzantine.";
         to.counter("quorate_lies_total", help, &[], self.mouth.lies);
     }
 }

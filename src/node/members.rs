@@ -51,7 +51,7 @@ pub fn charters(config: &Resolved) -> Result<Vec<Charter>, RunError> {
     let (charters, _) = read(config, path).map_err(wrong)?;
     let begins = charters.last().expect("one at least");
     if !begins.membership.nodes().contains(config.node.id) {
-        return Err(wrong(format!("node {} is not among its members", config.node.id)));
+        return Err(wrong(format!("node {} is not a member in its last epoch", config.node.id)));
     }
     Ok(charters)
 }
@@ -69,7 +69,7 @@ pub fn lineage_of(config: &Resolved, path: &Path) -> Result<Lineage, String> {
 fn shown((charters, lineage): (Vec<Charter>, Lineage)) -> Result<Lineage, String> {
     let begins = charters.last().expect("one at least").membership.epoch;
     if lineage.latest().epoch != begins {
-        return Err(format!("nobody has signed there how epoch {begins} began"));
+        return Err(format!("it has no signed certificate for epoch {begins}"));
     }
     Ok(lineage)
 }
@@ -98,13 +98,14 @@ fn read(config: &Resolved, path: &Path) -> Result<(Vec<Charter>, Lineage), Strin
     let text = text_file::read(path, CHARTER_FILE_BYTES_MAX).map_err(|error| error.to_string())?;
     let read = |line: &str| Charter::decode(&from_hex(line)?);
     let charters: Option<Vec<Charter>> = text.split_whitespace().map(read).collect();
-    let charters = charters.filter(|charters| !charters.is_empty()).ok_or("it is no charter")?;
+    let charters =
+        charters.filter(|charters| !charters.is_empty()).ok_or("it is not an epoch certificate chain")?;
     let mut lineage = lineage(config);
     lineage.follow_all(charters.iter());
     let foreign = charters.iter().find(|one| !one.signatures.is_empty() && !lineage.charters().contains(one));
     match foreign {
         Some(one) => Err(format!(
-            "how epoch {} began is signed there by others than the members before it",
+            "its certificate for epoch {} is not signed by the members of the previous epoch",
             one.membership.epoch
         )),
         None => Ok((charters, lineage)),

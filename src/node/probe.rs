@@ -32,7 +32,7 @@ impl Probe for DataPlaneProbe {
     fn ask(&self, ask: Ask, answer: Give<Answer>) {
         let question = match ask {
             Ask::LinearizableRead => {
-                let could = move || answer.give(Ok("a linearizable read was made".to_string()));
+                let could = move || answer.give(Ok("a linearizable read succeeded".to_string()));
                 Question::Read(Box::new(could))
             }
             Ask::TransferLeader { to } => {

@@ -7,19 +7,21 @@ use crate::crypto::ClusterId;
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Unfit {
     /// Another protocol's group.
-    #[error("the members of a raft group are those of `init` and cannot be changed; only a pbft group's can")]
+    #[error("the membership of a Raft cluster is fixed at `init`; only PBFT supports reconfiguration")]
     Fixed,
     /// The replica stands by.
-    #[error("this node is no member of epoch {epoch}; ask one that is")]
+    #[error("this node is not a member in epoch {epoch}; send the request to a member")]
     NoMember {
         /// The epoch.
         epoch: u64,
     },
     /// It is none.
-    #[error("it is no amendment that any group could have; make it with the `ctl` of the nodes' release")]
+    #[error("the reconfiguration request is malformed; use `quorate ctl` from the same release as the nodes")]
     Malformed,
     /// Made for another cluster.
-    #[error("it is for cluster {found}, this is {known}; make it with the configuration of this cluster")]
+    #[error(
+        "the request is for cluster {found}, but this is cluster {known}; use this cluster's configuration"
+    )]
     Cluster {
         /// For which.
         found: ClusterId,
@@ -27,7 +29,7 @@ pub enum Unfit {
         known: ClusterId,
     },
     /// Made for another time.
-    #[error("it makes epoch {found}, the group is in epoch {known}, after which comes {}; make it anew", known + 1)]
+    #[error("the request is for epoch {found}, but the cluster is in epoch {known} and the next is {}; run the command again", known + 1)]
     Epoch {
         /// Which epoch it makes.
         found: u64,
@@ -35,7 +37,7 @@ pub enum Unfit {
         known: u64,
     },
     /// Made for a group that is tuned otherwise.
-    #[error("it counts with a window of {} and checkpoints every {}, this group with {} and {}; make it with the nodes' release", found.0, found.1, known.0, known.1)]
+    #[error("the request assumes a window of {} and a checkpoint interval of {}, but this cluster uses {} and {}; use `quorate ctl` from the same release as the nodes", found.0, found.1, known.0, known.1)]
     Pace {
         /// Its window and distance of checkpoints.
         found: (u64, u64),
@@ -44,7 +46,7 @@ pub enum Unfit {
     },
     /// Too few stay.
     #[error(
-        "{stay} members stay, and {faulty} may lie: nobody honest need be left who has the state; replace fewer at once"
+        "only {stay} current members would remain, but more than f = {faulty} must, so that a correct one holds the state; replace fewer at once"
     )]
     Strangers {
         /// Members of both epochs.
@@ -54,7 +56,7 @@ pub enum Unfit {
     },
     /// Too many come.
     #[error(
-        "{members} members are too many for a group that began with a window of {window}: the beginning of a view would not fit a record; begin a larger cluster"
+        "{members} members are too many for a cluster created with a window of {window}: a new-view message would not fit in a log record; create a larger cluster"
     )]
     Many {
         /// So many.
@@ -64,21 +66,21 @@ pub enum Unfit {
     },
     /// An id comes back.
     #[error(
-        "node {node} was a member before or is being removed, and an id never comes back; choose another id"
+        "node {node} is a former member or is being removed, and ids cannot be reused; choose another id"
     )]
     Returns {
         /// Whose.
         node: NodeId,
     },
     /// One at a time.
-    #[error("another amendment is under way, which comes into force after slot {boundary}; wait for it")]
+    #[error("another reconfiguration is in progress and takes effect after slot {boundary}; wait for it")]
     UnderWay {
         /// The last slot of the present epoch.
         boundary: Slot,
     },
     /// Not the operator's.
     #[error(
-        "it is not signed with the operator's key of epoch {epoch}; `quorate ctl members` names that one"
+        "the request is not signed with the operator key of epoch {epoch}; `quorate ctl members` shows that key"
     )]
     Unsigned {
         /// The present one.

@@ -7,7 +7,7 @@ use crate::base::{Slot, View};
 pub enum Hole {
     /// Entries are missing between the newest snapshot and the log.
     #[error(
-        "the log goes on at slot {found} where {expected} is missing: entries above the newest snapshot are gone; \
+        "the log continues at slot {found}, but slot {expected} is missing: entries after the newest snapshot are lost; \
          restore the missing snapshot or log files, or replace this node"
     )]
     Entries {
@@ -18,12 +18,12 @@ pub enum Hole {
     },
     /// The log holds records of another protocol.
     #[error(
-        "the log was written by a group of another protocol; a group keeps its protocol: set group.protocol back, or begin a new cluster"
+        "the log was written with another protocol, and a cluster cannot change its protocol; set group.protocol back, or create a new cluster"
     )]
     OtherProtocol,
     /// The log says that a snapshot is durable which is not there.
     #[error(
-        "the log was cut at slot {floor} for a snapshot that is not there (the newest is at {snapshot}); \
+        "the log was compacted up to slot {floor}, but that snapshot is missing (the newest is at {snapshot}); \
          restore it, or replace this node"
     )]
     Snapshot {
@@ -33,7 +33,7 @@ pub enum Hole {
         snapshot: Slot,
     },
     /// The notes of a view hold what was never written.
-    #[error("the record of view {view} cannot be read: it was written by another version or a faulty one")]
+    #[error("the record of view {view} cannot be decoded: it was written by a different or faulty version")]
     View {
         /// The view.
         view: View,

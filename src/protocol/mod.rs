@@ -289,10 +289,10 @@ impl Cause {
     pub fn words(self) -> &'static str {
         match self {
             Cause::Start => "the node has just started",
-            Cause::Silence => "no leader was heard for an election time-out",
-            Cause::Doubt => "this leader heard no majority and stepped down",
-            Cause::LaterTerm => "another node has begun a later term",
-            Cause::HandedOver => "leadership is handed over in order",
+            Cause::Silence => "no message from a leader within the election timeout",
+            Cause::Doubt => "this leader lost contact with a majority and stepped down",
+            Cause::LaterTerm => "another node started a later term",
+            Cause::HandedOver => "leadership is being transferred",
             Cause::ViewChange => "the primary is being replaced",
         }
     }

@@ -135,9 +135,9 @@ pub struct Told {
     pub term: Number,
     /// The newest committed slot.
     pub commit: Number,
-    /// The newest slot of the own log.
+    /// The newest slot in this node's log.
     pub last: Number,
-    /// Elections that this replica has stood in.
+    /// Elections that this replica has started.
     pub elections: Number,
     /// What moved the last of them, or the loss of the last leader: the number of a [`Cause`](crate::protocol::Cause).
     pub cause: Number,
@@ -342,16 +342,16 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         let made = Amendment::decode(batch.body.bytes()).map(|amendment| amendment.membership);
         let is_made = |membership: Option<&Membership>| made.is_some() && made.as_ref() == membership;
         if is_made(seat.engine.membership().map(|(now, _)| now)) {
-            return answer(Ok(format!("epoch {epoch}, which the amendment makes, is in force")));
+            return answer(Ok(format!("the requested epoch {epoch} is in effect")));
         }
         if is_made(seat.engine.coming()) {
-            return answer(Ok(format!("epoch {epoch}, which the amendment makes, is about to come")));
+            return answer(Ok(format!("the requested epoch {epoch} is about to take effect")));
         }
         if let Err(why) = seat.engine.judge(&batch) {
             return answer(Err(why.to_string()));
         }
         self.shard.amend(now, clock, GROUP_ONE, batch);
-        answer(Ok(format!("the amendment that makes epoch {epoch} is on its way")));
+        answer(Ok(format!("the reconfiguration request for epoch {epoch} was submitted")));
     }
 
     /// Tells everybody on this node when other members come into force, or are about to.
@@ -381,15 +381,17 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         let known = |id: NodeId| self.told.members.iter().any(|(member, _)| *member == id);
         let refusal = match (to, seat.engine.standing().leader) {
             _ if self.draining => {
-                Some("this node is shutting down and hands leadership over anyway".to_string())
+                Some("this node is shutting down and is already transferring leadership".to_string())
             }
-            _ if self.transfer.is_some() => Some("another transfer is under way".to_string()),
+            _ if self.transfer.is_some() => Some("another transfer is in progress".to_string()),
             (_, None) => Some("no leader is known".to_string()),
-            (_, Some(leader)) if !seat.engine.is_leader() => Some(format!("node {leader} leads; ask it")),
+            (_, Some(leader)) if !seat.engine.is_leader() => {
+                Some(format!("node {leader} is the leader; send the request there"))
+            }
             (Some(to), Some(leader)) if to == leader => Some(format!("node {to} leads already")),
-            (Some(to), _) if !known(to) => Some(format!("node {to} is no member of the group")),
+            (Some(to), _) if !known(to) => Some(format!("node {to} is not a member of the cluster")),
             (Some(to), _) if seat.engine.heir().is_some_and(|heir| heir != to) => {
-                seat.engine.heir().map(|heir| format!("only node {heir} is next in turn"))
+                seat.engine.heir().map(|heir| format!("only node {heir}, the next primary, can take over"))
             }
             (None, _) if self.told.members.is_empty() => Some("there is no other member".to_string()),
             _ => None,
@@ -415,7 +417,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
                 to.map_or("no other node took over".to_string(), |to| format!("node {to} did not take over"));
             answer(match to {
                 _ if seat.engine.is_leader() && seat.engine.heir().is_some() => Err(format!(
-                    "{wished}; {leads} as before; it hands over only to the next in turn, if that one answers, and not twice within some seconds"
+                    "{wished}; {leads} as before; a primary transfers only to the next primary, if that node responds, and at most once every few seconds"
                 )),
                 _ if seat.engine.is_leader() => Err(format!("{wished} in time; {leads} as before")),
                 Some(to) if to != leader => Err(format!("{leads}, not node {to}")),
@@ -675,22 +677,27 @@ impl<E: Lead + Send> Metered for ReplicaAgent<E> {
     fn report(&self, to: &mut dyn Report) {
         let shard = self.shard.number().to_string();
         let of_all: &[(&str, &str)] = &[("shard", &shard)];
-        to.counter("quorate_messages_received_total", "Messages of peers.", of_all, self.messages_in);
+        to.counter(
+            "quorate_messages_received_total",
+            "Messages received from peers.",
+            of_all,
+            self.messages_in,
+        );
         to.counter(
             "quorate_messages_dropped_total",
-            "Messages to peers that found the ring full.",
+            "Messages to peers dropped because the queue was full.",
             of_all,
             self.messages_dropped,
         );
         to.counter(
             "quorate_snapshot_pieces_dropped_total",
-            "Pieces of a leader's snapshot that found the keeper's ring full.",
+            "Snapshot chunks dropped because the snapshot manager's queue was full.",
             of_all,
             self.pieces_dropped,
         );
         to.counter(
             "quorate_messages_without_room_total",
-            "Messages of peers that were not taken in because the disk is full.",
+            "Messages from peers dropped because the disk is full.",
             of_all,
             self.shard.unroomed(),
         );
@@ -723,19 +730,19 @@ fn report_group<E: Lead>(to: &mut dyn Report, group: GroupId, seat: &super::seat
     let leads = f64::from(u8::from(seat.engine.is_leader()));
     to.gauge("quorate_is_leader", "1 when this replica leads the group.", labels, leads);
     let Reign { epoch, term } = Reign::of(standing.term);
-    to.gauge("quorate_epoch", "Which membership of the group is in force.", labels, epoch as f64);
+    to.gauge("quorate_epoch", "The current membership epoch.", labels, epoch as f64);
     to.gauge("quorate_term", "The group's term, or its view within the epoch.", labels, term as f64);
     to.gauge("quorate_commit_slot", "The newest committed slot.", labels, standing.commit.0 as f64);
-    to.gauge("quorate_last_slot", "The newest slot of the own log.", labels, standing.last.0 as f64);
+    to.gauge("quorate_last_slot", "The newest slot in this node's log.", labels, standing.last.0 as f64);
     to.counter(
         "quorate_fast_decisions_total",
-        "Slots that a pbft group has decided in one round, for all replicas had accepted them.",
+        "Slots that PBFT committed in one round because all replicas accepted them.",
         labels,
         standing.fast,
     );
     to.counter(
         "quorate_elections_total",
-        "Elections that this replica has stood in.",
+        "Elections that this replica has started.",
         labels,
         standing.elections,
     );

@@ -28,7 +28,7 @@ pub type Heads = AlignedVec<HEAD_ALIGN>;
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 pub enum CodecError {
     /// The bytes end within a head.
-    #[error("a head of {needed} bytes begins where {left} are left")]
+    #[error("a header needs {needed} bytes, but only {left} remain")]
     Truncated {
         /// Size of the head.
         needed: usize,
@@ -36,7 +36,7 @@ pub enum CodecError {
         left: usize,
     },
     /// A field holds what its type does not have.
-    #[error("a head's field holds a value that its type does not have")]
+    #[error("a header field has an invalid value")]
     Malformed,
     /// A kind that this version does not know.
     #[error("message kind {0} is unknown to this version")]
@@ -50,13 +50,13 @@ pub enum CodecError {
         entries: u32,
     },
     /// A head asks for a body and the table has none left.
-    #[error("a head asks for a body and the frame's table has none left")]
+    #[error("a header refers to a body that the frame does not contain")]
     NoBody,
     /// A batch of commands is longer than any may be: no log would take it.
-    #[error("a batch has {0} bytes of commands, and may have {BATCH_BYTES_MAX}")]
+    #[error("a batch has {0} bytes of commands, but the limit is {BATCH_BYTES_MAX}")]
     LongBatch(usize),
     /// The message is over and its bytes are not.
-    #[error("{0} bytes are left behind the last head of a message")]
+    #[error("{0} extra bytes follow the last header of a message")]
     Trailing(usize),
 }
 

@@ -57,7 +57,7 @@ const _: () =
 pub enum RecordError {
     /// Its head is malformed.
     #[error(
-        "record {ticket} of kind {kind:?} has a malformed head: {why}; it was written by another version or a faulty one"
+        "record {ticket} of kind {kind:?} has a malformed header: {why}; it was written by a different or faulty version"
     )]
     Head {
         /// Which record.
@@ -68,7 +68,7 @@ pub enum RecordError {
         why: CodecError,
     },
     /// Its head and the place under which it is stored disagree.
-    #[error("record {ticket} stands at {place} and its head says {slot}")]
+    #[error("record {ticket} is stored at slot {place}, but its header says {slot}")]
     Place {
         /// Which record.
         ticket: Ticket,

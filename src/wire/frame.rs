@@ -108,7 +108,7 @@ impl Lane {
 pub enum FrameError {
     /// Not a frame at all.
     #[error(
-        "bytes {found:08x} are not the beginning of a frame: the stream is out of step or the peer is no quorate node"
+        "bytes {found:08x} are not the start of a frame: the stream is out of sync, or the peer is not a Quorate node"
     )]
     Magic {
         /// What is there.
@@ -121,7 +121,7 @@ pub enum FrameError {
         found: u16,
     },
     /// Its length or counts pass a limit.
-    #[error("{what} {found} passes the limit of {limit}")]
+    #[error("{what} {found} exceeds the limit of {limit}")]
     Limit {
         /// Of what.
         what: &'static str,
@@ -139,7 +139,7 @@ pub enum FrameError {
         length: usize,
     },
     /// A field of the header holds what it cannot hold on this link.
-    #[error("header field {field} holds {found}")]
+    #[error("header field {field} has the invalid value {found}")]
     Field {
         /// Which.
         field: &'static str,
@@ -147,12 +147,10 @@ pub enum FrameError {
         found: u8,
     },
     /// Not made by the peer of this link, or changed on the way.
-    #[error(
-        "the frame is not authentic: it was not made by the peer of this link, or was changed on the way"
-    )]
+    #[error("the frame failed authentication: it is not from this peer, or was altered in transit")]
     Tag,
     /// A frame was repeated, lost or overtaken.
-    #[error("frame counter {found} where {expected} comes next: a frame was repeated, lost or reordered")]
+    #[error("frame counter is {found}, expected {expected}: a frame was repeated, lost or reordered")]
     Counter {
         /// The next one of its lane.
         expected: u64,
@@ -160,7 +158,7 @@ pub enum FrameError {
         found: u64,
     },
     /// A body does not have the digest that the table says.
-    #[error("body {index} of the frame does not have the digest that its table says")]
+    #[error("body {index} of the frame does not match its digest")]
     Body {
         /// From 0.
         index: usize,
@@ -236,7 +234,7 @@ impl Header {
             ("frame bytes", self.length, REPLY_FRAME_BYTES_MAX),
             ("messages", self.messages, MESSAGES_MAX),
             ("bodies", self.bodies, BODIES_MAX),
-            ("bytes of heads", self.heads, FRAME_BYTES_MAX),
+            ("header bytes", self.heads, FRAME_BYTES_MAX),
         ];
         for (what, found, limit) in limits {
             if limit < found {

@@ -171,17 +171,24 @@ impl Proof {
                 format!("it assigned two values to slot {slot} of view {}", one.view)
             }
             Proof::Checkpoints((one, _), _) => format!("it signed two states at slot {}", one.slot),
-            Proof::Changes(one, _) => format!("it asked for view {} with two different pasts", one.view),
+            Proof::Changes(one, _) => {
+                format!("it sent two different view-change messages for view {}", one.view)
+            }
             Proof::NewView(view) => {
-                format!("it began view {} from view-changes that do not allow it", view.view)
+                format!(
+                    "its new-view message for view {} does not follow from its view-change messages",
+                    view.view
+                )
             }
             Proof::Checkpoint { word: (vote, _), others, .. } => {
                 let count = others.len();
-                format!("it signed another state at slot {} than {count} others have", vote.slot)
+                format!("its checkpoint at slot {} differs from that of {count} other replicas", vote.slot)
             }
-            Proof::NewViews(one, _) => format!("it began view {} in two ways", one.view),
+            Proof::NewViews(one, _) => {
+                format!("it sent two different new-view messages for view {}", one.view)
+            }
             Proof::Successions(one, _) => {
-                format!("it signed two states or two memberships with which epoch {} begins", one.epoch)
+                format!("it signed two different initial states or memberships for epoch {}", one.epoch)
             }
         }
     }
@@ -311,7 +318,10 @@ mod tests {
                 Proof::Changes(Box::new(change(0)), Box::new(change(8))),
                 "it asked for view 4 with two different pasts",
             ),
-            (Proof::NewView(Box::new(view)), "it began view 4 from view-changes that do not allow it"),
+            (
+                Proof::NewView(Box::new(view)),
+                "its new-view message for view 4 does not follow from its view-change messages",
+            ),
             (
                 Proof::Checkpoint {
                     word: (vote(8, 1), signature(1)),
@@ -320,7 +330,7 @@ mod tests {
                 },
                 "it signed another state at slot 8 than 2 others have",
             ),
-            (Proof::NewViews(begun(1), begun(2)), "it began view 4 in two ways"),
+            (Proof::NewViews(begun(1), begun(2)), "it sent two different new-view messages for view 4"),
             (
                 Proof::Successions(succession(1), succession(2)),
                 "it signed two states or two memberships with which epoch 2 begins",

@@ -38,7 +38,7 @@ fn a_demonstration_of_pbft_does_what_it_says_and_leaves_nothing() {
     let mut demo = Demo(spawned.expect("quorate runs"));
     let mut said = BufReader::new(demo.0.stdout.take().expect("piped"));
     let mut lines = Vec::new();
-    while lines.last().is_none_or(|line: &String| line != "Ctrl-C ends it.") {
+    while lines.last().is_none_or(|line: &String| line != "Press Ctrl-C to stop.") {
         let mut line = String::new();
         assert_ne!(said.read_line(&mut line).expect("its output"), 0, "it ended early: {lines:?}");
         lines.push(line.trim().to_owned());

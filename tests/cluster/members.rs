@@ -81,7 +81,10 @@ fn is_no_demonstration(mut cluster: Cluster, members: [usize; 4]) {
     let demo = quorate().args(["demo", "--dir"]).arg(&cluster.dir).output().expect("quorate runs");
     let why = String::from_utf8_lossy(&demo.stderr).into_owned();
     let members = members.map(|node| node.to_string()).join(", ");
-    assert!(demo.status.code() == Some(2) && why.contains(&format!("are nodes {members} now")), "{why}");
+    assert!(
+        demo.status.code() == Some(2) && why.contains(&format!("now consists of nodes {members},")),
+        "{why}"
+    );
 }
 
 #[test]
@@ -166,7 +169,7 @@ fn a_node_that_shows_a_key_of_an_earlier_epoch_is_refused() {
     std::fs::rename(&next, &aside).expect("the next key lies there");
     cluster.start_node(3);
     await_some(
-        || cluster.stderr(1).contains("proved a key with hash").then_some(()),
+        || cluster.stderr(1).contains("presented a key with hash").then_some(()),
         || format!("node 1 refuses: {}", cluster.stderr(1)),
     );
     assert!(linked(&cluster, 3).is_empty());
@@ -178,7 +181,7 @@ fn a_node_that_shows_a_key_of_an_earlier_epoch_is_refused() {
     let operator = cluster.dir.join("operator.next").display().to_string();
     change(&cluster, &["keys", "rotate-operator", "--to", &operator]);
     let stolen = refusal(&cluster, &["keys", "rotate", "--id", "3"]);
-    assert!(stolen.contains("but the operator's key of epoch 2 is"), "{stolen}");
+    assert!(stolen.contains("but the operator key of epoch 2 is"), "{stolen}");
     // The next change makes the key that is in force the first one, and another the next.
     change(&cluster, &["keys", "rotate", "--id", "3", "--operator-key", &operator]);
     cluster.await_all();
@@ -189,17 +192,17 @@ fn what_an_operator_may_not_do_and_what_others_may_not_is_refused_with_its_cure(
     let mut cluster = Cluster::start_pbft("members-refused", 4);
     let below = refusal(&cluster, &["members", "remove", "--id", "4"]);
     assert!(
-        below.contains("3 members bear at most 0 that lie, and f is 1; let another node in first"),
+        below.contains("3 members tolerate at most 0 Byzantine nodes, but f is 1; add another node first"),
         "{below}"
     );
     let stranger = refusal(&cluster, &["members", "remove", "--id", "9"]);
-    assert!(stranger.contains("node 9 is no member; the members of epoch 0 are 1, 2, 3, 4"), "{stranger}");
+    assert!(stranger.contains("node 9 is not a member; the members of epoch 0 are 1, 2, 3, 4"), "{stranger}");
     // Others may come to lead meanwhile.
     let out_of_turn = || {
         let leader = cluster.await_leader();
         let after = |steps: usize| (leader - 1 + steps) % 4 + 1;
         let (_, _, why) = ctl(&cluster, &["leader", "transfer", "--to", &after(2).to_string()]);
-        why.contains(&format!("only node {} is next in turn", after(1))).then_some(())
+        why.contains(&format!("only node {}, the next primary", after(1))).then_some(())
     };
     await_some(out_of_turn, || "only the next in turn can take over".to_string());
     let foreign = cluster.dir.join("foreign.key");
@@ -207,12 +210,12 @@ fn what_an_operator_may_not_do_and_what_others_may_not_is_refused_with_its_cure(
     std::fs::write(&foreign, key_of(7).to_hex().as_str()).expect("the directory is ours");
     let open =
         refusal(&cluster, &["keys", "rotate", "--id", "1", "--operator-key", &foreign.display().to_string()]);
-    assert!(open.contains("may be read by others"), "{open}");
+    assert!(open.contains("accessible to other users"), "{open}");
     std::fs::set_permissions(&foreign, std::os::unix::fs::PermissionsExt::from_mode(0o600))
         .expect("it is ours");
     let other =
         refusal(&cluster, &["keys", "rotate", "--id", "1", "--operator-key", &foreign.display().to_string()]);
-    assert!(other.contains("name the right one with --operator-key"), "{other}");
+    assert!(other.contains("pass the right file with --operator-key"), "{other}");
 
     // What the tool refuses to make, somebody who has the token may make by hand: the nodes look for themselves.
     change(&cluster, &["keys", "rotate", "--id", "1"]);
@@ -239,13 +242,13 @@ fn what_an_operator_may_not_do_and_what_others_may_not_is_refused_with_its_cure(
         other => panic!("{other:?}"),
     };
     let forged = why(&amendment(2, cluster_id), &key_of(7));
-    assert!(forged.contains("not signed with the operator's key of epoch 1"), "{forged}");
+    assert!(forged.contains("not signed with the operator key of epoch 1"), "{forged}");
     let early = why(&amendment(3, cluster_id), &operator);
-    assert!(early.contains("it makes epoch 3, the group is in epoch 1, after which comes 2"), "{early}");
+    assert!(early.contains("is for epoch 3, but the cluster is in epoch 1 and the next is 2"), "{early}");
     let repeated = hand_in(&amendment(1, cluster_id), 1, &operator).expect("nothing is left to do");
-    assert!(repeated.body.contains("epoch 1, which the amendment makes, is in force"), "{}", repeated.body);
+    assert!(repeated.body.contains("the requested epoch 1 is in effect"), "{}", repeated.body);
     let elsewhere = why(&amendment(2, ClusterId([9; 16])), &operator);
-    assert!(elsewhere.contains("it is for cluster"), "{elsewhere}");
+    assert!(elsewhere.contains("the request is for cluster"), "{elsewhere}");
 
     // Handed in until it is in force, it is never refused for its own sake.
     let again = || {
@@ -278,7 +281,7 @@ fn what_an_operator_may_not_do_and_what_others_may_not_is_refused_with_its_cure(
 fn members_of_a_raft_group_stay_as_they_are() {
     let cluster = Cluster::init("members-raft", 3);
     let why = refusal(&cluster, &["members", "remove", "--id", "3"]);
-    assert!(why.contains("the members of a raft group are those of `init`"), "{why}");
+    assert!(why.contains("the membership of a Raft cluster is fixed"), "{why}");
 }
 
 /// The native clients of a cluster, and where they take load.
@@ -334,14 +337,14 @@ fn native_clients_go_on_while_the_first_members_are_replaced_to_the_last() {
     let written = || guest.client().command(&["SET", "key", "value"]).ok().filter(|r| *r == Reply::ok());
     await_some(written, || "a client that was let in".to_string());
     change(&cluster, &["members", "remove-client", "--id", "64"]);
-    let is_gone = || cluster.stderr(5).contains("node 64 is not in the group from epoch 7 on").then_some(());
+    let is_gone = || cluster.stderr(5).contains("node 64 is not a member since epoch 7").then_some(());
     await_some(is_gone, || cluster.stderr(5));
     await_some(written, || "the other one stays".to_string());
     let text = std::fs::read_to_string(&charter).expect("it was written");
     std::fs::write(&charter, text.lines().skip(1).collect::<Vec<_>>().join("\n")).expect("it is ours");
     let refused = cluster.client_command(65, &["--charter", &charter]).output().expect("quorate runs");
     let refused = String::from_utf8_lossy(&refused.stderr).into_owned();
-    assert!(refused.contains("signed there by others than the members before it"), "{refused}");
+    assert!(refused.contains("not signed by the members of the previous epoch"), "{refused}");
 }
 
 #[test]

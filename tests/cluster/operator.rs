@@ -47,7 +47,7 @@ fn leadership_moves_as_wished_and_no_client_notices() {
         };
         await_some(led, || format!("node {to} takes over"));
     }
-    let in_order = |node: usize| cluster.stderr(node).contains("leadership is handed over in order");
+    let in_order = |node: usize| cluster.stderr(node).contains("leadership is being transferred");
     let told = || (1..=3).any(in_order).then_some(());
     await_some(told, || "the lines of some node say that leadership moved in order".to_string());
     more();
@@ -64,7 +64,7 @@ fn a_wish_that_cannot_come_true_is_refused_with_the_reason() {
     // The service planes tell of a leader within a second of its election.
     let refused = || Some(transfer(&cluster, "9", None)).filter(|(code, _)| *code == Some(4));
     let (_, said) = await_some(refused, || "the service planes know the leader".to_string());
-    assert!(said.contains("node 9 is no member of the group"), "{said}");
+    assert!(said.contains("node 9 is not a member of the cluster"), "{said}");
     let wrong = cluster.dir.join("wrong.token");
     std::fs::write(&wrong, "0".repeat(64)).expect("a file");
     let mode = std::os::unix::fs::PermissionsExt::from_mode(0o600);

@@ -141,7 +141,7 @@ fn a_damaged_snapshot_is_refused_with_its_place_and_its_cure_where_nothing_else_
     let value = cluster.client(1).command(&["GET", "greeting"]).expect("it lives");
     assert_eq!(value, Reply::bulk("hello"));
     let said = cluster.stderr(1);
-    assert!(said.contains(&name(&newer)) && said.contains("nothing is lost"), "{said}");
+    assert!(said.contains(&name(&newer)) && said.contains("no data is lost"), "{said}");
 }
 
 /// Starts the node with a pipe in the place of its snapshot, so that it comes no further than the test lets it.

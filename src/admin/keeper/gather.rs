@@ -82,7 +82,7 @@ impl Core {
             match volume.index(&self.read_pace).await {
                 Ok(index) => self.copy_had(known, &volume, &index).await?,
                 // What the own disk does not give comes from others.
-                Err(error) => self.disk_error("reading the own snapshot", &error),
+                Err(error) => self.disk_error("reading the local snapshot", &error),
             }
         }
         if let Ok((file, bytes)) = open(&left_path(&self.options.directory)).await {
@@ -110,7 +110,7 @@ impl Core {
     async fn write_ranges(&self, known: &mut Gathered, bytes: &[u8]) -> Result<(), String> {
         let Some(writer) = &mut known.writer else { return Ok(()) };
         if self.options.received_bytes_max < writer.len() + bytes.len() as u64 {
-            return Err(format!("the state has more than {} bytes", self.options.received_bytes_max));
+            return Err(format!("the transferred state exceeds {} bytes", self.options.received_bytes_max));
         }
         writer.append(bytes, &self.write_pace).await.map_err(|error| error.to_string())
     }
@@ -146,7 +146,7 @@ impl Core {
     async fn leave(&self, gathered: &mut Option<Gathered>) {
         let Some(writer) = gathered.take().and_then(|known| known.writer) else { return };
         if let Err(error) = writer.leave(&left_path(&self.options.directory), &self.write_pace).await {
-            self.disk_error("leaving what has come of a state", &error);
+            self.disk_error("saving a partial state transfer", &error);
         }
     }
 

@@ -87,7 +87,7 @@ impl Core {
     async fn append(&self, writer: &mut Writer, total: u64, body: &Body) -> Result<bool, String> {
         let len = writer.len() + body.len() as u64;
         if total < len {
-            return Err(format!("{len} bytes have come of a snapshot of {total}"));
+            return Err(format!("received {len} of the snapshot's {total} bytes"));
         }
         writer.append(body.bytes(), &self.write_pace).await.map_err(|error| error.to_string())?;
         Ok(len == total)
@@ -179,7 +179,7 @@ impl Core {
         }
         let max = self.options.received_bytes_max;
         if max < total {
-            self.failed(id, &format!("the leader's snapshot has {total} bytes, allowed are {max}"));
+            self.failed(id, &format!("the leader's snapshot has {total} bytes, but the limit is {max}"));
             return false;
         }
         match Writer::create(&self.options.directory, id, "received", Some(total)).await {

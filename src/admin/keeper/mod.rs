@@ -171,12 +171,16 @@ impl Tally {
         let group = group.to_string();
         let labels: &[(&str, &str)] = &[("group", &group)];
         for (name, help, count) in [
-            ("quorate_snapshots_total", "Own snapshots made durable.", self.snapshots),
-            ("quorate_snapshots_installed_total", "Snapshots of a leader made durable.", self.installed),
-            ("quorate_snapshots_failed_total", "Snapshots that came to nothing.", self.failed),
+            ("quorate_snapshots_total", "Snapshots that this node created and synced.", self.snapshots),
+            (
+                "quorate_snapshots_installed_total",
+                "Snapshots received from another node and synced.",
+                self.installed,
+            ),
+            ("quorate_snapshots_failed_total", "Snapshots that failed or were abandoned.", self.failed),
             (
                 "quorate_snapshot_taken_bytes_total",
-                "Bytes of snapshots taken from the store and from leaders.",
+                "Snapshot bytes received from the local store and from leaders.",
                 self.taken_bytes,
             ),
             (
@@ -186,12 +190,12 @@ impl Tally {
             ),
             (
                 "quorate_ranges_fetched_bytes_total",
-                "Bytes of ranges of a certified state that came from others, outlines included.",
+                "State transfer bytes fetched from other replicas, including Merkle leaves.",
                 self.ranges_fetched_bytes,
             ),
             (
                 "quorate_ranges_had_bytes_total",
-                "Bytes of ranges of a certified state that the own disk had.",
+                "State transfer bytes reused from the local disk.",
                 self.ranges_had_bytes,
             ),
         ] {
@@ -370,7 +374,7 @@ impl Core {
     async fn proof(&self, accused: NodeId, kind: &'static str, proof: &Bytes) {
         let path = proofs::path_of(&self.options.evidence, accused, kind);
         if let Err(error) = proofs::write(&path, proof).await {
-            self.disk_error("keeping a proof", &error);
+            self.disk_error("storing evidence", &error);
         }
         self.events.emit(Event::Convicted { peer: accused.0, kind: kind.into() });
         self.status.convict(Convicted { node: accused.0, kind: kind.into() }, proof.clone());

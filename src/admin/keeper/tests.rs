@@ -429,7 +429,7 @@ fn more_bytes_than_told_or_allowed_are_refused() {
     let mut plane = plane(scratch.path(), Vec::new());
     let body = Body::new(Bytes::from(vec![7; 100]));
     plane.replica(Keep::Piece { id: id(3), offset: 0, total: 50, body: body.clone() });
-    assert_eq!(plane.rewound(3, 0).unwrap(), "100 bytes have come of a snapshot of 50");
+    assert_eq!(plane.rewound(3, 0).unwrap(), "received 100 of the snapshot's 50 bytes");
     plane.replica(Keep::Piece { id: id(3), offset: 0, total: u64::MAX, body });
     let why = plane.rewound(3, 0).unwrap();
     assert!(why.starts_with("the leader's snapshot has 18446744073709551615 bytes"), "{why}");

@@ -14,7 +14,7 @@ impl Rx {
         if STRANGERS_MAX <= self.connections.values().filter(|c| c.is_stranger()).count() {
             self.counters.evicted += 1;
             let oldest = self.connections.iter().find(|(_, c)| c.is_stranger()).map(|(id, _)| *id);
-            self.end(oldest.expect("there are many"), "too many strangers came after it", driver);
+            self.end(oldest.expect("there are many"), "too many unauthenticated connections", driver);
         }
         let entropy = self.fresh_entropy();
         let handshake = Handshake::accept(&self.identity, entropy);
@@ -133,7 +133,7 @@ impl Rx {
                 self.shake_one(id, driver);
                 let why = match outcome {
                     Outcome::Failed { error, .. } => format!("receiving failed: {error}"),
-                    _ => "the other side closed the connection".into(),
+                    _ => "the peer closed the connection".into(),
                 };
                 self.end(id, &why, driver);
             }

@@ -21,7 +21,7 @@ impl Rx {
                     self.peers.get_mut(&peer).expect("only peers are dialled").connection = None;
                     self.dial_later(peer, now);
                 }
-                self.tell_refused(dialled, format!("no handshake: {why}"));
+                self.tell_refused(dialled, format!("handshake failed: {why}"));
             }
         }
     }
@@ -79,7 +79,7 @@ impl Rx {
         };
         if *told != why {
             told.clone_from(&why);
-            let who = peer.map_or("a stranger".into(), |peer| format!("node {peer}"));
+            let who = peer.map_or("an unidentified peer".into(), |peer| format!("node {peer}"));
             self.tell(LinkEvent::Refused { who, why });
         }
     }

@@ -42,7 +42,7 @@ impl Rx {
         }
         let older = self.peers[&peer].connection.filter(|older| *older != id);
         if let Some(older) = older {
-            self.end(older, "the peer has connected anew", driver);
+            self.end(older, "the peer reconnected", driver);
         }
         let now = driver.now();
         let mut linked = Linked::new(self.identity.node, peer, keys, now);

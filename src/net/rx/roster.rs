@@ -73,8 +73,8 @@ impl Rx {
         let changed: Vec<NodeId> = changed.map(|(id, _)| *id).collect();
         for id in changed {
             let why = match others.contains_key(&id) {
-                true => format!("node {id} has other keys from epoch {epoch} on"),
-                false => format!("node {id} is not in the group from epoch {epoch} on"),
+                true => format!("node {id} has new keys since epoch {epoch}"),
+                false => format!("node {id} is not a member since epoch {epoch}"),
             };
             let is_its = |connection: &Connection| match &connection.stage {
                 Stage::Linked(linked) => linked.peer == id,
