@@ -97,6 +97,11 @@ fn to_json(layers: &Layers) -> serde_json::Value {
 fn shown(knob: &Knob, value: Option<String>) -> String {
     match (value, knob.fallback) {
         (Some(_), _) if knob.secret => "(hidden)".into(),
+        // `512mb` and `512MB` differ, so show how a size was read.
+        (Some(value), _) if matches!(knob.kind, Kind::Size { .. }) => {
+            let read = units::parse_size(&value).map(units::show_size).filter(|read| *read != value);
+            read.map_or(value.clone(), |read| format!("{value} (= {read})"))
+        }
         (Some(value), _) => value,
         (None, Fallback::Derived(words)) => format!("({words})"),
         (None, _) => "(not set)".into(),

@@ -316,6 +316,12 @@ impl Plan {
         Ok(self.layout)
     }
 
+    fn shares_its_host(&self, node: &NodeLayout) -> bool {
+        let host = |node: &NodeLayout| node.peer.rsplit_once(':').map(|(host, _)| host.to_ascii_lowercase());
+        self.together
+            || self.layout.nodes.iter().any(|other| other.id != node.id && host(other) == host(node))
+    }
+
     fn password_file(&self) -> PathBuf {
         self.layout.dir.join("client.password")
     }
@@ -324,7 +330,7 @@ impl Plan {
     fn toml(&self, place: usize) -> String {
         let node = &self.layout.nodes[place];
         let mut text = format!(
-            "# Written by `quorate init`. `quorate config show --config THIS` lists every setting with its meaning.\n\n\
+            "# Written by `quorate init`. Run `quorate config show --config FILE` on this file to list all settings.\n\n\
              [node]\nid = {id}\ndir = \"node-{id}\"\nkey_file = \"node-{id}.key\"\n\n\
              [admin]\ntoken_file = \"admin.token\"\n\n\
              [log]\nsegment_bytes = \"{segment}\"\n\n",
@@ -334,10 +340,11 @@ impl Plan {
         if let Some(f) = self.layout.faulty {
             text += &format!("[group]\nprotocol = \"pbft\"\nf = {f}\n\n");
         }
-        if self.together {
+        if self.shares_its_host(node) {
             // Several nodes on one machine: pinned to the same cores they would only wait for each other.
             text += "[placement]\npin = false\n\n";
-        } else {
+        }
+        if !self.together {
             text += "[client]\npassword_file = \"client.password\"\n\n";
         }
         text += &format!("[cluster]\nid = \"{}\"\n", self.layout.cluster);
@@ -530,6 +537,15 @@ mod tests {
     }
 
     #[test]
+    fn nodes_that_share_a_host_are_not_pinned_to_the_same_core() {
+        let scratch = Scratch::new("init-shared");
+        let layout = create(&args(scratch.path(), 1, &["a b A"])).unwrap();
+        let pin =
+            |n: &NodeLayout| config::Layers::from_file(&n.config).unwrap().resolve().unwrap().placement.pin;
+        assert_eq!(layout.nodes.iter().map(pin).collect::<Vec<_>>(), [false, true, false]);
+    }
+
+    #[test]
     fn what_cannot_be_is_refused_before_anything_is_written() {
         let scratch = Scratch::new("init-refused");
         let dir = scratch.path().join("new");
@@ -539,7 +555,10 @@ mod tests {
             (InitArgs { base_port: 65_400, ..args(&dir, 3, &[]) }, "at most 65332"),
             (InitArgs { segment_bytes: "1MiB".into(), ..args(&dir, 3, &[]) }, "from 4MiB to 1GiB"),
             (InitArgs { faulty: Some(1), ..args(&dir, 4, &[]) }, "choose --protocol pbft"),
-            (InitArgs { faulty: Some(2), protocol: "pbft".into(), ..args(&dir, 6, &[]) }, "bear at most 1"),
+            (
+                InitArgs { faulty: Some(2), protocol: "pbft".into(), ..args(&dir, 6, &[]) },
+                "tolerate at most 1",
+            ),
             (InitArgs { protocol: "pbft".into(), ..args(&dir, 3, &[]) }, "tolerates no Byzantine node"),
             (InitArgs { segment_bytes: "big".into(), ..args(&dir, 3, &[]) }, "write a size like"),
         ] {

@@ -35,6 +35,7 @@ pub mod version;
 pub use exit::{Exit, Failure};
 pub use output::Output;
 
+use crate::config::address;
 use crate::load::cli::{BenchArgs, LimitNodeArgs};
 use clap::parser::ValueSource;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
@@ -141,7 +142,7 @@ impl Cli {
             },
             Command::Start(args) => start::run(args, self.output),
             Command::Demo(args) => demo::run(args, self.output),
-            Command::Bench(args) => bench::run(args, self.output),
+            Command::Bench(args) => bench::run(&with_plain_endpoints(args)?, self.output),
             Command::LimitNode(args) => bench::run_limit_node(args),
             Command::Proxy(command) => proxy::run(command, self.output),
             Command::Client(args) => client::run(args, self.output),
@@ -165,6 +166,19 @@ impl Cli {
         };
         if logs_json { Output::Json } else { self.output }
     }
+}
+
+fn with_plain_endpoints(args: &BenchArgs) -> Result<BenchArgs, Failure> {
+    let usage = |message| Failure::new(Exit::Usage, message);
+    let mut plain = args.clone();
+    plain.endpoints = address::endpoints("--endpoints", &args.endpoints).map_err(usage)?;
+    // Without endpoints the bench would start a cluster of its own and report that one's figures.
+    if plain.endpoints.is_empty() && !args.endpoints.is_empty() {
+        return Err(usage(
+            "--endpoints is empty; name a server, or leave the flag out to start a local cluster".into(),
+        ));
+    }
+    Ok(plain)
 }
 
 /// Whether a command line that cannot be parsed asks for JSON.
@@ -203,6 +217,17 @@ mod tests {
         assert!(
             parse("quorate init --dir d --protocol paxos").unwrap_err().to_string().contains("raft, pbft")
         );
+    }
+
+    #[test]
+    fn a_bench_gets_plain_endpoints_and_never_an_empty_list() {
+        let endpoints = |typed: &str| {
+            let cli = Cli::from_words(["quorate", "bench", "--endpoints", typed].map(Into::into)).unwrap();
+            let Command::Bench(args) = cli.command else { panic!("{typed}") };
+            with_plain_endpoints(&args).map(|args| args.endpoints)
+        };
+        assert_eq!(endpoints("redis://a:1, b:2,").unwrap(), ["a:1", "b:2"]);
+        assert_eq!(endpoints(",").unwrap_err().exit, Exit::Usage);
     }
 
     #[test]

@@ -51,7 +51,7 @@ impl Role {
     }
 
     fn parse(name: &str) -> Result<Role, String> {
-        let found = Role::ALL.into_iter().find(|role| role.agent() == name);
+        let found = Role::ALL.into_iter().find(|role| role.agent().eq_ignore_ascii_case(name));
         found.ok_or_else(|| format!("`{name}` is neither a number nor a role"))
     }
 }
@@ -84,13 +84,15 @@ impl Cores {
             match named.iter().filter(|named| **named == role).count() {
                 0 => return Err(format!("`{}` is missing", role.agent())),
                 1 => (),
-                _ => return Err(format!("`{}` stands there more than once", role.agent())),
+                _ => return Err(format!("`{}` appears more than once", role.agent())),
             }
         }
         for [one, other] in PAIRS {
             if threads.iter().any(|roles| roles.contains(&one) != roles.contains(&other)) {
                 let (one, other) = (one.agent(), other.agent());
-                return Err(format!("`{one}` and `{other}` use the same sockets, and so the same thread"));
+                return Err(format!(
+                    "`{one}` and `{other}` use the same sockets, so they must share a thread"
+                ));
             }
         }
         threads.iter_mut().for_each(|roles| roles.sort_unstable());
@@ -129,7 +131,7 @@ mod tests {
             ("rx tx open take reply replica log store seal,", "a thread has no role"),
             ("rx tx open take reply, replica log judge", "`judge` is neither"),
             ("rx tx open take reply, replica log store", "`seal` is missing"),
-            ("rx tx open take reply seal, replica log store seal", "`seal` stands there more than once"),
+            ("rx tx open take reply seal, replica log store seal", "`seal` appears more than once"),
             ("rx open take reply seal, tx replica log store", "`rx` and `tx` use the same sockets"),
             ("rx tx open take seal, reply replica log store", "`take` and `reply` use the same sockets"),
         ] {

@@ -2,13 +2,13 @@
 
 use super::cluster::{Cluster, Member, NativeClient};
 use super::cores::Cores;
-use super::error::BadValue;
+use super::error::{BadValue, Invalid};
 use super::knobs::{self, Fallback, Kind};
 use super::layers::{Layers, Setting, WrittenMember};
 use super::limits::{CLIENTS_MAX, NODES_MAX};
 use super::origin::Origin;
 use super::process::*;
-use super::{ConfigError, units};
+use super::{ConfigError, address, text_file, units};
 use crate::base::NodeId;
 use crate::crypto::{ClusterId, PublicKey, VerifyingKey};
 use std::net::IpAddr;
@@ -43,7 +43,7 @@ impl Layers {
         if let Some(client) = cluster.clients.first().filter(|_| protocol != ProtocolKind::Pbft) {
             return Err(ConfigError::Missing {
                 key: format!("group.protocol = \"pbft\" for native client {}", client.id),
-                cure: "only such a group has native clients; leave [[cluster.clients]] out".into(),
+                cure: "only PBFT has native clients, so remove [[cluster.clients]]".into(),
             });
         }
         let group = Group {
@@ -64,14 +64,14 @@ impl Layers {
         if group.verify && group.protocol != ProtocolKind::Pbft {
             return Err(self.bad(
                 "group.verify",
-                "the replies of several nodes are compared only in a pbft group".into(),
-                "leave it out, or begin a cluster with `quorate init --protocol pbft`",
+                "it applies only to PBFT".into(),
+                "leave it out, or create a cluster with `quorate init --protocol pbft`",
             ));
         }
         if group.fast_reads && !group.verify {
             return Err(self.bad(
                 "group.fast_reads",
-                "a node that answers writes on its own word would make fast reads stale".into(),
+                "fast reads could be stale if a node acknowledged writes without verifying them".into(),
                 "set group.verify = true as well",
             ));
         }
@@ -87,8 +87,8 @@ impl Layers {
         if most < faulty {
             return Err(self.bad(
                 "group.f",
-                format!("{members} members bear at most {most} that lie"),
-                "choose fewer, leave it out, or begin with 3f + 1 members",
+                format!("{members} members tolerate at most {most} Byzantine nodes"),
+                "lower it, leave it out, or create a cluster with 3f + 1 members",
             ));
         }
         Ok(faulty)
@@ -102,7 +102,8 @@ impl Layers {
             None => Ok(ProtocolKind::Pbft),
             Some(member) => Err(ConfigError::Missing {
                 key: format!("cluster.members.signing_key of member {}", member.id),
-                cure: "a pbft group needs everybody's; `quorate init --protocol pbft` writes them".into(),
+                cure: "PBFT needs a signing key for every member; `quorate init --protocol pbft` writes them"
+                    .into(),
             }),
         }
     }
@@ -143,8 +144,8 @@ impl Layers {
                 origin: self.origin("client.listen"),
                 key: "client.listen".into(),
                 value: client.listen,
-                limit: "a port beyond loopback needs a password".into(),
-                cure: "set client.password_file, listen on 127.0.0.1, or say --insecure".into(),
+                limit: "a non-loopback address needs a password".into(),
+                cure: "set client.password_file, listen on 127.0.0.1, or pass --insecure".into(),
             }
             .into());
         }
@@ -156,19 +157,20 @@ impl Layers {
             return match setting.text.is_empty() {
                 true => Err(self.bad(
                     "client.password",
-                    "a password has at least one character".into(),
-                    "leave the key out for none",
+                    "a password needs at least one character".into(),
+                    "remove the setting to run without one",
                 )),
                 false => Ok(Some(Password(setting.text.clone()))),
             };
         }
         let Some(path) = self.path("client.password_file")? else { return Ok(None) };
-        let text = std::fs::read_to_string(&path).map_err(|source| ConfigError::Read { path, source })?;
-        match text.lines().next().unwrap_or_default() {
+        let text = text_file::read(&path, text_file::SECRET_BYTES_MAX)
+            .map_err(|source| ConfigError::Read { path, source })?;
+        match text.split(['\r', '\n']).next().unwrap_or_default() {
             "" => Err(self.bad(
                 "client.password_file",
                 "its first line is empty".into(),
-                "write the password into it",
+                "put the password on the first line",
             )),
             line => Ok(Some(Password(line.to_owned()))),
         }
@@ -219,7 +221,7 @@ impl Layers {
             let maximum = units::show_duration(raft.election_max);
             return Err(self.bad(
                 "raft.election_min",
-                format!("it must be below raft.election_max ({maximum}): time-outs are drawn between the two, lest votes split"),
+                format!("it must be below raft.election_max ({maximum}), because timeouts are drawn from that range to avoid split votes"),
                 "lower it or raise the other",
             ));
         }
@@ -261,7 +263,7 @@ impl Layers {
 
     fn placement(&self) -> Result<Placement, ConfigError> {
         let key = "placement.cores";
-        let cure = "write how many threads, or the roles of each: \"rx take tx reply, open seal, replica store, log\"";
+        let cure = "write a number of threads, or the roles of each thread: \"rx take tx reply, open seal, replica store, log\"";
         Ok(Placement {
             cores: Cores::parse(&self.text(key).unwrap_or_default())
                 .map_err(|limit| self.bad(key, limit, cure))?,
@@ -284,12 +286,13 @@ impl Layers {
     fn cluster(&self) -> Result<Cluster, ConfigError> {
         let text = self.text("cluster.id").ok_or_else(|| self.missing("cluster.id"))?;
         let id = ClusterId::parse(&text).map_err(|error| {
-            self.bad("cluster.id", error.to_string(), "take it from another node of the cluster")
+            self.bad("cluster.id", error.to_string(), "copy it from another node's configuration")
         })?;
         if self.members.is_empty() {
             return Err(ConfigError::Missing {
                 key: knobs::MEMBERS_KEY.into(),
-                cure: "write one [[cluster.members]] a node, or let `quorate init` write the file".into(),
+                cure: "write one [[cluster.members]] section per node, or let `quorate init` write the file"
+                    .into(),
             });
         }
         let mut members: Vec<Member> = Vec::new();
@@ -315,25 +318,21 @@ impl Layers {
         };
         match self.text("node.id") {
             _ if 1 < self.joined.len() => {
-                bad("id", "only the node itself stands there", "leave the others out: the charter names them")
+                bad("id", "[[cluster.joined]] may list only this node", "remove the other entries")
             }
             Some(own) if own == member.id.to_string() => Ok(Some(member)),
-            _ => bad("id", "it is the node itself that came later", "write the number of node.id"),
+            _ => bad("id", "[[cluster.joined]] must describe this node", "set it to node.id"),
         }
     }
 
     fn operator(&self) -> Result<Option<VerifyingKey>, ConfigError> {
         let Some(text) = self.text("cluster.operator") else { return Ok(None) };
-        let cure = "take it from another node of the cluster; `quorate init` wrote it";
+        let cure = "copy it from another node's configuration; `quorate init` wrote it";
         let key = VerifyingKey::parse(&text)
             .map_err(|error| self.bad("cluster.operator", error.to_string(), cure))?;
         match key.is_valid() {
             true => Ok(Some(key)),
-            false => Err(self.bad(
-                "cluster.operator",
-                "it is no key that a signature can be checked with".into(),
-                cure,
-            )),
+            false => Err(self.bad("cluster.operator", "it is not a valid Ed25519 public key".into(), cure)),
         }
     }
 
@@ -342,7 +341,12 @@ impl Layers {
         for written in &self.clients {
             let client = written.resolve_client()?;
             let taken = |name: &str| {
-                Err(bad_client(name, &written.keys[name], "somebody else has the same", "give each its own"))
+                Err(bad_client(
+                    name,
+                    &written.keys[name],
+                    "a member or another client has the same",
+                    "give each client its own",
+                ))
             };
             if clients.iter().any(|other| other.id == client.id) {
                 return taken("id");
@@ -363,7 +367,7 @@ impl Layers {
     fn text(&self, key: &str) -> Option<String> {
         let knob = knobs::find(key).expect("resolve names only knobs of the table");
         match (self.settings.get(key), knob.fallback) {
-            (Some(setting), _) => Some(setting.text.clone()),
+            (Some(setting), _) => Some(setting.text.trim().to_owned()),
             (None, Fallback::Value(text)) => Some(text.to_owned()),
             (None, _) => None,
         }
@@ -374,7 +378,7 @@ impl Layers {
     fn bad(&self, key: &str, limit: String, cure: &str) -> ConfigError {
         let shown = match knobs::find(key) {
             Some(knob) if knob.secret => "(hidden)".to_owned(),
-            _ => self.text(key).unwrap_or_default(),
+            _ => self.text(key).filter(|text| !text.is_empty()).unwrap_or_else(|| "empty".into()),
         };
         BadValue { origin: self.origin(key), key: key.into(), value: shown, limit, cure: cure.into() }.into()
     }
@@ -382,21 +386,22 @@ impl Layers {
         let variable = key.to_uppercase().replacen('.', "__", 1);
         ConfigError::Missing {
             key: key.into(),
-            cure: format!("set it in the file, by QUORATE_{variable}, or by --set {key}=VALUE"),
+            cure: format!("set it in the file, with QUORATE_{variable}, or with --set {key}=VALUE"),
         }
     }
     fn within(
         &self,
         key: &str,
-        value: Option<u64>,
+        value: Result<u64, Invalid>,
         min: u64,
         max: u64,
         form: impl Fn(u64) -> String,
     ) -> Result<u64, ConfigError> {
         let limit = format!("it must be from {} to {}", form(min), form(max));
         match value {
-            Some(value) if (min..=max).contains(&value) => Ok(value),
-            _ => Err(self.bad(key, limit, "choose a value in that range")),
+            Ok(value) if (min..=max).contains(&value) => Ok(value),
+            Ok(_) => Err(self.bad(key, limit, "choose a value in that range")),
+            Err(why) => Err(self.bad(key, why.cause, &why.cure)),
         }
     }
     fn integer(&self, key: &str) -> Result<u64, ConfigError> {
@@ -404,37 +409,33 @@ impl Layers {
         let Some(Kind::Integer { min, max }) = knobs::find(key).map(|k| k.kind) else {
             unreachable!("{key} is an integer")
         };
-        self.within(key, text.parse().ok(), min, max, |n| n.to_string())
+        self.within(key, units::integer(&text), min, max, |n| n.to_string())
     }
     fn size(&self, key: &str) -> Result<u64, ConfigError> {
         let text = self.text(key).ok_or_else(|| self.missing(key))?;
         let Some(Kind::Size { min, max }) = knobs::find(key).map(|k| k.kind) else {
             unreachable!("{key} is a size")
         };
-        self.within(key, units::parse_size(&text), min, max, units::show_size)
+        self.within(key, units::size(&text), min, max, units::show_size)
     }
     fn duration(&self, key: &str) -> Result<Duration, ConfigError> {
         let text = self.text(key).ok_or_else(|| self.missing(key))?;
         let Some(Kind::Duration { min_ms, max_ms }) = knobs::find(key).map(|k| k.kind) else {
             unreachable!("{key} is a duration")
         };
-        let nanos = units::parse_duration(&text).map(|d| d.as_nanos() as u64);
+        let nanos = units::duration(&text).map(|d| d.as_nanos() as u64);
         let show = |nanos| units::show_duration(Duration::from_nanos(nanos));
         self.within(key, nanos, min_ms * 1_000_000, max_ms * 1_000_000, show).map(Duration::from_nanos)
     }
     fn boolean(&self, key: &str) -> Result<bool, ConfigError> {
-        match self.text(key).as_deref() {
-            Some("true") => Ok(true),
-            Some("false") => Ok(false),
-            _ => Err(self.bad(key, "it must be true or false".into(), "write one of the two")),
-        }
+        units::boolean(&self.text(key).unwrap_or_default()).map_err(|why| self.bad(key, why.cause, &why.cure))
     }
     fn word(&self, key: &str) -> Result<&'static str, ConfigError> {
         let Some(Kind::OneOf(words)) = knobs::find(key).map(|k| k.kind) else {
             unreachable!("{key} is a word")
         };
         let text = self.text(key).unwrap_or_default();
-        let found = words.iter().find(|w| **w == text).copied();
+        let found = words.iter().find(|w| w.eq_ignore_ascii_case(&text)).copied();
         found.ok_or_else(|| {
             self.bad(key, format!("it must be one of {}", words.join(", ")), "write one of them")
         })
@@ -442,7 +443,7 @@ impl Layers {
     fn path(&self, key: &str) -> Result<Option<PathBuf>, ConfigError> {
         match self.settings.get(key) {
             Some(s) if s.text.is_empty() => {
-                Err(self.bad(key, "a path is not empty".into(), "name a file or leave the key out"))
+                Err(self.bad(key, "a path cannot be empty".into(), "name a file or remove the setting"))
             }
             Some(s) => Ok(Some(self.base.join(&s.text))),
             None => Ok(None),
@@ -486,7 +487,7 @@ impl WrittenMember {
             number.ok_or_else(|| bad_member("id", id, "ids are 1 to 63", "number the members from 1"))?;
         let key = self.required("key")?;
         let public = PublicKey::parse(&key.text).map_err(|error| {
-            bad_member("key", key, &error.to_string(), "take it from what `quorate init` wrote")
+            bad_member("key", key, &error.to_string(), "copy it from the file that `quorate init` wrote")
         })?;
         let client = self.required("client")?;
         if self.required("peer")?.text == client.text {
@@ -494,7 +495,7 @@ impl WrittenMember {
                 "client",
                 client,
                 "it is also its peer address",
-                "give each port its own",
+                "use a different port for each",
             ));
         }
         let admin =
@@ -513,11 +514,16 @@ impl WrittenMember {
         let id = self.required("id")?;
         let ids = NODES_MAX + 1..=NODES_MAX + CLIENTS_MAX;
         let number = id.text.parse::<u8>().ok().filter(|n| ids.contains(&usize::from(*n)));
-        let number = number
-            .ok_or_else(|| bad_client("id", id, "clients have the ids 64 to 127", "number them from 64"))?;
+        let number =
+            number.ok_or_else(|| bad_client("id", id, "client ids are 64 to 127", "number them from 64"))?;
         let key = self.required("key")?;
         let public = PublicKey::parse(&key.text).map_err(|error| {
-            bad_client("key", key, &error.to_string(), "take it from what `quorate init --clients` wrote")
+            bad_client(
+                "key",
+                key,
+                &error.to_string(),
+                "copy it from the file that `quorate init --clients` wrote",
+            )
         })?;
         self.required("signing_key")?;
         let signing_key = self.signing_key()?.expect("it is there");
@@ -526,20 +532,17 @@ impl WrittenMember {
 
     fn signing_key(&self) -> Result<Option<VerifyingKey>, ConfigError> {
         let Some(setting) = self.keys.get("signing_key") else { return Ok(None) };
-        let bad =
-            |why: &str| bad_member("signing_key", setting, why, "take it from what `quorate init` wrote");
+        let bad = |why: &str| {
+            bad_member("signing_key", setting, why, "copy it from the file that `quorate init` wrote")
+        };
         let key = VerifyingKey::parse(&setting.text).map_err(|error| bad(&error.to_string()))?;
-        if key.is_valid() {
-            Ok(Some(key))
-        } else {
-            Err(bad("it is no key that a signature can be checked with"))
-        }
+        if key.is_valid() { Ok(Some(key)) } else { Err(bad("it is not a valid Ed25519 public key")) }
     }
 
     fn required(&self, name: &str) -> Result<&Setting, ConfigError> {
         self.keys.get(name).ok_or_else(|| ConfigError::Missing {
             key: format!("cluster.members.{name} at {}", self.origin),
-            cure: "every member has id, peer, client and key, every native client id, key and signing_key"
+            cure: "a member needs id, peer, client and key; a native client needs id, key and signing_key"
                 .into(),
         })
     }
@@ -586,22 +589,17 @@ fn bad_of(array: &str, name: &str, setting: &Setting, limit: &str, cure: &str) -
 /// `host:port` with a port of at least `port_min`, or a path.
 fn check_address(key: &str, setting: &Setting, port_min: u16) -> Result<String, ConfigError> {
     let text = &setting.text;
-    let is_path = text.contains('/');
-    let port = text
-        .rsplit_once(':')
-        .filter(|(host, _)| !host.is_empty())
-        .and_then(|(_, port)| port.parse::<u16>().ok());
-    match is_path || port.is_some_and(|p| port_min <= p) {
-        true => Ok(text.clone()),
-        false => Err(BadValue {
-            origin: setting.origin.clone(),
-            key: key.into(),
-            value: text.clone(),
-            limit: format!("an address is host:port with a port from {port_min} to 65535, or a path"),
-            cure: "write it like 127.0.0.1:7301 or /run/quorate/1.sock".into(),
-        }
-        .into()),
+    let bad = |Invalid { cause, cure }| -> ConfigError {
+        let (origin, value) = (setting.origin.clone(), address::redacted(text));
+        BadValue { origin, key: key.into(), value, limit: cause, cure }.into()
+    };
+    let parsed = address::endpoint(text).map_err(bad)?;
+    if 0 < port_min && !parsed.contains('/') && parsed.ends_with(":0") {
+        return Err(bad(Invalid::new("port 0 cannot be connected to", "choose a port from 1 to 65535")));
     }
+    // Members' addresses are part of what PBFT replicas sign, so one that needs no cleaning keeps its exact spelling.
+    let is_plain = !text.contains('/') && text.trim() == text;
+    Ok(if is_plain { text.clone() } else { parsed })
 }
 
 /// Whether only this machine can reach it.

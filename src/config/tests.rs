@@ -86,7 +86,7 @@ fn who_may_change_the_members_of_a_group_is_agreed_on_too() {
         assert!(a.fingerprint() != b.fingerprint() && a.membership() != b.membership());
     }
     let weak = named(&format!("01{}", "00".repeat(31))).unwrap_err().to_string();
-    assert!(weak.contains("`cluster.operator` is 01") && weak.contains("no key that a signature"), "{weak}");
+    assert!(weak.contains("`cluster.operator` is 01") && weak.contains("not a valid Ed25519"), "{weak}");
 }
 
 #[test]
@@ -165,7 +165,7 @@ fn a_bad_value_names_the_value_the_limit_and_the_cure() {
             "[raft]\nheartbeat = \"75ms\"",
             ["is 75ms", "below half of raft.election_min (150ms)", "lower it, or raise"],
         ),
-        ("[raft]\nheartbeat = 75", ["is 75,", "from 1ms to 30s", "choose a value in that range"]),
+        ("[raft]\nheartbeat = 75", ["is 75,", "75 has no unit", "as in 75ms"]),
         (
             "[raft]\nelection_min = \"400ms\"",
             ["is 400ms", "be below raft.election_max (300ms)", "raise the other"],
@@ -176,11 +176,11 @@ fn a_bad_value_names_the_value_the_limit_and_the_cure() {
         ("[log]\ndurability = \"maybe\"", ["is maybe", "one of quorum-sync, none", "write one"]),
         ("[group]\nprotocol = \"rafd\"", ["is rafd", "one of raft", "write one"]),
         ("[placement]\ncores = 65", ["is 65", "from 1 to 64", "the roles of each"]),
-        ("[placement]\npin = \"yes\"", ["is yes", "true or false", "write one"]),
-        ("[client]\nlisten = \"localhost\"", ["is localhost", "host:port", "like 127.0.0.1:7301"]),
+        ("[placement]\npin = \"maybe\"", ["is maybe", "not a boolean", "true or false"]),
+        ("[client]\nlisten = \"localhost\"", ["is localhost", "it has no port", "write host:port"]),
         ("[client]\nlisten = \"0.0.0.0:6379\"", ["is 0.0.0.0:6379", "needs a password", "--insecure"]),
-        ("[client]\npassword = \"\"", ["is (hidden)", "at least one character", "leave the key out"]),
-        ("[store]\nmaxmemory = 1.5", ["of type float", "a decimal number", "write it like"]),
+        ("[client]\npassword = \"\"", ["is (hidden)", "at least one character", "remove the setting"]),
+        ("[store]\nmaxmemory = 1.5", ["of type float", "a decimal integer", "write it like"]),
     ] {
         let error = complaint(&format!("{}{line}\n", file()));
         assert!(
@@ -204,9 +204,7 @@ fn native_clients_have_ids_above_all_members_and_keys_of_their_own_and_ask_for_a
     let clients = with(&format!("{}{}", client(65, 5), client(64, 4))).unwrap().cluster.clients;
     assert_eq!(clients.iter().map(|c| c.id.0).collect::<Vec<_>>(), [64, 65]);
     let refused = |clients: &str| with(clients).unwrap_err().to_string();
-    assert!(
-        refused(&client(63, 5)).contains("`cluster.clients.id` is 63, but clients have the ids 64 to 127")
-    );
+    assert!(refused(&client(63, 5)).contains("`cluster.clients.id` is 63, but client ids are 64 to 127"));
     assert!(refused(&client(128, 5)).contains("`cluster.clients.id`"));
     assert!(refused(&client(64, 2)).contains("`cluster.clients.key`"), "that of a member");
     assert!(refused(&format!("{}{}", client(64, 5), client(64, 6))).contains("`cluster.clients.id`"));
@@ -239,12 +237,13 @@ fn members_share_neither_id_nor_address_nor_key() {
 #[test]
 fn what_has_no_default_is_asked_for() {
     assert!(
-        complaint(HEAD).starts_with("`cluster.members` is not set; write one [[cluster.members]] a node")
+        complaint(HEAD)
+            .starts_with("`cluster.members` is not set; write one [[cluster.members]] section per node")
     );
     let error = complaint(&file().replace("dir = \"node-2\"\n", ""));
     assert_eq!(
         error,
-        "`node.dir` is not set; set it in the file, by QUORATE_NODE__DIR, or by --set node.dir=VALUE"
+        "`node.dir` is not set; set it in the file, with QUORATE_NODE__DIR, or with --set node.dir=VALUE"
     );
     assert!(
         complaint(&file().replace("id = 2\ndir", "id = 9\ndir"))
@@ -264,4 +263,40 @@ fn an_open_port_is_allowed_with_a_password_or_on_demand() {
     for local in ["127.0.0.1:1", "[::1]:1", "localhost:1", "/run/q.sock"] {
         assert!(load(&file(), &[], &[("client.listen", local)]).is_ok(), "{local}");
     }
+}
+
+#[test]
+fn settings_are_read_as_people_type_them_in_every_layer() {
+    let text = format!("{}[store]\nmaxmemory = \"512mb\"\n[times]\nanswer_within = \"1m30s\"\n", file());
+    let variables = [("QUORATE_LOG__DURABILITY", "NONE\r"), ("QUORATE_PLACEMENT__PIN", "No")];
+    let flags = [
+        ("client.listen", "redis://127.0.0.1:6380/"),
+        ("peer.listen", "::1:7100"),
+        ("raft.tail_bytes", "2Gi"),
+    ];
+    let config = load(&text, &variables, &flags).unwrap();
+    assert_eq!((config.store.maxmemory, config.raft.tail_bytes), (512 << 20, 2 << 30));
+    assert_eq!(config.times.answer_within, Duration::from_secs(90));
+    assert_eq!((config.log.durability, config.placement.pin), (Durability::None, false));
+    assert_eq!((config.client.listen.as_str(), config.peer.listen.as_str()), ("127.0.0.1:6380", "::1:7100"));
+    for (key, value, cause) in [
+        ("store.maxmemory", "512M", "the unit `M` is ambiguous"),
+        ("times.drain_within", "1h", "it must be from 1ms to 10min"),
+        ("raft.heartbeat", "", "is empty"),
+        ("client.listen", "redis://0.0.0.0:6379", "needs a password"),
+        ("client.listen", "redis://:sesame@127.0.0.1:6379", "is redis://***@127.0.0.1:6379, but it contains"),
+    ] {
+        let error = load(&file(), &[], &[(key, value)]).unwrap_err().to_string();
+        assert!(error.contains(cause), "{error}");
+    }
+    assert!(complaint(&file().replace(":7000", ":0")).contains("port 0"));
+}
+
+#[test]
+fn a_configuration_file_has_a_size_limit() {
+    let scratch = crate::admin::testing::Scratch::new("config-large");
+    let path = scratch.path().join("node.toml");
+    std::fs::write(&path, file() + &"# filler\n".repeat(120_000)).unwrap();
+    let error = Layers::from_file(&path).unwrap_err().to_string();
+    assert!(error.contains("larger than the limit of 1MiB"), "{error}");
 }

@@ -65,8 +65,8 @@ mod tests {
         let path = scratch.path().join("file");
         std::fs::write(&path, [b'x'; 1024]).unwrap();
         assert_eq!(read(&path, 1024).unwrap().len(), 1024);
-        assert_eq!(read(&path, 1023).unwrap_err().kind(), ErrorKind::InvalidData);
-        let endless = read(Path::new("/dev/zero"), CONFIG_BYTES_MAX).unwrap_err();
-        assert_eq!(endless.to_string(), "it is larger than the limit of 1MiB");
+        let error = read(&path, 1023).unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::InvalidData);
+        assert_eq!(error.to_string(), "it is larger than the limit of 1023B");
     }
 }

@@ -85,6 +85,24 @@ pub(crate) fn size(text: &str) -> Result<u64, Invalid> {
     number.times(scale).ok_or_else(|| Invalid::new("it is too large", FORM))
 }
 
+/// Reads `10000` or `10_000`.
+pub(crate) fn integer(text: &str) -> Result<u64, Invalid> {
+    const FORM: &str = "write digits only, like 10000";
+    match Number::take(text.trim(), FORM)? {
+        (number, "") if !number.text.contains('.') => Ok(number.whole),
+        _ => Err(Invalid::new("it is not a whole number", FORM)),
+    }
+}
+
+/// Reads `true` and `false`, and the words that redis.conf and environment variables use for them, in any case.
+pub(crate) fn boolean(text: &str) -> Result<bool, Invalid> {
+    match text.trim().to_ascii_lowercase().as_str() {
+        "true" | "yes" | "on" | "1" => Ok(true),
+        "false" | "no" | "off" | "0" => Ok(false),
+        _ => Err(Invalid::new("it is not a boolean", "write true or false")),
+    }
+}
+
 fn duration_scale(unit: &str) -> Option<u64> {
     const SECOND: u64 = 1_000_000_000;
     // Several tools read a capital `M` as months.
@@ -233,9 +251,19 @@ mod tests {
             (size("1Gb").err(), "`Gb` is ambiguous"),
             (size("50%").err(), "`%` is not a unit of size"),
             (size("99999999TiB").err(), "too large"),
+            (integer("10k").err(), "not a whole number"),
+            (integer("1.5").err(), "not a whole number"),
+            (boolean("maybe").err(), "true or false"),
         ] {
             let text = refusal.expect(part).to_string();
             assert!(text.contains(part), "{text} lacks {part}");
         }
+    }
+
+    #[test]
+    fn integers_and_booleans_are_read_in_their_usual_spellings() {
+        assert_eq!(["10_000", " 10000 ", "+10000"].map(integer), [Ok(10_000), Ok(10_000), Ok(10_000)]);
+        assert!(["TRUE", "yes", "On", "1"].into_iter().all(|text| boolean(text) == Ok(true)));
+        assert!(["False", "no", "OFF", "0"].into_iter().all(|text| boolean(text) == Ok(false)));
     }
 }

@@ -547,7 +547,7 @@ mod tests {
         let Err(HandshakeError::Refused { code: RefusalCode::Version, text }) = ended else {
             panic!("{ended:?}")
         };
-        let versions = format!("has version {}, that of node 1 has {VERSION}", VERSION + 1);
+        let versions = format!("uses protocol version {}, but node 1 uses {VERSION}", VERSION + 1);
         assert!(text.contains(&versions), "{text}");
         assert!(matches!(Packet::decode(&out), Ok(Some((Packet::Refuse { .. }, _)))));
     }

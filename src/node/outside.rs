@@ -62,7 +62,7 @@ pub struct Outside {
     pub life: u64,
 }
 
-/// The numbers that agents, and the thread of the orderly end, tell each other.
+/// The numbers that agents, and cannot start the shutdown thread, tell each other.
 #[derive(Clone, Default)]
 struct Shared {
     drain: Number,
@@ -88,7 +88,7 @@ impl Outside {
             LineFormat::Json => LogFormat::Json,
         };
         let (events, lines) = LogLines::start(format, id.0)
-            .map_err(machine("the thread of log lines", "raise the limit of processes (ulimit -u)"))?;
+            .map_err(machine("cannot start the logging thread", "raise the process limit (ulimit -u)"))?;
         let ended = self.live(id, &events, announce);
         drop(events);
         lines.join();
@@ -103,7 +103,7 @@ impl Outside {
 
     fn listed(&self) -> Result<NodeId, RunError> {
         let unknown = || std::io::Error::from(std::io::ErrorKind::NotFound);
-        let cure = "`quorate init --clients` lists the first ones as [[cluster.clients]]; one that was let in later needs --charter";
+        let cure = "`quorate init --clients` lists the initial clients in [[cluster.clients]]; a client that was added later needs --charter";
         self.id().ok_or_else(|| machine("the key of a native client", cure)(unknown()))
     }
 
@@ -121,7 +121,7 @@ impl Outside {
         std::thread::Builder::new()
             .name("ending".into())
             .spawn(end)
-            .map_err(machine("the thread of the orderly end", "raise the limit of processes (ulimit -u)"))?;
+            .map_err(machine("cannot start the shutdown thread", "raise the process limit (ulimit -u)"))?;
         run::run(core, &mut driver, || announce(id))?;
         events.emit(Event::Stop { why: "a signal".into() });
         Ok(())

@@ -316,7 +316,7 @@ mod tests {
             ),
             (
                 Proof::Changes(Box::new(change(0)), Box::new(change(8))),
-                "it asked for view 4 with two different pasts",
+                "it sent two different view-change messages for view 4",
             ),
             (
                 Proof::NewView(Box::new(view)),
@@ -328,12 +328,12 @@ mod tests {
                     digest: Digest([2; 32]),
                     others: vec![(NodeId(1), signature(2)), (NodeId(3), signature(3))],
                 },
-                "it signed another state at slot 8 than 2 others have",
+                "its checkpoint at slot 8 differs from that of 2 other replicas",
             ),
             (Proof::NewViews(begun(1), begun(2)), "it sent two different new-view messages for view 4"),
             (
                 Proof::Successions(succession(1), succession(2)),
-                "it signed two states or two memberships with which epoch 2 begins",
+                "it signed two different initial states or memberships for epoch 2",
             ),
         ];
         for (proof, words) in all {

@@ -103,6 +103,7 @@ fn config_check_names_each_file_that_is_missing_foreign_or_unreadable() {
     let other = cluster.dir.join("other");
     assert_eq!(init(&other, &[]).0, Some(0));
     fs::write(cluster.dir.join("junk"), "junk").unwrap();
+    fs::write(cluster.dir.join("huge"), vec![b'0'; 65 << 10]).unwrap();
     fs::set_permissions(cluster.dir.join("junk"), fs::Permissions::from_mode(0o600)).unwrap();
     let before = listing(&cluster.dir);
     assert_eq!(check(&cluster, 1, &[]).0, Some(0));
@@ -110,7 +111,7 @@ fn config_check_names_each_file_that_is_missing_foreign_or_unreadable() {
         ("node.key_file=gone", "No such file"),
         ("node.key_file=junk", "hexadecimal digits"),
         ("node.key_file=node-1", "Is a directory"),
-        ("node.key_file=/dev/zero", "larger than the limit of 64KiB"),
+        ("node.key_file=huge", "larger than the limit of 64KiB"),
         ("node.key_file=node-2.key", "belongs to node 2"),
         ("node.key_file=other/node-1.key", "other nodes would reject it"),
         ("admin.token_file=gone", "No such file"),
@@ -124,7 +125,7 @@ fn config_check_names_each_file_that_is_missing_foreign_or_unreadable() {
         let (code, said) = check(&cluster, 1, &[set.into()]);
         assert!(code == Some(7) && said.contains(cause) && !said.contains("good"), "{set}: {code:?} {said}");
     }
-    for (file, cause) in [("gone", "No such file"), ("/dev/zero", "larger than the limit")] {
+    for (file, cause) in [("gone", "No such file"), ("huge", "larger than the limit")] {
         let (code, said) = check(&cluster, 1, &[format!("client.password_file={file}")]);
         assert!(code == Some(6) && said.contains(cause), "{file}: {code:?} {said}");
     }
