@@ -215,7 +215,7 @@ mod tests {
                 Token::read(&first.token_file).unwrap().reveal()
             );
             let why = charters(&config).unwrap_err().to_string();
-            assert!(why.contains("`quorate ctl members add` writes it"), "{why}");
+            assert!(why.contains("`quorate ctl members add` writes"), "{why}");
             let again = create(&args(&dir, "raft", Some(5)), &first.nodes[0].config).unwrap_err();
             assert!(again.message.contains("never overwrites"), "{again}");
         }

@@ -70,16 +70,8 @@ pub struct HowArgs {
     #[arg(long)]
     force: bool,
     /// How long to wait for the change to take effect: seconds, or a duration like 2m
-    #[arg(long, value_name = "TIME", default_value_t = 60, value_parser = parse_wait)]
+    #[arg(long, value_name = "TIME", default_value_t = 60, value_parser = units::seconds)]
     wait: u64,
-}
-
-/// Whole seconds, rounded up, from a bare number of seconds or from a duration.
-fn parse_wait(text: &str) -> Result<u64, String> {
-    let wait =
-        units::duration(&format!("{text}s")).ok().filter(|_| text.ends_with(|c: char| c.is_ascii_digit()));
-    let wait = wait.map_or_else(|| units::duration(text), Ok).map_err(|why| why.to_string())?;
-    Ok(wait.as_secs() + u64::from(0 < wait.subsec_nanos()))
 }
 
 /// Whom to let in.
@@ -656,12 +648,6 @@ mod tests {
     }
     fn why(now: &Membership, change: &Change, faulty: Option<u8>) -> String {
         next(now, change, faulty).unwrap_err().message
-    }
-
-    #[test]
-    fn a_wait_is_a_number_of_seconds_or_a_duration() {
-        assert_eq!(["90", "1m30s", "500ms"].map(parse_wait), [Ok(90), Ok(90), Ok(1)]);
-        assert!(parse_wait("5M").unwrap_err().contains("not a unit of time"));
     }
 
     #[test]

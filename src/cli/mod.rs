@@ -212,7 +212,8 @@ mod tests {
         let cli = parse("quorate init --dir d --protocol PBFT -o JSON").unwrap();
         assert_eq!(cli.output, Output::Json);
         assert!(matches!(cli.command, Command::Init(args) if args.protocol == "pbft"));
-        let cli = parse("quorate bench --durability None --distribution Uniform").unwrap();
+        let cli =
+            parse("quorate bench --durability None --distribution Uniform --rate MAX --wan Region").unwrap();
         assert!(matches!(cli.command, Command::Bench(args) if args.durability == "none"));
         assert!(
             parse("quorate init --dir d --protocol paxos").unwrap_err().to_string().contains("raft, pbft")

@@ -5,6 +5,7 @@
 use crate::admin::{Token, service};
 use crate::config::{ProtocolKind, Resolved};
 use crate::crypto::SecretKey;
+use crate::io::process;
 use crate::log::superblock::{self, SuperblockError};
 use crate::log::{self, Identity, LogError};
 use crate::node::keys::Secrets;
@@ -25,6 +26,8 @@ pub(super) struct Findings {
 }
 
 pub(super) fn examine(config: &Resolved) -> Findings {
+    // A start does this too before it looks at the limit.
+    process::raise_locked_memory();
     let mut notes = Vec::new();
     let results = [
         key(config, &mut notes),

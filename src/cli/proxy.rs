@@ -3,6 +3,7 @@
 use super::exit::{Exit, Failure};
 use super::output::{Output, columns};
 use super::start::stop_with_stdin;
+use crate::config::address;
 use crate::io::driver::Driver;
 use crate::io::entropy::{Entropy, SystemEntropy};
 use crate::io::{Uring, UringOptions};
@@ -36,7 +37,7 @@ pub struct RunArgs {
     #[arg(long = "shape", value_parser = parse_shape, value_name = "LINKS SHAPE")]
     shapes: Vec<(Pattern, Shape)>,
     /// Control address for `set` and `show`: host:port or the path of a Unix socket
-    #[arg(long, value_name = "ADDRESS")]
+    #[arg(long, value_name = "ADDRESS", value_parser = address::endpoint)]
     control: Option<String>,
     /// Seed for the random delays [default: random]
     #[arg(long)]
@@ -50,7 +51,7 @@ pub struct RunArgs {
 #[derive(Args, Debug)]
 pub struct SetArgs {
     /// The proxy's control address
-    #[arg(long, value_name = "ADDRESS")]
+    #[arg(long, value_name = "ADDRESS", value_parser = address::endpoint)]
     control: String,
     /// Directed links to change: 1>2, 1>*, *>2 or *
     links: String,
@@ -62,7 +63,7 @@ pub struct SetArgs {
 #[derive(Args, Debug)]
 pub struct ShowArgs {
     /// The proxy's control address
-    #[arg(long, value_name = "ADDRESS")]
+    #[arg(long, value_name = "ADDRESS", value_parser = address::endpoint)]
     control: String,
 }
 

@@ -39,7 +39,7 @@ pub struct SimArgs {
     #[arg(long, default_value_t = 20_000)]
     events: u64,
     /// Faults to inject: all, none, or a comma-separated list of names
-    #[arg(long, value_name = "LIST", value_parser = Faults::parse, default_value = "all")]
+    #[arg(long, value_name = "LIST", value_parser = |text: &str| Faults::parse(&text.to_ascii_lowercase()), default_value = "all")]
     faults: Faults,
     /// Number of nodes [default: chosen by the seed]
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=Options::NODES_MAX as u64))]
@@ -76,7 +76,7 @@ fn seeds(text: &str) -> Result<Range<u64>, String> {
 }
 
 fn canary(name: &str) -> Result<Canary, String> {
-    Canary::named(name)
+    Canary::named(&name.to_ascii_lowercase())
         .ok_or_else(|| format!("there is no canary {name:?}; --list-canaries prints their names"))
 }
 

@@ -39,7 +39,7 @@ pub struct StartArgs {
 fn parse_attack(name: &str) -> Result<Attack, String> {
     let attacks = || Attack::ALL.iter().filter(|attack| attack.is_of_a_replica());
     let known = || attacks().map(|attack| attack.name()).collect::<Vec<_>>().join(", ");
-    let found = attacks().find(|attack| attack.name() == name);
+    let found = attacks().find(|attack| attack.name().eq_ignore_ascii_case(name));
     found
         .copied()
         .ok_or_else(|| format!("{name:?} is not an attack that a replica can run; choose from {}", known()))

@@ -53,6 +53,19 @@ pub(crate) fn duration(text: &str) -> Result<Duration, Invalid> {
     }
 }
 
+/// For flags where a bare number means seconds.
+pub(crate) fn duration_or_seconds(text: &str) -> Result<Duration, Invalid> {
+    match Number::take(text.trim(), "") {
+        Ok((number, "")) => duration(&format!("{}s", number.text)),
+        _ => duration(text),
+    }
+}
+
+/// [`duration_or_seconds`] in whole seconds, rounded up.
+pub(crate) fn seconds(text: &str) -> Result<u64, Invalid> {
+    duration_or_seconds(text).map(|time| time.as_secs() + u64::from(0 < time.subsec_nanos()))
+}
+
 /// [`parse_size`] with the reason for a refusal.
 pub(crate) fn size(text: &str) -> Result<u64, Invalid> {
     const FORM: &str = "write a size like 4096, 64MiB or 1GB";
@@ -258,6 +271,12 @@ mod tests {
             let text = refusal.expect(part).to_string();
             assert!(text.contains(part), "{text} lacks {part}");
         }
+    }
+
+    #[test]
+    fn some_flags_take_a_bare_number_as_seconds() {
+        assert_eq!(["90", "1m30s", "0.5"].map(seconds), [Ok(90), Ok(90), Ok(1)]);
+        assert!(seconds("1m30").is_err());
     }
 
     #[test]

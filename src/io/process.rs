@@ -54,7 +54,7 @@ pub fn open_files_max() -> usize {
 }
 
 /// Raises the soft limit of locked memory to the hard limit. Rings and registered buffers count against it.
-pub(super) fn raise_locked_memory() {
+pub(crate) fn raise_locked_memory() {
     raise_limit(libc::RLIMIT_MEMLOCK as _);
 }
 

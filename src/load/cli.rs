@@ -93,10 +93,10 @@ pub struct BenchArgs {
     #[arg(long, value_name = "COMMANDS")]
     pub pipeline: Option<usize>,
     /// Time under load before measuring starts
-    #[arg(long, default_value = "2s", value_parser = parse_duration, value_name = "TIME")]
+    #[arg(long, default_value = "2s", value_parser = units::duration_or_seconds, value_name = "TIME")]
     pub warm_up: Duration,
     /// Time to measure
-    #[arg(long, short = 't', default_value = "10s", value_parser = parse_duration, value_name = "TIME")]
+    #[arg(long, short = 't', default_value = "10s", value_parser = units::duration_or_seconds, value_name = "TIME")]
     pub duration: Duration,
     /// Seed for the commands, and for the variant of an --attack
     #[arg(long, default_value_t = 1)]
@@ -105,7 +105,7 @@ pub struct BenchArgs {
     #[arg(long)]
     pub limit: bool,
     /// Kill the leader this long after measuring starts, and report when writes resume
-    #[arg(long, value_parser = parse_duration, value_name = "TIME")]
+    #[arg(long, value_parser = units::duration_or_seconds, value_name = "TIME")]
     pub kill_leader_at: Option<Duration>,
     /// Make f PBFT nodes Byzantine during the middle third of the run, while the load goes through the others. With several names or `all`,
     /// each attack gets a new cluster. Needs a binary built with the cargo feature `byzantine`
@@ -140,7 +140,7 @@ pub enum Rate {
 }
 
 fn parse_rate(text: &str) -> Result<Rate, String> {
-    if text == "max" {
+    if text.eq_ignore_ascii_case("max") {
         return Ok(Rate::Max);
     }
     let digits = text.replace(['_', ','], "");
@@ -156,18 +156,6 @@ fn attacks() -> impl Iterator<Item = &'static Attack> {
 
 fn attack_parser() -> PossibleValuesParser {
     PossibleValuesParser::new(attacks().map(|attack| attack.name()).chain([ALL_ATTACKS]))
-}
-
-/// A time as in a configuration, `3s`, `250ms`, `2min`; and, as other benches take it, a bare number of seconds, or `2m`.
-fn parse_duration(text: &str) -> Result<Duration, String> {
-    let text = text.trim();
-    let is_number = |number: &str| number.ends_with(|c: char| c.is_ascii_digit());
-    let whole = match text.strip_suffix('m') {
-        Some(minutes) if is_number(minutes) => format!("{minutes}min"),
-        _ if is_number(text) => format!("{text}s"),
-        _ => text.to_owned(),
-    };
-    units::parse_duration(&whole).ok_or_else(|| format!("{text:?} is no time; write it as 250ms, 3s or 2min"))
 }
 
 impl BenchArgs {
@@ -507,7 +495,7 @@ mod tests {
         for (text, millis) in
             [("250ms", 250), ("3s", 3000), ("1.5", 1500), ("2m", 120_000), ("2min", 120_000)]
         {
-            assert_eq!(parse_duration(text), Ok(Duration::from_millis(millis)), "{text}");
+            assert_eq!(units::duration_or_seconds(text), Ok(Duration::from_millis(millis)), "{text}");
         }
     }
 
@@ -515,7 +503,7 @@ mod tests {
     fn nonsense_is_refused() {
         for words in [
             "bench --rate fast",
-            "bench -t 3d",
+            "bench -t 3x",
             "bench -t 1.m",
             "bench --durability some",
             "bench --processes 7",

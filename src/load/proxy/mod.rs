@@ -16,6 +16,8 @@ mod tests;
 pub use relay::{Relay, RelayOptions};
 pub use shape::Shape;
 
+use crate::config::address;
+
 /// A port in front of a node, for one other node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Detour {
@@ -37,11 +39,12 @@ impl Detour {
             let ((from, to), (listen, target)) = (names.split_once(',')?, addresses.split_once(',')?);
             let is_name =
                 |name: &str| !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '-');
+            let (listen, target) = (address::endpoint(listen).ok()?, address::endpoint(target).ok()?);
             (is_name(from) && is_name(to) && from != to).then(|| Detour {
                 from: from.to_string(),
                 to: to.to_string(),
-                listen: listen.to_string(),
-                target: target.to_string(),
+                listen,
+                target,
             })
         };
         parts().ok_or_else(|| {

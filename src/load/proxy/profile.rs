@@ -44,7 +44,7 @@ pub const PROFILES: &[Profile] = &[
 
 /// The shape of every link: of a profile, or of a time such as `50ms`, which means 50 ms more or less by up to 50 ms.
 pub fn parse(text: &str) -> Result<Shape, String> {
-    if let Some(profile) = PROFILES.iter().find(|profile| profile.name == text) {
+    if let Some(profile) = PROFILES.iter().find(|profile| profile.name.eq_ignore_ascii_case(text)) {
         return Ok(Shape {
             latency: Duration::from_micros(profile.latency_us),
             jitter: Duration::from_micros(profile.jitter_us),

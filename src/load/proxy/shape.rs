@@ -30,7 +30,7 @@ impl Shape {
         for word in text.split(',').map(str::trim) {
             let (name, value) = word.split_once('=').unwrap_or((word, ""));
             let time = || units::parse_duration(value).filter(|time| *time <= LATENCY_MAX);
-            let good = match name {
+            let good = match name.to_ascii_lowercase().as_str() {
                 "clear" | "stall" | "cut" if !value.is_empty() => None,
                 "clear" => Some(()),
                 "stall" => {
