@@ -16,17 +16,25 @@ mod transcript;
 
 use transcript::{Line, parse, render, words};
 
+/// Redis's `long double`, and with it the last digits of INCRBYFLOAT, differs on other processors.
+const HAS_80_BIT_FLOATS: bool = cfg!(target_arch = "x86_64");
+
 /// A redis-server of our own, ended when dropped.
-struct Redis {
+pub struct Redis {
     process: Child,
     directory: PathBuf,
-    stream: UnixStream,
+    pub connection: Connection<UnixStream>,
+}
+
+/// A connection whose replies are rendered as in a transcript.
+pub struct Connection<S> {
+    stream: S,
     unread: Vec<u8>,
 }
 
 impl Redis {
     /// `None` when it is not installed.
-    fn start(name: &str) -> Option<Redis> {
+    pub fn start(name: &str) -> Option<Redis> {
         let directory = std::env::temp_dir().join(format!("quorate-{name}-{}", std::process::id()));
         std::fs::create_dir_all(&directory).unwrap();
         let socket = directory.join("socket");
@@ -45,10 +53,15 @@ impl Redis {
         // It goes on writing its log: somebody must read it.
         std::thread::spawn(move || lines.count());
         let stream = UnixStream::connect(&socket).unwrap();
-        Some(Redis { process, directory, stream, unread: Vec::new() })
+        Some(Redis { process, directory, connection: Connection::new(stream) })
     }
+}
 
-    fn call(&mut self, words: &[Vec<u8>]) -> String {
+impl<S: Read + Write> Connection<S> {
+    pub fn new(stream: S) -> Connection<S> {
+        Connection { stream, unread: Vec::new() }
+    }
+    pub fn call(&mut self, words: &[Vec<u8>]) -> String {
         let mut request = format!("*{}\r\n", words.len()).into_bytes();
         for word in words {
             request.extend_from_slice(format!("${}\r\n", word.len()).as_bytes());
@@ -63,8 +76,22 @@ impl Redis {
             }
             let mut chunk = [0; 65536];
             let len = self.stream.read(&mut chunk).unwrap();
-            assert!(0 < len, "redis-server has gone");
+            assert!(0 < len, "the server has gone");
             self.unread.extend_from_slice(&chunk[..len]);
+        }
+    }
+    /// Asserts the replies of a transcript.
+    pub fn follow(&mut self, text: &str) {
+        self.begin(false);
+        for (step, line) in parse(text).into_iter().enumerate() {
+            match line {
+                Line::Reset => drop(self.call(&words("FLUSHALL"))),
+                Line::Resp3(on) => drop(self.call(&words(if on { "HELLO 3" } else { "HELLO 2" }))),
+                Line::Clock(millis) => panic!("real time is not ours to set to {millis}"),
+                Line::Call(words, expected) => {
+                    assert_eq!(self.call(&words), expected, "step {step}: {}", shown(&words))
+                }
+            }
         }
     }
     fn begin(&mut self, resp3: bool) {
@@ -124,15 +151,10 @@ fn the_conversations_are_what_redis_says() {
         include_str!("../src/store/transcripts/keys.txt"),
         include_str!("../src/store/transcripts/hashes.txt"),
     ] {
-        redis.begin(false);
-        for line in parse(text) {
-            match line {
-                Line::Reset => drop(redis.call(&words("FLUSHALL"))),
-                Line::Resp3(on) => drop(redis.call(&words(if on { "HELLO 3" } else { "HELLO 2" }))),
-                Line::Clock(millis) => panic!("real time is not ours to set to {millis}"),
-                Line::Call(words, expected) => assert_eq!(redis.call(&words), expected, "{}", shown(&words)),
-            }
-        }
+        redis.connection.follow(text);
+    }
+    if HAS_80_BIT_FLOATS {
+        redis.connection.follow(include_str!("../src/store/transcripts/level2.txt"));
     }
 }
 
@@ -142,16 +164,33 @@ fn random_commands_get_the_replies_of_redis() {
     for seed in 0..60 {
         let mut prng = Prng::from_seed(seed);
         let resp3 = seed % 2 == 1;
-        redis.begin(resp3);
+        redis.connection.begin(resp3);
         let mut ours = Ours::begin(resp3);
         let mut said = Vec::new();
         for _ in 0..400 {
             let words = random_command(&mut prng);
             said.push(shown(&words));
-            let (theirs, ours) = (redis.call(&words), ours.call(&words));
+            let (theirs, ours) = (redis.connection.call(&words), ours.call(&words));
             let history = || said[said.len().saturating_sub(30)..].join("\n");
             assert_eq!(comparable(&words, ours), comparable(&words, theirs), "seed {seed}\n{}", history());
         }
+    }
+}
+
+#[test]
+fn sums_of_random_floats_have_the_digits_of_redis() {
+    let Some(mut redis) = Redis::start("floats").filter(|_| HAS_80_BIT_FLOATS) else { return };
+    let (mut prng, mut ours) = (Prng::from_seed(1), Ours::begin(false));
+    for _ in 0..3000 {
+        let (sign, digits) = (pick(&mut prng, &["", "-"]), prng.next_u64() >> prng.below(64));
+        let line = match prng.below(10) {
+            0..3 => "DEL f".to_string(),
+            3 => format!("INCRBYFLOAT f {sign}{digits}e{}", prng.below(10_000) as i64 - 5000),
+            4 => format!("INCRBYFLOAT f {sign}0x{digits:x}.{digits:x}p-{}", prng.below(130)),
+            5 => format!("INCRBYFLOAT f {sign}{digits}.{digits}e{}", prng.below(60) as i64 - 40),
+            _ => format!("INCRBYFLOAT f {sign}{}.{}", prng.below(1000), prng.below(1000)),
+        };
+        assert_eq!(ours.call(&words(&line)), redis.connection.call(&words(&line)), "{line}");
     }
 }
 
@@ -167,7 +206,9 @@ fn comparable(words: &[Vec<u8>], reply: String) -> String {
     let name = words[0].to_ascii_uppercase();
     match (&name[..], reply.as_bytes()) {
         (b"TTL" | b"PTTL", [b':', b'0'..=b'9', ..]) => ":left".to_string(),
-        (b"SCAN", [b'[', ..]) => {
+        (b"EXPIRETIME" | b"PEXPIRETIME", [b':', b'0'..=b'9', ..]) => ":some time".to_string(),
+        (b"SCAN", [b'[', ..]) if words[1] != b"0" => "some keys".to_string(),
+        (b"SCAN" | b"KEYS", [b'[', ..]) => {
             let words = reply.split_whitespace().map(|word| word.trim_matches(['[', ']']));
             let mut keys: Vec<_> = words.collect();
             keys.sort_unstable();
@@ -211,22 +252,31 @@ fn any_word(prng: &mut Prng) -> String {
 
 fn random_command(prng: &mut Prng) -> Vec<Vec<u8>> {
     // What depends on chance, or on how soon an expired key leaves memory, cannot be compared.
-    let ops: Vec<_> =
-        Op::ALL.iter().filter(|op| !matches!(op, Op::Randomkey | Op::Dbsize | Op::Flushall)).collect();
+    // WATCH and EXEC need a front (`cluster::transactions`).
+    let is_compared = |op: &&Op| match op {
+        Op::Randomkey | Op::Dbsize | Op::Flushall | Op::Flushdb | Op::Watch | Op::Exec => false,
+        Op::Incrbyfloat | Op::Hincrbyfloat => HAS_80_BIT_FLOATS,
+        _ => true,
+    };
+    let ops: Vec<_> = Op::ALL.iter().filter(is_compared).collect();
     let op = *ops[prng.below(ops.len() as u64) as usize];
     let mut words = vec![op.name().to_string()];
     let shape = match op {
         Op::Set => "kvo",
-        Op::Append | Op::Incrby | Op::Decrby => "kv",
+        Op::Append | Op::Incrby | Op::Decrby | Op::Setnx | Op::Getset | Op::Incrbyfloat => "kv",
         Op::Getrange => "knn",
         Op::Setrange => "knv",
         Op::Getex => "ko",
-        Op::Mget | Op::Del | Op::Unlink | Op::Exists => "kkk",
+        Op::Mget | Op::Del | Op::Unlink | Op::Exists | Op::Touch => "kkk",
+        Op::Rename | Op::Renamenx => "kk",
+        Op::Copy => "kkr",
+        Op::Setex | Op::Psetex => "kdv",
+        Op::Keys => "p",
         Op::Mset | Op::Msetnx => "kvkv",
-        Op::Expire | Op::Pexpire | Op::Expireat => "kdo",
-        Op::Hset => "hfvfv",
-        Op::Hsetnx | Op::Hincrby => "hfv",
-        Op::Hget | Op::Hexists => "hf",
+        Op::Expire | Op::Pexpire | Op::Expireat | Op::Pexpireat => "kdo",
+        Op::Hset | Op::Hmset => "hfvfv",
+        Op::Hsetnx | Op::Hincrby | Op::Hincrbyfloat => "hfv",
+        Op::Hget | Op::Hexists | Op::Hstrlen => "hf",
         Op::Hmget | Op::Hdel => "hff",
         Op::Hscan => "h0",
         Op::Scan => "0s",
@@ -246,6 +296,8 @@ fn random_command(prng: &mut Prng) -> Vec<Vec<u8>> {
             'n' => words.push(number().nth(prng.below(15) as usize).unwrap_or_default()),
             'd' => words.push(pick(prng, &["100000", "200000", "5000000000", "0", "-5"]).into()),
             'o' => (0..prng.below(3)).for_each(|_| words.push(pick(prng, OPTIONS).into())),
+            'r' => words.extend(prng.chance(1, 2).then(|| "REPLACE".into())),
+            'p' => words.push(pick(prng, &["*", "?", "[a-d]", "h*"]).into()),
             '0' => words.push("0".into()),
             's' => words.extend(
                 ["COUNT", "100000", "MATCH", pick(prng, &["*", "?", "[a-d]", "h*"])].map(String::from),
@@ -267,9 +319,13 @@ fn random_command(prng: &mut Prng) -> Vec<Vec<u8>> {
     for word in words.iter_mut().skip(1) {
         // A deadline that is near would be a race between two clocks.
         let near = word.parse::<u64>().is_ok_and(|number| (1..1000).contains(&number));
-        if near && matches!(op, Op::Set | Op::Getex | Op::Expire | Op::Pexpire) {
+        if near && matches!(op, Op::Set | Op::Getex | Op::Expire | Op::Pexpire | Op::Setex | Op::Psetex) {
             *word = "100000".to_string();
         }
+    }
+    // So would GT or LT with the same time to live as the last command's.
+    if matches!(op, Op::Expire | Op::Pexpire) && words.get(2).is_some_and(|word| word.ends_with("00000")) {
+        words[2] = (1_000_000 + prng.below(1_000_000) * 10_000).to_string();
     }
     words.into_iter().map(String::into_bytes).collect()
 }

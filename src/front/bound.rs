@@ -4,11 +4,11 @@
 //! value does not make the replies of others look large. A value that another node's client makes larger meanwhile is not
 //! in that number yet: the store has a last bound of its own (`config::limits::BATCH_REPLIES_MAX`).
 
-use super::session::Args;
 use crate::base::Number;
 use crate::base::bounds::{Bounds, SMALL_MAX};
-use crate::config::limits::REPLY_BYTES_MAX;
+use crate::config::limits::{REPLY_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::resp::Op;
+use crate::resp::batch::{FLOAT_BYTES_MAX, growth_max, rename_growth};
 
 /// What the store publishes of the size of what it holds.
 #[derive(Clone, Debug, Default)]
@@ -48,6 +48,8 @@ struct Sent {
     all: u64,
     /// Of the others, by some bits of their keys' hashes. Empty while there are none.
     cells: Vec<u32>,
+    /// The largest record that was copied or renamed.
+    moved: u64,
 }
 
 /// Bits of a key's hash that tell writes apart.
@@ -61,9 +63,23 @@ pub(super) const SMALL_BYTES: u64 = 32;
 /// Keys that SCAN may return beyond what it was asked for: those of the last bucket.
 const SCAN_EXCESS: u64 = 1024;
 
+/// Bytes of a command with these arguments in a batch.
+#[inline]
+pub(super) fn batch_bytes<'a>(args: impl Iterator<Item = &'a [u8]>) -> usize {
+    8 + args.map(|arg| 4 + arg.len()).sum::<usize>()
+}
+
+/// Whether SETRANGE could make a value so long: else the store refuses it, and while that is on its way it must count for nothing, or one
+/// such command would have everybody's writes refused for want of memory.
+#[cold]
+fn can_be_reached(offset: &[u8]) -> bool {
+    let offset = std::str::from_utf8(offset).ok().and_then(|text| text.parse::<usize>().ok());
+    offset.is_some_and(|offset| offset <= VALUE_BYTES_MAX)
+}
+
 impl Sent {
     fn clear(&mut self) {
-        self.all = 0;
+        (self.all, self.moved) = (0, 0);
         self.cells.clear();
     }
     fn note(&mut self, hash: Option<u64>, longest: u64) {
@@ -99,38 +115,67 @@ impl Largest {
         self.record = extent.largest_record.get();
         self.memory = extent.memory.get();
     }
-    /// A write is handed on, of so many bytes in all.
+    /// A write is handed on, of so many bytes in all. Here and below, `args` are those after the command's name.
     #[inline]
-    pub fn note(&mut self, bytes: usize, op: Op, args: Args) {
+    pub fn note<'a>(&mut self, bytes: usize, op: Op, args: impl Iterator<Item = &'a [u8]> + Clone) {
         // What is small is covered by what is said of small values, whatever is stored.
         let known = self.string.min(SMALL_MAX).max(self.sent[0].all);
-        if known < bytes as u64 {
+        if matches!(op, Op::Copy | Op::Rename | Op::Renamenx) {
+            self.note_moved(args);
+        } else if known < bytes as u64 && !matches!(op, Op::Watch | Op::Exec) {
             self.note_long(op, args);
         }
     }
     #[cold]
-    fn note_long(&mut self, op: Op, args: Args) {
-        let longest = args.from(1).map(<[u8]>::len).max().unwrap_or(0) as u64;
+    fn note_long<'a>(&mut self, op: Op, mut args: impl Iterator<Item = &'a [u8]> + Clone) {
+        let longest = args.clone().map(<[u8]>::len).max().unwrap_or(0) as u64;
         let has_one_key = !matches!(op, Op::Mset | Op::Msetnx);
-        let key = args.get(1).filter(|_| has_one_key && SMALL_MAX < longest);
+        let key = args.next().filter(|_| has_one_key && SMALL_MAX < longest);
         let hash = key.and_then(|key| self.bounds.hash(key));
         self.sent[0].note(hash, longest);
     }
+    /// The destination becomes as large as the source.
+    #[cold]
+    fn note_moved<'a>(&mut self, mut args: impl Iterator<Item = &'a [u8]>) {
+        let [from, to] = [args.next(), args.next()].map(Option::unwrap_or_default);
+        let (string, record) = (self.string(from), self.stored_record(from));
+        let hash = self.bounds.hash(to).filter(|_| SMALL_MAX < string);
+        self.sent[0].note(hash, string);
+        self.sent[0].moved = self.sent[0].moved.max(record);
+    }
 
-    /// Upper bound of the bytes of the reply to a command, its name at 0.
+    /// The logical bytes that a command may add to the store, as far as this node can tell. The store checks again.
     #[inline]
-    pub fn reply(&self, op: Op, args: Args) -> u64 {
+    pub fn growth<'a>(&self, op: Op, mut args: impl Iterator<Item = &'a [u8]> + Clone) -> u64 {
+        if !op.may_grow() {
+            return 0;
+        }
+        let (bytes, count) = (batch_bytes(args.clone()), 1 + args.clone().count());
+        match op {
+            Op::Rename | Op::Renamenx => rename_growth(args),
+            Op::Copy => growth_max(bytes, count, None) + self.stored_record(args.next().unwrap_or_default()),
+            Op::Setrange => growth_max(bytes, count, args.nth(1).filter(|offset| can_be_reached(offset))),
+            _ => growth_max(bytes, count, None),
+        }
+    }
+
+    /// Upper bound of the bytes of the reply to a command.
+    #[inline]
+    pub fn reply<'a>(&self, op: Op, args: impl Iterator<Item = &'a [u8]> + Clone) -> u64 {
         use Op::*;
-        let string = || self.string(args.at(1)) + SMALL_BYTES;
+        let key = || args.clone().next().unwrap_or_default();
+        let string = || self.string(key()) + SMALL_BYTES;
         let bytes = match op {
-            Get | Getrange | Getdel | Getex | Hget => string(),
+            Get | Getrange | Getdel | Getex | Getset | Hget => string(),
             // With GET among its options it returns what was there.
-            Set if 3 < args.len() => string(),
-            Hmget => string() * args.len() as u64,
-            Mget => args.from(1).map(|key| self.string(key) + SMALL_BYTES).sum(),
-            Hgetall | Hkeys | Hvals | Hscan => self.record(args.at(1)) + SMALL_BYTES,
+            Set if args.clone().nth(2).is_some() => string(),
+            Hmget => string() * (1 + args.clone().count()) as u64,
+            Mget => args.map(|key| self.string(key) + SMALL_BYTES).sum(),
+            Hgetall | Hkeys | Hvals | Hscan => self.record(key()) + SMALL_BYTES,
+            Incrbyfloat | Hincrbyfloat => FLOAT_BYTES_MAX as u64 + SMALL_BYTES,
             Randomkey => self.key + SMALL_BYTES,
             Scan => self.scan(args),
+            Keys => self.memory + self.growth + SMALL_BYTES,
             _ => SMALL_BYTES,
         };
         bytes.min(REPLY_BYTES_MAX as u64)
@@ -150,18 +195,22 @@ impl Largest {
         let stored = self.string.min(self.bounds.of(hash).string.bytes_max());
         stored.max(now.under(hash)).max(before.under(hash))
     }
-    /// The record of a key.
+    /// The record of a key, after the writes that are on their way.
     fn record(&self, key: &[u8]) -> u64 {
+        let [now, before] = &self.sent;
+        self.stored_record(key).max(now.moved).max(before.moved) + self.growth
+    }
+    fn stored_record(&self, key: &[u8]) -> u64 {
         let hash = self.bounds.hash(key).filter(|_| LOOK_UP_ABOVE < self.record);
-        let stored =
-            hash.map_or(self.record, |hash| self.record.min(self.bounds.of(hash).record.bytes_max()));
-        stored + self.growth
+        hash.map_or(self.record, |hash| self.record.min(self.bounds.of(hash).record.bytes_max()))
     }
 
-    fn scan(&self, args: Args) -> u64 {
+    fn scan<'a>(&self, args: impl Iterator<Item = &'a [u8]>) -> u64 {
         // As the store reads them: in pairs, of which the last of a name counts.
-        let mut options = (2..args.len().saturating_sub(1)).step_by(2);
-        let count = options.rfind(|at| args.is(*at, "COUNT")).map(|at| args.at(at + 1));
+        let (mut options, mut count) = (args.skip(1), None);
+        while let (Some(name), Some(value)) = (options.next(), options.next()) {
+            count = if name.eq_ignore_ascii_case(b"COUNT") { Some(value) } else { count };
+        }
         let count = count.and_then(|text| std::str::from_utf8(text).ok()?.parse().ok()).unwrap_or(10u64);
         let found = count.saturating_add(SCAN_EXCESS).saturating_mul(self.key + SMALL_BYTES);
         found.min(self.memory + SMALL_BYTES)

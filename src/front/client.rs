@@ -131,7 +131,8 @@ fn list(session: &mut Session, desk: &mut Desk, args: Args) {
     if args.is(2, "TYPE") && args.len() == 4 {
         let kinds = ["NORMAL", "MASTER", "REPLICA", "SLAVE", "PUBSUB"];
         if !kinds.iter().any(|kind| args.is(3, kind)) {
-            return session.error(desk, "ERR Unknown client type");
+            let kind = String::from_utf8_lossy(&args.at(3)[..args.at(3).len().min(128)]);
+            return session.error(desk, &format!("ERR Unknown client type '{kind}'"));
         }
         none = !args.is(3, "NORMAL");
     } else if args.is(2, "ID") && 3 < args.len() {
@@ -157,7 +158,7 @@ fn line(identity: &Identity, now: Instant) -> String {
     let mut line = String::new();
     let written = writeln!(
         line,
-        "id={} addr={} laddr={} name={} age={} idle={} flags=N db=0 sub=0 psub=0 multi=-1 cmd={} user=default redir=-1 \
+        "id={} addr={} laddr={} name={} age={} idle={} flags={} db=0 sub=0 psub=0 multi={} cmd={} user=default redir=-1 \
          resp={} lib-name={} lib-ver={}",
         identity.id,
         identity.peer,
@@ -165,6 +166,8 @@ fn line(identity: &Identity, now: Instant) -> String {
         text(&identity.name),
         now.since(identity.since).as_secs(),
         now.since(identity.active).as_secs(),
+        if identity.queued.is_some() { "x" } else { "N" },
+        identity.queued.map_or(-1, |queued| queued as i64),
         if identity.command.is_empty() { "NULL" } else { identity.command },
         version,
         text(&identity.library),

@@ -68,6 +68,8 @@ pub(super) struct Road {
     bytes: Vec<u8>,
     count: u32,
     cost: Cost,
+    /// The batch takes no further command.
+    is_sealed: bool,
     /// The number of the batch that is being gathered.
     number: u64,
     /// Size of the last batch: the next will be about as large.
@@ -119,6 +121,7 @@ impl Road {
             bytes: Vec::new(),
             count: 0,
             cost: Cost::default(),
+            is_sealed: false,
             number: 1,
             expected: 0,
             pending: VecDeque::new(),
@@ -144,7 +147,14 @@ impl Road {
     /// Whether the batch must leave before a command of so many bytes, with a reply of so many.
     #[inline]
     pub fn is_full(&self, bytes: usize, reply: u64, bytes_max: usize) -> bool {
-        0 < self.count && (bytes_max < self.bytes.len() + bytes || REPLIES_AIM < self.cost.reply + reply)
+        0 < self.count
+            && (self.is_sealed
+                || bytes_max < self.bytes.len() + bytes
+                || REPLIES_AIM < self.cost.reply + reply)
+    }
+    /// Makes the last command the end of its batch: a group at feature level 1 would drop whatever follows it (`client::level`).
+    pub fn seal(&mut self) {
+        self.is_sealed = true;
     }
     /// Where the road is now.
     pub fn mark(&self) -> Mark {
@@ -178,7 +188,7 @@ impl Road {
         self.pending_bytes += bytes.len() as u64;
         self.pending_cost += cost;
         self.number += 1;
-        self.count = 0;
+        (self.count, self.is_sealed) = (0, false);
         Some((number, Bytes::from(bytes), cost.growth))
     }
     fn settled(&mut self, number: u64) {
@@ -220,9 +230,11 @@ impl Gather {
         let moved = self.reads.count - mark.count;
         self.writes.bytes.extend_from_slice(&self.reads.bytes[mark.bytes..]);
         self.writes.count += moved;
+        self.writes.is_sealed |= self.reads.is_sealed;
         self.writes.cost.reply += self.reads.cost.reply - mark.reply;
         self.reads.bytes.truncate(mark.bytes);
         self.reads.count = mark.count;
+        self.reads.is_sealed &= moved == 0;
         self.reads.cost.reply = mark.reply;
         moved
     }

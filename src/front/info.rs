@@ -178,10 +178,16 @@ pub(super) fn role(session: &mut Session, desk: &mut Desk) {
 /// CONFIG GET of the settings that clients and tools ask for. They are set in the configuration file, so SET is an error.
 pub(super) fn config(session: &mut Session, desk: &mut Desk, args: Args) {
     if args.is(1, "SET") || args.is(1, "REWRITE") {
-        return session.error(desk, "ERR settings are read from the configuration when the node starts");
+        return session.error(
+            desk,
+            "ERR settings cannot be changed at run time; edit the configuration file and restart the node",
+        );
     }
     if args.is(1, "RESETSTAT") {
-        return session.error(desk, "ERR counters are read by collectors and are never reset");
+        return session.error(
+            desk,
+            "ERR CONFIG RESETSTAT is not supported; counters are exported as metrics and never reset",
+        );
     }
     if !args.is(1, "GET") {
         return other_subcommand(session, desk, args);
@@ -201,7 +207,7 @@ pub(super) fn config(session: &mut Session, desk: &mut Desk, args: Args) {
     });
 }
 
-fn settings(desk: &Desk) -> [(&'static str, String); 11] {
+fn settings(desk: &Desk) -> [(&'static str, String); 14] {
     let own = desk.view.own();
     [
         ("appendfsync", "always".to_string()),
@@ -209,12 +215,16 @@ fn settings(desk: &Desk) -> [(&'static str, String); 11] {
         ("bind", own.map_or(String::new(), |m| m.host.clone())),
         ("cluster-enabled", "no".to_string()),
         ("databases", "1".to_string()),
+        // Hashes keep the order of their fields up to this size, as Redis's listpacks do.
+        ("hash-max-listpack-entries", "128".to_string()),
         ("maxclients", desk.options.connections_max.to_string()),
         ("maxmemory", desk.view.memory_max.to_string()),
         ("maxmemory-policy", "noeviction".to_string()),
+        ("notify-keyspace-events", String::new()),
         ("port", own.map_or(0, |m| m.port).to_string()),
         ("proto-max-bulk-len", desk.options.limits.bulk_bytes_max.to_string()),
         ("save", String::new()),
+        ("slowlog-log-slower-than", "-1".to_string()),
     ]
 }
 

@@ -31,6 +31,12 @@ pub(super) fn answer(what: Local, session: &mut Session, desk: &mut Desk, args: 
         Local::Slowlog => slowlog(session, desk, args),
         Local::Time => time(session, desk),
         Local::Wait => wait(session, desk, args),
+        Local::Multi => session.multi(desk),
+        Local::Discard => session.discard(desk),
+        Local::Unwatch => {
+            session.watch = 0;
+            session.reply(desk, |out| out.ok());
+        }
     }
 }
 
@@ -185,6 +191,7 @@ fn ping(session: &mut Session, desk: &mut Desk, args: Args) {
 }
 
 fn reset(session: &mut Session, desk: &mut Desk) {
+    session.end_transaction();
     session.version = Version::Resp2;
     session.replies = Replies::On;
     session.authenticated = desk.secret.is_none();
@@ -205,11 +212,7 @@ fn select(session: &mut Session, desk: &mut Desk, args: Args) {
 
 fn time(session: &mut Session, desk: &mut Desk) {
     let millis = desk.clock.0;
-    session.reply(desk, |out| {
-        out.array(2);
-        out.bulk_integer((millis / 1000) as i64);
-        out.bulk_integer((millis % 1000 * 1000) as i64);
-    });
+    session.reply(desk, |out| out.time(millis));
 }
 
 /// The connection's earlier writes are answered before this reply leaves, and an answer says that a majority has stored them: nothing

@@ -30,7 +30,10 @@ fn simple_answers() {
         ("LATENCY LATEST", "*0\r\n"),
         ("WAIT 2 100", ":1\r\n"),
         ("WAIT 2 -1", "-ERR timeout is negative\r\n"),
-        ("CONFIG SET save x", "-ERR settings are read from the configuration when the node starts\r\n"),
+        (
+            "CONFIG SET save x",
+            "-ERR settings cannot be changed at run time; edit the configuration file and restart the node\r\n",
+        ),
         ("CONFIG GET maxmemory-pol*", "*2\r\n$16\r\nmaxmemory-policy\r\n$10\r\nnoeviction\r\n"),
         ("CONFIG GET nosuch", "*0\r\n"),
         ("CLIENT ID", ":5\r\n"),
@@ -47,7 +50,7 @@ fn simple_answers() {
         ),
         ("CLUSTER KEYSLOT foo", ":12182\r\n"),
         ("CLUSTER NOSUCH", "-ERR unknown subcommand 'NOSUCH'. Try CLUSTER HELP.\r\n"),
-        ("COMMAND INFO nosuch", "*1\r\n*-1\r\n"),
+        ("COMMAND INFO nosuch", "*1\r\n$-1\r\n"),
     ];
     for (command, reply) in cases {
         assert_eq!(client.ask(command), reply, "{command}");
@@ -57,8 +60,8 @@ fn simple_answers() {
 #[test]
 fn help_names_every_subcommand_that_is_answered() {
     let mut client = Client::new();
-    let module = "*5\r\n+MODULE <subcommand> [<arg> [value] [opt] ...]. Subcommands are:\r\n+LIST\r\n+    Empty: there are no \
-                  modules.\r\n+HELP\r\n+    Print this help.\r\n";
+    let module = "*5\r\n+MODULE <subcommand> [<arg> [value] [opt] ...]. Subcommands are:\r\n+LIST\r\n+    Return an empty list: \
+         modules are not supported.\r\n+HELP\r\n+    Print this help.\r\n";
     assert_eq!(client.ask("module help"), module);
     for command in ["ACL", "CLIENT", "CLUSTER", "COMMAND", "CONFIG", "LATENCY", "MODULE", "SLOWLOG"] {
         let help = client.ask(&format!("{command} HELP"));
@@ -220,7 +223,7 @@ fn client_list_shows_who_asks() {
     );
     assert_eq!(client.ask("CLIENT LIST ID 6"), "$0\r\n\r\n");
     assert_eq!(client.ask("CLIENT LIST TYPE replica"), "$0\r\n\r\n");
-    assert_eq!(client.ask("CLIENT LIST TYPE nosuch"), "-ERR Unknown client type\r\n");
+    assert_eq!(client.ask("CLIENT LIST TYPE nosuch"), "-ERR Unknown client type 'nosuch'\r\n");
     assert!(client.ask("CLIENT INFO").contains("id=5 "));
 }
 

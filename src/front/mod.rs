@@ -1,6 +1,7 @@
 //! Client connections. Two agents on one thread, since both name the same sockets:
 //!
-//! - [`Take`] accepts, receives, parses, answers what concerns the connection alone (`session`, `local`), and gathers what concerns
+//! - [`Take`] accepts, receives, parses, answers what concerns the connection alone (`session`, `local`), queues transactions
+//!   (`transaction`), and gathers what concerns
 //!   the data into batches (`gather`). A `seat` is what it holds of one connection.
 //! - [`Reply`] puts what the store, the replica and `Take` answer into the order of each connection (`order`) and sends it.
 //!
@@ -47,6 +48,7 @@ mod reply;
 mod seat;
 mod session;
 mod take;
+mod transaction;
 mod verify;
 mod view;
 

@@ -119,25 +119,21 @@ impl Outcome {
 /// What a client reads when its command has no reply.
 fn text(why: Failure) -> &'static str {
     match why {
-        Failure::NoLeader => {
-            "-CLUSTERDOWN no leader within the time that a command may wait; it was not carried out\r\n"
-        }
+        Failure::NoLeader => "-CLUSTERDOWN no leader was available in time; the command was not executed\r\n",
         Failure::Overloaded => "-OVERLOADED too many commands are in flight; try again later\r\n",
         Failure::DiskFull => {
-            "-OVERLOADED the disk is full: nothing is written until it has space again; reads go on\r\n"
+            "-OVERLOADED the disk is full; writes are refused until space is freed, reads still work\r\n"
         }
         Failure::OutOfMemory => "-OOM command not allowed when used memory > 'maxmemory'.\r\n",
         Failure::Indeterminate => {
             "-INDETERMINATE the outcome is unknown: the command may or may not have taken effect; \
              read before you send it again\r\n"
         }
-        Failure::Behind => {
-            "-TRYAGAIN this node has not come to what the read must see; ask again, or another node\r\n"
-        }
+        Failure::Behind => "-TRYAGAIN this node is behind the read index; retry here or on another node\r\n",
         Failure::Unverified => {
-            "-UNVERIFIED other nodes say that this node's reply is wrong; the command has taken effect, ask another node\r\n"
+            "-UNVERIFIED the command was executed, but other nodes contradict this node's reply; use another node\r\n"
         }
-        Failure::Draining => "-CLUSTERDOWN this node is shutting down; the command was not carried out\r\n",
+        Failure::Draining => "-CLUSTERDOWN this node is shutting down; the command was not executed\r\n",
     }
 }
 

@@ -2,19 +2,20 @@
 //!
 //! No socket and no ring is named here: [`Session::run`] is given bytes and the [`Desk`], on which it leaves what is to be handed on.
 
-use super::bound::Largest;
+use super::bound::{Largest, batch_bytes};
 use super::gather::{Cost, Gather, Lingering, Mark};
 use super::plan::{Flow, Plan, Range};
+use super::transaction::{Transaction, ends_transaction};
 use super::{Options, View, local};
-use crate::base::{Instant, Stamp};
-use crate::config::limits::{REPLIES_MADE_MAX, VALUE_BYTES_MAX};
-use crate::resp::batch::growth_max;
-use crate::resp::command::{Command, Flags, Kind};
+use crate::base::{Instant, Number, Stamp, level};
+use crate::config::limits::REPLIES_MADE_MAX;
+use crate::resp::command::{Command, Flags, Kind, level_error};
 use crate::resp::parse::{Limits, Parsed, Parser};
 use crate::resp::reply::{Version, Writer};
 use crate::resp::{Op, table};
 use crate::wire::hop::Demand;
 use bytes::Bytes;
+use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -33,6 +34,8 @@ pub(super) struct Identity {
     pub active: Instant,
     pub command: &'static str,
     pub version: Version,
+    /// Commands queued since MULTI.
+    pub queued: Option<usize>,
 }
 
 /// What take has counted since the start.
@@ -86,6 +89,10 @@ pub(super) struct Desk {
     pub replied: u32,
     /// Bytes of local replies that the run has composed, whether anybody is to see them or not.
     pub composed: usize,
+    /// Bytes that all connections have queued since MULTI.
+    pub queued_bytes: Number,
+    /// The last token given to a WATCH.
+    pub watches: u64,
 }
 
 impl Desk {
@@ -113,7 +120,21 @@ impl Desk {
             replies: Vec::new(),
             replied: 0,
             composed: 0,
+            queued_bytes: Number::default(),
+            watches: 0,
         }
+    }
+    /// The error for a command that needs a higher feature level than the group is known to have.
+    #[inline]
+    pub fn level_refusal(&self, name: &str, needed: u64) -> Option<String> {
+        let current = (level::FIRST < needed).then(|| self.view.facts.level.get())?;
+        (current != LEVEL_UNKNOWN && current < needed).then(|| level_error(name, needed, current))
+    }
+    /// Whether this many more logical bytes could pass the store's limit.
+    #[inline]
+    pub fn is_full_by(&self, growth: u64) -> bool {
+        let memory_max = self.view.memory_max;
+        0 < growth && 0 < memory_max && memory_max < self.memory + self.gather.pending_growth() + growth
     }
     /// Whether one more command, which may close a batch, can be handed on.
     #[inline]
@@ -143,6 +164,9 @@ impl Desk {
         self.demands.extend(self.gather.leave_reads());
     }
 }
+
+/// `Facts::level` of a native client that has not learnt it yet.
+const LEVEL_UNKNOWN: u64 = 0;
 
 /// Bytes of local replies after which a run ends: CLIENT LIST among thousands of connections is as much work as thousands of commands.
 const COMPOSED_BYTES_MAX: usize = 256 << 10;
@@ -239,16 +263,30 @@ pub(super) struct Session {
     /// `planned` after the newest command that went into the log, and after the newest that took a read index.
     last_write: u64,
     last_read: u64,
+    /// Between MULTI and EXEC.
+    pub transaction: Option<Transaction>,
+    /// The token of the last WATCH; 0 if nothing is watched.
+    pub watch: u64,
+    /// While this is set, a local reply goes here instead of to the client.
+    pub captured: Option<Vec<u8>>,
 }
 
 /// How a burst began: what rule 3 of `front` needs to know.
-struct Burst {
+pub(super) struct Burst {
     mark: Mark,
+    /// Commands of the connection that were answered.
+    answered: u64,
     /// Reads of an earlier burst are unanswered.
     reads_before: bool,
 }
 
-enum Taken {
+/// Why a command was not added to a batch.
+pub(super) enum Refusal {
+    Wait(Stop),
+    Error(&'static str),
+}
+
+pub(super) enum Taken {
     Yes,
     /// It must wait, and nothing has been done.
     Not(Stop),
@@ -270,6 +308,9 @@ impl Session {
             promised: 0,
             last_write: 0,
             last_read: 0,
+            transaction: None,
+            watch: 0,
+            captured: None,
         }
     }
 
@@ -279,7 +320,8 @@ impl Session {
         let answered = self.flow.answered();
         self.keep_promises(answered);
         let (unsent, before) = (self.flow.unsent(), self.promised);
-        let burst = Burst { mark: desk.gather.reads.mark(), reads_before: answered < self.last_read };
+        let burst =
+            Burst { mark: desk.gather.reads.mark(), answered, reads_before: answered < self.last_read };
         let (mut used, mut commands) = (0, 0);
         desk.composed = 0;
         let stop = loop {
@@ -302,7 +344,7 @@ impl Session {
             match parser.parse(&bytes[used..], limits) {
                 Ok(Parsed::Command { used: length }) => {
                     let args = Args { parser, bytes: &bytes[used..] };
-                    if let Taken::Not(stop) = self.take(desk, args, &burst, answered) {
+                    if let Taken::Not(stop) = self.take(desk, args, &burst) {
                         break stop;
                     }
                     used += length;
@@ -332,6 +374,7 @@ impl Session {
             && let Some(Some(identity)) = desk.directory.get_mut(self.seat as usize)
         {
             (identity.active, identity.command) = (desk.now, self.last_command);
+            identity.queued = self.transaction.as_ref().map(Transaction::queued);
         }
     }
 
@@ -364,7 +407,7 @@ impl Session {
     }
 
     #[inline]
-    fn take(&mut self, desk: &mut Desk, args: Args, burst: &Burst, answered: u64) -> Taken {
+    fn take(&mut self, desk: &mut Desk, args: Args, burst: &Burst) -> Taken {
         if args.len() == 0 {
             return Taken::Yes;
         }
@@ -372,105 +415,115 @@ impl Session {
             if args.is(0, "POST") || args.is(0, "Host:") {
                 self.give_up(desk, WEB);
             } else {
-                self.error(desk, &unknown(args));
+                self.reject(desk, None, &unknown(args));
             }
             return Taken::Yes;
         };
         self.last_command = command.name;
         if !command.accepts(args.len()) {
-            self.error(desk, &wrong_number(command.name));
+            self.reject(desk, Some(command), &wrong_number(command.name));
             return Taken::Yes;
         }
         if let Some(refusal) = self.refused(desk, command) {
-            self.error(desk, refusal);
+            if command.kind == Kind::Data(Op::Watch) && self.authenticated {
+                self.fail_watch(desk);
+            }
+            self.reject(desk, Some(command), &refusal);
             return Taken::Yes;
         }
         match command.kind {
-            Kind::Data(op) => self.data(desk, op, command, args, burst, answered),
-            Kind::Local(what) => {
-                local::answer(what, self, desk, args);
-                Taken::Yes
+            _ if self.transaction.is_some() && !ends_transaction(command) => self.queue(desk, command, args),
+            Kind::Data(Op::Exec) => return self.exec(desk, burst),
+            Kind::Data(Op::Watch) => return self.watch(desk, args, burst),
+            Kind::Data(op) => {
+                let arguments = args.from(1);
+                let growth = desk.largest.growth(op, arguments.clone());
+                let cost = Cost { growth, reply: desk.largest.reply(op, arguments.clone()) };
+                match self.submit(desk, op, arguments, cost, burst) {
+                    Ok(()) => {}
+                    Err(Refusal::Error(error)) => self.error(desk, error),
+                    Err(Refusal::Wait(stop)) => return Taken::Not(stop),
+                }
             }
+            Kind::Local(what) => local::answer(what, self, desk, args),
         }
+        Taken::Yes
     }
 
     /// Why this connection may not have this command now.
     #[inline]
-    fn refused(&self, desk: &Desk, command: &Command) -> Option<&'static str> {
+    fn refused(&self, desk: &Desk, command: &Command) -> Option<Cow<'static, str>> {
         if !self.authenticated && !command.flags.has(Flags::NO_AUTH) {
-            return Some("NOAUTH Authentication required.");
+            return Some("NOAUTH Authentication required.".into());
         }
         if desk.loading && !command.flags.has(Flags::LOADING) && !command.flags.has(Flags::NO_AUTH) {
-            return Some("LOADING this node is loading the dataset; the command was not carried out");
+            return Some(LOADING.into());
         }
-        (desk.draining && matches!(command.kind, Kind::Data(_))).then_some(DRAINING)
+        match command.kind {
+            Kind::Data(_) if desk.draining => Some(DRAINING.into()),
+            // `exec` first reports a missing or failed MULTI.
+            Kind::Data(Op::Exec) | Kind::Local(_) => None,
+            Kind::Data(op) => desk.level_refusal(command.name, op.level()).map(Cow::Owned),
+        }
     }
 
+    /// Adds a command for the store to the read batch or the write batch. After an error nothing has been added.
     #[inline]
-    fn data(
+    pub(super) fn submit<'a>(
         &mut self,
         desk: &mut Desk,
         op: Op,
-        command: &Command,
-        args: Args,
+        args: impl Iterator<Item = &'a [u8]> + Clone,
+        cost: Cost,
         burst: &Burst,
-        answered: u64,
-    ) -> Taken {
-        let arguments = args.from(1);
-        let bytes = arguments.clone().map(<[u8]>::len).sum::<usize>() + 4 * args.len() + 4;
-        let is_read = command.flags.has(Flags::READONLY);
-        let reply = desk.largest.reply(op, args);
-        if let Err(stop) = self.room_for(desk, reply) {
-            return Taken::Not(stop);
-        }
+    ) -> Result<(), Refusal> {
+        let (bytes, is_read, reply) = (batch_bytes(args.clone()), op.is_read(), cost.reply);
+        self.room_for(desk, reply).map_err(Refusal::Wait)?;
         // Time passes with the log: where nothing is written, what is left of it would stand still.
         let is_logged = !is_read || matches!(op, Op::Ttl | Op::Pttl);
-        if is_logged && answered < self.last_read {
+        if is_logged && burst.answered < self.last_read {
             if burst.reads_before || !desk.gather.reads.holds(&burst.mark) {
-                return Taken::Not(Stop::Waiting);
+                return Err(Refusal::Wait(Stop::Waiting));
             }
             self.demote(desk, burst);
         }
         let pending = desk.gather.pending_bytes();
         if 0 < pending && desk.options.pending_bytes_max < pending + bytes as u64 {
             desk.counters.refused_overload += 1;
-            self.error(desk, "OVERLOADED too many commands are in flight; try again later");
-            return Taken::Yes;
+            return Err(Refusal::Error("OVERLOADED too many commands are in flight; try again later"));
         }
-        let offset = (op == Op::Setrange).then(|| args.at(2)).filter(|offset| can_be_reached(offset));
-        let growth = if op.may_grow() { growth_max(bytes, args.len(), offset) } else { 0 };
-        let memory_max = desk.view.memory_max;
-        if 0 < growth && 0 < memory_max && memory_max < desk.memory + desk.gather.pending_growth() + growth {
+        if desk.is_full_by(cost.growth) {
             desk.counters.refused_memory += 1;
-            self.error(desk, OUT_OF_MEMORY);
-            return Taken::Yes;
+            return Err(Refusal::Error(OUT_OF_MEMORY));
         }
         let silent = self.is_silent();
         let flags = self.version.flags();
-        let cost = Cost { growth, reply };
         self.promised += reply;
-        if !is_logged && self.last_write <= answered && !desk.options.reads_in_log {
+        self.planned += 1;
+        let road = if !is_logged && self.last_write <= burst.answered && !desk.options.reads_in_log {
             if desk.gather.reads.is_full(bytes, reply, desk.options.batch_bytes_max) {
                 desk.leave_reads();
             }
             let (batch, first) = desk.gather.reads.place();
-            desk.gather.reads.add(op, flags, cost, arguments);
-            self.planned += 1;
             self.last_read = self.planned;
             desk.counters.reads += 1;
             plan_read(desk, Range { batch, first, count: 1, silent });
+            &mut desk.gather.reads
         } else {
             desk.make_room_in_writes(bytes, reply);
             let (batch, first) = desk.gather.writes.place();
-            desk.largest.note(bytes, op, args);
-            desk.gather.writes.add(op, flags, cost, arguments);
-            self.planned += 1;
+            desk.largest.note(bytes, op, args.clone());
             self.last_write = self.planned;
             desk.counters.writes += u64::from(!is_read);
             desk.counters.reads_in_log += u64::from(is_read);
             plan_write(desk, Range { batch, first, count: 1, silent });
+            &mut desk.gather.writes
+        };
+        road.add(op, flags, cost, args);
+        if level::FIRST < op.level() && desk.view.facts.level.get() == LEVEL_UNKNOWN {
+            road.seal();
         }
-        Taken::Yes
+        Ok(())
     }
 
     /// Moves this burst's reads into the log's batch (rule 3 of `front`).
@@ -512,6 +565,11 @@ impl Session {
 
     /// Answers a command here and now, in its place.
     pub fn reply(&mut self, desk: &mut Desk, write: impl FnOnce(&mut Writer)) {
+        if let Some(captured) = &mut self.captured {
+            write(&mut Writer::new(captured, self.version));
+            desk.composed += captured.len();
+            return;
+        }
         let start = desk.replies.len();
         write(&mut Writer::new(&mut desk.replies, self.version));
         desk.composed += desk.replies.len() - start;
@@ -544,8 +602,9 @@ impl Session {
 
 pub(super) const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 /// A browser that a page has talk to this port would carry the page's commands in the body of its request.
-const WEB: &str = "ERR this is no web server: what follows is not carried out";
-const DRAINING: &str = "CLUSTERDOWN this node is shutting down; the command was not carried out";
+const WEB: &str = "ERR this port speaks the Redis protocol, not HTTP; closing the connection";
+const LOADING: &str = "LOADING this node is loading the dataset; the command was not executed";
+const DRAINING: &str = "CLUSTERDOWN this node is shutting down; the command was not executed";
 
 #[inline]
 fn plan_read(desk: &mut Desk, range: Range) {
@@ -567,14 +626,6 @@ fn plan_write(desk: &mut Desk, range: Range) {
         return;
     }
     desk.plans.push(Plan::Write(range));
-}
-
-/// Whether SETRANGE could make a value so long: else the store refuses it, and while that is on its way it must count for nothing, or one
-/// such command would have everybody's writes refused for want of memory.
-#[cold]
-fn can_be_reached(offset: &[u8]) -> bool {
-    let offset = std::str::from_utf8(offset).ok().and_then(|text| text.parse::<usize>().ok());
-    offset.is_some_and(|offset| offset <= VALUE_BYTES_MAX)
 }
 
 /// Adds `next` to `last` if it stands directly behind it.

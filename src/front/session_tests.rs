@@ -17,6 +17,7 @@ pub(in crate::front) fn view() -> View {
     facts.term.set(7);
     facts.committed.set(42);
     facts.loaded.set(1);
+    facts.level.set(level::NEWEST);
     let followers = [(NodeId(2), 42, 0), (NodeId(3), 40, 0)].map(|(node, matched, restored)| {
         let numbers = FollowerNumbers::default();
         numbers.matched.set(matched);
@@ -258,7 +259,7 @@ fn errors_of_redis() {
     let cases = [
         ("GET", "-ERR wrong number of arguments for 'get' command\r\n"),
         ("nosuch a b", "-ERR unknown command 'nosuch', with args beginning with: 'a' 'b' \r\n"),
-        ("MULTI", "-ERR unknown command 'MULTI', this server does not support it\r\n"),
+        ("LPUSH", "-ERR unknown command 'LPUSH', this server does not support it\r\n"),
     ];
     for (command, error) in cases {
         assert_eq!(client.ask(command), error);

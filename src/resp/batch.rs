@@ -11,6 +11,15 @@ pub const FLAG_RESP3: u8 = 1;
 
 const HEAD: usize = 8;
 
+/// The text of a floating-point number is shorter than this, as in Redis. A few bytes of input (`1e4000`) can give a result near it.
+pub(crate) const FLOAT_BYTES_MAX: usize = 5 * 1024;
+
+/// Logical bytes that RENAME adds: only a longer name takes any.
+pub(crate) fn rename_growth<'a>(mut args: impl Iterator<Item = &'a [u8]>) -> u64 {
+    let [from, to] = [args.next(), args.next()].map(|key| key.map_or(0, <[u8]>::len));
+    to.saturating_sub(from) as u64
+}
+
 /// Upper bound of the logical bytes by which a command of so many bytes and arguments, its name among them, can make a store grow: every
 /// argument may become a record or a field of its own. `offset` is SETRANGE's.
 pub fn growth_max(bytes: usize, count: usize, offset: Option<&[u8]>) -> u64 {
@@ -25,8 +34,19 @@ pub fn growth_max(bytes: usize, count: usize, offset: Option<&[u8]>) -> u64 {
 
 /// Appends a command. `args` are those after the name.
 pub fn write<'a>(out: &mut Vec<u8>, op: Op, flags: u8, args: impl Iterator<Item = &'a [u8]>) {
+    write_frame(out, op as u8, flags, args);
+}
+
+/// Appends a command with any opcode.
+#[inline]
+pub(crate) fn write_frame<'a>(
+    out: &mut Vec<u8>,
+    opcode: u8,
+    flags: u8,
+    args: impl Iterator<Item = &'a [u8]>,
+) {
     let start = out.len();
-    out.extend_from_slice(&[op as u8, flags, 0, 0, 0, 0, 0, 0]);
+    out.extend_from_slice(&[opcode, flags, 0, 0, 0, 0, 0, 0]);
     let mut count = 0u16;
     for arg in args {
         out.extend_from_slice(&(arg.len() as u32).to_le_bytes());
@@ -55,13 +75,18 @@ impl<'a> Command<'a> {
     pub fn args(&self) -> Args<'a> {
         Args { rest: self.args }
     }
-    /// Upper bound of the logical bytes by which it can make a store grow.
+    /// Upper bound of the logical bytes by which it can make a store grow, without the record that COPY copies and the steps of EXEC.
     pub fn growth(&self) -> u64 {
         if !self.op.may_grow() {
             return 0;
         }
         let offset = if self.op == Op::Setrange { self.args().nth(1) } else { None };
-        growth_max(HEAD + self.args.len(), 1 + usize::from(self.count), offset)
+        let growth = growth_max(HEAD + self.args.len(), 1 + usize::from(self.count), offset);
+        match self.op {
+            Op::Rename | Op::Renamenx => rename_growth(self.args()),
+            Op::Incrbyfloat | Op::Hincrbyfloat => growth + FLOAT_BYTES_MAX as u64,
+            _ => growth,
+        }
     }
 }
 
@@ -98,13 +123,63 @@ impl<'a> Reader<'a> {
 impl<'a> Iterator for Reader<'a> {
     type Item = Command<'a>;
     fn next(&mut self) -> Option<Command<'a>> {
+        let mut frames = Frames::new(self.rest);
+        let command = frames.next()?.command()?;
+        self.rest = frames.rest;
+        Some(command)
+    }
+}
+
+/// A command whose opcode this build may not know.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Frame<'a> {
+    pub opcode: u8,
+    pub flags: u8,
+    count: u16,
+    args: &'a [u8],
+}
+
+impl<'a> Frame<'a> {
+    pub fn args(&self) -> Args<'a> {
+        Args { rest: self.args }
+    }
+    /// `None` for an unknown opcode.
+    #[inline]
+    pub fn command(&self) -> Option<Command<'a>> {
+        let Frame { opcode, flags, count, args } = *self;
+        Some(Command { op: Op::from_u8(opcode)?, flags, count, args })
+    }
+    /// `None` also for an opcode above the feature level: an older replica of the same group may not know it.
+    #[inline]
+    pub fn command_at(&self, level: u64) -> Option<Command<'a>> {
+        self.command().filter(|command| command.op.level() <= level)
+    }
+}
+
+/// Like [`Reader`], but continues after an unknown opcode.
+#[derive(Clone, Debug)]
+pub(crate) struct Frames<'a> {
+    rest: &'a [u8],
+}
+impl<'a> Frames<'a> {
+    pub fn new(bytes: &'a [u8]) -> Frames<'a> {
+        Frames { rest: bytes }
+    }
+    /// Whether all bytes have been read.
+    pub fn is_clean(&self) -> bool {
+        self.rest.is_empty()
+    }
+}
+impl<'a> Iterator for Frames<'a> {
+    type Item = Frame<'a>;
+    #[inline]
+    fn next(&mut self) -> Option<Frame<'a>> {
         let (head, rest) = self.rest.split_first_chunk::<HEAD>()?;
-        let op = Op::from_u8(head[0])?;
         let count = u16::from_le_bytes([head[2], head[3]]);
         let (args, rest) =
             rest.split_at_checked(u32::from_le_bytes([head[4], head[5], head[6], head[7]]) as usize)?;
         self.rest = rest;
-        Some(Command { op, flags: head[1], count, args })
+        Some(Frame { opcode: head[0], flags: head[1], count, args })
     }
 }
 

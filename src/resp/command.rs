@@ -2,6 +2,8 @@
 //!
 //! A front looks at existence and number of arguments only; syntax, types and values are judged where the command takes effect.
 
+use crate::base::level;
+
 macro_rules! ops {
     ($($(#[$doc:meta])* $name:ident = $number:literal $text:literal,)*) => {
         /// A command that the store carries out. The number is in every log: never reuse one.
@@ -36,9 +38,31 @@ ops! {
     // Hashes
     Hset = 40 "HSET", Hsetnx = 41 "HSETNX", Hget = 42 "HGET", Hmget = 43 "HMGET", Hgetall = 44 "HGETALL", Hdel = 45 "HDEL",
     Hexists = 46 "HEXISTS", Hkeys = 47 "HKEYS", Hvals = 48 "HVALS", Hlen = 49 "HLEN", Hincrby = 50 "HINCRBY", Hscan = 51 "HSCAN",
+    // Feature level 2
+    Watch = 64 "WATCH", Exec = 65 "EXEC",
+    Setex = 66 "SETEX", Psetex = 67 "PSETEX", Setnx = 68 "SETNX", Getset = 69 "GETSET", Incrbyfloat = 70 "INCRBYFLOAT",
+    Flushdb = 71 "FLUSHDB", Keys = 72 "KEYS", Pexpireat = 73 "PEXPIREAT", Expiretime = 74 "EXPIRETIME", Pexpiretime = 75 "PEXPIRETIME",
+    Rename = 76 "RENAME", Renamenx = 77 "RENAMENX", Copy = 78 "COPY", Touch = 79 "TOUCH",
+    Hmset = 80 "HMSET", Hstrlen = 81 "HSTRLEN", Hincrbyfloat = 82 "HINCRBYFLOAT",
+    // 254 and 255 are taken by `transaction`.
+}
+
+/// The error for a command that the cluster's feature level does not allow yet.
+#[cold]
+pub(crate) fn level_error(name: &str, needed: u64, current: u64) -> String {
+    format!(
+        "ERR '{}' needs feature level {needed}, but the cluster is at level {current}; upgrade every member \
+         (`quorate ctl feature-level` shows which are missing)",
+        name.to_ascii_lowercase()
+    )
 }
 
 impl Op {
+    /// The lowest feature level at which a replica executes it.
+    #[inline]
+    pub(crate) fn level(self) -> u64 {
+        if self < Op::Watch { level::FIRST } else { level::TRANSACTIONS }
+    }
     /// Whether it changes nothing.
     pub fn is_read(self) -> bool {
         use Op::*;
@@ -62,6 +86,11 @@ impl Op {
                 | Hvals
                 | Hlen
                 | Hscan
+                | Keys
+                | Expiretime
+                | Pexpiretime
+                | Touch
+                | Hstrlen
         )
     }
     /// Whether it can make the store grow.
@@ -69,7 +98,27 @@ impl Op {
         use Op::*;
         matches!(
             self,
-            Set | Append | Setrange | Mset | Msetnx | Incr | Incrby | Decr | Decrby | Hset | Hsetnx | Hincrby
+            Set | Append
+                | Setrange
+                | Mset
+                | Msetnx
+                | Incr
+                | Incrby
+                | Decr
+                | Decrby
+                | Hset
+                | Hsetnx
+                | Hincrby
+                | Setex
+                | Psetex
+                | Setnx
+                | Getset
+                | Incrbyfloat
+                | Rename
+                | Renamenx
+                | Copy
+                | Hmset
+                | Hincrbyfloat
         )
     }
 }
@@ -99,6 +148,9 @@ pub enum Local {
     Slowlog,
     Time,
     Wait,
+    Multi,
+    Discard,
+    Unwatch,
 }
 
 /// Who carries a command out.
@@ -125,6 +177,8 @@ pub enum Group {
     Server,
     /// The cluster.
     Cluster,
+    /// Transactions.
+    Transactions,
 }
 
 impl Group {
@@ -137,6 +191,7 @@ impl Group {
             Group::Connection => "connection",
             Group::Server => "server",
             Group::Cluster => "cluster",
+            Group::Transactions => "transactions",
         }
     }
 }

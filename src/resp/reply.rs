@@ -123,6 +123,12 @@ impl<'a> Writer<'a> {
         self.out.extend_from_slice(text.as_bytes());
         self.out.extend_from_slice(b"\r\n");
     }
+    /// The reply of TIME, for milliseconds since the epoch.
+    pub(crate) fn time(&mut self, millis: u64) {
+        self.array(2);
+        self.bulk_integer((millis / 1000) as i64);
+        self.bulk_integer((millis % 1000 * 1000) as i64);
+    }
     /// Replies that were written elsewhere, whole.
     pub fn raw(&mut self, replies: &[u8]) {
         self.out.extend_from_slice(replies);

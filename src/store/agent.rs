@@ -725,7 +725,7 @@ impl Metered for StoreAgent {
         let labels: &[(&str, &str)] = &[("group", &group)];
         Stage::Apply.report(("group", &group), &self.apply, to);
         to.counter("quorate_store_entries_total", "Entries applied.", labels, counts.entries);
-        let help = "Entries without effect, by the reason.";
+        let help = "Log entries that had no effect, by reason.";
         for (why, count) in [("duplicate", counts.duplicates), ("gap", counts.gaps), ("stale", counts.stale)]
         {
             to.counter(
@@ -738,22 +738,27 @@ impl Metered for StoreAgent {
         to.counter("quorate_store_reads_total", "Batches of reads answered.", labels, counts.reads);
         to.counter(
             "quorate_store_snapshots_total",
-            "Snapshots handed to the keeper.",
+            "Snapshots created by the store.",
             labels,
             counts.snapshots,
         );
-        to.counter("quorate_store_loads_total", "Snapshots that became the state.", labels, counts.loads);
+        to.counter("quorate_store_loads_total", "Snapshots loaded into the store.", labels, counts.loads);
         let help = "Snapshots that could not be loaded.";
         to.counter("quorate_store_loads_damaged_total", help, labels, counts.damaged);
         to.gauge(
             "quorate_store_applied_slot",
-            "The newest applied slot.",
+            "Index of the last applied log entry.",
             labels,
             self.store.applied().0 as f64,
         );
-        to.gauge("quorate_store_keys", "Keys.", labels, self.store.len() as f64);
-        to.gauge("quorate_store_memory_bytes", "Logical bytes.", labels, self.store.memory() as f64);
-        let help = "Batches of reads that wait for their slot.";
+        to.gauge("quorate_store_keys", "Keys in the store.", labels, self.store.len() as f64);
+        to.gauge(
+            "quorate_store_memory_bytes",
+            "Logical size of the stored data.",
+            labels,
+            self.store.memory() as f64,
+        );
+        let help = "Read batches waiting for the store to reach their read index.";
         to.gauge("quorate_store_reads_waiting", help, labels, self.waiting.len() as f64);
     }
 }

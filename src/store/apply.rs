@@ -12,9 +12,11 @@ use super::sessions::{Admission, Sessions};
 use super::state::State;
 use super::table::{HashKey, Table};
 use super::warm::Commands;
+use super::watches::Watches;
 use crate::base::bounds::Bounds;
 use crate::base::canary::{self, Canary};
-use crate::base::{Digest, GroupId, NodeSet, Origin, Prng, Slot, Stamp, Term};
+use crate::base::{Digest, GroupId, NodeSet, Origin, Prng, Slot, Stamp, Term, level};
+use crate::resp::batch::Command;
 use crate::wire::hop::SnapshotId;
 use crate::wire::members::OPERATOR;
 use crate::wire::{Entry, EntryKind};
@@ -78,7 +80,7 @@ impl Store {
         let table = Table::new(options.key, options.bucket_bits);
         let genesis = Genesis::default();
         let (prng, level) = (Prng::from_seed(0), genesis.level);
-        let state = State { table, now: Stamp::ZERO, prng, memory_max: 0, level };
+        let state = State { table, now: Stamp::ZERO, prng, memory_max: 0, level, origin: Origin::default() };
         Store {
             options,
             state,
@@ -158,6 +160,7 @@ impl Store {
             bytes => PURGED_PER_ENTRY + bytes / EXPIRING_BYTES_MIN,
         };
         self.state.table.purge(self.state.now, count);
+        self.state.table.watches_mut().expire(self.state.now);
         let admission = self.admitted(entry, replies);
         self.sessions.members_mut().reach(entry.slot);
         // A new level applies from the next entry on.
@@ -189,8 +192,9 @@ impl Store {
             // Of replies that are compared, chance too must be a function of the log.
             self.state.prng = Prng::from_seed(entry.slot.0);
             self.state.memory_max = u64::from(entry.memory_mib_max) << 20;
+            self.state.origin = entry.origin;
             let mut commands = Commands::of(entry.body.bytes());
-            while let Some(command) = commands.next(&self.state.table) {
+            while let Some(command) = self.next_command(&mut commands, replies.as_deref_mut()) {
                 if replies.is_some() || !command.op.is_read() {
                     execute(&mut self.state, &command, replies.as_deref_mut());
                 }
@@ -205,11 +209,31 @@ impl Store {
     /// Carries out commands that only read.
     pub fn read(&mut self, commands: &[u8], replies: &mut Replies) {
         let mut reads = Commands::of(commands);
-        while let Some(command) = reads.next(&self.state.table) {
+        while let Some(command) = self.next_command(&mut reads, Some(replies)) {
             if command.op.is_read() {
                 execute(&mut self.state, &command, Some(replies));
             } else {
-                refuse(replies, &command, &CommandError::WriteAmongReads(command.op.name()));
+                refuse(replies, &CommandError::WriteAmongReads(command.op.name()));
+            }
+        }
+    }
+
+    /// The next command that the feature level allows. At level 1 any other ends the batch, as it does on replicas of release 0.1.0.
+    /// Above, it gets an error and the batch continues.
+    #[inline]
+    fn next_command<'a>(
+        &self,
+        commands: &mut Commands<'a>,
+        mut replies: Option<&mut Replies>,
+    ) -> Option<Command<'a>> {
+        loop {
+            let (frame, level) = (commands.next(&self.state.table)?, self.state.level);
+            let command = frame.command_at(level);
+            if command.is_some() || level == level::FIRST {
+                return command;
+            }
+            if let Some(replies) = &mut replies {
+                refuse(replies, &CommandError::UnknownOpcode { opcode: frame.opcode, level });
             }
         }
     }
@@ -218,7 +242,8 @@ impl Store {
     /// has been made.
     pub fn begin_digest(&mut self) {
         assert!(self.digesting.is_none(), "one digest at a time");
-        self.digesting = Some((self.applied, head_digest(self.state.now, &self.sessions)));
+        self.digesting =
+            Some((self.applied, head_digest(self.state.now, &self.sessions, self.state.table.watches())));
         self.state.table.begin_digest();
     }
     /// The slot whose state's digest is in the making.
@@ -258,7 +283,7 @@ impl Store {
         let members = sessions.members().bytes().len() as u32;
         let (bits, key_check) = (table.bits(), table.key_check());
         let header = Header { id, bits, key_check, lanes, replies, members };
-        let saving = Saving::new(&header, sessions, table.len(), table.memory());
+        let saving = Saving::new(&header, sessions, table.watches(), table.len(), table.memory());
         self.state.table.begin_saving(saving);
         id
     }
@@ -322,8 +347,19 @@ impl Store {
     }
 }
 
-/// The digest of what a state has beside records: its stamp and its sessions.
-pub(super) fn head_digest(stamp: Stamp, sessions: &Sessions) -> Digest {
+/// The digest of what a state has beside records: its stamp, its sessions and its watches.
+pub(super) fn head_digest(stamp: Stamp, sessions: &Sessions, watches: &Watches) -> Digest {
+    let digest = sessions_digest(stamp, sessions);
+    if watches.is_empty() {
+        return digest;
+    }
+    let mut bytes = b"quorate watches".to_vec();
+    bytes.extend_from_slice(&digest.0);
+    watches.encode(&mut bytes);
+    Digest::of(&bytes)
+}
+
+fn sessions_digest(stamp: Stamp, sessions: &Sessions) -> Digest {
     let mut bytes = b"quorate head".to_vec();
     bytes.extend_from_slice(&stamp.0.to_le_bytes());
     sessions.encode(&mut bytes);

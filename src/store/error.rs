@@ -1,4 +1,6 @@
 //! Why a command has no effect, in the words that clients know from Redis.
+//!
+//! Replicas compare these texts and keep them in their state (`last_replies`). Changing one needs a new feature level.
 
 /// A command's refusal. `Display` is the text of the error reply.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -50,6 +52,30 @@ pub enum CommandError {
     ReplyLost { limit: usize },
     #[error("ERR command '{0}' writes, and came among reads")]
     WriteAmongReads(&'static str),
+    #[error("ERR value is not a valid float")]
+    NotFloat,
+    #[error("ERR hash value is not a float")]
+    HashValueNotFloat,
+    #[error("ERR value is NaN or Infinity")]
+    NotFinite,
+    #[error("ERR increment would produce NaN or Infinity")]
+    FloatOverflow,
+    #[error("ERR no such key")]
+    NoSuchKey,
+    #[error("ERR source and destination objects are the same")]
+    SameKey,
+    #[error("ERR DB index is out of range")]
+    Database,
+    #[error("ERR NOVALUES option can only be used in HSCAN")]
+    NoValuesInScan,
+    #[error("ERR a connection may watch at most {limit} keys; send UNWATCH and watch fewer")]
+    WatchedKeys { limit: usize },
+    // Without the command's name, which only newer replicas may know.
+    #[error(
+        "ERR unknown command (opcode {opcode}) at feature level {level}; upgrade every member \
+         (`quorate ctl feature-level` shows which are missing)"
+    )]
+    UnknownOpcode { opcode: u8, level: u64 },
 }
 
 /// A command either writes its reply or says why not.

@@ -4,40 +4,52 @@ use super::apply::Replies;
 use super::error::{CommandError, Outcome};
 use super::reply::Reply;
 use super::state::State;
-use super::{expiry, hashes, keys, scan, strings};
-use crate::config::limits::BATCH_REPLIES_MAX;
+use super::{expiry, hashes, keys, scan, strings, transaction};
+use crate::config::limits::{BATCH_REPLIES_MAX, REPLY_BYTES_MAX};
 use crate::resp::Op;
 use crate::resp::batch::Command;
-use crate::resp::reply::Version;
+use crate::resp::reply::{Version, Writer};
 
 /// Carries a command out. With `replies` its own is appended there.
-pub(super) fn execute(state: &mut State, command: &Command<'_>, replies: Option<&mut Replies>) {
+pub(super) fn execute(state: &mut State, command: &Command<'_>, mut replies: Option<&mut Replies>) {
+    match command.op {
+        Op::Exec => transaction::exec(state, command, replies.as_deref_mut()),
+        _ => answer(state, command, replies.as_deref_mut(), REPLY_BYTES_MAX),
+    }
+    if let Some(replies) = replies {
+        replies.ends.push(replies.bytes.len() as u32);
+    }
+}
+
+/// Runs a command other than EXEC and appends a reply of at most `limit` bytes, or an error, to `replies.bytes`.
+pub(super) fn answer(state: &mut State, command: &Command<'_>, replies: Option<&mut Replies>, limit: usize) {
     let Some(replies) = replies else {
         let _refused_everywhere_alike = run(state, command, &mut Reply::nowhere());
         return;
     };
     let (start, is_read) = (replies.bytes.len(), command.op.is_read());
     if is_read && BATCH_REPLIES_MAX <= replies.spent {
-        return refuse(replies, command, &CommandError::RepliesTooLong { limit: BATCH_REPLIES_MAX });
+        return write_error(replies, &CommandError::RepliesTooLong { limit: BATCH_REPLIES_MAX });
     }
-    let mut reply = Reply::to(&mut replies.bytes, replies.spent, Version::of_flags(command.flags));
+    let mut reply = Reply::to(&mut replies.bytes, replies.spent, limit, Version::of_flags(command.flags));
     let outcome = run(state, command, &mut reply).and_then(|()| reply.whole(is_read));
     replies.spent += reply.spent;
-    match outcome {
-        Ok(()) => replies.ends.push(replies.bytes.len() as u32),
-        Err(error) => {
-            // A command that fails has written nothing, one whose reply is too long a part of it.
-            replies.bytes.truncate(start);
-            refuse(replies, command, &error);
-        }
+    if let Err(error) = outcome {
+        // A command that fails has written nothing, one whose reply is too long a part of it.
+        replies.bytes.truncate(start);
+        write_error(replies, &error);
     }
 }
 
 /// Replies with an error.
-pub(super) fn refuse(replies: &mut Replies, command: &Command<'_>, error: &CommandError) {
-    let version = Version::of_flags(command.flags);
-    crate::resp::reply::Writer::new(&mut replies.bytes, version).error(&error.to_string());
+pub(super) fn refuse(replies: &mut Replies, error: &CommandError) {
+    write_error(replies, error);
     replies.ends.push(replies.bytes.len() as u32);
+}
+
+/// An error has the same bytes in RESP2 and RESP3.
+pub(super) fn write_error(replies: &mut Replies, error: &CommandError) {
+    Writer::new(&mut replies.bytes, Version::Resp2).error(&error.to_string());
 }
 
 fn run(state: &mut State, command: &Command<'_>, reply: &mut Reply<'_>) -> Outcome {
@@ -63,16 +75,16 @@ fn run(state: &mut State, command: &Command<'_>, reply: &mut Reply<'_>) -> Outco
         Msetnx => strings::msetnx(state, args, reply),
         Incr | Incrby | Decr | Decrby => strings::increment(state, op, args, reply),
         Del | Unlink => keys::del(state, args, reply),
-        Exists => keys::exists(state, args, reply),
+        Exists | Touch => keys::exists(state, args, reply),
         Type => keys::kind(state, args, reply),
-        Expire | Pexpire | Expireat => expiry::expire(state, op, args, reply),
-        Ttl | Pttl => expiry::ttl(state, op, args, reply),
+        Expire | Pexpire | Expireat | Pexpireat => expiry::expire(state, op, args, reply),
+        Ttl | Pttl | Expiretime | Pexpiretime => expiry::ttl(state, op, args, reply),
         Persist => expiry::persist(state, args, reply),
         Scan => scan::scan(state, args, reply),
         Randomkey => keys::randomkey(state, reply),
         Dbsize => keys::dbsize(state, reply),
-        Flushall => keys::flushall(state, args, reply),
-        Hset => hashes::hset(state, args, reply),
+        Flushall | Flushdb => keys::flushall(state, args, reply),
+        Hset | Hmset => hashes::hset(state, op, args, reply),
         Hsetnx => hashes::hsetnx(state, args, reply),
         Hget => hashes::hget(state, args, reply),
         Hmget => hashes::hmget(state, args, reply),
@@ -82,6 +94,18 @@ fn run(state: &mut State, command: &Command<'_>, reply: &mut Reply<'_>) -> Outco
         Hlen => hashes::hlen(state, args, reply),
         Hincrby => hashes::hincrby(state, args, reply),
         Hscan => scan::hscan(state, args, reply),
+        Setex | Psetex => strings::setex(state, op, args, reply),
+        Setnx => strings::msetnx(state, args, reply),
+        Getset => strings::getset(state, args, reply),
+        Incrbyfloat => strings::incrbyfloat(state, args, reply),
+        Keys => scan::keys(state, args, reply),
+        Rename | Renamenx => keys::rename(state, op, args, reply),
+        Copy => keys::copy(state, args, reply),
+        Hstrlen => hashes::hstrlen(state, args, reply),
+        Hincrbyfloat => hashes::hincrbyfloat(state, args, reply),
+        Watch => transaction::watch(state, args, reply),
+        // `execute` handles it, and a transaction cannot contain another.
+        Exec => Err(CommandError::Syntax),
     }
 }
 
@@ -91,13 +115,14 @@ fn arity_holds(op: Op, count: usize) -> bool {
     match op {
         Randomkey | Dbsize => count == 0,
         Get | Strlen | Getdel | Incr | Decr | Type | Ttl | Pttl | Persist | Hgetall | Hkeys | Hvals
-        | Hlen => count == 1,
-        Append | Incrby | Decrby | Hget | Hexists => count == 2,
-        Getrange | Setrange | Hsetnx | Hincrby => count == 3,
-        Flushall => true,
-        Getex | Mget | Del | Unlink | Exists | Scan => 1 <= count,
-        Set | Expire | Pexpire | Expireat | Hmget | Hdel | Hscan => 2 <= count,
+        | Hlen | Keys | Expiretime | Pexpiretime => count == 1,
+        Append | Incrby | Decrby | Hget | Hexists | Setnx | Getset | Incrbyfloat | Rename | Renamenx
+        | Hstrlen | Exec => count == 2,
+        Getrange | Setrange | Hsetnx | Hincrby | Setex | Psetex | Hincrbyfloat => count == 3,
+        Flushall | Flushdb => true,
+        Getex | Mget | Del | Unlink | Exists | Scan | Touch => 1 <= count,
+        Set | Expire | Pexpire | Expireat | Hmget | Hdel | Hscan | Pexpireat | Copy | Watch => 2 <= count,
         Mset | Msetnx => 2 <= count && count.is_multiple_of(2),
-        Hset => 3 <= count && !count.is_multiple_of(2),
+        Hset | Hmset => 3 <= count && !count.is_multiple_of(2),
     }
 }

@@ -7,7 +7,7 @@ use super::error::{CommandError, Outcome};
 use super::numbers::integer;
 use super::reply::Reply;
 use super::state::State;
-use crate::base::Stamp;
+use crate::base::{Stamp, level};
 use crate::resp::Op;
 use crate::resp::batch::Args;
 
@@ -32,24 +32,33 @@ impl Unit {
         table.into_iter().find(|(name, _)| option.eq_ignore_ascii_case(name)).map(|(_, unit)| unit)
     }
 
-    /// The moment that `number` of this unit means, which may lie before the epoch.
-    fn moment(self, number: i64, now: Stamp) -> Option<i64> {
+    /// Whether this option may follow an `earlier` one of the same command. From feature level 2 on, the same unit may be repeated.
+    pub fn may_follow(self, earlier: Option<(Unit, &[u8])>, level: u64) -> bool {
+        earlier.is_none_or(|(unit, _)| unit == self && level::TRANSACTIONS <= level)
+    }
+
+    /// The moment that `number` of this unit means, which may lie before the epoch. Feature level 1 refuses `i64::MAX`.
+    fn moment(self, number: i64, now: Stamp, level: u64) -> Option<i64> {
         let base = if self.relative { now.0 as i64 } else { 0 };
-        number.checked_mul(self.millis)?.checked_add(base)
+        let moment = number.checked_mul(self.millis)?.checked_add(base)?;
+        (moment < i64::MAX || level::TRANSACTIONS <= level).then_some(moment)
     }
 
     /// The deadline that an option of SET or GETEX gives: in the unit, above zero.
-    pub fn deadline(self, text: &[u8], now: Stamp, command: &'static str) -> Result<Stamp, CommandError> {
+    pub fn deadline(
+        self,
+        text: &[u8],
+        now: Stamp,
+        level: u64,
+        command: &'static str,
+    ) -> Result<Stamp, CommandError> {
         let number = integer(text)?;
-        match self.moment(number, now) {
-            Some(moment) if 0 < number && moment < DEADLINE_MAX => Ok(Stamp(moment as u64)),
+        match self.moment(number, now, level) {
+            Some(moment) if 0 < number => Ok(Stamp(moment as u64)),
             _ => Err(CommandError::ExpireTime(command)),
         }
     }
 }
-
-/// Deadlines are below it.
-const DEADLINE_MAX: i64 = i64::MAX;
 
 /// Under which circumstances EXPIRE and its kin have an effect.
 #[derive(Default)]
@@ -90,16 +99,17 @@ impl Conditions {
     }
 }
 
-/// EXPIRE key seconds, PEXPIRE key milliseconds, EXPIREAT key seconds-since-the-epoch, each with [NX | XX | GT | LT].
+/// EXPIRE key seconds, PEXPIRE key milliseconds, EXPIREAT and PEXPIREAT key time-since-the-epoch, each with [NX | XX | GT | LT].
 pub(super) fn expire(state: &mut State, op: Op, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let (unit, name) = match op {
         Op::Expireat => (Unit::EXAT, "expireat"),
+        Op::Pexpireat => (Unit::PXAT, "pexpireat"),
         Op::Pexpire => (Unit::PX, "pexpire"),
         _ => (Unit::EX, "expire"),
     };
     let (Some(key), Some(number)) = (args.next(), args.next()) else { return Err(CommandError::Syntax) };
     let conditions = Conditions::parse(args)?;
-    let moment = unit.moment(integer(number)?, state.now).filter(|m| *m < DEADLINE_MAX);
+    let moment = unit.moment(integer(number)?, state.now, state.level);
     let moment = moment.ok_or(CommandError::ExpireTime(name))?;
     let now = state.now;
     let (place, found) = state.settle(key);
@@ -113,15 +123,16 @@ pub(super) fn expire(state: &mut State, op: Op, mut args: Args<'_>, reply: &mut 
     Ok(())
 }
 
-/// TTL key, PTTL key.
+/// TTL key, PTTL key, EXPIRETIME key, PEXPIRETIME key.
 pub(super) fn ttl(state: &State, op: Op, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let key = args.next().ok_or(CommandError::Syntax)?;
     reply.integer(match state.look(key).map(|r| r.deadline) {
         None => -2,
         Some(Stamp::ZERO) => -1,
         Some(deadline) => {
-            let millis = (deadline.0 - state.now.0) as i64;
-            if op == Op::Pttl { millis } else { millis.saturating_add(500) / 1000 }
+            let since = if matches!(op, Op::Ttl | Op::Pttl) { state.now.0 } else { 0 };
+            let millis = (deadline.0 - since) as i64;
+            if matches!(op, Op::Pttl | Op::Pexpiretime) { millis } else { millis.saturating_add(500) / 1000 }
         }
     });
     Ok(())

@@ -12,6 +12,7 @@ pub(super) const ORDERED_MAX: usize = 128;
 pub(super) const FIELD_OVERHEAD: u64 = 48;
 
 /// A field and its value.
+#[derive(Clone)]
 pub(super) struct Field {
     mark: u32,
     name_len: u32,
@@ -35,7 +36,7 @@ impl Field {
 }
 
 /// All fields of a hash.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Fields {
     items: Vec<Field>,
     /// Positions by mark. Invariant: there exactly when `items` is longer than `ORDERED_MAX`.

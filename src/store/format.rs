@@ -3,10 +3,12 @@
 //! ```text
 //! header    magic 8 · group u32 · slot u64 · term u64 · stamp u64 · bucket bits u32 · hash key check u64 · lanes u32 · length u32
 //!           · length u32 of the members, if the magic is that of a group whose members were ever changed
+//!           · length u32 of the members and length u32 of the watches, if the magic is that of a state with watches
 //! lane      node u8 · lane u8 · boot u64 · last u64                                         (strictly rising)
 //! client    node u8 · lane u8 · replies u8 · boot u64                                       (strictly rising; of that length together)
 //! reply     sequence u64 · 1 u8 · length u32 · replies, or sequence u64 · 0 u8 · 32 u32 · their digest
 //! members   as in `wire::members`, of that length
+//! watches   as in `watches`, of that length
 //! bucket    1 u8 · number u32 · records u32                                                 (any order, no empty ones)
 //! string    0 u8 · deadline u64 · key length u32 · key · value length u32 · value           (records strictly rising by key)
 //! hash      1 u8 · deadline u64 · key length u32 · key · fields u32
@@ -20,6 +22,7 @@ use super::load::Damage;
 use super::record::View;
 use super::sessions::{LANE_BYTES, Sessions};
 use super::table::Bucket;
+use super::watches::Watches;
 use crate::base::canary::{self, Canary};
 use crate::base::{GroupId, Slot, Stamp, Term};
 use crate::wire::hop::SnapshotId;
@@ -29,6 +32,8 @@ use bytes::BufMut;
 pub(super) const MAGIC: &[u8; 8] = b"QUOSNAP2";
 /// The same of a state that knows members.
 pub(super) const MAGIC_OF_MEMBERS: &[u8; 8] = b"QUOSNAP3";
+/// The same of a state with watches, which only feature level 2 and above can have.
+pub(super) const MAGIC_OF_WATCHES: &[u8; 8] = b"QUOSNAP4";
 /// A section with the records of a bucket.
 pub(super) const BUCKET: u8 = 1;
 /// The last section.
@@ -69,15 +74,15 @@ impl Header {
 
 /// Bytes of magic and id.
 pub(super) const ID_BYTES: usize = 8 + 4 + 8 + 8 + 8;
-/// Bytes of a header; four more where it knows of members.
+/// Bytes of a header; four more where it knows of members, eight more with watches.
 pub(super) const HEADER_BYTES: usize = ID_BYTES + 4 + 8 + 4 + 4;
 
 /// Which state a snapshot is of that begins so. Sessions and last replies follow, and may be long.
 pub fn id_of(beginning: &[u8]) -> Result<SnapshotId, Damage> {
-    if !beginning.starts_with(MAGIC) && !beginning.starts_with(MAGIC_OF_MEMBERS) {
+    if ![MAGIC, MAGIC_OF_MEMBERS, MAGIC_OF_WATCHES].iter().any(|magic| beginning.starts_with(*magic)) {
         return Err(Damage::Magic);
     }
-    let cut = Damage::Malformed { at: beginning.len() as u64, what: "it ends within its header" };
+    let cut = Damage::Malformed { at: beginning.len() as u64, what: "the header is truncated" };
     let Some(bytes) = beginning.get(MAGIC.len()..ID_BYTES) else { return Err(cut) };
     let number = |at: usize| u64::from_le_bytes(*bytes[at..].first_chunk().expect("a header is longer"));
     let group = GroupId(u32::from_le_bytes(*bytes.first_chunk().expect("a header is longer")));
@@ -88,13 +93,22 @@ pub fn id_of(beginning: &[u8]) -> Result<SnapshotId, Damage> {
 pub(super) fn head_bytes(bytes: &[u8]) -> Option<usize> {
     let number = |at: usize| Some(u32::from_le_bytes(*bytes.get(at..)?.first_chunk()?) as usize);
     let (lanes, replies) = (number(HEADER_BYTES - 8)?, number(HEADER_BYTES - 4)?);
-    let members = if bytes.starts_with(MAGIC_OF_MEMBERS) { 4 + number(HEADER_BYTES)? } else { 0 };
-    Some((HEADER_BYTES + replies + members).saturating_add(lanes.saturating_mul(LANE_BYTES)))
+    let more = match bytes.first_chunk()? {
+        MAGIC_OF_MEMBERS => 4 + number(HEADER_BYTES)?,
+        MAGIC_OF_WATCHES => 8 + number(HEADER_BYTES)? + number(HEADER_BYTES + 4)?,
+        _ => 0,
+    };
+    Some((HEADER_BYTES + replies + more).saturating_add(lanes.saturating_mul(LANE_BYTES)))
 }
 
-/// Appends a header and the sessions.
-pub(super) fn header(out: &mut Vec<u8>, header: &Header, sessions: &Sessions) {
-    out.put_slice(if header.members == 0 { MAGIC } else { MAGIC_OF_MEMBERS });
+/// Appends a header with the sessions and the watches, in the oldest format that can hold them.
+pub(super) fn header(out: &mut Vec<u8>, header: &Header, sessions: &Sessions, watches: &Watches) {
+    let magic = match (watches.is_empty(), header.members) {
+        (false, _) => MAGIC_OF_WATCHES,
+        (true, 0) => MAGIC,
+        (true, _) => MAGIC_OF_MEMBERS,
+    };
+    out.put_slice(magic);
     out.put_u32_le(header.id.group.0);
     out.put_u64_le(header.id.slot.0);
     out.put_u64_le(header.id.term.0);
@@ -103,12 +117,16 @@ pub(super) fn header(out: &mut Vec<u8>, header: &Header, sessions: &Sessions) {
     out.put_u64_le(header.key_check);
     out.put_u32_le(header.lanes);
     out.put_u32_le(header.replies);
-    if header.members != 0 {
+    if magic != MAGIC {
         out.put_u32_le(header.members);
+    }
+    if magic == MAGIC_OF_WATCHES {
+        out.put_u32_le(watches.encoded_len() as u32);
     }
     sessions.encode(out);
     sessions.last_replies().encode(out);
     sessions.members().encode(out);
+    watches.encode(out);
 }
 
 /// Appends a bucket.

@@ -6,6 +6,7 @@ use super::last_replies::ENCODED_BYTES_MAX;
 use super::load::Damage;
 use super::ranges::{Assembly, BUCKET_BYTES, Index, Outline};
 use super::sessions::LANE_BYTES;
+use super::watches;
 use crate::base::{Body, Digest};
 use crate::config::limits::RANGES_MAX;
 use crate::wire::hop::SnapshotId;
@@ -13,7 +14,7 @@ use crate::wire::members::STATE_BYTES_MAX;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 /// Why a range is not waited for: its source says how long it is, and the certified outline knows better.
-pub(super) const TOO_LONG: &str = "a range is not as long as the one that was certified";
+pub(super) const TOO_LONG: &str = "the length of a range differs from the certified length";
 /// Lanes of fronts that an outline may list.
 const LANES_MAX: usize = 1 << 16;
 
@@ -107,9 +108,10 @@ impl Gathering {
 
     fn outline_piece(&mut self, offset: u64, total: u64, body: &Bytes) -> Took {
         let buckets = 1u64 << self.options.bucket_bits;
-        let head = LANES_MAX * LANE_BYTES + ENCODED_BYTES_MAX + STATE_BYTES_MAX + 1024;
+        let head =
+            LANES_MAX * LANE_BYTES + ENCODED_BYTES_MAX + STATE_BYTES_MAX + watches::ENCODED_BYTES_MAX + 1024;
         if buckets * BUCKET_BYTES as u64 + head as u64 <= total {
-            return Took::Poisoned(format!("an outline of {total} bytes is longer than any"));
+            return Took::Poisoned(format!("the list of bucket digests is too long ({total} bytes)"));
         }
         if offset == 0 {
             self.outline.clear();
@@ -196,7 +198,7 @@ impl Stage {
             then = Then::Done;
             (self.asked, self.come, self.offset) = (Body::EMPTY, 0, 0);
         } else if then == Then::Part && total <= self.offset {
-            then = Then::Poisoned("it ends before all that was asked for has come");
+            then = Then::Poisoned("the response lacks some of the requested ranges");
         }
         if let Then::Poisoned(_) = then {
             self.restart();
@@ -210,7 +212,7 @@ impl Stage {
             let length = u32::from_le_bytes(*length) as usize;
             let Some(number) = self.asked.bytes().get(4 * self.come..).and_then(|rest| rest.first_chunk())
             else {
-                return Then::Poisoned("it is longer than what was asked for");
+                return Then::Poisoned("the response has more ranges than were requested");
             };
             let number = u32::from_le_bytes(*number);
             // It is held until it is whole, so its source has no say in how long it is.
@@ -219,7 +221,7 @@ impl Stage {
             }
             let Some(range) = self.buffer.get(4..4 + length) else { break };
             if !self.assembly.fits(number, range) || self.assembly.bucket(range).is_err() {
-                return Then::Poisoned("a range is not the one that was certified");
+                return Then::Poisoned("a range does not match its certified digest");
             }
             good.extend_from_slice(range);
             self.buffer.advance(4 + length);

@@ -2,6 +2,7 @@
 
 use super::error::{CommandError, Outcome};
 use super::fields::{Field, Fields};
+use super::floats::Float;
 use super::numbers::{DIGITS_MAX, decimal, integer, parse_i64};
 use super::record::Record;
 use super::reply::Reply;
@@ -12,15 +13,19 @@ use crate::base::Stamp;
 use crate::resp::Op;
 use crate::resp::batch::Args;
 
-/// HSET key field value...
-pub(super) fn hset(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+/// HSET key field value..., HMSET key field value...
+pub(super) fn hset(state: &mut State, op: Op, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let key = next(&mut args)?;
     let place = settle_hash(state, key)?;
     let mut fresh = 0;
     while let (Some(name), Some(value)) = (args.next(), args.next()) {
         fresh += usize::from(put(state, place, key, name, value));
     }
-    reply.count(fresh);
+    if op == Op::Hmset {
+        reply.ok();
+    } else {
+        reply.count(fresh);
+    }
     Ok(())
 }
 
@@ -50,6 +55,31 @@ pub(super) fn hincrby(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'
     Ok(())
 }
 
+/// HINCRBYFLOAT key field number.
+pub(super) fn hincrbyfloat(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let (key, name) = (next(&mut args)?, next(&mut args)?);
+    let by = Float::parse(next(&mut args)?).ok_or(CommandError::NotFloat)?;
+    if !by.is_finite() {
+        return Err(CommandError::NotFinite);
+    }
+    let place = settle_hash(state, key)?;
+    let value = match field(state, key, name)? {
+        Some(text) => Float::parse(text).ok_or(CommandError::HashValueNotFloat)?,
+        None => Float::ZERO,
+    };
+    let sum = value.sum(by)?;
+    put(state, place, key, name, sum.as_bytes());
+    reply.bulk(sum.as_bytes());
+    Ok(())
+}
+
+/// HSTRLEN key field.
+pub(super) fn hstrlen(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let (key, name) = (next(&mut args)?, next(&mut args)?);
+    reply.count(field(state, key, name)?.map_or(0, <[u8]>::len));
+    Ok(())
+}
+
 /// HDEL key field...
 pub(super) fn hdel(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let key = next(&mut args)?;
@@ -57,6 +87,10 @@ pub(super) fn hdel(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>)
     let mut gone = 0;
     for name in args {
         let mark = state.table.field_mark(name);
+        // Every update counts as a change for WATCH.
+        if !state.table.watches().is_empty() && field(state, key, name)?.is_none() {
+            continue;
+        }
         let removed = state.table.update(place, key, |record| match record.fields_mut() {
             Some(fields) => (fields.remove(mark, name), fields.len() == 0),
             None => (false, false),

@@ -1,12 +1,14 @@
 //! Commands on keys of any type.
 
 use super::error::{CommandError, Outcome};
+use super::numbers::integer;
 use super::record::{Record, View};
 use super::reply::Reply;
 use super::state::State;
 use super::strings::next;
 use super::table::{Bucket, Table, in_order};
 use crate::base::{Prng, Stamp};
+use crate::resp::Op;
 use crate::resp::batch::Args;
 
 /// DEL key..., UNLINK key...: large values are dropped in later steps either way.
@@ -19,9 +21,54 @@ pub(super) fn del(state: &mut State, args: Args<'_>, reply: &mut Reply<'_>) -> O
     Ok(())
 }
 
-/// EXISTS key...: a key that is named twice counts twice.
+/// EXISTS key..., TOUCH key...: a key that is named twice counts twice.
 pub(super) fn exists(state: &State, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     reply.count(args.filter(|key| state.look(key).is_some()).count());
+    Ok(())
+}
+
+/// RENAME source destination, RENAMENX source destination. The expiry moves with the value.
+pub(super) fn rename(state: &mut State, op: Op, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let (from, to) = (next(&mut args)?, next(&mut args)?);
+    state.look(from).ok_or(CommandError::NoSuchKey)?;
+    let moves = from != to && (op == Op::Rename || state.look(to).is_none());
+    if moves && let Some(record) = state.table.take(state.table.place(from), from) {
+        state.put_record(to, record);
+    }
+    if op == Op::Rename {
+        reply.ok();
+    } else {
+        reply.integer(i64::from(moves));
+    }
+    Ok(())
+}
+
+/// COPY source destination [DB 0] [REPLACE]. The copy has the same expiry.
+pub(super) fn copy(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let (from, to) = (next(&mut args)?, next(&mut args)?);
+    let mut replace = false;
+    while let Some(option) = args.next() {
+        if option.eq_ignore_ascii_case(b"REPLACE") {
+            replace = true;
+        } else if !option.eq_ignore_ascii_case(b"DB") {
+            return Err(CommandError::Syntax);
+        } else if integer(next(&mut args)?)? != 0 {
+            return Err(CommandError::Database);
+        }
+    }
+    if from == to {
+        return Err(CommandError::SameKey);
+    }
+    let copy = state.look(from).filter(|_| replace || state.look(to).is_none()).cloned();
+    reply.integer(i64::from(copy.is_some()));
+    if let Some(record) = copy {
+        // Deleted hashes are freed at a pace that follows the bytes of commands, and a short COPY can create many fields. Without this,
+        // repeated copies would allocate faster than that pace frees.
+        if let View::Hash(fields) = record.view() {
+            state.table.drop_step(2 * fields.len());
+        }
+        state.put_record(to, record);
+    }
     Ok(())
 }
 
@@ -88,7 +135,7 @@ pub(super) fn dbsize(state: &State, reply: &mut Reply<'_>) -> Outcome {
     Ok(())
 }
 
-/// FLUSHALL [ASYNC | SYNC]: the memory is given back in later steps either way.
+/// FLUSHALL or FLUSHDB [ASYNC | SYNC]: the memory is given back in later steps either way.
 pub(super) fn flushall(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let known = |mode: &[u8]| mode.eq_ignore_ascii_case(b"ASYNC") || mode.eq_ignore_ascii_case(b"SYNC");
     if args.next().is_some_and(|mode| !known(mode)) || args.next().is_some() {

@@ -6,6 +6,7 @@ use super::last_replies::{ENCODED_BYTES_MAX, LastReplies};
 use super::record::Record;
 use super::sessions::{LANE_BYTES, Sessions};
 use super::table::{HashKey, Place, Table};
+use super::watches::{self, Watches};
 use crate::base::{Digest, Stamp};
 use crate::wire::hop::SnapshotId;
 use crate::wire::members::{Members, STATE_BYTES_MAX};
@@ -14,33 +15,35 @@ use crate::wire::members::{Members, STATE_BYTES_MAX};
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[allow(missing_docs)]
 pub enum Damage {
-    #[error("these are not the bytes of a snapshot in a format that this version reads")]
+    #[error("not a snapshot, or a snapshot format that this version cannot read")]
     Magic,
     #[error("at byte {at}: {what}")]
     Malformed { at: u64, what: &'static str },
     #[error("a length of {len} bytes at byte {at} is above the limit of {limit}")]
     Length { at: u64, len: usize, limit: usize },
-    #[error("it ends at byte {at}, in the middle")]
+    #[error("the snapshot is truncated at byte {at}")]
     Truncated { at: u64 },
-    #[error("{extra} bytes follow its end")]
+    #[error("{extra} unexpected bytes follow the end of the snapshot")]
     Trailing { extra: usize },
-    #[error("its digest is {found:?}, its bytes have {computed:?}: they were changed or lost")]
+    #[error("the snapshot is corrupt: expected digest {found:?}, computed {computed:?}")]
     Digest { found: Digest, computed: Digest },
     #[error(
-        "it holds {records} records and {memory} logical bytes, its trailer says {trailer_records} and {trailer_memory}"
+        "the snapshot holds {records} records and {memory} logical bytes, but its trailer says {trailer_records} and {trailer_memory}"
     )]
     Totals { records: u64, memory: u64, trailer_records: u64, trailer_memory: u64 },
-    #[error("it is of {found:?}, wanted was {wanted:?}")]
+    #[error("expected snapshot {wanted:?}, found {found:?}")]
     WrongId { found: Box<SnapshotId>, wanted: Box<SnapshotId> },
-    #[error("its keys were hashed with another cluster's key")]
+    #[error("the snapshot belongs to another cluster: its hash key differs")]
     WrongKey,
-    #[error("its key {place} does not belong into bucket {bucket}")]
+    #[error("a key of bucket {place} is stored in bucket {bucket}")]
     WrongBucket { place: u32, bucket: u32 },
 }
 
 /// Who takes what a [`Parser`] finds.
 pub(super) trait Sink {
     fn header(&mut self, header: &Header, sessions: Sessions) -> Result<(), Damage>;
+    /// Follows `header`.
+    fn watches(&mut self, _watches: Watches) {}
     fn bucket(&mut self, number: u32);
     fn string(&mut self, key: &[u8], value: &[u8], deadline: Stamp) -> Result<(), Damage>;
     fn hash(&mut self, key: &[u8], fields: u32, deadline: Stamp) -> Result<(), Damage>;
@@ -174,8 +177,9 @@ impl Parser {
 
     fn header(&mut self, unit: &mut Unit<'_>, sink: &mut impl Sink) -> Read<()> {
         let begins = |magic: &[u8; 8]| unit.bytes.iter().zip(magic).all(|(a, b)| a == b);
-        let knows_members = begins(format::MAGIC_OF_MEMBERS);
-        if !knows_members && !begins(format::MAGIC) {
+        let (knows_members, has_watches) =
+            (begins(format::MAGIC_OF_MEMBERS), begins(format::MAGIC_OF_WATCHES));
+        if !knows_members && !has_watches && !begins(format::MAGIC) {
             return Err(Damage::Magic);
         }
         if unit.bytes.len() < format::HEADER_BYTES {
@@ -185,36 +189,45 @@ impl Parser {
         need!(unit.take(format::ID_BYTES));
         let (bits, key_check) = (need!(unit.u32()), need!(unit.u64()));
         let (lanes, replies) = (need!(unit.u32()), need!(unit.u32()));
-        let members = if knows_members { need!(unit.u32()) } else { 0 };
+        let members = if knows_members || has_watches { need!(unit.u32()) } else { 0 };
+        let watches = if has_watches { need!(unit.u32()) as usize } else { 0 };
         let header = Header { id, bits, key_check, lanes, replies, members };
         if !(1..=24).contains(&header.bits) {
             return self.malformed("the number of buckets is not between 2^1 and 2^24");
         }
         if 1 << 16 < header.lanes {
-            return self.malformed("there are more lanes than nodes can have");
+            return self.malformed("the session table is too large");
         }
         if ENCODED_BYTES_MAX < header.replies as usize {
-            return self.malformed("there are more last replies than clients can have");
+            return self.malformed("the client reply cache is too large");
         }
-        if STATE_BYTES_MAX < header.members as usize || knows_members == (header.members == 0) {
-            return self.malformed("there are more members than a group can have");
+        if STATE_BYTES_MAX < header.members as usize || knows_members && header.members == 0 {
+            return self.malformed("the length of the membership record is out of range");
+        }
+        if watches::ENCODED_BYTES_MAX < watches || has_watches && watches == 0 {
+            return self.malformed("the length of the watch table is out of range");
         }
         let lanes = need!(unit.take(header.lanes as usize * LANE_BYTES));
         let replies = need!(unit.take(header.replies as usize));
         let members = need!(unit.take(header.members as usize));
+        let watches = need!(unit.take(watches));
         let mut sessions = Sessions::default();
         if !lanes.as_chunks::<LANE_BYTES>().0.iter().all(|lane| sessions.decode(lane)) {
             return self.malformed("the sessions are not in order");
         }
         let Some(replies) = LastReplies::decode(replies) else {
-            return self.malformed("the last replies are not in order");
+            return self.malformed("the client reply cache is invalid");
         };
         sessions.set_last_replies(replies);
         let Some(members) = Members::decode(members) else {
-            return self.malformed("the members are no group");
+            return self.malformed("the membership record is invalid");
         };
         *sessions.members_mut() = members;
+        let Some(watches) = Watches::decode(watches) else {
+            return self.malformed("the watch table is invalid");
+        };
         sink.header(&header, sessions)?;
+        sink.watches(watches);
         self.seen = Some(super::bits::Bits::new(1 << header.bits));
         self.expect = Expect::Section;
         Ok(Some(()))
@@ -224,20 +237,20 @@ impl Parser {
         match need!(unit.u8()) {
             format::BUCKET => self.bucket(unit, sink),
             format::TRAILER => self.trailer(unit, sink),
-            _ => self.malformed("neither a bucket nor the trailer begins here"),
+            _ => self.malformed("expected a bucket or the trailer"),
         }
     }
 
     fn bucket(&mut self, unit: &mut Unit<'_>, sink: &mut impl Sink) -> Read<()> {
         let (number, records) = (need!(unit.u32()), need!(unit.u32()));
         let Some(seen) = self.seen.as_mut().filter(|seen| (number as usize) < seen.bound()) else {
-            return self.malformed("there is no such bucket");
+            return self.malformed("the bucket number is out of range");
         };
         if !seen.insert(number as usize) {
-            return self.malformed("the bucket came before");
+            return self.malformed("duplicate bucket");
         }
         if records == 0 {
-            return self.malformed("an empty bucket");
+            return self.malformed("empty bucket");
         }
         sink.bucket(number);
         self.last_key = None;
@@ -247,13 +260,13 @@ impl Parser {
 
     fn record(&mut self, unit: &mut Unit<'_>, left: u32, sink: &mut impl Sink) -> Read<()> {
         let (kind, deadline) = (need!(unit.u8()), Stamp(need!(unit.u64())));
-        if i64::MAX as u64 <= deadline.0 {
-            return self.malformed("the deadline is too late");
+        if (i64::MAX as u64) < deadline.0 {
+            return self.malformed("the expiry time is out of range");
         }
         let len = need!(unit.u32());
         let key = need!(unit.take(self.length(len)?));
         if self.last_key.as_deref().is_some_and(|last| key <= last) {
-            return self.malformed("the bucket's keys do not rise");
+            return self.malformed("the keys of the bucket are not sorted");
         }
         let after = if left == 1 { Expect::Section } else { Expect::Record { left: left - 1 } };
         match kind {
@@ -271,7 +284,7 @@ impl Parser {
                 sink.hash(key, fields, deadline)?;
                 self.expect = Expect::Field { left: fields, records: left - 1 };
             }
-            _ => return self.malformed("neither a string nor a hash"),
+            _ => return self.malformed("unknown record type"),
         }
         let last_key = self.last_key.get_or_insert_default();
         last_key.clear();
@@ -284,7 +297,7 @@ impl Parser {
         let (name, value) = (self.length(name)?, self.length(value)?);
         let (name, value) = (need!(unit.take(name)), need!(unit.take(value)));
         if !sink.field(name, value, left == 1) {
-            return self.malformed("the hash has this field already");
+            return self.malformed("duplicate hash field");
         }
         self.expect = match (left, records) {
             (1, 0) => Expect::Section,
@@ -342,6 +355,7 @@ impl Loader {
         let builder = Builder {
             wanted: id,
             sessions: Sessions::default(),
+            watches: Watches::default(),
             table: Table::new(key, bits),
             bucket: 0,
             hash: None,
@@ -353,8 +367,10 @@ impl Loader {
         self.parser.feed(chunk, &mut self.builder)
     }
     /// There are no more bytes: the state, if it is whole.
-    pub fn finish(self) -> Result<Loaded, Damage> {
+    pub fn finish(mut self) -> Result<Loaded, Damage> {
         self.parser.finish()?;
+        // Only now: to the table, loading a record is a change of its key.
+        *self.builder.table.watches_mut() = self.builder.watches;
         Ok(Loaded { id: self.builder.wanted, sessions: self.builder.sessions, table: self.builder.table })
     }
     /// What there is so far, to be dropped.
@@ -366,6 +382,7 @@ impl Loader {
 struct Builder {
     wanted: SnapshotId,
     sessions: Sessions,
+    watches: Watches,
     table: Table,
     bucket: u32,
     /// The hash whose fields are coming.
@@ -387,6 +404,9 @@ impl Sink for Builder {
         header.check(&self.wanted, self.table.bits(), self.table.key_check())?;
         self.sessions = sessions;
         Ok(())
+    }
+    fn watches(&mut self, watches: Watches) {
+        self.watches = watches;
     }
     fn bucket(&mut self, number: u32) {
         self.bucket = number;

@@ -1,7 +1,8 @@
 //! The context store: what clients see. Deterministic, snapshotted, digested; it knows no clock, no file, no socket.
 //!
 //! - [`Store`]: the state machine of a group. Entries go in, replies come out; snapshots and digests are made beside the traffic.
-//! - `execute`: from a command to its function; `strings`, `keys`, `expiry`, `hashes`, `scan`: the functions.
+//! - `execute`: from a command to its function; `strings`, `keys`, `expiry`, `hashes`, `scan`, `transaction`: the functions.
+//! - `watches`: the keys that connections watch. `floats`: the arithmetic of `INCRBYFLOAT`.
 //! - `warm`: caches. `table`: all records in buckets; `record`, `fields`: one record; `deadlines`: which expire; `graveyard`: what is to be dropped.
 //! - [`inspect`]: reads a snapshot offline. [`sessions`]: exactly once. [`last_replies`]: what native clients may ask for again. [`vouch`]: replies that other nodes compare. `merkle`: the digest. `format`, `saving`, `load`: snapshots;
 //!   [`ranges`], [`gather`]: only what differs of one.
@@ -16,9 +17,9 @@ mod execute;
 mod expiry;
 mod extents;
 mod fields;
+mod floats;
 mod format;
 pub mod gather;
-mod glob;
 mod graveyard;
 mod hashes;
 pub mod inspect;
@@ -40,10 +41,12 @@ mod strings;
 mod table;
 #[cfg(test)]
 mod tests;
+mod transaction;
 #[cfg(test)]
 mod transcript;
 pub mod vouch;
 mod warm;
+mod watches;
 
 pub use agent::{Ports, StoreAgent, Told, Triggers};
 pub use apply::{BUCKET_BITS, Loading, Options, Replies, Store};

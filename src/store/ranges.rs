@@ -12,6 +12,7 @@ use super::load::{Damage, Parser, Sink};
 use super::merkle::{Tree, leaf_bytes, leaf_digest};
 use super::sessions::Sessions;
 use super::table::key_check;
+use super::watches::Watches;
 use crate::base::canary::{self, Canary};
 use crate::base::{Digest, Stamp};
 use crate::wire::hop::SnapshotId;
@@ -37,6 +38,7 @@ struct Head {
     header: Header,
     bytes: Vec<u8>,
     sessions: Sessions,
+    watches: Watches,
 }
 
 /// Bytes of a bucket in an outline.
@@ -70,7 +72,7 @@ impl Outline {
         digests.keys().for_each(|at| tree.mark(*at));
         tree.begin();
         let records = tree.step(usize::MAX, |at| (digests[&at], 1)).expect("the budget is without limit");
-        state_digest(head_digest(self.head.header.id.stamp, &self.head.sessions), records)
+        state_digest(head_digest(self.head.header.id.stamp, &self.head.sessions, &self.head.watches), records)
     }
     /// The digest of a bucket, if it has one.
     pub fn bucket(&self, number: u32) -> Option<Digest> {
@@ -117,9 +119,15 @@ impl Outline {
         let rises = buckets.is_sorted_by(|a, b| a.0 < b.0);
         let known = buckets.last().is_none_or(|(number, _)| u64::from(*number) < 1 << header.bits);
         if !left.is_empty() || !rises || !known || buckets.iter().any(|(_, d)| *d == Digest::default()) {
-            return Err(Damage::Malformed { at: length as u64, what: "its buckets do not rise" });
+            return Err(Damage::Malformed {
+                at: length as u64,
+                what: "the list of bucket digests is invalid",
+            });
         }
-        Ok(Outline { head: Head { header, bytes: head.to_vec(), sessions }, buckets })
+        Ok(Outline {
+            head: Head { header, bytes: head.to_vec(), sessions, watches: reader.watches },
+            buckets,
+        })
     }
 }
 
@@ -127,12 +135,16 @@ impl Outline {
 #[derive(Default)]
 struct Reader {
     head: Option<(Header, Sessions)>,
+    watches: Watches,
 }
 
 impl Sink for Reader {
     fn header(&mut self, header: &Header, sessions: Sessions) -> Result<(), Damage> {
         self.head = Some((*header, sessions));
         Ok(())
+    }
+    fn watches(&mut self, watches: Watches) {
+        self.watches = watches;
     }
     fn bucket(&mut self, _number: u32) {}
     fn string(&mut self, _key: &[u8], _value: &[u8], _deadline: Stamp) -> Result<(), Damage> {
@@ -236,6 +248,7 @@ pub struct Indexing {
 struct Scan {
     counter: Counter,
     head: Option<(Header, Sessions)>,
+    watches: Watches,
     head_bytes: Vec<u8>,
     at: u64,
     /// The bucket that is being read: number, where it begins, and its hash.
@@ -260,11 +273,12 @@ impl Indexing {
     /// What has been read of a snapshot that ends too early, or is damaged there.
     pub fn finish_part(mut self) -> Result<Index, Damage> {
         self.scan.end_bucket();
-        let Scan { head, head_bytes, at, buckets, .. } = self.scan;
+        let Scan { head, watches, head_bytes, at, buckets, .. } = self.scan;
         let (header, sessions) = head.ok_or(Damage::Truncated { at })?;
         let digests = buckets.iter().map(|(number, (.., digest))| (*number, *digest)).collect();
         let places = buckets.into_iter().map(|(number, (at, length, _))| (number, (at, length))).collect();
-        let outline = Outline { head: Head { header, bytes: head_bytes, sessions }, buckets: digests };
+        let outline =
+            Outline { head: Head { header, bytes: head_bytes, sessions, watches }, buckets: digests };
         Ok(Index { outline, places })
     }
 }
@@ -284,6 +298,9 @@ impl Sink for Scan {
         self.counter.header(header, sessions.clone())?;
         self.head = Some((*header, sessions));
         Ok(())
+    }
+    fn watches(&mut self, watches: Watches) {
+        self.watches = watches;
     }
     fn bucket(&mut self, number: u32) {
         self.end_bucket();

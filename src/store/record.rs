@@ -7,6 +7,7 @@ use crate::base::Stamp;
 pub(super) const RECORD_OVERHEAD: u64 = 64;
 
 /// A key with its value: one allocation for a string.
+#[derive(Clone)]
 pub(super) struct Record {
     /// The low half of the key's hash.
     mark: u32,
@@ -16,12 +17,14 @@ pub(super) struct Record {
     value: Value,
 }
 
+#[derive(Clone)]
 enum Value {
     /// The key, then the string.
     String(Vec<u8>),
     Hash(Box<Hash>),
 }
 
+#[derive(Clone)]
 struct Hash {
     key: Box<[u8]>,
     fields: Fields,
@@ -43,6 +46,15 @@ impl Record {
     pub fn hash(mark: u32, key: &[u8], fields: Fields, deadline: Stamp) -> Record {
         let hash = Hash { key: key.into(), fields };
         Record { mark, key_len: key.len() as u32, deadline, value: Value::Hash(Box::new(hash)) }
+    }
+
+    /// The same value and deadline under another key.
+    pub fn renamed(mut self, mark: u32, key: &[u8]) -> Record {
+        match &mut self.value {
+            Value::String(bytes) => *bytes = [key, &bytes[self.key_len as usize..]].concat(),
+            Value::Hash(hash) => hash.key = key.into(),
+        }
+        Record { mark, key_len: key.len() as u32, ..self }
     }
 
     pub fn mark(&self) -> u32 {

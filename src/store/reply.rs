@@ -22,10 +22,11 @@ const SMALL_BYTES: usize = 64;
 const LOOK_BYTES: usize = 32;
 
 impl<'a> Reply<'a> {
-    /// Writes behind what `out` holds. The batch's replies before it took `spent`.
-    pub fn to(out: &'a mut Vec<u8>, spent: usize, version: Version) -> Reply<'a> {
+    /// Writes behind what `out` holds. The batch's replies before it took `spent`. It may have `limit` bytes.
+    pub fn to(out: &'a mut Vec<u8>, spent: usize, limit: usize, version: Version) -> Reply<'a> {
         let left = BATCH_REPLIES_MAX.saturating_sub(spent).max(SMALL_BYTES);
-        let (room, crowded) = (left.min(REPLY_BYTES_MAX), left < REPLY_BYTES_MAX);
+        let limit = limit.max(SMALL_BYTES);
+        let (room, crowded) = (left.min(limit), left < limit);
         Reply { writer: Some(Writer::new(out, version)), room, spent: 0, crowded, too_long: false }
     }
     /// Writes nothing.
@@ -39,7 +40,8 @@ impl<'a> Reply<'a> {
             (false, ..) => Ok(()),
             (true, true, false) => Err(CommandError::ReplyTooLong { limit: REPLY_BYTES_MAX }),
             (true, true, true) => Err(CommandError::RepliesTooLong { limit: BATCH_REPLIES_MAX }),
-            (true, false, _) => Err(CommandError::ReplyLost { limit: BATCH_REPLIES_MAX }),
+            (true, false, false) => Err(CommandError::ReplyLost { limit: REPLY_BYTES_MAX }),
+            (true, false, true) => Err(CommandError::ReplyLost { limit: BATCH_REPLIES_MAX }),
         }
     }
     /// So many records or fields were looked at, whether they are part of the reply or not.

@@ -8,6 +8,7 @@ use super::bits::Bits;
 use super::format::{self, Header};
 use super::sessions::Sessions;
 use super::table::Bucket;
+use super::watches::Watches;
 use crate::base::canary::{self, Canary};
 use bytes::{BufMut, Bytes, BytesMut};
 use std::collections::VecDeque;
@@ -38,11 +39,17 @@ pub(super) struct Saving {
 }
 
 impl Saving {
-    /// Begins with a state's `header`, `sessions`, number of records and logical bytes.
-    pub fn new(header: &Header, sessions: &Sessions, records: usize, memory: u64) -> Saving {
+    /// Begins with a state's `header`, `sessions`, `watches`, number of records and logical bytes.
+    pub fn new(
+        header: &Header,
+        sessions: &Sessions,
+        watches: &Watches,
+        records: usize,
+        memory: u64,
+    ) -> Saving {
         let buckets = 1 << header.bits;
         let mut head = Vec::new();
-        format::header(&mut head, header, sessions);
+        format::header(&mut head, header, sessions, watches);
         let mut out = BytesMut::with_capacity(CHUNK_BYTES * 2);
         out.put_slice(&head);
         Saving {

@@ -1,4 +1,4 @@
-//! SCAN and HSCAN: cursors that survive changes.
+//! KEYS, and SCAN and HSCAN with cursors that survive changes.
 //!
 //! Redis's promise: what is there from the first call to the last is returned at least once. A key never leaves its bucket, so a
 //! bucket's number keeps it for SCAN. For HSCAN of a large hash the cursor falls from the number of fields to 0: a removal moves a
@@ -6,7 +6,6 @@
 
 use super::error::{CommandError, Outcome};
 use super::fields::{Field, Fields, ORDERED_MAX};
-use super::glob::Pattern;
 use super::keys::kind_name;
 use super::numbers::{DIGITS_MAX, decimal, integer};
 use super::record::Record;
@@ -14,18 +13,31 @@ use super::reply::Reply;
 use super::state::State;
 use super::strings::next;
 use super::table::in_order;
+use crate::base::level;
 use crate::resp::batch::Args;
+use crate::resp::glob::Pattern;
 
 struct Options<'a> {
     pattern: Option<Pattern<'a>>,
     count: usize,
     kind: Option<&'a [u8]>,
+    values: bool,
 }
 
 impl<'a> Options<'a> {
-    fn parse(mut args: Args<'a>, of_keys: bool) -> Result<Options<'a>, CommandError> {
-        let mut options = Options { pattern: None, count: 10, kind: None };
+    fn new() -> Options<'a> {
+        Options { pattern: None, count: 10, kind: None, values: true }
+    }
+    fn parse(mut args: Args<'a>, of_keys: bool, level: u64) -> Result<Options<'a>, CommandError> {
+        let mut options = Options::new();
         while let Some(option) = args.next() {
+            if level::TRANSACTIONS <= level && option.eq_ignore_ascii_case(b"NOVALUES") {
+                if of_keys {
+                    return Err(CommandError::NoValuesInScan);
+                }
+                options.values = false;
+                continue;
+            }
             let value = next(&mut args)?;
             match () {
                 _ if option.eq_ignore_ascii_case(b"MATCH") => {
@@ -73,7 +85,7 @@ fn head(reply: &mut Reply<'_>, cursor: usize, len: usize) {
 /// SCAN cursor [MATCH pattern] [COUNT n] [TYPE type].
 pub(super) fn scan(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let start = parse_cursor(next(&mut args)?)?;
-    let options = Options::parse(args, true)?;
+    let options = Options::parse(args, true, state.level)?;
     let buckets = state.table.buckets();
     let (mut visited, mut end) = (0, start.min(buckets.len()));
     while end < buckets.len() && visited < options.count {
@@ -89,7 +101,20 @@ pub(super) fn scan(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -> 
     Ok(())
 }
 
-/// HSCAN key cursor [MATCH pattern] [COUNT n].
+/// KEYS pattern, in the order of SCAN.
+pub(super) fn keys(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let pattern = Some(next(&mut args)?).filter(|pattern| *pattern != b"*").map(Pattern::new);
+    let options = Options { pattern, ..Options::new() };
+    // Sorted before they are matched: whether a pattern runs out of steps depends on the order.
+    let records = state.table.used().flat_map(in_order);
+    let found: Vec<_> = records.filter(|r| !r.is_expired(state.now) && options.wants(r)).collect();
+    options.charge(state.table.len(), reply)?;
+    reply.array(found.len());
+    found.iter().for_each(|record| reply.bulk(record.key()));
+    Ok(())
+}
+
+/// HSCAN key cursor [MATCH pattern] [COUNT n] [NOVALUES].
 pub(super) fn hscan(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let key = next(&mut args)?;
     let cursor = parse_cursor(next(&mut args)?)?;
@@ -97,7 +122,7 @@ pub(super) fn hscan(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) ->
         head(reply, 0, 0);
         return Ok(());
     };
-    let options = Options::parse(args, false)?;
+    let options = Options::parse(args, false, state.level)?;
     let (low, high) = if items.len() <= ORDERED_MAX {
         (0, items.len())
     } else {
@@ -106,10 +131,12 @@ pub(super) fn hscan(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) ->
     };
     let found: Vec<&Field> = items[low..high].iter().filter(|f| options.matches(Field::name(f))).collect();
     options.charge(high - low, reply)?;
-    head(reply, low, 2 * found.len());
+    head(reply, low, (1 + usize::from(options.values)) * found.len());
     for field in found {
         reply.bulk(field.name());
-        reply.bulk(field.value());
+        if options.values {
+            reply.bulk(field.value());
+        }
     }
     Ok(())
 }

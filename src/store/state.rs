@@ -4,7 +4,8 @@ use super::error::CommandError;
 use super::fields::Fields;
 use super::record::{Record, View};
 use super::table::{Place, Table};
-use crate::base::{Prng, Stamp};
+use crate::base::{Origin, Prng, Stamp};
+use crate::resp::Op;
 use crate::resp::batch::Command;
 
 /// The records at a moment of the log.
@@ -20,6 +21,8 @@ pub(super) struct State {
     pub memory_max: u64,
     /// The feature level in force. It follows from the session table (`level`).
     pub level: u64,
+    /// Who submitted the entry that is being applied. No part of the state.
+    pub origin: Origin,
 }
 
 impl State {
@@ -28,8 +31,16 @@ impl State {
         if self.memory_max == 0 {
             return false;
         }
-        let growth = command.growth();
-        0 < growth && self.memory_max < self.table.memory() + growth
+        let copied = if command.op == Op::Copy { self.source_weight(command) } else { 0 };
+        self.is_full_by(command.growth() + copied)
+    }
+    /// Whether this many more logical bytes would pass a bound that is not 0.
+    pub fn is_full_by(&self, growth: u64) -> bool {
+        0 < growth && self.memory_max < self.table.memory().saturating_add(growth)
+    }
+    /// Logical bytes of the record that the command's first argument names.
+    pub fn source_weight(&self, command: &Command<'_>) -> u64 {
+        command.args().next().and_then(|key| self.look(key)).map_or(0, Record::weight)
     }
     /// The record of `key`, if it can be seen.
     pub fn look(&self, key: &[u8]) -> Option<&Record> {
@@ -69,6 +80,12 @@ impl State {
             Some(None) => {}
             None => self.table.insert(place, Record::string(place.mark, key, value, deadline)),
         }
+    }
+    /// Gives `key` the value and deadline of `record`, whatever it had.
+    pub fn put_record(&mut self, key: &[u8], record: Record) {
+        let place = self.table.place(key);
+        self.table.remove(place, key);
+        self.table.insert(place, record.renamed(place.mark, key));
     }
     /// Changes the deadline of a record that is there.
     pub fn put_deadline(&mut self, place: Place, key: &[u8], deadline: Stamp) {

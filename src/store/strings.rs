@@ -2,11 +2,12 @@
 
 use super::error::{CommandError, Outcome};
 use super::expiry::Unit;
+use super::floats::Float;
 use super::numbers::{DIGITS_MAX, decimal, integer, parse_i64};
 use super::record::Record;
 use super::reply::Reply;
 use super::state::{State, as_string};
-use crate::base::Stamp;
+use crate::base::{Stamp, level};
 use crate::config::limits::VALUE_BYTES_MAX;
 use crate::resp::Op;
 use crate::resp::batch::Args;
@@ -34,12 +35,13 @@ struct SetOptions<'a> {
 }
 
 impl<'a> SetOptions<'a> {
-    fn parse(mut args: Args<'a>) -> Result<SetOptions<'a>, CommandError> {
-        let mut options = SetOptions::default();
+    /// From feature level 2 on, as in Redis, an option may be repeated (the last counts), and NX or XX may follow IFEQ.
+    fn parse(mut args: Args<'a>, level: u64) -> Result<SetOptions<'a>, CommandError> {
+        let (mut options, is_strict) = (SetOptions::default(), level < level::TRANSACTIONS);
         while let Some(option) = args.next() {
-            let conditional =
-                options.only_if_absent || options.only_if_present || options.only_if_equal.is_some();
-            let lasting = options.keep_deadline || options.deadline.is_some();
+            let conditional = options.only_if_absent
+                || options.only_if_present
+                || is_strict && options.only_if_equal.is_some();
             match () {
                 _ if option.eq_ignore_ascii_case(b"NX") && (options.only_if_absent || !conditional) => {
                     options.only_if_absent = true;
@@ -55,7 +57,9 @@ impl<'a> SetOptions<'a> {
                     options.keep_deadline = true;
                 }
                 _ => {
-                    let unit = Unit::named(option).filter(|_| !lasting).ok_or(CommandError::Syntax)?;
+                    let fits =
+                        |unit: &Unit| !options.keep_deadline && unit.may_follow(options.deadline, level);
+                    let unit = Unit::named(option).filter(fits).ok_or(CommandError::Syntax)?;
                     options.deadline = Some((unit, next(&mut args)?));
                 }
             }
@@ -79,9 +83,9 @@ pub(super) fn set(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) 
         reply.ok();
         return Ok(());
     }
-    let options = SetOptions::parse(args)?;
+    let options = SetOptions::parse(args, state.level)?;
     let deadline = match options.deadline {
-        Some((unit, number)) => unit.deadline(number, state.now, "set")?,
+        Some((unit, number)) => unit.deadline(number, state.now, state.level, "set")?,
         None => Stamp::ZERO,
     };
     let (place, found) = state.settle(key);
@@ -106,6 +110,25 @@ pub(super) fn set(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) 
     Ok(())
 }
 
+/// SETEX key seconds value, PSETEX key milliseconds value.
+pub(super) fn setex(state: &mut State, op: Op, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let (key, number, value) = (next(&mut args)?, next(&mut args)?, next(&mut args)?);
+    let (unit, name) = if op == Op::Setex { (Unit::EX, "setex") } else { (Unit::PX, "psetex") };
+    let deadline = unit.deadline(number, state.now, state.level, name)?;
+    state.put_string(state.table.place(key), key, value, deadline);
+    reply.ok();
+    Ok(())
+}
+
+/// GETSET key value.
+pub(super) fn getset(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let (key, value) = (next(&mut args)?, next(&mut args)?);
+    let (place, found) = state.settle(key);
+    reply.bulk_or_null(found.map(as_string).transpose()?);
+    state.put_string(place, key, value, Stamp::ZERO);
+    Ok(())
+}
+
 /// GETDEL key.
 pub(super) fn getdel(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let key = next(&mut args)?;
@@ -126,25 +149,26 @@ pub(super) fn getex(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>
         if option.eq_ignore_ascii_case(b"PERSIST") && unit.is_none() {
             persist = true;
         } else {
-            let named =
-                Unit::named(option).filter(|_| !persist && unit.is_none()).ok_or(CommandError::Syntax)?;
+            let fits = |named: &Unit| !persist && named.may_follow(unit, state.level);
+            let named = Unit::named(option).filter(fits).ok_or(CommandError::Syntax)?;
             unit = Some((named, next(&mut args)?));
         }
     }
-    let now = state.now;
+    let (now, level) = (state.now, state.level);
     let (place, found) = state.settle(key);
+    let expires = found.is_some_and(|record| record.deadline != Stamp::ZERO);
     let Some(value) = found.map(as_string).transpose()? else {
         reply.null();
         return Ok(());
     };
-    let deadline = unit.map(|(unit, number)| unit.deadline(number, now, "getex")).transpose()?;
+    let deadline = unit.map(|(unit, number)| unit.deadline(number, now, level, "getex")).transpose()?;
     reply.bulk(value);
     match deadline {
         Some(deadline) if deadline <= now => {
             state.table.remove(place, key);
         }
         Some(deadline) => state.put_deadline(place, key, deadline),
-        None if persist => state.put_deadline(place, key, Stamp::ZERO),
+        None if persist && expires => state.put_deadline(place, key, Stamp::ZERO),
         None => {}
     }
     Ok(())
@@ -237,7 +261,7 @@ pub(super) fn mset(state: &mut State, args: Args<'_>, reply: &mut Reply<'_>) -> 
     Ok(())
 }
 
-/// MSETNX key value...: all or nothing.
+/// MSETNX key value..., SETNX key value: all or nothing.
 pub(super) fn msetnx(state: &mut State, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let free = args.clone().step_by(2).all(|key| state.look(key).is_none());
     if free {
@@ -271,5 +295,19 @@ pub(super) fn increment(state: &mut State, op: Op, mut args: Args<'_>, reply: &m
     let sum = value.checked_add(by).ok_or(CommandError::IncrementOverflow)?;
     state.put_string(place, key, decimal(sum, &mut [0; DIGITS_MAX]), deadline);
     reply.integer(sum);
+    Ok(())
+}
+
+/// INCRBYFLOAT key number.
+pub(super) fn incrbyfloat(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let (key, by) = (next(&mut args)?, next(&mut args)?);
+    let (place, found) = state.settle(key);
+    let (value, deadline) = match found {
+        Some(record) => (Float::parse(as_string(record)?).ok_or(CommandError::NotFloat)?, record.deadline),
+        None => (Float::ZERO, Stamp::ZERO),
+    };
+    let sum = value.sum(Float::parse(by).ok_or(CommandError::NotFloat)?)?;
+    state.put_string(place, key, sum.as_bytes(), deadline);
+    reply.bulk(sum.as_bytes());
     Ok(())
 }

@@ -2,7 +2,7 @@
 //!
 //! A key never moves to another bucket, so a bucket's number is a cursor that SCAN can hand out, a leaf that the digest can name, and
 //! a piece that a snapshot can save. Every change of a record goes through [`Table`], which keeps what depends on the records in step:
-//! counts, deadlines, and the digest and the snapshot in the making, which take in a bucket before its first change.
+//! counts, deadlines, watches, and the digest and the snapshot in the making, which take in a bucket before its first change.
 
 use super::bits::Bits;
 use super::deadlines::Deadlines;
@@ -12,6 +12,7 @@ use super::fields::{Fields, spread};
 use super::graveyard::Graveyard;
 use super::record::Record;
 use super::saving::Saving;
+use super::watches::Watches;
 use crate::base::bounds::Bounds;
 use crate::base::{Digest, Stamp};
 use hashbrown::HashTable;
@@ -82,6 +83,8 @@ pub(super) struct Table {
     graveyard: Graveyard,
     /// Invariant: every bucket that has records. FLUSHALL looks at these, so that it costs no more than what it takes out cost.
     used: Bits,
+    /// Invariant: no key of a watch has changed since it was added.
+    watches: Watches,
 }
 
 impl Table {
@@ -100,6 +103,7 @@ impl Table {
             saving: None,
             graveyard: Graveyard::default(),
             used: Bits::new(1 << bits),
+            watches: Watches::default(),
         }
     }
 
@@ -142,6 +146,12 @@ impl Table {
     pub fn deadlines(&self) -> &Deadlines {
         &self.deadlines
     }
+    pub fn watches(&self) -> &Watches {
+        &self.watches
+    }
+    pub fn watches_mut(&mut self) -> &mut Watches {
+        &mut self.watches
+    }
 
     /// The record of `key`, expired or not.
     pub fn find(&self, place: Place, key: &[u8]) -> Option<&Record> {
@@ -175,6 +185,7 @@ impl Table {
         let record = bucket.find_mut(spread(place.mark), |r| r.is(place.mark, key))?;
         let (before, deadline) = (lengths(record), record.deadline);
         let result = change(record);
+        self.watches.changed(place);
         let after = lengths(record);
         self.memory = self.memory - before.1 + after.1;
         self.deadlines.change(place, deadline, record.deadline);
@@ -187,6 +198,7 @@ impl Table {
         debug_assert!(self.find(place, record.key()).is_none());
         self.touch(place.bucket as usize);
         let lengths = lengths(&record);
+        self.watches.changed(place);
         self.len += 1;
         self.memory += lengths.1;
         self.extents.key(record.key().len());
@@ -200,6 +212,11 @@ impl Table {
     /// Takes the record of `key` out; whether there was one.
     pub fn remove(&mut self, place: Place, key: &[u8]) -> bool {
         self.remove_where(place, |r| r.is(place.mark, key))
+    }
+
+    /// Removes the record of `key` and returns it.
+    pub fn take(&mut self, place: Place, key: &[u8]) -> Option<Record> {
+        self.take_where(place, |r| r.is(place.mark, key))
     }
 
     /// Takes out up to `count` of the records that are expired at `now`, the earliest first; how many.
@@ -243,6 +260,7 @@ impl Table {
         }
         self.graveyard.bury_deadlines(std::mem::take(&mut self.deadlines));
         self.extents.clear();
+        self.watches.flushed();
         (self.len, self.memory) = (0, 0);
     }
     fn clear_each(&mut self) {
@@ -357,10 +375,14 @@ impl Table {
     }
 
     fn remove_where(&mut self, place: Place, which: impl FnMut(&Record) -> bool) -> bool {
+        self.take_where(place, which).map(|record| self.graveyard.bury_record(record)).is_some()
+    }
+
+    fn take_where(&mut self, place: Place, which: impl FnMut(&Record) -> bool) -> Option<Record> {
         self.touch(place.bucket as usize);
         let bucket = &mut self.buckets[place.bucket as usize];
-        let Ok(entry) = bucket.find_entry(spread(place.mark), which) else { return false };
-        let (record, _) = entry.remove();
+        let (record, _) = bucket.find_entry(spread(place.mark), which).ok()?.remove();
+        self.watches.changed(place);
         if 16 < bucket.capacity() && bucket.len() < bucket.capacity() / 8 {
             bucket.shrink_to(bucket.len() * 2, |r| spread(r.mark()));
         }
@@ -369,8 +391,7 @@ impl Table {
         self.memory -= lengths.1;
         self.extents.change(place.bucket, lengths, (0, 0), bucket);
         self.deadlines.change(place, record.deadline, Stamp::ZERO);
-        self.graveyard.bury_record(record);
-        true
+        Some(record)
     }
 }
 

@@ -2,7 +2,7 @@
 //! it is installed, against redis-server.
 //!
 //! `---` begins with an empty store, `resp3` and `resp2` choose the protocol, `@ 1500` sets the clock to so many milliseconds
-//! after the conversation's beginning, `#` comments. Replies: `+OK`, `-ERR ...`, `:1`, `"bulk"`, `nil`, `null`, `[array]`, `{map}`.
+//! after the conversation's beginning, `#` comments. Replies: `+OK`, `-ERR ...`, `:1`, `"bulk"`, `nil`, `nil-array`, `null`, `[array]`, `{map}`.
 
 /// A line that has an effect.
 pub enum Line<'a> {
@@ -76,6 +76,7 @@ pub fn render(bytes: &[u8]) -> Option<(String, &[u8])> {
         b'+' | b'-' | b':' => text.to_string(),
         b'_' => "null".to_string(),
         b'$' if number() < 0 => "nil".to_string(),
+        b'*' if number() < 0 => "nil-array".to_string(),
         b'$' => {
             let len = number() as usize;
             let value = rest.get(..len)?;

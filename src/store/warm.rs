@@ -6,7 +6,7 @@
 
 use super::record::Record;
 use super::table::{Bucket, Place, Table};
-use crate::resp::batch::{Command, Reader};
+use crate::resp::batch::{Frame, Frames};
 
 /// Below so many keys the caches hold what matters, and asking beforehand only costs.
 const KEYS_MIN: usize = 32_768;
@@ -15,7 +15,7 @@ const TOGETHER: usize = 32;
 
 /// The commands of a batch, one after another, with what they touch asked for ahead of them.
 pub(super) struct Commands<'a> {
-    reader: Reader<'a>,
+    reader: Frames<'a>,
     /// How many of the next commands were looked at.
     ahead: usize,
 }
@@ -23,10 +23,10 @@ pub(super) struct Commands<'a> {
 impl<'a> Commands<'a> {
     /// Of a batch's bytes.
     pub fn of(bytes: &'a [u8]) -> Commands<'a> {
-        Commands { reader: Reader::new(bytes), ahead: 0 }
+        Commands { reader: Frames::new(bytes), ahead: 0 }
     }
     /// The next command.
-    pub fn next(&mut self, table: &Table) -> Option<Command<'a>> {
+    pub fn next(&mut self, table: &Table) -> Option<Frame<'a>> {
         if self.ahead == 0 && KEYS_MIN <= table.len() {
             self.ahead = ask(table, self.reader.clone());
         }
@@ -38,7 +38,7 @@ impl<'a> Commands<'a> {
 /// Touches what the next commands will touch, by their first arguments. How many it looked at.
 ///
 /// Each step is a loop of its own that does nothing but read, for the processor waits for as many lines at once as it can look ahead to.
-fn ask(table: &Table, reader: Reader<'_>) -> usize {
+fn ask(table: &Table, reader: Frames<'_>) -> usize {
     let mut places = [Place { bucket: 0, mark: 0 }; TOGETHER];
     let mut count = 0;
     for (place, command) in places.iter_mut().zip(reader) {

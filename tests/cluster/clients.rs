@@ -1,5 +1,7 @@
 //! Stock clients against leader and follower, RESP2 and RESP3, whatever the group's protocol.
 
+mod transactions;
+
 use super::harness::{Cluster, has};
 use std::process::Command;
 
@@ -82,7 +84,8 @@ fn redis_py() {
 
 fn try_redis_py(cluster: &Cluster) {
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster/redis_py.py");
-    for (_, host, port) in leader_and_follower(cluster) {
+    for (node, host, port) in leader_and_follower(cluster) {
+        transactions::await_level(&cluster.clients[node - 1]);
         let said = run("python3", &[script, &host, &port]);
         assert!(said.contains("all asserted"), "{said}");
         // What could not be asserted is said where whoever runs the tests sees it.

@@ -42,6 +42,22 @@ for protocol in (2, 3):
     replies = pipe.execute()
     assert replies[1::2] == [str(i) for i in range(500)]
     assert r.delete(*[f"p{i}" for i in range(500)]) == 500
+    assert r.pipeline().incr("t").incrbyfloat("f", 0.1).incrbyfloat("f", 0.2).execute() == [1, 0.1, 0.3]
+    attempts: list[int] = []
+
+    def double(pipe: redis.client.Pipeline, other: redis.Redis = r, seen: list[int] = attempts) -> None:
+        seen.append(int(str(pipe.get("t"))))
+        # Another connection changes the watched key once, and an unrelated key each time.
+        other.incr("t" if len(seen) == 1 else "unrelated")
+        pipe.multi()
+        pipe.set("t", 2 * seen[-1])
+
+    assert r.transaction(double, "t") == [True] and attempts == [1, 2] and r.get("t") == "4"
+    try:
+        r.pipeline().set("t", 0).execute_command("GET").execute()
+        raise SystemExit("a command without its argument must discard the transaction")
+    except redis.ResponseError:
+        assert r.get("t") == "4"
     info = r.info()
     assert "redis_version" in info and "role" in info
     assert r.config_get("maxmemory") is not None

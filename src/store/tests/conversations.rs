@@ -58,3 +58,9 @@ fn conditional_set_by_value() {
 fn expiry() {
     check(include_str!("../transcripts/expiry.txt"));
 }
+
+#[test]
+fn commands_of_level_2() {
+    check(include_str!("../transcripts/level2.txt"));
+    check(include_str!("../transcripts/redis8.txt"));
+}

@@ -54,7 +54,10 @@ fn no_command_passes_the_bound() {
     let (mut store, mut prng, mut refused) = (Store::new(OPTIONS), Prng::from_seed(5), 0);
     for _ in 0..20_000 {
         let (key, other, long) = (prng.below(3_000), prng.below(40), "v".repeat(prng.below(900) as usize));
-        let line = match prng.below(12) {
+        let line = match prng.below(15) {
+            12 => format!("RENAME k{key} k{key}{long}"),
+            13 => format!("HINCRBYFLOAT h{other} n{key} 1e{}", long.len()),
+            14 => format!("SETEX k{key} 100 x{long}"),
             0..3 => format!("SET k{key} x{long}"),
             3 => format!("APPEND k{key} x{long}"),
             4 => format!("SETRANGE k{key} {} x", prng.below(2_000)),

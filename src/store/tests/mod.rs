@@ -7,3 +7,4 @@ mod properties;
 mod ranges;
 mod replies;
 mod support;
+mod transactions;

@@ -13,7 +13,11 @@ use std::collections::BTreeSet;
 fn random_command(prng: &mut Prng) -> String {
     let key = format!("k{}", prng.below(60));
     let (a, b) = (prng.below(300), prng.below(30));
-    match prng.below(20) {
+    match prng.below(24) {
+        20 => format!("RENAME {key} k{b}"),
+        21 => format!("COPY h{} {key} REPLACE", b % 4),
+        22 => format!("RENAMENX h{} {key}", b % 4),
+        23 => format!("INCRBYFLOAT {key} 0.{a}"),
         0..4 => format!("SET {key} {}", "v".repeat(a as usize)),
         4 => format!("SET {key} {a} PX {}", 1 + b * 40),
         5 => format!("APPEND {key} tail"),

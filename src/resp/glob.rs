@@ -12,7 +12,7 @@ const STEPS_FREE: usize = 1 << 24;
 const STEPS_A_BYTE: usize = 8;
 
 /// A pattern, and how much comparing with it may still take.
-pub(super) struct Pattern<'a> {
+pub(crate) struct Pattern<'a> {
     bytes: &'a [u8],
     /// Steps that are left, and that were there in all.
     left: Cell<usize>,

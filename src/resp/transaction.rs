@@ -1,0 +1,53 @@
+//! How `WATCH` and `EXEC` appear in a batch.
+//!
+//! ```text
+//! WATCH   [connection u32 · token u64 · previous token u64] [key]...
+//! EXEC    [connection u32 · token u64] [steps]
+//! ```
+//! The front gives each `WATCH` a new token. Token 0 means that the connection watches nothing. `steps` has the layout of a batch, with two
+//! more opcodes, [`LITERAL`] and [`TIME`]. A transaction is one command, so no batch boundary can split it.
+
+/// A step whose only argument is its reply: a command such as `PING` that the front has answered.
+pub const LITERAL: u8 = 254;
+/// A step that replies with the timestamp of its log entry.
+pub const TIME: u8 = 255;
+
+/// Bytes of an `EXEC` command in a batch, without its steps.
+pub const EXEC_OVERHEAD: usize = 8 + (4 + Ticket::BYTES) + 4;
+
+/// Names the latest `WATCH` of a connection.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Ticket {
+    /// The connection's index in its front. A later connection reuses it.
+    pub connection: u32,
+    /// Unique within one run of the front.
+    pub token: u64,
+}
+
+impl Ticket {
+    const BYTES: usize = 12;
+
+    pub fn encode(self) -> [u8; Ticket::BYTES] {
+        let mut bytes = [0; Ticket::BYTES];
+        bytes[..4].copy_from_slice(&self.connection.to_le_bytes());
+        bytes[4..].copy_from_slice(&self.token.to_le_bytes());
+        bytes
+    }
+    pub fn decode(bytes: &[u8]) -> Option<Ticket> {
+        let (connection, token) = bytes.split_first_chunk()?;
+        let token = u64::from_le_bytes(token.try_into().ok()?);
+        Some(Ticket { connection: u32::from_le_bytes(*connection), token })
+    }
+
+    /// The first argument of a `WATCH` that follows the one with the token `previous`.
+    pub fn encode_after(self, previous: u64) -> [u8; Ticket::BYTES + 8] {
+        let mut bytes = [0; Ticket::BYTES + 8];
+        bytes[..Ticket::BYTES].copy_from_slice(&self.encode());
+        bytes[Ticket::BYTES..].copy_from_slice(&previous.to_le_bytes());
+        bytes
+    }
+    pub fn decode_after(bytes: &[u8]) -> Option<(Ticket, u64)> {
+        let (ticket, previous) = bytes.split_last_chunk()?;
+        Some((Ticket::decode(ticket)?, u64::from_le_bytes(*previous)))
+    }
+}

@@ -1,0 +1,285 @@
+//! WATCH and EXEC as the log carries them, and what the feature level allows.
+
+use super::support::{OPTIONS, ORIGIN, call, command, entry_after, tick};
+use crate::base::{NodeId, NodeSet, Origin, Stamp, level};
+use crate::config::limits::REPLY_BYTES_MAX;
+use crate::resp::transaction::{TIME, Ticket};
+use crate::resp::{Op, batch};
+use crate::store::ranges::{Assembly, Indexing, Outline};
+use crate::store::transcript::{render, words};
+use crate::store::watches::{AGE_MS_MAX, KEYS_MAX, TOTAL_KEYS_MAX};
+use crate::store::{Replies, Store, id_of};
+use crate::wire::Entry;
+
+const NOW: Stamp = Stamp(1000);
+
+fn batch_of(lines: &[&str]) -> Vec<u8> {
+    let mut body = Vec::new();
+    lines.iter().for_each(|line| _ = command(&mut body, 0, &words(line)));
+    body
+}
+
+fn watch(connection: u32, token: u64, previous: u64, keys: &str) -> Vec<u8> {
+    let (mut body, tickets) = (Vec::new(), Ticket { connection, token }.encode_after(previous));
+    batch::write(
+        &mut body,
+        Op::Watch,
+        0,
+        [&tickets[..]].into_iter().chain(keys.split(' ').map(str::as_bytes)),
+    );
+    body
+}
+
+fn exec(connection: u32, token: u64, steps: &[u8]) -> Vec<u8> {
+    let mut body = Vec::new();
+    batch::write(&mut body, Op::Exec, 0, [&Ticket { connection, token }.encode()[..], steps].into_iter());
+    body
+}
+
+fn replies_to(store: &mut Store, entry: &Entry) -> String {
+    let (mut replies, mut texts, mut start) = (Replies::default(), Vec::new(), 0);
+    store.apply(entry, Some(&mut replies));
+    for end in replies.ends {
+        let (text, rest) = render(&replies.bytes[start..end as usize]).expect("a whole reply");
+        assert!(rest.is_empty());
+        texts.push(text);
+        start = end as usize;
+    }
+    texts.join(" | ")
+}
+
+fn apply(store: &mut Store, body: Vec<u8>) -> String {
+    replies_to(store, &entry_after(store, NOW, body))
+}
+
+fn runs(store: &mut Store, connection: u32, token: u64) -> bool {
+    match &*apply(store, exec(connection, token, &[])) {
+        "[]" => true,
+        "nil-array" => false,
+        other => panic!("{other}"),
+    }
+}
+
+fn snapshot(store: &mut Store) -> Vec<u8> {
+    store.begin_snapshot();
+    assert!(store.snapshot_step(usize::MAX));
+    let chunks: Vec<_> = std::iter::from_fn(|| store.snapshot_chunk()).collect();
+    store.end_snapshot();
+    chunks.concat()
+}
+
+fn restore(bytes: &[u8]) -> Store {
+    let mut store = Store::new(OPTIONS);
+    let mut loading = store.loading(id_of(bytes).unwrap());
+    bytes.chunks(5).for_each(|chunk| loading.feed(chunk).unwrap());
+    assert_eq!(store.replace(loading), Ok(true));
+    store
+}
+
+/// The snapshot as PBFT's state transfer rebuilds it from an outline and buckets.
+fn transferred(store: &mut Store) -> Vec<u8> {
+    let (file, mut indexing) = (snapshot(store), Indexing::begin());
+    indexing.feed(&file).unwrap();
+    let index = indexing.finish().unwrap();
+    let outline = Outline::decode(&index.outline().encode()).unwrap();
+    outline.check(&id_of(&file).unwrap(), &OPTIONS, store.digest()).unwrap();
+    let (mut assembly, mut bytes) = Assembly::begin(outline).unwrap();
+    for (at, length) in index.outline().numbers().filter_map(|number| index.place(number)) {
+        let bucket = &file[at as usize..(at + length) as usize];
+        assembly.bucket(bucket).unwrap();
+        bytes.extend_from_slice(bucket);
+    }
+    [bytes, assembly.finish().unwrap()].concat()
+}
+
+/// Connection 1 watches `a`, 2 a key that expires at 1500, 3 a missing key; the key of 4 has changed.
+fn watched() -> Store {
+    let mut store = Store::new(OPTIONS);
+    apply(&mut store, batch_of(&["SET a 1 PXAT 9223372036854775807", "SET soon 1 PX 500", "HSET h f v"]));
+    let watches = [watch(1, 1, 0, "a"), watch(2, 2, 0, "soon"), watch(3, 3, 0, "no"), watch(4, 4, 0, "h")];
+    apply(&mut store, [watches.concat(), batch_of(&["HSET h f v"])].concat());
+    store
+}
+
+fn decides_as_watched(mut store: Store) {
+    tick(&mut store, Stamp(1500));
+    apply(&mut store, batch_of(&["SET unrelated 1"]));
+    assert_eq!([1, 2, 3, 4].map(|n| runs(&mut store, n, n.into())), [true, false, true, false]);
+    assert!(snapshot(&mut store).starts_with(b"QUOSNAP2"), "no watch is left");
+}
+
+#[test]
+fn watches_survive_snapshots_and_state_transfer_and_are_in_the_digest() {
+    let mut store = watched();
+    for bytes in [snapshot(&mut store), transferred(&mut store)] {
+        let mut copy = restore(&bytes);
+        assert_eq!(copy.digest(), store.digest());
+        decides_as_watched(copy);
+    }
+    let mut other = watched();
+    apply(&mut store, watch(5, 5, 0, "x"));
+    apply(&mut other, watch(5, 5, 0, "y"));
+    assert_ne!(store.digest(), other.digest());
+    decides_as_watched(watched());
+}
+
+/// The fixture is `watched()` as the first build with this format wrote it. Never regenerate it.
+#[test]
+fn a_stored_snapshot_with_watches_opens() {
+    let hex: String = include_str!("snapshot_with_watches.hex").split_whitespace().collect();
+    let bytes: Vec<u8> =
+        (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap()).collect();
+    assert!(bytes.starts_with(b"QUOSNAP4"));
+    decides_as_watched(restore(&bytes));
+    for at in 0..bytes.len() {
+        let mut damaged = bytes.clone();
+        damaged[at] ^= 0x81;
+        assert!(crate::store::inspect::snapshot([&damaged], |_| {}).is_err(), "byte {at}");
+    }
+}
+
+#[test]
+fn expiry_counts_only_after_the_watch_and_even_if_the_key_is_not_purged_yet() {
+    let mut store = Store::new(OPTIONS);
+    // These are purged first, a few with each entry.
+    for number in 0..1000 {
+        call(&mut store, NOW, 0, &words(&format!("SET filler{number} v PX 1")));
+    }
+    apply(&mut store, batch_of(&["SET a v PX 5", "SET b v PX 5"]));
+    apply(&mut store, watch(1, 1, 0, "a"));
+    let later = entry_after(&store, Stamp(2000), [watch(2, 2, 0, "b"), exec(1, 1, &[])].concat());
+    assert_eq!(replies_to(&mut store, &later), "+OK | nil-array");
+    assert!(500 < store.len());
+    tick(&mut store, Stamp(2001));
+    assert!(store.is_empty() && runs(&mut store, 2, 2));
+}
+
+#[test]
+fn a_transaction_does_not_run_on_a_watch_that_is_not_its_own() {
+    let mut store = Store::new(OPTIONS);
+    apply(&mut store, watch(1, 1, 0, "a"));
+    assert!(!runs(&mut store, 1, 2), "its WATCH never arrived");
+    apply(&mut store, [watch(1, 3, 0, "a"), watch(1, 5, 4, "c")].concat());
+    assert!(!runs(&mut store, 1, 5), "one of three never arrived");
+    for origin in [Origin { node: NodeId(2), ..ORIGIN }, Origin { boot: 2, ..ORIGIN }] {
+        apply(&mut store, watch(1, 6, 0, "a"));
+        let entry = Entry { origin, sequence: 1, ..entry_after(&store, NOW, exec(1, 6, &[])) };
+        assert_eq!(replies_to(&mut store, &entry), "nil-array");
+    }
+}
+
+#[test]
+fn watches_are_limited_in_number_and_age() {
+    let keys = |count: usize| (0..count).map(|n| n.to_string()).collect::<Vec<_>>().join(" ");
+    let mut store = Store::new(OPTIONS);
+    assert!(apply(&mut store, watch(1, 1, 0, &keys(KEYS_MAX + 1))).contains("at most 16384 keys"));
+    assert!(!runs(&mut store, 1, 1));
+    let fitting = (TOTAL_KEYS_MAX / KEYS_MAX) as u32;
+    for connection in (0..=fitting).rev() {
+        let stamp = Stamp(store.stamp().0 + 1);
+        store.apply(&entry_after(&store, stamp, watch(connection, 2, 0, &keys(KEYS_MAX))), None);
+    }
+    assert!(!runs(&mut store, fitting, 2) && runs(&mut store, fitting - 1, 2), "the oldest has made room");
+    let last = store.stamp();
+    tick(&mut store, Stamp(last.0 + AGE_MS_MAX - 1));
+    assert!(!runs(&mut store, 1, 2) && runs(&mut store, 0, 2));
+}
+
+#[test]
+fn a_replica_that_makes_no_replies_reaches_the_same_state() {
+    let (mut one, mut other) = (watched(), watched());
+    let mut steps = batch_of(&["INCR a", "RANDOMKEY", "INCR h", "COPY h g", "KEYS g", "INCRBYFLOAT no 0.5"]);
+    batch::write_frame(&mut steps, TIME, 0, std::iter::empty());
+    let entry = entry_after(&one, NOW, [exec(1, 1, &steps), exec(3, 3, &steps)].concat());
+    assert!(replies_to(&mut one, &entry).ends_with(r#":1 ["g"] "0.5" ["1" "0"]] | nil-array"#));
+    other.apply(&entry, None);
+    assert_eq!(one.digest(), other.digest());
+}
+
+#[test]
+fn a_transaction_that_could_pass_the_memory_limit_is_refused_whole() {
+    let mut store = Store::new(OPTIONS);
+    let set = format!("SET a {}", "v".repeat(400_000));
+    let mut bounded = |body: Vec<u8>| {
+        let entry = Entry { memory_mib_max: 1, ..entry_after(&store, NOW, body) };
+        let reply = replies_to(&mut store, &entry);
+        assert!(store.memory() <= 1 << 20);
+        reply
+    };
+    let refused = "-EXECABORT Transaction discarded because of: OOM command not allowed";
+    assert!(bounded(exec(1, 0, &batch_of(&[&set, "COPY a b", "COPY b c"]))).starts_with(refused));
+    assert_eq!(bounded(exec(1, 0, &batch_of(&["DBSIZE", &set, "COPY a b"]))), "[:0 +OK :1]");
+    assert!(bounded(exec(1, 0, &batch_of(&["INCR n", "RENAME a x", "COPY x c"]))).starts_with(refused));
+    assert!(bounded(batch_of(&["COPY a c"])).starts_with("-OOM"));
+    assert!(bounded(batch_of(&[&format!("RENAME a {}", "k".repeat(400_000))])).starts_with("-OOM"));
+    assert_eq!(bounded(exec(1, 0, &batch_of(&["EXISTS n c", "RENAME a x", "DEL b"]))), "[:0 +OK :1]");
+}
+
+#[test]
+fn the_reply_to_a_transaction_is_bounded_and_its_writes_still_happen() {
+    let mut store = Store::new(OPTIONS);
+    apply(&mut store, batch_of(&["SETRANGE long 2000000 x"]));
+    let steps = batch_of(&[&["GET long"; 20][..], &["GETDEL long", "INCR n"]].concat());
+    let mut replies = Replies::default();
+    store.apply(&entry_after(&store, NOW, exec(1, 0, &steps)), Some(&mut replies));
+    assert!(replies.ends.len() == 1 && replies.bytes.len() < REPLY_BYTES_MAX);
+    let end = String::from_utf8_lossy(&replies.bytes[replies.bytes.len() - 700..]);
+    assert!(end.contains("-ERR the reply exceeds") && end.contains("-INDETERMINATE the command took effect"));
+    assert_eq!(apply(&mut store, batch_of(&["MGET long n"])), r#"[nil "1"]"#);
+}
+
+fn with_opcode(opcode: u8) -> Vec<u8> {
+    let mut body = batch_of(&["INCR n"]);
+    batch::write_frame(&mut body, opcode, 0, [&b"n"[..], b"1"].into_iter());
+    [body, batch_of(&["INCR n"])].concat()
+}
+
+#[test]
+fn a_transaction_with_a_step_that_cannot_be_read_runs_nothing() {
+    let mut store = Store::new(OPTIONS);
+    let cut = batch_of(&["INCR n", "INCR n"])[..20].to_vec();
+    for steps in [with_opcode(200), with_opcode(Op::Exec as u8), with_opcode(Op::Watch as u8), cut] {
+        assert!(apply(&mut store, exec(1, 0, &steps)).starts_with("-EXECABORT"));
+    }
+    assert!(store.is_empty());
+}
+
+#[test]
+fn from_level_2_on_an_unknown_opcode_gets_an_error_and_the_batch_continues() {
+    let (mut store, mut silent) = (Store::new(OPTIONS), Store::new(OPTIONS));
+    let replies = apply(&mut store, with_opcode(200));
+    assert!(replies.starts_with(":1 | -ERR unknown command (opcode 200) at feature level 2;"), "{replies}");
+    assert!(replies.ends_with(" | :2"));
+    silent.apply(&entry_after(&silent, NOW, with_opcode(200)), None);
+    assert_eq!(store.digest(), silent.digest());
+    let mut replies = Replies::default();
+    store.read(&with_opcode(200), &mut replies);
+    assert_eq!(replies.ends.len(), 3);
+}
+
+#[test]
+fn level_1_executes_exactly_what_release_0_1_0_does() {
+    let at_level_1 = || Store::new(OPTIONS).starting_at(level::FIRST, NodeSet::default());
+    let known = |opcode: &u8| matches!(opcode, 1..=15 | 20..=33 | 40..=51);
+    for opcode in (0..=u8::MAX).filter(|opcode| !known(opcode)) {
+        let (mut store, mut replies) = (at_level_1(), Replies::default());
+        assert_eq!(apply(&mut store, with_opcode(opcode)), ":1", "opcode {opcode} ends the batch");
+        store.read(&with_opcode(opcode), &mut replies);
+        assert_eq!(replies.ends.len(), 1);
+    }
+    let mut store = at_level_1();
+    apply(&mut store, batch_of(&["SET s v", "HSET h f v"]));
+    for (line, reply) in [
+        ("SET s v EX 10 EX 100", "-ERR syntax error"),
+        ("GETEX s EX 10 EX 100", "-ERR syntax error"),
+        ("SET s v IFEQ v XX", "-ERR syntax error"),
+        ("SET s v IFEQ v NX", "-ERR syntax error"),
+        ("SET s v IFEQ v IFEQ v", "-ERR syntax error"),
+        ("HSCAN h 0 NOVALUES", "-ERR syntax error"),
+        ("SCAN 0 NOVALUES", "-ERR syntax error"),
+        ("SET s v PXAT 9223372036854775807", "-ERR invalid expire time in 'set' command"),
+        ("PEXPIRE s 9223372036854774807", "-ERR invalid expire time in 'pexpire' command"),
+    ] {
+        assert_eq!(apply(&mut store, batch_of(&[line])), reply, "{line}");
+    }
+}

@@ -1,0 +1,104 @@
+//! `WATCH` and `EXEC`. The front queues the commands after `MULTI` and sends them as one `EXEC` (`resp::transaction`).
+
+use super::apply::Replies;
+use super::error::{CommandError, Outcome};
+use super::execute::{answer, write_error};
+use super::reply::Reply;
+use super::state::State;
+use super::strings::next;
+use crate::config::limits::REPLY_BYTES_MAX;
+use crate::resp::Op;
+use crate::resp::batch::{Args, Command, Frame, Frames};
+use crate::resp::reply::{Version, Writer};
+use crate::resp::transaction::{LITERAL, TIME, Ticket};
+
+/// WATCH key...
+pub(super) fn watch(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let tickets = Ticket::decode_after(next(&mut args)?).ok_or(CommandError::Syntax)?;
+    // A key that has expired is removed now, so that its removal does not count as a change later.
+    let settle = |key| {
+        let (place, found) = state.settle(key);
+        (place, found.map(|record| record.deadline))
+    };
+    let keys: Vec<_> = args.map(settle).collect();
+    state.table.watches_mut().add(state.origin, tickets, state.now, &keys)?;
+    reply.ok();
+    Ok(())
+}
+
+/// EXEC: runs all steps or none. Appends one reply to `replies.bytes`.
+pub(super) fn exec(state: &mut State, command: &Command<'_>, mut replies: Option<&mut Replies>) {
+    let admitted = admit(state, command.args());
+    let start = replies.as_ref().map_or(0, |replies| replies.bytes.len());
+    if let Some(replies) = &mut replies {
+        let mut out = Writer::new(&mut replies.bytes, Version::of_flags(command.flags));
+        match &admitted {
+            Ok(Some(steps)) => out.array(steps.clone().count()),
+            Ok(None) => out.null_array(),
+            Err(error) => out.error(&format!("EXECABORT Transaction discarded because of: {error}")),
+        }
+    }
+    let Ok(Some(steps)) = admitted else { return };
+    // `admit` has checked memory for all steps together. No step may be refused on its own.
+    let memory_max = std::mem::take(&mut state.memory_max);
+    for step in steps {
+        let used = replies.as_ref().map_or(0, |replies| replies.bytes.len() - start);
+        match (step.command(), replies.as_deref_mut()) {
+            (Some(command), None) if command.op.is_read() => {}
+            (Some(command), replies) => {
+                answer(state, &command, replies, REPLY_BYTES_MAX.saturating_sub(used))
+            }
+            (None, Some(replies)) => answer_local(state, &step, replies),
+            (None, None) => {}
+        }
+    }
+    state.memory_max = memory_max;
+}
+
+/// The steps to run, or `None` if a watched key has changed. The watch ends either way.
+fn admit<'a>(state: &mut State, mut args: Args<'a>) -> Result<Option<Frames<'a>>, CommandError> {
+    let ticket = Ticket::decode(next(&mut args)?).ok_or(CommandError::Syntax)?;
+    let steps = Frames::new(next(&mut args)?);
+    let is_unchanged = ticket.token == 0 || state.table.watches_mut().redeem(state.origin, ticket, state.now);
+    let mut unchecked = steps.clone();
+    for step in unchecked.by_ref().filter(|step| !matches!(step.opcode, LITERAL | TIME)) {
+        match step.command_at(state.level).map(|command| command.op) {
+            None => return Err(CommandError::UnknownOpcode { opcode: step.opcode, level: state.level }),
+            Some(Op::Watch | Op::Exec) => return Err(CommandError::Syntax),
+            Some(_) => {}
+        }
+    }
+    if !unchecked.is_clean() {
+        return Err(CommandError::Syntax);
+    }
+    if state.memory_max != 0 && state.is_full_by(growth(state, steps.clone())) {
+        return Err(CommandError::OutOfMemory);
+    }
+    Ok(is_unchanged.then_some(steps))
+}
+
+/// Upper bound of the logical bytes that the steps can add.
+fn growth(state: &State, steps: Frames<'_>) -> u64 {
+    // Earlier steps can create, extend or rename the source of a COPY. It is never larger than the largest record that a step has copied
+    // or renamed, plus all that the steps have written.
+    let (mut written, mut largest, mut copied) = (0u64, 0, 0u64);
+    for command in steps.filter_map(|step| step.command()) {
+        written = written.saturating_add(command.growth());
+        if matches!(command.op, Op::Copy | Op::Rename | Op::Renamenx) {
+            largest = largest.max(state.source_weight(&command));
+        }
+        if command.op == Op::Copy {
+            copied = copied.saturating_add(largest).saturating_add(written);
+        }
+    }
+    written.saturating_add(copied)
+}
+
+fn answer_local(state: &State, step: &Frame<'_>, replies: &mut Replies) {
+    let mut out = Writer::new(&mut replies.bytes, Version::of_flags(step.flags));
+    match (step.opcode, step.args().next()) {
+        (TIME, _) => out.time(state.now.0),
+        (_, Some(literal)) => out.raw(literal),
+        (_, None) => write_error(replies, &CommandError::Syntax),
+    }
+}
