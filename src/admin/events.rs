@@ -125,6 +125,11 @@ pub enum Event {
     },
     /// The disk of the log has space again: writes are taken.
     DiskRoom,
+    /// The cluster's feature level has risen.
+    FeatureLevel {
+        /// The new level.
+        level: u64,
+    },
     /// There is proof that a replica lies: it is no longer followed as a primary.
     Convicted {
         /// Who.
@@ -226,6 +231,7 @@ impl Event {
             Event::Stall { .. } => "stall",
             Event::DiskError { .. } => "disk_error",
             Event::DiskRoom => "disk_room",
+            Event::FeatureLevel { .. } => "feature_level",
             Event::Convicted { .. } => "convicted",
             Event::Refused { .. } => "refused",
             Event::Warning { .. } => "warning",
@@ -287,6 +293,7 @@ impl Event {
                 vec![("operation", operation.as_ref().into()), ("why", why.as_str().into())]
             }
             Event::DiskRoom => Vec::new(),
+            Event::FeatureLevel { level } => vec![("to", (*level).into())],
             Event::Convicted { peer, kind } => vec![("peer", (*peer).into()), ("kind", kind.as_ref().into())],
             Event::Refused { who, why } => vec![("who", who.as_str().into()), ("why", why.as_ref().into())],
             Event::Warning { what } => vec![("what", what.as_str().into())],

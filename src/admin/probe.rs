@@ -1,7 +1,7 @@
 //! What the service plane asks the data plane. The room of composition implements it; here are only the questions.
 
 use super::bell::Give;
-use crate::base::NodeId;
+use crate::base::{NodeId, NodeSet};
 use crate::crypto::{PublicKey, VerifyingKey};
 use crate::wire::Batch;
 
@@ -19,6 +19,11 @@ pub enum Ask {
     Amend {
         /// Its batch, signed.
         batch: Batch,
+    },
+    /// Vote for a higher feature level without waiting for some members.
+    Excuse {
+        /// The members, which are down.
+        nodes: NodeSet,
     },
 }
 

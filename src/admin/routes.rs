@@ -5,25 +5,27 @@ use super::http::{Method, Request, Response};
 use super::members;
 use super::probe::Ask;
 use super::status::{Convicted, Facts, Status};
-use crate::base::NodeId;
 use crate::base::hex::to_hex;
+use crate::base::{NodeId, NodeSet};
+use crate::config::limits::NODES_MAX;
 use crate::meter::Figures;
 use bytes::Bytes;
 use serde_json::{Value, json};
 use std::fmt::Write;
 
 const INDEX: &str = "\
-GET  /metrics               metrics in Prometheus text format
-GET  /metrics.json          metrics as JSON, with quantiles
-GET  /livez                 liveness: the event loops are running
-GET  /readyz                readiness: clients can be served (?verbose lists each check)
-GET  /statusz               this node's status
-GET  /evidence              evidence of Byzantine behaviour
-GET  /members               current membership and its first slot
-GET  /charters              epoch certificate chain
-POST /leader/transfer?to=N  transfer leadership (bearer token)
-POST /members               submit a reconfiguration request (bearer token)
-POST /keys/next             generate this node's next keys (bearer token)
+GET  /metrics                 metrics in Prometheus text format
+GET  /metrics.json            metrics as JSON, with quantiles
+GET  /livez                   liveness: the event loops are running
+GET  /readyz                  readiness: clients can be served (?verbose lists each check)
+GET  /statusz                 this node's status
+GET  /evidence                evidence of Byzantine behaviour
+GET  /members                 current membership and its first slot
+GET  /charters                epoch certificate chain
+POST /leader/transfer?to=N    transfer leadership (bearer token)
+POST /members                 submit a reconfiguration request (bearer token)
+POST /feature-level?excuse=N  raise the feature level without dead members (bearer token)
+POST /keys/next               generate this node's next keys (bearer token)
 ";
 
 /// Answers a request.
@@ -39,11 +41,13 @@ pub async fn answer(context: &Context, request: &Request) -> Response {
         ("/evidence", false) => Response::json(200, &evidence(&context.status)),
         ("/members", false) => members::show(context),
         ("/charters", false) => members::charters(context),
-        ("/leader/transfer" | "/members" | "/keys/next", true) => match allowed(context, request) {
-            Ok(()) => change(context, request).await,
-            Err(refusal) => refusal,
-        },
-        ("/leader/transfer" | "/keys/next", false) => Response::text(405, "use POST\n"),
+        ("/leader/transfer" | "/members" | "/keys/next" | "/feature-level", true) => {
+            match allowed(context, request) {
+                Ok(()) => change(context, request).await,
+                Err(refusal) => refusal,
+            }
+        }
+        ("/leader/transfer" | "/keys/next" | "/feature-level", false) => Response::text(405, "use POST\n"),
         (
             "/" | "/metrics" | "/metrics.json" | "/livez" | "/readyz" | "/statusz" | "/evidence"
             | "/charters",
@@ -58,6 +62,7 @@ async fn change(context: &Context, request: &Request) -> Response {
     match request.path.as_str() {
         "/members" => members::amend(context, request).await,
         "/keys/next" => members::make_keys(context),
+        "/feature-level" => excuse(context, request).await,
         _ => transfer(context, request).await,
     }
 }
@@ -107,6 +112,9 @@ async fn ready(context: &Context, verbose: bool) -> Response {
             Ok(_) => {}
             Err(why) => drop(writeln!(body, "[-] {name}: {why}")),
         }
+    }
+    if let Some(warning) = facts.clock_warning.as_ref().filter(|_| verbose) {
+        let _ = writeln!(body, "[!] clock: {warning}");
     }
     body.push_str(if ready { "ready\n" } else { "not ready\n" });
     Response::text(if ready { 200 } else { 503 }, body)
@@ -168,7 +176,23 @@ async fn transfer(context: &Context, request: &Request) -> Response {
         Some(Ok(node)) if 0 < node => Some(NodeId(node)),
         Some(_) => return Response::text(400, "`to` must be a node id\n"),
     };
-    match context.ask(Ask::TransferLeader { to }).await {
+    outcome(context, Ask::TransferLeader { to }).await
+}
+
+async fn excuse(context: &Context, request: &Request) -> Response {
+    let id =
+        |text: &str| text.parse().ok().filter(|id| (1..=NODES_MAX).contains(&usize::from(*id))).map(NodeId);
+    match request.parameter("excuse").and_then(|ids| ids.split(',').map(id).collect::<Option<NodeSet>>()) {
+        Some(nodes) => outcome(context, Ask::Excuse { nodes }).await,
+        None => Response::text(
+            400,
+            format!("`excuse` must list node ids from 1 to {NODES_MAX}, separated by commas\n"),
+        ),
+    }
+}
+
+async fn outcome(context: &Context, ask: Ask) -> Response {
+    match context.ask(ask).await {
         Ok(fact) => Response::json(202, &json!({ "outcome": fact })),
         Err(why) => Response::json(409, &json!({ "error": why })),
     }

@@ -58,8 +58,14 @@ pub struct Facts {
     pub version: String,
     /// The protocol version between nodes.
     pub wire_version: u32,
-    /// This node's starts, counted in its superblock.
+    /// This node's incarnation: it rises with every start.
     pub boot: u64,
+    /// The cluster's feature level as far as this node has applied the log.
+    pub feature_level: u64,
+    /// The highest feature level of this build.
+    pub feature_level_supported: u64,
+    /// What is wrong with the clock, if anything.
+    pub clock_warning: Option<String>,
 }
 
 impl Facts {
@@ -95,6 +101,8 @@ pub struct PeerFacts {
     pub up: bool,
     /// Why it is down.
     pub why: Option<String>,
+    /// The highest feature level that it supports, while the link is up.
+    pub feature_level_supported: Option<u64>,
 }
 
 /// A replica that lies, and by which kind of proof that is known.

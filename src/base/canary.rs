@@ -34,11 +34,11 @@ canaries! {
     // Raft: elections.
     /// A vote is answered before it is durable.
     VoteBeforeDurable = "vote-before-durable", "hazard R2; Raft thesis 3.8";
-    /// A vote is forgotten by a restart within its term.
+    /// A restart forgets the vote of the current term.
     VoteForgotten = "vote-forgotten", "hazard R16; Raft thesis 3.8";
-    /// A second candidate of a term gets a vote too.
+    /// A node votes for two candidates in one term.
     TwoVotes = "two-votes", "Raft thesis 3.4";
-    /// A vote is granted whatever the candidate's log holds.
+    /// A vote is granted without checking the candidate's log.
     VoteWithoutLogCheck = "vote-without-log-check", "Raft thesis 3.6.1";
     /// Logs are compared by their length only.
     UpToDateByLength = "up-to-date-by-length", "hazard R15; Raft thesis 3.6.1";
@@ -46,9 +46,9 @@ canaries! {
     UpToDateStrict = "up-to-date-strict", "hazard R15; Raft thesis 3.6.1";
     /// A candidate counts a late vote of an earlier term.
     VoteReplyAnyTerm = "vote-reply-any-term", "hazard R5; Xraft#33";
-    /// A node raises its term without asking first whether it could win.
+    /// A node raises its term without a pre-vote.
     NoPreVote = "no-pre-vote", "hazard R26; Raft thesis 9.6";
-    /// A leader that has lost its majority does not step down.
+    /// A leader that has lost contact with a majority does not step down.
     NoCheckQuorum = "no-check-quorum", "hazard R26; Raft thesis 6.2";
 
     // Raft: the log.
@@ -56,41 +56,41 @@ canaries! {
     AckBeforeDurable = "ack-before-durable", "hazard R3; NATS 2.12.1, lazy fsync";
     /// A leader counts its own copy of an entry before it is durable.
     CountOwnUndurable = "count-own-undurable", "Raft thesis 10.2.1";
-    /// A group of one node commits what is not durable.
+    /// A single-node group commits entries before they are durable.
     SingleNodeUndurable = "single-node-undurable", "hazard R4; etcd#14370";
     /// An entry of an older term is committed by counting replicas.
     CommitOlderTerm = "commit-older-term", "hazard R1; Raft thesis 3.6.2, figure 3.7; PySyncObj#169";
-    /// A leader's search for what it may commit stops at the first entry of an older term.
+    /// The leader's search for a commit index stops at the first entry of an older term.
     CommitScanStops = "commit-scan-stops", "hazard R14; RaftOS#30";
-    /// The commit index is set to what a late message says, though it is lower.
+    /// A late message lowers the commit index.
     CommitFalls = "commit-falls", "hazard R7; PySyncObj#166";
-    /// A follower commits entries that it has not matched against the leader's log.
+    /// A follower commits entries that are not known to match the leader's.
     CommitUnverified = "commit-unverified", "hazard R11; WRaft#118";
-    /// A late acknowledgement lowers what a leader knows of a follower.
+    /// A late acknowledgement lowers a follower's match index.
     MatchFalls = "match-falls", "hazard R8; RaftOS#25, PySyncObj#167";
-    /// After an acknowledgement the next entry to send is one that was acknowledged.
+    /// An acknowledgement leaves the next index at or below the match index.
     NextBelowMatch = "next-below-match", "hazard R9; PySyncObj#167";
-    /// A leader believes an acknowledgement of an earlier term.
+    /// A leader accepts an acknowledgement from an earlier term.
     AppendReplyAnyTerm = "append-reply-any-term", "hazard R6; CCF";
-    /// A late, shorter append removes the entries behind it, which agree.
+    /// A late, shorter append truncates the matching entries after it.
     CutMatchingSuffix = "cut-matching-suffix", "hazard R10; RaftOS#26, CCF";
     /// A leader's append replaces committed entries.
     ConflictCutsCommitted = "conflict-cuts-committed", "Raft thesis 3.5, figure 3.2";
-    /// Writes of entries that were cut count for those that replaced them.
+    /// Writes of truncated entries count as writes of their replacements.
     CutKeepsWrites = "cut-keeps-writes", "Raft thesis 3.8, 10.2.1";
-    /// Appends in flight before a reconnection do not count towards the window.
+    /// Appends sent before a reconnection do not count towards the window.
     WindowOverrun = "window-overrun", "Raft thesis 10.2.1";
 
     // Raft: snapshots.
-    /// A heartbeat counts as confirming the follower's whole log.
+    /// A heartbeat, which has no consistency check, marks the follower's whole log as matching.
     HeartbeatVouches = "heartbeat-vouches", "hazard R12; WRaft#118";
-    /// After a restart, a log that conflicts with the snapshot is appended to instead of reset.
+    /// After a restart, entries are appended to a log that does not match the snapshot.
     ResetUnpaid = "reset-unpaid", "Raft thesis 5, figure 5.3";
-    /// A snapshot takes its last entry's term for the present one.
+    /// The term of a snapshot's last entry is taken as the current term.
     TermFromSnapshot = "term-from-snapshot", "hazard R13; WRaft#118";
     /// A follower that needs compacted entries is sent entries instead of a snapshot.
     CompactionForgetsFollower = "compaction-forgets-follower", "hazard R29; etcd#18055";
-    /// The log that follows a snapshot is cut while a follower takes that snapshot.
+    /// The log after a snapshot is compacted while a follower is receiving that snapshot.
     FloorForgetsShipped = "floor-forgets-shipped", "Raft thesis 5.1.3; etcd, snapshot catch-up entries";
     /// A snapshot replaces a newer state.
     SnapshotOverNewer = "snapshot-over-newer", "Raft thesis 5, figure 5.3";
@@ -98,25 +98,25 @@ canaries! {
     // Raft: reads.
     /// A read index is taken before the leader has committed in its term.
     ReadBeforeOwnCommit = "read-before-own-commit", "hazard R22; Raft thesis 6.4";
-    /// A read takes the index of a round that began before it.
+    /// A read uses a heartbeat round that started before the read arrived.
     ReadJoinsRound = "read-joins-round", "hazard R23; etcd#20418";
-    /// A leader answers reads without asking whether it still leads.
+    /// A leader answers reads without confirming its leadership.
     ReadWithoutRound = "read-without-round", "hazard R23; Raft thesis 6.4";
-    /// A follower answers reads from what it has.
+    /// A follower answers reads without a read index.
     ReadLocal = "read-local", "hazard R25; redis-raft";
 
     // Exactly once, and replicated state.
-    /// A batch that took effect takes effect again.
+    /// A duplicate batch is applied again.
     DuplicateApplied = "duplicate-applied", "Raft thesis 6.3";
-    /// A batch that is handed to another leader gets a new number there.
+    /// A batch gets a new sequence number when it is forwarded to a new leader.
     ForwardRenumbered = "forward-renumbered", "Raft thesis 6.3";
     /// Each node expires keys by its own clock.
     ExpiryByLocalClock = "expiry-by-local-clock", "hazard R32; Tendermint, differing app hashes";
-    /// The order of a hash table reaches replicated bytes.
+    /// The iteration order of a hash table affects replicated state.
     UnorderedBucket = "unordered-bucket", "hazard R32; Tendermint, differing app hashes";
-    /// A snapshot knows nothing of the batches that took effect.
+    /// A snapshot omits the session table.
     SnapshotWithoutSessions = "snapshot-without-sessions", "hazard R27; Raft thesis 6.3";
-    /// An installed snapshot lacks the cached replies, so a client that retries gets no answer.
+    /// A snapshot omits the reply cache, so a retransmitted request gets no reply.
     LastRepliesForgotten = "last-replies-forgotten", "hazard B15; Berger, Reiser and Bessani, SRDS 2021";
     /// A snapshot holds effects of entries above its slot.
     SaveAfterChange = "save-after-change", "hazard R28; etcd#13766";
@@ -128,19 +128,21 @@ canaries! {
     SyncSkipped = "sync-skipped", "Raft thesis 3.8";
     /// A write that failed counts as durable.
     WriteErrorIgnored = "write-error-ignored", "hazard R31; Rebello et al., ATC 2020 (fsync failures)";
-    /// A batch that was not wholly written is recovered.
+    /// Recovery accepts a torn write.
     TornTailValid = "torn-tail-valid", "Pillai et al., OSDI 2014";
-    /// Corruption of durable data is mistaken for a torn tail and truncated.
+    /// Corruption of durable data is truncated as if it were a torn write.
     DamageCutAsTorn = "damage-cut-as-torn", "hazard R30; Alagappan et al., FAST 2018 (PAR)";
-    /// A short read is mistaken for the end of the file.
+    /// A short read is treated as the end of the file.
     ShortReadIsTheEnd = "short-read-is-the-end", "read(2): a smaller number is no error";
 
     // Between nodes.
     /// A replayed frame is accepted.
     FrameReplayed = "frame-replayed", "Aublin et al., EuroSys 2013; RFC 4303, 3.4.3";
+    /// A node that runs from an older copy of its directory takes part as if it had lost nothing.
+    RollbackUnnoticed = "rollback-unnoticed", "Chandra et al., PODC 2007, 5.1";
 
     // PBFT.
-    /// B1: a vote that comes twice counts twice.
+    /// B1: a duplicate vote counts twice.
     CountRepeatedVotes = "pbft-count-repeated-votes", "TOCS 2002, 4.3: certificates are of different replicas";
     /// B2: votes for different digests make one certificate.
     MixedCertificate = "pbft-mixed-certificate", "TOCS 2002, 4.3: matching view, number and digest";
@@ -150,37 +152,37 @@ canaries! {
     QuorumOfThirds = "pbft-quorum-of-thirds", "TOCS 2002, 2.1; Malkhi and Reiter 1998";
     /// B4: a prepare of the primary counts besides its pre-prepare.
     PrimaryPreparesToo = "pbft-primary-prepares-too", "TOCS 2002, 4.3";
-    /// A pre-prepare that has not waited for the primary's disk counts as its prepare.
+    /// An early pre-prepare counts as the primary's prepare.
     EarlyIsPrepare = "pbft-early-is-prepare", "TOCS 2002, 4.5.1: who is counted for a value has it in Q";
-    /// A primary that may have lost early pre-prepares continues in its view.
+    /// A primary that may have forgotten early pre-prepares continues in its view.
     EarlyGoesOn = "pbft-early-goes-on", "TOCS 2002, 4.3: one request a view and number";
-    /// B5: a view-change leaves out what prepared.
+    /// B5: a view-change omits prepared values.
     OmitPrepared = "pbft-omit-prepared", "TOCS 2002, 4.5.1";
-    /// B6: a new-view is accepted without checking its view-changes.
+    /// B6: a new-view is accepted without validating its view-changes.
     NewViewUnchecked = "pbft-new-view-unchecked", "TOCS 2002, 4.5.2";
     /// B7: of two prepared values the one of the older view is chosen.
     OlderPreparedWins = "pbft-older-prepared-wins", "TOCS 2002, figure 4, condition A1";
     /// A claim that a value prepared is accepted without support from other replicas.
     FabricatedPrepared = "pbft-fabricated-prepared", "TOCS 2002, figure 4, condition A2";
-    /// B9: slots beyond the water marks are kept.
+    /// B9: slots outside the watermarks are accepted.
     NoWaterMarks = "pbft-no-water-marks", "TOCS 2002, 4.2";
-    /// B10: f + 1 matching votes make a checkpoint stable.
+    /// B10: f + 1 matching checkpoint messages make a checkpoint stable.
     WeakCheckpoint = "pbft-weak-checkpoint", "TOCS 2002, 4.3";
-    /// B10: a quorum of votes for different states makes a checkpoint stable.
+    /// B10: checkpoint messages with different digests make a checkpoint stable.
     UnequalCheckpoint = "pbft-unequal-checkpoint", "TOCS 2002, 4.3: a quorum of votes with the same digest";
-    /// B10: a local checkpoint counts as stable at once, and the log before it is discarded.
+    /// B10: a replica treats its own checkpoint as stable and discards the slots below it.
     CollectUnstable = "pbft-collect-unstable", "TOCS 2002, 4.3";
-    /// B8: a new view leaves the slots empty at which nothing prepared.
+    /// B8: a new view does not fill gaps with null requests.
     HolesStayEmpty = "pbft-holes-stay-empty", "TOCS 2002, 4.4";
-    /// B11: a primary assigns slots to requests that no other replica can authenticate.
+    /// B11: a primary orders batches that no other replica can authenticate.
     ProposeUnchecked = "pbft-propose-unchecked", "Aardvark, NSDI 2009, 3: the big-MAC attack";
-    /// B18: messages for future views are kept until they begin.
+    /// B18: messages for future views are buffered.
     KeepFutureViews = "pbft-keep-future-views", "Castro and Liskov 1999, 4.4; hazard B18";
-    /// B14: every incoming request restarts the view-change timer.
+    /// B14: each new request restarts the view-change timer.
     AnyProgressResetsTheWatch = "pbft-any-progress-resets-the-watch", "Aardvark, NSDI 2009, 3";
     /// B14: failed views do not increase the view-change timeout.
     PatienceNeverGrows = "pbft-patience-never-grows", "TOCS 2002, 4.5.2";
-    /// B14: nobody joins f + 1 others that left the view.
+    /// B14: a replica does not join a view change of f + 1 others.
     NobodyJoins = "pbft-nobody-joins", "TOCS 2002, 4.5.2";
     /// B15: a request that took effect is ordered again.
     ReplayedRequest = "pbft-replayed-request", "TOCS 2002, 4.2";
@@ -190,43 +192,43 @@ canaries! {
     UnauthenticatedBatch = "pbft-unauthenticated-batch", "Aardvark, NSDI 2009, 4.1";
     /// B17: a second pre-prepare for a slot replaces the first.
     AcceptSecondPrePrepare = "pbft-accept-second-pre-prepare", "TOCS 2002, 4.3";
-    /// Votes that the collector passes on count without valid MACs.
+    /// Votes relayed by the collector count without checking their MACs.
     UncheckedBallots = "pbft-unchecked-ballots", "TOCS 2002, 5.2: an authenticator has a MAC for each receiver";
-    /// A collector decides on the fast path by votes that it cannot pass on.
+    /// A collector takes the fast path with votes that it cannot relay.
     FastWithoutTags = "pbft-fast-without-tags", "TOCS 2002, 5.2: a link's MAC convinces no third party";
-    /// What a quorum has accepted is decided without commits, as if all had.
+    /// The fast path needs only a quorum instead of all replicas.
     FastQuorum = "pbft-fast-quorum", "SBFT, DSN 2019, V: the fast path needs every replica's vote";
-    /// A view change ignores values that the fast path may have committed.
+    /// A view change ignores values that were decided on the fast path.
     FastForgotten = "pbft-fast-forgotten", "SBFT, DSN 2019, V: the view change looks for what the fast path may have decided";
-    /// What `f + 1` have accepted outweighs what prepared in the same view.
+    /// A value accepted by `f + 1` replicas overrides one that prepared in the same view.
     FastOverPrepared = "pbft-fast-over-prepared", "Abraham and others 2017, Revisiting Fast Practical Byzantine Fault Tolerance";
-    /// One replica's claim is enough to treat a slot as committed.
+    /// One replica's report is enough to treat a slot as decided.
     OneVoiceDecides = "pbft-one-voice-decides", "TOCS 2002, 6.2";
-    /// B12: a native client takes f + 1 equal replies for enough although its reads are not ordered.
+    /// B12: a native client accepts f + 1 matching replies although its reads are unordered.
     FastReadWeakQuorum = "client-fast-read-weak-quorum", "Berger, Reiser and Bessani, SRDS 2021; TOCS 2002, 5.1.3";
-    /// B12: a read on which too few replicas agree is asked again and again, and never ordered.
+    /// B12: a fast read without a quorum is retried forever instead of being ordered.
     FastReadNeverOrdered = "client-fast-read-never-ordered", "Berger, Reiser and Bessani, SRDS 2021";
-    /// B12: a restarted replica serves a fast read from a state older than one it served before.
+    /// B12: a restarted replica answers fast reads from an older state than it served before.
     FastReadAfterAmnesia = "client-fast-read-after-amnesia", "TOCS 2002, 5.1.3: any two quorums share a correct replica, which must remember";
     /// A native client counts replies of two epochs together.
     ClientCountsOtherEpochs = "client-counts-other-epochs", "Lamport, Malkhi and Zhou 2010, Reconfiguring a State Machine; SRDS 2021";
-    /// B10: a new view's starting checkpoint counts as stable, although only one correct replica may have reached it.
+    /// B10: a view's starting checkpoint is stable at once, although only one correct replica may have reached it.
     StartIsStable = "pbft-start-is-stable", "TOCS 2002, 4.3 and figure 4: f + 1 attest a starting checkpoint, a quorum a stable one";
-    /// The previous epoch's quorum size is used in the next epoch.
+    /// A new epoch keeps the previous epoch's quorum size.
     EpochKeepsQuorum = "pbft-epoch-keeps-quorum", "Lamport, Malkhi and Zhou 2010, Reconfiguring a State Machine, 2";
-    /// Removed members still count towards the `f + 1` who attest that a slot is committed.
+    /// Removed members still count towards the `f + 1` reports of a decision.
     EpochKeepsVoices = "pbft-epoch-keeps-voices", "Lamport, Malkhi and Zhou 2010, Reconfiguring a State Machine, 2";
-    /// Signatures by a key of the previous epoch are accepted in the next.
+    /// Signatures by the previous epoch's keys are accepted.
     EpochKeepsKeys = "pbft-epoch-keeps-keys", "TOCS 2002, 3: keys are refreshed so that stolen ones expire";
-    /// Log compaction discards the only record of the current epoch.
+    /// Compaction removes the only record of the current epoch.
     EpochLeavesTheLog = "pbft-epoch-leaves-the-log", "Bessani and others, USENIX ATC 2013";
-    /// A replica does not recreate a snapshot that a crash interrupted, although it signed that checkpoint.
+    /// A snapshot interrupted by a crash is not retaken if its state was already signed.
     LostSnapshotStaysLost = "pbft-lost-snapshot-stays-lost", "TOCS 2002, 6.2: an announced checkpoint can be fetched";
-    /// A reconfiguration request for one cluster is accepted by another.
+    /// A reconfiguration request signed for one cluster is accepted by another.
     AmendmentOfAnyCluster = "pbft-amendment-of-any-cluster", "Abadi and Needham 1996, Prudent Engineering Practice, principle 1";
-    /// A primary's signatures are not verified until it equivocates.
+    /// The primary's signatures are not verified until it equivocates.
     SignaturesUnseen = "pbft-signatures-unseen", "Haeberlen and others, PeerReview, SOSP 2007";
-    /// A restarted replica has forgotten what it accepted.
+    /// A restarted replica forgets the values that it accepted.
     ForgetWhatWasSaid = "pbft-forget-what-was-said", "Bessani and others, USENIX ATC 2013";
 }
 

@@ -16,27 +16,49 @@ pub(crate) fn next(previous: u64, clock: super::Stamp, random: u64) -> u64 {
     (seconds << RANDOM_BITS) | (random & ((1 << RANDOM_BITS) - 1))
 }
 
-/// The latest incarnations of a data directory, newest first, followed by zeros.
+/// One start of a node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(crate) struct History(pub [u64; HISTORY_MAX]);
+pub(crate) struct Start {
+    /// 0 in unused places of a history.
+    pub incarnation: u64,
+    /// The last batch of the log when the next start had recovered it.
+    pub end: Option<u64>,
+}
+
+/// The latest starts of a data directory, newest first.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) struct History(pub [Start; HISTORY_MAX]);
 
 impl History {
     /// Adds `incarnation` unless it is the newest already.
     #[must_use]
     pub fn with(mut self, incarnation: u64) -> History {
-        if self.0[0] != incarnation {
+        if self.0[0].incarnation != incarnation {
             self.0.rotate_right(1);
-            self.0[0] = incarnation;
+            self.0[0] = Start { incarnation, end: None };
         }
         self
+    }
+
+    /// The present start has recovered a log that ends at batch `position`.
+    pub fn recovered(&mut self, position: u64) {
+        for earlier in self.0[1..].iter_mut().filter(|start| start.incarnation != 0) {
+            earlier.end.get_or_insert(position);
+        }
+    }
+
+    /// Where the log ended after `incarnation`, if that is an earlier one.
+    pub fn end_of(&self, incarnation: u64) -> Option<u64> {
+        self.0.iter().find(|start| start.incarnation == incarnation)?.end
     }
 
     /// Whether this directory certainly never went through `incarnation`. One that is older than all that are remembered may have been
     /// forgotten.
     pub fn lacks(&self, incarnation: u64) -> bool {
-        let earlier = self.0[1..].iter().copied().filter(|known| *known != 0).min();
+        let known = self.0.map(|start| start.incarnation);
+        let oldest = known[1..].iter().copied().filter(|known| *known != 0).min();
         // A directory in its first start has forgotten nothing.
-        earlier.unwrap_or(0) < incarnation && !self.0.contains(&incarnation)
+        oldest.unwrap_or(0) < incarnation && !known.contains(&incarnation)
     }
 }
 

@@ -14,6 +14,7 @@ pub mod number;
 pub mod place;
 pub mod prng;
 pub mod ring;
+pub(crate) mod run_on;
 pub mod set;
 pub mod time;
 

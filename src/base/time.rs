@@ -14,6 +14,10 @@ impl Instant {
     pub fn after(self, d: Duration) -> Instant {
         Instant(self.0.saturating_add(nanos(d)))
     }
+    /// Whole milliseconds since the clock's origin.
+    pub fn millis(self) -> u64 {
+        self.0 / 1_000_000
+    }
     /// Time from `earlier` to this instant; zero if `earlier` is later.
     pub fn since(self, earlier: Instant) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))

@@ -2,6 +2,7 @@
 
 use super::evidence::{self, EvidenceArgs};
 use super::exit::{Exit, Failure};
+use super::feature_level::{self, LevelArgs};
 use super::lineage;
 use super::members::{self, KeysAsk, MembersAsk};
 use super::output::{Output, columns};
@@ -43,6 +44,8 @@ enum Ask {
     },
     /// List and verify evidence of Byzantine behaviour in a PBFT cluster
     Evidence(EvidenceArgs),
+    /// Show the cluster's feature level and what each member supports, or raise it without dead members
+    FeatureLevel(LevelArgs),
     /// Show the leader, or transfer leadership
     Leader {
         #[command(subcommand)]
@@ -92,9 +95,12 @@ pub fn run(args: &CtlArgs, output: Output) -> Result<(), Failure> {
             args.config.as_deref(),
             output,
         ),
+        Ask::FeatureLevel(what) => {
+            feature_level::run(what, &nodes.addresses, || nodes.token(what.token_file.as_ref()), output)
+        }
         Ask::Leader { change: None } => leader(&nodes.ask(), output),
         Ask::Leader { change: Some(LeaderAsk::Transfer { to, token_file }) } => {
-            transfer(&nodes, *to, token_file.as_ref().or(nodes.token_file.as_ref()), output)
+            transfer(&nodes, *to, nodes.token(token_file.as_ref())?, output)
         }
     }
 }
@@ -124,6 +130,13 @@ impl Nodes {
         }
         let token_file = config.as_ref().map(|config| config.admin.token_file.clone());
         Ok(Nodes { addresses, token_file, config })
+    }
+
+    /// The admin token in `file`, or in the file that the configuration names.
+    fn token(&self, file: Option<&PathBuf>) -> Result<Token, Failure> {
+        let message = "this change needs the admin token; pass --token-file FILE or --config FILE";
+        let path = file.or(self.token_file.as_ref()).ok_or_else(|| Failure::new(Exit::Usage, message))?;
+        Token::read(path).map_err(|error| Failure::new(Exit::Io, error.to_string()))
     }
 
     fn ask(&self) -> Vec<Answered> {
@@ -228,11 +241,29 @@ fn no_leader(answers: &[Answered]) -> Failure {
 }
 
 fn status(answers: &[Answered], output: Output) -> Result<(), Failure> {
+    let warnings = warnings(answers);
+    let nodes: Vec<Value> = answers.iter().map(as_json).collect();
     output.print(
-        || table(answers),
-        || json!({"leader": agreed(answers), "nodes": answers.iter().map(as_json).collect::<Vec<_>>()}),
+        || warnings.iter().fold(table(answers), |text, warning| format!("{text}warning: {warning}\n")),
+        || json!({"leader": agreed(answers), "nodes": nodes, "warnings": warnings}),
     );
     agreed(answers).map(drop).ok_or_else(|| no_leader(answers))
+}
+
+/// What is wrong although a leader may be known.
+fn warnings(answers: &[Answered]) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for facts in answers.iter().filter_map(|(_, answer)| answer.as_ref().ok()) {
+        warnings.extend(facts.clock_warning.iter().map(|warning| format!("node {}: {warning}", facts.node)));
+        for follower in &facts.followers {
+            // Under load, a follower that is being replicated to is always a few entries behind.
+            if 0 < follower.behind && ["probe", "snapshot"].contains(&follower.state.as_str()) {
+                let (node, behind, state) = (follower.node, follower.behind, &follower.state);
+                warnings.push(format!("node {node} is {behind} entries behind the leader (state: {state})"));
+            }
+        }
+    }
+    warnings
 }
 
 fn as_json((address, answer): &Answered) -> Value {
@@ -333,19 +364,7 @@ fn leader(answers: &[Answered], output: Output) -> Result<(), Failure> {
 }
 
 /// Asks the leader to let another node lead.
-fn transfer(
-    nodes: &Nodes,
-    to: Option<u8>,
-    token_file: Option<&PathBuf>,
-    output: Output,
-) -> Result<(), Failure> {
-    let path = token_file.ok_or_else(|| {
-        Failure::new(
-            Exit::Usage,
-            "this change needs the admin token; pass --token-file FILE or --config FILE",
-        )
-    })?;
-    let token = Token::read(path).map_err(|error| Failure::new(Exit::Io, error.to_string()))?;
+fn transfer(nodes: &Nodes, to: Option<u8>, token: Token, output: Output) -> Result<(), Failure> {
     let answers = nodes.ask();
     let leader = agreed(&answers).ok_or_else(|| no_leader(&answers))?;
     let leads = |answered: &&Answered| answered.1.as_ref().is_ok_and(|facts| facts.node == leader);
@@ -383,6 +402,20 @@ mod tests {
         assert_eq!(agreed(&[answer(1, Some(2)), silent(), silent()]), None);
         assert_eq!(agreed(&[answer(1, Some(1)), answer(2, Some(2))]), None);
         assert_eq!(agreed(&[answer(1, Some(3))]), Some(3));
+    }
+
+    #[test]
+    fn a_follower_that_is_not_being_replicated_to_and_a_wrong_clock_are_warned_of() {
+        let follower = |node, state: &str| crate::admin::status::FollowerFacts {
+            node,
+            matched: 1,
+            behind: 7,
+            state: state.into(),
+        };
+        let followers = vec![follower(2, "replicate"), follower(3, "probe")];
+        let facts = Facts { node: 1, followers, clock_warning: Some("late".into()), ..Facts::default() };
+        let expected = ["node 1: late", "node 3 is 7 entries behind the leader (state: probe)"];
+        assert_eq!(warnings(&[("h:1".into(), Ok(facts)), silent()]), expected);
     }
 
     #[test]

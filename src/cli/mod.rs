@@ -13,6 +13,7 @@ pub mod ctl;
 pub mod demo;
 pub mod evidence;
 pub mod exit;
+mod feature_level;
 mod hosts;
 pub mod init;
 pub mod inspect;

@@ -68,6 +68,7 @@ fn key(config: &Resolved, notes: &mut Vec<String>) -> Result<(), String> {
 
 fn data(config: &Resolved, notes: &mut Vec<String>) -> Result<(), String> {
     let (dir, identity) = (&config.node.dir, Identity { cluster: config.cluster.id.0, node: config.node.id });
+    crate::node::safeguards::check_not_rolled_back(dir).map_err(|error| error.to_string())?;
     let file = superblock::path(dir);
     let bytes = fs::read(&file).map_err(|error| match error.kind() {
         ErrorKind::NotFound => SuperblockError::Missing { file: file.clone() }.to_string(),

@@ -349,7 +349,10 @@ impl Core {
         let reply = match message {
             Message::Replied(reply) => reply,
             Message::Refused { boot, why: Refusal::Unsigned, .. } => return self.unsigned(now, from, boot),
-            Message::Refused { .. } | Message::Batch { .. } | Message::Read { .. } => return,
+            Message::Refused { .. }
+            | Message::Batch { .. }
+            | Message::Read { .. }
+            | Message::Report { .. } => return,
         };
         if reply.boot != self.settings.boot || !self.members.contains(&from) {
             return;

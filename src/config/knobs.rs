@@ -286,7 +286,7 @@ pub const KNOBS: &[Knob] = &[
         "group.clock_skew_max",
         duration(1, 86_400_000),
         Value("10s"),
-        "PBFT: a backup rejects timestamps this far ahead of its own clock, because they would expire keys early. It suspects a primary whose timestamps stay this far behind.",
+        "How far clocks may differ before a node warns. A Raft leader whose clock is further from a majority's uses the majority's time. A PBFT backup rejects timestamps this far ahead of its own clock, and suspects a primary whose timestamps stay this far behind.",
     ),
     knob(
         "group.request_timeout",

@@ -11,7 +11,7 @@ use zeroize::Zeroizing;
 /// The handshake's name, which is part of what it binds.
 const PATTERN: &str = "Noise_XX_25519_ChaChaPoly_BLAKE2s";
 
-/// Largest handshake message, in bytes: two keys of 32, two tags of 16, and room to spare.
+/// Largest handshake message, in bytes: two keys of 32, two tags of 16, and up to 32 of payload.
 pub const NOISE_MAX: usize = 128;
 
 /// Who speaks first.
@@ -56,22 +56,31 @@ impl Noise {
     }
     /// The next message, when it is this side's turn.
     pub fn write(&mut self) -> Vec<u8> {
+        self.write_with(&[])
+    }
+    /// The next message with a payload. Messages 2 and 3 encrypt and authenticate it.
+    pub(crate) fn write_with(&mut self, payload: &[u8]) -> Vec<u8> {
         assert!(self.state.is_my_turn() && !self.is_finished());
         let mut message = vec![0; NOISE_MAX];
-        let len = self.state.write_message(&[], &mut message).expect("the state allows a message that fits");
+        let len =
+            self.state.write_message(payload, &mut message).expect("the state allows a message that fits");
         message.truncate(len);
         self.messages += 1;
         message
     }
     /// Takes the peer's next message.
     pub fn read(&mut self, message: &[u8]) -> Result<(), NoiseError> {
+        self.read_payload(message).map(drop)
+    }
+    /// Takes the peer's next message and returns its payload.
+    pub(crate) fn read_payload(&mut self, message: &[u8]) -> Result<Vec<u8>, NoiseError> {
         self.messages += 1;
         let mut payload = [0; NOISE_MAX];
         let error = NoiseError { message: self.messages };
         if self.is_finished() || self.state.is_my_turn() || NOISE_MAX < message.len() {
             return Err(error);
         }
-        self.state.read_message(message, &mut payload).map(|_| ()).map_err(|_| error)
+        self.state.read_message(message, &mut payload).map(|len| payload[..len].to_vec()).map_err(|_| error)
     }
     /// The peer's static key, once it is known.
     pub fn remote(&self) -> Option<PublicKey> {

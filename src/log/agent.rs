@@ -42,6 +42,8 @@ pub struct Told {
     pub bytes: Number,
     /// The oldest place of the first group that they hold; 0 for none.
     pub first: Number,
+    /// The number of the newest durable batch. It rises over all starts.
+    pub position: Number,
 }
 
 /// The log role of a shard.
@@ -59,6 +61,7 @@ impl LogAgent {
     pub fn new(log: Log, rings: Rings) -> LogAgent {
         rings.durable.set(0);
         rings.told.room.set(log.room_known());
+        rings.told.position.set(log.durable_through);
         LogAgent { log, rings, write_at: None, is_behind: false }
     }
     /// The log.
@@ -107,7 +110,8 @@ impl LogAgent {
     }
     /// Publishes what is only shown.
     fn show(&self) {
-        let Told { segments, bytes, first, .. } = &self.rings.told;
+        let Told { segments, bytes, first, position, .. } = &self.rings.told;
+        position.set(self.log.durable_through);
         segments.set(self.log.segment_count() as u64);
         bytes.set(self.log.needed_bytes());
         first.set(self.log.first(GROUP_ONE).0);

@@ -75,7 +75,7 @@ pub enum LogError {
     },
     /// The superblock is older than the log.
     #[error(
-        "the log was last written in generation {log}, but the superblock says that this is generation {superblock}: the superblock is an old copy. {REPLACE}"
+        "the log was last written in generation {log}, which the superblock (generation {superblock}) does not record: the superblock is an old copy. {REPLACE}"
     )]
     Generation {
         /// In the newest batch.

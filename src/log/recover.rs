@@ -17,6 +17,7 @@ use super::scan::{End, Expected, Source, Step, Survey};
 use super::segment::{self, FIRST_BATCH, Segment};
 use super::writer::{Free, Log};
 use super::{LogError, Options};
+use crate::base::incarnation::History;
 use crate::base::{GroupId, Slot};
 use crate::io::driver::ALIGN;
 use crate::io::{Buffer, Driver};
@@ -36,12 +37,21 @@ impl Log {
         options: Options,
         emit: &mut dyn FnMut(Stored),
     ) -> Result<Log, LogError> {
+        Log::recover_after(driver, options, None, emit)
+    }
+    /// The same; the log must have been written last by one of the starts in `history`.
+    pub(crate) fn recover_after(
+        driver: &mut dyn Driver,
+        options: Options,
+        history: Option<&History>,
+        emit: &mut dyn FnMut(Stored),
+    ) -> Result<Log, LogError> {
         options.check();
         let keys = Keys::derive(&options.identity, options.shard);
         let directory = options.directory.clone();
         let expected = Expected { directory, identity: options.identity, shard: options.shard };
         let mut files = Files::open(driver, &expected)?;
-        let recovered = read(&mut files, &expected, &keys, &options, emit);
+        let recovered = read(&mut files, &expected, &keys, &options, history, emit);
         if let Ok(Some(found)) = &recovered {
             files.repair(&expected, found, &options)?;
         }
@@ -163,6 +173,7 @@ fn read(
     expected: &Expected,
     keys: &Keys,
     options: &Options,
+    history: Option<&History>,
     emit: &mut dyn FnMut(Stored),
 ) -> Result<Option<Recovered>, LogError> {
     let survey = expected.survey(keys, source)?;
@@ -180,7 +191,7 @@ fn read(
         let begun = options.established;
         return if begun { Err(LogError::Wiped { directory: expected.directory.clone() }) } else { Ok(None) };
     };
-    if options.generation <= end.generation {
+    if options.generation <= end.generation || history.is_some_and(|known| known.lacks(end.generation)) {
         return Err(LogError::Generation { log: end.generation, superblock: options.generation });
     }
     let counts = |(group, place, at): &&(GroupId, Slot, Location)| {

@@ -9,26 +9,36 @@
 
 use super::error::REPLACE;
 use super::record::{u32_at, u64_at};
-use super::{FORMAT_VERSION, Identity};
-use crate::base::NodeId;
+use super::{FORMAT_VERSION, Identity, Log};
+use crate::base::incarnation::{self, History, Start};
+use crate::base::{NodeId, level};
 use crate::io::driver::{ALIGN, OpenOptions, run_alone};
 use crate::io::{Buffer, Driver, FileId, Op};
 use std::io;
 use std::path::{Path, PathBuf};
 
 const MAGIC: u64 = u64::from_le_bytes(*b"QUOSUPER");
+/// The format from feature level 2 on. It adds the level, and keeps release 0.1.0 from replaying commands that it would skip.
+const FORMAT_WITH_LEVEL: u32 = 2;
+const LEVEL_AT: usize = 88;
+/// Each start takes 16 bytes: its incarnation, and its end plus one or zero.
+const HISTORY_AT: usize = 96;
 
 /// What a node knows about itself.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Superblock {
     /// The cluster and the member.
     pub identity: Identity,
-    /// Counts the starts, from 1: no two lives of a node share it.
+    /// Rises with every start; a node uses it as its incarnation.
     pub generation: u64,
     /// A log has been begun; from now on an empty directory means that it was wiped.
     pub established: bool,
     /// The group that the node is a member of, as its first start knew it; zeros before.
     pub membership: [u8; 32],
+    /// The latest starts. Release 0.1.0 ignores these bytes and zeroes them.
+    pub(crate) history: History,
+    /// The highest feature level that the node has seen in force.
+    pub(crate) level: u64,
 }
 
 /// Why a node may not start under its identity (exit code 6).
@@ -51,7 +61,7 @@ pub enum SuperblockError {
         expected: Identity,
     },
     /// The same node, of another group.
-    #[error("{}: this node has been a member of another group: since its first start `group.protocol`, `cluster.operator` or the ids of `[[cluster.members]]` were changed. \
+    #[error("{}: this node has been a member of another group: since its first start `group.protocol`, `cluster.operator`, `cluster.initial_level` or the ids of `[[cluster.members]]` were changed. \
              A node that counts other quorums over the same log loses what was acknowledged. Cure: put them back as they were; `[[cluster.members]]` stays the list of the first members, and `quorate ctl members` changes who is one", file.display())]
     Regrouped {
         /// The file.
@@ -97,6 +107,7 @@ pub enum SuperblockError {
 
 /// What one copy turned out to be.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[expect(clippy::large_enum_variant, reason = "two exist at a time, and the type is `Copy`")]
 pub enum Copy {
     /// It verifies.
     Valid(Superblock),
@@ -149,10 +160,10 @@ pub fn judge(file: &Path, bytes: &[u8], expected: Option<Identity>) -> Result<Su
     let file = file.to_path_buf();
     let copies = copies(bytes);
     let valid = copies.iter().filter_map(|c| if let Copy::Valid(s) = c { Some(*s) } else { None });
-    let Some(newest) = valid.max_by_key(|s| (s.generation, s.established)) else {
+    let Some(newest) = valid.max_by_key(|s| (s.generation, s.established, s.level)) else {
         let version = copies.iter().find_map(|c| if let Copy::Version(v) = c { Some(*v) } else { None });
         return Err(match version {
-            Some(found) => SuperblockError::Format { file, found, known: FORMAT_VERSION },
+            Some(found) => SuperblockError::Format { file, found, known: FORMAT_WITH_LEVEL },
             None => SuperblockError::Damaged { file },
         });
     };
@@ -171,7 +182,10 @@ pub fn copies(bytes: &[u8]) -> [Copy; 2] {
 impl Superblock {
     /// The bytes of a superblock whose node has never run.
     pub fn fresh(identity: Identity) -> Vec<u8> {
-        Superblock { identity, generation: 0, established: false, membership: [0; 32] }.encode().repeat(2)
+        let (membership, history, level) = ([0; 32], History::default(), level::FIRST);
+        Superblock { identity, generation: 0, established: false, membership, history, level }
+            .encode()
+            .repeat(2)
     }
     /// Begins a life of the node: reads who it is, and raises the generation durably before anything can be sent in it.
     pub fn open(
@@ -180,6 +194,26 @@ impl Superblock {
         expected: Identity,
         membership: [u8; 32],
     ) -> Result<Superblock, SuperblockError> {
+        Superblock::advance(driver, data, expected, membership, |generation| generation + 1)
+    }
+    /// Like `open`, but the new generation is unique even if the directory is an older copy (`base::incarnation`).
+    pub(crate) fn begin(
+        driver: &mut dyn Driver,
+        data: &Path,
+        expected: Identity,
+        membership: [u8; 32],
+        random: u64,
+    ) -> Result<Superblock, SuperblockError> {
+        let clock = driver.clock();
+        Superblock::advance(driver, data, expected, membership, |last| incarnation::next(last, clock, random))
+    }
+    fn advance(
+        driver: &mut dyn Driver,
+        data: &Path,
+        expected: Identity,
+        membership: [u8; 32],
+        after: impl FnOnce(u64) -> u64,
+    ) -> Result<Superblock, SuperblockError> {
         let path = path(data);
         with_file(driver, &path, |driver, file| {
             let io = |error| SuperblockError::Io { file: path.clone(), error };
@@ -187,7 +221,9 @@ impl Superblock {
             if found.membership != [0; 32] && found.membership != membership {
                 return Err(SuperblockError::Regrouped { file: path.clone() });
             }
-            let next = Superblock { generation: found.generation + 1, membership, ..found };
+            let generation = after(found.generation);
+            let history = found.history.with(found.generation).with(generation);
+            let next = Superblock { generation, membership, history, ..found };
             next.write(driver, file).map_err(io)?;
             Ok(next)
         })
@@ -198,6 +234,33 @@ impl Superblock {
             return Ok(());
         }
         self.established = true;
+        self.store(driver, data)
+    }
+    /// Like `establish`, and records where the previous start's log ended.
+    pub(crate) fn recovered(
+        &mut self,
+        driver: &mut dyn Driver,
+        data: &Path,
+        log: &Log,
+    ) -> Result<(), SuperblockError> {
+        self.established = true;
+        self.history.recovered(log.durable_through);
+        self.store(driver, data)
+    }
+    /// Records a higher feature level durably. Blocks, and needs no driver.
+    pub(crate) fn raise_level(&mut self, data: &Path, level: u64) -> io::Result<()> {
+        use std::os::unix::fs::FileExt;
+        let raised = Superblock { level, ..*self };
+        let file = std::fs::OpenOptions::new().write(true).open(path(data))?;
+        for offset in [0, ALIGN] {
+            file.write_all_at(&raised.encode(), offset as u64)?;
+            file.sync_data()?;
+        }
+        *self = raised;
+        Ok(())
+    }
+
+    fn store(&self, driver: &mut dyn Driver, data: &Path) -> Result<(), SuperblockError> {
         let path = path(data);
         with_file(driver, &path, |driver, file| {
             self.write(driver, file).map_err(|error| SuperblockError::Io { file: path.clone(), error })
@@ -216,7 +279,16 @@ impl Superblock {
     fn encode(&self) -> [u8; ALIGN] {
         let mut out = [0; ALIGN];
         out[16..24].copy_from_slice(&MAGIC.to_le_bytes());
-        out[24..28].copy_from_slice(&FORMAT_VERSION.to_le_bytes());
+        let (format, level) = match self.level {
+            level::FIRST => (FORMAT_VERSION, 0),
+            level => (FORMAT_WITH_LEVEL, level),
+        };
+        out[24..28].copy_from_slice(&format.to_le_bytes());
+        out[LEVEL_AT..HISTORY_AT].copy_from_slice(&level.to_le_bytes());
+        for (start, place) in self.history.0.iter().zip(out[HISTORY_AT..].chunks_mut(16)) {
+            place[..8].copy_from_slice(&start.incarnation.to_le_bytes());
+            place[8..].copy_from_slice(&start.end.map_or(0, |end| end + 1).to_le_bytes());
+        }
         out[28] = self.identity.node.0;
         out[29] = u8::from(self.established);
         out[32..48].copy_from_slice(&self.identity.cluster);
@@ -231,7 +303,7 @@ impl Superblock {
         if u64_at(bytes, 16) != MAGIC || bytes[..16] != checksum(&bytes[16..]) {
             return Copy::Damaged;
         }
-        if u32_at(bytes, 24) != FORMAT_VERSION {
+        if ![FORMAT_VERSION, FORMAT_WITH_LEVEL].contains(&u32_at(bytes, 24)) {
             return Copy::Version(u32_at(bytes, 24));
         }
         let cluster = bytes[32..48].try_into().expect("16 bytes");
@@ -241,6 +313,11 @@ impl Superblock {
             generation: u64_at(bytes, 48),
             established: bytes[29] != 0,
             membership: bytes[56..88].try_into().expect("32 bytes"),
+            history: History(std::array::from_fn(|index| Start {
+                incarnation: u64_at(bytes, HISTORY_AT + 16 * index),
+                end: u64_at(bytes, HISTORY_AT + 16 * index + 8).checked_sub(1),
+            })),
+            level: u64_at(bytes, LEVEL_AT).max(level::FIRST),
         })
     }
 }
@@ -379,9 +456,29 @@ mod tests {
         assert!(!block.established);
         block.establish(&mut MemoryDriver::new(disk.clone()), Path::new("d")).unwrap();
         disk.borrow_mut().lose_power(&mut |_| Survival::Old);
+        let Superblock { identity, generation, established, membership, .. } = open(&disk, ME).unwrap();
+        assert_eq!((identity, generation, established, membership), (ME, 2, true, GROUP));
+    }
+
+    #[test]
+    fn format_two_opens_and_is_written_as_in_its_fixture() {
+        let fixture = include_bytes!("../../tests/fixtures/superblock-2");
+        let mut history = History::default().with(3).with(1 << 50);
+        history.recovered(17);
+        let expected = Superblock {
+            identity: ME,
+            generation: 1 << 50,
+            established: true,
+            membership: GROUP,
+            history,
+            level: 2,
+        };
+        assert_eq!(judge(Path::new("d"), fixture, Some(ME)).unwrap(), expected);
+        assert_eq!(expected.encode().repeat(2), fixture);
         assert_eq!(
-            open(&disk, ME).unwrap(),
-            Superblock { identity: ME, generation: 2, established: true, membership: GROUP }
+            u32_at(&Superblock { level: 1, ..expected }.encode(), 24),
+            1,
+            "release 0.1.0 opens it at level 1"
         );
     }
 

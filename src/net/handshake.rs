@@ -11,11 +11,16 @@
 //! ```
 //! Either side may refuse instead, with a code and a sentence, so that both operators see why. Both hellos are the Noise prologue:
 //! whoever changes them on the way (another node, fewer capabilities) ends the handshake. A static key counts only as the key that
-//! the configuration lists for the node that the hello names.
+//! the configuration lists for the node that the hello names. Between members that support feature level 2, Noise messages 2 and 3 carry
+//! a greeting (`continuity`).
 
-use crate::base::NodeId;
+use super::continuity::{Continuity, Greeting};
+use crate::base::{NodeId, Stamp, level};
+use crate::config::limits::is_client;
 use crate::crypto::{ClusterId, Fingerprint, LinkKeys, Noise, NoiseError, PublicKey, SecretKey, Side};
-use crate::wire::hello::{CAPABILITY_ENCRYPT, Hello, Packet, PacketError, RefusalCode, VERSION};
+use crate::wire::hello::{
+    CAPABILITY_ENCRYPT, CAPABILITY_LEVEL_SHIFT, Hello, Packet, PacketError, RefusalCode, VERSION,
+};
 use std::collections::{BTreeMap, BTreeSet};
 use thiserror::Error;
 use zeroize::Zeroizing;
@@ -70,7 +75,8 @@ impl Identity {
             node: self.node,
             cluster: self.cluster,
             fingerprint: self.fingerprint,
-            capabilities: if self.encrypt { CAPABILITY_ENCRYPT } else { 0 },
+            capabilities: (level::NEWEST << CAPABILITY_LEVEL_SHIFT)
+                | if self.encrypt { CAPABILITY_ENCRYPT } else { 0 },
             boot: self.boot,
         }
     }
@@ -114,6 +120,17 @@ pub struct Established {
     pub keys: LinkKeys,
     /// What came in behind the last packet: the beginning of frames.
     pub rest: Vec<u8>,
+    /// The highest feature level that the other side supports.
+    pub level: u64,
+    /// Its wall clock, if it has sent a greeting.
+    pub clock: Option<Stamp>,
+}
+
+/// What a member brings to a handshake beside its identity.
+pub(crate) struct Member<'a> {
+    pub own: &'a Continuity,
+    /// Makes the greeting for a peer.
+    pub greeting: &'a dyn Fn(NodeId) -> Greeting,
 }
 
 /// A handshake under way.
@@ -129,6 +146,10 @@ pub struct Handshake {
     state: State,
     /// What has come and is no whole packet yet.
     inbox: Vec<u8>,
+    /// The other side's greeting.
+    greeting: Option<Greeting>,
+    /// The authenticated other side has shown that this node has lost durable state.
+    is_contradicted: bool,
 }
 
 enum State {
@@ -163,11 +184,17 @@ impl Handshake {
             theirs: None,
             state: State::Hello,
             inbox: Vec::new(),
+            greeting: None,
+            is_contradicted: false,
         }
     }
     /// Who the other side is or says to be.
     pub fn peer(&self) -> Option<NodeId> {
         self.dialled.or(self.theirs.map(|hello| hello.node))
+    }
+    /// Whether this side refused because the other side has shown that this node has lost durable state.
+    pub(crate) fn is_contradicted(&self) -> bool {
+        self.is_contradicted
     }
     /// Takes bytes in. `out` gets what is to be sent, before the connection is closed when this fails.
     pub fn receive(
@@ -177,8 +204,19 @@ impl Handshake {
         bytes: &[u8],
         out: &mut Vec<u8>,
     ) -> Result<Option<Established>, HandshakeError> {
+        self.receive_as(identity, None, lives, bytes, out)
+    }
+    /// The same, with the checks of a `member`.
+    pub(crate) fn receive_as(
+        &mut self,
+        identity: &Identity,
+        member: Option<&Member>,
+        lives: &Lives,
+        bytes: &[u8],
+        out: &mut Vec<u8>,
+    ) -> Result<Option<Established>, HandshakeError> {
         self.inbox.extend_from_slice(bytes);
-        let outcome = self.take_packets(identity, lives, out);
+        let outcome = self.take_packets(identity, member, lives, out);
         if let Err(HandshakeError::Refused { code, text }) = &outcome {
             Packet::Refuse { code: Some(*code), text: text.clone() }.encode(out);
         }
@@ -191,15 +229,19 @@ impl Handshake {
     fn take_packets(
         &mut self,
         identity: &Identity,
+        member: Option<&Member>,
         lives: &Lives,
         out: &mut Vec<u8>,
     ) -> Result<Option<Established>, HandshakeError> {
         while let Some((packet, length)) = Packet::decode(&self.inbox)? {
             let bytes: Vec<u8> = self.inbox.drain(..length).collect();
-            if let Packet::Hello(hello) = &packet {
+            // A peer that takes greetings judges itself, on evidence that is authenticated.
+            if let Packet::Hello(hello) = &packet
+                && member.is_none_or(|_| !takes_greetings(hello))
+            {
                 lives_on(identity, lives, hello)?;
             }
-            if let Some(established) = self.take(identity, packet, &bytes, out)? {
+            if let Some(established) = self.take(identity, member, packet, &bytes, out)? {
                 return Ok(Some(established));
             }
         }
@@ -209,6 +251,7 @@ impl Handshake {
     fn take(
         &mut self,
         identity: &Identity,
+        member: Option<&Member>,
         packet: Packet,
         bytes: &[u8],
         out: &mut Vec<u8>,
@@ -223,24 +266,21 @@ impl Handshake {
                 ),
             )),
             (State::Hello, Packet::Hello(hello)) => {
-                self.greet(identity, hello, bytes, out)?;
+                self.fits(identity, &hello)?;
+                member.map_or(Ok(()), |member| supports_level(identity, member.own, &hello))?;
+                self.greet(identity, hello, bytes, out);
                 Ok(None)
             }
-            (State::Noise(noise), Packet::Noise(message)) => self.take_noise(identity, noise, &message, out),
+            (State::Noise(noise), Packet::Noise(message)) => {
+                self.take_noise(identity, member, noise, &message, out)
+            }
             (State::Ready(noise), Packet::Ready) => Ok(Some(self.finish(identity, *noise))),
             _ => Err(HandshakeError::OutOfTurn),
         }
     }
 
-    /// Both hellos are known: checks the other side's, and begins the cryptographic part.
-    fn greet(
-        &mut self,
-        identity: &Identity,
-        hello: Hello,
-        bytes: &[u8],
-        out: &mut Vec<u8>,
-    ) -> Result<(), HandshakeError> {
-        self.fits(identity, &hello)?;
+    /// Both hellos are known and fit: begins the cryptographic part.
+    fn greet(&mut self, identity: &Identity, hello: Hello, bytes: &[u8], out: &mut Vec<u8>) {
         self.theirs = Some(hello);
         let bound = match self.side {
             Side::Dialer => [&self.hello, bytes].concat(),
@@ -253,7 +293,6 @@ impl Handshake {
             Side::Acceptor => out.extend_from_slice(&self.hello),
         }
         self.state = State::Noise(noise);
-        Ok(())
     }
 
     fn fits(&self, identity: &Identity, hello: &Hello) -> Result<(), HandshakeError> {
@@ -297,25 +336,38 @@ impl Handshake {
     fn take_noise(
         &mut self,
         identity: &Identity,
+        member: Option<&Member>,
         mut noise: Box<Noise>,
         message: &[u8],
         out: &mut Vec<u8>,
     ) -> Result<Option<Established>, HandshakeError> {
-        noise.read(message).map_err(|NoiseError { message }| {
+        let payload = noise.read_payload(message).map_err(|NoiseError { message }| {
             let error = NoiseError { message };
             refused(RefusalCode::Handshake, format!("node {}: {error}", identity.node))
         })?;
         self.key_fits(identity, &noise)?;
+        let theirs = self.theirs.expect("a hello came before");
+        let member = member.filter(|_| takes_greetings(&theirs));
+        // Message 1 is not authenticated.
+        if let Some(member) = member.filter(|_| noise.remote().is_some()) {
+            self.greeting = Greeting::decode(&payload);
+            let judge = |greeting| member.own.contradiction(identity.node, theirs.node, &greeting);
+            if let Some(evidence) = self.greeting.and_then(judge) {
+                self.is_contradicted = true;
+                return Err(refused(RefusalCode::Life, evidence));
+            }
+        }
+        let payload = member.map(|member| (member.greeting)(theirs.node).encode()).unwrap_or_default();
         match (self.side, noise.is_finished()) {
             // Message 2 has come.
             (Side::Dialer, _) => {
-                Packet::Noise(noise.write()).encode(out);
+                Packet::Noise(noise.write_with(&payload)).encode(out);
                 self.state = State::Ready(noise);
                 Ok(None)
             }
             // Message 1 has come.
             (Side::Acceptor, false) => {
-                Packet::Noise(noise.write()).encode(out);
+                Packet::Noise(noise.write_with(&payload)).encode(out);
                 self.state = State::Noise(noise);
                 Ok(None)
             }
@@ -354,11 +406,29 @@ impl Handshake {
             boot: hello.boot,
             keys: noise.finish(encrypt),
             rest: std::mem::take(&mut self.inbox),
+            level: hello.level(),
+            clock: self.greeting.map(|greeting| greeting.clock),
         }
     }
 }
 
-/// Nobody comes back from an earlier life.
+fn takes_greetings(hello: &Hello) -> bool {
+    level::TRANSACTIONS <= hello.level() && !is_client(hello.node)
+}
+
+/// A member below the group's feature level would diverge. Native clients apply no log, so any release may connect.
+fn supports_level(identity: &Identity, own: &Continuity, hello: &Hello) -> Result<(), HandshakeError> {
+    let (us, them, needed, supported) = (identity.node, hello.node, own.level_min(), hello.level());
+    if needed <= supported || is_client(them) {
+        return Ok(());
+    }
+    let text = format!(
+        "node {us} is at feature level {needed}, and node {them} supports levels up to {supported}; install a newer release on node {them}"
+    );
+    Err(refused(RefusalCode::Level, text))
+}
+
+/// Incarnations only rise.
 fn lives_on(identity: &Identity, lives: &Lives, hello: &Hello) -> Result<(), HandshakeError> {
     let (them, life) = (hello.node, hello.boot);
     match lives.get(&them) {
@@ -366,7 +436,7 @@ fn lives_on(identity: &Identity, lives: &Lives, hello: &Hello) -> Result<(), Han
         Some(met) if life < *met && hello.cluster == identity.cluster => Err(refused(
             RefusalCode::Life,
             format!(
-                "node {them} is in life {life}, but node {} has met it in life {met}: its directory is an older copy that has forgotten votes and entries; replace node {them}",
+                "node {them} has incarnation {life}, but node {} has seen incarnation {met}: its data directory is an older copy that has lost votes and entries; replace node {them}",
                 identity.node
             ),
         )),

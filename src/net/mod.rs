@@ -3,6 +3,7 @@
 pub mod assembler;
 pub mod backoff;
 pub mod connection;
+pub(crate) mod continuity;
 pub mod handshake;
 pub mod queue;
 pub mod rx;

@@ -16,9 +16,10 @@ pub use roster::Following;
 
 use super::backoff::Backoff;
 use super::connection::{Connection, Stage};
+use super::continuity::Continuity;
 use super::handshake::{Identity, Lives};
 use crate::base::ring::Producer;
-use crate::base::{Instant, NodeId, Prng};
+use crate::base::{Instant, NodeId, NodeSet, Prng};
 use crate::io::driver::listen_for;
 use crate::io::{Agent, Completion, Driver, Entropy, Fd, Op, Outcome, Token};
 use crate::meter::{Metered, Report};
@@ -107,6 +108,13 @@ pub struct Rx {
     stranger_refused: String,
     /// Where members change.
     following: Option<Following>,
+    /// Of a member; a native client has none.
+    continuity: Option<Continuity>,
+    /// The feature level that all links were checked against.
+    level_checked: u64,
+    /// Peers that have shown that this node has lost durable state.
+    contradicted_by: NodeSet,
+    failure: Option<String>,
     counters: Counters,
 }
 
@@ -229,8 +237,17 @@ impl Rx {
             due: Instant::ZERO,
             stranger_refused: String::new(),
             following: None,
+            continuity: None,
+            level_checked: 0,
+            contradicted_by: NodeSet::default(),
+            failure: None,
             counters: Counters::default(),
         }
+    }
+    /// Checks in every handshake that this member has lost nothing, and that the peer supports the feature level.
+    pub(crate) fn checking(mut self, continuity: Continuity) -> Rx {
+        self.continuity = Some(continuity);
+        self
     }
     /// What has been done so far.
     pub fn counters(&self) -> Counters {
@@ -302,7 +319,7 @@ impl Agent for Rx {
     }
     fn work(&mut self, driver: &mut dyn Driver) -> usize {
         let mut done = self.heed_roster(driver) + self.shake_hands(driver);
-        done += self.heed_numbers(driver) + self.tick(driver);
+        done += self.heed_level(driver) + self.heed_numbers(driver) + self.tick(driver);
         done += self.announce(driver);
         if self.announcements.is_empty() {
             done += self.hand_over(driver);
@@ -311,6 +328,9 @@ impl Agent for Rx {
     }
     fn deadline(&self) -> Option<Instant> {
         (self.due != Instant(u64::MAX)).then_some(self.due)
+    }
+    fn failure(&self) -> Option<String> {
+        self.failure.clone()
     }
 }
 impl Metered for Rx {

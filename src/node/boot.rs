@@ -9,7 +9,7 @@ use crate::admin::keeper::proofs;
 use crate::base::{Body, GROUP_ONE, Instant, Origin, Slot, View};
 use crate::config::{ClientAuth, Durability, ProtocolKind, Resolved};
 use crate::crypto::Keyring;
-use crate::io::{Driver, Entropy};
+use crate::io::{Driver, Entropy, SystemEntropy};
 use crate::log::superblock::Superblock;
 use crate::log::{self, Identity, Log};
 use crate::protocol::pbft::lineage::quorum_of;
@@ -37,6 +37,7 @@ pub fn evidence(data: &Path) -> PathBuf {
 
 /// A node's state as it was stored.
 pub struct Booted {
+    pub(crate) superblock: Superblock,
     /// Of this life.
     pub origin: Origin,
     /// The log, recovered.
@@ -127,9 +128,18 @@ impl Known {
 
 /// Looks whose data these are, and begins a new life. Blocks.
 pub fn identify(config: &Resolved, driver: &mut dyn Driver) -> Result<Known, RunError> {
+    identify_with(config, driver, SystemEntropy.seed())
+}
+
+/// The same; `random` makes the incarnation unique.
+pub(crate) fn identify_with(
+    config: &Resolved,
+    driver: &mut dyn Driver,
+    random: u64,
+) -> Result<Known, RunError> {
     let begun = driver.now();
     let identity = Identity { cluster: config.cluster.id.0, node: config.node.id };
-    let superblock = Superblock::open(driver, &config.node.dir, identity, config.membership().0)?;
+    let superblock = Superblock::begin(driver, &config.node.dir, identity, config.membership().0, random)?;
     let origin = Origin { node: config.node.id, lane: 0, boot: superblock.generation };
     Ok(Known { superblock, identity, origin, charters: members::charters(config)?, begun })
 }
@@ -157,7 +167,7 @@ pub fn boot(
     (options.body_max, options.batch_bytes) = (body_max(config, sizes), sizes.log_batch_bytes);
     // The records are replayed while the log is read: it may be longer than memory.
     let mut replay = Ok(Replayed::new(config, sizes));
-    let log = Log::recover(driver, options, &mut |stored| {
+    let log = Log::recover_after(driver, options, Some(&superblock.history), &mut |stored| {
         if let Ok(replayed) = &mut replay
             && let Err(error) = replayed.record(&stored)
         {
@@ -165,7 +175,7 @@ pub fn boot(
         }
     })?;
     let replay = replay?;
-    superblock.establish(driver, data)?;
+    superblock.recovered(driver, data, &log)?;
     let mark = |(id, _): &(SnapshotId, PathBuf)| Mark { slot: id.slot, term: id.term, stamp: id.stamp };
     let (now, mark) = (driver.now(), found.last().map_or(Mark::ZERO, mark));
     let engine = match replay {
@@ -197,7 +207,7 @@ pub fn boot(
         recall(snapshots, pbft)?;
     }
     let (took, passed_over) = (now.since(begun), passed_over.iter().map(PassedOver::remark).collect());
-    Ok(Booted { origin, log, engine, store, snapshots: found, passed_over, took })
+    Ok(Booted { superblock, origin, log, engine, store, snapshots: found, passed_over, took })
 }
 
 /// The largest body of a record.

@@ -6,6 +6,7 @@ pub mod agent;
 mod ahead;
 mod beside;
 pub mod boot;
+mod clock_warning;
 mod keeping;
 pub mod keys;
 pub mod liar;
@@ -15,6 +16,7 @@ pub mod placement;
 mod probe;
 mod reclaim;
 pub mod run;
+pub(crate) mod safeguards;
 mod signals;
 pub mod sizes;
 mod threads;
@@ -47,6 +49,7 @@ use keys::Secrets;
 use liar::{Gang, Lies};
 use placement::Placement;
 use run::{Core, CoreError};
+use safeguards::Safeguards;
 use signals::signals;
 use sizes::Sizes;
 use std::net::SocketAddr;
@@ -127,6 +130,14 @@ pub enum RunError {
         /// Why not.
         error: std::io::Error,
     },
+    /// The node has stopped before because its data directory is an older copy.
+    #[error("{why} (recorded in {})", path.display())]
+    RolledBack {
+        /// The file that records it.
+        path: PathBuf,
+        /// The evidence and the cure.
+        why: String,
+    },
     /// The service plane.
     #[error(transparent)]
     Service(#[from] ServiceError),
@@ -176,6 +187,7 @@ pub fn run(mut config: Resolved, lies: Option<Lies>, announce: impl FnOnce(&Read
     let for_clients = process::open_files_max().saturating_sub(OWN_FILES).max(1);
     config.client.connections_max = config.client.connections_max.min(for_clients);
     let _alone = superblock::lock(&config.node.dir)?;
+    safeguards::check_not_rolled_back(&config.node.dir)?;
     let format = match config.log_lines.format {
         LineFormat::Text => LogFormat::Text,
         LineFormat::Json => LogFormat::Json,
@@ -183,6 +195,14 @@ pub fn run(mut config: Resolved, lies: Option<Lies>, announce: impl FnOnce(&Read
     let (events, lines) = LogLines::start(format, config.node.id.0)
         .map_err(machine("cannot start the logging thread", MORE_PROCESSES))?;
     let ended = live(&config, lies, &events, announce);
+    if let Err(why) = &ended
+        && let Err(error) = safeguards::record_refusal(&config.node.dir, why)
+    {
+        let what = format!(
+            "cannot record the rollback in the data directory: {error}; do not start this node again"
+        );
+        events.emit(Event::Warning { what });
+    }
     drop(events);
     lines.join();
     ended
@@ -248,6 +268,7 @@ fn live(
         }
     };
     threads.stop();
+    node.safeguards.stop();
     node.service.stop();
     ended
 }
@@ -257,6 +278,7 @@ struct Node {
     cores: Vec<Core>,
     service: Service,
     ending: Ending,
+    safeguards: Safeguards,
     /// The thread that returns free memory runs until this is dropped.
     _reclaim: Sender<()>,
 }
@@ -287,8 +309,10 @@ fn assemble(
         liars: lies.map(|lies| lying(config, &secrets.own, &lies)).transpose()?,
         judges: placement.judges(),
     };
-    let snapshots = booted.snapshots.clone();
+    let (snapshots, superblock) = (booted.snapshots.clone(), booted.superblock);
     let mut wired = wire(begun, config, &Sizes::NODE, secrets, booted, around);
+    let kept = (wired.peers, wired.store.level.clone());
+    let safeguards = Safeguards::start(&config.node.dir, superblock, kept, events.clone())?;
     let _reclaim = reclaim::start(wired.store.memory.clone())
         .map_err(machine("cannot start the thread that returns free memory", MORE_PROCESSES))?;
     let keeper = keeping::keeper(config, wired.keeper, bell, snapshots, &status, events);
@@ -323,7 +347,7 @@ fn assemble(
     let keys = Arc::new(wired.keys);
     let plane = Plane { status, board, probe: wired.probe, roster: wired.roster, keys };
     let service = serve(config, plane, keeper, events)?;
-    Ok(Node { cores, service, ending: wired.ending, _reclaim })
+    Ok(Node { cores, service, ending: wired.ending, safeguards, _reclaim })
 }
 
 /// What a node that lies says instead of what its replica wants to, and when.
@@ -349,6 +373,7 @@ fn facts(config: &Resolved, booted: &Booted) -> Facts {
         version: env!("CARGO_PKG_VERSION").to_string(),
         wire_version: crate::wire::hello::VERSION.into(),
         boot: booted.origin.boot,
+        feature_level_supported: crate::base::level::NEWEST,
         ..Facts::default()
     };
     facts.log.direct = !booted.log.is_buffered();

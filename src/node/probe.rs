@@ -38,6 +38,9 @@ impl Probe for DataPlaneProbe {
             Ask::TransferLeader { to } => {
                 Question::Transfer { to, answer: Box::new(|verdict| answer.give(verdict)) }
             }
+            Ask::Excuse { nodes } => {
+                Question::Excuse { nodes, answer: Box::new(|verdict| answer.give(verdict)) }
+            }
             Ask::Amend { batch } => {
                 Question::Amend { batch, answer: Box::new(|verdict| answer.give(verdict)) }
             }

@@ -1,6 +1,7 @@
 //! What a core tells operators: figures once a second, events when something has changed, heartbeats every turn.
 
 use super::agent::NodeAgent;
+use super::clock_warning::ClockWarning;
 use crate::admin::status::{Facts, FollowerFacts, PeerFacts};
 use crate::admin::{Event, EventSink, Status};
 use crate::base::ring::Consumer;
@@ -15,9 +16,10 @@ use crate::protocol::{Cause, FollowerStanding};
 use crate::replica::agent::Told;
 use crate::replica::seat::ROOM_MIN;
 use crate::store::agent::Told as StoreTold;
-use crate::wire::hop::LinkEvent;
+use crate::wire::hop::{LinkEvent, PeerNumbers};
 use crate::wire::members::Membership;
 use crate::wire::roster::Roster;
+use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
@@ -76,6 +78,11 @@ pub struct ReplicaSight {
     pub is_damaged: bool,
     /// As last told: the disk of the log.
     pub is_full: bool,
+    /// The feature level in force, and as it was last logged.
+    level: (Number, u64),
+    /// What is known of each peer.
+    pub(super) peers: BTreeMap<NodeId, PeerNumbers>,
+    clock: ClockWarning,
 }
 
 /// One core's.
@@ -154,7 +161,11 @@ impl Watch {
         self.turns.begin_window();
         if let Some(sight) = &mut self.sights.replica {
             sight.look(&self.events);
-            self.status.update(|facts| sight.fill(facts));
+            let clock_warning = sight.clock.look(&sight.told, &self.events);
+            self.status.update(|facts| {
+                sight.fill(facts);
+                facts.clock_warning = clock_warning;
+            });
         }
     }
 }
@@ -202,6 +213,9 @@ impl ReplicaSight {
             damaged: store.damaged.clone(),
             is_damaged: false,
             is_full: false,
+            level: (store.level.clone(), 0),
+            peers: BTreeMap::new(),
+            clock: ClockWarning::default(),
         }
     }
 
@@ -236,6 +250,11 @@ impl ReplicaSight {
             events
                 .emit(full.map_or(Event::DiskRoom, |why| Event::DiskError { operation: "log".into(), why }));
         }
+        let level = self.level.0.get();
+        let before = std::mem::replace(&mut self.level.1, level);
+        if before != 0 && before < level {
+            events.emit(Event::FeatureLevel { level });
+        }
         let damaged = self.damaged.get();
         if self.is_damaged != (damaged != 0) {
             self.is_damaged = damaged != 0;
@@ -269,6 +288,11 @@ impl ReplicaSight {
 
     fn fill(&mut self, facts: &mut Facts) {
         self.fill_peers(facts);
+        facts.feature_level = self.level.0.get();
+        for peer in &mut facts.peers {
+            let supported = self.peers.get(&NodeId(peer.node)).map(|numbers| numbers.level.get());
+            peer.feature_level_supported = supported.filter(|level| *level != 0);
+        }
         let leader = self.told.leader.get() as u8;
         facts.leader = (leader != 0).then_some(leader);
         facts.role = match leader {
@@ -359,6 +383,9 @@ mod tests {
             damaged: Number::default(),
             is_damaged: false,
             is_full: false,
+            level: Default::default(),
+            peers: BTreeMap::new(),
+            clock: ClockWarning::default(),
         };
         sight.log.room.set(u64::MAX);
         sight

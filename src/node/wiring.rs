@@ -28,12 +28,15 @@ use crate::front::plan::Settled;
 use crate::front::{self, Facts, Member, Reply, Take, TakePorts, Verification, View};
 use crate::io::Entropy;
 use crate::io::driver::Doorbell;
+use crate::log::superblock::Superblock;
 use crate::log::{LogAgent, Rings as LogRings, Told as LogTold};
+use crate::net::continuity::Continuity;
 use crate::net::handshake::Identity;
 use crate::net::rx::{Following, PeerAddress, Rings as RxRings, Rx, Settings as RxSettings};
 use crate::net::tx::Tx;
 use crate::protocol::Engine;
 use crate::replica::agent::{Heard, Ports as ReplicaPorts, Told};
+use crate::replica::monitor::Monitor;
 use crate::replica::{ReplicaAgent, Shard, seat, shard};
 use crate::resp::parse::Limits;
 use crate::store::agent::{Ports as StorePorts, StoreAgent, Told as StoreTold, Triggers};
@@ -78,6 +81,8 @@ pub struct Wired {
     pub links: Consumer<LinkEvent>,
     /// The numbers of an orderly end.
     pub ending: Ending,
+    /// What is known of each peer.
+    pub(crate) peers: BTreeMap<NodeId, PeerNumbers>,
 }
 
 /// The numbers of an orderly end.
@@ -211,7 +216,7 @@ pub fn wire(
 ) -> Wired {
     let Surroundings { doorbells, keeper: bell, entropy, liars, judges } = around;
     let (rings, mouth) = Rings::new(sizes).around(config.node.id, liars);
-    let Booted { origin, log, engine, store, .. } = booted;
+    let Booted { origin, log, engine, store, superblock, .. } = booted;
     let Begun { clients, ending, demands, answers, refusals, view, numbers, roster, told, store_told } =
         begun;
     let keeper = keeper::Ports {
@@ -240,14 +245,9 @@ pub fn wire(
         roster: roster.clone(),
     };
     let heard = heard(!log.is_durable(), &durable, &log_told, &store_told, &numbers, &ending);
-    let log_rings = LogRings {
-        records: rings.records.1,
-        fetches: rings.fetches.1,
-        fetched: rings.fetched.0,
-        durable,
-        told: log_told.clone(),
-        doorbell: Some(doorbells(Role::Replica)),
-    };
+    let (records, fetches, fetched) = (rings.records.1, rings.fetches.1, rings.fetched.0);
+    let doorbell = Some(doorbells(Role::Replica));
+    let log_rings = LogRings { records, fetches, fetched, durable, told: log_told.clone(), doorbell };
     let store_ports = StorePorts {
         decided: rings.decided.1,
         loads: rings.loads.1,
@@ -263,15 +263,17 @@ pub fn wire(
     let probe = Arc::new(DataPlaneProbe::new(ask, doorbells(Role::Replica)));
     let (rx, keys) =
         make_links(config, Identified { secrets, origin, entropy }, &numbers, rx_rings, &roster, &probe);
+    let (continuity, monitor) = own_state(config, &superblock, &log_told, &store_told);
     let open = make_open(config, judges, (&roster, &told), rings.incoming.1, rings.opened.0, &numbers);
     let outgoing = [rings.outgoing.1, rings.vouched.1];
     let seal = make_seal(config, config.node.id, outgoing, rings.seal_links.1, rings.sealed.0, &numbers);
-    let tx = Tx::new(SEND_STALL_MAX, rings.sealed.1, rings.send_links.1, numbers);
-    let sight = ReplicaSight::new(config.node.id, (&told, &store_told), &view, roster.clone(), log_told);
-    let replica = make_replica(config, origin, engine, replica_ports, heard, told);
+    let tx = Tx::new(SEND_STALL_MAX, rings.sealed.1, rings.send_links.1, numbers.clone());
+    let mut sight = ReplicaSight::new(config.node.id, (&told, &store_told), &view, roster.clone(), log_told);
+    sight.peers = numbers.clone();
+    let replica = make_replica(config, origin, engine, replica_ports, heard, told).monitoring(monitor);
     let store = StoreAgent::new(store, origin, store_ports, store_told.clone(), triggers(config, sizes));
     let mut agents: Vec<(Role, Box<dyn NodeAgent>)> =
-        vec![(Role::Rx, Box::new(rx)), (Role::Open, Box::new(open))];
+        vec![(Role::Rx, Box::new(rx.checking(continuity))), (Role::Open, Box::new(open))];
     let (take, reply) = clients.map(|[take, reply]| ((Role::Take, take), (Role::Reply, reply))).unzip();
     agents.extend(take);
     agents.push((Role::Replica, behind(mouth, replica)));
@@ -282,7 +284,25 @@ pub fn wire(
     agents.extend(reply);
     assert!(agents.iter().all(|(role, agent)| role.agent() == agent.name()));
     let links = rings.link_events.1;
-    Wired { agents, roster, keys, keeper, probe, sight, store: store_told, links, ending }
+    Wired { agents, roster, keys, keeper, probe, sight, store: store_told, links, ending, peers: numbers }
+}
+
+/// What a member tells its peers of its own state, and checks their memory of it against.
+fn own_state(
+    config: &Resolved,
+    superblock: &Superblock,
+    log: &LogTold,
+    store: &StoreTold,
+) -> (Continuity, Monitor) {
+    let continuity = Continuity {
+        history: superblock.history,
+        position: log.position.clone(),
+        level: store.level.clone(),
+        level_stored: superblock.level,
+        is_byzantine: config.group.protocol == ProtocolKind::Pbft,
+    };
+    let (level, position) = (store.level.clone(), log.position.clone());
+    (continuity, Monitor::new(config.node.id, level, position, config.group.clock_skew_max))
 }
 
 /// What this node tells native clients, and where the group compares them other nodes, of the replies to their batches.

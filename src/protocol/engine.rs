@@ -213,6 +213,9 @@ impl Lead for Engine {
             Engine::Pbft(pbft) => pbft.set_room(room),
         }
     }
+    fn has_lost_entries(&self) -> bool {
+        matches!(self, Engine::Raft(raft) if raft.has_lost_entries())
+    }
     fn is_drained(&self) -> bool {
         match self {
             Engine::Raft(raft) => raft.is_drained(),

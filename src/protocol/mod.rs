@@ -258,6 +258,10 @@ pub trait Lead: Protocol<Message = crate::wire::Message> {
     fn is_transferring(&self) -> bool;
     /// What the own log has room for, said as often as the host likes: whoever leads without room lets another lead, if one can.
     fn set_room(&mut self, _room: Room) {}
+    /// Whether a peer has shown that this replica's log lacked entries that it had acknowledged.
+    fn has_lost_entries(&self) -> bool {
+        false
+    }
     /// Whether leadership, if it was held, has been handed over after `Input::Drain`.
     fn is_drained(&self) -> bool;
 }

@@ -3,14 +3,16 @@
 //! It does no I/O of its own. What must not be lost (records, decisions, answers) waits here when a ring is full, and no input is
 //! taken meanwhile; what is weak by contract (messages to peers) is dropped and counted.
 
+mod monitoring;
 #[cfg(test)]
 mod tests;
 
 use super::catch_up::CatchUp;
 use super::fault_metrics;
+use super::monitor::Monitor;
 use super::shard::{Effects, Shard};
 use crate::base::ring::{Consumer, Producer};
-use crate::base::{GROUP_ONE, GroupId, Instant, NodeId, Number, Reign, Slot, Stamp, Ticket};
+use crate::base::{GROUP_ONE, GroupId, Instant, NodeId, NodeSet, Number, Reign, Slot, Stamp, Ticket};
 use crate::crypto::SigningKey;
 use crate::io::agent::FULL_PAUSE;
 use crate::io::driver::Doorbell;
@@ -65,6 +67,13 @@ pub enum Question {
     },
     /// Hold another key, to sign with once the members list it.
     Hold(SigningKey),
+    /// Vote for a higher feature level without waiting for some members.
+    Excuse {
+        /// The members, which are down.
+        nodes: NodeSet,
+        /// Told whether this node will.
+        answer: Verdict,
+    },
 }
 
 /// Asks for one linearizable read; called when it could be made, dropped when it could not.
@@ -151,6 +160,10 @@ pub struct Told {
     pub replicas: Number,
     /// 1 when no batch of this node's clients is outstanding and leadership has been handed over.
     pub drained: Number,
+    /// This node's clock minus a majority's, in milliseconds as an `i64`; 0 within the tolerance.
+    pub clock_skew_ms: Number,
+    /// How far the log's time is ahead of the clock, in milliseconds; 0 within the tolerance.
+    pub log_lead_ms: Number,
 }
 
 impl Told {
@@ -202,6 +215,9 @@ pub struct ReplicaAgent<E> {
     /// Nanoseconds that batches of the front waited for a turn.
     queue: Histogram<u64>,
     faults: Vec<(Fault, u64)>,
+    /// A replica that runs without a node has none.
+    monitor: Option<Monitor>,
+    failure: Option<String>,
 }
 
 impl<E: Lead + Send> ReplicaAgent<E> {
@@ -242,11 +258,13 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             commits: 0,
             queue: latencies(),
             faults: Vec::new(),
+            monitor: None,
+            failure: None,
         }
     }
 
     /// Takes in the numbers that have moved. Returns how many.
-    fn hear(&mut self, now: Instant) -> usize {
+    fn hear(&mut self, now: Instant, wall: Stamp) -> usize {
         let mut count = 0;
         let durable = self.heard.durable.get();
         if self.durable_seen < durable {
@@ -270,15 +288,18 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             self.answer_probes(Slot(applied));
             count += 1;
         }
+        let mut is_relinked = false;
         for &place in &self.near {
             let ((peer, numbers), seen) = (&self.heard.peers[place], &mut self.lost_seen[place]);
             let lost = numbers.lost.get();
             if *seen != lost {
                 *seen = lost;
                 self.shard.lost(now, *peer);
+                is_relinked = true;
                 count += 1;
             }
         }
+        count += self.monitor(now, wall, is_relinked);
         if !self.draining && self.heard.drain.get() != 0 {
             self.draining = true;
             self.shard.drain(now);
@@ -292,6 +313,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         let (mut count, mut taken) = (0, None);
         for _ in 0..BURST_MAX {
             let Some(opened) = self.ports.opened.pop() else { break };
+            self.note_report(now, &opened);
             self.shard.receive(now, clock, opened);
             self.messages_in += 1;
             count += 1;
@@ -327,6 +349,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
                 }
                 Question::Transfer { to, answer } => self.begin_transfer(now, to, answer),
                 Question::Amend { batch, answer } => self.amend(now, clock, batch, answer),
+                Question::Excuse { nodes, answer } => answer(self.excuse(nodes)),
                 Question::Hold(key) => self.shard.hold(GROUP_ONE, key),
             }
             count += 1;
@@ -472,6 +495,10 @@ impl<E: Lead + Send> ReplicaAgent<E> {
     fn settle(&mut self, now: Instant, clock: Stamp) {
         loop {
             self.shard.settle(now, clock, &mut self.effects);
+            self.failure = self.rollback();
+            if self.failure.is_some() {
+                return;
+            }
             self.hand_over();
             // Whoever ends in order waits for the log after all.
             let counts_at_once = self.heard.is_volatile && !self.draining;
@@ -645,20 +672,20 @@ impl<E: Lead + Send> Agent for ReplicaAgent<E> {
         Ok(())
     }
     fn work(&mut self, driver: &mut dyn Driver) -> usize {
-        let (now, clock) = (driver.now(), driver.clock());
+        let (now, wall) = (driver.now(), driver.clock());
         self.blocked_at = self.is_blocked().then_some(now);
         if self.blocked_at.is_some() {
             return 0;
         }
         let count = if self.keeps_waiting.len() < KEEPS_WAITING_MAX {
-            self.hear(now) + self.take(now, clock, || driver.fresh())
+            self.hear(now, wall) + self.take(now, self.clock(now, wall), || driver.fresh())
         } else {
-            self.take_kept(now)
+            self.take_kept(now) + self.monitor(now, wall, false)
         };
         if count == 0 && self.shard.deadline().is_none_or(|at| now < at) {
             return 0;
         }
-        self.settle(now, clock);
+        self.settle(now, self.clock(now, wall));
         self.tell(now);
         self.tell_members();
         if self.transfer.is_some() {
@@ -669,7 +696,12 @@ impl<E: Lead + Send> Agent for ReplicaAgent<E> {
     }
     fn deadline(&self) -> Option<Instant> {
         // While a ring is full a time-out that is due could do nothing: its core would burn until there is room.
-        self.blocked_at.map_or_else(|| self.shard.deadline(), |at| Some(at.after(FULL_PAUSE)))
+        let due =
+            || self.shard.deadline().into_iter().chain(self.monitor.as_ref().map(Monitor::deadline)).min();
+        self.blocked_at.map_or_else(due, |at| Some(at.after(FULL_PAUSE)))
+    }
+    fn failure(&self) -> Option<String> {
+        self.failure.clone()
     }
 }
 
@@ -711,6 +743,7 @@ impl<E: Lead + Send> Metered for ReplicaAgent<E> {
         );
         let members = self.ports.roster.latest().membership.nodes();
         fault_metrics::report_faults(to, &shard, members, &self.faults);
+        self.report_monitor(to);
         for (group, seat) in self.shard.seats() {
             report_group(to, group, seat);
             if seat.engine.is_watched() {

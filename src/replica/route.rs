@@ -92,6 +92,8 @@ pub struct Route {
     options: Options,
     /// The newest batch that took effect. Invariant: below every outstanding sequence.
     applied: u64,
+    /// The newest batch that was submitted.
+    submitted: u64,
     /// Invariant: sequences rise from front to back.
     outstanding: VecDeque<Pending>,
     bytes: usize,
@@ -107,6 +109,7 @@ impl Route {
             origin,
             options,
             applied: 0,
+            submitted: 0,
             outstanding: VecDeque::new(),
             bytes: 0,
             leader: None,
@@ -134,6 +137,7 @@ impl Route {
     /// Takes a batch of the front. Sequences rise.
     pub fn submit(&mut self, now: Instant, sequence: u64, body: Body, growth: u64) {
         assert!(self.outstanding.back().map_or(self.applied, |p| p.sequence) < sequence, "sequences rise");
+        self.submitted = sequence;
         self.bytes += body.len();
         let (submitted, sent) = (now, None);
         self.outstanding.push_back(Pending {
@@ -222,6 +226,14 @@ impl Route {
                 None
             }
         }
+    }
+
+    /// Whether this route can have made the batch `sequence`, with `body` if that is known.
+    pub(super) fn may_have_made(&self, sequence: u64, body: Option<&Body>) -> bool {
+        let pending = self.outstanding.binary_search_by_key(&sequence, |p| p.sequence);
+        let differs = |(at, body): (usize, &Body)| self.outstanding[at].body.digest() != body.digest();
+        (sequence <= self.submitted && !pending.ok().zip(body).is_some_and(differs))
+            || canary::on(Canary::ForwardRenumbered)
     }
 
     /// A batch of this origin stands in the decided log. Says whether it takes effect there.

@@ -1,11 +1,13 @@
 //! One group's place in a shard: its core, the route of its front, its reads, and the leader's guards.
 
+use super::log_time::LogTime;
 use super::{reads, reads::Reads, route, route::Route, trips::Trips};
 use crate::base::{Instant, NodeId, Slot, Stamp};
 use crate::meter::latencies;
 use crate::protocol::Lead;
 use crate::wire::Batch;
 use crate::wire::forward::Refusal;
+use crate::wire::level::Vote;
 use hdrhistogram::Histogram;
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -70,6 +72,13 @@ pub struct Seat<E> {
     /// Nanoseconds from the proposal of an entry to its commit, at the leader.
     pub quorum: Histogram<u64>,
     trips: Trips,
+    pub(super) time: LogTime,
+    /// This node's vote for a feature level, while it waits to be sent.
+    pub(super) vote: Option<Vote>,
+    /// Its last vote that was committed.
+    pub(super) voted: Option<Vote>,
+    /// The log holds a batch of this incarnation that this process did not make: it was resumed from a snapshot of its memory.
+    pub(super) is_forked: bool,
 }
 
 impl<E: Lead> Seat<E> {
@@ -92,6 +101,10 @@ impl<E: Lead> Seat<E> {
             last_append: Instant::ZERO,
             quorum: latencies(),
             trips: Trips::new(),
+            time: LogTime::default(),
+            vote: None,
+            voted: None,
+            is_forked: false,
         }
     }
 
@@ -213,14 +226,14 @@ impl<E: Lead> Seat<E> {
     /// Whether an empty entry must carry the log's stamp past a deadline that is due while nothing is written.
     pub(super) fn wants_stamp(&self, now: Instant, clock: Stamp) -> bool {
         self.engine.is_leader()
-            && self.due.is_some_and(|due| due <= clock)
+            && self.due.is_some_and(|due| due <= self.time.stamp(now, clock))
             && self.guards.expiry_pause <= now.since(self.last_append)
     }
 
     /// When `wants_stamp` may become true.
     fn stamp_deadline(&self, now: Instant, clock: Stamp) -> Option<Instant> {
         let due = self.due.filter(|_| self.engine.is_leader())?;
-        let at = now.after(Duration::from_millis(due.0.saturating_sub(clock.0)));
+        let at = now.after(Duration::from_millis(due.0.saturating_sub(self.time.stamp(now, clock).0)));
         Some(at.max(self.last_append.after(self.guards.expiry_pause)))
     }
 

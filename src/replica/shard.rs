@@ -17,6 +17,7 @@ use crate::wire::forward::{self, Refusal};
 use crate::wire::hop::{
     Answer, Decided, Demand, Digested, Failure, Keep, LogFetch, Opened, Outgoing, SnapshotId, StateHead,
 };
+use crate::wire::level::Vote;
 use crate::wire::sequence::Verdict;
 use crate::wire::{Batch, Message, Record};
 use std::collections::BTreeMap;
@@ -121,7 +122,7 @@ impl<E: Lead> Shard<E> {
         self.seats.get(&group)
     }
     /// Who is in the group.
-    fn members(&self, group: GroupId) -> NodeSet {
+    pub(super) fn members(&self, group: GroupId) -> NodeSet {
         let of_core = self.seats.get(&group).and_then(|seat| seat.engine.members());
         of_core.unwrap_or(self.options.members)
     }
@@ -130,6 +131,13 @@ impl<E: Lead> Shard<E> {
         let from = self.options.me;
         self.tell_clock(now, clock, group);
         self.step(now, group, |_| Input::Heard { from, batch });
+    }
+    /// Sends this node's vote for a feature level to the leader, unless it is committed. The caller repeats it.
+    pub(super) fn vote(&mut self, group: GroupId, vote: Vote) {
+        if let Some(seat) = self.seats.get_mut(&group).filter(|seat| seat.voted != Some(vote)) {
+            seat.vote = Some(vote);
+            self.touched.push(group);
+        }
     }
     /// Holds another key of this node's own, to sign with once the group's members list it.
     pub fn hold(&mut self, group: GroupId, key: SigningKey) {
@@ -253,6 +261,7 @@ impl<E: Lead> Shard<E> {
     /// A leader's snapshot has become the store's state, in which this front's batches up to `sequence` are settled.
     pub fn installed(&mut self, now: Instant, id: SnapshotId, bytes: u64, head: StateHead, sequence: u64) {
         if let Some(seat) = self.seats.get_mut(&id.group) {
+            seat.is_forked |= !seat.route.may_have_made(sequence, None);
             seat.route.settle(sequence);
         }
         let SnapshotId { slot, term, stamp, .. } = id;
@@ -405,6 +414,8 @@ impl<E: Lead> Shard<E> {
                     self.touched.push(group);
                 }
             }
+            // It is about the node, so the agent takes it.
+            forward::Message::Report { .. } => (),
         }
     }
 
@@ -452,7 +463,7 @@ impl<E: Lead> Shard<E> {
             }
             return Err(why);
         }
-        let (growth, bytes) = (batch.growth, batch.body.len());
+        let (growth, bytes, clock) = (batch.growth, batch.body.len(), seat.time.stamp(now, clock));
         self.out.enter(group);
         self.touched.push(group);
         seat.engine.step(now, Input::Propose { batch, clock }, &mut self.out);
@@ -512,7 +523,12 @@ impl<E: Lead> Shard<E> {
                 entry.stamp = clock;
             }
             seat.committed(now, entry.slot);
+            seat.time.committed(now, entry.stamp);
+            if entry.origin.node == own.node {
+                seat.voted = Vote::of(entry.origin, entry.sequence).or(seat.voted);
+            }
             if entry.origin == own {
+                seat.is_forked |= !seat.route.may_have_made(entry.sequence, Some(&entry.body));
                 let _: Verdict = seat.route.committed(entry.sequence, entry.floor);
             }
             let is_answered = seat.engine.is_answered(&entry);
@@ -542,13 +558,17 @@ impl<E: Lead> Shard<E> {
         seat.route.dispatch(now, &mut self.dispatches);
         let mut dispatches = std::mem::take(&mut self.dispatches);
         let is_watched = seat.engine.is_watched();
+        let vote = seat.vote.take().zip(seat.leader());
+        dispatches.extend(vote.map(|(vote, to)| Dispatch { to, attempt: 1, batch: vote.batch() }));
         for Dispatch { to, attempt, mut batch } in dispatches.drain(..) {
             if is_watched {
                 self.vouch(now, group, (to, attempt), &mut batch, effects);
             }
             if to == self.options.me {
-                let sequence = batch.sequence;
-                if let Err(why) = self.propose(now, clock, group, batch) {
+                let (sequence, is_routed) = (batch.sequence, batch.origin.lane == self.options.lane);
+                if let Err(why) = self.propose(now, clock, group, batch)
+                    && is_routed
+                {
                     self.refused(now, group, to, sequence, attempt, why);
                 }
             } else {

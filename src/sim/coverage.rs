@@ -131,6 +131,8 @@ reached! {
     Snapshotted = "snapshot made";
     /// Signatures were checked before the replica saw them. PBFT's.
     Judged = "signature checked ahead";
+    /// A node's disks went back to an older copy.
+    RolledBack = "disks rolled back";
 }
 
 impl Reached {
@@ -183,6 +185,7 @@ const OF_LEVEL_TWO: &[Reached] = {
         BitFlipped,
         Unreadable,
         Misdirected,
+        RolledBack,
         ShortTransfer,
         Reset,
         HalfOpen,

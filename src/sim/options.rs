@@ -92,6 +92,8 @@ faults! {
     Replay = "replay";
     /// A read or write of a file moves fewer bytes at once than it was asked to.
     ShortTransfer = "short-transfer";
+    /// A node's disks go back to an older copy.
+    Rollback = "rollback";
 }
 
 /// A set of faults.

@@ -365,7 +365,7 @@ impl World {
                 replica.store.read(body.bytes(), &mut replies);
                 replica.vouching.answered(Origin { node: client, lane, boot }, id, replies);
             }
-            Message::Refused { .. } | Message::Replied(_) => (),
+            Message::Refused { .. } | Message::Report { .. } | Message::Replied(_) => (),
         }
         self.say(at);
     }

@@ -40,6 +40,7 @@ pub fn brief(message: &Message) -> String {
             format!("Refused boot {boot} {sequence} attempt {attempt}: {why:?}")
         }
         Message::Forward(Forward::Read { boot, id, .. }) => format!("Read boot {boot} {id}"),
+        Message::Forward(Forward::Report { clock, position }) => format!("Report {clock}, batch {position}"),
         Message::Forward(Forward::Replied(reply)) => {
             format!("Replied boot {} {} with {:?}", reply.boot, reply.sequence, reply.digest)
         }

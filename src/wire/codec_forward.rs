@@ -4,7 +4,7 @@ use super::codec::{Bodies, CodecError, Heads, OWN_HEAD_MAX, body_of, commands_of
 use super::entry::Batch;
 use super::forward::{Message, Refusal, Reply};
 use super::pbft_ballot::{authenticator_bytes, put_authenticator, take_authenticator};
-use crate::base::{Body, Digest, NodeId, NodeSet, Origin};
+use crate::base::{Body, Digest, NodeId, NodeSet, Origin, Stamp};
 use crate::crypto::Signature;
 use rkyv::{Archive, Deserialize, Serialize};
 use std::ops::RangeInclusive;
@@ -13,9 +13,10 @@ const BATCH: u8 = 64;
 const REFUSED: u8 = 65;
 const REPLIED: u8 = 66;
 const READ: u8 = 67;
+const REPORT: u8 = 68;
 
 /// Kinds of this protocol.
-pub(super) const KINDS: RangeInclusive<u8> = BATCH..=READ;
+pub(super) const KINDS: RangeInclusive<u8> = BATCH..=REPORT;
 
 #[derive(Archive, Serialize, Deserialize)]
 pub(super) struct BatchHead {
@@ -61,6 +62,11 @@ struct ReadHead {
     lane: u8,
     has_body: bool,
     zero: [u8; 6],
+}
+#[derive(Archive, Serialize, Deserialize)]
+struct ReportHead {
+    clock: u64,
+    position: u64,
 }
 #[derive(Archive, Serialize, Deserialize)]
 struct RepliedHead {
@@ -185,6 +191,10 @@ pub(super) fn encode(out: &mut Heads, message: &Message) -> u8 {
             put(out, &RepliedHead { boot, sequence, epoch, digest, lane, leader, has_body, zero: [0; 5] });
             REPLIED
         }
+        Message::Report { clock, position } => {
+            put(out, &ReportHead { clock: clock.0, position: *position });
+            REPORT
+        }
     }
 }
 
@@ -233,6 +243,10 @@ pub(super) fn decode(
             }
             Ok(Message::Read { boot, lane, id, body: body_of(has_body, bodies)? })
         }
+        REPORT => {
+            let ReportHead { clock, position } = take(bytes)?;
+            Ok(Message::Report { clock: Stamp(clock), position })
+        }
         other => Err(CodecError::UnknownKind(other)),
     }
 }
@@ -242,6 +256,6 @@ pub(super) fn for_each_body(message: &Message, f: &mut dyn FnMut(&Body)) {
         Message::Batch { batch, .. } => f(&batch.body),
         Message::Replied(reply) => f(&reply.body),
         Message::Read { body, .. } => f(body),
-        Message::Refused { .. } => (),
+        Message::Refused { .. } | Message::Report { .. } => (),
     }
 }

@@ -1,7 +1,7 @@
 //! How commands get from the node that a client talks to to the node that can order them, whatever the protocol of the group.
 
 use super::Batch;
-use crate::base::{Body, Digest, NodeId};
+use crate::base::{Body, Digest, NodeId, Stamp};
 
 /// A message between the routes of two nodes.
 #[derive(Clone, Debug, PartialEq)]
@@ -39,6 +39,13 @@ pub enum Message {
     },
     /// What the sender's store replied to a batch whose origin is the receiver.
     Replied(Reply),
+    /// Sent between members once a second, from feature level 2 on (`replica::monitor`).
+    Report {
+        /// The sender's wall clock.
+        clock: Stamp,
+        /// The sender's log is durable up to this batch.
+        position: u64,
+    },
 }
 
 /// What one replica says that the replies to a batch are. A group whose members are not trusted says it from each of them, and whoever

@@ -20,6 +20,8 @@ const HELLO: usize = 72;
 
 /// The sender wants frames hidden, not only authentic. If either does, both do.
 pub const CAPABILITY_ENCRYPT: u64 = 1;
+/// The capability bits from here to bit 15 hold the highest feature level that the sender supports. Release 0.1.0 leaves them zero.
+pub(crate) const CAPABILITY_LEVEL_SHIFT: u32 = 8;
 
 /// Who somebody says to be.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -56,8 +58,10 @@ pub enum RefusalCode {
     Handshake = 7,
     /// The node is in an earlier life than one that was met before: it has forgotten what it promised since.
     Life = 8,
+    /// The member does not support the group's feature level.
+    Level = 9,
 }
-const CODES: [RefusalCode; 8] = [
+const CODES: [RefusalCode; 9] = [
     RefusalCode::Version,
     RefusalCode::Cluster,
     RefusalCode::Fingerprint,
@@ -66,6 +70,7 @@ const CODES: [RefusalCode; 8] = [
     RefusalCode::Key,
     RefusalCode::Handshake,
     RefusalCode::Life,
+    RefusalCode::Level,
 ];
 
 /// One packet.
@@ -172,6 +177,10 @@ impl Packet {
 }
 
 impl Hello {
+    /// The highest feature level that the sender supports.
+    pub(crate) fn level(&self) -> u64 {
+        (self.capabilities >> CAPABILITY_LEVEL_SHIFT & 0xff).max(crate::base::level::FIRST)
+    }
     fn encode(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&VERSION.to_le_bytes());
         out.extend_from_slice(&[self.node.0, 0, 0, 0, 0, 0]);

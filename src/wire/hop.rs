@@ -153,6 +153,31 @@ pub struct PeerNumbers {
     pub stalled: Number,
     /// Until when the replica wants no link to it, for it has flooded (`base::Instant`). To `rx`.
     pub barred: Number,
+    /// The highest feature level that the peer supports; 0 while there is no link. From `rx`.
+    pub level: Number,
+    /// The peer's wall clock minus this node's monotonic clock, in milliseconds, wrapping; 0 while it is unknown.
+    pub clock_offset: Number,
+    /// The peer's incarnation on its latest link. Set before any `position` of that incarnation.
+    pub incarnation: Number,
+    /// The highest durable log position that the peer has reported.
+    pub position: Number,
+}
+
+impl PeerNumbers {
+    /// The peer's wall clock at `now`, if it is known.
+    pub(crate) fn clock(&self, now: Instant) -> Option<Stamp> {
+        let offset = self.clock_offset.get();
+        (offset != 0).then(|| Stamp(offset.wrapping_add(now.millis())))
+    }
+    /// The peer's wall clock showed `clock` at `now`.
+    pub(crate) fn set_clock(&self, now: Instant, clock: Stamp) {
+        self.clock_offset.set(clock.0.wrapping_sub(now.millis()));
+    }
+    /// The last incarnation and log position that were seen of the peer. The position is read first, so it is never of a later incarnation.
+    pub(crate) fn seen(&self) -> (u64, u64) {
+        let position = self.position.get();
+        (self.incarnation.get(), position)
+    }
 }
 
 /// What a leader knows of another member, for whoever tells clients and operators. From the replica; about every 50 ms.

@@ -132,7 +132,7 @@ pub enum AppendOutcome {
     /// The log does not agree at `prev_slot`: the leader goes on looking at or below `slot`, whose term here is `term`
     /// (back over a term at a time, 3.5).
     Conflict {
-        /// The place that was refused, so that a late reply can be told.
+        /// The place that was refused, so that a late reply can be told. Zero reports lost entries (`raft::loss`).
         prev_slot: Slot,
         /// The hint.
         slot: Slot,

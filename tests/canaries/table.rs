@@ -112,7 +112,15 @@ pub const BY_WHOLE_NODES: &[(Canary, Finder)] = &[
     (Canary::WriteErrorIgnored, Nodes { typical: 12, property: "sound nodes start", harsher: |_| () }),
     (Canary::TornTailValid, Nodes { typical: 10, property: TORN, harsher: loses_power }),
     (Canary::FrameReplayed, Nodes { typical: 24, property: "tampered connections end", harsher: |_| () }),
+    (
+        Canary::RollbackUnnoticed,
+        Nodes { typical: 8, property: "rolled-back nodes take no part", harsher: rolls_back },
+    ),
 ];
+
+fn rolls_back(swarm: &mut Swarm) {
+    (swarm.rollback, swarm.crash) = (1000, 200);
+}
 
 /// What a torn batch that passes for a whole one breaks.
 const TORN: &str = "state machine safety or linearizability or sound nodes start";

@@ -1,6 +1,6 @@
-//! Wall clocks that are wrong by minutes: reads stay right, and every node says the same of every expiry.
+//! Wrong wall clocks: reads stay right, all nodes agree on every expiry, and time neither leaps nor stands still.
 
-use super::harness::{Cluster, Reply, await_some};
+use super::harness::{Cluster, Reply, await_some, http_get, quorate};
 use super::load::Load;
 
 /// Writes after a fault that show that it is overcome.
@@ -26,64 +26,96 @@ fn await_gone(cluster: &Cluster, key: &str) {
     assert_eq!(all_say(cluster, &["EXISTS", key]), Reply::Integer(0));
 }
 
-/// Node 1 stands for election long before the others do.
-fn make_node_1_lead(cluster: &mut Cluster) {
-    while cluster.await_leader() != 1 {
-        let leader = cluster.await_leader();
-        if leader != 1 {
-            cluster.stop(leader);
-            cluster.start_node(leader);
-        }
-    }
+fn restart_with_skew(cluster: &mut Cluster, node: usize, skew: &str) {
+    cluster.stop(node);
+    cluster.flags[node - 1] = vec![format!("--clock-skew={skew}")];
+    cluster.start_node(node);
+}
+
+fn make_leader(cluster: &Cluster, node: usize) {
+    let leads = || {
+        let mut transfer = quorate();
+        transfer.args(["ctl", "leader", "transfer", "--to", &node.to_string(), "--config"]);
+        transfer.arg(cluster.config_path(1)).output().expect("quorate runs");
+        cluster.leader().filter(|leader| *leader == node)
+    };
+    await_some(leads, || format!("node {node} leads"));
+}
+
+/// The node stays ready, and warns in `/readyz?verbose`, in its log and in `metric`.
+fn await_warning(cluster: &Cluster, node: usize, text: &str, metric: &str) {
+    let page = |path| {
+        http_get(&cluster.admins[node - 1], path).filter(|(status, _)| *status == 200).map(|(_, page)| page)
+    };
+    await_some(
+        || page("/readyz?verbose").filter(|page| page.contains(text)),
+        || format!("node {node} warns: {text}"),
+    );
+    await_some(|| cluster.stderr(node).contains(text).then_some(()), || format!("node {node} logs: {text}"));
+    let seconds = || {
+        page("/metrics")?
+            .lines()
+            .find(|line| line.starts_with(metric))?
+            .rsplit(' ')
+            .next()?
+            .parse::<f64>()
+            .ok()
+    };
+    await_some(|| seconds().filter(|seconds| 80_000.0 < seconds.abs()), || format!("{metric} shows a day"));
+}
+
+fn time_runs_and_does_not_leap(cluster: &Cluster) {
+    assert_eq!(ask(cluster, 2, &["SET", "short", "v", "PX", "300"]), Reply::ok());
+    await_gone(cluster, "short");
+    assert_eq!(all_say(cluster, &["GET", "long"]), Reply::bulk("v"));
 }
 
 #[test]
-fn clocks_of_a_follower_and_of_the_leader_are_wrong_by_minutes() {
-    let mut cluster = Cluster::init("clocks", 5);
-    for node in 2..=5 {
-        cluster.set(node, "raft", "election_min", "600ms");
-        cluster.set(node, "raft", "election_max", "1200ms");
-    }
-    cluster.flags[1] = vec!["--clock-skew=10min".to_string()];
-    // A moment in which node 2 led would put everybody's time ahead.
-    cluster.set(2, "raft", "election_min", "10s");
-    cluster.set(2, "raft", "election_max", "20s");
-    [1, 3, 4, 5].into_iter().for_each(|node| cluster.start_node(node));
-    make_node_1_lead(&mut cluster);
-    cluster.start_node(2);
-    cluster.await_all();
+fn a_raft_leader_whose_clock_is_wrong_by_a_day_uses_the_time_of_the_majority() {
+    let mut cluster = Cluster::start("clocks", 3);
     let load = Load::start(&cluster);
-    load.await_more(ENOUGH);
-
-    // Node 2 is ten minutes ahead and follows: what lives five minutes lives there too.
-    assert_eq!(ask(&cluster, 2, &["SET", "long", "v", "EX", "300"]), Reply::ok());
-    assert_eq!(ask(&cluster, 2, &["SET", "short", "v", "PX", "300"]), Reply::ok());
-    await_gone(&cluster, "short");
-    assert_eq!(all_say(&cluster, &["GET", "long"]), Reply::bulk("v"));
-
-    // The leader is ten minutes ahead: time leaps for all of them at once.
-    let fault = load.fault("the leader's clock is 10 minutes ahead");
-    cluster.stop(1);
-    cluster.flags[0] = vec!["--clock-skew=10min".to_string()];
-    cluster.start_node(1);
-    make_node_1_lead(&mut cluster);
-    fault.recovered(ENOUGH);
-    await_gone(&cluster, "long");
-    assert_eq!(ask(&cluster, 3, &["SET", "long", "w", "EX", "300"]), Reply::ok());
-    assert_eq!(ask(&cluster, 3, &["SET", "short", "w", "PX", "300"]), Reply::ok());
-    await_gone(&cluster, "short");
-    assert_eq!(all_say(&cluster, &["GET", "long"]), Reply::bulk("w"));
-
-    // The next leader is ten minutes behind, twenty behind the log: time stands still rather than going back.
-    let fault = load.fault("the next leader's clock is 20 minutes behind the last one's");
-    cluster.stop(1);
-    cluster.flags[0] = vec!["--clock-skew=-10min".to_string()];
-    cluster.start_node(1);
-    make_node_1_lead(&mut cluster);
-    fault.recovered(ENOUGH);
-    assert_eq!(all_say(&cluster, &["EXISTS", "short"]), Reply::Integer(0));
-    assert_eq!(all_say(&cluster, &["GET", "long"]), Reply::bulk("w"));
-    assert_eq!(ask(&cluster, 4, &["PEXPIRE", "long", "0"]), Reply::Integer(1));
-    assert_eq!(all_say(&cluster, &["EXISTS", "long"]), Reply::Integer(0));
+    assert_eq!(ask(&cluster, 2, &["SET", "long", "v", "EX", "3600"]), Reply::ok());
+    for (skew, warning) in [("86400s", "s ahead of the clocks"), ("-86400s", "s behind the clocks")] {
+        let fault = load.fault(&format!("the leader's clock is wrong by {skew}"));
+        restart_with_skew(&mut cluster, 1, skew);
+        make_leader(&cluster, 1);
+        fault.recovered(ENOUGH);
+        time_runs_and_does_not_leap(&cluster);
+        await_warning(&cluster, 1, warning, "quorate_clock_skew_seconds");
+    }
     load.finish(&cluster);
+}
+
+#[test]
+fn pbft_refuses_the_timestamps_of_a_primary_whose_clock_is_a_day_ahead() {
+    let mut cluster = Cluster::start_pbft("clocks-pbft", 4);
+    assert_eq!(ask(&cluster, 2, &["SET", "long", "v", "EX", "3600"]), Reply::ok());
+    let next = cluster.await_leader() % 4 + 1;
+    restart_with_skew(&mut cluster, next, "86400s");
+    cluster.await_all();
+    let primary = cluster.await_leader();
+    restart_with_skew(&mut cluster, primary, "0s");
+    time_runs_and_does_not_leap(&cluster);
+    await_warning(&cluster, next, "s ahead of the clocks", "quorate_clock_skew_seconds");
+}
+
+fn time_runs_on_after_all_clocks_were_ahead(mut cluster: Cluster) {
+    cluster.flags.fill(vec!["--clock-skew=86400s".to_string()]);
+    cluster = cluster.serving();
+    assert_eq!(ask(&cluster, 2, &["SET", "long", "v", "EX", "3600"]), Reply::ok());
+    cluster.running().into_iter().for_each(|node| cluster.kill(node));
+    cluster.flags.fill(Vec::new());
+    cluster = cluster.serving();
+    time_runs_and_does_not_leap(&cluster);
+    await_warning(&cluster, 1, "the log's time is", "quorate_log_time_ahead_seconds");
+}
+
+#[test]
+fn raft_time_runs_on_after_all_clocks_were_ahead() {
+    time_runs_on_after_all_clocks_were_ahead(Cluster::init("all-ahead", 3));
+}
+
+#[test]
+fn pbft_time_runs_on_after_all_clocks_were_ahead() {
+    time_runs_on_after_all_clocks_were_ahead(Cluster::init_pbft("all-ahead-pbft", 4, 0));
 }

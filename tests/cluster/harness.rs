@@ -55,6 +55,8 @@ pub struct Cluster {
     pub admins: Vec<String>,
     /// Flags of `start`, by node, from its next start on.
     pub flags: Vec<Vec<String>>,
+    /// The binary of each node from its next start on, where it is not this build's.
+    pub programs: Vec<Option<PathBuf>>,
     /// The network namespace of each node, where it has one.
     spaces: Vec<Option<String>>,
 }
@@ -99,6 +101,7 @@ impl Cluster {
         self.clients.resize(id, String::new());
         self.admins.resize(id, String::new());
         self.flags.resize(id, Vec::new());
+        self.programs.resize(id, None);
         self.spaces.resize(id, None);
         self.clients[id - 1] = self.member(id, "client");
         self.admins[id - 1] = self.member(id, "admin");
@@ -122,11 +125,20 @@ impl Cluster {
     }
 
     fn init_on(name: &str, count: usize, hosts: &[String], more: &[&str]) -> Cluster {
+        Cluster::init_with(quorate(), name, count, hosts, more)
+    }
+    /// `count` nodes that are made and run by another binary; `more` is for `init`.
+    pub fn init_by(program: &Path, name: &str, count: usize, more: &[&str]) -> Cluster {
+        let mut cluster = Cluster::init_with(Command::new(program), name, count, &[], more);
+        cluster.programs.fill(Some(program.to_path_buf()));
+        cluster
+    }
+    fn init_with(mut program: Command, name: &str, count: usize, hosts: &[String], more: &[&str]) -> Cluster {
         let turn = Turn::of(count);
         let dir = std::env::temp_dir().join(format!("quorate-test-{}-{name}", std::process::id()));
         let _ = std::fs::remove_dir_all(&dir);
         let base = free_base(count as u16);
-        let out = quorate()
+        let out = program
             .args([
                 "init",
                 "--nodes",
@@ -150,6 +162,7 @@ impl Cluster {
             clients: Vec::new(),
             admins: Vec::new(),
             flags: vec![Vec::new(); count],
+            programs: vec![None; count],
             spaces: vec![None; count],
         };
         for node in 1..=count {
@@ -249,7 +262,7 @@ impl Cluster {
             .open(self.stderr_path(node))
             .expect("a file");
         let mut command = match &self.spaces[node - 1] {
-            None => quorate(),
+            None => self.programs[node - 1].as_ref().map_or_else(quorate, Command::new),
             Some(space) => {
                 // It becomes the node: the process is the same.
                 let mut command = Command::new("ip");

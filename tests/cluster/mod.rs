@@ -24,6 +24,8 @@ mod pbft;
 mod placement;
 mod planes;
 mod recovery;
+mod rollback;
 mod root;
 mod slow_network;
+mod upgrade;
 mod verify;

@@ -38,6 +38,8 @@ impl Rx {
         let state = self.peers.get_mut(&peer).expect("links are of peers");
         if state.connection == Some(id) {
             state.connection = None;
+            state.numbers.level.set(0);
+            state.numbers.clock_offset.set(0);
         }
         // A link that never lasts is no reason to hurry.
         if linked.since.after(self.settings.reconnect_max) <= driver.now() {

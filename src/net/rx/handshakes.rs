@@ -1,10 +1,15 @@
 //! Moving handshakes on, a few a turn, to a link or a refusal.
 
 use super::{BARRED, FAREWELL, Rx, TURN_HANDSHAKES_MAX};
-use crate::base::Instant;
+use crate::base::{Instant, NodeId, incarnation};
+use crate::config::limits::is_client;
 use crate::io::Driver;
 use crate::net::connection::{Linked, Stage};
-use crate::net::handshake::{Established, HandshakeError};
+use crate::net::continuity::Greeting;
+use crate::net::handshake::{Established, HandshakeError, Member};
+
+/// Why a link ends when the feature level rises.
+const OUTDATED: &str = "it does not support the cluster's feature level; install a newer release on it";
 
 impl Rx {
     /// Moves some handshakes on.
@@ -25,7 +30,19 @@ impl Rx {
             return false;
         }
         let bytes = std::mem::take(inbox);
-        match handshake.receive(&self.identity, &self.lives, &bytes, &mut connection.outbox) {
+        let clock = driver.clock();
+        let greeting = |peer| {
+            let (incarnation, position) = self.peers.get(&peer).map_or((0, 0), |peer| peer.numbers.seen());
+            Greeting { incarnation, position, clock }
+        };
+        let member = self.continuity.as_ref().map(|own| Member { own, greeting: &greeting });
+        match handshake.receive_as(
+            &self.identity,
+            member.as_ref(),
+            &self.lives,
+            &bytes,
+            &mut connection.outbox,
+        ) {
             Ok(None) => {}
             Ok(Some(established)) => self.established(id, established, driver),
             Err(error) => self.refused(id, &error, driver.now()),
@@ -35,8 +52,12 @@ impl Rx {
     }
 
     pub(super) fn established(&mut self, id: u64, established: Established, driver: &mut dyn Driver) {
-        let Established { peer, boot, keys, rest } = established;
+        let Established { peer, boot, keys, rest, level, clock } = established;
         self.lives.insert(peer, boot);
+        // The level may have risen during the handshake.
+        if level < self.level_checked && !is_client(peer) {
+            return self.end(id, OUTDATED, driver);
+        }
         if driver.now() < self.peers[&peer].barred_until() {
             return self.end(id, BARRED, driver);
         }
@@ -51,6 +72,10 @@ impl Rx {
         connection.stage = Stage::Linked(Box::new(linked));
         let state = self.peers.get_mut(&peer).expect("the handshake knows members only");
         (state.connection, state.dial_at) = (Some(id), None);
+        state.numbers.incarnation.set(boot);
+        state.numbers.level.set(level);
+        clock.into_iter().for_each(|clock| state.numbers.set_clock(now, clock));
+        self.contradicted_by.remove(peer);
         self.due_by(now.after(self.settings.silence_max));
         self.await_turn(id);
         if let Err(error) = taken {
@@ -69,8 +94,36 @@ impl Rx {
             self.peers.get_mut(&peer).expect("only peers are dialled").connection = None;
             self.dial_later(peer, now);
         }
+        if let Some(peer) = handshake.peer().filter(|_| handshake.is_contradicted()) {
+            self.contradicted(peer, &error.to_string());
+        }
         self.try_other_key(handshake.peer(), error);
         let who = dialled.or(handshake.peer().filter(|peer| self.peers.contains_key(peer)));
         self.tell_refused(who, error.to_string());
+    }
+
+    /// Stops the node once a peer that must be correct has shown that it has lost durable state.
+    fn contradicted(&mut self, peer: NodeId, evidence: &str) {
+        self.contradicted_by.insert(peer);
+        let others = self.peers.keys().filter(|id| !is_client(**id)).count();
+        let faulty =
+            if self.continuity.as_ref().is_some_and(|own| own.is_byzantine) { others / 3 } else { 0 };
+        if faulty < self.contradicted_by.len() {
+            self.failure = Some(incarnation::refusal(evidence));
+        }
+    }
+
+    /// Ends the links of members that do not support the feature level, when it has risen.
+    pub(super) fn heed_level(&mut self, driver: &mut dyn Driver) -> usize {
+        let needed = self.continuity.as_ref().map_or(0, |own| own.level_min());
+        if needed == self.level_checked {
+            return 0;
+        }
+        self.level_checked = needed;
+        let members = self.peers.iter().filter(|(id, _)| !is_client(**id)).map(|(_, peer)| peer);
+        let outdated = members.filter(|peer| (1..needed).contains(&peer.numbers.level.get()));
+        let links: Vec<u64> = outdated.filter_map(|peer| peer.connection).collect();
+        links.iter().for_each(|id| self.end(*id, OUTDATED, driver));
+        links.len()
     }
 }

@@ -186,6 +186,7 @@ pub struct Pbft {
     pub(super) checks: Vec<Check>,
     /// The wall clock, as last told.
     clock: Stamp,
+    log_time: stamps::LogTime,
     /// Since when this replica is going down in order, in this view.
     draining: Option<Instant>,
     /// What the own log has room for, and when the own view was left for want of it last.
@@ -206,7 +207,7 @@ impl Protocol for Pbft {
         match input {
             Input::Receive { from, message } => self.receive(now, from, message, out),
             Input::Propose { batch, clock } => {
-                self.clock = self.clock.max(clock);
+                (self.clock, self.log_time.proposed) = (self.clock.max(clock), clock);
                 if let Err(why) = self.propose(now, batch.clone(), out) {
                     out.refuse(crate::protocol::Refused::Batch(batch), why);
                 }
@@ -216,7 +217,7 @@ impl Protocol for Pbft {
                 self.receive(now, from, Message::Request { batch }, out);
             }
             Input::Heard { from, batch } => self.heard(now, from, batch, out),
-            Input::Clock { clock } => self.clock = clock,
+            Input::Clock { clock } => self.set_clock(now, clock),
             Input::Read { id } => self.read(now, id, out),
             Input::Durable { ticket } => self.durable(now, ticket, out),
             Input::Applied { slot } => self.delivery.applied(slot),

@@ -80,7 +80,7 @@ impl Pbft {
             return None;
         }
         let batch = self.schedule.next(slot, newest_max)?;
-        let stamp = self.assigned_stamp.max(self.stamp).max(self.clock);
+        let stamp = self.assigned_stamp.max(self.stamp).max(self.clock).max(self.log_time.proposed);
         let is_empty = batch == Batch::default();
         let kind = if is_empty { EntryKind::Empty } else { EntryKind::Batch };
         let memory_mib_max = if is_empty { 0 } else { self.options.memory_mib_max };

@@ -300,8 +300,8 @@ impl Pbft {
         replay.slots.raise(replay.stable.slot);
         replay.slots.collect(slot);
         replay.slots.pass_all(slot);
-        let checkpoints = replay.checkpoints(slot);
         Pbft {
+            checkpoints: replay.checkpoints(slot),
             cluster,
             group,
             me,
@@ -333,7 +333,6 @@ impl Pbft {
             unspoken: VecDeque::new(),
             requests: Requests::default(),
             tags: Tags::default(),
-            checkpoints,
             changing: Changing::new(now, &options),
             pace: Pace::new(now),
             falls_behind: false,
@@ -346,6 +345,7 @@ impl Pbft {
             evidence: Evidence::default(),
             checks: Vec::new(),
             clock: Stamp::ZERO,
+            log_time: Default::default(),
             floods: Default::default(),
             draining: None,
             room: Room::Enough,

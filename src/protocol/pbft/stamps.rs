@@ -3,6 +3,7 @@
 //! on its way. But stamps that go on lagging keep every key alive, and are complained of, be it a lie or a clock that has stopped.
 
 use super::Pbft;
+use crate::base::run_on::RunOn;
 use crate::base::{Instant, Stamp};
 use crate::protocol::FaultKind;
 use crate::wire::Entry;
@@ -10,6 +11,21 @@ use std::time::Duration;
 
 /// For so long stamps may lag. Where clocks disagree too much for any primary to suit `n - f`, each view at least lasts so long.
 const LAG_BORNE: Duration = Duration::from_secs(10);
+
+/// Speed of `LogTime::bound` in percent of real time. Above that at which primaries let time run on (`replica::log_time`).
+const BOUND_SPEED: u64 = 95;
+
+/// Lets time run on while the log is ahead of the clocks, as after all of them were wrong together.
+#[derive(Clone, Debug, Default)]
+pub(super) struct LogTime {
+    /// Runs from the executed timestamp less the allowed skew. So a timestamp that a correct backup accepts raises no other backup's bound
+    /// above its own, and a Byzantine primary cannot push time forward step by step.
+    bound: RunOn,
+    /// The value of `bound` when the clock was last told.
+    bound_now: Stamp,
+    /// At a primary: the time that its host gave with the last proposal.
+    pub proposed: Stamp,
+}
 
 /// The watch over stamps that lag behind the own clock.
 #[derive(Clone, Debug, Default)]
@@ -26,13 +42,27 @@ impl Lag {
 }
 
 impl Pbft {
+    /// The host tells the wall clock.
+    pub(super) fn set_clock(&mut self, now: Instant, clock: Stamp) {
+        self.clock = clock;
+        let floor = Stamp(self.stamp.0.saturating_sub(self.options.clock_skew_max_ms));
+        if self.log_time.bound.at(now, BOUND_SPEED) < floor {
+            self.log_time.bound = RunOn::new(floor, now);
+        }
+        self.log_time.bound_now = self.log_time.bound.at(now, BOUND_SPEED);
+        if !self.is_primary() {
+            self.log_time.proposed = Stamp::ZERO;
+        }
+    }
+
     /// Whether the stamp of an assignment is believable.
     pub(super) fn judge_stamp(&self, entry: &Entry) -> Result<(), FaultKind> {
         let before = self.slots.get(entry.slot.prev());
         let before = before.and_then(|place| place.assigned.and_then(|digest| place.value(digest)));
         let before = before.map_or(Stamp::ZERO, |before| before.entry.stamp);
         // A stamp that others have already is no lie: no primary may go below it, also after clocks that were ahead are put right.
-        let latest = Stamp(self.clock.0.saturating_add(self.options.clock_skew_max_ms));
+        let latest =
+            Stamp(self.clock.max(self.log_time.bound_now).0.saturating_add(self.options.clock_skew_max_ms));
         if self.clock != Stamp::ZERO && latest.max(before).max(self.stamp) < entry.stamp {
             return Err(FaultKind::StampAhead { stamp: entry.stamp, clock: self.clock });
         }

@@ -45,6 +45,9 @@ impl Raft {
                 out.fault(from, FaultKind::RewritesCommitted { slot: prev_slot, commit: self.commit });
                 return;
             }
+            if prev_slot <= self.credited {
+                self.report_loss(from, out);
+            }
             self.refuse_append(from, conflict, round, out);
             return;
         }
@@ -91,6 +94,10 @@ impl Raft {
             }
             self.commit_to(commit.min(self.verified), out);
             self.round_echoed = self.round_echoed.max(round);
+            self.credited = commit;
+            if self.tail.last() < commit {
+                self.report_loss(from, out);
+            }
         } else if self.term == term {
             return;
         }

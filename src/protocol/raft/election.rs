@@ -40,6 +40,9 @@ impl Raft {
         }
         self.cause = Cause::Silence;
         self.follow(now, None, out);
+        if self.abstains() {
+            return;
+        }
         if self.options.pre_vote && 1 < self.members.len() && !canary::on(Canary::NoPreVote) {
             self.try_out(out);
         } else {
@@ -85,6 +88,7 @@ impl Raft {
     fn is_up_to_date(&self, theirs: (Term, Slot)) -> bool {
         let last = self.tail.last_mark();
         match () {
+            _ if self.abstains() => false,
             _ if canary::on(Canary::VoteWithoutLogCheck) => true,
             _ if canary::on(Canary::UpToDateByLength) => last.slot <= theirs.1,
             _ if canary::on(Canary::UpToDateStrict) => (last.term, last.slot) < theirs,

@@ -10,6 +10,7 @@
 //! - `commit`: what is decided (3.6.2).
 //! - `snapshot`: for whom the log no longer has what it needs (5).
 //! - `read`: reads without log entries (6.4).
+//! - `loss`: a follower whose log lacks entries that it acknowledged.
 //! - `recover`: a start from what was stored (3.8).
 //! - `outline`: what a model checker compares.
 //!
@@ -20,6 +21,7 @@
 mod append;
 mod commit;
 mod election;
+mod loss;
 pub mod options;
 mod outline;
 mod progress;
@@ -107,6 +109,10 @@ pub struct Raft {
     verified: Slot,
     /// The log on disk does not fit the snapshot that this life began with: a reset must be written before anything else.
     owes_reset: bool,
+    /// The leader's last heartbeat said that this replica has acknowledged the log up to here.
+    credited: Slot,
+    /// The own log has lacked acknowledged entries up to here; zero if that never happened.
+    lacked: Slot,
 
     /// Running while not leader: the leader has been silent for too long.
     election_at: Instant,
@@ -307,6 +313,7 @@ impl Raft {
         }
         self.leader = leader;
         self.heard = None;
+        self.credited = Slot::ZERO;
         self.staging = None;
         self.acknowledgement = None;
         // What was asked of another leader will not be answered, or would be answered by one that does not lead.

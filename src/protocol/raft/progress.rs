@@ -34,7 +34,7 @@ pub struct Kept {
 pub struct Progress {
     /// Who.
     pub id: NodeId,
-    /// The log is known to agree, durably, up to here. Only ever rises within a term.
+    /// The log is known to agree, durably, up to here. It falls only when the follower reports a loss (`loss`).
     pub matched: Slot,
     /// The next entry to send. Invariant: `matched < next <= last + 1`.
     pub next: Slot,

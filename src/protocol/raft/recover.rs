@@ -163,6 +163,8 @@ impl Raft {
             applied: snapshot.slot,
             verified: snapshot.slot,
             owes_reset,
+            credited: Slot::ZERO,
+            lacked: Slot::ZERO,
             election_at: now,
             patience: options.election_min,
             heard: None,

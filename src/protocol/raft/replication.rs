@@ -181,6 +181,7 @@ impl Raft {
                 out.fault(from, FaultKind::AcknowledgesUnsent { slot, last: self.tail.last() });
             }
             AppendOutcome::Matched { slot } => self.matched(now, peer, slot),
+            AppendOutcome::Conflict { prev_slot: Slot::ZERO, slot, .. } => self.on_loss(peer, slot),
             AppendOutcome::Conflict { prev_slot, slot, term } => {
                 let p = &self.peers[peer];
                 // A late answer is told by the place that it refuses: it agrees meanwhile, or is not the one asked about.

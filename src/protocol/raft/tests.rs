@@ -733,3 +733,50 @@ fn operators_are_told_why_there_is_no_leader() {
     }
     assert_eq!(cause(&alone), Cause::Doubt);
 }
+
+fn loss(last: u64, term: u64) -> Message {
+    let outcome = AppendOutcome::Conflict { prev_slot: Slot::ZERO, slot: Slot(last), term: Term(term) };
+    Message::AppendReply { term: Term(2), outcome, round: 0 }
+}
+
+#[test]
+fn a_follower_that_lost_acknowledged_entries_reports_it_and_abstains_until_it_has_them_again() {
+    // The log is too short, or long enough and of an older term.
+    for held in [1, 3] {
+        let mut bed = Bed::follower();
+        bed.append(2, (0, 0), 0, &vec![1; held]);
+        bed.durable();
+        bed.hear(B, Message::Heartbeat { term: Term(2), commit: Slot(3), round: 0 });
+        bed.append(2, (3, 2), 3, &[]);
+        assert!(bed.sent().contains(&(None, B, loss(held as u64, 1))) && bed.raft.has_lost_entries());
+
+        let would_vote = |bed: &mut Bed| {
+            bed.now = bed.raft.deadline().unwrap();
+            bed.input(Input::Timeout);
+            let stands = bed.raft.role() == Role::PreCandidate;
+            let (last_slot, last_term) = (Slot(3), Term(2));
+            bed.hear(C, Message::Vote { term: Term(3), last_slot, last_term, pre: true, transfer: false });
+            (stands, bed.sent().iter().any(|(.., m)| matches!(m, Message::VoteReply { granted: true, .. })))
+        };
+        assert_eq!(would_vote(&mut bed), (false, false));
+        bed.append(2, (1, 1), 3, &[2, 2]);
+        bed.durable();
+        assert_eq!(would_vote(&mut bed), (true, true));
+    }
+}
+
+#[test]
+fn a_leader_sends_again_what_a_follower_has_lost() {
+    let mut bed = Bed::leader(Options::default());
+    (1..=2).for_each(|sequence| bed.propose(sequence));
+    bed.durable();
+    bed.acknowledge(B, 3, 0);
+    bed.clear();
+    let outcome = AppendOutcome::Conflict { prev_slot: Slot::ZERO, slot: Slot(1), term: Term(1) };
+    bed.hear(B, Message::AppendReply { term: Term(1), outcome, round: 0 });
+    bed.acknowledge(B, 1, 0);
+    let is_again =
+        |m: &Message| matches!(m, Message::Append { prev_slot: Slot(1), entries, .. } if entries.len() == 2);
+    assert!(bed.sent().iter().any(|(_, to, message)| *to == B && is_again(message)));
+    assert_eq!(bed.raft.commit(), Slot(3));
+}

@@ -104,7 +104,7 @@ impl Raft {
     /// "The target server starts an election (as if its election timeout had elapsed)", without asking first, and in a way that
     /// those who still hear the old leader accept (4.2.3).
     pub(super) fn on_timeout_now(&mut self, now: Instant, from: NodeId, term: Term, out: &mut Outbox) {
-        if term == self.term && self.leader == Some(from) && !self.transfer.draining {
+        if term == self.term && self.leader == Some(from) && !self.transfer.draining && !self.abstains() {
             self.arm_election(now);
             self.cause = Cause::HandedOver;
             self.campaign(now, true, out);

@@ -24,14 +24,14 @@ pub const EIO: i32 = 5;
 pub struct Inode(usize);
 
 /// A write whose bytes may be lost.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Pending {
     inode: Inode,
     offset: usize,
     bytes: Vec<u8>,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct File {
     /// What a reader sees.
     content: Vec<u8>,
@@ -76,7 +76,7 @@ impl Harms {
 }
 
 /// See the module.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Disk {
     files: Vec<File>,
     names: BTreeMap<PathBuf, Inode>,
@@ -98,6 +98,10 @@ pub struct Disk {
 }
 
 impl Disk {
+    /// Replaces all files by those of an older copy.
+    pub(super) fn go_back_to(&mut self, copy: Disk) {
+        (self.files, self.names, self.pending) = (copy.files, copy.names, copy.pending);
+    }
     /// The file of that name; made if `create`.
     pub fn open(&mut self, path: &Path, create: bool) -> io::Result<Inode> {
         if let Some(inode) = self.names.get(path) {

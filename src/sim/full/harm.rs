@@ -123,6 +123,10 @@ impl World {
             let seed = self.prng.next_u64();
             self.nodes[node].disk().misdirect = Some((RESTS_AFTER_MS, seed));
         }
+        if 0 < few && one_in(&mut self.prng, self.swarm.rollback) {
+            self.take_backup();
+        }
+        self.restore_backup();
     }
     fn rot(&mut self, node: usize, flips: bool) {
         if self.nodes[node].life.is_none() {

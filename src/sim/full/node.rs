@@ -15,15 +15,15 @@ use crate::log::Identity;
 use crate::log::superblock::{self, Superblock};
 use crate::node::RunError;
 use crate::node::agent::NodeAgent;
-use crate::node::boot::{Booted, boot, identify, snapshots, store_options};
+use crate::node::boot::{Booted, boot, identify_with, snapshots, store_options};
 use crate::node::liar::Gang;
 use crate::node::members;
 use crate::node::sizes::Sizes;
 use crate::node::wiring::{Ending, Surroundings, begin, wire};
 use crate::replica::agent::Told;
 use crate::store::agent::Told as StoreTold;
-use crate::wire::hop::LinkEvent;
-use std::collections::VecDeque;
+use crate::wire::hop::{LinkEvent, PeerNumbers};
+use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
@@ -67,6 +67,10 @@ pub struct Life {
     pub store: StoreTold,
     /// The numbers of an orderly end.
     pub ending: Ending,
+    pub(super) incarnation: u64,
+    /// The newest durable batch of the log.
+    pub(super) position: Number,
+    pub(super) peers: BTreeMap<NodeId, PeerNumbers>,
     links: Consumer<LinkEvent>,
     /// The newest of them.
     told_of_links: VecDeque<LinkEvent>,
@@ -190,6 +194,8 @@ pub struct Node {
     pub offset: u64,
     /// The wall clock is so many milliseconds ahead.
     pub wall: u64,
+    /// The incarnations and log positions that earlier starts saw of the peers: the file of `node::safeguards`.
+    seen: BTreeMap<NodeId, (u64, u64)>,
 }
 
 impl Node {
@@ -202,7 +208,27 @@ impl Node {
         let (shelf, kept) = (Disk::default(), keeper::Counts::default());
         let (down, life) = (Some(Down::Crashed), None);
         let (disk, turn) = (Some(disk), pbft::loud());
-        Node { index, lives: 0, down, life, disk, shelf, kept, turn, rate, offset, wall }
+        Node {
+            index,
+            lives: 0,
+            down,
+            life,
+            disk,
+            shelf,
+            kept,
+            turn,
+            rate,
+            offset,
+            wall,
+            seen: BTreeMap::new(),
+        }
+    }
+    /// The last incarnation and log position that it saw of `peer`.
+    pub(super) fn seen(&self, peer: NodeId) -> (u64, u64) {
+        match &self.life {
+            Some(life) => life.peers[&peer].seen(),
+            None => self.seen.get(&peer).copied().unwrap_or_default(),
+        }
     }
     /// Its id.
     pub fn id(&self) -> NodeId {
@@ -256,7 +282,7 @@ impl Node {
             prng: Prng::from_seed(seed ^ 1),
         };
         let secret = &common.secrets[self.index];
-        let booted = identify(&config, &mut driver).and_then(|known| {
+        let booted = identify_with(&config, &mut driver, seed).and_then(|known| {
             boot(known, &config, &common.sizes, &secret.clone().into(), &mut driver, &mut entropy, &mut shelf)
         });
         match booted {
@@ -290,6 +316,7 @@ impl Node {
         mut driver: SimDriver,
         entropy: Seeded,
     ) {
+        let incarnation = booted.origin.boot;
         let snapshot = booted.snapshots.last().map(|(id, _)| *id);
         let secret = common.secrets[self.index].clone();
         let around = Surroundings {
@@ -307,6 +334,10 @@ impl Node {
             booted,
             around,
         );
+        for (id, (incarnation, position)) in &self.seen {
+            wired.peers[id].incarnation.set(*incarnation);
+            wired.peers[id].position.set(*position);
+        }
         let options = store_options(config, &common.sizes);
         let keeper = SimKeeper::new(
             wired.keeper,
@@ -329,6 +360,9 @@ impl Node {
             told: wired.sight.told.clone(),
             store: wired.store,
             ending: wired.ending,
+            incarnation,
+            position: wired.sight.log.position.clone(),
+            peers: wired.peers,
             links: wired.links,
             told_of_links: VecDeque::new(),
             completions: Vec::new(),
@@ -339,7 +373,8 @@ impl Node {
     /// Ends a life: the process is killed, or power is lost.
     pub fn crash(&mut self, power: bool, seed: u64) {
         let Some(life) = self.life.take() else { return };
-        let Life { driver, keeper, .. } = life;
+        let Life { driver, keeper, peers, .. } = life;
+        self.seen = peers.iter().map(|(id, peer)| (*id, peer.seen())).collect();
         self.kept.made += keeper.counts.made;
         self.kept.installed += keeper.counts.installed;
         self.kept.failed += keeper.counts.failed;

@@ -87,6 +87,8 @@ pub struct Swarm {
     pub tamper: u64,
     /// A frame comes again.
     pub replay: u64,
+    /// A node's disks are copied, and later go back to the copy.
+    pub rollback: u64,
     /// Devices of this many nodes acknowledge syncs and do not do them.
     pub lying_disks: usize,
     /// Of a PBFT group; one of Raft otherwise.
@@ -108,6 +110,21 @@ struct Raft {
     snapshot_keep: u64,
     piece_bytes: usize,
     encrypt: bool,
+}
+
+impl Raft {
+    /// No tight limits.
+    const CALM: Raft = Raft {
+        entries_per_append: 100,
+        append_bytes: 64 << 10,
+        window_appends: 64,
+        tail_bytes: 1 << 20,
+        snapshot_threshold: 100,
+        snapshot_bytes: 1 << 20,
+        snapshot_keep: 20,
+        piece_bytes: 16 << 10,
+        encrypt: false,
+    };
 }
 
 impl Swarm {
@@ -180,6 +197,7 @@ impl Swarm {
         swarm.replay = often(&[0, 0, 0, 60]);
         swarm.ballast = often(&[0, 0, 600, 1000]);
         swarm.manners.short_transfers = often(&[0, 0, 50, 300]);
+        swarm.rollback = often(&[0, 0, 0, 100]);
         swarm
     }
 
@@ -226,6 +244,7 @@ impl Swarm {
         zero(Fault::BitFlip, &mut self.flip);
         zero(Fault::BadSector, &mut self.wear);
         zero(Fault::Misdirect, &mut self.misdirect);
+        zero(Fault::Rollback, &mut self.rollback);
         zero(Fault::Tamper, &mut self.tamper);
         zero(Fault::Replay, &mut self.replay);
         zero(Fault::ShortTransfer, &mut self.manners.short_transfers);
@@ -323,19 +342,10 @@ impl Swarm {
             misdirect: 0,
             tamper: 0,
             replay: 0,
+            rollback: 0,
             lying_disks: 0,
             pbft: None,
-            raft: Raft {
-                entries_per_append: 100,
-                append_bytes: 64 << 10,
-                window_appends: 64,
-                tail_bytes: 1 << 20,
-                snapshot_threshold: 100,
-                snapshot_bytes: 1 << 20,
-                snapshot_keep: 20,
-                piece_bytes: 16 << 10,
-                encrypt: false,
-            },
+            raft: Raft::CALM,
             segment: 64 << 10,
         }
     }
@@ -358,6 +368,7 @@ impl Swarm {
             (&mut self.flip, calm.flip),
             (&mut self.wear, calm.wear),
             (&mut self.misdirect, calm.misdirect),
+            (&mut self.rollback, calm.rollback),
             (&mut self.tamper, calm.tamper),
             (&mut self.replay, calm.replay),
             (&mut self.late_per_mille, calm.late_per_mille),

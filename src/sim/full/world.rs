@@ -8,6 +8,7 @@ use super::disk::Harms;
 use super::harm::RESTS_AFTER_MS;
 use super::node::{Common, Down, Node};
 use super::pbft;
+use super::rollback::Backup;
 use super::sockets::Streams;
 use super::swarm::Swarm;
 use super::trace::Trace;
@@ -110,6 +111,8 @@ pub(super) struct Outside {
     vain_wakes: u32,
     /// Bytes may have been lost that it had acknowledged.
     pub(super) has_lied: bool,
+    /// It runs from an older copy of its disks.
+    pub(super) is_rolled_back: bool,
 }
 
 /// What clients do.
@@ -189,6 +192,7 @@ pub struct World {
     pub(super) liars: NodeSet,
     /// Nodes whose disks may rot.
     pub(super) rotting: Vec<usize>,
+    pub(super) backup: Option<Backup>,
     is_healing: bool,
     pub(super) streams: Streams,
     pub(super) clients: Vec<Client>,
@@ -256,6 +260,7 @@ impl World {
             network: Network::new(nodes.len()),
             liars: swarm.liars(),
             rotting: swarm.rotting(),
+            backup: None,
             is_healing: false,
             streams: Streams::default(),
             clients: (0..swarm.clients).map(Client::new).collect(),
@@ -460,8 +465,10 @@ impl World {
         if let Some(why) = turn.failure {
             self.failures += 1;
             self.say_of(node, format_args!("> cannot go on: {why}"));
-            return self.crash(node, false);
+            self.crash(node, false);
+            return self.keep_down_if_rolled_back(node, why);
         }
+        self.check_rolled_back(node);
         self.grant(node);
         self.checks.turn(&mut self.nodes[node], self.events, &mut self.coverage);
         self.note(node);
@@ -524,7 +531,7 @@ impl World {
     /// Correct nodes that start.
     fn live(&self) -> Vec<usize> {
         let is_up = |node: &usize| !matches!(self.nodes[*node].down, Some(Down::Refused(_)));
-        let live = |node: &usize| is_up(node) && !self.is_liar(*node);
+        let live = |node: &usize| is_up(node) && !self.is_liar(*node) && !self.outside[*node].is_rolled_back;
         (0..self.nodes.len()).filter(live).collect()
     }
 

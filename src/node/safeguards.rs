@@ -1,0 +1,169 @@
+//! The files that guard a data directory against going back in time, and the thread that keeps them up to date.
+//!
+//! - `peers` holds the last incarnation and log position seen of each peer (`net::continuity`). It is not synced: an old or torn copy
+//!   only holds less evidence.
+//! - `rolled-back` holds the reason for which this node stopped after a rollback. The node does not start while it exists.
+//! - The superblock records the feature level, so that a release that lacks the level refuses the directory.
+
+use super::run::CoreError;
+use super::{MORE_PROCESSES, RunError, machine};
+use crate::admin::{Event, EventSink};
+use crate::base::{Digest, NodeId, Number, incarnation};
+use crate::config::limits::is_client;
+use crate::log::LogError;
+use crate::log::superblock::Superblock;
+use crate::wire::hop::PeerNumbers;
+use crossbeam::channel::{RecvTimeoutError, Sender, bounded};
+use std::collections::BTreeMap;
+use std::fs::{File, OpenOptions};
+use std::io::{self, Read, Write};
+use std::path::{Path, PathBuf};
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+const PEERS: &str = "peers";
+const ROLLED_BACK: &str = "rolled-back";
+/// How often the files are brought up to date.
+const PERIOD: Duration = Duration::from_millis(250);
+/// `peers` is a digest followed by one row for each member id: incarnation and position, little endian.
+const ROW_BYTES: usize = 16;
+const ROWS: usize = 64;
+
+type Peers = BTreeMap<NodeId, PeerNumbers>;
+
+/// Fails if the node has stopped before because its directory was rolled back.
+pub(crate) fn check_not_rolled_back(data: &Path) -> Result<(), RunError> {
+    let path = data.join(ROLLED_BACK);
+    let mut why = String::new();
+    match File::open(&path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        Err(error) => Err(RunError::Unreadable { path, error }),
+        Ok(file) => {
+            // The file counts even if a crash has left it without its text.
+            let _ = file.take(4096).read_to_string(&mut why);
+            let why = Some(why.trim().to_string()).filter(|why| incarnation::is_refusal(why));
+            Err(RunError::RolledBack {
+                path,
+                why: why.unwrap_or_else(|| incarnation::refusal("a peer has shown it")),
+            })
+        }
+    }
+}
+
+/// Makes the refusal survive restarts, if the node has stopped because of a rollback.
+pub(super) fn record_refusal(data: &Path, error: &RunError) -> io::Result<()> {
+    let why = match error {
+        RunError::Core(CoreError::Failed { why, .. }) if incarnation::is_refusal(why) => why.clone(),
+        RunError::Log(LogError::Generation { .. }) => {
+            incarnation::refusal("its superblock is older than its log")
+        }
+        _ => return Ok(()),
+    };
+    let mut file = File::create(data.join(ROLLED_BACK))?;
+    File::open(data)?.sync_all()?;
+    writeln!(file, "{why}")?;
+    file.sync_all()
+}
+
+/// The thread that writes `peers` and the feature level.
+pub(super) struct Safeguards {
+    stop: Sender<()>,
+    thread: JoinHandle<()>,
+}
+
+impl Safeguards {
+    /// Restores what was seen of `peers` before this start, and keeps it from now on. Call it before any link is made.
+    pub fn start(
+        data: &Path,
+        superblock: Superblock,
+        (peers, level): (Peers, Number),
+        events: EventSink,
+    ) -> Result<Safeguards, RunError> {
+        restore(&data.join(PEERS), &peers);
+        let mut files = Files { data: data.to_path_buf(), superblock, peers, level, written: Vec::new() };
+        let (stop, stopped) = bounded(0);
+        let body = move || {
+            let (mut is_running, mut has_failed) = (true, false);
+            while is_running {
+                is_running = stopped.recv_timeout(PERIOD) == Err(RecvTimeoutError::Timeout);
+                let error = files.update().err();
+                if let Some(error) = error.as_ref().filter(|_| !has_failed) {
+                    let what = format!(
+                        "cannot record the feature level and the peers' positions in {}: {error}; the node keeps trying",
+                        files.data.display()
+                    );
+                    events.emit(Event::Warning { what });
+                }
+                has_failed = error.is_some();
+            }
+        };
+        let thread = std::thread::Builder::new().name("safeguards".into()).stack_size(128 * 1024).spawn(body);
+        Ok(Safeguards {
+            stop,
+            thread: thread
+                .map_err(machine("cannot start the thread that records the feature level", MORE_PROCESSES))?,
+        })
+    }
+
+    /// Updates the files a last time.
+    pub fn stop(self) {
+        drop(self.stop);
+        // A panic has ended the process already.
+        let _ = self.thread.join();
+    }
+}
+
+struct Files {
+    data: PathBuf,
+    superblock: Superblock,
+    peers: Peers,
+    level: Number,
+    /// The rows that `peers` holds.
+    written: Vec<u8>,
+}
+
+impl Files {
+    fn update(&mut self) -> io::Result<()> {
+        let level = self.level.get();
+        if self.superblock.level < level {
+            self.superblock.raise_level(&self.data, level)?;
+        }
+        let rows = rows(&self.peers);
+        if rows != self.written {
+            // In place: replacing the file would make some file systems flush it, which delays the log's writes.
+            let mut file =
+                OpenOptions::new().write(true).create(true).truncate(false).open(self.data.join(PEERS))?;
+            file.write_all(&[&Digest::of(&rows).0[..], &rows].concat())?;
+            self.written = rows;
+        }
+        Ok(())
+    }
+}
+
+fn members(peers: &Peers) -> impl Iterator<Item = (usize, &PeerNumbers)> {
+    peers.iter().filter(|(id, _)| !is_client(**id)).map(|(id, peer)| (usize::from(id.0) * ROW_BYTES, peer))
+}
+
+fn rows(peers: &Peers) -> Vec<u8> {
+    let mut rows = vec![0; ROWS * ROW_BYTES];
+    for (at, peer) in members(peers) {
+        let (incarnation, position) = peer.seen();
+        rows[at..at + ROW_BYTES]
+            .copy_from_slice([incarnation, position].map(u64::to_le_bytes).as_flattened());
+    }
+    rows
+}
+
+fn restore(path: &Path, peers: &Peers) {
+    let (mut digest, mut rows) = ([0; 32], [0; ROWS * ROW_BYTES]);
+    let read = File::open(path)
+        .and_then(|mut file| file.read_exact(&mut digest).and_then(|()| file.read_exact(&mut rows)));
+    if read.is_err() || Digest::of(&rows).0 != digest {
+        return;
+    }
+    let number = |at: usize| u64::from_le_bytes(rows[at..at + 8].try_into().expect("eight bytes"));
+    for (at, peer) in members(peers) {
+        peer.incarnation.set(number(at));
+        peer.position.set(number(at + 8));
+    }
+}

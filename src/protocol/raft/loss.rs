@@ -1,0 +1,41 @@
+//! A follower whose log lacks entries that it acknowledged: after a crash with `log.durability = "none"`, or from an older copy of its
+//! directory.
+//!
+//! The commit index of a heartbeat never exceeds what the follower has acknowledged, so the follower can see the loss. It reports a
+//! conflict at slot zero, where no real conflict can be and which release 0.1.0 ignores. The leader then forgets what it knew of that
+//! log. The follower neither votes nor stands for election until it has the lost entries again, because its log would let a candidate win
+//! that lacks them. It may also have lost a vote, which nothing here repairs, so a node with a durable log stops instead.
+
+use super::Raft;
+use crate::base::{NodeId, Slot};
+use crate::protocol::{Outbox, Target};
+use crate::wire::raft::{AppendOutcome, Message};
+
+impl Raft {
+    /// Whether a leader has shown that this replica's log lacked entries that it had acknowledged.
+    pub fn has_lost_entries(&self) -> bool {
+        self.lacked != Slot::ZERO
+    }
+
+    pub(super) fn abstains(&self) -> bool {
+        self.commit < self.lacked
+    }
+
+    /// The log does not hold what `leader` credits it with.
+    pub(super) fn report_loss(&mut self, leader: NodeId, out: &mut Outbox) {
+        self.lacked = self.lacked.max(std::mem::take(&mut self.credited));
+        let last = self.tail.last_mark();
+        let outcome = AppendOutcome::Conflict { prev_slot: Slot::ZERO, slot: last.slot, term: last.term };
+        self.reply(Target::One(leader), Message::AppendReply { term: self.term, outcome, round: 0 }, out);
+    }
+
+    /// A follower has lost entries, and its log ends at `last`. A late report is harmless: it costs one probe.
+    pub(super) fn on_loss(&mut self, peer: usize, last: Slot) {
+        let p = &mut self.peers[peer];
+        if p.matched != Slot::ZERO {
+            let next = last.min(p.matched).next();
+            (p.matched, p.fetch) = (Slot::ZERO, None);
+            p.probe(next);
+        }
+    }
+}

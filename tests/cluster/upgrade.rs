@@ -1,0 +1,122 @@
+//! The feature level of real clusters. The rolling upgrade needs a binary of release 0.1.0 in `QUORATE_OLD_BINARY`, which
+//! `scripts/check full` builds.
+
+use super::harness::{Cluster, Reply, await_some, http_get, quorate};
+use super::load::Load;
+use std::path::PathBuf;
+
+/// Writes after a restart that show that the cluster has recovered.
+const ENOUGH: usize = 100;
+
+fn level(cluster: &Cluster, node: usize) -> Option<u64> {
+    let (_, status) = http_get(&cluster.admins[node - 1], "/statusz")?;
+    serde_json::from_str::<serde_json::Value>(&status).ok()?["feature_level"].as_u64()
+}
+
+/// Waits until every running node is at level 2 and runs one of its commands.
+fn await_level_two(cluster: &Cluster) {
+    for node in cluster.running() {
+        await_some(
+            || level(cluster, node).filter(|level| *level == 2),
+            || format!("node {node} is at level 2"),
+        );
+        let set =
+            || cluster.client(node).command(&["SETEX", "new", "100", "v"]).ok().filter(|r| *r == Reply::ok());
+        await_some(set, || format!("node {node} runs SETEX"));
+    }
+}
+
+fn refuses_new_commands(cluster: &Cluster, node: usize) {
+    let reply = cluster.client(node).command(&["SETEX", "new", "100", "v"]).expect("it answers");
+    assert!(matches!(&reply, Reply::Error(text) if text.contains("feature level")), "{reply:?}");
+}
+
+fn ctl(cluster: &Cluster, args: &[&str]) -> (Option<i32>, String) {
+    let out = quorate()
+        .args(["ctl", "--config"])
+        .arg(cluster.config_path(1))
+        .arg("feature-level")
+        .args(args)
+        .output();
+    let out = out.expect("quorate runs");
+    (out.status.code(), String::from_utf8_lossy(&[out.stdout, out.stderr].concat()).into_owned())
+}
+
+fn the_level_waits_for_a_dead_member_until_it_is_excused(mut cluster: Cluster) {
+    let dead = cluster.nodes.len();
+    (1..=dead).for_each(|node| cluster.set(node, "cluster", "initial_level", 1));
+    (1..dead).for_each(|node| cluster.start_node(node));
+    cluster.await_leader();
+    cluster.await_all();
+    refuses_new_commands(&cluster, 1);
+    let (code, said) = ctl(&cluster, &[]);
+    assert!(
+        code == Some(0) && said.contains("feature level 1") && said.contains(&format!("node {dead}")),
+        "{said}"
+    );
+    let (code, said) = ctl(&cluster, &["--excuse", "9"]);
+    assert!(code != Some(0) && said.contains("node 9 is not a member"), "{said}");
+    let (code, said) = ctl(&cluster, &["--excuse", &dead.to_string()]);
+    assert!(code == Some(0) && said.contains("feature level 2"), "{said}");
+    await_level_two(&cluster);
+    (1..dead).for_each(|node| cluster.kill(node));
+    await_level_two(&cluster.serving());
+}
+
+#[test]
+fn raft_waits_for_a_dead_member_until_it_is_excused() {
+    the_level_waits_for_a_dead_member_until_it_is_excused(Cluster::init("level", 3).patient());
+}
+
+#[test]
+fn pbft_waits_for_a_dead_member_until_it_is_excused() {
+    the_level_waits_for_a_dead_member_until_it_is_excused(Cluster::init_pbft("level-pbft", 4, 0).patient());
+}
+
+fn rolls_from_the_first_release(name: &str, count: usize, flags: &[&str]) {
+    let Some(old) = std::env::var_os("QUORATE_OLD_BINARY").map(PathBuf::from) else {
+        return println!("skipped: QUORATE_OLD_BINARY names no binary of release 0.1.0");
+    };
+    let mut cluster = Cluster::init_by(&old, name, count, flags);
+    (1..=count).for_each(|node| cluster.set(node, "raft", "snapshot_threshold", 300));
+    cluster = cluster.serving();
+    let load = Load::start(&cluster);
+    load.await_more(ENOUGH);
+    let restart = |cluster: &mut Cluster, node: usize, program: Option<&PathBuf>| {
+        let fault = load.fault(&format!("node {node} changes its release"));
+        assert_eq!(cluster.stop(node), Some(0));
+        cluster.programs[node - 1] = program.cloned();
+        cluster.start_node(node);
+        cluster.await_all();
+        fault.recovered(ENOUGH);
+    };
+    // Before the level rises, a node may go back.
+    restart(&mut cluster, 1, None);
+    restart(&mut cluster, 1, Some(&old));
+    for node in 1..count {
+        restart(&mut cluster, node, None);
+        // Long enough for PBFT checkpoints, which compare the digests of both releases.
+        load.await_more(30 * ENOUGH);
+        assert_eq!(level(&cluster, node), Some(1));
+        refuses_new_commands(&cluster, node);
+    }
+    restart(&mut cluster, count, None);
+    await_level_two(&cluster);
+    load.await_each(ENOUGH);
+    load.finish(&cluster);
+
+    assert_eq!(cluster.stop(1), Some(0));
+    cluster.programs[0] = Some(old);
+    assert_eq!(cluster.spawn_node(1).wait().expect("it ends").code(), Some(6));
+    assert!(cluster.stderr(1).contains("format version 2"), "{}", cluster.stderr(1));
+}
+
+#[test]
+fn raft_rolls_from_the_first_release_under_verified_load() {
+    rolls_from_the_first_release("upgrade", 3, &[]);
+}
+
+#[test]
+fn pbft_rolls_from_the_first_release_under_verified_load() {
+    rolls_from_the_first_release("upgrade-pbft", 4, &["--protocol", "pbft"]);
+}
