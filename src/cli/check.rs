@@ -32,14 +32,14 @@ pub struct HistoryArgs {
     /// Model to check against [default: the one the file names, or the simplest that supports its operations]
     #[arg(long, value_enum)]
     model: Option<Model>,
-    /// Give up after this many seconds (exit 8)
-    #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..=7 * 86_400))]
+    /// Give up after this long: seconds, or a duration like 5m (exit 8)
+    #[arg(long, default_value_t = 60, value_parser = parse_timeout, value_name = "TIME")]
     timeout: u64,
-    /// Memory for the search in MiB; less memory makes it slower
-    #[arg(long, default_value_t = 1024, value_parser = clap::value_parser!(u64).range(16..=1 << 20))]
+    /// Memory for the search: MiB, or a size like 2GiB; less memory makes it slower
+    #[arg(long, default_value_t = 1024, value_parser = parse_memory, value_name = "SIZE")]
     memory: u64,
     /// Refuse larger files; a history takes several times its size in memory
-    #[arg(long, default_value = "2GiB", value_parser = parse_size, value_name = "SIZE")]
+    #[arg(long, default_value = "2GiB", value_parser = units::size, value_name = "SIZE")]
     max_size: u64,
     /// Check the remaining keys after a violation is found
     #[arg(long)]
@@ -55,8 +55,17 @@ const SHOWN_MAX: usize = 200;
 /// The default of `--max-size`.
 const FILE_BYTES_MAX: u64 = 2 << 30;
 
-fn parse_size(text: &str) -> Result<u64, String> {
-    units::parse_size(text).ok_or_else(|| "write a size such as 512MiB or 8GiB".to_string())
+/// In seconds.
+fn parse_timeout(text: &str) -> Result<u64, String> {
+    let seconds = units::seconds(text).map_err(|why| why.to_string())?;
+    (1..=7 * 86_400).contains(&seconds).then_some(seconds).ok_or_else(|| "it must be from 1s to 7d".into())
+}
+
+/// In MiB, which is also the unit of a bare number.
+fn parse_memory(text: &str) -> Result<u64, String> {
+    let mib = units::integer(text).or_else(|_| units::size(text).map(|bytes| bytes >> 20));
+    let mib = mib.map_err(|why| why.to_string())?;
+    (16..=1 << 20).contains(&mib).then_some(mib).ok_or_else(|| "it must be from 16MiB to 1TiB".into())
 }
 
 /// Runs the command.
@@ -268,4 +277,16 @@ fn to_json(file: &Path, history: &History, format: Format, report: &Report, seco
         "undecided": report.undecided.iter().map(name).collect::<Vec<_>>(),
         "offending": report.offences.iter().map(offence).collect::<Vec<_>>(),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn limits_take_units_and_bare_numbers_keep_their_meaning() {
+        assert_eq!(["300", "5m"].map(parse_timeout), [Ok(300), Ok(300)]);
+        assert_eq!(["2048", "2Gi"].map(parse_memory), [Ok(2048), Ok(2048)]);
+        assert!(parse_timeout("0").is_err() && parse_memory("1MiB").is_err());
+    }
 }

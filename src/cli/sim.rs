@@ -4,6 +4,7 @@ use super::exit::{Exit, Failure};
 use super::output::{Output, columns, put};
 use super::sim_runs::Runs;
 use crate::base::canary::Canary;
+use crate::config::units;
 use crate::sim::sweep::Run;
 use crate::sim::sweep::{self, Finding, Sweep, Tally};
 use crate::sim::{self, Fault, Faults, Level, Options, ProtocolName, Reached, Violation, shrink, violation};
@@ -51,8 +52,8 @@ pub struct SimArgs {
     /// Number of seeds to run in parallel [default: one per core]
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=1024))]
     jobs: Option<u64>,
-    /// Start no more seeds after this many seconds, and report those that ran
-    #[arg(long, value_name = "SECONDS")]
+    /// Start no more seeds after this long (seconds, or a duration like 5m), and report those that ran
+    #[arg(long, value_name = "TIME", value_parser = units::seconds)]
     time: Option<u64>,
     /// Minimise the first failing run to fewer events, faults and nodes
     #[arg(long)]
@@ -70,9 +71,9 @@ pub struct SimArgs {
 
 fn seeds(text: &str) -> Result<Range<u64>, String> {
     let number = |text: &str| text.parse::<u64>().map_err(|error| format!("{text:?}: {error}"));
-    let (first, end) = text.split_once("..").ok_or("seeds are written A..B")?;
+    let (first, end) = text.split_once("..").ok_or("write seeds as A..B, like 0..100")?;
     let range = number(first)?..number(end)?;
-    if range.is_empty() { Err(format!("no seed lies in {text}")) } else { Ok(range) }
+    if range.is_empty() { Err(format!("the range {text} is empty")) } else { Ok(range) }
 }
 
 fn canary(name: &str) -> Result<Canary, String> {
@@ -107,7 +108,7 @@ pub fn run(args: &SimArgs, output: Output) -> Result<(), Failure> {
     }
     may_run(args.canary, cfg!(feature = "canaries"))?;
     if args.twins && (args.protocol != ProtocolName::Pbft || args.level != Level::One || args.trace) {
-        let why = "twins are replicas of PBFT at level 1, and have no trace: --protocol pbft --twins";
+        let why = "--twins needs --protocol pbft and --level 1, and cannot be combined with --trace";
         return Err(Failure::new(Exit::Usage, why));
     }
     happens(args)?;
@@ -121,7 +122,7 @@ fn happens(args: &SimArgs) -> Result<(), Failure> {
     stranger.map_or(Ok(()), |fault| {
         let (name, known) = (fault.name(), Fault::ALL.iter().filter(|f| f.happens_at(args.level)));
         let known = known.map(|fault| fault.name()).collect::<Vec<_>>().join(", ");
-        let message = format!("--faults: {name} does not happen at this level; what does is {known}");
+        let message = format!("--faults: {name} is not available at this level; choose from {known}");
         Err(Failure::new(Exit::Usage, message))
     })
 }
@@ -250,7 +251,7 @@ fn to_text(
     let rate = *events as f64 / seconds;
     let hours = simulated.as_secs_f64() / 3600.0;
     let mut text = format!(
-        "{seeds} seeds of {} events and their healing: {events} events in {seconds:.1} s on {jobs} threads, {rate:.0} events/s, \
+        "{seeds} seeds of {} events plus recovery: {events} events in {seconds:.1} s on {jobs} threads, {rate:.0} events/s, \
          {hours:.2} simulated hours; {} violations\n",
         options.events,
         findings.len()

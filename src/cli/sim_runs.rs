@@ -58,8 +58,9 @@ struct Runner {
 impl Runs {
     /// Starts them as they are needed.
     pub fn new() -> Result<Runs, Failure> {
-        let program = std::env::current_exe()
-            .map_err(|error| Failure::new(Exit::Io, format!("where this program lies: {error}")))?;
+        let program = std::env::current_exe().map_err(|error| {
+            Failure::new(Exit::Io, format!("cannot find the path of this executable: {error}"))
+        })?;
         Ok(Runs { program, idle: Mutex::default() })
     }
 
@@ -69,7 +70,8 @@ impl Runs {
         let idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner).pop();
         let mut runner = match idle {
             Some(runner) => runner,
-            None => Runner::start(&self.program).map_err(|error| ended(format!("cannot start: {error}")))?,
+            None => Runner::start(&self.program)
+                .map_err(|error| ended(format!("cannot start a worker process: {error}")))?,
         };
         match runner.ask(&options.command(seed)) {
             Ok(result) => {
@@ -98,7 +100,10 @@ impl Runner {
         self.answers.read_line(&mut line)?;
         let value = serde_json::from_str(&line).ok();
         value.as_ref().and_then(read).ok_or_else(|| {
-            io::Error::new(io::ErrorKind::UnexpectedEof, format!("{command:?} was answered by {line:?}"))
+            io::Error::new(
+                io::ErrorKind::UnexpectedEof,
+                format!("a worker process answered {command:?} with {line:?}"),
+            )
         })
     }
 

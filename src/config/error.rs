@@ -55,7 +55,7 @@ fn read_cure(error: &std::io::Error) -> &'static str {
 
 /// A value outside its limits or of the wrong kind.
 #[derive(Debug, thiserror::Error)]
-#[error("{origin}: `{key}` is {value}, but {limit}; {cure}")]
+#[error("{origin}: `{key}` is {}, but {limit}; {cure}", if .value.is_empty() { "empty" } else { .value.as_str() })]
 pub struct BadValue {
     /// Where.
     pub origin: Origin,

@@ -66,10 +66,7 @@ impl Layers {
         let base = path.parent().map(Path::to_owned).unwrap_or_default();
         let mut layers = Layers { base, ..Layers::default() };
         let source = Source { text, path };
-        let table = DeTable::parse(text).map_err(|error| ConfigError::Syntax {
-            origin: source.origin(error.span().unwrap_or(0..0)),
-            message: error.message().to_owned(),
-        })?;
+        let table = DeTable::parse(text).map_err(|error| source.syntax(&error))?;
         for (section, content) in table.get_ref() {
             let DeValue::Table(keys) = content.get_ref() else {
                 return Err(source.unknown(section.get_ref().to_string(), section.span()));
@@ -163,6 +160,31 @@ impl Source<'_> {
     fn origin(&self, span: Range<usize>) -> Origin {
         let line = 1 + self.text.as_bytes().iter().take(span.start).filter(|b| **b == b'\n').count();
         Origin::File { path: self.path.to_owned(), line }
+    }
+    /// The parser's message, unless the line shows a cause that the parser would misname. The line may hold a password, so it is not quoted.
+    fn syntax(&self, error: &toml::de::Error) -> ConfigError {
+        let span = error.span().unwrap_or(0..0);
+        let before = &self.text.as_bytes()[..span.start.min(self.text.len())];
+        let start = before.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1);
+        let line = self.text[start..].lines().next().unwrap_or_default();
+        let unquoted = line.split(['"', '\'', '#']).next().unwrap_or_default();
+        let is_invisible =
+            |c: &char| !c.is_ascii() && (c.is_whitespace() || ['\u{200b}', '\u{feff}'].contains(c));
+        let message = if let Some(c) = unquoted.chars().find(is_invisible) {
+            format!(
+                "the line contains the invisible character U+{:04X}; replace it with a space",
+                u32::from(c)
+            )
+        } else if unquoted.contains(['\u{2018}', '\u{2019}', '\u{201c}', '\u{201d}', '\u{201e}']) {
+            "the line contains typographic quotes; replace them with \"".to_owned()
+        } else if line.trim_start().starts_with("```") {
+            "the line is a Markdown code fence; remove it".to_owned()
+        } else if line.contains('\r') {
+            "lines end in a carriage return alone; save the file with LF or CRLF line ends".to_owned()
+        } else {
+            error.message().to_owned()
+        };
+        ConfigError::Syntax { origin: self.origin(span), message }
     }
     fn unknown(&self, key: String, span: Range<usize>) -> ConfigError {
         ConfigError::UnknownKey { origin: self.origin(span), nearest: knobs::nearest(&key), key }

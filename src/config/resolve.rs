@@ -284,6 +284,13 @@ impl Layers {
     // ---- the cluster ------------------------------------------------------------------------------------------------
 
     fn cluster(&self) -> Result<Cluster, ConfigError> {
+        if self.members.is_empty()
+            && !self.settings.values().any(|s| matches!(s.origin, Origin::File { .. }))
+            && self.text("cluster.id").is_none()
+        {
+            let cure = "the configuration file has no settings; use a file that `quorate init` wrote".into();
+            return Err(ConfigError::Missing { key: "cluster.id".into(), cure });
+        }
         let text = self.text("cluster.id").ok_or_else(|| self.missing("cluster.id"))?;
         let id = ClusterId::parse(&text).map_err(|error| {
             self.bad("cluster.id", error.to_string(), "copy it from another node's configuration")
@@ -378,7 +385,7 @@ impl Layers {
     fn bad(&self, key: &str, limit: String, cure: &str) -> ConfigError {
         let shown = match knobs::find(key) {
             Some(knob) if knob.secret => "(hidden)".to_owned(),
-            _ => self.text(key).filter(|text| !text.is_empty()).unwrap_or_else(|| "empty".into()),
+            _ => self.text(key).unwrap_or_default(),
         };
         BadValue { origin: self.origin(key), key: key.into(), value: shown, limit, cure: cure.into() }.into()
     }

@@ -300,3 +300,24 @@ fn a_configuration_file_has_a_size_limit() {
     let error = Layers::from_file(&path).unwrap_err().to_string();
     assert!(error.contains("larger than the limit of 1MiB"), "{error}");
 }
+
+#[test]
+fn a_file_that_was_mangled_by_copying_is_refused_with_the_cause() {
+    for (text, cause) in [
+        (
+            file().replace("dir = ", "dir =\u{a0}"),
+            ":6: not valid TOML: the line contains the invisible character U+00A0",
+        ),
+        (
+            file().replace("\"node-2\"", "\u{201c}node-2\u{201d}"),
+            ":6: not valid TOML: the line contains typographic",
+        ),
+        (format!("```toml{}```\n", file()), ":1: not valid TOML: the line is a Markdown code fence"),
+        (file().replace('\n', "\r"), "carriage return alone"),
+        (file().replace(&"02".repeat(32), ""), "`cluster.members.key` is empty, but"),
+        (String::new(), "the configuration file has no settings"),
+    ] {
+        let error = complaint(&text);
+        assert!(error.contains(cause), "{error}");
+    }
+}

@@ -274,7 +274,7 @@ fn what_an_operator_may_not_do_and_what_others_may_not_is_refused_with_its_cure(
     let newcomer = join(&mut cluster, 5);
     let early = quorate().args(["start", "--config", &newcomer]).output().expect("quorate runs");
     let early = String::from_utf8_lossy(&early.stderr).into_owned();
-    assert!(early.contains("`quorate ctl members add` writes it"), "{early}");
+    assert!(early.contains("`quorate ctl members add` writes"), "{early}");
 }
 
 #[test]
