@@ -230,7 +230,16 @@ fn no_leader(answers: &[Answered]) -> Failure {
     let silent = answers.iter().filter(|(_, a)| a.is_err()).count();
     if silent == answers.len() {
         let names: Vec<&str> = answers.iter().map(|(address, _)| address.as_str()).collect();
-        let message = format!("no connection to any of {}; is the cluster running?", names.join(", "));
+        // Something that accepted the connection is running, and is most likely a client or peer port.
+        let mut errors = answers.iter().filter_map(|(_, answer)| answer.as_ref().err());
+        let cause = match errors.find(|error| !matches!(error, ClientError::Connect { .. })) {
+            Some(error @ ClientError::Broken { .. }) => {
+                format!("{error}; is this an admin endpoint, and is its node healthy?")
+            }
+            Some(error) => error.to_string(),
+            None => "is the cluster running?".to_owned(),
+        };
+        let message = format!("no connection to any of {}; {cause}", names.join(", "));
         return Failure::new(Exit::NoConnection, message);
     }
     let message = format!(
@@ -427,6 +436,8 @@ mod tests {
     #[test]
     fn nobody_there_and_nobody_leading_are_told_apart() {
         assert_eq!(no_leader(&[silent(), silent()]).exit, Exit::NoConnection);
+        let foreign = ("h:1".into(), Err(ClientError::Foreign { address: "h:1".into(), why: "RESP".into() }));
+        assert!(no_leader(&[silent(), foreign]).message.contains("not its client or peer port"));
         assert_eq!(no_leader(&[silent(), answer(1, None)]).exit, Exit::Unhealthy);
         assert_eq!(status(&[silent()], Output::Json).unwrap_err().exit, Exit::NoConnection);
         let text = table(&[answer(1, Some(1)), silent()]);

@@ -45,13 +45,13 @@ pub struct Superblock {
 #[derive(Debug, thiserror::Error)]
 pub enum SuperblockError {
     /// Not there.
-    #[error("{} is missing: the data directory is empty or was wiped. If this node has never run, `quorate init` makes the directory; if it has: {REPLACE}", file.display())]
+    #[error("{} is missing: the data directory is empty or was wiped. If this node has never run, create the directory with `quorate init`. Otherwise: {REPLACE}", file.display())]
     Missing {
         /// Where it should be.
         file: PathBuf,
     },
     /// Another node's.
-    #[error("{} belongs to {found}, the configuration says {expected}. Cure: give the node its own data directory, or correct the configuration", file.display())]
+    #[error("{} belongs to {found}, but the configuration is for {expected}. Cure: give the node its own data directory, or correct the configuration", file.display())]
     Foreign {
         /// The file.
         file: PathBuf,
@@ -61,20 +61,20 @@ pub enum SuperblockError {
         expected: Identity,
     },
     /// The same node, of another group.
-    #[error("{}: this node has been a member of another group: since its first start `group.protocol`, `cluster.operator`, `cluster.initial_level` or the ids of `[[cluster.members]]` were changed. \
-             A node that counts other quorums over the same log loses what was acknowledged. Cure: put them back as they were; `[[cluster.members]]` stays the list of the first members, and `quorate ctl members` changes who is one", file.display())]
+    #[error("{}: `group.protocol`, `cluster.operator`, `cluster.initial_level` or the ids in `[[cluster.members]]` have changed since this node's first start. \
+             Different quorums over the same log can lose acknowledged writes. Cure: restore the old values; `[[cluster.members]]` always lists the initial members, and `quorate ctl members` changes the membership", file.display())]
     Regrouped {
         /// The file.
         file: PathBuf,
     },
     /// Neither copy verifies.
-    #[error("{}: both copies are damaged, so it is unknown who this node is and how often it has started. {REPLACE}", file.display())]
+    #[error("{}: both copies are damaged, so the node's identity and incarnation are unknown. {REPLACE}", file.display())]
     Damaged {
         /// The file.
         file: PathBuf,
     },
     /// Another version of this program wrote it.
-    #[error("{} has format version {found}, this program knows {known}. Cure: start the version that wrote it", file.display())]
+    #[error("{} has format version {found}, but this program supports version {known}. Cure: start the version that wrote it", file.display())]
     Format {
         /// The file.
         file: PathBuf,
@@ -84,19 +84,19 @@ pub enum SuperblockError {
         known: u32,
     },
     /// There is one already.
-    #[error("{} exists: this directory belongs to a node already. Cure: choose another directory", file.display())]
+    #[error("{} exists: this directory already belongs to a node. Cure: choose another directory", file.display())]
     Exists {
         /// The file.
         file: PathBuf,
     },
     /// Another process uses the directory.
-    #[error("{} is in use by another process. Cure: end that process first", file.display())]
+    #[error("{} is in use by another process. Cure: stop that process first", file.display())]
     InUse {
         /// The file.
         file: PathBuf,
     },
     /// The machine.
-    #[error("{}: {error}. Cure: see to the disk and the file's permissions, then start again", file.display())]
+    #[error("{}: {error}. Cure: check the disk and the file's permissions, then start the node again", file.display())]
     Io {
         /// The file.
         file: PathBuf,

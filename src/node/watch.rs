@@ -259,7 +259,7 @@ impl ReplicaSight {
         if self.is_damaged != (damaged != 0) {
             self.is_damaged = damaged != 0;
             if self.is_damaged {
-                let why = "a snapshot that was whole on disk could not be loaded: the store stays where it is until another comes";
+                let why = "a received snapshot could not be loaded; the store keeps its state until another snapshot arrives";
                 events.emit(Event::SnapshotFailed { slot: self.applied.get(), why: why.into() });
             }
         }
@@ -269,7 +269,7 @@ impl ReplicaSight {
     fn disk_error(&self) -> Option<String> {
         let room = self.log.room.get();
         let full =
-            || format!("full: the log has room for {room} bytes, nothing is written until it has more");
+            || format!("full: the log has {room} bytes of free space; writes are paused until there is more");
         (room < ROOM_MIN).then(full)
     }
 

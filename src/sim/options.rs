@@ -159,7 +159,7 @@ impl fmt::Debug for Faults {
 
 /// No fault has this name.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("there is no fault {0:?}; known are all, none and {list}", list = Faults::names())]
+#[error("there is no fault {0:?}; choose from all, none and {list}", list = Faults::names())]
 pub struct UnknownFault(pub String);
 
 impl Faults {
@@ -174,18 +174,18 @@ pub enum ProtocolName {
     /// Crash faults, one leader.
     #[default]
     Raft,
-    /// Byzantine faults, a primary that is watched.
+    /// Byzantine faults, up to f of 3f+1 replicas.
     Pbft,
 }
 
 /// How much of a node is real.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, clap::ValueEnum)]
 pub enum Level {
-    /// The shard and its core; store, log, network and front are models.
+    /// Only the protocol and replica logic; the store, log, network and client front end are models.
     #[default]
     #[value(name = "1")]
     One,
-    /// All agents of a node over a simulated driver: frames, handshakes, log files, recovery, client connections.
+    /// The whole node on simulated I/O: frames, handshakes, log files, recovery, client connections.
     #[value(name = "2")]
     Two,
 }
