@@ -440,7 +440,7 @@ mod tests {
                 c[at..at + 16].copy_from_slice(&sum);
             }
         });
-        assert!(text(&disk, ME).contains("format version 9, this program knows 1"));
+        assert!(text(&disk, ME).contains("format version 9, but this program supports version 2"));
         disk.borrow_mut().tamper(&file, &mut |c| (c[24], c[ALIGN + 24]) = (8, 8));
         assert!(
             text(&disk, ME).contains("both copies are damaged") && text(&disk, ME).contains("leave it down")

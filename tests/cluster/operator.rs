@@ -121,7 +121,7 @@ fn a_damaged_copy_of_the_superblock_is_no_success_and_the_next_start_mends_it() 
         std::fs::write(&file, bytes).expect("it is ours");
         let (code, said) = inspect("text");
         assert_eq!(code, Some(7), "{said}");
-        assert!(said.contains(["first copy does not", "second copy does not"][copy]), "{said}");
+        assert!(said.contains(["first copy is damaged", "second copy is damaged"][copy]), "{said}");
         assert!(inspect("json").1.contains(&format!("\"is_valid\":[{},{}]", copy != 0, copy != 1)));
         let mut child = cluster.spawn_node(1);
         await_some(
