@@ -207,13 +207,17 @@ fn comparable(words: &[Vec<u8>], reply: String) -> String {
     match (&name[..], reply.as_bytes()) {
         (b"TTL" | b"PTTL", [b':', b'0'..=b'9', ..]) => ":left".to_string(),
         (b"EXPIRETIME" | b"PEXPIRETIME", [b':', b'0'..=b'9', ..]) => ":some time".to_string(),
-        (b"SCAN", [b'[', ..]) if words[1] != b"0" => "some keys".to_string(),
+        (b"SCAN", [b'[', ..]) if words[1] != b"0" || words.get(3).is_none_or(|count| count != b"100000") => {
+            "some keys".to_string()
+        }
         (b"SCAN" | b"KEYS", [b'[', ..]) => {
             let words = reply.split_whitespace().map(|word| word.trim_matches(['[', ']']));
             let mut keys: Vec<_> = words.collect();
             keys.sort_unstable();
             keys.join(" ")
         }
+        // Redis drops a line end at the end of an argument that it quotes; here it becomes spaces.
+        (_, [b'-', ..]) => reply.trim_end().to_string(),
         _ => reply,
     }
 }

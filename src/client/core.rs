@@ -247,6 +247,8 @@ pub struct Core {
     show_at: Instant,
     dice: Prng,
     counters: Counters,
+    /// The group has answered a command that feature level 1 lacks.
+    pub(super) is_above_level_one: bool,
     /// To be sent, in order.
     pub outgoing: Vec<Outgoing>,
     /// To whoever asked.
@@ -284,6 +286,7 @@ impl Core {
             show_at: Instant::ZERO.after(SHOW_EVERY),
             dice,
             counters: Counters::default(),
+            is_above_level_one: false,
             outgoing: Vec::new(),
             answers: Vec::new(),
         }
@@ -486,6 +489,11 @@ impl Core {
     }
 
     fn answer(&mut self, now: Instant, pending: &Pending, bytes: Bytes) {
+        let (bytes, is_above) = match self.is_above_level_one {
+            true => (bytes, true),
+            false => super::level::complete(pending.body.bytes(), bytes),
+        };
+        self.is_above_level_one = is_above;
         let count = Reader::new(pending.body.bytes()).count();
         let ends = split::ends(&bytes, count);
         self.counters.answered += 1;

@@ -12,6 +12,7 @@
 
 mod agent;
 mod core;
+mod level;
 mod split;
 mod tally;
 

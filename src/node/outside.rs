@@ -71,6 +71,8 @@ struct Shared {
     stop: Number,
     /// How many members there are.
     replicas: Number,
+    /// The group's feature level; 0 until it is known.
+    level: Number,
 }
 
 impl Outside {
@@ -199,7 +201,7 @@ impl Outside {
             Box::new(wiring::make_rx(config, identified, &numbers, rings, &roll).following(following)),
             Box::new(Open::new(incoming.1, opened.0, numbers.clone())),
             Box::new(Take::new(options, self.view(id, origin.boot, shared), take_ports)),
-            Box::new(ClientAgent::new(core, ports)),
+            Box::new(ClientAgent::new(core, ports).publishing_level(shared.level.clone())),
             Box::new(wiring::make_seal(config, id, outgoing, seal_links.1, sealed.0, &numbers)),
             Box::new(Tx::new(wiring::SEND_STALL_MAX, sealed.1, send_links.1, numbers)),
             Box::new(Reply::new(planned.1, answers.1, ring(1).1, settled, None)),
@@ -244,6 +246,7 @@ impl Outside {
                     bounds: Bounds::default(),
                 },
                 loaded: Number::new(1),
+                level: shared.level.clone(),
                 replicas: shared.replicas.clone(),
                 drain: shared.drain.clone(),
                 drained: shared.clients.clone(),

@@ -42,7 +42,11 @@ for protocol in (2, 3):
     replies = pipe.execute()
     assert replies[1::2] == [str(i) for i in range(500)]
     assert r.delete(*[f"p{i}" for i in range(500)]) == 500
-    assert r.pipeline().incr("t").incrbyfloat("f", 0.1).incrbyfloat("f", 0.2).execute() == [1, 0.1, 0.3]
+    pipe = r.pipeline()
+    pipe.incr("t")
+    pipe.incrbyfloat("f", 0.1)
+    pipe.incrbyfloat("f", 0.2)
+    assert pipe.execute() == [1, 0.1, 0.3]
     attempts: list[int] = []
 
     def double(pipe: redis.client.Pipeline, other: redis.Redis = r, seen: list[int] = attempts) -> None:
@@ -53,8 +57,10 @@ for protocol in (2, 3):
         pipe.set("t", 2 * seen[-1])
 
     assert r.transaction(double, "t") == [True] and attempts == [1, 2] and r.get("t") == "4"
+    pipe.set("t", 0)
+    pipe.execute_command("MGET")
     try:
-        r.pipeline().set("t", 0).execute_command("GET").execute()
+        pipe.execute()
         raise SystemExit("a command without its argument must discard the transaction")
     except redis.ResponseError:
         assert r.get("t") == "4"

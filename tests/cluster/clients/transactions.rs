@@ -137,3 +137,29 @@ fn raft_loses_no_increment_while_the_leader_fails() {
 fn pbft_loses_no_increment_while_the_primary_fails() {
     no_increment_is_lost_while_the_leader_fails(Cluster::init_pbft("cas-pbft", 4, 0).patient().serving());
 }
+
+#[test]
+fn a_native_client_of_a_group_at_level_1_gets_errors_and_loses_no_other_command() {
+    let mut cluster = Cluster::init_pbft("native-level", 4, 1).patient();
+    for node in 1..=4 {
+        cluster.set(node, "cluster", "initial_level", 1);
+        cluster.set(node, "group", "verify", true);
+        cluster.set(node, "group", "fast_reads", true);
+    }
+    // The level cannot rise without the vote of node 4.
+    (1..=3).for_each(|node| cluster.start_node(node));
+    cluster.await_leader();
+    let outside = cluster.start_client(64);
+    let mut client = outside.client();
+    client
+        .raw(b"KEYS *\r\nINCR n\r\nSETEX k 9 v\r\nINCR n\r\nMULTI\r\nINCR n\r\nEXEC\r\nINCR n\r\n")
+        .unwrap();
+    let needs = |name: &str| format!("ERR '{name}' needs feature level 2, but the cluster is at level 1");
+    let replies: Vec<Reply> = (0..8).map(|_| client.reply().unwrap()).collect();
+    for (at, name) in [(0, "keys"), (2, "setex"), (6, "exec")] {
+        assert!(replies[at].is_error(&needs(name)), "{replies:?}");
+    }
+    assert_eq!([1, 3, 7].map(|at| replies[at].clone()), [1, 2, 3].map(Reply::Integer));
+    assert!(client.command(&["TOUCH", "n"]).unwrap().is_error(&needs("touch")), "a read of its own");
+    assert!(cluster.client(2).command(&["MULTI"]).unwrap().is_error(&needs("multi")));
+}
