@@ -144,13 +144,14 @@ impl Largest {
         self.sent[0].moved = self.sent[0].moved.max(record);
     }
 
-    /// The logical bytes that a command may add to the store, as far as this node can tell. The store checks again.
+    /// The logical bytes that a command may add to the store, as far as this node can tell. The store checks again. `size` is its
+    /// `batch_bytes` and the number of its arguments with the name.
     #[inline]
-    pub fn growth<'a>(&self, op: Op, mut args: impl Iterator<Item = &'a [u8]> + Clone) -> u64 {
+    pub fn growth<'a>(&self, op: Op, size: (usize, usize), mut args: impl Iterator<Item = &'a [u8]>) -> u64 {
         if !op.may_grow() {
             return 0;
         }
-        let (bytes, count) = (batch_bytes(args.clone()), 1 + args.clone().count());
+        let (bytes, count) = size;
         match op {
             Op::Rename | Op::Renamenx => rename_growth(args),
             Op::Copy => growth_max(bytes, count, None) + self.stored_record(args.next().unwrap_or_default()),

@@ -57,6 +57,11 @@ impl Road {
         let place = number.checked_sub(self.first)?;
         self.batches.get_mut(usize::try_from(place).ok()?)
     }
+    /// Whether the batch got an error although it may take effect.
+    fn is_uncertain(&mut self, number: u64) -> bool {
+        let outcome = self.batch(number).and_then(|batch| batch.outcome.as_ref());
+        matches!(outcome, Some(Outcome::Failed(Failure::Indeterminate | Failure::Unverified)))
+    }
     /// A range of the batch is wanted. Plans come before answers, so the batch is unanswered.
     fn expect(&mut self, seat: u32, number: u64) {
         let next = self.first + self.batches.len() as u64;
@@ -424,6 +429,9 @@ impl Order {
                 Plan::Write(range) | Plan::Read(range) => {
                     let writes = matches!(plan, Plan::Write(_));
                     let road = if writes { &mut self.writes } else { &mut self.reads };
+                    if writes && road.is_uncertain(range.batch) {
+                        line.flow.set_last_uncertain(line.answered + u64::from(range.count));
+                    }
                     if !road.serve(range, outbox) {
                         break;
                     }

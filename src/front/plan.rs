@@ -59,6 +59,7 @@ pub struct Range {
 #[derive(Debug, Default)]
 pub struct Flow {
     answered: AtomicU64,
+    last_uncertain: AtomicU64,
     unsent: AtomicU64,
     sent: AtomicU64,
     broken: AtomicBool,
@@ -87,6 +88,13 @@ impl Flow {
         self.gone.load(Ordering::Acquire)
     }
 
+    /// `answered` after the last command that got an error although it may take effect; 0 if there was none. Set before `answered`.
+    pub(super) fn last_uncertain(&self) -> u64 {
+        self.last_uncertain.load(Ordering::Relaxed)
+    }
+    pub(super) fn set_last_uncertain(&self, count: u64) {
+        self.last_uncertain.store(count, Ordering::Relaxed);
+    }
     pub(super) fn set_answered(&self, count: u64) {
         self.answered.store(count, Ordering::Release);
     }

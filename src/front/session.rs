@@ -267,6 +267,9 @@ pub(super) struct Session {
     pub transaction: Option<Transaction>,
     /// The token of the last WATCH; 0 if nothing is watched.
     pub watch: u64,
+    /// `planned` before the first WATCH that is in force, and after the last one that went into the log.
+    pub before_watch: u64,
+    pub last_watch: u64,
     /// While this is set, a local reply goes here instead of to the client.
     pub captured: Option<Vec<u8>>,
 }
@@ -310,6 +313,8 @@ impl Session {
             last_read: 0,
             transaction: None,
             watch: 0,
+            before_watch: 0,
+            last_watch: 0,
             captured: None,
         }
     }
@@ -437,9 +442,10 @@ impl Session {
             Kind::Data(Op::Watch) => return self.watch(desk, args, burst),
             Kind::Data(op) => {
                 let arguments = args.from(1);
-                let growth = desk.largest.growth(op, arguments.clone());
+                let bytes = batch_bytes(arguments.clone());
+                let growth = desk.largest.growth(op, (bytes, args.len()), arguments.clone());
                 let cost = Cost { growth, reply: desk.largest.reply(op, arguments.clone()) };
-                match self.submit(desk, op, arguments, cost, burst) {
+                match self.submit(desk, op, arguments, bytes, cost, burst) {
                     Ok(()) => {}
                     Err(Refusal::Error(error)) => self.error(desk, error),
                     Err(Refusal::Wait(stop)) => return Taken::Not(stop),
@@ -467,17 +473,18 @@ impl Session {
         }
     }
 
-    /// Adds a command for the store to the read batch or the write batch. After an error nothing has been added.
+    /// Adds a command for the store to the read batch or the write batch. `bytes` is its `batch_bytes`. After an error nothing has been added.
     #[inline]
     pub(super) fn submit<'a>(
         &mut self,
         desk: &mut Desk,
         op: Op,
         args: impl Iterator<Item = &'a [u8]> + Clone,
+        bytes: usize,
         cost: Cost,
         burst: &Burst,
     ) -> Result<(), Refusal> {
-        let (bytes, is_read, reply) = (batch_bytes(args.clone()), op.is_read(), cost.reply);
+        let (is_read, reply) = (op.is_read(), cost.reply);
         self.room_for(desk, reply).map_err(Refusal::Wait)?;
         // Time passes with the log: where nothing is written, what is left of it would stand still.
         let is_logged = !is_read || matches!(op, Op::Ttl | Op::Pttl);

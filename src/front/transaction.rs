@@ -4,9 +4,10 @@
 //! node before `EXEC`, so one that is refused or discarded has no effect. The store keeps the watched keys; a connection only keeps the token
 //! of its last `WATCH`.
 
+use super::bound::batch_bytes;
 use super::gather::Cost;
 use super::local;
-use super::session::{Args, Burst, Desk, OUT_OF_MEMORY, Refusal, Session, Taken};
+use super::session::{Args, Burst, Desk, OUT_OF_MEMORY, Refusal, Session, Stop, Taken};
 use crate::base::{Number, level};
 use crate::config::limits::{BATCH_BYTES_MAX, REPLY_BYTES_MAX};
 use crate::resp::Op;
@@ -112,11 +113,15 @@ impl Session {
             }
             Kind::Local(Local::Multi) => return self.error(desk, "ERR MULTI calls can not be nested"),
             Kind::Data(Op::Watch) => return self.error(desk, "ERR WATCH inside MULTI is not allowed"),
-            Kind::Data(op) if desk.is_full_by(desk.largest.growth(op, args.from(1))) => {
-                desk.counters.refused_memory += 1;
-                Err(OUT_OF_MEMORY.to_string())
+            Kind::Data(op) => {
+                let size = (batch_bytes(args.from(1)), args.len());
+                if desk.is_full_by(desk.largest.growth(op, size, args.from(1))) {
+                    desk.counters.refused_memory += 1;
+                    Err(OUT_OF_MEMORY.to_string())
+                } else {
+                    self.push(desk, op as u8, args.from(1))
+                }
             }
-            Kind::Data(op) => self.push(desk, op as u8, args.from(1)),
             Kind::Local(Local::Time) => self.push(desk, TIME, std::iter::empty()),
             Kind::Local(Local::Unwatch) => self.push(desk, LITERAL, once(&b"+OK\r\n"[..])),
             Kind::Local(what) => {
@@ -152,7 +157,7 @@ impl Session {
         args: impl Iterator<Item = &'a [u8]> + Clone,
     ) -> Result<(), String> {
         let Some(Transaction::Open(queue)) = &mut self.transaction else { return Ok(()) };
-        let bytes = super::bound::batch_bytes(args.clone());
+        let bytes = batch_bytes(args.clone());
         if BATCH_BYTES_MAX < EXEC_OVERHEAD + queue.steps.len() + bytes {
             return Err(format!(
                 "ERR the transaction exceeds {BATCH_BYTES_MAX} bytes at command {}; split it, or send a pipeline without MULTI \
@@ -187,9 +192,18 @@ impl Session {
             self.abort(desk, &error);
             return Taken::Yes;
         }
+        if self.watch != 0 && self.flow.answered() < self.last_watch {
+            self.transaction = Some(Transaction::Open(queue));
+            return Taken::Not(Stop::Waiting);
+        }
+        // A WATCH with an unknown outcome can take effect after the reads that it should protect, and so miss a write between them.
+        if self.watch != 0 && self.before_watch < self.flow.last_uncertain() {
+            self.fail_watch(desk);
+        }
         let ticket = Ticket { connection: self.seat, token: self.watch }.encode();
+        let bytes = EXEC_OVERHEAD + queue.steps.len();
         let cost = cost(desk, &queue.steps);
-        match self.submit(desk, Op::Exec, [&ticket[..], &queue.steps].into_iter(), cost, burst) {
+        match self.submit(desk, Op::Exec, [&ticket[..], &queue.steps].into_iter(), bytes, cost, burst) {
             Ok(()) => self.end_transaction(),
             Err(Refusal::Error(error)) => self.abort(desk, error),
             Err(Refusal::Wait(stop)) => {
@@ -205,11 +219,15 @@ impl Session {
         let tickets = Ticket { connection: self.seat, token }.encode_after(self.watch);
         let arguments = once(&tickets[..]).chain(args.from(1).map(|key| -> &[u8] { key }));
         let cost = Cost { growth: 0, reply: super::bound::SMALL_BYTES };
-        if BATCH_BYTES_MAX < super::bound::batch_bytes(arguments.clone()) {
+        let bytes = batch_bytes(arguments.clone());
+        if self.watch == 0 {
+            self.before_watch = self.planned;
+        }
+        if BATCH_BYTES_MAX < bytes {
             self.error(desk, &format!("ERR WATCH exceeds {BATCH_BYTES_MAX} bytes; watch fewer keys at once"));
         } else {
-            match self.submit(desk, Op::Watch, arguments, cost, burst) {
-                Ok(()) => {}
+            match self.submit(desk, Op::Watch, arguments, bytes, cost, burst) {
+                Ok(()) => self.last_watch = self.planned,
                 Err(Refusal::Error(error)) => self.error(desk, error),
                 Err(Refusal::Wait(stop)) => return Taken::Not(stop),
             }
@@ -233,8 +251,9 @@ fn cost(desk: &mut Desk, steps: &[u8]) -> Cost {
         // These can return all that earlier steps have written.
         let lists = matches!(op, Op::Hgetall | Op::Hkeys | Op::Hvals | Op::Hscan | Op::Scan | Op::Keys);
         cost.reply += desk.largest.reply(op, args.clone()) + if lists { cost.growth } else { 0 };
-        cost.growth += desk.largest.growth(op, args.clone());
-        desk.largest.note(super::bound::batch_bytes(args.clone()), op, args);
+        let bytes = batch_bytes(args.clone());
+        cost.growth += desk.largest.growth(op, (bytes, 1 + usize::from(command.count)), args.clone());
+        desk.largest.note(bytes, op, args);
     }
     Cost { reply: cost.reply.min(REPLY_BYTES_MAX as u64), ..cost }
 }

@@ -3,12 +3,15 @@
 use crate::base::level;
 use crate::config::limits::BATCH_BYTES_MAX;
 use crate::front::Options;
+use crate::front::order::{Order, Outcome};
+use crate::front::plan::Plan;
 use crate::front::session::Stop;
 use crate::front::session::tests::Client;
+use crate::io::Fd;
 use crate::resp::Op;
 use crate::resp::batch::Reader;
 use crate::resp::transaction::Ticket;
-use crate::wire::hop::Demand;
+use crate::wire::hop::{Demand, Failure};
 
 const ABORTED: &str = "-EXECABORT Transaction discarded because of previous errors.\r\n";
 
@@ -93,6 +96,42 @@ fn after_a_refused_watch_exec_names_a_watch_that_the_store_does_not_have() {
     let [Demand::Write { body, .. }] = &client.demands[..] else { panic!("one batch") };
     let exec = Reader::new(body.bytes()).next().unwrap();
     assert_ne!(Ticket::decode(exec.args().next().unwrap()).unwrap().token, 0);
+}
+
+#[test]
+fn exec_waits_for_its_watch_and_does_not_use_one_with_an_unknown_outcome() {
+    let (mut client, mut order) = (Client::new(), Order::new());
+    order.plan(0, Plan::Open { fd: Fd(1), flow: client.session.flow.clone() });
+    // Sends one write batch and answers it. Returns the token of its first command.
+    let mut round = |client: &mut Client, outcome: Outcome| {
+        client.leave();
+        client.plans.drain(..).for_each(|plan| order.plan(0, plan));
+        let Some(Demand::Write { sequence, body, .. }) = client.demands.pop() else { panic!("a batch") };
+        order.answer_write(sequence, outcome);
+        while order.next_ready().is_some() {}
+        let ticket = Reader::new(body.bytes()).next().unwrap().args().next().unwrap();
+        Ticket::decode(&ticket[..12]).unwrap().token
+    };
+    let ok = || Outcome::Replies("+OK\r\n".into(), vec![5]);
+    let unknown = || Outcome::Failed(Failure::Indeterminate);
+    for (first, second, is_used) in [(unknown(), ok(), false), (ok(), unknown(), false), (ok(), ok(), true)] {
+        client.run(b"WATCH a\r\n");
+        round(&mut client, first);
+        assert_eq!(client.run(b"WATCH b\r\nMULTI\r\nEXEC\r\n").stop, Stop::Waiting);
+        let watch = round(&mut client, second);
+        client.run(b"EXEC\r\n");
+        let exec = round(&mut client, ok());
+        assert!(exec != 0 && (exec == watch) == is_used);
+    }
+}
+
+#[test]
+fn exec_is_charged_the_bytes_that_it_takes_in_its_batch() {
+    let mut client = Client::new();
+    client.ask("MULTI\r\nSET a 1");
+    let queued = client.desk.queued_bytes.get() as usize;
+    client.ask("EXEC");
+    assert_eq!(client.desk.gather.writes.len(), crate::resp::transaction::EXEC_OVERHEAD + queued);
 }
 
 #[test]

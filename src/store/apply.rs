@@ -80,7 +80,8 @@ impl Store {
         let table = Table::new(options.key, options.bucket_bits);
         let genesis = Genesis::default();
         let (prng, level) = (Prng::from_seed(0), genesis.level);
-        let state = State { table, now: Stamp::ZERO, prng, memory_max: 0, level, origin: Origin::default() };
+        let state =
+            State { table, now: Stamp::ZERO, prng, memory_max: 0, level, origin: Origin::default(), work: 0 };
         Store {
             options,
             state,
@@ -193,6 +194,7 @@ impl Store {
             self.state.prng = Prng::from_seed(entry.slot.0);
             self.state.memory_max = u64::from(entry.memory_mib_max) << 20;
             self.state.origin = entry.origin;
+            self.state.work = 0;
             let mut commands = Commands::of(entry.body.bytes());
             while let Some(command) = self.next_command(&mut commands, replies.as_deref_mut()) {
                 if replies.is_some() || !command.op.is_read() {

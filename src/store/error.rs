@@ -70,6 +70,15 @@ pub enum CommandError {
     NoValuesInScan,
     #[error("ERR a connection may watch at most {limit} keys; send UNWATCH and watch fewer")]
     WatchedKeys { limit: usize },
+    #[error(
+        "TRYAGAIN the commands sent together exceed the work limit of {limit} bytes for COPY, RENAME and very long floats; \
+         this command changed nothing"
+    )]
+    BatchTooCostly { limit: u64 },
+    #[error(
+        "ERR the transaction could exceed the work limit of {limit} bytes for COPY, RENAME and very long floats; split it"
+    )]
+    TransactionTooCostly { limit: u64 },
     // Without the command's name, which only newer replicas may know.
     #[error(
         "ERR unknown command (opcode {opcode}) at feature level {level}; upgrade every member \

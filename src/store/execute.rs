@@ -4,7 +4,7 @@ use super::apply::Replies;
 use super::error::{CommandError, Outcome};
 use super::reply::Reply;
 use super::state::State;
-use super::{expiry, hashes, keys, scan, strings, transaction};
+use super::{expiry, hashes, keys, scan, strings, transaction, work};
 use crate::config::limits::{BATCH_REPLIES_MAX, REPLY_BYTES_MAX};
 use crate::resp::Op;
 use crate::resp::batch::Command;
@@ -14,6 +14,11 @@ use crate::resp::reply::{Version, Writer};
 pub(super) fn execute(state: &mut State, command: &Command<'_>, mut replies: Option<&mut Replies>) {
     match command.op {
         Op::Exec => transaction::exec(state, command, replies.as_deref_mut()),
+        op if work::is_counted(op) => match (work::charge(state, command), replies.as_deref_mut()) {
+            (Ok(()), replies) => answer(state, command, replies, REPLY_BYTES_MAX),
+            (Err(error), Some(replies)) => write_error(replies, &error),
+            (Err(_), None) => {}
+        },
         _ => answer(state, command, replies.as_deref_mut(), REPLY_BYTES_MAX),
     }
     if let Some(replies) = replies {

@@ -16,6 +16,8 @@ pub(super) struct Float(X87DoubleExtended);
 const DECIMALS: usize = 17;
 /// An exponent beyond this is out of range whatever digits precede it.
 const EXPONENT_MAX: i32 = 40_000;
+/// Significant decimal digits that are read exactly. Near a rounding tie, thousands of digits take the library many milliseconds.
+const SIGNIFICANT_MAX: usize = 128;
 
 impl Float {
     pub const ZERO: Float = Float(X87DoubleExtended::ZERO);
@@ -58,9 +60,38 @@ fn parse_finite(text: &str) -> Option<X87DoubleExtended> {
         return Some(X87DoubleExtended::ZERO);
     }
     let exponent = exponent.parse::<i32>().ok().filter(|e| (-EXPONENT_MAX..=EXPONENT_MAX).contains(e))?;
-    let normal = format!("{prefix}0{whole}.{fraction}0{marker}{exponent}");
+    let normal = if radix == 10 {
+        shortened(whole, fraction, exponent)
+    } else {
+        format!("{prefix}0{whole}.{fraction}0{marker}{exponent}")
+    };
     let value = X87DoubleExtended::from_str_r(&normal, Round::NearestTiesToEven).ok()?.value;
     (value.is_finite() && !value.is_zero()).then_some(value)
+}
+
+/// A decimal number with at most `SIGNIFICANT_MAX` digits. One more digit stands for all others, so that a value above a tie stays above it.
+fn shortened(whole: &str, fraction: &str, exponent: i32) -> String {
+    let all = [whole, fraction].concat();
+    let digits = all.trim_start_matches('0');
+    let exponent = exponent + digits.len() as i32 - fraction.len() as i32;
+    let (kept, rest) = digits.split_at(digits.len().min(SIGNIFICANT_MAX));
+    let sticky = if rest.bytes().all(|digit| digit == b'0') { "" } else { "1" };
+    format!("0.{kept}{sticky}e{exponent}")
+}
+
+/// Whether `text` looks like a number with many digits or a large exponent. Reading it or printing a sum with it can take a millisecond.
+pub(super) fn is_slow(text: &[u8]) -> bool {
+    let is_hex = text.iter().take(3).any(|byte| matches!(byte, b'x' | b'X'));
+    let fits = |byte: &u8| match byte.to_ascii_lowercase() {
+        b'0'..=b'9' | b'+' | b'-' | b'.' | b'e' => true,
+        b'a'..=b'f' | b'x' | b'p' => is_hex,
+        _ => false,
+    };
+    if FLOAT_BYTES_MAX <= text.len() || !text.iter().all(fits) {
+        return false;
+    }
+    let exponent = text.iter().skip_while(|byte| !matches!(byte, b'e' | b'E' | b'p' | b'P'));
+    SIGNIFICANT_MAX < text.len() || 2 < exponent.filter(|byte| byte.is_ascii_digit()).count()
 }
 
 /// C's `%.17Lf` without trailing zeros and without a negative zero.
@@ -126,7 +157,37 @@ mod tests {
         assert_eq!(Float::parse(lowest.as_bytes()).unwrap().sum(Float::ZERO), Ok(lowest));
     }
 
+    #[test]
+    fn a_long_number_is_shortened_and_stays_on_its_side_of_a_tie() {
+        let bits = |text: String| Float::parse(text.as_bytes()).unwrap().0.to_bits();
+        // Halfway between 1 and the next number.
+        let (tie, zeros) =
+            ("0000000000000000000542101086242752217003726400434970855712890625", "0".repeat(4900));
+        assert!(shortened("1", &format!("{tie}{zeros}1"), 0).len() < SIGNIFICANT_MAX + 10);
+        let one = bits("1".into());
+        assert_eq!(bits(format!("1.{tie}{zeros}1")), one + 1);
+        assert_eq!(bits(format!("1.{tie}{zeros}")), one);
+        assert_eq!(bits(format!("1.{}4{}", &tie[..tie.len() - 1], "9".repeat(4900))), one);
+        assert_eq!([format!("0.{zeros}1e4901"), format!("1{zeros}e-4900")].map(bits), [one; 2]);
+    }
+
+    #[test]
+    fn only_long_numbers_and_large_exponents_are_slow() {
+        for text in ["1e4900", "-1E-4900", "0x1p16000", "+0XAP999", &"9".repeat(200)] {
+            assert!(is_slow(text.as_bytes()), "{text}");
+        }
+        for text in ["", "0.1", "1.5e-07", "inf", "price123", &"word ".repeat(200)] {
+            assert!(!is_slow(text.as_bytes()), "{text}");
+        }
+    }
+
     proptest! {
+        #[test]
+        fn shortening_keeps_the_value(text in "[0-9]{0,150}[1-9][.][0-9]{1,150}e-?[0-9]{1,2}") {
+            let exact = X87DoubleExtended::from_str_r(&text, Round::NearestTiesToEven).unwrap().value;
+            prop_assert_eq!(Float::parse(text.as_bytes()).unwrap().0.to_bits(), exact.to_bits());
+        }
+
         #[test]
         fn no_text_causes_a_panic(text in "[-+]?(0x)?[0-9af]{0,30}[.]?[0-9]{0,30}[epx]?[-+]?[0-9]{0,6}") {
             if let Some(number) = Float::parse(text.as_bytes()) {

@@ -2,7 +2,7 @@
 //!
 //! - [`Store`]: the state machine of a group. Entries go in, replies come out; snapshots and digests are made beside the traffic.
 //! - `execute`: from a command to its function; `strings`, `keys`, `expiry`, `hashes`, `scan`, `transaction`: the functions.
-//! - `watches`: the keys that connections watch. `floats`: the arithmetic of `INCRBYFLOAT`.
+//! - `watches`: the keys that connections watch. `floats`: the arithmetic of `INCRBYFLOAT`. `work`: the work limit of an entry.
 //! - `warm`: caches. `table`: all records in buckets; `record`, `fields`: one record; `deadlines`: which expire; `graveyard`: what is to be dropped.
 //! - [`inspect`]: reads a snapshot offline. [`sessions`]: exactly once. [`last_replies`]: what native clients may ask for again. [`vouch`]: replies that other nodes compare. `merkle`: the digest. `format`, `saving`, `load`: snapshots;
 //!   [`ranges`], [`gather`]: only what differs of one.
@@ -47,6 +47,7 @@ mod transcript;
 pub mod vouch;
 mod warm;
 mod watches;
+mod work;
 
 pub use agent::{Ports, StoreAgent, Told, Triggers};
 pub use apply::{BUCKET_BITS, Loading, Options, Replies, Store};

@@ -108,7 +108,8 @@ pub(super) fn keys(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -> 
     // Sorted before they are matched: whether a pattern runs out of steps depends on the order.
     let records = state.table.used().flat_map(in_order);
     let found: Vec<_> = records.filter(|r| !r.is_expired(state.now) && options.wants(r)).collect();
-    options.charge(state.table.len(), reply)?;
+    // `used` can hold emptied buckets. Their number differs after a snapshot load, so all buckets are charged, as in SCAN.
+    options.charge(state.table.len() + state.table.buckets().len() / 32, reply)?;
     reply.array(found.len());
     found.iter().for_each(|record| reply.bulk(record.key()));
     Ok(())

@@ -23,6 +23,8 @@ pub(super) struct State {
     pub level: u64,
     /// Who submitted the entry that is being applied. No part of the state.
     pub origin: Origin,
+    /// What that entry has been charged so far (`work`). No part of the state.
+    pub work: u64,
 }
 
 impl State {

@@ -6,6 +6,7 @@ use super::execute::{answer, write_error};
 use super::reply::Reply;
 use super::state::State;
 use super::strings::next;
+use super::work;
 use crate::config::limits::REPLY_BYTES_MAX;
 use crate::resp::Op;
 use crate::resp::batch::{Args, Command, Frame, Frames};
@@ -73,6 +74,9 @@ fn admit<'a>(state: &mut State, mut args: Args<'a>) -> Result<Option<Frames<'a>>
     }
     if state.memory_max != 0 && state.is_full_by(growth(state, steps.clone())) {
         return Err(CommandError::OutOfMemory);
+    }
+    if is_unchanged {
+        work::charge_all(state, steps.clone().filter_map(|step| step.command()))?;
     }
     Ok(is_unchanged.then_some(steps))
 }

@@ -8,6 +8,7 @@ use crate::resp::{Op, batch};
 use crate::store::ranges::{Assembly, Indexing, Outline};
 use crate::store::transcript::{render, words};
 use crate::store::watches::{AGE_MS_MAX, KEYS_MAX, TOTAL_KEYS_MAX};
+use crate::store::work::{SLOW_FLOAT_WORK, WORK_MAX};
 use crate::store::{Replies, Store, id_of};
 use crate::wire::Entry;
 
@@ -226,6 +227,93 @@ fn the_reply_to_a_transaction_is_bounded_and_its_writes_still_happen() {
     let end = String::from_utf8_lossy(&replies.bytes[replies.bytes.len() - 700..]);
     assert!(end.contains("-ERR the reply exceeds") && end.contains("-INDETERMINATE the command took effect"));
     assert_eq!(apply(&mut store, batch_of(&["MGET long n"])), r#"[nil "1"]"#);
+}
+
+/// Applies `body` also to a replica that is restored from a snapshot and makes no replies.
+fn apply_on_two(store: &mut Store, body: Vec<u8>) -> String {
+    let (mut other, entry) = (restore(&snapshot(store)), entry_after(store, NOW, body));
+    let replies = replies_to(store, &entry);
+    other.apply(&entry, None);
+    assert_eq!(store.digest(), other.digest());
+    replies
+}
+
+#[test]
+fn an_entry_refuses_costly_commands_past_its_work_limit_and_runs_the_others() {
+    let mut store = Store::new(OPTIONS);
+    apply(&mut store, batch_of(&["SETRANGE a 8000 x", "SET small 1", "SET huge 1e4900", "HSET h f 1e-4900"]));
+    let fitting = WORK_MAX.div_ceil(8002 + 64) as usize;
+    let later = ["RENAME a x", "INCRBYFLOAT huge 0", "HINCRBYFLOAT h f 1", "INCRBYFLOAT n 0x1p999"];
+    let free = ["RENAME small s", "COPY s t", "INCRBYFLOAT t 0.5"];
+    let copies = batch_of(&["COPY a b REPLACE"]).repeat(fitting);
+    let transaction = exec(1, 0, &batch_of(&["INCR n", "COPY a c"]));
+    let replies = apply_on_two(&mut store, [copies, batch_of(&later), batch_of(&free), transaction].concat());
+    let replies: Vec<_> = replies.split(" | ").collect();
+    let (copied, rest) = replies.split_at(fitting);
+    assert!(copied.iter().all(|reply| *reply == ":1"));
+    assert!(rest[..4].iter().all(|reply| reply.starts_with("-TRYAGAIN")), "{rest:?}");
+    assert_eq!(rest[4..7], ["+OK", ":1", r#""1.5""#]);
+    assert!(rest[7].starts_with("-EXECABORT Transaction discarded because of: TRYAGAIN"), "{rest:?}");
+    assert_eq!(apply_on_two(&mut store, batch_of(&["EXISTS n c x", "RENAME a x"])), ":0 | +OK");
+}
+
+#[test]
+fn a_transaction_past_the_work_limit_is_refused_whole_even_if_it_creates_the_large_values() {
+    let mut store = Store::new(OPTIONS);
+    apply(&mut store, batch_of(&["SETRANGE stored 8000 x", "SET huge 1e4900"]));
+    let floats = (WORK_MAX / SLOW_FLOAT_WORK) as usize + 1;
+    for (first, repeated, count) in [
+        (&[][..], &["COPY stored b REPLACE"][..], 10_000),
+        (&["SETRANGE a 1048576 x"], &["RENAME a b", "RENAME b a"], 40),
+        (&["COPY stored a", "RENAME a a", "RENAME a b c"], &["COPY a b REPLACE"], 10_000),
+        (&[], &["INCRBYFLOAT huge 0"], floats),
+        (&["RENAME huge a"], &["INCRBYFLOAT a 0"], floats),
+        (&["MSET b 1 a 1e4900"], &["INCRBYFLOAT a 0"], floats),
+        (&["SET a 1e49", "APPEND a 00"], &["INCRBYFLOAT a 0"], floats),
+        (&["HINCRBYFLOAT h f 1e4900"], &["HINCRBYFLOAT h f 0"], floats),
+    ] {
+        let steps = [batch_of(&["INCR n"]), batch_of(first), batch_of(repeated).repeat(count)].concat();
+        let reply = apply_on_two(&mut store, exec(1, 0, &steps));
+        assert!(reply.starts_with("-EXECABORT") && reply.ends_with("split it"), "{first:?} {repeated:?}");
+        assert_eq!(store.len(), 2);
+    }
+}
+
+#[test]
+fn a_record_larger_than_the_work_limit_can_be_renamed_and_copied() {
+    let mut store = Store::new(OPTIONS);
+    let (value, mut body) = (vec![b'v'; 1 << 20], Vec::new());
+    for field in 0..=WORK_MAX >> 20 {
+        batch::write(&mut body, Op::Hset, 0, [&b"h"[..], &field.to_le_bytes(), &value].into_iter());
+    }
+    apply(&mut store, body);
+    assert_eq!(apply(&mut store, exec(1, 0, &batch_of(&["RENAME h a", "COPY a b"]))), "[+OK :1]");
+    assert!(apply(&mut store, batch_of(&["COPY a b REPLACE"; 2])).starts_with(":1 | -TRYAGAIN"));
+}
+
+#[test]
+fn small_values_never_reach_the_work_limit() {
+    let mut store = Store::new(OPTIONS);
+    let lines = ["SET a v", "COPY a b REPLACE", "HSET t f v", "RENAME t h", "INCRBYFLOAT n 1.5e-07"];
+    let steps = batch_of(&lines).repeat(5000);
+    for body in [exec(1, 0, &steps), steps] {
+        assert!(!apply(&mut store, body).contains('-'));
+    }
+}
+
+#[test]
+fn keys_is_charged_for_empty_buckets_and_the_same_after_a_snapshot() {
+    let mut store = Store::new(OPTIONS);
+    (0..500)
+        .for_each(|key| _ = apply(&mut store, batch_of(&[&format!("SET {key} v"), &format!("DEL {key}")])));
+    let restored = restore(&snapshot(&mut store));
+    let spent = |mut store: Store| {
+        let mut replies = Replies::default();
+        store.read(&batch_of(&["KEYS *"]), &mut replies);
+        replies.spent
+    };
+    let [emptied, restored] = [store, restored].map(spent);
+    assert!(1 << OPTIONS.bucket_bits <= emptied && emptied == restored, "{emptied} {restored}");
 }
 
 fn with_opcode(opcode: u8) -> Vec<u8> {
