@@ -5,7 +5,7 @@
 
 /// The clock takes 31 more bits, so the number stays exact in JSON readers that use 64-bit floats.
 const RANDOM_BITS: u32 = 20;
-/// How many incarnations a node remembers.
+/// The places of a [`History`].
 pub(crate) const HISTORY_MAX: usize = 32;
 /// Begins the message of every failure that is caused by a rollback.
 const ROLLED_BACK: &str = "the data directory is an older copy";
@@ -16,49 +16,61 @@ pub(crate) fn next(previous: u64, clock: super::Stamp, random: u64) -> u64 {
     (seconds << RANDOM_BITS) | (random & ((1 << RANDOM_BITS) - 1))
 }
 
-/// One start of a node.
+/// One start of a node, or several in a row that were merged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(crate) struct Start {
-    /// 0 in unused places of a history.
-    pub incarnation: u64,
+pub(crate) struct Starts {
+    /// The incarnations of the first and the last of them; 0 in unused places of a history.
+    pub first: u64,
+    pub last: u64,
     /// The last batch of the log when the next start had recovered it.
     pub end: Option<u64>,
 }
 
-/// The latest starts of a data directory, newest first.
+/// The starts of a data directory, newest first. The evidence of a rollback is an incarnation in a gap between them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(crate) struct History(pub [Start; HISTORY_MAX]);
+pub(crate) struct History(pub [Starts; HISTORY_MAX]);
 
 impl History {
-    /// Adds `incarnation` unless it is the newest already.
+    /// The history of a directory for which release 0.1.0 has recorded only the last incarnation, 0 if it never ran.
+    pub fn up_to(last: u64) -> History {
+        let mut history = History::default();
+        history.0[0] = Starts { first: last.min(1), last, end: None };
+        history
+    }
+
+    /// Adds a start. A full history gives up its smallest gap, so a node that restarts in a loop keeps the gap of a rollback.
     #[must_use]
     pub fn with(mut self, incarnation: u64) -> History {
-        if self.0[0].incarnation != incarnation {
-            self.0.rotate_right(1);
-            self.0[0] = Start { incarnation, end: None };
+        let mut free = HISTORY_MAX - 1;
+        if self.0[free].last != 0 {
+            let gap = |older: &usize| self.0[older - 1].first.saturating_sub(self.0[*older].last);
+            free = (1..HISTORY_MAX).min_by_key(gap).expect("a history has several places");
+            self.0[free - 1].first = self.0[free].first;
         }
+        self.0[..=free].rotate_right(1);
+        self.0[0] = Starts { first: incarnation, last: incarnation, end: None };
         self
     }
 
     /// The present start has recovered a log that ends at batch `position`.
     pub fn recovered(&mut self, position: u64) {
-        for earlier in self.0[1..].iter_mut().filter(|start| start.incarnation != 0) {
+        for earlier in self.0[1..].iter_mut().filter(|starts| starts.last != 0) {
             earlier.end.get_or_insert(position);
         }
     }
 
-    /// Where the log ended after `incarnation`, if that is an earlier one.
+    /// Where the log ended after `incarnation` at the latest, if that is an earlier one.
     pub fn end_of(&self, incarnation: u64) -> Option<u64> {
-        self.0.iter().find(|start| start.incarnation == incarnation)?.end
+        self.find(incarnation)?.end
     }
 
-    /// Whether this directory certainly never went through `incarnation`. One that is older than all that are remembered may have been
-    /// forgotten.
+    /// Whether this directory certainly never went through `incarnation`.
     pub fn lacks(&self, incarnation: u64) -> bool {
-        let known = self.0.map(|start| start.incarnation);
-        let oldest = known[1..].iter().copied().filter(|known| *known != 0).min();
-        // A directory in its first start has forgotten nothing.
-        oldest.unwrap_or(0) < incarnation && !known.contains(&incarnation)
+        incarnation != 0 && self.find(incarnation).is_none()
+    }
+
+    fn find(&self, incarnation: u64) -> Option<&Starts> {
+        self.0.iter().find(|starts| (starts.first..=starts.last).contains(&incarnation))
     }
 }
 
@@ -92,15 +104,17 @@ mod tests {
     }
 
     #[test]
-    fn a_history_lacks_only_what_it_cannot_have_forgotten() {
-        let first = History::default().with(50);
-        assert_eq!([0, 10, 50, 60].map(|seen| first.lacks(seen)), [false, true, false, true]);
-        let later = History::default().with(20).with(20).with(30).with(50);
-        assert_eq!(
-            [10, 20, 25, 30, 40, 60].map(|seen| later.lacks(seen)),
-            [false, false, true, false, true, true]
-        );
-        let long = (1..=100).fold(History::default(), History::with);
-        assert!((0..=100).all(|seen| !long.lacks(seen)));
+    fn a_history_lacks_the_incarnations_in_its_gaps() {
+        let fresh = History::up_to(0).with(50).with(55);
+        assert_eq!([0, 10, 50, 55, 60].map(|seen| fresh.lacks(seen)), [false, true, false, false, true]);
+        let upgraded = History::up_to(20).with(30);
+        assert_eq!([10, 20, 25, 30].map(|seen| upgraded.lacks(seen)), [false, false, true, false]);
+    }
+
+    #[test]
+    fn a_loop_of_restarts_keeps_the_gap_of_a_rollback_and_forgets_no_start() {
+        let starts = || [100].into_iter().chain((1000..3000).step_by(2));
+        let history = starts().fold(History::up_to(0), History::with);
+        assert!(history.lacks(500) && starts().all(|start| !history.lacks(start)));
     }
 }

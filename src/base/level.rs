@@ -6,3 +6,15 @@ pub const FIRST: u64 = 1;
 pub const TRANSACTIONS: u64 = 2;
 /// The highest level that this build supports.
 pub const NEWEST: u64 = TRANSACTIONS;
+
+/// The levels that the threads of a node share.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Levels {
+    /// The level of the applied log. From the store.
+    pub in_force: super::Number,
+    /// The level for which the node wants to vote. From the replica.
+    pub wanted: super::Number,
+    /// The level that the superblock records. A vote cannot be withdrawn, so it is sent only after this has reached its level: from then on
+    /// no older release opens the directory.
+    pub stored: super::Number,
+}

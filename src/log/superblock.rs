@@ -10,7 +10,7 @@
 use super::error::REPLACE;
 use super::record::{u32_at, u64_at};
 use super::{FORMAT_VERSION, Identity, Log};
-use crate::base::incarnation::{self, History, Start};
+use crate::base::incarnation::{self, History, Starts};
 use crate::base::{NodeId, level};
 use crate::io::driver::{ALIGN, OpenOptions, run_alone};
 use crate::io::{Buffer, Driver, FileId, Op};
@@ -21,8 +21,9 @@ const MAGIC: u64 = u64::from_le_bytes(*b"QUOSUPER");
 /// The format from feature level 2 on. It adds the level, and keeps release 0.1.0 from replaying commands that it would skip.
 const FORMAT_WITH_LEVEL: u32 = 2;
 const LEVEL_AT: usize = 88;
-/// Each start takes 16 bytes: its incarnation, and its end plus one or zero.
 const HISTORY_AT: usize = 96;
+/// A place of the history: the first and the last incarnation, and the end plus one or zero.
+const STARTS_BYTES: usize = 24;
 
 /// What a node knows about itself.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -37,7 +38,7 @@ pub struct Superblock {
     pub membership: [u8; 32],
     /// The latest starts. Release 0.1.0 ignores these bytes and zeroes them.
     pub(crate) history: History,
-    /// The highest feature level that the node has seen in force.
+    /// The highest feature level that the node has voted for or seen in force.
     pub(crate) level: u64,
 }
 
@@ -222,7 +223,9 @@ impl Superblock {
                 return Err(SuperblockError::Regrouped { file: path.clone() });
             }
             let generation = after(found.generation);
-            let history = found.history.with(found.generation).with(generation);
+            let is_recorded = found.history.0[0].last == found.generation;
+            let history =
+                if is_recorded { found.history } else { History::up_to(found.generation) }.with(generation);
             let next = Superblock { generation, membership, history, ..found };
             next.write(driver, file).map_err(io)?;
             Ok(next)
@@ -285,9 +288,9 @@ impl Superblock {
         };
         out[24..28].copy_from_slice(&format.to_le_bytes());
         out[LEVEL_AT..HISTORY_AT].copy_from_slice(&level.to_le_bytes());
-        for (start, place) in self.history.0.iter().zip(out[HISTORY_AT..].chunks_mut(16)) {
-            place[..8].copy_from_slice(&start.incarnation.to_le_bytes());
-            place[8..].copy_from_slice(&start.end.map_or(0, |end| end + 1).to_le_bytes());
+        for (starts, place) in self.history.0.iter().zip(out[HISTORY_AT..].chunks_mut(STARTS_BYTES)) {
+            let numbers = [starts.first, starts.last, starts.end.map_or(0, |end| end + 1)];
+            place.copy_from_slice(numbers.map(u64::to_le_bytes).as_flattened());
         }
         out[28] = self.identity.node.0;
         out[29] = u8::from(self.established);
@@ -313,9 +316,10 @@ impl Superblock {
             generation: u64_at(bytes, 48),
             established: bytes[29] != 0,
             membership: bytes[56..88].try_into().expect("32 bytes"),
-            history: History(std::array::from_fn(|index| Start {
-                incarnation: u64_at(bytes, HISTORY_AT + 16 * index),
-                end: u64_at(bytes, HISTORY_AT + 16 * index + 8).checked_sub(1),
+            history: History(std::array::from_fn(|index| {
+                let [first, last, end] =
+                    [0, 8, 16].map(|at| u64_at(bytes, HISTORY_AT + STARTS_BYTES * index + at));
+                Starts { first, last, end: end.checked_sub(1) }
             })),
             level: u64_at(bytes, LEVEL_AT).max(level::FIRST),
         })
@@ -463,7 +467,7 @@ mod tests {
     #[test]
     fn format_two_opens_and_is_written_as_in_its_fixture() {
         let fixture = include_bytes!("../../tests/fixtures/superblock-2");
-        let mut history = History::default().with(3).with(1 << 50);
+        let mut history = History::up_to(3).with(1 << 50);
         history.recovered(17);
         let expected = Superblock {
             identity: ME,

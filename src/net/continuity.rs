@@ -6,6 +6,7 @@
 
 use crate::base::canary::{self, Canary};
 use crate::base::incarnation::History;
+use crate::base::level::Levels;
 use crate::base::{NodeId, Number, Stamp};
 
 /// What two members that support it tell each other in the handshake.
@@ -36,18 +37,15 @@ pub(crate) struct Continuity {
     pub history: History,
     /// The newest durable batch of the log.
     pub position: Number,
-    /// The feature level of the applied log.
-    pub level: Number,
-    /// The feature level before this start; the store reaches it again while it replays the log.
-    pub level_stored: u64,
+    pub levels: Levels,
     /// Peers may be Byzantine, so the claim of a single one must not stop this node.
     pub is_byzantine: bool,
 }
 
 impl Continuity {
-    /// The level that members must support.
+    /// The level that members must support. While the store replays the log, only the superblock knows it.
     pub fn level_min(&self) -> u64 {
-        self.level.get().max(self.level_stored)
+        self.levels.in_force.get().max(self.levels.stored.get())
     }
 
     /// The evidence, if the greeting of `peer` shows that `me` has lost durable state.

@@ -423,7 +423,7 @@ fn supports_level(identity: &Identity, own: &Continuity, hello: &Hello) -> Resul
         return Ok(());
     }
     let text = format!(
-        "node {us} is at feature level {needed}, and node {them} supports levels up to {supported}; install a newer release on node {them}"
+        "node {us} requires feature level {needed}, and node {them} supports levels up to {supported}; install a newer release on node {them}"
     );
     Err(refused(RefusalCode::Level, text))
 }
@@ -635,7 +635,7 @@ mod tests {
         let Err(HandshakeError::Refused { code: RefusalCode::Life, text }) = ended(21) else {
             panic!("{:?}", ended(21))
         };
-        assert!(text.contains("node 2 is in life 20, but node 1 has met it in life 21"), "{text}");
+        assert!(text.contains("node 2 has incarnation 20, but node 1 has seen incarnation 21"), "{text}");
     }
 
     #[test]

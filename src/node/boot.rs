@@ -598,7 +598,11 @@ mod tests {
             let mut fresh = Store::new(options());
             let found = load_snapshot(&mut files, &mut fresh, keeps_previous).expect("one is whole");
             assert_eq!(found.passed_over.len(), 1);
-            assert!(found.passed_over[0].remark().contains("snapshot-1-40.qs is damaged: it ends at byte"));
+            assert!(
+                found.passed_over[0]
+                    .remark()
+                    .contains("snapshot-1-40.qs is damaged: the snapshot is truncated")
+            );
             let found: Vec<u64> = found.snapshots.into_iter().map(|(id, _)| id.slot.0).collect();
             let there: Vec<u64> = files.survey().expect("it is there").iter().map(|f| f.slot.0).collect();
             (fresh.applied().0, found, there)

@@ -311,7 +311,7 @@ fn assemble(
     };
     let (snapshots, superblock) = (booted.snapshots.clone(), booted.superblock);
     let mut wired = wire(begun, config, &Sizes::NODE, secrets, booted, around);
-    let kept = (wired.peers, wired.store.level.clone());
+    let kept = (wired.peers, wired.levels);
     let safeguards = Safeguards::start(&config.node.dir, superblock, kept, events.clone())?;
     let _reclaim = reclaim::start(wired.store.memory.clone())
         .map_err(machine("cannot start the thread that returns free memory", MORE_PROCESSES))?;

@@ -8,7 +8,8 @@
 use super::run::CoreError;
 use super::{MORE_PROCESSES, RunError, machine};
 use crate::admin::{Event, EventSink};
-use crate::base::{Digest, NodeId, Number, incarnation};
+use crate::base::level::Levels;
+use crate::base::{Digest, NodeId, incarnation};
 use crate::config::limits::is_client;
 use crate::log::LogError;
 use crate::log::superblock::Superblock;
@@ -76,11 +77,11 @@ impl Safeguards {
     pub fn start(
         data: &Path,
         superblock: Superblock,
-        (peers, level): (Peers, Number),
+        (peers, levels): (Peers, Levels),
         events: EventSink,
     ) -> Result<Safeguards, RunError> {
         restore(&data.join(PEERS), &peers);
-        let mut files = Files { data: data.to_path_buf(), superblock, peers, level, written: Vec::new() };
+        let mut files = Files { data: data.to_path_buf(), superblock, peers, levels, written: Vec::new() };
         let (stop, stopped) = bounded(0);
         let body = move || {
             let (mut is_running, mut has_failed) = (true, false);
@@ -117,16 +118,17 @@ struct Files {
     data: PathBuf,
     superblock: Superblock,
     peers: Peers,
-    level: Number,
+    levels: Levels,
     /// The rows that `peers` holds.
     written: Vec<u8>,
 }
 
 impl Files {
     fn update(&mut self) -> io::Result<()> {
-        let level = self.level.get();
+        let level = self.levels.in_force.get().max(self.levels.wanted.get());
         if self.superblock.level < level {
             self.superblock.raise_level(&self.data, level)?;
+            self.levels.stored.set(level);
         }
         let rows = rows(&self.peers);
         if rows != self.written {

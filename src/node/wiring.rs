@@ -19,6 +19,7 @@ use super::watch::ReplicaSight;
 use crate::admin::keeper;
 use crate::auth::seal::Settings as SealSettings;
 use crate::auth::{Judge, Open, Seal};
+use crate::base::level::Levels;
 use crate::base::ring::{Consumer, Producer, ring};
 use crate::base::{GROUP_ONE, NodeId, Number, Origin};
 use crate::config::cores::Role;
@@ -83,6 +84,7 @@ pub struct Wired {
     pub ending: Ending,
     /// What is known of each peer.
     pub(crate) peers: BTreeMap<NodeId, PeerNumbers>,
+    pub(crate) levels: Levels,
 }
 
 /// The numbers of an orderly end.
@@ -264,6 +266,7 @@ pub fn wire(
     let (rx, keys) =
         make_links(config, Identified { secrets, origin, entropy }, &numbers, rx_rings, &roster, &probe);
     let (continuity, monitor) = own_state(config, &superblock, &log_told, &store_told);
+    let levels = continuity.levels.clone();
     let open = make_open(config, judges, (&roster, &told), rings.incoming.1, rings.opened.0, &numbers);
     let outgoing = [rings.outgoing.1, rings.vouched.1];
     let seal = make_seal(config, config.node.id, outgoing, rings.seal_links.1, rings.sealed.0, &numbers);
@@ -284,7 +287,19 @@ pub fn wire(
     agents.extend(reply);
     assert!(agents.iter().all(|(role, agent)| role.agent() == agent.name()));
     let links = rings.link_events.1;
-    Wired { agents, roster, keys, keeper, probe, sight, store: store_told, links, ending, peers: numbers }
+    Wired {
+        agents,
+        roster,
+        keys,
+        keeper,
+        probe,
+        sight,
+        store: store_told,
+        links,
+        ending,
+        peers: numbers,
+        levels,
+    }
 }
 
 /// What a member tells its peers of its own state, and checks their memory of it against.
@@ -294,15 +309,15 @@ fn own_state(
     log: &LogTold,
     store: &StoreTold,
 ) -> (Continuity, Monitor) {
+    let (in_force, stored) = (store.level.clone(), Number::new(superblock.level));
+    let levels = Levels { in_force, wanted: Number::default(), stored };
     let continuity = Continuity {
         history: superblock.history,
         position: log.position.clone(),
-        level: store.level.clone(),
-        level_stored: superblock.level,
+        levels: levels.clone(),
         is_byzantine: config.group.protocol == ProtocolKind::Pbft,
     };
-    let (level, position) = (store.level.clone(), log.position.clone());
-    (continuity, Monitor::new(config.node.id, level, position, config.group.clock_skew_max))
+    (continuity, Monitor::new(config.node.id, levels, log.position.clone(), config.group.clock_skew_max))
 }
 
 /// What this node tells native clients, and where the group compares them other nodes, of the replies to their batches.

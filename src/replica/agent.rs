@@ -349,7 +349,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
                 }
                 Question::Transfer { to, answer } => self.begin_transfer(now, to, answer),
                 Question::Amend { batch, answer } => self.amend(now, clock, batch, answer),
-                Question::Excuse { nodes, answer } => answer(self.excuse(nodes)),
+                Question::Excuse { nodes, answer } => answer(self.excuse(clock, nodes)),
                 Question::Hold(key) => self.shard.hold(GROUP_ONE, key),
             }
             count += 1;

@@ -3,6 +3,7 @@
 //!
 //! Peers keep the reported log position as evidence against a later rollback (`net::continuity`).
 
+use crate::base::level::Levels;
 use crate::base::{Instant, NodeId, NodeSet, Number, Stamp, level};
 use crate::wire::forward::Message;
 use crate::wire::hop::PeerNumbers;
@@ -18,8 +19,7 @@ type Peers = [(NodeId, PeerNumbers)];
 /// See the module.
 pub(crate) struct Monitor {
     me: NodeId,
-    /// The feature level in force.
-    level: Number,
+    levels: Levels,
     /// The newest durable batch of the log.
     position: Number,
     /// Clocks that differ by no more than this agree.
@@ -28,17 +28,28 @@ pub(crate) struct Monitor {
     quorum_offset: Option<u64>,
     /// Members without whose votes the operator wants the level to rise.
     excused: NodeSet,
+    /// When the operator last said so, in seconds: it orders this node's votes over restarts.
+    serial: u64,
     due: Instant,
 }
 
 impl Monitor {
-    pub fn new(me: NodeId, level: Number, position: Number, skew_max: Duration) -> Monitor {
+    pub fn new(me: NodeId, levels: Levels, position: Number, skew_max: Duration) -> Monitor {
         let (skew_max_ms, excused) = (skew_max.as_millis() as u64, NodeSet::default());
-        Monitor { me, level, position, skew_max_ms, quorum_offset: None, excused, due: Instant::ZERO }
+        Monitor {
+            me,
+            levels,
+            serial: 0,
+            position,
+            skew_max_ms,
+            quorum_offset: None,
+            excused,
+            due: Instant::ZERO,
+        }
     }
 
     pub(super) fn level(&self) -> u64 {
-        self.level.get()
+        self.levels.in_force.get()
     }
     pub(super) fn deadline(&self) -> Instant {
         self.due
@@ -56,7 +67,7 @@ impl Monitor {
     pub(super) fn report(&self, clock: Stamp, is_volatile: bool) -> Option<Message> {
         // The last batch of an idle log is empty, and recovery may cut it without losing anything.
         let position = if is_volatile { 0 } else { self.position.get().saturating_sub(1) };
-        (level::TRANSACTIONS <= self.level.get()).then_some(Message::Report { clock, position })
+        (level::TRANSACTIONS <= self.levels.in_force.get()).then_some(Message::Report { clock, position })
     }
 
     /// Finds the latest time that the clocks of a majority have reached.
@@ -77,17 +88,22 @@ impl Monitor {
         Some(time.0.saturating_sub(clock.0)).filter(|lead| self.skew_max_ms < *lead).unwrap_or(0)
     }
 
-    /// This node's vote, once every member that is not excused is connected and supports a higher level.
+    /// This node's vote, once every member that is not excused is connected and supports a higher level, and the superblock records it.
     pub(super) fn vote(&self, members: NodeSet, peers: &Peers) -> Option<Vote> {
         let needed = peers.iter().filter(|(id, _)| members.contains(*id) && !self.excused.contains(*id));
         let supported = needed.map(|(_, peer)| peer.level.get()).fold(level::NEWEST, u64::min);
-        let vote = Vote { voter: self.me, level: supported, excused: self.excused };
-        (self.level.get() < supported && members.contains(self.me)).then_some(vote)
+        if supported <= self.levels.in_force.get() || !members.contains(self.me) {
+            return None;
+        }
+        self.levels.wanted.set(supported);
+        let vote = Vote { voter: self.me, level: supported, excused: self.excused, serial: self.serial };
+        (supported <= self.levels.stored.get()).then_some(vote)
     }
 
     /// The operator wants the level to rise without the votes of `nodes`.
     pub(super) fn excuse(
         &mut self,
+        clock: Stamp,
         nodes: NodeSet,
         members: NodeSet,
         peers: &Peers,
@@ -102,12 +118,12 @@ impl Monitor {
         if nodes.contains(self.me) {
             return Err(format!("node {} is running; name only members that are down", self.me));
         }
-        let excused = NodeSet(self.excused.0 | nodes.0);
-        if members.len() <= 2 * excused.len() {
-            let (count, all) = (excused.len(), members.len());
+        if members.len() <= 2 * nodes.len() {
+            let (count, all) = (nodes.len(), members.len());
             return Err(format!("without {count} of {all} members no majority is left to vote; name fewer"));
         }
-        (self.excused, self.due) = (excused, Instant::ZERO);
+        (self.excused, self.due) = (nodes, Instant::ZERO);
+        self.serial = (clock.0 / 1000).max(self.serial + 1);
         Ok(format!("node {} votes as soon as all other members support a higher level", self.me))
     }
 }
@@ -121,7 +137,8 @@ mod tests {
 
     /// Node 1 of three, at level 1.
     fn group() -> (Monitor, NodeSet, Vec<(NodeId, PeerNumbers)>) {
-        let monitor = Monitor::new(NodeId(1), Number::new(1), Number::new(8), Duration::from_secs(10));
+        let levels = Levels { in_force: Number::new(1), ..Levels::default() };
+        let monitor = Monitor::new(NodeId(1), levels, Number::new(8), Duration::from_secs(10));
         (monitor, NodeSet(0b1110), [2, 3].map(|id| (NodeId(id), PeerNumbers::default())).into())
     }
 
@@ -148,14 +165,21 @@ mod tests {
         peers[0].1.level.set(level::NEWEST);
         peers[1].1.level.set(level::FIRST);
         assert_eq!((monitor.vote(members, &peers), monitor.report(Stamp(3), false)), (None, None));
-        assert!(monitor.excuse(three, members, &peers).unwrap_err().contains("older release"));
+        assert!(monitor.excuse(Stamp(9_000), three, members, &peers).unwrap_err().contains("older release"));
         peers[1].1.level.set(0);
         assert_eq!(monitor.vote(members, &peers), None);
-        assert!(monitor.excuse(NodeSet(0b1100), members, &peers).unwrap_err().contains("no majority"));
-        monitor.excuse(three, members, &peers).unwrap();
-        let vote = Vote { voter: NodeId(1), level: level::NEWEST, excused: three };
+        assert!(
+            monitor
+                .excuse(Stamp(9_000), NodeSet(0b1100), members, &peers)
+                .unwrap_err()
+                .contains("no majority")
+        );
+        monitor.excuse(Stamp(9_000), three, members, &peers).unwrap();
+        assert_eq!(monitor.vote(members, &peers), None, "the superblock does not record the level yet");
+        monitor.levels.stored.set(monitor.levels.wanted.get());
+        let vote = Vote { voter: NodeId(1), level: level::NEWEST, excused: three, serial: 9 };
         assert_eq!(monitor.vote(members, &peers), Some(vote));
-        monitor.level.set(level::NEWEST);
+        monitor.levels.in_force.set(level::NEWEST);
         assert_eq!(monitor.vote(members, &peers), None);
         assert_eq!(monitor.report(Stamp(3), false), Some(Message::Report { clock: Stamp(3), position: 7 }));
     }

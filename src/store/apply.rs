@@ -163,9 +163,10 @@ impl Store {
         self.state.table.purge(self.state.now, count);
         self.state.table.watches_mut().expire(self.state.now);
         let admission = self.admitted(entry, replies);
-        self.sessions.members_mut().reach(entry.slot);
+        let has_other_members = self.sessions.members_mut().reach(entry.slot);
         // A new level applies from the next entry on.
-        if entry.origin.lane == crate::wire::level::LANE {
+        if has_other_members || entry.origin.lane == crate::wire::level::LANE {
+            self.genesis.count_votes(&mut self.sessions);
             self.state.level = self.genesis.level(&self.sessions);
         }
         admission
@@ -181,9 +182,6 @@ impl Store {
             return if is_amended { Admission::Applied } else { Admission::Stale };
         }
         let admission = self.sessions.admit(entry.origin, entry.sequence, entry.floor);
-        if admission == Admission::Applied && entry.origin.lane == crate::wire::level::LANE {
-            self.genesis.count_votes(&mut self.sessions);
-        }
         // What a native client is replied is part of the state, whoever waits for it.
         let mut kept = Replies::default();
         let is_kept = last_replies::is_kept(entry.origin);

@@ -35,7 +35,7 @@ impl Genesis {
         let agreed =
             cast.iter().map(|vote| vote.level).filter(|level| is_agreed(*level, &cast, members)).max();
         if let Some(level) = agreed.filter(|agreed| self.level(sessions) < *agreed) {
-            let raised = Vote { voter: OPERATOR, level, excused: NodeSet::default() };
+            let raised = Vote { voter: OPERATOR, level, excused: NodeSet::default(), serial: 0 };
             sessions.admit(raised.origin(), raised.sequence(), raised.sequence());
         }
     }
@@ -45,12 +45,16 @@ fn votes(sessions: &Sessions) -> impl Iterator<Item = Vote> {
     sessions.lanes().filter_map(|(origin, last)| Vote::of(origin, last))
 }
 
-/// A majority supports the level, and each supporter excuses all other members. A majority holds a correct member, so Byzantine members
-/// can neither raise the level nor excuse a member on their own.
+/// All members support the level, or all but some that each of the others excuses. The others must be a majority. It holds a correct
+/// member, so Byzantine members can neither raise the level nor excuse a member on their own.
 fn is_agreed(level: u64, cast: &[Vote], members: NodeSet) -> bool {
-    let supporters = || cast.iter().filter(|vote| level <= vote.level);
-    let missing = members.0 & !supporters().map(|vote| vote.voter).collect::<NodeSet>().0;
-    members.len() < 2 * supporters().count() && supporters().all(|vote| missing & !vote.excused.0 == 0)
+    let is_agreed_without = |excused: u64| {
+        let agrees = |vote: &&Vote| level <= vote.level && excused & !vote.excused.0 == 0;
+        let supporters: NodeSet = cast.iter().filter(agrees).map(|vote| vote.voter).collect();
+        let needed = NodeSet(members.0 & !excused);
+        members.len() < 2 * needed.len() && needed.0 & !supporters.0 == 0
+    };
+    cast.iter().map(|vote| vote.excused.0 & members.0).chain([0]).any(is_agreed_without)
 }
 
 #[cfg(test)]
@@ -66,13 +70,13 @@ mod tests {
     fn levels(cast: &[(u8, u64, &[u8])]) -> Vec<u64> {
         let genesis = Genesis { level: 1, members: set(&[1, 2, 3, 4]) };
         let mut sessions = Sessions::default();
-        let after = |&(voter, level, excused): &(u8, u64, &[u8])| {
-            let vote = Vote { voter: NodeId(voter), level, excused: set(excused) };
+        let after = |(&(voter, level, excused), serial): (&(u8, u64, &[u8]), u64)| {
+            let vote = Vote { voter: NodeId(voter), level, excused: set(excused), serial };
             sessions.admit(vote.origin(), vote.sequence(), vote.sequence());
             genesis.count_votes(&mut sessions);
             genesis.level(&sessions)
         };
-        cast.iter().map(after).collect()
+        cast.iter().zip(0..).map(after).collect()
     }
 
     #[test]
@@ -86,6 +90,11 @@ mod tests {
     #[test]
     fn a_member_is_passed_only_when_all_others_excuse_it() {
         assert_eq!(levels(&[(1, 2, &[4]), (2, 2, &[4]), (3, 2, &[]), (3, 2, &[4])]), [1, 1, 1, 2]);
+    }
+
+    #[test]
+    fn a_later_vote_may_excuse_another_member() {
+        assert_eq!(levels(&[(2, 2, &[4]), (3, 2, &[1]), (4, 2, &[1]), (2, 2, &[1])]), [1, 1, 1, 2]);
     }
 
     #[test]

@@ -104,6 +104,10 @@ pub const FINDERS: &[(Canary, Finder)] = &[
     (Canary::LostSnapshotStaysLost, room!(members::a_crash_ends_the_snapshot_that_newcomers_begin_with)),
     (Canary::AmendmentOfAnyCluster, room!(members::a_forged_or_repeated_amendment_changes_nothing)),
     (Canary::ForgetWhatWasSaid, Liars { typical: 2, property: "pbft-one-value-a-slot" }),
+    (
+        Canary::RollbackUnnoticed,
+        Nodes { typical: 8, property: "rolled-back nodes take no part", harsher: rolls_back },
+    ),
 ];
 
 /// Found by whole nodes too (level 2). Counted over 100 to 250 seeds.
@@ -112,10 +116,6 @@ pub const BY_WHOLE_NODES: &[(Canary, Finder)] = &[
     (Canary::WriteErrorIgnored, Nodes { typical: 12, property: "sound nodes start", harsher: |_| () }),
     (Canary::TornTailValid, Nodes { typical: 10, property: TORN, harsher: loses_power }),
     (Canary::FrameReplayed, Nodes { typical: 24, property: "tampered connections end", harsher: |_| () }),
-    (
-        Canary::RollbackUnnoticed,
-        Nodes { typical: 8, property: "rolled-back nodes take no part", harsher: rolls_back },
-    ),
 ];
 
 fn rolls_back(swarm: &mut Swarm) {

@@ -107,7 +107,7 @@ fn time_runs_on_after_all_clocks_were_ahead(mut cluster: Cluster) {
     cluster.flags.fill(Vec::new());
     cluster = cluster.serving();
     time_runs_and_does_not_leap(&cluster);
-    await_warning(&cluster, 1, "the log's time is", "quorate_log_time_ahead_seconds");
+    await_warning(&cluster, 1, "the log's time is", "quorate_clock_behind_log_seconds");
 }
 
 #[test]

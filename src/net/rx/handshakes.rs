@@ -53,6 +53,10 @@ impl Rx {
 
     pub(super) fn established(&mut self, id: u64, established: Established, driver: &mut dyn Driver) {
         let Established { peer, boot, keys, rest, level, clock } = established;
+        // A late handshake of a process that has ended must not pair its incarnation with the log position of its successor.
+        if self.lives.get(&peer).is_some_and(|seen| boot < *seen) {
+            return self.end(id, "a later incarnation of the peer has connected before", driver);
+        }
         self.lives.insert(peer, boot);
         // The level may have risen during the handshake.
         if level < self.level_checked && !is_client(peer) {

@@ -72,6 +72,8 @@ impl Rx {
         let changed = self.identity.peers.iter().filter(|peer| !is_listed(peer));
         let changed: Vec<NodeId> = changed.map(|(id, _)| *id).collect();
         for id in changed {
+            // Only present members count against the bound on Byzantine ones.
+            self.contradicted_by.remove(id);
             let why = match others.contains_key(&id) {
                 true => format!("node {id} has new keys since epoch {epoch}"),
                 false => format!("node {id} is not a member since epoch {epoch}"),

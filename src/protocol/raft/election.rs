@@ -88,7 +88,7 @@ impl Raft {
     fn is_up_to_date(&self, theirs: (Term, Slot)) -> bool {
         let last = self.tail.last_mark();
         match () {
-            _ if self.abstains() => false,
+            _ if self.abstains() && theirs < self.lacked => false,
             _ if canary::on(Canary::VoteWithoutLogCheck) => true,
             _ if canary::on(Canary::UpToDateByLength) => last.slot <= theirs.1,
             _ if canary::on(Canary::UpToDateStrict) => (last.term, last.slot) < theirs,

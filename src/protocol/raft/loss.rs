@@ -3,8 +3,8 @@
 //!
 //! The commit index of a heartbeat never exceeds what the follower has acknowledged, so the follower can see the loss. It reports a
 //! conflict at slot zero, where no real conflict can be and which release 0.1.0 ignores. The leader then forgets what it knew of that
-//! log. The follower neither votes nor stands for election until it has the lost entries again, because its log would let a candidate win
-//! that lacks them. It may also have lost a vote, which nothing here repairs, so a node with a durable log stops instead.
+//! log. Until the follower has the lost entries again, it does not stand for election, and votes only for a candidate that must hold
+//! them. It may also have lost a vote, which nothing here repairs, so a node with a durable log stops instead.
 
 use super::Raft;
 use crate::base::{NodeId, Slot};
@@ -14,16 +14,16 @@ use crate::wire::raft::{AppendOutcome, Message};
 impl Raft {
     /// Whether a leader has shown that this replica's log lacked entries that it had acknowledged.
     pub fn has_lost_entries(&self) -> bool {
-        self.lacked != Slot::ZERO
+        self.lacked.1 != Slot::ZERO
     }
 
     pub(super) fn abstains(&self) -> bool {
-        self.commit < self.lacked
+        self.commit < self.lacked.1
     }
 
     /// The log does not hold what `leader` credits it with.
     pub(super) fn report_loss(&mut self, leader: NodeId, out: &mut Outbox) {
-        self.lacked = self.lacked.max(std::mem::take(&mut self.credited));
+        self.lacked = (self.term, self.lacked.1.max(std::mem::take(&mut self.credited)));
         let last = self.tail.last_mark();
         let outcome = AppendOutcome::Conflict { prev_slot: Slot::ZERO, slot: last.slot, term: last.term };
         self.reply(Target::One(leader), Message::AppendReply { term: self.term, outcome, round: 0 }, out);

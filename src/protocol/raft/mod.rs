@@ -111,8 +111,8 @@ pub struct Raft {
     owes_reset: bool,
     /// The leader's last heartbeat said that this replica has acknowledged the log up to here.
     credited: Slot,
-    /// The own log has lacked acknowledged entries up to here; zero if that never happened.
-    lacked: Slot,
+    /// In this term the own log lacked acknowledged entries up to this slot; zero if that never happened.
+    lacked: (Term, Slot),
 
     /// Running while not leader: the leader has been silent for too long.
     election_at: Instant,

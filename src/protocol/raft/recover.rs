@@ -164,7 +164,7 @@ impl Raft {
             verified: snapshot.slot,
             owes_reset,
             credited: Slot::ZERO,
-            lacked: Slot::ZERO,
+            lacked: (Term::ZERO, Slot::ZERO),
             election_at: now,
             patience: options.election_min,
             heard: None,

@@ -744,24 +744,26 @@ fn a_follower_that_lost_acknowledged_entries_reports_it_and_abstains_until_it_ha
     // The log is too short, or long enough and of an older term.
     for held in [1, 3] {
         let mut bed = Bed::follower();
-        bed.append(2, (0, 0), 0, &vec![1; held]);
+        bed.append(1, (0, 0), 0, &vec![1; held]);
+        bed.hear(B, Message::Heartbeat { term: Term(2), commit: Slot::ZERO, round: 0 });
         bed.durable();
         bed.hear(B, Message::Heartbeat { term: Term(2), commit: Slot(3), round: 0 });
         bed.append(2, (3, 2), 3, &[]);
         assert!(bed.sent().contains(&(None, B, loss(held as u64, 1))) && bed.raft.has_lost_entries());
 
-        let would_vote = |bed: &mut Bed| {
+        let would_vote = |bed: &mut Bed, last| {
             bed.now = bed.raft.deadline().unwrap();
             bed.input(Input::Timeout);
             let stands = bed.raft.role() == Role::PreCandidate;
-            let (last_slot, last_term) = (Slot(3), Term(2));
+            let (last_slot, last_term) = (Slot(last), Term(2));
             bed.hear(C, Message::Vote { term: Term(3), last_slot, last_term, pre: true, transfer: false });
             (stands, bed.sent().iter().any(|(.., m)| matches!(m, Message::VoteReply { granted: true, .. })))
         };
-        assert_eq!(would_vote(&mut bed), (false, false));
+        assert_eq!(would_vote(&mut bed, 2), (false, false));
+        assert_eq!(would_vote(&mut bed, 3), (false, true), "this candidate holds the lost entries");
         bed.append(2, (1, 1), 3, &[2, 2]);
         bed.durable();
-        assert_eq!(would_vote(&mut bed), (true, true));
+        assert_eq!(would_vote(&mut bed, 3), (true, true));
     }
 }
 

@@ -61,9 +61,9 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         }
     }
 
-    pub(super) fn excuse(&mut self, nodes: NodeSet) -> Result<String, String> {
+    pub(super) fn excuse(&mut self, clock: Stamp, nodes: NodeSet) -> Result<String, String> {
         let monitor = self.monitor.as_mut().ok_or("this replica has no feature level")?;
-        monitor.excuse(nodes, self.shard.members(GROUP_ONE), &self.heard.peers)
+        monitor.excuse(clock, nodes, self.shard.members(GROUP_ONE), &self.heard.peers)
     }
 
     /// Why the node must stop, if the last burst has shown that it went back in time.
@@ -89,6 +89,6 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         let help = "This node's clock minus the clock of a majority; 0 within group.clock_skew_max.";
         to.gauge("quorate_clock_skew_seconds", help, labels, skew_ms as f64 / 1000.0);
         let help = "How far the log's time is ahead of the clocks; 0 within group.clock_skew_max.";
-        to.gauge("quorate_log_time_ahead_seconds", help, labels, lead_ms as f64 / 1000.0);
+        to.gauge("quorate_clock_behind_log_seconds", help, labels, lead_ms as f64 / 1000.0);
     }
 }
