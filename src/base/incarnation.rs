@@ -22,7 +22,7 @@ pub(crate) struct Starts {
     /// The incarnations of the first and the last of them; 0 in unused places of a history.
     pub first: u64,
     pub last: u64,
-    /// The last batch of the log when the next start had recovered it.
+    /// The last batch that they wrote, as a later start found it.
     pub end: Option<u64>,
 }
 
@@ -52,10 +52,10 @@ impl History {
         self
     }
 
-    /// The present start has recovered a log that ends at batch `position`.
-    pub fn recovered(&mut self, position: u64) {
+    /// The present start has read the log; `end_of` gives the last batch that an incarnation wrote.
+    pub fn recovered(&mut self, end_of: impl Fn(u64) -> u64) {
         for earlier in self.0[1..].iter_mut().filter(|starts| starts.last != 0) {
-            earlier.end.get_or_insert(position);
+            earlier.end.get_or_insert(end_of(earlier.last));
         }
     }
 

@@ -110,8 +110,7 @@ impl LogAgent {
     }
     /// Publishes what is only shown.
     fn show(&self) {
-        let Told { segments, bytes, first, position, .. } = &self.rings.told;
-        position.set(self.log.durable_through);
+        let Told { segments, bytes, first, .. } = &self.rings.told;
         segments.set(self.log.segment_count() as u64);
         bytes.set(self.log.needed_bytes());
         first.set(self.log.first(GROUP_ONE).0);
@@ -127,6 +126,7 @@ impl Agent for LogAgent {
     }
     fn complete(&mut self, completion: Completion, driver: &mut dyn Driver) {
         self.log.complete(completion, driver);
+        self.rings.told.position.set(self.log.durable_through);
     }
     fn work(&mut self, driver: &mut dyn Driver) -> usize {
         if self.log.failed().is_some() {

@@ -39,11 +39,11 @@ impl Log {
     ) -> Result<Log, LogError> {
         Log::recover_after(driver, options, None, emit)
     }
-    /// The same; the log must have been written last by one of the starts in `history`.
+    /// The same; the log must have been written last by one of the starts in `history`, which learns where each of them ended.
     pub(crate) fn recover_after(
         driver: &mut dyn Driver,
         options: Options,
-        history: Option<&History>,
+        history: Option<&mut History>,
         emit: &mut dyn FnMut(Stored),
     ) -> Result<Log, LogError> {
         options.check();
@@ -127,6 +127,8 @@ struct Gathering<'a> {
     segments: VecDeque<Segment>,
     doubtful: Vec<(u16, u32, u32)>,
     durable_through: u64,
+    /// Each generation with its last batch, rising.
+    ends: Vec<(u64, u64)>,
     /// Entries whose bodies do not fit. They are damage if they count in the end.
     flawed: Vec<(GroupId, Slot, Location)>,
     emit: &'a mut dyn FnMut(Stored),
@@ -139,6 +141,8 @@ impl Gathering<'_> {
             Step::Batch(header) => {
                 let segment = self.segments.back_mut().expect("told of before its batches");
                 segment.end = header.position + header.length;
+                self.ends.pop_if(|(generation, _)| *generation == header.generation);
+                self.ends.push((header.generation, header.number));
                 if self.durable_through < header.number {
                     self.doubtful.push((segment.file, header.position, header.length));
                 }
@@ -173,7 +177,7 @@ fn read(
     expected: &Expected,
     keys: &Keys,
     options: &Options,
-    history: Option<&History>,
+    history: Option<&mut History>,
     emit: &mut dyn FnMut(Stored),
 ) -> Result<Option<Recovered>, LogError> {
     let survey = expected.survey(keys, source)?;
@@ -182,16 +186,19 @@ fn read(
         segments: VecDeque::new(),
         doubtful: Vec::new(),
         durable_through: survey.statements.durable_through,
+        ends: Vec::new(),
         flawed: Vec::new(),
         emit,
     };
     let end = expected.walk(keys, source, &survey, &mut |step| gathering.step(step))?;
-    let Gathering { mut index, mut segments, doubtful, flawed, .. } = gathering;
+    let Gathering { mut index, mut segments, doubtful, ends, flawed, .. } = gathering;
     let Some(end) = end else {
         let begun = options.established;
         return if begun { Err(LogError::Wiped { directory: expected.directory.clone() }) } else { Ok(None) };
     };
-    if options.generation <= end.generation || history.is_some_and(|known| known.lacks(end.generation)) {
+    if options.generation <= end.generation
+        || history.as_ref().is_some_and(|known| known.lacks(end.generation))
+    {
         return Err(LogError::Generation { log: end.generation, superblock: options.generation });
     }
     let counts = |(group, place, at): &&(GroupId, Slot, Location)| {
@@ -201,6 +208,11 @@ fn read(
         return Err(damaged(expected, &survey, *at, Flaw::Body));
     }
     check_dense(expected, &survey, &index)?;
+    if let Some(history) = history {
+        // Not the end of the log: starts that failed after recovery have appended batches too.
+        let last_of = |start| ends.iter().rev().find(|(generation, _)| *generation <= start);
+        history.recovered(|start| last_of(start).map_or(end.number, |(_, batch)| end.number.min(*batch)));
+    }
     index.all_durable();
     // A segment behind the end, of which nothing was valid, is a spare.
     segments.retain(|s| s.sequence <= end.segment);

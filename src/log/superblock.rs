@@ -9,7 +9,7 @@
 
 use super::error::REPLACE;
 use super::record::{u32_at, u64_at};
-use super::{FORMAT_VERSION, Identity, Log};
+use super::{FORMAT_VERSION, Identity};
 use crate::base::incarnation::{self, History, Starts};
 use crate::base::{NodeId, level};
 use crate::io::driver::{ALIGN, OpenOptions, run_alone};
@@ -239,15 +239,9 @@ impl Superblock {
         self.established = true;
         self.store(driver, data)
     }
-    /// Like `establish`, and records where the previous start's log ended.
-    pub(crate) fn recovered(
-        &mut self,
-        driver: &mut dyn Driver,
-        data: &Path,
-        log: &Log,
-    ) -> Result<(), SuperblockError> {
+    /// Like `establish`, and stores what recovery has added to the history.
+    pub(crate) fn recovered(&mut self, driver: &mut dyn Driver, data: &Path) -> Result<(), SuperblockError> {
         self.established = true;
-        self.history.recovered(log.durable_through);
         self.store(driver, data)
     }
     /// Records a higher feature level durably. Blocks, and needs no driver.
@@ -468,7 +462,7 @@ mod tests {
     fn format_two_opens_and_is_written_as_in_its_fixture() {
         let fixture = include_bytes!("../../tests/fixtures/superblock-2");
         let mut history = History::up_to(3).with(1 << 50);
-        history.recovered(17);
+        history.recovered(|_| 17);
         let expected = Superblock {
             identity: ME,
             generation: 1 << 50,

@@ -75,7 +75,7 @@ mod tests {
     #[test]
     fn a_lost_start_and_a_lost_end_of_the_log_are_found_even_after_the_log_has_grown_again() {
         let mut history = History::default().with(10).with(20);
-        history.recovered(5);
+        history.recovered(|_| 5);
         let own = Continuity { history, position: Number::new(9), ..Continuity::default() };
         let is_lost = |(incarnation, position)| {
             let greeting = Greeting { incarnation, position, clock: Stamp(1) };

@@ -167,7 +167,7 @@ pub fn boot(
     (options.body_max, options.batch_bytes) = (body_max(config, sizes), sizes.log_batch_bytes);
     // The records are replayed while the log is read: it may be longer than memory.
     let mut replay = Ok(Replayed::new(config, sizes));
-    let log = Log::recover_after(driver, options, Some(&superblock.history), &mut |stored| {
+    let log = Log::recover_after(driver, options, Some(&mut superblock.history), &mut |stored| {
         if let Ok(replayed) = &mut replay
             && let Err(error) = replayed.record(&stored)
         {
@@ -175,7 +175,7 @@ pub fn boot(
         }
     })?;
     let replay = replay?;
-    superblock.recovered(driver, data, &log)?;
+    superblock.recovered(driver, data)?;
     let mark = |(id, _): &(SnapshotId, PathBuf)| Mark { slot: id.slot, term: id.term, stamp: id.stamp };
     let (now, mark) = (driver.now(), found.last().map_or(Mark::ZERO, mark));
     let engine = match replay {
