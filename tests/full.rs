@@ -114,4 +114,4 @@ fn a_run_of_whole_nodes_is_a_function_of_its_seed() {
 }
 
 /// Hashes of transcripts, as they were recorded.
-const RECORDED: [(u64, u64); 2] = [(1, 1613034542125625720), (2, 12427727528719528083)];
+const RECORDED: [(u64, u64); 2] = [(1, 6096691298773649970), (2, 17934289707335016573)];

@@ -266,13 +266,13 @@ pub fn wire(
     let (rx, keys) =
         make_links(config, Identified { secrets, origin, entropy }, &numbers, rx_rings, &roster, &probe);
     let (continuity, monitor) = own_state(config, &superblock, &log_told, &store_told);
-    let levels = continuity.levels.clone();
+    let (levels, peers) = (continuity.levels.clone(), numbers.clone());
     let open = make_open(config, judges, (&roster, &told), rings.incoming.1, rings.opened.0, &numbers);
     let outgoing = [rings.outgoing.1, rings.vouched.1];
     let seal = make_seal(config, config.node.id, outgoing, rings.seal_links.1, rings.sealed.0, &numbers);
-    let tx = Tx::new(SEND_STALL_MAX, rings.sealed.1, rings.send_links.1, numbers.clone());
+    let tx = Tx::new(SEND_STALL_MAX, rings.sealed.1, rings.send_links.1, numbers);
     let mut sight = ReplicaSight::new(config.node.id, (&told, &store_told), &view, roster.clone(), log_told);
-    sight.peers = numbers.clone();
+    sight.peers = peers.clone();
     let replica = make_replica(config, origin, engine, replica_ports, heard, told).monitoring(monitor);
     let store = StoreAgent::new(store, origin, store_ports, store_told.clone(), triggers(config, sizes));
     let mut agents: Vec<(Role, Box<dyn NodeAgent>)> =
@@ -287,19 +287,7 @@ pub fn wire(
     agents.extend(reply);
     assert!(agents.iter().all(|(role, agent)| role.agent() == agent.name()));
     let links = rings.link_events.1;
-    Wired {
-        agents,
-        roster,
-        keys,
-        keeper,
-        probe,
-        sight,
-        store: store_told,
-        links,
-        ending,
-        peers: numbers,
-        levels,
-    }
+    Wired { agents, roster, keys, keeper, probe, sight, store: store_told, links, ending, peers, levels }
 }
 
 /// What a member tells its peers of its own state, and checks their memory of it against.
