@@ -1,29 +1,25 @@
 //! Quorate: a thread-per-core, io_uring replication node.
 //!
-//! Read `docs/internals/ARCHITECTURE.md` first. The rooms below stand in reading order.
+//! This package holds the `quorate` command and re-exports the crates of the workspace under the paths of release 0.1.0.
+//! Read `docs/internals/ARCHITECTURE.md` first.
 
-// What is told.
-pub mod base;
-pub mod config;
-pub mod crypto;
-pub mod resp;
-pub mod wire;
-// What decides.
-pub mod protocol;
-pub mod replica;
-pub mod store;
-// What meets the kernel.
-pub mod io;
-pub mod log;
-pub mod meter;
-// What meets others.
-pub mod auth;
-pub mod client;
-pub mod front;
-pub mod net;
-// What is run.
-pub mod admin;
-pub mod cli;
-pub mod load;
-pub mod node;
-pub mod sim;
+pub use quorate_bench as load;
+pub use quorate_core::{base, crypto, protocol, wire};
+pub use quorate_node as node;
+pub use quorate_node::{admin, replica};
+pub use quorate_runtime::{auth, io, log, meter, net};
+pub use quorate_sim as sim;
+pub use quorate_store as store;
+pub use quorate_store::{client, front, resp};
+
+/// The subcommands.
+pub mod cli {
+    pub use quorate_cli::*;
+    pub use quorate_runtime::io::scratch;
+}
+
+/// Settings and limits.
+pub mod config {
+    pub use quorate_core::limits;
+    pub use quorate_runtime::config::*;
+}

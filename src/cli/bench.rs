@@ -4,12 +4,12 @@ use super::client;
 use super::exit::{Exit, Failure};
 use super::output::{Output, put};
 use super::verify::{Book, Judgement};
-use crate::load::LoadError;
-use crate::load::attack::Endured;
-use crate::load::cli::{self, BenchArgs, LimitNodeArgs};
-use crate::load::generator::Measured;
-use crate::load::report::Report;
-use crate::load::run::Outcome;
+use quorate_bench::LoadError;
+use quorate_bench::attack::Endured;
+use quorate_bench::cli::{self, BenchArgs, LimitNodeArgs};
+use quorate_bench::generator::Measured;
+use quorate_bench::report::Report;
+use quorate_bench::run::Outcome;
 use std::path::Path;
 
 /// Runs the command.

@@ -2,12 +2,12 @@
 
 use super::exit::{Exit, Failure};
 use super::output::{Output, columns};
-use crate::config::units;
-use crate::sim::history::{
-    self, Format, FormatError, History, Limits, Model, Offence, Report, Verdict, formats, timeline,
-};
 use clap::{Args, Subcommand};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use quorate_runtime::config::units;
+use quorate_sim::history::{
+    self, Format, FormatError, History, Limits, Model, Offence, Report, Verdict, formats, timeline,
+};
 use serde_json::{Value, json};
 use std::fs::File;
 use std::io::{BufReader, IsTerminal, Read};

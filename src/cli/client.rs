@@ -5,17 +5,17 @@ use super::lineage;
 use super::output::Output;
 use super::settings::Settings;
 use super::start::stop_with_stdin;
-use crate::base::NodeId;
-use crate::config::address;
-use crate::crypto::SecretKey;
-use crate::io::clock::wall;
-use crate::io::{Driver, process};
-use crate::load::LoadError;
-use crate::load::local::NativeClient;
-use crate::node::keys;
-use crate::node::members;
-use crate::node::outside::Outside;
 use clap::Args;
+use quorate_bench::LoadError;
+use quorate_bench::local::NativeClient;
+use quorate_core::base::NodeId;
+use quorate_core::crypto::SecretKey;
+use quorate_node::keys;
+use quorate_node::members;
+use quorate_node::outside::Outside;
+use quorate_runtime::config::address;
+use quorate_runtime::io::clock::wall;
+use quorate_runtime::io::{Driver, process};
 use serde_json::json;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -43,7 +43,10 @@ pub struct ClientArgs {
 pub fn run(args: &ClientArgs, output: Output) -> Result<(), Failure> {
     let config = args.settings.resolve()?;
     let secret = read_key(&args.key_file)?;
-    if config.client.password.is_none() && !config.client.insecure && !crate::config::is_local(&args.listen) {
+    if config.client.password.is_none()
+        && !config.client.insecure
+        && !quorate_runtime::config::is_local(&args.listen)
+    {
         let message = format!(
             "--listen is {}, but a non-loopback address needs a password; set client.password_file, or pass --insecure",
             args.listen
@@ -105,7 +108,7 @@ impl ClientArgs {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::scratch::Scratch;
+    use quorate_runtime::io::scratch::Scratch;
 
     #[test]
     fn a_life_is_later_than_the_last_whatever_the_clock_says() {

@@ -5,7 +5,7 @@
 
 use super::exit::{Exit, Failure};
 use super::init::{Layout, NodeLayout};
-use crate::base::NodeId;
+use quorate_core::base::NodeId;
 use std::io::{BufRead, BufReader};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
@@ -133,8 +133,8 @@ fn listen(id: NodeId, stdout: ChildStdout, tell: Sender<Event>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::scratch::Scratch;
-    use crate::crypto::ClusterId;
+    use quorate_core::crypto::ClusterId;
+    use quorate_runtime::io::scratch::Scratch;
     use std::os::unix::fs::PermissionsExt;
 
     /// A program that behaves like a node as far as its parent can see.

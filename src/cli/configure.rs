@@ -4,11 +4,11 @@ use super::exit::{Exit, Failure};
 use super::output::{Output, columns};
 use super::preflight::{self, Findings};
 use super::settings::Settings;
-use crate::config::Layers;
-use crate::config::Origin;
-use crate::config::knobs::{Fallback, Kind, Knob};
-use crate::config::units;
 use clap::Subcommand;
+use quorate_runtime::config::Layers;
+use quorate_runtime::config::Origin;
+use quorate_runtime::config::knobs::{Fallback, Kind, Knob};
+use quorate_runtime::config::units;
 use serde_json::json;
 use std::time::Duration;
 
@@ -137,7 +137,7 @@ mod tests {
         assert!(
             heartbeat.contains("20ms") && heartbeat.contains("n.toml:4") && heartbeat.contains("1ms to 30s")
         );
-        for knob in crate::config::knobs::KNOBS {
+        for knob in quorate_runtime::config::knobs::KNOBS {
             assert!(shown.contains(knob.key), "{}", knob.key);
         }
     }

@@ -7,10 +7,10 @@ use super::lineage;
 use super::members::{self, KeysAsk, MembersAsk};
 use super::output::{Output, columns};
 use super::settings::read;
-use crate::admin::client::{Client, ClientError, PATIENCE};
-use crate::admin::{Facts, Token};
-use crate::config::{Resolved, address};
 use clap::{Args, Subcommand};
+use quorate_node::admin::client::{Client, ClientError, PATIENCE};
+use quorate_node::admin::{Facts, Token};
+use quorate_runtime::config::{Resolved, address};
 use serde_json::{Value, json};
 use std::path::PathBuf;
 
@@ -415,7 +415,7 @@ mod tests {
 
     #[test]
     fn a_follower_that_is_not_being_replicated_to_and_a_wrong_clock_are_warned_of() {
-        let follower = |node, state: &str| crate::admin::status::FollowerFacts {
+        let follower = |node, state: &str| quorate_node::admin::status::FollowerFacts {
             node,
             matched: 1,
             behind: 7,

@@ -4,16 +4,16 @@
 use super::exit::{Exit, Failure};
 use super::lineage;
 use super::output::{Output, columns};
-use crate::admin::client::{Client, ClientError, PATIENCE};
-use crate::admin::keeper::proofs;
-use crate::base::hex::{from_hex, to_hex};
-use crate::config::Resolved;
-use crate::node::boot::{Verdict, judge};
-use crate::node::members;
-use crate::protocol::pbft::Lineage;
-use crate::wire::pbft::Accusation;
 use bytes::Bytes;
 use clap::Args;
+use quorate_core::base::hex::{from_hex, to_hex};
+use quorate_core::protocol::pbft::Lineage;
+use quorate_core::wire::pbft::Accusation;
+use quorate_node::admin::client::{Client, ClientError, PATIENCE};
+use quorate_node::admin::keeper::proofs;
+use quorate_node::boot::{Verdict, judge};
+use quorate_node::members;
+use quorate_runtime::config::Resolved;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -205,9 +205,9 @@ fn as_json(exhibit: &Exhibit) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::{Digest, GROUP_ONE, NodeId, Slot};
-    use crate::crypto::Signature;
-    use crate::wire::pbft::{Proof, Vote};
+    use quorate_core::base::{Digest, GROUP_ONE, NodeId, Slot};
+    use quorate_core::crypto::Signature;
+    use quorate_core::wire::pbft::{Proof, Vote};
 
     fn proof() -> Bytes {
         let word = |value| (Vote { slot: Slot(8), digest: Digest([value; 32]) }, Signature([value; 64]));
@@ -248,11 +248,11 @@ mod tests {
     #[test]
     fn a_proof_is_judged_by_the_keys_of_its_time() {
         use super::super::init::{self, InitArgs};
-        use crate::base::View;
-        use crate::config::Layers;
-        use crate::crypto::{SecretKey, SigningKey};
-        use crate::wire::pbft::{Charter, Words, signed_checkpoint, signed_proposals};
-        let scratch = super::super::scratch::Scratch::new("judged");
+        use quorate_core::base::View;
+        use quorate_core::crypto::{SecretKey, SigningKey};
+        use quorate_core::wire::pbft::{Charter, Words, signed_checkpoint, signed_proposals};
+        use quorate_runtime::config::Layers;
+        let scratch = quorate_runtime::io::scratch::Scratch::new("judged");
         let args = InitArgs { protocol: "pbft".into(), ..InitArgs::of(scratch.path(), 4) };
         let made = init::create(&args).unwrap();
         let read = |node: &init::NodeLayout| Layers::from_file(&node.config).unwrap().resolve().unwrap();
@@ -262,7 +262,7 @@ mod tests {
         };
         let (config, keys) = (read(&made.nodes[0]), made.nodes.iter().map(key).collect::<Vec<_>>());
         let (early, late) = (&keys[3], SigningKey::from_entropy([9; 32]));
-        let first = crate::node::members::lineage(&config);
+        let first = quorate_node::members::lineage(&config);
         let mut membership = first.latest().clone();
         (membership.epoch, membership.members[3].signing_key) = (1, late.public());
         let vote = Vote { slot: Slot(64), digest: Digest([1; 32]) };
@@ -307,7 +307,7 @@ mod tests {
 
     #[test]
     fn proofs_of_a_directory_are_read_and_other_files_are_not() {
-        let scratch = crate::admin::testing::Scratch::new("evidence");
+        let scratch = quorate_runtime::io::scratch::Scratch::new("evidence");
         let path = proofs::path_of(scratch.path(), NodeId(3), "two-checkpoints");
         std::fs::write(&path, proof()).unwrap();
         std::fs::write(scratch.path().join("notes"), "x").unwrap();

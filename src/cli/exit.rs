@@ -1,6 +1,6 @@
 //! Exit codes: stable, so that scripts may rely on them.
 
-use crate::config::ConfigError;
+use quorate_runtime::config::ConfigError;
 use std::fmt;
 use std::process::ExitCode;
 

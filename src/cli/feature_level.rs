@@ -2,10 +2,10 @@
 
 use super::exit::{Exit, Failure};
 use super::output::Output;
-use crate::admin::client::{Client, ClientError, PATIENCE};
-use crate::admin::{Facts, Token};
-use crate::config::limits::NODES_MAX;
 use clap::Args;
+use quorate_core::limits::NODES_MAX;
+use quorate_node::admin::client::{Client, ClientError, PATIENCE};
+use quorate_node::admin::{Facts, Token};
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::path::PathBuf;

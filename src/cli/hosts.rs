@@ -2,7 +2,7 @@
 
 use super::exit::{Exit, Failure};
 use super::init::InitArgs;
-use crate::config::{address, is_local};
+use quorate_runtime::config::{address, is_local};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 

@@ -5,15 +5,15 @@
 use super::exit::{Exit, Failure};
 use super::hosts;
 use super::output::{Output, columns};
-use crate::admin::Token;
-use crate::base::NodeId;
-use crate::base::hex::to_hex;
-use crate::config::limits::{CLIENTS_MAX, NODES_MAX};
-use crate::config::{self, ProtocolKind, units};
-use crate::crypto::{ClusterId, SecretKey, SigningKey};
-use crate::io::entropy::{Entropy, SystemEntropy};
-use crate::log::{Identity, superblock};
 use clap::Args;
+use quorate_core::base::NodeId;
+use quorate_core::base::hex::to_hex;
+use quorate_core::crypto::{ClusterId, SecretKey, SigningKey};
+use quorate_core::limits::{CLIENTS_MAX, NODES_MAX};
+use quorate_node::admin::Token;
+use quorate_runtime::config::{self, ProtocolKind, units};
+use quorate_runtime::io::entropy::{Entropy, SystemEntropy};
+use quorate_runtime::log::{Identity, superblock};
 use serde_json::json;
 use std::fs::{self, OpenOptions};
 use std::io::Write;
@@ -348,7 +348,7 @@ impl Plan {
             text += "[client]\npassword_file = \"client.password\"\n\n";
         }
         text += &format!("[cluster]\nid = \"{}\"\n", self.layout.cluster);
-        text += &format!("initial_level = {}\n", crate::base::level::NEWEST);
+        text += &format!("initial_level = {}\n", quorate_core::base::level::NEWEST);
         if let Some(operator) = &self.operator {
             text += &format!("operator = \"{}\"\n", operator.public());
         }
@@ -461,7 +461,7 @@ pub(super) fn sync_dir(path: &Path) -> Result<(), Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::scratch::Scratch;
+    use quorate_runtime::io::scratch::Scratch;
     use std::os::unix::fs::PermissionsExt;
 
     fn args(dir: &Path, nodes: usize, hosts: &[&str]) -> InitArgs {

@@ -2,13 +2,13 @@
 
 use super::exit::{Exit, Failure};
 use super::output::{Output, put};
-use crate::admin::keeper::files::{self, Found};
-use crate::base::GROUP_ONE;
-use crate::log::inspect::{self, Line, LogReport};
-use crate::log::{LogError, SuperblockError};
-use crate::store::inspect::{Inspection, Summary};
 use clap::{Args, Subcommand};
 use indicatif::{ProgressBar, ProgressStyle};
+use quorate_core::base::GROUP_ONE;
+use quorate_node::admin::keeper::files::{self, Found};
+use quorate_runtime::log::inspect::{self, Line, LogReport};
+use quorate_runtime::log::{LogError, SuperblockError};
+use quorate_store::inspect::{Inspection, Summary};
 use serde_json::{Value, json};
 use std::fs::File;
 use std::io::{IsTerminal, Read};
@@ -240,8 +240,8 @@ fn bar(what: &'static str) -> ProgressBar {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::init::{self, InitArgs};
-    use crate::cli::scratch::Scratch;
+    use crate::init::{self, InitArgs};
+    use quorate_runtime::io::scratch::Scratch;
 
     #[test]
     fn a_fresh_node_has_a_superblock_and_a_damaged_one_fails_its_check() {
@@ -258,7 +258,7 @@ mod tests {
     fn a_snapshot_that_is_none_fails_its_check_by_name() {
         let scratch = Scratch::new("inspect-snapshot");
         snapshots(scratch.path(), Output::Json).unwrap();
-        let path = files::path_of(scratch.path(), GROUP_ONE, crate::base::Slot(7));
+        let path = files::path_of(scratch.path(), GROUP_ONE, quorate_core::base::Slot(7));
         std::fs::write(&path, b"these are not the bytes of a snapshot, but enough of them to be judged by")
             .unwrap();
         let failure = snapshots(scratch.path(), Output::Json).unwrap_err();

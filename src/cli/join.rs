@@ -5,13 +5,13 @@
 use super::exit::{Exit, Failure};
 use super::init::{InitArgs, NodeLayout, make_dir, member_toml, write_new};
 use super::output::Output;
-use crate::admin::Token;
-use crate::base::NodeId;
-use crate::config::limits::NODES_MAX;
-use crate::config::{self, ClientAuth, ProtocolKind, Resolved, units};
-use crate::crypto::SecretKey;
-use crate::io::entropy::{Entropy, SystemEntropy};
-use crate::log::{Identity, superblock};
+use quorate_core::base::NodeId;
+use quorate_core::crypto::SecretKey;
+use quorate_core::limits::NODES_MAX;
+use quorate_node::admin::Token;
+use quorate_runtime::config::{self, ClientAuth, ProtocolKind, Resolved, units};
+use quorate_runtime::io::entropy::{Entropy, SystemEntropy};
+use quorate_runtime::log::{Identity, superblock};
 use serde_json::json;
 use std::path::{Path, PathBuf};
 
@@ -185,8 +185,8 @@ impl Newcomer {
 mod tests {
     use super::super::init;
     use super::*;
-    use crate::cli::scratch::Scratch;
-    use crate::node::members::{charters, joining};
+    use quorate_node::members::{charters, joining};
+    use quorate_runtime::io::scratch::Scratch;
 
     fn args(dir: &Path, protocol: &str, id: Option<u8>) -> InitArgs {
         InitArgs { protocol: protocol.into(), clients: 1, id, ..InitArgs::of(dir, 4) }

@@ -3,14 +3,14 @@
 
 use super::exit::{Exit, Failure};
 use super::output::Output;
-use crate::admin::client::{Client, PATIENCE};
-use crate::base::hex::from_hex;
-use crate::config::Resolved;
-use crate::config::limits::NODES_MAX;
-use crate::node::members;
-use crate::protocol::pbft::Lineage;
-use crate::wire::pbft::Charter;
 use clap::Args;
+use quorate_core::base::hex::from_hex;
+use quorate_core::limits::NODES_MAX;
+use quorate_core::protocol::pbft::Lineage;
+use quorate_core::wire::pbft::Charter;
+use quorate_node::admin::client::{Client, PATIENCE};
+use quorate_node::members;
+use quorate_runtime::config::Resolved;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 

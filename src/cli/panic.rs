@@ -1,7 +1,7 @@
 //! What is said when an invariant of our own does not hold: one line that names agent, group and slot, and then the end of the
 //! process. Half a node never lives on.
 
-use crate::base::place::Place;
+use quorate_core::base::place::Place;
 use std::any::Any;
 use std::panic::Location;
 
@@ -23,7 +23,7 @@ fn line(place: Place, source: Option<&Location<'_>>, payload: &dyn Any) -> Strin
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::{GroupId, Slot};
+    use quorate_core::base::{GroupId, Slot};
 
     #[test]
     fn the_line_names_agent_group_slot_and_source_and_is_one_line() {

@@ -2,14 +2,14 @@
 //!
 //! It changes nothing and binds none of the node's ports, so it is safe beside a running node.
 
-use crate::admin::{Token, service};
-use crate::config::{ProtocolKind, Resolved};
-use crate::crypto::SecretKey;
-use crate::io::process;
-use crate::log::superblock::{self, SuperblockError};
-use crate::log::{self, Identity, LogError};
-use crate::node::keys::Secrets;
-use crate::node::{boot, members};
+use quorate_core::crypto::SecretKey;
+use quorate_node::admin::{Token, service};
+use quorate_node::keys::Secrets;
+use quorate_node::{boot, members};
+use quorate_runtime::config::{ProtocolKind, Resolved};
+use quorate_runtime::io::process;
+use quorate_runtime::log::superblock::{self, SuperblockError};
+use quorate_runtime::log::{self, Identity, LogError};
 use std::fs::{self, OpenOptions};
 use std::io::{self, ErrorKind};
 use std::net::{ToSocketAddrs, UdpSocket};
@@ -68,7 +68,7 @@ fn key(config: &Resolved, notes: &mut Vec<String>) -> Result<(), String> {
 
 fn data(config: &Resolved, notes: &mut Vec<String>) -> Result<(), String> {
     let (dir, identity) = (&config.node.dir, Identity { cluster: config.cluster.id.0, node: config.node.id });
-    crate::node::safeguards::check_not_rolled_back(dir).map_err(|error| error.to_string())?;
+    quorate_node::safeguards::check_not_rolled_back(dir).map_err(|error| error.to_string())?;
     let file = superblock::path(dir);
     let bytes = fs::read(&file).map_err(|error| match error.kind() {
         ErrorKind::NotFound => SuperblockError::Missing { file: file.clone() }.to_string(),

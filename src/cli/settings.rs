@@ -1,8 +1,8 @@
 //! Flags that become the topmost layer of a configuration.
 
 use super::exit::Failure;
-use crate::config::{Layers, Resolved};
 use clap::Args;
+use quorate_runtime::config::{Layers, Resolved};
 use std::path::{Path, PathBuf};
 
 /// Flags that `start` and `config` share.

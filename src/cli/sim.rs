@@ -3,13 +3,15 @@
 use super::exit::{Exit, Failure};
 use super::output::{Output, columns, put};
 use super::sim_runs::Runs;
-use crate::base::canary::Canary;
-use crate::config::units;
-use crate::sim::sweep::Run;
-use crate::sim::sweep::{self, Finding, Sweep, Tally};
-use crate::sim::{self, Fault, Faults, Level, Options, ProtocolName, Reached, Violation, shrink, violation};
 use clap::Args;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use quorate_core::base::canary::Canary;
+use quorate_runtime::config::units;
+use quorate_sim::sweep::Run;
+use quorate_sim::sweep::{self, Finding, Sweep, Tally};
+use quorate_sim::{
+    self as sim, Fault, Faults, Level, Options, ProtocolName, Reached, Violation, shrink, violation,
+};
 use serde_json::{Value, json};
 use std::io::IsTerminal;
 use std::ops::Range;

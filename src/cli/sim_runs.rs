@@ -6,9 +6,9 @@
 use super::exit::{Exit, Failure};
 use super::output::put;
 use super::sim::SimArgs;
-use crate::base::NodeSet;
-use crate::sim::{self, Coverage, Options, Outcome, Reached, Violation, violation};
 use clap::Parser;
+use quorate_core::base::NodeSet;
+use quorate_sim::{self as sim, Coverage, Options, Outcome, Reached, Violation, violation};
 use serde_json::{Value, json};
 use std::io::{self, BufRead, BufReader, Write};
 use std::path::PathBuf;

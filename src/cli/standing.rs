@@ -6,15 +6,15 @@
 
 use super::exit::{Exit, Failure};
 use super::lineage;
-use crate::admin::client::{Client, ClientError, PATIENCE};
-use crate::base::hex::from_hex;
-use crate::base::{Digest, NodeId, NodeSet, Slot};
-use crate::config::Resolved;
-use crate::config::limits::NODES_MAX;
-use crate::node::members::genesis;
-use crate::protocol::pbft::Lineage;
-use crate::wire::members::Membership;
-use crate::wire::pbft::{Charter, NULL, Vote};
+use quorate_core::base::hex::from_hex;
+use quorate_core::base::{Digest, NodeId, NodeSet, Slot};
+use quorate_core::limits::NODES_MAX;
+use quorate_core::protocol::pbft::Lineage;
+use quorate_core::wire::members::Membership;
+use quorate_core::wire::pbft::{Charter, NULL, Vote};
+use quorate_node::admin::client::{Client, ClientError, PATIENCE};
+use quorate_node::members::genesis;
+use quorate_runtime::config::Resolved;
 use serde_json::Value;
 
 /// See the module.
@@ -134,9 +134,9 @@ fn read(body: &str, config: &Resolved) -> Result<(NodeId, Charter), String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::GROUP_ONE;
-    use crate::crypto::{PublicKey, VerifyingKey};
-    use crate::wire::members::Member;
+    use quorate_core::base::GROUP_ONE;
+    use quorate_core::crypto::{PublicKey, VerifyingKey};
+    use quorate_core::wire::members::Member;
 
     fn charter(epoch: u64, ids: &[u8], faulty: u8) -> Charter {
         let member = |id: &u8| Member {

@@ -3,12 +3,12 @@
 use super::exit::{Exit, Failure};
 use super::output::Output;
 use super::settings::Settings;
-use crate::config::{ProtocolKind, Resolved, units};
-use crate::io::{clock, process};
-use crate::node::liar::Lies;
-use crate::node::{self, Ready};
-use crate::protocol::pbft::liars::Attack;
 use clap::Args;
+use quorate_core::protocol::pbft::liars::Attack;
+use quorate_node::liar::Lies;
+use quorate_node::{self as node, Ready};
+use quorate_runtime::config::{ProtocolKind, Resolved, units};
+use quorate_runtime::io::{clock, process};
 use serde_json::json;
 use std::io::Read;
 

@@ -2,10 +2,10 @@
 
 use super::check::{Watch, offences_text, read_at_most};
 use super::exit::{Exit, Failure};
-use super::scratch::Scratch;
-use crate::load::report::Verified;
-use crate::load::witness::{Ended, Seen, Witness};
-use crate::sim::history::{self, Model, Outcome, Pen, Record, Recorder, Told, Verb, Verdict, timeline};
+use quorate_bench::report::Verified;
+use quorate_bench::witness::{Ended, Seen, Witness};
+use quorate_runtime::io::scratch::Scratch;
+use quorate_sim::history::{self, Model, Outcome, Pen, Record, Recorder, Told, Verb, Verdict, timeline};
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};

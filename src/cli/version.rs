@@ -2,8 +2,8 @@
 
 use super::Failure;
 use super::output::{Output, columns};
-use crate::config::FORMAT_VERSION;
-use crate::wire::frame;
+use quorate_core::wire::frame;
+use quorate_runtime::config::FORMAT_VERSION;
 use serde_json::json;
 
 /// Runs the command.

@@ -1,7 +1,7 @@
 //! What a node asks of its agents.
 
-use crate::io::Agent;
-use crate::meter::Metered;
+use quorate_runtime::io::Agent;
+use quorate_runtime::meter::Metered;
 
 /// An agent that has figures.
 pub trait NodeAgent: Agent + Metered {}

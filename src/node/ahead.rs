@@ -3,9 +3,9 @@
 
 use super::agent::NodeAgent;
 use super::run::{Core, CoreError, start};
-use crate::base::place;
-use crate::io::{Completion, Driver};
 use crossbeam::channel::{Receiver, TryRecvError};
+use quorate_core::base::place;
+use quorate_runtime::io::{Completion, Driver};
 
 /// An agent that runs ahead, and its place on its core.
 pub(super) type Ahead = (usize, Box<dyn NodeAgent>);

@@ -5,11 +5,11 @@
 //! here.
 
 use super::run::{Core, CoreError, Running};
-use crate::base::{Instant, Stamp};
-use crate::io::driver::{Buffer, BufferId, Doorbell, Fd, FileId, Op, OpenOptions, Token};
-use crate::io::pipe::Pipes;
-use crate::io::{Completion, Driver, Uring};
-use crate::meter::Report;
+use quorate_core::base::{Instant, Stamp};
+use quorate_runtime::io::driver::{Buffer, BufferId, Doorbell, Fd, FileId, Op, OpenOptions, Token};
+use quorate_runtime::io::pipe::Pipes;
+use quorate_runtime::io::{Completion, Driver, Uring};
+use quorate_runtime::meter::Report;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;

@@ -6,21 +6,21 @@ use super::members;
 use super::sizes::{PbftSizes, Sizes};
 use crate::admin::keeper::files::{self, Found};
 use crate::admin::keeper::proofs;
-use crate::base::{Body, GROUP_ONE, Instant, Origin, Slot, View};
-use crate::config::{ClientAuth, Durability, ProtocolKind, Resolved};
-use crate::crypto::Keyring;
-use crate::io::{Driver, Entropy, SystemEntropy};
-use crate::log::superblock::Superblock;
-use crate::log::{self, Identity, Log};
-use crate::protocol::pbft::lineage::quorum_of;
-use crate::protocol::pbft::{self, Lineage, Pbft};
-use crate::protocol::raft::{self, Mark, Raft, Replay, Setup};
-use crate::protocol::{Engine, Hole, Lead};
-use crate::store::{self, HashKey, Store};
-use crate::wire::Record;
-use crate::wire::hop::{SnapshotId, Stored};
-use crate::wire::pbft::{Accusation, Charter};
 use bytes::Bytes;
+use quorate_core::base::{Body, GROUP_ONE, Instant, Origin, Slot, View};
+use quorate_core::crypto::Keyring;
+use quorate_core::protocol::pbft::lineage::quorum_of;
+use quorate_core::protocol::pbft::{self, Lineage, Pbft};
+use quorate_core::protocol::raft::{self, Mark, Raft, Replay, Setup};
+use quorate_core::protocol::{Engine, Hole, Lead};
+use quorate_core::wire::Record;
+use quorate_core::wire::hop::{SnapshotId, Stored};
+use quorate_core::wire::pbft::{Accusation, Charter};
+use quorate_runtime::config::{ClientAuth, Durability, ProtocolKind, Resolved};
+use quorate_runtime::io::{Driver, Entropy, SystemEntropy};
+use quorate_runtime::log::superblock::Superblock;
+use quorate_runtime::log::{self, Identity, Log};
+use quorate_store::{self as store, HashKey, Store};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -132,11 +132,7 @@ pub fn identify(config: &Resolved, driver: &mut dyn Driver) -> Result<Known, Run
 }
 
 /// The same; `random` makes the incarnation unique.
-pub(crate) fn identify_with(
-    config: &Resolved,
-    driver: &mut dyn Driver,
-    random: u64,
-) -> Result<Known, RunError> {
+pub fn identify_with(config: &Resolved, driver: &mut dyn Driver, random: u64) -> Result<Known, RunError> {
     let begun = driver.now();
     let identity = Identity { cluster: config.cluster.id.0, node: config.node.id };
     let superblock = Superblock::begin(driver, &config.node.dir, identity, config.membership().0, random)?;
@@ -510,10 +506,10 @@ fn raft_options(config: &Resolved) -> raft::Options {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::admin::testing::Scratch;
-    use crate::base::{NodeId, Stamp, Term};
-    use crate::resp::{Op, batch};
-    use crate::wire::{Entry, EntryKind};
+    use quorate_core::base::{NodeId, Stamp, Term};
+    use quorate_core::wire::{Entry, EntryKind};
+    use quorate_runtime::io::scratch::Scratch;
+    use quorate_store::resp::{Op, batch};
 
     /// A file of which each read brings one byte; the first is interrupted.
     struct ByBytes<'a> {

@@ -4,10 +4,10 @@ use super::boot::{self, evidence, store_options};
 use super::sizes::Sizes;
 use crate::admin::keeper::{self, Check, Keeper, KeeperBell, Verify};
 use crate::admin::{EventSink, Status};
-use crate::config::Resolved;
-use crate::store;
-use crate::store::inspect::Inspection;
-use crate::wire::hop::SnapshotId;
+use quorate_core::wire::hop::SnapshotId;
+use quorate_runtime::config::Resolved;
+use quorate_store as store;
+use quorate_store::inspect::Inspection;
 use std::path::PathBuf;
 use std::sync::Arc;
 

@@ -3,12 +3,12 @@
 
 use super::{RunError, machine};
 use crate::admin::KeyMaker;
-use crate::base::NodeId;
-use crate::config::{Resolved, text_file};
-use crate::crypto::{PublicKey, SecretKey, VerifyingKey};
-use crate::io::{Entropy, SystemEntropy};
-use crate::wire::roster::Roster;
 use crossbeam::channel::{Receiver, Sender, bounded};
+use quorate_core::base::NodeId;
+use quorate_core::crypto::{PublicKey, SecretKey, VerifyingKey};
+use quorate_core::wire::roster::Roster;
+use quorate_runtime::config::{Resolved, text_file};
+use quorate_runtime::io::{Entropy, SystemEntropy};
 use std::fs::{self, OpenOptions};
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::OpenOptionsExt;
@@ -135,9 +135,9 @@ impl KeyMaker for Maker {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::admin::testing::Scratch;
-    use crate::wire::members::{Member, Membership};
-    use crate::wire::roster::Roll;
+    use quorate_core::wire::members::{Member, Membership};
+    use quorate_core::wire::roster::Roll;
+    use quorate_runtime::io::scratch::Scratch;
     use std::os::unix::fs::PermissionsExt;
 
     fn roll(key: PublicKey) -> Roll {

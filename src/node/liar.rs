@@ -1,4 +1,4 @@
-//! A node that lies, for tests: the attacks of [`crate::protocol::pbft::liars`] stand between its replica and store, and everybody else, as
+//! A node that lies, for tests: the attacks of [`quorate_core::protocol::pbft::liars`] stand between its replica and store, and everybody else, as
 //! they do in the simulated world. Everything else of the node is what it always is: links, tags, log. A simulated node that is correct has
 //! such a [`Mouth`] too where others lie, and says all as it is: so they see what correct nodes tell each other.
 //!
@@ -8,15 +8,15 @@ use super::agent::NodeAgent;
 use super::boot;
 use super::members::genesis;
 use super::sizes::Sizes;
-use crate::base::ring::{Consumer, Producer, ring};
-use crate::base::{GROUP_ONE, Instant, NodeId, Number, Prng};
-use crate::config::Resolved;
-use crate::crypto::{Keyring, SecretKey};
-use crate::io::{Agent, Completion, Driver};
-use crate::meter::{Metered, Report};
-use crate::protocol::pbft::liars::{Attack, Fate, Liars, Word};
-use crate::wire::Opened;
-use crate::wire::hop::Outgoing;
+use quorate_core::base::ring::{Consumer, Producer, ring};
+use quorate_core::base::{GROUP_ONE, Instant, NodeId, Number, Prng};
+use quorate_core::crypto::{Keyring, SecretKey};
+use quorate_core::protocol::pbft::liars::{Attack, Fate, Liars, Word};
+use quorate_core::wire::Opened;
+use quorate_core::wire::hop::Outgoing;
+use quorate_runtime::config::Resolved;
+use quorate_runtime::io::{Agent, Completion, Driver};
+use quorate_runtime::meter::{Metered, Report};
 use signal_hook::consts::{SIGUSR1, SIGUSR2};
 use signal_hook::iterator::Signals;
 use std::collections::VecDeque;
@@ -332,11 +332,11 @@ impl<R: NodeAgent> Metered for Liar<R> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::{Body, Digest, NodeSet, Origin, Slot, View};
-    use crate::protocol::pbft::Options;
-    use crate::wire::forward::{self, Reply};
-    use crate::wire::pbft::{Message as Said, Vote};
-    use crate::wire::{Batch, Message};
+    use quorate_core::base::{Body, Digest, NodeSet, Origin, Slot, View};
+    use quorate_core::protocol::pbft::Options;
+    use quorate_core::wire::forward::{self, Reply};
+    use quorate_core::wire::pbft::{Message as Said, Vote};
+    use quorate_core::wire::{Batch, Message};
 
     const ME: NodeId = NodeId(2);
 

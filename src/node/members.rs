@@ -3,13 +3,13 @@
 use super::RunError;
 use super::boot::pbft_options;
 use super::sizes::Sizes;
-use crate::base::GROUP_ONE;
-use crate::base::hex::{from_hex, to_hex};
-use crate::config::{self, Resolved, text_file};
-use crate::protocol::pbft::Lineage;
-use crate::wire::members::{Member, Membership};
-use crate::wire::pbft::{Charter, Vote};
-use crate::wire::roster::Roll;
+use quorate_core::base::GROUP_ONE;
+use quorate_core::base::hex::{from_hex, to_hex};
+use quorate_core::protocol::pbft::Lineage;
+use quorate_core::wire::members::{Member, Membership};
+use quorate_core::wire::pbft::{Charter, Vote};
+use quorate_core::wire::roster::Roll;
+use quorate_runtime::config::{self, Resolved, text_file};
 use std::path::Path;
 
 /// Far above the longest certificate chain of the largest group.

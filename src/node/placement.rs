@@ -3,7 +3,7 @@
 //! The roles of a core stand in the order in which a burst passes through them, so that on a fused core one turn carries it all the
 //! way: received, opened, stepped, logged, applied, sealed, sent, answered.
 
-use crate::config::cores::{Cores, Role};
+use quorate_runtime::config::cores::{Cores, Role};
 
 /// The roles of each core.
 #[derive(Clone, PartialEq, Eq, Debug)]

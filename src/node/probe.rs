@@ -2,10 +2,10 @@
 
 use crate::admin::bell::Give;
 use crate::admin::{Answer, Ask, Probe};
-use crate::crypto::SecretKey;
-use crate::io::driver::Doorbell;
 use crate::replica::agent::Question;
 use crossbeam::channel::Sender;
+use quorate_core::crypto::SecretKey;
+use quorate_runtime::io::driver::Doorbell;
 use std::sync::Arc;
 
 /// Hands questions to the replica's core.

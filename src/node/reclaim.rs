@@ -1,8 +1,8 @@
 //! A background thread that returns freed memory to the operating system, for example after keys were deleted or have expired.
 
-use crate::base::Number;
-use crate::io::{heap, process};
 use crossbeam::channel::{RecvTimeoutError, Sender, bounded};
+use quorate_core::base::Number;
+use quorate_runtime::io::{heap, process};
 use std::time::Duration;
 
 const TICK: Duration = Duration::from_secs(1);

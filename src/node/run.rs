@@ -5,10 +5,10 @@
 
 use super::agent::NodeAgent;
 use super::watch::Watch;
-use crate::base::{Instant, Number, place};
-use crate::io::driver::Doorbell;
-use crate::io::patience::patiently;
-use crate::io::{Completion, Driver, clock};
+use quorate_core::base::{Instant, Number, place};
+use quorate_runtime::io::driver::Doorbell;
+use quorate_runtime::io::patience::patiently;
+use quorate_runtime::io::{Completion, Driver, clock};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;

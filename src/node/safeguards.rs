@@ -8,13 +8,13 @@
 use super::run::CoreError;
 use super::{MORE_PROCESSES, RunError, machine};
 use crate::admin::{Event, EventSink};
-use crate::base::level::Levels;
-use crate::base::{Digest, NodeId, incarnation};
-use crate::config::limits::is_client;
-use crate::log::LogError;
-use crate::log::superblock::Superblock;
-use crate::wire::hop::PeerNumbers;
 use crossbeam::channel::{RecvTimeoutError, Sender, bounded};
+use quorate_core::base::level::Levels;
+use quorate_core::base::{Digest, NodeId, incarnation};
+use quorate_core::limits::is_client;
+use quorate_core::wire::hop::PeerNumbers;
+use quorate_runtime::log::LogError;
+use quorate_runtime::log::superblock::Superblock;
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Write};
@@ -33,7 +33,7 @@ const ROWS: usize = 64;
 type Peers = BTreeMap<NodeId, PeerNumbers>;
 
 /// Fails if the node has stopped before because its directory was rolled back.
-pub(crate) fn check_not_rolled_back(data: &Path) -> Result<(), RunError> {
+pub fn check_not_rolled_back(data: &Path) -> Result<(), RunError> {
     let path = data.join(ROLLED_BACK);
     let mut why = String::new();
     match File::open(&path) {

@@ -1,8 +1,8 @@
 //! Sizes that no operator chooses: what stands between agents, and the largest things that pass. The simulator makes them small, so
 //! that every full ring and every full segment is met often.
 
-use crate::config::limits::{BATCH_BYTES_MAX, NEW_VIEW_BYTES_MAX};
-use crate::store;
+use quorate_core::limits::{BATCH_BYTES_MAX, NEW_VIEW_BYTES_MAX};
+use quorate_store as store;
 
 /// See the module.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -25,7 +25,7 @@ pub struct Sizes {
     pub pbft: Option<PbftSizes>,
 }
 
-/// What bounds the slots of a PBFT group; [`crate::protocol::pbft::Options`] says what each costs.
+/// What bounds the slots of a PBFT group; [`quorate_core::protocol::pbft::Options`] says what each costs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PbftSizes {
     /// Slots between the water marks.

@@ -10,12 +10,12 @@ use super::run::{self, Core};
 use super::sizes::Sizes;
 use super::wiring::Ending;
 use super::{MORE_PROCESSES, RunError, machine};
-use crate::base::{Number, Origin};
-use crate::config::Resolved;
-use crate::io::driver::Doorbell;
-use crate::io::{Driver, SystemEntropy, Uring, UringOptions, affinity};
-use crate::wire::pbft::Charter;
 use crossbeam::channel::{Receiver, Sender, bounded, select, unbounded};
+use quorate_core::base::{Number, Origin};
+use quorate_core::wire::pbft::Charter;
+use quorate_runtime::config::Resolved;
+use quorate_runtime::io::driver::Doorbell;
+use quorate_runtime::io::{Driver, SystemEntropy, Uring, UringOptions, affinity};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -193,9 +193,9 @@ impl Threads {
     /// Lets the node finish what it has begun, for so long at most.
     pub(super) fn drain(&self, ending: &Ending, within: Duration) {
         ending.drain.set(1);
-        let until = crate::io::clock::monotonic().after(within);
+        let until = quorate_runtime::io::clock::monotonic().after(within);
         while (ending.replica.get() == 0 || ending.clients.get() == 0)
-            && crate::io::clock::monotonic() < until
+            && quorate_runtime::io::clock::monotonic() < until
         {
             self.doorbells.iter().for_each(|doorbell| doorbell.ring());
             std::thread::sleep(DRAIN_PAUSE);

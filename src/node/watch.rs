@@ -4,21 +4,21 @@ use super::agent::NodeAgent;
 use super::clock_warning::ClockWarning;
 use crate::admin::status::{Facts, FollowerFacts, PeerFacts};
 use crate::admin::{Event, EventSink, Status};
-use crate::base::ring::Consumer;
-use crate::base::{NodeId, Number, Reign};
-use crate::config::limits::NODES_MAX;
-use crate::front::View;
-use crate::io::Driver;
-use crate::log::Told as LogTold;
-use crate::meter::turn::Turns;
-use crate::meter::{Board, Figures};
-use crate::protocol::{Cause, FollowerStanding};
 use crate::replica::agent::Told;
 use crate::replica::seat::ROOM_MIN;
-use crate::store::agent::Told as StoreTold;
-use crate::wire::hop::{LinkEvent, PeerNumbers};
-use crate::wire::members::Membership;
-use crate::wire::roster::Roster;
+use quorate_core::base::ring::Consumer;
+use quorate_core::base::{NodeId, Number, Reign};
+use quorate_core::limits::NODES_MAX;
+use quorate_core::protocol::{Cause, FollowerStanding};
+use quorate_core::wire::hop::{LinkEvent, PeerNumbers};
+use quorate_core::wire::members::Membership;
+use quorate_core::wire::roster::Roster;
+use quorate_runtime::io::Driver;
+use quorate_runtime::log::Told as LogTold;
+use quorate_runtime::meter::turn::Turns;
+use quorate_runtime::meter::{Board, Figures};
+use quorate_store::agent::Told as StoreTold;
+use quorate_store::front::View;
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
@@ -149,7 +149,7 @@ impl Watch {
 
     /// Once a second.
     pub fn report(&mut self, agents: &[Box<dyn NodeAgent>], driver: &dyn Driver) {
-        use crate::meter::Metered;
+        use quorate_runtime::meter::Metered;
         self.figures.clear();
         driver.report(&self.core.to_string(), &mut self.figures);
         agents.iter().for_each(|agent| agent.report(&mut self.figures));
@@ -315,7 +315,7 @@ impl ReplicaSight {
         facts.followers = followers.iter().map(follower).collect();
         facts.applied = self.applied.get();
         facts.memory.store_bytes = self.memory.get();
-        facts.memory.resident_bytes = crate::io::process::resident_bytes();
+        facts.memory.resident_bytes = quorate_runtime::io::process::resident_bytes();
         facts.connections = self.connections.get();
         facts.log.segments = self.log.segments.get();
         facts.log.bytes = self.log.bytes.get();
@@ -363,7 +363,7 @@ fn tell_link(status: &Status, events: &EventSink, event: LinkEvent) {
 mod tests {
     use super::*;
     use crate::admin::events::Level;
-    use crate::wire::roster::Roll;
+    use quorate_core::wire::roster::Roll;
 
     fn sight() -> ReplicaSight {
         let membership = Membership::default();
@@ -430,7 +430,7 @@ mod tests {
         members.look(&sink);
         let told: Vec<Event> = events.try_iter().map(|stamped| stamped.event).collect();
         assert_eq!(told, [Event::MembersChanged { epoch: 2, nodes: String::new(), faulty: 1 }]);
-        let view = crate::base::View::first_of(2).next();
+        let view = quorate_core::base::View::first_of(2).next();
         sight.told.term.set(view.0);
         let mut facts = Facts::default();
         sight.fill(&mut facts);

@@ -17,37 +17,37 @@ use super::probe::DataPlaneProbe;
 use super::sizes::Sizes;
 use super::watch::ReplicaSight;
 use crate::admin::keeper;
-use crate::auth::seal::Settings as SealSettings;
-use crate::auth::{Judge, Open, Seal};
-use crate::base::level::Levels;
-use crate::base::ring::{Consumer, Producer, ring};
-use crate::base::{GROUP_ONE, NodeId, Number, Origin};
-use crate::config::cores::Role;
-use crate::config::limits::{BATCH_BYTES_MAX, CLIENTS_MAX, NODES_MAX};
-use crate::config::{ProtocolKind, Resolved};
-use crate::front::plan::Settled;
-use crate::front::{self, Facts, Member, Reply, Take, TakePorts, Verification, View};
-use crate::io::Entropy;
-use crate::io::driver::Doorbell;
-use crate::log::superblock::Superblock;
-use crate::log::{LogAgent, Rings as LogRings, Told as LogTold};
-use crate::net::continuity::Continuity;
-use crate::net::handshake::Identity;
-use crate::net::rx::{Following, PeerAddress, Rings as RxRings, Rx, Settings as RxSettings};
-use crate::net::tx::Tx;
-use crate::protocol::Engine;
 use crate::replica::agent::{Heard, Ports as ReplicaPorts, Told};
 use crate::replica::monitor::Monitor;
 use crate::replica::{ReplicaAgent, Shard, seat, shard};
-use crate::resp::parse::Limits;
-use crate::store::agent::{Ports as StorePorts, StoreAgent, Told as StoreTold, Triggers};
-use crate::store::vouch::Vouching;
-use crate::wire::hop::{
+use quorate_core::base::level::Levels;
+use quorate_core::base::ring::{Consumer, Producer, ring};
+use quorate_core::base::{GROUP_ONE, NodeId, Number, Origin};
+use quorate_core::limits::{BATCH_BYTES_MAX, CLIENTS_MAX, NODES_MAX};
+use quorate_core::protocol::Engine;
+use quorate_core::wire::hop::{
     Answer, Decided, Demand, Digested, Incoming, Keep, Kept, LinkEvent, Load, LogFetch, LogFetched, Opened,
     Outgoing, PeerNumbers, SealLink, SealedFrame, SendLink, Stored,
 };
-use crate::wire::pbft::Charter;
-use crate::wire::roster::{Roll, Roster};
+use quorate_core::wire::pbft::Charter;
+use quorate_core::wire::roster::{Roll, Roster};
+use quorate_runtime::auth::seal::Settings as SealSettings;
+use quorate_runtime::auth::{Judge, Open, Seal};
+use quorate_runtime::config::cores::Role;
+use quorate_runtime::config::{ProtocolKind, Resolved};
+use quorate_runtime::io::Entropy;
+use quorate_runtime::io::driver::Doorbell;
+use quorate_runtime::log::superblock::Superblock;
+use quorate_runtime::log::{LogAgent, Rings as LogRings, Told as LogTold};
+use quorate_runtime::net::continuity::Continuity;
+use quorate_runtime::net::handshake::Identity;
+use quorate_runtime::net::rx::{Following, PeerAddress, Rings as RxRings, Rx, Settings as RxSettings};
+use quorate_runtime::net::tx::Tx;
+use quorate_store::agent::{Ports as StorePorts, StoreAgent, Told as StoreTold, Triggers};
+use quorate_store::front::plan::Settled;
+use quorate_store::front::{self, Facts, Member, Reply, Take, TakePorts, Verification, View};
+use quorate_store::resp::parse::Limits;
+use quorate_store::vouch::Vouching;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -83,7 +83,7 @@ pub struct Wired {
     /// The numbers of an orderly end.
     pub ending: Ending,
     /// What is known of each peer.
-    pub(crate) peers: BTreeMap<NodeId, PeerNumbers>,
+    pub peers: BTreeMap<NodeId, PeerNumbers>,
     pub(crate) levels: Levels,
 }
 
@@ -539,7 +539,7 @@ fn client_view(
     ending: &Ending,
     roster: &Roster,
 ) -> View {
-    let member = |m: &crate::config::Member| Member::at(m.id, &m.client);
+    let member = |m: &quorate_runtime::config::Member| Member::at(m.id, &m.client);
     View {
         node: config.node.id,
         cluster: u128::from_be_bytes(config.cluster.id.0),

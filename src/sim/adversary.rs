@@ -2,10 +2,10 @@
 //! what anyone sends, and never forges. Nodes that it has corrupted, where a protocol endures such, say what it wants them to say
 //! ([`super::liars`]).
 
-pub use crate::protocol::pbft::liars::{Fate, Word};
+pub use quorate_core::protocol::pbft::liars::{Fate, Word};
 
-use crate::base::{Instant, NodeId, NodeSet, Prng, Term};
-use crate::wire::{Message, raft};
+use quorate_core::base::{Instant, NodeId, NodeSet, Prng, Term};
+use quorate_core::wire::{Message, raft};
 use std::time::Duration;
 
 /// See the module. Calls come in the order in which messages leave their senders, so an adversary is a function of the run.
@@ -69,8 +69,8 @@ impl Adversary for Hunter {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::Slot;
-    use crate::wire::Entry;
+    use quorate_core::base::Slot;
+    use quorate_core::wire::Entry;
 
     #[test]
     fn a_hunter_parts_some_leader_from_a_majority() {

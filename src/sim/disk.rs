@@ -1,13 +1,13 @@
 //! A node's disk: one stream of records, and snapshots. Writes finish in any order; only a rising watermark is told.
 
 use super::ranges;
-use crate::base::{Body, Digest, NodeId, Slot, Term, Ticket, View};
-use crate::protocol::Fetched;
-use crate::protocol::raft::Mark;
-use crate::wire::hop::SnapshotId;
-use crate::wire::pbft::{Note, Vote, digest};
-use crate::wire::{Entry, Record};
 use bytes::Bytes;
+use quorate_core::base::{Body, Digest, NodeId, Slot, Term, Ticket, View};
+use quorate_core::protocol::Fetched;
+use quorate_core::protocol::raft::Mark;
+use quorate_core::wire::hop::SnapshotId;
+use quorate_core::wire::pbft::{Note, Vote, digest};
+use quorate_core::wire::{Entry, Record};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// Records that were handed over in one burst.
@@ -201,7 +201,7 @@ impl Disk {
         };
         self.wanted = Some(id.slot);
         let start = offset as usize;
-        let body = crate::base::Body::new(whole.slice(start..whole.len().min(start + bytes)));
+        let body = quorate_core::base::Body::new(whole.slice(start..whole.len().min(start + bytes)));
         let total = whole.len() as u64;
         Fetched::Piece { slot: id.slot, term: id.term, stamp: id.stamp, offset, total, body }
     }

@@ -1,13 +1,13 @@
 //! Liars in the simulated world: which nodes of a cluster lie, and how, as a seed draws it or a test says. The attacks themselves are
-//! those of [`crate::protocol::pbft::liars`], which real nodes can play too.
+//! those of [`quorate_core::protocol::pbft::liars`], which real nodes can play too.
 
-pub use crate::protocol::pbft::liars::{Attack, Liars, mutate, sign};
+pub use quorate_core::protocol::pbft::liars::{Attack, Liars, mutate, sign};
 
 use super::adversary::{Adversary, Fate, Word};
 use super::host::{Common, keys};
 use super::options::{Fault, Options, ProtocolName};
-use crate::base::{Instant, NodeId, NodeSet, Prng};
-use crate::wire::Message;
+use quorate_core::base::{Instant, NodeId, NodeSet, Prng};
+use quorate_core::wire::Message;
 
 /// `corrupted` nodes of a cluster, and what they do.
 ///

@@ -1,12 +1,12 @@
 //! A state machine small enough to be seen through: the newest write of each key, what each origin has had applied, and a hash
 //! chain over everything, so that two machines at the same slot are equal or a checker says so.
 
-use crate::base::{Body, GroupId, NodeId, Origin, Slot, Stamp, Term};
-use crate::wire::hop::{SnapshotId, StateHead};
-use crate::wire::members::{Members, OPERATOR};
-use crate::wire::sequence::{Verdict, judge};
-use crate::wire::{Entry, EntryKind};
 use bytes::Bytes;
+use quorate_core::base::{Body, GroupId, NodeId, Origin, Slot, Stamp, Term};
+use quorate_core::wire::hop::{SnapshotId, StateHead};
+use quorate_core::wire::members::{Members, OPERATOR};
+use quorate_core::wire::sequence::{Verdict, judge};
+use quorate_core::wire::{Entry, EntryKind};
 use std::collections::BTreeMap;
 
 /// See the module.
@@ -152,7 +152,7 @@ pub fn mix(hash: u64, word: u64) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::GROUP_ONE;
+    use quorate_core::base::GROUP_ONE;
 
     #[test]
     fn what_is_saved_is_loaded_and_a_batch_counts_once() {

@@ -1,6 +1,6 @@
 //! Which links are cut, how full they are, and whether they keep an order. What becomes of a single message is drawn where it is sent.
 
-use crate::base::{Instant, Prng};
+use quorate_core::base::{Instant, Prng};
 
 /// One direction between two nodes.
 #[derive(Clone, Copy, Debug, Default)]

@@ -1,6 +1,6 @@
 //! What a run is asked to be, beside its seed: how long, of what, with which faults. Whatever is not said, the seed decides.
 
-use crate::base::canary::Canary;
+use quorate_core::base::canary::Canary;
 use std::fmt;
 
 /// Makes the enum and its names from one list.
@@ -203,7 +203,7 @@ pub struct Options {
     pub faults: Faults,
     /// How many nodes; `None`: the seed decides.
     pub nodes: Option<usize>,
-    /// Seeds are numbers of stories of twins instead ([`crate::sim::twins`]); of the rest only `nodes` and `canary` count.
+    /// Seeds are numbers of stories of twins instead ([`crate::twins`]); of the rest only `nodes` and `canary` count.
     pub twins: bool,
     /// A bug that is put in on purpose. Only builds with the feature `canaries` can.
     pub canary: Option<Canary>,

@@ -6,22 +6,22 @@
 //! with another's number, no read misses what was acknowledged before it began or what an earlier read showed, and in the end, without
 //! faults, everything is answered.
 
-use crate::base::ring::{Consumer, ring};
-use crate::base::{
+use quorate_core::base::ring::{Consumer, ring};
+use quorate_core::base::{
     Body, Digest, GROUP_ONE, Instant, NodeId, NodeSet, Number, Origin, Prng, Slot, Stamp, Term, View,
 };
-use crate::client::{Auth, Core, Settings};
-use crate::crypto::{ClusterId, PublicKey, SigningKey};
-use crate::protocol::pbft::lineage::quorum_of;
-use crate::protocol::pbft::{Lineage, Quorum};
-use crate::resp::{Op, batch};
-use crate::store::vouch::Vouching;
-use crate::store::{self, Admission, HashKey, Replies, Store};
-use crate::wire::forward::{Message, Reply};
-use crate::wire::hop::{Answer, Demand, Outgoing};
-use crate::wire::members::{Amendment, Member, Membership};
-use crate::wire::pbft::{self, Charter, Vote};
-use crate::wire::{self, Entry, EntryKind};
+use quorate_core::crypto::{ClusterId, PublicKey, SigningKey};
+use quorate_core::protocol::pbft::lineage::quorum_of;
+use quorate_core::protocol::pbft::{Lineage, Quorum};
+use quorate_core::wire::forward::{Message, Reply};
+use quorate_core::wire::hop::{Answer, Demand, Outgoing};
+use quorate_core::wire::members::{Amendment, Member, Membership};
+use quorate_core::wire::pbft::{self, Charter, Vote};
+use quorate_core::wire::{self, Entry, EntryKind};
+use quorate_store::client::{Auth, Core, Settings};
+use quorate_store::resp::{Op, batch};
+use quorate_store::vouch::Vouching;
+use quorate_store::{self as store, Admission, HashKey, Replies, Store};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -468,7 +468,7 @@ mod tests {
     #[cfg(feature = "canaries")]
     #[test]
     fn a_weak_quorum_of_fast_replies_is_found_to_be_stale() {
-        use crate::base::canary::{Canary, with};
+        use quorate_core::base::canary::{Canary, with};
         let found =
             with(Canary::FastReadWeakQuorum, || (1..=40).filter_map(|seed| run(seed, true).err()).collect());
         let found: Vec<String> = found;

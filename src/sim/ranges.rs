@@ -3,9 +3,9 @@
 
 use super::disk::Snapshot;
 use super::machine::Machine;
-use crate::base::{Body, Digest};
-use crate::wire::hop::{Certified, SnapshotId};
 use bytes::Bytes;
+use quorate_core::base::{Body, Digest};
+use quorate_core::wire::hop::{Certified, SnapshotId};
 use std::collections::BTreeMap;
 
 /// Bytes of a range.

@@ -1,13 +1,13 @@
 //! What happens in a few words, one line each: scenario files and traces of runs read alike.
 
-use crate::protocol::raft::Role;
-use crate::wire::forward::Message as Forward;
-use crate::wire::hop::Answer;
-use crate::wire::pbft::{
+use quorate_core::protocol::raft::Role;
+use quorate_core::wire::forward::Message as Forward;
+use quorate_core::wire::hop::Answer;
+use quorate_core::wire::pbft::{
     Accusation, Ballot, Certificate, Collected, Message as Pbft, Note, Proposal, Status, Vote, Words, digest,
 };
-use crate::wire::raft::{AppendOutcome, Message as Raft};
-use crate::wire::{Entry, Message, Record};
+use quorate_core::wire::raft::{AppendOutcome, Message as Raft};
+use quorate_core::wire::{Entry, Message, Record};
 
 /// A role in a word.
 pub fn role_name(role: Role) -> &'static str {

@@ -4,9 +4,9 @@
 use super::host::Common;
 use super::options::ProtocolName;
 use super::options::{Fault, Options};
-use crate::base::Prng;
-use crate::protocol::{pbft, raft};
-use crate::replica::{reads, route, seat};
+use quorate_core::base::Prng;
+use quorate_core::protocol::{pbft, raft};
+use quorate_node::replica::{reads, route, seat};
 use std::time::Duration;
 
 /// Chances are per 100,000 events unless said otherwise.
@@ -265,7 +265,7 @@ fn often(prng: &mut Prng, chances: &[u64]) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sim::options::Faults;
+    use crate::options::Faults;
 
     #[test]
     fn what_is_not_allowed_does_not_happen_and_the_rest_stays() {

@@ -119,7 +119,7 @@ mod tests {
             sweep(&Sweep {
                 seeds: 5..11,
                 options,
-                run: &crate::sim::run,
+                run: &crate::run,
                 jobs,
                 findings_max: 1,
                 goes_on: &goes_on,

@@ -5,13 +5,13 @@
 use super::host::keys;
 use super::machine::Machine;
 use super::violation::hold;
-use crate::base::{Body, Digest, GROUP_ONE, Instant, NodeId, NodeSet, Origin, Slot, Stamp, Ticket};
-use crate::protocol::pbft::{Anchor, Options, Pbft, Replay, Setup};
-use crate::protocol::{Fault, Fetched, Input, Outbox, Protocol, Target};
-use crate::wire::members::Membership;
-use crate::wire::pbft::{Message, Note, Vote};
-use crate::wire::{Batch, Entry, Message as Any, Record};
 use bytes::Bytes;
+use quorate_core::base::{Body, Digest, GROUP_ONE, Instant, NodeId, NodeSet, Origin, Slot, Stamp, Ticket};
+use quorate_core::protocol::pbft::{Anchor, Options, Pbft, Replay, Setup};
+use quorate_core::protocol::{Fault, Fetched, Input, Outbox, Protocol, Target};
+use quorate_core::wire::members::Membership;
+use quorate_core::wire::pbft::{Message, Note, Vote};
+use quorate_core::wire::{Batch, Entry, Message as Any, Record};
 use std::collections::VecDeque;
 
 /// Of what correct replicas have executed.
@@ -422,7 +422,7 @@ impl Table {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sim::violation::violates;
+    use crate::violation::violates;
     use std::time::Duration;
 
     #[test]

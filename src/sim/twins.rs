@@ -14,9 +14,9 @@
 
 use super::table::{Letter, Seat, Table};
 use super::violation::hold;
-use crate::base::{NodeId, NodeSet, Prng, View};
-use crate::protocol::pbft::{Options, Quorum};
-use crate::wire::pbft::Message;
+use quorate_core::base::{NodeId, NodeSet, Prng, View};
+use quorate_core::protocol::pbft::{Options, Quorum};
+use quorate_core::wire::pbft::Message;
 use std::time::Duration;
 
 /// Replicas of a group, unless said otherwise.
@@ -251,7 +251,7 @@ impl Scenario {
 
 /// Whether a seat's machine has applied a batch of this number of `origin`'s, in whatever way it came to it.
 fn has(table: &Table, seat: usize, origin: NodeId, number: u64) -> bool {
-    let origin = crate::base::Origin { node: origin, lane: 0, boot: 1 };
+    let origin = quorate_core::base::Origin { node: origin, lane: 0, boot: 1 };
     number <= table.seats[seat].machine.last_of(origin)
 }
 
@@ -265,7 +265,7 @@ fn leads(table: &Table, leader: NodeId) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sim::violation::violates;
+    use crate::violation::violates;
     use std::collections::BTreeSet;
 
     #[test]

@@ -16,7 +16,7 @@ pub const ASSERTION: &str = "assertion";
 macro_rules! hold {
     ($property:expr, $holds:expr, $($text:tt)+) => {
         if !$holds {
-            $crate::sim::violation::fail($property, format_args!($($text)+))
+            $crate::violation::fail($property, format_args!($($text)+))
         }
     };
 }

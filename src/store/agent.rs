@@ -6,19 +6,19 @@
 use super::pace::Pace;
 use super::vouch::Vouching;
 use super::{Admission, Loading, Replies, Store};
-use crate::base::bounds::Bounds;
-use crate::base::ring::{Consumer, Producer};
-use crate::base::{GROUP_ONE, Instant, Number, Origin, Slot, incarnation, level, place};
-use crate::config::limits::is_client;
-use crate::io::agent::FULL_PAUSE;
-use crate::io::driver::Doorbell;
-use crate::io::{Agent, Driver};
-use crate::meter::stages::Stage;
-use crate::meter::{Metered, Report, latencies};
-use crate::wire::Entry;
-use crate::wire::hop::{Answer, Decided, Digested, Keep, Load, SnapshotId};
 use bytes::Bytes;
 use hdrhistogram::Histogram;
+use quorate_core::base::bounds::Bounds;
+use quorate_core::base::ring::{Consumer, Producer};
+use quorate_core::base::{GROUP_ONE, Instant, Number, Origin, Slot, incarnation, level, place};
+use quorate_core::limits::is_client;
+use quorate_core::wire::Entry;
+use quorate_core::wire::hop::{Answer, Decided, Digested, Keep, Load, SnapshotId};
+use quorate_runtime::io::agent::FULL_PAUSE;
+use quorate_runtime::io::driver::Doorbell;
+use quorate_runtime::io::{Agent, Driver};
+use quorate_runtime::meter::stages::Stage;
+use quorate_runtime::meter::{Metered, Report, latencies};
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -381,7 +381,7 @@ impl StoreAgent {
                 self.is_superseded |= owed;
             }
         }
-        let batch = entry.kind == crate::wire::EntryKind::Batch;
+        let batch = entry.kind == quorate_core::wire::EntryKind::Batch;
         if let Some(replies) = replies.filter(|_| admission == Admission::Applied && batch) {
             self.made += replies.spent;
             self.replies_hint = (replies.bytes.len().min(REPLIES_HINT_MAX), replies.ends.len());

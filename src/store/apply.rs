@@ -13,14 +13,14 @@ use super::state::State;
 use super::table::{HashKey, Table};
 use super::warm::Commands;
 use super::watches::Watches;
-use crate::base::bounds::Bounds;
-use crate::base::canary::{self, Canary};
-use crate::base::{Digest, GroupId, NodeSet, Origin, Prng, Slot, Stamp, Term, level};
 use crate::resp::batch::Command;
-use crate::wire::hop::SnapshotId;
-use crate::wire::members::OPERATOR;
-use crate::wire::{Entry, EntryKind};
 use bytes::Bytes;
+use quorate_core::base::bounds::Bounds;
+use quorate_core::base::canary::{self, Canary};
+use quorate_core::base::{Digest, GroupId, NodeSet, Origin, Prng, Slot, Stamp, Term, level};
+use quorate_core::wire::hop::SnapshotId;
+use quorate_core::wire::members::OPERATOR;
+use quorate_core::wire::{Entry, EntryKind};
 
 /// Expired keys that an entry takes out of memory, beside as many as its commands can have made. More stay invisible until later entries.
 const PURGED_PER_ENTRY: usize = 64;
@@ -165,7 +165,7 @@ impl Store {
         let admission = self.admitted(entry, replies);
         let has_other_members = self.sessions.members_mut().reach(entry.slot);
         // A new level applies from the next entry on.
-        if has_other_members || entry.origin.lane == crate::wire::level::LANE {
+        if has_other_members || entry.origin.lane == quorate_core::wire::level::LANE {
             self.genesis.count_votes(&mut self.sessions);
             self.state.level = self.genesis.level(&self.sessions);
         }

@@ -1,7 +1,7 @@
 //! Which records expire, in the order in which they do.
 
 use super::table::Place;
-use crate::base::Stamp;
+use quorate_core::base::Stamp;
 use std::collections::BTreeMap;
 
 /// Deadlines in order, each with the place of its key; equal ones (places may collide) are counted, so that the order in which

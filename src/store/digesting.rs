@@ -7,8 +7,8 @@ use super::format;
 use super::merkle::{Tree, leaf_digest};
 use super::table::Bucket;
 use super::warm;
-use crate::base::Digest;
-use crate::base::canary::{self, Canary};
+use quorate_core::base::Digest;
+use quorate_core::base::canary::{self, Canary};
 use std::sync::Arc;
 
 /// What a bucket costs beside its bytes, in bytes: finding its records.

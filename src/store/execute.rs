@@ -5,10 +5,10 @@ use super::error::{CommandError, Outcome};
 use super::reply::Reply;
 use super::state::State;
 use super::{expiry, hashes, keys, scan, strings, transaction, work};
-use crate::config::limits::{BATCH_REPLIES_MAX, REPLY_BYTES_MAX};
 use crate::resp::Op;
 use crate::resp::batch::Command;
 use crate::resp::reply::{Version, Writer};
+use quorate_core::limits::{BATCH_REPLIES_MAX, REPLY_BYTES_MAX};
 
 /// Carries a command out. With `replies` its own is appended there.
 pub(super) fn execute(state: &mut State, command: &Command<'_>, mut replies: Option<&mut Replies>) {

@@ -7,9 +7,9 @@ use super::error::{CommandError, Outcome};
 use super::numbers::integer;
 use super::reply::Reply;
 use super::state::State;
-use crate::base::{Stamp, level};
 use crate::resp::Op;
 use crate::resp::batch::Args;
+use quorate_core::base::{Stamp, level};
 
 /// How a number in an option gives a deadline.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -2,7 +2,7 @@
 
 use super::record::Record;
 use super::table::Bucket;
-use crate::base::bounds::{Bounds, CLASSES, Class, Classes};
+use quorate_core::base::bounds::{Bounds, CLASSES, Class, Classes};
 
 /// Bounds of everything that is stored.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]

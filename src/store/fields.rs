@@ -175,7 +175,7 @@ pub(super) fn replace_tail(bytes: &mut Vec<u8>, head: usize, value: &[u8]) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::Prng;
+    use quorate_core::base::Prng;
 
     fn names(fields: &Fields) -> Vec<String> {
         fields.items().iter().map(|f| String::from_utf8(f.name().to_vec()).unwrap()).collect()

@@ -23,10 +23,10 @@ use super::record::View;
 use super::sessions::{LANE_BYTES, Sessions};
 use super::table::Bucket;
 use super::watches::Watches;
-use crate::base::canary::{self, Canary};
-use crate::base::{GroupId, Slot, Stamp, Term};
-use crate::wire::hop::SnapshotId;
 use bytes::BufMut;
+use quorate_core::base::canary::{self, Canary};
+use quorate_core::base::{GroupId, Slot, Stamp, Term};
+use quorate_core::wire::hop::SnapshotId;
 
 /// Names the format and its version.
 pub(super) const MAGIC: &[u8; 8] = b"QUOSNAP2";

@@ -7,11 +7,11 @@ use super::load::Damage;
 use super::ranges::{Assembly, BUCKET_BYTES, Index, Outline};
 use super::sessions::LANE_BYTES;
 use super::watches;
-use crate::base::{Body, Digest};
-use crate::config::limits::RANGES_MAX;
-use crate::wire::hop::SnapshotId;
-use crate::wire::members::STATE_BYTES_MAX;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use quorate_core::base::{Body, Digest};
+use quorate_core::limits::RANGES_MAX;
+use quorate_core::wire::hop::SnapshotId;
+use quorate_core::wire::members::STATE_BYTES_MAX;
 
 /// Why a range is not waited for: its source says how long it is, and the certified outline knows better.
 pub(super) const TOO_LONG: &str = "the length of a range differs from the certified length";

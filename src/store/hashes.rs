@@ -9,9 +9,9 @@ use super::reply::Reply;
 use super::state::{State, as_fields};
 use super::strings::next;
 use super::table::Place;
-use crate::base::Stamp;
 use crate::resp::Op;
 use crate::resp::batch::Args;
+use quorate_core::base::Stamp;
 
 /// HSET key field value..., HMSET key field value...
 pub(super) fn hset(state: &mut State, op: Op, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {

@@ -7,8 +7,8 @@ use super::load::{Damage, Parser, Sink};
 use super::record::RECORD_OVERHEAD;
 use super::sessions::Sessions;
 use super::table::key_check;
-use crate::base::{Body, Stamp};
-use crate::wire::hop::{SnapshotId, StateHead};
+use quorate_core::base::{Body, Stamp};
+use quorate_core::wire::hop::{SnapshotId, StateHead};
 use std::collections::BTreeSet;
 
 /// What a snapshot holds.

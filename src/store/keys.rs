@@ -7,9 +7,9 @@ use super::reply::Reply;
 use super::state::State;
 use super::strings::next;
 use super::table::{Bucket, Table, in_order};
-use crate::base::{Prng, Stamp};
 use crate::resp::Op;
 use crate::resp::batch::Args;
+use quorate_core::base::{Prng, Stamp};
 
 /// DEL key..., UNLINK key...: large values are dropped in later steps either way.
 pub(super) fn del(state: &mut State, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {

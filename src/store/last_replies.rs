@@ -5,9 +5,9 @@
 //! A client has at most [`WINDOW`] batches of a lane under way, so older replies are asked for no more. Long replies stay by their digest
 //! alone, the oldest first: which is a function of the batches, like everything here.
 
-use crate::base::{Digest, NodeId, Origin};
-use crate::config::limits;
 use bytes::{BufMut, Bytes};
+use quorate_core::base::{Digest, NodeId, Origin};
+use quorate_core::limits;
 use std::collections::{BTreeMap, VecDeque};
 
 /// Replies that are kept for each lane of a native client; it has no more batches under way.

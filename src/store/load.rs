@@ -7,9 +7,9 @@ use super::record::Record;
 use super::sessions::{LANE_BYTES, Sessions};
 use super::table::{HashKey, Place, Table};
 use super::watches::{self, Watches};
-use crate::base::{Digest, Stamp};
-use crate::wire::hop::SnapshotId;
-use crate::wire::members::{Members, STATE_BYTES_MAX};
+use quorate_core::base::{Digest, Stamp};
+use quorate_core::wire::hop::SnapshotId;
+use quorate_core::wire::members::{Members, STATE_BYTES_MAX};
 
 /// What is wrong with a snapshot.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]

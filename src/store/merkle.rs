@@ -4,7 +4,7 @@
 //! meanwhile, if whoever changes one that still waits hands in its digest before ([`Tree::is_pending`], [`Tree::settle`]).
 
 use super::bits::Bits;
-use crate::base::Digest;
+use quorate_core::base::Digest;
 
 const FAN_OUT: usize = 16;
 /// Distinguishes the bytes of a node from those of a leaf.
@@ -148,7 +148,7 @@ impl Tree {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::Prng;
+    use quorate_core::base::Prng;
 
     fn leaf(value: u64) -> Digest {
         if value == 0 { Digest::default() } else { Digest::of(&value.to_le_bytes()) }

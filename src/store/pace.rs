@@ -4,7 +4,7 @@
 //! once is a pause for everybody. Nobody needs it before the next is due, so it is spread over that time: by what is applied under load, by
 //! the clock when little is written.
 
-use crate::base::{Instant, Slot};
+use quorate_core::base::{Instant, Slot};
 use std::time::Duration;
 
 /// A digest is made when so much time has passed,

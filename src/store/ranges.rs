@@ -13,11 +13,11 @@ use super::merkle::{Tree, leaf_bytes, leaf_digest};
 use super::sessions::Sessions;
 use super::table::key_check;
 use super::watches::Watches;
-use crate::base::canary::{self, Canary};
-use crate::base::{Digest, Stamp};
-use crate::wire::hop::SnapshotId;
-use crate::wire::members::Members;
 use bytes::BufMut;
+use quorate_core::base::canary::{self, Canary};
+use quorate_core::base::{Digest, Stamp};
+use quorate_core::wire::hop::SnapshotId;
+use quorate_core::wire::members::Members;
 use std::collections::BTreeMap;
 
 /// What a snapshot holds, by digests.

@@ -1,7 +1,7 @@
 //! A key with its value.
 
 use super::fields::{Fields, replace_tail};
-use crate::base::Stamp;
+use quorate_core::base::Stamp;
 
 /// Logical bytes of a record beside its key and value: what it takes in its bucket, in the allocator and in the deadlines, rounded.
 pub(super) const RECORD_OVERHEAD: u64 = 64;

@@ -1,8 +1,8 @@
 //! Where a command's reply goes: to a client, or nowhere on replicas that owe none.
 
 use super::error::{CommandError, Outcome};
-use crate::config::limits::{BATCH_REPLIES_MAX, REPLY_BYTES_MAX};
 use crate::resp::reply::{Version, Writer};
+use quorate_core::limits::{BATCH_REPLIES_MAX, REPLY_BYTES_MAX};
 
 /// A reply in the making. On a replica that is not the origin of the batch every method returns at once.
 pub(super) struct Reply<'a> {

@@ -9,8 +9,8 @@ use super::format::{self, Header};
 use super::sessions::Sessions;
 use super::table::Bucket;
 use super::watches::Watches;
-use crate::base::canary::{self, Canary};
 use bytes::{BufMut, Bytes, BytesMut};
+use quorate_core::base::canary::{self, Canary};
 use std::collections::VecDeque;
 use std::sync::Arc;
 

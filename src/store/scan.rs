@@ -13,9 +13,9 @@ use super::reply::Reply;
 use super::state::State;
 use super::strings::next;
 use super::table::in_order;
-use crate::base::level;
 use crate::resp::batch::Args;
 use crate::resp::glob::Pattern;
+use quorate_core::base::level;
 
 struct Options<'a> {
     pattern: Option<Pattern<'a>>,

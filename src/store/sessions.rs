@@ -5,9 +5,9 @@
 //! of a Byzantine group, and they stand here too.
 
 use super::last_replies::{Kept, LastReplies};
-use crate::base::{NodeId, Origin};
-use crate::wire::members::Members;
-use crate::wire::sequence::{Verdict, judge};
+use quorate_core::base::{NodeId, Origin};
+use quorate_core::wire::members::Members;
+use quorate_core::wire::sequence::{Verdict, judge};
 
 /// What becomes of a batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -45,7 +45,7 @@ struct Lane {
 pub const LANE_BYTES: usize = 18;
 
 impl Sessions {
-    /// Decides about a batch by the rule of [`crate::wire::Entry`], and remembers it if it takes effect.
+    /// Decides about a batch by the rule of [`quorate_core::wire::Entry`], and remembers it if it takes effect.
     pub fn admit(&mut self, origin: Origin, sequence: u64, floor: u64) -> Admission {
         let found = self.find(origin);
         let last = match found {

@@ -4,9 +4,9 @@ use super::error::CommandError;
 use super::fields::Fields;
 use super::record::{Record, View};
 use super::table::{Place, Table};
-use crate::base::{Origin, Prng, Stamp};
 use crate::resp::Op;
 use crate::resp::batch::Command;
+use quorate_core::base::{Origin, Prng, Stamp};
 
 /// The records at a moment of the log.
 pub(super) struct State {

@@ -7,10 +7,10 @@ use super::numbers::{DIGITS_MAX, decimal, integer, parse_i64};
 use super::record::Record;
 use super::reply::Reply;
 use super::state::{State, as_string};
-use crate::base::{Stamp, level};
-use crate::config::limits::VALUE_BYTES_MAX;
 use crate::resp::Op;
 use crate::resp::batch::Args;
+use quorate_core::base::{Stamp, level};
+use quorate_core::limits::VALUE_BYTES_MAX;
 
 /// The next argument. Arity is checked before, so that only damage makes it fail.
 pub(super) fn next<'a>(args: &mut Args<'a>) -> Result<&'a [u8], CommandError> {

@@ -13,9 +13,9 @@ use super::graveyard::Graveyard;
 use super::record::Record;
 use super::saving::Saving;
 use super::watches::Watches;
-use crate::base::bounds::Bounds;
-use crate::base::{Digest, Stamp};
 use hashbrown::HashTable;
+use quorate_core::base::bounds::Bounds;
+use quorate_core::base::{Digest, Stamp};
 use siphasher::sip::SipHasher13;
 use std::sync::Arc;
 

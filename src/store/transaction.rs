@@ -7,11 +7,11 @@ use super::reply::Reply;
 use super::state::State;
 use super::strings::next;
 use super::work;
-use crate::config::limits::REPLY_BYTES_MAX;
 use crate::resp::Op;
 use crate::resp::batch::{Args, Command, Frame, Frames};
 use crate::resp::reply::{Version, Writer};
 use crate::resp::transaction::{LITERAL, TIME, Ticket};
+use quorate_core::limits::REPLY_BYTES_MAX;
 
 /// WATCH key...
 pub(super) fn watch(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {

@@ -6,13 +6,13 @@
 
 use super::Replies;
 use super::last_replies::{Kept, WINDOW, is_kept};
-use crate::base::ring::Producer;
-use crate::base::{Body, Digest, GroupId, Instant, NodeId, NodeSet, Number, Origin};
-use crate::config::limits::is_client;
-use crate::wire::forward::{Message, Reply};
-use crate::wire::hop::Outgoing;
-use crate::wire::members::Members;
 use bytes::Bytes;
+use quorate_core::base::ring::Producer;
+use quorate_core::base::{Body, Digest, GroupId, Instant, NodeId, NodeSet, Number, Origin};
+use quorate_core::limits::is_client;
+use quorate_core::wire::forward::{Message, Reply};
+use quorate_core::wire::hop::Outgoing;
+use quorate_core::wire::members::Members;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
@@ -237,9 +237,9 @@ impl Vouching {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::GROUP_ONE;
-    use crate::base::ring::{Consumer, ring};
-    use crate::wire;
+    use quorate_core::base::GROUP_ONE;
+    use quorate_core::base::ring::{Consumer, ring};
+    use quorate_core::wire;
 
     const PEER: NodeId = NodeId(2);
 
@@ -370,8 +370,8 @@ mod tests {
 
     #[test]
     fn who_sends_a_long_reply_whole_follows_the_members_and_each_word_names_its_epoch() {
-        use crate::crypto::{ClusterId, PublicKey, VerifyingKey};
-        use crate::wire::members::{Amendment, Member, Membership};
+        use quorate_core::crypto::{ClusterId, PublicKey, VerifyingKey};
+        use quorate_core::wire::members::{Amendment, Member, Membership};
         let members = [2, 5, 6].map(|id| Member {
             id: NodeId(id),
             key: PublicKey([id; 32]),
@@ -402,9 +402,9 @@ mod tests {
             std::iter::from_fn(|| out.pop()).map(one).collect::<Vec<_>>()
         };
         assert_eq!(said(&mut vouching, &state, 4..8), [true, true, false, false].map(|whole| (0, whole)));
-        assert!(state.amend(crate::base::Slot(1), &amendment.encode()));
+        assert!(state.amend(quorate_core::base::Slot(1), &amendment.encode()));
         assert_eq!(said(&mut vouching, &state, 8..9), [(0, true)], "it is not in force yet");
-        state.reach(crate::base::Slot(8));
+        state.reach(quorate_core::base::Slot(8));
         assert_eq!(said(&mut vouching, &state, 9..12), [true, false, false].map(|whole| (1, whole)));
         vouching.again(origin(CLIENT), 5, None);
         assert_eq!(said(&mut vouching, &state, 0..0), [(1, true)], "its state is of this epoch");

@@ -11,9 +11,9 @@
 
 use super::error::{CommandError, Outcome};
 use super::table::Place;
-use crate::base::{Origin, Stamp};
 use crate::resp::transaction::Ticket;
 use bytes::{Buf, BufMut};
+use quorate_core::base::{Origin, Stamp};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Keys that one connection may watch.

@@ -7,9 +7,9 @@ use super::error::{CommandError, Outcome};
 use super::floats::is_slow;
 use super::record::{RECORD_OVERHEAD, Record, View};
 use super::state::State;
-use crate::config::limits::VALUE_BYTES_MAX;
 use crate::resp::Op;
 use crate::resp::batch::{Command, FLOAT_BYTES_MAX};
+use quorate_core::limits::VALUE_BYTES_MAX;
 use std::collections::BTreeMap;
 
 /// Once an entry has done this much work, its further costly commands are refused. Changing these numbers needs a new feature level.

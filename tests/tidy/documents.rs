@@ -144,8 +144,8 @@ fn documented_files_exist() {
     tells_apart(
         files_exist,
         "docs/X.md",
-        "See `src/base/rang.rs`.",
-        "See `src/base/ring.rs`, `tests/scenario/NAME.txt`.",
+        "See `src/core/base/rang.rs`.",
+        "See `src/core/base/ring.rs`, `tests/scenario/NAME.txt`.",
     );
     hold(files_exist);
 }
@@ -216,7 +216,7 @@ fn the_page_of_metrics_lists_every_metric() {
     let is_word = |text: &str| text.chars().all(|c| c.is_ascii_lowercase() || c == '_');
     let listed: BTreeSet<&str> = page.split(|c: char| !(c.is_ascii_lowercase() || c == '_')).collect();
     let shows = |file: &File| {
-        file.room().is_some_and(|room| !["client", "load", "sim"].contains(&room))
+        file.room().is_some_and(|room| !["client", "bench", "sim"].contains(&room))
             && file.path != "src/node/liar.rs"
     };
     let mut count = 0;

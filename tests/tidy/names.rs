@@ -10,7 +10,7 @@ const AGENT_OF_A_PURE_ROOM: &str = "src/store/agent.rs";
 /// Rooms that meet only in `node`, through values of `wire::hop`.
 const ROLES: &[&str] = &["front", "auth", "net", "log", "store", "replica"];
 /// Rooms that may read clocks and wait: they meet the kernel, or are no part of the data plane.
-const CLOCKS: &[&str] = &["io", "admin", "load", "cli", "node"];
+const CLOCKS: &[&str] = &["io", "admin", "bench", "cli", "node"];
 
 /// Whether `name` is `path` or lies inside it.
 fn within(name: &str, path: &str) -> bool {
@@ -48,13 +48,13 @@ fn pure_rooms_are_told_everything(file: &File) -> Vec<String> {
 fn rule_1_pure_rooms_name_no_clock_file_thread_or_log_line() {
     tells_apart(
         pure_rooms_are_told_everything,
-        "src/wire/x.rs",
+        "src/core/wire/x.rs",
         "use std::time::{Duration, Instant};",
         "use std::time::{Duration};",
     );
     tells_apart(
         pure_rooms_are_told_everything,
-        "src/protocol/x.rs",
+        "src/core/protocol/x.rs",
         "use std::{fs, fmt};",
         "use std::{fmt};",
     );
@@ -64,8 +64,13 @@ fn rule_1_pure_rooms_name_no_clock_file_thread_or_log_line() {
         "use std::sync::{Arc, Mutex};",
         "use std::sync::Arc;",
     );
-    tells_apart(pure_rooms_are_told_everything, "src/resp/x.rs", "fn f() { println!() }", "fn f() {}");
-    tells_apart(pure_rooms_are_told_everything, "src/store/x.rs", "use crate::io::Driver;", "// crate::io");
+    tells_apart(pure_rooms_are_told_everything, "src/store/resp/x.rs", "fn f() { println!() }", "fn f() {}");
+    tells_apart(
+        pure_rooms_are_told_everything,
+        "src/store/x.rs",
+        "use quorate_runtime::io::Driver;",
+        "// crate::io",
+    );
     hold(pure_rooms_are_told_everything);
 }
 
@@ -105,9 +110,9 @@ fn bytes_know_no_protocol(file: &File) -> Vec<String> {
 fn rule_3_log_and_net_do_not_name_protocol() {
     tells_apart(
         bytes_know_no_protocol,
-        "src/log/x.rs",
-        "use crate::protocol::Input;",
-        "use crate::wire::Entry;",
+        "src/runtime/log/x.rs",
+        "use quorate_core::protocol::Input;",
+        "use quorate_core::wire::Entry;",
     );
     hold(bytes_know_no_protocol);
 }
@@ -125,16 +130,15 @@ fn the_kernel_knows_no_message(file: &File) -> Vec<String> {
 fn rule_4_io_does_not_name_wire() {
     tells_apart(
         the_kernel_knows_no_message,
-        "src/io/x.rs",
-        "fn f() { crate::wire::frame() }",
-        "use crate::base::Body;",
+        "src/runtime/io/x.rs",
+        "fn f() { quorate_core::wire::frame() }",
+        "use quorate_core::base::Body;",
     );
     hold(the_kernel_knows_no_message);
 }
 
 fn the_ground_stands_alone(file: &File) -> Vec<String> {
-    let others =
-        ["config", "wire", "resp", "protocol", "io", "store", "log", "net", "front", "auth", "admin", "load"];
+    let others = ["crypto", "wire", "protocol", "core::limits"];
     match file.room() {
         Some("base") => names(
             file,
@@ -147,7 +151,7 @@ fn the_ground_stands_alone(file: &File) -> Vec<String> {
 
 #[test]
 fn base_names_no_other_room() {
-    tells_apart(the_ground_stands_alone, "src/base/x.rs", "use crate::wire::Entry;", "use super::Slot;");
+    tells_apart(the_ground_stands_alone, "src/core/base/x.rs", "use crate::wire::Entry;", "use super::Slot;");
     hold(the_ground_stands_alone);
 }
 
@@ -160,40 +164,29 @@ fn roles_do_not_meet(file: &File) -> Vec<String> {
 
 #[test]
 fn rule_5_roles_do_not_name_each_other() {
-    tells_apart(roles_do_not_meet, "src/front/x.rs", "use crate::store::Store;", "use crate::front::take;");
+    tells_apart(roles_do_not_meet, "src/store/front/x.rs", "use crate::Store;", "use crate::front::take;");
     hold(roles_do_not_meet);
 }
 
-fn the_whole_is_named_by_few(file: &File) -> Vec<String> {
-    let Some(room) = file.room() else { return Vec::new() };
-    let mut wrong = Vec::new();
-    if !["sim", "cli"].contains(&room) {
-        wrong.extend(names(
-            file,
-            |n| within(n, "crate::sim"),
-            "only tests, benches and cli name the simulator",
-        ));
+/// Between crates the compiler holds the layers. This holds them inside the node's crate.
+fn parts_do_not_name_the_composition(file: &File) -> Vec<String> {
+    match file.room() {
+        Some("admin" | "replica") => {
+            names(file, |n| within(n, "crate::node"), "the composition uses its parts, never the reverse")
+        }
+        _ => Vec::new(),
     }
-    if !["node", "cli", "sim"].contains(&room) {
-        wrong.extend(names(
-            file,
-            |n| within(n, "crate::node"),
-            "only main, cli and sim name the composition",
-        ));
-    }
-    wrong
 }
 
 #[test]
-fn rule_6_few_name_the_simulator_or_the_composition() {
-    tells_apart(the_whole_is_named_by_few, "src/log/x.rs", "use crate::node::run;", "use crate::log::Log;");
+fn rule_6_the_parts_of_a_node_do_not_name_its_composition() {
     tells_apart(
-        the_whole_is_named_by_few,
-        "src/node/x.rs",
-        "use crate::sim::World;",
-        "use crate::node::run;",
+        parts_do_not_name_the_composition,
+        "src/node/admin/x.rs",
+        "use crate::run;",
+        "use crate::admin::Event;",
     );
-    hold(the_whole_is_named_by_few);
+    hold(parts_do_not_name_the_composition);
 }
 
 fn time_is_passed_in(file: &File) -> Vec<String> {
@@ -211,16 +204,21 @@ fn time_is_passed_in(file: &File) -> Vec<String> {
 fn rule_7_time_and_randomness_are_passed_in() {
     tells_apart(
         time_is_passed_in,
-        "src/replica/x.rs",
+        "src/node/replica/x.rs",
         "let now = Instant::now();",
         "let now = driver.now();",
     );
-    tells_apart(time_is_passed_in, "src/front/x.rs", "fn f() { std::thread::sleep(d) }", "// SystemTime");
+    tells_apart(
+        time_is_passed_in,
+        "src/store/front/x.rs",
+        "fn f() { std::thread::sleep(d) }",
+        "// SystemTime",
+    );
     hold(time_is_passed_in);
 }
 
 fn unsafe_has_its_rooms(file: &File) -> Vec<String> {
-    let allowed = file.path == "src/base/ring.rs" || file.path.starts_with("src/io/");
+    let allowed = file.path == "src/core/base/ring.rs" || file.path.starts_with("src/runtime/io/");
     if allowed || !file.path.starts_with("src/") {
         return Vec::new();
     }
@@ -232,7 +230,7 @@ fn unsafe_has_its_rooms(file: &File) -> Vec<String> {
 fn rule_8_unsafe_stays_in_two_places() {
     tells_apart(
         unsafe_has_its_rooms,
-        "src/wire/x.rs",
+        "src/core/wire/x.rs",
         "fn f() { unsafe { g() } }",
         "fn f() { g(\"unsafe {\") }",
     );

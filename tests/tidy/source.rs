@@ -2,6 +2,12 @@
 
 use std::path::{Path, PathBuf};
 
+/// Directories of a crate that are modules with layering rules of their own. Every other file counts as its crate.
+const MODULES: &[&str] = &[
+    "base", "crypto", "wire", "protocol", "config", "io", "meter", "log", "net", "auth", "resp", "front",
+    "client", "replica", "admin",
+];
+
 /// A file of the tree.
 #[derive(Clone)]
 pub struct File {
@@ -18,13 +24,24 @@ impl File {
         let code = if path.ends_with(".rs") { without_tests(&blank(text)) } else { String::new() };
         File { path: path.to_owned(), text: text.to_owned(), code }
     }
-    /// `src/ROOM/..`, for files of a room that are no tests.
+    /// The module or crate of a source file that is not a test.
     pub fn room(&self) -> Option<&str> {
         let inside = self.path.strip_prefix("src/")?;
         let is_test =
             inside.contains("/tests/") || inside.ends_with("tests.rs") || inside.ends_with("testing.rs");
-        let (room, _) = inside.split_once('/')?;
-        (!is_test).then_some(room)
+        let (package, rest) = inside.split_once('/')?;
+        let module = rest.split_once('/').map(|(module, _)| module).filter(|module| MODULES.contains(module));
+        (!is_test).then_some(module.unwrap_or(package))
+    }
+    /// A path into the workspace as `crate::MODULE::..`, whichever crate it is written in.
+    fn flattened(&self, name: String) -> String {
+        let Some((root, rest)) = name.split_once("::") else { return name };
+        let own = self.path.strip_prefix("src/").and_then(|inside| inside.split('/').next());
+        let Some(package) = root.strip_prefix("quorate_").or(own.filter(|_| root == "crate")) else {
+            return name;
+        };
+        let is_module = MODULES.contains(&rest.split("::").next().unwrap_or_default());
+        if is_module { format!("crate::{rest}") } else { format!("crate::{package}::{rest}") }
     }
     /// Every path that the code names, whole: `use a::{b, c::d}` is `a::b` and `a::c::d`.
     pub fn names(&self) -> Vec<String> {
@@ -37,7 +54,7 @@ impl File {
                 expand("", &rest[..end], &mut names);
             }
         }
-        for root in ["std::", "core::", "crate::", "quorate::"] {
+        for root in ["std::", "core::", "crate::", "quorate::", "quorate_"] {
             for (at, _) in self.code.match_indices(root) {
                 let tail = &self.code[at..];
                 let end =
@@ -48,7 +65,7 @@ impl File {
                 }
             }
         }
-        names
+        names.into_iter().map(|name| self.flattened(name)).collect()
     }
     /// The first line of the code with `what` in it.
     pub fn line_of(&self, what: &str) -> Option<usize> {
@@ -197,7 +214,7 @@ fn collect(path: &Path, files: &mut Vec<File>) {
 fn comments_strings_and_tests_are_no_code() {
     let text = "// std::fs\n/* std::net */ let a = \"std::env\\\"\"; let r = r#\"unsafe \" \"#; let c = '\"';\nfn f<'a>() {}\n\
                 #[cfg(test)]\nmod tests { fn g() { std::fs::x(); } }\nlet after = 1;";
-    let file = File::new("src/wire/x.rs", text);
+    let file = File::new("src/core/wire/x.rs", text);
     for gone in ["std::", "unsafe"] {
         assert!(!file.code.contains(gone), "{gone}: {}", file.code);
     }

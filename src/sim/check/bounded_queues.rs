@@ -1,11 +1,11 @@
 //! Bounded memory: "put a limit on everything" (TigerBeetle, TIGER_STYLE; hazards L2). Whatever a peer, a client or a slow disk does, no
 //! queue of a node grows beyond what its options allow.
 
-use crate::base::{GROUP_ONE, Slot};
-use crate::protocol::raft::Raft;
-use crate::replica::gate::HELD_MAX;
-use crate::sim::host::{Common, Host};
-use crate::sim::violation::hold;
+use crate::host::{Common, Host};
+use crate::violation::hold;
+use quorate_core::base::{GROUP_ONE, Slot};
+use quorate_core::protocol::raft::Raft;
+use quorate_node::replica::gate::HELD_MAX;
 
 const PROPERTY: &str = "bounded-queues";
 
@@ -46,11 +46,11 @@ pub fn check_raft(host: &Host, core: &Raft, common: &Common) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::{Body, Instant};
-    use crate::sim::check::testing::{Leader, common, hosts};
-    use crate::sim::options::ProtocolName;
-    use crate::sim::violation::violates;
-    use crate::wire::hop::Demand;
+    use crate::check::testing::{Leader, common, hosts};
+    use crate::options::ProtocolName;
+    use crate::violation::violates;
+    use quorate_core::base::{Body, Instant};
+    use quorate_core::wire::hop::Demand;
 
     #[test]
     fn a_core_that_keeps_more_than_its_limit_is_told() {

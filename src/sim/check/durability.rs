@@ -2,9 +2,9 @@
 //! (thesis 3.5), and copies are counted when they are on stable storage (3.8, 10.2.1). So when anyone first says that an entry is
 //! committed, a majority would still have it if the power failed now.
 
-use crate::base::{Slot, Term};
-use crate::sim::host::Host;
-use crate::sim::violation::hold;
+use crate::host::Host;
+use crate::violation::hold;
+use quorate_core::base::{Slot, Term};
 
 const PROPERTY: &str = "durability";
 

@@ -1,7 +1,7 @@
 //! Election Safety: "at most one leader can be elected in a given term" (thesis, figure 3.2).
 
-use crate::base::{NodeId, Term};
-use crate::sim::violation::hold;
+use crate::violation::hold;
+use quorate_core::base::{NodeId, Term};
 use std::collections::BTreeMap;
 
 const PROPERTY: &str = "election-safety";
@@ -31,7 +31,7 @@ impl ElectionSafety {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sim::violation::violates;
+    use crate::violation::violates;
 
     #[test]
     fn a_second_leader_of_a_term_is_told() {

@@ -1,10 +1,10 @@
 //! Exactly once, and honesty: a batch takes effect at most once (thesis 6.3: "the servers ... filter out duplicates"), one that was
 //! acknowledged took effect where its client was told, and one that was refused as certainly not appended never does.
 
-use crate::base::{Digest, Origin, Slot};
-use crate::sim::violation::hold;
-use crate::wire::Entry;
-use crate::wire::sequence::Verdict;
+use crate::violation::hold;
+use quorate_core::base::{Digest, Origin, Slot};
+use quorate_core::wire::Entry;
+use quorate_core::wire::sequence::Verdict;
 use std::collections::{BTreeMap, BTreeSet};
 
 const PROPERTY: &str = "exactly-once";
@@ -50,8 +50,8 @@ impl ExactlyOnce {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sim::check::testing::entry;
-    use crate::sim::violation::violates;
+    use crate::check::testing::entry;
+    use crate::violation::violates;
 
     #[test]
     fn a_batch_that_takes_effect_twice_is_told_by_its_number_and_by_its_content() {

@@ -1,10 +1,10 @@
 //! Leader Append-Only: "a leader never overwrites or deletes entries in its log; it only appends new entries" (thesis, figure 3.2).
 
-use crate::base::{NodeId, Slot, Term};
-use crate::protocol::raft::Raft;
-use crate::sim::host::Host;
-use crate::sim::violation::hold;
-use crate::wire::Entry;
+use crate::host::Host;
+use crate::violation::hold;
+use quorate_core::base::{NodeId, Slot, Term};
+use quorate_core::protocol::raft::Raft;
+use quorate_core::wire::Entry;
 use std::collections::BTreeMap;
 
 const PROPERTY: &str = "leader-append-only";
@@ -51,9 +51,9 @@ impl LeaderAppendOnly {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sim::check::testing::{Leader, entry, hosts};
-    use crate::sim::options::ProtocolName;
-    use crate::sim::violation::violates;
+    use crate::check::testing::{Leader, entry, hosts};
+    use crate::options::ProtocolName;
+    use crate::violation::violates;
 
     #[test]
     fn a_leader_that_writes_a_slot_again_or_has_lost_one_is_told() {

@@ -1,10 +1,10 @@
 //! Leader Completeness: "if a log entry is committed in a given term, then that entry will be present in the logs of the leaders for
 //! all higher-numbered terms" (thesis, figure 3.2).
 
-use crate::base::{Slot, Term};
-use crate::protocol::raft::Raft;
-use crate::sim::violation::hold;
-use crate::wire::Entry;
+use crate::violation::hold;
+use quorate_core::base::{Slot, Term};
+use quorate_core::protocol::raft::Raft;
+use quorate_core::wire::Entry;
 
 const PROPERTY: &str = "leader-completeness";
 

@@ -2,8 +2,8 @@
 //! its response. All state comes from one history and every answer names its slot, so it is enough to compare slots: whatever
 //! begins after an answer that showed slot s sees s, and writes above it.
 
-use crate::base::Slot;
-use crate::sim::violation::hold;
+use crate::violation::hold;
+use quorate_core::base::Slot;
 
 const PROPERTY: &str = "linearizability";
 

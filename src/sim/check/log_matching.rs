@@ -1,11 +1,11 @@
 //! Log Matching: "if two logs contain an entry with the same index and term, then the logs are identical in all entries up through
 //! the given index" (thesis, figure 3.2). Equivalently, by induction: slot and term name one content and one predecessor's term.
 
-use crate::base::{Slot, Term};
-use crate::protocol::raft::Raft;
-use crate::sim::machine::digest;
-use crate::sim::violation::hold;
-use crate::wire::Entry;
+use crate::machine::digest;
+use crate::violation::hold;
+use quorate_core::base::{Slot, Term};
+use quorate_core::protocol::raft::Raft;
+use quorate_core::wire::Entry;
 use std::collections::BTreeMap;
 
 const PROPERTY: &str = "log-matching";
@@ -40,8 +40,8 @@ impl LogMatching {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sim::check::testing::{entry, with_log};
-    use crate::sim::violation::violates;
+    use crate::check::testing::{entry, with_log};
+    use crate::violation::violates;
 
     #[test]
     fn one_slot_and_term_with_two_contents_or_two_predecessors_is_told() {

@@ -27,11 +27,11 @@ pub mod validity;
 
 use super::coverage::{Coverage, Reached};
 use super::host::{Common, Host};
-use crate::base::{NodeSet, Slot};
-use crate::protocol::Engine;
-use crate::replica::Effects;
-use crate::wire::hop::Decided;
-use crate::wire::sequence::Verdict;
+use quorate_core::base::{NodeSet, Slot};
+use quorate_core::protocol::Engine;
+use quorate_core::wire::hop::Decided;
+use quorate_core::wire::sequence::Verdict;
+use quorate_node::replica::Effects;
 
 /// All checkers of a run.
 pub struct Checks {

@@ -1,10 +1,10 @@
 //! Monotonicity of what Raft keeps: "current term numbers increase monotonically over time" (thesis 3.3), also over a crash; and
 //! "index of highest log entry known to be replicated ... increases monotonically" (figure 3.1, matchIndex), as does a log's floor.
 
-use crate::base::{NodeId, Slot, Term};
-use crate::protocol::raft::Raft;
-use crate::sim::host::Host;
-use crate::sim::violation::hold;
+use crate::host::Host;
+use crate::violation::hold;
+use quorate_core::base::{NodeId, Slot, Term};
+use quorate_core::protocol::raft::Raft;
 use std::collections::BTreeMap;
 
 const PROPERTY: &str = "monotonic";

@@ -1,10 +1,10 @@
 //! Monotonic commit: what a node holds to be decided, and what its store has applied, only rise (thesis, figure 3.1: commitIndex and
 //! lastApplied are "initialized to 0, increases monotonically"), and nothing is applied that is not decided.
 
-use crate::base::{NodeId, Slot};
-use crate::protocol::Lead;
-use crate::sim::host::Host;
-use crate::sim::violation::hold;
+use crate::host::Host;
+use crate::violation::hold;
+use quorate_core::base::{NodeId, Slot};
+use quorate_core::protocol::Lead;
 use std::collections::BTreeMap;
 
 const PROPERTY: &str = "monotonic-commit";

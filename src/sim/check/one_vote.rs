@@ -1,10 +1,10 @@
 //! One vote a term: "each server will vote for at most one candidate in a given term" (thesis 3.4), and keeps it through a crash:
 //! votedFor is "updated on stable storage before responding" (figure 3.1). So over all lives of a node no vote changes within a term.
 
-use crate::base::{NodeId, Term};
-use crate::protocol::raft::Raft;
-use crate::sim::host::Host;
-use crate::sim::violation::hold;
+use crate::host::Host;
+use crate::violation::hold;
+use quorate_core::base::{NodeId, Term};
+use quorate_core::protocol::raft::Raft;
 use std::collections::BTreeMap;
 
 const PROPERTY: &str = "one-vote";
@@ -45,11 +45,11 @@ impl OneVote {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::GROUP_ONE;
-    use crate::sim::check::testing::{hosts, recovered};
-    use crate::sim::options::ProtocolName;
-    use crate::sim::violation::violates;
-    use crate::wire::Record;
+    use crate::check::testing::{hosts, recovered};
+    use crate::options::ProtocolName;
+    use crate::violation::violates;
+    use quorate_core::base::GROUP_ONE;
+    use quorate_core::wire::Record;
 
     fn voter(term: u64, vote: Option<u8>) -> Raft {
         recovered([Record::Vote { group: GROUP_ONE, term: Term(term), vote: vote.map(NodeId) }])

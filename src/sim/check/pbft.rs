@@ -2,16 +2,16 @@
 //! two things in one place, whatever its lives (at most one value a view and slot), it calls prepared, decided and stable only what a
 //! quorum stands behind (TOCS 2002, 4.3), equal slots have equal states, and what it holds stays bounded whatever others say.
 
-use crate::base::{Body, Digest, NodeId, NodeSet, Slot, View};
-use crate::protocol::pbft::choose::choose;
-use crate::protocol::pbft::slots::{OPEN_OF_BACKUP, VALUES_MAX};
-use crate::protocol::pbft::{Options, Pbft, Quorum};
-use crate::replica::Effects;
-use crate::sim::coverage::{Coverage, Reached};
-use crate::sim::host::Host;
-use crate::sim::violation::{fail, hold};
-use crate::wire::pbft::{Ballot, Certificate, Change, Collected, Message, Phase, Vote, Words, digest};
-use crate::wire::{Entry, EntryKind, Message as Any};
+use crate::coverage::{Coverage, Reached};
+use crate::host::Host;
+use crate::violation::{fail, hold};
+use quorate_core::base::{Body, Digest, NodeId, NodeSet, Slot, View};
+use quorate_core::protocol::pbft::choose::choose;
+use quorate_core::protocol::pbft::slots::{OPEN_OF_BACKUP, VALUES_MAX};
+use quorate_core::protocol::pbft::{Options, Pbft, Quorum};
+use quorate_core::wire::pbft::{Ballot, Certificate, Change, Collected, Message, Phase, Vote, Words, digest};
+use quorate_core::wire::{Entry, EntryKind, Message as Any};
+use quorate_node::replica::Effects;
 use std::collections::BTreeMap;
 
 const DURABLE: &str = "pbft-durable-before-it-speaks";
@@ -293,12 +293,12 @@ const HEARD_OF_NODE: usize = 512;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::{GROUP_ONE, Ticket};
-    use crate::sim::check::testing::{entry, hosts};
-    use crate::sim::options::ProtocolName;
-    use crate::sim::violation::violates;
-    use crate::wire::Record;
-    use crate::wire::pbft::Note;
+    use crate::check::testing::{entry, hosts};
+    use crate::options::ProtocolName;
+    use crate::violation::violates;
+    use quorate_core::base::{GROUP_ONE, Ticket};
+    use quorate_core::wire::Record;
+    use quorate_core::wire::pbft::Note;
 
     const VIEW: View = View(0);
 

@@ -2,9 +2,9 @@
 //! 3.4), and all replicas become equal. Who has no majority may wait: that is no failure (the L1 of Lamport's "safety and liveness" is
 //! demanded only where the model grants it). Whatever was asked ends all the same, with an answer or an error.
 
-use crate::sim::host::Host;
-use crate::sim::machine::Machine;
-use crate::sim::violation::fail;
+use crate::host::Host;
+use crate::machine::Machine;
+use crate::violation::fail;
 
 const PROPERTY: &str = "progress";
 

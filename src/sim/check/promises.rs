@@ -2,11 +2,11 @@
 //! stable storage before responding to RPCs"). So nothing that leaves a node speaks of a vote or an entry that a power failure now
 //! would undo.
 
-use crate::base::NodeId;
-use crate::protocol::raft::Raft;
-use crate::sim::host::Host;
-use crate::sim::violation::hold;
-use crate::wire::raft::{AppendOutcome, Message};
+use crate::host::Host;
+use crate::violation::hold;
+use quorate_core::base::NodeId;
+use quorate_core::protocol::raft::Raft;
+use quorate_core::wire::raft::{AppendOutcome, Message};
 
 const PROPERTY: &str = "promises";
 

@@ -3,12 +3,12 @@
 use super::{
     election_safety, leader_append_only, leader_completeness, log_matching, monotonic, one_vote, promises,
 };
-use crate::base::{GROUP_ONE, NodeId, Slot};
-use crate::protocol::raft::Raft;
-use crate::replica::Effects;
-use crate::sim::coverage::{Coverage, Reached};
-use crate::sim::host::Host;
-use crate::wire::{Entry, Message, Record, raft};
+use crate::coverage::{Coverage, Reached};
+use crate::host::Host;
+use quorate_core::base::{GROUP_ONE, NodeId, Slot};
+use quorate_core::protocol::raft::Raft;
+use quorate_core::wire::{Entry, Message, Record, raft};
+use quorate_node::replica::Effects;
 use std::collections::BTreeMap;
 
 /// The checkers that know Raft's words.

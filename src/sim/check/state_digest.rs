@@ -2,9 +2,9 @@
 //! equal commands in equal order stay equal), whether they came there by applying or by a snapshot. A digest over the whole state is
 //! compared, not only the history that led to it: a snapshot may name its slot rightly and hold the wrong state.
 
-use crate::base::Slot;
-use crate::sim::host::Host;
-use crate::sim::violation::hold;
+use crate::host::Host;
+use crate::violation::hold;
+use quorate_core::base::Slot;
 use std::collections::BTreeMap;
 
 const PROPERTY: &str = "equal-state";
@@ -32,9 +32,9 @@ impl StateDigest {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sim::check::testing::{entry, hosts};
-    use crate::sim::options::ProtocolName;
-    use crate::sim::violation::violates;
+    use crate::check::testing::{entry, hosts};
+    use crate::options::ProtocolName;
+    use crate::violation::violates;
 
     #[test]
     fn two_states_at_a_slot_are_told() {

@@ -1,12 +1,12 @@
 //! State Machine Safety: "if a server has applied a log entry at a given index to its state machine, no other server will ever apply
 //! a different log entry for the same index" (thesis, figure 3.2). And equal entries make equal states, snapshots included.
 
-use crate::base::Slot;
-use crate::sim::host::Host;
-use crate::sim::machine::{Machine, digest};
-use crate::sim::violation::hold;
-use crate::wire::Entry;
-use crate::wire::sequence::Verdict;
+use crate::host::Host;
+use crate::machine::{Machine, digest};
+use crate::violation::hold;
+use quorate_core::base::Slot;
+use quorate_core::wire::Entry;
+use quorate_core::wire::sequence::Verdict;
 
 const PROPERTY: &str = "state-machine-safety";
 

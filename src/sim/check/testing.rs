@@ -1,13 +1,13 @@
 //! What the tests of checkers share: nodes to which nothing has happened, and cores in a state that a checker is to judge.
 
-use crate::base::{Body, GROUP_ONE, Instant, NodeId, Origin, Slot, Term};
-use crate::protocol::raft::{Options, Raft, Replay, Setup};
-use crate::protocol::{Input, Outbox, Protocol, pbft};
-use crate::replica::{reads, route, seat};
-use crate::sim::host::{Common, Host, members};
-use crate::sim::options::ProtocolName;
-use crate::wire::{Batch, Entry, EntryKind, Record};
+use crate::host::{Common, Host, members};
+use crate::options::ProtocolName;
 use bytes::Bytes;
+use quorate_core::base::{Body, GROUP_ONE, Instant, NodeId, Origin, Slot, Term};
+use quorate_core::protocol::raft::{Options, Raft, Replay, Setup};
+use quorate_core::protocol::{Input, Outbox, Protocol, pbft};
+use quorate_core::wire::{Batch, Entry, EntryKind, Record};
+use quorate_node::replica::{reads, route, seat};
 
 /// So many nodes that have just been made.
 pub fn hosts(protocol: ProtocolName, nodes: usize) -> Vec<Host> {
@@ -75,7 +75,7 @@ impl Leader {
         self.step(Input::Durable { ticket: self.out.last_ticket() });
         self.step(Input::Applied { slot: self.core.commit() });
     }
-    fn step(&mut self, input: Input<crate::wire::raft::Message>) {
+    fn step(&mut self, input: Input<quorate_core::wire::raft::Message>) {
         let now = Instant::ZERO.after(std::time::Duration::from_secs(10));
         self.core.step(now, input, &mut self.out);
         self.core.settle(now, &mut self.out);

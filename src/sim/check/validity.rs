@@ -1,9 +1,9 @@
 //! Validity: what is executed was asked for by a client of the node that it is said to come from (Castro and Liskov 1999, 3: a faulty
 //! replica "cannot ... forge" a client's request). What the clients of a liar ask is whatever the liar says.
 
-use crate::base::{Digest, NodeSet, Origin};
-use crate::sim::violation::hold;
-use crate::wire::{Entry, EntryKind};
+use crate::violation::hold;
+use quorate_core::base::{Digest, NodeSet, Origin};
+use quorate_core::wire::{Entry, EntryKind};
 use std::collections::BTreeSet;
 
 const PROPERTY: &str = "validity";
@@ -30,9 +30,9 @@ impl Validity {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::NodeId;
-    use crate::sim::check::testing::entry;
-    use crate::sim::violation::violates;
+    use crate::check::testing::entry;
+    use crate::violation::violates;
+    use quorate_core::base::NodeId;
 
     #[test]
     fn what_nobody_asked_for_is_told_unless_it_comes_from_a_liar() {

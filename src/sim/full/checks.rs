@@ -9,15 +9,15 @@
 //! - No correct node is accused, and against none is there proof (hazard A1).
 
 use super::node::Node;
-use crate::base::{NodeId, NodeSet};
-use crate::config::limits::FRAME_BYTES_AIM;
-use crate::meter::Report;
-use crate::sim::coverage::{Coverage, Reached};
-use crate::sim::history::{History, Limits, Model, Verdict, check};
-use crate::sim::violation::{fail, hold};
-use crate::store::{self, Store};
-use crate::wire::hop::SnapshotId;
+use crate::coverage::{Coverage, Reached};
+use crate::history::{History, Limits, Model, Verdict, check};
+use crate::violation::{fail, hold};
 use hdrhistogram::Histogram;
+use quorate_core::base::{NodeId, NodeSet};
+use quorate_core::limits::FRAME_BYTES_AIM;
+use quorate_core::wire::hop::SnapshotId;
+use quorate_runtime::meter::Report;
+use quorate_store::{self as store, Store};
 use std::collections::BTreeMap;
 
 /// Operations on files that a node has under way at most: batches in flight, reads, the preparation of a segment.
@@ -231,8 +231,8 @@ impl Report for Look<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::GROUP_ONE;
-    use crate::sim::violation::violates;
+    use crate::violation::violates;
+    use quorate_core::base::GROUP_ONE;
 
     const OPTIONS: store::Options =
         store::Options { group: GROUP_ONE, key: store::HashKey([7; 16]), bucket_bits: 6 };

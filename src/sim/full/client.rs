@@ -5,10 +5,10 @@
 //! are unknown.
 
 use super::driver::Connection;
-use crate::base::Prng;
-use crate::sim::history::event::{Builder, Invocation};
-use crate::sim::history::{History, Literal, Outcome, Verb};
-use crate::sim::violation::{fail, hold};
+use crate::history::event::{Builder, Invocation};
+use crate::history::{History, Literal, Outcome, Verb};
+use crate::violation::{fail, hold};
+use quorate_core::base::Prng;
 use std::collections::{BTreeMap, VecDeque};
 
 /// Of what was appended.
@@ -382,7 +382,7 @@ fn encode(words: &[String], out: &mut Vec<u8>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sim::violation::violates;
+    use crate::violation::violates;
 
     #[test]
     fn replies_are_taken_whole() {

@@ -4,7 +4,7 @@
 //! sector is independently old or new after a loss of power; a killed process loses only what the kernel had not taken. Faults at rest
 //! (flipped bits, unreadable sectors) and faults of the device (errors, lies, a write in the wrong place) are asked for by the world.
 
-use crate::base::Prng;
+use quorate_core::base::Prng;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};

@@ -5,11 +5,11 @@
 //! midst of them.
 
 use super::disk::{Disk, EIO, Inode, SECTOR};
-use crate::base::{Instant, Prng, Stamp};
-use crate::io::driver::{ALIGN, Buffer, BufferId, Doorbell, OpenOptions};
-use crate::io::progress::{Progress, Step};
-use crate::io::{Completion, Driver, Fd, FileId, Op, Outcome, Token};
 use bytes::Bytes;
+use quorate_core::base::{Instant, Prng, Stamp};
+use quorate_runtime::io::driver::{ALIGN, Buffer, BufferId, Doorbell, OpenOptions};
+use quorate_runtime::io::progress::{Progress, Step};
+use quorate_runtime::io::{Completion, Driver, Fd, FileId, Op, Outcome, Token};
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, ErrorKind};
 use std::ops::Range;
@@ -553,9 +553,10 @@ impl Driver for SimDriver {
             None => Buffer::unregistered(capacity),
         }
     }
-    fn release(&mut self, buffer: Buffer) {
+    fn release(&mut self, mut buffer: Buffer) {
         if self.spare.len() < SPARE_BUFFERS_MAX {
-            self.spare.push(Buffer { len: 0, ..buffer });
+            buffer.len = 0;
+            self.spare.push(buffer);
         }
     }
     fn submit(&mut self, op: Op, token: Token) {

@@ -1,11 +1,11 @@
 //! Transfer by ranges in the simulated keeper: the real checks (`store::gather`) over bytes in memory.
 
-use crate::base::{Body, Digest};
-use crate::store;
-use crate::store::gather::{Gathering, Next, Then, Took};
-use crate::store::ranges::{Index, Indexing, Segment};
-use crate::wire::hop::{Certified, SnapshotId};
 use bytes::Bytes;
+use quorate_core::base::{Body, Digest};
+use quorate_core::wire::hop::{Certified, SnapshotId};
+use quorate_store as store;
+use quorate_store::gather::{Gathering, Next, Then, Took};
+use quorate_store::ranges::{Index, Indexing, Segment};
 
 /// What a piece has brought.
 pub enum Brought {

@@ -3,9 +3,9 @@
 use super::sockets::Segment;
 use super::swarm::Swarm;
 use super::world::{Event, MS, World};
-use crate::base::Prng;
-use crate::sim::coverage::Reached;
-use crate::sim::network::Break;
+use crate::coverage::Reached;
+use crate::network::Break;
+use quorate_core::base::Prng;
 
 /// Harm at rest hits what has lain for so long: before that a log cannot tell it from a write that never came to rest.
 pub(super) const RESTS_AFTER_MS: u64 = 3_000;

@@ -6,15 +6,15 @@
 
 use super::disk::Disk;
 use super::gather::{self, Brought, Gathered};
-use crate::admin::keeper::Ports;
-use crate::admin::keeper::files::{Found, path_of};
-use crate::admin::keeper::proofs;
-use crate::base::{Body, GROUP_ONE, Instant, NodeId, Prng, Slot};
-use crate::node::boot::Snapshots;
-use crate::store;
-use crate::store::inspect::Inspection;
-use crate::wire::hop::{Certified, Keep, Kept, Load, SnapshotId};
 use bytes::Bytes;
+use quorate_core::base::{Body, GROUP_ONE, Instant, NodeId, Prng, Slot};
+use quorate_core::wire::hop::{Certified, Keep, Kept, Load, SnapshotId};
+use quorate_node::admin::keeper::Ports;
+use quorate_node::admin::keeper::files::{Found, path_of};
+use quorate_node::admin::keeper::proofs;
+use quorate_node::boot::Snapshots;
+use quorate_store as store;
+use quorate_store::inspect::Inspection;
 use std::collections::VecDeque;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};

@@ -5,24 +5,24 @@ use super::driver::{Manners, Silent, SimDriver};
 use super::keeper::{self, SimKeeper, SnapshotsOf};
 use super::pbft::{self, Pbft};
 use super::swarm::Swarm;
-use crate::base::ring::Consumer;
-use crate::base::{Instant, NodeId, Number, Prng, Stamp, place};
-use crate::config::cores::Cores;
-use crate::config::{self, Cluster, Member, Resolved};
-use crate::crypto::{ClusterId, SecretKey};
-use crate::io::{Completion, Driver, Entropy};
-use crate::log::Identity;
-use crate::log::superblock::{self, Superblock};
-use crate::node::RunError;
-use crate::node::agent::NodeAgent;
-use crate::node::boot::{Booted, boot, identify_with, snapshots, store_options};
-use crate::node::liar::Gang;
-use crate::node::members;
-use crate::node::sizes::Sizes;
-use crate::node::wiring::{Ending, Surroundings, begin, wire};
-use crate::replica::agent::Told;
-use crate::store::agent::Told as StoreTold;
-use crate::wire::hop::{LinkEvent, PeerNumbers};
+use quorate_core::base::ring::Consumer;
+use quorate_core::base::{Instant, NodeId, Number, Prng, Stamp, place};
+use quorate_core::crypto::{ClusterId, SecretKey};
+use quorate_core::wire::hop::{LinkEvent, PeerNumbers};
+use quorate_node::RunError;
+use quorate_node::agent::NodeAgent;
+use quorate_node::boot::{Booted, boot, identify_with, snapshots, store_options};
+use quorate_node::liar::Gang;
+use quorate_node::members;
+use quorate_node::replica::agent::Told;
+use quorate_node::sizes::Sizes;
+use quorate_node::wiring::{Ending, Surroundings, begin, wire};
+use quorate_runtime::config::cores::Cores;
+use quorate_runtime::config::{self, Cluster, Member, Resolved};
+use quorate_runtime::io::{Completion, Driver, Entropy};
+use quorate_runtime::log::Identity;
+use quorate_runtime::log::superblock::{self, Superblock};
+use quorate_store::agent::Told as StoreTold;
 use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
 use std::sync::{Arc, PoisonError};
@@ -138,7 +138,7 @@ impl Common {
             clients: Vec::new(),
             joined: None,
             operator: None,
-            initial_level: crate::base::level::NEWEST,
+            initial_level: quorate_core::base::level::NEWEST,
         };
         let (config, seed) = (swarm.config(cluster), prng.clone().next_u64());
         let gangs = |pbft| pbft::gangs(pbft, &config, &swarm.sizes, &secrets, seed);
@@ -160,7 +160,7 @@ impl Common {
         config
     }
     /// How the stores are made.
-    pub fn store_options(&self) -> crate::store::Options {
+    pub fn store_options(&self) -> quorate_store::Options {
         store_options(&self.config, &self.sizes)
     }
 }
@@ -399,7 +399,7 @@ impl Node {
 
 /// Errors of a start that say nothing of what is stored.
 fn is_passing(error: &RunError) -> bool {
-    use crate::log::{LogError, SuperblockError};
+    use quorate_runtime::log::{LogError, SuperblockError};
     matches!(
         error,
         RunError::Log(LogError::Io { .. } | LogError::Fatal(_))
@@ -497,7 +497,7 @@ impl Life {
         self.agents.iter().filter_map(|agent| agent.deadline()).chain(self.keeper.deadline()).min()
     }
     /// What the agents count.
-    pub fn report(&self, to: &mut dyn crate::meter::Report) {
+    pub fn report(&self, to: &mut dyn quorate_runtime::meter::Report) {
         self.agents.iter().for_each(|agent| agent.report(to));
     }
 }

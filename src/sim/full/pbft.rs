@@ -1,15 +1,15 @@
 //! What a seed stands for of a PBFT group of whole nodes: its times and tiny windows, and which of its nodes lie. A node that lies runs all
-//! that others run; between its replica and store and the rings to its peers stand the attacks ([`crate::node::liar`]). All liars of a group
+//! that others run; between its replica and store and the rings to its peers stand the attacks ([`quorate_node::liar`]). All liars of a group
 //! are of one mind, with the keys of each, and know, as at level 1, what correct nodes tell each other.
 
-use crate::base::{NodeId, NodeSet, Number, Prng};
-use crate::config::{Group, ProtocolKind, Resolved};
-use crate::crypto::SecretKey;
-use crate::node::liar::{self, Gang};
-use crate::node::sizes::{PbftSizes, Sizes};
-use crate::protocol::pbft::Quorum;
-use crate::protocol::pbft::liars::Attack;
-use crate::sim::options::{Fault, Options};
+use crate::options::{Fault, Options};
+use quorate_core::base::{NodeId, NodeSet, Number, Prng};
+use quorate_core::crypto::SecretKey;
+use quorate_core::protocol::pbft::Quorum;
+use quorate_core::protocol::pbft::liars::Attack;
+use quorate_node::liar::{self, Gang};
+use quorate_node::sizes::{PbftSizes, Sizes};
+use quorate_runtime::config::{Group, ProtocolKind, Resolved};
 use std::time::Duration;
 
 /// See the module.
@@ -132,7 +132,8 @@ impl Pbft {
     /// Bytes of the longest new-view.
     pub fn new_view_bytes(&self, nodes: usize) -> usize {
         let PbftSizes { window, checkpoint_every, .. } = self.sizes;
-        let options = crate::protocol::pbft::Options { window, checkpoint_every, ..Default::default() };
+        let options =
+            quorate_core::protocol::pbft::Options { window, checkpoint_every, ..Default::default() };
         options.new_view_bytes(self.quorum(nodes))
     }
 }

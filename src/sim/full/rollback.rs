@@ -6,9 +6,9 @@
 use super::disk::Disk;
 use super::node::Down;
 use super::world::World;
-use crate::base::incarnation;
-use crate::sim::coverage::Reached;
-use crate::sim::violation::hold;
+use crate::coverage::Reached;
+use crate::violation::hold;
+use quorate_core::base::incarnation;
 
 /// A node that runs from an older copy of its directory gets no link to a correct node.
 const NO_VOTE: &str = "rolled-back nodes take no part";
@@ -88,7 +88,7 @@ impl World {
 mod tests {
     use super::super::Swarm;
     use super::*;
-    use crate::sim::violation::violates;
+    use crate::violation::violates;
 
     #[test]
     fn a_refusal_without_a_loss_is_a_violation() {

@@ -5,8 +5,8 @@
 //! sender's kernel gives up; the other side then knows nothing (half-open).
 
 use super::driver::Connection;
-use crate::io::Fd;
 use bytes::Bytes;
+use quorate_runtime::io::Fd;
 use std::collections::{BTreeMap, VecDeque};
 
 /// Who is at one side of a connection.

@@ -3,11 +3,11 @@
 use super::driver::Manners;
 use super::node::base_config;
 use super::pbft::Pbft;
-use crate::base::{NodeId, NodeSet, Prng};
-use crate::config::{Cluster, Resolved};
-use crate::log::record::batch_bytes;
-use crate::node::sizes::Sizes;
-use crate::sim::options::{Fault, Options, ProtocolName};
+use crate::options::{Fault, Options, ProtocolName};
+use quorate_core::base::{NodeId, NodeSet, Prng};
+use quorate_node::sizes::Sizes;
+use quorate_runtime::config::{Cluster, Resolved};
+use quorate_runtime::log::record::batch_bytes;
 use std::time::Duration;
 
 /// The mixture of a seed. Chances are per 100,000 events unless said otherwise; times are in microseconds.

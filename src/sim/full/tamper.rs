@@ -5,9 +5,9 @@
 use super::driver::Connection;
 use super::sockets::{Party, Pipe, Segment};
 use super::world::World;
-use crate::base::Prng;
-use crate::wire::frame::{HEADER_BYTES, Header, MAGIC};
 use bytes::Bytes;
+use quorate_core::base::Prng;
+use quorate_core::wire::frame::{HEADER_BYTES, Header, MAGIC};
 use std::collections::VecDeque;
 
 /// A whole frame among what is on its way.
@@ -119,11 +119,11 @@ fn whole_frame(flight: &VecDeque<Segment>) -> Option<Frame> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::{GroupId, NodeId, Term};
-    use crate::crypto::DirectionKeys;
-    use crate::wire::frame::Lane;
-    use crate::wire::raft;
-    use crate::wire::sealer::Sealer;
+    use quorate_core::base::{GroupId, NodeId, Term};
+    use quorate_core::crypto::DirectionKeys;
+    use quorate_core::wire::frame::Lane;
+    use quorate_core::wire::raft;
+    use quorate_core::wire::sealer::Sealer;
 
     #[test]
     fn a_frame_is_found_however_it_is_cut() {

@@ -1,12 +1,12 @@
 //! A run of whole nodes as text: one compact line an input and an effect. What nodes tell each other is read off the connections, in the
-//! words of scenario files ([`crate::sim::render`]); of an encrypted one only the lengths can be told.
+//! words of scenario files ([`crate::render`]); of an encrypted one only the lengths can be told.
 
 use super::driver::Connection;
 use super::sockets::{Party, Segment, Stream};
 use super::world::World;
-use crate::sim::render::brief;
-use crate::wire::frame::{HEADER_BYTES, Header, MAGIC};
-use crate::wire::peek::peek;
+use crate::render::brief;
+use quorate_core::wire::frame::{HEADER_BYTES, Header, MAGIC};
+use quorate_core::wire::peek::peek;
 use std::collections::BTreeMap;
 use std::fmt::Arguments;
 
@@ -154,7 +154,7 @@ fn resp_text(bytes: &[u8]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sim::full::{Swarm, World};
+    use crate::full::{Swarm, World};
     use std::cell::RefCell;
     use std::rc::Rc;
 

@@ -4,9 +4,9 @@ use super::client::Client;
 use super::driver::{Connection, Wish};
 use super::sockets::{Party, Segment};
 use super::world::{Event, MS, Phase, World};
-use crate::io::{Fd, Token};
-use crate::sim::coverage::Reached;
+use crate::coverage::Reached;
 use bytes::{Bytes, BytesMut};
+use quorate_runtime::io::{Fd, Token};
 use std::io::ErrorKind;
 
 /// How long a kernel waits before it sends again what was not acknowledged.

@@ -12,13 +12,13 @@ use super::rollback::Backup;
 use super::sockets::Streams;
 use super::swarm::Swarm;
 use super::trace::Trace;
-use crate::base::{NodeSet, Prng};
-use crate::io::Token;
-use crate::sim::coverage::{Coverage, Reached};
-use crate::sim::machine::mix;
-use crate::sim::network::Network;
-use crate::sim::violation::{self, fail, hold};
+use crate::coverage::{Coverage, Reached};
+use crate::machine::mix;
+use crate::network::Network;
+use crate::violation::{self, fail, hold};
 use bytes::Bytes;
+use quorate_core::base::{NodeSet, Prng};
+use quorate_runtime::io::Token;
 use std::cmp::{Ordering, Reverse};
 use std::collections::BinaryHeap;
 
@@ -706,10 +706,10 @@ fn must_rest(vain_wakes: u32, node: usize, impatient: impl FnOnce() -> Vec<&'sta
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::NodeId;
-    use crate::protocol::pbft::liars::Attack;
-    use crate::sim::options::{Faults, Level, Options, ProtocolName};
-    use crate::sim::violation::violates;
+    use crate::options::{Faults, Level, Options, ProtocolName};
+    use crate::violation::violates;
+    use quorate_core::base::NodeId;
+    use quorate_core::protocol::pbft::liars::Attack;
 
     #[test]
     fn a_calm_cluster_elects_a_leader_and_answers() {

@@ -57,7 +57,7 @@ pub fn check(history: &History, model: Option<Model>, limits: &mut dyn Limits) -
 }
 
 /// [`check`]; with `all_keys` it continues after a violation.
-pub(crate) fn check_keys(
+pub fn check_keys(
     history: &History,
     model: Option<Model>,
     limits: &mut dyn Limits,

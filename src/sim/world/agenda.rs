@@ -1,6 +1,6 @@
 //! What will happen, by time. Things of the same time happen in the order in which they were planned.
 
-use crate::base::Instant;
+use quorate_core::base::Instant;
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 

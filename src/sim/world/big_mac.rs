@@ -2,13 +2,13 @@
 //! (`protocol::pbft::tags`). Nobody answers it, and it asks for nothing any more once the world heals.
 
 use super::World;
-use crate::base::{Body, GROUP_ONE, NodeId, Origin};
-use crate::crypto::Signature;
-use crate::sim::host::{CLIENT, keys};
-use crate::wire::forward;
-use crate::wire::hop::Opened;
-use crate::wire::pbft::signed_batch;
-use crate::wire::{Batch, Message};
+use crate::host::{CLIENT, keys};
+use quorate_core::base::{Body, GROUP_ONE, NodeId, Origin};
+use quorate_core::crypto::Signature;
+use quorate_core::wire::forward;
+use quorate_core::wire::hop::Opened;
+use quorate_core::wire::pbft::signed_batch;
+use quorate_core::wire::{Batch, Message};
 
 impl World {
     /// It says its newest batch again, or the next one, to some of the nodes.

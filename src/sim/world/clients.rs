@@ -1,13 +1,13 @@
 //! What is asked of the nodes, and what becomes of it.
 
 use super::{Event, World};
-use crate::base::{Body, Digest, GROUP_ONE, Instant, NodeId, Slot};
-use crate::protocol::Lead;
-use crate::sim::coverage::Reached;
-use crate::sim::disk::Snapshot;
-use crate::sim::host::Effect;
-use crate::wire::hop::{Answer, Demand, Digested, Failure};
+use crate::coverage::Reached;
+use crate::disk::Snapshot;
+use crate::host::Effect;
 use bytes::Bytes;
+use quorate_core::base::{Body, Digest, GROUP_ONE, Instant, NodeId, Slot};
+use quorate_core::protocol::Lead;
+use quorate_core::wire::hop::{Answer, Demand, Digested, Failure};
 use std::collections::BTreeMap;
 
 /// Bytes of a write.

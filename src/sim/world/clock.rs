@@ -1,6 +1,6 @@
 //! A node's two clocks: one that only runs, faster or slower than others, and one on the wall that people and daemons set.
 
-use crate::base::{Instant, Stamp};
+use quorate_core::base::{Instant, Stamp};
 
 /// Where a node's clocks stand when the world's stands at some instant.
 #[derive(Clone, Copy, Debug, Default)]

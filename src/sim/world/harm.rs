@@ -1,10 +1,10 @@
 //! What goes wrong.
 
 use super::{Event, Outside, Planned, World};
-use crate::base::Prng;
-use crate::sim::coverage::Reached;
-use crate::sim::network::Break;
-use crate::sim::swarm::Swarm;
+use crate::coverage::Reached;
+use crate::network::Break;
+use crate::swarm::Swarm;
+use quorate_core::base::Prng;
 
 /// A cut that comes and goes does so at most so many times.
 const FLAPS_MAX: u64 = 40;

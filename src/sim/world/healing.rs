@@ -5,9 +5,9 @@
 //! 2. The cut heals. All replicas become equal without new writes, then each node's clients write once more.
 
 use super::World;
-use crate::protocol::Engine;
-use crate::sim::check::progress::{self, Right};
-use crate::sim::coverage::Reached;
+use crate::check::progress::{self, Right};
+use crate::coverage::Reached;
+use quorate_core::protocol::Engine;
 use std::time::Duration;
 
 /// A node that applies nothing more for so long, and has not what is awaited, is stuck.

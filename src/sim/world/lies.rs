@@ -1,13 +1,13 @@
 //! What an adversary makes of a run: which words leave, and whose.
 
 use super::World;
-use crate::base::{NodeId, NodeSet, Prng};
-use crate::protocol::{Fault, FaultKind};
-use crate::sim::adversary::{Adversary, Fate, Word};
-use crate::sim::coverage::Reached;
-use crate::sim::host::Host;
-use crate::sim::violation::hold;
-use crate::wire::{Message, pbft};
+use crate::adversary::{Adversary, Fate, Word};
+use crate::coverage::Reached;
+use crate::host::Host;
+use crate::violation::hold;
+use quorate_core::base::{NodeId, NodeSet, Prng};
+use quorate_core::protocol::{Fault, FaultKind};
+use quorate_core::wire::{Message, pbft};
 use std::time::Duration;
 
 const ACCUSATION: &str = "no-correct-node-is-accused";

@@ -1,13 +1,13 @@
 //! The operator of a simulated PBFT group: members come, go and are given other keys, one amendment at a time.
 
 use super::{Outside, World};
-use crate::base::{GROUP_ONE, NodeId};
-use crate::crypto::sign::modelled_key;
-use crate::protocol::pbft::Pbft;
-use crate::sim::coverage::Reached;
-use crate::sim::host::{self, Host};
-use crate::wire::Batch;
-use crate::wire::members::{Member, Membership, OPERATOR};
+use crate::coverage::Reached;
+use crate::host::{self, Host};
+use quorate_core::base::{GROUP_ONE, NodeId};
+use quorate_core::crypto::sign::modelled_key;
+use quorate_core::protocol::pbft::Pbft;
+use quorate_core::wire::Batch;
+use quorate_core::wire::members::{Member, Membership, OPERATOR};
 
 /// Nodes that may come to a group beside those that it began with.
 pub(super) const NEWCOMERS_MAX: usize = 3;

@@ -26,13 +26,13 @@ use super::options::{Fault, Options};
 use super::ranges::Brought;
 use super::swarm::Swarm;
 use super::violation;
-use crate::base::{Body, GROUP_ONE, Instant, JobId, NodeId, NodeSet, Prng, Slot, Ticket};
-use crate::protocol::{Fetched, Lead};
-use crate::replica::Effects;
-use crate::wire::Message;
-use crate::wire::hop::{Keep, LogFetch, Opened, Outgoing, SnapshotId};
 use agenda::Agenda;
 use clock::Clock;
+use quorate_core::base::{Body, GROUP_ONE, Instant, JobId, NodeId, NodeSet, Prng, Slot, Ticket};
+use quorate_core::protocol::{Fetched, Lead};
+use quorate_core::wire::Message;
+use quorate_core::wire::hop::{Keep, LogFetch, Opened, Outgoing, SnapshotId};
+use quorate_node::replica::Effects;
 use std::collections::VecDeque;
 use std::time::Duration;
 use trace::Trace;
@@ -588,8 +588,8 @@ impl World {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sim::adversary::{Fate, Word};
-    use crate::sim::options::Faults;
+    use crate::adversary::{Fate, Word};
+    use crate::options::Faults;
 
     #[test]
     fn a_run_is_a_function_of_its_seed() {

@@ -1,11 +1,11 @@
-//! A run as text: one compact line an input and an effect. The words are those of scenario files ([`crate::sim::render`]).
+//! A run as text: one compact line an input and an effect. The words are those of scenario files ([`crate::render`]).
 
 use super::Event;
-use crate::base::Instant;
-use crate::protocol::Fetched;
-use crate::replica::Effects;
-use crate::sim::render::{answer_text, brief, record_text};
-use crate::wire::hop::{Decided, Demand, Keep};
+use crate::render::{answer_text, brief, record_text};
+use quorate_core::base::Instant;
+use quorate_core::protocol::Fetched;
+use quorate_core::wire::hop::{Decided, Demand, Keep};
+use quorate_node::replica::Effects;
 
 /// Where the lines go.
 pub struct Trace(Box<dyn FnMut(&str)>);

@@ -1,15 +1,15 @@
 //! The agent between its rings.
 
 use super::support::{OPTIONS, ORIGIN, command};
-use crate::base::ring::{Consumer, Producer, ring};
-use crate::base::{Body, GROUP_ONE, Instant, NodeId, Origin, Slot, Stamp, Term};
-use crate::crypto::{ClusterId, PublicKey, VerifyingKey};
-use crate::io::driver::Doorbell;
-use crate::store::transcript::words;
-use crate::store::{Options, Ports, Store, StoreAgent, Told, Triggers, inspect};
-use crate::wire::hop::{Answer, Decided, Digested, Keep, Load, SnapshotId};
-use crate::wire::members::{Amendment, Member, Membership, Voices};
-use crate::wire::{Entry, EntryKind};
+use crate::transcript::words;
+use crate::{Options, Ports, Store, StoreAgent, Told, Triggers, inspect};
+use quorate_core::base::ring::{Consumer, Producer, ring};
+use quorate_core::base::{Body, GROUP_ONE, Instant, NodeId, Origin, Slot, Stamp, Term};
+use quorate_core::crypto::{ClusterId, PublicKey, VerifyingKey};
+use quorate_core::wire::hop::{Answer, Decided, Digested, Keep, Load, SnapshotId};
+use quorate_core::wire::members::{Amendment, Member, Membership, Voices};
+use quorate_core::wire::{Entry, EntryKind};
+use quorate_runtime::io::driver::Doorbell;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -159,7 +159,7 @@ fn amendment() -> (Entry, Voices) {
     let membership = Membership { epoch: 1, faulty: 0, members, ..Membership::default() };
     let voices = membership.voices();
     let amendment = Amendment { cluster: ClusterId([7; 16]), window: 2, checkpoint_every: 2, membership };
-    let crate::wire::Batch { origin, body, .. } = amendment.batch(1);
+    let quorate_core::wire::Batch { origin, body, .. } = amendment.batch(1);
     (Entry { body, ..entry(1, origin, 1, "SET k v") }, voices)
 }
 

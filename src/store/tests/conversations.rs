@@ -1,10 +1,10 @@
 //! Every command's replies, against conversations in text (`src/store/transcripts`).
 
 use super::support::{OPTIONS, call, tick};
-use crate::base::Stamp;
+use crate::Store;
 use crate::resp::batch::FLAG_RESP3;
-use crate::store::Store;
-use crate::store::transcript::{Line, parse};
+use crate::transcript::{Line, parse};
+use quorate_core::base::Stamp;
 
 /// The conversations' beginning: some day in 2026.
 const BEGINNING: u64 = 1_795_000_000_000;

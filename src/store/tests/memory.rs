@@ -1,11 +1,11 @@
 //! The bound on memory, as an entry says it.
 
 use super::support::{OPTIONS, command, entry_after};
-use crate::base::{Prng, Stamp};
 use crate::resp::batch::Reader;
-use crate::store::transcript::words;
-use crate::store::{Replies, Store};
-use crate::wire::Entry;
+use crate::transcript::words;
+use crate::{Replies, Store};
+use quorate_core::base::{Prng, Stamp};
+use quorate_core::wire::Entry;
 
 const BOUND: u64 = 1 << 20;
 

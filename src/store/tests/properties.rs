@@ -1,12 +1,12 @@
 //! What must hold whatever is asked: equal logs make equal states, through snapshots and without; damage is refused.
 
 use super::support::{OPTIONS, ORIGIN, call, command, entry_after, tick};
-use crate::base::{Origin, Prng, Slot, Stamp, Term};
-use crate::store::transcript::{render, words};
-use crate::store::{Admission, Damage, Replies, Store, inspect};
-use crate::wire::hop::SnapshotId;
-use crate::wire::{Entry, EntryKind};
+use crate::transcript::{render, words};
+use crate::{Admission, Damage, Replies, Store, inspect};
 use bytes::Bytes;
+use quorate_core::base::{Origin, Prng, Slot, Stamp, Term};
+use quorate_core::wire::hop::SnapshotId;
+use quorate_core::wire::{Entry, EntryKind};
 use std::collections::BTreeSet;
 
 /// A random command on few keys, so that commands meet.
@@ -62,7 +62,7 @@ fn random_log(seed: u64, entries: usize) -> Vec<Entry> {
                 sequence,
                 floor,
                 memory_mib_max: 0,
-                body: crate::base::Body::new(body.into()),
+                body: quorate_core::base::Body::new(body.into()),
             }
         })
         .collect()
@@ -210,7 +210,7 @@ fn damaged_snapshots_are_refused_at_every_byte() {
     }
     let longer = [&whole[..], b"x"].concat();
     assert_eq!(load(&longer, 64), Err(Damage::Trailing { extra: 1 }));
-    let other_key = crate::store::Options { key: crate::store::HashKey([8; 16]), ..OPTIONS };
+    let other_key = crate::Options { key: crate::HashKey([8; 16]), ..OPTIONS };
     let mut loading = Store::new(other_key).loading(id);
     assert_eq!(loading.feed(&whole), Err(Damage::WrongKey));
     let mut loading = store.loading(SnapshotId { slot: Slot(1), ..id });
@@ -233,7 +233,7 @@ fn an_inspection_counts_what_is_there_and_refuses_damage() {
     assert_eq!(heard, [summary.bytes]);
     for (id, options, fits) in [
         (id, OPTIONS, true),
-        (id, crate::store::Options { bucket_bits: 9, ..OPTIONS }, false),
+        (id, crate::Options { bucket_bits: 9, ..OPTIONS }, false),
         (SnapshotId { slot: Slot(1), ..id }, OPTIONS, false),
     ] {
         assert_eq!(inspect::Inspection::of(id, &options).feed(&chunks[0]).is_ok(), fits);

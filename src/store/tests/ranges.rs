@@ -1,12 +1,12 @@
 //! Snapshots in ranges: what differs is all that travels, and nothing but what was certified becomes the state.
 
 use super::support::{call, tick};
-use crate::base::{Body, Digest, GROUP_ONE, Stamp};
-use crate::store::gather::{Gathering, Next, TOO_LONG, Then, Took};
-use crate::store::ranges::{Assembly, Index, Indexing, Outline};
-use crate::store::{HashKey, Options, Store};
-use crate::wire::hop::SnapshotId;
+use crate::gather::{Gathering, Next, TOO_LONG, Then, Took};
+use crate::ranges::{Assembly, Index, Indexing, Outline};
+use crate::{HashKey, Options, Store};
 use bytes::Bytes;
+use quorate_core::base::{Body, Digest, GROUP_ONE, Stamp};
+use quorate_core::wire::hop::SnapshotId;
 
 /// As many buckets as records, about.
 const OPTIONS: Options = Options { group: GROUP_ONE, key: HashKey([7; 16]), bucket_bits: 12 };

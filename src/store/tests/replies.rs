@@ -1,10 +1,10 @@
 //! Replies that are long.
 
 use super::support::{OPTIONS, call, command, entry_after};
-use crate::base::Stamp;
-use crate::base::bounds::SMALL_MAX;
-use crate::config::limits::{BATCH_REPLIES_MAX, REPLY_BYTES_MAX};
-use crate::store::{Extent, Replies, Store};
+use crate::{Extent, Replies, Store};
+use quorate_core::base::Stamp;
+use quorate_core::base::bounds::SMALL_MAX;
+use quorate_core::limits::{BATCH_REPLIES_MAX, REPLY_BYTES_MAX};
 
 const VALUE_BYTES: usize = 1 << 20;
 

@@ -1,0 +1,130 @@
+//! Decides which commands count, and records their outcome and latency.
+//!
+//! A command without a reply is recorded with the time that it had waited when the generator gave up, which is a lower bound of its
+//! latency. Leaving it out would hide a stall that lasts to the end of the run.
+
+use super::{Generator, Measured};
+use crate::deal::{Deal, intended};
+use crate::reply::Replies;
+use quorate_core::base::Instant;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+/// An error that takes this long is a stall and counts as a latency. Faster errors do not, because they would lower the percentiles.
+const SLOW_ERROR: Duration = Duration::from_millis(100);
+/// A connection's backlog is recorded in at most this many groups, because it can hold billions of commands.
+const BACKLOG_GROUPS_MAX: u64 = 1024;
+/// The error text of commands that were due but could not be sent.
+const NEVER_SENT: &str = "never sent: the server was too slow or unreachable";
+
+/// The measured time.
+#[derive(Clone, Copy)]
+struct Window {
+    measure: Instant,
+    end: Instant,
+    closed_loop: bool,
+}
+
+impl Window {
+    /// Whether a command counts that was due `at` and ended `now`. A closed loop sends nothing while it waits, so a stall that begins in
+    /// the warm-up shows only in the commands sent before it.
+    fn counts(self, at: Instant, now: Instant) -> bool {
+        at < self.end && self.measure <= if self.closed_loop { now } else { at }
+    }
+}
+
+impl Measured {
+    fn waited(&mut self, time: Duration, count: u64) {
+        if 0 < count {
+            self.recorder.latency(time.as_nanos() as u64, count);
+        }
+    }
+
+    fn never_sent(&mut self, time: Duration, count: u64) {
+        self.waited(time, count);
+        self.unanswered += count;
+        self.errors += count;
+        *self.texts.entry(NEVER_SENT.to_string()).or_default() += count;
+    }
+}
+
+impl Generator<'_> {
+    fn window(&self) -> Window {
+        Window { measure: self.measure, end: self.end, closed_loop: self.plan.rate.is_none() }
+    }
+
+    /// Records the replies to a connection's oldest commands.
+    pub(super) fn count_replies(&mut self, index: usize, now: Instant, replies: Replies) {
+        let window = self.window();
+        let (connection, measured) = (&mut self.connections[index], &mut self.measured);
+        let (hits, misses) = connection.replies.take_hits_and_misses();
+        let (mut errors, mut indeterminate) = (replies.errors as u64, replies.indeterminate as u64);
+        if window.measure <= now && now < window.end {
+            measured.ok += replies.ok as u64;
+            measured.hits += hits;
+            measured.misses += misses;
+            measured.recorder.answered(replies.ok as u64, errors + indeterminate);
+        }
+        // Where reads are mixed in, only a witness knows which answers are of writes.
+        let killed_at = match self.plan.read_percent {
+            0 => Instant(self.killed_at.load(Ordering::Relaxed)),
+            _ => Instant::ZERO,
+        };
+        connection.answered(replies.total(), |at, count| {
+            let failed = count.min(errors);
+            errors -= failed;
+            let unknown = (count - failed).min(indeterminate);
+            indeterminate -= unknown;
+            if !window.counts(at, now) {
+                return;
+            }
+            let done = count - failed - unknown;
+            measured.errors += failed;
+            measured.indeterminate += unknown;
+            measured.succeeded += done;
+            let time = now.since(at);
+            measured.waited(time, if SLOW_ERROR <= time { count } else { done });
+            if 0 < done && killed_at != Instant::ZERO && killed_at <= at && measured.recovery.is_none() {
+                measured.recovery = Some(now.since(killed_at));
+            }
+        });
+    }
+
+    /// Gives up on the commands that a connection has sent, and returns how many of them count.
+    pub(super) fn abandon(&mut self, index: usize, now: Instant) -> u64 {
+        let window = self.window();
+        let (connection, measured) = (&mut self.connections[index], &mut self.measured);
+        let mut abandoned = 0;
+        connection.answered(connection.outstanding, |at, count| {
+            if window.counts(at, now) {
+                measured.waited(now.since(at), count);
+                abandoned += count;
+            }
+        });
+        measured.indeterminate += abandoned;
+        measured.unanswered += abandoned;
+        if let Some(testimony) = &mut self.testimony {
+            testimony.lost(&self.workload, index, now);
+        }
+        abandoned
+    }
+
+    /// At the end of the run, records the commands that a connection should have sent and could not.
+    pub(super) fn count_unsent(&mut self, index: usize, now: Instant) {
+        let Some(rate) = self.plan.rate else {
+            if let Some(since) = self.connections[index].down_since.filter(|since| *since < self.end) {
+                self.measured.never_sent(now.since(since), self.plan.in_flight as u64);
+            }
+            return;
+        };
+        let (deal, connection) = (Deal::of(self.plan), index as u64);
+        let warm_up = (self.plan.warm_up.as_nanos() * u128::from(rate)).div_ceil(1_000_000_000) as u64;
+        let first = self.connections[index].issued.max(deal.fallen(connection, warm_up));
+        let end = deal.fallen(connection, self.due);
+        let step = end.saturating_sub(first).div_ceil(BACKLOG_GROUPS_MAX).max(1);
+        for nth in (first..end).step_by(step as usize) {
+            let due = intended(self.start, deal.number(connection, nth), rate);
+            self.measured.never_sent(now.since(due), step.min(end - nth));
+        }
+    }
+}

@@ -1,0 +1,124 @@
+//! The clients of the bare machine, at the process that leads: what they ask goes into one stream, and is answered once the machine has come so
+//! far in it.
+
+use super::node::{SENDING, name};
+use bytes::{Bytes, BytesMut};
+use quorate_runtime::io::Uring;
+use quorate_runtime::io::driver::{Driver, Fd, Op};
+use std::collections::VecDeque;
+
+/// Replies that lie ready in memory; more are sent in several parts.
+const REPLIES_READY: usize = 4096;
+const REPLY: &[u8] = b"+OK\r\n";
+
+struct Client {
+    fd: Fd,
+    /// Bytes of a command that has not come whole.
+    rest: usize,
+    /// Replies that it is to get.
+    owed: usize,
+    sending: bool,
+    parts: Vec<Bytes>,
+    /// Commands of it in the batch that is being gathered.
+    gathered: usize,
+}
+
+/// Commands that went to the other processes together.
+struct Batch {
+    end: u64,
+    clients: Vec<(usize, usize)>,
+}
+
+pub(super) struct Clients {
+    command_bytes: usize,
+    all: Vec<Option<Client>>,
+    /// What has come since the last batch.
+    stream: BytesMut,
+    /// Whose commands are in it.
+    gathering: Vec<usize>,
+    batches: VecDeque<Batch>,
+    replies: Bytes,
+}
+
+impl Clients {
+    pub(super) fn new(command_bytes: usize) -> Clients {
+        Clients {
+            command_bytes,
+            all: Vec::new(),
+            stream: BytesMut::new(),
+            gathering: Vec::new(),
+            batches: VecDeque::new(),
+            replies: Bytes::from(REPLY.repeat(REPLIES_READY)),
+        }
+    }
+
+    pub(super) fn accept(&mut self, fd: Fd, driver: &mut Uring) {
+        driver.submit(Op::Receive { fd }, name(self.all.len() as u64));
+        let parts = Vec::new();
+        self.all.push(Some(Client { fd, rest: 0, owed: 0, sending: false, parts, gathered: 0 }));
+    }
+
+    pub(super) fn sent(&mut self, index: usize, parts: Vec<Bytes>) {
+        if let Some(client) = &mut self.all[index] {
+            (client.sending, client.parts) = (false, parts);
+        }
+    }
+
+    /// A client is gone; its socket, if that is news.
+    pub(super) fn lost(&mut self, index: usize) -> Option<Fd> {
+        self.all[index].take().map(|client| client.fd)
+    }
+
+    pub(super) fn receive(&mut self, index: usize, bytes: &[u8]) {
+        self.stream.extend_from_slice(bytes);
+        let Some(client) = &mut self.all[index] else { return };
+        client.rest += bytes.len();
+        let commands = client.rest / self.command_bytes;
+        client.rest %= self.command_bytes;
+        if client.gathered == 0 && 0 < commands {
+            self.gathering.push(index);
+        }
+        client.gathered += commands;
+    }
+
+    /// Makes a batch of what has come since the last one, if anything has: up to `end` of the stream.
+    pub(super) fn gather(&mut self, end: u64) -> Option<Bytes> {
+        if self.stream.is_empty() {
+            return None;
+        }
+        let mut batch = Batch { end, clients: Vec::new() };
+        for index in self.gathering.drain(..) {
+            if let Some(client) = &mut self.all[index] {
+                batch.clients.push((index, std::mem::take(&mut client.gathered)));
+            }
+        }
+        self.batches.push_back(batch);
+        Some(self.stream.split().freeze())
+    }
+
+    /// Replies to what stands before `end` of the stream.
+    pub(super) fn release(&mut self, end: u64, driver: &mut Uring) {
+        while self.batches.front().is_some_and(|batch| batch.end <= end) {
+            let batch = self.batches.pop_front().expect("looked at");
+            for (index, count) in batch.clients {
+                if let Some(client) = &mut self.all[index] {
+                    client.owed += count;
+                }
+            }
+        }
+        for (index, client) in self.all.iter_mut().enumerate() {
+            let Some(client) = client else { continue };
+            if client.sending || client.owed == 0 {
+                continue;
+            }
+            let mut parts = std::mem::take(&mut client.parts);
+            while 0 < client.owed {
+                let count = client.owed.min(REPLIES_READY);
+                parts.push(self.replies.slice(..count * REPLY.len()));
+                client.owed -= count;
+            }
+            client.sending = true;
+            driver.submit(Op::Send { fd: client.fd, parts }, name(SENDING | index as u64));
+        }
+    }
+}

@@ -1,0 +1,278 @@
+//! One process of the bare machine. It moves the bytes that a replicated write must move, writes them where they must lie, and does nothing
+//! else: no terms, no tags, no checks, no store. Which process says what to whom, and when clients are answered, stands in `raft` and `pbft`.
+
+use super::clients::Clients;
+use super::log::Log;
+use super::pbft::Unspoken;
+use bytes::Bytes;
+use quorate_runtime::io::driver::{Completion, Doorbell, Driver, Fd, Op, Outcome, Token};
+use quorate_runtime::io::{BufferId, DriverError, Uring, UringOptions};
+use std::io::{Error, ErrorKind};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+const ACCEPT: u64 = u64::MAX;
+pub(super) const SENDING: u64 = 1 << 40;
+const LINK: u64 = 1 << 41;
+
+/// What a process of the bare machine is.
+#[derive(Clone, Debug)]
+pub struct NodeOptions {
+    /// Where it listens.
+    pub listen: String,
+    /// How many processes there are.
+    pub nodes: usize,
+    /// Those that it connects to. Who connects to all others leads, and clients come to it.
+    pub peers: Vec<String>,
+    /// They talk as PBFT's replicas do, which collect votes from so many on; else as Raft's.
+    pub pbft: Option<usize>,
+    /// Where it writes; nowhere means that nothing is durable.
+    pub file: Option<PathBuf>,
+    /// Bytes of every command.
+    pub command_bytes: usize,
+}
+
+/// Why it does not run.
+#[derive(Debug, thiserror::Error)]
+pub enum NodeError {
+    /// The kernel gives no ring.
+    #[error(transparent)]
+    Driver(#[from] DriverError),
+    /// The file or the socket.
+    #[error(transparent)]
+    Io(#[from] Error),
+    /// One that it has connected to is gone.
+    #[error("another baseline process has exited: {0}")]
+    Peer(Error),
+}
+
+/// Ends a node from another thread.
+#[derive(Clone)]
+pub struct Stop {
+    flag: Arc<AtomicBool>,
+    bell: Arc<dyn Doorbell>,
+}
+
+impl Stop {
+    /// Does so.
+    pub fn stop(&self) {
+        self.flag.store(true, Ordering::SeqCst);
+        self.bell.ring();
+    }
+}
+
+/// What a process can say of the stream of commands, up to some byte of it.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Step {
+    /// "Here it is": a pre-prepare.
+    Assigned,
+    /// "I have stored it": a follower's acknowledgement, a prepare.
+    Stored,
+    /// "All have stored it": what a primary tells that collects prepares.
+    AllStored,
+    /// "It is done": a reply.
+    Done,
+}
+
+/// How far a process is in each step, in bytes of the stream.
+pub(super) type Steps = [u64; 4];
+
+/// A connection with another process.
+pub(super) struct Link {
+    /// None once it is over.
+    fd: Option<Fd>,
+    /// To be sent.
+    pub(super) queue: Vec<Bytes>,
+    pub(super) sending: bool,
+    /// What the other one has said.
+    pub(super) said: Steps,
+    /// The beginning of a message that has not come whole, and how many bytes of its commands have.
+    pub(super) partial: Vec<u8>,
+    pub(super) commands: usize,
+}
+
+pub(super) struct Node {
+    pub(super) driver: Uring,
+    pub(super) options: NodeOptions,
+    pub(super) log: Option<Log>,
+    pub(super) clients: Clients,
+    /// First those that it has made, then those of others; the leader connects last.
+    pub(super) links: Vec<Link>,
+    /// Bytes of the stream that are here.
+    pub(super) received: u64,
+    /// What it has said itself.
+    pub(super) said: Steps,
+    pub(super) unspoken: Unspoken,
+}
+
+/// Runs a node until it is stopped. `announce` gets its address once it serves, and what stops it.
+pub fn run(options: NodeOptions, announce: impl FnOnce(&str, Stop)) -> Result<(), NodeError> {
+    let mut driver = Uring::new(UringOptions::NODE)?;
+    let listener = driver.listen(&options.listen)?;
+    let address = driver.local_address(listener)?;
+    let log = options.file.as_ref().map(|file| Log::open(&mut driver, file)).transpose()?;
+    driver.submit(Op::Accept { listener }, name(ACCEPT));
+    let mut node = Node {
+        driver,
+        log,
+        clients: Clients::new(options.command_bytes),
+        options,
+        links: Vec::new(),
+        received: 0,
+        said: Steps::default(),
+        unspoken: Unspoken::default(),
+    };
+    let mut completions = Vec::new();
+    node.connect(&mut completions)?;
+    let stop = Stop { flag: Arc::new(AtomicBool::new(false)), bell: node.driver.doorbell() };
+    let stopped = stop.flag.clone();
+    announce(&address, stop);
+    while !stopped.load(Ordering::SeqCst) {
+        node.driver.reap(&mut completions);
+        for completion in completions.drain(..) {
+            node.take(completion)?;
+        }
+        if node.options.pbft.is_some() {
+            node.agree()
+        } else {
+            node.replicate()
+        }
+        node.driver.park(None);
+    }
+    Ok(())
+}
+
+pub(super) fn name(value: u64) -> Token {
+    Token { agent: 0, value }
+}
+
+impl Node {
+    pub(super) fn leads(&self) -> bool {
+        self.options.peers.len() + 1 == self.options.nodes
+    }
+
+    /// Connects to its peers before it serves.
+    fn connect(&mut self, completions: &mut Vec<Completion>) -> Result<(), NodeError> {
+        for address in self.options.peers.clone() {
+            self.driver.submit(Op::Connect { address }, name(LINK));
+        }
+        while self.links.len() < self.options.peers.len() {
+            self.driver.park(None);
+            self.driver.reap(completions);
+            for completion in completions.drain(..) {
+                match completion.outcome {
+                    Outcome::Connected(fd) => self.link(fd),
+                    Outcome::Failed { error, .. } => return Err(NodeError::Peer(error)),
+                    _ => unreachable!("nobody knows our address yet"),
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn link(&mut self, fd: Fd) {
+        self.driver.submit(Op::Receive { fd }, name(LINK | self.links.len() as u64));
+        self.links.push(Link {
+            fd: Some(fd),
+            queue: Vec::new(),
+            sending: false,
+            said: Steps::default(),
+            partial: Vec::new(),
+            commands: 0,
+        });
+    }
+
+    fn take(&mut self, completion: Completion) -> Result<(), NodeError> {
+        let value = completion.token.value;
+        let (is_link, index) = (value & LINK != 0, (value & 0xffff_ffff) as usize);
+        match completion.outcome {
+            Outcome::Accepted(fd) if self.leads() => self.clients.accept(fd, &mut self.driver),
+            Outcome::Accepted(fd) => self.link(fd),
+            Outcome::Written(buffer) => {
+                let log = self.log.as_mut().expect("only logs write");
+                log.written(&mut self.driver, value, buffer);
+            }
+            Outcome::Sent { parts, .. } if is_link => {
+                let link = &mut self.links[index];
+                link.sending = false;
+                if link.queue.is_empty() {
+                    link.queue = parts;
+                }
+            }
+            Outcome::Sent { parts, .. } => self.clients.sent(index, parts),
+            Outcome::Received { buffer, len } => self.receive(is_link, index, buffer, len),
+            Outcome::Failed { error, buffer: Some(_) } => return Err(error.into()),
+            Outcome::Failed { error, .. } => return self.lost(value, error),
+            Outcome::Closed { .. } => return self.lost(value, ErrorKind::ConnectionReset.into()),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn receive(&mut self, is_link: bool, index: usize, buffer: BufferId, len: usize) {
+        if is_link && self.options.pbft.is_some() {
+            self.hear_replica(index, buffer, len);
+        } else if is_link && self.leads() {
+            self.hear_follower(index, buffer, len);
+        } else {
+            self.store(buffer, len);
+        }
+        if !is_link {
+            self.clients.receive(index, self.driver.received(buffer, len));
+        }
+        self.driver.recycle(buffer);
+    }
+
+    /// A connection is over. One that this process has made it needs; any other is over because the measurement is.
+    fn lost(&mut self, value: u64, error: Error) -> Result<(), NodeError> {
+        let (is_link, index) = (value & LINK != 0, (value & 0xffff_ffff) as usize);
+        if value == ACCEPT {
+            return Err(error.into());
+        }
+        if is_link && index < self.options.peers.len() {
+            return Err(NodeError::Peer(error));
+        }
+        if value & SENDING != 0 {
+            // The receive ends too, and that is what says so.
+            return Ok(());
+        }
+        let fd = if is_link { self.links[index].fd.take() } else { self.clients.lost(index) };
+        if let Some(fd) = fd {
+            self.driver.submit(Op::Close { fd }, name(0));
+        }
+        Ok(())
+    }
+
+    /// Appends commands that have come.
+    fn store(&mut self, buffer: BufferId, len: usize) {
+        self.received += len as u64;
+        if let Some(log) = &mut self.log {
+            // The pool and the receive buffers are the same driver's, so the log takes its memory beforehand.
+            log.reserve(&mut self.driver, len);
+            log.append(self.driver.received(buffer, len));
+        }
+    }
+
+    /// Sends what waits: once a link.
+    pub(super) fn send(&mut self) {
+        for (index, link) in self.links.iter_mut().enumerate() {
+            if let Some(fd) = link.fd
+                && !link.sending
+                && !link.queue.is_empty()
+            {
+                link.sending = true;
+                let parts = std::mem::take(&mut link.queue);
+                self.driver.submit(Op::Send { fd, parts }, name(LINK | SENDING | index as u64));
+            }
+        }
+    }
+
+    /// How far so many processes are in a step, this one among them or not.
+    pub(super) fn reached(&self, step: Step, enough: usize) -> u64 {
+        let all = self.links.iter().map(|link| &link.said).chain([&self.said]);
+        let mut all: Vec<u64> = all.map(|said| said[step as usize]).collect();
+        all.sort_unstable_by(|one, other| other.cmp(one));
+        all.get(enough - 1).copied().unwrap_or(0)
+    }
+}

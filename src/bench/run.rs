@@ -1,0 +1,560 @@
+//! A whole bench: make a cluster or take endpoints, measure the machine, the load and the limit, and put the result together.
+
+use super::attack::{Attack, Group, liars_max};
+use super::error::LoadError;
+use super::etcd;
+use super::generator::{self, KilledAt, Measured, Observer, Phase, Setup};
+use super::limit::{self, Bare, BareOptions};
+use super::local::{self, Cluster, ClusterOptions, NativeClient};
+use super::machine::{self, Host};
+use super::place::Place;
+use super::plan::{IN_FLIGHT_MAX, Plan, Preload};
+use super::proxy::Shape;
+use super::readback::read_back;
+use super::report::{CpuPerOperation, Latency, Moment, Report, RoundTrip};
+use super::standstills::Lookout;
+use super::witness::Witness;
+use super::workload::{FRESH_BYTES, Workload};
+use quorate_runtime::io::{Driver, Uring, UringOptions, clock, pipe, process};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, SystemTime};
+
+/// Under this durability nothing need be on a disk.
+const VOLATILE: &str = "none";
+
+/// Without `--preload always`, no more than this is preloaded: a large `--keys` must not fill a server.
+const PRELOAD_BYTES_MAX: u64 = 1 << 30;
+/// Roughly what a key takes in a server's memory, besides its value.
+const KEY_BYTES: u64 = 100;
+
+/// What is to be loaded.
+#[derive(Clone, Debug)]
+pub enum Target {
+    /// Servers that run already, ours or not.
+    Endpoints {
+        /// Where.
+        endpoints: Vec<String>,
+        /// Their processes, if they run on this machine and their CPU time is wanted.
+        processes: Vec<u32>,
+    },
+    /// A cluster for the length of the bench.
+    Local {
+        /// The protocol of its group, for the report; `set` makes it so.
+        protocol: String,
+        /// How many nodes.
+        nodes: usize,
+        /// `quorum-sync` or `none`.
+        durability: String,
+        /// Nodes poll instead of sleeping.
+        spin: bool,
+        /// Load all nodes, not the leader alone.
+        spread: bool,
+        /// Further settings of the nodes, `KEY=VALUE`.
+        set: Vec<String>,
+        /// How every link between them behaves.
+        wan: Option<Shape>,
+        /// Through a native client.
+        native: bool,
+        /// As many nodes as the group endures, the primary among them, play this attack in the second third of the measured time.
+        attack: Option<String>,
+    },
+}
+
+/// A bench.
+#[derive(Clone, Debug)]
+pub struct Options {
+    /// The load.
+    pub plan: Plan,
+    /// Under load.
+    pub target: Target,
+    /// Where local nodes write; `None` for the first real disk.
+    pub dir: Option<PathBuf>,
+    /// Measure the bare machine too.
+    pub limit: bool,
+    /// Kill the leader this long after the start of the measured time.
+    pub kill_leader_at: Option<Duration>,
+    /// A witness hears of every operation, and in the end every key is read back.
+    pub verify: bool,
+    /// The program of local nodes; ours unless another build is compared.
+    pub program: Option<PathBuf>,
+    /// For the report.
+    pub command: String,
+}
+
+/// A result, and what it was made from.
+pub struct Outcome {
+    /// For people and programs.
+    pub report: Report,
+    /// For files and pages.
+    pub measured: Measured,
+    /// When the measured time began.
+    pub started: SystemTime,
+}
+
+/// Makes the driver of a load that is a native client itself: behind its socket every node is asked, on the load's own thread.
+pub type AsNative = fn(&NativeClient) -> Result<Box<dyn Driver>, LoadError>;
+
+/// What is under load, for as long as it is.
+struct Under {
+    endpoints: Vec<String>,
+    /// All nodes that never lie, loaded or not: what was written is read back through each.
+    all: Vec<String>,
+    processes: Vec<u32>,
+    leader: Option<u32>,
+    attack: Option<Attack>,
+    // Dropped in this order: the processes end before their directory goes.
+    cluster: Option<Cluster>,
+    place: Option<Place>,
+}
+
+/// Runs a bench. The witness, if any, hears of every operation.
+pub fn run(
+    options: &Options,
+    observer: &mut dyn Observer,
+    witness: Option<&mut dyn Witness>,
+    as_native: AsNative,
+) -> Result<Outcome, LoadError> {
+    run_preloaded(options, Preload::Auto, observer, witness, as_native)
+}
+
+pub(super) fn run_preloaded(
+    options: &Options,
+    preload: Preload,
+    observer: &mut dyn Observer,
+    witness: Option<&mut dyn Witness>,
+    as_native: AsNative,
+) -> Result<Outcome, LoadError> {
+    options.plan.check().map_err(LoadError::Usage)?;
+    options.check()?;
+    let setup = Setup { preload: options.preloads(preload)?, ..Setup::PLAIN };
+    process::sharpen_timers();
+    let before = machine::core_round_trip_ns();
+    let bare = if options.limit { Some(measure_limit(options, observer)?) } else { None };
+    let under = Under::start(options)?;
+    let mut watch = Watch::new(&under.processes, observer);
+    let killed_at = KilledAt::default();
+    let killer = Killer { armed: options.kill_leader_at, leader: under.leader, killed_at: killed_at.clone() };
+    watch.killer = Some(killer);
+    watch.attack = under.attack.clone();
+    let plan = &options.plan;
+    let mut driver = match under.cluster.as_ref().and_then(Cluster::native) {
+        Some(native) => as_native(native)?,
+        None => own_driver()?,
+    };
+    let disk = under.place.as_ref().and_then(|place| Lookout::of_disk(place.path()));
+    let cores = Lookout::of_cores();
+    let mut load = |witness| {
+        generator::generate_with(
+            setup,
+            driver.as_mut(),
+            plan,
+            &under.endpoints,
+            killed_at.clone(),
+            &mut watch,
+            witness,
+        )
+    };
+    let measured = match witness {
+        Some(witness) => {
+            let measured = load(Some(&mut *witness))?;
+            read_back(plan, &under.all, &measured.touched, witness)?;
+            measured
+        }
+        None => load(None)?,
+    };
+    let [disk_standstills, core_standstills] = [disk, cores].map(|lookout| lookout?.end());
+    // A native client ends before the nodes do.
+    drop(driver);
+    let usage = watch.usage();
+    let endured = under.attack.as_ref().map(|attack| attack.judge(measured.recorder.ticks()));
+    let host = Host::look(under.place.as_ref().map(Place::path));
+    drop(under);
+    let round_trip = RoundTrip { before, after: machine::core_round_trip_ns() };
+    let report = options.report(&measured, &usage, bare, round_trip, host);
+    let report = Report { disk_standstills, core_standstills, endured, ..report };
+    Ok(Outcome { report, measured, started: usage.started })
+}
+
+/// For one load: what is left in it goes with it.
+fn own_driver() -> Result<Box<dyn Driver>, LoadError> {
+    // One buffer for each of many connections that are answered together.
+    let options = UringOptions {
+        receive_buffers: 64,
+        receive_bytes: 4096,
+        write_buffers: 0,
+        names_within: Duration::from_secs(10),
+        ..UringOptions::NODE
+    };
+    Ok(Box::new(Uring::new(options)?))
+}
+
+fn load_bare(plan: &Plan, endpoints: &[String], observer: &mut dyn Observer) -> Result<Measured, LoadError> {
+    let (mut driver, killed_at) = (own_driver()?, KilledAt::default());
+    Ok(generator::generate(driver.as_mut(), plan, endpoints, killed_at, observer, None)?)
+}
+
+/// The bare machine's figures.
+struct BareFigures {
+    per_s: f64,
+    latency: Latency,
+    cpu: CpuPerOperation,
+    /// At the rate that the nodes are offered: how long this host's disk and scheduler alone let a command wait.
+    at_rate: Option<Latency>,
+}
+
+/// Runs the same load, writes only, on the bare machine: in a closed loop, and at the rate that the nodes are offered if there is one.
+fn measure_limit(options: &Options, observer: &mut dyn Observer) -> Result<BareFigures, LoadError> {
+    let mut plan = Plan { rate: None, read_percent: 0, password: None, ..options.plan.clone() };
+    if let Target::Local { native: true, .. } = options.target {
+        // What a native client is asked on all of its connections it passes on in one stream.
+        plan.in_flight = IN_FLIGHT_MAX.min(plan.connections * plan.in_flight);
+        plan.connections = 1;
+    }
+    let durable = options.durability() != VOLATILE;
+    let place = Place::choose(options.dir.as_deref(), !durable)?;
+    let program = options.program.clone().map_or_else(local::own_program, Ok)?;
+    let command_bytes = Workload::new(&plan, 0).write_bytes();
+    let dir = place.path().to_path_buf();
+    let nodes = options.nodes();
+    let pbft = match &options.target {
+        Target::Local { protocol, set, .. } if protocol == "pbft" => Some(local::collect_from(set)),
+        _ => None,
+    };
+    let bare = Bare::start(&BareOptions { program, dir, nodes, pbft, durable, command_bytes })?;
+    let endpoints = [bare.endpoint().to_string()];
+    let mut watch = Watch::new(&bare.processes(), observer);
+    let measured = load_bare(&plan, &endpoints, &mut watch)?;
+    let cpu = watch.usage().per_operation(measured.ok);
+    let at_rate = match options.plan.rate {
+        Some(_) => {
+            let plan = Plan { rate: options.plan.rate, ..plan.clone() };
+            let measured = load_bare(&plan, &endpoints, &mut watch)?;
+            Some(Latency::of(measured.recorder.total()))
+        }
+        None => None,
+    };
+    drop(bare);
+    limit::clean(place.path(), nodes);
+    let per_s = measured.ok as f64 / plan.duration.as_secs_f64();
+    Ok(BareFigures { per_s, latency: Latency::of(measured.recorder.total()), cpu, at_rate })
+}
+
+impl Under {
+    fn start(options: &Options) -> Result<Under, LoadError> {
+        match &options.target {
+            Target::Endpoints { endpoints, processes } => Ok(Under {
+                endpoints: endpoints.clone(),
+                all: endpoints.clone(),
+                processes: processes.clone(),
+                leader: None,
+                attack: None,
+                cluster: None,
+                place: None,
+            }),
+            Target::Local { protocol: _, nodes, durability, spin, spread, set, wan, native, attack } => {
+                let place = Place::choose(options.dir.as_deref(), durability == VOLATILE)?;
+                let program = options.program.clone().map_or_else(local::own_program, Ok)?;
+                let cluster = Cluster::start(&ClusterOptions {
+                    program,
+                    dir: place.path().to_path_buf(),
+                    nodes: *nodes,
+                    durability: durability.clone(),
+                    spin: *spin,
+                    set: set.clone(),
+                    wan: *wan,
+                    native: *native,
+                    attack: attack.clone(),
+                    variant: options.plan.seed,
+                })?;
+                let (leader, mut endpoints) = (cluster.wait_leader(Duration::ZERO)?, cluster.endpoints());
+                let processes = cluster.processes();
+                let leader_process = processes[leader];
+                let mut all = endpoints.clone();
+                // All are known, for when the leader is gone; the first is where everybody goes at first.
+                endpoints.swap(0, leader);
+                if !spread && options.kill_leader_at.is_none() {
+                    endpoints.truncate(1);
+                }
+                let attack = attack.as_ref().map(|name| {
+                    let group = Group { processes: &processes, admins: &cluster.admins(), leader };
+                    let attack = Attack::amid(name, &group, options.plan.duration);
+                    let is_spared = |node: &usize| attack.spares(processes[*node]);
+                    endpoints = (0..*nodes).filter(is_spared).map(|node| all[node].clone()).collect();
+                    all.clone_from(&endpoints);
+                    attack
+                });
+                if let Some(native) = cluster.native() {
+                    endpoints = vec![native.listen.display().to_string()];
+                }
+                Ok(Under {
+                    endpoints,
+                    all,
+                    processes,
+                    leader: Some(leader_process),
+                    attack,
+                    cluster: Some(cluster),
+                    place: Some(place),
+                })
+            }
+        }
+    }
+}
+
+impl Options {
+    fn check(&self) -> Result<(), LoadError> {
+        let usage = |text: &str| Err(LoadError::Usage(text.to_string()));
+        match &self.target {
+            Target::Endpoints { endpoints, .. } if endpoints.is_empty() => usage("--endpoints is empty"),
+            Target::Endpoints { .. } if self.kill_leader_at.is_some() => {
+                usage("--kill-leader-at needs a local cluster; omit --endpoints")
+            }
+            Target::Local { nodes: 0, .. } => usage("--nodes is 0; it must be at least 1"),
+            Target::Local { native: true, .. } if pipe::CONNECTIONS_MAX < self.plan.connections => {
+                let (asked, most) = (self.plan.connections, pipe::CONNECTIONS_MAX);
+                usage(&format!("--connections is {asked}, but --native takes at most {most}"))
+            }
+            Target::Local { attack: Some(_), .. }
+                if !cfg!(feature = "byzantine") && self.program.is_none() =>
+            {
+                usage("--attack needs a binary built with `cargo build --features byzantine`")
+            }
+            Target::Local { attack: Some(_), nodes, .. } if liars_max(*nodes) == 0 => usage(&format!(
+                "--attack: a group of {nodes} tolerates no Byzantine replica; use --nodes 4 or more"
+            )),
+            _ if self.plan.etcd
+                && (0 < self.plan.read_percent || self.verify || self.plan.password.is_some()) =>
+            {
+                usage("etcd:// supports only writes; omit --reads, --verify and --password")
+            }
+            _ if self.plan.etcd && etcd::VALUE_BYTES_MAX < self.plan.value_bytes => {
+                let (value, most) = (self.plan.value_bytes, etcd::VALUE_BYTES_MAX);
+                usage(&format!("--value-bytes is {value}, but etcd:// takes at most {most}"))
+            }
+            _ if self.kill_leader_at.is_some_and(|at| self.plan.duration <= at) => {
+                usage("--kill-leader-at is after the end of the run; use a longer --duration")
+            }
+            _ if self.kill_leader_at.is_some() && 0 < self.plan.read_percent && !self.verify => {
+                usage("--kill-leader-at measures when writes resume; omit --reads, or add --verify")
+            }
+            _ if self.verify && self.plan.value_bytes < FRESH_BYTES => {
+                let bytes = self.plan.value_bytes;
+                usage(&format!(
+                    "--value-bytes is {bytes}, but --verify needs at least {FRESH_BYTES} to make values unique"
+                ))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) fn preloads(&self, preload: Preload) -> Result<bool, LoadError> {
+        let plan = &self.plan;
+        let bytes = plan.keys.saturating_mul(plan.value_bytes as u64 + KEY_BYTES);
+        // Such a run uses new key names each time, so every preload would stay in the user's store.
+        let litters = self.verify && matches!(self.target, Target::Endpoints { .. });
+        match preload {
+            Preload::Always if plan.etcd => {
+                Err(LoadError::Usage("etcd:// does not support --preload always".to_string()))
+            }
+            Preload::Always => Ok(true),
+            Preload::Never => Ok(false),
+            Preload::Auto => Ok(0 < plan.read_percent && bytes <= PRELOAD_BYTES_MAX && !litters),
+        }
+    }
+
+    fn nodes(&self) -> usize {
+        match &self.target {
+            // What a bare machine of nobody in particular has.
+            Target::Endpoints { endpoints, processes } => endpoints.len().max(processes.len()),
+            Target::Local { nodes, .. } => *nodes,
+        }
+    }
+
+    fn durability(&self) -> &str {
+        match &self.target {
+            Target::Endpoints { .. } => "unknown",
+            Target::Local { durability, .. } => durability,
+        }
+    }
+
+    fn report(
+        &self,
+        measured: &Measured,
+        usage: &Usage,
+        bare: Option<BareFigures>,
+        core_round_trip_ns: RoundTrip,
+        host: Host,
+    ) -> Report {
+        let plan = &self.plan;
+        let achieved_per_s = measured.ok as f64 / plan.duration.as_secs_f64();
+        let reads = measured.hits + measured.misses;
+        let limit_per_s = bare.as_ref().map(|bare| bare.per_s);
+        Report {
+            protocol: match &self.target {
+                Target::Local { protocol, .. } => protocol,
+                Target::Endpoints { .. } if plan.etcd => "etcd",
+                Target::Endpoints { .. } => "resp",
+            }
+            .to_string(),
+            nodes: self.nodes(),
+            durability: self.durability().to_string(),
+            workload: plan.workload(),
+            links: match &self.target {
+                Target::Local { wan, .. } => wan.map(|shape| shape.show()),
+                Target::Endpoints { .. } => None,
+            },
+            value_bytes: plan.value_bytes,
+            connections: plan.connections,
+            in_flight: plan.in_flight,
+            offered_per_s: plan.rate,
+            achieved_per_s,
+            errors: measured.errors,
+            indeterminate: measured.indeterminate,
+            unanswered: measured.unanswered,
+            read_hits: measured.hits,
+            read_misses: measured.misses,
+            hit_rate: (0 < reads).then(|| measured.hits as f64 / reads as f64),
+            preload: measured.preloaded.clone(),
+            latency_us: Latency::of(measured.recorder.total()),
+            limit_per_s,
+            share_of_limit: limit_per_s.map(|limit| achieved_per_s / limit.max(1.0)),
+            limit_latency_us: bare.as_ref().map(|bare| bare.latency),
+            limit_cpu_us_per_op: bare.as_ref().map(|bare| bare.cpu),
+            limit_latency_at_rate_us: bare.as_ref().and_then(|bare| bare.at_rate),
+            cpu_us_per_op: usage.per_operation(measured.ok),
+            memory_bytes_per_node: usage.memory.map(|(mean, _)| mean),
+            memory_bytes_of_largest: usage.memory.map(|(_, largest)| largest),
+            core_round_trip_ns,
+            disk_standstills: None,
+            core_standstills: None,
+            verified: None,
+            endured: None,
+            recovery_ms: measured.recovery.map(|time| time.as_secs_f64() * 1e3),
+            error_texts: measured.texts.clone().into_iter().collect(),
+            timeline: measured.recorder.ticks().iter().map(Moment::of).collect(),
+            host,
+            command: self.command.clone(),
+        }
+    }
+}
+
+/// What the measured time has cost.
+struct Usage {
+    nodes: Option<Duration>,
+    load: Duration,
+    memory: Option<(u64, u64)>,
+    started: SystemTime,
+}
+
+impl Usage {
+    fn per_operation(&self, operations: u64) -> CpuPerOperation {
+        let share = |time: Duration| time.as_secs_f64() * 1e6 / operations.max(1) as f64;
+        CpuPerOperation { nodes: self.nodes.map(share), load: share(self.load) }
+    }
+}
+
+/// Kills the leader when its time has come.
+struct Killer {
+    armed: Option<Duration>,
+    leader: Option<u32>,
+    killed_at: KilledAt,
+}
+
+impl Killer {
+    /// From a thread of its own: the load must not wait.
+    fn arm(&mut self) {
+        let (Some(after), Some(leader)) = (self.armed.take(), self.leader) else { return };
+        let killed_at: Arc<AtomicU64> = self.killed_at.clone();
+        std::thread::spawn(move || {
+            std::thread::sleep(after);
+            // Before the signal: a node does nothing after it, and something may be answered between the two.
+            killed_at.store(clock::monotonic().0, Ordering::Relaxed);
+            process::kill(leader);
+        });
+    }
+}
+
+/// Looks at CPU times and memory when phases change, and passes everything on.
+struct Watch<'a> {
+    processes: Vec<u32>,
+    /// Where each process and the load stood when measuring began. A process that is killed keeps what it had last.
+    begun: Vec<Option<Duration>>,
+    ended: Vec<Option<Duration>>,
+    load: (Duration, Duration),
+    memory: Option<(u64, u64)>,
+    started: SystemTime,
+    killer: Option<Killer>,
+    attack: Option<Attack>,
+    next: &'a mut dyn Observer,
+}
+
+impl<'a> Watch<'a> {
+    fn new(processes: &[u32], next: &'a mut dyn Observer) -> Watch<'a> {
+        Watch {
+            processes: processes.to_vec(),
+            begun: Vec::new(),
+            ended: Vec::new(),
+            load: (Duration::ZERO, Duration::ZERO),
+            memory: None,
+            started: SystemTime::now(),
+            killer: None,
+            attack: None,
+            next,
+        }
+    }
+
+    fn usage(&self) -> Usage {
+        let spent = |(begun, ended): (&Option<Duration>, &Option<Duration>)| match (begun, ended) {
+            (Some(begun), Some(ended)) => ended.saturating_sub(*begun),
+            _ => Duration::ZERO,
+        };
+        let nodes = self.begun.iter().zip(&self.ended).map(spent).sum();
+        Usage {
+            nodes: (!self.processes.is_empty()).then_some(nodes),
+            load: self.load.1.saturating_sub(self.load.0),
+            memory: self.memory,
+            started: self.started,
+        }
+    }
+}
+
+impl Observer for Watch<'_> {
+    fn phase(&mut self, phase: Phase) {
+        let times = |processes: &[u32]| processes.iter().map(|id| process::cpu_time(*id)).collect();
+        let own = process::cpu_time(std::process::id()).unwrap_or_default();
+        match phase {
+            Phase::Measure => {
+                (self.begun, self.load.0) = (times(&self.processes), own);
+                self.started = SystemTime::now();
+                if let Some(killer) = &mut self.killer {
+                    killer.arm();
+                }
+                if let Some(attack) = self.attack.take() {
+                    attack.play();
+                }
+            }
+            Phase::Drain => {
+                (self.ended, self.load.1) = (times(&self.processes), own);
+                let memory: Vec<u64> =
+                    self.processes.iter().filter_map(|id| machine::resident_bytes(*id)).collect();
+                let mean = memory.iter().sum::<u64>().checked_div(memory.len() as u64);
+                self.memory = mean.zip(memory.iter().max().copied());
+            }
+            Phase::WarmUp | Phase::Done => {}
+        }
+        self.next.phase(phase);
+    }
+
+    fn progress(&mut self, thousandths: u64, per_second: u64) {
+        self.next.progress(thousandths, per_second);
+    }
+
+    fn preloading(&mut self, done: u64, total: u64) {
+        self.next.preloading(done, total);
+    }
+
+    fn is_interrupted(&self) -> bool {
+        self.next.is_interrupted()
+    }
+}

@@ -1,0 +1,20 @@
+//! Feature levels: which commands and formats a group may use. The level is replicated state and only rises (`store::level`).
+
+/// The level of release 0.1.0.
+pub const FIRST: u64 = 1;
+/// Adds transactions and more string, hash and key commands. An unknown command gives an error and no longer ends its batch.
+pub const TRANSACTIONS: u64 = 2;
+/// The highest level that this build supports.
+pub const NEWEST: u64 = TRANSACTIONS;
+
+/// The levels that the threads of a node share.
+#[derive(Clone, Debug, Default)]
+pub struct Levels {
+    /// The level of the applied log. From the store.
+    pub in_force: super::Number,
+    /// The level for which the node wants to vote. From the replica.
+    pub wanted: super::Number,
+    /// The level that the superblock records. A vote cannot be withdrawn, so it is sent only after this has reached its level: from then on
+    /// no older release opens the directory.
+    pub stored: super::Number,
+}

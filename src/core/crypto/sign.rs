@@ -1,0 +1,426 @@
+//! Ed25519: what a node says in a form that convinces third parties.
+//!
+//! A tag of a frame convinces only the node that holds the same key. Where a statement must be shown to others (a view change, a
+//! batch that another node passes on, the proof of a lie), it is signed. Keys are made from entropy that is passed in.
+//!
+//! What holds is what ZIP 215 says (Zcash; Chalkias, Garillot and Nikolaenko, "Taming the many EdDSAs", 2020): equations are multiplied by
+//! the cofactor. So it makes no difference whether one looks at a signature alone or among others, and correct replicas come to one verdict.
+
+use super::pair::{Authenticator, Mac, Pair, Pairs};
+use super::{HexError, read_hex, write_hex};
+use crate::base::{NodeId, NodeSet};
+use ed25519_dalek::Signer as _;
+use ed25519_zebra::{VerificationKey, batch};
+use rand_core::{CryptoRng, RngCore};
+use std::collections::BTreeMap;
+use std::fmt;
+use zeroize::Zeroizing;
+
+/// An Ed25519 signature (RFC 8032).
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct Signature(pub [u8; 64]);
+
+impl Signature {
+    /// Stands for "not signed"; no key made it.
+    pub const NONE: Signature = Signature([0; 64]);
+}
+impl Default for Signature {
+    fn default() -> Signature {
+        Signature::NONE
+    }
+}
+impl fmt::Debug for Signature {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write_hex(&self.0[..4], f)
+    }
+}
+
+/// A node's private signing key. Wiped from memory when dropped; never printed by accident.
+#[derive(Clone)]
+pub struct SigningKey(ed25519_dalek::SigningKey);
+
+impl SigningKey {
+    /// Makes a key from 32 bytes of the system's entropy.
+    pub fn from_entropy(entropy: [u8; 32]) -> SigningKey {
+        SigningKey(ed25519_dalek::SigningKey::from_bytes(&entropy))
+    }
+    /// Reads 64 hexadecimal digits.
+    pub fn parse(text: &str) -> Result<SigningKey, HexError> {
+        read_hex(text).map(SigningKey::from_entropy)
+    }
+    /// Hexadecimal digits, for the key file. The text is wiped when dropped.
+    pub fn to_hex(&self) -> Zeroizing<String> {
+        // The capacity is exact, so that no half-written copy is left behind by growing.
+        let mut text = Zeroizing::new(String::with_capacity(64));
+        write_hex(self.0.as_bytes(), &mut *text).expect("a string takes everything");
+        text
+    }
+    /// The public key that belongs to it.
+    pub fn public(&self) -> VerifyingKey {
+        VerifyingKey(self.0.verifying_key().to_bytes())
+    }
+    /// Signs.
+    pub fn sign(&self, message: &[u8]) -> Signature {
+        Signature(self.0.sign(message).to_bytes())
+    }
+}
+impl fmt::Debug for SigningKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "SigningKey(of {})", self.public())
+    }
+}
+
+/// A node's public signing key, as every member's configuration lists it. The default is nobody's: no signature holds by it.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+pub struct VerifyingKey(pub [u8; 32]);
+
+impl VerifyingKey {
+    /// Reads 64 hexadecimal digits.
+    pub fn parse(text: &str) -> Result<VerifyingKey, HexError> {
+        read_hex(text).map(VerifyingKey)
+    }
+    /// Whether it is a point of the curve that a signature can be checked against.
+    pub fn is_valid(&self) -> bool {
+        ed25519_dalek::VerifyingKey::from_bytes(&self.0).is_ok_and(|key| !key.is_weak())
+    }
+}
+impl fmt::Display for VerifyingKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write_hex(&self.0, f)
+    }
+}
+impl fmt::Debug for VerifyingKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
+/// Who signed what, and the signature.
+pub type Signed = (NodeId, [u8; 32], Signature);
+
+/// The signing keys of a group: the own one whole, the others' public halves.
+#[derive(Clone)]
+pub struct Keyring(Keys);
+
+#[derive(Clone)]
+enum Keys {
+    Real {
+        own: Box<SigningKey>,
+        /// Others that this node holds: what it signs with in another epoch.
+        spare: Vec<SigningKey>,
+        /// Decompressed once, which is a third of the cost of a check.
+        others: BTreeMap<NodeId, VerificationKey>,
+        /// What the own key shares with each of them.
+        pairs: Pairs,
+    },
+    /// See [`Keyring::modelled`].
+    Modelled { me: NodeId, own: VerifyingKey, members: BTreeMap<NodeId, VerifyingKey> },
+}
+
+impl Keyring {
+    /// Keys that are not valid are left out: nothing signed with them is believed.
+    pub fn new(own: SigningKey, members: impl IntoIterator<Item = (NodeId, VerifyingKey)>) -> Keyring {
+        let others = members.into_iter().filter_map(decompressed).collect();
+        let pairs = pairs(&own, &others);
+        Keyring(Keys::Real { own: Box::new(own), spare: Vec::new(), others, pairs })
+    }
+    /// For whoever only checks, and signs nothing.
+    pub fn checking(members: impl IntoIterator<Item = (NodeId, VerifyingKey)>) -> Keyring {
+        let own = Box::new(SigningKey::from_entropy([0; 32]));
+        let others = members.into_iter().filter_map(decompressed).collect();
+        Keyring(Keys::Real { own, spare: Vec::new(), others, pairs: Pairs::new() })
+    }
+    /// Holds another private key too, to sign with where the own public key is the one that belongs to it.
+    #[must_use]
+    pub fn with_spare(mut self, key: SigningKey) -> Keyring {
+        if let Keys::Real { spare, .. } = &mut self.0 {
+            spare.push(key);
+        }
+        self
+    }
+    /// The same ring with these keys in the place of all others: nothing that only an earlier key has signed is believed any more. It signs
+    /// with the key that is listed for `me`, if that is here.
+    #[must_use]
+    pub fn renewed(&self, me: NodeId, now: impl IntoIterator<Item = (NodeId, VerifyingKey)>) -> Keyring {
+        let mut ring = self.clone();
+        match &mut ring.0 {
+            Keys::Real { own, spare, others, pairs: shared } => {
+                others.clear();
+                for (node, key) in now {
+                    let held = spare.iter().position(|held| node == me && held.public() == key);
+                    if let Some(at) = held {
+                        std::mem::swap(&mut **own, &mut spare[at]);
+                    }
+                    others.extend(decompressed((node, key)));
+                }
+                *shared = pairs(own, others);
+            }
+            Keys::Modelled { own, members, .. } => {
+                *members = now.into_iter().collect();
+                *own = members.get(&me).copied().unwrap_or(*own);
+            }
+        }
+        ring
+    }
+    /// Keys of a simulated world, in which most of the time would go into signatures: a hash of signer and message stands for one. Only
+    /// the simulator makes such a ring, and there only its owner signs with it; anybody else who runs code could (`tests/tidy`).
+    pub fn modelled(me: NodeId, members: NodeSet) -> Keyring {
+        let key = |node| (node, modelled_key(node, 0));
+        Keyring(Keys::Modelled { me, own: modelled_key(me, 0), members: members.iter().map(key).collect() })
+    }
+    /// As `modelled`, with a key also for one that is no node.
+    #[must_use]
+    pub fn with_modelled(mut self, id: NodeId) -> Keyring {
+        if let Keys::Modelled { me, own, members } = &mut self.0 {
+            members.insert(id, modelled_key(id, 0));
+            *own = if *me == id { modelled_key(id, 0) } else { *own };
+        }
+        self
+    }
+    /// Signs as this node.
+    pub fn sign(&self, message: &[u8]) -> Signature {
+        match &self.0 {
+            Keys::Real { own, .. } => own.sign(message),
+            Keys::Modelled { own, .. } => modelled(own, message),
+        }
+    }
+    /// What convinces `to`, and nobody else, that this node says `message`. `None` if it shares no key with it.
+    pub fn mac(&self, to: NodeId, message: &[u8]) -> Option<Mac> {
+        match &self.0 {
+            Keys::Real { pairs, .. } => pairs.get(&to).map(|pair| pair.mac(message)),
+            Keys::Modelled { own, members, .. } => {
+                members.get(&to).map(|to| Mac::modelled(&own.0, &to.0, message))
+            }
+        }
+    }
+    /// What convinces each of these nodes, which rise, that this node says `message`. Those with whom it shares no key are left out.
+    pub fn authenticator(&self, to: &[NodeId], message: &[u8]) -> Authenticator {
+        to.iter().filter_map(|to| self.mac(*to, message).map(|mac| (*to, mac))).collect()
+    }
+    /// Whether `from` says `message` to this node.
+    pub fn is_from(&self, from: NodeId, message: &[u8], mac: &Mac) -> bool {
+        match &self.0 {
+            Keys::Real { pairs, .. } => pairs.get(&from).is_some_and(|pair| pair.matches(message, mac)),
+            Keys::Modelled { own, members, .. } => {
+                members.get(&from).is_some_and(|from| *mac == Mac::modelled(&from.0, &own.0, message))
+            }
+        }
+    }
+    /// The public key by which `node` is believed.
+    pub fn listed(&self, node: NodeId) -> Option<VerifyingKey> {
+        match &self.0 {
+            Keys::Real { others, .. } => others.get(&node).map(|key| VerifyingKey((*key).into())),
+            Keys::Modelled { members, .. } => members.get(&node).copied(),
+        }
+    }
+    /// Whether anything that `node` signs could be believed.
+    pub fn knows(&self, node: NodeId) -> bool {
+        match &self.0 {
+            Keys::Real { others, .. } => others.contains_key(&node),
+            Keys::Modelled { members, .. } => members.contains_key(&node),
+        }
+    }
+    /// Whether `node` signed `message`. Keys of small order are not in the ring; an R of small order is the key's owner's own affair.
+    pub fn verify(&self, node: NodeId, message: &[u8], signature: &Signature) -> bool {
+        match &self.0 {
+            Keys::Real { others, .. } => {
+                let signature = ed25519_zebra::Signature::from_bytes(&signature.0);
+                others.get(&node).is_some_and(|key| key.verify(&signature, message).is_ok())
+            }
+            Keys::Modelled { members, .. } => {
+                members.get(&node).is_some_and(|key| *signature == modelled(key, message))
+            }
+        }
+    }
+    /// Whether all of these hold, by one equation for all: a sum with random coefficients, in which no fault cancels another one. They are
+    /// drawn from all that is looked at, so no signer foresees them.
+    pub fn verify_all(&self, signed: &[Signed]) -> bool {
+        let Keys::Real { others, .. } = &self.0 else {
+            return signed.iter().all(|(node, message, signature)| self.verify(*node, message, signature));
+        };
+        let mut seed = blake3::Hasher::new_derive_key("quorate v1 coefficients of signatures");
+        let mut equation = batch::Verifier::new();
+        for (node, message, signature) in signed {
+            let Some(key) = others.get(node) else { return false };
+            seed.update(key.as_ref()).update(message).update(&signature.0);
+            let signature = ed25519_zebra::Signature::from_bytes(&signature.0);
+            equation.queue(((*key).into(), signature, message));
+        }
+        equation.verify(Coefficients(seed.finalize_xof())).is_ok()
+    }
+}
+impl fmt::Debug for Keyring {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.0 {
+            Keys::Real { own, others, .. } => write!(f, "Keyring({own:?}, {} members)", others.len()),
+            Keys::Modelled { me, members, .. } => {
+                write!(f, "Keyring(modelled, of {me}, {} members)", members.len())
+            }
+        }
+    }
+}
+
+fn pairs(own: &SigningKey, others: &BTreeMap<NodeId, VerificationKey>) -> Pairs {
+    let pair = |(node, key): (&NodeId, &VerificationKey)| {
+        let key = ed25519_dalek::VerifyingKey::from_bytes(&(*key).into()).ok()?;
+        Some((*node, Pair::of(&own.0, &key)))
+    };
+    others.iter().filter_map(pair).collect()
+}
+
+fn decompressed((id, key): (NodeId, VerifyingKey)) -> Option<(NodeId, VerificationKey)> {
+    let decompressed = VerificationKey::try_from(key.0).ok()?;
+    key.is_valid().then_some((id, decompressed))
+}
+
+/// Bytes that follow from a seed.
+struct Coefficients(blake3::OutputReader);
+
+impl CryptoRng for Coefficients {}
+impl RngCore for Coefficients {
+    fn next_u32(&mut self) -> u32 {
+        rand_core::impls::next_u32_via_fill(self)
+    }
+    fn next_u64(&mut self) -> u64 {
+        rand_core::impls::next_u64_via_fill(self)
+    }
+    fn fill_bytes(&mut self, bytes: &mut [u8]) {
+        self.0.fill(bytes);
+    }
+    fn try_fill_bytes(&mut self, bytes: &mut [u8]) -> Result<(), rand_core::Error> {
+        self.fill_bytes(bytes);
+        Ok(())
+    }
+}
+
+/// The key number `generation` of a node, in a simulated world: see [`Keyring::modelled`].
+pub fn modelled_key(node: NodeId, generation: u8) -> VerifyingKey {
+    VerifyingKey(std::array::from_fn(|at| if at == 0 { node.0 } else { generation }))
+}
+
+fn modelled(key: &VerifyingKey, message: &[u8]) -> Signature {
+    let mut hasher = blake3::Hasher::new_derive_key("quorate v1 modelled signature");
+    hasher.update(&key.0);
+    hasher.update(message);
+    let mut signature = [0; 64];
+    hasher.finalize_xof().fill(&mut signature);
+    Signature(signature)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ed25519_dalek::Verifier as _;
+
+    /// RFC 8032, 7.1, test 2.
+    #[test]
+    fn a_signature_is_the_one_that_rfc_8032_lists() {
+        let secret = "4ccd089b28ff96da9db6c346ec114e0f5b8a319f35aba624da8cf6ed4fb8a6fb";
+        let key = SigningKey::parse(secret).expect("digits");
+        let public = "3d4017c3e843895a92b70aa74d1b7ebc9c982ccf2ec4968cc0cd55f12af4660c";
+        assert_eq!(key.public().to_string(), public);
+        let mut text = String::new();
+        write_hex(&key.sign(&[0x72]).0, &mut text).expect("a string takes everything");
+        assert!(text.starts_with("92a009a9f0d4cab8720e820b5f642540a2b27b5416503f8fb3762223ebdb69da"));
+        assert!(text.ends_with("085ac1e43e15996e458f3613d0f11d8c387b2eaeb4302aeeb00d291612bb0c00"));
+    }
+
+    /// Vector 4 of "Taming the many EdDSAs": key and R have a part of small order, which only the cofactor takes away.
+    #[test]
+    fn what_holds_by_the_cofactor_alone_holds_singly_and_among_others() {
+        let key = "cdb267ce40c5cd45306fa5d2f29731459387dbf9eb933b7bd5aed9a765b88d4d";
+        let key = VerifyingKey::parse(key).expect("digits");
+        let message = "e47d62c63f830dc7a6851a0b1f33ae4bb2f507fb6cffec4011eaccd55b53f56c";
+        let message = read_hex(message).expect("digits");
+        let signature = "160a1cb0dc9c0258cd0a7d23e94d8fa878bcb1925f2c64246b2dee1796bed512\
+                         5ec6bc982a269b723e0668e540911a9a6a58921d6925e434ab10aa7940551a09";
+        let signature = Signature(read_hex(signature).expect("digits"));
+        let plain = ed25519_dalek::VerifyingKey::from_bytes(&key.0).expect("a point");
+        assert!(plain.verify(&message, &ed25519_dalek::Signature::from_bytes(&signature.0)).is_err());
+
+        let own = SigningKey::from_entropy([1; 32]);
+        let ring = Keyring::checking([(NodeId(1), own.public()), (NodeId(2), key)]);
+        assert!(key.is_valid() && ring.verify(NodeId(2), &message, &signature));
+        for others in 0..20 {
+            let mut signed: Vec<Signed> =
+                (0..others).map(|n| (NodeId(1), [n; 32], own.sign(&[n; 32]))).collect();
+            signed.push((NodeId(2), message, signature));
+            assert!(ring.verify_all(&signed));
+            signed.push((NodeId(2), [0; 32], signature));
+            assert!(!ring.verify_all(&signed));
+        }
+    }
+
+    #[test]
+    fn only_the_signer_and_only_the_message_pass() {
+        let keys: Vec<SigningKey> = (1..=2).map(|n| SigningKey::from_entropy([n; 32])).collect();
+        let members = (1..).map(NodeId).zip(keys.iter().map(SigningKey::public));
+        let ring = Keyring::new(keys[0].clone(), members);
+        let signature = ring.sign(b"x");
+        assert!(ring.verify(NodeId(1), b"x", &signature));
+        assert!(!ring.verify(NodeId(2), b"x", &signature));
+        assert!(!ring.verify(NodeId(1), b"y", &signature));
+        assert!(!ring.verify(NodeId(3), b"x", &signature), "no member");
+        assert!(!ring.verify(NodeId(1), b"x", &Signature::NONE));
+        assert!(!format!("{:?}", keys[0]).contains("0101"));
+    }
+
+    #[test]
+    fn a_mac_convinces_only_whom_it_is_for_and_only_of_its_maker() {
+        let keys: Vec<SigningKey> = (1..=3).map(|n| SigningKey::from_entropy([n; 32])).collect();
+        let publics = || (1..).map(NodeId).zip(keys.iter().map(SigningKey::public));
+        let members = publics().map(|(node, _)| node).collect();
+        let real = keys.iter().map(|key| Keyring::new(key.clone(), publics()));
+        let modelled = (1..=3).map(|node| Keyring::modelled(NodeId(node), members));
+        for rings in [real.collect::<Vec<_>>(), modelled.collect()] {
+            let [one, two, three] = &rings[..] else { unreachable!("three were made") };
+            let mac = one.mac(NodeId(2), b"x").expect("two is known");
+            assert!(two.is_from(NodeId(1), b"x", &mac));
+            assert!(!two.is_from(NodeId(1), b"y", &mac) && !two.is_from(NodeId(3), b"x", &mac));
+            assert!(!three.is_from(NodeId(1), b"x", &mac), "it is for two");
+            assert!(!one.is_from(NodeId(2), b"x", &mac), "it does not come back as the other's word");
+            assert_eq!(one.mac(NodeId(4), b"x"), None);
+        }
+    }
+
+    #[test]
+    fn modelled_signatures_bind_signer_and_message() {
+        let ring = Keyring::modelled(NodeId(1), [1, 2].into_iter().map(NodeId).collect());
+        let signature = ring.sign(b"x");
+        assert!(ring.verify(NodeId(1), b"x", &signature));
+        assert!(!ring.verify(NodeId(2), b"x", &signature) && !ring.verify(NodeId(1), b"y", &signature));
+        let stranger = modelled(&modelled_key(NodeId(3), 0), b"x");
+        assert!(!ring.verify(NodeId(3), b"x", &stranger), "no member");
+    }
+
+    #[test]
+    fn a_renewed_ring_signs_with_its_new_key_and_believes_no_earlier_one() {
+        let keys: Vec<SigningKey> = (1..=4).map(|n| SigningKey::from_entropy([n; 32])).collect();
+        let (me, peer) = (NodeId(1), NodeId(2));
+        let publics = [(me, keys[0].public()), (peer, keys[1].public())];
+        let ring = Keyring::new(keys[0].clone(), publics).with_spare(keys[2].clone());
+        let before = ring.sign(b"x");
+        let renewed = ring.renewed(me, [(me, keys[2].public()), (NodeId(3), keys[1].public())]);
+        assert!(renewed.verify(me, b"x", &renewed.sign(b"x")));
+        assert!(!renewed.verify(me, b"x", &before) && ring.verify(me, b"x", &before));
+        assert!(!renewed.knows(peer) && renewed.verify(NodeId(3), b"x", &keys[1].sign(b"x")));
+        let third = Keyring::new(keys[1].clone(), [(me, keys[2].public())]);
+        let mac = renewed.mac(NodeId(3), b"x").expect("it is known");
+        assert!(third.is_from(me, b"x", &mac) && renewed.mac(peer, b"x").is_none());
+
+        let ring = Keyring::modelled(me, [me, peer].into_iter().collect());
+        let renewed = ring.renewed(me, [(me, modelled_key(me, 1)), (peer, modelled_key(peer, 0))]);
+        assert!(renewed.verify(me, b"x", &renewed.sign(b"x")));
+        assert!(!renewed.verify(me, b"x", &ring.sign(b"x")));
+    }
+
+    #[test]
+    fn keys_survive_text_and_a_weak_one_is_told() {
+        let key = SigningKey::from_entropy([7; 32]);
+        assert_eq!(SigningKey::parse(&key.to_hex()).expect("digits").public(), key.public());
+        assert_eq!(VerifyingKey::parse(&key.public().to_string()), Ok(key.public()));
+        assert!(key.public().is_valid());
+        let identity = VerifyingKey(std::array::from_fn(|i| u8::from(i == 0)));
+        assert!(!identity.is_valid(), "of small order");
+    }
+}

@@ -1,0 +1,71 @@
+//! Silence: crashed for some, well for others.
+
+use super::{Lie, Scene, Word};
+use crate::base::{NodeId, NodeSet};
+use crate::limits::is_client;
+use crate::wire::Message as Any;
+use crate::wire::pbft::Message;
+
+/// Nothing is said to anybody, native clients included.
+pub struct Mute;
+
+impl Lie for Mute {
+    fn twist(&mut self, _: &mut Scene, _: Word, _: &mut Vec<Word>) {}
+}
+
+/// What is not said.
+pub struct Silent {
+    /// To whom nothing is said.
+    to: NodeSet,
+    /// Which kind is said to nobody.
+    kind: Option<u8>,
+}
+
+impl Silent {
+    /// As many as may be faulty are told nothing: those who are told make a quorum without them. Or all are told all but one thing.
+    pub fn to_some(scene: &mut Scene) -> Silent {
+        if scene.prng.chance(1, 2) {
+            return Silent { to: NodeSet::default(), kind: Some(scene.prng.below(KINDS) as u8) };
+        }
+        let mut to = NodeSet::default();
+        while to.len() < scene.quorum.f() {
+            let victim = scene.any_correct();
+            to.insert(victim);
+        }
+        Silent { to, kind: None }
+    }
+    /// Native clients as well, where somebody is: who waits for a quorum's replies then needs the victims' (Berger, Reiser and Bessani, SRDS
+    /// 2021).
+    fn is_kept_from(&self, to: NodeId) -> bool {
+        self.to.contains(to) || (!self.to.is_empty() && is_client(to))
+    }
+}
+
+/// Kinds of messages that can be left out.
+const KINDS: u64 = 8;
+
+fn kind_of(message: &Any) -> Option<u8> {
+    let Any::Pbft(message) = message else { return None };
+    Some(match message {
+        Message::PrePrepare { .. } => 0,
+        Message::Prepare { .. } => 1,
+        Message::Collected(_) => 7,
+        Message::Commit { .. } => 2,
+        Message::Checkpoint { .. } => 3,
+        Message::ViewChange(_) => 4,
+        Message::NewView(_) => 5,
+        Message::Status(_) | Message::Decided { .. } | Message::Have { .. } => 6,
+        Message::Want { .. } | Message::Request { .. } | Message::Shown { .. } => return None,
+        Message::Accuse { .. } | Message::Succession(_) | Message::Charter(_) => return None,
+        Message::PieceWant { .. } | Message::Piece { .. } | Message::Ballot(_) => return None,
+    })
+}
+
+impl Lie for Silent {
+    fn twist(&mut self, _: &mut Scene, word: Word, out: &mut Vec<Word>) {
+        let is_left_out = self.kind.is_some() && kind_of(&word.message) == self.kind;
+        if !self.is_kept_from(word.to) && !is_left_out {
+            out.push(word);
+        }
+    }
+}

@@ -1,0 +1,94 @@
+//! The replica agent's use of its [`Monitor`]: reports to peers, the corrected clock, votes for a feature level, and signs of a rollback.
+
+use super::ReplicaAgent;
+use crate::replica::monitor::Monitor;
+use quorate_core::base::{GROUP_ONE, Instant, NodeSet, Stamp, incarnation};
+use quorate_core::protocol::Lead;
+use quorate_core::wire::hop::{Opened, Outgoing};
+use quorate_core::wire::{Message, forward};
+use quorate_runtime::meter::Report;
+
+impl<E: Lead + Send> ReplicaAgent<E> {
+    pub(crate) fn monitoring(mut self, monitor: Monitor) -> ReplicaAgent<E> {
+        self.monitor = Some(monitor);
+        self
+    }
+
+    /// The clock that the group's core gets. A core that checks timestamps itself keeps the own clock, which Byzantine peers cannot move.
+    pub(super) fn clock(&self, now: Instant, wall: Stamp) -> Stamp {
+        let corrected = self.monitor.as_ref().and_then(|monitor| monitor.correction(now, wall));
+        let is_trusting =
+            |_: &Stamp| self.shard.seat(GROUP_ONE).is_some_and(|seat| !seat.engine.is_watched());
+        corrected.filter(is_trusting).unwrap_or(wall)
+    }
+
+    /// Does what is due once a period, and compares clocks when a link has come up. Returns how much was done.
+    pub(super) fn monitor(&mut self, now: Instant, wall: Stamp, is_relinked: bool) -> usize {
+        let Some(monitor) = &mut self.monitor else { return 0 };
+        let is_due = monitor.tick(now);
+        if !is_due && !is_relinked {
+            return 0;
+        }
+        let (members, peers) = (self.shard.members(GROUP_ONE), &self.heard.peers);
+        monitor.compare_clocks(now, wall, members, peers);
+        if !is_due {
+            return 0;
+        }
+        let shared = monitor.correction(now, wall).unwrap_or(wall);
+        let time = self.shard.seat(GROUP_ONE).map_or(shared, |seat| seat.time.stamp(now, shared));
+        self.told.clock_skew_ms.set(wall.0.wrapping_sub(shared.0));
+        self.told.log_lead_ms.set(monitor.lead_ms(time, shared));
+        if let Some(report) = monitor.report(wall, self.heard.is_volatile) {
+            let linked = peers.iter().filter(|(id, peer)| members.contains(*id) && peer.level.get() != 0);
+            let outgoing =
+                linked.map(|(to, _)| Outgoing { to: *to, group: GROUP_ONE, message: report.clone().into() });
+            self.effects.outgoing.extend(outgoing);
+        }
+        // While the store replays the log, the level that it shows may be an old one.
+        if let Some(vote) = monitor.vote(members, peers).filter(|_| self.told.loaded.get() != 0) {
+            self.shard.vote(GROUP_ONE, vote);
+        }
+        1
+    }
+
+    /// Keeps what a peer reports of itself.
+    pub(super) fn note_report(&self, now: Instant, opened: &Opened) {
+        if let Message::Forward(forward::Message::Report { clock, position }) = opened.message
+            && let Some((_, peer)) = self.heard.peers.iter().find(|(id, _)| *id == opened.from)
+        {
+            peer.set_clock(now, clock);
+            peer.position.set(position.max(peer.position.get()));
+        }
+    }
+
+    pub(super) fn excuse(&mut self, clock: Stamp, nodes: NodeSet) -> Result<String, String> {
+        let monitor = self.monitor.as_mut().ok_or("this replica has no feature level")?;
+        monitor.excuse(clock, nodes, self.shard.members(GROUP_ONE), &self.heard.peers)
+    }
+
+    /// Why the node must stop, if the last burst has shown that it went back in time.
+    pub(super) fn rollback(&self) -> Option<String> {
+        let seat = self.shard.seat(GROUP_ONE)?;
+        if seat.is_forked {
+            return Some(incarnation::refusal(
+                "the log holds a write of this incarnation that this process did not make",
+            ));
+        }
+        // Without durability such a loss is expected, and the replica catches up.
+        let has_lost = !self.heard.is_volatile && seat.engine.has_lost_entries();
+        has_lost
+            .then(|| incarnation::refusal("the log lacks entries that this node acknowledged to the leader"))
+    }
+
+    pub(super) fn report_monitor(&self, to: &mut dyn Report) {
+        let Some(monitor) = &self.monitor else { return };
+        let group = GROUP_ONE.to_string();
+        let labels: &[(&str, &str)] = &[("group", &group)];
+        let (skew_ms, lead_ms) = (self.told.clock_skew_ms.get() as i64, self.told.log_lead_ms.get());
+        to.gauge("quorate_feature_level", "The feature level in force.", labels, monitor.level() as f64);
+        let help = "This node's clock minus the clock of a majority; 0 within group.clock_skew_max.";
+        to.gauge("quorate_clock_skew_seconds", help, labels, skew_ms as f64 / 1000.0);
+        let help = "How far the log's time is ahead of the clocks; 0 within group.clock_skew_max.";
+        to.gauge("quorate_clock_behind_log_seconds", help, labels, lead_ms as f64 / 1000.0);
+    }
+}

@@ -1,0 +1,69 @@
+//! The time with which a leader stamps entries: its clock, or the log's own time while the clock is behind that (`base::run_on`).
+
+use quorate_core::base::run_on::RunOn;
+use quorate_core::base::{Instant, Stamp};
+use std::time::Duration;
+
+/// Speed in percent of real time. Below that of the bound by which PBFT backups accept timestamps (`pbft::stamps`).
+const SPEED: u64 = 90;
+/// Time runs from a timestamp only after this delay, in which the other replicas see it too.
+const DELAY: Duration = Duration::from_millis(250);
+/// A new timestamp that is so many milliseconds behind shows that the group keeps another time than this replica.
+const BEHIND_MAX_MS: u64 = 5_000;
+
+/// See the module.
+#[derive(Default)]
+pub(super) struct LogTime {
+    newest: Stamp,
+    run_on: RunOn,
+}
+
+impl LogTime {
+    /// An entry with this timestamp is committed.
+    pub fn committed(&mut self, now: Instant, stamp: Stamp) {
+        if stamp <= self.newest {
+            return;
+        }
+        self.newest = stamp;
+        // Restarting from timestamps that this clock gave would lose the commit latency each time.
+        let own = self.run_on.at(now, SPEED);
+        if own < stamp || BEHIND_MAX_MS < own.0 - stamp.0 {
+            self.run_on = RunOn::new(stamp, now.after(DELAY));
+        }
+    }
+    /// The timestamp for an entry that is proposed now.
+    pub fn stamp(&self, now: Instant, clock: Stamp) -> Stamp {
+        clock.max(self.run_on.at(now, SPEED))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(ms: u64) -> Instant {
+        Instant::ZERO.after(Duration::from_millis(ms))
+    }
+
+    #[test]
+    fn time_runs_on_under_load_until_the_clock_has_caught_up() {
+        let (mut time, clock) = (LogTime::default(), |ms| Stamp(1_000_000 + ms));
+        time.committed(at(0), clock(60_000));
+        for ms in (0..10_250).step_by(10) {
+            let stamp = time.stamp(at(ms), clock(ms));
+            time.committed(at(ms + 5), stamp);
+        }
+        assert_eq!(time.stamp(at(10_250), clock(10_250)), clock(69_000));
+        assert_eq!(time.stamp(at(700_000), clock(700_000)), clock(700_000));
+    }
+
+    #[test]
+    fn an_election_keeps_the_idle_time_and_another_leaders_time_replaces_it() {
+        let mut time = LogTime::default();
+        time.committed(at(0), Stamp(500_000));
+        time.committed(at(100_250), Stamp(500_000));
+        assert_eq!(time.stamp(at(100_250), Stamp(1)), Stamp(590_000));
+        time.committed(at(100_250), Stamp(500_100));
+        assert_eq!(time.stamp(at(100_250), Stamp(1)), Stamp(500_100));
+    }
+}

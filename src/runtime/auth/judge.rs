@@ -1,0 +1,171 @@
+//! [`Judge`]: checks signatures before the replica sees them, where authentication has a core of its own.
+//!
+//! It looks at what is paid for with each batch: who signed it. What holds is noted beside the message ([`Check`](quorate_core::crypto::Check)),
+//! with the key by which it does. The replica takes a note for its own look if that is the key that counts for it, and looks for itself
+//! otherwise: its verdicts are the same with a judge and without. What does not hold is noted nowhere, and the replica finds the fault.
+
+use quorate_core::base::{NodeId, Number};
+use quorate_core::crypto::{Keyring, Signed};
+use quorate_core::wire::pbft;
+use quorate_core::wire::roster::Roster;
+use quorate_core::wire::{Message, Opened, forward};
+use std::collections::BTreeMap;
+
+/// Most batches of one pre-prepare that are looked at: as many as a correct primary assigns at a time.
+const BATCHES_MAX: usize = 64;
+
+/// Whoever brings a signature that does not hold has so many of its next messages looked at by the replica alone, which for a while takes
+/// nothing of it either: to send such costs less than to look at them.
+const UNSEEN: u32 = 256;
+
+/// Checks by the keys of the present epoch.
+pub struct Judge {
+    roster: Roster,
+    /// Changes of the roster that `keys` has followed.
+    seen: u64,
+    keys: Keyring,
+    /// Who leads, as the replica sees it.
+    leader: Number,
+    /// How many messages of each are not looked at here.
+    unseen: BTreeMap<NodeId, u32>,
+}
+
+impl Judge {
+    /// Learns of the keys from the roster.
+    pub fn new(roster: Roster, leader: Number) -> Judge {
+        Judge { roster, seen: 0, keys: Keyring::checking([]), leader, unseen: BTreeMap::new() }
+    }
+
+    /// Notes what holds, up to the first signature that does not: whoever sent that shall not have more of them looked at. Gives back how
+    /// many there are.
+    pub fn judge(&mut self, opened: &mut Opened) -> usize {
+        let signed = self.signed(opened);
+        if signed.is_empty() || self.is_unseen(opened.from) {
+            return 0;
+        }
+        if let Some(roll) = self.roster.news(&mut self.seen) {
+            self.keys = Keyring::checking(roll.membership.signing_keys());
+        }
+        opened.checks = self.keys.check(&signed);
+        if opened.checks.len() < signed.len() {
+            self.unseen.insert(opened.from, UNSEEN);
+        }
+        signed.len()
+    }
+    fn is_unseen(&mut self, node: NodeId) -> bool {
+        self.unseen.get_mut(&node).filter(|left| **left != 0).map(|left| *left -= 1).is_some()
+    }
+
+    fn signed(&self, Opened { from, group, message, .. }: &Opened) -> Vec<Signed> {
+        match message {
+            Message::Forward(forward::Message::Batch { batch, .. })
+            | Message::Pbft(pbft::Message::Request { batch }) => {
+                pbft::signed_by_origins(*group, std::iter::once(batch.clone()))
+            }
+            // The replica looks at no other's.
+            Message::Pbft(pbft::Message::PrePrepare { proposals, .. })
+                if self.leader.get() == u64::from(from.0) =>
+            {
+                let batches = proposals.iter().take(BATCHES_MAX).filter_map(pbft::batch_of);
+                pbft::signed_by_origins(*group, batches)
+            }
+            _ => Vec::new(),
+        }
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+    use crate::config::NativeClient;
+    use quorate_core::base::{Body, GROUP_ONE, Origin, Slot, View};
+    use quorate_core::crypto::{PublicKey, Signature, SigningKey};
+    use quorate_core::wire::members::{Member, Membership};
+    use quorate_core::wire::pbft::{Proposal, Vote};
+    use quorate_core::wire::roster::Roll;
+    use quorate_core::wire::{Batch, Entry, EntryKind};
+
+    const PRIMARY: NodeId = NodeId(1);
+    pub const ORIGIN: NodeId = NodeId(2);
+    const CLIENT: NodeId = NodeId(200);
+
+    pub fn key(number: u8) -> SigningKey {
+        SigningKey::from_entropy([number; 32])
+    }
+    /// Members 1 and 2, whose keys have these numbers.
+    fn roll(epoch: u64, keys: [u8; 2]) -> Roll {
+        let member = |(id, key_number): (NodeId, u8)| Member {
+            id,
+            key: PublicKey([0; 32]),
+            signing_key: key(key_number).public(),
+            peer: String::new(),
+            client: String::new(),
+            admin: String::new(),
+        };
+        let members = [PRIMARY, ORIGIN].into_iter().zip(keys).map(member).collect();
+        let client = NativeClient { id: CLIENT, key: PublicKey([1; 32]), signing_key: key(3).public() };
+        let membership = Membership { epoch, members, clients: vec![client], ..Membership::default() };
+        Roll::new(membership, Vote::default(), 1, 1)
+    }
+    pub fn judge() -> Judge {
+        let roster = Roster::new(roll(0, [1, 2]));
+        Judge::new(roster, Number::new(u64::from(PRIMARY.0)))
+    }
+    pub fn batch(node: NodeId, by: &SigningKey) -> Batch {
+        let origin = Origin { node, lane: 0, boot: 1 };
+        let mut batch = Batch { origin, sequence: 1, body: Body::new(vec![1].into()), ..Batch::default() };
+        batch.signature = by.sign(&pbft::signed_batch(GROUP_ONE, &batch));
+        batch
+    }
+    /// A pre-prepare of batches of member 2, which are signed by these keys.
+    fn pre_prepare(from: NodeId, signers: &[u8]) -> Opened {
+        let proposal = |(slot, signer): (u64, &u8)| {
+            let Batch { origin, sequence, floor, body, signature, .. } = batch(ORIGIN, &key(*signer));
+            let (slot, kind) = (Slot(slot), EntryKind::Batch);
+            Proposal {
+                entry: Entry { slot, kind, origin, sequence, floor, body, ..Entry::default() },
+                signature,
+                ..Proposal::default()
+            }
+        };
+        let proposals = (1..).zip(signers).map(proposal).collect();
+        let message = pbft::Message::PrePrepare { view: View(0), proposals, signature: Signature::NONE };
+        Opened::assumed(from, GROUP_ONE, message.into())
+    }
+    /// How many signatures were looked at, and how many of them are noted.
+    fn judged(judge: &mut Judge, mut opened: Opened) -> (usize, usize) {
+        (judge.judge(&mut opened), opened.checks.len())
+    }
+
+    #[test]
+    fn what_the_origins_have_signed_is_noted_up_to_what_does_not_hold() {
+        let mut judge = judge();
+        assert_eq!(judged(&mut judge, pre_prepare(PRIMARY, &[2, 2, 2])), (3, 3));
+        assert_eq!(judged(&mut judge, pre_prepare(PRIMARY, &[2, 9, 2])), (3, 1));
+        (0..UNSEEN).for_each(|_| assert_eq!(judged(&mut judge, pre_prepare(PRIMARY, &[9])), (0, 0)));
+        assert_eq!(judged(&mut judge, pre_prepare(PRIMARY, &[2])), (1, 1));
+        assert_eq!(judged(&mut judge, pre_prepare(ORIGIN, &[2])), (0, 0), "it does not lead");
+    }
+
+    #[test]
+    fn batches_are_looked_at_however_they_come_unless_a_tag_stands_for_them() {
+        let (mut judge, client) = (judge(), batch(CLIENT, &key(3)));
+        let request = |batch: &Batch| pbft::Message::Request { batch: batch.clone() }.into();
+        let forwarded = forward::Message::Batch { batch: client.clone(), attempt: 1 }.into();
+        for message in [request(&client), forwarded] {
+            assert_eq!(judged(&mut judge, Opened::assumed(CLIENT, GROUP_ONE, message)), (1, 1));
+        }
+        let tagged = request(&Batch { signature: Signature::NONE, ..client });
+        assert_eq!(judged(&mut judge, Opened::assumed(CLIENT, GROUP_ONE, tagged)), (0, 0));
+    }
+
+    #[test]
+    fn the_keys_of_another_epoch_count_from_when_the_roster_says_so() {
+        let mut judge = judge();
+        assert_eq!(judged(&mut judge, pre_prepare(PRIMARY, &[2])), (1, 1));
+        judge.roster.put(roll(1, [1, 4]));
+        assert_eq!(judged(&mut judge, pre_prepare(PRIMARY, &[2])), (1, 0), "the origin's has changed");
+        judge.unseen.clear();
+        assert_eq!(judged(&mut judge, pre_prepare(PRIMARY, &[4])), (1, 1));
+    }
+}

@@ -1,0 +1,34 @@
+//! Configuration: as written in four layers, then resolved into plain checked structs ([`Resolved`]).
+//!
+//! - [`knobs`]: the table of all settings, each with unit, limits, default and cost. `config show` prints it.
+//! - [`layers`]: flag over environment over file over default; every value remembers where it came from.
+//! - [`cluster`]: what is equal on every node. [`process`]: what may differ. [`cores`]: which roles share a thread.
+//!   [`limits`]: every maximum.
+//!
+//! Whoever runs with a [`Resolved`] never meets a missing or contradictory value.
+
+pub mod address;
+mod agreement;
+pub mod cluster;
+pub mod cores;
+pub mod error;
+pub mod knobs;
+pub mod layers;
+mod origin;
+pub mod process;
+mod resolve;
+pub mod text_file;
+pub mod units;
+
+#[cfg(test)]
+mod tests;
+
+pub use cluster::{Cluster, FORMAT_VERSION, Member, NativeClient};
+pub use error::ConfigError;
+pub use layers::Layers;
+pub use origin::Origin;
+pub use process::{
+    Admin, Client, ClientAuth, Durability, Group, LineFormat, Log, LogLines, Node, Password, Peer, Placement,
+    ProtocolKind, Raft, Resolved, Store, Times,
+};
+pub use resolve::is_local;

@@ -1,0 +1,72 @@
+//! Reads the small text files that people edit: configurations, keys, tokens and passwords.
+
+use super::units::show_size;
+use std::fs::File;
+use std::io::{self, ErrorKind, Read};
+use std::path::Path;
+use zeroize::Zeroizing;
+
+/// Largest configuration file. One with 63 members and 64 clients has about 30 KiB.
+pub(crate) const CONFIG_BYTES_MAX: u64 = 1 << 20;
+/// Largest key, token or password file.
+pub const SECRET_BYTES_MAX: u64 = 64 << 10;
+
+/// The text of a file without its byte order mark. A file that is too large or is not text is [`ErrorKind::InvalidData`].
+pub fn read(path: &Path, bytes_max: u64) -> io::Result<Zeroizing<String>> {
+    // A secret must fit without growing the buffer, which would leave a copy behind.
+    let mut bytes = Zeroizing::new(Vec::with_capacity(SECRET_BYTES_MAX as usize + 1));
+    File::open(path)?.take(bytes_max + 1).read_to_end(&mut bytes)?;
+    let text = match bytes.len() as u64 <= bytes_max {
+        true => decode(&bytes),
+        false => Err(format!("it is larger than the limit of {}", show_size(bytes_max))),
+    };
+    text.map(Zeroizing::new).map_err(|why| io::Error::new(ErrorKind::InvalidData, why))
+}
+
+fn decode(bytes: &[u8]) -> Result<String, String> {
+    match bytes {
+        // Windows PowerShell writes UTF-16 with a byte order mark.
+        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
+        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
+        [0xef, 0xbb, 0xbf, rest @ ..] | rest => str::from_utf8(rest).map(str::to_owned).map_err(|error| {
+            let line = 1 + rest[..error.valid_up_to()].iter().filter(|byte| **byte == b'\n').count();
+            format!("line {line} is not UTF-8 text")
+        }),
+    }
+}
+
+fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, String> {
+    let (pairs, odd) = bytes.as_chunks::<2>();
+    let text = char::decode_utf16(pairs.iter().copied().map(unit)).collect::<Result<String, _>>();
+    let text = text.ok().filter(|text| odd.is_empty() && !text.contains('\0'));
+    text.ok_or_else(|| "it is neither UTF-8 nor UTF-16 text".to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::io::scratch::Scratch;
+
+    #[test]
+    fn a_byte_order_mark_is_not_part_of_the_text() {
+        let text = "\u{feff}s\u{e9}same\r\n";
+        let little: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        let big: Vec<u8> = text.encode_utf16().flat_map(u16::to_be_bytes).collect();
+        for bytes in [text.as_bytes(), &text.as_bytes()[3..], &little, &big] {
+            assert_eq!(decode(bytes).as_deref(), Ok("s\u{e9}same\r\n"));
+        }
+        assert!(decode(&little[..5]).is_err());
+        assert_eq!(decode(b"a\nb\xe9\n"), Err("line 2 is not UTF-8 text".into()));
+    }
+
+    #[test]
+    fn a_file_is_read_up_to_the_limit_and_no_further() {
+        let scratch = Scratch::new("text-file");
+        let path = scratch.path().join("file");
+        std::fs::write(&path, [b'x'; 1024]).unwrap();
+        assert_eq!(read(&path, 1024).unwrap().len(), 1024);
+        let error = read(&path, 1023).unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::InvalidData);
+        assert_eq!(error.to_string(), "it is larger than the limit of 1023B");
+    }
+}

@@ -1,0 +1,27 @@
+//! What the kernel keeps of a file in memory.
+
+use std::os::fd::RawFd;
+
+/// Has the kernel drop the pages of a file that are on the disk, and begin to write the others, which the next call then drops. May wait for
+/// the file system. It is advice: no byte is lost, and none becomes durable.
+pub fn release(file: RawFd) {
+    // SAFETY: no pointers are passed. Failing only leaves the pages where they are.
+    unsafe { libc::posix_fadvise(file, 0, 0, libc::POSIX_FADV_DONTNEED) };
+}
+
+/// For tests: how many bytes of a file that is not empty are in memory; `None` where the file system has no other place for them.
+pub fn held_bytes(file: &std::fs::File) -> Option<usize> {
+    use std::os::fd::AsRawFd;
+    let (descriptor, len) = (file.as_raw_fd(), file.metadata().unwrap().len() as usize);
+    // SAFETY: all zeros are a valid statfs; the mapping is never read and ends here; `pages` has a byte for each of its pages.
+    unsafe {
+        let mut system: libc::statfs = std::mem::zeroed();
+        assert_eq!(libc::fstatfs(descriptor, &mut system), 0);
+        let page = libc::sysconf(libc::_SC_PAGESIZE) as usize;
+        let mut pages = vec![0u8; len.div_ceil(page)];
+        let map = libc::mmap(std::ptr::null_mut(), len, libc::PROT_READ, libc::MAP_SHARED, descriptor, 0);
+        assert_eq!((libc::mincore(map, len, pages.as_mut_ptr()), libc::munmap(map, len)), (0, 0));
+        let held = pages.iter().filter(|state| *state & 1 == 1).count();
+        (system.f_type != libc::TMPFS_MAGIC).then_some(held * page)
+    }
+}

@@ -1,0 +1,211 @@
+//! The log as an agent: records and errands come over rings, a ticket and answers go back.
+
+use super::Log;
+use crate::io::driver::Doorbell;
+use crate::io::{Agent, Completion, Driver};
+use crate::meter::stages::Stage;
+use crate::meter::{Metered, Report};
+use quorate_core::base::ring::{Consumer, Producer};
+use quorate_core::base::{GROUP_ONE, Instant, Number};
+use quorate_core::wire::hop::{LogFetch, LogFetched, Stored};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Records that nobody waits for are written together after this time.
+const LINGER: Duration = Duration::from_millis(10);
+
+/// What connects the log with its shard.
+pub struct Rings {
+    /// What is to be stored, in the order of tickets.
+    pub records: Consumer<Stored>,
+    /// Old entries that are wanted.
+    pub fetches: Consumer<LogFetch>,
+    /// And found.
+    pub fetched: Producer<LogFetched>,
+    /// The ticket up to which all records are written, and on stable storage if the log is durable.
+    pub durable: Number,
+    /// What the log says of itself.
+    pub told: Told,
+    /// Rung when one of these has changed and the shard runs on another core.
+    pub doorbell: Option<Arc<dyn Doorbell>>,
+}
+
+/// What the log publishes of its space.
+#[derive(Clone, Debug, Default)]
+pub struct Told {
+    /// While the disk is full, bytes of batches that fit into prepared segments; else `u64::MAX`. Whoever accepts writes refuses them when
+    /// it falls below what may still be on its way: nothing is half written then, and the node goes on when there is space again.
+    pub room: Number,
+    /// Segments that are needed.
+    pub segments: Number,
+    /// Their bytes.
+    pub bytes: Number,
+    /// The oldest place of the first group that they hold; 0 for none.
+    pub first: Number,
+    /// The number of the newest durable batch. It rises over all starts.
+    pub position: Number,
+}
+
+/// The log role of a shard.
+pub struct LogAgent {
+    log: Log,
+    rings: Rings,
+    /// Records that nobody waits for are written then.
+    write_at: Option<Instant>,
+    /// Not all that was due could be written yet.
+    is_behind: bool,
+}
+
+impl LogAgent {
+    /// For a recovered log.
+    pub fn new(log: Log, rings: Rings) -> LogAgent {
+        rings.durable.set(0);
+        rings.told.room.set(log.room_known());
+        rings.told.position.set(log.durable_through);
+        LogAgent { log, rings, write_at: None, is_behind: false }
+    }
+    /// The log.
+    pub fn log(&self) -> &Log {
+        &self.log
+    }
+    /// Whether what has come can wait for more. Nobody waits for a log that is not durable, and a write costs as much as what it is about.
+    fn lingers(&mut self, now: Instant) -> bool {
+        let waiting = self.rings.records.len();
+        // While the disk is full each record is counted that comes.
+        if self.log.is_durable() || self.log.is_disk_full() || self.is_behind || waiting == 0 {
+            return false;
+        }
+        let at = *self.write_at.get_or_insert(now.after(LINGER));
+        now < at && waiting < self.rings.records.capacity() / 2
+    }
+    fn fetch(&mut self, driver: &mut dyn Driver) -> usize {
+        while self.log.can_fetch()
+            && let Some(fetch) = self.rings.fetches.pop()
+        {
+            self.log.fetch(fetch);
+        }
+        self.log.run_fetches(driver)
+    }
+    /// Publishes what has changed. Returns how much did.
+    fn tell(&mut self) -> usize {
+        let mut told = 0;
+        while let Some(fetched) = self.log.take_fetched() {
+            if let Err(fetched) = self.rings.fetched.push(fetched) {
+                self.log.return_fetched(fetched);
+                break;
+            }
+            told += 1;
+        }
+        let Told { room, .. } = &self.rings.told;
+        for (number, value) in [(&self.rings.durable, self.log.durable().0), (room, self.log.room_known())] {
+            if number.get() != value {
+                number.set(value);
+                told += 1;
+            }
+        }
+        if let Some(doorbell) = self.rings.doorbell.as_ref().filter(|_| 0 < told) {
+            doorbell.ring();
+        }
+        told
+    }
+    /// Publishes what is only shown.
+    fn show(&self) {
+        let Told { segments, bytes, first, .. } = &self.rings.told;
+        segments.set(self.log.segment_count() as u64);
+        bytes.set(self.log.needed_bytes());
+        first.set(self.log.first(GROUP_ONE).0);
+    }
+}
+
+impl Agent for LogAgent {
+    fn name(&self) -> &'static str {
+        "log"
+    }
+    fn start(&mut self, slot: u8, driver: &mut dyn Driver) -> std::io::Result<()> {
+        self.log.start(slot, driver)
+    }
+    fn complete(&mut self, completion: Completion, driver: &mut dyn Driver) {
+        self.log.complete(completion, driver);
+        self.rings.told.position.set(self.log.durable_through);
+    }
+    fn work(&mut self, driver: &mut dyn Driver) -> usize {
+        if self.log.failed().is_some() {
+            return 0;
+        }
+        let mut done = self.log.retry(driver);
+        if !self.lingers(driver.now()) {
+            let records = &mut self.rings.records;
+            done += self.log.append(driver, &mut || records.pop());
+            (self.write_at, self.is_behind) = (None, !records.is_empty());
+        }
+        done += self.fetch(driver);
+        if self.log.seal_at().is_some_and(|at| at <= driver.now()) {
+            done += usize::from(self.log.seal(driver));
+        }
+        done += usize::from(self.log.prepare(driver));
+        done += self.tell();
+        if 0 < done {
+            self.show();
+        }
+        done
+    }
+    fn deadline(&self) -> Option<Instant> {
+        if self.log.failed().is_some() {
+            return None;
+        }
+        [self.log.seal_at(), self.log.prepare_at(), self.log.retry_at(), self.write_at]
+            .into_iter()
+            .flatten()
+            .min()
+    }
+    fn failure(&self) -> Option<String> {
+        self.log.failed().map(|fatal| fatal.to_string())
+    }
+}
+
+impl Metered for LogAgent {
+    /// The stream is the shard's, and its groups share it: their part in it is what is kept of each.
+    fn report(&self, to: &mut dyn Report) {
+        let shard = self.log.shard().to_string();
+        let labels: &[(&str, &str)] = &[("shard", &shard)];
+        let f = &self.log.figures;
+        let counters: [(&'static str, &'static str, u64); 9] = [
+            ("quorate_log_batches_total", "Batches written to the log.", f.batches),
+            ("quorate_log_records_total", "Records written to the log.", f.records),
+            ("quorate_log_bytes_total", "Bytes written to the log.", f.bytes),
+            ("quorate_log_seals_total", "Empty batches written to mark earlier ones as durable.", f.seals),
+            ("quorate_log_stalls_total", "Times that a write had to wait for the next segment.", f.stalls),
+            ("quorate_log_segments_recycled_total", "Segment files reused.", f.recycled),
+            ("quorate_log_segments_created_total", "Segment files created.", f.created),
+            ("quorate_log_fetches_total", "Requests to read old entries from disk.", f.fetches),
+            ("quorate_log_fetched_bytes_total", "Bytes of old entries read from disk.", f.fetched_bytes),
+        ];
+        counters.into_iter().for_each(|(name, help, value)| to.counter(name, help, labels, value));
+        let flag = |is: bool| f64::from(u8::from(is));
+        let gauges = [
+            ("quorate_log_room_bytes", "Free bytes in preallocated segments.", self.log.room() as f64),
+            ("quorate_log_segments", "Segments in use.", self.log.segment_count() as f64),
+            (
+                "quorate_log_disk_full",
+                "1 while the log cannot create a segment or write a batch for lack of space.",
+                flag(self.log.is_disk_full()),
+            ),
+            (
+                "quorate_log_buffered",
+                "1 when the file system refuses direct I/O.",
+                flag(self.log.is_buffered()),
+            ),
+        ];
+        gauges.into_iter().for_each(|(name, help, value)| to.gauge(name, help, labels, value));
+        for (group, held) in self.log.index().groups() {
+            let group = group.to_string();
+            let labels: &[(&str, &str)] = &[("group", &group), ("shard", &shard)];
+            let entries = held.places().end - held.places().start;
+            to.gauge("quorate_log_entries", "Entries of the group in the log.", labels, entries as f64);
+            let help = "Index up to which the group's log is compacted.";
+            to.gauge("quorate_log_floor_slot", help, labels, held.floor_place().0 as f64);
+        }
+        Stage::Append.report(("shard", &shard), &f.append, to);
+        Stage::Sync.report(("shard", &shard), &f.sync, to);
+    }
+}

@@ -1,0 +1,278 @@
+//! Segments come and go: those that nobody needs are used again, and new ones are made ahead of need, in small pieces beside the
+//! running log.
+//!
+//! A write to blocks that were written before is the fastest to sync: the file system has nothing to note. So a new segment is filled with
+//! zeros, which costs the disk as much again as the records will. Where the disk is what writes wait for, that is not worth it: space is set
+//! aside first, and a segment that is needed before it is full of zeros is used as it is.
+//!
+//! A segment is no longer needed when a durable floor of each group lies at or above every place in it, and a later segment's
+//! preamble (newest votes and floors) is durable. It is overwritten only after a durable batch has said so: recovery believes the
+//! newest `oldest` that it finds and asks for every segment from there.
+
+use super::segment::{self, FIRST_BATCH, Segment, SegmentHeader};
+use super::writer::{Free, Log, PREPARE};
+use super::{Fatal, pop_if};
+use crate::io::driver::{ALIGN, Buffer};
+use crate::io::{Driver, Op, Outcome};
+use quorate_core::base::Instant;
+use std::io;
+use std::time::Duration;
+
+/// Zeros go out in pieces of this size, one at a time: a synced write of the log waits behind one.
+const PIECE: u32 = 64 << 10;
+/// Pause between pieces while nothing else is written.
+const PACE: Duration = Duration::from_millis(1);
+/// The next segment fills with zeros so many times as fast as the present one with records: in one go it was what writes waited for.
+/// While nothing is written it fills without regard to that.
+const LEAD: u64 = 2;
+/// The disk is busy when writes take so many times as long as the fastest has, and more than this.
+const BUSY_FACTOR: u64 = 4;
+const BUSY_BEYOND: Duration = Duration::from_micros(500);
+/// Pause after the disk was found full.
+pub(super) const FULL_PAUSE: Duration = Duration::from_secs(1);
+
+const ENOSPC: i32 = 28;
+const ENFILE: i32 = 23;
+const EMFILE: i32 = 24;
+const EDQUOT: i32 = 122;
+
+/// A segment in the making.
+pub(super) struct Preparing {
+    file: u16,
+    sequence: u32,
+    /// The directory is known to hold its name, whatever happens to the power.
+    named: bool,
+    /// Space is set aside for all of it.
+    allocated: bool,
+    /// Its header is written: it stands among the spares, and serves as it is when it is needed.
+    ready: bool,
+    /// Up to where it is filled.
+    pub(super) filled: u32,
+    in_flight: Option<Step>,
+    not_before: Instant,
+}
+
+/// What can be done for it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Step {
+    Name,
+    Allocate,
+    Zeros,
+    Header,
+}
+
+/// The error's number where there is no room for a segment now, on the disk or among the files that this process, or all, may have open: that
+/// ends by itself, and until then the log goes on in what it has.
+pub(super) fn lacking(error: &io::Error) -> Option<i32> {
+    error.raw_os_error().filter(|number| [ENOSPC, EDQUOT, EMFILE, ENFILE].contains(number))
+}
+
+impl Log {
+    /// Takes segments that are no longer needed out of the log.
+    pub(super) fn retire(&mut self) {
+        while 1 < self.segments.len() && self.is_dead(&self.segments[0]) {
+            let opened = |s: &Segment| s.opened_by != 0 && s.opened_by <= self.durable_through;
+            if !self.segments.iter().skip(1).any(opened) {
+                break;
+            }
+            let segment = self.segments.pop_front().expect("checked above");
+            self.retired.push_back(segment);
+            // Somebody has to say so before the file can be used again.
+            self.sealed = false;
+        }
+        let stated = self.oldest_stated;
+        while let Some(segment) = pop_if(&mut self.retired, |s| s.sequence < stated) {
+            self.free.push(Free { file: segment.file, filled: segment.bytes == self.options.segment_bytes });
+        }
+    }
+    fn is_dead(&self, segment: &Segment) -> bool {
+        let floor = |group| self.index.group(group).map(|g| g.floor_durable);
+        segment.highest.iter().all(|(group, place)| floor(*group).is_some_and(|f| *place <= f))
+    }
+
+    /// Does the next step of preparing a segment, if one is wanted and it is time. Returns whether it did.
+    pub fn prepare(&mut self, driver: &mut dyn Driver) -> bool {
+        if self.failed.is_some() {
+            return false;
+        }
+        if self.preparing.is_none() {
+            if self.options.spares <= self.spares.len() || driver.now() < self.create_at {
+                return false;
+            }
+            self.begin_preparing(driver);
+        }
+        let (waits, step) = (self.disk_full || self.is_quiet(), self.next_step());
+        let Some((step, preparing)) = step.zip(self.preparing.as_mut()) else { return false };
+        if waits && driver.now() < preparing.not_before {
+            return false;
+        }
+        preparing.in_flight = Some(step);
+        let (number, filled, sequence) = (preparing.file, preparing.filled, preparing.sequence);
+        let (file, bytes) = (self.file(number), self.options.segment_bytes);
+        let op = match step {
+            Step::Name => Op::SyncDirectory { path: self.options.directory.clone() },
+            Step::Allocate => Op::Allocate { file, bytes: bytes.into() },
+            Step::Header => {
+                let buffer = self.header(driver, number, sequence);
+                Op::Write { file, offset: 0, buffer, durable: true }
+            }
+            Step::Zeros => {
+                let buffer = self.zeros(driver, filled);
+                // The last piece makes the file's size and extents durable, past the page cache that is all that zeros need: whatever else
+                // lies there does not verify.
+                let durable = bytes as usize <= filled as usize + buffer.len || self.is_buffered();
+                Op::Write { file, offset: filled.into(), buffer, durable }
+            }
+        };
+        driver.submit(op, self.token(PREPARE));
+        true
+    }
+    /// What is to be done next for the segment in the making, if it is time.
+    fn next_step(&self) -> Option<Step> {
+        let preparing = self.preparing.as_ref().filter(|preparing| preparing.in_flight.is_none())?;
+        let is_full = self.options.segment_bytes <= preparing.filled;
+        // The first segment is filled before the node speaks: nobody waits yet.
+        let is_usable = is_full || (preparing.allocated && self.active().sequence != 0);
+        match preparing {
+            Preparing { named: false, .. } => Some(Step::Name),
+            Preparing { allocated: false, .. } if !is_full && !self.cannot_allocate => Some(Step::Allocate),
+            Preparing { ready: false, .. } if is_usable => Some(Step::Header),
+            _ => Some(Step::Zeros).filter(|_| !self.is_ahead(preparing)),
+        }
+    }
+    /// Whether the segment in the making is far enough for what the present one holds, or the disk has no time for it. The next write looks
+    /// again, and the seal that ends a burst of them.
+    fn is_ahead(&self, preparing: &Preparing) -> bool {
+        let (bytes, room) = (u64::from(self.options.segment_bytes), self.active().room() as u64);
+        let is_far = LEAD * bytes.saturating_sub(room) < u64::from(preparing.filled);
+        !self.is_quiet() && !self.disk_full && (is_far || (preparing.ready && self.is_busy()))
+    }
+    fn is_busy(&self) -> bool {
+        let fastest = Duration::from_nanos(BUSY_FACTOR * self.figures.sync.min());
+        fastest + BUSY_BEYOND < self.lately
+    }
+    /// Whether the next segment can be begun: it is ready, and no zeros are on their way to it, beside which no record may be written.
+    pub(super) fn has_next(&self) -> bool {
+        let filling = self.preparing.as_ref().filter(|preparing| preparing.in_flight.is_some());
+        self.spares
+            .front()
+            .is_some_and(|next| filling.is_none_or(|filling| filling.sequence != next.sequence))
+    }
+    /// This segment is in use: it gets no more zeros.
+    pub(super) fn leave_as_it_is(&mut self, sequence: u32) {
+        self.preparing.take_if(|preparing| preparing.sequence == sequence);
+    }
+    /// When `prepare` has something to do again.
+    pub fn prepare_at(&self) -> Option<Instant> {
+        match &self.preparing {
+            Some(preparing) => self.next_step().map(|_| preparing.not_before),
+            None => (self.spares.len() < self.options.spares).then_some(self.create_at),
+        }
+    }
+
+    /// Takes a free file, or makes one.
+    fn begin_preparing(&mut self, driver: &mut dyn Driver) {
+        let newest = self.spares.back().unwrap_or(self.active()).sequence;
+        let recycled = self.free.pop();
+        let named = recycled.is_some();
+        let free = match recycled {
+            Some(free) => {
+                self.figures.recycled += 1;
+                free
+            }
+            None => {
+                let file = self.file_count + 1;
+                if let Err(error) = self.create(driver, file) {
+                    if let Some(lacking) = lacking(&error) {
+                        (self.disk_full, self.lacking) = (true, lacking);
+                        self.create_at = driver.now().after(FULL_PAUSE);
+                        return;
+                    }
+                    let file = self.path(file);
+                    return self.fail(Fatal::Open { file, error });
+                }
+                self.figures.created += 1;
+                Free { file, filled: false }
+            }
+        };
+        let filled = if free.filled { self.options.segment_bytes } else { 0 };
+        let (file, sequence, not_before) = (free.file, newest + 1, driver.now());
+        let (allocated, ready, in_flight) = (false, false, None);
+        self.preparing =
+            Some(Preparing { file, sequence, named, allocated, ready, filled, in_flight, not_before });
+    }
+    fn create(&mut self, driver: &mut dyn Driver, file: u16) -> io::Result<()> {
+        let path = self.path(file);
+        self.add_file(driver, &path, true)?;
+        self.file_count = file;
+        Ok(())
+    }
+    /// The next piece of zeros.
+    fn zeros(&self, driver: &mut dyn Driver, filled: u32) -> Buffer {
+        let len = (PIECE.min(self.options.segment_bytes - filled) as usize).next_multiple_of(ALIGN);
+        let mut buffer = driver.buffer(len);
+        buffer.space()[..len].fill(0);
+        buffer.len = len;
+        buffer
+    }
+    /// The header, which says that the segment can be used.
+    fn header(&mut self, driver: &mut dyn Driver, file: u16, sequence: u32) -> Buffer {
+        let bytes = self.options.segment_bytes;
+        let header = SegmentHeader {
+            identity: self.options.identity,
+            shard: self.options.shard,
+            file,
+            sequence,
+            bytes,
+            generation: self.options.generation,
+        };
+        let mut buffer = driver.buffer(ALIGN);
+        header.write(buffer.space());
+        buffer.len = FIRST_BATCH as usize;
+        buffer
+    }
+    /// A step has been done, or not.
+    pub(super) fn prepared(&mut self, outcome: Outcome, driver: &mut dyn Driver) {
+        let bytes = self.options.segment_bytes;
+        let preparing = self.preparing.as_mut().expect("a step is part of a preparation");
+        let step = preparing.in_flight.take().expect("it was begun");
+        match outcome {
+            Outcome::Written(buffer) => {
+                preparing.not_before = driver.now().after(PACE);
+                if step == Step::Zeros {
+                    preparing.filled += buffer.len as u32;
+                } else {
+                    preparing.ready = true;
+                    self.spares.push_back(Segment::empty(preparing.sequence, preparing.file, bytes));
+                }
+                driver.release(buffer);
+                // A disk that has space for a piece may not have it for a segment.
+                self.disk_full &= !preparing.ready;
+                if preparing.ready && bytes <= preparing.filled {
+                    self.preparing = None;
+                }
+            }
+            Outcome::Synced if step == Step::Allocate => {
+                preparing.allocated = true;
+                // The header's block needs no zeros, and gets none once it is written.
+                preparing.filled = preparing.filled.max(FIRST_BATCH);
+            }
+            Outcome::Synced => {
+                preparing.named = true;
+                self.named_count = self.file_count;
+            }
+            Outcome::Failed { error, buffer } if lacking(&error).is_some() => {
+                buffer.into_iter().for_each(|buffer| driver.release(buffer));
+                (self.disk_full, self.lacking) = (true, lacking(&error).unwrap_or_default());
+                preparing.not_before = driver.now().after(FULL_PAUSE);
+            }
+            Outcome::Failed { .. } if step == Step::Allocate => self.cannot_allocate = true,
+            Outcome::Failed { error, .. } => {
+                let (file, offset) = (preparing.file, u64::from(preparing.filled));
+                let file = segment::path(&self.options.directory, file);
+                self.fail(Fatal::Write { file, offset, error });
+            }
+            _ => unreachable!("a step completes as written, synced or failed"),
+        }
+    }
+}

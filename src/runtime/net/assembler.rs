@@ -1,0 +1,132 @@
+//! Cuts a stream into frames. Each frame lands in aligned memory of its own, which everyone later shares.
+
+use bytes::Bytes;
+use quorate_core::base::NodeId;
+use quorate_core::wire::codec::Heads;
+use quorate_core::wire::frame::{FrameError, HEADER_BYTES, Header, bytes_max};
+
+/// What has come of the frame that is on its way.
+pub struct Assembler {
+    /// Bytes of the longest frame that is taken in.
+    most: usize,
+    /// Invariant: shorter than `wanted`.
+    frame: Heads,
+    /// Length of the whole frame, once its header is there.
+    wanted: Option<usize>,
+}
+
+impl Assembler {
+    /// For frames to `me`.
+    pub fn new(me: NodeId) -> Assembler {
+        Assembler { most: bytes_max(me), frame: Heads::new(), wanted: None }
+    }
+    /// How long the frame is that begins so.
+    fn length(&self, header: &[u8; HEADER_BYTES]) -> Result<usize, FrameError> {
+        match Header::parse(header)?.length {
+            found if self.most < found => {
+                Err(FrameError::Limit { what: "frame bytes", found, limit: self.most })
+            }
+            length => Ok(length),
+        }
+    }
+    /// Whether a part of a frame has come, and not yet the rest.
+    pub fn is_amid_frame(&self) -> bool {
+        !self.frame.is_empty()
+    }
+    /// Takes bytes in; hands each whole frame to `take`. After an error the stream is out of step for good.
+    pub fn push(&mut self, mut bytes: &[u8], mut take: impl FnMut(Bytes)) -> Result<(), FrameError> {
+        while !bytes.is_empty() {
+            // Mostly a frame comes in one piece, and takes its memory at once.
+            if self.frame.is_empty()
+                && let Some(header) = bytes.first_chunk()
+            {
+                let length = self.length(header)?;
+                (self.frame, self.wanted) = (Heads::with_capacity(length), Some(length));
+            }
+            let wanted = self.wanted.unwrap_or(HEADER_BYTES);
+            let (head, rest) = bytes.split_at(bytes.len().min(wanted - self.frame.len()));
+            self.frame.extend_from_slice(head);
+            bytes = rest;
+            if self.wanted.is_none()
+                && let Some(header) = self.frame.first_chunk()
+            {
+                // The length has been checked against the largest frame, so this is a bounded reservation.
+                let length = self.length(header)?;
+                self.frame.reserve_exact(length - HEADER_BYTES);
+                self.wanted = Some(length);
+            }
+            if self.wanted == Some(self.frame.len()) {
+                self.wanted = None;
+                take(Bytes::from_owner(std::mem::take(&mut self.frame)));
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_core::base::{Body, GroupId, Term};
+    use quorate_core::crypto::DirectionKeys;
+    use quorate_core::limits::FRAME_BYTES_MAX;
+    use quorate_core::wire::frame::Lane;
+    use quorate_core::wire::sealer::Sealer;
+    use quorate_core::wire::{forward, raft};
+
+    #[test]
+    fn what_a_member_hangs_up_on_a_native_client_takes_in() {
+        let mut sealer = Sealer::new(NodeId(1), DirectionKeys::derive(&[1; 32], false));
+        sealer.allow(NodeId(64));
+        let body = Body::new(vec![b'x'; 3 * FRAME_BYTES_MAX].into());
+        let digest = body.digest();
+        let (boot, lane, sequence, leader, epoch) = (1, 0, 1, NodeId(1), 0);
+        let reply = forward::Reply { boot, lane, sequence, leader, epoch, digest, body };
+        let message = forward::Message::Replied(reply).into();
+        sealer.push(Lane::Bulk, GroupId(1), &message).expect("a reply of any length fits");
+        let frame = sealer.seal(Lane::Bulk).parts.concat();
+        let taken = |me: u8| {
+            let mut count = 0;
+            Assembler::new(NodeId(me)).push(&frame, |_| count += 1).map(|()| count)
+        };
+        assert_eq!(taken(64), Ok(1));
+        assert!(matches!(taken(2), Err(FrameError::Limit { limit: FRAME_BYTES_MAX, .. })));
+    }
+
+    fn stream() -> (Vec<Vec<u8>>, Vec<u8>) {
+        let mut sealer = Sealer::new(NodeId(1), DirectionKeys::derive(&[1; 32], false));
+        let mut frame = |messages: u64| {
+            for term in 0..messages {
+                let message = raft::Message::TimeoutNow { term: Term(term) }.into();
+                sealer.push(Lane::Urgent, GroupId(1), &message).expect("it fits");
+            }
+            sealer.seal(Lane::Urgent).parts.concat()
+        };
+        let frames: Vec<_> = [0, 3, 0, 40].map(&mut frame).into();
+        let bytes = frames.concat();
+        (frames, bytes)
+    }
+
+    #[test]
+    fn frames_come_out_whole_and_aligned_however_the_stream_is_cut() {
+        let (frames, bytes) = stream();
+        for step in (1..200).chain([bytes.len()]) {
+            let mut assembler = Assembler::new(NodeId(2));
+            let mut seen = Vec::new();
+            for piece in bytes.chunks(step) {
+                assembler.push(piece, |frame| seen.push(frame)).expect("a good stream");
+            }
+            assert!(seen.iter().all(|frame| (frame.as_ptr() as usize).is_multiple_of(16)));
+            assert_eq!(seen, frames, "cut every {step} bytes");
+        }
+    }
+
+    #[test]
+    fn a_stream_out_of_step_is_told_at_the_next_header() {
+        let (_, bytes) = stream();
+        let mut assembler = Assembler::new(NodeId(2));
+        let mut seen = 0;
+        let ended = assembler.push(&bytes[1..], |_| seen += 1);
+        assert!(matches!(ended, Err(FrameError::Magic { .. })) && seen == 0);
+    }
+}

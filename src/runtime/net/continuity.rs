@@ -1,0 +1,91 @@
+//! Whether a node may join its peers with the state that it has.
+//!
+//! Each node remembers the last incarnation and log position that it saw of every peer, and tells the peer in the authenticated part of
+//! the handshake. A node whose data directory never went through that state refuses the link, before it can send a vote over it, and
+//! stops. A member that does not support the group's feature level is refused too.
+
+use quorate_core::base::canary::{self, Canary};
+use quorate_core::base::incarnation::History;
+use quorate_core::base::level::Levels;
+use quorate_core::base::{NodeId, Number, Stamp};
+
+/// What two members that support it tell each other in the handshake.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Greeting {
+    /// The receiver's last incarnation that the sender saw; 0 for none.
+    pub incarnation: u64,
+    /// The highest durable log position that the receiver has reported to the sender.
+    pub position: u64,
+    /// The sender's wall clock.
+    pub clock: Stamp,
+}
+
+impl Greeting {
+    pub fn encode(&self) -> Vec<u8> {
+        [self.incarnation, self.position, self.clock.0].map(u64::to_le_bytes).concat()
+    }
+    /// Later releases may append fields.
+    pub fn decode(bytes: &[u8]) -> Option<Greeting> {
+        let [incarnation, position, clock] = bytes.as_chunks().0.first_chunk()?.map(u64::from_le_bytes);
+        Some(Greeting { incarnation, position, clock: Stamp(clock) })
+    }
+}
+
+/// What a member knows of its own state.
+#[derive(Clone, Debug, Default)]
+pub struct Continuity {
+    /// The starts that the superblock records.
+    pub history: History,
+    /// The newest durable batch of the log.
+    pub position: Number,
+    /// The node's feature levels.
+    pub levels: Levels,
+    /// Peers may be Byzantine, so the claim of a single one must not stop this node.
+    pub is_byzantine: bool,
+}
+
+impl Continuity {
+    /// The level that members must support. While the store replays the log, only the superblock knows it.
+    pub fn level_min(&self) -> u64 {
+        self.levels.in_force.get().max(self.levels.stored.get())
+    }
+
+    /// The evidence, if the greeting of `peer` shows that `me` has lost durable state.
+    pub(crate) fn contradiction(&self, me: NodeId, peer: NodeId, greeting: &Greeting) -> Option<String> {
+        let Greeting { incarnation, position, .. } = *greeting;
+        let reached = self.history.end_of(incarnation).unwrap_or(self.position.get());
+        if canary::on(Canary::RollbackUnnoticed) {
+            None
+        } else if self.history.lacks(incarnation) {
+            Some(format!(
+                "node {peer} saw a start of node {me} (incarnation {incarnation}) that its directory does not record"
+            ))
+        } else if reached < position {
+            Some(format!(
+                "node {peer} saw the log of node {me} durable up to batch {position}, but it ended at batch {reached}"
+            ))
+        } else {
+            None
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lost_start_and_a_lost_end_of_the_log_are_found_even_after_the_log_has_grown_again() {
+        let mut history = History::default().with(10).with(20);
+        history.recovered(|_| 5);
+        let own = Continuity { history, position: Number::new(9), ..Continuity::default() };
+        let is_lost = |(incarnation, position)| {
+            let greeting = Greeting { incarnation, position, clock: Stamp(1) };
+            assert_eq!(Greeting::decode(&greeting.encode()), Some(greeting));
+            own.contradiction(NodeId(1), NodeId(2), &greeting).is_some()
+        };
+        assert_eq!([(0, 0), (10, 5), (20, 9)].map(is_lost), [false; 3]);
+        assert_eq!([(15, 0), (10, 6), (20, 10)].map(is_lost), [true; 3]);
+        assert_eq!(Greeting::decode(&[0; 23]), None);
+    }
+}

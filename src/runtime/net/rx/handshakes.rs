@@ -1,0 +1,133 @@
+//! Moving handshakes on, a few a turn, to a link or a refusal.
+
+use super::{BARRED, FAREWELL, Rx, TURN_HANDSHAKES_MAX};
+use crate::io::Driver;
+use crate::net::connection::{Linked, Stage};
+use crate::net::continuity::Greeting;
+use crate::net::handshake::{Established, HandshakeError, Member};
+use quorate_core::base::{Instant, NodeId, incarnation};
+use quorate_core::limits::is_client;
+
+/// Why a link ends when the feature level rises.
+const OUTDATED: &str = "it does not support the cluster's feature level; install a newer release on it";
+
+impl Rx {
+    /// Moves some handshakes on.
+    pub(super) fn shake_hands(&mut self, driver: &mut dyn Driver) -> usize {
+        let mut done = 0;
+        while done < TURN_HANDSHAKES_MAX {
+            let Some(id) = self.shaking.pop_front() else { break };
+            done += usize::from(self.shake_one(id, driver));
+        }
+        done
+    }
+
+    /// Looks at what has come for a handshake; whether there was anything.
+    pub(super) fn shake_one(&mut self, id: u64, driver: &mut dyn Driver) -> bool {
+        let Some(connection) = self.connections.get_mut(&id) else { return false };
+        let Stage::Shaking { handshake, inbox, .. } = &mut connection.stage else { return false };
+        if inbox.is_empty() {
+            return false;
+        }
+        let bytes = std::mem::take(inbox);
+        let clock = driver.clock();
+        let greeting = |peer| {
+            let (incarnation, position) = self.peers.get(&peer).map_or((0, 0), |peer| peer.numbers.seen());
+            Greeting { incarnation, position, clock }
+        };
+        let member = self.continuity.as_ref().map(|own| Member { own, greeting: &greeting });
+        match handshake.receive_as(
+            &self.identity,
+            member.as_ref(),
+            &self.lives,
+            &bytes,
+            &mut connection.outbox,
+        ) {
+            Ok(None) => {}
+            Ok(Some(established)) => self.established(id, established, driver),
+            Err(error) => self.refused(id, &error, driver.now()),
+        }
+        self.flush(id, driver);
+        true
+    }
+
+    pub(super) fn established(&mut self, id: u64, established: Established, driver: &mut dyn Driver) {
+        let Established { peer, boot, keys, rest, level, clock } = established;
+        // A late handshake of a process that has ended must not pair its incarnation with the log position of its successor.
+        if self.lives.get(&peer).is_some_and(|seen| boot < *seen) {
+            return self.end(id, "a later incarnation of the peer has connected before", driver);
+        }
+        self.lives.insert(peer, boot);
+        // The level may have risen during the handshake.
+        if level < self.level_checked && !is_client(peer) {
+            return self.end(id, OUTDATED, driver);
+        }
+        if driver.now() < self.peers[&peer].barred_until() {
+            return self.end(id, BARRED, driver);
+        }
+        let older = self.peers[&peer].connection.filter(|older| *older != id);
+        if let Some(older) = older {
+            self.end(older, "the peer reconnected", driver);
+        }
+        let now = driver.now();
+        let mut linked = Linked::new(self.identity.node, peer, keys, now);
+        let taken = linked.take(&rest, now);
+        let connection = self.connections.get_mut(&id).expect("it has just shaken hands");
+        connection.stage = Stage::Linked(Box::new(linked));
+        let state = self.peers.get_mut(&peer).expect("the handshake knows members only");
+        (state.connection, state.dial_at) = (Some(id), None);
+        state.numbers.incarnation.set(boot);
+        state.numbers.level.set(level);
+        clock.into_iter().for_each(|clock| state.numbers.set_clock(now, clock));
+        self.contradicted_by.remove(peer);
+        self.due_by(now.after(self.settings.silence_max));
+        self.await_turn(id);
+        if let Err(error) = taken {
+            self.end(id, &error.to_string(), driver);
+        }
+    }
+
+    pub(super) fn refused(&mut self, id: u64, error: &HandshakeError, now: Instant) {
+        let connection = self.connections.get_mut(&id).expect("it has just shaken hands");
+        let until = now.after(FAREWELL);
+        let shaking = std::mem::replace(&mut connection.stage, Stage::Closing { until });
+        self.due_by(until);
+        self.counters.refused += 1;
+        let Stage::Shaking { handshake, dialled, .. } = shaking else { unreachable!("it was shaking hands") };
+        if let Some(peer) = dialled {
+            self.peers.get_mut(&peer).expect("only peers are dialled").connection = None;
+            self.dial_later(peer, now);
+        }
+        if let Some(peer) = handshake.peer().filter(|_| handshake.is_contradicted()) {
+            self.contradicted(peer, &error.to_string());
+        }
+        self.try_other_key(handshake.peer(), error);
+        let who = dialled.or(handshake.peer().filter(|peer| self.peers.contains_key(peer)));
+        self.tell_refused(who, error.to_string());
+    }
+
+    /// Stops the node once a peer that must be correct has shown that it has lost durable state.
+    fn contradicted(&mut self, peer: NodeId, evidence: &str) {
+        self.contradicted_by.insert(peer);
+        let others = self.peers.keys().filter(|id| !is_client(**id)).count();
+        let faulty =
+            if self.continuity.as_ref().is_some_and(|own| own.is_byzantine) { others / 3 } else { 0 };
+        if faulty < self.contradicted_by.len() {
+            self.failure = Some(incarnation::refusal(evidence));
+        }
+    }
+
+    /// Ends the links of members that do not support the feature level, when it has risen.
+    pub(super) fn heed_level(&mut self, driver: &mut dyn Driver) -> usize {
+        let needed = self.continuity.as_ref().map_or(0, |own| own.level_min());
+        if needed == self.level_checked {
+            return 0;
+        }
+        self.level_checked = needed;
+        let members = self.peers.iter().filter(|(id, _)| !is_client(**id)).map(|(_, peer)| peer);
+        let outdated = members.filter(|peer| (1..needed).contains(&peer.numbers.level.get()));
+        let links: Vec<u64> = outdated.filter_map(|peer| peer.connection).collect();
+        links.iter().for_each(|id| self.end(*id, OUTDATED, driver));
+        links.len()
+    }
+}

@@ -1,0 +1,209 @@
+//! A turn: what others have found, what is due, what is to be told, what has come in.
+
+use super::{Announcement, Kind, Rx, TURN_FRAMES_MAX};
+use crate::io::agent::FULL_PAUSE;
+use crate::io::{Driver, Op, Token};
+use crate::net::connection::{Connection, Stage};
+use quorate_core::base::ring::{Load, Producer};
+use quorate_core::base::{Instant, NodeId};
+use quorate_core::limits::{INCOMING_BYTES_MAX, is_client};
+use quorate_core::wire::hop::{Incoming, LinkEvent, LinkId, SealLink, SendLink};
+
+/// Most bytes of native clients that wait for `open`: what members say stands behind them.
+const OF_CLIENTS_MAX: usize = 1 << 20;
+
+/// How many bytes wait for `open`.
+#[derive(Default)]
+pub(super) struct Waiting {
+    all: Load,
+    of_clients: Load,
+}
+
+impl Waiting {
+    fn add(&mut self, incoming: &Incoming) {
+        let (peer, bytes) = match incoming {
+            Incoming::Frame { peer, frame, .. } => (*peer, frame.len()),
+            _ => (NodeId::default(), 0),
+        };
+        self.all.add(bytes);
+        self.of_clients.add(if is_client(peer) { bytes } else { 0 });
+    }
+    fn has_room(&mut self, ring: &mut Producer<Incoming>, peer: NodeId) -> bool {
+        // Both are asked each time, for they forget only then what was taken out.
+        let (all, of_clients) = (self.all.bytes(ring), self.of_clients.bytes(ring));
+        all < INCOMING_BYTES_MAX && (!is_client(peer) || of_clients < OF_CLIENTS_MAX)
+    }
+}
+
+impl Rx {
+    /// Ends links that others have found beyond use.
+    pub(super) fn heed_numbers(&mut self, driver: &mut dyn Driver) -> usize {
+        let (now, mut done) = (driver.now(), 0);
+        while let Some((id, why)) = self.peers.values().find_map(|peer| peer.beyond_use(now)) {
+            self.end(id, why, driver);
+            done += 1;
+        }
+        done
+    }
+
+    /// Does what is due by the clock, and finds out when the next thing will be.
+    pub(super) fn tick(&mut self, driver: &mut dyn Driver) -> usize {
+        let now = driver.now();
+        if now < self.due {
+            return 0;
+        }
+        let silence_max = self.settings.silence_max;
+        if self.due != Instant::ZERO && silence_max / 4 < now.since(self.due) {
+            // This node was stopped for a while: what its peers said meanwhile is still on its way in.
+            self.connections.values_mut().for_each(|connection| connection.listens_again(now));
+        }
+        let late = |c: &Connection| c.deadline(silence_max).is_some_and(|at| at <= now);
+        let late: Vec<u64> = self.connections.iter().filter(|(_, c)| late(c)).map(|(id, _)| *id).collect();
+        let mut done = late.len();
+        for id in late {
+            let why = self.connections[&id].lateness(now, silence_max);
+            self.end(id, &why, driver);
+        }
+        done += self.dial_due(driver);
+        if let (Some(at), Some(listener)) = (self.accept_at, self.listener)
+            && at <= now
+        {
+            self.accept_at = None;
+            driver.submit(Op::Accept { listener }, self.token(Kind::Accept, 0));
+        }
+        let connections = self.connections.values().filter_map(|c| c.deadline(silence_max));
+        let dials = self.peers.values().filter_map(|peer| peer.dial_at);
+        self.due = connections.chain(dials).chain(self.accept_at).min().unwrap_or(Instant(u64::MAX));
+        done
+    }
+
+    pub(super) fn dial_due(&mut self, driver: &mut dyn Driver) -> usize {
+        let (now, slot, mut done) = (driver.now(), self.slot, 0);
+        for (id, peer) in &mut self.peers {
+            if peer.dial_at.is_some_and(|at| at <= now) {
+                (peer.dial_at, peer.dialling) = (None, true);
+                let token = Token { agent: slot, value: (Kind::Connect as u64) << 56 | u64::from(id.0) };
+                driver.submit(Op::Connect { address: peer.address.clone() }, token);
+                self.counters.dialled += 1;
+                done += 1;
+            }
+        }
+        done
+    }
+
+    /// Tells the other agents what waits to be told, in order, as far as there is room in their rings.
+    pub(super) fn announce(&mut self, driver: &mut dyn Driver) -> usize {
+        let mut done = 0;
+        while !self.announcements.is_empty()
+            && 0 < self.rings.open.room()
+            && 0 < self.rings.seal.room()
+            && 0 < self.rings.tx.room()
+        {
+            done += 1;
+            match self.announcements.pop_front().expect("not empty") {
+                Announcement::Up { peer, link } => self.announce_up(peer, link, driver),
+                Announcement::Frame { peer, link, frame } => {
+                    self.counters.frames += 1;
+                    pass(&mut self.rings.open, &mut self.load, Incoming::Frame { peer, link, frame });
+                }
+                Announcement::Down { peer, link, fd } => {
+                    pass(&mut self.rings.open, &mut self.load, Incoming::Down { peer, link });
+                    push(&mut self.rings.seal, SealLink::Down { peer, link });
+                    push(&mut self.rings.tx, SendLink::Down { peer, link });
+                    driver.submit(Op::Close { fd }, self.token(Kind::Send, 0));
+                }
+            }
+        }
+        done
+    }
+
+    pub(super) fn announce_up(&mut self, peer: NodeId, link: LinkId, driver: &mut dyn Driver) {
+        let connection = self.connections.get_mut(&link.0).expect("ending it takes its announcement back");
+        let fd = connection.fd;
+        let Stage::Linked(linked) = &mut connection.stage else { unreachable!("only links are announced") };
+        let keys = linked.keys.take().expect("it is announced once");
+        pass(&mut self.rings.open, &mut self.load, Incoming::Up { peer, link, keys: keys.receive });
+        push(&mut self.rings.seal, SealLink::Up { peer, link, keys: keys.send });
+        push(&mut self.rings.tx, SendLink::Up { peer, link, socket: fd.0 });
+        self.counters.links += 1;
+        let state = self.peers.get_mut(&peer).expect("links are of peers");
+        state.refused.clear();
+        state.numbers.lost.add(1);
+        let address = driver.peer_address(fd).unwrap_or_default();
+        self.tell(LinkEvent::Up { peer, address });
+    }
+
+    /// Hands frames on, some of each link.
+    pub(super) fn hand_over(&mut self, driver: &mut dyn Driver) -> usize {
+        let mut done = 0;
+        let mut waiting = std::mem::take(&mut self.waiting);
+        // Whoever comes first may take all the room that there is.
+        if !waiting.is_empty() {
+            waiting.rotate_left(1);
+        }
+        waiting.retain(|id| {
+            let (handed, has_more) = self.hand_over_of(*id);
+            done += handed;
+            self.hold_back(*id, driver);
+            has_more
+        });
+        self.waiting = waiting;
+        if done == 0 && !self.waiting.is_empty() {
+            // Whoever makes room may not wake this agent.
+            self.due_by(driver.now().after(FULL_PAUSE));
+        }
+        done
+    }
+
+    /// How many frames of a link were handed on, and whether there are, or may be, more.
+    fn hand_over_of(&mut self, id: u64) -> (usize, bool) {
+        let Some(Connection { stage: Stage::Linked(linked), .. }) = self.connections.get_mut(&id) else {
+            return (0, false);
+        };
+        let is_taken = linked.is_announced() && self.load.has_room(&mut self.rings.open, linked.peer);
+        let mut done = 0;
+        while is_taken && done < TURN_FRAMES_MAX && linked.bytes() != 0 && self.rings.open.room() != 0 {
+            let frame = linked.pop().expect("there are bytes of frames");
+            let frame = Incoming::Frame { peer: linked.peer, link: LinkId(id), frame };
+            pass(&mut self.rings.open, &mut self.load, frame);
+            done += 1;
+        }
+        self.counters.frames += done as u64;
+        (done, linked.bytes() != 0)
+    }
+}
+
+/// To `open`: what waits there is counted.
+fn pass(ring: &mut Producer<Incoming>, load: &mut Waiting, incoming: Incoming) {
+    load.add(&incoming);
+    push(ring, incoming);
+}
+
+fn push<T>(ring: &mut Producer<T>, value: T) {
+    assert!(ring.push(value).is_ok(), "the caller has looked for room");
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_core::base::ring::ring;
+    use quorate_core::limits::NODES_MAX;
+
+    #[test]
+    fn native_clients_have_a_part_of_the_way_and_what_has_gone_is_forgotten() {
+        let ((mut tx, mut rx), mut waiting) = (ring(4), Waiting::default());
+        let frame = |peer| {
+            let frame = vec![0; OF_CLIENTS_MAX].into();
+            Incoming::Frame { peer: NodeId(peer), link: LinkId(1), frame }
+        };
+        let (member, client) = (1, NODES_MAX as u8 + 1);
+        for _ in 0..100 {
+            pass(&mut tx, &mut waiting, frame(member));
+            assert!(waiting.has_room(&mut tx, NodeId(client)), "a member takes no client's part");
+            rx.pop().expect("it was passed on");
+        }
+        pass(&mut tx, &mut waiting, frame(client));
+        assert_eq!([member, client].map(|peer| waiting.has_room(&mut tx, NodeId(peer))), [true, false]);
+        assert_eq!([&waiting.all, &waiting.of_clients].map(Load::remembered), [1, 1]);
+    }
+}

@@ -1,0 +1,136 @@
+//! Four nodes and a native client that asks their stores beside the log.
+
+use crate::ProtocolName;
+use crate::host::{Common, Host};
+use quorate_core::base::{Body, GROUP_ONE, Instant, NodeId, Slot, Stamp};
+use quorate_core::protocol::{Lead, pbft, raft};
+use quorate_core::wire::hop::{Decided, Demand, Opened, Outgoing};
+use quorate_core::wire::{Message, forward};
+use quorate_node::replica::seat::Guards;
+use quorate_node::replica::shard::Effects;
+use quorate_node::replica::{reads, route};
+use std::collections::VecDeque;
+use std::time::Duration;
+
+const CLIENT: NodeId = NodeId(64);
+
+struct Group {
+    common: Common,
+    now: Instant,
+    hosts: Vec<Host>,
+    /// From whom, and to which node.
+    mail: VecDeque<(NodeId, usize, Message)>,
+}
+
+impl Group {
+    fn new() -> Group {
+        let common = Common {
+            nodes: 4,
+            protocol: ProtocolName::Pbft,
+            raft: raft::Options::default(),
+            pbft: pbft::Options {
+                fast_path: false,
+                note_pause: Duration::from_millis(20),
+                ..pbft::Options::default()
+            },
+            route: route::Options::default(),
+            reads: reads::Options::default(),
+            guards: Guards::default(),
+        };
+        let hosts = (0..common.nodes).map(|at| Host::new(at, &common, Instant::ZERO, 1)).collect();
+        Group { common, now: Instant::ZERO, hosts, mail: VecDeque::new() }
+    }
+
+    /// Ends a node's burst. What it writes is durable at once.
+    fn settle(&mut self, at: usize) {
+        let (now, host) = (self.now, &mut self.hosts[at]);
+        loop {
+            let mut effects = Effects::default();
+            host.shard.settle(now, Stamp(1), &mut effects);
+            let from = host.id();
+            let letter = |said: Outgoing| (from, usize::from(said.to.0) - 1, said.message);
+            self.mail.extend(effects.outgoing.into_iter().map(letter));
+            host.decided.extend(effects.decided);
+            host.disk.write(effects.records);
+            let Some(ticket) = host.disk.finish_all() else { return };
+            host.shard.durable(now, ticket);
+        }
+    }
+
+    fn receive(&mut self, from: NodeId, at: usize, message: Message) {
+        let opened = Opened::assumed(from, GROUP_ONE, message);
+        self.hosts[at].shard.receive(self.now, Stamp(1), opened);
+        self.settle(at);
+    }
+
+    /// These nodes hear each other until all is said.
+    fn talk(&mut self, nodes: &[usize]) {
+        while let Some((from, to, message)) = self.mail.pop_front() {
+            if nodes.contains(&to) {
+                self.receive(from, to, message);
+            }
+        }
+    }
+
+    /// Some time passes for these nodes.
+    fn pass(&mut self, nodes: &[usize]) {
+        self.now = self.now.after(Duration::from_millis(5));
+        nodes.iter().for_each(|at| self.settle(*at));
+        self.talk(nodes);
+    }
+
+    /// The client asks these stores. Up to which slot each had applied everything when it was asked, of those that answer.
+    fn ask(&mut self, nodes: &[usize]) -> Vec<Slot> {
+        let mut shown = Vec::new();
+        for &at in nodes {
+            let read = forward::Message::Read { boot: 1, lane: 2, id: 1, body: Body::EMPTY };
+            self.receive(CLIENT, at, read.into());
+            let (now, host) = (self.now, &mut self.hosts[at]);
+            let applied = host.machine.applied;
+            while let Some(next) = host.decided.front() {
+                shown.extend(matches!(next, Decided::Ask { .. }).then_some(applied));
+                host.apply(1);
+            }
+            host.shard.applied(now, GROUP_ONE, host.machine.applied, 0, None);
+        }
+        shown
+    }
+}
+
+/// A write is executed by a quorum, so its client knows. Then all lose power before anybody has written that it is decided, and the one that
+/// has never heard of it comes back with two others. What these show at once, and what they show later.
+fn shown_after_a_power_cut() -> [Vec<Slot>; 2] {
+    let (mut group, quorum, others) = (Group::new(), [0, 1, 2], [1, 2, 3]);
+    let body = Body::new(bytes::Bytes::from_static(b"x"));
+    let write = Demand::Write { sequence: 1, body, growth: 1, left: group.now };
+    group.hosts[0].shard.demand(group.now, GROUP_ONE, write);
+    group.settle(0);
+    group.talk(&quorum);
+    assert_eq!(quorum.map(|at| group.hosts[at].engine().commit()), [Slot(1); 3]);
+    group.hosts.iter_mut().for_each(|host| host.crash(0));
+    others.iter().for_each(|at| group.hosts[*at].start(&group.common, group.now, 1));
+    let at_once = group.ask(&others);
+    for _ in 0..1_000 {
+        group.pass(&others);
+        let later = group.ask(&others);
+        if later.len() == others.len() {
+            return [at_once, later];
+        }
+    }
+    panic!("nobody answers any more")
+}
+
+#[test]
+fn who_comes_back_shows_no_client_less_than_it_has_shown_before() {
+    let [at_once, later] = shown_after_a_power_cut();
+    assert_eq!(at_once, []);
+    assert!(later.iter().all(|slot| Slot(1) <= *slot), "{later:?}");
+}
+
+#[cfg(feature = "canaries")]
+#[test]
+fn a_quorum_that_answers_at_once_has_forgotten_a_write() {
+    use quorate_core::base::canary::{self, Canary};
+    let shown = || canary::with(Canary::FastReadAfterAmnesia, shown_after_a_power_cut);
+    assert_eq!(shown()[0], [Slot(0); 3]);
+}

@@ -1,0 +1,620 @@
+//! The agent that hears clients: accepts, receives, has sessions make plans of what came, and hands batches to the replica.
+//!
+//! A receive buffer is parsed in place; only what is cut or cannot go on yet is copied. A connection that cannot go on is looked at
+//! once a turn (`watched`); one that can costs nothing but its own bytes.
+
+use super::gather::Lingering;
+use super::plan::{Flow, Plan, Planned, Settled};
+use super::seat::{Hold, Seat, Totals, Verdict};
+use super::session::{Desk, Identity, Session, Stop};
+use super::{Options, SHARD, View};
+use bytes::Bytes;
+use hdrhistogram::Histogram;
+use quorate_core::base::Instant;
+use quorate_core::base::ring::Producer;
+use quorate_core::wire::hop::Demand;
+use quorate_runtime::io::driver::listen_for;
+use quorate_runtime::io::{Agent, Completion, Driver, Fd, Op, Outcome, Token};
+use quorate_runtime::meter::stages::Stage;
+use quorate_runtime::meter::{Metered, Report, latencies};
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Where plans and demands go, and what comes back.
+pub struct TakePorts {
+    /// To reply.
+    pub plans: Producer<Planned>,
+    /// To the replica.
+    pub demands: Producer<Demand>,
+    /// From reply.
+    pub settled: Settled,
+}
+
+/// The agent. See the module.
+pub struct Take {
+    desk: Desk,
+    ports: TakePorts,
+    slot: u8,
+    listener: Option<Fd>,
+    /// Connections that are accepted and not yet seated. With `open` at most `connections_max`.
+    arrivals: VecDeque<Fd>,
+    seats: Vec<Option<Seat>>,
+    free: Vec<u32>,
+    /// Number of seats taken.
+    open: usize,
+    /// Seats that are looked at every turn; each stands here at most once.
+    watched: Vec<u32>,
+    /// Lives given so far.
+    lives: u32,
+    /// Bytes of all seats that are not yet commands, without backlogs.
+    rest_bytes: usize,
+    /// Bytes of all backlogs.
+    backlog_bytes: usize,
+    /// Lines for the log, and how many more there were since they were last taken.
+    warnings: Vec<String>,
+    warnings_dropped: u64,
+    /// `Settled::broken` when it was last looked at.
+    broken: u64,
+    /// When the next connection that does not read is given up, or looked for.
+    wake: Option<Instant>,
+    /// When connections that do not read are looked for again.
+    search_at: Instant,
+    /// Why no more connections can be accepted.
+    deaf: Option<String>,
+    /// Nanoseconds from the first command of a write batch to the batch's leaving.
+    receive: Histogram<u64>,
+}
+
+/// Of the accept.
+const LISTEN: u64 = u64::MAX;
+/// How long a connection that is given up is still read from.
+const LINGER: Duration = Duration::from_secs(1);
+/// Of sends to connections that are refused; the socket stands below.
+const REFUSAL: u64 = 1 << 63;
+const LIVES: u32 = REFUSAL.wrapping_shr(32) as u32 - 1;
+/// How often connections are looked for that do not read.
+const SEARCH_EVERY: Duration = Duration::from_secs(1);
+/// Most warnings about clients that are logged per second.
+const WARNINGS_MAX: usize = 8;
+const TOO_MANY: &[u8] = b"-ERR max number of clients reached\r\n";
+const TOO_MUCH: &str = "OVERLOADED incomplete commands of all clients use too much memory; send smaller commands, or fewer at once";
+
+impl Take {
+    /// Listens once it is started.
+    pub fn new(options: Options, view: View, ports: TakePorts) -> Take {
+        Take {
+            desk: Desk::new(options, view),
+            ports,
+            slot: 0,
+            listener: None,
+            arrivals: VecDeque::new(),
+            seats: Vec::new(),
+            free: Vec::new(),
+            open: 0,
+            watched: Vec::new(),
+            lives: 0,
+            rest_bytes: 0,
+            backlog_bytes: 0,
+            warnings: Vec::new(),
+            warnings_dropped: 0,
+            broken: 0,
+            wake: None,
+            search_at: Instant::ZERO,
+            deaf: None,
+            receive: latencies(),
+        }
+    }
+
+    fn token(&self, index: u32, life: u32) -> Token {
+        Token { agent: self.slot, value: u64::from(life) << 32 | u64::from(index) }
+    }
+
+    /// Reads what others publish. The memory number is read after the settled numbers: growth is never counted too low.
+    fn refresh(&mut self, driver: &mut dyn Driver) {
+        let (desk, settled) = (&mut self.desk, &self.ports.settled);
+        desk.now = driver.now();
+        desk.clock = driver.clock();
+        let writes = settled.writes.get();
+        desk.gather.lingering = Lingering::of(desk.view.facts.replicas.get());
+        desk.gather.settled(writes, settled.reads.get());
+        desk.unsent = settled.unsent.get();
+        let extent = &desk.view.facts.extent;
+        desk.memory = extent.memory.get();
+        desk.largest.hear(extent, writes, desk.gather.writes.place().0, desk.gather.pending_growth());
+        desk.loading = desk.view.facts.loaded.get() == 0;
+    }
+
+    // ---- connections come ---------------------------------------------------------------------------------------
+
+    fn arrive(&mut self, fd: Fd, driver: &mut dyn Driver) {
+        if self.desk.draining {
+            return driver.submit(Op::Close { fd }, Token { agent: self.slot, value: REFUSAL });
+        }
+        if self.desk.options.connections_max <= self.open + self.arrivals.len() {
+            self.desk.counters.connections_refused += 1;
+            let token = Token { agent: self.slot, value: REFUSAL | u64::from(fd.0) };
+            return driver.submit(Op::Send { fd, parts: vec![Bytes::from_static(TOO_MANY)] }, token);
+        }
+        self.arrivals.push_back(fd);
+    }
+
+    /// Seats those who have come, as far as reply can hear of them.
+    fn seat_arrivals(&mut self, driver: &mut dyn Driver) -> usize {
+        let mut seated = 0;
+        while !self.arrivals.is_empty() && 0 < self.ports.plans.room() {
+            if let Some(fd) = self.arrivals.pop_front() {
+                self.seat(fd, driver);
+                seated += 1;
+            }
+        }
+        seated
+    }
+
+    fn seat(&mut self, fd: Fd, driver: &mut dyn Driver) {
+        let index = self.free.pop().unwrap_or_else(|| {
+            self.seats.push(None);
+            self.desk.directory.push(None);
+            self.seats.len() as u32 - 1
+        });
+        let flow = Arc::new(Flow::default());
+        let plan = Plan::Open { fd, flow: flow.clone() };
+        assert!(self.ports.plans.push(Planned { seat: index, plan }).is_ok(), "there was room");
+        self.desk.counters.connections += 1;
+        self.lives = (self.lives + 1) & LIVES;
+        let place = index as usize;
+        self.desk.directory[place] = Some(Identity {
+            id: self.desk.counters.connections,
+            peer: driver.peer_address(fd).unwrap_or_default(),
+            local: driver.local_address(fd).unwrap_or_default(),
+            since: self.desk.now,
+            active: self.desk.now,
+            ..Identity::default()
+        });
+        let session = Session::new(index, flow, self.desk.secret.is_none());
+        self.seats[place] = Some(Seat::new(session, fd, self.lives));
+        self.open += 1;
+        self.follow_up(index, driver);
+    }
+
+    // ---- their bytes --------------------------------------------------------------------------------------------
+
+    /// Has a session take what it can: of `fresh` bytes in place, or of those that were left, with the fresh ones behind them.
+    fn run(&mut self, index: u32, fresh: &[u8]) {
+        let Some(seat) = self.seats[index as usize].as_mut() else { return };
+        // Before the run: an answer that comes meanwhile is news.
+        (seat.answered, seat.sent) = (seat.session.flow.answered(), seat.session.flow.sent());
+        self.desk.plans_room = self.ports.plans.room();
+        self.desk.demands_room = self.ports.demands.room();
+        seat.stop = if seat.rejection.is_some() {
+            seat.rest.append(fresh);
+            let is_crowded = self.desk.options.partial_bytes_max < self.rest_bytes;
+            seat.reject(&mut self.desk, is_crowded)
+        } else if seat.rest.is_empty() {
+            let ran = seat.session.run(&mut seat.parser, &mut self.desk, fresh);
+            seat.rest.append(&fresh[ran.used..]);
+            ran.stop
+        } else {
+            seat.rest.append(fresh);
+            let ran = seat.session.run(&mut seat.parser, &mut self.desk, seat.rest.bytes());
+            seat.rest.consume(ran.used);
+            ran.stop
+        };
+        self.recount(index);
+        self.bound_rest(index);
+        self.hand_plans(index);
+    }
+
+    /// Unfinished commands of all connections together have a bound: whoever passes it is told so and closed.
+    fn bound_rest(&mut self, index: u32) {
+        let Some(seat) = self.seats[index as usize].as_mut() else { return };
+        let passed = self.desk.options.partial_bytes_max < self.rest_bytes && !seat.rest.is_empty();
+        let is_known = seat.session.authenticated;
+        if passed && is_known && seat.stop == Stop::Starved && self.evict_stranger() {
+            return;
+        }
+        let Some(seat) = self.seats[index as usize].as_mut() else { return };
+        if passed && seat.stop == Stop::Starved && self.desk.plans.len() < self.desk.plans_room {
+            self.desk.counters.refused_overload += 1;
+            seat.session.give_up(&mut self.desk, TOO_MUCH);
+            self.desk.flush_replies();
+        }
+        if seat.session.astray {
+            seat.linger.get_or_insert(self.desk.now.after(LINGER));
+        }
+        if seat.session.closing {
+            seat.rest.clear();
+            self.recount(index);
+        }
+    }
+
+    /// Ends a connection that has begun a command and not said who it is: those who have come first.
+    fn evict_stranger(&mut self) -> bool {
+        let is_stranger =
+            |seat: &Seat| !seat.session.authenticated && !seat.finished && !seat.rest.is_empty();
+        let found = self.seats.iter().position(|seat| seat.as_ref().is_some_and(is_stranger));
+        let Some(index) = found.filter(|_| self.desk.plans.len() < self.ports.plans.room()) else {
+            return false;
+        };
+        self.finish(index as u32, Plan::Abandon);
+        let seat = self.seats[index].as_mut().expect("it was found");
+        if !std::mem::replace(&mut seat.watched, true) {
+            self.watched.push(index as u32);
+        }
+        true
+    }
+
+    fn hand_plans(&mut self, index: u32) {
+        for plan in self.desk.plans.drain(..) {
+            assert!(
+                self.ports.plans.push(Planned { seat: index, plan }).is_ok(),
+                "the session keeps to the room"
+            );
+        }
+    }
+
+    // ---- what follows from where a seat stands ------------------------------------------------------------------
+
+    /// After anything has happened to a seat: ends it, reads from it or not, has it watched or not.
+    fn follow_up(&mut self, index: u32, driver: &mut dyn Driver) {
+        let place = index as usize;
+        let Some(seat) = self.seats[place].as_mut() else { return };
+        if seat.session.flow.is_broken() && !seat.finished {
+            seat.ended = true;
+            self.finish(index, Plan::Abandon);
+        } else if seat.is_at_its_end(self.desk.now) && !seat.finished {
+            self.finish(index, Plan::Close);
+        }
+        let Some(seat) = self.seats[place].as_mut() else { return };
+        let hold = seat.hold(&self.desk.options, self.ports.settled.unsent.get());
+        let reads = self.stall(index, hold, driver) || hold.is_none();
+        let Some(seat) = self.seats[place].as_mut() else { return };
+        let over = seat.ended || seat.finished;
+        let (token_life, fd) = (seat.life, seat.fd);
+        if !over && reads && !seat.receiving {
+            seat.receiving = true;
+            let token = self.token(index, token_life);
+            driver.submit(Op::Receive { fd }, token);
+        } else if (seat.ended || !reads) && !seat.finished && seat.receiving && !seat.stopping {
+            seat.stopping = true;
+            let token = self.token(index, token_life);
+            driver.submit(Op::StopReceive { fd }, token);
+        }
+        if let Some(until) =
+            self.seats[place].as_ref().and_then(|seat| seat.linger.filter(|_| !seat.finished))
+        {
+            self.wake_by(until);
+        }
+        if let Some(seat) = self.seats[place].as_mut()
+            && !seat.watched
+            && (seat.waits() || hold.is_some())
+        {
+            seat.watched = true;
+            self.watched.push(index);
+        }
+    }
+
+    /// Plans the end of a connection; later, when the ring is full.
+    fn finish(&mut self, index: u32, plan: Plan) {
+        let Some(seat) = self.seats[index as usize].as_mut() else { return };
+        if self.ports.plans.push(Planned { seat: index, plan }).is_ok() {
+            seat.finished = true;
+            seat.rest.clear();
+            self.recount(index);
+        }
+    }
+
+    /// Deals with a connection that does not read its replies (`seat::backlog`). Returns whether to read from it despite its hold.
+    fn stall(&mut self, index: u32, hold: Option<Hold>, driver: &dyn Driver) -> bool {
+        let Some(seat) = self.seats[index as usize].as_mut() else { return false };
+        if seat.finished || hold != Some(Hold::Unread) {
+            seat.end_stall();
+            return false;
+        }
+        let (now, fd) = (self.desk.now, seat.fd);
+        let totals = Totals { unsent: self.ports.settled.unsent.get(), backlog: self.backlog_bytes };
+        // A rejected backlog is discarded before more is read.
+        let is_behind = seat.rejection.is_some() && matches!(seat.stop, Stop::Budget | Stop::Full);
+        match seat.judge_stall(now, &self.desk.options, totals, || driver.unacknowledged(fd)) {
+            Verdict::Wait { until, reads } => {
+                self.wake_by(until);
+                self.recount(index);
+                return reads && !is_behind;
+            }
+            Verdict::Rejected(why) => {
+                self.warn(index, &format!("rejected the rest of a pipeline: {why}"));
+                self.wake_by(now);
+            }
+            Verdict::Abandon(why) if 0 < self.ports.plans.room() => {
+                self.desk.counters.connections_abandoned += 1;
+                self.warn(index, &format!("closed the connection because {why}"));
+                self.finish(index, Plan::Abandon);
+            }
+            Verdict::Abandon(_) => {}
+        }
+        false
+    }
+
+    fn warn(&mut self, index: u32, what: &str) {
+        if self.warnings.len() == WARNINGS_MAX {
+            self.warnings_dropped += 1;
+        } else if let Some(Identity { id, peer, .. }) = &self.desk.directory[index as usize] {
+            self.warnings.push(format!("client {peer} (id {id}): {what}"));
+        }
+    }
+
+    /// Brings the totals up to date after a seat's `rest` has changed.
+    fn recount(&mut self, index: u32) {
+        let Some(seat) = self.seats[index as usize].as_mut() else { return };
+        if seat.stop == Stop::Starved {
+            seat.backlog = None;
+        }
+        let counted = if seat.backlog.is_some() { (0, seat.rest.len()) } else { (seat.rest.len(), 0) };
+        let before = std::mem::replace(&mut seat.counted, counted);
+        self.rest_bytes = self.rest_bytes + counted.0 - before.0;
+        self.backlog_bytes = self.backlog_bytes + counted.1 - before.1;
+    }
+
+    /// Looks at the seats that wait for something. Returns how much was done.
+    fn attend(&mut self, driver: &mut dyn Driver) -> usize {
+        let before = self.desk.counters.commands;
+        let mut freed = 0;
+        for position in 0..self.watched.len() {
+            let index = self.watched[position];
+            let Some(seat) = self.seats[index as usize].as_mut() else { continue };
+            if seat.finished && seat.session.flow.is_gone() {
+                self.seats[index as usize] = None;
+                self.desk.directory[index as usize] = None;
+                self.free.push(index);
+                self.open -= 1;
+                freed += 1;
+                continue;
+            }
+            if !seat.finished && seat.can_go_on() {
+                self.run(index, &[]);
+            }
+            // Stays in the list unless `follow_up` finds nothing to wait for: it stands in line already.
+            self.follow_up(index, driver);
+        }
+        let seats = &mut self.seats;
+        let (options, unsent) = (&self.desk.options, self.ports.settled.unsent.get());
+        self.watched.retain(|index| {
+            let Some(seat) = seats[*index as usize].as_mut() else { return false };
+            seat.watched = seat.waits() || seat.hold(options, unsent).is_some();
+            seat.watched
+        });
+        (self.desk.counters.commands - before) as usize + freed
+    }
+
+    /// Finds connections that have broken or do not read while they are silent themselves. All are looked at, so only when some must
+    /// be there, and those that do not read once in a while.
+    fn search(&mut self, driver: &mut dyn Driver) {
+        let unread = self.desk.options.unsent_bytes_max < self.ports.settled.unsent.get();
+        let due = unread && self.search_at <= self.desk.now;
+        let broken = self.ports.settled.broken.get();
+        if due || broken != self.broken {
+            self.broken = broken;
+            self.search_at = self.desk.now.after(SEARCH_EVERY);
+            for index in 0..self.seats.len() as u32 {
+                if self.seats[index as usize].as_ref().is_some_and(|seat| !seat.finished && !seat.watched) {
+                    self.follow_up(index, driver);
+                }
+            }
+        }
+        if unread {
+            self.wake_by(self.search_at);
+        }
+    }
+
+    fn wake_by(&mut self, at: Instant) {
+        self.wake = Some(self.wake.map_or(at, |wake| wake.min(at)));
+    }
+
+    /// Nothing more is accepted or read; what has come is answered.
+    fn begin_drain(&mut self, driver: &mut dyn Driver) {
+        self.desk.draining = true;
+        let token = Token { agent: self.slot, value: REFUSAL };
+        if let Some(fd) = self.listener.take() {
+            driver.submit(Op::Close { fd }, token);
+        }
+        self.arrivals.drain(..).for_each(|fd| driver.submit(Op::Close { fd }, token));
+        for index in 0..self.seats.len() as u32 {
+            if let Some(seat) = self.seats[index as usize].as_mut() {
+                seat.ended = true;
+                self.follow_up(index, driver);
+            }
+        }
+    }
+
+    /// Hands the batches to the replica that are to leave.
+    fn hand_demands(&mut self, driver: &dyn Driver) -> usize {
+        let desk = &mut self.desk;
+        desk.demands.extend(desk.gather.leave_due_writes(desk.now));
+        desk.demands.extend(desk.gather.leave_reads());
+        let count = desk.demands.len();
+        desk.counters.batches += count as u64;
+        for mut demand in desk.demands.drain(..) {
+            if let Demand::Write { left, .. } = &mut demand {
+                let came = std::mem::replace(left, driver.fresh());
+                self.receive.saturating_record(left.since(came).as_nanos() as u64);
+            }
+            assert!(self.ports.demands.push(demand).is_ok(), "the session keeps to the room");
+        }
+        count
+    }
+
+    /// A receive has ended, or brought bytes.
+    fn received(&mut self, completion: Completion, driver: &mut dyn Driver) {
+        let (index, life) = (completion.token.value as u32, (completion.token.value >> 32) as u32);
+        let live = |seat: &&mut Seat| seat.life == life && !seat.finished;
+        let seat = self.seats.get_mut(index as usize).and_then(|s| s.as_mut()).filter(live);
+        let Some(seat) = seat else {
+            // Of a connection that is over, or nearly: nobody is interested.
+            if let Outcome::Received { buffer, .. } = completion.outcome {
+                driver.recycle(buffer);
+            }
+            return;
+        };
+        if completion.last {
+            seat.receiving = false;
+            seat.stopping = false;
+        }
+        match completion.outcome {
+            Outcome::Received { buffer, len } => {
+                self.desk.counters.bytes_in += len as u64;
+                if !seat.ended {
+                    self.take_in(index, driver.received(buffer, len));
+                }
+                driver.recycle(buffer);
+            }
+            Outcome::Closed { stopped: true } => {}
+            _ => seat.ended = true,
+        }
+        self.follow_up(index, driver);
+    }
+
+    fn take_in(&mut self, index: u32, bytes: &[u8]) {
+        let Some(seat) = self.seats[index as usize].as_mut() else { return };
+        seat.received += bytes.len() as u64;
+        if seat.session.closing {
+            return;
+        }
+        if seat.stop == Stop::Starved || seat.rejection.is_some() {
+            return self.run(index, bytes);
+        }
+        // Its turn comes with the others that wait.
+        seat.rest.append(bytes);
+        self.recount(index);
+    }
+}
+
+impl Agent for Take {
+    fn name(&self) -> &'static str {
+        "take"
+    }
+
+    fn start(&mut self, slot: u8, driver: &mut dyn Driver) -> std::io::Result<()> {
+        self.slot = slot;
+        self.desk.started = driver.now();
+        let listener = listen_for("clients", &self.desk.options.address, driver)?;
+        self.listener = Some(listener);
+        driver.submit(Op::Accept { listener }, Token { agent: slot, value: LISTEN });
+        Ok(())
+    }
+
+    fn complete(&mut self, completion: Completion, driver: &mut dyn Driver) {
+        self.desk.now = driver.now();
+        self.desk.clock = driver.clock();
+        let value = completion.token.value;
+        match completion.outcome {
+            Outcome::Accepted(fd) => self.arrive(fd, driver),
+            // The driver goes on by itself after whatever passes.
+            Outcome::Failed { error, .. } if value == LISTEN && self.listener.is_some() => {
+                self.deaf =
+                    Some(format!("cannot accept client connections any more ({error}); restart the node"));
+            }
+            _ if value == LISTEN => {}
+            _ if value & REFUSAL != 0 => driver.submit(Op::Close { fd: Fd(value as u32) }, completion.token),
+            _ => self.received(completion, driver),
+        }
+    }
+
+    fn work(&mut self, driver: &mut dyn Driver) -> usize {
+        self.refresh(driver);
+        self.desk.view.follow();
+        if !self.desk.draining && self.desk.view.facts.drain.get() == 1 {
+            self.begin_drain(driver);
+        }
+        let seated = self.seat_arrivals(driver);
+        self.wake = None;
+        self.search(driver);
+        let done = self.attend(driver) + self.hand_demands(driver) + seated;
+        self.desk.view.facts.connections.set(self.open as u64);
+        if self.desk.draining && self.open == 0 && self.desk.gather.is_settled() {
+            self.desk.view.facts.drained.set(1);
+        }
+        done
+    }
+
+    fn deadline(&self) -> Option<Instant> {
+        self.wake.into_iter().chain(self.desk.gather.due()).min()
+    }
+
+    fn failure(&self) -> Option<String> {
+        self.deaf.clone()
+    }
+
+    fn take_warnings(&mut self) -> Vec<String> {
+        let dropped = std::mem::take(&mut self.warnings_dropped);
+        let more = (0 < dropped).then(|| format!("{dropped} more clients did not read their replies"));
+        self.warnings.drain(..).chain(more).collect()
+    }
+}
+
+impl Metered for Take {
+    fn report(&self, to: &mut dyn Report) {
+        let c = &self.desk.counters;
+        let counters = [
+            ("quorate_client_connections_total", "Client connections accepted.", c.connections),
+            (
+                "quorate_client_connections_refused_total",
+                "Client connections refused because client.connections_max was reached.",
+                c.connections_refused,
+            ),
+            (
+                "quorate_client_connections_abandoned_total",
+                "Client connections closed because they did not read their replies.",
+                c.connections_abandoned,
+            ),
+            ("quorate_commands_total", "Commands received from clients.", c.commands),
+            ("quorate_write_commands_total", "Write commands submitted to the log.", c.writes),
+            ("quorate_read_commands_total", "Read commands served with a read index.", c.reads),
+            (
+                "quorate_read_commands_in_log_total",
+                "Read commands sent through the log, for example behind a write of the same connection.",
+                c.reads_in_log,
+            ),
+            ("quorate_batches_total", "Batches of commands passed to the replica.", c.batches),
+            ("quorate_client_received_bytes_total", "Bytes received from clients.", c.bytes_in),
+            (
+                "quorate_client_protocol_errors_total",
+                "Connections closed because of a protocol error.",
+                c.protocol_errors,
+            ),
+            (
+                "quorate_commands_refused_memory_total",
+                "Commands refused with -OOM before replication.",
+                c.refused_memory,
+            ),
+            (
+                "quorate_commands_refused_overload_total",
+                "Commands refused with -OVERLOADED before replication.",
+                c.refused_overload,
+            ),
+            (
+                "quorate_authentications_failed_total",
+                "Failed authentication attempts.",
+                c.authentications_failed,
+            ),
+        ];
+        for (name, help, value) in counters {
+            to.counter(name, help, &[], value);
+        }
+        Stage::Receive.report(("shard", SHARD), &self.receive, to);
+        to.gauge("quorate_client_connections", "Open client connections.", &[], self.open as f64);
+        let unfinished = (self.rest_bytes + self.backlog_bytes) as f64;
+        to.gauge(
+            "quorate_client_unfinished_bytes",
+            "Bytes received from clients and not yet parsed.",
+            &[],
+            unfinished,
+        );
+        let pending = self.desk.gather.pending_bytes() as f64;
+        to.gauge(
+            "quorate_client_pending_bytes",
+            "Bytes of commands that are waiting for a reply.",
+            &[],
+            pending,
+        );
+    }
+}

@@ -1,0 +1,263 @@
+//! `MULTI`, `EXEC`, `DISCARD` and `WATCH` of one connection.
+//!
+//! Commands after `MULTI` are queued here and enter the log as one `EXEC` command (`resp::transaction`). Nothing of a transaction leaves this
+//! node before `EXEC`, so one that is refused or discarded has no effect. The store keeps the watched keys; a connection only keeps the token
+//! of its last `WATCH`.
+
+use super::bound::batch_bytes;
+use super::gather::Cost;
+use super::local;
+use super::session::{Args, Burst, Desk, OUT_OF_MEMORY, Refusal, Session, Stop, Taken};
+use crate::resp::Op;
+use crate::resp::batch::{Frames, write_frame};
+use crate::resp::command::{Command, Kind, Local};
+use crate::resp::transaction::{EXEC_OVERHEAD, LITERAL, TIME, Ticket};
+use quorate_core::base::{Number, level};
+use quorate_core::limits::{BATCH_BYTES_MAX, REPLY_BYTES_MAX};
+use std::iter::once;
+
+/// A connection between `MULTI` and `EXEC`.
+#[derive(Debug)]
+pub(super) enum Transaction {
+    Open(Queue),
+    /// A command could not be queued. As in Redis, later ones are answered `QUEUED` and `EXEC` fails.
+    Failed,
+    /// `MULTI` itself was refused. A client may have sent the commands without waiting for that reply, so they are refused too.
+    Refused,
+}
+
+/// The queued commands.
+#[derive(Debug)]
+pub(super) struct Queue {
+    steps: Vec<u8>,
+    count: usize,
+    /// Bytes queued by all connections. This queue's share is taken off when it is dropped, also with its connection.
+    total: Number,
+}
+
+impl Drop for Queue {
+    fn drop(&mut self) {
+        self.total.set(self.total.get() - self.steps.len() as u64);
+    }
+}
+
+impl Transaction {
+    /// How many commands are queued.
+    pub fn queued(&self) -> usize {
+        if let Transaction::Open(queue) = self { queue.count } else { 0 }
+    }
+}
+
+const ABORTED: &str = "EXECABORT Transaction discarded because of previous errors.";
+const AFTER_REFUSAL: &str = "ERR command not executed, because MULTI was refused; send DISCARD to continue";
+const NOT_ALLOWED: &str = "ERR Command not allowed inside a transaction";
+const TOO_MANY: &str = "OVERLOADED the open transactions of this node use too much memory; try again later";
+
+/// Whether a command runs at once after `MULTI`, instead of being queued.
+pub(super) fn ends_transaction(command: &Command) -> bool {
+    matches!(command.kind, Kind::Data(Op::Exec) | Kind::Local(Local::Discard | Local::Reset | Local::Quit))
+}
+
+impl Session {
+    pub(super) fn multi(&mut self, desk: &mut Desk) {
+        // A node that is loading has not reached the current level yet. Redis accepts MULTI then, and EXEC checks again.
+        if let Some(error) = desk.level_refusal("multi", level::TRANSACTIONS).filter(|_| !desk.loading) {
+            self.transaction = Some(Transaction::Refused);
+            return self.error(desk, &error);
+        }
+        let queue = Queue { steps: Vec::new(), count: 0, total: desk.queued_bytes.clone() };
+        self.transaction = Some(Transaction::Open(queue));
+        self.reply(desk, |out| out.ok());
+    }
+
+    pub(super) fn discard(&mut self, desk: &mut Desk) {
+        if self.transaction.is_none() {
+            return self.error(desk, "ERR DISCARD without MULTI");
+        }
+        self.end_transaction();
+        self.reply(desk, |out| out.ok());
+    }
+
+    pub(super) fn end_transaction(&mut self) {
+        (self.transaction, self.watch) = (None, 0);
+    }
+
+    /// Answers a command that is not executed or queued. An open transaction will fail.
+    #[cold]
+    pub(super) fn reject(&mut self, desk: &mut Desk, command: Option<&Command>, error: &str) {
+        match (command.map(|command| command.kind), &self.transaction) {
+            (Some(Kind::Data(Op::Exec)), _) => return self.abort(desk, error),
+            (_, Some(Transaction::Open(_))) => self.transaction = Some(Transaction::Failed),
+            _ => {}
+        }
+        self.error(desk, error);
+    }
+
+    /// The client may not have waited for the reply to a `WATCH` that is refused. The store never sees this token, so `EXEC` returns nil.
+    pub(super) fn fail_watch(&mut self, desk: &mut Desk) {
+        desk.watches += 1;
+        self.watch = desk.watches;
+    }
+
+    fn abort(&mut self, desk: &mut Desk, error: &str) {
+        self.end_transaction();
+        let cause = error.strip_prefix("ERR ").unwrap_or(error);
+        self.error(desk, &format!("EXECABORT Transaction discarded because of: {cause}"));
+    }
+
+    /// Takes a valid command after `MULTI`.
+    pub(super) fn queue(&mut self, desk: &mut Desk, command: &Command, args: Args) {
+        let queued = match command.kind {
+            _ if matches!(self.transaction, Some(Transaction::Refused)) => {
+                return self.error(desk, AFTER_REFUSAL);
+            }
+            Kind::Local(Local::Multi) => return self.error(desk, "ERR MULTI calls can not be nested"),
+            Kind::Data(Op::Watch) => return self.error(desk, "ERR WATCH inside MULTI is not allowed"),
+            Kind::Data(op) => {
+                let size = (batch_bytes(args.from(1)), args.len());
+                if desk.is_full_by(desk.largest.growth(op, size, args.from(1))) {
+                    desk.counters.refused_memory += 1;
+                    Err(OUT_OF_MEMORY.to_string())
+                } else {
+                    self.push(desk, op as u8, args.from(1))
+                }
+            }
+            Kind::Local(Local::Time) => self.push(desk, TIME, std::iter::empty()),
+            Kind::Local(Local::Unwatch) => self.push(desk, LITERAL, once(&b"+OK\r\n"[..])),
+            Kind::Local(what) => {
+                self.rehearse(desk, what, args).and_then(|reply| self.push(desk, LITERAL, once(&reply[..])))
+            }
+        };
+        match queued {
+            Ok(()) => self.reply(desk, |out| out.simple("QUEUED")),
+            Err(error) => self.reject(desk, None, &error),
+        }
+    }
+
+    /// The reply to a local command, to be sent as part of the reply to `EXEC`.
+    fn rehearse(&mut self, desk: &mut Desk, what: Local, args: Args) -> Result<Vec<u8>, String> {
+        // These change the connection. Only the store knows whether the transaction runs, so they could not be part of it.
+        let sets_client = ["SETNAME", "SETINFO", "REPLY"].iter().any(|name| args.is(1, name));
+        if matches!(what, Local::Auth | Local::Hello) || what == Local::Client && sets_client {
+            return Err(NOT_ALLOWED.to_string());
+        }
+        self.captured = Some(Vec::new());
+        local::answer(what, self, desk, args);
+        let reply = self.captured.take().unwrap_or_default();
+        // Redis checks a subcommand's name and arity when it queues it.
+        let is_invalid = reply.starts_with(b"-ERR unknown subcommand")
+            || what != Local::Ping && reply.starts_with(b"-ERR wrong number of arguments");
+        if is_invalid { Err(String::from_utf8_lossy(&reply[1..]).trim_end().to_string()) } else { Ok(reply) }
+    }
+
+    fn push<'a>(
+        &mut self,
+        desk: &mut Desk,
+        opcode: u8,
+        args: impl Iterator<Item = &'a [u8]> + Clone,
+    ) -> Result<(), String> {
+        let Some(Transaction::Open(queue)) = &mut self.transaction else { return Ok(()) };
+        let bytes = batch_bytes(args.clone());
+        if BATCH_BYTES_MAX < EXEC_OVERHEAD + queue.steps.len() + bytes {
+            return Err(format!(
+                "ERR the transaction exceeds {BATCH_BYTES_MAX} bytes at command {}; split it, or send a pipeline without MULTI \
+                 (redis-py: pipeline(transaction=False))",
+                queue.count + 1
+            ));
+        }
+        if (desk.options.partial_bytes_max as u64) < queue.total.get() + bytes as u64 {
+            desk.counters.refused_overload += 1;
+            return Err(TOO_MANY.to_string());
+        }
+        write_frame(&mut queue.steps, opcode, self.version.flags(), args);
+        queue.total.add(bytes as u64);
+        queue.count += 1;
+        Ok(())
+    }
+
+    pub(super) fn exec(&mut self, desk: &mut Desk, burst: &Burst) -> Taken {
+        let queue = match self.transaction.take() {
+            Some(Transaction::Open(queue)) => queue,
+            Some(Transaction::Failed | Transaction::Refused) => {
+                self.end_transaction();
+                self.error(desk, ABORTED);
+                return Taken::Yes;
+            }
+            None => {
+                self.error(desk, "ERR EXEC without MULTI");
+                return Taken::Yes;
+            }
+        };
+        if let Some(error) = desk.level_refusal("exec", Op::Exec.level()) {
+            self.abort(desk, &error);
+            return Taken::Yes;
+        }
+        if self.watch != 0 && self.flow.answered() < self.last_watch {
+            self.transaction = Some(Transaction::Open(queue));
+            return Taken::Not(Stop::Waiting);
+        }
+        // A WATCH with an unknown outcome can take effect after the reads that it should protect, and so miss a write between them.
+        if self.watch != 0 && self.before_watch < self.flow.last_uncertain() {
+            self.fail_watch(desk);
+        }
+        let ticket = Ticket { connection: self.seat, token: self.watch }.encode();
+        let bytes = EXEC_OVERHEAD + queue.steps.len();
+        let cost = cost(desk, &queue.steps);
+        match self.submit(desk, Op::Exec, [&ticket[..], &queue.steps].into_iter(), bytes, cost, burst) {
+            Ok(()) => self.end_transaction(),
+            Err(Refusal::Error(error)) => self.abort(desk, error),
+            Err(Refusal::Wait(stop)) => {
+                self.transaction = Some(Transaction::Open(queue));
+                return Taken::Not(stop);
+            }
+        }
+        Taken::Yes
+    }
+
+    pub(super) fn watch(&mut self, desk: &mut Desk, args: Args, burst: &Burst) -> Taken {
+        let token = desk.watches + 1;
+        let tickets = Ticket { connection: self.seat, token }.encode_after(self.watch);
+        let arguments = once(&tickets[..]).chain(args.from(1).map(|key| -> &[u8] { key }));
+        let cost = Cost { growth: 0, reply: super::bound::SMALL_BYTES };
+        let bytes = batch_bytes(arguments.clone());
+        if self.watch == 0 {
+            self.before_watch = self.planned;
+        }
+        if BATCH_BYTES_MAX < bytes {
+            self.error(desk, &format!("ERR WATCH exceeds {BATCH_BYTES_MAX} bytes; watch fewer keys at once"));
+        } else {
+            match self.submit(desk, Op::Watch, arguments, bytes, cost, burst) {
+                Ok(()) => self.last_watch = self.planned,
+                Err(Refusal::Error(error)) => self.error(desk, error),
+                Err(Refusal::Wait(stop)) => return Taken::Not(stop),
+            }
+        }
+        (desk.watches, self.watch) = (token, token);
+        Taken::Yes
+    }
+}
+
+/// What the steps can add to the store, and how long their reply can be.
+fn cost(desk: &mut Desk, steps: &[u8]) -> Cost {
+    /// The reply of TIME.
+    const TIME_BYTES: usize = 64;
+    let mut cost = Cost { growth: 0, reply: super::bound::SMALL_BYTES };
+    for step in Frames::new(steps) {
+        let Some(command) = step.command() else {
+            cost.reply += step.args().next().map_or(TIME_BYTES, <[u8]>::len) as u64;
+            continue;
+        };
+        let (op, args) = (command.op, command.args());
+        // These can return all that earlier steps have written.
+        let lists = matches!(op, Op::Hgetall | Op::Hkeys | Op::Hvals | Op::Hscan | Op::Scan | Op::Keys);
+        cost.reply += desk.largest.reply(op, args.clone()) + if lists { cost.growth } else { 0 };
+        let bytes = batch_bytes(args.clone());
+        cost.growth += desk.largest.growth(op, (bytes, 1 + usize::from(command.count)), args.clone());
+        desk.largest.note(bytes, op, args);
+    }
+    Cost { reply: cost.reply.min(REPLY_BYTES_MAX as u64), ..cost }
+}
+
+#[cfg(test)]
+#[path = "transaction_tests.rs"]
+mod tests;
