@@ -1,7 +1,8 @@
-//! A body: bytes that travel through the whole house without being copied, with their digest.
+//! [`Body`]: shared bytes that pass through the node without being copied, together with their digest.
 //!
-//! The digest is made once, where the bytes come into being, and serves three rooms: the tag of a frame covers the digests and
-//! so the bodies (one hash a body, not one a peer), a log record binds it, and a Byzantine protocol votes on it.
+//! The digest is computed once, where the bytes are created, and has three uses. A frame's MAC covers the
+//! digests and thereby the bodies, so a body is hashed once and not once per peer. A log record includes the
+//! digest. A Byzantine protocol votes on it.
 
 use bytes::Bytes;
 use std::fmt;
@@ -42,11 +43,11 @@ impl Body {
     pub fn verified(bytes: Bytes, digest: Digest) -> Option<Body> {
         (Body::digest_of(&bytes) == digest).then_some(Body { bytes, digest })
     }
-    /// The bytes.
+    /// Returns the body's bytes.
     pub fn bytes(&self) -> &Bytes {
         &self.bytes
     }
-    /// Their digest.
+    /// Returns the digest of the bytes, computed when the body was created.
     pub fn digest(&self) -> Digest {
         self.digest
     }

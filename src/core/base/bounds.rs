@@ -1,8 +1,9 @@
-//! How large what is stored can be, by the hash of its key: the store keeps it, and a front asks before it hands a command on, so that what
-//! the command makes has room.
+//! Upper bounds on the size of stored values, indexed by key hash. The store maintains them. The front end
+//! reads them before it submits a command, to reserve memory for the command's result.
 //!
-//! One large value must not make every reply look large, so bounds are kept for cells of keys. They are classes of sizes, four to an octave,
-//! so at most a quarter too high; everything small is one class, of which nobody need keep books.
+//! One large value must not make every reply look large, so keys are divided into cells with one bound each.
+//! A bound is a size class. There are four classes per power of two, so a bound is at most 25% too high. All
+//! small values share one class, which needs no bookkeeping.
 
 use siphasher::sip::SipHasher13;
 use std::sync::Arc;

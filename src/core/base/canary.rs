@@ -1,8 +1,9 @@
-//! Classic bugs, each a switch: the test bench must find every one of them, or it proves nothing.
+//! Canaries: classic bugs that can be switched on. The tests must detect every one, or they prove nothing.
 //!
-//! A canary stands where the right code is: `if canary::on(Canary::X) { wrong } else { right }`. Without the cargo feature `canaries`,
-//! [`on`] is the constant `false` and the wrong code is not built. A switch is on for one thread: the simulator runs a whole cluster on
-//! one, so tests of other threads stay sound.
+//! A canary sits next to the correct code: `if canary::on(Canary::X) { wrong } else { right }`. Without the
+//! cargo feature `canaries`, [`on`] is the constant `false` and the wrong code is compiled out. A switch
+//! applies to one thread only. The simulator runs a whole cluster on one thread, so tests on other threads
+//! are not affected.
 
 /// Makes the enum, its names and its descriptions from one list.
 macro_rules! canaries {

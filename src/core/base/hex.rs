@@ -1,4 +1,4 @@
-//! Bytes as hexadecimal digits, for people and files.
+//! Hexadecimal encoding of bytes, for messages and files.
 
 /// Two digits a byte, in small letters.
 pub fn to_hex(bytes: &[u8]) -> String {

@@ -1,9 +1,11 @@
-//! How long a group takes, and so after which silence something is sent again or asked for: Paxson and others, "Computing TCP's
-//! Retransmission Timer", RFC 6298; Karn and Partridge, "Improving Round-Trip Time Estimates in Reliable Transport Protocols", SIGCOMM 1987.
+//! Estimates a group's latency and derives the retransmission timeout from it. See Paxson and others,
+//! "Computing TCP's Retransmission Timer", RFC 6298, and Karn and Partridge, "Improving Round-Trip Time
+//! Estimates in Reliable Transport Protocols", SIGCOMM 1987.
 //!
-//! A group of twenty that is short of processors answers after a second. Whoever asks it again after a fifth of that gives it everything
-//! twice, signed, at each replica; and a replica that asks what it has missed whenever a slot takes longer than it does on an idle machine
-//! keeps all others busy with answers.
+//! A fixed timeout fails under load. A group of twenty replicas that is short of CPU takes a second to
+//! answer. A sender that retries after 200 ms makes every replica process each signed request twice.
+//! Likewise, a replica that asks for missed messages whenever a slot takes longer than on an idle machine
+//! keeps all the others busy answering.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! The latest of something that rarely changes, for all who must know it: replaced whole by its one writer, read when a number has moved.
+//! [`Latest`]: a shared value that rarely changes. Its single writer replaces it whole, and readers fetch it
+//! again when a version counter changes.
 
 use super::Number;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -28,7 +29,7 @@ impl<T> Latest<T> {
         *self.value.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(value);
         self.changes.add(1);
     }
-    /// The latest.
+    /// Returns the most recently published value. Takes a lock.
     pub fn latest(&self) -> Arc<T> {
         self.value.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }

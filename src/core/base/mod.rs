@@ -1,6 +1,7 @@
-//! Ids, time, randomness, rings and bodies: the only room that every other room may name.
+//! Basic types: ids, time, randomness, rings and bodies. This is the only module that every other module may
+//! depend on.
 //!
-//! It knows nothing of the kernel: time is passed in, randomness is seeded, bytes are in memory.
+//! It never calls the kernel: time is passed in, randomness is seeded, and bytes are in memory.
 
 pub mod body;
 pub mod bounds;
@@ -58,7 +59,7 @@ pub struct View(pub u64);
 pub struct Reign {
     /// Which membership; 0 while the first members are in force, and in Raft.
     pub epoch: u64,
-    /// Its number in that.
+    /// The Raft term, or the PBFT view number within `epoch`.
     pub term: u64,
 }
 
@@ -95,7 +96,7 @@ impl Term {
     }
 }
 impl View {
-    /// The first.
+    /// The initial view.
     pub const ZERO: View = View(0);
     /// The view after this one.
     pub fn next(self) -> View {

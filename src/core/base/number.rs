@@ -1,4 +1,5 @@
-//! A number that one agent publishes and others read: the only thing that flows back against the rings. Latest wins, never blocks.
+//! [`Number`]: a shared counter that one agent publishes and others read. It is the only data that flows
+//! against the direction of the rings. The latest value wins, and access never blocks.
 
 use crossbeam::utils::CachePadded;
 use std::sync::Arc;

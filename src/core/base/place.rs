@@ -1,4 +1,5 @@
-//! Where a thread is: which agent works for which group at which slot. A failed assertion tells it before the process ends.
+//! [`Place`]: the agent, group and slot that a thread is working on. A failed assertion reports them before
+//! the process exits.
 
 use super::{GroupId, Slot};
 use std::cell::Cell;
@@ -20,7 +21,7 @@ thread_local! {
 }
 
 impl Place {
-    /// This thread's place.
+    /// Returns the agent, group and slot that the calling thread is working on.
     pub fn here() -> Place {
         HERE.get()
     }

@@ -1,6 +1,6 @@
 //! Seeded randomness: a run is a function of its seed. Never for keys (see `io::entropy`).
 
-/// xorshift64*.
+/// A seeded xorshift64* generator. It is not cryptographically secure.
 #[derive(Clone, Debug)]
 pub struct Prng(u64);
 

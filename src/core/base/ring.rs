@@ -1,8 +1,9 @@
-//! Our single-producer, single-consumer ring: how two agents hand values to each other, on one core or across two.
+//! A single-producer, single-consumer ring, by which one agent passes values to another on the same core or a
+//! different one.
 //!
-//! Bounded, wait-free, no allocation after construction. Each side keeps a private copy of the other's index and re-reads it
-//! only when the copy says full or empty, so a burst costs one shared read (an `ArrayQueue` costs 28 ns a value here, this 7).
-//! Crossbeam's queues and channels serve off the hot path.
+//! It is bounded and wait-free, and does not allocate after construction. Each side caches the other's index
+//! and reloads it only when the ring appears full or empty, so a burst costs one shared read (7 ns per value,
+//! against 28 ns for an `ArrayQueue`). Code off the hot path uses crossbeam's queues and channels.
 
 use crossbeam::utils::CachePadded;
 use std::cell::UnsafeCell;

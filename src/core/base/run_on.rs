@@ -1,11 +1,12 @@
-//! A clock that continues from a timestamp of the log while wall clocks are behind it.
+//! A clock that continues from a log timestamp while the wall clocks are behind it.
 //!
-//! Timestamps in a log never fall. After all clocks were ahead together and were put right, the wall clock would freeze expiry until it
-//! has caught up. This clock keeps time moving. It is slower than real time, so the wall clock overtakes it in the end.
+//! Log timestamps never decrease. If all clocks run ahead and are then corrected, expiry would stop until the
+//! wall clock catches up. This clock keeps time moving. It runs slower than real time, so the wall clock
+//! eventually overtakes it.
 
 use super::{Instant, Stamp};
 
-/// See the module.
+/// A clock that continues from a log timestamp, slightly slower than real time.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RunOn {
     from: Stamp,

@@ -1,4 +1,4 @@
-//! A set of nodes in one word.
+//! A set of nodes, stored as a bit mask in one machine word.
 
 use super::NodeId;
 

@@ -29,7 +29,7 @@ impl Instant {
 pub struct Stamp(pub u64);
 
 impl Stamp {
-    /// The epoch.
+    /// The Unix epoch.
     pub const ZERO: Stamp = Stamp(0);
 }
 impl fmt::Display for Stamp {

@@ -1,4 +1,4 @@
-//! [`Check`]: a signature that was found to hold, so that nobody need look again.
+//! [`Check`]: a record that a signature has been verified, so that it need not be verified again.
 
 use super::{Keyring, Signature, Signed, VerifyingKey};
 

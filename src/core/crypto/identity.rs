@@ -1,4 +1,4 @@
-//! Which cluster a node belongs to, and whether its configuration fits: the two things that a handshake compares first.
+//! The cluster id and the configuration fingerprint, which a handshake compares first.
 
 use super::{HexError, read_hex, write_hex};
 use std::fmt;

@@ -35,7 +35,7 @@ impl SecretKey {
     pub fn signing(&self) -> SigningKey {
         SigningKey::from_entropy(blake3::derive_key("quorate v1 node signing key", &self.0))
     }
-    /// For the handshake.
+    /// Returns the raw secret key, which the Noise handshake needs.
     pub(super) fn bytes(&self) -> &[u8; 32] {
         &self.0
     }

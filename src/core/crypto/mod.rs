@@ -1,7 +1,8 @@
-//! Keys, keyed tags and their derivation: pure arithmetic.
+//! Keys, MACs, signatures and key derivation, as pure computation.
 //!
-//! It draws no entropy: whoever makes a key passes 32 random bytes in (`io::entropy`), so a simulated run is a function of its
-//! seed. Every derived key names its use in its context string, so no key serves two uses.
+//! This module draws no entropy. The caller passes in 32 random bytes for each key (`io::entropy`), so a
+//! simulated run is a function of its seed. Every derived key has its purpose in its context string, so no
+//! derived key serves two purposes.
 
 pub mod check;
 pub mod identity;

@@ -14,7 +14,7 @@ const PATTERN: &str = "Noise_XX_25519_ChaChaPoly_BLAKE2s";
 /// Largest handshake message, in bytes: two keys of 32, two tags of 16, and up to 32 of payload.
 pub const NOISE_MAX: usize = 128;
 
-/// Who speaks first.
+/// A node's role in the handshake, which decides who sends first.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Side {
     /// Made the connection; sends messages 1 and 3.

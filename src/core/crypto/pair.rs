@@ -1,9 +1,14 @@
-//! Keys that two nodes share without having met: what one says to the other may then pass through the hands of a third.
+//! Pairwise keys that two nodes share without a handshake, so that a third node can relay an authenticated
+//! message between them.
 //!
-//! The tag of a frame convinces whoever is at the other end of the link. A [`Mac`] convinces one node, whoever brings it: an
-//! *authenticator* is one for each replica (Castro and Liskov, TOCS 2002, 5.2). The shared key is the Diffie-Hellman product of the two
-//! signing keys on the curve's other form. One key pair may serve both uses (Thormarker, "On using the same key pair for Ed25519 and an
-//! X25519 based KEM", 2021), so that no configuration lists another one, and a rotation replaces both at once.
+//! A frame's MAC authenticates it only to the other end of the link. A [`Mac`] authenticates a message to one
+//! node, whoever delivers it. An *authenticator* holds one MAC per replica (Castro and Liskov, TOCS 2002,
+//! 5.2).
+//!
+//! The shared key is the Diffie-Hellman product of the two signing keys, converted to the curve's Montgomery
+//! form. One key pair can safely serve both purposes (Thormarker, "On using the same key pair for Ed25519 and
+//! an X25519 based KEM", 2021). The configuration therefore needs no additional key, and a rotation replaces
+//! both at once.
 
 use crate::base::{NodeId, NodeSet};
 use std::collections::BTreeMap;
@@ -36,7 +41,7 @@ impl fmt::Debug for Mac {
 pub struct Authenticator(Option<Arc<[(NodeId, Mac)]>>);
 
 impl Authenticator {
-    /// Whom it is for.
+    /// Returns the nodes for which it holds a MAC.
     pub fn nodes(&self) -> NodeSet {
         self.macs().iter().map(|(node, _)| *node).collect()
     }
@@ -60,7 +65,7 @@ impl FromIterator<(NodeId, Mac)> for Authenticator {
     }
 }
 
-/// By node.
+/// The key shared with each other node.
 pub(super) type Pairs = BTreeMap<NodeId, Pair>;
 
 /// What a node shares with another one: a key for each direction, so that no word comes back as the other's.

@@ -1,10 +1,12 @@
-//! Ed25519: what a node says in a form that convinces third parties.
+//! Ed25519 signatures, for statements that third parties must be able to verify.
 //!
-//! A tag of a frame convinces only the node that holds the same key. Where a statement must be shown to others (a view change, a
-//! batch that another node passes on, the proof of a lie), it is signed. Keys are made from entropy that is passed in.
+//! A frame's MAC convinces only the node that holds the same key. A statement that must be shown to others is
+//! signed: a view change, a batch that another node relays, or evidence of Byzantine behaviour. Keys are
+//! generated from entropy that the caller passes in.
 //!
-//! What holds is what ZIP 215 says (Zcash; Chalkias, Garillot and Nikolaenko, "Taming the many EdDSAs", 2020): equations are multiplied by
-//! the cofactor. So it makes no difference whether one looks at a signature alone or among others, and correct replicas come to one verdict.
+//! Verification follows ZIP 215 (Zcash; Chalkias, Garillot and Nikolaenko, "Taming the many EdDSAs", 2020),
+//! which multiplies the equations by the cofactor. Single and batch verification therefore agree, and all
+//! correct replicas reach the same verdict.
 
 use super::pair::{Authenticator, Mac, Pair, Pairs};
 use super::{HexError, read_hex, write_hex};
@@ -59,7 +61,7 @@ impl SigningKey {
     pub fn public(&self) -> VerifyingKey {
         VerifyingKey(self.0.verifying_key().to_bytes())
     }
-    /// Signs.
+    /// Signs `message` with this key.
     pub fn sign(&self, message: &[u8]) -> Signature {
         Signature(self.0.sign(message).to_bytes())
     }
@@ -113,7 +115,7 @@ enum Keys {
         /// What the own key shares with each of them.
         pairs: Pairs,
     },
-    /// See [`Keyring::modelled`].
+    /// Stand-in keys, created by [`Keyring::modelled`].
     Modelled { me: NodeId, own: VerifyingKey, members: BTreeMap<NodeId, VerifyingKey> },
 }
 

@@ -1,4 +1,5 @@
-//! The keys of one link and what they do: a keyed BLAKE3 tag a frame, and ChaCha20-Poly1305 where the operator wants secrecy too.
+//! The keys of one link. They authenticate each frame with a keyed BLAKE3 MAC, and use ChaCha20-Poly1305 if
+//! the operator enables encryption.
 
 use snow::params::CipherChoice;
 use snow::resolvers::{CryptoResolver, DefaultResolver};

@@ -1,9 +1,10 @@
-//! Message heads as bytes: flat rkyv archives without relative pointers, so that checking one is a look at its length and at the few
-//! bytes that are not free (enums, flags).
+//! The encoding of message headers ("heads"). They are flat rkyv archives without relative pointers, so
+//! validation only checks the length and the few constrained bytes (enums, flags).
 //!
-//! A message is a prefix of 16 bytes (length, group, kind, number of entries), the kind's own flat head, and a flat head for each
-//! entry. Bodies are not in it: a head says whether it has one, and takes the next of the frame's table. Every head has exactly one
-//! encoding, so what is accepted encodes to the same bytes again.
+//! A message consists of a 16-byte prefix (length, group, kind, number of entries), the header of its kind,
+//! and one header per entry. Bodies are stored separately: a header says whether it has one, and takes the
+//! next body from the frame's table. Every header has exactly one encoding, so an accepted message encodes to
+//! the same bytes again.
 
 use super::entry::{Entry, EntryKind};
 use super::{Message, codec_forward, codec_pbft, codec_raft};
@@ -30,9 +31,9 @@ pub enum CodecError {
     /// The bytes end within a head.
     #[error("a header needs {needed} bytes, but only {left} remain")]
     Truncated {
-        /// Size of the head.
+        /// The size of the header, in bytes.
         needed: usize,
-        /// What is left.
+        /// The number of bytes that remain.
         left: usize,
     },
     /// A field holds what its type does not have.
@@ -44,9 +45,9 @@ pub enum CodecError {
     /// A head that carries entries says a number that its kind cannot carry.
     #[error("message kind {kind} cannot carry {entries} entries")]
     Entries {
-        /// The kind.
+        /// The message kind.
         kind: u8,
-        /// The number.
+        /// The number of entries that the header declares.
         entries: u32,
     },
     /// A head asks for a body and the table has none left.

@@ -1,4 +1,4 @@
-//! Heads of [`forward::Message`](super::forward::Message).
+//! The header encoding of [`forward::Message`](super::forward::Message).
 
 use super::codec::{Bodies, CodecError, Heads, OWN_HEAD_MAX, body_of, commands_of, put, take};
 use super::entry::Batch;
@@ -33,9 +33,9 @@ pub(super) struct BatchHead {
     /// What follows: [`SIGNED`], [`AWAITED`].
     follows: u8,
 }
-/// A signature.
+/// Flag: the batch carries a signature.
 const SIGNED: u8 = 1;
-/// Whose replies are awaited.
+/// Flag: the batch lists the replicas whose replies its origin waits for.
 const AWAITED: u8 = 2;
 
 #[derive(Archive, Serialize, Deserialize)]

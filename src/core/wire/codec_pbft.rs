@@ -1,4 +1,5 @@
-//! Heads of [`pbft::Message`](super::pbft::Message). Lists (entries, votes, signatures) follow the own head, counted by the prefix.
+//! The header encoding of [`pbft::Message`](super::pbft::Message). Lists (entries, votes, signatures) follow
+//! the message's own header, and the prefix holds their length.
 
 use super::codec::{
     self, Bodies, CodecError, EntryHead, Heads, OWN_HEAD_MAX, body_of, put, take, take_entries,

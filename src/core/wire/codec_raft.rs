@@ -1,4 +1,4 @@
-//! Heads of [`raft::Message`](super::raft::Message).
+//! The header encoding of [`raft::Message`](super::raft::Message).
 
 use super::codec::{Bodies, CodecError, Heads, OWN_HEAD_MAX, all_zero, body_of, put, take, take_entries};
 use super::raft::{AppendOutcome, Message};

@@ -1,4 +1,4 @@
-//! [`Record`] as a head and a body: what `log` writes without knowing what it is.
+//! Encodes a [`Record`] as a header and a body, which `log` stores without interpreting them.
 
 use super::Record;
 use super::codec::{self, CodecError, EntryHead, Heads};
@@ -55,26 +55,26 @@ const _: () =
 /// Why a stored record cannot be read although its checksum holds: it was written by another version or a faulty one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 pub enum RecordError {
-    /// Its head is malformed.
+    /// The record's header is malformed.
     #[error(
         "record {ticket} of kind {kind:?} has a malformed header: {why}; it was written by a different or faulty version"
     )]
     Head {
-        /// Which record.
+        /// The record's ticket.
         ticket: Ticket,
-        /// Its kind.
+        /// The record's kind.
         kind: RecordKind,
-        /// Why.
+        /// The decoding error.
         why: CodecError,
     },
     /// Its head and the place under which it is stored disagree.
     #[error("record {ticket} is stored at slot {place}, but its header says {slot}")]
     Place {
-        /// Which record.
+        /// The record's ticket.
         ticket: Ticket,
-        /// Where it stands.
+        /// The slot under which the record is stored.
         place: Slot,
-        /// What it says.
+        /// The slot in the record's header.
         slot: Slot,
     },
 }

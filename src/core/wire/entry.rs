@@ -1,4 +1,4 @@
-//! One place of a group's log.
+//! Log entries and the batches of commands that they carry.
 
 use crate::base::{Body, NodeSet, Origin, Slot, Stamp, Term};
 use crate::crypto::{Authenticator, Signature};
@@ -26,11 +26,11 @@ pub enum EntryKind {
 pub struct Entry {
     /// The term of the leader that made it.
     pub term: Term,
-    /// Its place.
+    /// The entry's position in the log.
     pub slot: Slot,
     /// Never below the previous entry's.
     pub stamp: Stamp,
-    /// What it is for.
+    /// What kind of entry this is.
     pub kind: EntryKind,
     /// Whose commands it carries (`EntryKind::Batch`).
     pub origin: Origin,
@@ -41,14 +41,14 @@ pub struct Entry {
     /// Where a store holds so many logical MiB, commands that could make it grow take no effect (PBFT: `store.maxmemory`, which all nodes
     /// share). It stands here so that whoever applies the entry again does the same when the setting has changed. 0 for no bound.
     pub memory_mib_max: u32,
-    /// The commands.
+    /// The encoded commands.
     pub body: Body,
 }
 
 /// Commands of one origin as one body.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct Batch {
-    /// Whose it is.
+    /// The node or native client that created the batch.
     pub origin: Origin,
     /// Its number within the origin's life, from 1.
     pub sequence: u64,

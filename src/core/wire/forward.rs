@@ -1,4 +1,5 @@
-//! How commands get from the node that a client talks to to the node that can order them, whatever the protocol of the group.
+//! Messages that forward commands from the node that a client is connected to, to the node that can order
+//! them. They are the same for every consensus protocol.
 
 use super::Batch;
 use crate::base::{Body, Digest, NodeId, Stamp};
@@ -8,7 +9,7 @@ use crate::base::{Body, Digest, NodeId, Stamp};
 pub enum Message {
     /// Commands of the sender's clients, for the leader to append.
     Batch {
-        /// The commands.
+        /// The forwarded batch.
         batch: Batch,
         /// Counts how often this batch has been forwarded, so that a late refusal is not taken for that of a newer attempt.
         attempt: u32,
@@ -21,14 +22,14 @@ pub enum Message {
         lane: u8,
         /// The batch's sequence.
         sequence: u64,
-        /// Echo.
+        /// The `attempt` of the refused message.
         attempt: u32,
-        /// Why.
+        /// The reason for the refusal.
         why: Refusal,
     },
     /// Commands that only read, of a native client: answered from what the receiver's store holds, at no place of the log.
     Read {
-        /// The client's boot.
+        /// The client's incarnation.
         boot: u64,
         /// The lane that its reply will name.
         lane: u8,

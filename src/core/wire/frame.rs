@@ -1,4 +1,5 @@
-//! The unit in which nodes talk: all messages of one turn for one peer and lane, under one header and one keyed tag.
+//! Frames, the unit of transmission between nodes. A frame holds all messages of one turn for one peer and
+//! lane (priority), under one header and one MAC, the tag.
 //!
 //! ```text
 //! header    64 bytes   magic, version, lane, flags, length, counts, sender, counter, tag
@@ -6,12 +7,16 @@
 //! heads     16-aligned messages, as `codec` writes them
 //! bodies    raw bytes, one after another
 //! ```
-//! The tag covers the header's fields, the table and the heads. Bodies are bound by their digests in the table, so a body is hashed
-//! once where it came into being and once by each node that takes it in, not once a peer; log and store reuse the digest.
-//! The counter rises by one a frame, for each direction and lane of a link on its own: a frame that is repeated, missing or out of
-//! order ends the link. Lanes count apart because an urgent frame may overtake bulk ones that wait.
+//! The MAC covers the header's fields, the table and the message headers. It covers the bodies through their
+//! digests in the table. A body is therefore hashed once by its creator and once by each receiver, not once
+//! per peer, and the log and the store reuse the digest.
 //!
-//! On an encrypted link everything behind the header is one ChaCha20-Poly1305 box bound to the header's fields.
+//! The counter increases by one per frame, separately for each direction and lane of a link. A repeated,
+//! missing or reordered frame closes the link. Lanes have separate counters because an urgent frame may
+//! overtake queued bulk frames.
+//!
+//! On an encrypted link, everything after the header is one ChaCha20-Poly1305 ciphertext that also
+//! authenticates the header's fields.
 
 use super::Message;
 use super::codec::{CodecError, HEAD_ALIGN};
@@ -49,7 +54,7 @@ pub fn bytes_max(to: NodeId) -> usize {
 pub enum Lane {
     /// What keeps leaders known and windows moving: votes, heartbeats, replies. No bodies. Never dropped for the sake of bulk.
     Urgent = 0,
-    /// What carries data.
+    /// Messages that carry data. Urgent frames may overtake them.
     Bulk = 1,
 }
 
@@ -111,39 +116,39 @@ pub enum FrameError {
         "bytes {found:08x} are not the start of a frame: the stream is out of sync, or the peer is not a Quorate node"
     )]
     Magic {
-        /// What is there.
+        /// The bytes found in place of the magic number.
         found: u32,
     },
     /// A frame of another version.
     #[error("frame version {found}, this node speaks {VERSION}")]
     Version {
-        /// What it says.
+        /// The version in the frame's header.
         found: u16,
     },
     /// Its length or counts pass a limit.
     #[error("{what} {found} exceeds the limit of {limit}")]
     Limit {
-        /// Of what.
+        /// The name of the quantity that is too large.
         what: &'static str,
-        /// What it says.
+        /// The value in the frame's header.
         found: usize,
-        /// The limit.
+        /// The largest value allowed.
         limit: usize,
     },
     /// Its sections do not add up to its length.
     #[error("sections of {sections} bytes in a frame of {length}")]
     Length {
-        /// Sum of the sections.
+        /// The sum of the sections' lengths, in bytes.
         sections: usize,
-        /// The frame.
+        /// The frame's length, in bytes.
         length: usize,
     },
     /// A field of the header holds what it cannot hold on this link.
     #[error("header field {field} has the invalid value {found}")]
     Field {
-        /// Which.
+        /// The name of the field.
         field: &'static str,
-        /// What it holds.
+        /// The invalid value.
         found: u8,
     },
     /// Not made by the peer of this link, or changed on the way.
@@ -154,13 +159,13 @@ pub enum FrameError {
     Counter {
         /// The next one of its lane.
         expected: u64,
-        /// What it says.
+        /// The counter in the frame's header.
         found: u64,
     },
     /// A body does not have the digest that the table says.
     #[error("body {index} of the frame does not match its digest")]
     Body {
-        /// From 0.
+        /// The body's index in the frame's table, from 0.
         index: usize,
     },
     /// The heads name fewer bodies than the table.
@@ -176,17 +181,17 @@ pub enum FrameError {
 pub struct Header {
     /// The whole frame in bytes, as it travels.
     pub length: usize,
-    /// Messages in it.
+    /// The number of messages in the frame.
     pub messages: usize,
-    /// Bodies in it.
+    /// The number of bodies in the frame.
     pub bodies: usize,
-    /// Bytes of heads.
+    /// The total size of the message headers, in bytes.
     pub heads: usize,
-    /// Its lane.
+    /// The frame's priority.
     pub lane: Lane,
     /// Whether what follows the header is hidden.
     pub encrypted: bool,
-    /// Who made it.
+    /// The node that sent the frame.
     pub from: NodeId,
     /// Its number in its direction and lane, from 0.
     pub counter: u64,

@@ -1,7 +1,8 @@
-//! What two nodes say before they know each other: packets of a handshake, in the clear.
+//! Handshake packets, which two nodes exchange in the clear before they have authenticated each other.
 //!
-//! A packet is a prefix of eight bytes (magic, kind, zero, length) and its content. Both hellos become the Noise prologue, so a
-//! change on the way ends the handshake. A hello begins with its version, and nothing behind it is read when that does not fit.
+//! A packet is an eight-byte prefix (magic, kind, zero, length) followed by its content. Both hellos form the
+//! Noise prologue, so altering one in transit fails the handshake. A hello starts with its version; if that
+//! is not supported, the rest is not read.
 
 use crate::base::NodeId;
 use crate::crypto::{ClusterId, Fingerprint};
@@ -28,9 +29,9 @@ pub const CAPABILITY_LEVEL_SHIFT: u32 = 8;
 pub struct Hello {
     /// Its name in the cluster.
     pub node: NodeId,
-    /// Its cluster.
+    /// The cluster that the sender belongs to.
     pub cluster: ClusterId,
-    /// Of its settings.
+    /// The fingerprint of the settings that must be equal on all nodes.
     pub fingerprint: Fingerprint,
     /// `CAPABILITY_*`. Unknown bits are ignored.
     pub capabilities: u64,
@@ -73,7 +74,7 @@ const CODES: [RefusalCode; 9] = [
     RefusalCode::Level,
 ];
 
-/// One packet.
+/// A handshake packet.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Packet {
     /// Who the sender says to be.
@@ -99,12 +100,12 @@ pub enum PacketError {
     /// Not the protocol of peers.
     #[error("the other side does not speak the peer protocol (bytes {0:08x}): is the address a client port?")]
     Magic(u32),
-    /// Malformed.
+    /// The packet's kind, length or content is invalid.
     #[error("malformed handshake packet of kind {kind} and {length} bytes")]
     Malformed {
         /// What it says to be.
         kind: u8,
-        /// Length of its content.
+        /// The length of its content, in bytes.
         length: usize,
     },
 }

@@ -1,4 +1,4 @@
-//! What agents of one node hand to each other over rings. Values, not calls: agents never name each other.
+//! The values that a node's agents pass to each other over rings. Agents never call or name each other.
 //!
 //! ```text
 //! rx -> open: Incoming       open -> replica: Opened     take -> replica: Demand      replica -> log: Stored
@@ -34,9 +34,9 @@ pub struct LinkId(pub u64);
 pub enum Incoming {
     /// A link is up: what it brings is opened with these keys.
     Up {
-        /// Whose.
+        /// The peer at the other end of the link.
         peer: NodeId,
-        /// Replaces any earlier one.
+        /// The new link, which replaces any earlier link to this peer.
         link: LinkId,
         /// For what the peer says.
         keys: DirectionKeys,
@@ -47,14 +47,14 @@ pub enum Incoming {
         peer: NodeId,
         /// The link that it came over.
         link: LinkId,
-        /// Aligned to 16 bytes.
+        /// The frame's bytes, aligned to 16 bytes.
         frame: Bytes,
     },
     /// The link is gone.
     Down {
-        /// Whose.
+        /// The peer at the other end of the link.
         peer: NodeId,
-        /// Which.
+        /// The link that was closed.
         link: LinkId,
     },
 }
@@ -64,18 +64,18 @@ pub enum Incoming {
 pub enum SealLink {
     /// A link is up.
     Up {
-        /// Whose.
+        /// The peer at the other end of the link.
         peer: NodeId,
-        /// Replaces any earlier one.
+        /// The new link, which replaces any earlier link to this peer.
         link: LinkId,
         /// For what this node says.
         keys: DirectionKeys,
     },
     /// The link is gone.
     Down {
-        /// Whose.
+        /// The peer at the other end of the link.
         peer: NodeId,
-        /// Which.
+        /// The link that was closed.
         link: LinkId,
     },
 }
@@ -85,18 +85,18 @@ pub enum SealLink {
 pub enum SendLink {
     /// A link is up, and nothing is being sent over it.
     Up {
-        /// Whose.
+        /// The peer at the other end of the link.
         peer: NodeId,
-        /// Replaces any earlier one.
+        /// The new link, which replaces any earlier link to this peer.
         link: LinkId,
         /// The driver's name for its socket. Both agents of the network live on one core, since sockets belong to a driver.
         socket: u32,
     },
     /// The link is gone: its socket is about to be closed, nothing may be sent over it.
     Down {
-        /// Whose.
+        /// The peer at the other end of the link.
         peer: NodeId,
-        /// Which.
+        /// The link that was closed.
         link: LinkId,
     },
 }
@@ -104,13 +104,13 @@ pub enum SendLink {
 /// seal -> tx: a frame that is ready to leave. It leaves or its link ends: `seal` has counted it.
 #[derive(Debug)]
 pub struct SealedFrame {
-    /// Whom it is for.
+    /// The destination node.
     pub peer: NodeId,
     /// The link whose keys sealed it.
     pub link: LinkId,
-    /// Which queue it takes.
+    /// The priority queue in which the frame waits.
     pub lane: Lane,
-    /// Its bytes.
+    /// The encoded and authenticated frame.
     pub sealed: Sealed,
 }
 
@@ -119,23 +119,23 @@ pub struct SealedFrame {
 pub enum LinkEvent {
     /// A link is up.
     Up {
-        /// Whose.
+        /// The peer at the other end of the link.
         peer: NodeId,
-        /// The other end.
+        /// The peer's address.
         address: String,
     },
     /// A link is gone.
     Down {
-        /// Whose.
+        /// The peer at the other end of the link.
         peer: NodeId,
-        /// Why.
+        /// The reason, as text for operators.
         why: String,
     },
     /// A connection came to nothing. Told once until the reason changes.
     Refused {
         /// A peer, or the address of a stranger.
         who: String,
-        /// Why, and by whom.
+        /// The reason, and which side refused.
         why: String,
     },
 }
@@ -194,11 +194,11 @@ pub struct FollowerNumbers {
 /// replica -> seal: a message that is free to leave. Those of one turn for one peer share a frame.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Outgoing {
-    /// Whom it is for.
+    /// The destination node.
     pub to: NodeId,
     /// The group it is about.
     pub group: GroupId,
-    /// What it says.
+    /// The message to send.
     pub message: Message,
 }
 
@@ -209,7 +209,7 @@ pub enum Demand {
     Write {
         /// Numbers the lane's batches, from 1, without holes: it becomes the batch's sequence.
         sequence: u64,
-        /// In `resp::batch` form.
+        /// The commands, in `resp::batch` form.
         body: Body,
         /// Upper bound of the logical bytes by which the commands can make the store grow.
         growth: u64,
@@ -220,7 +220,7 @@ pub enum Demand {
     Read {
         /// Numbers the lane's reads, from 1, without holes.
         id: u64,
-        /// In `resp::batch` form.
+        /// The commands, in `resp::batch` form.
         body: Bytes,
     },
 }
@@ -230,7 +230,7 @@ pub enum Demand {
 pub enum Decided {
     /// The next entry.
     Commit {
-        /// The group.
+        /// The group that this belongs to.
         group: GroupId,
         /// Its slot is one above the last.
         entry: Entry,
@@ -241,42 +241,42 @@ pub enum Decided {
     },
     /// A native client asks what the store holds now.
     Ask {
-        /// The group.
+        /// The group that is read from.
         group: GroupId,
-        /// Whose question it is.
+        /// The client that sent the read.
         origin: Origin,
         /// What its reply is to name.
         id: u64,
-        /// In `resp::batch` form.
+        /// The commands, in `resp::batch` form.
         body: Bytes,
     },
     /// A native client has sent a batch again: it may have missed the replies.
     Again {
-        /// The group.
+        /// The group that ordered the batch.
         group: GroupId,
-        /// Whose.
+        /// The client that sent the batch.
         origin: Origin,
-        /// Which.
+        /// The batch's sequence number.
         sequence: u64,
     },
     /// The state's digest is wanted as it is after `slot`, the newest of those before: say it as `Digested`.
     Digest {
-        /// The group.
+        /// The group that this belongs to.
         group: GroupId,
-        /// The slot.
+        /// The slot after which the digest is taken.
         slot: Slot,
         /// A snapshot is to be made of this state.
         keep: bool,
     },
     /// Answer these reads as soon as `slot` is applied.
     Read {
-        /// The group.
+        /// The group that is read from.
         group: GroupId,
-        /// The demand's id.
+        /// The id of the `Demand::Read`.
         id: u64,
         /// The read index.
         slot: Slot,
-        /// In `resp::batch` form.
+        /// The commands, in `resp::batch` form.
         body: Bytes,
     },
 }
@@ -284,9 +284,9 @@ pub enum Decided {
 /// store -> replica: a digest that was asked for by `Decided::Digest`. The core asks for few at a time, so the ring is never full.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Digested {
-    /// The group.
+    /// The group that this belongs to.
     pub group: GroupId,
-    /// After which slot.
+    /// The last slot applied to the digested state.
     pub slot: Slot,
     /// Of the whole state, the slot's stamp and the sessions included.
     pub digest: Digest,
@@ -297,55 +297,55 @@ pub struct Digested {
 pub enum Answer {
     /// The replies to a batch's commands, one after another; `ends[i]` is where the i-th ends.
     Write {
-        /// The batch.
+        /// The batch's sequence number.
         sequence: u64,
-        /// RESP.
+        /// The replies, encoded as RESP.
         replies: Bytes,
-        /// One a command.
+        /// The end offset in `replies` of each command's reply.
         ends: Vec<u32>,
-        /// When they were made.
+        /// When the replies were produced.
         made: Instant,
         /// In which epoch the batch took effect; none in that of the group's first members, whom no state names.
         voices: Option<Voices>,
     },
     /// The replies to reads.
     Read {
-        /// The reads.
+        /// The id of the `Demand::Read`.
         id: u64,
-        /// RESP.
+        /// The replies, encoded as RESP.
         replies: Bytes,
-        /// One a command.
+        /// The end offset in `replies` of each command's reply.
         ends: Vec<u32>,
     },
     /// No replies will come for this batch: each of its commands gets this error.
     WriteFailed {
-        /// The batch.
+        /// The batch's sequence number.
         sequence: u64,
-        /// Why.
+        /// The reason for the failure.
         why: Failure,
     },
     /// A leader's snapshot brought the effects of this front's batches up to `sequence`, or went past them, without their replies:
     /// those that have no answer yet are indeterminate.
     Superseded {
-        /// The last of them.
+        /// The highest sequence number affected.
         sequence: u64,
     },
     /// What another replica says that the replies to a batch are.
     Vouched {
-        /// The batch.
+        /// The batch's sequence number.
         sequence: u64,
-        /// Who says so.
+        /// The replica that attests to the replies.
         from: NodeId,
         /// In which epoch it took effect there.
         epoch: u64,
-        /// Of the replies.
+        /// The digest of the replies.
         digest: Digest,
     },
     /// No replies will come for these reads.
     ReadFailed {
-        /// The reads.
+        /// The id of the `Demand::Read`.
         id: u64,
-        /// Why.
+        /// The reason for the failure.
         why: Failure,
     },
 }
@@ -376,15 +376,15 @@ pub enum Failure {
 pub struct Stored {
     /// Its ticket; rises by one a record.
     pub ticket: Ticket,
-    /// The group.
+    /// The group that this belongs to.
     pub group: GroupId,
-    /// See `wire::record`.
+    /// The record's kind, which tells the log how to index it (see `wire::record`).
     pub kind: RecordKind,
     /// The slot, for kinds that have one.
     pub place: Slot,
     /// A flat head, at most `META_MAX` bytes.
     pub meta: Meta,
-    /// Bytes that follow.
+    /// The payload that follows the header.
     pub body: Body,
 }
 
@@ -405,7 +405,7 @@ impl Meta {
         meta.bytes[..bytes.len()].copy_from_slice(bytes);
         meta
     }
-    /// The bytes.
+    /// Returns the encoded header.
     pub fn bytes(&self) -> &[u8] {
         &self.bytes[..self.len as usize]
     }
@@ -439,13 +439,13 @@ pub enum RecordKind {
 /// replica -> log: old entries are wanted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LogFetch {
-    /// The errand.
+    /// Identifies the request; the answer repeats it.
     pub job: JobId,
-    /// The group.
+    /// The group that is read from.
     pub group: GroupId,
-    /// First place.
+    /// The first slot to read.
     pub from: Slot,
-    /// Most entries.
+    /// The maximum number of entries to return.
     pub count: usize,
     /// Most bytes of bodies (but at least one entry).
     pub bytes: usize,
@@ -454,9 +454,9 @@ pub struct LogFetch {
 /// log -> replica: what a `LogFetch` has found.
 #[derive(Clone, Debug, PartialEq)]
 pub struct LogFetched {
-    /// The errand.
+    /// The id of the request that this answers.
     pub job: JobId,
-    /// The group.
+    /// The group that is read from.
     pub group: GroupId,
     /// Consecutive records of entries or values from the place asked for; empty when it has left the log.
     pub records: Vec<Stored>,
@@ -465,13 +465,13 @@ pub struct LogFetched {
 /// Names a snapshot of a group's state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct SnapshotId {
-    /// The group.
+    /// The group that this belongs to.
     pub group: GroupId,
     /// The last slot that it holds.
     pub slot: Slot,
-    /// That slot's term.
+    /// The term of the entry at `slot`.
     pub term: Term,
-    /// That slot's stamp.
+    /// The timestamp of the entry at `slot`.
     pub stamp: Stamp,
 }
 
@@ -489,90 +489,90 @@ pub struct Certified {
 pub enum Keep {
     /// A snapshot of the own store begins.
     Begin(SnapshotId),
-    /// Its next bytes.
+    /// The next bytes of the snapshot.
     Chunk(Bytes),
     /// It is whole: make it durable, say `Kept::Snapshotted`.
     End,
     /// A piece of a leader's snapshot: stage it; when whole and verified make it durable, hand it to the store, say `Kept::Installed`.
     Piece {
-        /// Which snapshot.
+        /// The snapshot that the chunk belongs to.
         id: SnapshotId,
         /// Where the piece begins, in bytes. 0 starts anew.
         offset: u64,
         /// The snapshot's whole size in bytes.
         total: u64,
-        /// The piece.
+        /// The chunk's bytes.
         body: Body,
     },
     /// A piece of a certified state from a source that is not trusted: of its outline, or of ranges that were wanted. Say `Kept::Wanted`
     /// when it is whole and more is missing, `Kept::Poisoned` when it is not what was certified; when nothing is missing make the
     /// state a durable snapshot, hand it to the store, say `Kept::Installed`.
     Range {
-        /// Which state.
+        /// The certified state that the chunk belongs to.
         id: SnapshotId,
         /// Where the piece begins, in bytes. 0 starts anew.
         offset: u64,
         /// The whole size of what was wanted, in bytes.
         total: u64,
-        /// The piece.
+        /// The chunk's bytes.
         body: Body,
-        /// What vouches for it.
+        /// The certified values against which the chunk is verified.
         certified: Certified,
     },
     /// A piece of the outline of a durable snapshot, or of its ranges, is wanted: say `Kept::Fetched`.
     FetchRange {
-        /// The errand.
+        /// Identifies the request; the answer repeats it.
         job: JobId,
-        /// The group.
+        /// The group that is read from.
         group: GroupId,
-        /// Which snapshot.
+        /// The last slot of the snapshot.
         slot: Slot,
-        /// Which ranges (`Certified::ranges`).
+        /// The ranges wanted, encoded as in `Certified::ranges`.
         ranges: Body,
-        /// Where the piece begins.
+        /// The chunk's offset, in bytes.
         offset: u64,
-        /// Most bytes.
+        /// The maximum size of the chunk, in bytes.
         bytes: usize,
     },
     /// Proof that a replica lies: make it durable, tell operators.
     Proof {
-        /// Who lies.
+        /// The replica that is proved faulty.
         accused: NodeId,
         /// The proof's kind, in a word.
         kind: &'static str,
-        /// The proof, whole.
+        /// The encoded proof.
         proof: Body,
     },
     /// A piece of the newest durable snapshot is wanted: say `Kept::Fetched`.
     Fetch {
-        /// The errand.
+        /// Identifies the request; the answer repeats it.
         job: JobId,
-        /// The group.
+        /// The group that is read from.
         group: GroupId,
         /// Which snapshot; `None` for the newest.
         slot: Option<Slot>,
-        /// Where the piece begins.
+        /// The chunk's offset, in bytes.
         offset: u64,
-        /// Most bytes.
+        /// The maximum size of the chunk, in bytes.
         bytes: usize,
     },
 }
 
-/// keeper -> replica.
+/// keeper -> replica: results from the snapshot manager.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Kept {
     /// A snapshot of the own store is durable.
     Snapshotted {
-        /// Which.
+        /// The snapshot that became durable.
         id: SnapshotId,
-        /// Its size.
+        /// The snapshot's size, in bytes.
         bytes: u64,
     },
     /// A leader's snapshot is durable, and has been handed to the store whole.
     Installed {
-        /// Which.
+        /// The snapshot that was installed.
         id: SnapshotId,
-        /// Its size.
+        /// The snapshot's size, in bytes.
         bytes: u64,
         /// What a core must know of it.
         head: StateHead,
@@ -580,28 +580,28 @@ pub enum Kept {
     /// Pieces of a leader's snapshot did not come to the disk (a full ring, a full disk, damage): they are wanted again from `next`
     /// on, where 0 means anew.
     Rewound {
-        /// Which.
+        /// The snapshot being received.
         id: SnapshotId,
         /// Everything below is staged, in bytes.
         next: u64,
     },
     /// These ranges of a certified state are wanted next.
     Wanted {
-        /// Which state.
+        /// The state being transferred.
         id: SnapshotId,
-        /// See `Certified::ranges`.
+        /// The ranges wanted, encoded as in `Certified::ranges`.
         ranges: Body,
     },
     /// What came of a certified state is not what was certified: it is wanted again, from another source.
     Poisoned {
-        /// Which state.
+        /// The state that failed verification.
         id: SnapshotId,
     },
     /// The piece that was wanted; `None` when that snapshot is no longer there.
     Fetched {
-        /// The errand.
+        /// The id of the request that this answers.
         job: JobId,
-        /// The group.
+        /// The group that is read from.
         group: GroupId,
         /// Which snapshot, its size, where the piece begins, and the piece.
         piece: Option<(SnapshotId, u64, u64, Body)>,
@@ -613,7 +613,7 @@ pub enum Kept {
 pub enum Load {
     /// A state begins; the present one stays in force until `End`.
     Begin(SnapshotId),
-    /// Its next bytes.
+    /// The next bytes of the snapshot.
     Chunk(Bytes),
     /// It is whole and verified: it becomes the store's state if it is newer.
     End,

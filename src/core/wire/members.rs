@@ -1,14 +1,15 @@
-//! Who is in a Byzantine group, as part of what the group replicates: an [`Amendment`], which an operator signs and the log orders like
-//! any batch, names the whole next [`Membership`]; [`Members`] is what a state holds of it.
+//! The replicated membership of a Byzantine-tolerant group. An [`Amendment`] is a reconfiguration request:
+//! the operator signs it, the log orders it like any batch, and it lists the whole next [`Membership`].
+//! [`Members`] is the membership as the replicated state holds it.
 //!
-//! The store and the protocol core each keep a [`Members`] and come to the same by the same rule, as they do with sequences
-//! ([`super::sequence`]). Each membership is an *epoch*, and epochs count from 0, the one that the configuration lists and no state
-//! does.
+//! The store and the protocol core each keep a [`Members`] and update it by the same rule, as they do for
+//! sequence numbers ([`super::sequence`]). Each membership is an *epoch*. Epochs count from 0; the members of
+//! epoch 0 are listed in the configuration and not in the state.
 //!
 //! ```text
 //! amendment   cluster 16 · window u64 · checkpoints u64 · membership
 //! membership  epoch u64 · faulty u8 · retired u64 · operator's signing key 32 · members u8 · member... · clients u8 · client...
-//! member      id u8 · key 32 · signing key 32 · (length u8 · address) for peers, clients and the service plane      (ids rise)
+//! member      id u8 · key 32 · signing key 32 · (length u8 · address) for peers, clients and the admin endpoint     (ids rise)
 //! client      id u8 · key 32 · signing key 32      (ids rise)
 //! state       1 u8 if a membership is in force, else 0 · (slot u64 · length u32 · membership)... · the same for the next one
 //! ```
@@ -55,7 +56,7 @@ pub struct Member {
 pub struct NativeClient {
     /// Its name, above those of all possible members.
     pub id: NodeId,
-    /// Its static public key.
+    /// The client's static public key, for the handshake.
     pub key: PublicKey,
     /// The public half of the key that it signs with.
     pub signing_key: VerifyingKey,
@@ -81,11 +82,11 @@ pub struct Membership {
 /// Whose word counts in an epoch, and how many of them may lie.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Voices {
-    /// Which one.
+    /// The epoch's number.
     pub epoch: u64,
-    /// Its members.
+    /// The members that vote in this epoch.
     pub nodes: NodeSet,
-    /// So many of them.
+    /// The number of Byzantine members tolerated (f).
     pub faulty: u8,
 }
 
@@ -94,14 +95,14 @@ pub struct Voices {
 /// the epoch before its own.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Amendment {
-    /// Of which cluster.
+    /// The cluster for which the request is valid.
     pub cluster: ClusterId,
     /// The group's window and the distance of its checkpoints, by which the slot is found at which it takes effect. Replicas order
     /// no amendment that names others than theirs, so stores need not know them.
     pub window: u64,
-    /// See `window`.
+    /// The number of slots between checkpoints. Like `window`, it must match the group's.
     pub checkpoint_every: u64,
-    /// What is to be.
+    /// The requested membership.
     pub membership: Membership,
 }
 
@@ -132,7 +133,7 @@ impl Membership {
     pub fn nodes(&self) -> NodeSet {
         self.members.iter().map(|member| member.id).collect()
     }
-    /// Whose word counts.
+    /// Returns the voter set of this membership.
     pub fn voices(&self) -> Voices {
         Voices { epoch: self.epoch, nodes: self.nodes(), faulty: self.faulty }
     }
@@ -249,7 +250,7 @@ impl Signed {
         let signature = key.sign(&signed_batch(group, &batch));
         Signed { number, signature, amendment: batch.body.bytes().to_vec() }
     }
-    /// Its bytes.
+    /// Encodes the number, the signature and the request.
     pub fn bytes(&self) -> Vec<u8> {
         let mut out = self.number.to_le_bytes().to_vec();
         out.put_slice(&self.signature.0);
@@ -321,7 +322,7 @@ impl Members {
             }
         }
     }
-    /// Its bytes.
+    /// Returns the encoding in a new vector.
     pub fn bytes(&self) -> Vec<u8> {
         let mut out = Vec::new();
         self.encode(&mut out);

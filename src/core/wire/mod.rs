@@ -1,12 +1,15 @@
-//! What travels between nodes and what is written to the log, as values and as bytes.
+//! Messages between nodes and records in the log, as values and as bytes.
 //!
-//! - [`Entry`]: one decided or to-be-decided place of a group's log.
-//! - [`Message`]: what a replica tells another; one file a protocol.
-//! - `hop`: what agents of one node hand to each other over rings.
-//! - [`Record`]: what a core wants stored. `roster`: who is in the group, for all agents of a node.
-//! - `frame`, `sealer`, `opener`: the bytes between nodes. `opened`: proof that bytes were authentic and well formed.
+//! - [`Entry`]: one entry of a group's log, committed or not.
+//! - [`Message`]: a message between replicas. Each protocol has its own file.
+//! - `hop`: the values that a node's agents pass to each other over rings.
+//! - [`Record`]: state that a protocol core asks to persist.
+//! - `roster`: the current membership, shared with all agents of a node.
+//! - `frame`, `sealer`, `opener`: the frame format, and how frames are built and verified.
+//! - `opened`: the type of a message that was authenticated and well formed.
 //!
-//! Heads are flat rkyv archives at 16-byte aligned offsets; bodies are raw bytes, named by their digests.
+//! Headers ("heads") are flat rkyv archives at 16-byte aligned offsets. Bodies are raw bytes, identified by
+//! their digests.
 
 pub mod codec;
 mod codec_forward;
@@ -46,9 +49,9 @@ pub use record::Record;
 /// What a replica tells another.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Message {
-    /// Of a Raft group.
+    /// A message between the replicas of a Raft group.
     Raft(raft::Message),
-    /// Of a PBFT group.
+    /// A message between the replicas of a PBFT group.
     Pbft(pbft::Message),
     /// Between fronts and leaders, whatever the protocol.
     Forward(forward::Message),

@@ -1,4 +1,4 @@
-//! Proof that bytes were authentic and well formed.
+//! [`Opened`]: a message whose type proves that its frame was authentic and well formed.
 
 use super::Message;
 use crate::base::{GroupId, NodeId};
@@ -11,7 +11,7 @@ pub struct Opened {
     pub from: NodeId,
     /// The group it is about.
     pub group: GroupId,
-    /// What it says.
+    /// The decoded message.
     pub message: Message,
     /// Of the signatures in it, those that were found to hold on the way.
     pub checks: Vec<Check>,

@@ -1,7 +1,7 @@
-//! Opens frames: one [`Opener`] a link.
+//! Verifies and decodes incoming frames, with one [`Opener`] per link.
 //!
-//! The order of checks is the order of trust: lengths and version, the tag, the counter, the bodies' digests, and only then the heads.
-//! What fails any of them leaves no trace but its error.
+//! Each check relies only on those before it: lengths and version, the MAC, the counter, the bodies' digests,
+//! and last the message headers. A frame that fails a check has no effect except the error.
 
 use super::codec::{self, HEAD_ALIGN, Heads};
 use super::frame::{FrameError, HEADER_BYTES, Header, TABLE_LINE};

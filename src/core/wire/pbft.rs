@@ -1,8 +1,9 @@
-//! What PBFT replicas tell each other (Castro and Liskov, "Practical Byzantine Fault Tolerance and Proactive Recovery", TOCS 2002),
-//! what they sign, and what they store.
+//! The messages that PBFT replicas exchange, sign and store (Castro and Liskov, "Practical Byzantine Fault
+//! Tolerance and Proactive Recovery", TOCS 2002).
 //!
-//! Most messages carry no signature: the tag of their frame convinces the receiver, and nobody else needs convincing. Signed are
-//! batches (by the node whose clients they serve), pre-prepares, checkpoints, and the messages of a view change.
+//! Most messages are unsigned, because only the receiver must authenticate them and the frame's MAC does
+//! that. Signatures are on batches (by the node whose clients sent the commands), pre-prepares, checkpoints
+//! and view-change messages.
 
 use super::{Batch, Entry, EntryKind};
 use crate::base::{Body, Digest, GroupId, NodeSet, Slot, Stamp, View};
@@ -17,7 +18,7 @@ pub use super::pbft_shared::SharedView;
 /// A slot and what a replica says belongs there.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub struct Vote {
-    /// The place.
+    /// The slot voted on.
     pub slot: Slot,
     /// The value, by its digest ([`digest`]).
     pub digest: Digest,
@@ -32,7 +33,7 @@ pub struct Proposal {
     pub signature: Signature,
     /// What stands for the signature ([`Batch::macs`]).
     pub macs: Authenticator,
-    /// See [`Batch::awaited`].
+    /// The replicas whose replies the origin waits for ([`Batch::awaited`]).
     pub awaited: NodeSet,
     /// The primary may not have written it yet: it is assigned, but this is not the primary's prepare.
     pub early: bool,
@@ -45,23 +46,23 @@ pub enum Message {
     PrePrepare {
         /// The primary's view.
         view: View,
-        /// Slots that rise.
+        /// The proposals, in ascending slot order.
         proposals: Vec<Proposal>,
         /// Over view, slots and digests ([`signed_proposals`]); none when pre-prepares are not signed, or later ([`Message::Shown`]).
         signature: Signature,
     },
     /// "I have accepted the primary's assignment, durably."
     Prepare {
-        /// The view.
+        /// The view in which the votes were cast.
         view: View,
-        /// Which assignments.
+        /// The slots and digests voted for.
         votes: Vec<Vote>,
     },
     /// "A quorum has accepted the assignment, and I know it durably."
     Commit {
-        /// The view.
+        /// The view in which the votes were cast.
         view: View,
-        /// Which assignments.
+        /// The slots and digests voted for.
         votes: Vec<Vote>,
     },
     /// Votes for the primary to count and to pass on: what `Prepare` or `Commit` would say to each.
@@ -70,7 +71,7 @@ pub enum Message {
     Collected(Collected),
     /// "After applying `slot` my state has this digest."
     Checkpoint {
-        /// The checkpoint.
+        /// The checkpoint's slot and state digest.
         vote: Vote,
         /// Over group, slot and digest ([`signed_checkpoint`]).
         signature: Signature,
@@ -87,27 +88,27 @@ pub enum Message {
     Decided {
         /// The values whose bodies were asked for.
         entries: Vec<Entry>,
-        /// The others, by digest.
+        /// The other decided slots, with their digests only.
         votes: Vec<Vote>,
     },
     /// Asks for the values of these digests.
     Want {
-        /// Which.
+        /// The slots and digests of the missing values.
         votes: Vec<Vote>,
     },
     /// Values that were asked for; whoever asked compares the digests.
     Have {
-        /// The values.
+        /// The requested values.
         entries: Vec<Entry>,
     },
     /// A batch whose origin signed it: on its way to the primary, and to those who watch the primary.
     Request {
-        /// The batch.
+        /// The batch to be ordered.
         batch: Batch,
     },
     /// Asks for a piece of the outline of the state at a certified checkpoint, or of some of its ranges.
     PieceWant {
-        /// The checkpoint.
+        /// The checkpoint's slot.
         slot: Slot,
         /// Where the piece begins, in bytes of what is asked for.
         offset: u64,
@@ -118,11 +119,11 @@ pub enum Message {
     },
     /// A piece of what was asked for: of an outline, or of ranges one after the other, each behind its length (32 bits).
     Piece {
-        /// The question's.
+        /// The `round` of the request that this answers.
         round: u64,
-        /// The checkpoint.
+        /// The checkpoint's slot.
         slot: Slot,
-        /// Its stamp.
+        /// The timestamp of the entry at `slot`.
         stamp: Stamp,
         /// Where the piece begins, in bytes.
         offset: u64,
@@ -183,7 +184,7 @@ impl Status {
 pub enum Note {
     /// The view entered, or being changed to; the newest counts.
     View {
-        /// Which.
+        /// The view's number.
         view: View,
         /// Whether it has begun.
         active: bool,
@@ -192,38 +193,38 @@ pub enum Note {
     },
     /// A value was accepted at its slot, in a view.
     PrePrepared {
-        /// The view.
+        /// The view in which the value was accepted.
         view: View,
-        /// The value.
+        /// The accepted value.
         entry: Entry,
     },
     /// A new view assigned a value that is stored already (or null) to a slot.
     Assigned {
-        /// The view.
+        /// The view in which the assignment was made.
         view: View,
-        /// The assignment.
+        /// The slot and the digest assigned to it.
         vote: Vote,
     },
     /// A quorum accepted the assignment.
     Prepared {
-        /// The view.
+        /// The view in which the slot prepared.
         view: View,
-        /// The assignment.
+        /// The slot and the digest assigned to it.
         vote: Vote,
     },
     /// A slot is decided; its value is stored already (or null).
     Committed {
-        /// What is decided.
+        /// The slot and the digest of its decided value.
         vote: Vote,
     },
     /// A slot is decided with a value that came from others.
     Learned {
-        /// The value.
+        /// The decided value.
         entry: Entry,
     },
     /// The own state after a slot.
     Checkpoint {
-        /// Slot and digest.
+        /// The checkpoint's slot and state digest.
         vote: Vote,
         /// Whether a quorum has said the same.
         stable: bool,
@@ -232,7 +233,7 @@ pub enum Note {
     },
     /// A quorum is known to have come to a state, which need not be here: the low water mark.
     Passed {
-        /// Slot and digest.
+        /// The checkpoint's slot and state digest.
         vote: Vote,
     },
     /// Another epoch was entered.

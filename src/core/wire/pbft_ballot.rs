@@ -1,5 +1,5 @@
-//! Votes that go by way of a collector, as values and as heads: each vote with a tag for every member, and what a quorum has voted with the
-//! tags for one of them.
+//! Votes that are relayed by a collector, and their encoding. A replica sends each vote with one MAC (tag)
+//! per member. The collector sends each member a quorum's votes with the MACs for that member.
 //!
 //! ```text
 //! ballot     view u64 · tags u32 · phase u8 · zero 3 · (slot u64 · digest 32)... · tag 16...     a tag for each vote and member
@@ -24,11 +24,11 @@ pub enum Phase {
 /// One replica's votes of a burst, for the collector to count and to pass on.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Ballot {
-    /// What is voted on.
+    /// The phase that the votes belong to.
     pub phase: Phase,
-    /// The view.
+    /// The view in which the votes were cast.
     pub view: View,
-    /// Which assignments.
+    /// The slots and digests voted for.
     pub votes: Vec<Vote>,
     /// For each vote one for each member, members rising: over [`tagged_vote`].
     pub macs: Vec<Mac>,
@@ -37,9 +37,9 @@ pub struct Ballot {
 /// What a quorum has voted, for one member.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Collected {
-    /// What was voted on.
+    /// The phase that the votes belong to.
     pub phase: Phase,
-    /// The view.
+    /// The view in which the votes were cast.
     pub view: View,
     /// Of each assignment, who voted for it.
     pub certificates: Vec<Certificate>,
@@ -48,9 +48,9 @@ pub struct Collected {
 /// Who has voted for an assignment, with what proves it to the receiver.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Certificate {
-    /// The assignment.
+    /// The slot and the digest assigned to it.
     pub vote: Vote,
-    /// By voter, rising.
+    /// Each voter's MAC for the receiver, in ascending order of voters.
     pub macs: Vec<(NodeId, Mac)>,
 }
 
@@ -105,7 +105,7 @@ fn take_mac(bytes: &mut &[u8]) -> Result<Mac, CodecError> {
 pub(super) fn authenticator_bytes(authenticator: &Authenticator) -> usize {
     authenticator.macs().len() * MAC
 }
-/// What [`take_authenticator`] takes.
+/// Appends the authenticator's MACs, in the form that [`take_authenticator`] reads.
 pub(super) fn put_authenticator(out: &mut Heads, authenticator: &Authenticator) {
     authenticator.macs().iter().for_each(|(_, mac)| put_mac(out, mac));
 }

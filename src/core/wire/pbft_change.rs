@@ -19,18 +19,18 @@ use bytes::{BufMut, Bytes};
 /// A slot that prepared at the sender, and in which view it did so last: an element of P.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Prepared {
-    /// Slot and digest.
+    /// The slot and the value's digest.
     pub vote: Vote,
-    /// The view.
+    /// The latest view in which the slot prepared.
     pub view: View,
 }
 
 /// A value that the sender accepted at a slot, and in which view it did so last: an element of Q.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Accepted {
-    /// Slot and digest.
+    /// The slot and the value's digest.
     pub vote: Vote,
-    /// The view.
+    /// The latest view in which the value was accepted.
     pub view: View,
 }
 
@@ -39,7 +39,7 @@ pub struct Accepted {
 pub struct Change {
     /// The view that it wants.
     pub view: View,
-    /// The sender.
+    /// The replica that sent and signed the view-change.
     pub node: NodeId,
     /// Its newest stable checkpoint (h).
     pub stable: Slot,
@@ -70,7 +70,7 @@ pub struct NewView {
 pub struct Begun {
     /// The view that begins.
     pub view: View,
-    /// Of view and view-changes.
+    /// The digest of the view number and the view-changes.
     pub digest: Digest,
     /// The primary's, over [`Begun::signed`].
     pub signature: Signature,
@@ -220,7 +220,7 @@ impl Change {
     pub fn signed(&self, group: GroupId) -> [u8; 32] {
         signed("quorate v1 pbft view-change", group, &self.content())
     }
-    /// Its bytes, signature included.
+    /// Encodes the message, including its signature.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = self.content();
         out.put_slice(&self.signature.0);
@@ -296,7 +296,7 @@ impl NewView {
     pub fn signed(&self, group: GroupId) -> [u8; 32] {
         self.begun().signed(group)
     }
-    /// Its bytes, signature included.
+    /// Encodes the message, including its signature.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = self.content();
         out.put_slice(&self.signature.0);

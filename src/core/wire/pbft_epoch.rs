@@ -1,8 +1,9 @@
-//! What replicas sign at the end of an epoch, as values and as the bytes that are signed.
+//! The statements that replicas sign at the end of an epoch, and their encoding. A succession is one member's
+//! signed statement; a charter is the epoch certificate that collects the signatures.
 //!
 //! ```text
 //! succession  epoch u64 · slot u64 · digest 32 · members 32 · signature 64
-//! charter        slot u64 · digest 32 · signatures u8 · (node u8 · signature 64)... · membership      (nodes rise)
+//! charter     slot u64 · digest 32 · signatures u8 · (node u8 · signature 64)... · membership      (nodes rise)
 //! ```
 
 use super::members::Membership;

@@ -1,4 +1,5 @@
-//! Signed words that convict whoever signed them, as values and as the bytes that travel, are kept on disk and are shown to operators.
+//! Evidence of Byzantine behaviour: signed statements that prove their signer faulty. One encoding is sent,
+//! stored on disk and shown to operators.
 //!
 //! Little endian, with exactly one encoding:
 //!
@@ -21,9 +22,9 @@ use bytes::{BufMut, Bytes};
 /// What a primary signed at once: view, assignments, signature.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Words {
-    /// The view.
+    /// The view in which the assignment was made.
     pub view: View,
-    /// What was assigned.
+    /// The slots and the digests assigned to them.
     pub votes: Vec<Vote>,
     /// Over [`super::pbft::signed_proposals`].
     pub signature: Signature,
@@ -46,7 +47,7 @@ pub enum Proof {
         word: (Vote, Signature),
         /// What the others have there.
         digest: Digest,
-        /// Their signatures.
+        /// The quorum's signatures over `digest`.
         others: Vec<(NodeId, Signature)>,
     },
     /// Two beginnings of one view.
@@ -58,11 +59,11 @@ pub enum Proof {
 /// Who is convicted of what, in which group.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Accusation {
-    /// The group.
+    /// The group in which the violation occurred.
     pub group: GroupId,
-    /// Whose words they are.
+    /// The replica that is proved faulty.
     pub accused: NodeId,
-    /// They.
+    /// The signed statements that prove the violation.
     pub proof: Proof,
 }
 
@@ -71,7 +72,7 @@ const VOTE: usize = 40;
 const WORD: usize = VOTE + 64;
 
 impl Words {
-    /// Their bytes.
+    /// Encodes the view, the signature and the assignments.
     pub fn encode(&self) -> Bytes {
         let mut bytes = Vec::with_capacity(72 + VOTE * self.votes.len());
         bytes.put_u64_le(self.view.0);
@@ -240,7 +241,7 @@ impl Proof {
 }
 
 impl Accusation {
-    /// Its bytes.
+    /// Encodes the accusation as it is sent and stored.
     pub fn encode(&self) -> Bytes {
         let mut out = MAGIC.to_vec();
         out.put_u32_le(self.group.0);

@@ -1,6 +1,7 @@
-//! A new-view as it travels: one value and one body, however many replicas it goes to.
+//! A new-view message whose value and encoding are shared by all its receivers.
 //!
-//! It holds everybody's view-change, up to 2 MiB. With a copy for each receiver, a primary of sixteen took 38 MB to begin its view.
+//! It contains every replica's view-change, up to 2 MiB. With one copy per receiver, the primary of sixteen
+//! replicas needed 38 MB to start its view.
 
 use super::pbft::NewView;
 use crate::base::Body;

@@ -1,4 +1,5 @@
-//! What a frame says, for people who look on: nothing of it is proved, so nothing of it is an [`super::opened::Opened`].
+//! Decodes a frame without authenticating it, for diagnostics. The result is not verified, so it is never an
+//! [`super::opened::Opened`].
 
 use super::Message;
 use super::codec::{self, Heads};

@@ -1,4 +1,4 @@
-//! What Raft replicas tell each other (thesis 3.3 to 3.5, 5, 6.4, 9.6).
+//! The messages that Raft replicas exchange (thesis 3.3 to 3.5, 5, 6.4, 9.6).
 
 use super::Entry;
 use crate::base::{Body, Slot, Stamp, Term};
@@ -10,22 +10,22 @@ pub enum Message {
     Vote {
         /// The candidate's term; in a pre-vote the term that it would enter.
         term: Term,
-        /// The candidate's last entry.
+        /// The slot of the candidate's last entry.
         last_slot: Slot,
-        /// Its term.
+        /// The term of the candidate's last entry.
         last_term: Term,
-        /// A trial run.
+        /// Whether this is a pre-vote.
         pre: bool,
         /// The old leader asked for this election (3.10): granted without regard to the leader lease.
         transfer: bool,
     },
-    /// The answer.
+    /// The reply to `Vote`.
     VoteReply {
         /// The voter's term; in a granted pre-vote the term that was asked about.
         term: Term,
         /// Whether it voted for the candidate.
         granted: bool,
-        /// Answers a trial run.
+        /// Whether this answers a pre-vote.
         pre: bool,
     },
     /// AppendEntries (3.5). Without entries the question whether the logs agree at `prev_slot`.
@@ -34,7 +34,7 @@ pub enum Message {
         term: Term,
         /// The place before the first entry.
         prev_slot: Slot,
-        /// Its term.
+        /// The term of the entry at `prev_slot`.
         prev_term: Term,
         /// The leader's commit index.
         commit: Slot,
@@ -43,7 +43,7 @@ pub enum Message {
         /// The newest round of leadership confirmation (6.4); echoed in the reply.
         round: u64,
     },
-    /// The answer.
+    /// The reply to `Append`.
     AppendReply {
         /// The follower's term.
         term: Term,
@@ -76,22 +76,22 @@ pub enum Message {
         term: Term,
         /// The snapshot's last slot.
         slot: Slot,
-        /// That slot's term.
+        /// The term of the entry at `slot`.
         slot_term: Term,
-        /// That slot's stamp.
+        /// The timestamp of the entry at `slot`.
         stamp: Stamp,
         /// Where the piece begins, in bytes.
         offset: u64,
         /// The snapshot's whole size in bytes.
         total: u64,
-        /// The piece.
+        /// The chunk's bytes.
         body: Body,
     },
     /// How far the pieces have come; the leader goes on from there (resumable).
     PieceReply {
         /// The follower's term.
         term: Term,
-        /// Which snapshot.
+        /// The last slot of the snapshot.
         slot: Slot,
         /// The next byte wanted; `total` when installed.
         next: u64,
@@ -109,7 +109,7 @@ pub enum Message {
     ReadIndexReply {
         /// The leader's term.
         term: Term,
-        /// Echo.
+        /// The `id` of the `ReadIndex` that this answers.
         id: u64,
         /// `None`: this node does not lead; ask again elsewhere.
         slot: Option<Slot>,
@@ -134,9 +134,9 @@ pub enum AppendOutcome {
     Conflict {
         /// The place that was refused, so that a late reply can be told. Zero reports lost entries (`raft::loss`).
         prev_slot: Slot,
-        /// The hint.
+        /// The highest slot at which the logs may still match.
         slot: Slot,
-        /// The hint's term here.
+        /// The term of the follower's entry at `slot`.
         term: Term,
     },
     /// The leader is of an older term.

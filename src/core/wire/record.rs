@@ -1,4 +1,4 @@
-//! What a core wants stored. `log` sees only a group, a kind, a place and bytes.
+//! The records that a protocol core asks to persist. `log` sees only a group, a kind, a slot and bytes.
 
 use super::{Entry, pbft};
 use crate::base::{GroupId, NodeId, Slot, Stamp, Term};
@@ -8,39 +8,39 @@ use crate::base::{GroupId, NodeId, Slot, Stamp, Term};
 pub enum Record {
     /// The term and whom this replica voted for in it (Raft thesis 3.3, "persistent state").
     Vote {
-        /// The group.
+        /// The group that this belongs to.
         group: GroupId,
-        /// Rises.
+        /// The current term. It never decreases.
         term: Term,
         /// At most one a term.
         vote: Option<NodeId>,
     },
     /// Cuts every entry of the group at `entry.slot` and above, then appends.
     Entry {
-        /// The group.
+        /// The group that this belongs to.
         group: GroupId,
-        /// The entry.
+        /// The entry to append.
         entry: Entry,
     },
     /// A durable snapshot holds everything up to `slot`: older records may go. With `reset`, everything above goes too (a leader's
     /// snapshot replaced a log that did not agree with it).
     Floor {
-        /// The group.
+        /// The group that this belongs to.
         group: GroupId,
         /// The snapshot's last slot.
         slot: Slot,
-        /// That slot's term.
+        /// The term of the entry at `slot`.
         term: Term,
-        /// That slot's stamp.
+        /// The timestamp of the entry at `slot`.
         stamp: Stamp,
         /// Whether entries above `slot` are void.
         reset: bool,
     },
     /// What a PBFT replica must not forget.
     Pbft {
-        /// The group.
+        /// The group that this belongs to.
         group: GroupId,
-        /// What.
+        /// The PBFT state to persist.
         note: pbft::Note,
     },
 }

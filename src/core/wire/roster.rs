@@ -1,5 +1,5 @@
-//! The roster: who is in the group now, for all agents of a node that must know. The replica is its only writer, when an epoch begins or an
-//! amendment is under way.
+//! The current membership, shared with the agents of a node that need it. Only the replica writes it: when an
+//! epoch begins, or while a reconfiguration is pending.
 
 use super::members::Membership;
 use super::pbft::{Charter, Vote};

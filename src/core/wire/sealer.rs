@@ -1,4 +1,4 @@
-//! Makes frames: one [`Sealer`] a link.
+//! Builds and authenticates outgoing frames, with one [`Sealer`] per link.
 
 use super::Message;
 use super::codec::{self, Heads};
@@ -54,7 +54,7 @@ pub enum NotTaken {
     TooLarge {
         /// What its frame would have, at least.
         bytes: usize,
-        /// Its bodies.
+        /// The number of bodies in the message.
         bodies: usize,
     },
 }

@@ -1,4 +1,5 @@
-//! The rule by which a batch of an origin takes effect at most once, and in the order of its making (see [`super::Entry`]).
+//! The rule that applies each batch at most once, and in the order in which its origin created it (see
+//! [`super::Entry`]).
 
 use crate::base::canary::{self, Canary};
 

@@ -1,4 +1,5 @@
-//! Frames and records as properties: what is written reads back, what was changed does not, and no bytes panic.
+//! Property tests of frames and records: encodings round-trip, altered bytes are rejected, and no input
+//! panics.
 
 use super::frame::{
     BODIES_MAX, FRAME_BYTES_AIM, FRAME_BYTES_MAX, FrameError, HEADER_BYTES, Lane, MESSAGES_MAX,

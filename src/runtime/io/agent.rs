@@ -1,7 +1,8 @@
-//! A role as an agent: it takes what has come over its rings, does a bounded turn of work, and says how much it did.
+//! The agent interface. An agent reads its input rings, does one bounded turn of work, and reports how much
+//! it did.
 //!
-//! Which agents share a core is a value (`node::placement`). A turn of a core: reap, hand each completion to its agent, let every
-//! agent work once in the order of the wiring, then park if nothing was done.
+//! `node::placement` decides which agents share a core. In each turn, a core reaps completions and passes
+//! each to its agent, runs every agent once in wiring order, and parks if no work was done.
 
 use super::{Completion, Driver};
 use quorate_core::base::Instant;

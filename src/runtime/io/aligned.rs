@@ -1,6 +1,7 @@
-//! Memory as direct I/O wants it: aligned to pages, and for long writes in one piece physically too.
+//! Memory for direct I/O: page-aligned, and for long writes also physically contiguous.
 //!
-//! A device is given a segment for each run of physical pages. From the heap that is one for each page; a part of a huge page is one in all.
+//! A device receives one scatter-gather segment per run of physical pages. Heap memory needs one segment per
+//! page, whereas a slice of a huge page needs one in total.
 
 use std::io;
 use std::sync::Arc;
@@ -91,7 +92,7 @@ impl AlignedMemory {
         matches!(self.0, Backing::Part { .. })
     }
 
-    /// All of it.
+    /// Returns the whole allocation.
     pub fn bytes(&self) -> &[u8] {
         let (start, len) = match &self.0 {
             Backing::Heap(blocks) => (blocks.as_ptr().cast(), blocks.len() * ALIGN),
@@ -100,7 +101,7 @@ impl AlignedMemory {
         // SAFETY: blocks are plain bytes without padding, one after another; a part's bytes are mapped, and its own.
         unsafe { std::slice::from_raw_parts(start, len) }
     }
-    /// All of it.
+    /// Returns the whole allocation, mutably.
     pub fn bytes_mut(&mut self) -> &mut [u8] {
         let (start, len) = match &mut self.0 {
             Backing::Heap(blocks) => (blocks.as_mut_ptr().cast(), blocks.len() * ALIGN),

@@ -1,6 +1,7 @@
-//! The node's two clocks. Both are read here and passed on as values; nothing outside the edge rooms reads a clock of its own.
+//! The node's monotonic clock and wall clock. Both are read here and passed on as values; only the outermost
+//! modules read a clock themselves.
 //!
-//! `CLOCK_MONOTONIC` is one clock for all threads of a machine, so instants taken on different cores compare.
+//! All threads of a machine share `CLOCK_MONOTONIC`, so instants taken on different cores are comparable.
 
 use quorate_core::base::{Instant, Stamp};
 use std::sync::atomic::{AtomicI64, Ordering};

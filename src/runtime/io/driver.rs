@@ -1,8 +1,10 @@
-//! The seam between the data plane and the kernel: submit operations, reap completions, park until something happens.
+//! [`Driver`]: the interface between the data plane and the kernel. It submits operations, reaps completions,
+//! and parks until an event arrives.
 //!
-//! One driver a core, used by that core's thread only. What a caller does not get is an order: completions come in any order, and
-//! nothing says that a send has arrived. Every operation but `Close` and `StopReceive` completes exactly once, multishot ones once a
-//! happening and once more, with `last` set, when they end.
+//! Each core has one driver, which only that core's thread uses. Completions arrive in any order, and a
+//! completed send does not mean that the peer received it. Every operation except `Close` and `StopReceive`
+//! completes exactly once. A multishot operation completes once per event, and once more, with `last` set,
+//! when it ends.
 
 use super::aligned::AlignedMemory;
 use crate::meter::Report;
@@ -68,7 +70,7 @@ impl Buffer {
 pub enum Op {
     /// Accept connections, again and again (multishot): `Accepted` each.
     Accept {
-        /// From `Driver::listen`.
+        /// A listening socket from `Driver::listen`.
         listener: Fd,
     },
     /// Connect to a peer: `Connected`. A host name is looked up at once, which blocks; numbers and paths do not.
@@ -78,18 +80,18 @@ pub enum Op {
     },
     /// Receive, again and again (multishot): `Received` each; `Closed` at the end of the stream.
     Receive {
-        /// The socket.
+        /// The socket to receive on.
         fd: Fd,
     },
     /// Stop receiving on this socket: the multishot receive ends with `last`, after what had come by then. Used for back-pressure;
     /// `Receive` starts it anew, once `Closed { stopped: true }` has come. Nothing happens when no receive is outstanding.
     StopReceive {
-        /// The socket.
+        /// The socket to stop receiving on.
         fd: Fd,
     },
     /// Send all the parts, in order and whole: `Sent`. At most one outstanding send a socket.
     Send {
-        /// The socket.
+        /// The socket to send on.
         fd: Fd,
         /// What to send; kept alive by the driver until it is done.
         parts: Vec<Bytes>,
@@ -97,12 +99,12 @@ pub enum Op {
     /// Shut both directions down and forget the socket. Outstanding operations of it end with an error, and what was received and
     /// not yet reaped is dropped. No completion.
     Close {
-        /// The socket.
+        /// The socket to close.
         fd: Fd,
     },
     /// Write `buffer` (its `len` bytes) at `offset`: `Written`, which gives the buffer back.
     Write {
-        /// The file.
+        /// The file to write to.
         file: FileId,
         /// In bytes; a multiple of `ALIGN` for direct files.
         offset: u64,
@@ -113,9 +115,9 @@ pub enum Op {
     },
     /// Read into `buffer` up to `len` bytes from `offset`: `Read`, which gives the buffer back with what was read.
     Read {
-        /// The file.
+        /// The file to read from.
         file: FileId,
-        /// In bytes.
+        /// The position in the file, in bytes.
         offset: u64,
         /// A multiple of `ALIGN` for direct files.
         len: usize,
@@ -125,24 +127,24 @@ pub enum Op {
     /// Make a directory's entries durable (after a file was made, renamed or removed): `Synced`. On a file system with a journal this
     /// waits for a commit, beside the loop.
     SyncDirectory {
-        /// The directory.
+        /// The directory to sync.
         path: std::path::PathBuf,
     },
     /// Set space aside, so that the file is at least so long and reads as zeros where nothing was written: `Synced`, and durable with the
     /// next durable write to it. Not every file system can.
     Allocate {
-        /// The file.
+        /// The file to extend.
         file: FileId,
-        /// Its length, in bytes.
+        /// The file's minimum length, in bytes.
         bytes: u64,
     },
 }
 
-/// Something that has happened.
+/// A result of a submitted operation.
 pub struct Completion {
-    /// Whose operation it was.
+    /// The token with which the operation was submitted.
     pub token: Token,
-    /// What came of it.
+    /// The operation's result.
     pub outcome: Outcome,
     /// The operation is over; false only for multishot operations that go on.
     pub last: bool,
@@ -156,7 +158,7 @@ pub enum Outcome {
     Connected(Fd),
     /// Bytes came in: read them with `Driver::received`, then give the buffer back with `Driver::recycle`.
     Received {
-        /// The buffer.
+        /// The receive buffer that holds the bytes.
         buffer: BufferId,
         /// How many bytes of it count.
         len: usize,
@@ -168,9 +170,9 @@ pub enum Outcome {
     },
     /// Everything was handed to the kernel. The vector comes back empty, for its capacity.
     Sent {
-        /// Number of bytes.
+        /// The number of bytes sent.
         bytes: usize,
-        /// To be used again.
+        /// The emptied vector, for reuse.
         parts: Vec<Bytes>,
     },
     /// The buffer was written whole.
@@ -181,7 +183,7 @@ pub enum Outcome {
     Synced,
     /// It failed; file operations give their buffer back.
     Failed {
-        /// Why.
+        /// The cause of the failure.
         error: io::Error,
         /// The buffer of a file operation.
         buffer: Option<Buffer>,
@@ -193,7 +195,7 @@ pub enum Outcome {
 pub struct OpenOptions {
     /// Make it when it is not there.
     pub create: bool,
-    /// For writing too.
+    /// Open the file for writing as well as reading.
     pub write: bool,
     /// Past the page cache (`O_DIRECT`). When the file system refuses, the file is opened buffered and `Driver::is_direct` says so.
     pub direct: bool,

@@ -1,4 +1,4 @@
-//! Listening sockets of the service plane, whose reactor is glommio's.
+//! Listening sockets for the admin endpoint, which runs on glommio's reactor.
 
 use super::patience::patiently;
 use std::io;

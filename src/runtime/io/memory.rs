@@ -1,8 +1,10 @@
-//! A driver over files in memory, with the faults of a real disk: the seed of the simulator's disk.
+//! A driver over in-memory files that has the faults of a real disk. It is the forerunner of the simulator's
+//! disk.
 //!
-//! [`Disk`] outlives the [`MemoryDriver`]s that use it, as a disk outlives processes. It tells apart what a reader sees and what is
-//! on stable storage: a write that was not durable, and one that has not completed, survives a loss of power sector by sector or not
-//! at all; a killed process loses only what it had not handed over. It knows files only; sockets are refused.
+//! A [`Disk`] outlives the [`MemoryDriver`]s that use it, as a disk outlives processes. It distinguishes what
+//! a reader sees from what is on stable storage. After a power loss, each sector of an unsynced or incomplete
+//! write may or may not survive. A killed process loses only what it had not submitted. The driver supports
+//! only files and refuses socket operations.
 
 use super::driver::{ALIGN, Buffer, BufferId, Doorbell, OpenOptions};
 use super::{Completion, Driver, Fd, FileId, Op, Outcome, Token};
@@ -72,7 +74,7 @@ pub enum Survival {
     Old,
     /// What was being written.
     New,
-    /// Neither.
+    /// Neither the old nor the new content.
     Garbage,
 }
 
@@ -238,7 +240,7 @@ fn put(content: &mut Vec<u8>, offset: u64, bytes: &[u8]) {
     content[from..to].copy_from_slice(bytes);
 }
 
-/// When operations complete.
+/// Decides when, and in which order, operations complete.
 pub enum Order {
     /// All at the next `reap`, in the order submitted.
     Submitted,

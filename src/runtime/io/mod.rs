@@ -1,7 +1,8 @@
-//! The only room that meets the kernel: descriptors, offsets, buffers, tokens, clocks, entropy, cores.
+//! The only module that talks to the kernel: descriptors, offsets, buffers, tokens, clocks, entropy and
+//! cores.
 //!
-//! [`Driver`] is the seam of the data plane: the io_uring driver (`uring`) and the simulator implement it.
-//! It knows nothing of frames, records or commands.
+//! The data plane does its I/O through [`Driver`], which the io_uring driver (`uring`) and the simulator
+//! implement. This module knows nothing about frames, records or commands.
 
 pub mod affinity;
 pub mod agent;

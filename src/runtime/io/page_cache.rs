@@ -1,4 +1,4 @@
-//! What the kernel keeps of a file in memory.
+//! Control over a file's pages in the kernel's page cache.
 
 use std::os::fd::RawFd;
 

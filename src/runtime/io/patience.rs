@@ -1,4 +1,4 @@
-//! Waiting for an address that is about to be free.
+//! Retries binding an address that is about to become free.
 
 use super::clock;
 use std::io;
@@ -6,7 +6,7 @@ use std::time::Duration;
 
 /// For how long a taken address is tried again.
 const ADDRESS_WAIT: Duration = Duration::from_secs(5);
-/// How often.
+/// The pause between two attempts.
 const ADDRESS_PAUSE: Duration = Duration::from_millis(10);
 
 /// Tries again while the address is taken: the kernel lets go of a ring's sockets a little after its process has ended, and a node

@@ -1,7 +1,7 @@
-//! Connections between two who share a driver, in memory: what one sends the other receives, and the kernel hears of neither.
+//! In-memory connections between two users of one driver. The data never passes through the kernel.
 //!
-//! Each end behaves as a socket of a [`Driver`](super::Driver). A send completes once the other end has received it, so whoever reads slowly
-//! slows down whoever writes.
+//! Each end behaves like a socket of a [`Driver`](super::Driver). A send completes once the other end has
+//! received it, so a slow reader slows down the writer.
 
 use super::driver::{BufferId, Completion, Fd, Op, Outcome, Token};
 use bytes::{Bytes, BytesMut};
@@ -19,7 +19,7 @@ pub const CONNECTIONS_MAX: usize = 1 << 14;
 /// One side of a connection.
 #[derive(Default)]
 struct End {
-    /// Who receives here.
+    /// The token of the receive that is active on this end.
     receiver: Option<Token>,
     /// What was sent here and has not been received there, with the emptied vector for whoever sends again.
     sending: Option<(Token, Bytes, Vec<Bytes>)>,

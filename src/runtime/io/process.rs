@@ -1,4 +1,4 @@
-//! What the kernel says about processes: their CPU time, and ending them in order. And how this one uses its memory.
+//! Process utilities: reading CPU time, stopping a process cleanly, and tuning this process's memory use.
 
 use std::time::Duration;
 

@@ -1,7 +1,8 @@
-//! How far a read or a write of a file has come. A kernel may move fewer bytes than it was asked to (read(2), pwritev2(2)); whoever waits
-//! for a file operation is told when it is whole, so a driver goes on where the kernel stopped.
+//! Tracks the progress of a file read or write. The kernel may transfer fewer bytes than requested (read(2),
+//! pwritev2(2)). Callers expect one completion for the whole operation, so a driver resumes where the kernel
+//! stopped.
 //!
-//! Pure arithmetic, so that the driver over io_uring and that of the simulated world go on alike.
+//! This is pure arithmetic, so that the io_uring driver and the simulator's driver share it.
 
 use super::driver::ALIGN;
 use quorate_core::base::canary::{self, Canary};
@@ -22,7 +23,7 @@ pub struct Progress {
 /// What an attempt came to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Step {
-    /// All is through.
+    /// All bytes have been transferred.
     Whole,
     /// Nothing more will be: a read has come to the end of the file, or a write moves nothing.
     Ended,

@@ -1,4 +1,4 @@
-//! Directories that tests and demonstrations use and leave behind empty.
+//! Temporary directories for tests and demos, removed on drop.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -18,7 +18,7 @@ impl Scratch {
         std::fs::create_dir_all(&path).expect("the temporary directory can be written");
         Scratch(path)
     }
-    /// Where it is.
+    /// Returns the directory's path.
     pub fn path(&self) -> &Path {
         &self.0
     }

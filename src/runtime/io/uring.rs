@@ -1,11 +1,15 @@
-//! The io_uring driver: one ring a core, one wait for disk, network, timers and other cores. Its principal type is [`Uring`].
+//! [`Uring`]: the io_uring driver. Each core has one ring, and waits in one place for the disk, the network,
+//! timers and other cores.
 //!
-//! What a turn costs is one `io_uring_enter`: `reap` submits what was queued and works out what has completed; `park` does the same
-//! and sleeps. Without submissions or completions `reap` enters the kernel not at all. Receives and accepts are multishot; receive
-//! buffers are shared by all sockets of the core; a send is one request however many parts it has; a durable write is one request
-//! with `RWF_DSYNC`, since a linked sync would go to a worker thread each time and cost twice the CPU.
+//! A turn costs one `io_uring_enter`. `reap` submits the queued operations and processes completions; `park`
+//! does the same and sleeps. With nothing to submit or complete, `reap` makes no system call.
 //!
-//! It never blocks but in `park`, `open`, `sync_directory`, and for host names in `Connect` and `listen`.
+//! Receives and accepts are multishot, and all sockets of a core share the receive buffers. A send is one
+//! request, however many parts it has. A durable write is one request with `RWF_DSYNC`, because a linked sync
+//! would go to a worker thread each time and cost twice the CPU.
+//!
+//! The driver blocks only in `park`, `open` and `sync_directory`, and to resolve host names in `Connect` and
+//! `listen`.
 
 mod address;
 mod complete;

@@ -1,4 +1,5 @@
-//! The log as an agent: records and errands come over rings, a ticket and answers go back.
+//! The log agent. It receives records and read requests over rings, and returns the durable ticket and the
+//! read results.
 
 use super::Log;
 use crate::io::driver::Doorbell;
@@ -36,9 +37,9 @@ pub struct Told {
     /// While the disk is full, bytes of batches that fit into prepared segments; else `u64::MAX`. Whoever accepts writes refuses them when
     /// it falls below what may still be on its way: nothing is half written then, and the node goes on when there is space again.
     pub room: Number,
-    /// Segments that are needed.
+    /// The number of segments still needed.
     pub segments: Number,
-    /// Their bytes.
+    /// The total size of those segments, in bytes.
     pub bytes: Number,
     /// The oldest place of the first group that they hold; 0 for none.
     pub first: Number,
@@ -64,7 +65,7 @@ impl LogAgent {
         rings.told.position.set(log.durable_through);
         LogAgent { log, rings, write_at: None, is_behind: false }
     }
-    /// The log.
+    /// Returns the log that this agent writes.
     pub fn log(&self) -> &Log {
         &self.log
     }

@@ -1,13 +1,15 @@
-//! Segments come and go: those that nobody needs are used again, and new ones are made ahead of need, in small pieces beside the
-//! running log.
+//! Recycles segments that are no longer needed and prepares new ones in advance, in small steps while the log
+//! runs.
 //!
-//! A write to blocks that were written before is the fastest to sync: the file system has nothing to note. So a new segment is filled with
-//! zeros, which costs the disk as much again as the records will. Where the disk is what writes wait for, that is not worth it: space is set
-//! aside first, and a segment that is needed before it is full of zeros is used as it is.
+//! Overwriting blocks is the fastest write to sync, because no file system metadata changes. A new segment is
+//! therefore filled with zeros, which doubles the bytes written. That does not pay when the disk is the
+//! bottleneck, so space is allocated first, and a segment that is needed before it is fully zeroed is used as
+//! it is.
 //!
-//! A segment is no longer needed when a durable floor of each group lies at or above every place in it, and a later segment's
-//! preamble (newest votes and floors) is durable. It is overwritten only after a durable batch has said so: recovery believes the
-//! newest `oldest` that it finds and asks for every segment from there.
+//! A segment is no longer needed once each group's durable compaction index (floor) is at or above all of its
+//! slots in the segment, and a later segment's preamble (the newest votes and floors) is durable. It is
+//! overwritten only after a durable batch has recorded this, because recovery trusts the newest `oldest` that
+//! it finds and requires every segment from there on.
 
 use super::segment::{self, FIRST_BATCH, Segment, SegmentHeader};
 use super::writer::{Free, Log, PREPARE};

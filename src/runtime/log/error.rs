@@ -1,4 +1,4 @@
-//! What can be wrong with a log: at start ([`LogError`]) and while it is written ([`Fatal`]). Every message says what cures it.
+//! Log errors, at startup ([`LogError`]) and while running ([`Fatal`]). Every message includes a remedy.
 
 use super::Identity;
 use super::record::Flaw;
@@ -18,15 +18,15 @@ pub enum LogError {
     Damaged {
         /// The segment's file.
         file: PathBuf,
-        /// Where in it.
+        /// The offset in the file, in bytes.
         offset: u64,
-        /// What does not verify.
+        /// The check that failed.
         flaw: Flaw,
     },
     /// Segments that are needed are not there.
     #[error("{}: the segment with sequence {sequence} is missing or its header is damaged; the log needs {oldest} to {newest}. {REPLACE}", directory.display())]
     Missing {
-        /// Where they should be.
+        /// The log's directory.
         directory: PathBuf,
         /// The one that is not there.
         sequence: u32,
@@ -38,15 +38,15 @@ pub enum LogError {
     /// A file that the log has had is not there.
     #[error("{} is missing; the log had {files} files. {REPLACE}", file.display())]
     MissingFile {
-        /// The file.
+        /// The path of the missing file.
         file: PathBuf,
-        /// So many there were.
+        /// The number of files that the log had.
         files: u16,
     },
     /// The directory holds no log, although this node had one.
     #[error("{} holds no log, although this node had one: the directory was emptied or wiped. {REPLACE}", directory.display())]
     Wiped {
-        /// Where it should be.
+        /// The log's directory.
         directory: PathBuf,
     },
     /// The bytes of another node.
@@ -54,13 +54,13 @@ pub enum LogError {
     Foreign {
         /// The segment's file.
         file: PathBuf,
-        /// Whose it is.
+        /// The identity recorded in the file.
         found: Identity,
-        /// Which shard's.
+        /// The shard recorded in the file.
         found_shard: u16,
-        /// Whose it should be.
+        /// This node's identity.
         expected: Identity,
-        /// Which shard's.
+        /// The shard being recovered.
         expected_shard: u16,
     },
     /// The bytes of another version of this program.
@@ -68,9 +68,9 @@ pub enum LogError {
     Format {
         /// The segment's file.
         file: PathBuf,
-        /// Its version.
+        /// The file's format version.
         found: u32,
-        /// Ours.
+        /// The format version that this program supports.
         known: u32,
     },
     /// The superblock is older than the log.
@@ -78,17 +78,17 @@ pub enum LogError {
         "the log was last written in generation {log}, which the superblock (generation {superblock}) does not record: the superblock is an old copy. {REPLACE}"
     )]
     Generation {
-        /// In the newest batch.
+        /// The generation of the newest batch.
         log: u64,
-        /// Of the superblock.
+        /// The generation in the superblock.
         superblock: u64,
     },
-    /// The machine.
+    /// A file operation failed.
     #[error("{}: {error}. Check the disk, its free space and the file system, then start the node again", file.display())]
     Io {
         /// The file or directory.
         file: PathBuf,
-        /// What the kernel said.
+        /// The error from the operating system.
         error: io::Error,
     },
     /// The disk failed while recovery wrote.
@@ -105,19 +105,19 @@ pub enum Fatal {
     Write {
         /// The segment's file.
         file: PathBuf,
-        /// Where in it.
+        /// The offset in the file, in bytes.
         offset: u64,
-        /// What the kernel said.
+        /// The error from the operating system.
         error: io::Error,
     },
-    /// A read.
+    /// A read failed.
     #[error("log: reading {} at offset {offset} failed: {error}. Check the disk, then start the node again", file.display())]
     Read {
         /// The segment's file.
         file: PathBuf,
-        /// Where in it.
+        /// The offset in the file, in bytes.
         offset: u64,
-        /// What the kernel said.
+        /// The error from the operating system.
         error: io::Error,
     },
     /// A file or directory could not be made.
@@ -125,7 +125,7 @@ pub enum Fatal {
     Open {
         /// The file or directory.
         file: PathBuf,
-        /// What the kernel said.
+        /// The error from the operating system.
         error: io::Error,
     },
     /// An old entry no longer verifies.
@@ -133,9 +133,9 @@ pub enum Fatal {
     Damaged {
         /// The segment's file.
         file: PathBuf,
-        /// Where in it.
+        /// The offset in the file, in bytes.
         offset: u64,
-        /// What does not verify.
+        /// The check that failed.
         flaw: Flaw,
     },
 }

@@ -1,8 +1,10 @@
-//! Old entries and values, read back from disk while the log is written: for replicas that have fallen behind what a core keeps in memory.
+//! Reads old entries and values from disk while the log is being written, for replicas that have fallen
+//! behind what the protocol core keeps in memory.
 //!
-//! One read answers one errand, with as many consecutive entries as lie in it. Values lie about in the order of their places, not strictly
-//! so: where the next one lies before the last, an answer ends. What was read is believed only if head and body verify and the index still
-//! says that the entry at this place is this one: it may have been cut, or its segment used again, meanwhile.
+//! One disk read answers one request, with as many consecutive entries as it covers. Values are stored
+//! roughly, but not strictly, in slot order; an answer ends where the next value lies before the previous
+//! one. An entry is returned only if its header and body verify and the index still points to it, because it
+//! may have been truncated, or its segment reused, during the read.
 
 use super::Fatal;
 use super::index::Location;

@@ -1,4 +1,5 @@
-//! The segments' files before there are agents: read and written while one waits, with large reads under way ahead of who reads on.
+//! Blocking reads and writes of segment files, for use before the agents run. Sequential reads are served by
+//! large read-ahead requests.
 
 use super::LogError;
 use super::scan::{Expected, Source};
@@ -25,7 +26,7 @@ struct Ahead {
     outcome: Option<Outcome>,
 }
 
-/// See the module.
+/// Blocking access to the segment files, with read-ahead, for use before the agents run.
 pub(super) struct Files<'a> {
     driver: &'a mut dyn Driver,
     /// By number less one.

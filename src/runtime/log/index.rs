@@ -1,4 +1,5 @@
-//! Where each group's entries lie, and its newest vote and floor: what the records of the log amount to.
+//! The in-memory index of the log: the location of each group's entries, and its newest vote and compaction
+//! index (floor).
 
 use super::record::Flaw;
 use quorate_core::base::{GroupId, Slot};
@@ -17,7 +18,7 @@ pub struct Location {
 /// What the log holds of one group.
 #[derive(Clone, Debug, Default)]
 pub struct Group {
-    /// The newest.
+    /// The newest vote record.
     pub vote: Option<Stored>,
     /// The newest, always as `RecordKind::Floor`: what a `Reset` voids lies before it, and goes before it.
     pub floor: Option<Stored>,
@@ -25,7 +26,7 @@ pub struct Group {
     pub floor_durable: Slot,
     /// The place of `entries[0]`.
     first: Slot,
-    /// Eight bytes a place.
+    /// The location of each entry, at eight bytes per slot.
     entries: VecDeque<Location>,
     /// Where the newest value of each place lies, of a group whose places are not filled in order. All lie above the floor.
     values: BTreeMap<Slot, Location>,
@@ -92,7 +93,7 @@ impl Index {
     pub fn group(&self, group: GroupId) -> Option<&Group> {
         self.groups.get(&group)
     }
-    /// All of them.
+    /// Iterates over all groups, in order of their ids.
     pub fn groups(&self) -> impl Iterator<Item = (GroupId, &Group)> {
         self.groups.iter().map(|(id, g)| (*id, g))
     }

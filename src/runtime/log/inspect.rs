@@ -1,6 +1,7 @@
-//! Reads a node's files offline, changes nothing, and judges them as a start would: `quorate inspect log|superblock DIR`.
+//! `quorate inspect log|superblock DIR`: reads a node's files offline and validates them as startup would,
+//! without changing them.
 //!
-//! It checks more than a start does: the body of every record, not only of those that count.
+//! Unlike startup, it verifies the body of every record, including obsolete ones.
 
 use super::index::{Index, Location};
 use super::record::{BatchHeader, Head, Keys};
@@ -26,17 +27,17 @@ const WINDOW: usize = 1 << 20;
 /// What a superblock says.
 #[derive(Clone, Debug, Serialize)]
 pub struct SuperblockReport {
-    /// The file.
+    /// The superblock's path.
     pub file: PathBuf,
     /// The cluster's id, in hexadecimal.
     pub cluster: String,
-    /// The member.
+    /// The node's id.
     pub node: u8,
     /// How often the node has started.
     pub generation: u64,
     /// Whether a log has been begun.
     pub established: bool,
-    /// What each copy is.
+    /// The state of each of the two copies, as text.
     pub copies: [String; 2],
     /// Which of them this version can start by.
     pub is_valid: [bool; 2],
@@ -48,26 +49,26 @@ pub struct SuperblockReport {
 pub enum Line {
     /// A segment begins.
     Segment {
-        /// Its file.
+        /// The segment's file.
         file: PathBuf,
         /// Its place in the log.
         sequence: u32,
-        /// Its size.
+        /// The segment's size, in bytes.
         bytes: u32,
         /// The life of the node that prepared it.
         generation: u64,
     },
-    /// A batch.
+    /// A batch: the records of one disk write.
     Batch {
-        /// Counts batches.
+        /// The batch's number, from 1.
         number: u64,
         /// The segment that it lies in.
         segment: u32,
-        /// Where in it.
+        /// The batch's offset in the segment, in bytes.
         offset: u32,
-        /// Its bytes.
+        /// The batch's length, in bytes.
         bytes: u32,
-        /// Its records.
+        /// The number of records in the batch.
         records: u32,
         /// Up to which batch all were durable when it was submitted.
         durable_through: u64,
@@ -78,9 +79,9 @@ pub enum Line {
     },
     /// A record of that batch.
     Record {
-        /// Where in the segment.
+        /// The record's offset in the segment, in bytes.
         offset: u32,
-        /// Its group.
+        /// The group that the record belongs to.
         group: u32,
         /// What it does to the group's places.
         kind: String,
@@ -125,7 +126,7 @@ pub struct LogReport {
 /// What a log holds of one group.
 #[derive(Clone, Debug, Serialize)]
 pub struct GroupReport {
-    /// The group.
+    /// The group's id.
     pub group: u32,
     /// Places at and below it are no longer needed.
     pub floor: u64,

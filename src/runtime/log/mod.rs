@@ -1,9 +1,9 @@
-//! The log role: one write-ahead stream a shard, shared by the shard's groups.
+//! The write-ahead log: one stream per shard, shared by the shard's groups.
 //!
-//! A record is bytes with a group, a kind and a place (`wire::hop::Stored`); what it says is no business of this room. Records
-//! become *batches*, one durable write each; batches lie one after another in *segments*, files of fixed size that are filled with
-//! zeros once and overwritten for ever. Durability is one rising number: the ticket of the newest record such that it and all
-//! before it are on stable storage.
+//! A record is bytes with a group, a kind and a slot (`wire::hop::Stored`); this module does not interpret
+//! the bytes. Records are grouped into *batches*, each of which is one durable write. Batches are appended to
+//! *segments*: files of fixed size that are zeroed once and then reused indefinitely. Durability is reported
+//! as one increasing number, the highest ticket up to which all records are on stable storage.
 //!
 //! ```text
 //! segment   header block | batch | batch | ... | unused          record.rs, segment.rs: the bytes
@@ -11,18 +11,22 @@
 //! record    head | meta | body                                   scan.rs, recover.rs: after a crash; fetch.rs: old entries
 //! ```
 //!
-//! # Why a torn tail can be told from damage
-//! Every batch names the checksum of its predecessor, so what is behind a bad batch cannot be reached but by skipping it. Every batch
-//! header states facts that were true when it was submitted: up to which batch everything was durable, and which segment is the
-//! oldest that is needed. A bad batch that any later header calls durable is damage: this node may have acknowledged what it held,
-//! so it must not go on without (protocol-aware recovery, Alagappan et al., FAST '18). A bad batch that no header calls durable is
-//! the torn end of the last life: it is cut. After a quiet moment the log says so in an empty batch (*seal*), so that
-//! the last acknowledged batch is not ambiguous for longer than that.
+//! # Distinguishing a torn tail from damage
+//! Every batch contains its predecessor's checksum, so the batches after a bad one can be reached only by
+//! skipping it. Every batch header also records two facts that held when it was submitted: up to which batch
+//! the log was durable, and the oldest segment still needed.
 //!
-//! # Why remnants behind a cut stay dead
-//! The batch that takes a cut batch's number carries the generation of the new life, so its checksum differs, so what chained to the
-//! cut one chains to nothing. Their headers' statements remain true: none calls a cut batch durable. The cut one itself is cleared, for what
-//! takes its number may lie in the next segment.
+//! A bad batch that a later header records as durable is damage. The node may have acknowledged its contents,
+//! so it must not continue without them (protocol-aware recovery, Alagappan et al., FAST '18). A bad batch
+//! that no header records as durable is the torn tail of the previous run, and is truncated. After a short
+//! idle period the log writes an empty batch as a durability marker (a *seal*), so the last acknowledged
+//! batch is ambiguous only for that period.
+//!
+//! # Why batches after a truncation never become valid again
+//! The batch that reuses a truncated batch's number carries the new run's generation, so its checksum differs
+//! and the old successors no longer chain to anything. What their headers record remains true, because none
+//! of them records a truncated batch as durable. The truncated batch itself is erased, because its
+//! replacement may be written to the next segment.
 
 pub mod agent;
 pub mod compact;
@@ -59,7 +63,7 @@ pub const FORMAT_VERSION: u32 = 1;
 pub struct Identity {
     /// Drawn when the cluster was made.
     pub cluster: [u8; 16],
-    /// The member.
+    /// The node's id.
     pub node: NodeId,
 }
 
@@ -80,7 +84,7 @@ pub fn directory(data: &Path, shard: u16) -> PathBuf {
 pub struct Options {
     /// Where the segments are. It exists.
     pub directory: PathBuf,
-    /// Whose log it is.
+    /// The cluster and node that own the log.
     pub identity: Identity,
     /// Which of the node's shards.
     pub shard: u16,

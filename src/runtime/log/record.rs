@@ -1,9 +1,12 @@
-//! The bytes of batches and records. Little-endian, packed; every checksum is keyed with the cluster, the node and the shard, and
-//! binds where the bytes lie, so that stale, foreign and misdirected bytes do not verify.
+//! The on-disk format of batches and records: little-endian and packed. Every checksum is keyed with the
+//! cluster, node and shard, and covers the position of the bytes, so stale, foreign and misdirected bytes
+//! fail verification.
 //!
-//! A record's checksum covers its head (with the body's digest and the predecessor's checksum) and its meta, not its body: the digest
-//! comes with the body and binds it, and recovery recomputes it. A batch header names the checksum of the header before it, with which
-//! the chain of its records begins, and the checksum of its last record, with which that chain ends: one chain through the whole log.
+//! A record's checksum covers its header, which includes the body's digest and the previous checksum, and its
+//! meta. It covers the body only through that digest, which arrives with the body and which recovery
+//! recomputes. A batch header holds the checksum of the previous batch header, where the chain of its records
+//! starts, and the checksum of its last record, where that chain ends. One chain thus runs through the whole
+//! log.
 
 use super::Identity;
 use crate::io::driver::ALIGN;
@@ -118,13 +121,13 @@ pub struct BatchHeader {
     pub oldest: u32,
     /// The sequence of the segment that it lies in.
     pub segment: u32,
-    /// Where in it.
+    /// The batch's offset in the segment, in bytes.
     pub position: u32,
     /// Its bytes, a whole number of blocks.
     pub length: u32,
     /// Its bytes up to the end of the last record; zeros follow.
     pub used: u32,
-    /// Its records.
+    /// The number of records in the batch.
     pub records: u32,
     /// So many segment files existed.
     pub files: u16,
@@ -195,29 +198,29 @@ impl BatchHeader {
 /// A record's head as it lies on disk, and its meta.
 #[derive(Clone, Copy, Debug)]
 pub struct Head {
-    /// Its own.
+    /// The checksum of this header and its meta.
     pub checksum: Checksum,
-    /// Its predecessor's.
+    /// The previous checksum in the chain.
     pub previous: Checksum,
-    /// The body's.
+    /// The digest of the record's body.
     pub digest: Digest,
     /// Of the life that wrote it.
     pub ticket: Ticket,
-    /// See `Stored`.
+    /// The slot, for kinds that have one.
     pub place: Slot,
     /// The batch that it came with.
     pub batch: u64,
-    /// See `Stored`.
+    /// The group that the record belongs to.
     pub group: GroupId,
     /// Length of the body in bytes.
     pub body: u32,
     /// The sequence of the segment that it lies in.
     pub segment: u32,
-    /// Where in it.
+    /// The record's offset in the segment, in bytes.
     pub position: u32,
-    /// See `Stored`.
+    /// The record's kind, as in `Stored`.
     pub kind: RecordKind,
-    /// See `Stored`.
+    /// The protocol's own header, which the log does not interpret.
     pub meta: Meta,
 }
 
@@ -320,7 +323,7 @@ impl Head {
 pub struct Found<'a> {
     /// Where it lies, from the batch's start.
     pub at: usize,
-    /// Verified.
+    /// The record's header, with its checksum verified.
     pub head: Head,
     /// Not compared with its digest.
     pub body: &'a [u8],

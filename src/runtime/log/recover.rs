@@ -1,14 +1,16 @@
-//! What happens at boot, before any agent runs: the log is read and judged, its torn end is cut, and what is left is made durable
-//! and handed over.
+//! Recovery, which runs at startup before any agent. It reads and validates the log, truncates a torn tail,
+//! makes the rest durable and hands it to the caller.
 //!
-//! It takes one pass, and memory does not grow with the log but by the index. What is handed over are the log's records in the order of
-//! their writing, those that were cut or voided later among them: who replays them does as a running replica did when it wrote them. A
-//! segment begins with the newest votes and floors, so what has left the log is not missed.
+//! It takes one pass, and only the index grows with the log. The caller receives the records in the order in
+//! which they were written, including those that were later truncated or voided, so replay repeats what the
+//! running replica did. Each segment starts with the newest votes and compaction indexes (floors), so
+//! discarded segments are not needed.
 //!
-//! # Why the end is written again
-//! A killed process leaves batches that a reader sees and that were never on stable storage. Whoever replays them speaks of them, so
-//! they must not be lost with the next power failure: those batches that no statement calls durable are written once more, the
-//! same bytes at the same place. Then an empty batch of the new life says that all this is durable.
+//! # Why the tail is rewritten
+//! A killed process can leave batches that are readable but never reached stable storage. A replica that
+//! replays them will send messages based on them, so they must survive the next power failure. Recovery
+//! therefore rewrites, in place, every batch that no header records as durable. It then appends an empty
+//! batch of the new generation, which records that they are durable.
 
 use super::files::{Files, TOKEN};
 use super::index::{Index, Location};

@@ -1,9 +1,11 @@
-//! Reads a whole log and judges it: what is valid, what is a torn end, what is damage. Used by recovery and by `quorate inspect`.
+//! Reads a whole log and classifies its contents as valid, torn tail or damage. Recovery and `quorate
+//! inspect` use it.
 //!
-//! 1. *Survey*: every file's header, then every statement (see the room's module documentation) that batch headers make
-//!    in the newest segment and in files behind it: up to which batch everything was durable, which segment is the oldest needed.
-//! 2. *Walk*: from the oldest needed segment on, batch after batch along the chain, until one does not verify.
-//! 3. *Verdict* on that one: damage if a statement calls it durable, else the log's end.
+//! 1. *Survey*: read every file's header, then the batch headers in the newest segment and in the files after
+//!    it. They state up to which batch the log was durable, and the oldest segment needed (see the
+//!    documentation of `log`).
+//! 2. *Walk*: follow the checksum chain from the oldest needed segment until a batch fails verification.
+//! 3. *Verdict*: that batch is damage if a header records it as durable; otherwise it is the end of the log.
 
 use super::record::{BATCH_HEADER, BatchHeader, Checksum, Flaw, Head, Keys, Records};
 use super::segment::{self, FIRST_BATCH, Found, SegmentHeader};
@@ -28,9 +30,9 @@ pub trait Source {
 pub struct Expected {
     /// The segments' directory.
     pub directory: PathBuf,
-    /// Whose.
+    /// The cluster and node that must own the log.
     pub identity: Identity,
-    /// Which shard's.
+    /// The shard that must own the log.
     pub shard: u16,
 }
 
@@ -59,7 +61,7 @@ pub struct Survey {
     pub segments: BTreeMap<u32, SegmentHeader>,
     /// Files without a header that verifies.
     pub headless: Vec<u16>,
-    /// What was stated.
+    /// What the batch headers state about durability and the oldest needed segment.
     pub statements: Statements,
     /// The newest segment whose first batch has a header that verifies.
     pub newest: Option<u32>,
@@ -80,13 +82,13 @@ pub enum Step<'a> {
 pub struct End {
     /// The segment that the next batch goes into.
     pub segment: u32,
-    /// Where in it.
+    /// The offset of the next batch in that segment, in bytes.
     pub position: u32,
     /// The last valid batch's number; 0 if there is none.
     pub number: u64,
-    /// Its checksum.
+    /// The checksum of the last valid batch's header.
     pub chain: Checksum,
-    /// Its generation.
+    /// The generation of the last valid batch.
     pub generation: u64,
     /// What is wrong with what follows, if anything follows.
     pub torn: Option<Flaw>,

@@ -1,7 +1,8 @@
-//! A segment: a file of fixed size, named by its number, that serves again and again under rising sequences.
+//! Segments: numbered files of fixed size that are reused, each time under a higher sequence number.
 //!
-//! Its first block says whose it is and which sequence it serves under. That block is written last when a file is made and first
-//! when it is used again, always ahead of need: what still lies in it from its last use names another sequence and so does not verify.
+//! The first block records the owner and the current sequence number. It is written last when a file is
+//! created and first when it is reused, always before the segment is needed. Data left from the previous use
+//! has another sequence number and so fails verification.
 
 use super::record::{u32_at, u64_at};
 use super::{FORMAT_VERSION, Identity};
@@ -27,7 +28,7 @@ pub fn path(directory: &Path, file: u16) -> PathBuf {
 /// The first block of a segment's file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SegmentHeader {
-    /// Whose it is.
+    /// The cluster and node that own the segment.
     pub identity: Identity,
     /// Which of the node's shards.
     pub shard: u16,
@@ -35,7 +36,7 @@ pub struct SegmentHeader {
     pub file: u16,
     /// The segment's place in the log: rises by one with each use of any file.
     pub sequence: u32,
-    /// The segment's size.
+    /// The segment's size, in bytes.
     pub bytes: u32,
     /// The life of the node that wrote it.
     pub generation: u64,
@@ -43,11 +44,11 @@ pub struct SegmentHeader {
 
 /// What a segment's first block turned out to be.
 pub enum Found {
-    /// A header.
+    /// A valid header.
     Header(SegmentHeader),
     /// The header of another version of this program.
     Version(u32),
-    /// Nothing that verifies.
+    /// No valid header.
     Nothing,
 }
 
@@ -100,7 +101,7 @@ pub struct Segment {
     pub sequence: u32,
     /// The file's number.
     pub file: u16,
-    /// Its size.
+    /// The segment's size, in bytes.
     pub bytes: u32,
     /// Where the next batch goes. Invariant: `FIRST_BATCH <= end <= bytes`, a whole number of blocks.
     pub end: u32,

@@ -1,11 +1,14 @@
-//! Who a node is, on its own disk: written by `quorate init`, read and raised by every start.
+//! The superblock: a node's identity on its own disk. `quorate init` writes it, and every start reads it and
+//! raises its generation.
 //!
-//! A node that starts on an empty, foreign or damaged directory under its old identity may have promised what it no longer knows
-//! (an acceptor with a lost disk must abstain: Chandra et al., "Paxos made live", PODC '07). So a start without a valid
-//! superblock is refused, and one is made only together with the identity.
+//! A node that starts under its old identity on an empty, foreign or damaged directory may have forgotten its
+//! promises (an acceptor with a lost disk must abstain: Chandra et al., "Paxos made live", PODC '07). A node
+//! therefore refuses to start without a valid superblock, and a superblock is created only together with the
+//! identity.
 //!
-//! The file has two copies, each in a block of its own with its own checksum. A change is written to the first, made durable, then to the
-//! second: a crash between leaves the old one, rot of either leaves the other, and both say the same whenever anything was sent.
+//! The file holds two copies, each in its own block with its own checksum. An update is made durable in the
+//! first copy before it is written to the second. A crash in between leaves the old copy intact, corruption
+//! of one copy leaves the other, and both are equal before the node sends anything.
 
 use super::error::REPLACE;
 use super::record::{u32_at, u64_at};
@@ -45,63 +48,63 @@ pub struct Superblock {
 /// Why a node may not start under its identity (exit code 6).
 #[derive(Debug, thiserror::Error)]
 pub enum SuperblockError {
-    /// Not there.
+    /// The superblock does not exist.
     #[error("{} is missing: the data directory is empty or was wiped. If this node has never run, create the directory with `quorate init`. Otherwise: {REPLACE}", file.display())]
     Missing {
-        /// Where it should be.
+        /// The superblock's path.
         file: PathBuf,
     },
-    /// Another node's.
+    /// The superblock belongs to another node.
     #[error("{} belongs to {found}, but the configuration is for {expected}. Cure: give the node its own data directory, or correct the configuration", file.display())]
     Foreign {
-        /// The file.
+        /// The superblock's path.
         file: PathBuf,
-        /// Whose it is.
+        /// The identity recorded in the file.
         found: Identity,
-        /// Whose it should be.
+        /// This node's identity.
         expected: Identity,
     },
     /// The same node, of another group.
     #[error("{}: `group.protocol`, `cluster.operator`, `cluster.initial_level` or the ids in `[[cluster.members]]` have changed since this node's first start. \
              Different quorums over the same log can lose acknowledged writes. Cure: restore the old values; `[[cluster.members]]` always lists the initial members, and `quorate ctl members` changes the membership", file.display())]
     Regrouped {
-        /// The file.
+        /// The superblock's path.
         file: PathBuf,
     },
     /// Neither copy verifies.
     #[error("{}: both copies are damaged, so the node's identity and incarnation are unknown. {REPLACE}", file.display())]
     Damaged {
-        /// The file.
+        /// The superblock's path.
         file: PathBuf,
     },
     /// Another version of this program wrote it.
     #[error("{} has format version {found}, but this program supports version {known}. Cure: start the version that wrote it", file.display())]
     Format {
-        /// The file.
+        /// The superblock's path.
         file: PathBuf,
-        /// Its version.
+        /// The file's format version.
         found: u32,
-        /// Ours.
+        /// The format version that this program supports.
         known: u32,
     },
-    /// There is one already.
+    /// A superblock exists already.
     #[error("{} exists: this directory already belongs to a node. Cure: choose another directory", file.display())]
     Exists {
-        /// The file.
+        /// The superblock's path.
         file: PathBuf,
     },
     /// Another process uses the directory.
     #[error("{} is in use by another process. Cure: stop that process first", file.display())]
     InUse {
-        /// The file.
+        /// The superblock's path.
         file: PathBuf,
     },
-    /// The machine.
+    /// A file operation failed.
     #[error("{}: {error}. Cure: check the disk and the file's permissions, then start the node again", file.display())]
     Io {
-        /// The file.
+        /// The superblock's path.
         file: PathBuf,
-        /// What the kernel said.
+        /// The error from the operating system.
         error: io::Error,
     },
 }
@@ -110,7 +113,7 @@ pub enum SuperblockError {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[expect(clippy::large_enum_variant, reason = "two exist at a time, and the type is `Copy`")]
 pub enum Copy {
-    /// It verifies.
+    /// The copy is valid.
     Valid(Superblock),
     /// It verifies, but another version wrote it.
     Version(u32),

@@ -1,7 +1,8 @@
-//! Writes the log: records become batches, batches go out as durable writes, completions in any order become one rising ticket.
+//! The log writer. It groups records into batches, submits each batch as a durable write, and turns
+//! out-of-order completions into one increasing durable ticket.
 //!
-//! A burst is a batch is a write. Bursts that come while `window` batches are in flight wait in the ring and share the next one: the
-//! slower the disk, the larger the batch.
+//! Each burst of records becomes one batch and one write. Records that arrive while `window` batches are in
+//! flight wait in the ring and share the next batch, so a slower disk gets larger batches.
 
 use super::compact::{FULL_PAUSE, lacking};
 use super::index::{Index, Location};
@@ -34,7 +35,7 @@ pub struct Log {
     pub(super) spares: VecDeque<Segment>,
     /// No longer needed, but no durable batch says so yet.
     pub(super) retired: VecDeque<Segment>,
-    /// May be used again.
+    /// Files that can be reused.
     pub(super) free: Vec<Free>,
     pub(super) preparing: Option<super::compact::Preparing>,
     /// The file system cannot set space aside.
@@ -57,9 +58,9 @@ pub struct Log {
     /// What was wrong with the end that recovery has cut, if anything.
     pub(super) torn: Option<String>,
 
-    /// The newest submitted batch.
+    /// The number of the newest submitted batch.
     pub(super) number: u64,
-    /// Its checksum.
+    /// The checksum of that batch's header.
     pub(super) chain: Checksum,
     /// All batches up to this one are durable.
     pub(super) durable_through: u64,
@@ -90,7 +91,7 @@ pub struct Log {
 /// A file that may be used again.
 #[derive(Clone, Copy, Debug)]
 pub struct Free {
-    /// Its number.
+    /// The file's number, from 1.
     pub file: u16,
     /// It was filled with zeros once, to its full size.
     pub filled: bool,

@@ -1,8 +1,9 @@
-//! Figures on their way out: what agents report is gathered in [`Figures`], laid on the [`Board`], and written as Prometheus text
-//! or JSON.
+//! Exports metrics. Agents report into [`Figures`], which are published on the [`Board`] and rendered as
+//! Prometheus text or JSON.
 //!
-//! A core thread gathers its agents' figures about once a second and swaps them onto the board; the service thread reads the board
-//! when somebody asks. The board's lock is held for a swap or a copy, never while text is written, and by nobody on the hot path.
+//! About once a second, each core thread collects its agents' metrics and swaps them onto the board. The
+//! admin thread reads the board on request. The board's lock is held only for a swap or a copy, never during
+//! rendering or on the hot path.
 
 use super::Report;
 use hdrhistogram::Histogram;
@@ -342,7 +343,7 @@ impl Board {
         std::mem::swap(&mut *lock(&self.places[place]), figures);
     }
 
-    /// All places together.
+    /// Returns the figures of all publishers, merged.
     pub fn figures(&self) -> Figures {
         let mut all = Figures::default();
         for place in &self.places {

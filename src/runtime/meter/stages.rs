@@ -1,4 +1,4 @@
-//! The stages of a command's way through the node, and the one metric that tells how long each takes.
+//! The stages that a command passes through in a node, and the metric that records the duration of each.
 
 use super::Report;
 use hdrhistogram::Histogram;

@@ -1,5 +1,5 @@
-//! How long the turns of agents take. A turn that is too long starves every other agent of its core: the longest is a gauge, and
-//! the run loop makes an event of those above its limit.
+//! Measures the duration of agents' turns. A long turn starves the other agents on its core, so the longest
+//! is exported as a gauge, and the run loop reports an event for each turn above its limit.
 
 use super::{Metered, Report};
 use std::time::Duration;

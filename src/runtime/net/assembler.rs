@@ -1,4 +1,4 @@
-//! Cuts a stream into frames. Each frame lands in aligned memory of its own, which everyone later shares.
+//! Splits a byte stream into frames. Each frame gets its own aligned allocation, which later stages share.
 
 use bytes::Bytes;
 use quorate_core::base::NodeId;

@@ -1,5 +1,5 @@
-//! When to dial again: pauses that double up to a cap, each spread over its upper half, so that nodes that lost the same peer do not
-//! return in step.
+//! Reconnection backoff. The delay doubles up to a cap and is randomised over its upper half, so that nodes
+//! that lost the same peer do not redial in lockstep.
 
 use quorate_core::base::Prng;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! One connection of the receiver: what stage it is in, and what has come over it.
+//! The receiver's state for one connection: its stage and the bytes received on it.
 
 use super::assembler::Assembler;
 use super::handshake::Handshake;
@@ -24,7 +24,7 @@ pub const FRAME_MAX: Duration = Duration::from_secs(30);
 
 /// A socket and what this node knows of its other end.
 pub struct Connection {
-    /// Its socket.
+    /// The connection's socket.
     pub fd: Fd,
     /// What it is good for at present.
     pub stage: Stage,
@@ -42,16 +42,16 @@ pub struct Connection {
 pub enum Stage {
     /// The two sides come to know each other.
     Shaking {
-        /// How far they are.
+        /// The state of the handshake.
         handshake: Box<Handshake>,
         /// What has come and was not looked at yet: the arithmetic belongs into a turn.
         inbox: Vec<u8>,
-        /// It ends by then.
+        /// The handshake's deadline.
         until: Instant,
-        /// Whom this node dialled.
+        /// The peer that this node dialled; `None` for an accepted connection.
         dialled: Option<NodeId>,
     },
-    /// A link.
+    /// The handshake has succeeded and the connection carries frames.
     Linked(Box<Linked>),
     /// A refusal is on its way out.
     Closing {
@@ -60,15 +60,15 @@ pub enum Stage {
     },
 }
 
-/// A link.
+/// The receiving state of an authenticated link.
 pub struct Linked {
-    /// Whose.
+    /// The peer at the other end of the link.
     pub peer: NodeId,
     /// Until the other agents have been told.
     pub keys: Option<LinkKeys>,
-    /// Since when.
+    /// When the link was established.
     pub since: Instant,
-    /// Cuts what comes in.
+    /// Splits the received bytes into frames.
     assembler: Assembler,
     /// Whole frames that wait for `open`.
     frames: VecDeque<Bytes>,
@@ -80,11 +80,11 @@ pub struct Linked {
 /// Whether the driver receives for a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Receiving {
-    /// Yes.
+    /// A receive is active.
     On,
     /// It has been told to stop.
     Stopping,
-    /// No.
+    /// No receive is active.
     Off,
 }
 

@@ -1,4 +1,5 @@
-//! The handshake of one connection, without its socket: bytes in, bytes out, and in the end the keys of a link or a reason.
+//! The handshake state machine of one connection. It consumes and produces bytes without doing I/O, and ends
+//! with the link's keys or an error.
 //!
 //! ```text
 //! dialer                                   acceptor
@@ -9,10 +10,11 @@
 //! noise 3 (s, se)       ->
 //!                       <-                 ready, or refuse
 //! ```
-//! Either side may refuse instead, with a code and a sentence, so that both operators see why. Both hellos are the Noise prologue:
-//! whoever changes them on the way (another node, fewer capabilities) ends the handshake. A static key counts only as the key that
-//! the configuration lists for the node that the hello names. Between members that support feature level 2, Noise messages 2 and 3 carry
-//! a greeting (`continuity`).
+//! Either side may refuse instead, with a code and a message, so that both operators see the reason. Both
+//! hellos form the Noise prologue, so altering them in transit (another node id, fewer capabilities) fails
+//! the handshake. A static key is accepted only if the configuration lists it for the node named in the
+//! hello. Between members that support feature level 2, Noise messages 2 and 3 carry a greeting
+//! (`continuity`).
 
 use super::continuity::{Continuity, Greeting};
 use quorate_core::base::{NodeId, Stamp, level};
@@ -28,15 +30,15 @@ use zeroize::Zeroizing;
 /// Who this node is, and whom it knows.
 #[derive(Clone, Debug)]
 pub struct Identity {
-    /// This node.
+    /// The node's id.
     pub node: NodeId,
     /// Which of its lives this is.
     pub boot: u64,
-    /// Its cluster.
+    /// The cluster that the node belongs to.
     pub cluster: ClusterId,
     /// Of the settings that must be equal everywhere.
     pub fingerprint: Fingerprint,
-    /// Its static key.
+    /// The node's static secret key.
     pub secret: SecretKey,
     /// Another that it holds: that of an epoch to come, or of the last.
     pub other: Option<SecretKey>,
@@ -88,9 +90,9 @@ pub enum HandshakeError {
     /// This side refused. The peer has been told in the same words.
     #[error("{text}")]
     Refused {
-        /// Why.
+        /// The reason, as a code.
         code: RefusalCode,
-        /// Why, for people.
+        /// The reason, as text for operators.
         text: String,
     },
     /// The other side refused.
@@ -98,7 +100,7 @@ pub enum HandshakeError {
     RefusedByPeer {
         /// Why; `None` for a reason of a later version.
         code: Option<RefusalCode>,
-        /// Its words.
+        /// The reason, as the peer worded it.
         text: String,
     },
     /// The other side does not speak this protocol.
@@ -116,7 +118,7 @@ pub struct Established {
     pub peer: NodeId,
     /// Which of its lives this is.
     pub boot: u64,
-    /// Of the link.
+    /// The link's keys, for both directions.
     pub keys: LinkKeys,
     /// What came in behind the last packet: the beginning of frames.
     pub rest: Vec<u8>,
@@ -136,9 +138,9 @@ pub(crate) struct Member<'a> {
 /// A handshake under way.
 pub struct Handshake {
     side: Side,
-    /// Whom this side dialled.
+    /// The peer that this node dialled; `None` for an accepted connection.
     dialled: Option<NodeId>,
-    /// Makes the ephemeral key.
+    /// The random bytes from which the ephemeral key is made.
     entropy: Zeroizing<[u8; 32]>,
     /// This side's hello as it was sent.
     hello: Vec<u8>,

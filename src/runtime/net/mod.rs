@@ -1,4 +1,4 @@
-//! The network role: links between nodes, handshakes, the cutting of streams into frames.
+//! Peer networking: links between nodes, their handshakes, and the splitting of streams into frames.
 
 pub mod assembler;
 pub mod backoff;

@@ -1,7 +1,7 @@
-//! What waits to be sent over one link: two lanes, of which the urgent one always goes first.
+//! The send queue of one link. It has two priorities (lanes), and urgent frames always go first.
 //!
-//! Frames of one link share a stream, so an urgent frame waits for what is being sent and for nothing else; what is sent at once is
-//! therefore bounded. Nothing is dropped here: `seal` bounds what comes in.
+//! A link's frames share one stream, so an urgent frame must wait for the send in progress, but for nothing
+//! else. The size of one send is therefore bounded. The queue drops nothing, because `seal` bounds its input.
 
 use bytes::Bytes;
 use quorate_core::wire::frame::Lane;

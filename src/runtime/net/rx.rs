@@ -1,10 +1,13 @@
-//! [`Rx`]: makes and takes connections, shakes hands, receives, and tells the other agents of links.
+//! [`Rx`]: dials and accepts connections, runs handshakes, receives frames, and announces links to the other
+//! agents.
 //!
-//! Of each pair the node with the higher id dials, so there is one connection a pair and nothing to settle when both begin at once. A
-//! connection that proves to be a peer's replaces an older one: the peer knows that it lost the other, this node may not yet.
+//! In each pair of nodes the one with the higher id dials, so there is one connection per pair and no tie to
+//! break. A newly authenticated connection replaces an older one to the same peer, because the peer may have
+//! noticed the loss of the old one before this node.
 //!
-//! A link's life is announced in one order to `open`, `seal` and `tx`: up, frames, down; and its socket is closed only after `tx` has
-//! been told, so nothing is ever sent over a socket that is another's by then. Those who find a link beyond use say so by a number.
+//! `open`, `seal` and `tx` see a link's events in the same order: up, frames, down. The socket is closed only
+//! after `tx` has been told, so nothing is sent on a descriptor that has been reused. An agent that finds a
+//! link unusable reports it through a shared counter.
 
 mod connections;
 mod ends;
@@ -63,17 +66,17 @@ pub struct Settings {
 pub struct PeerAddress {
     /// `host:port`, or a path.
     pub address: String,
-    /// What flows back.
+    /// The counters that this node's agents share about the peer.
     pub numbers: PeerNumbers,
 }
 
 /// Whom the receiver tells what.
 pub struct Rings {
-    /// Frames.
+    /// Carries received frames and link changes to `open`.
     pub open: Producer<Incoming>,
-    /// Links.
+    /// Carries link changes to `seal`.
     pub seal: Producer<SealLink>,
-    /// Links.
+    /// Carries link changes to `tx`.
     pub tx: Producer<SendLink>,
     /// What operators want to hear. Full: dropped and counted.
     pub events: Producer<LinkEvent>,
@@ -106,7 +109,7 @@ pub struct Rx {
     due: Instant,
     /// The last reason for which a stranger was turned away.
     stranger_refused: String,
-    /// Where members change.
+    /// Tracks the current membership, in a group whose members can change.
     following: Option<Following>,
     /// Of a member; a native client has none.
     continuity: Option<Continuity>,

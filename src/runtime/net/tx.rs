@@ -1,4 +1,5 @@
-//! [`Tx`]: sends sealed frames, one outstanding send a link with everything in it that has gathered meanwhile.
+//! [`Tx`]: sends authenticated frames. Each link has at most one send outstanding, and the next send carries
+//! the frames queued meanwhile.
 
 use super::queue::Queue;
 use crate::io::{Agent, Completion, Driver, Fd, Op, Outcome, Token};

@@ -1,8 +1,9 @@
-//! Commands as bytes, from a front through the log to every store: written once, where the client's bytes are still warm, read in
-//! place ever after.
+//! The encoding of commands on their way from a front end through the log to every store. A command is
+//! encoded once, while the client's bytes are still in the CPU cache, and is read in place from then on.
 //!
-//! Layout of a command, little endian, no padding: op `u8`, flags `u8`, number of arguments `u16`, length of what follows `u32`,
-//! then for each argument its length `u32` and its bytes. Arguments do not repeat the command's name.
+//! Layout of a command, little endian, no padding: op `u8`, flags `u8`, number of arguments `u16`, length of
+//! what follows `u32`, then for each argument its length `u32` and its bytes. The arguments do not include
+//! the command's name.
 
 use super::Op;
 
@@ -58,12 +59,12 @@ pub(crate) fn write_frame<'a>(
     out[start + 4..start + 8].copy_from_slice(&length.to_le_bytes());
 }
 
-/// A command in place.
+/// A command, read in place from a batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Command<'a> {
-    /// What to do.
+    /// The command's opcode.
     pub op: Op,
-    /// `FLAG_*`.
+    /// A combination of the `FLAG_*` bits.
     pub flags: u8,
     /// Number of arguments.
     pub count: u16,

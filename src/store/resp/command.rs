@@ -1,6 +1,8 @@
-//! The commands: [`Op`], those that reach the store, and what the [table](super::table) of all that a client may send tells of each.
+//! Command definitions: [`Op`], the opcodes that reach the store, and the properties that the
+//! [table](super::table) lists for every client command.
 //!
-//! A front looks at existence and number of arguments only; syntax, types and values are judged where the command takes effect.
+//! The front end checks only that a command exists and has the right number of arguments. Syntax, types and
+//! values are validated where the command is executed.
 
 use quorate_core::base::level;
 
@@ -12,7 +14,7 @@ macro_rules! ops {
         #[allow(missing_docs)]
         pub enum Op { $($name = $number,)* }
         impl Op {
-            /// All of them.
+            /// Every opcode, in order of declaration.
             pub const ALL: &'static [Op] = &[$(Op::$name,)*];
             /// The op of a number, if there is one.
             pub fn from_u8(number: u8) -> Option<Op> {
@@ -158,26 +160,26 @@ pub enum Local {
 pub enum Kind {
     /// The store, by way of the log or of a read index.
     Data(Op),
-    /// The front.
+    /// The front end, without the store.
     Local(Local),
 }
 
 /// Where a command's documentation puts it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Group {
-    /// Keys of any type.
+    /// Commands on keys of any type.
     Generic,
-    /// Strings.
+    /// Commands on strings.
     String,
-    /// Hashes.
+    /// Commands on hashes.
     Hash,
-    /// The connection.
+    /// Commands that manage the connection.
     Connection,
-    /// The server.
+    /// Commands that inspect or manage the server.
     Server,
-    /// The cluster.
+    /// Redis Cluster commands.
     Cluster,
-    /// Transactions.
+    /// Transaction commands.
     Transactions,
 }
 
@@ -213,7 +215,7 @@ impl Flags {
     pub const LOADING: Flags = Flags(16);
     /// Answered before the client has authenticated.
     pub const NO_AUTH: Flags = Flags(32);
-    /// For operators.
+    /// An administrative command.
     pub const ADMIN: Flags = Flags(64);
 
     /// Each flag with its name in COMMAND.
@@ -238,7 +240,7 @@ impl Flags {
     }
 }
 
-/// Which arguments are keys.
+/// The positions of the keys among a command's arguments.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Keys {
     /// Place of the first; 0 for none. The name is at place 0.
@@ -252,15 +254,15 @@ pub struct Keys {
 /// A command of the table.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub struct Command {
-    /// In small letters.
+    /// The command's name, in lower case.
     pub name: &'static str,
     /// Who carries it out.
     pub kind: Kind,
     /// Number of arguments, the name included; negative for at least that many.
     pub arity: i8,
-    /// What it does.
+    /// The command's properties, such as whether it writes.
     pub flags: Flags,
-    /// Which arguments are keys.
+    /// The positions of its keys among the arguments.
     pub keys: Keys,
     /// Where its documentation belongs.
     pub group: Group,

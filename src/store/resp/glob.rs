@@ -1,8 +1,8 @@
-//! Patterns as Redis has them: `*`, `?`, `[a-z]`, `[^a]`, `\x`.
+//! Redis glob patterns: `*`, `?`, `[a-z]`, `[^a]`, `\x`.
 //!
-//! Redis's matcher calls itself at every `*` and takes exponential time on `a*a*a*b`; this one goes back to the last `*` only, which
-//! is enough, because an earlier one could give nothing that the last could not. That still takes the product of both lengths in the worst case,
-//! so steps are counted.
+//! Redis's matcher recurses at every `*` and takes exponential time on `a*a*a*b`. This one backtracks only to
+//! the last `*`, which suffices because an earlier `*` can match nothing that the last one cannot. The worst
+//! case is still the product of both lengths, so steps are counted.
 
 use std::cell::Cell;
 

@@ -1,8 +1,9 @@
-//! What travels between clients and nodes: RESP2 and RESP3.
+//! The client protocol: RESP2 and RESP3.
 //!
-//! - [`command`]: what a command is, and [`Op`], the ones that reach the store. [`table`]: all of them.
-//! - [`batch`]: commands as they travel from a front through the log to every store.
-//! - [`parse`]: the parser of commands. [`reply`]: the writer of replies.
+//! - [`command`]: command properties, and [`Op`], the opcodes that reach the store. [`table`]: the table of
+//!   all commands.
+//! - [`batch`]: the encoding of commands from a front end through the log to every store.
+//! - [`parse`]: the command parser. [`reply`]: the reply writer.
 //! - `transaction`: `WATCH` and `EXEC` in a batch. `glob`: the patterns of `KEYS` and `SCAN`.
 
 pub mod batch;

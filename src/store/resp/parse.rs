@@ -1,10 +1,12 @@
-//! Parses commands by hand: arrays of bulk strings, and inline commands with Redis's quoting.
+//! The command parser, for arrays of bulk strings and for inline commands with Redis's quoting.
 //!
-//! [`Parser::parse`] is given the bytes from a command's beginning and finds the command's arguments as spans of them: nothing is
-//! copied. When the bytes end too early it remembers how far it came, and the caller asks again with the same bytes and more behind
-//! them; what was scanned is not scanned again (but for the number line that was cut, at most 23 bytes), so a command that comes
-//! byte by byte costs no more than linear time. It never panics on bytes, whatever they are. Errors are Redis's, and final: the
-//! stream has lost its place, so the connection gets the text and is closed.
+//! [`Parser::parse`] takes the bytes from the start of a command and returns the arguments as spans of them,
+//! without copying. If the input is incomplete, the parser saves its position, and the caller calls again
+//! with the same bytes plus more. Only a partial length line (at most 23 bytes) is scanned again, so a
+//! command that arrives byte by byte still takes linear time.
+//!
+//! No input makes it panic. Errors use Redis's texts and are final: the stream is out of sync, so the error
+//! is sent and the connection is closed.
 
 use thiserror::Error;
 

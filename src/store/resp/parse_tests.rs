@@ -1,4 +1,4 @@
-//! The parser against an oracle, against every cut, and against damage.
+//! Tests the parser against an oracle, at every split point, and on corrupted input.
 
 use super::*;
 use proptest::prelude::*;

@@ -1,8 +1,9 @@
-//! Writes replies: RESP2 or RESP3, appended to a buffer that many replies share.
+//! Writes RESP2 or RESP3 replies to a buffer that many replies share.
 //!
-//! [`Writer`] is what the store and the front write with. It never fails and never looks back: a container's head is written with
-//! its number of elements, and the caller writes as many elements after it. What RESP2 lacks is written as Redis writes it there: a
-//! map as a flat array of keys and values, a set and a push as an array, a boolean as 0 or 1, a verbatim string as bulk.
+//! The store and the front end both use [`Writer`]. It never fails and only appends: a container's header is
+//! written with its element count, and the caller then writes that many elements. Types that RESP2 lacks are
+//! written as Redis writes them: a map as a flat array of keys and values, a set or push as an array, a
+//! boolean as 0 or 1, and a verbatim string as a bulk string.
 
 /// Which replies a connection understands. RESP2 until it says `HELLO 3`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -45,7 +46,7 @@ impl<'a> Writer<'a> {
         self.version == Version::Resp3
     }
 
-    /// `+OK`.
+    /// Writes the status reply `+OK`.
     pub fn ok(&mut self) {
         self.out.extend_from_slice(b"+OK\r\n");
     }
@@ -57,7 +58,7 @@ impl<'a> Writer<'a> {
     pub fn error(&mut self, text: &str) {
         self.line(b'-', text);
     }
-    /// `:n`.
+    /// Writes an integer reply.
     pub fn integer(&mut self, number: i64) {
         self.head(b':', number);
     }

@@ -1,4 +1,4 @@
-//! Addresses as the configuration writes them, `host:port` or a path, and what the kernel makes of them.
+//! Converts configured addresses, `host:port` or a path, into socket addresses.
 
 use super::names::Names;
 use std::io;

@@ -1,4 +1,4 @@
-//! Working out results: what each means for its operation, and whether the operation goes on.
+//! Processes completions: what each result means for its operation, and whether the operation continues.
 
 use super::operations::{Operation, Pending};
 use super::sockets::{PausedAccept, Receive};
@@ -256,9 +256,9 @@ impl Uring {
 enum AcceptFailure {
     /// Of one connection, or none at all.
     Passing,
-    /// Of descriptors or memory.
+    /// Descriptors or memory ran out.
     Exhausted,
-    /// Of the listener.
+    /// The listener itself has failed.
     Lasting,
 }
 

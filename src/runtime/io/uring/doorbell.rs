@@ -1,6 +1,8 @@
-//! How other threads wake a parked driver: one word that says whether it sleeps, and an eventfd that the ring polls.
+//! Lets other threads wake a parked driver, using an atomic flag that says whether it sleeps and an eventfd
+//! that the ring polls.
 //!
-//! An eventfd and not `MSG_RING`, because the caller may be a thread without a ring; waking costs the same (2.5-5.8 us measured).
+//! It uses an eventfd rather than `MSG_RING` because the calling thread may have no ring. Both cost the same
+//! (2.5-5.8 us measured).
 
 use crate::io::driver::Doorbell;
 use std::io;

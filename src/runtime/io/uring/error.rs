@@ -1,37 +1,37 @@
-//! Why the kernel refuses to give a ring, which limit or rule it is, and how to lift it.
+//! Errors from creating a ring. Each names the limit or policy responsible and how to lift it.
 
 use std::io;
 
 /// The driver could not be made. The node says so and exits with the I/O code.
 #[derive(Debug, thiserror::Error)]
 pub enum DriverError {
-    /// The system switch.
+    /// A sysctl disables io_uring.
     #[error(
         "io_uring is disabled on this machine: kernel.io_uring_disabled = {value}; \
          set it to 0 (`sysctl -w kernel.io_uring_disabled=0`){}",
         if *.value == 1 { ", or run as a member of the group kernel.io_uring_group" } else { "" }
     )]
     Disabled {
-        /// What the switch reads.
+        /// The value of `kernel.io_uring_disabled`.
         value: u8,
     },
-    /// A container's filter.
+    /// A seccomp filter refuses io_uring.
     #[error(
         "a seccomp filter of this container or service refuses io_uring ({source}); allow io_uring_setup, io_uring_enter and \
          io_uring_register in its profile (docker, podman: --security-opt seccomp=PROFILE.json; systemd: SystemCallFilter=@aio)"
     )]
     Seccomp {
-        /// What the kernel said.
+        /// The error from the operating system.
         source: io::Error,
     },
-    /// A kernel without it.
+    /// The kernel lacks a required feature.
     #[error(
         "this kernel ({release}) does not support {need}; Quorate needs Linux 5.19 or newer, and 6.1 or newer is recommended"
     )]
     Kernel {
-        /// `uname -r`.
+        /// The kernel release, as `uname -r` prints it.
         release: String,
-        /// What is missing.
+        /// The missing feature.
         need: &'static str,
     },
     /// Not enough memory, of the lockable kind or any.
@@ -40,17 +40,17 @@ pub enum DriverError {
          (`ulimit -l 8192`; systemd: LimitMEMLOCK=8M; docker: --ulimit memlock=8388608) or the container's memory limit"
     )]
     Memory {
-        /// For what.
+        /// What the memory was needed for.
         what: &'static str,
-        /// The limit, as text.
+        /// The value of `RLIMIT_MEMLOCK`, as text.
         memlock: String,
     },
-    /// Anything else.
+    /// Setup failed for another reason.
     #[error("cannot set up io_uring: {what}: {source}")]
     Setup {
-        /// Doing what.
+        /// The step that failed.
         what: &'static str,
-        /// What the kernel said.
+        /// The error from the operating system.
         source: io::Error,
     },
 }
@@ -61,9 +61,9 @@ pub(super) struct Machine {
     pub switch: u8,
     /// Whether a seccomp filter is on for this process.
     pub filtered: bool,
-    /// `uname -r`.
+    /// The kernel release, as `uname -r` prints it.
     pub release: String,
-    /// `RLIMIT_MEMLOCK`.
+    /// The value of `RLIMIT_MEMLOCK`, as text.
     pub memlock: String,
 }
 

@@ -1,5 +1,6 @@
-//! Names of hosts, looked up beside the ring. A resolver that does not answer keeps its caller for many seconds; a node that waited for one
-//! would send nobody a heartbeat meanwhile, and one host that is gone with its name could stop the others.
+//! Resolves host names off the ring's thread. An unresponsive resolver blocks its caller for many seconds. A
+//! node that waited for it would send no heartbeats, so one host that disappeared along with its DNS name
+//! could stall the others.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -23,7 +24,7 @@ struct Known {
 pub(super) struct Names {
     known: Arc<Mutex<BTreeMap<String, Known>>>,
     lookup: Lookup,
-    /// See `UringOptions::names_within`.
+    /// The value of `UringOptions::names_within`.
     within: Duration,
 }
 

@@ -1,4 +1,4 @@
-//! Operations that the kernel has: what each needs to be kept alive, and what to do with its result.
+//! Operations in flight in the kernel: the resources that each must keep alive, and how to handle its result.
 
 use super::address::RawAddress;
 use crate::io::driver::{Buffer, Fd, FileId, Token};

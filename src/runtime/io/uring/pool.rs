@@ -1,8 +1,9 @@
-//! Memory for writes and reads of files, of the kind that suits their length.
+//! Buffers for file reads and writes, chosen by length.
 //!
-//! Short ones get buffers that are registered with the kernel. Longer ones get parts of a huge page, which a device takes as one segment
-//! and not as one a page: sixteen synced writes of 128 KiB took 2.3 instead of 4.8 ms. These are not registered, for the whole page would
-//! count as locked memory. What finds no place in either comes from the heap.
+//! Short operations use buffers that are registered with the kernel. Longer ones use slices of a huge page,
+//! which a device handles as one segment instead of one per page: sixteen synced writes of 128 KiB took 2.3
+//! ms instead of 4.8 ms. These slices are not registered, because the whole page would count as locked
+//! memory. Anything that fits in neither pool comes from the heap.
 
 use crate::io::aligned::AlignedMemory;
 use crate::io::driver::Buffer;

@@ -1,4 +1,5 @@
-//! Making the ring: a ladder of modes from the best to the oldest kernel that will do, and what came out of it.
+//! Creates the ring. It tries the setup modes in order, from the best down to that of the oldest supported
+//! kernel, and reports which it got.
 
 use super::error::{DriverError, Machine};
 use io_uring::{Builder, IoUring};

@@ -1,5 +1,6 @@
-//! The table of a driver's sockets. A name (`Fd`) is a place and a generation: what is said of a closed socket never reaches the next
-//! one at its place, and a place is used again only when the kernel has answered every operation of its last socket.
+//! A driver's socket table. An `Fd` is an index and a generation, so an operation on a closed socket never
+//! reaches the next socket at that index. An index is reused only after the kernel has completed every
+//! operation of its previous socket.
 
 use crate::io::driver::{Fd, Token};
 use std::collections::VecDeque;
@@ -90,7 +91,7 @@ impl Sockets {
         self.named(fd).outstanding += 1;
     }
 
-    /// It is over.
+    /// Records that one operation on `fd` has ended. A closed socket's entry is freed after its last one.
     pub(super) fn end(&mut self, fd: Fd) {
         let socket = self.named(fd);
         socket.outstanding -= 1;

@@ -1,4 +1,4 @@
-//! Starting operations: from what the data plane asks for to requests for the kernel.
+//! Translates the data plane's operations into io_uring requests.
 
 use super::address::{self, Target};
 use super::operations::{Connecting, Operation, Pending, Transfer};

@@ -1,4 +1,4 @@
-//! The log over a disk in memory that can lose power, rot and fill up, held against a dumb model.
+//! Tests the log against a simple model, on an in-memory disk that can lose power, corrupt data and fill up.
 
 mod crash;
 mod damage;

@@ -1,4 +1,4 @@
-//! Directed lives: orders of events that a random walk hardly ever meets, each with the rule that it would break.
+//! Directed tests: event orders that a random run rarely reaches, each with the rule that it could break.
 
 use super::*;
 use crate::io::driver::ALIGN;

@@ -1,4 +1,4 @@
-//! What others see of the log: the agent's rings and numbers, and the offline inspection.
+//! The log's external interfaces: the agent's rings and counters, and offline inspection.
 
 use super::super::inspect::{self, Line};
 use super::super::{LogAgent, Rings, Told};

@@ -1,4 +1,5 @@
-//! All crash points of a short life: after each write, with every combination of old and new sectors of the writes under way.
+//! Every crash point of a short run: after each write, with every combination of old and new sectors in the
+//! writes in flight.
 
 use super::*;
 

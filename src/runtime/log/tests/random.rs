@@ -1,4 +1,5 @@
-//! Random lives of a log: writes of several groups, completions in any order, crashes with any subset of sectors, against the model.
+//! Random runs checked against the model: writes by several groups, completions in any order, and crashes
+//! that keep any subset of sectors.
 
 use super::*;
 use proptest::prelude::*;

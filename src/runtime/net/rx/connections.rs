@@ -1,4 +1,4 @@
-//! Making, taking and reading connections.
+//! Dials, accepts and reads connections.
 
 use super::{Announcement, Kind, Rx, STRANGERS_MAX};
 use crate::io::{Driver, Fd, Op, Outcome};

@@ -1,4 +1,4 @@
-//! Ending connections, and telling why there is no link.
+//! Closes connections and reports why a link is down.
 
 use super::{Announcement, Kind, Rx};
 use crate::io::{Driver, Fd, Op};

@@ -1,4 +1,4 @@
-//! Moving handshakes on, a few a turn, to a link or a refusal.
+//! Advances a few handshakes per turn, until each ends in a link or a refusal.
 
 use super::{BARRED, FAREWELL, Rx, TURN_HANDSHAKES_MAX};
 use crate::io::Driver;

@@ -1,8 +1,10 @@
-//! Whom the links know: the members and native clients of the epoch that the own replica is in. Who has left is hung up on and turned away,
-//! who has come is dialled and let in, who has other keys must show them.
+//! Keeps the links in step with the members and native clients of the local replica's epoch. A removed peer
+//! is disconnected and refused, an added one is dialled and accepted, and one whose keys changed must
+//! authenticate with the new keys.
 //!
-//! Two replicas need not be in one epoch. One that is behind lists a key that is not in force any more, and only a link can bring it
-//! forward. So a node that holds two keys shows the other one to whoever refuses the first; each side believes what its own epoch lists.
+//! Two replicas may be in different epochs. The one that is behind lists an outdated key, and it can catch up
+//! only over a link. A node that holds two keys therefore offers the second to a peer that refuses the first.
+//! Each side trusts only the keys that its own epoch lists.
 
 use super::{Peer, PeerAddress, Rx};
 use crate::io::Driver;

@@ -1,4 +1,5 @@
-//! A turn: what others have found, what is due, what is to be told, what has come in.
+//! One turn of the receiver: it handles link failures reported by other agents, deadlines, pending
+//! announcements and received data.
 
 use super::{Announcement, Kind, Rx, TURN_FRAMES_MAX};
 use crate::io::agent::FULL_PAUSE;
