@@ -29,16 +29,16 @@ pub fn liars_max(nodes: usize) -> usize {
 pub struct Group<'a> {
     /// Of each node, in the order in which they lead.
     pub processes: &'a [u32],
-    /// Their service planes.
+    /// The address of each node's admin endpoint.
     pub admins: &'a [String],
-    /// Who leads now.
+    /// The index of the current leader.
     pub leader: usize,
 }
 
 /// Which processes lie, and when, counted from the beginning of the measured time.
 #[derive(Clone, Debug)]
 pub struct Attack {
-    /// Its name.
+    /// The attack's name.
     pub name: String,
     /// Who plays it: started with `--byzantine-waits`.
     pub liars: Vec<u32>,
@@ -159,9 +159,9 @@ fn pause(ticks: &[Tick], from: Duration) -> Duration {
 /// What a group still did.
 #[derive(Clone, Debug, Serialize, PartialEq)]
 pub struct Endured {
-    /// The attack.
+    /// The attack's name.
     pub attack: String,
-    /// How many played it.
+    /// The number of Byzantine nodes that ran it.
     pub liars: usize,
     /// How often: 0 where nothing happened about which to lie so.
     pub lies: u64,
@@ -187,7 +187,7 @@ impl Endured {
     pub const HEAD: &str = "| attack | faulty actions | normal | under attack | share | longest pause | 90 % again, during attack | after attack | history |\n\
         |---|---|---|---|---|---|---|---|---|\n";
 
-    /// Its row there.
+    /// Formats this result as a row of the Markdown table.
     pub fn row(&self) -> String {
         let time = |ms: Option<f64>| ms.map_or("never".to_string(), |ms| format!("{ms:.0} ms"));
         let (calm, attacked) = (grouped(self.calm_per_s), grouped(self.attacked_per_s));

@@ -130,7 +130,7 @@ pub struct BenchArgs {
     turn: String,
 }
 
-/// How fast.
+/// The rate at which commands are offered.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Rate {
     /// As fast as answers come.
@@ -323,7 +323,7 @@ fn write_file(
 /// A bar on a terminal; nothing elsewhere.
 struct Progress {
     bar: ProgressBar,
-    /// See `BenchArgs`.
+    /// The prefix of the progress message, which names the run when there are several.
     turn: String,
 }
 

@@ -8,14 +8,14 @@ use quorate_core::base::Instant;
 use quorate_runtime::io::driver::Fd;
 use std::collections::VecDeque;
 
-/// Where a connection stands.
+/// The state of a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum State {
-    /// It is being made.
+    /// The connection is not established yet.
     Down,
     /// The password is on its way.
     Authenticating,
-    /// It takes commands.
+    /// The connection accepts commands.
     Ready,
 }
 

@@ -6,9 +6,9 @@ use quorate_core::base::Instant;
 /// Command `i` is due at `i / rate`; `pipeline` commands in a row go to one connection, as many to the next, and so on round.
 #[derive(Clone, Copy)]
 pub(super) struct Deal {
-    /// How many.
+    /// The number of connections.
     pub connections: u64,
-    /// At least 1.
+    /// The number of consecutive commands per connection. At least 1.
     pub pipeline: u64,
 }
 

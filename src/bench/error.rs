@@ -15,14 +15,14 @@ pub enum LoadError {
     /// The kernel gives no ring.
     #[error(transparent)]
     Driver(#[from] quorate_runtime::io::DriverError),
-    /// A file or directory.
+    /// A file or directory operation failed.
     #[error("{path}: cannot {what} ({source}); check the path, its owner and free space")]
     File {
-        /// Where.
+        /// The file or directory.
         path: PathBuf,
-        /// Doing what.
+        /// The operation that failed.
         what: &'static str,
-        /// Why.
+        /// The error from the operating system.
         source: std::io::Error,
     },
     /// Only memory to write to.
@@ -31,31 +31,31 @@ pub enum LoadError {
          with --dir, or use --durability none"
     )]
     NoDisk {
-        /// Where.
+        /// The directory that was chosen.
         path: PathBuf,
-        /// The file system.
+        /// The type of its file system.
         kind: String,
     },
     /// A child process did not do what it should.
     #[error("{what}; {cure}")]
     Child {
-        /// What happened.
+        /// A description of the failure.
         what: String,
-        /// What to look at.
+        /// The suggested remedy.
         cure: String,
     },
     /// The native client that the load was to go through.
     #[error("{why}")]
     Native {
-        /// With the cure.
+        /// The error message, including its remedy.
         why: String,
         /// The process's exit code.
         exit: u8,
     },
-    /// Nobody leads.
+    /// No endpoint is the leader.
     #[error("none of {endpoints} is the leader ({last}); check that a majority of the nodes is running")]
     NoLeader {
-        /// Who was asked.
+        /// The endpoints that were asked.
         endpoints: String,
         /// The last answer.
         last: String,

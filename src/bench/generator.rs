@@ -39,28 +39,28 @@ const SENDING: u64 = 1 << 32;
 /// Why there is no result.
 #[derive(Debug, thiserror::Error)]
 pub enum GenerateError {
-    /// Nobody answers.
+    /// A connection could not be established.
     #[error("cannot connect to {endpoint}: {source}")]
     Connect {
-        /// Where.
+        /// The server's address.
         endpoint: String,
-        /// Why.
+        /// The error from the operating system.
         source: std::io::Error,
     },
     /// The password or the command was refused before the load began.
     #[error("{endpoint} rejected the password: {text}")]
     Password {
-        /// Who.
+        /// The server's address.
         endpoint: String,
-        /// What it said.
+        /// The server's error reply.
         text: String,
     },
     /// It is no server of ours.
     #[error("{endpoint}: {source}")]
     Reply {
-        /// Who.
+        /// The server's address.
         endpoint: String,
-        /// What is wrong.
+        /// The parse error.
         source: super::reply::NotResp,
     },
     /// Ctrl-C, or the process was told to end.
@@ -71,7 +71,7 @@ pub enum GenerateError {
 /// Where a load stands; an observer hears of each once, in this order.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Phase {
-    /// All connections stand.
+    /// All connections are established, and the load is not measured yet.
     WarmUp,
     /// What is sent from now on counts.
     Measure,
@@ -150,7 +150,7 @@ pub(super) struct Generator<'a> {
     retries: Vec<(Instant, usize)>,
     testimony: Option<Testimony<'a>>,
     preload: Option<preload::Preload>,
-    /// See [`Setup::timeout`].
+    /// How long to wait for replies after the load ends ([`Setup::timeout`]).
     timeout: Duration,
 }
 

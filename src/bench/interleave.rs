@@ -4,12 +4,12 @@ use super::error::LoadError;
 use super::report::Report;
 use super::words::{duration, grouped};
 
-/// How a contestant did.
+/// The results of one of the compared configurations.
 #[derive(Clone, Debug)]
 pub struct Standing {
-    /// Who.
+    /// The configuration's name.
     pub name: String,
-    /// One a round.
+    /// One report per round.
     pub reports: Vec<Report>,
 }
 

@@ -1,8 +1,9 @@
-//! The bench harness: what a cluster can do, beside what the bare machine can do.
+//! The benchmark harness. It measures a cluster and compares it with a hardware baseline, the same I/O
+//! without protocol logic.
 //!
-//! [`run`](run::run) starts a cluster of real processes or takes endpoints, [`generate`](generator::generate) makes the load on one
-//! thread and one ring, [`Report`] is what comes out. It is no part of the data plane and knows nodes only as
-//! processes that speak RESP.
+//! [`run`](run::run) starts a cluster of real processes or uses given endpoints.
+//! [`generate`](generator::generate) produces the load on one thread and one ring. [`Report`] holds the
+//! result. The harness is not part of the data plane, and treats nodes only as processes that speak RESP.
 
 pub mod cli;
 pub mod run;

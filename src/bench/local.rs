@@ -31,14 +31,14 @@ const PORTS: u16 = 300;
 /// Ranges of ports that are tried.
 const PORT_TRIES: usize = 50;
 
-/// What is wanted.
+/// The settings of a local cluster.
 #[derive(Clone, Debug)]
 pub struct ClusterOptions {
     /// Which program; ours, unless another build is compared.
     pub program: PathBuf,
-    /// Where it writes.
+    /// The directory that holds the nodes' files.
     pub dir: PathBuf,
-    /// How many nodes.
+    /// The number of nodes.
     pub nodes: usize,
     /// `quorum-sync` or `none`.
     pub durability: String,
@@ -69,18 +69,18 @@ pub struct Cluster {
 pub struct NativeClient {
     /// The cluster, as one of its nodes knows it.
     pub config: PathBuf,
-    /// Its private key.
+    /// The file that holds the client's private key.
     pub key_file: PathBuf,
-    /// Where it takes commands.
+    /// The Unix socket on which it accepts commands.
     pub listen: PathBuf,
-    /// Its further settings, `KEY=VALUE`.
+    /// Additional settings for the client, each as `KEY=VALUE`.
     pub set: Vec<String>,
 }
 
 struct Node {
     child: Child,
     endpoint: String,
-    /// Its service plane.
+    /// The address of the node's admin endpoint.
     admin: String,
     output: Receiver<String>,
     log: PathBuf,

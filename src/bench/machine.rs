@@ -6,16 +6,16 @@ use serde::Serialize;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The machine.
+/// A description of the machine that ran the benchmark.
 #[derive(Clone, Debug, Serialize, PartialEq)]
 pub struct Host {
-    /// `uname -r`.
+    /// The kernel release, as `uname -r` prints it.
     pub kernel: String,
     /// As the processor calls itself.
     pub cpu: String,
     /// That this process may use.
     pub cores: usize,
-    /// Of the machine.
+    /// The machine's total memory, in bytes.
     pub memory_bytes: u64,
     /// Where the nodes write, if they run here.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -5,13 +5,13 @@ use super::report::{Report, per_second};
 use super::words::{duration, grouped};
 use std::fmt::Write;
 
-/// Of a drawing.
+/// The width of a chart, in SVG units.
 const WIDTH: f64 = 860.0;
 const HEIGHT: f64 = 300.0;
 /// Left of and below the axes.
 const MARGIN: f64 = 70.0;
 
-/// The page.
+/// Renders the report as an HTML page.
 pub fn page(report: &Report, recorder: &Recorder) -> String {
     let mut page = String::from(HEAD);
     let mut title = format!("{} commands per second", grouped(report.achieved_per_s));

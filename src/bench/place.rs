@@ -45,7 +45,7 @@ impl Place {
         }
     }
 
-    /// The directory.
+    /// Returns the directory's path.
     pub fn path(&self) -> &Path {
         &self.dir
     }

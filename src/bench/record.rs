@@ -28,7 +28,7 @@ pub struct Tick {
     pub p50: u64,
     /// The same, 99 of a hundred.
     pub p99: u64,
-    /// The longest.
+    /// The highest of those latencies, in nanoseconds.
     pub max: u64,
 }
 
@@ -110,12 +110,12 @@ impl Recorder {
         self.interval.reset();
     }
 
-    /// All latencies.
+    /// Returns the histogram of all recorded latencies.
     pub fn total(&self) -> &Histogram<u64> {
         &self.total
     }
 
-    /// The timeline.
+    /// Returns the timeline, oldest point first.
     pub fn ticks(&self) -> &[Tick] {
         &self.ticks
     }

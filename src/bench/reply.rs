@@ -20,7 +20,7 @@ pub struct Replies {
 }
 
 impl Replies {
-    /// All of them.
+    /// Returns the number of replies of all kinds.
     pub fn total(&self) -> usize {
         self.ok + self.errors + self.indeterminate
     }
@@ -32,9 +32,9 @@ pub enum Answer {
     /// Done, or an answer of many parts, which nobody holds against anything.
     #[default]
     Done,
-    /// There is none.
+    /// A null reply: the key has no value.
     Nil,
-    /// A value.
+    /// The value that was read.
     Value(Vec<u8>),
     /// An error that says that nothing happened.
     Refused,
@@ -46,7 +46,7 @@ pub enum Answer {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("the reply is not RESP (first byte {first:#04x}); check that this is a client port")]
 pub struct NotResp {
-    /// Of the offending line.
+    /// The first byte of the offending line.
     pub first: u8,
 }
 

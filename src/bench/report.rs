@@ -14,7 +14,7 @@ use std::path::PathBuf;
 pub struct Report {
     /// What the nodes run; `resp` for servers that are not ours.
     pub protocol: String,
-    /// How many.
+    /// The number of nodes.
     pub nodes: usize,
     /// What an acknowledgement means: `quorum-sync`, `none`, or `unknown` for servers that are not ours.
     pub durability: String,
@@ -23,9 +23,9 @@ pub struct Report {
     /// How every link between nodes behaves, where a proxy stands between them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub links: Option<String>,
-    /// Bytes of a value.
+    /// The size of a value, in bytes.
     pub value_bytes: usize,
-    /// Connections.
+    /// The number of client connections.
     pub connections: usize,
     /// Commands in flight of each.
     pub in_flight: usize,
@@ -62,7 +62,7 @@ pub struct Report {
     /// The bare machine's latencies at the rate of an open loop: nothing that writes on this host can do better.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub limit_latency_at_rate_us: Option<Latency>,
-    /// CPU time.
+    /// CPU time per command, in microseconds.
     pub cpu_us_per_op: CpuPerOperation,
     /// Resident memory at the end of the load, the mean of the nodes; none for nodes of elsewhere.
     pub memory_bytes_per_node: Option<u64>,
@@ -88,9 +88,9 @@ pub struct Report {
     pub error_texts: Vec<(String, u64)>,
     /// How it went, in tenths of a second.
     pub timeline: Vec<Moment>,
-    /// The machine.
+    /// The machine that ran the benchmark.
     pub host: Host,
-    /// What was typed.
+    /// The command line that started the run.
     pub command: String,
 }
 
@@ -116,7 +116,7 @@ impl Preloaded {
 /// What the check of the recorded history said.
 #[derive(Clone, Debug, Serialize, PartialEq)]
 pub struct Verified {
-    /// In words.
+    /// The verdict, as text.
     pub verdict: String,
     /// None while undecided.
     pub linearizable: Option<bool>,
@@ -153,9 +153,9 @@ pub struct Moment {
     pub bad: u64,
     /// Half of those that were answered took at most this, in microseconds.
     pub p50_us: f64,
-    /// 99 of a hundred.
+    /// The 99th percentile, in microseconds.
     pub p99_us: f64,
-    /// All.
+    /// The maximum, in microseconds.
     pub max_us: f64,
 }
 
@@ -173,13 +173,13 @@ impl Moment {
 pub struct Latency {
     /// Half of the commands took at most this.
     pub p50: f64,
-    /// Nine of ten.
+    /// The 90th percentile.
     pub p90: f64,
-    /// 99 of a hundred.
+    /// The 99th percentile.
     pub p99: f64,
-    /// 999 of a thousand.
+    /// The 99.9th percentile.
     pub p999: f64,
-    /// All.
+    /// The highest latency.
     pub max: f64,
 }
 
@@ -195,9 +195,9 @@ pub struct CpuPerOperation {
 /// Before and after the load; none with a single core.
 #[derive(Clone, Copy, Debug, Default, Serialize, PartialEq)]
 pub struct RoundTrip {
-    /// Nanoseconds.
+    /// The round trip before the load, in nanoseconds.
     pub before: Option<f64>,
-    /// Nanoseconds.
+    /// The round trip after the load, in nanoseconds.
     pub after: Option<f64>,
 }
 

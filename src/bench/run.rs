@@ -34,7 +34,7 @@ const KEY_BYTES: u64 = 100;
 pub enum Target {
     /// Servers that run already, ours or not.
     Endpoints {
-        /// Where.
+        /// The servers' addresses.
         endpoints: Vec<String>,
         /// Their processes, if they run on this machine and their CPU time is wanted.
         processes: Vec<u32>,
@@ -43,7 +43,7 @@ pub enum Target {
     Local {
         /// The protocol of its group, for the report; `set` makes it so.
         protocol: String,
-        /// How many nodes.
+        /// The number of nodes.
         nodes: usize,
         /// `quorum-sync` or `none`.
         durability: String,
@@ -55,19 +55,19 @@ pub enum Target {
         set: Vec<String>,
         /// How every link between them behaves.
         wan: Option<Shape>,
-        /// Through a native client.
+        /// Send the load through a native client.
         native: bool,
         /// As many nodes as the group endures, the primary among them, play this attack in the second third of the measured time.
         attack: Option<String>,
     },
 }
 
-/// A bench.
+/// The settings of one benchmark run.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// The load.
+    /// The load to generate.
     pub plan: Plan,
-    /// Under load.
+    /// The servers to put under load.
     pub target: Target,
     /// Where local nodes write; `None` for the first real disk.
     pub dir: Option<PathBuf>,
@@ -79,7 +79,7 @@ pub struct Options {
     pub verify: bool,
     /// The program of local nodes; ours unless another build is compared.
     pub program: Option<PathBuf>,
-    /// For the report.
+    /// The command line, which the report quotes.
     pub command: String,
 }
 

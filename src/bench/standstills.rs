@@ -24,11 +24,11 @@ const STOLEN_TICK: Duration = Duration::from_millis(10);
 /// The times of 50 ms and more in which a disk ended none of the requests that it held, or a core did not run.
 #[derive(Clone, Copy, Debug, Default, Serialize, PartialEq, Eq)]
 pub struct Standstills {
-    /// How many.
+    /// The number of stalls.
     pub count: u64,
-    /// Milliseconds of all together.
+    /// Their total duration, in milliseconds.
     pub total_ms: u64,
-    /// Milliseconds of the longest.
+    /// The duration of the longest, in milliseconds.
     pub longest_ms: u64,
 }
 
@@ -98,7 +98,7 @@ impl Lookout {
         Lookout::begin(path, Standstills::of_disk)
     }
 
-    /// Of this machine's cores.
+    /// Starts watching this machine's cores for stalls, through `/proc/stat`.
     pub(super) fn of_cores() -> Option<Lookout> {
         Lookout::begin("/proc/stat".to_string(), Standstills::of_cores)
     }

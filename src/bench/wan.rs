@@ -19,11 +19,11 @@ const ELECTION_MIN: Duration = Duration::from_millis(150);
 
 /// A node as the proxy must know it.
 pub struct Site {
-    /// Its id.
+    /// The node's id.
     pub id: u8,
     /// Where other nodes reach it.
     pub peer: String,
-    /// Its configuration.
+    /// The node's configuration file.
     pub config: PathBuf,
 }
 

@@ -23,13 +23,13 @@ pub enum Ended {
 pub struct Seen<'a> {
     /// Who asked. Operations of one client overlap: it does not wait for an answer.
     pub client: u64,
-    /// Of which key.
+    /// The key that was read or written.
     pub key: &'a str,
     /// What was written; none for a read.
     pub wrote: Option<&'a [u8]>,
     /// What was read, if anything was there.
     pub read: Option<&'a [u8]>,
-    /// How it ended.
+    /// The operation's outcome.
     pub ended: Ended,
     /// Nanoseconds of the monotonic clock.
     pub start: u64,

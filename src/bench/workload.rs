@@ -16,7 +16,7 @@ pub const FRESH_BYTES: usize = 8;
 /// What a command asks: enough to hold its answer against.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Asked {
-    /// Of which key.
+    /// The number of the key.
     pub key: u64,
     /// The number of the write, which its value carries; none for a read.
     pub write: Option<u64>,
@@ -165,7 +165,7 @@ impl Template {
     }
 }
 
-/// Which key is next.
+/// The distribution from which keys are drawn.
 enum Keys {
     Uniform { count: u64 },
     Zipf(Zipf),

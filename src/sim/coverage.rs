@@ -14,7 +14,7 @@ macro_rules! reached {
         impl Reached {
             /// All, in the order of the list.
             pub const ALL: &'static [Reached] = &[$(Reached::$variant),+];
-            /// Its name in reports.
+            /// Returns the name that reports use for it.
             pub fn name(self) -> &'static str {
                 match self { $(Reached::$variant => $name),+ }
             }
@@ -228,7 +228,7 @@ impl Coverage {
     pub fn of(counts: &[u64]) -> Option<Coverage> {
         counts.try_into().ok().map(Coverage)
     }
-    /// This happens now.
+    /// Counts one occurrence of `what`.
     #[inline]
     pub fn saw(&mut self, what: Reached) {
         self.0[what as usize] += 1;

@@ -20,9 +20,9 @@ struct Write {
 /// A durable snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Snapshot {
-    /// Which.
+    /// The snapshot's group, slot, term and timestamp.
     pub id: SnapshotId,
-    /// Its bytes.
+    /// The encoded state.
     pub bytes: Bytes,
 }
 

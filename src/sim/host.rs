@@ -25,35 +25,35 @@ use std::collections::VecDeque;
 pub struct Common {
     /// Nodes have the ids 1 to `nodes`.
     pub nodes: usize,
-    /// What they run.
+    /// The consensus protocol of the group.
     pub protocol: ProtocolName,
     /// Of the core, where it is Raft.
     pub raft: Options,
     /// Of the core, where it is PBFT.
     pub pbft: pbft::Options,
-    /// Of the shard.
+    /// The shard's options for routing batches.
     pub route: route::Options,
-    /// Of the shard.
+    /// The shard's options for reads.
     pub reads: reads::Options,
-    /// Of the shard.
+    /// The shard's guard settings.
     pub guards: seat::Guards,
 }
 
-/// One node.
+/// One simulated node: a real shard with a simulated disk and store.
 pub struct Host {
-    /// Its number, from 0.
+    /// The node's index, from 0.
     pub index: usize,
-    /// Counts its lives.
+    /// The node's incarnation, which increases with each start.
     pub boot: u64,
     /// It came to a group that was there: in which epoch, above which state.
     joined: Option<(Vote, Membership)>,
     /// Whether it runs.
     pub is_up: bool,
-    /// The production type.
+    /// The same shard type that a real node runs.
     pub shard: Shard<Engine>,
-    /// What survives.
+    /// The state that survives a crash.
     pub disk: Disk,
-    /// The store.
+    /// The state machine that stands in for the store.
     pub machine: Machine,
     /// Decided, not yet applied.
     pub decided: VecDeque<Decided>,
@@ -72,23 +72,23 @@ pub enum Effect {
     Applied(Slot),
     /// A batch of this node's clients took effect.
     Written {
-        /// Which.
+        /// The batch's sequence number.
         sequence: u64,
-        /// Where.
+        /// The slot at which it was applied.
         slot: Slot,
     },
     /// The core wanted the state's digest.
     Digested {
-        /// After which slot.
+        /// The last slot applied to the digested state.
         slot: Slot,
-        /// Of the state.
+        /// The digest of the state.
         digest: Digest,
         /// The snapshot that is to be made.
         keep: Option<Snapshot>,
     },
     /// Reads of this node's clients are answered from the present state.
     Read {
-        /// Which.
+        /// The id of the read request.
         id: u64,
     },
 }
@@ -181,7 +181,7 @@ impl Host {
         self.gathered = Gathered::default();
     }
 
-    /// Its id.
+    /// Returns the node's id, which is its index plus one.
     pub fn id(&self) -> NodeId {
         NodeId(self.index as u8 + 1)
     }

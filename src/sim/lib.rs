@@ -1,14 +1,16 @@
-//! The simulated world: real shards and real cores around a network, disks and clocks that obey a seed. A run is a function of its
-//! seed, so whatever a run finds can be run again.
+//! The deterministic simulator: real shards and protocol cores, with a network, disks and clocks driven by a
+//! seed. A run is a function of its seed, so every failure can be reproduced.
 //!
-//! - [`World`]: many nodes under random faults, then healed; its checkers are in [`check`], one file a property.
-//! - [`liars`]: what corrupted replicas do in it. [`twins`]: two replicas with one name, in short stories by the hundred thousand.
-//! - [`Script`]: the scenario language, in which everything is explicit.
-//! - [`Swarm`]: which faults and limits a seed stands for.
-//! - [`history`]: whether what clients saw, here or of a real cluster, is linearizable.
+//! - [`World`]: many nodes under random faults, then healed. Its checkers are in [`check`], one file per
+//!   property.
+//! - [`liars`]: the behaviour of Byzantine replicas.
+//! - [`twins`]: two replicas with one identity, in hundreds of thousands of short scenarios.
+//! - [`Script`]: the scenario language, in which every step is explicit.
+//! - [`Swarm`]: the faults and limits that a seed selects.
+//! - [`history`]: checks that what clients saw, here or on a real cluster, is linearizable.
 //!
-//! The network drops, delays, repeats and reorders; it never forges. A disk finishes writes in any order; a crash keeps what was
-//! acknowledged and any prefix of the rest.
+//! The network drops, delays, duplicates and reorders messages, but never forges them. A disk completes
+//! writes in any order. A crash keeps the acknowledged writes and any prefix of the rest.
 
 #[cfg(test)]
 mod shard_tests;

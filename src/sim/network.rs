@@ -28,7 +28,7 @@ pub enum Break {
 }
 
 impl Break {
-    /// All of them.
+    /// Every kind of network partition.
     pub const ALL: [Break; 5] = [Break::Split, Break::Alone, Break::Bridge, Break::Ring, Break::Directions];
 }
 

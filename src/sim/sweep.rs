@@ -11,11 +11,11 @@ use std::time::Duration;
 /// A seed whose run violates a property.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Finding {
-    /// The seed.
+    /// The seed that reproduces the run.
     pub seed: u64,
     /// What its run was asked to be.
     pub options: Options,
-    /// What does not hold.
+    /// The violation that was found.
     pub violation: Violation,
 }
 
@@ -48,13 +48,13 @@ pub type Run<'a> = &'a (dyn Fn(u64, &Options) -> Result<Outcome, Violation> + Sy
 
 /// Which seeds, how, and for how long.
 pub struct Sweep<'a> {
-    /// These.
+    /// The seeds to run.
     pub seeds: Range<u64>,
     /// Each run is asked to be this.
     pub options: Options,
-    /// By this.
+    /// The function that executes one run.
     pub run: Run<'a>,
-    /// Threads.
+    /// The number of threads.
     pub jobs: usize,
     /// No more is begun after so many findings.
     pub findings_max: usize,

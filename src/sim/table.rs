@@ -22,26 +22,26 @@ const SNAPSHOTS_MAX: usize = 2;
 /// A letter between two replicas.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Letter {
-    /// Who wrote it.
+    /// The sending replica.
     pub from: NodeId,
-    /// Whom it is for.
+    /// The receiving replica.
     pub to: NodeId,
-    /// What it says.
+    /// The message itself.
     pub message: Message,
 }
 
 /// A replica with what it needs.
 #[derive(Clone)]
 pub struct Seat {
-    /// The replica.
+    /// The replica's protocol core.
     pub core: Pbft,
     /// What it has executed, from the first slot that it did itself.
     pub history: Vec<Entry>,
-    /// Whom it accuses.
+    /// The protocol violations that the replica has reported.
     pub faults: Vec<Fault>,
     /// What it wants to send.
     pub mail: Vec<Letter>,
-    /// Its state.
+    /// The replica's state machine.
     pub machine: Machine,
     setup: Setup,
     out: Outbox,
@@ -87,7 +87,7 @@ impl Seat {
         }
     }
 
-    /// Who sits here.
+    /// Returns the replica's id.
     pub fn id(&self) -> NodeId {
         self.setup.me
     }

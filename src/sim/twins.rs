@@ -37,7 +37,7 @@ const LENGTHS: [usize; 3] = [0, 3, 8];
 /// At the end time passes at most so often until everything is executed.
 const END_MAX: usize = 4_000;
 
-/// One round.
+/// One round of a scenario: a network partition, a leader and a duration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Round {
     /// The part of each seat.
@@ -48,14 +48,14 @@ pub struct Round {
     pub length: usize,
 }
 
-/// A story.
+/// A Twins scenario: a group, its duplicated replicas and a sequence of rounds.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Scenario {
     /// How many replicas there are.
     pub nodes: usize,
     /// Who sits there twice; the second seats come last, in this order.
     pub twinned: Vec<NodeId>,
-    /// What happens.
+    /// The rounds, in the order in which they run.
     pub rounds: Vec<Round>,
     /// Slots between checkpoints.
     pub checkpoint_every: u64,

@@ -34,7 +34,7 @@ pub fn fail(property: &str, what: fmt::Arguments<'_>) -> ! {
 pub struct Violation {
     /// The checker's stable name, or [`ASSERTION`].
     pub property: String,
-    /// What was seen.
+    /// A description of what the checker observed.
     pub message: String,
     /// How many events had happened.
     pub events: u64,

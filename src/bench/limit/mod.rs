@@ -1,8 +1,10 @@
-//! What this host could do at best: as many processes as the cluster has nodes do what any replicated write must do, and no more.
+//! The hardware baseline: the best that this host could do. One process per node does only the work that any
+//! replicated write requires.
 //!
-//! One process receives commands, all append and sync (group commit), and tell each other what the replicas of the cluster's protocol must:
-//! see `raft` and `pbft`. A node's figure is printed as a share of this one, measured in the same run with the same load, because a
-//! machine's mood moves both.
+//! One process receives commands. All of them append and sync (group commit), and exchange the messages that
+//! the cluster's protocol requires (`raft`, `pbft`). A cluster's result is printed as a fraction of this
+//! baseline. Both are measured in the same run with the same load, because variations in the machine's
+//! performance affect both.
 
 mod clients;
 mod log;
@@ -27,20 +29,20 @@ pub struct Bare {
     leader: String,
 }
 
-/// What is wanted.
+/// The settings of a hardware baseline run.
 #[derive(Clone, Debug)]
 pub struct BareOptions {
     /// The program that knows the subcommand.
     pub program: PathBuf,
-    /// Where it writes.
+    /// The directory that the processes write to.
     pub dir: PathBuf,
-    /// How many processes.
+    /// The number of processes.
     pub nodes: usize,
     /// They talk as PBFT's replicas do, which collect votes from so many on; else as Raft's.
     pub pbft: Option<usize>,
-    /// Whether they write.
+    /// Whether the processes write commands to disk.
     pub durable: bool,
-    /// Bytes of every command.
+    /// The size of each command, in bytes.
     pub command_bytes: usize,
 }
 
@@ -57,12 +59,12 @@ impl Bare {
         Ok(bare)
     }
 
-    /// Where clients connect.
+    /// Returns the address that clients connect to.
     pub fn endpoint(&self) -> &str {
         &self.leader
     }
 
-    /// The processes.
+    /// Returns the process ids.
     pub fn processes(&self) -> Vec<u32> {
         self.children.iter().map(Child::id).collect()
     }

@@ -19,7 +19,7 @@ const LINK: u64 = 1 << 41;
 /// What a process of the bare machine is.
 #[derive(Clone, Debug)]
 pub struct NodeOptions {
-    /// Where it listens.
+    /// The address to listen on.
     pub listen: String,
     /// How many processes there are.
     pub nodes: usize,
@@ -29,7 +29,7 @@ pub struct NodeOptions {
     pub pbft: Option<usize>,
     /// Where it writes; nowhere means that nothing is durable.
     pub file: Option<PathBuf>,
-    /// Bytes of every command.
+    /// The size of each command, in bytes.
     pub command_bytes: usize,
 }
 
@@ -82,7 +82,7 @@ pub(super) type Steps = [u64; 4];
 pub(super) struct Link {
     /// None once it is over.
     fd: Option<Fd>,
-    /// To be sent.
+    /// The bytes waiting to be sent.
     pub(super) queue: Vec<Bytes>,
     pub(super) sending: bool,
     /// What the other one has said.

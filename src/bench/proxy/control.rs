@@ -42,13 +42,13 @@ impl Request {
 /// How a directed link does.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LinkState {
-    /// From.
+    /// The name of the sending node.
     pub from: String,
-    /// To.
+    /// The name of the receiving node.
     pub to: String,
-    /// How it behaves.
+    /// The link's current network conditions.
     pub shape: Shape,
-    /// Connections that stand.
+    /// The number of open connections.
     pub connections: usize,
     /// Bytes that it has handed on.
     pub bytes: u64,

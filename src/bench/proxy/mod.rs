@@ -1,8 +1,9 @@
-//! A network that behaves badly on purpose, between real processes: a TCP proxy with a [`Shape`] for each directed link.
+//! A TCP proxy that injects network faults between real processes, with a [`Shape`] for each directed link.
 //!
-//! A [`Detour`] is a port that one node dials instead of another; what goes from the first to the second and what comes back are two
-//! directed links, each with its own shape, which may be changed at any time (`control`). One thread, one ring (`relay`). It works
-//! on streams: bytes of a link are late, slow, held, cut off or flipped, never lost or reordered within a connection.
+//! A [`Detour`] is a port that one node dials in place of another node. Its two directions are separate
+//! links, each with its own shape, which can be changed at any time (`control`). The proxy runs on one thread
+//! with one ring (`relay`). It operates on streams: it can delay, throttle, hold, cut off or corrupt a link's
+//! bytes, but never drops or reorders them within a connection.
 
 pub mod control;
 pub mod profile;
@@ -21,11 +22,11 @@ use quorate_runtime::config::address;
 /// A port in front of a node, for one other node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Detour {
-    /// Who dials it.
+    /// The name of the node that dials this port.
     pub from: String,
-    /// Who is behind it.
+    /// The name of the node that the port forwards to.
     pub to: String,
-    /// Where it listens.
+    /// The address to listen on.
     pub listen: String,
     /// Where the one behind it listens.
     pub target: String,

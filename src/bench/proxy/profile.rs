@@ -6,17 +6,17 @@ use std::time::Duration;
 
 /// A named network: every link one way.
 pub struct Profile {
-    /// Its name.
+    /// The profile's name.
     pub name: &'static str,
     latency_us: u64,
     jitter_us: u64,
     /// Megabits a second, as lines are sold.
     megabits: u64,
-    /// What it stands for.
+    /// The kind of network that it models.
     pub about: &'static str,
 }
 
-/// All of them.
+/// The built-in network profiles.
 pub const PROFILES: &[Profile] = &[
     Profile { name: "rack", latency_us: 100, jitter_us: 50, megabits: 10_000, about: "machines in one rack" },
     Profile {

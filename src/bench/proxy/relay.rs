@@ -29,13 +29,13 @@ const ASKERS_MAX: usize = 16;
 /// What a proxy is to do.
 #[derive(Clone, Debug)]
 pub struct RelayOptions {
-    /// Its ports.
+    /// The ports that the proxy forwards.
     pub detours: Vec<Detour>,
     /// How links behave at first; later ones win.
     pub shapes: Vec<(Pattern, Shape)>,
     /// Where it is asked; nowhere if none.
     pub control: Option<String>,
-    /// Draws latencies and flips.
+    /// The seed for random latencies and bit flips.
     pub seed: u64,
 }
 
@@ -76,7 +76,7 @@ struct Pair {
     ending: bool,
 }
 
-/// Somebody who asks.
+/// A connection to the control port.
 struct Asker {
     fd: Fd,
     line: Vec<u8>,
@@ -84,7 +84,7 @@ struct Asker {
     sending: bool,
 }
 
-/// The proxy.
+/// The proxy's event loop and the state of all its connections.
 pub struct Relay<'a> {
     driver: &'a mut dyn Driver,
     ways: Vec<Way>,

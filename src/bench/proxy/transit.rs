@@ -11,10 +11,10 @@ pub const TRANSIT_BYTES_MAX: usize = 4 << 20;
 /// Pieces that are handed on together.
 const PIECES_MAX: usize = 64;
 
-/// What arrives.
+/// An item that a link delivers to the receiver.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Piece {
-    /// Bytes.
+    /// Bytes of the stream.
     Bytes(Bytes),
     /// The sender has closed its side.
     End,

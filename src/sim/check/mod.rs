@@ -1,8 +1,8 @@
-//! What must hold in every run: one file a property, each headed by its source. A checker that finds a violation panics with the
-//! property's stable name ([`super::violation`]).
+//! The properties that every run must satisfy. Each has its own file, which starts by citing its source. A
+//! checker that finds a violation panics with the property's stable name ([`super::violation`]).
 //!
-//! What [`Checks`] holds itself is true of every protocol: one history, equal states, honest answers. What a protocol promises of its
-//! own words stands with it ([`raft`]).
+//! [`Checks`] itself verifies what holds for every protocol: a single history, equal states and correct
+//! replies. Properties of one protocol's messages are in that protocol's module ([`raft`]).
 
 pub mod bounded_queues;
 pub mod durability;
@@ -72,7 +72,7 @@ impl Checks {
         }
     }
 
-    /// These nodes lie.
+    /// Tells the checkers which nodes are Byzantine.
     pub fn corrupt(&mut self, corrupted: NodeSet) {
         self.corrupted = corrupted;
         self.pbft.expect_proofs(corrupted);

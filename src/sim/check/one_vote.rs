@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 const PROPERTY: &str = "one-vote";
 
-/// All votes.
+/// Records every vote, to check that no replica votes twice in a term.
 #[derive(Default)]
 pub struct OneVote {
     /// Those that were free to leave, of all lives.

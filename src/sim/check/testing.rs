@@ -50,7 +50,7 @@ pub fn with_log(terms: &[u64]) -> Raft {
 
 /// A replica that leads a group of one.
 pub struct Leader {
-    /// Its core.
+    /// The replica's protocol core.
     pub core: Raft,
     out: Outbox,
 }

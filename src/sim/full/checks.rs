@@ -49,7 +49,7 @@ const BOUNDED: &[(&str, f64)] = &[
     ("quorate_peer_queue_bytes", 320.0 * 1024.0 + 2.0 * FRAME_BYTES_AIM as f64),
 ];
 
-/// See the module.
+/// The checkers of a whole-node run, with what they have observed so far.
 pub struct Checks {
     options: store::Options,
     liars: NodeSet,

@@ -11,7 +11,7 @@ use crate::violation::{fail, hold};
 use quorate_core::base::Prng;
 use std::collections::{BTreeMap, VecDeque};
 
-/// Of what was appended.
+/// The name of the property that each append takes effect exactly once.
 const EXACTLY_ONCE: &str = "exactly once";
 
 /// Operations after which a key gives way to a fresh one.
@@ -22,11 +22,11 @@ const KEY_UNKNOWN_MAX: u64 = 6;
 /// What became of an operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
-    /// `+text`.
+    /// A simple string, `+text`.
     Simple(String),
-    /// `-text`.
+    /// An error, `-text`.
     Error(String),
-    /// `:number`.
+    /// An integer, `:number`.
     Integer(i64),
     /// A bulk string, or nil.
     Bulk(Option<Vec<u8>>),
@@ -91,15 +91,15 @@ enum Fate {
 
 /// A client: one connection at a time.
 pub struct Client {
-    /// Its number.
+    /// The client's index, from 0.
     pub index: usize,
     /// To whom it talks, or would.
     pub node: usize,
-    /// While there is one.
+    /// The current connection, if any.
     pub connection: Option<Connection>,
-    /// It is dialling.
+    /// Whether a connection attempt is in progress.
     pub dialling: bool,
-    /// Gives up then.
+    /// The time at which the client gives up waiting.
     pub deadline: Option<u64>,
     /// Replies that were received, in part.
     inbox: Vec<u8>,

@@ -75,7 +75,7 @@ impl Harms {
     }
 }
 
-/// See the module.
+/// A simulated disk that outlives its node's restarts and can inject faults.
 #[derive(Clone, Default)]
 pub struct Disk {
     files: Vec<File>,
@@ -93,7 +93,7 @@ pub struct Disk {
     pub lies: bool,
     /// The world's time, for the age of blocks.
     pub now_ms: u64,
-    /// See there.
+    /// Counts of the faults that have occurred so far.
     pub harms: Harms,
 }
 

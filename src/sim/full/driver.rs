@@ -35,16 +35,16 @@ pub struct Connection {
 pub enum Wish {
     /// Carry this operation out and say so (`SimDriver::finish`).
     File {
-        /// Which.
+        /// The operation's id.
         operation: u64,
-        /// It changes the disk.
+        /// Whether the operation modifies the disk.
         writes: bool,
     },
     /// Make a connection.
     Connect {
-        /// To be told.
+        /// The token for the completion.
         token: Token,
-        /// To whom.
+        /// The address to connect to.
         address: String,
     },
     /// Take what this socket has to send (`SimDriver::pull`).
@@ -117,7 +117,7 @@ enum Mode {
     Running,
 }
 
-/// See the module.
+/// The simulated `Driver` that all agents of one node share.
 pub struct SimDriver {
     /// This node's monotonic clock.
     pub now: Instant,
@@ -136,7 +136,7 @@ pub struct SimDriver {
     operations: BTreeMap<u64, FileOperation>,
     /// Under way when the node died in the midst of a start.
     cut_short: Vec<FileOperation>,
-    /// Whose each operation is.
+    /// The token of each file operation, by its id.
     tokens: BTreeMap<u64, Token>,
     operation: u64,
     sockets: BTreeMap<u32, Socket>,

@@ -43,7 +43,7 @@ impl Gathered {
         let gathering = Gathering::new(id, digest, options);
         Gathered { gathering, file: Vec::new(), left: left.unwrap_or_default() }
     }
-    /// Of what it is.
+    /// Whether this is a transfer of the state with this id and digest.
     pub fn is_of(&self, id: SnapshotId, digest: Digest) -> bool {
         self.gathering.is_of(id, digest)
     }

@@ -61,7 +61,7 @@ struct Staged {
     moved: Instant,
 }
 
-/// See the module.
+/// The simulator's replacement for the snapshot manager.
 pub struct SimKeeper {
     ports: Ports,
     directory: PathBuf,
@@ -470,13 +470,13 @@ fn evidence(snapshots: &Path) -> PathBuf {
 
 /// The snapshots on a simulated disk, for a start.
 pub struct SnapshotsOf<'a> {
-    /// Where they lie.
+    /// The directory that holds the snapshots.
     pub directory: PathBuf,
     /// On which disk: not the driver's, which is in use at the same time.
     pub disk: &'a mut Disk,
     /// Chance of a read to bring fewer bytes than it should, per 1,000.
     pub short_transfers: u64,
-    /// Which do.
+    /// Decides which reads are short, and by how much.
     pub prng: Prng,
 }
 

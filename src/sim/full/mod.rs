@@ -1,12 +1,16 @@
-//! Level 2 of the simulator: whole nodes. All agents as `node::wiring` connects them, with real frames, handshakes, log files, recovery
-//! and client connections, over simulated disks and sockets, in one thread. Like at level 1 a run is a function of its seed.
+//! Level 2 of the simulator: whole nodes. It runs all agents as `node::wiring` connects them, with real
+//! frames, handshakes, log files, recovery and client connections, over simulated disks and sockets, in one
+//! thread. As at level 1, a run is a function of its seed.
 //!
-//! - [`World`]: the cluster under faults, then healed; clients, whose histories are judged.
-//! - [`Swarm`]: which faults and limits a seed stands for; [`Pbft`]: of a PBFT group, with nodes that lie.
-//! - [`driver`]: the simulated `io::Driver`; [`disk`] and [`sockets`] are what it drives.
+//! - [`World`]: the cluster, first under faults and then healed, and its clients, whose histories are
+//!   checked.
+//! - [`Swarm`]: the faults and limits that a seed selects. [`Pbft`]: the same for a PBFT group, including its
+//!   Byzantine nodes.
+//! - [`driver`]: the simulated `io::Driver`, which operates on [`disk`] and [`sockets`].
 //!
-//! What is not the production code: the keeper of snapshots ([`keeper`]), the service plane, and the loop of a core ([`node`]), which
-//! lets the agents work in an order drawn from the seed, so that one core stands for every placement.
+//! Three parts are not production code: the snapshot manager ([`keeper`]), the admin endpoint, and a core's
+//! event loop ([`node`]). The loop runs the agents in an order drawn from the seed, so one core covers every
+//! placement.
 
 mod checks;
 pub mod client;

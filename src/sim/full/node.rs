@@ -59,11 +59,11 @@ pub struct Life {
     pub driver: SimDriver,
     /// In the order of the wiring, which is that of `Token::agent`.
     agents: Vec<Box<dyn NodeAgent>>,
-    /// Of snapshots.
+    /// The simulated snapshot manager.
     pub keeper: SimKeeper,
-    /// What the replica shows.
+    /// The state that the replica publishes.
     pub told: Told,
-    /// What the store shows.
+    /// The state that the store publishes.
     pub store: StoreTold,
     /// The numbers of an orderly end.
     pub ending: Ending,
@@ -72,7 +72,7 @@ pub struct Life {
     pub(super) position: Number,
     pub(super) peers: BTreeMap<NodeId, PeerNumbers>,
     links: Consumer<LinkEvent>,
-    /// The newest of them.
+    /// The most recent link events.
     told_of_links: VecDeque<LinkEvent>,
     completions: Vec<Completion>,
     /// In how many passes of the last turn each agent had something to do, the keeper last.
@@ -105,7 +105,7 @@ pub struct Common {
     config: Resolved,
     pub(super) sizes: Sizes,
     manners: Manners,
-    /// Of a PBFT group.
+    /// The PBFT settings; `None` for a Raft group.
     pub(super) pbft: Option<Pbft>,
     /// What makes some of its nodes lie, and hear what the others say.
     gangs: Vec<Gang>,
@@ -172,25 +172,25 @@ pub fn data() -> PathBuf {
 
 /// A node, running or not.
 pub struct Node {
-    /// Its number, from 0.
+    /// The node's index, from 0.
     pub index: usize,
     /// Counts its lives, in vain begun ones included.
     pub lives: u64,
     /// Why it is down; it has a `life` otherwise.
     pub down: Option<Down>,
-    /// While it runs.
+    /// The running process; `None` while the node is down.
     pub life: Option<Life>,
     /// The disk of log and superblock, while no driver has it.
     disk: Option<Disk>,
-    /// The disk of snapshots.
+    /// The disk that holds the snapshots.
     pub shelf: Disk,
-    /// Of earlier lives.
+    /// The snapshot manager's counters from the node's earlier runs.
     pub kept: keeper::Counts,
     /// How it lies if it does, or else which of the liars overhear it.
     pub turn: Number,
     /// Local time is `offset + now * rate / 1000`.
     pub rate: u64,
-    /// See `rate`.
+    /// The local monotonic time at world time 0, in nanoseconds.
     pub offset: u64,
     /// The wall clock is so many milliseconds ahead.
     pub wall: u64,
@@ -230,15 +230,15 @@ impl Node {
             None => self.seen.get(&peer).copied().unwrap_or_default(),
         }
     }
-    /// Its id.
+    /// Returns the node's id, which is its index plus one.
     pub fn id(&self) -> NodeId {
         NodeId(self.index as u8 + 1)
     }
-    /// Its own monotonic clock.
+    /// Converts the world time `now` to the node's monotonic clock.
     pub fn local(&self, now: u64) -> Instant {
         Instant(self.offset + now / 1000 * self.rate)
     }
-    /// Its own wall clock.
+    /// Converts the world time `now` to the node's wall clock.
     pub fn clock(&self, now: u64) -> Stamp {
         Stamp(self.wall + now / 1_000_000)
     }

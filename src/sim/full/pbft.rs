@@ -12,7 +12,7 @@ use quorate_node::sizes::{PbftSizes, Sizes};
 use quorate_runtime::config::{Group, ProtocolKind, Resolved};
 use std::time::Duration;
 
-/// See the module.
+/// The PBFT settings that a seed selects: timeouts, windows and Byzantine nodes.
 #[derive(Clone, Debug)]
 pub struct Pbft {
     /// How many nodes may lie.

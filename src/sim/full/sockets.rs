@@ -14,23 +14,23 @@ use std::collections::{BTreeMap, VecDeque};
 pub enum Party {
     /// A node in one of its lives.
     Node {
-        /// Which.
+        /// The node's index.
         index: usize,
-        /// In which life.
+        /// The run of the node that owns the socket.
         life: u64,
     },
-    /// A client.
+    /// The client with this index.
     Client(usize),
 }
 
-/// What travels.
+/// An item in transit on a connection.
 #[derive(Clone, Debug)]
 pub enum Segment {
-    /// Bytes.
+    /// Bytes of the stream.
     Data(Bytes),
     /// The sender has closed its side.
     End,
-    /// The connection is void.
+    /// The connection was reset.
     Reset,
 }
 
@@ -62,7 +62,7 @@ pub struct Stream {
     pub pipes: [Pipe; 2],
 }
 
-/// All connections.
+/// The table of all simulated connections.
 #[derive(Default)]
 pub struct Streams {
     streams: BTreeMap<u64, Stream>,
@@ -89,7 +89,7 @@ impl Streams {
     pub fn is_empty(&self) -> bool {
         self.streams.is_empty()
     }
-    /// The `at`-th.
+    /// Returns the id of the connection at position `at`, in order of ids.
     pub fn nth(&self, at: usize) -> Option<u64> {
         self.streams.keys().nth(at).copied()
     }
@@ -97,7 +97,7 @@ impl Streams {
     pub fn where_so<'a>(&'a self, holds: impl Fn(&Stream) -> bool + 'a) -> impl Iterator<Item = u64> + 'a {
         self.streams.iter().filter(move |(_, stream)| holds(stream)).map(|(id, _)| *id)
     }
-    /// All of them.
+    /// Iterates over all connections, in order of ids.
     pub fn all(&self) -> impl Iterator<Item = &Stream> {
         self.streams.values()
     }

@@ -15,7 +15,7 @@ use std::time::Duration;
 pub struct Swarm {
     /// Nodes, with the ids from 1 on.
     pub nodes: usize,
-    /// Connections of clients.
+    /// The number of client connections.
     pub clients: usize,
     /// Commands that a client sends at once, at most.
     pub pipeline: u64,
@@ -29,9 +29,9 @@ pub struct Swarm {
     pub reads_of_ten: u64,
     /// Bytes by which some values are longer than need be: so that log batches have many sectors, and tear in more ways.
     pub ballast: u64,
-    /// What no operator chooses.
+    /// Internal sizes that operators cannot configure.
     pub sizes: Sizes,
-    /// Of the drivers.
+    /// The faults and limits of the simulated drivers.
     pub manners: Manners,
     /// What a job of the keeper takes.
     pub keeper_delay: Duration,

@@ -58,7 +58,7 @@ pub(super) enum Event {
     Arrive { stream: u64, from: usize },
     /// A node's attempt to connect arrives.
     Connect { node: usize, life: u64, token: Token, address: String },
-    /// Its answer arrives.
+    /// The result of a connection attempt reaches the node.
     Connected { node: usize, life: u64, token: Token, made: Result<u64, std::io::ErrorKind> },
     /// A client wants something, or looks at its watch.
     Client { index: usize, timer: u64 },
@@ -98,7 +98,7 @@ pub(super) struct Outside {
     pub(super) wake_at: Option<u64>,
     /// The machine has no power: its kernel does not answer.
     pub(super) dark: bool,
-    /// Its disk is slow.
+    /// Whether the node's disk is currently slow.
     pub(super) slow: bool,
     /// It is going down in order.
     pub(super) draining: bool,
@@ -115,7 +115,7 @@ pub(super) struct Outside {
     pub(super) is_rolled_back: bool,
 }
 
-/// What clients do.
+/// The phase of a run, which decides what clients may send.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Phase {
     /// Whatever they like.
@@ -151,7 +151,7 @@ pub struct Outcome {
     pub snapshots: u64,
     /// A leader's snapshots made durable and loaded.
     pub installed: u64,
-    /// Lives of all nodes.
+    /// The number of starts of all nodes.
     pub lives: u64,
     /// Lives that ended by an error of the node's own.
     pub failures: u64,
@@ -159,13 +159,13 @@ pub struct Outcome {
     pub refusals: u64,
     /// Sectors that crashes left old.
     pub torn: u64,
-    /// Writes that failed once with EIO, and for lack of space.
+    /// Writes that failed once with EIO.
     pub errors: u64,
-    /// See `errors`.
+    /// Writes that failed for lack of space.
     pub full: u64,
-    /// Bits flipped at rest, and reads of sectors that could not be read.
+    /// Bits flipped at rest.
     pub flipped: u64,
-    /// See `flipped`.
+    /// Reads of unreadable sectors.
     pub unreadable: u64,
     /// Connections that ended by a reset.
     pub resets: u64,
@@ -179,7 +179,7 @@ pub struct Outcome {
     pub coverage: Coverage,
 }
 
-/// See the module.
+/// A simulated cluster of whole nodes, with its clients, network and event queue.
 pub struct World {
     pub(super) now: u64,
     pub(super) prng: Prng,
@@ -198,9 +198,9 @@ pub struct World {
     pub(super) clients: Vec<Client>,
     pub(super) timers: Vec<u64>,
     pub(super) account: Account,
-    /// Times that somebody changed what nodes say to each other, and repeated a frame of it.
+    /// The number of times that traffic between nodes was altered.
     pub(super) tampered: u64,
-    /// See `tampered`.
+    /// The number of frames that were replayed.
     pub(super) replayed: u64,
     /// A frame that was recorded, to be repeated later.
     pub(super) recorded: Option<Bytes>,

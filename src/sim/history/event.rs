@@ -128,17 +128,17 @@ impl Verb {
 /// One operation of one client on one key.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Operation {
-    /// Who asked.
+    /// The client's number.
     pub client: u64,
     /// Which key, as a place in [`History::keys`].
     pub key: u32,
-    /// What was asked.
+    /// The kind of operation.
     pub verb: Verb,
     /// Its arguments, as many as the verb takes.
     pub args: Vec<Literal>,
     /// What was answered, where that was recorded and says something.
     pub result: Option<Literal>,
-    /// When it was asked.
+    /// The operation's start time.
     pub start: u64,
     /// When it was answered; none while the outcome is unknown. Not before `start`.
     pub end: Option<u64>,
@@ -207,15 +207,15 @@ pub enum Misfit {
         "client {client} starts an operation while its operation of line {line} is pending; use another client number"
     )]
     Busy {
-        /// Who.
+        /// The client's number.
         client: u64,
-        /// Where the operation starts.
+        /// The line on which the pending operation starts.
         line: u64,
     },
-    /// An answer to nothing.
+    /// A completion has no matching invocation.
     #[error("client {client} has no pending operation to complete")]
     Idle {
-        /// Who.
+        /// The client's number.
         client: u64,
     },
     /// Some events have a time and some have none.
@@ -224,19 +224,19 @@ pub enum Misfit {
     /// It ends before it starts.
     #[error("the operation ends at {end}, before its start at {start}")]
     Backwards {
-        /// When it starts.
+        /// The operation's start time.
         start: u64,
-        /// When it ends.
+        /// The operation's end time.
         end: u64,
     },
     /// Too few or too many arguments.
     #[error("{verb} takes {takes} arguments, not {has}", verb = verb.name())]
     Arity {
-        /// What was asked.
+        /// The kind of operation.
         verb: Verb,
-        /// How many it takes.
+        /// The number of arguments expected.
         takes: usize,
-        /// How many there are.
+        /// The number of arguments given.
         has: usize,
     },
     /// More than the checker numbers.
@@ -247,17 +247,17 @@ pub enum Misfit {
 /// The start of an operation.
 #[derive(Debug)]
 pub struct Invocation<'a> {
-    /// Who.
+    /// The client's number.
     pub client: u64,
-    /// On what.
+    /// The key that the operation acts on.
     pub key: &'a str,
-    /// What.
+    /// The kind of operation.
     pub verb: Verb,
-    /// With what.
+    /// The operation's arguments.
     pub args: Vec<Literal>,
     /// When; none where the order of lines is the time.
     pub time: Option<u64>,
-    /// Where in the file.
+    /// The event's line in the file.
     pub line: u64,
 }
 

@@ -23,7 +23,7 @@ pub enum Verdict {
 }
 
 impl Verdict {
-    /// In words.
+    /// Returns the verdict as text.
     pub fn name(self) -> &'static str {
         match self {
             Verdict::Linearizable => "linearizable",

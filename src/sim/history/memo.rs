@@ -23,9 +23,9 @@ pub struct Taken {
 /// The place of an operation among those of its kind.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Place {
-    /// It has an end.
+    /// The index among the operations that have an end time.
     Ended(u32),
-    /// It has none.
+    /// The index among the operations that have no end time.
     Open(u32),
 }
 

@@ -1,9 +1,11 @@
-//! Is a recorded history linearizable?
+//! A linearizability checker for recorded histories.
 //!
-//! A [`History`] is read by [`formats`] or written by a load generator's [`Recorder`]; [`check`] cuts it into keys (linearizability is
-//! local: M. Herlihy and J. Wing, "Linearizability", 1990, theorem 1), holds each against the sequential specification in
-//! [`models`] by the search of [`search`], shrinks what does not fit to its core, and [`timeline`] draws that.
-//! Nothing here looks at a clock: whoever calls brings [`Limits`].
+//! A [`History`] is read by [`formats`] or written by a load generator's [`Recorder`]. [`check`] splits it by
+//! key, because linearizability is local (M. Herlihy and J. Wing, "Linearizability", 1990, theorem 1). It
+//! uses [`search`] to check each key against the sequential specification in [`models`], and shrinks a
+//! violation to its core, which [`timeline`] draws.
+//!
+//! This module never reads a clock; the caller supplies [`Limits`].
 
 // What is told.
 pub mod event;

@@ -7,7 +7,7 @@ use super::event::{Literal, Operation, Verb};
 use super::states::{Field, State, States};
 use std::sync::Arc;
 
-/// Which verbs belong together.
+/// A data type, which determines the operations that a history may contain.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
 pub enum Model {
     /// read, write, cas, delete; an absent key reads as nil
@@ -64,25 +64,25 @@ pub enum Nonsense {
     /// The model has no such verb.
     #[error("line {line}: the model {model} has no {verb} operation; choose another --model, or omit the option", model = model.name(), verb = verb.name())]
     Verb {
-        /// Where.
+        /// The operation's line in the file.
         line: u64,
-        /// The model.
+        /// The model being checked.
         model: Model,
-        /// The verb.
+        /// The operation that the model lacks.
         verb: Verb,
     },
     /// An argument or a result of the wrong type.
     #[error("line {line}: {what} of {verb} must be {must}, not {has}", verb = verb.name())]
     Type {
-        /// Where.
+        /// The operation's line in the file.
         line: u64,
         /// Argument or result.
         what: &'static str,
-        /// The verb.
+        /// The kind of operation.
         verb: Verb,
-        /// What it must be.
+        /// The expected type.
         must: &'static str,
-        /// What it is.
+        /// What was found instead.
         has: String,
     },
 }
@@ -136,7 +136,7 @@ impl Step {
 /// The specification of one key, with the states met so far.
 #[derive(Debug)]
 pub struct Machine {
-    /// The states.
+    /// The states encountered so far.
     pub states: States,
     /// What else an absent key reads as.
     also_absent: Option<State>,

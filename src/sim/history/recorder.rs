@@ -16,13 +16,13 @@ pub const BUFFER_BYTES: usize = 64 << 10;
 /// A value as it went over the wire.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Told<'a> {
-    /// None.
+    /// A null value.
     Nil,
-    /// A number.
+    /// An integer.
     Integer(i64),
     /// A text; each byte that is no UTF-8 becomes a character of its own (U+F780 to U+F7FF).
     Text(&'a [u8]),
-    /// A hash.
+    /// The fields and values of a hash.
     Fields(&'a [(&'a [u8], &'a [u8])]),
 }
 
@@ -31,9 +31,9 @@ pub enum Told<'a> {
 pub struct Record<'a> {
     /// Who. Operations of one client may overlap (a pipeline).
     pub client: u64,
-    /// On what.
+    /// The key that the operation acts on.
     pub key: &'a [u8],
-    /// What.
+    /// The kind of operation.
     pub verb: Verb,
     /// With what: as many as the verb takes.
     pub args: &'a [Told<'a>],

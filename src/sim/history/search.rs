@@ -21,7 +21,7 @@ use std::sync::Arc;
 /// One operation for the search.
 #[derive(Clone, Debug)]
 pub struct Item {
-    /// What it does.
+    /// The operation's effect on the key's state.
     pub step: Step,
     /// When it may take effect first.
     pub start: u64,

@@ -30,7 +30,7 @@ const SHOWN_BYTES_MAX: usize = 120;
 /// Why a key has no order, as small as it gets.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Offence {
-    /// The key.
+    /// The key, as an index into the history's keys.
     pub key: u32,
     /// What it can have held before the core.
     pub before: Vec<String>,

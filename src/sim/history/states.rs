@@ -14,7 +14,7 @@ pub struct State(u32);
 impl State {
     /// There is no such key; every key begins so.
     pub const ABSENT: State = State(0);
-    /// Its number.
+    /// Returns the state's index in [`States`].
     pub fn number(self) -> u32 {
         self.0
     }

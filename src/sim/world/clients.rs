@@ -20,7 +20,7 @@ pub struct Front {
     read: u64,
     /// What clients wait for, and what had been shown when they asked.
     pub writes: BTreeMap<u64, Slot>,
-    /// See `writes`.
+    /// The same as `writes`, for pending reads.
     pub reads: BTreeMap<u64, Slot>,
     /// Writes that were acknowledged.
     pub written: u64,
@@ -38,7 +38,7 @@ impl Front {
 }
 
 impl World {
-    /// See `Outcome::served`.
+    /// Iterates over the nodes that have acknowledged a client's write since their last start.
     pub(super) fn served(&self) -> impl Iterator<Item = NodeId> {
         let all = self.hosts.iter().zip(&self.outside);
         all.filter(|(_, outside)| 0 < outside.front.written).map(|(host, _)| host.id())

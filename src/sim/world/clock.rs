@@ -7,7 +7,7 @@ use quorate_core::base::{Instant, Stamp};
 pub struct Clock {
     /// Local time is `offset + world * rate / 1000`.
     pub rate: u64,
-    /// See `rate`.
+    /// The local monotonic time at world time 0, in nanoseconds.
     pub offset: u64,
     /// The wall clock is so many milliseconds ahead of the world.
     pub wall_ms: u64,
@@ -18,7 +18,7 @@ impl Clock {
     pub fn local(&self, world: Instant) -> Instant {
         Instant(self.offset + world.0 / 1000 * self.rate)
     }
-    /// Its wall clock.
+    /// Converts a world instant to the node's wall clock.
     pub fn stamp(&self, world: Instant) -> Stamp {
         Stamp(self.wall_ms + world.0 / 1_000_000)
     }

@@ -1,8 +1,13 @@
-//! Many nodes under random faults. [`World::run`] is one run: events under faults, then healing, progress, equality.
+//! Many nodes under random faults. [`World::run`] executes one run: it injects faults, heals the cluster, and
+//! then requires progress and equal states.
 //!
-//! - this file: what happens to a node, and what a node does to the world
-//! - `members`: the operator, who changes members and keys
-//! - `harm`: what goes wrong; `lies`: what corrupted nodes do; `big_mac`: what a client does that lies; `clients`: what is asked of the nodes; `healing`: what must be so when nothing goes wrong any more
+//! - This file: the events that reach a node, and the effects of its output.
+//! - `members`: the operator, who changes members and keys.
+//! - `harm`: fault injection.
+//! - `lies`: the behaviour of Byzantine nodes.
+//! - `big_mac`: the behaviour of a Byzantine client.
+//! - `clients`: the requests sent to the nodes.
+//! - `healing`: what must hold once the faults stop.
 
 mod agenda;
 mod big_mac;
@@ -146,9 +151,9 @@ pub struct Outcome {
 /// it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Siege {
-    /// When healing began.
+    /// The outcome at the moment when healing began.
     pub besieged: Outcome,
-    /// In the end.
+    /// The outcome at the end of the run.
     pub healed: Outcome,
 }
 
@@ -161,7 +166,7 @@ struct Dice {
     seeds: Prng,
 }
 
-/// The world.
+/// A simulated cluster of shards, with its network, adversary and event queue.
 pub struct World {
     now: Instant,
     dice: Dice,

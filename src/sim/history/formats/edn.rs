@@ -36,17 +36,17 @@ pub struct Event<'a> {
     pub process: u64,
     /// invoke, ok, fail or info.
     pub kind: &'a str,
-    /// What is asked.
+    /// The name of the operation.
     pub function: &'a str,
-    /// Of what.
+    /// The key, if the event names one.
     pub key: Option<String>,
     /// Arguments or answer.
     pub value: &'a Form,
     /// A failure that says why, which is not that a comparison failed.
     pub is_error: bool,
-    /// In nanoseconds.
+    /// The event's time, in nanoseconds.
     pub time: Option<u64>,
-    /// Where in the file.
+    /// The event's line in the file.
     pub line: u64,
 }
 

@@ -1,4 +1,5 @@
-//! The files that histories come in. One file a format; each reads lines or forms and tells a [`Builder`] what happened.
+//! History file formats. Each format has its own module, which parses lines or forms and passes the events to
+//! a [`Builder`].
 
 pub mod edn;
 mod encoding;
@@ -78,7 +79,7 @@ pub enum FormatError {
     /// A line that makes no sense.
     #[error("line {line}: {problem}")]
     Line {
-        /// Which, from 1.
+        /// The line number, from 1.
         line: u64,
         /// What is wrong with it.
         problem: String,
@@ -86,7 +87,7 @@ pub enum FormatError {
     /// A line that nobody can want.
     #[error("line {line} is longer than {LINE_BYTES_MAX} bytes")]
     Long {
-        /// Which, from 1.
+        /// The line number, from 1.
         line: u64,
     },
     /// Nothing to check: most likely whatever should have written it did not.
