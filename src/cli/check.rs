@@ -14,7 +14,7 @@ use std::io::{BufReader, IsTerminal, Read};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// What is checked.
+/// The subcommands of `quorate check`.
 #[derive(Subcommand, Debug)]
 pub enum CheckCommand {
     /// Check whether a recorded history is linearizable (exit 0: yes, 7: no, 8: undecided)
@@ -55,7 +55,7 @@ const SHOWN_MAX: usize = 200;
 /// The default of `--max-size`.
 const FILE_BYTES_MAX: u64 = 2 << 30;
 
-/// In seconds.
+/// Parses a timeout between 1 s and 7 days, and returns it in seconds.
 fn parse_timeout(text: &str) -> Result<u64, String> {
     let seconds = units::seconds(text).map_err(|why| why.to_string())?;
     (1..=7 * 86_400).contains(&seconds).then_some(seconds).ok_or_else(|| "it must be from 1s to 7d".into())

@@ -4,7 +4,7 @@ use super::{Cli, Failure};
 use clap::{Args, CommandFactory};
 use std::io::Write;
 
-/// For which shell.
+/// The arguments of `quorate completions`.
 #[derive(Args, Debug)]
 pub struct CompletionsArgs {
     /// Shell to generate the script for

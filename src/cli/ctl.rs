@@ -27,7 +27,7 @@ pub struct CtlArgs {
     what: Ask,
 }
 
-/// What to ask.
+/// The subcommands of `quorate ctl`.
 #[derive(Subcommand, Debug)]
 enum Ask {
     /// Show each node's status; exit 5 unless a majority of the queried nodes agrees on a leader

@@ -4,11 +4,11 @@ use quorate_runtime::config::ConfigError;
 use std::fmt;
 use std::process::ExitCode;
 
-/// How the process ends.
+/// The process's exit code.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub enum Exit {
-    /// Done.
+    /// The command succeeded.
     Ok = 0,
     /// Something failed that has no code of its own.
     Error = 1,
@@ -48,7 +48,7 @@ impl From<Exit> for ExitCode {
     }
 }
 
-/// For `--help`.
+/// The list of exit codes that `--help` prints.
 pub const HELP: &str = "Exit codes:
   0  success
   1  other error
@@ -63,7 +63,7 @@ pub const HELP: &str = "Exit codes:
 /// Why a command failed: one sentence and the code that fits it.
 #[derive(Debug)]
 pub struct Failure {
-    /// The code.
+    /// The exit code for this failure.
     pub exit: Exit,
     /// Value, limit and cure in one sentence.
     pub message: String,

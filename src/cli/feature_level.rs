@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 /// How long the command waits for the level to rise.
 const RISE_WAIT: Duration = Duration::from_secs(20);
 
-/// Which members to excuse.
+/// The arguments of `quorate ctl feature-level`.
 #[derive(Args, Debug)]
 pub(super) struct LevelArgs {
     /// Raise the level without these dead members (comma-separated ids). They can rejoin only with a release that supports the new level

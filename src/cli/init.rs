@@ -77,24 +77,24 @@ pub struct Layout {
 /// A native client on disk.
 #[derive(Clone, Debug)]
 pub struct ClientLayout {
-    /// Its name.
+    /// The client's id.
     pub id: NodeId,
-    /// Its private key.
+    /// The file that holds the client's private key.
     pub key_file: PathBuf,
 }
 
 /// A node on disk.
 #[derive(Clone, Debug)]
 pub struct NodeLayout {
-    /// Its name.
+    /// The node's id.
     pub id: NodeId,
-    /// Its configuration.
+    /// The node's configuration file.
     pub config: PathBuf,
-    /// For clients.
+    /// The address that clients connect to.
     pub client: String,
-    /// For other nodes.
+    /// The address that other nodes connect to.
     pub peer: String,
-    /// The service plane.
+    /// The address of the admin endpoint.
     pub admin: String,
 }
 
@@ -173,7 +173,7 @@ impl Layout {
         let lie = |f: usize| format!("\nUp to {f} of these {} nodes may be Byzantine.\n", self.nodes.len());
         table + &self.faulty.map(lie).unwrap_or_default()
     }
-    /// For programs.
+    /// Returns the layout as JSON, for scripts.
     pub fn to_json(&self) -> serde_json::Value {
         let node = |n: &NodeLayout| json!({"id": n.id.0, "config": n.config, "client": n.client, "peer": n.peer, "admin": n.admin});
         json!({
@@ -193,7 +193,7 @@ struct Plan {
     layout: Layout,
     keys: Vec<SecretKey>,
     client_keys: Vec<SecretKey>,
-    /// Of a pbft group.
+    /// The operator's signing key, which only a PBFT group has.
     operator: Option<SigningKey>,
     segment_bytes: u64,
     /// All nodes are on this machine.
@@ -376,7 +376,7 @@ impl ClientLayout {
     fn new(dir: &Path, id: NodeId) -> ClientLayout {
         ClientLayout { id, key_file: dir.join(format!("client-{id}.key")) }
     }
-    /// What runs it.
+    /// Returns the command line that starts this client.
     fn command(&self, config: &Path) -> String {
         format!("quorate client --config {} --key-file {}", config.display(), self.key_file.display())
     }

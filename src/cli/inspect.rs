@@ -25,7 +25,7 @@ pub enum InspectCommand {
     Superblock(DirArgs),
 }
 
-/// Where.
+/// The arguments of an `inspect` subcommand that takes only a directory.
 #[derive(Args, Debug)]
 pub struct DirArgs {
     /// The node's data directory

@@ -1,4 +1,5 @@
-//! The `quorate` command: one file a subcommand; each parses, calls a room, prints, and ends with a stable exit code.
+//! The `quorate` command, with one file per subcommand. Each parses its arguments, calls into another crate
+//! or module, prints the result, and exits with a stable code.
 //!
 //! Nothing here is part of the data plane.
 
@@ -54,7 +55,7 @@ pub struct Cli {
     has_nodes_flag: bool,
 }
 
-/// What to do.
+/// The subcommands of `quorate`.
 #[derive(Subcommand, Debug)]
 enum Command {
     /// Create the configuration files, keys and data directories for a new cluster

@@ -74,7 +74,7 @@ pub struct HowArgs {
     wait: u64,
 }
 
-/// Whom to let in.
+/// The arguments of `quorate ctl members add`.
 #[derive(Args, Debug)]
 pub struct AddArgs {
     /// The new node's configuration file, from `quorate init --join`
@@ -87,7 +87,7 @@ pub struct AddArgs {
     how: HowArgs,
 }
 
-/// Whom to take out.
+/// The arguments of `quorate ctl members remove`.
 #[derive(Args, Debug)]
 pub struct RemoveArgs {
     /// Id of the node
@@ -130,7 +130,7 @@ pub struct RemoveClientArgs {
     how: HowArgs,
 }
 
-/// Whose keys to change.
+/// The arguments of `quorate ctl keys rotate`.
 #[derive(Args, Debug)]
 pub struct RotateArgs {
     /// Id of the node

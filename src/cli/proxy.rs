@@ -47,7 +47,7 @@ pub struct RunArgs {
     stop_with_stdin: bool,
 }
 
-/// A change.
+/// The arguments of the proxy's `set` subcommand.
 #[derive(Args, Debug)]
 pub struct SetArgs {
     /// The proxy's control address
@@ -59,7 +59,7 @@ pub struct SetArgs {
     shape: String,
 }
 
-/// A look.
+/// The arguments of the proxy's `show` subcommand.
 #[derive(Args, Debug)]
 pub struct ShowArgs {
     /// The proxy's control address

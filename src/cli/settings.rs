@@ -44,7 +44,7 @@ impl Settings {
         let over = Overrides { set: set.to_vec(), ..Overrides::default() };
         Settings { config: config.to_path_buf(), over }
     }
-    /// All four layers.
+    /// Collects the settings from the file, the environment and the flags, over the defaults.
     pub fn layers(&self) -> Result<Layers, Failure> {
         let mut layers = file_and_environment(&self.config)?;
         self.over.add_to(&mut layers)?;

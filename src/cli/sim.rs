@@ -23,7 +23,7 @@ const FINDINGS_MAX: usize = 10;
 /// So many seeds should meet with everything that a sweep can meet with.
 const SEEDS_THAT_REACH_ALL: u64 = 100;
 
-/// What is run.
+/// The arguments of `quorate sim`.
 #[derive(Args, Debug)]
 pub struct SimArgs {
     /// Consensus protocol to simulate
@@ -96,7 +96,7 @@ impl SimArgs {
             canary: self.canary,
         }
     }
-    /// Which seeds are run.
+    /// Returns the seeds to run: the single seed if one was given, otherwise the range.
     pub fn range(&self) -> Range<u64> {
         self.seed.map_or(self.seeds.clone(), |seed| seed..seed + 1)
     }

@@ -17,14 +17,14 @@ use quorate_node::members::genesis;
 use quorate_runtime::config::Resolved;
 use serde_json::Value;
 
-/// See the module.
+/// A PBFT group's current membership, as the operator has verified it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Standing {
     /// Who is in the group.
     pub membership: Membership,
     /// How that came about; where nobody can show it, the last one alone, unsigned.
     pub charters: Vec<Charter>,
-    /// Who answers.
+    /// The members that answered.
     pub answering: NodeSet,
     /// Whether more of them have come to this epoch than may lie.
     pub is_entered: bool,

@@ -26,7 +26,7 @@ pub struct Book {
 
 /// What the check said.
 pub struct Judgement {
-    /// For the report.
+    /// The result in the form that the benchmark report includes.
     pub verified: Verified,
     /// The parts that contradict themselves, for people.
     pub offences: String,

@@ -14,7 +14,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-/// See the module.
+/// A driver that also runs agents on the caller's thread whenever the caller reaps or parks.
 pub struct Beside {
     driver: Uring,
     pipes: Pipes,

@@ -38,7 +38,7 @@ pub fn evidence(data: &Path) -> PathBuf {
 /// A node's state as it was stored.
 pub struct Booted {
     pub(crate) superblock: Superblock,
-    /// Of this life.
+    /// The origin of the batches that this incarnation creates.
     pub origin: Origin,
     /// The log, recovered.
     pub log: Log,
@@ -112,7 +112,7 @@ impl Snapshots for SnapshotFiles {
 pub struct Known {
     superblock: Superblock,
     identity: Identity,
-    /// Of this life.
+    /// The origin of the batches that this incarnation creates.
     pub origin: Origin,
     /// With which members it begins, last, and how they came about.
     charters: Vec<Charter>,
@@ -219,7 +219,7 @@ fn body_max(config: &Resolved, sizes: &Sizes) -> usize {
 pub enum Verdict {
     /// It holds by the keys of that epoch.
     Convicts(u64),
-    /// It does not.
+    /// The proof fails verification with the keys of that epoch.
     Fails(u64),
     /// It is about an epoch of which nobody has shown how it began.
     Unknown,
@@ -287,7 +287,7 @@ struct PassedOver {
 enum Flaw {
     /// It is not what was written.
     Damaged(String),
-    /// It may be.
+    /// It could not be read, so it may still be intact.
     Unreadable(io::Error),
 }
 

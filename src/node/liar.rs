@@ -176,7 +176,7 @@ impl Mouth {
         Mouth { gangs, turn, me, opened, heard, late, ways, held, words, lies: 0 }
     }
 
-    /// Who lies now.
+    /// Returns the Byzantine behaviour that is currently active, if any.
     fn liars(&self) -> Option<&Gang> {
         let turn = self.turn.get() as usize;
         turn.checked_sub(1).and_then(|place| self.gangs.get(place))

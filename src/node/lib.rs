@@ -1,6 +1,8 @@
-//! Composition: which roles share a core, how they are connected, how a node begins, runs and ends.
+//! Assembles a node: which agents share a core, how they are connected, and how the node starts, runs and
+//! stops.
 //!
-//! [`run()`] is a node's life. Nothing below the command line and the simulator names this room, and it names every other.
+//! [`run()`] runs a node from startup to shutdown. This crate depends on all the components of a node, and
+//! none of them depends on it.
 
 pub mod admin;
 pub mod replica;
@@ -78,11 +80,11 @@ pub enum RunError {
     /// The machine refused something.
     #[error("{what}: {error}; {cure}")]
     Machine {
-        /// What was wanted.
+        /// The operation that failed.
         what: String,
-        /// Why it was refused.
+        /// The underlying I/O error.
         error: std::io::Error,
-        /// What helps.
+        /// The suggested remedy.
         cure: &'static str,
     },
     /// No io_uring.
@@ -102,7 +104,7 @@ pub enum RunError {
         "cannot read the log record at index {slot}: {why}; start the release that wrote it, or replace this node"
     )]
     Record {
-        /// Its place.
+        /// The record's slot.
         slot: Slot,
         /// What is wrong with it.
         why: String,
@@ -110,7 +112,7 @@ pub enum RunError {
     /// A snapshot is not what was written, and what the log still has does not reach below it.
     #[error("the snapshot {} is damaged: {why}. The log was compacted up to this snapshot, so the node has no other copy of its data. {REPLACE}", path.display())]
     Snapshot {
-        /// The file.
+        /// The path of the snapshot.
         path: PathBuf,
         /// What is wrong with it, and where.
         why: String,
@@ -118,9 +120,9 @@ pub enum RunError {
     /// A node that came later does not know to which group it has come.
     #[error("node {node} is not an initial member, and its epoch certificate {} (node.charter_file) cannot be used: {why}; `quorate ctl members add` writes that file when it adds the node", path.display())]
     Charter {
-        /// Which node.
+        /// The node's id.
         node: NodeId,
-        /// The file.
+        /// The path of the certificate file.
         path: PathBuf,
         /// What is wrong with it.
         why: String,
@@ -130,7 +132,7 @@ pub enum RunError {
     Unreadable {
         /// The file or directory.
         path: PathBuf,
-        /// Why not.
+        /// The underlying I/O error.
         error: std::io::Error,
     },
     /// The node has stopped before because its data directory is an older copy.
@@ -141,10 +143,10 @@ pub enum RunError {
         /// The evidence and the cure.
         why: String,
     },
-    /// The service plane.
+    /// The admin endpoint could not start.
     #[error(transparent)]
     Service(#[from] ServiceError),
-    /// A core ended.
+    /// A core thread failed.
     #[error(transparent)]
     Core(#[from] CoreError),
 }
@@ -171,13 +173,13 @@ fn machine(what: impl Into<String>, cure: &'static str) -> impl FnOnce(std::io::
 /// Where a node that is ready is reached.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Ready {
-    /// Which.
+    /// The node's id.
     pub node: NodeId,
-    /// By clients.
+    /// The address that clients connect to.
     pub clients: String,
-    /// By peers.
+    /// The address that other nodes connect to.
     pub peers: String,
-    /// Its service plane.
+    /// The address of the admin endpoint.
     pub admin: SocketAddr,
 }
 

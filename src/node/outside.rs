@@ -44,7 +44,7 @@ use std::sync::Arc;
 /// What this process knows of the length of replies, for want of a store: it bounds the memory that a connection's replies may take
 /// before they come. A longer reply comes all the same.
 const STRING_BYTES: u64 = 16 << 10;
-/// See `STRING_BYTES`.
+/// The assumed maximum key length, in bytes. Like `STRING_BYTES`, it is used to estimate reply sizes.
 const KEY_BYTES: u64 = 1 << 10;
 
 /// Which client this process is.
@@ -129,7 +129,7 @@ impl Outside {
         Ok(())
     }
 
-    /// All agents, connected.
+    /// Creates and connects all agents of the client's core.
     fn core(&self, id: NodeId, events: &EventSink, shared: &Shared) -> Agents {
         let beginning =
             || Charter { membership: self.lineage.latest().clone(), ..members::first(&self.config) };

@@ -36,15 +36,15 @@ pub enum CoreError {
     /// An agent could not begin.
     #[error("{agent}: {error}")]
     Start {
-        /// Which.
+        /// The agent's name.
         agent: &'static str,
-        /// Why.
+        /// The underlying I/O error.
         error: io::Error,
     },
     /// An agent cannot go on: half a node must not live on.
     #[error("{agent}: {why}")]
     Failed {
-        /// Which.
+        /// The agent's name.
         agent: &'static str,
         /// Why, and the cure.
         why: String,

@@ -4,7 +4,7 @@
 use quorate_core::limits::{BATCH_BYTES_MAX, NEW_VIEW_BYTES_MAX};
 use quorate_store as store;
 
-/// See the module.
+/// The capacities of the rings between agents, and the size limits of what passes through them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Sizes {
     /// Values that fit between two agents: several bursts, so that a full ring means that the other side is behind.
@@ -47,7 +47,7 @@ pub struct PbftSizes {
 }
 
 impl Sizes {
-    /// Of a real node.
+    /// The sizes that a real node uses.
     pub const NODE: Sizes = Sizes {
         ring_values: 4096,
         errands_max: 256,

@@ -48,7 +48,7 @@ pub struct MembersSight {
 
 /// What the replica's core shows.
 pub struct ReplicaSight {
-    /// This node.
+    /// This node's id.
     pub me: NodeId,
     /// The replica's numbers.
     pub told: Told,
@@ -58,7 +58,7 @@ pub struct ReplicaSight {
     pub memory: Number,
     /// Client connections.
     pub connections: Number,
-    /// For `Sights::unlinked`.
+    /// The set of peers without a link, as a bit mask; passed on to `Sights::unlinked`.
     pub unlinked: Number,
     /// Who is in the group.
     pub roster: Roster,
@@ -66,15 +66,15 @@ pub struct ReplicaSight {
     pub rolls: u64,
     /// What the log says of itself.
     pub log: LogTold,
-    /// As last told.
+    /// The leader that was last reported.
     pub leader: u64,
-    /// As last told.
+    /// The term that was last reported.
     pub term: u64,
-    /// As last told.
+    /// The election count that was last reported.
     pub elections: u64,
     /// 1 when a state that came in could not become the store's.
     pub damaged: Number,
-    /// As last told.
+    /// Whether `damaged` was set at the last check.
     pub is_damaged: bool,
     /// As last told: the disk of the log.
     pub is_full: bool,
@@ -85,7 +85,7 @@ pub struct ReplicaSight {
     clock: ClockWarning,
 }
 
-/// One core's.
+/// Publishes one core's metrics, events and heartbeats.
 pub struct Watch {
     core: usize,
     status: Arc<Status>,

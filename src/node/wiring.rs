@@ -107,7 +107,7 @@ pub struct Surroundings<'a> {
     pub doorbells: Doorbells<'a>,
     /// What wakes the keeper of snapshots.
     pub keeper: Arc<dyn Doorbell>,
-    /// For handshakes.
+    /// The source of randomness for handshakes.
     pub entropy: Box<dyn Entropy>,
     /// What this node says instead of what its replica wants to, where a test makes it lie, and which of it now (`liar::watch`); or, where
     /// it is correct and simulated, who overhears it.

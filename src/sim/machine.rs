@@ -9,7 +9,7 @@ use quorate_core::wire::sequence::{Verdict, judge};
 use quorate_core::wire::{Entry, EntryKind};
 use std::collections::BTreeMap;
 
-/// See the module.
+/// The simulator's minimal state machine, which stands in for the store.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Machine {
     /// The newest entry applied.

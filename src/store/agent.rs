@@ -57,13 +57,13 @@ const ENTRY_OVERHEAD: u64 = 128;
 
 /// The ends of the rings that meet in this agent.
 pub struct Ports {
-    /// From the replica.
+    /// Committed entries, reads and digest requests from the replica.
     pub decided: Consumer<Decided>,
     /// From the keeper of snapshots.
     pub loads: Consumer<Load>,
-    /// To `front::reply`.
+    /// Answers for clients, to `front::reply`.
     pub answers: Producer<Answer>,
-    /// To the replica.
+    /// State digests for the replica.
     pub digests: Producer<Digested>,
     /// To the keeper of snapshots.
     pub keeps: Producer<Keep>,
@@ -147,7 +147,7 @@ enum Snapshot {
     End,
 }
 
-/// See [`Decided::Commit`].
+/// The fields of a [`Decided::Commit`] that cannot be applied yet.
 struct Held {
     entry: Entry,
     at: Instant,
@@ -190,7 +190,7 @@ pub struct StoreAgent {
     waiting: VecDeque<(Slot, u64, Bytes)>,
     loading: Option<Loading>,
     snapshot: Snapshot,
-    /// Its pace.
+    /// Paces the work on the snapshot in progress.
     saving: Pace,
     /// The keeper has asked for one: it cannot read the last any more.
     wanted: bool,
@@ -254,7 +254,7 @@ impl StoreAgent {
         agent
     }
 
-    /// The state.
+    /// Returns the store that this agent drives.
     pub fn store(&self) -> &Store {
         &self.store
     }

@@ -39,7 +39,7 @@ impl Bits {
         self.count -= usize::from(self.contains(number));
         self.words[number / 64] &= !(1 << (number % 64));
     }
-    /// All members, rising.
+    /// Iterates over the members in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = usize> {
         let words = self.words.iter().enumerate().skip(self.first).filter(|(_, word)| **word != 0);
         words.flat_map(|(at, word)| {

@@ -28,7 +28,7 @@ impl Deadlines {
             *self.counts.entry((to, place)).or_default() += 1;
         }
     }
-    /// The earliest.
+    /// Returns the earliest deadline, with the place of its key.
     pub fn first(&self) -> Option<(Stamp, Place)> {
         self.counts.first_key_value().map(|(k, _)| *k)
     }

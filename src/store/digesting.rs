@@ -50,7 +50,7 @@ impl Digesting {
     pub fn lacks(&self, at: usize) -> bool {
         self.tree.is_pending(at) && self.frozen.is_none()
     }
-    /// See [`Tree::touch`].
+    /// Warms the cache for leaf `at` ([`Tree::touch`]).
     pub fn touch(&self, at: usize) -> usize {
         self.tree.touch(at)
     }

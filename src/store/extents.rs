@@ -63,12 +63,12 @@ impl Counts {
 }
 
 impl Extents {
-    /// Of empty buckets.
+    /// Creates the extents of an empty store.
     pub fn new(bounds: Bounds) -> Extents {
         let count = || Counts::new(bounds.len());
         Extents { strings: count(), records: count(), most: Extent::default(), bounds }
     }
-    /// Of everything.
+    /// Returns the size bounds over all buckets.
     pub fn all(&self) -> Extent {
         let Extent { key, string, record } = self.most;
         let (strings, records) = (self.strings.top.bytes_max(), self.records.top.bytes_max());

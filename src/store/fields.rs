@@ -51,7 +51,7 @@ impl Fields {
     pub fn len(&self) -> usize {
         self.items.len()
     }
-    /// In order.
+    /// Returns the fields in their stored order.
     pub fn items(&self) -> &[Field] {
         &self.items
     }

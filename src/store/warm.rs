@@ -21,7 +21,7 @@ pub(super) struct Commands<'a> {
 }
 
 impl<'a> Commands<'a> {
-    /// Of a batch's bytes.
+    /// Starts reading the commands of an encoded batch.
     pub fn of(bytes: &'a [u8]) -> Commands<'a> {
         Commands { reader: Frames::new(bytes), ahead: 0 }
     }

@@ -12,10 +12,10 @@ pub enum Unfit {
     /// The replica stands by.
     #[error("this node is not a member in epoch {epoch}; send the request to a member")]
     NoMember {
-        /// The epoch.
+        /// The current epoch.
         epoch: u64,
     },
-    /// It is none.
+    /// The request cannot be decoded, or describes no valid membership.
     #[error("the reconfiguration request is malformed; use `quorate ctl` from the same release as the nodes")]
     Malformed,
     /// Made for another cluster.
@@ -23,17 +23,17 @@ pub enum Unfit {
         "the request is for cluster {found}, but this is cluster {known}; use this cluster's configuration"
     )]
     Cluster {
-        /// For which.
+        /// The cluster that the request names.
         found: ClusterId,
-        /// This one.
+        /// The id of this cluster.
         known: ClusterId,
     },
     /// Made for another time.
     #[error("the request is for epoch {found}, but the cluster is in epoch {known} and the next is {}; run the command again", known + 1)]
     Epoch {
-        /// Which epoch it makes.
+        /// The epoch that the request would begin.
         found: u64,
-        /// The present one.
+        /// The current epoch.
         known: u64,
     },
     /// Made for a group that is tuned otherwise.
@@ -41,7 +41,7 @@ pub enum Unfit {
     Pace {
         /// Its window and distance of checkpoints.
         found: (u64, u64),
-        /// The group's.
+        /// The group's window and checkpoint interval.
         known: (u64, u64),
     },
     /// Too few stay.
@@ -59,9 +59,9 @@ pub enum Unfit {
         "{members} members are too many for a cluster created with a window of {window}: a new-view message would not fit in a log record; create a larger cluster"
     )]
     Many {
-        /// So many.
+        /// The number of members requested.
         members: usize,
-        /// The group's.
+        /// The group's window, in slots.
         window: u64,
     },
     /// An id comes back.
@@ -69,7 +69,7 @@ pub enum Unfit {
         "node {node} is a former member or is being removed, and ids cannot be reused; choose another id"
     )]
     Returns {
-        /// Whose.
+        /// The id that would be reused.
         node: NodeId,
     },
     /// One at a time.
@@ -83,7 +83,7 @@ pub enum Unfit {
         "the request is not signed with the operator key of epoch {epoch}; `quorate ctl members` shows that key"
     )]
     Unsigned {
-        /// The present one.
+        /// The current epoch.
         epoch: u64,
     },
 }

@@ -35,7 +35,7 @@ pub enum Hole {
     /// The notes of a view hold what was never written.
     #[error("the record of view {view} cannot be decoded: it was written by a different or faulty version")]
     View {
-        /// The view.
+        /// The view whose record cannot be decoded.
         view: View,
     },
 }

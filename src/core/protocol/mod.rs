@@ -39,7 +39,7 @@ pub enum Input<M> {
     Receive {
         /// The peer whose key opened the frame.
         from: NodeId,
-        /// What it said.
+        /// The message received.
         message: M,
     },
     /// Commands, of this node's clients or forwarded by another's. Refused (`Outbox::refuse`) unless this core leads.
@@ -58,14 +58,14 @@ pub enum Input<M> {
     },
     /// This node's wall clock, for a core that judges the stamps of others.
     Clock {
-        /// Now.
+        /// The current wall-clock time.
         clock: Stamp,
     },
     /// The store's digest that the core asked for in `Outbox::digests`.
     Digested {
-        /// After this slot.
+        /// The last slot applied to the digested state.
         slot: Slot,
-        /// Of the whole state.
+        /// The digest of the whole state.
         digest: Digest,
     },
     /// Answer these reads once it is known up to which slot they must see (`Outbox::reads`), or refuse them.
@@ -80,14 +80,14 @@ pub enum Input<M> {
     },
     /// The store has applied everything up to and including `slot`.
     Applied {
-        /// Rises.
+        /// The last applied slot. It never decreases.
         slot: Slot,
     },
     /// Old entries or a piece of a snapshot that the core asked for in `Outbox::ships`.
     Fetched {
-        /// The errand.
+        /// The id of the request that this answers.
         job: JobId,
-        /// What was found.
+        /// The result of the read.
         found: Fetched,
     },
     /// A snapshot of the own store at `slot` is on stable storage: what lies at and below may leave the log.
@@ -101,11 +101,11 @@ pub enum Input<M> {
     Installed {
         /// The last slot that it holds.
         slot: Slot,
-        /// That slot's term.
+        /// The term of the entry at `slot`.
         term: Term,
-        /// That slot's stamp.
+        /// The timestamp of the entry at `slot`.
         stamp: Stamp,
-        /// Its size.
+        /// The snapshot's size, in bytes.
         bytes: u64,
         /// What a core must know of it.
         head: StateHead,
@@ -121,7 +121,7 @@ pub enum Input<M> {
     Wanted {
         /// The state's slot.
         slot: Slot,
-        /// See `Fetch::Ranges`.
+        /// The ranges wanted, encoded as in `Fetch::Ranges`.
         ranges: Body,
     },
     /// What came of a certified state is not what was certified.
@@ -131,7 +131,7 @@ pub enum Input<M> {
     },
     /// The link to this peer came up anew: what was sent before may be lost. Re-send what still matters.
     Lost {
-        /// The peer.
+        /// The peer at the other end of the link.
         peer: NodeId,
     },
     /// Orderly shutdown: hand leadership over.
@@ -154,15 +154,15 @@ pub enum Fetched {
     Piece {
         /// The snapshot's last slot, its term and stamp.
         slot: Slot,
-        /// See `slot`.
+        /// The term of the entry at `slot`.
         term: Term,
-        /// See `slot`.
+        /// The timestamp of the entry at `slot`.
         stamp: Stamp,
         /// Where the piece begins, in bytes.
         offset: u64,
         /// The snapshot's whole size in bytes.
         total: u64,
-        /// The piece.
+        /// The chunk's bytes.
         body: Body,
     },
     /// It is no longer there (compacted meanwhile): decide anew.
@@ -190,7 +190,7 @@ pub enum Room {
     None,
     /// Little: a batch was refused that is larger than what is left.
     Little,
-    /// Everything.
+    /// There is space for any batch.
     #[default]
     Enough,
 }
@@ -289,7 +289,7 @@ impl Cause {
     pub const ALL: [Cause; 6] =
         [Cause::Start, Cause::Silence, Cause::Doubt, Cause::LaterTerm, Cause::HandedOver, Cause::ViewChange];
 
-    /// For people.
+    /// Returns the cause as a phrase for operators.
     pub fn words(self) -> &'static str {
         match self {
             Cause::Start => "the node has just started",
@@ -324,7 +324,7 @@ pub struct Standing {
 /// A replica as its leader sees it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FollowerStanding {
-    /// Who.
+    /// The follower's id.
     pub id: NodeId,
     /// Its log agrees, durably, up to here.
     pub matched: Slot,

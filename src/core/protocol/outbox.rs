@@ -7,7 +7,7 @@ use crate::wire::{Batch, Entry, Message, Record};
 /// Whom a message is for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Target {
-    /// One peer.
+    /// The given peer only.
     One(NodeId),
     /// Every other member of the group.
     Others,
@@ -18,18 +18,18 @@ pub enum Target {
 pub struct Send {
     /// The group it is about.
     pub group: GroupId,
-    /// Whom it is for.
+    /// The message's destination.
     pub to: Target,
     /// The write that this message speaks of: it must not leave before that write is durable.
     pub after: Option<Ticket>,
-    /// What it says.
+    /// The message to send.
     pub message: Message,
 }
 
 /// A slot whose content is decided. Dense and rising within a group.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Commit {
-    /// The group.
+    /// The group that this belongs to.
     pub group: GroupId,
     /// The decided entry; its `slot` is one above the previous commit's.
     pub entry: Entry,
@@ -38,20 +38,20 @@ pub struct Commit {
 /// A misdeed of a peer. Counted, evidence kept; never an error of ours.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Fault {
-    /// The group.
+    /// The group in which the violation occurred.
     pub group: GroupId,
-    /// Who did it.
+    /// The peer that violated the protocol.
     pub peer: NodeId,
-    /// What it did.
+    /// The kind of violation.
     pub kind: FaultKind,
 }
 
 /// Proof that a replica lies: to be kept and shown.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Conviction {
-    /// The group.
+    /// The group in which the violation occurred.
     pub group: GroupId,
-    /// Who lies.
+    /// The replica that is proved faulty.
     pub accused: NodeId,
     /// The proof's kind, in a word.
     pub kind: &'static str,
@@ -68,19 +68,19 @@ pub enum FaultKind {
     NotMember,
     /// Two leaders in one term.
     SecondLeader {
-        /// The term.
+        /// The term that has two leaders.
         term: Term,
     },
     /// An append that contradicts a committed entry.
     RewritesCommitted {
         /// The slot that was to be rewritten.
         slot: Slot,
-        /// What is committed.
+        /// This replica's commit index.
         commit: Slot,
     },
     /// An acknowledgement of an entry that was never sent.
     AcknowledgesUnsent {
-        /// What it acknowledged.
+        /// The slot that the peer acknowledged.
         slot: Slot,
         /// The last that could have been sent.
         last: Slot,
@@ -92,16 +92,16 @@ pub enum FaultKind {
     },
     /// A node assigns slots in a view that is not its own.
     NotPrimary {
-        /// The view.
+        /// The view that the message names.
         view: View,
     },
     /// Something that must be signed and is not, or by another.
     BadSignature,
     /// A primary's stamp is too far ahead of this node's clock.
     StampAhead {
-        /// The stamp.
+        /// The timestamp that the primary assigned.
         stamp: Stamp,
-        /// This node's clock.
+        /// This node's wall clock at that moment.
         clock: Stamp,
     },
     /// A primary's stamp is below its predecessor's.
@@ -121,43 +121,43 @@ pub enum FaultKind {
     },
     /// A vote or checkpoint that differs from an earlier one of the same node.
     Contradicts {
-        /// The slot.
+        /// The slot of the conflicting statements.
         slot: Slot,
     },
     /// Two signed words of one node in one place.
     Equivocates {
-        /// The view.
+        /// The view that the message names.
         view: View,
-        /// The slot.
+        /// The slot of the conflicting statements.
         slot: Slot,
     },
     /// A view-change that a correct replica would not send.
     BadViewChange {
-        /// The view.
+        /// The view that the message names.
         view: View,
     },
     /// A new-view whose view-changes do not allow its view to begin.
     BadNewView {
-        /// The view.
+        /// The view that the message names.
         view: View,
     },
     /// It accuses another without proof.
     Slanders,
     /// A transferred state that is not the certified one.
     PoisonedState {
-        /// Its slot.
+        /// The slot of the certified state.
         slot: Slot,
     },
     /// This node's state is not the one that a quorum has.
     StateDiverges {
-        /// The slot.
+        /// The slot at which the digests differ.
         slot: Slot,
     },
     /// A piece of a snapshot that does not fit what came before.
     BadPiece {
-        /// Where it begins.
+        /// The chunk's offset, in bytes.
         offset: u64,
-        /// What was expected.
+        /// The offset that was expected.
         expected: u64,
     },
 }
@@ -165,7 +165,7 @@ pub enum FaultKind {
 /// Reads whose slot is known: answer them from the store once it has applied `slot`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ReadAt {
-    /// The group.
+    /// The group that this belongs to.
     pub group: GroupId,
     /// The id of `Input::Read`.
     pub id: u64,
@@ -176,9 +176,9 @@ pub struct ReadAt {
 /// The store's digest is wanted as it is after `slot`, the newest committed; the answer is `Input::Digested`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct DigestAt {
-    /// The group.
+    /// The group that this belongs to.
     pub group: GroupId,
-    /// The slot.
+    /// The slot after which the digest is taken.
     pub slot: Slot,
     /// The state at this slot is to be kept as a snapshot too.
     pub keep: bool,
@@ -187,11 +187,11 @@ pub struct DigestAt {
 /// Something to be read from disk for the core; the answer is `Input::Fetched`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ship {
-    /// The group.
+    /// The group that this belongs to.
     pub group: GroupId,
-    /// The errand's name.
+    /// Identifies the request; the answer repeats it.
     pub job: JobId,
-    /// What is wanted.
+    /// What to read from disk.
     pub fetch: Fetch,
 }
 
@@ -218,7 +218,7 @@ pub enum Fetch {
     },
     /// A piece of the outline of a durable snapshot, or of some of its ranges.
     Ranges {
-        /// Which snapshot.
+        /// The last slot of the snapshot.
         slot: Slot,
         /// Their numbers, 32 bits each, little endian; none for the outline.
         ranges: Body,
@@ -233,19 +233,19 @@ pub enum Fetch {
 /// The answer to the last piece is `Input::Installed`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Install {
-    /// The group.
+    /// The group that this belongs to.
     pub group: GroupId,
     /// The snapshot's last slot.
     pub slot: Slot,
-    /// That slot's term.
+    /// The term of the entry at `slot`.
     pub term: Term,
-    /// That slot's stamp.
+    /// The timestamp of the entry at `slot`.
     pub stamp: Stamp,
     /// Where the piece begins, in bytes. 0 starts anew; otherwise it joins the previous piece.
     pub offset: u64,
     /// The snapshot's whole size in bytes.
     pub total: u64,
-    /// The piece.
+    /// The chunk's bytes.
     pub body: Body,
     /// Where the state is certified and the source not trusted: of what it is a piece.
     pub certified: Option<Certified>,
@@ -254,11 +254,11 @@ pub struct Install {
 /// Something that this core certainly did not append.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Refusal {
-    /// The group.
+    /// The group that this belongs to.
     pub group: GroupId,
-    /// What was refused.
+    /// The batch or reads that were refused.
     pub what: Refused,
-    /// Why.
+    /// The reason for the refusal.
     pub why: RefusalKind,
 }
 
@@ -269,7 +269,7 @@ pub enum Refused {
     Batch(Batch),
     /// The reads of `Input::Read`.
     Reads {
-        /// Their id.
+        /// The id of the `Input::Read`.
         id: u64,
     },
 }
@@ -300,13 +300,13 @@ pub struct Outbox {
     pub sends: Vec<Send>,
     /// To the log, in this order.
     pub records: Vec<Record>,
-    /// To the store.
+    /// Committed entries for the store.
     pub commits: Vec<Commit>,
     /// To whoever counts misdeeds.
     pub faults: Vec<Fault>,
-    /// To the keeper.
+    /// Evidence for the snapshot manager to persist.
     pub convictions: Vec<Conviction>,
-    /// To the store.
+    /// Reads for the store to answer.
     pub reads: Vec<ReadAt>,
     /// To the store, each after the commit of its slot.
     pub digests: Vec<DigestAt>,

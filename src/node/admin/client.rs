@@ -20,34 +20,34 @@ pub struct Client {
     token: Option<Token>,
 }
 
-/// What came back.
+/// An HTTP response from the admin endpoint.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Reply {
     /// The status code.
     pub status: u16,
-    /// The body.
+    /// The response body.
     pub body: String,
 }
 
 /// Why nothing useful came back.
 #[derive(thiserror::Error, Debug)]
 pub enum ClientError {
-    /// Nobody answers there.
+    /// The connection could not be established.
     #[error(
         "no connection to {address}: {error}; is the node up, and is this its admin endpoint (admin.listen)?"
     )]
     Connect {
-        /// Where.
+        /// The address of the admin endpoint.
         address: String,
-        /// Why.
+        /// The underlying I/O error.
         error: io::Error,
     },
     /// The connection broke, or took too long.
     #[error("{address} did not answer: {error}")]
     Broken {
-        /// Where.
+        /// The address of the admin endpoint.
         address: String,
-        /// Why.
+        /// The underlying I/O error.
         error: io::Error,
     },
     /// The answer to a request that changes something did not come.
@@ -55,9 +55,9 @@ pub enum ClientError {
         "{address} did not answer the request: {error}; it may have taken effect, so check `quorate ctl status`"
     )]
     Unknown {
-        /// Where.
+        /// The address of the admin endpoint.
         address: String,
-        /// Why.
+        /// The underlying I/O error.
         error: io::Error,
     },
     /// Something else listens there.
@@ -65,19 +65,19 @@ pub enum ClientError {
         "{address} is not a Quorate admin endpoint: {why}; use the node's admin.listen address, not its client or peer port"
     )]
     Foreign {
-        /// Where.
+        /// The address of the admin endpoint.
         address: String,
-        /// What was odd.
+        /// What was unexpected about the response.
         why: String,
     },
     /// The node answered that it will not or cannot.
     #[error("{address} answered {status}: {body}")]
     Refused {
-        /// Where.
+        /// The address of the admin endpoint.
         address: String,
         /// The status code.
         status: u16,
-        /// Its words.
+        /// The response body, which gives the reason.
         body: String,
     },
 }

@@ -17,18 +17,18 @@ pub enum Event {
     Start {
         /// The package's version.
         version: &'static str,
-        /// Where clients connect.
+        /// The address that clients connect to.
         clients: String,
-        /// Where peers connect.
+        /// The address that other nodes connect to.
         peers: String,
-        /// Where this plane listens.
+        /// The address of the admin endpoint.
         admin: String,
         /// What the kernel offers the data plane.
         kernel: String,
     },
     /// The node goes down in order.
     Stop {
-        /// By whose wish.
+        /// What requested the shutdown.
         why: Cow<'static, str>,
     },
     /// The log was read back.
@@ -42,85 +42,85 @@ pub enum Event {
     },
     /// This node stands for election, or asks for another view: not one that only votes.
     ElectionStarted {
-        /// Of which term.
+        /// The term or view that the election is for.
         reign: Reign,
-        /// What moved it.
+        /// What triggered the election.
         cause: Cow<'static, str>,
     },
     /// There is a new leader.
     LeaderElected {
-        /// Who.
+        /// The new leader's id.
         leader: u8,
-        /// Its term.
+        /// The term or view that it leads.
         reign: Reign,
     },
     /// There is no leader any more, as far as this node knows.
     LeaderLost {
-        /// The term.
+        /// The term or view in which the leader was lost.
         reign: Reign,
-        /// Why.
+        /// The reason why there is no leader.
         cause: Cow<'static, str>,
         /// It lets another lead of its own accord: nothing is wrong.
         in_order: bool,
     },
     /// Other members, or others of their keys, are in force.
     MembersChanged {
-        /// From now on.
+        /// The epoch that is now in force.
         epoch: u64,
-        /// Who they are.
+        /// The members' ids, as text.
         nodes: String,
         /// How many of them may lie.
         faulty: u8,
     },
     /// A link is up.
     PeerUp {
-        /// Whose.
+        /// The peer's id.
         peer: u8,
-        /// Its address.
+        /// The peer's address.
         address: String,
     },
     /// A link is down.
     PeerDown {
-        /// Whose.
+        /// The peer's id.
         peer: u8,
-        /// Why.
+        /// The reason why the link closed.
         why: Cow<'static, str>,
     },
     /// A snapshot of the own store is durable.
     Snapshotted {
-        /// Its last slot.
+        /// The last slot that the snapshot includes.
         slot: u64,
-        /// Its size.
+        /// The snapshot's size, in bytes.
         bytes: u64,
         /// From its first byte to its durability.
         took: Duration,
     },
     /// A leader's snapshot is durable and goes to the store.
     SnapshotInstalled {
-        /// Its last slot.
+        /// The last slot that the snapshot includes.
         slot: u64,
-        /// Its size.
+        /// The snapshot's size, in bytes.
         bytes: u64,
     },
     /// A snapshot came to nothing; the node goes on.
     SnapshotFailed {
-        /// Its last slot.
+        /// The last slot that the snapshot includes.
         slot: u64,
-        /// Why.
+        /// A description of the failure.
         why: String,
     },
     /// An agent or a core has kept others waiting.
     Stall {
-        /// Which.
+        /// The name of the agent or core.
         agent: Cow<'static, str>,
-        /// How long.
+        /// The duration of the stall.
         took: Duration,
     },
     /// The disk has failed an operation.
     DiskError {
-        /// What was tried.
+        /// The operation that failed.
         operation: Cow<'static, str>,
-        /// Why it failed.
+        /// A description of the failure.
         why: String,
     },
     /// The disk of the log has space again: writes are taken.
@@ -132,21 +132,21 @@ pub enum Event {
     },
     /// There is proof that a replica lies: it is no longer followed as a primary.
     Convicted {
-        /// Who.
+        /// The id of the faulty replica.
         peer: u8,
         /// Of what, in a word.
         kind: Cow<'static, str>,
     },
     /// Somebody was turned away: a peer with a wrong key, a client over a limit.
     Refused {
-        /// Who.
+        /// The peer or client that was refused.
         who: String,
-        /// Why.
+        /// The reason for the refusal.
         why: Cow<'static, str>,
     },
     /// Something that works, but not as wished.
     Warning {
-        /// A sentence.
+        /// The text of the warning.
         what: String,
     },
 }
@@ -176,11 +176,11 @@ impl Level {
 /// A part of an event.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Field<'e> {
-    /// A number.
+    /// An integer.
     Number(u64),
-    /// Milliseconds.
+    /// A duration, in milliseconds.
     Millis(f64),
-    /// Words.
+    /// A string.
     Text(&'e str),
 }
 
@@ -306,7 +306,7 @@ impl Event {
 pub struct Stamped {
     /// By the wall clock.
     pub at: SystemTime,
-    /// What.
+    /// The event that occurred.
     pub event: Event,
 }
 

@@ -14,14 +14,14 @@ const FIELDS_MAX: usize = 64;
 /// Longest method that anybody has registered, rounded up.
 const METHOD_BYTES_MAX: usize = 20;
 
-/// What we serve.
+/// The HTTP methods that the admin endpoint supports.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Method {
-    /// Tell.
+    /// Reads a resource.
     Get,
-    /// Tell without the body.
+    /// Like `Get`, without the response body.
     Head,
-    /// Change.
+    /// Requests a change.
     Post,
 }
 
@@ -260,14 +260,14 @@ fn is_token(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte)
 }
 
-/// What is answered.
+/// An HTTP response.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Response {
     /// The status code.
     pub status: u16,
-    /// What the body is.
+    /// The value of the `Content-Type` header.
     pub content_type: &'static str,
-    /// The body.
+    /// The response body.
     pub body: String,
 }
 

@@ -16,7 +16,7 @@ const BURST: u64 = 20;
 /// After a burst, one line of a kind in this time.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// How lines look.
+/// The format of log lines.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum LogFormat {
     /// `time level event key=value ...`

@@ -12,12 +12,12 @@ pub enum Ask {
     LinearizableRead,
     /// Hand leadership over, to `to` or to whoever is furthest.
     TransferLeader {
-        /// The wished successor.
+        /// The preferred successor, if any.
         to: Option<NodeId>,
     },
     /// Have an operator's amendment ordered.
     Amend {
-        /// Its batch, signed.
+        /// The signed batch that carries the reconfiguration request.
         batch: Batch,
     },
     /// Vote for a higher feature level without waiting for some members.

@@ -167,7 +167,7 @@ enum Taken {
     End,
     /// It began and did not end in time.
     Late,
-    /// It is none.
+    /// The bytes are not a valid request.
     Malformed(Malformed),
 }
 

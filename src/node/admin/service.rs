@@ -31,7 +31,7 @@ const WATCH_PAUSE: Duration = Duration::from_secs(1);
 pub struct ServiceOptions {
     /// Where HTTP is served. Loopback, unless the operator wants otherwise.
     pub address: SocketAddr,
-    /// Of the HTTP server.
+    /// The HTTP server's limits.
     pub limits: Limits,
 }
 
@@ -41,9 +41,9 @@ pub enum ServiceError {
     /// Another process has the address, or the machine does not.
     #[error("cannot listen on the admin address {address}: {error}; change admin.listen")]
     Bind {
-        /// The address.
+        /// The address that could not be bound.
         address: SocketAddr,
-        /// Why not.
+        /// The underlying I/O error.
         error: io::Error,
     },
     /// Too little memory may be locked.
@@ -52,9 +52,9 @@ pub enum ServiceError {
          LimitMEMLOCK= in the systemd unit, or --ulimit memlock= of the container", needed.div_ceil(1024)
     )]
     Memlock {
-        /// What is allowed.
+        /// The memlock limit, in bytes.
         limit: u64,
-        /// What is needed.
+        /// The amount of lockable memory required, in bytes.
         needed: u64,
     },
     /// What may be locked is used up.
@@ -63,7 +63,7 @@ pub enum ServiceError {
          raise the limit (`ulimit -l`, LimitMEMLOCK=) or run fewer nodes as one user"
     )]
     Locked {
-        /// What is allowed.
+        /// The memlock limit, in bytes.
         limit: u64,
     },
     /// io_uring is not to be had.
@@ -153,7 +153,7 @@ impl Service {
         }
     }
 
-    /// Where it listens.
+    /// Returns the address on which the endpoint listens.
     pub fn address(&self) -> SocketAddr {
         self.address
     }

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Facts {
-    /// This node's number.
+    /// The node's id.
     pub node: u8,
     /// The cluster's name or id.
     pub cluster: String,
@@ -46,7 +46,7 @@ pub struct Facts {
     pub log: LogFacts,
     /// The newest durable snapshot.
     pub snapshot: SnapshotFacts,
-    /// Memory.
+    /// The node's memory use.
     pub memory: MemoryFacts,
     /// Client connections.
     pub connections: u64,
@@ -79,7 +79,7 @@ impl Facts {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct FollowerFacts {
-    /// The follower.
+    /// The follower's id.
     pub node: u8,
     /// The newest slot that it is known to hold durably.
     pub matched: u64,
@@ -93,9 +93,9 @@ pub struct FollowerFacts {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PeerFacts {
-    /// The member.
+    /// The member's id.
     pub node: u8,
-    /// Where it listens.
+    /// The address on which it accepts peers.
     pub address: String,
     /// Whether the link is up.
     pub up: bool,
@@ -109,7 +109,7 @@ pub struct PeerFacts {
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Convicted {
-    /// The replica.
+    /// The id of the faulty replica.
     pub node: u8,
     /// What it did, in a word.
     pub kind: String,
@@ -121,7 +121,7 @@ pub struct Convicted {
 pub struct LogFacts {
     /// Segments in use.
     pub segments: u64,
-    /// Their bytes.
+    /// The total size of those segments, in bytes.
     pub bytes: u64,
     /// The oldest slot it holds.
     pub first: u64,
@@ -135,17 +135,17 @@ pub struct LogFacts {
 pub struct SnapshotFacts {
     /// Its last slot; 0 for none.
     pub slot: u64,
-    /// Its size.
+    /// The snapshot's size, in bytes.
     pub bytes: u64,
     /// Why the last attempt failed, if it did.
     pub error: Option<String>,
 }
 
-/// Memory.
+/// The node's memory use.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct MemoryFacts {
-    /// Of the process.
+    /// The process's resident memory, in bytes.
     pub resident_bytes: u64,
     /// Logical bytes of the store.
     pub store_bytes: u64,
@@ -206,7 +206,7 @@ impl Status {
         });
     }
 
-    /// All proofs.
+    /// Returns each replica that was proved faulty, with the encoded proof.
     pub fn proofs(&self) -> Vec<(Convicted, Bytes)> {
         lock(&self.proofs).iter().map(|(convicted, proof)| (convicted.clone(), proof.clone())).collect()
     }
@@ -238,7 +238,7 @@ impl Status {
         stalled
     }
 
-    /// Since the start.
+    /// Returns the time since the node started.
     pub fn uptime(&self) -> Duration {
         self.started.elapsed()
     }

@@ -24,23 +24,23 @@ pub enum TokenError {
     /// The file cannot be read or written.
     #[error("cannot use the admin token file {}: {error}; `quorate init` creates it, and admin.token_file names it", path.display())]
     Io {
-        /// The file.
+        /// The path of the token file.
         path: PathBuf,
-        /// Why.
+        /// The underlying I/O error.
         error: io::Error,
     },
     /// Others may read the file.
     #[error("the admin token file {} is accessible to other users (mode {mode:04o}); run: chmod 600 {}", path.display(), path.display())]
     Open {
-        /// The file.
+        /// The path of the token file.
         path: PathBuf,
-        /// Its permission bits.
+        /// The file's permission bits.
         mode: u32,
     },
     /// The file holds something else.
     #[error("the admin token file {} must hold one line of {TEXT_BYTES_MIN} to {TEXT_BYTES_MAX} printable ASCII characters without spaces (it has {len} bytes); restore the file that `quorate init` wrote", path.display())]
     Malformed {
-        /// The file.
+        /// The path of the token file.
         path: PathBuf,
         /// How many characters it holds.
         len: usize,

@@ -60,7 +60,7 @@ pub enum Question {
     },
     /// Have an operator's amendment ordered.
     Amend {
-        /// Its batch.
+        /// The signed batch that carries the reconfiguration request.
         batch: Batch,
         /// Told whether it is on its way.
         answer: Verdict,
@@ -83,31 +83,31 @@ pub type Verdict = Box<dyn FnOnce(Result<String, String>) + std::marker::Send>;
 
 /// The ends of the rings and channels that meet in this agent.
 pub struct Ports {
-    /// From `auth::open`.
+    /// Verified messages from `auth::open`.
     pub opened: Consumer<Opened>,
-    /// From `front::take`.
+    /// Client requests from `front::take`.
     pub demands: Consumer<Demand>,
-    /// From the log.
+    /// Entries that the log has read back.
     pub fetched: Consumer<LogFetched>,
-    /// From the store.
+    /// State digests from the store.
     pub digested: Consumer<Digested>,
     /// From the keeper of snapshots.
     pub kept: Consumer<Kept>,
-    /// From the service plane.
+    /// Requests from the admin endpoint.
     pub questions: Receiver<Question>,
-    /// To `auth::seal`.
+    /// Outgoing messages, to `auth::seal`.
     pub outgoing: Producer<Outgoing>,
-    /// To the log.
+    /// Records for the log to write.
     pub records: Producer<Stored>,
-    /// To the log.
+    /// Requests to the log to read old entries.
     pub fetches: Producer<LogFetch>,
-    /// To the store.
+    /// Committed entries, reads and digest requests for the store.
     pub decided: Producer<Decided>,
     /// To the keeper of snapshots, and what wakes it.
     pub keeps: Producer<Keep>,
-    /// See `keeps`.
+    /// Wakes the snapshot manager after a push to `keeps`.
     pub keeper: Arc<dyn Doorbell>,
-    /// To `front::reply`.
+    /// Answers for clients, to `front::reply`.
     pub answers: Producer<Answer>,
     /// Who is in the group: what this agent says of it, all others know.
     pub roster: Roster,

@@ -11,7 +11,7 @@ const DELAY: Duration = Duration::from_millis(250);
 /// A new timestamp that is so many milliseconds behind shows that the group keeps another time than this replica.
 const BEHIND_MAX_MS: u64 = 5_000;
 
-/// See the module.
+/// The source of the timestamps that a leader puts on entries.
 #[derive(Default)]
 pub(super) struct LogTime {
     newest: Stamp,

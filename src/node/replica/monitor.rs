@@ -16,7 +16,7 @@ const PERIOD: Duration = Duration::from_secs(1);
 /// The numbers of a node's peers.
 type Peers = [(NodeId, PeerNumbers)];
 
-/// See the module.
+/// Sends the periodic report to peers, and tracks their clocks and feature levels.
 pub(crate) struct Monitor {
     me: NodeId,
     levels: Levels,

@@ -80,9 +80,9 @@ impl Pending {
 pub struct Dispatch {
     /// Who leads; perhaps this node.
     pub to: NodeId,
-    /// Which attempt it is.
+    /// The number of this attempt to send the batch.
     pub attempt: u32,
-    /// The commands.
+    /// The batch to send.
     pub batch: Batch,
 }
 
@@ -117,7 +117,7 @@ impl Route {
         }
     }
 
-    /// Whose batches these are.
+    /// Returns the origin of the batches that this route carries.
     pub fn origin(&self) -> Origin {
         self.origin
     }

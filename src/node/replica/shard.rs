@@ -27,7 +27,7 @@ use std::collections::BTreeMap;
 /// What a shard is made of.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// This node.
+    /// This node's id.
     pub me: NodeId,
     /// All members of the groups, where a core does not say.
     pub members: NodeSet,
@@ -35,11 +35,11 @@ pub struct Options {
     pub lane: u8,
     /// This life of the node.
     pub boot: u64,
-    /// See there.
+    /// The options for routing batches to the leader.
     pub route: route::Options,
-    /// See there.
+    /// The options for linearizable reads.
     pub reads: reads::Options,
-    /// See there.
+    /// The limits that a leader enforces.
     pub guards: Guards,
 }
 
@@ -50,15 +50,15 @@ pub struct Effects {
     pub outgoing: Vec<Outgoing>,
     /// To the log, in order, with rising tickets.
     pub records: Vec<(Ticket, Record)>,
-    /// To the store.
+    /// Committed entries, reads and digest requests for the store.
     pub decided: Vec<Decided>,
-    /// To the log.
+    /// Requests to the log to read old entries.
     pub fetches: Vec<LogFetch>,
     /// To the keeper of snapshots.
     pub keeps: Vec<Keep>,
     /// To the clients of this node.
     pub answers: Vec<Answer>,
-    /// Misdeeds of peers.
+    /// Protocol violations by peers.
     pub faults: Vec<Fault>,
 }
 

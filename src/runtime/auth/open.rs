@@ -25,7 +25,7 @@ const TURN_SIGNATURES_MAX: usize = 16;
 pub struct Open {
     incoming: Consumer<Incoming>,
     out: Producer<Opened>,
-    /// What waits there.
+    /// Tracks how many bytes are queued in `out`.
     load: Load,
     numbers: BTreeMap<NodeId, PeerNumbers>,
     links: [Option<Link>; PEERS_MAX],
@@ -50,7 +50,7 @@ struct Link {
 pub struct Counters {
     /// Frames opened.
     pub frames: u64,
-    /// Their bytes.
+    /// The total size of those frames, in bytes.
     pub bytes: u64,
     /// Messages handed on.
     pub messages: u64,

@@ -23,7 +23,7 @@ const URGENT_BYTES_MORE: u64 = 64 << 10;
 /// What an operator may choose.
 #[derive(Clone, Copy, Debug)]
 pub struct Settings {
-    /// This node.
+    /// This node's id.
     pub node: NodeId,
     /// Most bytes that wait for one peer. Costs as much memory for each slow peer.
     pub queue_bytes_max: usize,
@@ -73,7 +73,7 @@ struct Link {
 pub struct Counters {
     /// Frames sealed.
     pub frames: u64,
-    /// Their bytes.
+    /// The total size of those frames, in bytes.
     pub bytes: u64,
     /// Messages in them.
     pub messages: u64,

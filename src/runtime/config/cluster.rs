@@ -18,7 +18,7 @@ pub struct Member {
     pub client: String,
     /// Where its service plane listens, if anybody else is to know.
     pub admin: Option<String>,
-    /// Its static public key.
+    /// The node's static public key, for the handshake.
     pub key: PublicKey,
     /// The public half of the key that it signs with, which a Byzantine group needs.
     pub signing_key: Option<VerifyingKey>,

@@ -9,15 +9,15 @@ pub enum ConfigError {
     /// A file cannot be read.
     #[error("cannot read {path}: {source}; {}", read_cure(.source), path = .path.display())]
     Read {
-        /// Which.
+        /// The file's path.
         path: PathBuf,
-        /// Why.
+        /// The underlying I/O error.
         source: std::io::Error,
     },
     /// A file is no TOML.
     #[error("{origin}: not valid TOML: {message}")]
     Syntax {
-        /// Where.
+        /// The location of the syntax error.
         origin: Origin,
         /// What the parser says.
         message: String,
@@ -26,9 +26,9 @@ pub enum ConfigError {
     #[error("{origin}: unknown key `{key}`{}", .nearest.map(|k| format!("; did you mean `{k}`?"))
         .unwrap_or_else(|| "; `quorate config show` lists all keys".into()))]
     UnknownKey {
-        /// Where.
+        /// Where the key was set.
         origin: Origin,
-        /// As written.
+        /// The key as it was written.
         key: String,
         /// A key that looks like it.
         nearest: Option<&'static str>,
@@ -39,9 +39,9 @@ pub enum ConfigError {
     /// A value that has no default is lacking.
     #[error("`{key}` is not set; {cure}")]
     Missing {
-        /// Which setting.
+        /// The setting's key.
         key: String,
-        /// What helps.
+        /// The suggested remedy.
         cure: String,
     },
 }
@@ -57,15 +57,15 @@ fn read_cure(error: &std::io::Error) -> &'static str {
 #[derive(Debug, thiserror::Error)]
 #[error("{origin}: `{key}` is {}, but {limit}; {cure}", if .value.is_empty() { "empty" } else { .value.as_str() })]
 pub struct BadValue {
-    /// Where.
+    /// Where the value was set.
     pub origin: Origin,
-    /// Which setting.
+    /// The setting's key.
     pub key: String,
-    /// As written.
+    /// The value as it was written.
     pub value: String,
     /// What it has to obey.
     pub limit: String,
-    /// What helps.
+    /// The suggested remedy.
     pub cure: String,
 }
 impl From<BadValue> for ConfigError {

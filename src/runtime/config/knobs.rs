@@ -16,23 +16,23 @@ pub enum Kind {
     Boolean,
     /// A whole number within limits.
     Integer {
-        /// Smallest.
+        /// The smallest value allowed.
         min: u64,
-        /// Largest.
+        /// The largest value allowed.
         max: u64,
     },
     /// A number of bytes, such as `64MiB`, within limits.
     Size {
-        /// Smallest.
+        /// The smallest size allowed, in bytes.
         min: u64,
-        /// Largest.
+        /// The largest size allowed, in bytes.
         max: u64,
     },
     /// A duration, such as `150ms`, within limits given in milliseconds.
     Duration {
-        /// Shortest.
+        /// The shortest duration allowed, in milliseconds.
         min_ms: u64,
-        /// Longest.
+        /// The longest duration allowed, in milliseconds.
         max_ms: u64,
     },
     /// One of a few words.
@@ -42,7 +42,7 @@ pub enum Kind {
 /// What a setting is when nobody sets it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Fallback {
-    /// This value.
+    /// A fixed default, as it would be written in the file.
     Value(&'static str),
     /// What these words say; computed when resolved.
     Derived(&'static str),
@@ -50,10 +50,10 @@ pub enum Fallback {
     Required,
 }
 
-/// A setting.
+/// The definition of one setting.
 #[derive(Clone, Copy, Debug)]
 pub struct Knob {
-    /// `section.name`.
+    /// The setting's key, in the form `section.name`.
     pub key: &'static str,
     /// What values it takes.
     pub kind: Kind,

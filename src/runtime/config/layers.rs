@@ -18,7 +18,7 @@ use toml::de::{DeTable, DeValue};
 pub struct Setting {
     /// As written, without quotes.
     pub text: String,
-    /// Where.
+    /// Where the value was set.
     pub origin: Origin,
 }
 
@@ -34,11 +34,11 @@ pub struct WrittenMember {
 /// The winning value of every key that somebody set.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Layers {
-    /// By key.
+    /// The winning value of each key.
     pub settings: BTreeMap<&'static str, Setting>,
     /// `[[cluster.members]]`, in the order of the file.
     pub members: Vec<WrittenMember>,
-    /// `[[cluster.joined]]`.
+    /// The `[[cluster.joined]]` tables.
     pub joined: Vec<WrittenMember>,
     /// `[[cluster.clients]]`, in the order of the file.
     pub clients: Vec<WrittenMember>,

@@ -10,12 +10,12 @@ pub enum Origin {
     Default,
     /// A line of a file.
     File {
-        /// Which file.
+        /// The file's path.
         path: PathBuf,
-        /// Which line, from 1.
+        /// The line number, from 1.
         line: usize,
     },
-    /// An environment variable.
+    /// The environment variable with this name.
     Environment(String),
     /// A flag of the command line.
     Flag(String),

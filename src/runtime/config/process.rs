@@ -49,7 +49,7 @@ impl Resolved {
 /// `[node]`: which member this process is.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Node {
-    /// Which member.
+    /// This node's member id.
     pub id: NodeId,
     /// Superblock, log and snapshots live here.
     pub dir: PathBuf,
@@ -124,7 +124,7 @@ pub struct Admin {
 /// `[group]`: the group that this node hosts.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Group {
-    /// Which rules it obeys.
+    /// The consensus protocol that the group runs.
     pub protocol: ProtocolKind,
     /// Clients are answered what `f + 1` replicas reply.
     pub verify: bool,
@@ -149,7 +149,7 @@ pub struct Group {
 /// How native clients vouch for their batches.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ClientAuth {
-    /// By a signature.
+    /// The client signs each batch.
     Sign,
     /// By a tag for each replica.
     Mac,
@@ -158,9 +158,9 @@ pub enum ClientAuth {
 /// The protocols that a group can run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ProtocolKind {
-    /// Raft.
+    /// Raft, which tolerates crash faults.
     Raft,
-    /// PBFT.
+    /// PBFT, which tolerates Byzantine faults.
     Pbft,
 }
 
@@ -290,7 +290,7 @@ pub struct LogLines {
 /// How a log line looks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LineFormat {
-    /// For people.
+    /// Human-readable text.
     Text,
     /// For collectors: one JSON object a line.
     Json,

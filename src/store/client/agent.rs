@@ -17,13 +17,13 @@ const BURST_MAX: usize = 256;
 
 /// The ends of the rings that meet in this agent, and its numbers.
 pub struct Ports {
-    /// From `front::take`.
+    /// Client requests from `front::take`.
     pub demands: Consumer<Demand>,
-    /// From `auth::open`.
+    /// Verified messages from `auth::open`.
     pub opened: Consumer<Opened>,
-    /// To `auth::seal`.
+    /// Outgoing messages, to `auth::seal`.
     pub outgoing: Producer<Outgoing>,
-    /// To `front::reply`.
+    /// Answers for clients, to `front::reply`.
     pub answers: Producer<Answer>,
     /// Heard: 1 once the process is to end.
     pub drain: Number,
@@ -35,7 +35,7 @@ pub struct Ports {
     pub replicas: Number,
 }
 
-/// See the module.
+/// The agent that connects a native client's [`Core`] to the rings of its process.
 pub struct ClientAgent {
     core: Core,
     ports: Ports,

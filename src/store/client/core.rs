@@ -72,7 +72,7 @@ const DOUBLINGS_MAX: u32 = 3;
 /// How a batch convinces replicas that this client made it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Auth {
-    /// By its signature.
+    /// The client signs each batch.
     Sign,
     /// By a tag for each replica; what all hear of, and what goes again, is signed. Once a replica asks for signatures, everything is: it may
     /// have seen this client's tags fail, whoever's fault that was.
@@ -82,9 +82,9 @@ pub enum Auth {
 /// What a client is made of.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// The group.
+    /// The group that the client talks to.
     pub group: GroupId,
-    /// This client.
+    /// The client's id.
     pub me: NodeId,
     /// Rises from one life of this client to the next.
     pub boot: u64,
@@ -203,7 +203,7 @@ struct Lane {
 pub struct Counters {
     /// Batches and reads answered.
     pub answered: u64,
-    /// Those given up.
+    /// Requests that were given up, with an unknown outcome.
     pub indeterminate: u64,
     /// Attempts after the first.
     pub again: u64,
@@ -224,7 +224,7 @@ pub struct Core {
     keys: Keyring,
     /// How the members came about that are asked, believed and counted.
     lineage: Lineage,
-    /// Its latest members; rising.
+    /// The members of the latest known epoch, in ascending order.
     members: Vec<NodeId>,
     /// How many of them must agree.
     quorum: Quorum,
@@ -253,7 +253,7 @@ pub struct Core {
     pub(super) is_above_level_one: bool,
     /// To be sent, in order.
     pub outgoing: Vec<Outgoing>,
-    /// To whoever asked.
+    /// Answers that are ready for the caller.
     pub answers: Vec<Answer>,
 }
 

@@ -98,7 +98,7 @@ impl Sent {
 }
 
 impl Largest {
-    /// Of what this publishes.
+    /// Creates an instance that reads the bounds which `extent` publishes.
     pub fn of(extent: &Extent) -> Largest {
         Largest { bounds: extent.bounds.clone(), ..Largest::default() }
     }

@@ -27,7 +27,7 @@ struct Batch {
     /// How many ranges are not served.
     ranges: u32,
     outcome: Option<Outcome>,
-    /// Whose they are.
+    /// The connections that have commands in this batch.
     seats: Vec<u32>,
 }
 

@@ -11,23 +11,23 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 pub struct Planned {
     /// The connection's place in both agents' tables. Used anew only after `Flow::is_gone`.
     pub seat: u32,
-    /// What.
+    /// What to send or do.
     pub plan: Plan,
 }
 
-/// See [`Planned`].
+/// One step for a connection: replies to send, or a change of its state.
 #[derive(Debug)]
 pub enum Plan {
     /// The connection begins.
     Open {
-        /// Its socket.
+        /// The connection's socket.
         fd: Fd,
-        /// Its numbers.
+        /// The flow-control counters that both agents share.
         flow: Arc<Flow>,
     },
     /// These bytes answer `count` commands.
     Local {
-        /// RESP.
+        /// The replies, encoded as RESP.
         bytes: Bytes,
         /// How many commands they answer.
         count: u32,
@@ -49,7 +49,7 @@ pub struct Range {
     pub batch: u64,
     /// Place of the first within the batch.
     pub first: u32,
-    /// How many.
+    /// The number of commands.
     pub count: u32,
     /// The client has said that it wants no replies to them (CLIENT REPLY).
     pub silent: bool,

@@ -16,7 +16,7 @@ const WAITING_BYTES_MAX: usize = 16 << 10;
 /// An empty buffer keeps at most this much memory.
 const KEPT_BYTES_MAX: usize = 16 << 10;
 
-/// One connection.
+/// The receiving side's state for one client connection.
 pub(super) struct Seat {
     pub session: Session,
     pub parser: Parser,

@@ -63,7 +63,7 @@ pub(super) struct Desk {
     pub secret: Option<blake3::Hash>,
     pub view: View,
     pub gather: Gather,
-    /// By seat.
+    /// The identity of each open connection, indexed by seat number.
     pub directory: Vec<Option<Identity>>,
     pub counters: Counters,
     pub now: Instant,

@@ -23,11 +23,11 @@ use std::time::Duration;
 
 /// Where plans and demands go, and what comes back.
 pub struct TakePorts {
-    /// To reply.
+    /// Reply plans, to `front::reply`.
     pub plans: Producer<Planned>,
-    /// To the replica.
+    /// Client requests for the replica.
     pub demands: Producer<Demand>,
-    /// From reply.
+    /// The batches that `front::reply` has settled.
     pub settled: Settled,
 }
 
@@ -66,7 +66,7 @@ pub struct Take {
     receive: Histogram<u64>,
 }
 
-/// Of the accept.
+/// The token value that identifies the accept operation.
 const LISTEN: u64 = u64::MAX;
 /// How long a connection that is given up is still read from.
 const LINGER: Duration = Duration::from_secs(1);

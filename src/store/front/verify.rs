@@ -19,7 +19,7 @@ use std::time::Duration;
 /// What is asked for.
 #[derive(Clone, Debug)]
 pub struct Verification {
-    /// This node.
+    /// This node's id.
     pub me: NodeId,
     /// With whom the group began.
     pub first: Voices,
@@ -56,9 +56,9 @@ struct Unverified {
 pub(super) struct Verifier {
     settings: Verification,
     open: BTreeMap<u64, Unverified>,
-    /// Batches whose own reply was not what the others say, and those that too few have confirmed in time.
+    /// The number of batches whose local reply differed from that of the other replicas.
     pub contradicted: u64,
-    /// See `contradicted`.
+    /// The number of batches that too few replicas confirmed in time.
     pub unconfirmed: u64,
 }
 

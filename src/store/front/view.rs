@@ -10,7 +10,7 @@ use std::time::Duration;
 /// A node of the cluster as clients see it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Member {
-    /// Its id.
+    /// The node's id.
     pub node: NodeId,
     /// Where clients reach it.
     pub host: String,
@@ -23,7 +23,7 @@ pub struct Member {
 pub struct Facts {
     /// Who leads; 0 for nobody.
     pub leader: Number,
-    /// The term.
+    /// The current term.
     pub term: Number,
     /// So many replicas speak to each other about each batch; 0 where only a leader speaks to the others. Moves with the members.
     pub replicas: Number,
@@ -56,7 +56,7 @@ pub struct Facts {
 /// What clients are told.
 #[derive(Clone, Debug)]
 pub struct View {
-    /// This node.
+    /// This node's id.
     pub node: NodeId,
     /// Names the cluster.
     pub cluster: u128,
@@ -68,16 +68,16 @@ pub struct View {
     pub roster: Option<(Roster, u64)>,
     /// Bound of the store's logical bytes; 0 for none.
     pub memory_max: u64,
-    /// Of the operating system.
+    /// The operating system's id of this process.
     pub process: u32,
-    /// What moves.
+    /// The values that change while the node runs.
     pub facts: Facts,
 }
 
 /// Another member, as this node sees it while it leads.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Follower<'a> {
-    /// Which.
+    /// The member that this describes.
     pub member: &'a Member,
     /// Its log agrees, durably, up to this slot.
     pub matched: u64,
@@ -116,7 +116,7 @@ impl View {
     pub fn own(&self) -> Option<&Member> {
         self.member(self.node)
     }
-    /// A member.
+    /// Returns the member with id `node`, if there is one.
     pub fn member(&self, node: NodeId) -> Option<&Member> {
         self.members.iter().find(|m| m.node == node)
     }

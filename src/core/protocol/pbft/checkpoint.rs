@@ -69,7 +69,7 @@ impl Checkpoints {
             floor: if snapshot <= stable.slot { snapshot } else { floor },
         }
     }
-    /// See `Pbft::outline`.
+    /// Hashes this part of the abstract state that the model checker compares (`Pbft::outline`).
     pub fn outline(&self, to: &mut impl Hasher) {
         let vote = |vote: &Vote| (vote.slot, vote.digest);
         (vote(&self.stable), vote(&self.low), self.snapshot, self.floor).hash(to);

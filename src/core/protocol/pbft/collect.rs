@@ -43,7 +43,7 @@ const SPOILT_FOR: Duration = Duration::from_secs(15);
 pub struct Kept {
     /// What was voted on.
     pub phase: Phase,
-    /// Who.
+    /// The replica that voted.
     pub from: NodeId,
     digest: Digest,
     /// By place among the members.

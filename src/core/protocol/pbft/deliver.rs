@@ -23,7 +23,7 @@ enum Due {
     Digest { slot: Slot, keep: bool },
 }
 
-/// See the module.
+/// The queue of executed entries that wait for the store.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Delivery {
     due: VecDeque<Due>,
@@ -31,7 +31,7 @@ pub(super) struct Delivery {
     due_bytes: usize,
     /// Handed over and not applied yet: slots, which rise, and how long their bodies are.
     given: VecDeque<(Slot, usize)>,
-    /// Their sum.
+    /// The sum of the lengths in `given`, in bytes.
     given_bytes: usize,
     /// Up to where the store has come.
     applied: Slot,

@@ -36,9 +36,9 @@ const PAD_STEPS: u32 = 4;
 /// group later.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Anchor {
-    /// Its number.
+    /// The epoch's number.
     pub epoch: u64,
-    /// The state.
+    /// The slot and digest of the state from which the replica starts.
     pub base: Vote,
 }
 
@@ -103,7 +103,7 @@ impl Pbft {
     pub fn epoch_base(&self) -> Vote {
         self.epochs.base
     }
-    /// Its members.
+    /// Returns the members of the current epoch.
     pub fn member_set(&self) -> NodeSet {
         set(&self.members)
     }

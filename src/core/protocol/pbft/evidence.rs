@@ -33,7 +33,7 @@ use std::hash::{Hash, Hasher};
 /// What a judge knows beside the proof: everything is equal on all replicas, so that all come to one verdict.
 #[derive(Clone, Copy, Debug)]
 pub struct Rules<'a> {
-    /// The group.
+    /// The group in which the violation occurred.
     pub group: GroupId,
     /// Its members. The ring may hold more: what native clients and the operator sign convicts nobody.
     pub members: NodeSet,
@@ -41,9 +41,9 @@ pub struct Rules<'a> {
     pub keys: &'a Keyring,
     /// How many of them must agree.
     pub quorum: Quorum,
-    /// See `Options::window`.
+    /// The group's window, in slots (`Options::window`).
     pub window: u64,
-    /// See `Options::checkpoint_every`.
+    /// The number of slots between checkpoints (`Options::checkpoint_every`).
     pub checkpoint_every: u64,
 }
 
@@ -203,7 +203,7 @@ impl Evidence {
         self.proofs.retain(|(node, _), _| !nodes.contains(*node));
         self.untimely.clear();
     }
-    /// See `Pbft::outline`.
+    /// Hashes this part of the abstract state that the model checker compares (`Pbft::outline`).
     pub fn outline(&self, to: &mut impl Hasher) {
         (self.convicts.0, self.distrusted.0, self.slanderers.0, &self.untimely).hash(to);
         (self.shown.0, self.heard.0, &self.judged).hash(to);

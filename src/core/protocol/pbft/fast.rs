@@ -91,7 +91,7 @@ impl Fast {
     fn fail(&mut self) {
         (self.streak, self.needed) = (0, STREAK_MAX.min(2 * self.needed));
     }
-    /// See `Pbft::outline`.
+    /// Hashes this part of the abstract state that the model checker compares (`Pbft::outline`).
     pub fn outline(&self, to: &mut impl Hasher) {
         self.held.iter().for_each(|(slot, _)| slot.hash(to));
         (self.streak, self.needed).hash(to);

@@ -18,7 +18,7 @@ pub struct Lineage {
     first: Membership,
     /// How the later epochs began, without a gap.
     charters: Vec<Charter>,
-    /// Of the latest.
+    /// The public keys of the latest epoch.
     keys: Keyring,
 }
 

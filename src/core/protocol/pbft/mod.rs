@@ -133,7 +133,7 @@ pub struct Pbft {
     slots: Slots,
     /// The newest executed slot: on its way to the store (`deliver`), or there. Rises.
     executed: Slot,
-    /// Its stamp.
+    /// The timestamp of the entry at `executed`.
     stamp: Stamp,
     past: Past,
     delivery: Delivery,

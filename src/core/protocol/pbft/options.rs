@@ -7,7 +7,7 @@ use crate::limits::NEW_VIEW_BYTES_MAX;
 use crate::wire::pbft::{Change, NewView};
 use std::time::Duration;
 
-/// See [`Options::patient`].
+/// The time per member by which [`Options::patient`] scales `stall_after`.
 const STALL_PER_MEMBER: Duration = Duration::from_millis(5);
 
 /// Times and limits of a group.

@@ -23,7 +23,7 @@ pub(super) struct Past {
     digests: VecDeque<Digest>,
     /// The values of the newest of them.
     entries: VecDeque<Entry>,
-    /// Of their bodies.
+    /// The total size of the bodies in `entries`, in bytes.
     bytes: usize,
     /// By how many bytes the room for them has grown since the start.
     grown: usize,

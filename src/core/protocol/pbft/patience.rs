@@ -42,7 +42,7 @@ impl Patience {
         let (left, change) = (None, Duration::ZERO);
         Patience { span: usual, usual, longest, proven: usual, is_fruitful: true, since: now, left, change }
     }
-    /// What it is.
+    /// Returns the current view-change timeout.
     pub fn span(&self) -> Duration {
         self.span
     }

@@ -122,7 +122,7 @@ pub(super) struct Peers {
     left_out: Option<Slot>,
     /// Up to where each had executed when a view was left because of it, and how often that was so: it may have lied.
     disbelieved: BTreeMap<NodeId, (Slot, u32)>,
-    /// When that was.
+    /// When `disbelieved` was last updated.
     disbelieved_at: Instant,
     /// Of whom what is long is asked: each in turn, so that one that keeps it back costs a round. Statuses and questions for single values have
     /// turns of their own: of two peers each kind would else ask the same one for ever, as the two take turns.

@@ -36,9 +36,9 @@ use std::collections::{BTreeMap, VecDeque};
 pub struct Setup {
     /// The cluster that the group is of.
     pub cluster: ClusterId,
-    /// The group.
+    /// The group that the replica belongs to.
     pub group: GroupId,
-    /// This replica.
+    /// This replica's id.
     pub me: NodeId,
     /// All replicas of the group as it is configured.
     pub members: NodeSet,
@@ -48,7 +48,7 @@ pub struct Setup {
     pub state: Members,
     /// This life of the node: numbers its reads.
     pub boot: u64,
-    /// See there.
+    /// The protocol's tuning options.
     pub options: Options,
     /// Everybody's signing keys.
     pub keys: Keyring,

@@ -22,7 +22,7 @@ use std::time::Duration;
 
 /// Most batches of one node that are kept.
 const HEARD_MAX: usize = 512;
-/// Their most bytes.
+/// The limit on the total size of those batches, in bytes.
 const HEARD_BYTES_MAX: usize = 64 << 20;
 /// So many of them are watched. The time of another begins when one of those before it is gone.
 const WATCHED_MAX: usize = 8;
@@ -113,7 +113,7 @@ struct Queue {
     repeated: BTreeMap<NodeId, Instant>,
 }
 
-/// All of them.
+/// The pending requests of all origins, with one queue per node.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Requests {
     queues: BTreeMap<NodeId, Queue>,
@@ -459,7 +459,7 @@ impl Requests {
     pub fn is_short(&self, batches_max: usize) -> bool {
         self.queues.values().any(|queue| batches_max <= queue.assigned.len() && !queue.heard.is_empty())
     }
-    /// See `Pbft::outline`.
+    /// Hashes this part of the abstract state that the model checker compares (`Pbft::outline`).
     pub fn outline(&self, to: &mut impl Hasher) {
         for (node, queue) in &self.queues {
             (node, queue.assigned.len(), queue.heard.len()).hash(to);
@@ -470,7 +470,7 @@ impl Requests {
         }
         self.reads.hash(to);
     }
-    /// How many wait.
+    /// Returns the number of waiting batches.
     pub fn len(&self) -> usize {
         self.queues.values().map(|queue| queue.heard.len()).sum()
     }

@@ -26,7 +26,7 @@ struct Line {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Schedule {
     lines: BTreeMap<NodeId, Line>,
-    /// Whose turn was last.
+    /// The node that was served last.
     last: NodeId,
     /// How many wait, and the bytes of their bodies.
     len: usize,
@@ -38,11 +38,11 @@ impl Schedule {
     pub fn leave_view(&mut self) {
         *self = Schedule::default();
     }
-    /// Whose turn was last.
+    /// Returns the node that was served last.
     pub fn last(&self) -> NodeId {
         self.last
     }
-    /// How many wait.
+    /// Returns the number of waiting batches.
     pub fn len(&self) -> usize {
         self.len
     }
@@ -54,7 +54,7 @@ impl Schedule {
     pub fn bytes(&self) -> usize {
         self.bytes
     }
-    /// Those who wait.
+    /// Iterates over the waiting batches.
     pub fn iter(&self) -> impl Iterator<Item = &Batch> {
         self.lines.values().flat_map(|line| &line.batches)
     }

@@ -63,7 +63,7 @@ impl Pbft {
         }
         self.signing.unsigned.push(vote);
     }
-    /// When it signs.
+    /// Returns when the pending assignments are due to be signed, if there are any.
     pub(super) fn signs_at(&self) -> Option<Instant> {
         (!self.signing.is_done()).then(|| self.signing.since.after(self.options.sign_pause))
     }

@@ -30,9 +30,9 @@ pub struct Tally {
 /// What a vote did to a tally.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Counted {
-    /// It counts.
+    /// The vote is new and was counted.
     New,
-    /// It was there.
+    /// The same vote had already been counted.
     Again,
     /// The node had said something else.
     Contradicts,
@@ -86,7 +86,7 @@ impl Tally {
     }
 }
 
-/// One slot.
+/// The agreement state of one slot.
 #[derive(Clone, Debug, Default)]
 pub struct Place {
     /// What the present view's primary assigned.
@@ -302,7 +302,7 @@ impl Slots {
     pub fn get(&self, slot: Slot) -> Option<&Place> {
         self.places.get(slot)
     }
-    /// See `get`.
+    /// Like `get`, but returns a mutable reference.
     pub fn get_mut(&mut self, slot: Slot) -> Option<&mut Place> {
         self.places.get_mut(slot)
     }
@@ -338,7 +338,7 @@ impl Slots {
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = (Slot, &Place)> {
         self.places.from(Slot::ZERO)
     }
-    /// Those above `slot`.
+    /// Iterates over the slots above `slot`, in ascending order.
     pub fn above(&self, slot: Slot) -> impl Iterator<Item = (Slot, &Place)> {
         self.places.from(slot.next())
     }

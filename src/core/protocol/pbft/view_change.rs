@@ -71,7 +71,7 @@ impl Changing {
     pub fn waits(&self) -> (bool, bool) {
         (self.deadline.is_some(), self.hopes_until.is_some())
     }
-    /// See `Pbft::outline`.
+    /// Hashes this part of the abstract state that the model checker compares (`Pbft::outline`).
     pub fn outline(&self, to: &mut impl Hasher) {
         self.changes.values().for_each(|change| (change.node, change.view, change.signature.0).hash(to));
     }

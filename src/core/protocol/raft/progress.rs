@@ -29,16 +29,16 @@ pub struct Kept {
     pub until: u64,
 }
 
-/// One follower.
+/// The leader's view of one follower's replication progress.
 #[derive(Clone, Debug)]
 pub struct Progress {
-    /// Who.
+    /// The follower's id.
     pub id: NodeId,
     /// The log is known to agree, durably, up to here. It falls only when the follower reports a loss (`loss`).
     pub matched: Slot,
     /// The next entry to send. Invariant: `matched < next <= last + 1`.
     pub next: Slot,
-    /// How.
+    /// How the leader is replicating to this follower.
     pub mode: Mode,
     /// Appends with entries that are not acknowledged: their last slot and bytes. Invariant: slots rise; above `matched`.
     inflight: VecDeque<(Slot, usize)>,

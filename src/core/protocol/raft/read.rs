@@ -86,7 +86,7 @@ impl Reads {
     }
 }
 
-/// At the leader.
+/// The leader's side of read-index requests.
 impl Raft {
     fn await_round(&mut self, asker: Asker, out: &mut Outbox) {
         assert_eq!(self.role, Role::Leader);

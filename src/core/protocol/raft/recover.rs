@@ -15,11 +15,11 @@ use crate::wire::{Entry, Record};
 /// What a replica is made of.
 #[derive(Clone, Debug)]
 pub struct Setup {
-    /// This replica.
+    /// This replica's id.
     pub me: NodeId,
     /// All replicas of the group, this one among them.
     pub members: NodeSet,
-    /// See there.
+    /// The protocol's tuning options.
     pub options: Options,
     /// Must differ from life to life and from replica to replica: time-outs and question numbers are drawn from it.
     pub seed: u64,

@@ -8,7 +8,7 @@ use crate::base::{Instant, Slot};
 pub struct Shipping {
     /// Which one; the first piece tells.
     pub(super) slot: Option<Slot>,
-    /// Its size in bytes.
+    /// The snapshot's size, in bytes.
     pub(super) total: u64,
     /// The next byte to fetch. At most `total`, once that is known.
     pub(super) sent: u64,

@@ -17,7 +17,7 @@ impl Mode {
     }
 }
 
-/// At the leader.
+/// The leader's side of snapshot transfer.
 impl Raft {
     /// Asks for the next piece, one at a time. What is on its way to all followers is bounded too; one that has nothing on its way always
     /// gets a piece, lest some that do not answer keep the others from theirs.
@@ -106,7 +106,7 @@ impl Raft {
     }
 }
 
-/// At a follower.
+/// The follower's side of snapshot transfer.
 impl Raft {
     #[allow(clippy::too_many_arguments)]
     pub(super) fn on_piece(
@@ -198,7 +198,7 @@ impl Raft {
     }
 }
 
-/// At any replica.
+/// Snapshot handling that is common to all roles.
 impl Raft {
     /// A snapshot of the own store is durable: all but the newest of what it holds leaves the log. What trails is for followers
     /// that are a little behind, to whom entries are cheaper than a snapshot.

@@ -8,13 +8,13 @@ use crate::protocol::{Room, Standing};
 /// Where a replica stands.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
-    /// What it is.
+    /// The replica's current role.
     pub role: Role,
     /// Who leads, as far as is known.
     pub leader: Option<NodeId>,
-    /// Its term.
+    /// The current term.
     pub term: Term,
-    /// What is decided.
+    /// The commit index.
     pub commit: Slot,
     /// What the store has applied.
     pub applied: Slot,
@@ -28,14 +28,14 @@ pub struct Status {
     pub cached: usize,
     /// Elections stood in since the start.
     pub elections: u64,
-    /// At the leader.
+    /// The followers' progress, which only a leader knows.
     pub followers: Vec<Follower>,
 }
 
 /// A follower, as its leader sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Follower {
-    /// Who.
+    /// The follower's id.
     pub id: NodeId,
     /// Its log agrees, durably, up to here.
     pub matched: Slot,
@@ -58,11 +58,11 @@ impl Raft {
     pub fn leader(&self) -> Option<NodeId> {
         self.leader.filter(|leader| *leader != self.me || !self.transfer.is_under_way())
     }
-    /// What it is.
+    /// Returns the replica's current role.
     pub fn role(&self) -> Role {
         self.role
     }
-    /// Its term.
+    /// Returns the current term.
     pub fn term(&self) -> Term {
         self.term
     }
@@ -70,7 +70,7 @@ impl Raft {
     pub fn vote(&self) -> Option<NodeId> {
         self.vote
     }
-    /// What is decided.
+    /// Returns the commit index.
     pub fn commit(&self) -> Slot {
         self.commit
     }
@@ -122,7 +122,7 @@ impl Raft {
             cause: self.cause,
         }
     }
-    /// Everything.
+    /// Returns a copy of the replica's full status.
     pub fn status(&self) -> Status {
         let followers = self.peers.iter().map(|p| Follower {
             id: p.id,

@@ -17,11 +17,11 @@ const ENTRY_OVERHEAD: u64 = 128;
 /// An entry without its content.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Mark {
-    /// Its place.
+    /// The entry's position in the log.
     pub slot: Slot,
-    /// Its term.
+    /// The term in which the entry was created.
     pub term: Term,
-    /// Its stamp.
+    /// The entry's timestamp.
     pub stamp: Stamp,
 }
 
@@ -141,7 +141,7 @@ impl Tail {
         self.floor.slot
     }
 
-    /// Appends.
+    /// Appends `entry`. Panics unless it has the next slot and a term at least as high as the last.
     pub fn push(&mut self, entry: Entry) {
         let last = self.last_mark();
         assert_eq!(entry.slot, last.slot.next(), "a log has no holes");

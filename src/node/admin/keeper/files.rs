@@ -35,11 +35,11 @@ pub(super) fn spare_path(directory: &Path) -> PathBuf {
 /// A snapshot file, by its name.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Found {
-    /// Where it lies.
+    /// The file's path.
     pub path: PathBuf,
-    /// Its last slot.
+    /// The last slot that the snapshot includes.
     pub slot: Slot,
-    /// Its size.
+    /// The snapshot's size, in bytes.
     pub bytes: u64,
 }
 

@@ -63,14 +63,14 @@ pub trait Verify: Send + Sync {
 pub trait Check {
     /// The next bytes. Bounded work a byte.
     fn update(&mut self, bytes: &[u8]) -> Result<(), String>;
-    /// These were all.
+    /// Ends the input and returns the result of the check.
     fn finish(self: Box<Self>) -> Result<(), String>;
 }
 
 /// How the keeper works.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Where snapshots lie.
+    /// The directory that holds the snapshots.
     pub directory: PathBuf,
     /// Where proofs lie that replicas lie.
     pub evidence: PathBuf,
@@ -235,7 +235,7 @@ impl Keeper {
         self.bell.clone()
     }
 
-    /// What it counts.
+    /// Returns a shared handle to the snapshot manager's counters.
     pub fn counts(&self) -> Arc<Counts> {
         self.counts.clone()
     }

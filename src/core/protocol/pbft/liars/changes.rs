@@ -7,7 +7,7 @@ use crate::crypto::Signature;
 use crate::wire::Message as Any;
 use crate::wire::pbft::{Accepted, Change, Message, NewView, Prepared, Vote};
 
-/// See the module.
+/// An attack that sends false view-change messages.
 pub struct FalseChanges {
     fabricates: bool,
     forgets: bool,
@@ -18,7 +18,7 @@ pub struct FalseChanges {
 }
 
 impl FalseChanges {
-    /// In some ways.
+    /// Draws a variant of the attack from the scene's generator.
     pub fn new(scene: &mut Scene) -> FalseChanges {
         let prng = &mut scene.prng;
         FalseChanges {

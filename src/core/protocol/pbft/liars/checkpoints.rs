@@ -5,7 +5,7 @@ use crate::base::{Digest, NodeId, Slot};
 use crate::wire::Message as Any;
 use crate::wire::pbft::{Message, Status, Vote};
 
-/// See the module.
+/// An attack that sends false checkpoints.
 pub struct FalseCheckpoints {
     differs: bool,
     /// Of ten standings, so many say that more is stable and executed.
@@ -15,7 +15,7 @@ pub struct FalseCheckpoints {
 }
 
 impl FalseCheckpoints {
-    /// In some ways.
+    /// Draws a variant of the attack from the scene's generator.
     pub fn new(scene: &mut Scene) -> FalseCheckpoints {
         let prng = &mut scene.prng;
         FalseCheckpoints {

@@ -6,7 +6,7 @@ use crate::wire::Message as Any;
 use crate::wire::pbft::{Message, Status};
 use crate::wire::{Entry, pbft};
 
-/// See the module.
+/// An attack that reports decisions which were never made.
 pub struct FalseDecisions {
     /// Of a hundred standings heard, so many are answered.
     answers: u64,

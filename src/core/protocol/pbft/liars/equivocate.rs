@@ -12,7 +12,7 @@ const TOLD_MAX: usize = 4096;
 /// Asks `Scene::signed` for a signature.
 const SIGNED: Signature = Signature([1; 64]);
 
-/// See the module.
+/// An attack in which the primary assigns different values to one slot.
 pub struct Equivocating {
     told: BTreeMap<(View, Slot, NodeId), Digest>,
     /// Whoever was told one value is told the other too.
@@ -25,7 +25,7 @@ pub struct Equivocating {
 }
 
 impl Equivocating {
-    /// In some way.
+    /// Draws a variant of the attack from the scene's generator.
     pub fn new(scene: &mut Scene) -> Equivocating {
         let prng = &mut scene.prng;
         Equivocating {

@@ -6,7 +6,7 @@ use crate::crypto::Signature;
 use crate::wire::Entry;
 use crate::wire::pbft::{Message, Proposal, Vote};
 
-/// See the module.
+/// An attack that floods replicas with useless votes and requests.
 pub struct Flooding {
     /// Of ten messages heard, so many are followed by nonsense.
     often: u64,

@@ -9,7 +9,7 @@ use crate::wire::pbft::{Message, signed_batch};
 /// A lane that no front of a node uses.
 const LANE: u8 = 6;
 
-/// See the module.
+/// An attack that submits an endless stream of tiny, valid batches.
 pub struct Greedy {
     /// Everybody is told of them, as if the primary did not hear; else the primary alone.
     tells_all: bool,

@@ -41,14 +41,14 @@ use std::time::Duration;
 /// Makes the list of attacks.
 macro_rules! attacks {
     ($($(#[doc = $text:literal])+ $variant:ident = $name:literal => $make:expr;)+) => {
-        /// An attack.
+        /// The attacks that a Byzantine replica can run.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
         pub enum Attack { $($(#[doc = $text])+ $variant),+ }
 
         impl Attack {
             /// All, in the order of the list.
             pub const ALL: &'static [Attack] = &[$(Attack::$variant),+];
-            /// Its name.
+            /// Returns the attack's name.
             pub fn name(self) -> &'static str {
                 match self { $(Attack::$variant => $name),+ }
             }
@@ -130,7 +130,7 @@ impl Attack {
 pub enum Fate {
     /// What it would anyway.
     Pass,
-    /// It is lost.
+    /// The message is dropped.
     Lose,
     /// It is late by so much.
     Hold(Duration),
@@ -141,9 +141,9 @@ pub enum Fate {
 pub struct Word {
     /// Who says it: a corrupted node, since links are authentic.
     pub from: NodeId,
-    /// To whom.
+    /// The destination node.
     pub to: NodeId,
-    /// What.
+    /// The message to send.
     pub message: Any,
     /// It is held back for so long first.
     pub after: Duration,
@@ -153,11 +153,11 @@ pub struct Word {
 pub struct Scene {
     /// The adversary's dice.
     pub prng: Prng,
-    /// When this is.
+    /// The current time.
     pub now: Instant,
     /// How many nodes there are.
     pub nodes: usize,
-    /// Whose keys it has.
+    /// The nodes whose keys the adversary holds.
     pub corrupted: NodeSet,
     /// What the group is tuned by.
     pub options: Options,
@@ -169,7 +169,7 @@ pub struct Scene {
 }
 
 impl Scene {
-    /// All nodes.
+    /// Iterates over the ids of all nodes, from 1.
     pub fn all(&self) -> impl Iterator<Item = NodeId> + use<> {
         (1..=self.nodes as u8).map(NodeId)
     }

@@ -7,7 +7,7 @@ use crate::crypto::Signature;
 use crate::wire::pbft::{Message, Proposal, Status, Vote};
 use crate::wire::{Entry, EntryKind, Message as Any};
 
-/// See the module.
+/// An attack that changes one field of a message.
 pub struct Mutating {
     /// Of ten messages, so many are mutated.
     often: u64,

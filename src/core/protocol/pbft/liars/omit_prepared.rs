@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 /// View-changes of so many views are remembered.
 const VIEWS_MAX: usize = 4;
 
-/// See the module.
+/// An attack in which a new primary omits prepared values from its new-view.
 pub struct OmitsPrepared {
     heard: BTreeMap<View, BTreeMap<NodeId, Change>>,
     how: How,
@@ -28,7 +28,7 @@ enum How {
 }
 
 impl OmitsPrepared {
-    /// In some way.
+    /// Draws a variant of the attack from the scene's generator.
     pub fn new(scene: &mut Scene) -> OmitsPrepared {
         let how = match scene.prng.below(4) {
             0 => How::Chosen,

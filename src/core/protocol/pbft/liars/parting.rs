@@ -6,7 +6,7 @@ use crate::wire::Message as Any;
 use crate::wire::pbft::Message;
 use std::time::Duration;
 
-/// See the module.
+/// An attack that delays view-change traffic to some correct nodes.
 pub struct Parting {
     salt: u64,
     /// Messages are late by up to so much.

@@ -8,13 +8,13 @@ use crate::wire::pbft::Message;
 /// So many bytes at the beginning of a state are left alone when one of it is changed.
 const HEAD: u64 = 48;
 
-/// See the module.
+/// An attack that corrupts state transfer.
 pub struct PoisonedState {
     how: u64,
 }
 
 impl PoisonedState {
-    /// In some way.
+    /// Draws a variant of the attack from the scene's generator.
     pub fn new(scene: &mut Scene) -> PoisonedState {
         PoisonedState { how: [0, 0, 1, 2, 3, 4][scene.prng.below(6) as usize] }
     }

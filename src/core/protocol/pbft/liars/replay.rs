@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 /// So many words and requests are remembered.
 const KEPT_MAX: usize = 64;
 
-/// See the module.
+/// An attack that resends old messages.
 pub struct Replaying {
     kept: VecDeque<Message>,
     own: VecDeque<Word>,

@@ -7,7 +7,7 @@ use crate::crypto::Signature;
 use crate::wire::pbft::{Message, Proposal, signed_batch};
 use crate::wire::{Batch, Entry, EntryKind, Message as Any, forward};
 
-/// See the module.
+/// An attack that forges client requests.
 pub struct ForgedRequests {
     /// A primary puts words into the mouths of others' clients.
     invents: bool,
@@ -17,7 +17,7 @@ pub struct ForgedRequests {
 }
 
 impl ForgedRequests {
-    /// In some ways.
+    /// Draws a variant of the attack from the scene's generator.
     pub fn new(scene: &mut Scene) -> ForgedRequests {
         let prng = &mut scene.prng;
         ForgedRequests {

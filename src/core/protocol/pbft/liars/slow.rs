@@ -5,9 +5,9 @@ use crate::wire::Message as Any;
 use crate::wire::pbft::Message;
 use std::time::Duration;
 
-/// See the module.
+/// An attack in which the primary delays its assignments until just before the timeout.
 pub struct Slow {
-    /// By how much.
+    /// How long assignments are held back.
     delay: Duration,
 }
 

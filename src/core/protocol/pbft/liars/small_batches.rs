@@ -5,7 +5,7 @@ use super::{Lie, Scene, Word};
 use crate::wire::Message as Any;
 use crate::wire::pbft::Message;
 
-/// See the module.
+/// An attack in which the primary assigns only one value per message.
 pub struct SmallBatches;
 
 impl Lie for SmallBatches {

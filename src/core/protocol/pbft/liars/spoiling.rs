@@ -6,14 +6,14 @@ use crate::crypto::Mac;
 use crate::wire::Message as Any;
 use crate::wire::pbft::{Ballot, Message, Phase, tagged_vote};
 
-/// See the module.
+/// An attack that sends votes whose MACs are valid for only some receivers.
 pub struct Spoiling {
     /// For so many of the others the tags are right.
     convinced: u64,
 }
 
 impl Spoiling {
-    /// In some way.
+    /// Draws a variant of the attack from the scene's generator.
     pub fn new(scene: &mut Scene) -> Spoiling {
         let nodes = scene.nodes as u64;
         Spoiling { convinced: scene.prng.below(nodes) }

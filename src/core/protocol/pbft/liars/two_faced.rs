@@ -5,7 +5,7 @@ use crate::base::Digest;
 use crate::wire::Message as Any;
 use crate::wire::pbft::{Message, Vote};
 
-/// See the module.
+/// An attack that sends different votes to different receivers.
 pub struct TwoFaced {
     /// Of ten votes, so many come twice.
     repeats: u64,
@@ -16,7 +16,7 @@ pub struct TwoFaced {
 }
 
 impl TwoFaced {
-    /// In some way.
+    /// Draws a variant of the attack from the scene's generator.
     pub fn new(scene: &mut Scene) -> TwoFaced {
         let of_ten = |scene: &mut Scene| [0, 3, 10][scene.prng.below(3) as usize];
         TwoFaced { repeats: of_ten(scene), lies: of_ten(scene).min(3), echoes: of_ten(scene) }

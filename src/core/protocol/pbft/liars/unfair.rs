@@ -7,7 +7,7 @@ use crate::wire::members::OPERATOR;
 use crate::wire::pbft::Message;
 use crate::wire::{Message as Any, forward};
 
-/// See the module.
+/// An attack in which the primary starves one node or native client.
 pub struct Unfair {
     /// Whoever asks first.
     victim: Option<NodeId>,
