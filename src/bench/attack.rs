@@ -114,7 +114,7 @@ impl Attack {
         self.admins.iter().map(count).sum()
     }
 
-    /// What came of it.
+    /// Evaluates the run's timeline: throughput before and during the attack, and the time to recover.
     pub fn judge(&self, ticks: &[Tick]) -> Endured {
         let between = |from: Duration, to: Duration| {
             let within = ticks.iter().filter(|tick| from <= tick.at && tick.at + TICK <= to);

@@ -135,7 +135,7 @@ pub struct BenchArgs {
 pub enum Rate {
     /// As fast as answers come.
     Max,
-    /// So many a second.
+    /// A fixed number of commands per second.
     PerSecond(u64),
 }
 
@@ -147,7 +147,7 @@ fn parse_rate(text: &str) -> Result<Rate, String> {
     digits.parse().map(Rate::PerSecond).map_err(|_| format!("{text:?} is not a whole number or `max`"))
 }
 
-/// One after another.
+/// The attack name that selects every attack in turn.
 const ALL_ATTACKS: &str = "all";
 
 fn attacks() -> impl Iterator<Item = &'static Attack> {

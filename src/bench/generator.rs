@@ -121,7 +121,7 @@ pub struct Measured {
     pub preloaded: Option<Preloaded>,
     /// The errors' texts.
     pub texts: Errors,
-    /// Connections lost.
+    /// The number of connections that were lost.
     pub lost: u64,
     /// From the kill to the first answer to a command sent after it.
     pub recovery: Option<Duration>,

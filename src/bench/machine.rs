@@ -33,7 +33,7 @@ pub struct Filesystem {
     pub kind: String,
     /// The device or other source.
     pub source: String,
-    /// Where it is mounted.
+    /// The file system's mount point.
     pub mount: PathBuf,
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// How keys are drawn.
+/// The distribution from which keys are drawn.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum, serde::Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Distribution {
@@ -36,7 +36,7 @@ pub struct Plan {
     pub keys: u64,
     /// What a key begins with; the rest is its number.
     pub key_prefix: String,
-    /// How they are drawn.
+    /// The distribution from which keys are drawn.
     pub distribution: Distribution,
     /// `GET`s in a hundred commands; the rest are `SET`s.
     pub read_percent: u8,
@@ -46,7 +46,7 @@ pub struct Plan {
     pub pipeline: usize,
     /// Load that is not measured.
     pub warm_up: Duration,
-    /// Load that is.
+    /// The duration of the measured load.
     pub duration: Duration,
     /// The same seed draws the same commands.
     pub seed: u64,

@@ -26,13 +26,13 @@ pub struct Tick {
     pub bad: u64,
     /// Latencies of commands that were answered in it, in nanoseconds; zero when there were none.
     pub p50: u64,
-    /// The same, 99 of a hundred.
+    /// The 99th percentile of those latencies, in nanoseconds.
     pub p99: u64,
     /// The highest of those latencies, in nanoseconds.
     pub max: u64,
 }
 
-/// Gathers latencies.
+/// Records latencies, in total and along a timeline.
 pub struct Recorder {
     tick: Histogram<u64>,
     interval: Histogram<u64>,

@@ -85,9 +85,9 @@ pub struct Options {
 
 /// A result, and what it was made from.
 pub struct Outcome {
-    /// For people and programs.
+    /// The summary that is printed as text or JSON.
     pub report: Report,
-    /// For files and pages.
+    /// The raw measurements, from which files and HTML pages are written.
     pub measured: Measured,
     /// When the measured time began.
     pub started: SystemTime,

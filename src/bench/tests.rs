@@ -186,7 +186,7 @@ fn a_lost_connection_goes_to_the_next_endpoint_and_recovery_is_timed() {
     assert!(measured.recovery.is_some());
 }
 
-/// What a witness heard.
+/// The operations that a history recorder received.
 #[derive(Default)]
 struct Heard {
     ended: HashMap<Ended, u64>,

@@ -83,7 +83,7 @@ impl Wan {
         Ok(wan)
     }
 
-    /// Where links are changed.
+    /// Returns the address of the proxy's control port.
     pub fn control(&self) -> &str {
         &self.control
     }

@@ -7,10 +7,10 @@ use super::workload::{Asked, Workload};
 use quorate_core::base::Instant;
 use std::collections::{HashSet, VecDeque};
 
-/// How an operation ended.
+/// The outcome of an operation.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Ended {
-    /// It was carried out.
+    /// The operation took effect.
     Done,
     /// It certainly had no effect.
     Refused,
@@ -33,7 +33,7 @@ pub struct Seen<'a> {
     pub ended: Ended,
     /// Nanoseconds of the monotonic clock.
     pub start: u64,
-    /// The same; not before `start`.
+    /// The end time on the same clock. Invariant: `start <= end`.
     pub end: u64,
 }
 

@@ -26,7 +26,7 @@ pub enum Event {
     Closed(NodeId),
 }
 
-/// Running nodes.
+/// The node processes that this command started.
 pub struct Children {
     nodes: Vec<(NodeId, Child)>,
     events: Receiver<Event>,
@@ -58,7 +58,7 @@ impl Children {
         }
     }
 
-    /// How many are left.
+    /// Returns the number of remaining processes.
     pub fn len(&self) -> usize {
         self.nodes.len()
     }

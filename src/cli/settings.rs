@@ -50,7 +50,7 @@ impl Settings {
         self.over.add_to(&mut layers)?;
         Ok(layers)
     }
-    /// All four layers, resolved.
+    /// Resolves the layers into a validated configuration.
     pub fn resolve(&self) -> Result<Resolved, Failure> {
         Ok(self.layers()?.resolve()?)
     }

@@ -107,7 +107,7 @@ impl Runner {
         })
     }
 
-    /// How it has ended.
+    /// Closes the child's input, waits for it to exit, and returns its exit status as text.
     fn end(&mut self) -> String {
         drop(self.ask.take());
         self.child.wait().map_or_else(|error| error.to_string(), |status| status.to_string())

@@ -24,7 +24,7 @@ pub struct Book {
     scratch: Option<Scratch>,
 }
 
-/// What the check said.
+/// The result of a linearizability check.
 pub struct Judgement {
     /// The result in the form that the benchmark report includes.
     pub verified: Verified,
@@ -87,7 +87,7 @@ impl Book {
 }
 
 impl Judgement {
-    /// How the command ends.
+    /// Converts the verdict into the command's result.
     pub fn outcome(&self) -> Result<(), Failure> {
         let file = self.verified.history.as_ref().map(|path| path.display().to_string()).unwrap_or_default();
         match self.verdict {

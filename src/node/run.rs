@@ -46,7 +46,7 @@ pub enum CoreError {
     Failed {
         /// The agent's name.
         agent: &'static str,
-        /// Why, and the cure.
+        /// The cause of the failure, and its remedy.
         why: String,
     },
 }

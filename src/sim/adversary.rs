@@ -8,7 +8,8 @@ use quorate_core::base::{Instant, NodeId, NodeSet, Prng, Term};
 use quorate_core::wire::{Message, raft};
 use std::time::Duration;
 
-/// See the module. Calls come in the order in which messages leave their senders, so an adversary is a function of the run.
+/// An adversary that sees every message and may act on it. Calls come in the order in which messages leave
+/// their senders, so an adversary is a function of the run.
 ///
 /// A corrupted node goes on running a correct replica: the adversary twists what that says, keeps from it what it should not hear, and
 /// says in its name, with its keys, whatever it likes.

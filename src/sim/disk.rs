@@ -125,7 +125,7 @@ impl Disk {
         self.seen = seen;
     }
 
-    /// What a restart reads.
+    /// Returns the records that a restart would read.
     pub fn records(&self) -> Vec<Record> {
         self.stored.clone()
     }

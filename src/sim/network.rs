@@ -23,7 +23,7 @@ pub enum Break {
     Bridge,
     /// Each node hears its two neighbours only.
     Ring,
-    /// Single directions.
+    /// Individual directions of links are cut.
     Directions,
 }
 

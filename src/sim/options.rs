@@ -110,12 +110,12 @@ impl Faults {
     pub fn has(self, fault: Fault) -> bool {
         self.0 >> fault as u32 & 1 == 1
     }
-    /// With this one too.
+    /// Returns the set with `fault` added.
     #[must_use]
     pub fn with(self, fault: Fault) -> Faults {
         Faults(self.0 | 1 << fault as u32)
     }
-    /// Without this one.
+    /// Returns the set with `fault` removed.
     #[must_use]
     pub fn without(self, fault: Fault) -> Faults {
         Faults(self.0 & !(1 << fault as u32))
@@ -168,7 +168,7 @@ impl Faults {
     }
 }
 
-/// What the nodes run.
+/// The consensus protocol that the simulated nodes run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, clap::ValueEnum)]
 pub enum ProtocolName {
     /// Crash faults, one leader.
@@ -193,13 +193,13 @@ pub enum Level {
 /// What a run is asked to be.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Options {
-    /// What the nodes run.
+    /// The consensus protocol that the simulated nodes run.
     pub protocol: ProtocolName,
     /// How much of a node is real.
     pub level: Level,
     /// How many events happen under faults, before everything is healed.
     pub events: u64,
-    /// What may go wrong.
+    /// The kinds of fault that may be injected.
     pub faults: Faults,
     /// How many nodes; `None`: the seed decides.
     pub nodes: Option<usize>,

@@ -37,7 +37,7 @@ pub struct Swarm {
     /// A turn of the replica's agent begins up to this long after its first input, and takes in all that has come meanwhile, in
     /// microseconds; 0: each input is a turn.
     pub turn_us_max: u64,
-    /// Nodes crash.
+    /// The chance that a node crashes.
     pub crash: u64,
     /// Of 10 nodes that come back, so many crash again at once.
     pub storm_of_ten: u64,

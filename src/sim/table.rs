@@ -323,7 +323,7 @@ impl Table {
         Table { seats, now, post: VecDeque::new() }
     }
 
-    /// `nodes` replicas.
+    /// Creates a group of `nodes` replicas.
     pub fn of(nodes: usize, options: &Options) -> Table {
         Table::new(&(1..=nodes as u8).map(NodeId).collect::<Vec<_>>(), nodes, options)
     }

@@ -55,7 +55,7 @@ pub struct Stop {
 }
 
 impl Stop {
-    /// Does so.
+    /// Sets the stop flag and wakes the event loop.
     pub fn stop(&self) {
         self.flag.store(true, Ordering::SeqCst);
         self.bell.ring();

@@ -14,7 +14,7 @@ use std::io::{BufRead, BufReader};
 /// Bytes of a line at most.
 pub const LINE_MAX: usize = 4096;
 
-/// What a line asks.
+/// A request on the proxy's control port.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Request {
     /// These links behave so from now on.

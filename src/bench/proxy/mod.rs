@@ -64,7 +64,7 @@ pub struct Pattern {
 }
 
 impl Pattern {
-    /// Reads it.
+    /// Parses `FROM>TO`, where `*` matches any node.
     pub fn parse(text: &str) -> Result<Pattern, String> {
         let any = |name: &str| (name != "*").then(|| name.to_string());
         match text.split_once('>') {

@@ -132,7 +132,7 @@ impl<'a> Relay<'a> {
         self.ways.iter().map(|way| way.detour.clone()).collect()
     }
 
-    /// Where it is asked.
+    /// Returns the address of the control port, if there is one.
     pub fn control(&self) -> Option<String> {
         self.control.and_then(|fd| self.driver.local_address(fd).ok())
     }

@@ -58,7 +58,7 @@ impl Shape {
         Ok(shape)
     }
 
-    /// As it is read.
+    /// Formats the shape in the syntax from which it is parsed.
     pub fn show(&self) -> String {
         let mut words = Vec::new();
         let mut time = |name: &str, time: Duration| {

@@ -91,7 +91,7 @@ impl Bounds {
     pub fn of(&self, hash: u64) -> Classes {
         self.0.as_ref().map_or(Classes::default(), |cells| read(&cells.cells[(hash >> cells.shift) as usize]))
     }
-    /// What a cell says.
+    /// Returns the size classes recorded for `cell`.
     pub fn get(&self, cell: usize) -> Classes {
         self.0.as_ref().map_or(Classes::default(), |cells| read(&cells.cells[cell]))
     }

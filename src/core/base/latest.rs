@@ -4,7 +4,7 @@
 use super::Number;
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// See the module. Whoever clones it sees the same.
+/// A shared value with a version counter. All clones see the same value.
 #[derive(Debug)]
 pub struct Latest<T> {
     value: Arc<Mutex<Arc<T>>>,

@@ -80,7 +80,7 @@ impl std::fmt::Debug for DirectionKeys {
 pub struct Tagger(blake3::Hasher);
 
 impl Tagger {
-    /// More bytes.
+    /// Adds `bytes` to the input of the MAC.
     pub fn add(&mut self, bytes: &[u8]) {
         self.0.update(bytes);
     }

@@ -27,7 +27,7 @@ pub enum Hole {
          restore it, or replace this node"
     )]
     Snapshot {
-        /// Where the log begins.
+        /// The log's compaction index.
         floor: Slot,
         /// The newest snapshot's slot.
         snapshot: Slot,

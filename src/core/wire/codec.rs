@@ -111,7 +111,7 @@ pub(super) fn take<T: Flat>(bytes: &mut &[u8]) -> Result<T, CodecError> {
 
 /// Bodies in the order in which heads ask for them.
 pub trait Bodies {
-    /// The next one.
+    /// Returns the next body, or `None` if none is left.
     fn next(&mut self) -> Option<Body>;
 }
 impl<I: Iterator<Item = Body>> Bodies for I {

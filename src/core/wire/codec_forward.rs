@@ -30,7 +30,7 @@ pub(super) struct BatchHead {
     node: u8,
     lane: u8,
     has_body: bool,
-    /// What follows: [`SIGNED`], [`AWAITED`].
+    /// Flags for the optional parts that follow: [`SIGNED`], [`AWAITED`].
     follows: u8,
 }
 /// Flag: the batch carries a signature.

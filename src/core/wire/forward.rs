@@ -74,7 +74,7 @@ pub struct Reply {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub enum Refusal {
-    /// It does not lead.
+    /// The receiver is not the leader.
     NotLeader = 1,
     /// It is handing leadership over.
     Draining = 2,

@@ -45,7 +45,7 @@ pub struct Hello {
 pub enum RefusalCode {
     /// Another version of the peer protocol.
     Version = 1,
-    /// Another cluster.
+    /// The two sides belong to different clusters.
     Cluster = 2,
     /// Settings that must be equal differ.
     Fingerprint = 3,
@@ -89,7 +89,7 @@ pub enum Packet {
     Refuse {
         /// Why; `None` for a code of a later version.
         code: Option<RefusalCode>,
-        /// Why, for people. Printable.
+        /// The reason, as printable text for operators.
         text: String,
     },
 }

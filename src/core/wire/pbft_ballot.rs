@@ -109,7 +109,7 @@ pub(super) fn authenticator_bytes(authenticator: &Authenticator) -> usize {
 pub(super) fn put_authenticator(out: &mut Heads, authenticator: &Authenticator) {
     authenticator.macs().iter().for_each(|(_, mac)| put_mac(out, mac));
 }
-/// Those for these nodes.
+/// Reads an authenticator with one MAC for each node in `of`.
 pub(super) fn take_authenticator(of: NodeSet, bytes: &mut &[u8]) -> Result<Authenticator, CodecError> {
     take_macs(of, bytes).map(Authenticator::from_iter)
 }

@@ -77,7 +77,7 @@ pub struct Begun {
 }
 
 impl Begun {
-    /// What the primary signs.
+    /// Returns the digest that the primary signs.
     pub fn signed(&self, group: GroupId) -> [u8; 32] {
         let mut content = self.view.0.to_le_bytes().to_vec();
         content.put_slice(&self.digest.0);
@@ -216,7 +216,7 @@ impl Change {
         }
         out
     }
-    /// What the sender signs.
+    /// Returns the digest that the sender signs.
     pub fn signed(&self, group: GroupId) -> [u8; 32] {
         signed("quorate v1 pbft view-change", group, &self.content())
     }
@@ -292,7 +292,7 @@ impl NewView {
     pub fn begun(&self) -> Begun {
         Begun { view: self.view, digest: Digest::of(&self.content()), signature: self.signature }
     }
-    /// What the primary signs.
+    /// Returns the digest that the primary signs.
     pub fn signed(&self, group: GroupId) -> [u8; 32] {
         self.begun().signed(group)
     }

@@ -26,7 +26,7 @@ pub struct Words {
     pub view: View,
     /// The slots and the digests assigned to them.
     pub votes: Vec<Vote>,
-    /// Over [`super::pbft::signed_proposals`].
+    /// The primary's signature over [`super::pbft::signed_proposals`].
     pub signature: Signature,
 }
 

@@ -41,7 +41,7 @@ pub struct Sealed {
     pub parts: Vec<Bytes>,
     /// Sum of the parts.
     pub bytes: usize,
-    /// Messages in it.
+    /// The number of messages in the frame.
     pub messages: usize,
 }
 

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 /// How long each step of an operator's request may take.
 pub const PATIENCE: Duration = Duration::from_secs(5);
 
-/// Longest response.
+/// The maximum size of a response, in bytes.
 const RESPONSE_BYTES_MAX: u64 = 16 << 20;
 
 /// Talks to one node's service plane.
@@ -89,7 +89,7 @@ impl Client {
         Client { address: address.to_string(), wait, token }
     }
 
-    /// Where this node stands.
+    /// Fetches the node's status.
     pub fn status(&self) -> Result<Facts, ClientError> {
         let reply = self.get("/statusz")?;
         serde_json::from_str(&reply.body).map_err(|error| self.foreign(format!("/statusz: {error}")))

@@ -13,7 +13,7 @@ use std::time::Duration;
 pub struct Context {
     /// What the node says of itself.
     pub status: Arc<Status>,
-    /// What the cores count.
+    /// The metrics that the cores publish.
     pub board: Arc<Board>,
     /// The way to the data plane.
     pub probe: Arc<dyn Probe>,

@@ -35,7 +35,7 @@ pub enum Event {
     Recovered {
         /// The newest slot of the log.
         last: u64,
-        /// How long it took.
+        /// The duration of the recovery.
         took: Duration,
         /// What was wrong with the end that was cut, for it was not wholly written when the node died.
         torn: Option<String>,
@@ -154,9 +154,9 @@ pub enum Event {
 /// How urgent a line is.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Level {
-    /// As it should be.
+    /// Normal operation.
     Info,
-    /// Somebody should look, soon.
+    /// A condition that an operator should look at soon.
     Warn,
     /// Something failed.
     Error,
@@ -238,7 +238,7 @@ impl Event {
         }
     }
 
-    /// How urgent it is.
+    /// Returns the event's severity.
     pub fn level(&self) -> Level {
         match self {
             Event::SnapshotFailed { .. } | Event::DiskError { .. } | Event::Convicted { .. } => Level::Error,
@@ -304,7 +304,7 @@ impl Event {
 /// An event and when it happened.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Stamped {
-    /// By the wall clock.
+    /// The wall-clock time of the event.
     pub at: SystemTime,
     /// The event that occurred.
     pub event: Event,

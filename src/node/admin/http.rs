@@ -57,7 +57,7 @@ impl Request {
 /// Why bytes are no request of ours.
 #[derive(thiserror::Error, Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Malformed {
-    /// Not HTTP.
+    /// The request is not valid HTTP.
     #[error("malformed request: {0}")]
     Syntax(&'static str),
     /// The head does not end in time.
@@ -72,7 +72,7 @@ pub enum Malformed {
     /// A body whose length is not told beforehand.
     #[error("Transfer-Encoding is not supported; send Content-Length")]
     TransferCoding,
-    /// Another version.
+    /// The HTTP version is not supported.
     #[error("only HTTP/1.0 and HTTP/1.1 are supported")]
     Version,
 }

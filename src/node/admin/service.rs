@@ -69,7 +69,7 @@ pub enum ServiceError {
     /// io_uring is not to be had.
     #[error(transparent)]
     Uring(#[from] DriverError),
-    /// Something else.
+    /// Startup failed for another reason.
     #[error("cannot start the admin endpoint: {0}")]
     Other(String),
 }

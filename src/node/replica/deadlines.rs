@@ -31,7 +31,7 @@ impl Deadlines {
         Some(group)
     }
 
-    /// When to look again.
+    /// Returns the earliest deadline of any group.
     pub fn next(&self) -> Option<Instant> {
         self.due.first().map(|(at, _)| *at)
     }

@@ -95,7 +95,7 @@ impl Open {
     pub fn counters(&self) -> Counters {
         self.counters
     }
-    /// One bounded turn.
+    /// Does one bounded turn of work and returns how much was done.
     pub fn turn(&mut self) -> usize {
         let mut signatures = 0;
         let mut done = self.flush(&mut signatures);

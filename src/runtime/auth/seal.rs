@@ -32,7 +32,7 @@ pub struct Settings {
     pub keep_alive: Duration,
 }
 
-/// Seals frames.
+/// The agent that packs outgoing messages into authenticated frames.
 pub struct Seal {
     settings: Settings,
     /// From the replica, and from the store.
@@ -102,7 +102,7 @@ impl Seal {
     pub fn counters(&self) -> Counters {
         self.counters
     }
-    /// One bounded turn.
+    /// Does one bounded turn of work and returns how much was done.
     pub fn turn(&mut self, now: Instant) -> usize {
         let mut done = self.take_links(now);
         for _ in 0..TURN_MESSAGES_MAX {

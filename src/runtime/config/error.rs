@@ -19,7 +19,7 @@ pub enum ConfigError {
     Syntax {
         /// The location of the syntax error.
         origin: Origin,
-        /// What the parser says.
+        /// The parser's error message.
         message: String,
     },
     /// A key that is no setting.

@@ -13,7 +13,7 @@ pub const FULL_PAUSE: Duration = Duration::from_millis(1);
 
 /// A role on some core.
 pub trait Agent: Send {
-    /// For logs and metrics.
+    /// Returns the agent's name, for logs and metrics.
     fn name(&self) -> &'static str;
     /// Called once, on the agent's own thread, before anything else. `slot` is the `Token::agent` to submit with.
     fn start(&mut self, _slot: u8, _driver: &mut dyn Driver) -> std::io::Result<()> {

@@ -52,7 +52,7 @@ impl Buffer {
     pub fn unregistered(capacity: usize) -> Buffer {
         Buffer { memory: AlignedMemory::zeroed(capacity), len: 0, registered: None }
     }
-    /// How many bytes fit.
+    /// Returns the buffer's capacity, in bytes.
     pub fn capacity(&self) -> usize {
         self.memory.bytes().len()
     }
@@ -266,7 +266,7 @@ pub trait Driver {
     fn recycle(&mut self, buffer: BufferId);
     /// Tells what it has done so far, as the driver of that core.
     fn report(&self, _core: &str, _to: &mut dyn Report) {}
-    /// What wakes this driver.
+    /// Returns a handle with which other threads can wake this driver.
     fn doorbell(&self) -> Arc<dyn Doorbell>;
 }
 

@@ -5,7 +5,7 @@
 
 /// A source of random bytes.
 pub trait Entropy: Send {
-    /// Fills `bytes`.
+    /// Fills `bytes` with random data.
     fn fill(&mut self, bytes: &mut [u8]);
 
     /// Eight of them as a number: a seed.

@@ -41,7 +41,7 @@ pub struct Disk {
 
 #[derive(Default)]
 struct File {
-    /// What a reader sees.
+    /// The content that a read returns, whether durable or not.
     content: Vec<u8>,
     /// What a loss of power leaves when no pending write survives.
     stable: Vec<u8>,
@@ -70,9 +70,9 @@ pub struct Sector {
 /// What a sector holds after a loss of power.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Survival {
-    /// What was there before.
+    /// The content from before the write.
     Old,
-    /// What was being written.
+    /// The content that was being written.
     New,
     /// Neither the old nor the new content.
     Garbage,

@@ -81,7 +81,7 @@ impl Pipes {
     pub fn is_ready(&self) -> bool {
         !self.ready.is_empty()
     }
-    /// Tells of it.
+    /// Moves the pending completions into `out`.
     pub fn reap(&mut self, out: &mut Vec<Completion>) {
         out.extend(self.ready.drain(..));
     }

@@ -167,7 +167,7 @@ impl Uring {
         &self.counters
     }
 
-    /// The same for metrics.
+    /// Reports the counters as metrics, labelled with `core`.
     fn count(&self, core: &str, to: &mut dyn Report) {
         let Counters { enters, parks, submissions, completions, buffers_exhausted, accepts_put_off, rings } =
             self.counters;

@@ -21,7 +21,7 @@ pub struct Rings {
     pub records: Consumer<Stored>,
     /// Old entries that are wanted.
     pub fetches: Consumer<LogFetch>,
-    /// And found.
+    /// The results of `fetches`.
     pub fetched: Producer<LogFetched>,
     /// The ticket up to which all records are written, and on stable storage if the log is durable.
     pub durable: Number,
@@ -58,7 +58,7 @@ pub struct LogAgent {
 }
 
 impl LogAgent {
-    /// For a recovered log.
+    /// Creates the agent for a recovered log.
     pub fn new(log: Log, rings: Rings) -> LogAgent {
         rings.durable.set(0);
         rings.told.room.set(log.room_known());

@@ -22,14 +22,14 @@ pub(super) const TOKEN: Token = Token { agent: u8::MAX, value: 0 };
 struct Ahead {
     token: Token,
     offset: u64,
-    /// What came of it.
+    /// The read's result, once it has completed.
     outcome: Option<Outcome>,
 }
 
 /// Blocking access to the segment files, with read-ahead, for use before the agents run.
 pub(super) struct Files<'a> {
     driver: &'a mut dyn Driver,
-    /// By number less one.
+    /// The open files, indexed by file number minus one.
     files: Vec<Option<FileId>>,
     sizes: Vec<u64>,
     /// What is at hand of which file, and from where.

@@ -24,7 +24,7 @@ use std::path::{Path, PathBuf};
 /// Reads are this large.
 const WINDOW: usize = 1 << 20;
 
-/// What a superblock says.
+/// The contents of a superblock, as `quorate inspect` reports them.
 #[derive(Clone, Debug, Serialize)]
 pub struct SuperblockReport {
     /// The superblock's path.
@@ -103,11 +103,11 @@ pub enum Line {
 pub struct LogReport {
     /// Segment files, those not needed included.
     pub files: usize,
-    /// Needed segments.
+    /// The number of segments still needed.
     pub segments: u64,
-    /// Batches in them.
+    /// The number of batches in those segments.
     pub batches: u64,
-    /// Records in them.
+    /// The number of records in those segments.
     pub records: u64,
     /// Bytes of the batches.
     pub bytes: u64,
@@ -119,7 +119,7 @@ pub struct LogReport {
     pub generation: u64,
     /// What is wrong with the bytes behind the last batch, which a start would cut.
     pub torn: Option<String>,
-    /// Each group.
+    /// One report per group.
     pub groups: Vec<GroupReport>,
 }
 

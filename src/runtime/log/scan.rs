@@ -77,7 +77,7 @@ pub enum Step<'a> {
     Record(&'a Head, &'a [u8]),
 }
 
-/// Where a walk ended.
+/// The position at which a scan found the end of the log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct End {
     /// The segment that the next batch goes into.

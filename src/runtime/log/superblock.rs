@@ -64,7 +64,7 @@ pub enum SuperblockError {
         /// This node's identity.
         expected: Identity,
     },
-    /// The same node, of another group.
+    /// The node's identity matches, but the settings that define its group have changed.
     #[error("{}: `group.protocol`, `cluster.operator`, `cluster.initial_level` or the ids in `[[cluster.members]]` have changed since this node's first start. \
              Different quorums over the same log can lose acknowledged writes. Cure: restore the old values; `[[cluster.members]]` always lists the initial members, and `quorate ctl members` changes the membership", file.display())]
     Regrouped {
@@ -117,7 +117,7 @@ pub enum Copy {
     Valid(Superblock),
     /// It verifies, but another version wrote it.
     Version(u32),
-    /// It does not verify.
+    /// The copy fails verification.
     Damaged,
 }
 
@@ -178,7 +178,7 @@ pub fn judge(file: &Path, bytes: &[u8], expected: Option<Identity>) -> Result<Su
         _ => Ok(newest),
     }
 }
-/// Both copies.
+/// Decodes both copies from the file's bytes.
 pub fn copies(bytes: &[u8]) -> [Copy; 2] {
     [0, ALIGN].map(|at| Superblock::decode(bytes.get(at..).unwrap_or(&[])))
 }

@@ -110,7 +110,7 @@ pub(super) struct Flight {
     retry: Option<(Buffer, Instant)>,
 }
 
-/// What the log counts.
+/// The log's counters for metrics.
 pub(super) struct Figures {
     pub batches: u64,
     pub records: u64,
@@ -239,7 +239,7 @@ impl Log {
     pub fn shard(&self) -> u16 {
         self.options.shard
     }
-    /// What the log holds.
+    /// Returns the index of the log's contents.
     pub fn index(&self) -> &Index {
         &self.index
     }

@@ -333,7 +333,7 @@ pub struct Board {
 }
 
 impl Board {
-    /// With so many places.
+    /// Creates a board with `places` slots for publishers.
     pub fn new(places: usize) -> Board {
         Board { places: (0..places).map(|_| Mutex::default()).collect() }
     }

@@ -16,7 +16,7 @@ pub struct Assembler {
 }
 
 impl Assembler {
-    /// For frames to `me`.
+    /// Creates an assembler with the frame size limit that applies to `me`.
     pub fn new(me: NodeId) -> Assembler {
         Assembler { most: bytes_max(me), frame: Heads::new(), wanted: None }
     }

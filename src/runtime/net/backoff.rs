@@ -26,7 +26,7 @@ impl Backoff {
         let half = step / 2;
         half + Duration::from_nanos(prng.below(half.as_nanos() as u64 + 1))
     }
-    /// Begins anew.
+    /// Resets the delay to its initial value.
     pub fn reset(&mut self) {
         self.next = self.min;
     }

@@ -90,7 +90,7 @@ pub struct Rx {
     entropy: Box<dyn Entropy>,
     prng: Prng,
     rings: Rings,
-    /// What waits for `open`.
+    /// The number of bytes queued for `open`.
     load: turn::Waiting,
     slot: u8,
     listener: Option<Fd>,

@@ -17,7 +17,7 @@ pub struct ExactlyOnce {
     /// The same by content, which is unique here: numbers may be what is wrong.
     effects: BTreeMap<(Origin, Digest), Slot>,
     refused: BTreeSet<(Origin, u64)>,
-    /// How many were acknowledged.
+    /// The number of acknowledged writes.
     pub acknowledged: u64,
 }
 

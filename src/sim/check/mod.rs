@@ -44,7 +44,7 @@ pub struct Checks {
     corrupted: NodeSet,
     /// What happened along the way.
     pub coverage: Coverage,
-    /// What clients asked for.
+    /// The checker that knows which commands clients submitted.
     pub validity: validity::Validity,
     /// The one history.
     pub state_machine_safety: state_machine_safety::StateMachineSafety,

@@ -84,7 +84,7 @@ impl Checks {
         self.applied
     }
 
-    /// After a node's turn.
+    /// Checks the properties after a turn of `node`.
     pub fn turn(&mut self, node: &mut Node, events: u64, coverage: &mut Coverage) {
         let (index, is_liar) = (node.index, self.liars.contains(node.id()));
         let life = node.life.as_mut().expect("it has just had a turn");

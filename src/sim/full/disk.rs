@@ -33,7 +33,7 @@ struct Pending {
 
 #[derive(Clone, Default)]
 struct File {
-    /// What a reader sees.
+    /// The content that a read returns, whether durable or not.
     content: Vec<u8>,
     /// What a loss of power leaves when no pending write survives.
     stable: Vec<u8>,

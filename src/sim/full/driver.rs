@@ -92,7 +92,7 @@ struct Listener {
 /// What the driver itself does wrong, and its limits.
 #[derive(Clone, Copy, Debug)]
 pub struct Manners {
-    /// Receive buffers.
+    /// The number of receive buffers.
     pub buffers: u16,
     /// Bytes of each.
     pub buffer_bytes: usize,

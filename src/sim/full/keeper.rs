@@ -90,7 +90,7 @@ pub struct SimKeeper {
     pub published: Vec<(SnapshotId, Vec<u8>)>,
     /// Of whom proof has come since then.
     pub proven: Vec<NodeId>,
-    /// What has been done.
+    /// Counts of the work done so far.
     pub counts: Counts,
 }
 

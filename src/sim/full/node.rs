@@ -114,7 +114,7 @@ pub struct Common {
 }
 
 impl Common {
-    /// For so many nodes.
+    /// Creates the keys and settings for the nodes of `swarm`.
     pub fn new(swarm: &Swarm, prng: &mut Prng) -> Common {
         let mut entropy = Seeded(Prng::from_seed(prng.next_u64()));
         let mut bytes = [0; 32];
@@ -496,7 +496,7 @@ impl Life {
     pub fn deadline(&self) -> Option<Instant> {
         self.agents.iter().filter_map(|agent| agent.deadline()).chain(self.keeper.deadline()).min()
     }
-    /// What the agents count.
+    /// Reports the metrics of all agents.
     pub fn report(&self, to: &mut dyn quorate_runtime::meter::Report) {
         self.agents.iter().for_each(|agent| agent.report(to));
     }

@@ -53,7 +53,7 @@ pub struct Swarm {
     /// Clocks run between this much slower and faster, per 1,000.
     pub drift_per_mille: u64,
 
-    /// Nodes crash.
+    /// The chance that a node crashes.
     pub crash: u64,
     /// Of 10 crashes, so many lose power.
     pub power_of_ten: u64,

@@ -13,7 +13,7 @@ use std::fmt::Arguments;
 /// Longest text of a command or reply.
 const TEXT_MAX: usize = 120;
 
-/// Where the lines go.
+/// The destination of trace lines.
 pub struct Trace {
     line: Box<dyn FnMut(&str)>,
     /// What has been said and heard over each connection, up to the first frame that is not whole; by side, and whether heard.

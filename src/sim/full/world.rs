@@ -124,7 +124,7 @@ pub(super) enum Phase {
     Settle,
     /// They read every key once.
     Audit,
-    /// Nothing more.
+    /// Clients send nothing more.
     Rest,
 }
 

@@ -160,7 +160,7 @@ impl fmt::Display for Operation {
     }
 }
 
-/// How an operation ended.
+/// The outcome of an operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Outcome {
     /// It took effect and was answered.

@@ -90,15 +90,15 @@ pub enum Nonsense {
 /// An operation as the machine takes it: arguments and answer as numbers. Equal steps have equal effects.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Step {
-    /// Answers this.
+    /// A read that returns this state.
     Read(State),
-    /// Leaves this.
+    /// A write that leaves this state.
     Write(State),
     /// Leaves `to` where `from` was; answers whether.
     CompareAndSet {
-        /// What must be there.
+        /// The state that the comparison expects.
         from: State,
-        /// What is there then.
+        /// The state that is written if the comparison succeeds.
         to: State,
         /// The answer, if known.
         done: Option<bool>,

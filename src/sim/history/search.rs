@@ -29,7 +29,7 @@ pub struct Item {
     pub end: Option<u64>,
 }
 
-/// What the search found.
+/// The result of a search.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Found {
     /// There is an order.
@@ -299,13 +299,13 @@ impl Search {
         None
     }
 
-    /// Rule 3.
+    /// Applies rule 3: whether the earlier operation with the same effect, if any, has been taken.
     fn is_turn(&self, item: u32) -> bool {
         let twin = self.twins[item as usize];
         twin == NONE || self.taken.has(self.places[twin as usize])
     }
 
-    /// Rule 4.
+    /// Applies rule 4: whether an append continues towards the longest text still to be read.
     fn leads_on(&self, machine: &Machine, step: &Step) -> bool {
         match (&self.goal, step) {
             (Some(goal), Step::Append(piece, _)) if !self.taken.has(self.places[goal.item as usize]) => {

@@ -190,13 +190,13 @@ impl Shrink<'_> {
         }
     }
 
-    /// Rule 3.
+    /// Applies rule 3: removes the reads that the failure does not need.
     fn leave_out_reads(&mut self, rest: &mut Vec<Remnant>) {
         let is_read = |r: &Remnant| r.item.step.is_pure();
         self.weaken(rest, is_read, |part| part.clear());
     }
 
-    /// Rule 4.
+    /// Applies rule 4: lets writes take effect at any time or never, where the failure persists.
     fn free_changes(&mut self, rest: &mut Vec<Remnant>) {
         let is_change = |r: &Remnant| !r.item.step.is_pure();
         self.weaken(rest, is_change, |part| {

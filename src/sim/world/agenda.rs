@@ -18,7 +18,7 @@ impl<T> Agenda<T> {
         Agenda { heap: BinaryHeap::new(), plans: Vec::new(), free: Vec::new(), serial: 0 }
     }
 
-    /// Plans something.
+    /// Schedules `what` for the instant `at`.
     pub fn plan(&mut self, at: Instant, what: T) {
         let place = self.free.pop().unwrap_or_else(|| {
             self.plans.push(None);

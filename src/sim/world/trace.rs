@@ -7,7 +7,7 @@ use quorate_core::protocol::Fetched;
 use quorate_core::wire::hop::{Decided, Demand, Keep};
 use quorate_node::replica::Effects;
 
-/// Where the lines go.
+/// The destination of trace lines.
 pub struct Trace(Box<dyn FnMut(&str)>);
 
 impl Trace {

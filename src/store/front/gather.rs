@@ -209,7 +209,7 @@ impl Mark {
     }
 }
 
-/// Both roads.
+/// The write batch and the read batch that are being filled.
 #[derive(Debug)]
 pub(super) struct Gather {
     /// Moves with the members.

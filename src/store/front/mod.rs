@@ -95,7 +95,7 @@ pub struct Options {
     pub unsent_bytes_total_max: u64,
     /// Most bytes of commands buffered for a connection that writes on without reading its replies (`seat::backlog`).
     pub backlog_bytes_max: usize,
-    /// The same for all connections together.
+    /// The limit on the bytes of such commands over all connections.
     pub backlog_bytes_total_max: usize,
     /// A connection that must wait because of its unsent replies, and takes none of them for so long, is closed.
     pub stall_max: Duration,

@@ -157,7 +157,7 @@ pub(super) struct Outbox {
     parts: VecDeque<Bytes>,
     /// Of the last send, for its capacity.
     spare: Vec<Bytes>,
-    /// Follows `parts`.
+    /// Bytes that are sent after `parts`.
     small: Vec<u8>,
     bytes: u64,
 }

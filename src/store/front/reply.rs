@@ -14,7 +14,7 @@ use quorate_runtime::io::{self, Agent, Completion, Driver, Op, Token};
 use quorate_runtime::meter::stages::Stage;
 use quorate_runtime::meter::{Metered, Report, latencies};
 
-/// The agent. See the module.
+/// The agent that orders replies and sends them to clients.
 pub struct Reply {
     plans: Consumer<Planned>,
     /// From the store, and from the replica.

@@ -31,7 +31,7 @@ pub struct TakePorts {
     pub settled: Settled,
 }
 
-/// The agent. See the module.
+/// The agent that accepts clients, parses their commands and submits batches.
 pub struct Take {
     desk: Desk,
     ports: TakePorts,

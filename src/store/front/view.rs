@@ -12,7 +12,7 @@ use std::time::Duration;
 pub struct Member {
     /// The node's id.
     pub node: NodeId,
-    /// Where clients reach it.
+    /// The host that clients connect to.
     pub host: String,
     /// Where clients reach it; 0 for a Unix socket.
     pub port: u16,
@@ -53,7 +53,7 @@ pub struct Facts {
     pub drained: Number,
 }
 
-/// What clients are told.
+/// The node and cluster information that clients can query.
 #[derive(Clone, Debug)]
 pub struct View {
     /// This node's id.
@@ -150,7 +150,7 @@ impl View {
             _ => 0,
         }
     }
-    /// As clients know it.
+    /// Returns the role as Redis names it: `master` or `slave`.
     pub fn role(&self) -> &'static str {
         if self.leads() { "master" } else { "slave" }
     }

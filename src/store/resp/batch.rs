@@ -112,7 +112,7 @@ pub struct Reader<'a> {
     rest: &'a [u8],
 }
 impl<'a> Reader<'a> {
-    /// Reads `bytes`.
+    /// Starts reading the commands encoded in `bytes`.
     pub fn new(bytes: &'a [u8]) -> Reader<'a> {
         Reader { rest: bytes }
     }

@@ -203,9 +203,9 @@ impl Group {
 pub struct Flags(pub u16);
 
 impl Flags {
-    /// Changes data.
+    /// The command may change data.
     pub const WRITE: Flags = Flags(1);
-    /// Changes nothing.
+    /// The command only reads data.
     pub const READONLY: Flags = Flags(2);
     /// Can make the store grow: refused when memory is used up.
     pub const DENYOOM: Flags = Flags(4);
@@ -256,7 +256,7 @@ pub struct Keys {
 pub struct Command {
     /// The command's name, in lower case.
     pub name: &'static str,
-    /// Who carries it out.
+    /// The component that executes the command.
     pub kind: Kind,
     /// Number of arguments, the name included; negative for at least that many.
     pub arity: i8,
@@ -264,7 +264,7 @@ pub struct Command {
     pub flags: Flags,
     /// The positions of its keys among the arguments.
     pub keys: Keys,
-    /// Where its documentation belongs.
+    /// The command's category in the documentation.
     pub group: Group,
     /// Since which version of Redis the command is known.
     pub since: &'static str,

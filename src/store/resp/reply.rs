@@ -8,7 +8,7 @@
 /// Which replies a connection understands. RESP2 until it says `HELLO 3`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Version {
-    /// Five types.
+    /// RESP2, which has only five reply types.
     #[default]
     Resp2,
     /// Typed nulls, maps, sets, booleans, pushes.

@@ -45,7 +45,7 @@ pub(super) struct Checkpoints {
     pub snapshot: Slot,
     /// The newest that the store was asked for.
     pub asked_snapshot: Slot,
-    /// Where the log begins.
+    /// The log's compaction index.
     pub floor: Slot,
 }
 

@@ -41,7 +41,7 @@ const SPOILT_FOR: Duration = Duration::from_secs(15);
 /// What a voter gave the collector, of one slot.
 #[derive(Clone, Debug)]
 pub struct Kept {
-    /// What was voted on.
+    /// The phase that the vote belongs to.
     pub phase: Phase,
     /// The replica that voted.
     pub from: NodeId,

@@ -75,7 +75,7 @@ pub(super) struct Pace {
     pub lag: Lag,
 }
 
-/// Why values take long.
+/// The suspected cause of slow ordering.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Blame {
     /// Another primary was faster, or the next may be.

@@ -30,7 +30,7 @@ pub(super) struct Word {
     pub moves: bool,
     /// Whose votes do not convince it, as this view's primary passed them on.
     pub spoilt: NodeSet,
-    /// When it was said.
+    /// When this status was received.
     pub heard: Instant,
     /// Since when it is known not to have executed more.
     pub since: Instant,

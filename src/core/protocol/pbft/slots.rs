@@ -334,7 +334,7 @@ impl Slots {
     pub fn bytes(&self) -> usize {
         self.bytes
     }
-    /// All of them, rising.
+    /// Iterates over all slots in ascending order.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = (Slot, &Place)> {
         self.places.from(Slot::ZERO)
     }
@@ -342,7 +342,7 @@ impl Slots {
     pub fn above(&self, slot: Slot) -> impl Iterator<Item = (Slot, &Place)> {
         self.places.from(slot.next())
     }
-    /// How many there are.
+    /// Returns the number of slots held.
     pub fn count(&self) -> usize {
         self.places.len()
     }

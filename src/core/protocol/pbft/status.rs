@@ -56,7 +56,7 @@ impl Pbft {
     pub fn options(&self) -> &Options {
         &self.options
     }
-    /// How many must agree.
+    /// Returns the group's quorum sizes.
     pub fn quorum(&self) -> Quorum {
         self.quorum
     }

@@ -30,7 +30,7 @@ struct Coming {
     next: u64,
     /// The whole size, and the stamp that it is said to have, once something has come.
     whole: Option<(u64, Stamp)>,
-    /// When something came last.
+    /// When data last arrived.
     moved_at: Instant,
     /// When this question was asked first.
     asked_at: Instant,

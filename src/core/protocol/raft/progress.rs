@@ -23,7 +23,7 @@ pub enum Mode {
 /// What stays in the log for a follower that takes a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Kept {
-    /// Everything above.
+    /// All entries above this slot are retained.
     pub above: Slot,
     /// For as long as the log has not grown to this, by the count of `Tail::grown`.
     pub until: u64,
@@ -46,7 +46,7 @@ pub struct Progress {
     inflight_bytes: usize,
     /// Entries or a piece that were asked from disk for it.
     pub fetch: Option<JobId>,
-    /// When it last answered.
+    /// When the follower last replied.
     pub heard: Instant,
     /// The newest round of confirmation that it echoed (thesis 6.4).
     pub round: u64,

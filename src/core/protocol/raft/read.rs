@@ -10,7 +10,7 @@ use crate::wire::raft::Message;
 use std::collections::VecDeque;
 use std::hash::{Hash, Hasher};
 
-/// Who wants to read.
+/// The origin of a read-index request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Asker {
     /// This node: the id of `Input::Read`.
@@ -61,12 +61,12 @@ impl Reads {
     pub fn round(&self) -> u64 {
         self.round
     }
-    /// This replica leads now.
+    /// Asserts that no read is pending when this replica becomes leader.
     pub fn start_term(&mut self) {
         assert!(self.waiting.is_empty() && self.rounds.is_empty());
         assert!(self.fresh.is_empty() && self.asked.is_empty());
     }
-    /// Who waits for what.
+    /// Hashes the pending reads into the abstract state that the model checker compares.
     pub fn outline(&self, to: &mut impl Hasher) {
         (self.round, self.waiting.len(), self.fresh.len(), self.asked.len()).hash(to);
         self.rounds.iter().for_each(|round| (round.number, round.slot, round.askers.len()).hash(to));

@@ -5,7 +5,7 @@ use super::{Raft, Role};
 use crate::base::{Instant, NodeId, Slot, Term};
 use crate::protocol::{Room, Standing};
 
-/// Where a replica stands.
+/// A copy of a replica's state, for reporting.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
     /// The replica's current role.
@@ -18,7 +18,7 @@ pub struct Status {
     pub commit: Slot,
     /// What the store has applied.
     pub applied: Slot,
-    /// What is durable here.
+    /// The last slot that is durable on this replica.
     pub durable: Slot,
     /// The newest entry.
     pub last: Slot,
@@ -41,7 +41,7 @@ pub struct Follower {
     pub matched: Slot,
     /// The next entry to send.
     pub next: Slot,
-    /// When it last answered.
+    /// When the follower last replied.
     pub heard: Instant,
     /// Appends on their way.
     pub inflight: usize,
@@ -82,7 +82,7 @@ impl Raft {
     pub fn last(&self) -> Slot {
         self.tail.last()
     }
-    /// What is durable here.
+    /// Returns the last slot that is durable on this replica.
     pub fn durable(&self) -> Slot {
         self.writes.slot()
     }

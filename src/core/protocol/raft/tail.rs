@@ -34,7 +34,7 @@ impl Mark {
     }
 }
 
-/// See the module. Invariant: `floor.slot <= base.slot`.
+/// The in-memory cache of the newest log entries. Invariant: `floor.slot <= base.slot`.
 #[derive(Clone, Debug)]
 pub struct Tail {
     floor: Mark,

@@ -33,7 +33,7 @@ impl Bed {
     fn leader(options: Options) -> Bed {
         Bed::leader_of(3, options)
     }
-    /// The same among so many.
+    /// Like `leader`, in a group of `nodes` replicas.
     fn leader_of(nodes: u8, options: Options) -> Bed {
         let mut bed = Bed::of(nodes, options);
         bed.now = bed.raft.deadline().unwrap();

@@ -20,7 +20,7 @@ pub(super) struct Transfer {
     told: Option<(NodeId, Instant)>,
 }
 
-/// That another replica leads.
+/// A pending request to transfer leadership.
 #[derive(Clone, Copy, Debug)]
 struct Wish {
     /// Which; `None` for whoever is furthest.

@@ -67,7 +67,7 @@ pub trait Check {
     fn finish(self: Box<Self>) -> Result<(), String>;
 }
 
-/// How the keeper works.
+/// The snapshot manager's settings.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// The directory that holds the snapshots.

@@ -21,7 +21,7 @@ const SHIP_PAUSE_MAX: Duration = Duration::from_secs(30);
 const OLDER_MAX: usize = 2;
 /// What is read at a time to find out where ranges lie.
 const INDEXED_BYTES: usize = 256 << 10;
-/// Largest piece.
+/// The maximum size of a snapshot chunk, in bytes.
 pub(super) const PIECE_BYTES_MAX: usize = 1 << 20;
 
 /// A snapshot's file, open.

@@ -175,7 +175,7 @@ impl Writer {
         }
     }
 
-    /// Gives up.
+    /// Abandons the snapshot and removes its file.
     pub(super) async fn discard(self) {
         discard(self.file, &self.path).await;
     }

@@ -17,7 +17,7 @@ const KEEPALIVE_IDLE: i32 = 30;
 const KEEPALIVE_INTERVAL: i32 = 10;
 const KEEPALIVE_PROBES: i32 = 3;
 
-/// Where to connect to.
+/// A destination to connect to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Target {
     Tcp(SocketAddr),

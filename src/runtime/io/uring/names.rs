@@ -14,7 +14,7 @@ type Lookup = fn(&str) -> io::Result<Vec<SocketAddr>>;
 /// What is known of a name.
 #[derive(Default)]
 struct Known {
-    /// What it meant last.
+    /// The addresses that the name last resolved to.
     addresses: Vec<SocketAddr>,
     /// A thread is looking it up.
     is_asked: bool,

@@ -102,7 +102,7 @@ impl ReceiveBuffers {
         opcode::ProvideBuffers::new(start, self.bytes_each as i32, count, GROUP, first).build()
     }
 
-    /// This receive is over.
+    /// Removes a finished receive from the queues of those that wait for buffers.
     pub(super) fn forget_hungry(&mut self, index: u32) {
         self.hungry.iter_mut().for_each(|queue| queue.retain(|hungry| *hungry != index));
     }

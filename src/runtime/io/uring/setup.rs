@@ -73,7 +73,7 @@ pub struct Capabilities {
     pub buffer_ring: bool,
     /// Bytes registered for durable writes; 0 when the kernel refused them.
     pub registered_bytes: usize,
-    /// `uname -r`.
+    /// The kernel release, as `uname -r` prints it.
     pub kernel: String,
 }
 

@@ -19,7 +19,7 @@ use quorate_core::wire::hop::PeerNumbers;
 use quorate_core::wire::roster::{Roll, Roster};
 use std::collections::BTreeMap;
 
-/// What the receiver follows.
+/// The membership that the receiver tracks, with the shared counters of every possible peer.
 pub struct Following {
     /// Who is in the group.
     pub roster: Roster,

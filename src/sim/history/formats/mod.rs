@@ -68,7 +68,7 @@ fn trim(line: &str) -> &str {
 /// Why a file is no history.
 #[derive(thiserror::Error, Debug)]
 pub enum FormatError {
-    /// It cannot be read.
+    /// The file cannot be read.
     #[error("cannot read it ({0})")]
     Read(#[from] std::io::Error),
     /// Nothing is like any format.

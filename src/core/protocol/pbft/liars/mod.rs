@@ -128,7 +128,7 @@ impl Attack {
 /// What the network makes of a message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Fate {
-    /// What it would anyway.
+    /// The message is delivered normally.
     Pass,
     /// The message is dropped.
     Lose,
@@ -178,7 +178,7 @@ impl Scene {
         let corrupted = self.corrupted;
         self.all().filter(move |node| !corrupted.contains(*node))
     }
-    /// Who leads a view.
+    /// Returns the primary of `view`.
     pub fn primary_of(&self, view: View) -> NodeId {
         NodeId((view.number() % self.nodes as u64) as u8 + 1)
     }

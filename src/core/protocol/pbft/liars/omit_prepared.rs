@@ -17,11 +17,11 @@ pub struct OmitsPrepared {
 }
 
 enum How {
-    /// Those that claim least.
+    /// Uses the view-changes that claim the least.
     Chosen,
     /// Those of others, with what prepared taken out of them.
     Forged,
-    /// Too few.
+    /// Uses fewer view-changes than a quorum.
     Few,
     /// One of them twice, under another name.
     Twice,

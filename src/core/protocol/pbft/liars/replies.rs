@@ -5,7 +5,7 @@ use crate::base::{Body, Digest, NodeId};
 use crate::wire::Message as Any;
 use crate::wire::forward::{Message, Reply};
 
-/// See the module. All liars tell one lie of a reply that each says whole.
+/// An attack that falsifies replies. All liars tell one lie of a reply that each says whole.
 pub struct FalseReplies;
 
 impl Lie for FalseReplies {

@@ -13,7 +13,7 @@ impl Lie for Mute {
     fn twist(&mut self, _: &mut Scene, _: Word, _: &mut Vec<Word>) {}
 }
 
-/// What is not said.
+/// An attack that withholds messages from some nodes, or all messages of one kind.
 pub struct Silent {
     /// To whom nothing is said.
     to: NodeSet,
