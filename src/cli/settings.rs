@@ -44,13 +44,13 @@ impl Settings {
         let over = Overrides { set: set.to_vec(), ..Overrides::default() };
         Settings { config: config.to_path_buf(), over }
     }
-    /// All four layers.
+    /// Collects the settings from the file, the environment and the flags, over the defaults.
     pub fn layers(&self) -> Result<Layers, Failure> {
         let mut layers = file_and_environment(&self.config)?;
         self.over.add_to(&mut layers)?;
         Ok(layers)
     }
-    /// All four layers, resolved.
+    /// Resolves the layers into a validated configuration.
     pub fn resolve(&self) -> Result<Resolved, Failure> {
         Ok(self.layers()?.resolve()?)
     }

@@ -23,7 +23,7 @@ const URGENT_BYTES_MORE: u64 = 64 << 10;
 /// What an operator may choose.
 #[derive(Clone, Copy, Debug)]
 pub struct Settings {
-    /// This node.
+    /// This node's id.
     pub node: NodeId,
     /// Most bytes that wait for one peer. Costs as much memory for each slow peer.
     pub queue_bytes_max: usize,
@@ -32,7 +32,7 @@ pub struct Settings {
     pub keep_alive: Duration,
 }
 
-/// Seals frames.
+/// The agent that packs outgoing messages into authenticated frames.
 pub struct Seal {
     settings: Settings,
     /// From the replica, and from the store.
@@ -73,7 +73,7 @@ struct Link {
 pub struct Counters {
     /// Frames sealed.
     pub frames: u64,
-    /// Their bytes.
+    /// The total size of those frames, in bytes.
     pub bytes: u64,
     /// Messages in them.
     pub messages: u64,
@@ -102,7 +102,7 @@ impl Seal {
     pub fn counters(&self) -> Counters {
         self.counters
     }
-    /// One bounded turn.
+    /// Does one bounded turn of work and returns how much was done.
     pub fn turn(&mut self, now: Instant) -> usize {
         let mut done = self.take_links(now);
         for _ in 0..TURN_MESSAGES_MAX {

@@ -27,7 +27,7 @@ struct Batch {
     /// How many ranges are not served.
     ranges: u32,
     outcome: Option<Outcome>,
-    /// Whose they are.
+    /// The connections that have commands in this batch.
     seats: Vec<u32>,
 }
 
@@ -157,7 +157,7 @@ pub(super) struct Outbox {
     parts: VecDeque<Bytes>,
     /// Of the last send, for its capacity.
     spare: Vec<Bytes>,
-    /// Follows `parts`.
+    /// Bytes that are sent after `parts`.
     small: Vec<u8>,
     bytes: u64,
 }

@@ -23,22 +23,22 @@ pub enum Mode {
 /// What stays in the log for a follower that takes a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Kept {
-    /// Everything above.
+    /// All entries above this slot are retained.
     pub above: Slot,
     /// For as long as the log has not grown to this, by the count of `Tail::grown`.
     pub until: u64,
 }
 
-/// One follower.
+/// The leader's view of one follower's replication progress.
 #[derive(Clone, Debug)]
 pub struct Progress {
-    /// Who.
+    /// The follower's id.
     pub id: NodeId,
     /// The log is known to agree, durably, up to here. It falls only when the follower reports a loss (`loss`).
     pub matched: Slot,
     /// The next entry to send. Invariant: `matched < next <= last + 1`.
     pub next: Slot,
-    /// How.
+    /// How the leader is replicating to this follower.
     pub mode: Mode,
     /// Appends with entries that are not acknowledged: their last slot and bytes. Invariant: slots rise; above `matched`.
     inflight: VecDeque<(Slot, usize)>,
@@ -46,7 +46,7 @@ pub struct Progress {
     inflight_bytes: usize,
     /// Entries or a piece that were asked from disk for it.
     pub fetch: Option<JobId>,
-    /// When it last answered.
+    /// When the follower last replied.
     pub heard: Instant,
     /// The newest round of confirmation that it echoed (thesis 6.4).
     pub round: u64,

@@ -10,25 +10,25 @@ use std::collections::BTreeMap;
 /// View-changes of so many views are remembered.
 const VIEWS_MAX: usize = 4;
 
-/// See the module.
+/// An attack in which a new primary omits prepared values from its new-view.
 pub struct OmitsPrepared {
     heard: BTreeMap<View, BTreeMap<NodeId, Change>>,
     how: How,
 }
 
 enum How {
-    /// Those that claim least.
+    /// Uses the view-changes that claim the least.
     Chosen,
     /// Those of others, with what prepared taken out of them.
     Forged,
-    /// Too few.
+    /// Uses fewer view-changes than a quorum.
     Few,
     /// One of them twice, under another name.
     Twice,
 }
 
 impl OmitsPrepared {
-    /// In some way.
+    /// Draws a variant of the attack from the scene's generator.
     pub fn new(scene: &mut Scene) -> OmitsPrepared {
         let how = match scene.prng.below(4) {
             0 => How::Chosen,
