@@ -5,5 +5,6 @@
 pub mod base;
 pub mod crypto;
 pub mod limits;
+pub mod machine;
 pub mod protocol;
 pub mod wire;

@@ -1,6 +1,5 @@
 //! From a command in a batch to the function that carries it out.
 
-use super::apply::Replies;
 use super::error::{CommandError, Outcome};
 use super::reply::Reply;
 use super::state::State;
@@ -9,6 +8,7 @@ use crate::resp::Op;
 use crate::resp::batch::Command;
 use crate::resp::reply::{Version, Writer};
 use quorate_core::limits::{BATCH_REPLIES_MAX, REPLY_BYTES_MAX};
+use quorate_core::machine::Replies;
 
 /// Carries a command out. With `replies` its own is appended there.
 pub(super) fn execute(state: &mut State, command: &Command<'_>, mut replies: Option<&mut Replies>) {

@@ -20,12 +20,12 @@
 
 use super::load::Damage;
 use super::record::View;
-use super::sessions::{LANE_BYTES, Sessions};
 use super::table::Bucket;
 use super::watches::Watches;
 use bytes::BufMut;
 use quorate_core::base::canary::{self, Canary};
 use quorate_core::base::{GroupId, Slot, Stamp, Term};
+use quorate_core::machine::sessions::{LANE_BYTES, Sessions};
 use quorate_core::wire::hop::SnapshotId;
 
 /// Names the format and its version.
@@ -123,9 +123,7 @@ pub(super) fn header(out: &mut Vec<u8>, header: &Header, sessions: &Sessions, wa
     if magic == MAGIC_OF_WATCHES {
         out.put_u32_le(watches.encoded_len() as u32);
     }
-    sessions.encode(out);
-    sessions.last_replies().encode(out);
-    sessions.members().encode(out);
+    sessions.encode_sections(out);
     watches.encode(out);
 }
 

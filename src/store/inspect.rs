@@ -1,13 +1,13 @@
 //! Reads a snapshot's bytes offline and checks them, without making a state of them.
 
-use super::apply::Options;
+use super::Options;
 use super::fields::FIELD_OVERHEAD;
 use super::format::Header;
 use super::load::{Damage, Parser, Sink};
 use super::record::RECORD_OVERHEAD;
-use super::sessions::Sessions;
 use super::table::key_check;
 use quorate_core::base::{Body, Stamp};
+use quorate_core::machine::Sessions;
 use quorate_core::wire::hop::{SnapshotId, StateHead};
 use std::collections::BTreeSet;
 

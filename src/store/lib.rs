@@ -1,18 +1,16 @@
-//! The context store: what clients see. Deterministic, snapshotted, digested; it knows no clock, no file, no socket.
+//! The context store: the Redis keyspace as a deterministic state machine. It uses no clock, file or socket.
 //!
-//! - [`Store`]: the state machine of a group. Entries go in, replies come out; snapshots and digests are made beside the traffic.
-//! - `execute`: from a command to its function; `strings`, `keys`, `expiry`, `hashes`, `scan`, `transaction`: the functions.
+//! - [`Keyspace`] implements `quorate_core::machine::StateMachine`. [`Store`] is an applier with that machine.
+//! - `execute` dispatches a command to `strings`, `keys`, `expiry`, `hashes`, `scan` or `transaction`.
 //! - `watches`: the keys that connections watch. `floats`: the arithmetic of `INCRBYFLOAT`. `work`: the work limit of an entry.
-//! - `warm`: caches. `table`: all records in buckets; `record`, `fields`: one record; `deadlines`: which expire; `graveyard`: what is to be dropped.
-//! - [`inspect`]: reads a snapshot offline. [`sessions`]: exactly once. [`last_replies`]: what native clients may ask for again. [`vouch`]: replies that other nodes compare. `merkle`: the digest. `format`, `saving`, `load`: snapshots;
-//!   [`ranges`], [`gather`]: only what differs of one.
+//! - `table`: all records, in buckets. `record`, `fields`: one record. `deadlines`: expiry. `graveyard`: deferred freeing. `warm`: prefetching.
+//! - `merkle`: the digest. `format`, `saving`, `load`: snapshots. [`inspect`] checks one offline; [`ranges`] and [`gather`] transfer one.
 
 pub mod client;
 pub mod front;
 pub mod resp;
 
 pub mod agent;
-mod apply;
 mod bits;
 mod deadlines;
 mod digesting;
@@ -28,8 +26,7 @@ mod graveyard;
 mod hashes;
 pub mod inspect;
 mod keys;
-pub mod last_replies;
-mod level;
+mod keyspace;
 mod load;
 mod merkle;
 mod numbers;
@@ -39,8 +36,8 @@ mod record;
 mod reply;
 mod saving;
 mod scan;
-pub mod sessions;
 mod state;
+mod store;
 mod strings;
 mod table;
 #[cfg(test)]
@@ -54,10 +51,11 @@ mod watches;
 mod work;
 
 pub use agent::{Ports, StoreAgent, Told, Triggers};
-pub use apply::{BUCKET_BITS, Loading, Options, Replies, Store};
 pub use error::CommandError;
 pub use extents::Extent;
 pub use format::{Header, id_of};
+pub use keyspace::Keyspace;
 pub use load::Damage;
-pub use sessions::{Admission, Sessions};
+pub use quorate_core::machine::{Admission, Replies, Sessions};
+pub use store::{BUCKET_BITS, Loading, Options, Store};
 pub use table::HashKey;

@@ -2,14 +2,12 @@
 
 use super::fields::Fields;
 use super::format::{self, Header};
-use super::last_replies::{ENCODED_BYTES_MAX, LastReplies};
 use super::record::Record;
-use super::sessions::{LANE_BYTES, Sessions};
 use super::table::{HashKey, Place, Table};
 use super::watches::{self, Watches};
 use quorate_core::base::{Digest, Stamp};
+use quorate_core::machine::sessions::{SectionLengths, Sessions};
 use quorate_core::wire::hop::SnapshotId;
-use quorate_core::wire::members::{Members, STATE_BYTES_MAX};
 
 /// What is wrong with a snapshot.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -195,34 +193,22 @@ impl Parser {
         if !(1..=24).contains(&header.bits) {
             return self.malformed("the number of buckets is not between 2^1 and 2^24");
         }
-        if 1 << 16 < header.lanes {
-            return self.malformed("the session table is too large");
-        }
-        if ENCODED_BYTES_MAX < header.replies as usize {
-            return self.malformed("the client reply cache is too large");
-        }
-        if STATE_BYTES_MAX < header.members as usize || knows_members && header.members == 0 {
+        let lengths = SectionLengths { lanes, replies, members };
+        let sections = match lengths.total_bytes() {
+            Ok(bytes) => bytes,
+            Err(what) => return self.malformed(what),
+        };
+        if knows_members && members == 0 {
             return self.malformed("the length of the membership record is out of range");
         }
         if watches::ENCODED_BYTES_MAX < watches || has_watches && watches == 0 {
             return self.malformed("the length of the watch table is out of range");
         }
-        let lanes = need!(unit.take(header.lanes as usize * LANE_BYTES));
-        let replies = need!(unit.take(header.replies as usize));
-        let members = need!(unit.take(header.members as usize));
-        let watches = need!(unit.take(watches));
-        let mut sessions = Sessions::default();
-        if !lanes.as_chunks::<LANE_BYTES>().0.iter().all(|lane| sessions.decode(lane)) {
-            return self.malformed("the sessions are not in order");
-        }
-        let Some(replies) = LastReplies::decode(replies) else {
-            return self.malformed("the client reply cache is invalid");
+        let (sections, watches) = (need!(unit.take(sections)), need!(unit.take(watches)));
+        let sessions = match Sessions::decode_sections(lengths, sections) {
+            Ok(sessions) => sessions,
+            Err(what) => return self.malformed(what),
         };
-        sessions.set_last_replies(replies);
-        let Some(members) = Members::decode(members) else {
-            return self.malformed("the membership record is invalid");
-        };
-        *sessions.members_mut() = members;
         let Some(watches) = Watches::decode(watches) else {
             return self.malformed("the watch table is invalid");
         };
@@ -336,22 +322,15 @@ impl Parser {
     }
 }
 
-/// A state in the making.
-pub(super) struct Loader {
+/// Builds a table from the bytes of a snapshot.
+pub struct Loader {
     parser: Parser,
     builder: Builder,
 }
 
-/// A state that a snapshot brought.
-pub(super) struct Loaded {
-    pub id: SnapshotId,
-    pub sessions: Sessions,
-    pub table: Table,
-}
-
 impl Loader {
     /// Expects the snapshot `id` of a store with this key and 2^bits buckets.
-    pub fn new(id: SnapshotId, key: HashKey, bits: u32) -> Loader {
+    pub(super) fn new(id: SnapshotId, key: HashKey, bits: u32) -> Loader {
         let builder = Builder {
             wanted: id,
             sessions: Sessions::default(),
@@ -363,18 +342,22 @@ impl Loader {
         Loader { parser: Parser::new(), builder }
     }
     /// Takes the next bytes.
-    pub fn feed(&mut self, chunk: &[u8]) -> Result<(), Damage> {
+    pub(super) fn feed(&mut self, chunk: &[u8]) -> Result<(), Damage> {
         self.parser.feed(chunk, &mut self.builder)
     }
-    /// There are no more bytes: the state, if it is whole.
-    pub fn finish(mut self) -> Result<Loaded, Damage> {
+    /// Checks that the snapshot is complete, and returns its sessions.
+    pub(super) fn finish(&mut self) -> Result<Sessions, Damage> {
         self.parser.finish()?;
-        // Only now: to the table, loading a record is a change of its key.
-        *self.builder.table.watches_mut() = self.builder.watches;
-        Ok(Loaded { id: self.builder.wanted, sessions: self.builder.sessions, table: self.builder.table })
+        // The watches come last, because the table treats loading a record as a change of its key.
+        *self.builder.table.watches_mut() = std::mem::take(&mut self.builder.watches);
+        Ok(std::mem::take(&mut self.builder.sessions))
     }
-    /// What there is so far, to be dropped.
-    pub fn into_table(self) -> Table {
+    /// The snapshot that is expected.
+    pub(super) fn id(&self) -> SnapshotId {
+        self.builder.wanted
+    }
+    /// The records read so far.
+    pub(super) fn into_table(self) -> Table {
         self.builder.table
     }
 }

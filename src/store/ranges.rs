@@ -5,17 +5,18 @@
 //! vouches for every bucket in it; no bucket need be believed, and no whole state made to compare its digest. An [`Index`] says where
 //! each bucket lies in a snapshot's file. An [`Assembly`] makes such a file of an outline and buckets from anywhere.
 
-use super::apply::{Options, head_digest, state_digest};
+use super::Options;
 use super::format::{self, Header};
 use super::inspect::Counter;
+use super::keyspace::{head_digest, state_digest};
 use super::load::{Damage, Parser, Sink};
 use super::merkle::{Tree, leaf_bytes, leaf_digest};
-use super::sessions::Sessions;
 use super::table::key_check;
 use super::watches::Watches;
 use bytes::BufMut;
 use quorate_core::base::canary::{self, Canary};
 use quorate_core::base::{Digest, Stamp};
+use quorate_core::machine::Sessions;
 use quorate_core::wire::hop::SnapshotId;
 use quorate_core::wire::members::Members;
 use std::collections::BTreeMap;
@@ -72,7 +73,8 @@ impl Outline {
         digests.keys().for_each(|at| tree.mark(*at));
         tree.begin();
         let records = tree.step(usize::MAX, |at| (digests[&at], 1)).expect("the budget is without limit");
-        state_digest(head_digest(self.head.header.id.stamp, &self.head.sessions, &self.head.watches), records)
+        let sessions = self.head.sessions.digest(self.head.header.id.stamp);
+        state_digest(head_digest(sessions, &self.head.watches), records)
     }
     /// The digest of a bucket, if it has one.
     pub fn bucket(&self, number: u32) -> Option<Digest> {

@@ -6,11 +6,11 @@
 
 use super::bits::Bits;
 use super::format::{self, Header};
-use super::sessions::Sessions;
 use super::table::Bucket;
 use super::watches::Watches;
 use bytes::{BufMut, Bytes, BytesMut};
 use quorate_core::base::canary::{self, Canary};
+use quorate_core::machine::Sessions;
 use std::collections::VecDeque;
 use std::sync::Arc;
 

@@ -19,7 +19,7 @@ pub(super) struct State {
     /// With more logical bytes than this, commands that could make it grow take no effect; 0 for no bound. No part of the state either:
     /// the entry says it that is being carried out.
     pub memory_max: u64,
-    /// The feature level in force. It follows from the session table (`level`).
+    /// The feature level in force. The applier supplies it with each batch.
     pub level: u64,
     /// Who submitted the entry that is being applied. No part of the state.
     pub origin: Origin,

@@ -332,6 +332,10 @@ impl Table {
     pub fn saving_lacking(&self) -> u64 {
         self.saving.as_ref().map_or(0, Saving::lacking)
     }
+    /// The bytes of snapshot chunks that are ready and not yet taken.
+    pub fn saving_ready_bytes(&self) -> usize {
+        self.saving.as_ref().map_or(0, Saving::ready_bytes)
+    }
     /// Saves about `budget` bytes of buckets; true when the snapshot is complete.
     pub fn save_step(&mut self, budget: usize) -> bool {
         self.saving.as_mut().is_some_and(|saving| saving.step(&self.buckets, budget))

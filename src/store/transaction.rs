@@ -1,6 +1,5 @@
 //! `WATCH` and `EXEC`. The front queues the commands after `MULTI` and sends them as one `EXEC` (`resp::transaction`).
 
-use super::apply::Replies;
 use super::error::{CommandError, Outcome};
 use super::execute::{answer, write_error};
 use super::reply::Reply;
@@ -12,6 +11,7 @@ use crate::resp::batch::{Args, Command, Frame, Frames};
 use crate::resp::reply::{Version, Writer};
 use crate::resp::transaction::{LITERAL, TIME, Ticket};
 use quorate_core::limits::REPLY_BYTES_MAX;
+use quorate_core::machine::Replies;
 
 /// WATCH key...
 pub(super) fn watch(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {

@@ -5,11 +5,11 @@
 //! replies are kept, and said again when it sends the batch again.
 
 use super::Replies;
-use super::last_replies::{Kept, WINDOW, is_kept};
 use bytes::Bytes;
 use quorate_core::base::ring::Producer;
 use quorate_core::base::{Body, Digest, GroupId, Instant, NodeId, NodeSet, Number, Origin};
 use quorate_core::limits::is_client;
+use quorate_core::machine::reply_cache::{CachedReply, WINDOW, is_cached};
 use quorate_core::wire::forward::{Message, Reply};
 use quorate_core::wire::hop::Outgoing;
 use quorate_core::wire::members::Members;
@@ -151,7 +151,7 @@ impl Vouching {
             let body = Body::new(replies);
             let digest = body.hash();
             let mut reply = Reply { boot, lane, sequence, leader, epoch, digest, body };
-            if is_kept(origin) {
+            if is_cached(origin) {
                 guest.keep(&reply);
             }
             if WHOLE_BYTES_MAX < reply.body.len() && !is_mine {
@@ -189,13 +189,13 @@ impl Vouching {
     }
     /// A native client has sent a batch again: the reply goes again, whole, if there was one. `kept` is what the replicated state knows of
     /// it, which is all there is when the state came whole from others.
-    pub fn again(&mut self, origin: Origin, sequence: u64, kept: Option<&Kept>) {
+    pub fn again(&mut self, origin: Origin, sequence: u64, kept: Option<&CachedReply>) {
         let (leader, epoch) = (NodeId(self.leader.get() as u8), self.epoch);
         let Some(guest) = self.guest(origin.node) else { return };
         let Origin { boot, lane, .. } = origin;
         let last = guest.last.get(&lane).into_iter().flat_map(|(kept, _)| kept);
         let found = last.rev().find(|reply| (reply.boot, reply.sequence) == (boot, sequence)).cloned();
-        let of_state = |kept: &Kept| {
+        let of_state = |kept: &CachedReply| {
             let body = Body::new(kept.replies.clone().unwrap_or_default());
             Reply { boot, lane, sequence, leader, epoch, digest: kept.digest, body }
         };
@@ -361,9 +361,9 @@ mod tests {
         vouching.again(origin(CLIENT), 10, None);
         vouching.say();
         assert_eq!(told(&mut out), [(10, 5)], "the window has gone past the other");
-        let kept = Kept { digest: Digest::of(b"+OK\r\n"), replies: Some(ok()) };
+        let kept = CachedReply { digest: Digest::of(b"+OK\r\n"), replies: Some(ok()) };
         vouching.again(origin(CLIENT), 6, Some(&kept));
-        vouching.again(origin(CLIENT), 7, Some(&Kept { replies: None, ..kept }));
+        vouching.again(origin(CLIENT), 7, Some(&CachedReply { replies: None, ..kept }));
         vouching.say();
         assert_eq!(told(&mut out), [(6, 5), (7, 0)], "the state knows it");
     }

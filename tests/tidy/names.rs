@@ -4,7 +4,7 @@ use super::source::File;
 use super::{hold, tells_apart};
 
 /// Rooms that are told everything: no clock, no file, no thread.
-const PURE: &[&str] = &["protocol", "crypto", "wire", "resp", "store"];
+const PURE: &[&str] = &["protocol", "machine", "crypto", "wire", "resp", "store"];
 /// The store's agent stands between the store, which is pure, and the rings and drivers of its core.
 const AGENT_OF_A_PURE_ROOM: &str = "src/store/agent.rs";
 /// Rooms that meet only in `node`, through values of `wire::hop`.

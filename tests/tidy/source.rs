@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 
 /// Directories of a crate that are modules with layering rules of their own. Every other file counts as its crate.
 const MODULES: &[&str] = &[
-    "base", "crypto", "wire", "protocol", "config", "io", "meter", "log", "net", "auth", "resp", "front",
-    "client", "replica", "admin",
+    "base", "crypto", "wire", "protocol", "machine", "config", "io", "meter", "log", "net", "auth", "resp",
+    "front", "client", "replica", "admin",
 ];
 
 /// A file of the tree.

@@ -1,4 +1,4 @@
-//! Feature levels: which commands and formats a group may use. The level is replicated state and only rises (`store::level`).
+//! Feature levels: which commands and formats a group may use. The level is replicated state and only rises (`machine::level`).
 
 /// The level of release 0.1.0.
 pub const FIRST: u64 = 1;

@@ -18,7 +18,7 @@ pub enum EntryKind {
 ///
 /// # Exactly once
 /// An entry names its origin and its place in the origin's stream. A store applies a batch with `sequence` of an origin whose newest
-/// boot and last applied sequence it knows by one rule (`store::sessions`): an older boot is *stale*; `sequence <= last` is a
+/// boot and last applied sequence it knows by one rule (`machine::sessions`): an older boot is *stale*; `sequence <= last` is a
 /// *duplicate*; `max(last + 1, floor) < sequence` is a *gap* (an earlier batch, that may still come, is missing); anything else is
 /// applied. All but the last have no effect. So a batch is applied at most once however often it is forwarded, and those of one
 /// origin take effect in the order in which they were made.

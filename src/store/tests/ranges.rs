@@ -1,11 +1,12 @@
 //! Snapshots in ranges: what differs is all that travels, and nothing but what was certified becomes the state.
 
 use super::support::{call, tick};
-use crate::gather::{Gathering, Next, TOO_LONG, Then, Took};
+use crate::gather::{Gathering, Next, Then, Took};
 use crate::ranges::{Assembly, Index, Indexing, Outline};
 use crate::{HashKey, Options, Store};
 use bytes::Bytes;
 use quorate_core::base::{Body, Digest, GROUP_ONE, Stamp};
+use quorate_core::machine::transfer::TOO_LONG;
 use quorate_core::wire::hop::SnapshotId;
 
 /// As many buckets as records, about.

@@ -4,11 +4,11 @@
 //! when a member joins that has not voted.
 
 use super::sessions::Sessions;
-use quorate_core::base::{NodeSet, level};
-use quorate_core::wire::level::Vote;
-use quorate_core::wire::members::OPERATOR;
+use crate::base::{NodeSet, level};
+use crate::wire::level::Vote;
+use crate::wire::members::OPERATOR;
 
-/// What a group began with. Equal on all its replicas.
+/// The feature level and the members that a group was created with. Equal on all its replicas.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Genesis {
     pub level: u64,
@@ -60,7 +60,7 @@ fn is_agreed(level: u64, cast: &[Vote], members: NodeSet) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_core::base::NodeId;
+    use crate::base::NodeId;
 
     fn set(ids: &[u8]) -> NodeSet {
         ids.iter().copied().map(NodeId).collect()

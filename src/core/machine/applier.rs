@@ -1,0 +1,228 @@
+//! The [`Applier`]: applies a group's committed entries to its state machine, each batch at most once.
+
+use super::level::Genesis;
+use super::{Admission, Context, Digestible, Replies, Sessions, StateMachine, reply_cache};
+use crate::base::canary::{self, Canary};
+use crate::base::{Digest, GroupId, NodeSet, Slot, Stamp, Term};
+use crate::wire::hop::SnapshotId;
+use crate::wire::members::OPERATOR;
+use crate::wire::{self, Entry, EntryKind};
+use bytes::Bytes;
+
+/// The replicated state of one group: a machine, and the sessions, membership, feature level and position that belong to it.
+///
+/// Equal entries produce equal states on all replicas, whatever snapshots they took or restored in between.
+pub struct Applier<M> {
+    group: GroupId,
+    machine: M,
+    sessions: Sessions,
+    genesis: Genesis,
+    /// Invariant: equals `genesis.level(&sessions)`.
+    level: u64,
+    applied: Slot,
+    term: Term,
+    /// The highest timestamp of an applied entry.
+    now: Stamp,
+    /// The slot whose digest is being computed.
+    digesting: Option<Slot>,
+}
+
+/// A snapshot that is being read, for [`Applier::finish_restore`].
+pub struct Restoring<M: StateMachine> {
+    id: SnapshotId,
+    restore: M::Restore,
+}
+
+impl<M: StateMachine> Restoring<M> {
+    /// Reads the next bytes of the snapshot, in chunks of any size.
+    pub fn feed(&mut self, chunk: &[u8]) -> Result<(), M::Error> {
+        M::restore_chunk(&mut self.restore, chunk)
+    }
+}
+
+impl<M: StateMachine> Applier<M> {
+    /// The state of `group` before its first entry, at the newest feature level. `machine` must be in its initial state.
+    pub fn new(group: GroupId, machine: M) -> Applier<M> {
+        let genesis = Genesis::default();
+        Applier {
+            group,
+            machine,
+            sessions: Sessions::default(),
+            genesis,
+            level: genesis.level,
+            applied: Slot::ZERO,
+            term: Term::ZERO,
+            now: Stamp::ZERO,
+            digesting: None,
+        }
+    }
+
+    /// Sets the feature level and the members that the group was created with.
+    #[must_use]
+    pub fn starting_at(mut self, level: u64, members: NodeSet) -> Applier<M> {
+        assert_eq!(self.applied, Slot::ZERO, "no entry has been applied");
+        (self.genesis, self.level) = (Genesis { level, members }, level);
+        self
+    }
+
+    /// The group whose entries are applied.
+    pub fn group(&self) -> GroupId {
+        self.group
+    }
+    /// The last applied slot.
+    pub fn applied(&self) -> Slot {
+        self.applied
+    }
+    /// The log's time at that slot.
+    pub fn stamp(&self) -> Stamp {
+        self.now
+    }
+    /// The feature level in force.
+    pub fn level(&self) -> u64 {
+        self.level
+    }
+    /// The session table, the reply cache and the membership.
+    pub fn sessions(&self) -> &Sessions {
+        &self.sessions
+    }
+    /// The state machine.
+    pub fn machine(&self) -> &M {
+        &self.machine
+    }
+    /// The state machine, for local housekeeping. The caller must not change its replicated state.
+    pub fn machine_mut(&mut self) -> &mut M {
+        &mut self.machine
+    }
+
+    /// Applies the next entry of the log. If its batch takes effect, the replies are appended to `replies`.
+    pub fn apply(&mut self, entry: &Entry, replies: Option<&mut Replies>) -> Admission {
+        assert_eq!(entry.slot, self.applied.next(), "entries come in the order of the log");
+        (self.applied, self.term, self.now) = (entry.slot, entry.term, self.now.max(entry.stamp));
+        self.machine.advance(self.now, entry.body.len());
+        let admission = if entry.kind == EntryKind::Empty {
+            Admission::Applied
+        } else if entry.origin.node == OPERATOR {
+            self.reconfigure(entry)
+        } else {
+            self.apply_batch(entry, replies)
+        };
+        let members_changed = self.sessions.members_mut().reach(entry.slot);
+        // A new level applies from the next entry on.
+        if members_changed || entry.origin.lane == wire::level::LANE {
+            self.genesis.count_votes(&mut self.sessions);
+            self.level = self.genesis.level(&self.sessions);
+        }
+        admission
+    }
+
+    fn reconfigure(&mut self, entry: &Entry) -> Admission {
+        let is_accepted = self.sessions.members_mut().amend(entry.slot, entry.body.bytes());
+        if is_accepted { Admission::Applied } else { Admission::Stale }
+    }
+
+    fn apply_batch(&mut self, entry: &Entry, replies: Option<&mut Replies>) -> Admission {
+        let admission = self.sessions.admit(entry.origin, entry.sequence, entry.floor);
+        if admission != Admission::Applied {
+            return admission;
+        }
+        let context = Context {
+            slot: entry.slot,
+            now: self.now,
+            origin: entry.origin,
+            level: self.level,
+            size_bytes_max: u64::from(entry.memory_mib_max) << 20,
+        };
+        if reply_cache::is_cached(entry.origin) {
+            // The reply cache is replicated state, so every replica produces these replies.
+            let mut unrequested = Replies::default();
+            let replies = replies.unwrap_or(&mut unrequested);
+            let start = replies.bytes.len();
+            self.machine.apply(entry.body.bytes(), &context, Some(replies));
+            self.sessions.keep(entry.origin, entry.sequence, &replies.bytes[start..]);
+        } else {
+            self.machine.apply(entry.body.bytes(), &context, replies);
+        }
+        admission
+    }
+
+    /// Executes a read-only batch on the current state.
+    pub fn query(&mut self, batch: &[u8], replies: &mut Replies) {
+        self.machine.query(batch, self.level, replies);
+    }
+
+    /// Begins a snapshot of the current state. Entries may be applied while it is written.
+    pub fn begin_snapshot(&mut self) -> SnapshotId {
+        let id = SnapshotId { group: self.group, slot: self.applied, term: self.term, stamp: self.now };
+        let none = Sessions::default();
+        let sessions = if canary::on(Canary::SnapshotWithoutSessions) { &none } else { &self.sessions };
+        self.machine.begin_snapshot(id, sessions);
+        id
+    }
+    /// Serializes about `budget` more bytes. Returns true once the rest of the snapshot is ready in chunks.
+    pub fn snapshot_step(&mut self, budget: usize) -> bool {
+        self.machine.snapshot_step(budget)
+    }
+    /// Takes the next chunk of the snapshot, if one is ready.
+    pub fn snapshot_chunk(&mut self) -> Option<Bytes> {
+        self.machine.snapshot_chunk()
+    }
+    /// Ends the snapshot, complete or not.
+    pub fn end_snapshot(&mut self) {
+        self.machine.end_snapshot();
+    }
+
+    /// Begins to read the snapshot `id`. The current state stays in use meanwhile.
+    pub fn begin_restore(&self, id: SnapshotId) -> Restoring<M> {
+        Restoring { id, restore: self.machine.begin_restore(id) }
+    }
+
+    /// Replaces the state with the snapshot if that is newer, and returns whether it was. An error leaves the state unchanged.
+    pub fn finish_restore(&mut self, restoring: Restoring<M>) -> Result<bool, M::Error> {
+        let Restoring { id, mut restore } = restoring;
+        let sessions = self.machine.finish_restore(&mut restore)?;
+        if id.slot <= self.applied && !canary::on(Canary::SnapshotOverNewer) {
+            self.machine.discard(restore);
+            return Ok(false);
+        }
+        self.machine.install(restore);
+        (self.applied, self.term, self.now) = (id.slot, id.term, id.stamp);
+        self.level = self.genesis.level(&sessions);
+        self.sessions = sessions;
+        self.digesting = None;
+        if canary::on(Canary::LastRepliesForgotten) {
+            self.sessions.set_last_replies(Default::default());
+        }
+        Ok(true)
+    }
+
+    /// Disposes of a partly read snapshot.
+    pub fn abort_restore(&mut self, restoring: Restoring<M>) {
+        self.machine.discard(restoring.restore);
+    }
+}
+
+impl<M: Digestible> Applier<M> {
+    /// Begins a digest of the current state. Entries may be applied while it is computed. The previous digest must have finished.
+    pub fn begin_digest(&mut self) {
+        assert!(self.digesting.is_none(), "one digest at a time");
+        self.digesting = Some(self.applied);
+        self.machine.begin_digest(self.sessions.digest(self.now));
+    }
+    /// The slot whose digest is being computed.
+    pub fn digesting(&self) -> Option<Slot> {
+        self.digesting
+    }
+    /// Hashes about `budget` more bytes. Returns the digest and its slot once it is complete.
+    pub fn digest_step(&mut self, budget: usize) -> Option<(Slot, Digest)> {
+        let slot = self.digesting?;
+        let digest = self.machine.digest_step(budget)?;
+        self.digesting = None;
+        Some((slot, digest))
+    }
+    /// Computes the digest of the current state in one call. The result of a digest in progress is lost.
+    pub fn digest(&mut self) -> Digest {
+        self.digest_step(usize::MAX);
+        self.begin_digest();
+        self.digest_step(usize::MAX).expect("the budget is unlimited").1
+    }
+}

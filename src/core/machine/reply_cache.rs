@@ -1,0 +1,250 @@
+//! The [`ReplyCache`]: the latest replies to each lane of a native client.
+//!
+//! The cache is replicated state, so any replica can repeat a lost reply, even one that was restored from a snapshot ("the last reply per
+//! client": TOCS 2002, 4.2). Fast reads need that (Berger, Reiser and Bessani, SRDS 2021).
+//!
+//! A client has at most [`WINDOW`] batches of a lane in flight, so it never asks for older replies. When a lane's replies are too large,
+//! the oldest are reduced to their digests. Eviction depends only on the applied batches.
+
+use crate::base::{Digest, NodeId, Origin};
+use crate::limits;
+use bytes::{BufMut, Bytes};
+use std::collections::{BTreeMap, VecDeque};
+
+/// The replies cached per lane, which is also the most batches that a client has in flight on it.
+pub const WINDOW: usize = 32;
+/// The cached lanes of a client: one for writes and one for ordered reads.
+const LANES_MAX: u8 = 2;
+/// The most bytes of replies cached per lane.
+const BYTES_MAX: usize = 64 << 10;
+
+/// The bytes of a lane's header and of a reply's header in a snapshot.
+const LANE_HEAD: usize = 11;
+const REPLY_HEAD: usize = 13;
+/// The size of the largest possible encoding.
+pub(super) const ENCODED_BYTES_MAX: usize = limits::CLIENTS_MAX
+    * LANES_MAX as usize
+    * (LANE_HEAD + WINDOW * (REPLY_HEAD + size_of::<Digest>()) + BYTES_MAX);
+
+/// The cached replies to one batch.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct CachedReply {
+    /// The digest of the concatenated replies.
+    pub digest: Digest,
+    /// The replies, unless they were evicted for their size.
+    pub replies: Option<Bytes>,
+}
+
+/// The cached replies of one lane.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+struct Lane {
+    boot: u64,
+    /// Invariant: sequence numbers ascend; at most `WINDOW` items with at most `BYTES_MAX` bytes of replies.
+    cached: VecDeque<(u64, CachedReply)>,
+    /// Invariant: the total length of the replies.
+    bytes: usize,
+}
+
+/// The latest replies to all native clients.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct ReplyCache {
+    lanes: BTreeMap<(NodeId, u8), Lane>,
+}
+
+/// Whether replies to batches of this origin are cached.
+pub fn is_cached(origin: Origin) -> bool {
+    limits::is_client(origin.node) && origin.lane < LANES_MAX
+}
+
+impl CachedReply {
+    fn bytes(&self) -> usize {
+        self.replies.as_ref().map_or(0, Bytes::len)
+    }
+}
+
+impl Lane {
+    fn push(&mut self, sequence: u64, cached: CachedReply) {
+        self.bytes += cached.bytes();
+        self.cached.push_back((sequence, cached));
+    }
+    fn shrink(&mut self) {
+        if WINDOW < self.cached.len() {
+            self.bytes -= self.cached.pop_front().map_or(0, |(_, oldest)| oldest.bytes());
+        }
+        while BYTES_MAX < self.bytes {
+            let oldest = self.cached.iter_mut().find_map(|(_, cached)| cached.replies.take());
+            self.bytes -= oldest.expect("there are bytes").len();
+        }
+    }
+}
+
+impl ReplyCache {
+    /// Caches the replies to an applied batch.
+    pub fn keep(&mut self, origin: Origin, sequence: u64, replies: &[u8]) {
+        assert!(is_cached(origin));
+        let lane = self.lanes.entry((origin.node, origin.lane)).or_default();
+        if lane.boot != origin.boot {
+            *lane = Lane { boot: origin.boot, ..Lane::default() };
+        }
+        assert!(lane.cached.back().is_none_or(|(last, _)| *last < sequence), "a batch takes effect once");
+        let digest = Digest::of(replies);
+        lane.push(sequence, CachedReply { digest, replies: Some(Bytes::copy_from_slice(replies)) });
+        lane.shrink();
+    }
+    /// The replies to that batch, if they are still cached.
+    pub fn find(&self, origin: Origin, sequence: u64) -> Option<&CachedReply> {
+        let lane = self.lanes.get(&(origin.node, origin.lane)).filter(|lane| lane.boot == origin.boot)?;
+        let at = lane.cached.binary_search_by_key(&sequence, |(sequence, _)| *sequence).ok()?;
+        Some(&lane.cached[at].1)
+    }
+    /// Whether no native client has ever written.
+    pub fn is_empty(&self) -> bool {
+        self.lanes.is_empty()
+    }
+    /// Bytes of the encoding.
+    pub fn len(&self) -> usize {
+        let reply =
+            |(_, cached): &(u64, CachedReply)| REPLY_HEAD + cached.replies.as_ref().map_or(32, Bytes::len);
+        self.lanes.values().map(|lane| LANE_HEAD + lane.cached.iter().map(reply).sum::<usize>()).sum()
+    }
+    /// Appends the summary of the cache that the state digest covers.
+    pub fn outline(&self, out: &mut Vec<u8>) {
+        for ((node, number), lane) in &self.lanes {
+            out.put_slice(&[node.0, *number, lane.cached.len() as u8]);
+            out.put_u64_le(lane.boot);
+            for (sequence, cached) in &lane.cached {
+                out.put_u64_le(*sequence);
+                out.put_u8(cached.replies.is_some().into());
+                out.put_slice(&cached.digest.0);
+            }
+        }
+    }
+    /// Appends the whole cache. Equal caches give equal bytes.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        for ((node, number), lane) in &self.lanes {
+            out.put_slice(&[node.0, *number, lane.cached.len() as u8]);
+            out.put_u64_le(lane.boot);
+            for (sequence, cached) in &lane.cached {
+                let bytes = cached.replies.as_deref();
+                out.put_u64_le(*sequence);
+                out.put_u8(bytes.is_some().into());
+                out.put_u32_le(bytes.map_or(32, <[u8]>::len) as u32);
+                out.put_slice(bytes.unwrap_or(&cached.digest.0));
+            }
+        }
+    }
+    /// Decodes a cache. Returns `None` if `encode` cannot have written these bytes.
+    pub fn decode(mut bytes: &[u8]) -> Option<ReplyCache> {
+        let mut all = ReplyCache::default();
+        while !bytes.is_empty() {
+            let ([node, number, count], boot) =
+                (take::<3>(&mut bytes)?, u64::from_le_bytes(take(&mut bytes)?));
+            let (origin, mut lane) =
+                (Origin { node: NodeId(node), lane: number, boot }, Lane { boot, ..Lane::default() });
+            let key = (origin.node, number);
+            let ascends = all.lanes.last_key_value().is_none_or(|(last, _)| *last < key);
+            if !is_cached(origin) || !ascends || WINDOW < usize::from(count) || count == 0 {
+                return None;
+            }
+            for _ in 0..count {
+                let (sequence, cached) = reply(&mut bytes)?;
+                if lane.cached.back().is_some_and(|(last, _)| sequence <= *last) {
+                    return None;
+                }
+                lane.push(sequence, cached);
+            }
+            if BYTES_MAX < lane.bytes {
+                return None;
+            }
+            all.lanes.insert(key, lane);
+        }
+        Some(all)
+    }
+}
+
+fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
+    let (first, rest) = bytes.split_first_chunk()?;
+    *bytes = rest;
+    Some(*first)
+}
+
+fn reply(bytes: &mut &[u8]) -> Option<(u64, CachedReply)> {
+    let sequence = u64::from_le_bytes(take(bytes)?);
+    let [is_whole] = take(bytes)?;
+    let length = u32::from_le_bytes(take(bytes)?) as usize;
+    let (replies, rest) = bytes.split_at_checked(length)?;
+    *bytes = rest;
+    let cached = match is_whole {
+        1 => CachedReply { digest: Digest::of(replies), replies: Some(Bytes::copy_from_slice(replies)) },
+        0 => CachedReply { digest: Digest(replies.try_into().ok()?), replies: None },
+        _ => return None,
+    };
+    Some((sequence, cached))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn origin(node: u8, lane: u8, boot: u64) -> Origin {
+        Origin { node: NodeId(node), lane, boot }
+    }
+    fn encoded(replies: &ReplyCache) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        replies.encode(&mut bytes);
+        assert_eq!(bytes.len(), replies.len());
+        bytes
+    }
+
+    #[test]
+    fn a_window_of_replies_stays_for_the_current_incarnation_of_a_client() {
+        assert!(!is_cached(origin(63, 0, 1)) && is_cached(origin(64, 1, 1)) && !is_cached(origin(64, 2, 1)));
+        let (mut last, client) = (ReplyCache::default(), origin(64, 0, 7));
+        for sequence in 1..=WINDOW as u64 + 3 {
+            last.keep(client, sequence, format!(":{sequence}\r\n").as_bytes());
+        }
+        assert_eq!((last.find(client, 3), last.find(origin(64, 1, 7), 9)), (None, None));
+        let cached = last.find(client, 4).expect("it is the oldest");
+        assert_eq!((cached.digest, cached.replies.as_deref()), (Digest::of(b":4\r\n"), Some(&b":4\r\n"[..])));
+        last.keep(origin(64, 0, 8), 1, b"+OK\r\n");
+        assert_eq!(last.find(client, 30), None, "that incarnation has ended");
+        assert!(last.find(origin(64, 0, 8), 1).is_some());
+    }
+
+    #[test]
+    fn the_oldest_of_long_replies_stay_by_their_digest() {
+        let (mut last, client) = (ReplyCache::default(), origin(65, 1, 1));
+        let long = vec![b'x'; BYTES_MAX / 2];
+        (1..=3).for_each(|sequence| last.keep(client, sequence, &long));
+        let whole = |last: &ReplyCache, at| last.find(client, at).map(|cached| cached.replies.is_some());
+        assert_eq!([1, 2, 3].map(|at| whole(&last, at)), [Some(false), Some(true), Some(true)]);
+        last.keep(client, 4, &vec![b'y'; BYTES_MAX + 1]);
+        assert_eq!([1, 2, 3, 4].map(|at| whole(&last, at)), [Some(false); 4]);
+        assert_eq!(last.find(client, 1).map(|cached| cached.digest), Some(Digest::of(&long)));
+    }
+
+    #[test]
+    fn the_encoding_is_read_back_and_what_it_cannot_be_is_refused() {
+        let mut last = ReplyCache::default();
+        for (node, lane) in [(70, 0), (64, 1), (64, 0)] {
+            (1..=40).for_each(|at| last.keep(origin(node, lane, 3), at, &vec![node; at as usize * 90]));
+        }
+        let bytes = encoded(&last);
+        assert_eq!(ReplyCache::decode(&bytes).as_ref(), Some(&last));
+        assert!(bytes.len() <= ENCODED_BYTES_MAX);
+        let outline = |last: &ReplyCache| {
+            let mut out = Vec::new();
+            last.outline(&mut out);
+            out
+        };
+        for at in (0..bytes.len()).step_by(61) {
+            assert!(ReplyCache::decode(&bytes[..at]).is_none_or(|read| read != last), "{at}");
+            let mut bad = bytes.clone();
+            bad[at] ^= 1;
+            // Every byte counts in what stands for it.
+            assert!(ReplyCache::decode(&bad).is_none_or(|read| outline(&read) != outline(&last)), "{at}");
+        }
+        let lane = &bytes[..bytes.len() / 3];
+        assert_eq!(ReplyCache::decode(&[lane, lane].concat()), None);
+    }
+}

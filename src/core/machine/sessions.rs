@@ -1,0 +1,271 @@
+//! Deduplication: [`Sessions`] records the last applied batch of each origin.
+//!
+//! The table is replicated state, so snapshots and digests include it. Otherwise a command could be applied again after a leader change
+//! (Raft thesis 6.3). The reply cache and the membership are stored with it, because they are replicated in the same way.
+
+use super::reply_cache::{self, CachedReply, ReplyCache};
+use crate::base::{Digest, NodeId, Origin, Stamp};
+use crate::wire::members::{Members, STATE_BYTES_MAX};
+use crate::wire::sequence::{Verdict, judge};
+
+/// The outcome of a committed batch.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Admission {
+    /// The batch is applied.
+    Applied,
+    /// This batch or a later one of its origin was applied before.
+    Duplicate,
+    /// An earlier batch of its origin is missing and may still arrive.
+    Gap,
+    /// The batch is from an older incarnation of its origin.
+    Stale,
+}
+
+/// For each lane (a node's or client's stream of batches), the newest incarnation and its last applied batch.
+///
+/// A lane costs 24 bytes and is never removed, because an old batch could then be applied again. There are at most 2^16 lanes.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Sessions {
+    /// Invariant: strictly ascending by `(node, lane)`.
+    lanes: Vec<Lane>,
+    last_replies: ReplyCache,
+    members: Members,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+struct Lane {
+    origin: Origin,
+    /// The sequence number of the last applied batch, from 1.
+    last: u64,
+}
+
+/// Bytes that a lane takes in a snapshot.
+pub const LANE_BYTES: usize = 18;
+
+/// The most lanes that there can be: one for each node id and lane number.
+const LANES_MAX: usize = 1 << 16;
+/// The most bytes that [`Sessions::encode_sections`] writes.
+pub const SECTIONS_BYTES_MAX: usize =
+    LANES_MAX * LANE_BYTES + reply_cache::ENCODED_BYTES_MAX + STATE_BYTES_MAX;
+
+/// The sizes of the three sections that [`Sessions`] takes in a snapshot. The snapshot's header stores them.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct SectionLengths {
+    /// The number of lanes.
+    pub lanes: u32,
+    /// The bytes of the reply cache.
+    pub replies: u32,
+    /// The bytes of the membership.
+    pub members: u32,
+}
+
+impl SectionLengths {
+    /// The bytes of all sections together, or which length is above its limit.
+    pub fn total_bytes(self) -> Result<usize, &'static str> {
+        let [lanes, replies, members] =
+            [self.lanes, self.replies, self.members].map(|length| length as usize);
+        if LANES_MAX < lanes {
+            return Err("the session table is too large");
+        }
+        if reply_cache::ENCODED_BYTES_MAX < replies {
+            return Err("the client reply cache is too large");
+        }
+        if STATE_BYTES_MAX < members {
+            return Err("the length of the membership record is out of range");
+        }
+        Ok(lanes * LANE_BYTES + replies + members)
+    }
+}
+
+impl Sessions {
+    /// Decides by the rule of [`crate::wire::Entry`] whether a batch is applied, and records it if so.
+    pub fn admit(&mut self, origin: Origin, sequence: u64, floor: u64) -> Admission {
+        let found = self.find(origin);
+        let last = match found {
+            Ok(at) if origin.boot < self.lanes[at].origin.boot => return Admission::Stale,
+            Ok(at) if origin.boot == self.lanes[at].origin.boot => self.lanes[at].last,
+            // A new incarnation restarts its sequence numbers.
+            _ => 0,
+        };
+        match judge(last, sequence, floor) {
+            Verdict::Duplicate => return Admission::Duplicate,
+            Verdict::Gap => return Admission::Gap,
+            Verdict::Applied => {}
+        }
+        let lane = Lane { origin, last: sequence };
+        match found {
+            Ok(at) => self.lanes[at] = lane,
+            Err(at) => self.lanes.insert(at, lane),
+        }
+        Admission::Applied
+    }
+
+    /// The sequence number of the last applied batch of this origin, or 0.
+    pub fn last(&self, origin: Origin) -> u64 {
+        match self.find(origin) {
+            Ok(at) if self.lanes[at].origin == origin => self.lanes[at].last,
+            _ => 0,
+        }
+    }
+    /// Caches the replies to an applied batch of a native client.
+    pub fn keep(&mut self, origin: Origin, sequence: u64, replies: &[u8]) {
+        self.last_replies.keep(origin, sequence, replies);
+    }
+    /// All origins, each with the sequence number of its last applied batch.
+    pub fn lanes(&self) -> impl Iterator<Item = (Origin, u64)> {
+        self.lanes.iter().map(|lane| (lane.origin, lane.last))
+    }
+    /// The cached replies to a native client's batch.
+    pub fn reply(&self, origin: Origin, sequence: u64) -> Option<&CachedReply> {
+        self.last_replies.find(origin, sequence)
+    }
+    /// The reply cache.
+    pub fn last_replies(&self) -> &ReplyCache {
+        &self.last_replies
+    }
+    /// Replaces the reply cache.
+    pub fn set_last_replies(&mut self, last_replies: ReplyCache) {
+        self.last_replies = last_replies;
+    }
+    /// The membership, which is empty until the first reconfiguration.
+    pub fn members(&self) -> &Members {
+        &self.members
+    }
+    /// The membership, for applying reconfigurations.
+    pub fn members_mut(&mut self) -> &mut Members {
+        &mut self.members
+    }
+    /// Number of lanes.
+    pub fn len(&self) -> usize {
+        self.lanes.len()
+    }
+    /// Whether no batch was ever applied.
+    pub fn is_empty(&self) -> bool {
+        self.lanes.is_empty()
+    }
+
+    /// Appends all lanes, `LANE_BYTES` each: node, lane, boot, last. The same table gives the same bytes.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        for lane in &self.lanes {
+            out.extend_from_slice(&[lane.origin.node.0, lane.origin.lane]);
+            out.extend_from_slice(&lane.origin.boot.to_le_bytes());
+            out.extend_from_slice(&lane.last.to_le_bytes());
+        }
+    }
+    /// Appends one encoded lane. Returns false if it is out of order.
+    #[must_use]
+    pub fn decode(&mut self, bytes: &[u8; LANE_BYTES]) -> bool {
+        let number = |at: usize| u64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight bytes"));
+        let origin = Origin { node: NodeId(bytes[0]), lane: bytes[1], boot: number(2) };
+        let follows = self.lanes.last().is_none_or(|l| key(l.origin) < key(origin));
+        if follows {
+            self.lanes.push(Lane { origin, last: number(10) });
+        }
+        follows
+    }
+
+    /// The sizes of what `encode_sections` writes.
+    pub fn section_lengths(&self) -> SectionLengths {
+        let (replies, members) = (self.last_replies.len() as u32, self.members.bytes().len() as u32);
+        SectionLengths { lanes: self.lanes.len() as u32, replies, members }
+    }
+    /// Appends the applier's part of a snapshot: the lanes, the reply cache and the membership.
+    pub fn encode_sections(&self, out: &mut Vec<u8>) {
+        self.encode(out);
+        self.last_replies.encode(out);
+        self.members.encode(out);
+    }
+    /// Decodes what `encode_sections` wrote, or says what is wrong with it.
+    pub fn decode_sections(lengths: SectionLengths, bytes: &[u8]) -> Result<Sessions, &'static str> {
+        if lengths.total_bytes()? != bytes.len() {
+            return Err("the sessions do not have the stated length");
+        }
+        let (lanes, rest) = bytes.split_at(lengths.lanes as usize * LANE_BYTES);
+        let (replies, members) = rest.split_at(lengths.replies as usize);
+        let mut sessions = Sessions::default();
+        if !lanes.as_chunks::<LANE_BYTES>().0.iter().all(|lane| sessions.decode(lane)) {
+            return Err("the sessions are not in order");
+        }
+        sessions.last_replies = ReplyCache::decode(replies).ok_or("the client reply cache is invalid")?;
+        sessions.members = Members::decode(members).ok_or("the membership record is invalid")?;
+        Ok(sessions)
+    }
+
+    /// The applier's part of a state digest: the log's time, the lanes, the reply cache and the membership.
+    pub fn digest(&self, now: Stamp) -> Digest {
+        let mut bytes = b"quorate head".to_vec();
+        bytes.extend_from_slice(&now.0.to_le_bytes());
+        self.encode(&mut bytes);
+        self.last_replies.outline(&mut bytes);
+        let digest = Digest::of(&bytes);
+        if self.members.is_empty() {
+            return digest;
+        }
+        let mut bytes = b"quorate state of members".to_vec();
+        bytes.extend_from_slice(&digest.0);
+        self.members.encode(&mut bytes);
+        Digest::of(&bytes)
+    }
+
+    fn find(&self, origin: Origin) -> Result<usize, usize> {
+        self.lanes.binary_search_by_key(&key(origin), |l| key(l.origin))
+    }
+}
+
+fn key(origin: Origin) -> (NodeId, u8) {
+    (origin.node, origin.lane)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn origin(node: u8, lane: u8, boot: u64) -> Origin {
+        Origin { node: NodeId(node), lane, boot }
+    }
+
+    #[test]
+    fn a_batch_takes_effect_once_and_after_those_before_it() {
+        let mut sessions = Sessions::default();
+        let a = origin(1, 0, 1);
+        assert_eq!(sessions.admit(a, 1, 1), Admission::Applied);
+        assert_eq!(sessions.admit(a, 1, 1), Admission::Duplicate);
+        assert_eq!(sessions.admit(a, 3, 1), Admission::Gap);
+        assert_eq!(sessions.admit(a, 2, 1), Admission::Applied);
+        assert_eq!(sessions.admit(a, 3, 1), Admission::Applied);
+        assert_eq!(sessions.admit(a, 9, 9), Admission::Applied, "4 to 8 were given up");
+        assert_eq!(sessions.admit(a, 8, 4), Admission::Duplicate, "given up means never after 9");
+        assert_eq!(sessions.last(a), 9);
+    }
+
+    #[test]
+    fn a_later_incarnation_supersedes_an_earlier_one_and_lanes_are_independent() {
+        let mut sessions = Sessions::default();
+        assert_eq!(sessions.admit(origin(2, 1, 5), 1, 1), Admission::Applied);
+        assert_eq!(sessions.admit(origin(2, 1, 6), 2, 1), Admission::Gap);
+        assert_eq!(sessions.admit(origin(2, 1, 5), 2, 1), Admission::Applied, "a gap has no effect");
+        assert_eq!(sessions.admit(origin(2, 1, 6), 1, 1), Admission::Applied);
+        assert_eq!(sessions.admit(origin(2, 1, 5), 3, 3), Admission::Stale);
+        assert_eq!(sessions.admit(origin(2, 0, 5), 1, 1), Admission::Applied);
+        assert_eq!(sessions.last(origin(2, 1, 5)), 0);
+        assert_eq!(sessions.last(origin(2, 1, 6)), 1);
+        assert_eq!(sessions.len(), 2);
+    }
+
+    #[test]
+    fn the_encoding_is_canonical_and_refuses_disorder() {
+        let (mut one, mut other) = (Sessions::default(), Sessions::default());
+        let origins = [origin(1, 0, 4), origin(1, 1, 4), origin(3, 0, 9)];
+        origins.iter().for_each(|o| assert_eq!(one.admit(*o, 7, 7), Admission::Applied));
+        origins.iter().rev().for_each(|o| assert_eq!(other.admit(*o, 7, 7), Admission::Applied));
+        let (mut bytes, mut others) = (Vec::new(), Vec::new());
+        one.encode(&mut bytes);
+        other.encode(&mut others);
+        assert_eq!(bytes, others);
+        let mut read = Sessions::default();
+        let (lanes, []) = bytes.as_chunks::<LANE_BYTES>() else { panic!("whole lanes") };
+        lanes.iter().for_each(|lane| assert!(read.decode(lane)));
+        assert_eq!(read, one);
+        assert!(!read.decode(&lanes[0]), "not after the last");
+    }
+}

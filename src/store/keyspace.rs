@@ -1,0 +1,215 @@
+//! The Redis keyspace as a state machine: [`Keyspace`] executes commands, and saves, restores and hashes its records and watches.
+
+use super::error::CommandError;
+use super::execute::{execute, refuse};
+use super::extents::Extent;
+use super::format::Header;
+use super::load::{Damage, Loader};
+use super::saving::Saving;
+use super::state::State;
+use super::store::Options;
+use super::table::Table;
+use super::warm::Commands;
+use super::watches::Watches;
+use crate::resp::batch::Command;
+use bytes::Bytes;
+use quorate_core::base::bounds::Bounds;
+use quorate_core::base::{Digest, Origin, Prng, Stamp, level};
+use quorate_core::machine::sessions::SectionLengths;
+use quorate_core::machine::{Context, Digestible, Replies, Sessions, StateMachine};
+use quorate_core::wire::hop::SnapshotId;
+
+/// Expired keys that an entry frees, in addition to as many as its commands can create. The rest stay invisible until later entries.
+const PURGED_PER_ENTRY: usize = 64;
+/// An entry without commands has time for more.
+const PURGED_PER_EMPTY: usize = 4096;
+/// Creating a key that expires takes at least this many bytes of commands.
+const EXPIRING_BYTES_MIN: usize = 24;
+
+/// The keys of one group, with their values, deadlines and watches.
+pub struct Keyspace {
+    options: Options,
+    state: State,
+    /// The digest of the sessions and watches, for the digest in progress.
+    head_digest: Digest,
+}
+
+impl Keyspace {
+    /// An empty keyspace.
+    pub fn new(options: Options) -> Keyspace {
+        let state = State {
+            table: Table::new(options.key, options.bucket_bits),
+            now: Stamp::ZERO,
+            prng: Prng::from_seed(0),
+            memory_max: 0,
+            level: level::NEWEST,
+            origin: Origin::default(),
+            work: 0,
+        };
+        Keyspace { options, state, head_digest: Digest::default() }
+    }
+    /// The number of keys, including expired ones that are not yet purged.
+    pub fn keys(&self) -> usize {
+        self.state.table.len()
+    }
+    /// The number of keys that expire. Keys with the same deadline and the same hash count once.
+    pub fn expiring(&self) -> usize {
+        self.state.table.deadlines().len()
+    }
+    /// The sizes of the largest key, string and record, which bound the length of replies.
+    pub fn extent(&self) -> Extent {
+        self.state.table.extent()
+    }
+    /// Publishes the size bounds of each bucket in `to` from now on (`Options::bounds`).
+    pub fn publish_bounds(&mut self, to: Bounds) {
+        self.state.table.extents().publish(to);
+    }
+    /// Panics when an invariant does not hold.
+    pub(crate) fn check(&self) {
+        self.state.table.check();
+    }
+
+    /// The next command that the feature level allows. At level 1 any other ends the batch, as it does on replicas of release 0.1.0.
+    /// Above, it gets an error and the batch continues.
+    #[inline]
+    fn next_command<'a>(
+        &self,
+        commands: &mut Commands<'a>,
+        mut replies: Option<&mut Replies>,
+    ) -> Option<Command<'a>> {
+        loop {
+            let (frame, level) = (commands.next(&self.state.table)?, self.state.level);
+            let command = frame.command_at(level);
+            if command.is_some() || level == level::FIRST {
+                return command;
+            }
+            if let Some(replies) = &mut replies {
+                refuse(replies, &CommandError::UnknownOpcode { opcode: frame.opcode, level });
+            }
+        }
+    }
+}
+
+impl StateMachine for Keyspace {
+    type Restore = Loader;
+    type Error = Damage;
+
+    fn apply(&mut self, batch: &[u8], context: &Context, mut replies: Option<&mut Replies>) {
+        // Replicas compare their replies, so random choices must be a function of the log too.
+        self.state.prng = Prng::from_seed(context.slot.0);
+        self.state.memory_max = context.size_bytes_max;
+        self.state.level = context.level;
+        self.state.origin = context.origin;
+        self.state.work = 0;
+        let mut commands = Commands::of(batch);
+        while let Some(command) = self.next_command(&mut commands, replies.as_deref_mut()) {
+            if replies.is_some() || !command.op.is_read() {
+                execute(&mut self.state, &command, replies.as_deref_mut());
+            }
+        }
+    }
+    fn query(&mut self, batch: &[u8], level: u64, replies: &mut Replies) {
+        self.state.level = level;
+        let mut reads = Commands::of(batch);
+        while let Some(command) = self.next_command(&mut reads, Some(replies)) {
+            if command.op.is_read() {
+                execute(&mut self.state, &command, Some(replies));
+            } else {
+                refuse(replies, &CommandError::WriteAmongReads(command.op.name()));
+            }
+        }
+    }
+    fn advance(&mut self, now: Stamp, entry_bytes: usize) {
+        self.state.now = now;
+        let count = match entry_bytes {
+            0 => PURGED_PER_EMPTY,
+            bytes => PURGED_PER_ENTRY + bytes / EXPIRING_BYTES_MIN,
+        };
+        self.state.table.purge(now, count);
+        self.state.table.watches_mut().expire(now);
+    }
+    fn next_deadline(&self) -> Option<Stamp> {
+        self.state.table.deadlines().first().map(|(deadline, _)| deadline)
+    }
+    fn size_bytes(&self) -> u64 {
+        self.state.table.memory()
+    }
+    fn reclaim(&mut self, budget: usize) -> usize {
+        self.state.table.drop_step(budget)
+    }
+
+    fn begin_snapshot(&mut self, id: SnapshotId, sessions: &Sessions) {
+        let table = &self.state.table;
+        let SectionLengths { lanes, replies, members } = sessions.section_lengths();
+        let header = Header { id, bits: table.bits(), key_check: table.key_check(), lanes, replies, members };
+        let saving = Saving::new(&header, sessions, table.watches(), table.len(), table.memory());
+        self.state.table.begin_saving(saving);
+    }
+    fn snapshot_step(&mut self, budget: usize) -> bool {
+        self.state.table.save_step(budget)
+    }
+    fn snapshot_chunk(&mut self) -> Option<Bytes> {
+        self.state.table.saving()?.next_chunk()
+    }
+    fn snapshot_ready_bytes(&self) -> usize {
+        self.state.table.saving_ready_bytes()
+    }
+    fn snapshot_remaining(&self) -> u64 {
+        self.state.table.saving_lacking()
+    }
+    fn end_snapshot(&mut self) {
+        self.state.table.abandon_saving();
+    }
+
+    fn begin_restore(&self, id: SnapshotId) -> Loader {
+        Loader::new(id, self.options.key, self.options.bucket_bits)
+    }
+    fn restore_chunk(loader: &mut Loader, chunk: &[u8]) -> Result<(), Damage> {
+        loader.feed(chunk)
+    }
+    fn finish_restore(&self, loader: &mut Loader) -> Result<Sessions, Damage> {
+        loader.finish()
+    }
+    fn install(&mut self, loader: Loader) {
+        self.state.now = loader.id().stamp;
+        let mut old = std::mem::replace(&mut self.state.table, loader.into_table());
+        self.state.table.extents().succeed(old.extents());
+        self.state.table.inherit(old);
+    }
+    fn discard(&mut self, loader: Loader) {
+        self.state.table.inherit(loader.into_table());
+    }
+}
+
+impl Digestible for Keyspace {
+    fn begin_digest(&mut self, sessions: Digest) {
+        self.head_digest = head_digest(sessions, self.state.table.watches());
+        self.state.table.begin_digest();
+    }
+    fn digest_step(&mut self, budget: usize) -> Option<Digest> {
+        let records = self.state.table.digest_step(budget)?;
+        Some(state_digest(self.head_digest, records))
+    }
+    fn digest_remaining(&self) -> usize {
+        self.state.table.digest_lacking()
+    }
+}
+
+/// The digest of everything but the records. Without watches it is the digest of the sessions, as in release 0.1.0.
+pub(super) fn head_digest(sessions: Digest, watches: &Watches) -> Digest {
+    if watches.is_empty() {
+        return sessions;
+    }
+    let mut bytes = b"quorate watches".to_vec();
+    bytes.extend_from_slice(&sessions.0);
+    watches.encode(&mut bytes);
+    Digest::of(&bytes)
+}
+
+/// The digest of a state, from those of its head and its records.
+pub(super) fn state_digest(head: Digest, records: Digest) -> Digest {
+    let mut bytes = b"quorate state".to_vec();
+    bytes.extend_from_slice(&head.0);
+    bytes.extend_from_slice(&records.0);
+    Digest::of(&bytes)
+}

@@ -1,0 +1,201 @@
+//! [`Store`]: an [`Applier`] with the Redis [`Keyspace`] as its state machine. Every method delegates to one of the two.
+
+use super::extents::Extent;
+use super::keyspace::Keyspace;
+use super::load::Damage;
+use super::table::HashKey;
+use bytes::Bytes;
+use quorate_core::base::bounds::Bounds;
+use quorate_core::base::{Digest, GroupId, NodeSet, Origin, Slot, Stamp};
+use quorate_core::machine::{Admission, Applier, Digestible, Replies, Restoring, Sessions, StateMachine};
+use quorate_core::wire::Entry;
+use quorate_core::wire::hop::SnapshotId;
+use std::borrow::{Borrow, BorrowMut};
+
+/// The settings of a store. They are equal on all replicas of a group.
+#[derive(Clone, Copy)]
+pub struct Options {
+    /// The group whose entries are applied.
+    pub group: GroupId,
+    /// The key of the hash function that assigns keys to buckets.
+    pub key: HashKey,
+    /// There are 2^bits buckets.
+    pub bucket_bits: u32,
+}
+
+impl Options {
+    /// A table in which such a store can publish the size bounds of its buckets.
+    pub fn bounds(&self) -> Bounds {
+        Bounds::new(self.key.hasher(), self.bucket_bits)
+    }
+}
+
+/// Buckets of a store, as a power of two: 65,536 of them cost 4.5 MB when empty and hold 15 keys each at a million. A digest hashes a
+/// changed record's whole bucket.
+pub const BUCKET_BITS: u32 = 16;
+
+/// The replicated state of a group that serves Redis commands. Equal entries produce equal states.
+pub struct Store(Applier<Keyspace>);
+
+/// A snapshot that is being read.
+pub struct Loading(Restoring<Keyspace>);
+
+impl Store {
+    /// The state before the first entry.
+    pub fn new(options: Options) -> Store {
+        Store(Applier::new(options.group, Keyspace::new(options)))
+    }
+    /// The empty store of a group that began at feature level `level` with `members`. Without this call a store is at the newest level.
+    #[must_use]
+    pub fn starting_at(self, level: u64, members: NodeSet) -> Store {
+        Store(self.0.starting_at(level, members))
+    }
+    /// The feature level in force.
+    pub fn level(&self) -> u64 {
+        self.0.level()
+    }
+    /// The group whose entries are applied.
+    pub fn group(&self) -> GroupId {
+        self.0.group()
+    }
+    /// The last applied slot.
+    pub fn applied(&self) -> Slot {
+        self.0.applied()
+    }
+    /// The log's time at that slot. Keys that have expired by then are invisible.
+    pub fn stamp(&self) -> Stamp {
+        self.0.stamp()
+    }
+    /// The number of keys, including expired ones that are not yet purged.
+    pub fn len(&self) -> usize {
+        self.0.machine().keys()
+    }
+    /// Whether there is no key.
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+    /// The logical size in bytes, equal on all replicas.
+    pub fn memory(&self) -> u64 {
+        self.0.machine().size_bytes()
+    }
+    /// The number of keys that expire. Keys with the same deadline and the same hash count once.
+    pub fn expiring(&self) -> usize {
+        self.0.machine().expiring()
+    }
+    /// The sizes of the largest key, string and record, which bound the length of replies.
+    pub fn extent(&self) -> Extent {
+        self.0.machine().extent()
+    }
+    /// Publishes the size bounds of each bucket in `to` from now on (`Options::bounds`).
+    pub fn publish(&mut self, to: Bounds) {
+        self.0.machine_mut().publish_bounds(to);
+    }
+    /// When the next key expires. That takes an entry with this timestamp or a later one.
+    pub fn next_deadline(&self) -> Option<Stamp> {
+        self.0.machine().next_deadline()
+    }
+    /// The session table, the reply cache and the membership.
+    pub fn sessions(&self) -> &Sessions {
+        self.0.sessions()
+    }
+    /// The sequence number of the last applied batch of this origin.
+    pub fn last_sequence(&self, origin: Origin) -> u64 {
+        self.0.sessions().last(origin)
+    }
+
+    /// Applies the next entry and appends its replies to `replies`. Without `replies`, reads in the entry are skipped.
+    pub fn apply(&mut self, entry: &Entry, replies: Option<&mut Replies>) -> Admission {
+        self.0.apply(entry, replies)
+    }
+    /// Executes read-only commands.
+    pub fn read(&mut self, commands: &[u8], replies: &mut Replies) {
+        self.0.query(commands, replies);
+    }
+
+    /// Begins a digest of the current state. The previous digest must have finished.
+    pub fn begin_digest(&mut self) {
+        self.0.begin_digest();
+    }
+    /// The slot whose digest is being computed.
+    pub fn digesting(&self) -> Option<Slot> {
+        self.0.digesting()
+    }
+    /// The nodes of the Merkle tree that this digest still has to hash.
+    pub fn digest_lacking(&self) -> usize {
+        self.0.machine().digest_remaining()
+    }
+    /// Hashes about `budget` more bytes. Returns the digest and its slot once it is complete.
+    pub fn digest_step(&mut self, budget: usize) -> Option<(Slot, Digest)> {
+        self.0.digest_step(budget)
+    }
+    /// Computes the digest of the current state in one call. The result of a digest in progress is lost.
+    pub fn digest(&mut self) -> Digest {
+        self.0.digest()
+    }
+    /// Frees about `count` objects that are no longer part of the state, and returns how many it freed.
+    pub fn drop_step(&mut self, count: usize) -> usize {
+        self.0.machine_mut().reclaim(count)
+    }
+
+    /// Begins a snapshot of the current state.
+    pub fn begin_snapshot(&mut self) -> SnapshotId {
+        self.0.begin_snapshot()
+    }
+    /// The logical bytes of the snapshot in progress that have not been taken.
+    pub fn snapshot_lacking(&self) -> u64 {
+        self.0.machine().snapshot_remaining()
+    }
+    /// Serializes about `budget` more bytes. Returns true once the rest of the snapshot is ready in chunks.
+    pub fn snapshot_step(&mut self, budget: usize) -> bool {
+        self.0.snapshot_step(budget)
+    }
+    /// Takes the next chunk of the snapshot, if one is ready.
+    pub fn snapshot_chunk(&mut self) -> Option<Bytes> {
+        self.0.snapshot_chunk()
+    }
+    /// The bytes of chunks that are ready and not yet taken. Writes add to them.
+    pub fn snapshot_ready_bytes(&mut self) -> usize {
+        self.0.machine().snapshot_ready_bytes()
+    }
+    /// Ends the snapshot, complete or not.
+    pub fn end_snapshot(&mut self) {
+        self.0.end_snapshot();
+    }
+
+    /// Begins to read a snapshot of this store's group.
+    pub fn loading(&self, id: SnapshotId) -> Loading {
+        Loading(self.0.begin_restore(id))
+    }
+    /// Replaces the state with the snapshot if that is newer, and returns whether it was.
+    pub fn replace(&mut self, loading: Loading) -> Result<bool, Damage> {
+        self.0.finish_restore(loading.0)
+    }
+    /// Leaves a partly read snapshot to be freed by `drop_step`.
+    pub fn discard(&mut self, loading: Loading) {
+        self.0.abort_restore(loading.0);
+    }
+
+    /// Panics when an invariant does not hold.
+    pub fn check(&self) {
+        self.0.machine().check();
+    }
+}
+
+impl Borrow<Applier<Keyspace>> for Store {
+    fn borrow(&self) -> &Applier<Keyspace> {
+        &self.0
+    }
+}
+
+impl BorrowMut<Applier<Keyspace>> for Store {
+    fn borrow_mut(&mut self) -> &mut Applier<Keyspace> {
+        &mut self.0
+    }
+}
+
+impl Loading {
+    /// Reads the next bytes, in chunks of any size. The work is proportional to the chunk.
+    pub fn feed(&mut self, chunk: &[u8]) -> Result<(), Damage> {
+        self.0.feed(chunk)
+    }
+}
