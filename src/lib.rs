@@ -11,7 +11,7 @@ pub use quorate_runtime::{auth, io, log, meter, net};
 pub use quorate_sim as sim;
 pub use quorate_store::{client, front, resp};
 
-/// The subcommands.
+/// The subcommands of `quorate`.
 pub mod cli {
     pub use quorate_cli::*;
     pub use quorate_runtime::io::scratch;

@@ -48,7 +48,7 @@ pub(super) const LENGTH_MAX: usize = 64 << 20;
 /// What a snapshot begins with, beside its sessions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Header {
-    /// Which state it is.
+    /// Identifies the state that the snapshot holds.
     pub id: SnapshotId,
     /// The store has 2^bits buckets.
     pub bits: u32,

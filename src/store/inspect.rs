@@ -68,7 +68,7 @@ impl Inspection {
     pub fn state_head(&self) -> StateHead {
         self.counter.head.clone()
     }
-    /// These were all.
+    /// Ends the input and returns the summary, or the damage found.
     pub fn finish(self) -> Result<Summary, Damage> {
         self.parser.finish()?;
         Ok(self.counter.summary)

@@ -90,11 +90,11 @@ impl Outline {
         let differs = |(number, digest): &&(u32, Digest)| has(*number) != Some(*digest);
         self.buckets.iter().filter(differs).map(|(number, _)| *number).collect()
     }
-    /// All its buckets.
+    /// Iterates over the numbers of the buckets listed.
     pub fn numbers(&self) -> impl Iterator<Item = u32> {
         self.buckets.iter().map(|(number, _)| *number)
     }
-    /// Its bytes.
+    /// Encodes the header, followed by each bucket's number and digest.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = self.head.bytes.clone();
         for (number, digest) in &self.buckets {
@@ -172,7 +172,7 @@ pub struct Index {
 }
 
 impl Index {
-    /// What it holds.
+    /// Returns the outline (the Merkle leaves) of the indexed snapshot.
     pub fn outline(&self) -> &Outline {
         &self.outline
     }
@@ -185,13 +185,13 @@ impl Index {
 /// A part of an answer.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Segment {
-    /// These bytes.
+    /// Bytes held in memory.
     Bytes(Vec<u8>),
     /// Bytes of the snapshot's file.
     File {
-        /// Where they begin.
+        /// The offset in the file, in bytes.
         at: u64,
-        /// How many they are.
+        /// The length, in bytes.
         length: u64,
     },
 }
@@ -267,7 +267,7 @@ impl Indexing {
     pub fn feed(&mut self, chunk: &[u8]) -> Result<(), Damage> {
         self.parser.feed(chunk, &mut self.scan)
     }
-    /// These were all.
+    /// Ends the input and returns the index, or the damage found.
     pub fn finish(self) -> Result<Index, Damage> {
         self.parser.finish()?;
         self.finish_part()

@@ -107,7 +107,7 @@ impl Table {
         }
     }
 
-    /// Where `key` belongs.
+    /// Hashes `key` to its bucket and its mark within the bucket.
     pub fn place(&self, key: &[u8]) -> Place {
         let hash = self.hasher.hash(key);
         Place { bucket: (hash >> self.shift) as u32, mark: hash as u32 }

@@ -90,7 +90,7 @@ pub struct Vouching {
     /// The epoch of what the store has applied, and its members.
     epoch: u64,
     members: NodeSet,
-    /// By id.
+    /// The listeners, sorted by id.
     listeners: Vec<Listener>,
     /// Those that this store has replied to.
     guests: BTreeMap<NodeId, Guest>,
