@@ -8,6 +8,7 @@ use super::members::{self, KeysAsk, MembersAsk};
 use super::output::{Output, columns};
 use super::settings::read;
 use clap::{Args, Subcommand};
+use quorate_core::protocol::ProtocolKind;
 use quorate_node::admin::client::{Client, ClientError, PATIENCE};
 use quorate_node::admin::{Facts, Token};
 use quorate_runtime::config::{Resolved, address};
@@ -226,7 +227,18 @@ fn agreed(answers: &[Answered]) -> Option<u8> {
     named.iter().copied().find(|leader| answers.len() < 2 * votes(*leader))
 }
 
+/// Whether a majority of the queried nodes runs a protocol that has no leader.
+fn is_leaderless(answers: &[Answered]) -> bool {
+    answers.len() < 2 * answers.iter().filter(|(_, a)| a.as_ref().is_ok_and(Facts::is_leaderless)).count()
+}
+
 fn no_leader(answers: &[Answered]) -> Failure {
+    if is_leaderless(answers) {
+        return Failure::new(
+            Exit::Usage,
+            "this cluster's protocol has no leader; every node accepts requests",
+        );
+    }
     let silent = answers.iter().filter(|(_, a)| a.is_err()).count();
     if silent == answers.len() {
         let names: Vec<&str> = answers.iter().map(|(address, _)| address.as_str()).collect();
@@ -256,7 +268,7 @@ fn status(answers: &[Answered], output: Output) -> Result<(), Failure> {
         || warnings.iter().fold(table(answers), |text, warning| format!("{text}warning: {warning}\n")),
         || json!({"leader": agreed(answers), "nodes": nodes, "warnings": warnings}),
     );
-    agreed(answers).map(drop).ok_or_else(|| no_leader(answers))
+    if is_leaderless(answers) || agreed(answers).is_some() { Ok(()) } else { Err(no_leader(answers)) }
 }
 
 /// What is wrong although a leader may be known.
@@ -340,7 +352,9 @@ fn members(Told { facts, answer, .. }: &Told, failed: &[String], output: Output)
             let head = ["NODE", "PEERS", "CLIENTS", "ADMIN", "LINK"].map(String::from).to_vec();
             let rows = answer["members"].as_array().into_iter().flatten().map(row);
             let mut text = columns(&std::iter::once(head).chain(rows).collect::<Vec<_>>());
-            if facts.protocol == "pbft" {
+            if ProtocolKind::named(&facts.protocol)
+                .is_some_and(|protocol| protocol.capabilities().is_byzantine())
+            {
                 let (clients, operator) =
                     (&answer["clients"], answer["operator"].as_str().unwrap_or_default());
                 text += &format!("epoch {}, f = {}\n", answer["epoch"], answer["f"]);
@@ -403,6 +417,15 @@ mod tests {
     fn silent() -> Answered {
         let error = std::io::ErrorKind::ConnectionRefused.into();
         ("h:9".into(), Err(ClientError::Connect { address: "h:9".into(), error }))
+    }
+
+    #[test]
+    fn a_leaderless_cluster_is_healthy_while_a_majority_answers() {
+        let replica = || ("h".to_owned(), Ok(Facts { role: "replica".into(), ..Facts::default() }));
+        let recovering = || answer(3, None);
+        assert!(is_leaderless(&[replica(), replica(), recovering()]));
+        assert!(!is_leaderless(&[replica(), recovering(), recovering()]));
+        assert_eq!(no_leader(&[replica()]).exit, Exit::Usage);
     }
 
     #[test]

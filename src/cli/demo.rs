@@ -6,6 +6,7 @@ use super::init::{self, InitArgs, Layout};
 use super::lineage;
 use super::output::Output;
 use clap::Args;
+use quorate_core::protocol::ProtocolKind;
 use quorate_runtime::config::Layers;
 use quorate_runtime::io::scratch::Scratch;
 use serde_json::json;
@@ -28,7 +29,7 @@ pub struct DemoArgs {
     #[arg(long, value_name = "P")]
     base_port: Option<u16>,
     /// Consensus protocol [default: raft]
-    #[arg(long, value_name = "NAME", value_parser = ["raft", "pbft"])]
+    #[arg(long, value_name = "NAME", value_parser = ProtocolKind::NAMES)]
     protocol: Option<String>,
     /// PBFT: number of Byzantine nodes to tolerate [default: (nodes - 1) / 3]
     #[arg(long = "f", value_name = "F")]
@@ -84,7 +85,7 @@ fn layout(args: &DemoArgs, dir: PathBuf) -> Result<Layout, Failure> {
         nodes: args.nodes.unwrap_or(5),
         base_port: args.base_port.unwrap_or(7000),
         hosts: Vec::new(),
-        protocol: args.protocol.clone().unwrap_or_else(|| "raft".into()),
+        protocol: args.protocol.clone().unwrap_or_else(|| ProtocolKind::DEFAULT.name().into()),
         faulty: args.faulty,
         clients: 0,
         join: None,

@@ -7,11 +7,10 @@ use super::output::{Output, columns};
 use bytes::Bytes;
 use clap::Args;
 use quorate_core::base::hex::{from_hex, to_hex};
-use quorate_core::protocol::pbft::Lineage;
-use quorate_core::wire::pbft::Accusation;
+use quorate_core::protocol::bft::{CertificateChain, Verdict};
+use quorate_core::protocol::registry;
 use quorate_node::admin::client::{Client, ClientError, PATIENCE};
 use quorate_node::admin::keeper::proofs;
-use quorate_node::boot::{Verdict, judge};
 use quorate_node::members;
 use quorate_runtime::config::Resolved;
 use serde_json::{Value, json};
@@ -67,9 +66,7 @@ pub fn run(
     let lineage = config.map(|config| lineage_of(args, config, nodes)).transpose()?;
     let judged = |proof: &Bytes| {
         let (config, lineage) = config.zip(lineage.as_ref())?;
-        // What cannot be read holds by nobody's keys.
-        let fails = Verdict::Fails(lineage.latest().epoch);
-        Some(Accusation::decode(proof).map_or(fails, |accusation| judge(config, lineage, &accusation)))
+        Some(registry::verify_evidence(&config.protocol_settings(), lineage, proof))
     };
     let exhibits: Vec<Exhibit> =
         all.into_iter().map(|(proof, seen_by)| Exhibit { verdict: judged(&proof), proof, seen_by }).collect();
@@ -84,7 +81,7 @@ pub fn run(
 }
 
 /// How the members came about.
-fn lineage_of(args: &EvidenceArgs, config: &Resolved, nodes: &[String]) -> Result<Lineage, Failure> {
+fn lineage_of(args: &EvidenceArgs, config: &Resolved, nodes: &[String]) -> Result<CertificateChain, Failure> {
     match &args.charter {
         None if !args.is_offline() => Ok(lineage::shown(config, nodes)),
         path => lineage::read(config, path.as_deref(), members::lineage_of),
@@ -166,8 +163,8 @@ fn verdict(exhibit: &Exhibit) -> String {
 
 /// Who is accused, of what kind, in what words.
 fn claim(exhibit: &Exhibit) -> (String, &'static str, String) {
-    match Accusation::decode(&exhibit.proof) {
-        Some(a) => (a.accused.to_string(), a.proof.name(), a.proof.describe()),
+    match registry::read_evidence(&exhibit.proof) {
+        Some(claim) => (claim.accused.to_string(), claim.kind, claim.description),
         None => ("?".into(), "?", "cannot be decoded".into()),
     }
 }
@@ -207,7 +204,7 @@ mod tests {
     use super::*;
     use quorate_core::base::{Digest, GROUP_ONE, NodeId, Slot};
     use quorate_core::crypto::Signature;
-    use quorate_core::wire::pbft::{Proof, Vote};
+    use quorate_core::wire::pbft::{Accusation, Proof, Vote};
 
     fn proof() -> Bytes {
         let word = |value| (Vote { slot: Slot(8), digest: Digest([value; 32]) }, Signature([value; 64]));
@@ -250,7 +247,8 @@ mod tests {
         use super::super::init::{self, InitArgs};
         use quorate_core::base::View;
         use quorate_core::crypto::{SecretKey, SigningKey};
-        use quorate_core::wire::pbft::{Charter, Words, signed_checkpoint, signed_proposals};
+        use quorate_core::wire::bft::EpochCertificate;
+        use quorate_core::wire::pbft::{Words, signed_checkpoint, signed_proposals};
         use quorate_runtime::config::Layers;
         let scratch = quorate_runtime::io::scratch::Scratch::new("judged");
         let args = InitArgs { protocol: "pbft".into(), ..InitArgs::of(scratch.path(), 4) };
@@ -266,7 +264,7 @@ mod tests {
         let mut membership = first.latest().clone();
         (membership.epoch, membership.members[3].signing_key) = (1, late.public());
         let vote = Vote { slot: Slot(64), digest: Digest([1; 32]) };
-        let mut charter = Charter { vote, membership, signatures: Vec::new() };
+        let mut charter = EpochCertificate { vote, membership, signatures: Vec::new() };
         let signed = charter.signed(GROUP_ONE);
         let word = |(id, key): (u8, &SigningKey)| (NodeId(id), key.sign(&signed));
         charter.signatures = (1..).zip(&keys).take(3).map(word).collect();
@@ -301,7 +299,8 @@ mod tests {
             (Accusation { accused: NodeId(5), ..checkpoints(72, &late) }, &both, Verdict::Unknown),
             (Accusation { accused: NodeId(5), ..proposals(0, early) }, &both, Verdict::Fails(0)),
         ] {
-            assert_eq!(judge(&config, known, &accusation), expected, "{accusation:?}");
+            let verdict = registry::verify_evidence(&config.protocol_settings(), known, &accusation.encode());
+            assert_eq!(verdict, expected, "{accusation:?}");
         }
     }
 

@@ -10,6 +10,7 @@ use quorate_core::base::NodeId;
 use quorate_core::base::hex::to_hex;
 use quorate_core::crypto::{ClusterId, SecretKey, SigningKey};
 use quorate_core::limits::{CLIENTS_MAX, NODES_MAX};
+use quorate_core::protocol::{Capabilities, Reconfiguration};
 use quorate_node::admin::Token;
 use quorate_runtime::config::{self, ProtocolKind, units};
 use quorate_runtime::io::entropy::{Entropy, SystemEntropy};
@@ -36,7 +37,7 @@ pub struct InitArgs {
     #[arg(long, value_name = "HOST", num_args = 1..)]
     pub hosts: Vec<String>,
     /// Consensus protocol: raft tolerates crashes, pbft tolerates f Byzantine nodes out of 3f+1
-    #[arg(long, value_name = "NAME", default_value = "raft", value_parser = ["raft", "pbft"])]
+    #[arg(long, value_name = "NAME", default_value = ProtocolKind::DEFAULT.name(), value_parser = ProtocolKind::NAMES)]
     pub protocol: String,
     /// PBFT: number of Byzantine nodes to tolerate [default: (nodes - 1) / 3, which must be at least 1]
     #[arg(long = "f", value_name = "F")]
@@ -136,7 +137,7 @@ pub fn open(dir: &Path) -> Result<Layout, Failure> {
         token_file: first.admin.token_file.clone(),
         nodes: nodes.collect(),
         clients: first.cluster.clients.iter().map(|client| ClientLayout::new(&dir, client.id)).collect(),
-        faulty: (first.group.protocol == ProtocolKind::Pbft).then_some(first.group.faulty),
+        faulty: first.group.protocol.capabilities().is_byzantine().then_some(first.group.faulty),
         operator_file: first.cluster.operator.map(|_| operator_file(&dir)),
         dir,
     })
@@ -193,11 +194,29 @@ struct Plan {
     layout: Layout,
     keys: Vec<SecretKey>,
     client_keys: Vec<SecretKey>,
-    /// The operator's signing key, which only a PBFT group has.
+    protocol: ProtocolKind,
+    /// The key that signs reconfiguration requests, if the protocol has them.
     operator: Option<SigningKey>,
     segment_bytes: u64,
     /// All nodes are on this machine.
     together: bool,
+}
+
+/// How many of `count` nodes may be Byzantine; `None` if the protocol tolerates only crashes.
+fn faulty(protocol: ProtocolKind, requested: Option<usize>, count: usize) -> Result<Option<usize>, String> {
+    match (protocol.capabilities().is_byzantine(), requested) {
+        (false, Some(_)) => Err(format!(
+            "--f applies only to {}; leave it out, or choose --protocol {}",
+            ProtocolKind::titles_with(Capabilities::is_byzantine),
+            ProtocolKind::names_with(Capabilities::is_byzantine)
+        )),
+        (false, None) => Ok(None),
+        (true, None) if count < 4 => Err(format!(
+            "with {count} nodes, {} tolerates no Byzantine node; use at least 4 (3f + 1 tolerate f), or pass --f 0",
+            protocol.title()
+        )),
+        (true, _) => Ok(Some(requested.unwrap_or((count - 1) / 3))),
+    }
 }
 
 impl Plan {
@@ -223,15 +242,8 @@ impl Plan {
             Ok(bytes) => bytes,
             Err(why) => return usage(format!("--segment-bytes is {}, but {why}", args.segment_bytes)),
         };
-        if args.faulty.is_some() && args.protocol != "pbft" {
-            return usage("--f applies only to PBFT; leave it out, or choose --protocol pbft".into());
-        }
-        let faulty = (args.protocol == "pbft").then(|| args.faulty.unwrap_or((count - 1) / 3));
-        if faulty == Some(0) && args.faulty.is_none() {
-            return usage(format!(
-                "with {count} nodes, PBFT tolerates no Byzantine node; use at least 4 (3f + 1 tolerate f), or pass --f 0"
-            ));
-        }
+        let protocol = ProtocolKind::named(&args.protocol).unwrap_or(ProtocolKind::DEFAULT);
+        let faulty = faulty(protocol, args.faulty, count).map_err(|why| Failure::new(Exit::Usage, why))?;
         let mut entropy = SystemEntropy;
         let mut cluster = ClusterId::default();
         entropy.fill(&mut cluster.0);
@@ -240,7 +252,8 @@ impl Plan {
         let nodes = (1..=count as u8).map(|id| NodeLayout::new(&dir, id, args)).collect();
         let client = |place| ClientLayout::new(&dir, NodeId((NODES_MAX + 1 + place) as u8));
         let clients = (0..args.clients).map(client).collect();
-        let operator_file = faulty.map(|_| operator_file(&dir));
+        let has_operator = protocol.capabilities().reconfiguration == Reconfiguration::OperatorSigned;
+        let operator_file = has_operator.then(|| operator_file(&dir));
         let mut random = || {
             let mut secret = [0; 32];
             entropy.fill(&mut secret);
@@ -253,7 +266,7 @@ impl Plan {
         let keys = (0..count).map(|_| key()).collect();
         let client_keys = (0..args.clients).map(|_| key()).collect();
         let together = args.hosts.is_empty();
-        let plan = Plan { keys, client_keys, operator, segment_bytes, together, layout };
+        let plan = Plan { protocol, keys, client_keys, operator, segment_bytes, together, layout };
         plan.check()?;
         Ok(plan)
     }
@@ -337,8 +350,9 @@ impl Plan {
             id = node.id,
             segment = units::show_size(self.segment_bytes),
         );
-        if let Some(f) = self.layout.faulty {
-            text += &format!("[group]\nprotocol = \"pbft\"\nf = {f}\n\n");
+        if !self.protocol.is_default() {
+            let faulty = self.layout.faulty.map(|f| format!("f = {f}\n")).unwrap_or_default();
+            text += &format!("[group]\nprotocol = \"{}\"\n{faulty}\n", self.protocol.name());
         }
         if self.shares_its_host(node) {
             // Several nodes on one machine: pinned to the same cores they would only wait for each other.

@@ -8,6 +8,7 @@ use super::output::Output;
 use quorate_core::base::NodeId;
 use quorate_core::crypto::SecretKey;
 use quorate_core::limits::NODES_MAX;
+use quorate_core::protocol::Capabilities;
 use quorate_node::admin::Token;
 use quorate_runtime::config::{self, ClientAuth, ProtocolKind, Resolved, units};
 use quorate_runtime::io::entropy::{Entropy, SystemEntropy};
@@ -36,10 +37,11 @@ pub fn run(args: &InitArgs, of: &Path, output: Output) -> Result<(), Failure> {
 pub fn create(args: &InitArgs, of: &Path) -> Result<NodeLayout, Failure> {
     let usage = |message: String| Failure::new(Exit::Usage, message);
     let group = super::settings::read(of)?;
-    if group.group.protocol != ProtocolKind::Pbft || group.cluster.operator.is_none() {
+    if !group.group.protocol.capabilities().is_reconfigurable() || group.cluster.operator.is_none() {
         return Err(usage(format!(
-            "the cluster of {} has a fixed membership; nodes can join only a PBFT cluster that was created with an operator key (`cluster.operator`)",
-            of.display()
+            "the cluster of {} has a fixed membership; nodes can join only a {} cluster that was created with an operator key (`cluster.operator`)",
+            of.display(),
+            ProtocolKind::titles_with(Capabilities::is_reconfigurable)
         )));
     }
     let id = args.id.ok_or_else(|| usage("--join needs the id of the new node; pass --id N".into()))?;
@@ -140,11 +142,12 @@ impl Newcomer {
              [admin]\ntoken_file = \"admin.token\"\n\n\
              [log]\nsegment_bytes = \"{segment}\"\n\n\
              [store]\nmaxmemory = \"{memory}\"\n\n\
-             [group]\nprotocol = \"pbft\"\nf = {f}\nsign_pre_prepares = {sign}\ncollect_from = {collect}\nfast_path = {fast_path}\nclient_auth = \"{auth}\"\nverify = {verify}\n\
+             [group]\nprotocol = \"{protocol}\"\nf = {f}\nsign_pre_prepares = {sign}\ncollect_from = {collect}\nfast_path = {fast_path}\nclient_auth = \"{auth}\"\nverify = {verify}\n\
              fast_reads = {fast}\n\n",
             id = node.id,
             segment = units::show_size(log.segment_bytes),
             memory = units::show_size(store.maxmemory),
+            protocol = group.protocol.name(),
             f = group.faulty,
             sign = group.sign_pre_prepares,
             collect = group.collect_from,

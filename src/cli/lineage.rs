@@ -6,8 +6,7 @@ use super::output::Output;
 use clap::Args;
 use quorate_core::base::hex::from_hex;
 use quorate_core::limits::NODES_MAX;
-use quorate_core::protocol::pbft::Lineage;
-use quorate_core::wire::pbft::Charter;
+use quorate_core::protocol::bft::{CertificateChain, EpochCertificate};
 use quorate_node::admin::client::{Client, PATIENCE};
 use quorate_node::members;
 use quorate_runtime::config::Resolved;
@@ -29,8 +28,8 @@ const ASKED_MAX: usize = 2 * NODES_MAX;
 pub fn read(
     config: &Resolved,
     path: Option<&Path>,
-    believe: impl FnOnce(&Resolved, &Path) -> Result<Lineage, String>,
-) -> Result<Lineage, Failure> {
+    believe: impl FnOnce(&Resolved, &Path) -> Result<CertificateChain, String>,
+) -> Result<CertificateChain, Failure> {
     let Some(path) = path else { return Ok(members::lineage(config)) };
     believe(config, path).map_err(|why| {
         let message = format!(
@@ -42,7 +41,7 @@ pub fn read(
 }
 
 /// What nodes can show, those asked who turn out to be members too.
-pub fn shown(config: &Resolved, nodes: &[String]) -> Lineage {
+pub fn shown(config: &Resolved, nodes: &[String]) -> CertificateChain {
     let mut lineage = members::lineage(config);
     let (mut addresses, mut charters) = (nodes.to_vec(), Vec::new());
     let mut asked = 0;
@@ -60,11 +59,11 @@ pub fn shown(config: &Resolved, nodes: &[String]) -> Lineage {
 }
 
 /// One node's; none where it does not answer.
-fn ask(address: &str) -> Vec<Charter> {
+fn ask(address: &str) -> Vec<EpochCertificate> {
     let Ok(reply) = Client::new(address, PATIENCE, None).get("/charters") else { return Vec::new() };
     let answer: Value = serde_json::from_str(&reply.body).unwrap_or_default();
     let charters = answer["charters"].as_array().into_iter().flatten();
-    charters.filter_map(|one| Charter::decode(&from_hex(one.as_str()?)?)).collect()
+    charters.filter_map(|one| EpochCertificate::decode(&from_hex(one.as_str()?)?)).collect()
 }
 
 /// Writes it for a native client that begins when the first members are gone, or for whoever judges proofs without asking nodes.

@@ -11,9 +11,9 @@ use super::standing::Standing;
 use clap::{Args, Subcommand};
 use quorate_core::base::{GROUP_ONE, NodeId, NodeSet};
 use quorate_core::crypto::{PublicKey, SigningKey, VerifyingKey};
-use quorate_core::protocol::pbft::Quorum;
+use quorate_core::protocol::Capabilities;
+use quorate_core::protocol::bft::{EpochCertificate, Quorum};
 use quorate_core::wire::members::{Amendment, Member, Membership, Signed};
-use quorate_core::wire::pbft::Charter;
 use quorate_core::wire::roster::Roll;
 use quorate_node::admin::Token;
 use quorate_node::admin::client::{Client, ClientError, PATIENCE};
@@ -355,10 +355,12 @@ impl<'a> Group<'a> {
         let usage = |message: &str| Failure::new(Exit::Usage, message);
         let missing = || usage("this change needs a node's configuration; pass --config FILE");
         let (config, file) = (config.ok_or_else(missing)?, file.ok_or_else(missing)?);
-        if config.group.protocol != ProtocolKind::Pbft {
-            return Err(usage(
-                "the membership of a Raft cluster is fixed at `init`; only PBFT supports reconfiguration",
-            ));
+        if !config.group.protocol.capabilities().is_reconfigurable() {
+            return Err(usage(&format!(
+                "the membership of a {} cluster is fixed at `init`; only {} supports reconfiguration",
+                config.group.protocol.title(),
+                ProtocolKind::titles_with(Capabilities::is_reconfigurable)
+            )));
         }
         if config.cluster.operator.is_none() {
             return Err(usage(
@@ -398,7 +400,7 @@ impl<'a> Group<'a> {
     fn amend(
         &self,
         change: impl FnOnce(&Standing) -> Result<Change, Failure>,
-    ) -> Result<(Membership, Vec<Charter>), Failure> {
+    ) -> Result<(Membership, Vec<EpochCertificate>), Failure> {
         let now = self.standing()?;
         self.may_sign(&now.membership)?;
         let change = change(&now)?;
@@ -473,7 +475,7 @@ impl<'a> Group<'a> {
     }
 
     /// Until enough nodes are in that epoch: more than may lie.
-    fn wait_for(&self, membership: Membership) -> Result<(Membership, Vec<Charter>), Failure> {
+    fn wait_for(&self, membership: Membership) -> Result<(Membership, Vec<EpochCertificate>), Failure> {
         let until = Instant::now() + Duration::from_secs(self.how.wait);
         loop {
             let is_over = |now: &Standing| now.is_entered && membership.epoch <= now.membership.epoch;

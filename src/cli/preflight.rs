@@ -6,7 +6,7 @@ use quorate_core::crypto::SecretKey;
 use quorate_node::admin::{Token, service};
 use quorate_node::keys::Secrets;
 use quorate_node::{boot, members};
-use quorate_runtime::config::{ProtocolKind, Resolved};
+use quorate_runtime::config::Resolved;
 use quorate_runtime::io::process;
 use quorate_runtime::log::superblock::{self, SuperblockError};
 use quorate_runtime::log::{self, Identity, LogError};
@@ -53,7 +53,7 @@ fn key(config: &Resolved, notes: &mut Vec<String>) -> Result<(), String> {
         return Err(format!("the key file {file} belongs to node {}, not to node {id}; {cure}", owner.id));
     }
     // A rotated key is listed in the replicated state only. Every rotation leaves a next key beside the node's own.
-    if config.group.protocol == ProtocolKind::Pbft && next.is_some() {
+    if config.group.protocol.capabilities().is_reconfigurable() && next.is_some() {
         notes.push(format!(
             "the key in {file} has been rotated, so it was not compared with the configuration"
         ));

@@ -9,9 +9,8 @@ use super::lineage;
 use quorate_core::base::hex::from_hex;
 use quorate_core::base::{Digest, NodeId, NodeSet, Slot};
 use quorate_core::limits::NODES_MAX;
-use quorate_core::protocol::pbft::Lineage;
+use quorate_core::protocol::bft::{CertificateChain, EpochCertificate, NULL, Vote};
 use quorate_core::wire::members::Membership;
-use quorate_core::wire::pbft::{Charter, NULL, Vote};
 use quorate_node::admin::client::{Client, ClientError, PATIENCE};
 use quorate_node::members::genesis;
 use quorate_runtime::config::Resolved;
@@ -23,8 +22,8 @@ pub struct Standing {
     /// Who is in the group.
     pub membership: Membership,
     /// How that came about; where nobody can show it, the last one alone, unsigned.
-    pub charters: Vec<Charter>,
-    /// The members that answered.
+    pub charters: Vec<EpochCertificate>,
+    /// Who answers.
     pub answering: NodeSet,
     /// Whether more of them have come to this epoch than may lie.
     pub is_entered: bool,
@@ -44,7 +43,7 @@ impl Standing {
 #[derive(Default)]
 struct Answers {
     /// Who an address says that it is, and in which epoch.
-    found: Vec<(NodeId, Charter)>,
+    found: Vec<(NodeId, EpochCertificate)>,
     failed: Vec<String>,
     silent: usize,
 }
@@ -62,7 +61,7 @@ impl Answers {
             }
         }
     }
-    fn judge(&self, lineage: &Lineage) -> Result<Standing, Failure> {
+    fn judge(&self, lineage: &CertificateChain) -> Result<Standing, Failure> {
         let (known, charters) = (lineage.latest(), lineage.charters());
         let is_told = |epoch| {
             let there = self.found.iter().filter(|(_, told)| epoch <= told.membership.epoch).count();
@@ -82,11 +81,12 @@ impl Answers {
     }
     /// What most tell, to the letter, of an epoch after the known one, and more than may lie. Who has the state from others may not know
     /// what the epoch began with, and has no voice.
-    fn agreed(&self, known: &Membership) -> Option<&Charter> {
-        let votes = |wanted: &Charter| self.found.iter().filter(|(_, told)| told == wanted).count();
-        let is_later = |told: &&Charter| known.epoch < told.membership.epoch && told.vote.digest != NULL;
+    fn agreed(&self, known: &Membership) -> Option<&EpochCertificate> {
+        let votes = |wanted: &EpochCertificate| self.found.iter().filter(|(_, told)| told == wanted).count();
+        let is_later =
+            |told: &&EpochCertificate| known.epoch < told.membership.epoch && told.vote.digest != NULL;
         let is_believed =
-            |told: &&Charter| usize::from(known.faulty.max(told.membership.faulty)) < votes(told);
+            |told: &&EpochCertificate| usize::from(known.faulty.max(told.membership.faulty)) < votes(told);
         let later = self.found.iter().map(|(_, told)| told).filter(is_later);
         later.filter(is_believed).max_by_key(|told| votes(told))
     }
@@ -98,8 +98,9 @@ impl Answers {
                 format!("none of {asked} nodes answers; is the cluster running?"),
             );
         }
-        let epoch =
-            |(node, told): &(NodeId, Charter)| format!("node {node} in epoch {}", told.membership.epoch);
+        let epoch = |(node, told): &(NodeId, EpochCertificate)| {
+            format!("node {node} in epoch {}", told.membership.epoch)
+        };
         let told: Vec<String> = self.found.iter().map(epoch).chain(self.failed.iter().cloned()).collect();
         let message = format!(
             "too few of {asked} nodes agree on the membership: {}; start the missing nodes, or add more with --endpoints",
@@ -110,7 +111,7 @@ impl Answers {
 }
 
 /// What a node answered, if it is one of this cluster's: who it is, and how its epoch began, unsigned.
-fn read(body: &str, config: &Resolved) -> Result<(NodeId, Charter), String> {
+fn read(body: &str, config: &Resolved) -> Result<(NodeId, EpochCertificate), String> {
     let answer: Value = serde_json::from_str(body).map_err(|error| error.to_string())?;
     let (number, text) = (|name: &str| answer[name].as_u64(), |name: &str| answer[name].as_str());
     if text("cluster") != Some(&config.cluster.id.to_string()) {
@@ -128,7 +129,7 @@ fn read(body: &str, config: &Resolved) -> Result<(NodeId, Charter), String> {
     };
     let digest = text("base_digest").and_then(from_hex).and_then(|bytes| bytes.try_into().ok()).map(Digest);
     let vote = Vote { slot: Slot(number("base_slot").ok_or_else(odd)?), digest: digest.ok_or_else(odd)? };
-    Ok((NodeId(node as u8), Charter { vote, membership, signatures: Vec::new() }))
+    Ok((NodeId(node as u8), EpochCertificate { vote, membership, signatures: Vec::new() }))
 }
 
 #[cfg(test)]
@@ -138,7 +139,7 @@ mod tests {
     use quorate_core::crypto::{PublicKey, VerifyingKey};
     use quorate_core::wire::members::Member;
 
-    fn charter(epoch: u64, ids: &[u8], faulty: u8) -> Charter {
+    fn charter(epoch: u64, ids: &[u8], faulty: u8) -> EpochCertificate {
         let member = |id: &u8| Member {
             id: NodeId(*id),
             key: PublicKey([*id; 32]),
@@ -150,12 +151,12 @@ mod tests {
         let members = ids.iter().map(member).collect();
         let membership = Membership { epoch, faulty, members, ..Membership::default() };
         let vote = Vote { slot: Slot(8 * epoch), digest: Digest([epoch as u8; 32]) };
-        Charter { vote, membership, signatures: Vec::new() }
+        EpochCertificate { vote, membership, signatures: Vec::new() }
     }
-    fn judged(told: &[(u8, &Charter)]) -> Result<Standing, Failure> {
+    fn judged(told: &[(u8, &EpochCertificate)]) -> Result<Standing, Failure> {
         let found = told.iter().map(|(node, told)| (NodeId(*node), (*told).clone())).collect();
         let first = charter(0, &[1, 2, 3, 4], 1).membership;
-        Answers { found, ..Answers::default() }.judge(&Lineage::new(GROUP_ONE, first))
+        Answers { found, ..Answers::default() }.judge(&CertificateChain::new(GROUP_ONE, first))
     }
 
     #[test]
@@ -168,7 +169,7 @@ mod tests {
         assert_eq!(stands.answering, [1, 2, 4].map(NodeId).into_iter().collect());
         let stands = judged(&[(4, &lie), (1, &now), (2, &now), (3, &first)]).expect("two say the same");
         assert_eq!((&stands.membership, &stands.charters[..]), (&now.membership, &[now.clone()][..]));
-        let unknowing = Charter { vote: Vote { digest: NULL, ..now.vote }, ..now.clone() };
+        let unknowing = EpochCertificate { vote: Vote { digest: NULL, ..now.vote }, ..now.clone() };
         for too_few in
             [&[(1, &first)][..], &[(1, &now), (4, &lie), (3, &first)], &[(1, &now), (2, &unknowing)]]
         {

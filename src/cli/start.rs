@@ -4,7 +4,8 @@ use super::exit::{Exit, Failure};
 use super::output::Output;
 use super::settings::Settings;
 use clap::Args;
-use quorate_core::protocol::pbft::liars::Attack;
+use quorate_core::protocol::Capabilities;
+use quorate_node::liar::Attack;
 use quorate_node::liar::Lies;
 use quorate_node::{self as node, Ready};
 use quorate_runtime::config::{ProtocolKind, Resolved, units};
@@ -53,9 +54,10 @@ fn lies(args: &StartArgs, config: &Resolved) -> Result<Option<Lies>, Failure> {
         _ if !cfg!(feature = "byzantine") => refuse(
             "this binary has no Byzantine test modes; build one with `cargo build --features byzantine`",
         ),
-        group if group.protocol != ProtocolKind::Pbft => refuse(
-            "only a group with group.protocol = \"pbft\" tolerates Byzantine replicas; see `quorate init --protocol`",
-        ),
+        group if !group.protocol.capabilities().is_byzantine() => refuse(&format!(
+            "only a group with group.protocol = \"{}\" tolerates Byzantine replicas; see `quorate init --protocol`",
+            ProtocolKind::names_with(Capabilities::is_byzantine)
+        )),
         group if group.faulty == 0 => refuse(
             "this group tolerates no Byzantine replica (group.f is 0); 4 nodes tolerate one, 7 nodes two",
         ),

@@ -3,20 +3,18 @@
 use super::RunError;
 use super::keys::Secrets;
 use super::members;
-use super::sizes::{PbftSizes, Sizes};
+use super::sizes::Sizes;
 use crate::admin::keeper::files::{self, Found};
 use crate::admin::keeper::proofs;
 use bytes::Bytes;
-use quorate_core::base::{Body, GROUP_ONE, Instant, Origin, Slot, View};
+use quorate_core::base::{Body, GROUP_ONE, Instant, Origin, Slot};
 use quorate_core::crypto::Keyring;
-use quorate_core::protocol::pbft::lineage::quorum_of;
-use quorate_core::protocol::pbft::{self, Lineage, Pbft};
-use quorate_core::protocol::raft::{self, Mark, Raft, Replay, Setup};
-use quorate_core::protocol::{Engine, Hole, Lead};
+use quorate_core::protocol::bft::EpochCertificate;
+use quorate_core::protocol::registry::Recovery;
+use quorate_core::protocol::{Engine, Hole, Lead, Startup, StateTransfer};
 use quorate_core::wire::Record;
 use quorate_core::wire::hop::{SnapshotId, Stored};
-use quorate_core::wire::pbft::{Accusation, Charter};
-use quorate_runtime::config::{ClientAuth, Durability, ProtocolKind, Resolved};
+use quorate_runtime::config::{Durability, Resolved};
 use quorate_runtime::io::{Driver, Entropy, SystemEntropy};
 use quorate_runtime::log::superblock::Superblock;
 use quorate_runtime::log::{self, Identity, Log};
@@ -115,13 +113,13 @@ pub struct Known {
     /// The origin of the batches that this incarnation creates.
     pub origin: Origin,
     /// With which members it begins, last, and how they came about.
-    charters: Vec<Charter>,
+    charters: Vec<EpochCertificate>,
     begun: Instant,
 }
 
 impl Known {
     /// With which members it begins.
-    pub fn charter(&self) -> &Charter {
+    pub fn charter(&self) -> &EpochCertificate {
         self.charters.last().expect("one at least")
     }
 }
@@ -160,38 +158,35 @@ pub fn boot(
         log::Options::usual(log::directory(data, 0), identity, superblock.generation, superblock.established);
     options.segment_bytes = config.log.segment_bytes as u32;
     options.durable = config.log.durability == Durability::QuorumSync;
-    (options.body_max, options.batch_bytes) = (body_max(config, sizes), sizes.log_batch_bytes);
-    // The records are replayed while the log is read: it may be longer than memory.
-    let mut replay = Ok(Replayed::new(config, sizes));
+    let (protocol, settings) = (config.group.protocol, sizes.protocol_settings(config));
+    options.body_max = sizes.body_max.max(protocol.record_bytes_max(&settings));
+    options.batch_bytes = sizes.log_batch_bytes;
+    let mut recovery = Ok(Recovery::new(protocol, settings));
     let log = Log::recover_after(driver, options, Some(&mut superblock.history), &mut |stored| {
-        if let Ok(replayed) = &mut replay
-            && let Err(error) = replayed.record(&stored)
+        if let Ok(running) = &mut recovery
+            && let Err(error) = replay(running, &stored)
         {
-            replay = Err(error);
+            recovery = Err(error);
         }
     })?;
-    let replay = replay?;
+    let recovery = recovery?;
     superblock.recovered(driver, data)?;
-    let mark = |(id, _): &(SnapshotId, PathBuf)| Mark { slot: id.slot, term: id.term, stamp: id.stamp };
-    let (now, mark) = (driver.now(), found.last().map_or(Mark::ZERO, mark));
-    let engine = match replay {
-        Replayed::Raft(replay) => {
-            let (me, members) = (config.node.id, config.cluster.nodes());
-            let setup = Setup { me, members, options: raft_options(config), seed: entropy.seed() };
-            Raft::recover(setup, now, mark, replay).map(|raft| Engine::Raft(Box::new(raft)))
-        }
-        Replayed::Pbft(replay) => {
-            let state = store.sessions().members().clone();
-            let charter = charters.last().expect("one at least");
-            let setup = pbft::Setup { state, ..pbft_setup(config, sizes, secrets, origin.boot, charter) };
-            Pbft::recover(setup, now, (mark.slot, mark.stamp), *replay).map(|mut pbft| {
-                charters.into_iter().for_each(|charter| pbft.remember(charter));
-                store.sessions().lanes().for_each(|(origin, last)| pbft.recall_settled(origin, last));
-                Engine::Pbft(Box::new(pbft))
-            })
-        }
+    let now = driver.now();
+    let startup = Startup {
+        cluster: config.cluster.id,
+        group: GROUP_ONE,
+        me: config.node.id,
+        members: config.cluster.nodes(),
+        boot: origin.boot,
+        now,
+        snapshot: found.last().map(|(id, _)| *id).unwrap_or_default(),
+        snapshot_members: store.sessions().members().clone(),
+        snapshot_sessions: store.sessions().lanes().collect(),
+        certificates: charters,
+        keys: own_keys(secrets),
+        seed: &mut || entropy.seed(),
     };
-    let mut engine = match engine {
+    let mut engine = match recovery.finish(startup) {
         Ok(engine) => engine,
         // Whoever reads of a hole must hear of the file that would have filled it.
         Err(Hole::Snapshot { .. } | Hole::Entries { .. }) if !passed_over.is_empty() => {
@@ -199,60 +194,25 @@ pub fn boot(
         }
         Err(hole) => return Err(hole.into()),
     };
-    if let Engine::Pbft(pbft) = &mut engine {
-        recall(snapshots, pbft)?;
+    if protocol.capabilities().is_byzantine() {
+        restore_evidence(snapshots, &mut engine)?;
     }
     let (took, passed_over) = (now.since(begun), passed_over.iter().map(PassedOver::remark).collect());
     Ok(Booted { superblock, origin, log, engine, store, snapshots: found, passed_over, took })
 }
 
-/// The largest body of a record.
-fn body_max(config: &Resolved, sizes: &Sizes) -> usize {
-    match config.group.protocol {
-        ProtocolKind::Raft => sizes.body_max,
-        ProtocolKind::Pbft => sizes.body_max.max(sizes.new_view_bytes_max),
-    }
+/// This node's signing key, and the next one during a key rotation.
+fn own_keys(secrets: &Secrets) -> Keyring {
+    let keys = Keyring::new(secrets.own.signing(), []);
+    secrets.next.iter().fold(keys, |keys, next| keys.with_spare(next.signing()))
 }
 
-/// What came of judging an accusation.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Verdict {
-    /// It holds by the keys of that epoch.
-    Convicts(u64),
-    /// The proof fails verification with the keys of that epoch.
-    Fails(u64),
-    /// It is about an epoch of which nobody has shown how it began.
-    Unknown,
-}
-
-/// Whether an accusation holds by the keys of the members of its time.
-pub fn judge(config: &Resolved, lineage: &Lineage, accusation: &Accusation) -> Verdict {
-    let (proof, latest) = (&accusation.proof, lineage.latest());
-    // A view names its epoch. A slot does not, and may be of one that begins after all that are known.
-    let epoch = proof.view().map_or_else(|| lineage.epoch_of(proof.slot()), View::epoch);
-    let Some(members) = lineage.members_of(epoch) else { return Verdict::Unknown };
-    let options = pbft_options(config, &Sizes::NODE);
-    let rules = pbft::Rules {
-        group: GROUP_ONE,
-        members: members.nodes(),
-        keys: &Keyring::checking(members.signing_keys()),
-        quorum: quorum_of(members),
-        window: options.window,
-        checkpoint_every: options.checkpoint_every,
-    };
-    match rules.convict(accusation) {
-        true => Verdict::Convicts(epoch),
-        false if epoch == latest.epoch && !latest.nodes().contains(accusation.accused) => Verdict::Unknown,
-        false => Verdict::Fails(epoch),
-    }
-}
-
-/// Lets the core know what it has had proof of.
-fn recall(snapshots: &mut dyn Snapshots, pbft: &mut Pbft) -> Result<(), RunError> {
+/// Gives the stored proofs of Byzantine behaviour back to the core.
+fn restore_evidence(snapshots: &mut dyn Snapshots, engine: &mut Engine) -> Result<(), RunError> {
     let place = snapshots.place();
     let unreadable = |error| RunError::Unreadable { path: place.with_file_name("evidence"), error };
     let proofs = snapshots.proofs().map_err(unreadable)?;
-    proofs.into_iter().for_each(|proof| pbft.recall(&Body::new(proof)));
+    proofs.into_iter().for_each(|proof| engine.restore_evidence(&Body::new(proof)));
     Ok(())
 }
 
@@ -265,9 +225,9 @@ pub fn store_options(config: &Resolved, sizes: &Sizes) -> store::Options {
     }
 }
 
-/// Whether the snapshot before the newest is kept: of a PBFT group the newest may not be stable yet, and then nobody may take it.
+/// Whether the previous snapshot is kept too. The newest may not be certified yet, and then no peer would accept it.
 pub(super) fn keeps_previous(config: &Resolved) -> bool {
-    config.group.protocol == ProtocolKind::Pbft
+    config.group.protocol.capabilities().state_transfer == StateTransfer::Certified
 }
 
 /// What became of the snapshots of a node.
@@ -385,122 +345,10 @@ fn fill(file: &mut dyn Read, chunk: &mut [u8]) -> io::Result<usize> {
     Ok(filled)
 }
 
-/// What the log's records add up to, for the protocol that wrote them.
-enum Replayed {
-    Raft(Replay),
-    Pbft(Box<pbft::Replay>),
-}
-
-impl Replayed {
-    fn new(config: &Resolved, sizes: &Sizes) -> Replayed {
-        match config.group.protocol {
-            ProtocolKind::Raft => Replayed::Raft(Replay::new(&raft_options(config))),
-            ProtocolKind::Pbft => Replayed::Pbft(Box::new(pbft::Replay::new(&pbft_options(config, sizes)))),
-        }
-    }
-    fn record(&mut self, stored: &Stored) -> Result<(), RunError> {
-        let record = Record::load(stored)
-            .map_err(|error| RunError::Record { slot: stored.place, why: error.to_string() })?;
-        match self {
-            Replayed::Raft(replay) => Ok(replay.record(record)?),
-            Replayed::Pbft(replay) => Ok(replay.record(record)?),
-        }
-    }
-}
-
-/// See `pbft::Options::note_pause`: a group that has work writes something else sooner.
-const NOTE_PAUSE: Duration = Duration::from_millis(20);
-
-/// See `pbft::Options::sign_pause`: less than a hundredth of the primary's core signs.
-const SIGN_PAUSE: Duration = Duration::from_millis(10);
-
-/// What a PBFT group is tuned by.
-pub(super) fn pbft_options(config: &Resolved, sizes: &Sizes) -> pbft::Options {
-    let (group, default) = (&config.group, sized(sizes.pbft, config.store.mib_max()));
-    pbft::Options {
-        faulty_max: Some(group.faulty),
-        sign_pre_prepares: group.sign_pre_prepares,
-        client_tags: group.client_auth == ClientAuth::Mac,
-        collect_from: group.collect_from,
-        fast_path: group.fast_path,
-        leisure: !group.fast_reads,
-        clock_skew_max_ms: group.clock_skew_max.as_millis() as u64,
-        memory_mib_max: config.store.mib_max(),
-        request_timeout: group.request_timeout,
-        request_timeout_max: default.request_timeout_max.max(8 * group.request_timeout),
-        piece_bytes_max: config.raft.snapshot_piece_bytes,
-        new_view_bytes_max: sizes.new_view_bytes_max,
-        note_pause: NOTE_PAUSE,
-        sign_pause: SIGN_PAUSE,
-        // Nobody waits for a log that is not durable.
-        early_pre_prepares: config.log.durability == Durability::QuorumSync,
-        ..default
-    }
-    .patient(config.cluster.members.len())
-    .fitted(quorum_of(&members::genesis(config)))
-}
-
-/// The usual options, or those of other sizes. A snapshot is at most four times as long as the values for which it is made, as Raft's are
-/// (`store::agent`); where nothing bounds the state it may be longer, and is made after so many slots alone.
-fn sized(sizes: Option<PbftSizes>, memory_mib_max: u32) -> pbft::Options {
-    let default = pbft::Options::default();
-    let snapshot_bytes = match memory_mib_max {
-        0 => u64::MAX,
-        mib => default.snapshot_bytes.max((u64::from(mib) << 20) / 4),
-    };
-    let default = pbft::Options { snapshot_bytes, ..default };
-    sizes.map_or(default.clone(), |sizes| pbft::Options {
-        window: sizes.window,
-        checkpoint_every: sizes.checkpoint_every,
-        snapshot_every: sizes.snapshot_every,
-        snapshot_bytes: sizes.snapshot_bytes,
-        proposals_max: sizes.proposals_max,
-        message_bytes_max: sizes.message_bytes_max,
-        origin_batches_max: sizes.origin_batches_max,
-        cache_entries_max: sizes.cache_entries_max,
-        ..default
-    })
-}
-
-fn pbft_setup(
-    config: &Resolved,
-    sizes: &Sizes,
-    secrets: &Secrets,
-    boot: u64,
-    charter: &Charter,
-) -> pbft::Setup {
-    let (me, membership) = (config.node.id, &charter.membership);
-    let keys = Keyring::new(secrets.own.signing(), []);
-    let keys = secrets.next.iter().fold(keys, |keys, next| keys.with_spare(next.signing()));
-    pbft::Setup {
-        cluster: config.cluster.id,
-        group: GROUP_ONE,
-        me,
-        members: membership.nodes(),
-        anchor: pbft::Anchor { epoch: membership.epoch, base: charter.vote },
-        state: Default::default(),
-        boot,
-        options: pbft::Options { faulty_max: Some(membership.faulty.into()), ..pbft_options(config, sizes) },
-        keys: keys.renewed(me, membership.signing_keys()),
-    }
-}
-
-fn raft_options(config: &Resolved) -> raft::Options {
-    let raft = &config.raft;
-    raft::Options {
-        election_min: raft.election_min,
-        election_max: raft.election_max,
-        heartbeat: raft.heartbeat,
-        max_log_entries_per_append: raft.max_log_entries_per_append,
-        append_bytes_max: raft.append_bytes_max,
-        window_appends_max: raft.window_appends,
-        window_bytes_max: raft.window_bytes,
-        cache_bytes_max: raft.tail_bytes,
-        unapplied_bytes_max: raft.tail_bytes.max(raft::Options::default().unapplied_bytes_max),
-        trailing_entries: raft.snapshot_keep.max(1),
-        piece_bytes_max: raft.snapshot_piece_bytes,
-        ..raft::Options::default()
-    }
+fn replay(recovery: &mut Recovery, stored: &Stored) -> Result<(), RunError> {
+    let record = Record::load(stored)
+        .map_err(|error| RunError::Record { slot: stored.place, why: error.to_string() })?;
+    Ok(recovery.record(record)?)
 }
 
 #[cfg(test)]

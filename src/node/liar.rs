@@ -4,14 +4,16 @@
 //!
 //! `quorate start` makes one only where the cargo feature `byzantine` is built in.
 
+pub use quorate_core::protocol::pbft::liars::Attack;
+
 use super::agent::NodeAgent;
-use super::boot;
 use super::members::genesis;
 use super::sizes::Sizes;
 use quorate_core::base::ring::{Consumer, Producer, ring};
 use quorate_core::base::{GROUP_ONE, Instant, NodeId, Number, Prng};
 use quorate_core::crypto::{Keyring, SecretKey};
-use quorate_core::protocol::pbft::liars::{Attack, Fate, Liars, Word};
+use quorate_core::protocol::pbft;
+use quorate_core::protocol::pbft::liars::{Fate, Liars, Word};
 use quorate_core::wire::Opened;
 use quorate_core::wire::hop::Outgoing;
 use quorate_runtime::config::Resolved;
@@ -55,7 +57,7 @@ pub fn liars(
     let ring = |secret: &SecretKey| Keyring::new(secret.signing(), first.signing_keys());
     let keys = secrets.iter().map(|(id, secret)| (*id, ring(secret))).collect();
     let (dice, nodes) = (Prng::from_seed(seed), config.cluster.members.len());
-    Liars::new(dice, nodes, boot::pbft_options(config, sizes), keys, attacks)
+    Liars::new(dice, nodes, pbft::Options::from_settings(&sizes.protocol_settings(config)), keys, attacks)
 }
 
 /// Nodes that lie with one mind: what any of them hears all know, and each may think of what another is to say. In a process of its own a

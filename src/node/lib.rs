@@ -43,8 +43,7 @@ use liar::{Gang, Lies};
 use placement::Placement;
 use quorate_core::base::{GROUP_ONE, NodeId, Number, Slot};
 use quorate_core::crypto::SecretKey;
-use quorate_core::protocol::Engine;
-use quorate_core::protocol::Hole;
+use quorate_core::protocol::{Hole, Lead};
 use quorate_core::wire::roster::Roster;
 use quorate_runtime::config::cores::Role;
 use quorate_runtime::config::{LineFormat, Resolved};
@@ -299,10 +298,8 @@ fn assemble(
 ) -> Result<Node, RunError> {
     let secrets = Secrets::read(config)?;
     let status = Arc::new(Status::new(placement.cores.len(), STALL_AFTER, facts(config, &booted)));
-    if let Engine::Pbft(pbft) = &booted.engine {
-        for (node, kind, proof) in pbft.proofs() {
-            status.convict(Convicted { node: node.0, kind: kind.into() }, proof.bytes().clone());
-        }
+    for (node, kind, proof) in booted.engine.evidence() {
+        status.convict(Convicted { node: node.0, kind: kind.into() }, proof.bytes().clone());
     }
     let board = Arc::new(Board::new(placement.cores.len()));
     let doorbell = |role: Role| threads.doorbells[placement.core_of(role)].clone();

@@ -1,13 +1,12 @@
 //! Who is in the group, as a node begins with it: the members that its configuration lists, or the charter with which it was let in.
 
 use super::RunError;
-use super::boot::pbft_options;
 use super::sizes::Sizes;
 use quorate_core::base::GROUP_ONE;
 use quorate_core::base::hex::{from_hex, to_hex};
-use quorate_core::protocol::pbft::Lineage;
+use quorate_core::protocol::ProtocolKind;
+use quorate_core::protocol::bft::{CertificateChain, EpochCertificate, Vote};
 use quorate_core::wire::members::{Member, Membership};
-use quorate_core::wire::pbft::{Charter, Vote};
 use quorate_core::wire::roster::Roll;
 use quorate_runtime::config::{self, Resolved, text_file};
 use std::path::Path;
@@ -36,13 +35,13 @@ fn member(member: &config::Member) -> Member {
 }
 
 /// What the group began with.
-pub fn first(config: &Resolved) -> Charter {
-    Charter { vote: Vote::default(), membership: genesis(config), signatures: Vec::new() }
+pub fn first(config: &Resolved) -> EpochCertificate {
+    EpochCertificate { vote: Vote::default(), membership: genesis(config), signatures: Vec::new() }
 }
 
 /// What a node begins with, last, and what came before it as far as it knows: its group's first members, or for one that came later what
 /// its charter's file says. One at least.
-pub fn charters(config: &Resolved) -> Result<Vec<Charter>, RunError> {
+pub fn charters(config: &Resolved) -> Result<Vec<EpochCertificate>, RunError> {
     if config.cluster.joined.is_none() {
         return Ok(vec![first(config)]);
     }
@@ -57,16 +56,16 @@ pub fn charters(config: &Resolved) -> Result<Vec<Charter>, RunError> {
 }
 
 /// How the members came about, as whoever knows the first ones may believe it before anybody has shown anything.
-pub fn lineage(config: &Resolved) -> Lineage {
-    Lineage::new(GROUP_ONE, genesis(config))
+pub fn lineage(config: &Resolved) -> CertificateChain {
+    CertificateChain::new(GROUP_ONE, genesis(config))
 }
 
 /// The same with what such a file shows.
-pub fn lineage_of(config: &Resolved, path: &Path) -> Result<Lineage, String> {
+pub fn lineage_of(config: &Resolved, path: &Path) -> Result<CertificateChain, String> {
     shown(read(config, path)?)
 }
 
-fn shown((charters, lineage): (Vec<Charter>, Lineage)) -> Result<Lineage, String> {
+fn shown((charters, lineage): (Vec<EpochCertificate>, CertificateChain)) -> Result<CertificateChain, String> {
     let begins = charters.last().expect("one at least").membership.epoch;
     if lineage.latest().epoch != begins {
         return Err(format!("it has no signed certificate for epoch {begins}"));
@@ -76,28 +75,28 @@ fn shown((charters, lineage): (Vec<Charter>, Lineage)) -> Result<Lineage, String
 
 /// The same for a native client. Where nobody can show any more how the members came about, it begins with those that the file names, as a
 /// newcomer does: whoever wrote that had it from more nodes than may lie.
-pub fn beginning_of(config: &Resolved, path: &Path) -> Result<Lineage, String> {
+pub fn beginning_of(config: &Resolved, path: &Path) -> Result<CertificateChain, String> {
     let read = read(config, path)?;
     match &read.0[..] {
         [alone] if alone.signatures.is_empty() && 0 < alone.membership.epoch => {
-            Ok(Lineage::new(GROUP_ONE, alone.membership.clone()))
+            Ok(CertificateChain::new(GROUP_ONE, alone.membership.clone()))
         }
         _ => shown(read),
     }
 }
 
 /// Writes charters, rising, a line each.
-pub fn write(charters: &[Charter], path: &Path) -> std::io::Result<()> {
-    let line = |charter: &Charter| to_hex(charter.body().bytes()) + "\n";
+pub fn write(charters: &[EpochCertificate], path: &Path) -> std::io::Result<()> {
+    let line = |charter: &EpochCertificate| to_hex(charter.body().bytes()) + "\n";
     std::fs::write(path, charters.iter().map(line).collect::<String>())
 }
 
 /// Reads them, one at least, and the lineage that they make. What is signed must follow from the first members. What is not is what a
 /// newcomer begins with: whoever wrote it has it from more nodes than may lie.
-fn read(config: &Resolved, path: &Path) -> Result<(Vec<Charter>, Lineage), String> {
+fn read(config: &Resolved, path: &Path) -> Result<(Vec<EpochCertificate>, CertificateChain), String> {
     let text = text_file::read(path, CHARTER_FILE_BYTES_MAX).map_err(|error| error.to_string())?;
-    let read = |line: &str| Charter::decode(&from_hex(line)?);
-    let charters: Option<Vec<Charter>> = text.split_whitespace().map(read).collect();
+    let read = |line: &str| EpochCertificate::decode(&from_hex(line)?);
+    let charters: Option<Vec<EpochCertificate>> = text.split_whitespace().map(read).collect();
     let charters =
         charters.filter(|charters| !charters.is_empty()).ok_or("it is not an epoch certificate chain")?;
     let mut lineage = lineage(config);
@@ -113,7 +112,10 @@ fn read(config: &Resolved, path: &Path) -> Result<(Vec<Charter>, Lineage), Strin
 }
 
 /// Where a group stands before its replica says so.
-pub fn roll(config: &Resolved, sizes: &Sizes, charter: &Charter) -> Roll {
-    let options = pbft_options(config, sizes);
-    Roll::new(charter.membership.clone(), charter.vote, options.window, options.checkpoint_every)
+pub fn roll(config: &Resolved, sizes: &Sizes, charter: &EpochCertificate) -> Roll {
+    let settings = sizes.protocol_settings(config);
+    // Since release 0.1.0, `/members` reports a schedule even for a protocol without checkpoints.
+    let mut protocols = std::iter::once(config.group.protocol).chain(ProtocolKind::ALL);
+    let schedule = protocols.find_map(|protocol| protocol.checkpoints(&settings)).unwrap_or_default();
+    Roll::new(charter.membership.clone(), charter.vote, schedule.window, schedule.checkpoint_every)
 }

@@ -24,9 +24,8 @@ use quorate_core::base::ring::{Consumer, ring};
 use quorate_core::base::{GROUP_ONE, NodeId, Number, Origin};
 use quorate_core::crypto::SecretKey;
 use quorate_core::limits::NODES_MAX;
-use quorate_core::protocol::pbft::Lineage;
+use quorate_core::protocol::bft::{CertificateChain, EpochCertificate};
 use quorate_core::wire::hop::{LinkEvent, PeerNumbers};
-use quorate_core::wire::pbft::Charter;
 use quorate_core::wire::roster::Roster;
 use quorate_runtime::auth::Open;
 use quorate_runtime::config::{ClientAuth, LineFormat, Resolved};
@@ -55,7 +54,7 @@ pub struct Outside {
     /// The client's private key.
     pub secret: SecretKey,
     /// Who is in the group, as far as is known beforehand.
-    pub lineage: Lineage,
+    pub lineage: CertificateChain,
     /// Where Redis clients connect.
     pub listen: String,
     /// The number of this life, above those of all earlier ones: members turn away whoever comes back from an earlier life.
@@ -132,7 +131,7 @@ impl Outside {
     /// Creates and connects all agents of the client's core.
     fn core(&self, id: NodeId, events: &EventSink, shared: &Shared) -> Agents {
         let beginning =
-            || Charter { membership: self.lineage.latest().clone(), ..members::first(&self.config) };
+            || EpochCertificate { membership: self.lineage.latest().clone(), ..members::first(&self.config) };
         let known = self.lineage.charters().last().cloned().unwrap_or_else(beginning);
         let roster = Roster::new(members::roll(&self.config, &Sizes::NODE, &known));
         let (agents, links) = self.wire(id, &roster, shared);
@@ -189,7 +188,8 @@ impl Outside {
             roster: roster.clone(),
             replicas: shared.replicas.clone(),
         };
-        let core = Core::new(self.settings(id, origin.boot), self.lineage.clone(), self.secret.signing());
+        let core = Core::new(self.settings(id, origin.boot), self.lineage.clone(), self.secret.signing())
+            .with_protocol(self.config.group.protocol);
         let take_ports = TakePorts { plans: planned.0, demands: demands.0, settled: settled.clone() };
         let options = front::Options {
             address: self.listen.clone(),

@@ -2,6 +2,9 @@
 //! that every full ring and every full segment is met often.
 
 use quorate_core::limits::{BATCH_BYTES_MAX, NEW_VIEW_BYTES_MAX};
+use quorate_core::protocol::pbft;
+use quorate_core::protocol::registry::Settings;
+use quorate_runtime::config::Resolved;
 use quorate_store as store;
 
 /// The capacities of the rings between agents, and the size limits of what passes through them.
@@ -22,28 +25,7 @@ pub struct Sizes {
     /// Largest new-view of a PBFT group, which is a record of the log too. Equal on all nodes of a cluster.
     pub new_view_bytes_max: usize,
     /// Of a PBFT group, where they are not those of `pbft::Options::default`. Equal on all nodes of a cluster.
-    pub pbft: Option<PbftSizes>,
-}
-
-/// What bounds the slots of a PBFT group; [`quorate_core::protocol::pbft::Options`] says what each costs.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct PbftSizes {
-    /// Slots between the water marks.
-    pub window: u64,
-    /// Slots between checkpoints.
-    pub checkpoint_every: u64,
-    /// Slots between snapshots,
-    pub snapshot_every: u64,
-    /// or so many bytes of values.
-    pub snapshot_bytes: u64,
-    /// Most proposals in one pre-prepare.
-    pub proposals_max: usize,
-    /// Most bytes of bodies in one message, but at least one body.
-    pub message_bytes_max: usize,
-    /// Most batches of one node that are assigned and not executed.
-    pub origin_batches_max: usize,
-    /// Executed values that stay in memory.
-    pub cache_entries_max: usize,
+    pub pbft: Option<pbft::Sizes>,
 }
 
 impl Sizes {
@@ -58,4 +40,11 @@ impl Sizes {
         new_view_bytes_max: NEW_VIEW_BYTES_MAX,
         pbft: None,
     };
+
+    /// The settings of the group's protocol, with these sizes.
+    pub(crate) fn protocol_settings(&self, config: &Resolved) -> Settings {
+        let mut settings = config.protocol_settings();
+        (settings.pbft.new_view_bytes_max, settings.pbft.sizes) = (self.new_view_bytes_max, self.pbft);
+        settings
+    }
 }

@@ -12,7 +12,7 @@ use super::wiring::Ending;
 use super::{MORE_PROCESSES, RunError, machine};
 use crossbeam::channel::{Receiver, Sender, bounded, select, unbounded};
 use quorate_core::base::{Number, Origin};
-use quorate_core::wire::pbft::Charter;
+use quorate_core::protocol::bft::EpochCertificate;
 use quorate_runtime::config::Resolved;
 use quorate_runtime::io::driver::Doorbell;
 use quorate_runtime::io::{Driver, SystemEntropy, Uring, UringOptions, affinity};
@@ -33,7 +33,7 @@ const READING: UringOptions = UringOptions {
 
 /// What a thread tells the main one.
 enum Word {
-    Known(Origin, Charter),
+    Known(Origin, EpochCertificate),
     Booted(Box<Booted>),
     Started,
     Ended(Result<(), RunError>),
@@ -126,7 +126,10 @@ impl Threads {
     }
 
     /// Waits until the node knows who it is, and with which members it begins. `None` when a signal comes before.
-    pub(super) fn known(&self, signals: &Receiver<i32>) -> Result<Option<(Origin, Charter)>, RunError> {
+    pub(super) fn known(
+        &self,
+        signals: &Receiver<i32>,
+    ) -> Result<Option<(Origin, EpochCertificate)>, RunError> {
         match self.word(signals)? {
             None => Ok(None),
             Some(Word::Known(origin, charter)) => Ok(Some((origin, charter))),

@@ -296,6 +296,7 @@ impl ReplicaSight {
         let leader = self.told.leader.get() as u8;
         facts.leader = (leader != 0).then_some(leader);
         facts.role = match leader {
+            _ if self.told.leaderless.get() != 0 => Facts::LEADERLESS_ROLE,
             0 => "candidate",
             leader if leader == self.me.0 => "leader",
             _ => "follower",

@@ -9,7 +9,7 @@
 //! ```
 
 use super::agent::NodeAgent;
-use super::boot::{Booted, pbft_options, store_options};
+use super::boot::{Booted, store_options};
 use super::keys::{Maker, Secrets};
 use super::liar::{Gang, Mouth, behind};
 use super::members;
@@ -24,17 +24,17 @@ use quorate_core::base::level::Levels;
 use quorate_core::base::ring::{Consumer, Producer, ring};
 use quorate_core::base::{GROUP_ONE, NodeId, Number, Origin};
 use quorate_core::limits::{BATCH_BYTES_MAX, CLIENTS_MAX, NODES_MAX};
-use quorate_core::protocol::Engine;
+use quorate_core::protocol::bft::EpochCertificate;
+use quorate_core::protocol::{Communication, Engine};
 use quorate_core::wire::hop::{
     Answer, Decided, Demand, Digested, Incoming, Keep, Kept, LinkEvent, Load, LogFetch, LogFetched, Opened,
     Outgoing, PeerNumbers, SealLink, SealedFrame, SendLink, Stored,
 };
-use quorate_core::wire::pbft::Charter;
 use quorate_core::wire::roster::{Roll, Roster};
 use quorate_runtime::auth::seal::Settings as SealSettings;
 use quorate_runtime::auth::{Judge, Open, Seal};
+use quorate_runtime::config::Resolved;
 use quorate_runtime::config::cores::Role;
-use quorate_runtime::config::{ProtocolKind, Resolved};
 use quorate_runtime::io::Entropy;
 use quorate_runtime::io::driver::Doorbell;
 use quorate_runtime::log::superblock::Superblock;
@@ -133,7 +133,7 @@ pub struct Begun {
 }
 
 /// Makes what clients may be told before the node has read its state back: that it is loading.
-pub fn begin(config: &Resolved, sizes: &Sizes, origin: Origin, charter: &Charter) -> Begun {
+pub fn begin(config: &Resolved, sizes: &Sizes, origin: Origin, charter: &EpochCertificate) -> Begun {
     let numbers = peer_numbers(config);
     let others = numbers.keys().copied().filter(|id| usize::from(id.0) <= NODES_MAX);
     let bounds = store_options(config, sizes).bounds();
@@ -303,7 +303,7 @@ fn own_state(
         history: superblock.history,
         position: log.position.clone(),
         levels: levels.clone(),
-        is_byzantine: config.group.protocol == ProtocolKind::Pbft,
+        is_byzantine: config.group.protocol.capabilities().is_byzantine(),
     };
     (continuity, Monitor::new(config.node.id, levels, log.position.clone(), config.group.clock_skew_max))
 }
@@ -319,8 +319,7 @@ fn vouching(
     let may_be_member = |node: NodeId| usize::from(node.0) <= NODES_MAX;
     let nodes = numbers.iter().filter(|(node, _)| verify && may_be_member(**node));
     let nodes = nodes.map(|(node, numbers)| (*node, numbers.lost.clone()));
-    // Only such a group has native clients.
-    (config.group.protocol == ProtocolKind::Pbft).then(|| {
+    config.group.protocol.capabilities().is_byzantine().then(|| {
         let who = (config.node.id, config.cluster.nodes());
         Vouching::new(GROUP_ONE, out, told.leader.clone(), who, nodes)
     })
@@ -336,7 +335,7 @@ fn make_open(
     numbers: &BTreeMap<NodeId, PeerNumbers>,
 ) -> Open {
     let judge = || Judge::new(roster.clone(), told.leader.clone());
-    let is_signed = config.group.protocol == ProtocolKind::Pbft;
+    let is_signed = config.group.protocol.capabilities().is_byzantine();
     Open::new(incoming, out, numbers.clone()).judging((judges && is_signed).then(judge))
 }
 
@@ -369,10 +368,11 @@ pub(super) struct Identified {
 
 /// What flows back from the network: for the other members and for native clients.
 fn peer_numbers(config: &Resolved) -> BTreeMap<NodeId, PeerNumbers> {
-    let known: Vec<NodeId> = match config.group.protocol {
-        ProtocolKind::Raft => config.cluster.nodes().iter().collect(),
-        // There they come and go.
-        ProtocolKind::Pbft => (1..=(NODES_MAX + CLIENTS_MAX) as u8).map(NodeId).collect(),
+    let capabilities = config.group.protocol.capabilities();
+    let known: Vec<NodeId> = match capabilities.is_reconfigurable() || capabilities.native_clients {
+        // Any id may come into use while the node runs.
+        true => (1..=(NODES_MAX + CLIENTS_MAX) as u8).map(NodeId).collect(),
+        false => config.cluster.nodes().iter().collect(),
     };
     let others = known.into_iter().filter(|id| *id != config.node.id);
     others.map(|id| (id, PeerNumbers::default())).collect()
@@ -413,10 +413,9 @@ fn triggers(config: &Resolved, sizes: &Sizes) -> Triggers {
     let place = members.iter().filter(|m| m.id < config.node.id).count();
     let ahead = (place * 1000 / members.len().max(1)) as u64;
     let within = SAVED_WITHIN + SAVED_WITHIN * ahead as u32 / 1000;
-    if config.group.protocol == ProtocolKind::Pbft {
-        // There the core says when: all replicas at the same slots, so each takes its time.
-        let options = pbft_options(config, sizes);
-        let (beside, every) = (options.beside_snapshot_max(), options.snapshot_every);
+    if let Some(schedule) = config.group.protocol.checkpoints(&sizes.protocol_settings(config)) {
+        // The core requests snapshots at the same slots on all replicas, so each replica writes more slowly.
+        let (beside, every) = (schedule.bytes_during_snapshot_max, schedule.snapshot_every);
         return Triggers { entries: u64::MAX, bytes: u64::MAX, ahead: 0, beside, every, within: 2 * within };
     }
     Triggers {
@@ -540,6 +539,7 @@ fn client_view(
     roster: &Roster,
 ) -> View {
     let member = |m: &quorate_runtime::config::Member| Member::at(m.id, &m.client);
+    let capabilities = config.group.protocol.capabilities();
     View {
         node: config.node.id,
         cluster: u128::from_be_bytes(config.cluster.id.0),
@@ -549,11 +549,15 @@ fn client_view(
         memory_max: config.store.maxmemory,
         process: std::process::id(),
         facts: Facts {
-            leader: told.leader.clone(),
+            // Without a leader, every node is a master to its Redis clients.
+            leader: match capabilities.is_leaderless() {
+                true => Number::new(config.node.id.0.into()),
+                false => told.leader.clone(),
+            },
             term: told.term.clone(),
-            replicas: match config.group.protocol {
-                ProtocolKind::Raft => Number::default(),
-                ProtocolKind::Pbft => told.replicas.clone(),
+            replicas: match capabilities.communication {
+                Communication::Star => Number::default(),
+                Communication::AllToAll => told.replicas.clone(),
             },
             committed: told.commit.clone(),
             applied: store.applied.clone(),

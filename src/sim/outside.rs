@@ -11,12 +11,11 @@ use quorate_core::base::{
     Body, Digest, GROUP_ONE, Instant, NodeId, NodeSet, Number, Origin, Prng, Slot, Stamp, Term, View,
 };
 use quorate_core::crypto::{ClusterId, PublicKey, SigningKey};
-use quorate_core::protocol::pbft::lineage::quorum_of;
-use quorate_core::protocol::pbft::{Lineage, Quorum};
+use quorate_core::protocol::bft::{CertificateChain, Quorum, quorum_of};
 use quorate_core::wire::forward::{Message, Reply};
 use quorate_core::wire::hop::{Answer, Demand, Outgoing};
 use quorate_core::wire::members::{Amendment, Member, Membership};
-use quorate_core::wire::pbft::{self, Charter, Vote};
+use quorate_core::wire::pbft::{self, EpochCertificate, Vote};
 use quorate_core::wire::{self, Entry, EntryKind};
 use quorate_store::client::{Auth, Core, Settings};
 use quorate_store::resp::{Op, batch};
@@ -174,7 +173,7 @@ impl World {
                 retry_after: Duration::from_millis(20),
                 answer_within: Duration::from_secs(2),
             };
-            Core::new(settings, Lineage::new(GROUP_ONE, membership.clone()), key(me))
+            Core::new(settings, CertificateChain::new(GROUP_ONE, membership.clone()), key(me))
         };
         let clients = [client(WRITER), client(READER)];
         let (now, log, network, book) = (Instant::ZERO, Vec::new(), Vec::new(), Book::default());
@@ -315,11 +314,11 @@ impl World {
     }
 
     /// How an epoch began, once a quorum of the last one's members has said so.
-    fn charter(&self, epoch: usize) -> Option<Charter> {
+    fn charter(&self, epoch: usize) -> Option<EpochCertificate> {
         let Epoch { since, membership } = &self.epochs[epoch];
         let strong = quorum_of(&self.epochs[epoch - 1].membership).strong();
         let vote = Vote { slot: *since, digest: Digest([epoch as u8; 32]) };
-        let mut charter = Charter { vote, membership: membership.clone(), signatures: Vec::new() };
+        let mut charter = EpochCertificate { vote, membership: membership.clone(), signatures: Vec::new() };
         let signed = charter.signed(GROUP_ONE);
         let signers = self.ended(epoch - 1, *since).take(strong);
         charter.signatures = signers.map(|signer| (signer.id, key(signer.id).sign(&signed))).collect();
@@ -331,7 +330,7 @@ impl World {
         let applied = self.replicas[at].store.applied();
         let later = (1..self.epochs.len()).filter(|epoch| view.epoch() < *epoch as u64);
         let come_to = later.filter(|epoch| self.epochs[*epoch].since <= applied);
-        let charters: Vec<Charter> = come_to.map_while(|epoch| self.charter(epoch)).collect();
+        let charters: Vec<EpochCertificate> = come_to.map_while(|epoch| self.charter(epoch)).collect();
         for charter in charters {
             let message = pbft::Message::Charter(charter).into();
             let outgoing = Outgoing { to: client, group: GROUP_ONE, message };

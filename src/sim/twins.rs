@@ -15,7 +15,8 @@
 use super::table::{Letter, Seat, Table};
 use super::violation::hold;
 use quorate_core::base::{NodeId, NodeSet, Prng, View};
-use quorate_core::protocol::pbft::{Options, Quorum};
+use quorate_core::protocol::bft::Quorum;
+use quorate_core::protocol::pbft::Options;
 use quorate_core::wire::pbft::Message;
 use std::time::Duration;
 

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use quorate::base::{Body, GROUP_ONE, Instant, NodeId, Origin, Slot, Stamp, Term};
 use quorate::client::{Auth, Core, Settings};
 use quorate::crypto::{DirectionKeys, PublicKey, SigningKey};
-use quorate::protocol::pbft::Lineage;
+use quorate::protocol::bft::CertificateChain;
 use quorate::protocol::raft::{Options, Raft, Setup};
 use quorate::protocol::{Input, Outbox, Protocol};
 use quorate::resp::{Op, batch};
@@ -258,7 +258,7 @@ fn client() -> Core {
     };
     let members = (1..=4).map(member).collect();
     let first = Membership { epoch: 0, faulty: 1, members, ..Membership::default() };
-    Core::new(settings, Lineage::new(GROUP_ONE, first), key(64))
+    Core::new(settings, CertificateChain::new(GROUP_ONE, first), key(64))
 }
 fn reads(core: &mut Core) {
     let mut commands = Vec::new();

@@ -7,7 +7,7 @@ use quorate::crypto::{ClusterId, VerifyingKey};
 use quorate::sim::host::{CLIENT, amendment, client, keys, member, signed_by};
 use quorate::sim::table::{Letter, Table};
 use quorate::wire::members::{Amendment, Membership, OPERATOR};
-use quorate::wire::pbft::{Charter, Message, Succession, Vote, signed_batch};
+use quorate::wire::pbft::{EpochCertificate, Message, Succession, Vote, signed_batch};
 use quorate::wire::{Batch, Entry, EntryKind};
 use std::time::Duration;
 
@@ -491,7 +491,8 @@ fn a_forged_charter_is_not_followed() {
     let next = rotated();
     let word = Succession { epoch: 1, vote, members: next.digest(), signature: Default::default() };
     let signed = |node: u8| (NodeId(node), keys(NodeId(node), 4).sign(&word.signed(GROUP_ONE)));
-    let charter = |signatures| Message::Charter(Charter { vote, membership: next.clone(), signatures });
+    let charter =
+        |signatures| Message::Charter(EpochCertificate { vote, membership: next.clone(), signatures });
     let (now, liar) = (table.now, NodeId(4));
     table.seats[0].hear(now, liar, charter(vec![signed(3), signed(4)]));
     assert_eq!(table.seats[0].core.epoch(), 0, "two of four");

@@ -4,6 +4,7 @@
 mod documents;
 mod names;
 mod properties;
+mod protocols;
 mod shape;
 mod source;
 

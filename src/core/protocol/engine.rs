@@ -1,65 +1,62 @@
-//! Every protocol that a node can host, behind one type.
+//! [`Engine`]: every protocol of the [registry](super::registry) behind one type.
 
-use super::pbft::Pbft;
-use super::raft::Raft;
-use super::raft::status::Follower;
-use super::{FaultKind, FollowerStanding, Input, Lead, Outbox, Protocol, Room, Standing, Unfit};
-use crate::base::{Instant, NodeId, NodeSet, Slot};
+use super::bft::{EpochCertificate, Vote};
+use super::registered::Registered;
+use super::registry::with_protocols;
+use super::{
+    Capabilities, FaultKind, FollowerStanding, Input, Lead, Outbox, Protocol, Room, Standing, Unfit,
+};
+use crate::base::{Body, Instant, NodeId, NodeSet, Slot};
 use crate::crypto::{Check, SigningKey};
 use crate::wire::members::Membership;
-use crate::wire::pbft::{Charter, Vote};
 use crate::wire::{Batch, Entry, Message};
 
-/// The closed set of cores.
-pub enum Engine {
-    /// Crash faults, one leader.
-    Raft(Box<Raft>),
-    /// Byzantine faults, a primary that is watched.
-    Pbft(Box<Pbft>),
+/// Declares [`Engine`], and the macro `dispatch`, which evaluates an expression with the core inside an engine.
+macro_rules! declare {
+    ($($(#[$doc:meta])* $name:ident($core:ty),)+) => {
+        /// One replica of one group, of any registered protocol.
+        pub enum Engine {
+            $($(#[$doc])* $name(Box<$core>),)+
+        }
+
+        macro_rules! dispatch {
+            ($engine:expr, $inner:ident => $call:expr) => {
+                match $engine { $(Engine::$name($inner) => $call,)+ }
+            };
+        }
+    };
 }
+with_protocols!(declare);
 
 impl Protocol for Engine {
     type Message = Message;
 
     fn step(&mut self, now: Instant, input: Input<Message>, out: &mut Outbox) {
-        match self {
-            Engine::Raft(raft) => {
-                let own = |message| if let Message::Raft(message) = message { Some(message) } else { None };
-                match own_protocol(input, own) {
-                    Ok(input) => raft.step(now, input, out),
-                    Err(from) => out.fault(from, FaultKind::OtherProtocol),
-                }
-            }
-            Engine::Pbft(pbft) => {
-                let own = |message| if let Message::Pbft(message) = message { Some(message) } else { None };
-                match own_protocol(input, own) {
-                    Ok(input) => pbft.step(now, input, out),
-                    Err(from) => out.fault(from, FaultKind::OtherProtocol),
-                }
-            }
-        }
+        dispatch!(self, core => step(core.as_mut(), now, input, out));
     }
     fn settle(&mut self, now: Instant, out: &mut Outbox) {
-        match self {
-            Engine::Raft(raft) => raft.settle(now, out),
-            Engine::Pbft(pbft) => pbft.settle(now, out),
-        }
+        dispatch!(self, core => core.settle(now, out));
     }
     fn deadline(&self) -> Option<Instant> {
-        match self {
-            Engine::Raft(raft) => raft.deadline(),
-            Engine::Pbft(pbft) => pbft.deadline(),
-        }
+        dispatch!(self, core => core.deadline())
     }
     fn check(&self) {
-        match self {
-            Engine::Raft(raft) => raft.check(),
-            Engine::Pbft(pbft) => pbft.check(),
-        }
+        dispatch!(self, core => core.check());
     }
 }
 
-/// The same fact for a core that knows one protocol's messages; or who sent another's.
+fn step<C: Registered>(core: &mut C, now: Instant, input: Input<Message>, out: &mut Outbox) {
+    match own_protocol(input, C::own_message) {
+        Ok(input) => core.step(now, input, out),
+        Err(from) => out.fault(from, FaultKind::OtherProtocol),
+    }
+}
+
+fn capabilities<C: Registered>(_: &C) -> Capabilities {
+    C::CAPABILITIES
+}
+
+/// Converts an input to a core's own message type. The error is the sender of another protocol's message.
 fn own_protocol<M>(
     input: Input<Message>,
     own: impl FnOnce(Message) -> Option<M>,
@@ -89,137 +86,80 @@ fn own_protocol<M>(
 }
 
 impl Lead for Engine {
+    #[inline]
+    fn capabilities(&self) -> Capabilities {
+        dispatch!(self, core => capabilities(core.as_ref()))
+    }
     fn leader(&self) -> Option<NodeId> {
-        match self {
-            Engine::Raft(raft) => raft.leader(),
-            Engine::Pbft(pbft) => pbft.leader(),
-        }
+        dispatch!(self, core => Lead::leader(core.as_ref()))
     }
     fn is_leader(&self) -> bool {
-        match self {
-            Engine::Raft(raft) => raft.is_leader(),
-            Engine::Pbft(pbft) => pbft.is_leader(),
-        }
+        dispatch!(self, core => Lead::is_leader(core.as_ref()))
     }
     fn members(&self) -> Option<NodeSet> {
-        match self {
-            Engine::Raft(_) => None,
-            Engine::Pbft(pbft) => Some(pbft.member_set()),
-        }
+        dispatch!(self, core => Lead::members(core.as_ref()))
     }
     fn epoch(&self) -> (u64, Option<Slot>) {
-        match self {
-            Engine::Raft(_) => (0, None),
-            Engine::Pbft(pbft) => (pbft.epoch(), pbft.boundary()),
-        }
+        dispatch!(self, core => Lead::epoch(core.as_ref()))
     }
     fn membership(&self) -> Option<(&Membership, Vote)> {
-        match self {
-            Engine::Raft(_) => None,
-            Engine::Pbft(pbft) => pbft.membership().map(|membership| (membership, pbft.epoch_base())),
-        }
+        dispatch!(self, core => Lead::membership(core.as_ref()))
     }
     fn coming(&self) -> Option<&Membership> {
-        match self {
-            Engine::Raft(_) => None,
-            Engine::Pbft(pbft) => pbft.coming(),
-        }
+        dispatch!(self, core => Lead::coming(core.as_ref()))
     }
-    fn charters(&self) -> Vec<Charter> {
-        match self {
-            Engine::Raft(_) => Vec::new(),
-            Engine::Pbft(pbft) => pbft.charters().cloned().collect(),
-        }
+    fn charters(&self) -> Vec<EpochCertificate> {
+        dispatch!(self, core => Lead::charters(core.as_ref()))
     }
-    fn judge(&self, amendment: &Batch) -> Result<(), Unfit> {
-        match self {
-            Engine::Raft(_) => Err(Unfit::Fixed),
-            Engine::Pbft(pbft) => pbft.judge_amendment(amendment),
-        }
+    fn judge(&self, request: &Batch) -> Result<(), Unfit> {
+        dispatch!(self, core => Lead::judge(core.as_ref(), request))
     }
     fn hold(&mut self, key: SigningKey) {
-        match self {
-            Engine::Raft(_) => (),
-            Engine::Pbft(pbft) => pbft.hold(key),
-        }
+        dispatch!(self, core => Lead::hold(core.as_mut(), key));
     }
     fn is_watched(&self) -> bool {
-        matches!(self, Engine::Pbft(_))
+        dispatch!(self, core => Lead::is_watched(core.as_ref()))
     }
     fn is_answered(&self, entry: &Entry) -> bool {
-        matches!(self, Engine::Pbft(pbft) if pbft.is_answered(entry))
+        dispatch!(self, core => Lead::is_answered(core.as_ref(), entry))
     }
     fn checked(&mut self, checks: Vec<Check>) {
-        match self {
-            Engine::Raft(_) => (),
-            Engine::Pbft(pbft) => pbft.checks = checks,
-        }
+        dispatch!(self, core => Lead::checked(core.as_mut(), checks));
     }
     fn vouch(&self, batch: &mut Batch) {
-        match self {
-            Engine::Raft(_) => (),
-            Engine::Pbft(pbft) => pbft.vouch(batch),
-        }
+        dispatch!(self, core => Lead::vouch(core.as_ref(), batch));
     }
     fn last(&self) -> Slot {
-        match self {
-            Engine::Raft(raft) => raft.last(),
-            Engine::Pbft(pbft) => pbft.last(),
-        }
+        dispatch!(self, core => Lead::last(core.as_ref()))
     }
     fn commit(&self) -> Slot {
-        match self {
-            Engine::Raft(raft) => raft.commit(),
-            Engine::Pbft(pbft) => pbft.executed(),
-        }
+        dispatch!(self, core => Lead::commit(core.as_ref()))
     }
     fn standing(&self) -> Standing {
-        match self {
-            Engine::Raft(raft) => raft.standing(),
-            Engine::Pbft(pbft) => pbft.standing(),
-        }
+        dispatch!(self, core => Lead::standing(core.as_ref()))
     }
     fn followers(&self) -> Vec<FollowerStanding> {
-        match self {
-            Engine::Raft(raft) => {
-                let standing =
-                    |Follower { id, matched, heard, mode, .. }| FollowerStanding { id, matched, heard, mode };
-                raft.status().followers.into_iter().map(standing).collect()
-            }
-            Engine::Pbft(pbft) => pbft.followers(),
-        }
+        dispatch!(self, core => Lead::followers(core.as_ref()))
     }
-    fn convicted(&self) -> Vec<(NodeId, &'static str)> {
-        match self {
-            Engine::Raft(_) => Vec::new(),
-            Engine::Pbft(pbft) => pbft.proofs().map(|(node, kind, _)| (node, kind)).collect(),
-        }
+    fn evidence(&self) -> Vec<(NodeId, &'static str, Body)> {
+        dispatch!(self, core => Lead::evidence(core.as_ref()))
+    }
+    fn restore_evidence(&mut self, proof: &Body) {
+        dispatch!(self, core => Lead::restore_evidence(core.as_mut(), proof));
     }
     fn heir(&self) -> Option<NodeId> {
-        match self {
-            Engine::Raft(_) => None,
-            Engine::Pbft(pbft) => Some(pbft.heir()),
-        }
+        dispatch!(self, core => Lead::heir(core.as_ref()))
     }
     fn is_transferring(&self) -> bool {
-        match self {
-            Engine::Raft(raft) => raft.is_transferring(),
-            Engine::Pbft(pbft) => !pbft.is_active(),
-        }
+        dispatch!(self, core => Lead::is_transferring(core.as_ref()))
     }
     fn set_room(&mut self, room: Room) {
-        match self {
-            Engine::Raft(raft) => raft.set_room(room),
-            Engine::Pbft(pbft) => pbft.set_room(room),
-        }
+        dispatch!(self, core => Lead::set_room(core.as_mut(), room));
     }
     fn has_lost_entries(&self) -> bool {
-        matches!(self, Engine::Raft(raft) if raft.has_lost_entries())
+        dispatch!(self, core => Lead::has_lost_entries(core.as_ref()))
     }
     fn is_drained(&self) -> bool {
-        match self {
-            Engine::Raft(raft) => raft.is_drained(),
-            Engine::Pbft(pbft) => pbft.is_drained(),
-        }
+        dispatch!(self, core => Lead::is_drained(core.as_ref()))
     }
 }

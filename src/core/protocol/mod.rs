@@ -11,26 +11,35 @@
 //! 5. At start, replay what was stored (see the core's `recover`) before the first `step`.
 
 pub mod amendment;
+pub mod bft;
+mod capabilities;
 pub mod engine;
 pub mod hole;
 pub mod outbox;
 pub mod pbft;
 pub mod raft;
+mod registered;
+pub mod registry;
 
 pub use amendment::Unfit;
+pub use capabilities::{
+    Capabilities, Communication, FaultModel, ReadOrdering, Reconfiguration, StateTransfer, Submission,
+};
 pub use engine::Engine;
 pub use hole::Hole;
 pub use outbox::{
-    Commit, Conviction, DigestAt, Fault, FaultKind, Fetch, Install, Outbox, ReadAt, Refusal, RefusalKind,
-    Refused, Send, Ship, Target,
+    Commit, DigestAt, Fault, FaultKind, Fetch, Install, Outbox, ReadAt, Refusal, RefusalKind, Refused, Send,
+    Ship, Target,
 };
+pub use registered::Startup;
+pub use registry::ProtocolKind;
 
 use crate::base::{Body, Digest, Instant, JobId, NodeId, NodeSet, Slot, Stamp, Term, Ticket};
 use crate::crypto::{Check, SigningKey};
 use crate::wire::hop::StateHead;
 use crate::wire::members::Membership;
-use crate::wire::pbft::{Charter, Vote};
 use crate::wire::{Batch, Entry};
+use bft::{EpochCertificate, Vote};
 
 /// What the outside tells a core.
 #[derive(Clone, Debug)]
@@ -42,7 +51,8 @@ pub enum Input<M> {
         /// The message received.
         message: M,
     },
-    /// Commands, of this node's clients or forwarded by another's. Refused (`Outbox::refuse`) unless this core leads.
+    /// Commands, of this node's clients or forwarded by another's. Refused (`Outbox::refuse`) unless this core leads or its
+    /// submission is [`Submission::Local`].
     Propose {
         /// The commands and whose they are.
         batch: Batch,
@@ -195,8 +205,12 @@ pub enum Room {
     Enough,
 }
 
-/// What a host asks of a core beyond the contract: who can order commands now.
-pub trait Lead: Protocol<Message = crate::wire::Message> {
+/// What a node asks a core, beyond [`Protocol`]. A core implements it for its own message type `M`, and [`Engine`] for all messages.
+pub trait Lead<M = crate::wire::Message>: Protocol<Message = M> {
+    /// What the protocol declares about itself. A registered protocol declares it in its entry and leaves this method alone.
+    fn capabilities(&self) -> Capabilities {
+        if self.is_watched() { ProtocolKind::Pbft } else { ProtocolKind::Raft }.capabilities()
+    }
     /// Who leads, as far as is known; this replica only while it may append.
     fn leader(&self) -> Option<NodeId>;
     /// Whether this replica leads.
@@ -218,7 +232,7 @@ pub trait Lead: Protocol<Message = crate::wire::Message> {
         None
     }
     /// How the epochs began of which this replica can show it; rising.
-    fn charters(&self) -> Vec<Charter> {
+    fn charters(&self) -> Vec<EpochCertificate> {
         Vec::new()
     }
     /// Why an operator's batch cannot be ordered, if it cannot.
@@ -227,8 +241,7 @@ pub trait Lead: Protocol<Message = crate::wire::Message> {
     }
     /// Holds another key, to sign with from the epoch on whose members list it.
     fn hold(&mut self, _key: SigningKey) {}
-    /// Whether a leader is not trusted to order what it is given: then the others hear of each batch too (`Input::Heard`), and judge
-    /// stamps (`Input::Clock`).
+    /// How a core written for release 0.1.0 asks for the capabilities of PBFT instead of those of Raft. Nodes use [`Lead::capabilities`].
     fn is_watched(&self) -> bool {
         false
     }
@@ -250,10 +263,18 @@ pub trait Lead: Protocol<Message = crate::wire::Message> {
     fn followers(&self) -> Vec<FollowerStanding>;
     /// Replicas that are convicted by proof: who, and of what.
     fn convicted(&self) -> Vec<(NodeId, &'static str)> {
+        self.evidence().into_iter().map(|(node, kind, _)| (node, kind)).collect()
+    }
+    /// The proofs that this replica holds: the faulty replica, the kind of proof, and its bytes.
+    fn evidence(&self) -> Vec<(NodeId, &'static str, Body)> {
         Vec::new()
     }
-    /// Who alone can take over from this replica, where the protocol says who.
-    fn heir(&self) -> Option<NodeId>;
+    /// Takes back a proof that was stored before a restart. The core verifies it again.
+    fn restore_evidence(&mut self, _proof: &Body) {}
+    /// The only replica that can take over from this one, if the protocol prescribes it.
+    fn heir(&self) -> Option<NodeId> {
+        None
+    }
     /// Whether this replica leads and is handing that over as `Input::Transfer` wished.
     fn is_transferring(&self) -> bool;
     /// What the own log has room for, said as often as the host likes: whoever leads without room lets another lead, if one can.

@@ -1,5 +1,6 @@
 //! What a core asks of the outside: one lane a room. Data, not a trait: drained lane by lane, compared with `assert_eq!` in tests.
 
+use super::bft::Conviction;
 use crate::base::{Body, GroupId, Instant, JobId, NodeId, Slot, Stamp, Term, Ticket, View};
 use crate::wire::hop::Certified;
 use crate::wire::{Batch, Entry, Message, Record};
@@ -44,19 +45,6 @@ pub struct Fault {
     pub peer: NodeId,
     /// The kind of violation.
     pub kind: FaultKind,
-}
-
-/// Proof that a replica lies: to be kept and shown.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Conviction {
-    /// The group in which the violation occurred.
-    pub group: GroupId,
-    /// The replica that is proved faulty.
-    pub accused: NodeId,
-    /// The proof's kind, in a word.
-    pub kind: &'static str,
-    /// The proof, whole.
-    pub proof: Body,
 }
 
 /// Kinds of misdeeds, with the numbers that were compared.

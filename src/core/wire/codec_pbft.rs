@@ -6,7 +6,7 @@ use super::codec::{
 };
 use super::codec_forward::{BatchHead, put_batch};
 use super::pbft::{
-    Ballot, Change, Charter, Collected, Message, Proposal, SharedView, Status, Succession, Vote,
+    Ballot, Change, Collected, EpochCertificate, Message, Proposal, SharedView, Status, Succession, Vote,
 };
 use super::pbft_ballot::{authenticator_bytes, put_authenticator, take_authenticator};
 use super::{Batch, Entry};
@@ -375,7 +375,7 @@ fn decode_epoch(kind: u8, bodies: &mut dyn Bodies) -> Result<Message, CodecError
     let body = body_of(true, bodies)?;
     let read = match kind {
         SUCCESSION => Succession::decode(body.bytes()).map(Message::Succession),
-        _ => Charter::decode(body.bytes()).map(Message::Charter),
+        _ => EpochCertificate::decode(body.bytes()).map(Message::Charter),
     };
     read.ok_or(CodecError::Malformed)
 }

@@ -56,7 +56,7 @@ pub struct Batch {
     pub floor: u64,
     /// Upper bound of the logical bytes by which the commands can make a store grow. Travels to the leader, is not logged.
     pub growth: u64,
-    /// The origin's signature, where the group's protocol asks for one (`pbft::signed_batch`).
+    /// The origin's signature, where the group's protocol asks for one (`bft::signed_batch`).
     pub signature: Signature,
     /// Stands for a signature where one is dear, for those whom it names (`pbft::tags`). Over the same.
     pub macs: Authenticator,

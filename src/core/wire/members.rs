@@ -15,7 +15,7 @@
 //! ```
 
 use super::Batch;
-use super::pbft::signed_batch;
+use super::bft::signed_batch;
 use crate::base::{Body, Digest, GroupId, NodeId, NodeSet, Origin, Slot};
 use crate::crypto::{ClusterId, PublicKey, Signature, SigningKey, VerifyingKey};
 use crate::limits::{CLIENTS_MAX, is_client};

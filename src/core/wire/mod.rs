@@ -11,6 +11,7 @@
 //! Headers ("heads") are flat rkyv archives at 16-byte aligned offsets. Bodies are raw bytes, identified by
 //! their digests.
 
+pub mod bft;
 pub mod codec;
 mod codec_forward;
 mod codec_pbft;
@@ -28,7 +29,6 @@ pub mod opener;
 pub mod pbft;
 mod pbft_ballot;
 mod pbft_change;
-mod pbft_epoch;
 mod pbft_proof;
 mod pbft_shared;
 pub mod peek;

@@ -7,22 +7,13 @@
 
 use super::{Batch, Entry, EntryKind};
 use crate::base::{Body, Digest, GroupId, NodeSet, Slot, Stamp, View};
-use crate::crypto::{Authenticator, Signature, Signed};
+use crate::crypto::{Authenticator, Signature};
 
+pub use super::bft::{EpochCertificate, NULL, Succession, Vote, signed_batch, signed_by_origins};
 pub use super::pbft_ballot::{Ballot, Certificate, Collected, Phase, tagged_vote};
 pub use super::pbft_change::{Accepted, Begun, Change, NewView, Prepared};
-pub use super::pbft_epoch::{Charter, Succession};
 pub use super::pbft_proof::{Accusation, Proof, Words};
 pub use super::pbft_shared::SharedView;
-
-/// A slot and what a replica says belongs there.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
-pub struct Vote {
-    /// The slot voted on.
-    pub slot: Slot,
-    /// The value, by its digest ([`digest`]).
-    pub digest: Digest,
-}
 
 /// A value and the signature of the node whose batch it carries.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -146,7 +137,7 @@ pub enum Message {
     /// The sender has come to the end of its epoch.
     Succession(Succession),
     /// How an epoch began, for those who have not come there.
-    Charter(Charter),
+    Charter(EpochCertificate),
 }
 
 /// Where a replica stands (TOCS 2002, 5.2).
@@ -240,7 +231,7 @@ pub enum Note {
     Epoch {
         /// The last slot before it.
         since: Slot,
-        /// A [`Charter`], as bytes.
+        /// An [`EpochCertificate`], as bytes.
         charter: Body,
     },
 }
@@ -258,9 +249,6 @@ impl Note {
         }
     }
 }
-
-/// The digest of the null value: a slot of a new view for which nothing was prepared (TOCS 2002, 4.4).
-pub const NULL: Digest = Digest([0; 32]);
 
 /// Names a value: everything but the view, for the same value may be decided in different views. The body's digest stands for the body,
 /// so a batch is hashed once a node.
@@ -280,25 +268,6 @@ pub fn digest(entry: &Entry) -> Digest {
         hasher.update(&entry.memory_mib_max.to_le_bytes());
     }
     Digest(*hasher.finalize().as_bytes())
-}
-
-/// What an origin signs of a batch.
-pub fn signed_batch(group: GroupId, batch: &Batch) -> [u8; 32] {
-    let Batch { origin, sequence, floor, body, .. } = batch;
-    let mut hasher = blake3::Hasher::new_derive_key("quorate v1 pbft batch");
-    hasher.update(&group.0.to_le_bytes());
-    hasher.update(&[origin.node.0, origin.lane]);
-    hasher.update(&origin.boot.to_le_bytes());
-    hasher.update(&sequence.to_le_bytes());
-    hasher.update(&floor.to_le_bytes());
-    hasher.update(&body.digest().0);
-    *hasher.finalize().as_bytes()
-}
-
-/// What the origins of these have signed. For what nobody has signed a tag stands.
-pub fn signed_by_origins(group: GroupId, batches: impl Iterator<Item = Batch>) -> Vec<Signed> {
-    let batches = batches.filter(|batch| batch.signature != Signature::NONE);
-    batches.map(|batch| (batch.origin.node, signed_batch(group, &batch), batch.signature)).collect()
 }
 
 /// The batch that a value carries, as its origin signed it.

@@ -1,8 +1,8 @@
 //! The current membership, shared with the agents of a node that need it. Only the replica writes it: when an
 //! epoch begins, or while a reconfiguration is pending.
 
+use super::bft::{EpochCertificate, Vote};
 use super::members::Membership;
-use super::pbft::{Charter, Vote};
 use crate::base::{Latest, NodeId, Slot};
 use crate::crypto::PublicKey;
 
@@ -17,7 +17,7 @@ pub struct Roll {
     /// The state above which the epoch began, as far as this replica knows it.
     pub base: Vote,
     /// How the epochs began of which this replica can show it, for whoever begins with the first members; rising.
-    pub charters: Vec<Charter>,
+    pub charters: Vec<EpochCertificate>,
     /// The last slot before other members, when an amendment waits for it.
     pub boundary: Option<Slot>,
     /// The group's window, which an amendment names.

@@ -7,7 +7,7 @@ use super::frame::{
 use super::hop::Meta;
 use super::members::{Member, Membership};
 use super::opener::Opener;
-use super::pbft::{self, Charter, Note, Succession, Vote};
+use super::pbft::{self, EpochCertificate, Note, Succession, Vote};
 use super::raft::{self, AppendOutcome};
 use super::sealer::{NotTaken, Sealed, Sealer};
 use super::{Batch, Entry, EntryKind, Message, Opened, Record, codec, forward};
@@ -318,7 +318,11 @@ fn pbft_message() -> impl Strategy<Value = pbft::Message> {
             |(word, signers)| {
                 let signatures =
                     signers.into_iter().map(|(node, n)| (NodeId(node), Signature([n; 64]))).collect();
-                M::Charter(Charter { vote: word.vote, membership: membership(word.epoch), signatures })
+                M::Charter(EpochCertificate {
+                    vote: word.vote,
+                    membership: membership(word.epoch),
+                    signatures,
+                })
             }
         ),
     ]

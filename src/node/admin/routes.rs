@@ -125,6 +125,7 @@ type Check = (&'static str, Result<String, String>);
 fn leader_known(facts: &Facts) -> Check {
     let outcome = match facts.leader {
         Some(leader) => Ok(format!("node {leader} leads {}", facts.reign())),
+        None if facts.is_leaderless() => Ok("the protocol needs none".to_string()),
         None if facts.role.is_empty() => Err("recovering the log".to_string()),
         None => Err(format!("no leader is known in {}", facts.reign())),
     };

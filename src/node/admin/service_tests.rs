@@ -188,6 +188,17 @@ fn readiness_names_what_is_missing() {
 }
 
 #[test]
+fn a_leaderless_node_is_ready_when_it_can_read() {
+    let house = house(Limits::default());
+    let client = house.client(false);
+    house.status.update(|facts| (facts.leader, facts.role) = (None, Facts::LEADERLESS_ROLE.into()));
+    assert_eq!(client.look("/readyz").unwrap().status, 200);
+    *house.oracle.answer.lock().unwrap() = None;
+    assert!(client.look("/readyz").unwrap().body.starts_with("[-] read: no answer"));
+    house.service.stop();
+}
+
+#[test]
 fn what_changes_something_needs_the_token() {
     let house = house(Limits::default());
     let refused = |client: &Client| match client.post("/leader/transfer?to=2").unwrap_err() {

@@ -22,7 +22,7 @@ pub struct Facts {
     pub group: u32,
     /// The protocol that the group runs.
     pub protocol: String,
-    /// `leader`, `follower`, `candidate`; empty while the log is recovered.
+    /// `leader`, `follower`, `candidate`, or `replica` in a protocol without a leader; empty while the log is recovered.
     pub role: String,
     /// Which membership of the group is in force; 0 for the first, and in Raft.
     pub epoch: u64,
@@ -69,6 +69,13 @@ pub struct Facts {
 }
 
 impl Facts {
+    /// The role of every running node in a protocol without a leader.
+    pub(crate) const LEADERLESS_ROLE: &str = "replica";
+
+    /// Whether the node runs a protocol that has no leader.
+    pub fn is_leaderless(&self) -> bool {
+        self.role == Facts::LEADERLESS_ROLE
+    }
     /// The term and its epoch.
     pub fn reign(&self) -> Reign {
         Reign { epoch: self.epoch, term: self.term }

@@ -16,13 +16,12 @@ use hdrhistogram::Histogram;
 use quorate_core::base::ring::{Consumer, Producer};
 use quorate_core::base::{GROUP_ONE, GroupId, Instant, NodeId, NodeSet, Number, Reign, Slot, Stamp, Ticket};
 use quorate_core::crypto::SigningKey;
-use quorate_core::protocol::{Fault, FaultKind, Fetched, FollowerStanding, Lead};
+use quorate_core::protocol::{Fault, FaultKind, Fetched, FollowerStanding, Lead, registry};
 use quorate_core::wire::hop::{
     Answer, Decided, Demand, Digested, FollowerNumbers, Keep, Kept, LogFetch, LogFetched, Opened, Outgoing,
     PeerNumbers, SnapshotId, StateHead, Stored,
 };
 use quorate_core::wire::members::{Amendment, Membership};
-use quorate_core::wire::pbft::Note;
 use quorate_core::wire::roster::{Roll, Roster};
 use quorate_core::wire::{Batch, Entry, Record};
 use quorate_runtime::io::agent::FULL_PAUSE;
@@ -164,6 +163,8 @@ pub struct Told {
     pub clock_skew_ms: Number,
     /// How far the log's time is ahead of the clock, in milliseconds; 0 within the tolerance.
     pub log_lead_ms: Number,
+    /// 1 if the protocol has no leader.
+    pub leaderless: Number,
 }
 
 impl Told {
@@ -225,6 +226,8 @@ impl<E: Lead + Send> ReplicaAgent<E> {
     pub fn new(shard: Shard<E>, ports: Ports, heard: Heard, told: Told) -> ReplicaAgent<E> {
         let last = shard.seat(GROUP_ONE).map_or(Slot::ZERO, |seat| seat.engine.last());
         let catch_up = CatchUp::new(last);
+        told.leaderless
+            .set(shard.seat(GROUP_ONE).is_some_and(|seat| seat.capabilities.is_leaderless()).into());
         let lost_seen = heard.peers.iter().map(|(_, numbers)| numbers.lost.get()).collect();
         ReplicaAgent {
             shard,
@@ -403,6 +406,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         let Some(seat) = self.shard.seat(GROUP_ONE) else { return };
         let known = |id: NodeId| self.told.members.iter().any(|(member, _)| *member == id);
         let refusal = match (to, seat.engine.standing().leader) {
+            _ if seat.capabilities.is_leaderless() => Some("this protocol has no leader".to_string()),
             _ if self.draining => {
                 Some("this node is shutting down and is already transferring leadership".to_string())
             }
@@ -598,8 +602,9 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         self.told.last.set(standing.last.0);
         self.told.elections.set(standing.elections);
         self.told.cause.set(standing.cause as u64);
-        let (leads, applied) = (standing.leader.is_some(), Slot(self.heard.applied.get()));
-        let loading = self.catch_up.is_loading(leads, standing.commit, standing.last, applied);
+        let can_serve = standing.leader.is_some() || seat.capabilities.is_leaderless();
+        let applied = Slot(self.heard.applied.get());
+        let loading = self.catch_up.is_loading(can_serve, standing.commit, standing.last, applied);
         self.told.loaded.set(u64::from(!loading));
         let is_written = self.counted <= self.durable_seen;
         let drained = self.draining && self.shard.is_quiet() && seat.engine.is_drained() && is_written;
@@ -635,13 +640,7 @@ fn pass<T>(more: impl Iterator<Item = T>, waiting: &mut VecDeque<T>, ring: &mut 
 }
 
 fn entries(records: Vec<Stored>) -> Fetched {
-    let entry = |stored: &Stored| match Record::load(stored) {
-        Ok(Record::Entry { entry, .. }) => Some(entry),
-        Ok(Record::Pbft { note: Note::PrePrepared { entry, .. } | Note::Learned { entry }, .. }) => {
-            Some(entry)
-        }
-        _ => None,
-    };
+    let entry = |stored: &Stored| registry::logged_entry(&Record::load(stored).ok()?).cloned();
     let entries: Option<Vec<Entry>> = records.iter().map(entry).collect();
     match entries {
         Some(entries) if !entries.is_empty() => Fetched::Entries(entries),
@@ -746,7 +745,7 @@ impl<E: Lead + Send> Metered for ReplicaAgent<E> {
         self.report_monitor(to);
         for (group, seat) in self.shard.seats() {
             report_group(to, group, seat);
-            if seat.engine.is_watched() {
+            if seat.capabilities.is_byzantine() {
                 fault_metrics::report_evidence(to, group, members, &seat.engine.convicted());
             }
             let followers = seat.engine.followers();

@@ -19,14 +19,14 @@ impl CatchUp {
         CatchUp { begun_at: last, done: false }
     }
 
-    /// Whether commands must be told that the node is loading: somebody leads, so that they could be carried out, and the store is far
+    /// Whether commands must be told that the node is loading: the group has a leader or needs none, and the store is far
     /// behind. Without a leader nothing can be loaded, and they are told that. Over once and for all when the store has come up.
-    pub fn is_loading(&mut self, has_leader: bool, commit: Slot, last: Slot, applied: Slot) -> bool {
+    pub fn is_loading(&mut self, can_serve: bool, commit: Slot, last: Slot, applied: Slot) -> bool {
         // What another leader has cut from the log since is not waited for.
         let goal = commit.max(self.begun_at.min(last));
         let behind = applied.0 + BEHIND_MAX < goal.0;
-        self.done |= has_leader && !behind;
-        !self.done && has_leader
+        self.done |= can_serve && !behind;
+        !self.done && can_serve
     }
 }
 

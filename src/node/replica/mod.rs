@@ -10,6 +10,8 @@ mod catch_up;
 pub mod deadlines;
 mod fault_metrics;
 pub mod gate;
+#[cfg(test)]
+mod leaderless_tests;
 mod log_time;
 pub(crate) mod monitor;
 pub mod reads;

@@ -175,15 +175,15 @@ impl Reads {
         self.granted.retain(|(_, demand)| fail(demand, Failure::Behind));
     }
 
-    /// When `expire` or `ask` has something to do. Nobody can be asked unless `has_leader`: a pause that is over would wake for ever.
-    pub fn deadline(&self, has_leader: bool) -> Option<Instant> {
+    /// When `expire` or `ask` has something to do. Nobody can be asked unless `may_read`: a pause that is over would wake for ever.
+    pub fn deadline(&self, may_read: bool) -> Option<Instant> {
         let oldest = self
             .asked
             .front()
             .map(|(_, at, d)| at.after(self.options.retry_after).min(d.submitted.after(self.options.wait)));
         let unserved = self.waiting.iter().chain(self.granted.iter().map(|(_, demand)| demand));
         let waiting = unserved.map(|d| d.submitted.after(self.options.wait)).min();
-        let pause = (has_leader && !self.waiting.is_empty()).then_some(self.pause_until);
+        let pause = (may_read && !self.waiting.is_empty()).then_some(self.pause_until);
         oldest.into_iter().chain(waiting).chain(pause).min()
     }
 

@@ -129,6 +129,10 @@ impl Route {
     pub fn len(&self) -> usize {
         self.outstanding.len()
     }
+    /// Bytes of outstanding batches.
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
     /// Whether none is outstanding.
     pub fn is_empty(&self) -> bool {
         self.outstanding.is_empty()

@@ -4,7 +4,7 @@ use super::log_time::LogTime;
 use super::{reads, reads::Reads, route, route::Route, trips::Trips};
 use hdrhistogram::Histogram;
 use quorate_core::base::{Instant, NodeId, Slot, Stamp};
-use quorate_core::protocol::Lead;
+use quorate_core::protocol::{Capabilities, Lead, ReadOrdering, Submission};
 use quorate_core::wire::Batch;
 use quorate_core::wire::forward::Refusal;
 use quorate_core::wire::level::Vote;
@@ -51,11 +51,13 @@ struct Proposed {
 pub struct Seat<E> {
     /// The protocol core.
     pub engine: E,
+    /// What the core's protocol declares about itself.
+    pub(super) capabilities: Capabilities,
     pub(super) route: Route,
     pub(super) reads: Reads,
     guards: Guards,
     leader: Option<NodeId>,
-    /// The view in which `leader` is one, of a group that is watched: a view may end and the next begin within one burst.
+    /// The view in which `leader` is one, under `Submission::LeaderThenAll`: a view may end and the next begin within one burst.
     view: u64,
     /// Invariant: slots rise.
     proposed: VecDeque<Proposed>,
@@ -85,6 +87,7 @@ impl<E: Lead> Seat<E> {
     /// A seat for `engine`, whose front is `route`.
     pub fn new(engine: E, route: Route, reads: reads::Options, guards: Guards) -> Seat<E> {
         Seat {
+            capabilities: engine.capabilities(),
             engine,
             route,
             reads: Reads::new(reads),
@@ -117,10 +120,30 @@ impl<E: Lead> Seat<E> {
         self.leader
     }
 
+    /// Whether a retry goes to all replicas, any of which may then have the batch ordered.
+    pub(super) fn rebroadcasts(&self) -> bool {
+        self.capabilities.submission == Submission::LeaderThenAll
+    }
+    fn submits_locally(&self) -> bool {
+        self.capabilities.submission == Submission::Local
+    }
+    /// The node that gets this node's batches, if there is one now.
+    pub(super) fn proposer(&self) -> Option<NodeId> {
+        if self.submits_locally() { Some(self.route.origin().node) } else { self.leader }
+    }
+    /// Whether the own core takes batches now.
+    fn may_propose(&self) -> bool {
+        self.submits_locally() || self.engine.is_leader()
+    }
+    /// Whether the core can be asked for a read index now.
+    pub(super) fn may_read(&self) -> bool {
+        self.capabilities.reads == ReadOrdering::Local || self.leader.is_some()
+    }
+
     /// Looks who leads. After a change the route and the reads begin anew.
     pub(super) fn follow(&mut self) {
         let leader = self.engine.leader();
-        let view = if self.engine.is_watched() { self.engine.standing().term } else { 0 };
+        let view = if self.rebroadcasts() { self.engine.standing().term } else { 0 };
         if self.view != view {
             // What was proposed in the last one may have come to nothing.
             (self.view, self.leader) = (view, None);
@@ -131,9 +154,9 @@ impl<E: Lead> Seat<E> {
         }
         if self.leader != leader {
             self.leader = leader;
-            self.route.follow(leader);
             self.reads.follow();
         }
+        self.route.follow(self.proposer());
         if self.engine.is_leader() {
             return;
         }
@@ -144,19 +167,22 @@ impl<E: Lead> Seat<E> {
         }
     }
 
-    /// Whether this leader may append the batch, to a log that has `room` for so many bytes.
+    /// Whether this replica may propose the batch, to a log that has `room` for so many bytes.
     pub(super) fn admit(&self, batch: &Batch, room: u64) -> Result<(), Refusal> {
-        if !self.engine.is_leader() {
+        if !self.may_propose() {
             return Err(Refusal::NotLeader);
         }
         let memory = self.memory.saturating_add(self.growth).saturating_add(batch.growth);
-        // Where others watch that everything is ordered, each store refuses commands itself (`Entry::memory_mib_max`), and what an origin
-        // says of growth is believed by nobody.
-        let is_guarded = 0 < self.guards.memory_max && !self.engine.is_watched();
+        // Without one trusted leader, each store enforces the limit itself (`Entry::memory_mib_max`).
+        let is_guarded = 0 < self.guards.memory_max && self.capabilities.submission == Submission::Leader;
         if is_guarded && 0 < batch.growth && self.guards.memory_max < memory {
             return Err(Refusal::OutOfMemory);
         }
-        let on_its_way = self.bytes as u64 + self.proposed.len() as u64 * ENTRY_COST;
+        let (bytes, batches) = match self.submits_locally() {
+            true => (self.route.bytes(), self.route.len()),
+            false => (self.bytes, self.proposed.len()),
+        };
+        let on_its_way = bytes as u64 + batches as u64 * ENTRY_COST;
         if room < LOG_RESERVE + on_its_way + batch.body.len() as u64 + ENTRY_COST {
             return Err(Refusal::DiskFull);
         }
@@ -166,8 +192,13 @@ impl<E: Lead> Seat<E> {
         Ok(())
     }
 
-    /// The core has appended an entry for this leader.
+    /// The core has accepted a proposal.
     pub(super) fn appended(&mut self, now: Instant, growth: u64, bytes: usize) {
+        self.last_append = now;
+        // A local proposal has no slot until it is decided. The route limits how many are outstanding.
+        if self.submits_locally() {
+            return;
+        }
         let slot = self.engine.last();
         // A leader that lost its reign and has another begins below what came to nothing.
         while self.proposed.back().is_some_and(|p| slot <= p.slot)
@@ -181,7 +212,6 @@ impl<E: Lead> Seat<E> {
         self.proposed.push_back(Proposed { slot, growth, bytes, at: now });
         self.growth = self.growth.saturating_add(growth);
         self.bytes += bytes;
-        self.last_append = now;
         self.trips.leaves(slot, now);
     }
 
@@ -225,14 +255,14 @@ impl<E: Lead> Seat<E> {
 
     /// Whether an empty entry must carry the log's stamp past a deadline that is due while nothing is written.
     pub(super) fn wants_stamp(&self, now: Instant, clock: Stamp) -> bool {
-        self.engine.is_leader()
+        self.may_propose()
             && self.due.is_some_and(|due| due <= self.time.stamp(now, clock))
             && self.guards.expiry_pause <= now.since(self.last_append)
     }
 
     /// When `wants_stamp` may become true.
     fn stamp_deadline(&self, now: Instant, clock: Stamp) -> Option<Instant> {
-        let due = self.due.filter(|_| self.engine.is_leader())?;
+        let due = self.due.filter(|_| self.may_propose())?;
         let at = now.after(Duration::from_millis(due.0.saturating_sub(self.time.stamp(now, clock).0)));
         Some(at.max(self.last_append.after(self.guards.expiry_pause)))
     }
@@ -240,7 +270,7 @@ impl<E: Lead> Seat<E> {
     /// When something of this group is due.
     pub(super) fn deadline(&self, now: Instant, clock: Stamp) -> Option<Instant> {
         let of_core = self.engine.deadline();
-        let of_reads = self.reads.deadline(self.leader.is_some());
+        let of_reads = self.reads.deadline(self.may_read());
         let of_stamp = self.stamp_deadline(now, clock);
         [of_core, self.route.deadline(), of_reads, of_stamp].into_iter().flatten().min()
     }

@@ -361,7 +361,7 @@ impl<E: Lead> Shard<E> {
 
     /// A core that judges stamps is told the clock.
     fn tell_clock(&mut self, now: Instant, clock: Stamp, group: GroupId) {
-        if let Some(seat) = self.seats.get_mut(&group).filter(|seat| seat.engine.is_watched()) {
+        if let Some(seat) = self.seats.get_mut(&group).filter(|seat| seat.capabilities.is_byzantine()) {
             self.out.enter(group);
             seat.engine.step(now, Input::Clock { clock }, &mut self.out);
         }
@@ -386,8 +386,8 @@ impl<E: Lead> Shard<E> {
                     self.asked.push(Decided::Again { group, origin: batch.origin, sequence: batch.sequence });
                 }
                 let (boot, lane, sequence) = (batch.origin.boot, batch.origin.lane, batch.sequence);
-                let is_witness = |seat: &Seat<E>| seat.engine.is_watched() && !seat.engine.is_leader();
-                if self.seats.get(&group).is_some_and(is_witness) {
+                let is_backup = |seat: &Seat<E>| seat.rebroadcasts() && !seat.engine.is_leader();
+                if self.seats.get(&group).is_some_and(is_backup) {
                     return self.step(now, group, |_| Input::Heard { from, batch });
                 }
                 if batch.origin.node == from
@@ -444,7 +444,7 @@ impl<E: Lead> Shard<E> {
         why: Refusal,
     ) {
         let Some(seat) = self.seats.get_mut(&group) else { return };
-        if seat.engine.is_watched() {
+        if seat.rebroadcasts() {
             seat.route.loosen(sequence);
         }
         if let Some((sequence, why)) = seat.route.refused(now, from, sequence, attempt, why) {
@@ -453,7 +453,7 @@ impl<E: Lead> Shard<E> {
         self.touched.push(group);
     }
 
-    /// Lets the core append a batch, if this node leads and its bounds allow.
+    /// Lets the core append a batch, if this node may propose and its bounds allow.
     fn propose(&mut self, now: Instant, clock: Stamp, group: GroupId, batch: Batch) -> Result<(), Refusal> {
         let is_short = self.is_short();
         let seat = self.seats.get_mut(&group).ok_or(Refusal::NotLeader)?;
@@ -506,7 +506,7 @@ impl<E: Lead> Shard<E> {
         self.dispatch(now, clock, group, effects);
         let Some(seat) = self.seats.get_mut(&group) else { return };
         self.out.enter(group);
-        if seat.leader().is_some()
+        if seat.may_read()
             && let Some(round) = seat.reads.ask(now)
         {
             seat.engine.step(now, Input::Read { id: round }, &mut self.out);
@@ -559,12 +559,12 @@ impl<E: Lead> Shard<E> {
         seat.follow();
         seat.route.dispatch(now, &mut self.dispatches);
         let mut dispatches = std::mem::take(&mut self.dispatches);
-        let is_watched = seat.engine.is_watched();
-        let vote = seat.vote.take().zip(seat.leader());
+        let is_signed = seat.capabilities.is_byzantine() || seat.rebroadcasts();
+        let vote = seat.vote.take().zip(seat.proposer());
         dispatches.extend(vote.map(|(vote, to)| Dispatch { to, attempt: 1, batch: vote.batch() }));
         for Dispatch { to, attempt, mut batch } in dispatches.drain(..) {
-            if is_watched {
-                self.vouch(now, group, (to, attempt), &mut batch, effects);
+            if is_signed {
+                self.sign_and_share(now, group, (to, attempt), &mut batch, effects);
             }
             if to == self.options.me {
                 let (sequence, is_routed) = (batch.sequence, batch.origin.lane == self.options.lane);
@@ -581,8 +581,8 @@ impl<E: Lead> Shard<E> {
         self.dispatches = dispatches;
     }
 
-    /// A leader that is not trusted gets a signed batch, and this node's core hears of it; when it goes again, everybody does.
-    fn vouch(
+    /// Signs a batch. Under `Submission::LeaderThenAll`, also shows it to the own core, and on a retry to all replicas.
+    fn sign_and_share(
         &mut self,
         now: Instant,
         group: GroupId,
@@ -593,6 +593,9 @@ impl<E: Lead> Shard<E> {
         let (me, members) = (self.options.me, self.members(group));
         let Some(seat) = self.seats.get_mut(&group) else { return };
         seat.engine.vouch(batch);
+        if !seat.rebroadcasts() {
+            return;
+        }
         if to != me {
             self.out.enter(group);
             seat.engine.step(now, Input::Heard { from: me, batch: batch.clone() }, &mut self.out);

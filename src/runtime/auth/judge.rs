@@ -6,13 +6,10 @@
 
 use quorate_core::base::{NodeId, Number};
 use quorate_core::crypto::{Keyring, Signed};
-use quorate_core::wire::pbft;
+use quorate_core::protocol::registry;
+use quorate_core::wire::Opened;
 use quorate_core::wire::roster::Roster;
-use quorate_core::wire::{Message, Opened, forward};
 use std::collections::BTreeMap;
-
-/// Most batches of one pre-prepare that are looked at: as many as a correct primary assigns at a time.
-const BATCHES_MAX: usize = 64;
 
 /// Whoever brings a signature that does not hold has so many of its next messages looked at by the replica alone, which for a while takes
 /// nothing of it either: to send such costs less than to look at them.
@@ -57,20 +54,7 @@ impl Judge {
     }
 
     fn signed(&self, Opened { from, group, message, .. }: &Opened) -> Vec<Signed> {
-        match message {
-            Message::Forward(forward::Message::Batch { batch, .. })
-            | Message::Pbft(pbft::Message::Request { batch }) => {
-                pbft::signed_by_origins(*group, std::iter::once(batch.clone()))
-            }
-            // The replica looks at no other's.
-            Message::Pbft(pbft::Message::PrePrepare { proposals, .. })
-                if self.leader.get() == u64::from(from.0) =>
-            {
-                let batches = proposals.iter().take(BATCHES_MAX).filter_map(pbft::batch_of);
-                pbft::signed_by_origins(*group, batches)
-            }
-            _ => Vec::new(),
-        }
+        registry::signatures(*group, message, self.leader.get() == u64::from(from.0))
     }
 }
 
@@ -84,6 +68,7 @@ pub(super) mod tests {
     use quorate_core::wire::pbft::{Proposal, Vote};
     use quorate_core::wire::roster::Roll;
     use quorate_core::wire::{Batch, Entry, EntryKind};
+    use quorate_core::wire::{forward, pbft};
 
     const PRIMARY: NodeId = NodeId(1);
     pub const ORIGIN: NodeId = NodeId(2);

@@ -84,6 +84,7 @@ const fn duration(min_ms: u64, max_ms: u64) -> Kind {
 use Fallback::{Derived, Required, Value};
 use Kind::{Address, Boolean, OneOf, Path, Text};
 use limits::{KIB, MIB};
+use quorate_core::protocol::ProtocolKind;
 
 /// The array of tables that names the members; not a knob, because it has a shape of its own.
 pub const MEMBERS_KEY: &str = "cluster.members";
@@ -248,8 +249,8 @@ pub const KNOBS: &[Knob] = &[
     ),
     knob(
         "group.protocol",
-        OneOf(&["raft", "pbft"]),
-        Value("raft"),
+        OneOf(&ProtocolKind::NAMES),
+        Value(ProtocolKind::DEFAULT.name()),
         "The consensus protocol: `raft` tolerates crashes, `pbft` tolerates f Byzantine nodes out of 3f+1. Cannot be changed after the first start.",
     ),
     knob(

@@ -16,6 +16,7 @@ pub mod knobs;
 pub mod layers;
 mod origin;
 pub mod process;
+mod protocols;
 mod resolve;
 pub mod text_file;
 pub mod units;

@@ -1,6 +1,8 @@
 //! What may differ from node to node: resolved, checked, every value present. The doc of each knob is in [`super::knobs`], with its
 //! unit, its default and what it costs.
 
+pub use quorate_core::protocol::ProtocolKind;
+
 use super::cluster::Cluster;
 use super::cores::Cores;
 use quorate_core::base::NodeId;
@@ -153,25 +155,6 @@ pub enum ClientAuth {
     Sign,
     /// By a tag for each replica.
     Mac,
-}
-
-/// The protocols that a group can run.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ProtocolKind {
-    /// Raft, which tolerates crash faults.
-    Raft,
-    /// PBFT, which tolerates Byzantine faults.
-    Pbft,
-}
-
-impl ProtocolKind {
-    /// As `group.protocol` says it.
-    pub fn name(self) -> &'static str {
-        match self {
-            ProtocolKind::Raft => "raft",
-            ProtocolKind::Pbft => "pbft",
-        }
-    }
 }
 
 /// `[raft]`: the parameters of a Raft group.

@@ -11,6 +11,7 @@ use super::{ConfigError, address, text_file, units};
 use quorate_core::base::NodeId;
 use quorate_core::crypto::{ClusterId, PublicKey, VerifyingKey};
 use quorate_core::limits::{CLIENTS_MAX, NODES_MAX};
+use quorate_core::protocol::Capabilities;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -40,10 +41,13 @@ impl Layers {
 
     fn group(&self, cluster: &Cluster) -> Result<Group, ConfigError> {
         let protocol = self.protocol(cluster)?;
-        if let Some(client) = cluster.clients.first().filter(|_| protocol != ProtocolKind::Pbft) {
+        let capabilities = protocol.capabilities();
+        if let Some(client) = cluster.clients.first().filter(|_| !capabilities.native_clients) {
+            let names = ProtocolKind::names_with(|other| other.native_clients);
+            let titles = ProtocolKind::titles_with(|other| other.native_clients);
             return Err(ConfigError::Missing {
-                key: format!("group.protocol = \"pbft\" for native client {}", client.id),
-                cure: "only PBFT has native clients, so remove [[cluster.clients]]".into(),
+                key: format!("group.protocol = \"{names}\" for native client {}", client.id),
+                cure: format!("only {titles} has native clients, so remove [[cluster.clients]]"),
             });
         }
         let group = Group {
@@ -61,11 +65,12 @@ impl Layers {
             clock_skew_max: self.duration("group.clock_skew_max")?,
             request_timeout: self.duration("group.request_timeout")?,
         };
-        if group.verify && group.protocol != ProtocolKind::Pbft {
+        if group.verify && !capabilities.is_byzantine() {
+            let names = ProtocolKind::names_with(Capabilities::is_byzantine);
             return Err(self.bad(
                 "group.verify",
-                "it applies only to PBFT".into(),
-                "leave it out, or create a cluster with `quorate init --protocol pbft`",
+                format!("it applies only to {}", ProtocolKind::titles_with(Capabilities::is_byzantine)),
+                &format!("leave it out, or create a cluster with `quorate init --protocol {names}`"),
             ));
         }
         if group.fast_reads && !group.verify {
@@ -95,15 +100,19 @@ impl Layers {
     }
 
     fn protocol(&self, cluster: &Cluster) -> Result<ProtocolKind, ConfigError> {
-        if self.word("group.protocol")? != ProtocolKind::Pbft.name() {
-            return Ok(ProtocolKind::Raft);
-        }
-        match cluster.members.iter().chain(&cluster.joined).find(|member| member.signing_key.is_none()) {
-            None => Ok(ProtocolKind::Pbft),
+        let protocol =
+            ProtocolKind::named(self.word("group.protocol")?).expect("`word` returns a listed name");
+        let keyless =
+            cluster.members.iter().chain(&cluster.joined).find(|member| member.signing_key.is_none());
+        match keyless.filter(|_| protocol.capabilities().is_byzantine()) {
+            None => Ok(protocol),
             Some(member) => Err(ConfigError::Missing {
                 key: format!("cluster.members.signing_key of member {}", member.id),
-                cure: "PBFT needs a signing key for every member; `quorate init --protocol pbft` writes them"
-                    .into(),
+                cure: format!(
+                    "{} needs a signing key for every member; `quorate init --protocol {}` writes them",
+                    protocol.title(),
+                    protocol.name()
+                ),
             }),
         }
     }

@@ -5,10 +5,11 @@
 use crate::options::{Fault, Options};
 use quorate_core::base::{NodeId, NodeSet, Number, Prng};
 use quorate_core::crypto::SecretKey;
-use quorate_core::protocol::pbft::Quorum;
+use quorate_core::protocol::bft::Quorum;
+use quorate_core::protocol::pbft::Sizes as PbftSizes;
 use quorate_core::protocol::pbft::liars::Attack;
 use quorate_node::liar::{self, Gang};
-use quorate_node::sizes::{PbftSizes, Sizes};
+use quorate_node::sizes::Sizes;
 use quorate_runtime::config::{Group, ProtocolKind, Resolved};
 use std::time::Duration;
 

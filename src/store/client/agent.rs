@@ -3,10 +3,10 @@
 use super::core::{Core, Counters};
 use quorate_core::base::ring::{Consumer, Producer};
 use quorate_core::base::{Instant, Number};
-use quorate_core::protocol::pbft::Lineage;
+use quorate_core::protocol::bft::CertificateChain;
+use quorate_core::wire::Message;
 use quorate_core::wire::hop::{Answer, Demand, Opened, Outgoing};
 use quorate_core::wire::roster::{Roll, Roster};
-use quorate_core::wire::{Message, pbft};
 use quorate_runtime::io::agent::FULL_PAUSE;
 use quorate_runtime::io::{Agent, Driver};
 use quorate_runtime::meter::{Metered, Report};
@@ -76,8 +76,11 @@ impl ClientAgent {
             let Some(opened) = self.ports.opened.pop() else { break };
             match opened.message {
                 Message::Forward(message) => self.core.receive(now, opened.from, message),
-                Message::Pbft(pbft::Message::Charter(charter)) => self.core.chartered(now, &charter),
-                _ => (),
+                message => {
+                    if let Some(certificate) = self.core.protocol.certificate_in(&message) {
+                        self.core.chartered(now, certificate);
+                    }
+                }
             }
             count += 1;
         }
@@ -131,7 +134,7 @@ impl ClientAgent {
 }
 
 /// What is known of the group now.
-fn roll(before: &Roll, lineage: &Lineage) -> Roll {
+fn roll(before: &Roll, lineage: &CertificateChain) -> Roll {
     let base = lineage.charters().last().map_or(before.base, |charter| charter.vote);
     Roll { membership: lineage.latest().clone(), base, ..before.clone() }
 }

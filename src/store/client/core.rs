@@ -21,25 +21,24 @@
 //! (decisions reach every replica, last replies are replicated), are those of Berger, Reiser and Bessani (SRDS 2021).
 //!
 //! # Members that change
-//! The client begins with the members that it is configured with and follows charters ([`Lineage`]). It asks the members for them now and
+//! The client begins with the members that it is configured with and follows charters ([`CertificateChain`]). It asks the members for them now and
 //! then, more often while something is not answered, and at once when a reply names a later epoch than its own. Whom it asks, whom it
 //! believes and how many of them must agree follow the epoch. Every reply names the epoch of the state that it is made of, and counts in
 //! that alone: quorums of two epochs need not meet, so a fast read by the one could miss a write that was acknowledged by the other. What
 //! is not answered when an epoch begins is asked anew of its members, who each know whether it has taken effect.
 
 use super::split;
-use super::tally::{Tally, enough};
 use crate::resp::batch::Reader;
 use bytes::Bytes;
 use quorate_core::base::canary::{self, Canary};
-use quorate_core::base::{
-    Body, Digest, GroupId, Instant, Latency, NodeId, NodeSet, Origin, Prng, Slot, View,
-};
+use quorate_core::base::{Body, Digest, GroupId, Instant, Latency, NodeId, NodeSet, Origin, Prng};
 use quorate_core::crypto::{Keyring, SigningKey};
-use quorate_core::protocol::pbft::{LEISURE, Lineage, Quorum};
+use quorate_core::protocol::ProtocolKind;
+use quorate_core::protocol::bft::{
+    CertificateChain, DEFERRAL_MAX, EpochCertificate, Quorum, Tally, replies_needed, signed_batch,
+};
 use quorate_core::wire::forward::{Message, Refusal, Reply};
 use quorate_core::wire::hop::{Answer, Demand, Failure, Outgoing};
-use quorate_core::wire::pbft::{self, Charter, signed_batch};
 use quorate_core::wire::{self, Batch};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -219,12 +218,14 @@ pub struct Counters {
 
 /// The client. See the module.
 pub struct Core {
+    /// Defines the messages that request and carry epoch certificates.
+    pub(super) protocol: ProtocolKind,
     settings: Settings,
     /// The own one, and those of the members.
     keys: Keyring,
     /// How the members came about that are asked, believed and counted.
-    lineage: Lineage,
-    /// The members of the latest known epoch, in ascending order.
+    lineage: CertificateChain,
+    /// Its latest members; rising.
     members: Vec<NodeId>,
     /// How many of them must agree.
     quorum: Quorum,
@@ -259,7 +260,7 @@ pub struct Core {
 
 impl Core {
     /// A client that signs with `key`, of the group whose members came about so.
-    pub fn new(settings: Settings, lineage: Lineage, key: SigningKey) -> Core {
+    pub fn new(settings: Settings, lineage: CertificateChain, key: SigningKey) -> Core {
         let members: Vec<NodeId> = lineage.latest().nodes().iter().collect();
         assert!(!members.is_empty() && !members.contains(&settings.me));
         let (primary, quorum) = (members[0], lineage.quorum());
@@ -269,6 +270,9 @@ impl Core {
         let secret = key.sign(format!("quorate v1 dice {}", settings.boot).as_bytes());
         let dice = Prng::from_seed(u64::from_le_bytes(*secret.0.first_chunk().expect("it is longer")));
         Core {
+            protocol: ProtocolKind::with(|protocol| protocol.native_clients)
+                .next()
+                .expect("one is registered"),
             settings,
             keys: Keyring::new(key, lineage.latest().signing_keys()),
             lineage,
@@ -293,12 +297,17 @@ impl Core {
             answers: Vec::new(),
         }
     }
+    /// Sets the group's protocol. The default is the first registered one that has native clients.
+    #[must_use]
+    pub fn with_protocol(self, protocol: ProtocolKind) -> Core {
+        Core { protocol, ..self }
+    }
     /// What has been done so far.
     pub fn counters(&self) -> Counters {
         self.counters
     }
     /// How the members came about, as far as this client knows.
-    pub fn lineage(&self) -> &Lineage {
+    pub fn lineage(&self) -> &CertificateChain {
         &self.lineage
     }
     /// Who leads, as far as this client knows.
@@ -320,7 +329,7 @@ impl Core {
     }
     /// Equal replies that answer a write, or a read that is ordered.
     fn enough(&self) -> usize {
-        enough(self.quorum, self.settings.fast_reads)
+        replies_needed(self.quorum, self.settings.fast_reads)
     }
     /// Equal replies that answer a read that is not.
     fn enough_unordered(&self) -> usize {
@@ -402,7 +411,7 @@ impl Core {
     /// have merely overtaken keeps its place, else a liar would come to the front by being quick. In a large group every
     /// write takes so long and all take turns, but for those whose replies did not come or were wrong.
     fn rank(&mut self, now: Instant, answered: &Pending, last: NodeId, digest: Digest) {
-        if answered.took(now).is_some_and(|took| LEISURE / 2 <= took) {
+        if answered.took(now).is_some_and(|took| DEFERRAL_MAX / 2 <= took) {
             let is_late = |node: &NodeId| *node == last || !answered.tally.has(*node, digest);
             self.missed.extend(answered.awaited.iter().filter(|node| !answered.tally.has(*node, digest)));
             if self.quorum.f() < self.missed.len() {
@@ -422,7 +431,7 @@ impl Core {
     }
 
     /// Somebody shows how an epoch began. That its members of the epoch before have signed it is what counts, not who shows it.
-    pub fn chartered(&mut self, now: Instant, charter: &Charter) {
+    pub fn chartered(&mut self, now: Instant, charter: &EpochCertificate) {
         if !self.lineage.follow(charter) {
             return;
         }
@@ -460,9 +469,7 @@ impl Core {
     /// Says in which epoch this client is, as a replica does that may have slept: who knows of a later one shows how it began.
     fn ask_for_charters(&mut self, now: Instant) {
         (self.asked, self.is_behind) = (Some(now), false);
-        let view = View::first_of(self.lineage.latest().epoch);
-        let status = pbft::Message::Status(pbft::Status::at(view, Slot::ZERO));
-        let message: wire::Message = status.into();
+        let Some(message) = self.protocol.certificate_request(self.lineage.latest().epoch) else { return };
         let group = self.settings.group;
         let to = self.members.iter();
         self.outgoing.extend(to.map(|to| Outgoing { to: *to, group, message: message.clone() }));

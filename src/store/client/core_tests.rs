@@ -2,8 +2,10 @@
 
 use super::*;
 use crate::resp::{Op, batch};
+use quorate_core::base::Slot;
 use quorate_core::crypto::PublicKey;
 use quorate_core::wire::members::{Member, Membership};
+use quorate_core::wire::pbft;
 use quorate_core::wire::pbft::Vote;
 
 const REPLICAS: usize = 4;
@@ -28,9 +30,9 @@ fn membership(epoch: u64, ids: impl IntoIterator<Item = u8>) -> Membership {
     Membership { epoch, faulty, members, ..Membership::default() }
 }
 /// How an epoch begins, signed by these.
-fn charter(membership: Membership, signers: &[u8]) -> Charter {
+fn charter(membership: Membership, signers: &[u8]) -> EpochCertificate {
     let vote = Vote { slot: Slot(64 * membership.epoch), digest: Digest([1; 32]) };
-    let mut charter = Charter { vote, membership, signatures: Vec::new() };
+    let mut charter = EpochCertificate { vote, membership, signatures: Vec::new() };
     let signed = charter.signed(quorate_core::base::GROUP_ONE);
     charter.signatures = signers.iter().map(|id| (NodeId(*id), key(*id).sign(&signed))).collect();
     charter
@@ -45,7 +47,7 @@ fn core(auth: Auth, fast_reads: bool) -> Core {
         retry_after: RETRY,
         answer_within: WITHIN,
     };
-    let lineage = Lineage::new(settings.group, membership(0, 1..=REPLICAS as u8));
+    let lineage = CertificateChain::new(settings.group, membership(0, 1..=REPLICAS as u8));
     let mut core = Core::new(settings, lineage, SigningKey::from_entropy([5; 32]));
     core.timeout(Instant::ZERO);
     assert_eq!(std::mem::take(&mut core.outgoing).len(), REPLICAS, "it asks whether these are the members");
@@ -147,7 +149,8 @@ fn a_lone_write_waits_for_as_many_as_answer_it_and_last_for_who_was_late() {
     write(&mut core, Instant::ZERO, 1);
     assert_eq!(awaited(&mut core), [[1, 2]]);
     // A reply that others have overtaken is not late.
-    for (sequence, now, next) in [(1, Instant::ZERO, [1, 2]), (2, Instant::ZERO.after(LEISURE), [3, 4])] {
+    for (sequence, now, next) in [(1, Instant::ZERO, [1, 2]), (2, Instant::ZERO.after(DEFERRAL_MAX), [3, 4])]
+    {
         for (from, text) in [(1, WRONG), (3, RIGHT), (4, RIGHT)] {
             core.receive(now, NodeId(from), replied(0, WRITES, sequence, text));
         }
@@ -157,7 +160,7 @@ fn a_lone_write_waits_for_as_many_as_answer_it_and_last_for_who_was_late() {
     }
     // Nor is one on time whose reply is the last that is needed.
     for from in [3, 4] {
-        core.receive(Instant::ZERO.after(LEISURE), NodeId(from), replied(0, WRITES, 3, RIGHT));
+        core.receive(Instant::ZERO.after(DEFERRAL_MAX), NodeId(from), replied(0, WRITES, 3, RIGHT));
     }
     write(&mut core, Instant::ZERO, 4);
     assert_eq!(awaited(&mut core), [[1, 3]]);
@@ -472,7 +475,11 @@ fn where_every_write_takes_long_all_take_turns_but_one_that_did_not_reply() {
         write(&mut core, Instant::ZERO, sequence);
         let first = awaited(&mut core).concat();
         for from in first.iter().chain(&[2, 3]).filter(|from| **from != 1) {
-            core.receive(Instant::ZERO.after(LEISURE), NodeId(*from), replied(0, WRITES, sequence, RIGHT));
+            core.receive(
+                Instant::ZERO.after(DEFERRAL_MAX),
+                NodeId(*from),
+                replied(0, WRITES, sequence, RIGHT),
+            );
         }
         named.extend(first);
     }

@@ -2,7 +2,6 @@
 //!
 //! - [`Core`]: the native client without clock, socket and key file: what was asked of whom, which replies came, what is due again. The
 //!   simulator drives this very type.
-//! - [`Tally`]: what the replicas say that the reply to one request is, until enough say the same.
 //! - `latency`: after which silence something goes again. `split`: where each reply ends. [`ClientAgent`]: the core between the rings of
 //!   a process (`node::outside`).
 //!
@@ -14,8 +13,6 @@ mod agent;
 mod core;
 mod level;
 mod split;
-mod tally;
 
 pub use self::core::{Auth, Core, Settings, WINDOW};
 pub use agent::{ClientAgent, Ports};
-pub use tally::{Tally, enough};

@@ -7,10 +7,9 @@
 //! for, also when the next one has begun meanwhile: then some of them may be gone, and what too few have confirmed ends as unknown.
 
 use super::order::Outcome;
-use crate::client::{Tally, enough};
 use bytes::Bytes;
 use quorate_core::base::{Digest, Instant, NodeId, NodeSet};
-use quorate_core::protocol::pbft::Quorum;
+use quorate_core::protocol::bft::{Quorum, Tally, replies_needed};
 use quorate_core::wire::hop::Failure;
 use quorate_core::wire::members::Voices;
 use std::collections::BTreeMap;
@@ -77,7 +76,7 @@ impl Verifier {
         let Verification { me, first, fast_reads, .. } = self.settings;
         let Voices { epoch, nodes: voices, faulty } = voices.unwrap_or(first);
         let quorum = Quorum::new(voices.len(), faulty.into()).expect("a membership bears its liars");
-        let (word, enough) = ((epoch, Digest::of(&replies)), enough(quorum, fast_reads));
+        let (word, enough) = ((epoch, Digest::of(&replies)), replies_needed(quorum, fast_reads));
         let batch = self.open.entry(number).or_default();
         batch.tally.hear(me, word);
         batch.own = Some(Own { replies, ends, word, at, voices, enough });

@@ -9,9 +9,9 @@
 //! accepted another since. In the same view the prepared one counts: a correct replica accepted that and nothing else there, so
 //! not all have accepted the other.
 
-use super::quorum::Quorum;
 use crate::base::canary::{self, Canary};
 use crate::base::{Digest, Slot, View};
+use crate::protocol::bft::Quorum;
 use crate::wire::pbft::{Change, NULL, Vote};
 use std::cmp::Reverse;
 

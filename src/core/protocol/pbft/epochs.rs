@@ -12,14 +12,14 @@
 //!    begins with its epoch's, so whatever names a view names its epoch, and words of one count in no other.
 //! 5. The charter certifies the state at the boundary, of which everybody makes a snapshot: a newcomer needs one honest source.
 
-use super::quorum::Quorum;
-use super::{NUMBER_MAX, Pbft, lineage, set};
+use super::{NUMBER_MAX, Pbft, set};
 use crate::base::canary::{self, Canary};
 use crate::base::{Body, Instant, NodeId, NodeSet, Slot, View};
 use crate::crypto::{Signature, SigningKey};
+use crate::protocol::bft::{self, Quorum};
 use crate::protocol::{FaultKind, Outbox, Target, Unfit};
 use crate::wire::members::{Amendment, Members, Membership, OPERATOR};
-use crate::wire::pbft::{Charter, Message, Note, Proof, Succession, Vote};
+use crate::wire::pbft::{EpochCertificate, Message, Note, Proof, Succession, Vote};
 use crate::wire::{Batch, Entry, EntryKind};
 use std::collections::BTreeMap;
 
@@ -61,7 +61,7 @@ pub(super) struct Epochs {
     /// charter yet to show them.
     parting: Option<Succession>,
     /// How the epochs that this replica knows of began, the newest few.
-    charters: BTreeMap<u64, Charter>,
+    charters: BTreeMap<u64, EpochCertificate>,
 }
 
 impl Epochs {
@@ -79,7 +79,7 @@ impl Epochs {
         }
     }
     /// Keeps a charter for those who come later.
-    pub fn keep(&mut self, charter: Charter) {
+    pub fn keep(&mut self, charter: EpochCertificate) {
         if !charter.signatures.is_empty() {
             self.charters.insert(charter.membership.epoch, charter);
         }
@@ -124,11 +124,11 @@ impl Pbft {
         self.boundary().is_some() || self.requests.hears(OPERATOR)
     }
     /// Can show from now on how an epoch began.
-    pub fn remember(&mut self, charter: Charter) {
+    pub fn remember(&mut self, charter: EpochCertificate) {
         self.epochs.keep(charter);
     }
     /// How the epochs began of which this replica can show it; rising.
-    pub fn charters(&self) -> impl Iterator<Item = &Charter> {
+    pub fn charters(&self) -> impl Iterator<Item = &EpochCertificate> {
         self.epochs.charters.values()
     }
     /// What the executed log says of members.
@@ -289,17 +289,17 @@ impl Pbft {
         let vote = own.vote;
         let (_, membership) = self.epochs.pending().expect("a word is said about what is pending");
         let membership = membership.clone();
-        self.enter(now, Charter { vote, membership, signatures }, out);
+        self.enter(now, EpochCertificate { vote, membership, signatures }, out);
     }
 
     /// How an epoch began that this replica has not come to: its members of this epoch have signed it.
-    pub(super) fn on_charter(&mut self, now: Instant, charter: Charter, out: &mut Outbox) {
+    pub(super) fn on_charter(&mut self, now: Instant, charter: EpochCertificate, out: &mut Outbox) {
         let slot = charter.vote.slot;
         let is_checkpoint = slot.0 < NUMBER_MAX && slot.0.is_multiple_of(self.options.checkpoint_every);
         if charter.membership.epoch != self.epochs.number + 1 || !is_checkpoint || slot < self.slots.low() {
             return;
         }
-        if !lineage::is_signed(&charter, self.group, (self.member_set(), self.quorum), &self.keys) {
+        if !bft::is_signed(&charter, self.group, (self.member_set(), self.quorum), &self.keys) {
             return;
         }
         if self.checkpoints.own(slot).is_some_and(|own| own != charter.vote.digest) {
@@ -321,7 +321,7 @@ impl Pbft {
             if above == vote.slot && membership.epoch == self.epochs.number + 1 && self.is_member() {
                 self.epochs.parting = Some(self.succession(vote, &membership));
             }
-            self.enter(now, Charter { vote, membership, signatures: Vec::new() }, out);
+            self.enter(now, EpochCertificate { vote, membership, signatures: Vec::new() }, out);
         }
     }
 
@@ -333,17 +333,17 @@ impl Pbft {
         let Some(membership) = membership else { return };
         let (vote, epoch) = (self.epochs.base, membership.epoch);
         let kept = self.epochs.charters.get(&epoch).cloned();
-        let present = kept.unwrap_or(Charter { vote, membership, signatures: Vec::new() });
+        let present = kept.unwrap_or(EpochCertificate { vote, membership, signatures: Vec::new() });
         let earlier = self.epochs.charters.range(..epoch).map(|(_, charter)| charter);
-        let bodies: Vec<Body> = earlier.chain([&present]).map(Charter::body).collect();
+        let bodies: Vec<Body> = earlier.chain([&present]).map(EpochCertificate::body).collect();
         for charter in bodies {
             self.note(Note::Epoch { since: floor, charter }, out);
         }
     }
 
     /// The members change, and with them the quorums, the primaries and the keys. What only the last epoch's words stood for is over.
-    pub(super) fn enter(&mut self, now: Instant, charter: Charter, out: &mut Outbox) {
-        let Charter { vote, membership, .. } = charter.clone();
+    pub(super) fn enter(&mut self, now: Instant, charter: EpochCertificate, out: &mut Outbox) {
+        let EpochCertificate { vote, membership, .. } = charter.clone();
         assert!(self.epochs.number < membership.epoch);
         // First of all: a checkpoint that is stable without it would leave nobody who can tell how the epoch began.
         self.note(Note::Epoch { since: vote.slot, charter: charter.body() }, out);

@@ -18,12 +18,13 @@ use super::choose::choose;
 use super::normal::PROPOSALS_MAX;
 use super::options::change_bytes_max;
 use super::peers::Long;
-use super::quorum::Quorum;
 use super::view_change::is_change_sane;
 use crate::base::canary::{self, Canary};
 use crate::base::{Body, Digest, GroupId, Instant, NodeId, NodeSet, Slot, View};
 use crate::crypto::{Keyring, Signature};
-use crate::protocol::{Conviction, FaultKind, Outbox, Target};
+use crate::protocol::bft::Conviction;
+use crate::protocol::bft::Quorum;
+use crate::protocol::{FaultKind, Outbox, Target};
 use crate::wire::pbft::{
     Accusation, Begun, Change, Message, Proof, Succession, Vote, Words, signed_checkpoint, signed_proposals,
 };

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 /// For so long at most somebody is not told of a vote: about twenty lone commands take that. One who is waited for and does not reply keeps its
 /// client waiting for so long, once or twice.
-pub const LEISURE: Duration = Duration::from_millis(6);
+pub const LEISURE: Duration = crate::protocol::bft::DEFERRAL_MAX;
 /// Nor of more votes than these.
 const VOTES_MAX: usize = 32;
 /// Everybody is told with the first vote in each span of so many milliseconds of the primary's stamps. So all backups choose the same slot,

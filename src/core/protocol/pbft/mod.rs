@@ -4,7 +4,8 @@
 //! [`Pbft`] is one replica of one group. It is told facts and writes what it wants into an outbox; it never waits, never fails,
 //! never reads a clock. One file a concern:
 //!
-//! - `quorum`: how many must agree. `slots`: the window of slots under agreement, `by_slot`: how one is found.
+//! - `registered`: the entry in the registry. `settings`: the options that follow from a configuration.
+//! - `slots`: the window of slots under agreement, `by_slot`: how one is found.
 //! - `normal`: pre-prepare, prepare, commit, execution (4.3). `speak`: when what it has to say is said, and what it has to write written.
 //!   `early`: pre-prepares that do not wait for the primary's disk. `deliver`: what is executed, on its way to the store.
 //! - `fast`: a value that all have accepted needs no commits. `leisure`: who need not know that at once. `collect`: votes by way of the
@@ -17,7 +18,7 @@
 //! - `view_change`, `choose`: another primary, and what its view begins with (4.5, figure 4).
 //! - `past`, `catch_up`, `transfer`: what a replica has missed, from any other, believed only with `f + 1` voices or a certificate (4.6,
 //!   6.2). `peers`: where the others stand, and what each was told already.
-//! - `epochs`: members come and go, keys change. `lineage`: the same for whoever is no member.
+//! - `epochs`: members come and go, keys change.
 //! - `evidence`: signed words that contradict each other. `liars`: what a replica that lies would say, for tests.
 //! - `recover`: a start from what was stored. `status`: what others see of a replica. `outline`: what a model checker compares.
 //!
@@ -40,7 +41,6 @@ mod fast;
 mod floods;
 mod leisure;
 pub mod liars;
-pub mod lineage;
 mod normal;
 pub mod options;
 mod outline;
@@ -48,10 +48,11 @@ mod pace;
 mod past;
 mod patience;
 mod peers;
-pub mod quorum;
 pub mod recover;
+mod registered;
 mod requests;
 mod schedule;
+mod settings;
 mod signing;
 pub mod slots;
 mod speak;
@@ -66,13 +67,13 @@ pub use epochs::Anchor;
 pub use evidence::Rules;
 pub use floods::BAR;
 pub use leisure::LEISURE;
-pub use lineage::Lineage;
 pub use options::Options;
-pub use quorum::Quorum;
 pub use recover::{Replay, Setup};
+pub use settings::{Settings, Sizes};
 
 use crate::base::{Digest, GroupId, Instant, JobId, NodeId, NodeSet, Slot, Stamp, Ticket, View};
 use crate::crypto::{Check, ClusterId, Keyring};
+use crate::protocol::bft::Quorum;
 use crate::protocol::{Input, Outbox, Protocol, RefusalKind, Room, Target};
 use crate::wire::Entry;
 use crate::wire::pbft::{Message, Phase, Proposal, SharedView, Status, Vote};

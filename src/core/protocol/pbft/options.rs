@@ -1,9 +1,9 @@
 //! What a PBFT group can be tuned by, with what each knob costs.
 
 use super::normal::PROPOSALS_MAX;
-use super::quorum::Quorum;
 use super::slots::VALUES_MAX;
 use crate::limits::NEW_VIEW_BYTES_MAX;
+use crate::protocol::bft::Quorum;
 use crate::wire::pbft::{Change, NewView};
 use std::time::Duration;
 

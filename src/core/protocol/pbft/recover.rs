@@ -27,7 +27,7 @@ use crate::base::{Body, Digest, GroupId, Instant, JobId, NodeId, NodeSet, Origin
 use crate::crypto::{ClusterId, Keyring};
 use crate::protocol::{Hole, Outbox, Room};
 use crate::wire::members::{Members, Membership, OPERATOR};
-use crate::wire::pbft::{Change, Charter, NULL, Note, Proposal, SharedView, Vote, digest};
+use crate::wire::pbft::{Change, EpochCertificate, NULL, Note, Proposal, SharedView, Vote, digest};
 use crate::wire::{Entry, Record};
 use std::collections::{BTreeMap, VecDeque};
 
@@ -221,8 +221,8 @@ impl Pbft {
             return Err(Hole::Snapshot { floor: replay.floor, snapshot: snapshot.0 });
         }
         let hole = Hole::View { view: replay.view };
-        let charters: Option<Vec<Charter>> =
-            replay.charters.iter().map(|charter| Charter::decode(charter.bytes())).collect();
+        let charters: Option<Vec<EpochCertificate>> =
+            replay.charters.iter().map(|charter| EpochCertificate::decode(charter.bytes())).collect();
         let charters = charters.ok_or(hole)?;
         // Not the last one: a crash may have ended the writing of those that a floor passed, of which the present epoch's comes last.
         let newest = charters.iter().max_by_key(|charter| charter.membership.epoch);
@@ -267,7 +267,12 @@ impl Pbft {
     }
 
     /// In the epoch that this replica had come to.
-    fn resume_epoch(&mut self, now: Instant, entered: Option<(Vote, Membership)>, charters: Vec<Charter>) {
+    fn resume_epoch(
+        &mut self,
+        now: Instant,
+        entered: Option<(Vote, Membership)>,
+        charters: Vec<EpochCertificate>,
+    ) {
         if let Some((base, membership)) = entered {
             self.take_on(&membership);
             (self.epochs.number, self.epochs.base) = (membership.epoch, base);

@@ -12,6 +12,7 @@
 //! - `read`: reads without log entries (6.4).
 //! - `loss`: a follower whose log lacks entries that it acknowledged.
 //! - `recover`: a start from what was stored (3.8).
+//! - `registered`: the entry in the registry.
 //! - `outline`: what a model checker compares.
 //!
 //! # What waits for durability
@@ -27,6 +28,7 @@ mod outline;
 mod progress;
 mod read;
 pub mod recover;
+mod registered;
 mod replication;
 mod shipping;
 mod snapshot;

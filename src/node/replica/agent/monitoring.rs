@@ -18,7 +18,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
     pub(super) fn clock(&self, now: Instant, wall: Stamp) -> Stamp {
         let corrected = self.monitor.as_ref().and_then(|monitor| monitor.correction(now, wall));
         let is_trusting =
-            |_: &Stamp| self.shard.seat(GROUP_ONE).is_some_and(|seat| !seat.engine.is_watched());
+            |_: &Stamp| self.shard.seat(GROUP_ONE).is_some_and(|seat| !seat.capabilities.is_byzantine());
         corrected.filter(is_trusting).unwrap_or(wall)
     }
 

@@ -6,7 +6,7 @@ use crate::base::{GROUP_ONE, Stamp, View};
 use crate::crypto::{Keyring, Signature};
 use crate::protocol::{Input, Protocol};
 use crate::wire::members::Membership;
-use crate::wire::pbft::{Charter, Status};
+use crate::wire::pbft::{EpochCertificate, Status};
 
 const LIAR: NodeId = NodeId(3);
 
@@ -98,7 +98,7 @@ fn the_same_charters_are_shown_again_after_a_pause_and_later_ones_at_once() {
     for epoch in 1..=12 {
         let membership = Membership { epoch, ..Membership::default() };
         let signatures = vec![(LIAR, Signature::NONE)];
-        replica.remember(Charter { vote: Vote::default(), membership, signatures });
+        replica.remember(EpochCertificate { vote: Vote::default(), membership, signatures });
     }
     let mut shown = |now: Instant, epoch: u64| {
         replica.say_charters(now, LIAR, epoch, &mut out);

@@ -6,7 +6,7 @@
 
 use crate::base::canary::{self, Canary};
 
-/// The sizes that count, for a group of `n` of which `f` may lie.
+/// The sizes that count, for a group of `n` of which `f` may be Byzantine.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Quorum {
     n: usize,
@@ -14,11 +14,11 @@ pub struct Quorum {
 }
 
 impl Quorum {
-    /// `None` when so few replicas cannot bear so many liars.
+    /// `None` unless `n >= 3f + 1`.
     pub fn new(n: usize, f: usize) -> Option<Quorum> {
         (3 * f < n).then_some(Quorum { n, f })
     }
-    /// The most liars that `n` replicas can bear.
+    /// The largest `f` that `n` replicas tolerate.
     pub fn most(n: usize) -> Quorum {
         assert!(0 < n);
         Quorum { n, f: (n - 1) / 3 }
@@ -27,7 +27,7 @@ impl Quorum {
     pub fn n(self) -> usize {
         self.n
     }
-    /// Those that may lie.
+    /// How many of them may be Byzantine.
     pub fn f(self) -> usize {
         self.f
     }
@@ -35,7 +35,7 @@ impl Quorum {
     pub fn strong(self) -> usize {
         if canary::on(Canary::QuorumOfThirds) { 2 * self.f + 1 } else { self.exact() }
     }
-    /// As `strong`, for whoever checks that.
+    /// The same as `strong`, but never altered by a canary. Checkers use it.
     pub fn exact(self) -> usize {
         (self.n + self.f + 1).div_ceil(2)
     }
@@ -58,7 +58,7 @@ mod tests {
                     continue;
                 };
                 let q = quorum.strong();
-                assert!(f < 2 * q - n, "two quorums of {q} of {n} share only liars");
+                assert!(f < 2 * q - n, "two quorums of {q} of {n} share only faulty replicas");
                 assert!(q <= n - f, "{f} silent replicas of {n} stop a quorum of {q}");
                 assert!(2 * (q - 1) <= n + f, "one fewer would not do");
             }
@@ -75,8 +75,8 @@ mod tests {
     #[test]
     fn a_quorum_of_two_thirds_is_wrong_where_n_is_not_three_f_and_one() {
         canary::with(Canary::QuorumOfThirds, || {
-            let quorum = Quorum::new(6, 1).expect("six bear one");
-            assert!(2 * quorum.strong() - 6 <= 1, "two quorums may share only a liar");
+            let quorum = Quorum::new(6, 1).expect("six tolerate one");
+            assert!(2 * quorum.strong() - 6 <= 1, "two quorums may share only a faulty replica");
         });
     }
 }

@@ -1,16 +1,46 @@
-//! The statements that replicas sign at the end of an epoch, and their encoding. A succession is one member's
-//! signed statement; a charter is the epoch certificate that collects the signatures.
+//! What is signed in every Byzantine protocol: batches, and the end of an epoch. The hash domains say "pbft" because release 0.1.0 did.
 //!
 //! ```text
-//! succession  epoch u64 · slot u64 · digest 32 · members 32 · signature 64
-//! charter     slot u64 · digest 32 · signatures u8 · (node u8 · signature 64)... · membership      (nodes rise)
+//! succession   epoch u64 · slot u64 · digest 32 · members 32 · signature 64
+//! certificate  slot u64 · digest 32 · signatures u8 · (node u8 · signature 64)... · membership      (nodes rise)
 //! ```
 
+use super::Batch;
 use super::members::Membership;
-use super::pbft::Vote;
 use crate::base::{Body, Digest, GroupId, NodeId, Slot};
-use crate::crypto::Signature;
+use crate::crypto::{Signature, Signed};
 use bytes::BufMut;
+
+/// A slot and a digest: of the value that a replica votes for there, or of the state after it.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub struct Vote {
+    /// The position in the log.
+    pub slot: Slot,
+    /// The digest of the value or state.
+    pub digest: Digest,
+}
+
+/// The digest of no value and of no known state. PBFT gives it to a slot of a new view for which nothing was prepared (TOCS 2002, 4.4).
+pub const NULL: Digest = Digest([0; 32]);
+
+/// What an origin signs of a batch.
+pub fn signed_batch(group: GroupId, batch: &Batch) -> [u8; 32] {
+    let Batch { origin, sequence, floor, body, .. } = batch;
+    let mut hasher = blake3::Hasher::new_derive_key("quorate v1 pbft batch");
+    hasher.update(&group.0.to_le_bytes());
+    hasher.update(&[origin.node.0, origin.lane]);
+    hasher.update(&origin.boot.to_le_bytes());
+    hasher.update(&sequence.to_le_bytes());
+    hasher.update(&floor.to_le_bytes());
+    hasher.update(&body.digest().0);
+    *hasher.finalize().as_bytes()
+}
+
+/// The origins' signatures on these batches. Batches that carry only MACs are skipped.
+pub fn signed_by_origins(group: GroupId, batches: impl Iterator<Item = Batch>) -> Vec<Signed> {
+    let batches = batches.filter(|batch| batch.signature != Signature::NONE);
+    batches.map(|batch| (batch.origin.node, signed_batch(group, &batch), batch.signature)).collect()
+}
 
 /// "I have executed everything up to here, this is the state, and these are the members from now on": signed by a member of the epoch
 /// that ends, once what it says is on its disk.
@@ -26,9 +56,9 @@ pub struct Succession {
     pub signature: Signature,
 }
 
-/// A quorum's words that an epoch begins: whoever knows the members of one epoch knows by it those of the next.
+/// A quorum's signatures on the start of an epoch. It proves the new membership to anyone who knows the previous one.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Charter {
+pub struct EpochCertificate {
     /// The last slot before it, and the state there.
     pub vote: Vote,
     /// Who is in it.
@@ -77,7 +107,7 @@ impl Succession {
     }
 }
 
-impl Charter {
+impl EpochCertificate {
     /// What each of its signers has signed.
     pub fn signed(&self, group: GroupId) -> [u8; 32] {
         let (epoch, members) = (self.membership.epoch, self.membership.digest());
@@ -97,7 +127,7 @@ impl Charter {
         Body::new(out.into())
     }
     /// Reads it back. `None` when the bytes are not exactly what `body` gives.
-    pub fn decode(mut bytes: &[u8]) -> Option<Charter> {
+    pub fn decode(mut bytes: &[u8]) -> Option<EpochCertificate> {
         let slot = Slot(u64::from_le_bytes(take(&mut bytes)?));
         let vote = Vote { slot, digest: Digest(take(&mut bytes)?) };
         let [count] = take(&mut bytes)?;
@@ -105,7 +135,7 @@ impl Charter {
         let signatures = (0..count).map(|_| one()).collect::<Option<Vec<_>>>()?;
         let membership = Membership::take(&mut bytes)?;
         let whole = bytes.is_empty() && signatures.is_sorted_by(|a, b| a.0 < b.0);
-        whole.then_some(Charter { vote, membership, signatures })
+        whole.then_some(EpochCertificate { vote, membership, signatures })
     }
 }
 
@@ -116,7 +146,7 @@ mod tests {
     use crate::base::NodeSet;
     use crate::crypto::{PublicKey, VerifyingKey};
 
-    fn charter() -> Charter {
+    fn certificate() -> EpochCertificate {
         let member = |id| Member {
             id: NodeId(id),
             key: PublicKey([id; 32]),
@@ -129,37 +159,37 @@ mod tests {
         let membership =
             Membership { epoch: 3, faulty: 1, retired: NodeSet(1 << 9), members, ..Membership::default() };
         let signatures = (1..=3).map(|node| (NodeId(node), Signature([node; 64]))).collect();
-        Charter { vote: Vote { slot: Slot(64), digest: Digest([7; 32]) }, membership, signatures }
+        EpochCertificate { vote: Vote { slot: Slot(64), digest: Digest([7; 32]) }, membership, signatures }
     }
 
     #[test]
     fn every_byte_counts_and_every_cut_is_noticed() {
-        let charter = charter();
-        let body = charter.body();
+        let certificate = certificate();
+        let body = certificate.body();
         let bytes = body.bytes();
-        assert_eq!(Charter::decode(bytes), Some(charter.clone()));
-        assert!((0..bytes.len()).all(|end| Charter::decode(&bytes[..end]).is_none()));
+        assert_eq!(EpochCertificate::decode(bytes), Some(certificate.clone()));
+        assert!((0..bytes.len()).all(|end| EpochCertificate::decode(&bytes[..end]).is_none()));
         for at in 0..bytes.len() {
             let mut bad = bytes.to_vec();
             bad[at] ^= 1;
-            let read = Charter::decode(&bad);
-            assert!(read.is_none_or(|read| read != charter && *read.body().bytes() == bad), "byte {at}");
+            let read = EpochCertificate::decode(&bad);
+            assert!(read.is_none_or(|read| read != certificate && *read.body().bytes() == bad), "byte {at}");
         }
-        let mut twice = charter.clone();
+        let mut twice = certificate.clone();
         twice.signatures.push(twice.signatures[2]);
-        assert_eq!(Charter::decode(twice.body().bytes()), None, "one voice is counted once");
+        assert_eq!(EpochCertificate::decode(twice.body().bytes()), None, "a signer is counted once");
     }
 
     #[test]
-    fn a_charter_is_signed_as_the_words_that_it_is_made_of() {
-        let charter = charter();
-        let (epoch, members) = (3, charter.membership.digest());
-        let word = Succession { epoch, vote: charter.vote, members, signature: Signature([5; 64]) };
-        assert_eq!(word.signed(GroupId(1)), charter.signed(GroupId(1)));
-        assert_ne!(word.signed(GroupId(2)), charter.signed(GroupId(1)));
-        assert_eq!(Succession::decode(word.body().bytes()), Some(word));
-        let mut other = charter.clone();
+    fn a_certificate_is_signed_like_its_successions() {
+        let certificate = certificate();
+        let (epoch, members) = (3, certificate.membership.digest());
+        let succession = Succession { epoch, vote: certificate.vote, members, signature: Signature([5; 64]) };
+        assert_eq!(succession.signed(GroupId(1)), certificate.signed(GroupId(1)));
+        assert_ne!(succession.signed(GroupId(2)), certificate.signed(GroupId(1)));
+        assert_eq!(Succession::decode(succession.body().bytes()), Some(succession));
+        let mut other = certificate.clone();
         other.membership.faulty = 0;
-        assert_ne!(other.signed(GroupId(1)), charter.signed(GroupId(1)));
+        assert_ne!(other.signed(GroupId(1)), certificate.signed(GroupId(1)));
     }
 }

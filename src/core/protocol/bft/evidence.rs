@@ -1,0 +1,59 @@
+//! Evidence of Byzantine behaviour, independent of the format of any protocol's proofs.
+
+use super::CertificateChain;
+use crate::base::{Body, GroupId, NodeId};
+use crate::wire::members::Membership;
+
+/// A proof that a replica is faulty, for the node to store and to show to operators.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Conviction {
+    /// The group in which it misbehaved.
+    pub group: GroupId,
+    /// The faulty replica.
+    pub accused: NodeId,
+    /// The kind of proof, as one word.
+    pub kind: &'static str,
+    /// The encoded proof.
+    pub proof: Body,
+}
+
+/// What a proof claims, before anyone has verified it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Claim {
+    /// The replica that it accuses.
+    pub accused: NodeId,
+    /// The kind of proof, as one word.
+    pub kind: &'static str,
+    /// What the replica did, for people.
+    pub description: String,
+}
+
+/// The result of verifying a proof.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Verdict {
+    /// The proof is valid for the keys of this epoch.
+    Convicts(u64),
+    /// The proof is invalid for the keys of this epoch.
+    Fails(u64),
+    /// The proof may belong to an epoch whose keys are not known.
+    Unknown,
+}
+
+impl Verdict {
+    /// Verifies a proof against `accused` by calling `is_valid` with the membership of `epoch`.
+    pub(crate) fn in_epoch(
+        chain: &CertificateChain,
+        epoch: u64,
+        accused: NodeId,
+        is_valid: impl FnOnce(&Membership) -> bool,
+    ) -> Verdict {
+        let latest = chain.latest();
+        match chain.members_of(epoch).map(is_valid) {
+            None => Verdict::Unknown,
+            Some(true) => Verdict::Convicts(epoch),
+            // The accused may have joined in a later epoch.
+            Some(false) if epoch == latest.epoch && !latest.nodes().contains(accused) => Verdict::Unknown,
+            Some(false) => Verdict::Fails(epoch),
+        }
+    }
+}

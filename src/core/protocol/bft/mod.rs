@@ -1,0 +1,21 @@
+//! What all Byzantine protocols share. Nodes, native clients and operator commands use these types instead of any protocol's own.
+//!
+//! - [`Quorum`]: how many replicas must agree.
+//! - [`Tally`] and [`replies_needed`]: voting on the replicas' replies.
+//! - [`CertificateChain`]: proves the current membership to someone who knows only the initial one.
+//! - [`Conviction`], [`Claim`] and [`Verdict`]: evidence. Each protocol defines its own proofs; everyone else handles them as bytes.
+//! - [`CheckpointSchedule`] and [`Certified`]: certified state transfer.
+
+mod chain;
+mod evidence;
+mod quorum;
+mod replies;
+mod transfer;
+
+pub use crate::wire::bft::{EpochCertificate, NULL, Vote, signed_batch, signed_by_origins};
+pub(super) use chain::is_signed;
+pub use chain::{CertificateChain, quorum_of};
+pub use evidence::{Claim, Conviction, Verdict};
+pub use quorum::Quorum;
+pub use replies::{DEFERRAL_MAX, Tally, replies_needed};
+pub use transfer::{Certified, CheckpointSchedule};

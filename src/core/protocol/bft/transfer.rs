@@ -1,0 +1,21 @@
+//! Certified state transfer, as a core sees it.
+//!
+//! 1. The core requests the state's digest at the same slots on every replica (`Outbox::digest`), and a snapshot at some of them.
+//! 2. It collects a quorum's signatures on one digest, in its own messages.
+//! 3. A lagging replica fetches that state from any peer and passes on each chunk with the digest (`Outbox::install_certified`).
+//! 4. The node checks the chunks against the digest and answers `Input::Wanted`, `Input::Poisoned` or `Input::Installed`.
+
+pub use crate::wire::hop::Certified;
+
+/// When a core requests digests and snapshots. Equal on all replicas.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct CheckpointSchedule {
+    /// Most slots that may be open above the last stable checkpoint.
+    pub window: u64,
+    /// Slots between digests.
+    pub checkpoint_every: u64,
+    /// Slots between snapshots.
+    pub snapshot_every: u64,
+    /// Most bytes of batches that the store may apply while it writes one snapshot.
+    pub bytes_during_snapshot_max: u64,
+}

@@ -1,0 +1,94 @@
+//! [`Capabilities`]: what a protocol declares about itself. A node decides by these, never by a protocol's name.
+
+/// What a node must know of a protocol to host it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Capabilities {
+    /// Which faults the protocol tolerates.
+    pub fault_model: FaultModel,
+    /// Where a node sends the batches of its clients.
+    pub submission: Submission,
+    /// What a replica needs to obtain a read index.
+    pub reads: ReadOrdering,
+    /// When snapshots are taken, and why a replica accepts one from a peer.
+    pub state_transfer: StateTransfer,
+    /// How the membership changes.
+    pub reconfiguration: Reconfiguration,
+    /// Who exchanges messages for each batch. The front end sizes its batches by this.
+    pub communication: Communication,
+    /// Whether native clients, which vote on the replicas' replies, can connect. Requires [`FaultModel::Byzantine`].
+    pub native_clients: bool,
+}
+
+impl Capabilities {
+    /// Whether replicas may behave arbitrarily.
+    pub const fn is_byzantine(self) -> bool {
+        matches!(self.fault_model, FaultModel::Byzantine)
+    }
+    /// Whether the group serves writes and reads without any leader.
+    pub const fn is_leaderless(self) -> bool {
+        matches!((self.submission, self.reads), (Submission::Local, ReadOrdering::Local))
+    }
+    /// Whether the operator can add and remove members and rotate keys.
+    pub const fn is_reconfigurable(self) -> bool {
+        !matches!(self.reconfiguration, Reconfiguration::Fixed)
+    }
+}
+
+/// Which faults a protocol tolerates.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum FaultModel {
+    /// A minority of the replicas may stop. A node trusts what its peers say, including their clocks.
+    Crash,
+    /// Up to f of 3f + 1 replicas may behave arbitrarily. Every member has a signing key, a node signs its batches (`Lead::vouch`) and
+    /// keeps evidence, and the core gets the uncorrected local clock (`Input::Clock`).
+    Byzantine,
+}
+
+/// Where a node sends the batches of its clients.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Submission {
+    /// To the leader, which enforces `store.maxmemory` before it appends. The other two kinds have no single trusted place for that, so
+    /// their cores put the limit into each entry (`Entry::memory_mib_max`).
+    Leader,
+    /// To the leader, and on a retry to all replicas (`Input::Heard`), so that they can replace a leader that ignores the batch.
+    LeaderThenAll,
+    /// To the node's own core (`Input::Propose`), whether or not a leader exists.
+    Local,
+}
+
+/// What a replica needs to obtain a read index (`Input::Read`).
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ReadOrdering {
+    /// A leader. Reads wait until one is known.
+    Leader,
+    /// Only its own core, which asks a quorum or orders the read itself.
+    Local,
+}
+
+/// When snapshots are taken, and why a replica accepts one from a peer.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum StateTransfer {
+    /// Each node takes snapshots on its own schedule, and a replica trusts the sender.
+    Trusted,
+    /// The core requests snapshots at the same slots on all replicas, and a replica checks what it receives against a digest that a
+    /// quorum has signed. A node also keeps its previous snapshot, because the newest may not be certified yet.
+    Certified,
+}
+
+/// How the membership changes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Reconfiguration {
+    /// It never changes.
+    Fixed,
+    /// The operator signs a reconfiguration request, and an epoch certificate proves the result.
+    OperatorSigned,
+}
+
+/// Who exchanges messages for each batch.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Communication {
+    /// One replica with each of the others.
+    Star,
+    /// Every replica with every other, which makes small batches expensive.
+    AllToAll,
+}

@@ -1,0 +1,51 @@
+//! Translates the configuration into the plain settings from which each protocol derives its options.
+
+use super::process::{ClientAuth, Durability, Resolved};
+use quorate_core::limits::NEW_VIEW_BYTES_MAX;
+use quorate_core::protocol::bft::Quorum;
+use quorate_core::protocol::registry::Settings;
+use quorate_core::protocol::{pbft, raft};
+
+impl Resolved {
+    /// The settings of the group's protocol.
+    pub fn protocol_settings(&self) -> Settings {
+        let group = &self.group;
+        Settings {
+            quorum: Quorum::new(self.cluster.members.len(), group.faulty).expect("group.f was checked"),
+            is_durable: self.log.durability == Durability::QuorumSync,
+            memory_mib_max: self.store.mib_max(),
+            clock_skew_max: group.clock_skew_max,
+            snapshot_chunk_bytes: self.raft.snapshot_piece_bytes,
+            verify: group.verify,
+            fast_reads: group.fast_reads,
+            client_macs: group.client_auth == ClientAuth::Mac,
+            raft: self.raft_options(),
+            pbft: pbft::Settings {
+                sign_pre_prepares: group.sign_pre_prepares,
+                collect_from: group.collect_from,
+                fast_path: group.fast_path,
+                request_timeout: group.request_timeout,
+                new_view_bytes_max: NEW_VIEW_BYTES_MAX,
+                sizes: None,
+            },
+        }
+    }
+
+    fn raft_options(&self) -> raft::Options {
+        let raft = &self.raft;
+        raft::Options {
+            election_min: raft.election_min,
+            election_max: raft.election_max,
+            heartbeat: raft.heartbeat,
+            max_log_entries_per_append: raft.max_log_entries_per_append,
+            append_bytes_max: raft.append_bytes_max,
+            window_appends_max: raft.window_appends,
+            window_bytes_max: raft.window_bytes,
+            cache_bytes_max: raft.tail_bytes,
+            unapplied_bytes_max: raft.tail_bytes.max(raft::Options::default().unapplied_bytes_max),
+            trailing_entries: raft.snapshot_keep.max(1),
+            piece_bytes_max: raft.snapshot_piece_bytes,
+            ..raft::Options::default()
+        }
+    }
+}
