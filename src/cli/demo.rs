@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// How large, and where.
+/// The arguments of `quorate demo`.
 #[derive(Args, Debug)]
 pub struct DemoArgs {
     /// Number of nodes [default: 5]

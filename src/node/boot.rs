@@ -129,7 +129,7 @@ pub fn identify(config: &Resolved, driver: &mut dyn Driver) -> Result<Known, Run
     identify_with(config, driver, SystemEntropy.seed())
 }
 
-/// The same; `random` makes the incarnation unique.
+/// Like `identify`, with the random bits that make the incarnation unique passed in.
 pub fn identify_with(config: &Resolved, driver: &mut dyn Driver, random: u64) -> Result<Known, RunError> {
     let begun = driver.now();
     let identity = Identity { cluster: config.cluster.id.0, node: config.node.id };
@@ -260,7 +260,7 @@ impl PassedOver {
             Flaw::Unreadable(error) => RunError::Unreadable { path, error },
         }
     }
-    /// Something else did.
+    /// Describes why this snapshot was skipped, for when recovery succeeded without it.
     fn remark(&self) -> String {
         let (path, kind, why) = match &self.why {
             Flaw::Damaged(why) => (self.path.display(), "is damaged", why.clone()),

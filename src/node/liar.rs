@@ -28,7 +28,7 @@ use std::time::Duration;
 /// What a node is to do to its group.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Lies {
-    /// One after another.
+    /// The attacks to run, one after another.
     pub attacks: Vec<Attack>,
     /// Of the attacks' dice: in which of its ways each goes about it.
     pub seed: u64,

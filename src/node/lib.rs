@@ -86,7 +86,7 @@ pub enum RunError {
         /// The suggested remedy.
         cure: &'static str,
     },
-    /// No io_uring.
+    /// The io_uring driver could not be created.
     #[error(transparent)]
     Driver(#[from] DriverError),
     /// This is not the data of this node.

@@ -56,7 +56,7 @@ pub struct ReplicaSight {
     pub applied: Number,
     /// The store's logical bytes.
     pub memory: Number,
-    /// Client connections.
+    /// The number of open client connections.
     pub connections: Number,
     /// The set of peers without a link, as a bit mask; passed on to `Sights::unlinked`.
     pub unlinked: Number,

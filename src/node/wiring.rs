@@ -68,7 +68,7 @@ pub struct Wired {
     pub agents: Vec<(Role, Box<dyn NodeAgent>)>,
     /// For the keeper of snapshots.
     pub keeper: keeper::Ports,
-    /// For the service thread.
+    /// Lets the admin thread send requests to the data plane.
     pub probe: Arc<DataPlaneProbe>,
     /// Who is in the group, as the replica says.
     pub roster: Roster,

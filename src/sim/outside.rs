@@ -88,7 +88,7 @@ struct World {
     prng: Prng,
     now: Instant,
     replicas: Vec<Replica>,
-    /// From the first; rising.
+    /// All epochs so far, oldest first.
     epochs: Vec<Epoch>,
     changes_left: usize,
     clients: [Core; 2],

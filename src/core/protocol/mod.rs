@@ -85,7 +85,7 @@ pub enum Input<M> {
     },
     /// Every record up to and including `ticket` is on stable storage.
     Durable {
-        /// Cumulative; rises.
+        /// The highest ticket up to which all records are durable. It never decreases.
         ticket: Ticket,
     },
     /// The store has applied everything up to and including `slot`.
@@ -349,7 +349,7 @@ pub struct FollowerStanding {
     pub id: NodeId,
     /// Its log agrees, durably, up to here.
     pub matched: Slot,
-    /// When it last answered.
+    /// When the follower last replied.
     pub heard: Instant,
     /// How it is being served, in a word.
     pub mode: &'static str,

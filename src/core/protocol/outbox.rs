@@ -188,9 +188,9 @@ pub struct Ship {
 pub enum Fetch {
     /// Entries of the log from `from` on, at most `count` and `bytes` (but at least one).
     Entries {
-        /// First slot.
+        /// The first slot to read.
         from: Slot,
-        /// Most entries.
+        /// The maximum number of entries to return.
         count: usize,
         /// Most bytes of bodies.
         bytes: usize,
@@ -201,7 +201,7 @@ pub enum Fetch {
         slot: Option<Slot>,
         /// Where the piece begins, in bytes.
         offset: u64,
-        /// Most bytes.
+        /// The maximum size of the chunk, in bytes.
         bytes: usize,
     },
     /// A piece of the outline of a durable snapshot, or of some of its ranges.
@@ -212,7 +212,7 @@ pub enum Fetch {
         ranges: Body,
         /// Where the piece begins, in bytes of what is wanted.
         offset: u64,
-        /// Most bytes.
+        /// The maximum size of the chunk, in bytes.
         bytes: usize,
     },
 }
@@ -250,7 +250,7 @@ pub struct Refusal {
     pub why: RefusalKind,
 }
 
-/// What can be refused.
+/// A request that a core has refused.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Refused {
     /// A batch, of whatever origin.
@@ -290,7 +290,7 @@ pub struct Outbox {
     pub records: Vec<Record>,
     /// Committed entries for the store.
     pub commits: Vec<Commit>,
-    /// To whoever counts misdeeds.
+    /// Protocol violations by peers, for the host to count.
     pub faults: Vec<Fault>,
     /// Evidence for the snapshot manager to persist.
     pub convictions: Vec<Conviction>,

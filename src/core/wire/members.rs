@@ -45,7 +45,7 @@ pub struct Member {
     pub signing_key: VerifyingKey,
     /// Where other nodes reach it.
     pub peer: String,
-    /// Where clients reach it.
+    /// The address that clients connect to.
     pub client: String,
     /// Where operators reach it: its service plane. Empty where nobody else is to know.
     pub admin: String,

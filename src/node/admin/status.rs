@@ -48,7 +48,7 @@ pub struct Facts {
     pub snapshot: SnapshotFacts,
     /// The node's memory use.
     pub memory: MemoryFacts,
-    /// Client connections.
+    /// The number of open client connections.
     pub connections: u64,
     /// What is wrong with the disk, if anything.
     pub disk_error: Option<String>,
@@ -106,7 +106,7 @@ pub struct PeerFacts {
     pub address: String,
     /// Whether the link is up.
     pub up: bool,
-    /// Why it is down.
+    /// The reason why the link is down.
     pub why: Option<String>,
     /// The highest feature level that it supports, while the link is up.
     pub feature_level_supported: Option<u64>,

@@ -151,7 +151,7 @@ pub struct Told {
     pub cause: Number,
     /// At the leader, how far the others are. Touched once a second.
     pub followers: Arc<Mutex<Vec<FollowerStanding>>>,
-    /// The same as numbers, more often.
+    /// The followers' progress as shared counters, updated more often than `followers`.
     pub members: Vec<(NodeId, FollowerNumbers)>,
     /// 0 while a node that has just started brings its store up to its log (`catch_up`).
     pub loaded: Number,

@@ -10,7 +10,7 @@ use quorate_core::wire::hop::Failure;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// How long reads wait.
+/// The timeouts for reads.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
     /// How long reads wait for a read index in all.
@@ -63,7 +63,7 @@ pub struct Reads {
 }
 
 impl Reads {
-    /// None yet.
+    /// Creates an instance with no pending reads.
     pub fn new(options: Options) -> Reads {
         Reads {
             options,
@@ -80,7 +80,7 @@ impl Reads {
     pub fn has_room(&self) -> bool {
         self.len() < self.options.demands_max
     }
-    /// How many wait here.
+    /// Returns the number of pending reads.
     pub fn len(&self) -> usize {
         self.waiting.len() + self.asked.len() + self.granted.len()
     }

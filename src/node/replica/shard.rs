@@ -147,7 +147,7 @@ impl<E: Lead> Shard<E> {
             seat.engine.hold(key);
         }
     }
-    /// All seats, by group.
+    /// Iterates over the shard's replicas, with their group ids.
     pub fn seats(&self) -> impl Iterator<Item = (GroupId, &Seat<E>)> {
         self.seats.iter().map(|(group, seat)| (*group, seat))
     }

@@ -55,13 +55,13 @@ pub enum Fallback {
 pub struct Knob {
     /// The setting's key, in the form `section.name`.
     pub key: &'static str,
-    /// What values it takes.
+    /// The type and range of its values.
     pub kind: Kind,
     /// What it is when nobody sets it.
     pub fallback: Fallback,
     /// What it does, and what it costs.
     pub help: &'static str,
-    /// Never printed.
+    /// Whether the value must never be printed.
     pub secret: bool,
 }
 

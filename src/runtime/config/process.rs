@@ -70,7 +70,7 @@ pub struct Client {
     pub password: Option<Password>,
     /// An open port without a password is wanted.
     pub insecure: bool,
-    /// Most connections.
+    /// The maximum number of client connections.
     pub connections_max: usize,
     /// Most bytes of one argument.
     pub bulk_bytes_max: usize,
@@ -83,7 +83,7 @@ pub struct Client {
     pub output_bytes_max: usize,
     /// Most bytes of commands buffered for one connection that does not read its replies.
     pub input_bytes_max: usize,
-    /// The same for all connections together.
+    /// The limit on the bytes of such commands over all connections.
     pub input_bytes_total_max: usize,
     /// Most bytes of commands of all connections that wait for an answer.
     pub pending_bytes_max: usize,
@@ -266,7 +266,7 @@ pub struct Io {
 /// `[log_lines]`: what goes to stderr.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LogLines {
-    /// How a line looks.
+    /// The format of log lines.
     pub format: LineFormat,
 }
 

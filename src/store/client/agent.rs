@@ -65,7 +65,7 @@ impl ClientAgent {
         ClientAgent { level, ..self }
     }
 
-    /// One bounded turn.
+    /// Does one bounded turn of work and returns how much was done.
     pub fn turn(&mut self, now: Instant) -> usize {
         let mut count = self.hand_over();
         self.blocked_at = (!self.answers_waiting.is_empty()).then_some(now);

@@ -89,7 +89,7 @@ pub struct Settings {
     pub boot: u64,
     /// Reads need not be ordered; equal at all nodes and clients of the group.
     pub fast_reads: bool,
-    /// How replicas are convinced.
+    /// How the client authenticates its batches.
     pub auth: Auth,
     /// After which silence at the earliest a batch goes again, to all; later where the group takes longer.
     pub retry_after: Duration,
@@ -173,7 +173,7 @@ impl Pending {
         let doublings = self.attempts.saturating_sub(1).min(DOUBLINGS_MAX);
         self.agreed_at.map(|at| at.after(BODY_PAUSE * (1 << doublings)))
     }
-    /// It goes out now.
+    /// Records that an attempt is sent now, with `patience` as its timeout.
     fn send(&mut self, now: Instant, patience: Duration) {
         (self.sent, self.patience) = (Some(now), patience);
         self.attempts += 1;
@@ -216,7 +216,7 @@ pub struct Counters {
     pub of_other_epochs: u64,
 }
 
-/// The client. See the module.
+/// The native client's state machine, which does no I/O.
 pub struct Core {
     /// Defines the messages that request and carry epoch certificates.
     pub(super) protocol: ProtocolKind,

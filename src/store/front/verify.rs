@@ -15,7 +15,7 @@ use quorate_core::wire::members::Voices;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// What is asked for.
+/// The settings for verifying replies against other replicas.
 #[derive(Clone, Debug)]
 pub struct Verification {
     /// This node's id.

@@ -30,7 +30,7 @@ const BEAT_MS: u64 = 4;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Leisure {
     votes: Vec<Vote>,
-    /// Who knows them all.
+    /// The replicas that have been sent all of `votes`.
     told: NodeSet,
     /// While collector: that all have voted, and for whom.
     untold: Vec<(NodeId, Collected)>,
@@ -48,7 +48,7 @@ impl Leisure {
         self.votes.clear();
         self.untold.clear();
     }
-    /// When everybody is told.
+    /// Returns when the deferred votes must be sent to everyone, if there are any.
     pub fn deadline(&self) -> Option<Instant> {
         (!self.votes.is_empty() || !self.untold.is_empty()).then(|| self.since.after(LEISURE))
     }

@@ -27,7 +27,7 @@ pub struct Options {
     pub snapshot_bytes: u64,
     /// After which wait for the execution of a request the primary is suspected; doubles with each view that fails.
     pub request_timeout: Duration,
-    /// Where the doubling ends.
+    /// The upper limit of the doubling view-change timeout.
     pub request_timeout_max: Duration,
     /// How often a replica says where it stands while something stands still, and four times as rarely otherwise. Costs a small message a
     /// peer.
