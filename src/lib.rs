@@ -24,8 +24,19 @@ pub mod config {
 
 /// The Redis store.
 pub mod store {
+    pub use agent::{Ports, StoreAgent, Told, Triggers};
     pub use quorate_core::machine::sessions;
     pub use quorate_store::*;
+
+    /// The agent that applies entries, under its names of release 0.1.0.
+    pub mod agent {
+        pub use quorate_node::apply::{Ports, StoreAgent, StoreStatus as Told, Triggers};
+    }
+
+    /// The reply sender, under its name of release 0.1.0.
+    pub mod vouch {
+        pub use quorate_node::apply::ReplySender as Vouching;
+    }
 
     /// The reply cache, under its names of release 0.1.0.
     pub mod last_replies {

@@ -5,6 +5,7 @@
 //! none of them depends on it.
 
 pub mod admin;
+pub mod apply;
 pub mod replica;
 
 pub mod agent;

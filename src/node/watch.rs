@@ -4,6 +4,7 @@ use super::agent::NodeAgent;
 use super::clock_warning::ClockWarning;
 use crate::admin::status::{Facts, FollowerFacts, PeerFacts};
 use crate::admin::{Event, EventSink, Status};
+use crate::apply::StoreStatus;
 use crate::replica::agent::Told;
 use crate::replica::seat::ROOM_MIN;
 use quorate_core::base::ring::Consumer;
@@ -17,7 +18,6 @@ use quorate_runtime::io::Driver;
 use quorate_runtime::log::Told as LogTold;
 use quorate_runtime::meter::turn::Turns;
 use quorate_runtime::meter::{Board, Figures};
-use quorate_store::agent::Told as StoreTold;
 use quorate_store::front::View;
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError};
@@ -192,7 +192,7 @@ impl ReplicaSight {
     /// Nothing has been told yet.
     pub fn new(
         me: NodeId,
-        (told, store): (&Told, &StoreTold),
+        (told, store): (&Told, &StoreStatus),
         view: &View,
         roster: Roster,
         log: LogTold,

@@ -17,6 +17,7 @@ use super::probe::DataPlaneProbe;
 use super::sizes::Sizes;
 use super::watch::ReplicaSight;
 use crate::admin::keeper;
+use crate::apply::{Ports as StorePorts, ReplySender, StoreAgent, StoreStatus, Triggers};
 use crate::replica::agent::{Heard, Ports as ReplicaPorts, Told};
 use crate::replica::monitor::Monitor;
 use crate::replica::{ReplicaAgent, Shard, seat, shard};
@@ -43,11 +44,9 @@ use quorate_runtime::net::continuity::Continuity;
 use quorate_runtime::net::handshake::Identity;
 use quorate_runtime::net::rx::{Following, PeerAddress, Rings as RxRings, Rx, Settings as RxSettings};
 use quorate_runtime::net::tx::Tx;
-use quorate_store::agent::{Ports as StorePorts, StoreAgent, Told as StoreTold, Triggers};
 use quorate_store::front::plan::Settled;
 use quorate_store::front::{self, Facts, Member, Reply, Take, TakePorts, Verification, View};
 use quorate_store::resp::parse::Limits;
-use quorate_store::vouch::Vouching;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -77,7 +76,7 @@ pub struct Wired {
     /// What the core of the replica shows operators.
     pub sight: ReplicaSight,
     /// What the store has applied, and the digest that it made of it.
-    pub store: StoreTold,
+    pub store: StoreStatus,
     /// What the core of the network shows operators.
     pub links: Consumer<LinkEvent>,
     /// The numbers of an orderly end.
@@ -129,7 +128,7 @@ pub struct Begun {
     numbers: BTreeMap<NodeId, PeerNumbers>,
     roster: Roster,
     told: Told,
-    store_told: StoreTold,
+    store_told: StoreStatus,
 }
 
 /// Makes what clients may be told before the node has read its state back: that it is loading.
@@ -137,7 +136,7 @@ pub fn begin(config: &Resolved, sizes: &Sizes, origin: Origin, charter: &EpochCe
     let numbers = peer_numbers(config);
     let others = numbers.keys().copied().filter(|id| usize::from(id.0) <= NODES_MAX);
     let bounds = store_options(config, sizes).bounds();
-    let (told, store_told) = (Told::of(others), StoreTold { bounds, ..StoreTold::default() });
+    let (told, store_told) = (Told::of(others), StoreStatus { bounds, ..StoreStatus::default() });
     let ending = Ending { replica: told.drained.clone(), ..Ending::default() };
     told.replicas.set(charter.membership.members.len() as u64);
     let roster = Roster::new(members::roll(config, sizes, charter));
@@ -295,7 +294,7 @@ fn own_state(
     config: &Resolved,
     superblock: &Superblock,
     log: &LogTold,
-    store: &StoreTold,
+    store: &StoreStatus,
 ) -> (Continuity, Monitor) {
     let (in_force, stored) = (store.level.clone(), Number::new(superblock.level));
     let levels = Levels { in_force, wanted: Number::default(), stored };
@@ -314,14 +313,14 @@ fn vouching(
     out: Producer<Outgoing>,
     told: &Told,
     numbers: &BTreeMap<NodeId, PeerNumbers>,
-) -> Option<Vouching> {
+) -> Option<ReplySender> {
     let verify = config.group.verify;
     let may_be_member = |node: NodeId| usize::from(node.0) <= NODES_MAX;
     let nodes = numbers.iter().filter(|(node, _)| verify && may_be_member(**node));
     let nodes = nodes.map(|(node, numbers)| (*node, numbers.lost.clone()));
     config.group.protocol.capabilities().is_byzantine().then(|| {
         let who = (config.node.id, config.cluster.nodes());
-        Vouching::new(GROUP_ONE, out, told.leader.clone(), who, nodes)
+        ReplySender::new(GROUP_ONE, out, told.leader.clone(), who, nodes)
     })
 }
 
@@ -383,7 +382,7 @@ fn heard(
     is_volatile: bool,
     durable: &Number,
     log: &LogTold,
-    store: &StoreTold,
+    store: &StoreStatus,
     peers: &BTreeMap<NodeId, PeerNumbers>,
     ending: &Ending,
 ) -> Heard {
@@ -534,7 +533,7 @@ pub(super) fn client_options(config: &Resolved) -> front::Options {
 fn client_view(
     config: &Resolved,
     origin: Origin,
-    (told, store): (&Told, &StoreTold),
+    (told, store): (&Told, &StoreStatus),
     ending: &Ending,
     roster: &Roster,
 ) -> View {

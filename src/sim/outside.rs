@@ -17,9 +17,9 @@ use quorate_core::wire::hop::{Answer, Demand, Outgoing};
 use quorate_core::wire::members::{Amendment, Member, Membership};
 use quorate_core::wire::pbft::{self, EpochCertificate, Vote};
 use quorate_core::wire::{self, Entry, EntryKind};
+use quorate_node::apply::ReplySender;
 use quorate_store::client::{Auth, Core, Settings};
 use quorate_store::resp::{Op, batch};
-use quorate_store::vouch::Vouching;
 use quorate_store::{self as store, Admission, HashKey, Replies, Store};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -58,7 +58,7 @@ pub struct Tale {
 struct Replica {
     id: NodeId,
     store: Store,
-    vouching: Vouching,
+    vouching: ReplySender,
     out: Consumer<Outgoing>,
     is_liar: bool,
     is_slow: bool,
@@ -131,7 +131,7 @@ fn member(id: NodeId) -> Member {
 fn replica(id: NodeId, first: NodeSet, prng: &mut Prng) -> Replica {
     let options = store::Options { group: GROUP_ONE, key: HashKey::derive(&[1]), bucket_bits: 4 };
     let (to_clients, out) = ring(1024);
-    let vouching = Vouching::new(GROUP_ONE, to_clients, Number::new(1), (id, first), [].into_iter());
+    let vouching = ReplySender::new(GROUP_ONE, to_clients, Number::new(1), (id, first), [].into_iter());
     Replica { id, store: Store::new(options), vouching, out, is_liar: false, is_slow: prng.chance(1, 3) }
 }
 

@@ -10,7 +10,6 @@ pub mod client;
 pub mod front;
 pub mod resp;
 
-pub mod agent;
 mod bits;
 mod deadlines;
 mod digesting;
@@ -30,7 +29,6 @@ mod keyspace;
 mod load;
 mod merkle;
 mod numbers;
-mod pace;
 pub mod ranges;
 mod record;
 mod reply;
@@ -45,12 +43,10 @@ mod tests;
 mod transaction;
 #[cfg(test)]
 mod transcript;
-pub mod vouch;
 mod warm;
 mod watches;
 mod work;
 
-pub use agent::{Ports, StoreAgent, Told, Triggers};
 pub use error::CommandError;
 pub use extents::Extent;
 pub use format::{Header, id_of};

@@ -5,8 +5,6 @@ use super::{hold, tells_apart};
 
 /// Rooms that are told everything: no clock, no file, no thread.
 const PURE: &[&str] = &["protocol", "machine", "crypto", "wire", "resp", "store"];
-/// The store's agent stands between the store, which is pure, and the rings and drivers of its core.
-const AGENT_OF_A_PURE_ROOM: &str = "src/store/agent.rs";
 /// Rooms that meet only in `node`, through values of `wire::hop`.
 const ROLES: &[&str] = &["front", "auth", "net", "log", "store", "replica"];
 /// Rooms that may read clocks and wait: they meet the kernel, or are no part of the data plane.
@@ -24,7 +22,7 @@ fn names(file: &File, forbidden: impl Fn(&str) -> bool, why: &str) -> Vec<String
 }
 
 fn pure_rooms_are_told_everything(file: &File) -> Vec<String> {
-    if !file.room().is_some_and(|room| PURE.contains(&room)) || file.path == AGENT_OF_A_PURE_ROOM {
+    if !file.room().is_some_and(|room| PURE.contains(&room)) {
         return Vec::new();
     }
     let forbidden = |name: &str| {
@@ -75,7 +73,7 @@ fn rule_1_pure_rooms_name_no_clock_file_thread_or_log_line() {
 }
 
 fn no_random_order(file: &File) -> Vec<String> {
-    let replicated = |room| PURE.contains(&room) || room == "replica";
+    let replicated = |room| PURE.contains(&room) || room == "replica" || room == "apply";
     if !file.room().is_some_and(replicated) {
         return Vec::new();
     }
@@ -171,7 +169,7 @@ fn rule_5_roles_do_not_name_each_other() {
 /// Between crates the compiler holds the layers. This holds them inside the node's crate.
 fn parts_do_not_name_the_composition(file: &File) -> Vec<String> {
     match file.room() {
-        Some("admin" | "replica") => {
+        Some("admin" | "apply" | "replica") => {
             names(file, |n| within(n, "crate::node"), "the composition uses its parts, never the reverse")
         }
         _ => Vec::new(),

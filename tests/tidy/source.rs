@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 /// Directories of a crate that are modules with layering rules of their own. Every other file counts as its crate.
 const MODULES: &[&str] = &[
     "base", "crypto", "wire", "protocol", "machine", "config", "io", "meter", "log", "net", "auth", "resp",
-    "front", "client", "replica", "admin",
+    "front", "client", "replica", "apply", "admin",
 ];
 
 /// A file of the tree.

@@ -11,6 +11,7 @@ use quorate_core::crypto::{ClusterId, SecretKey};
 use quorate_core::wire::hop::{LinkEvent, PeerNumbers};
 use quorate_node::RunError;
 use quorate_node::agent::NodeAgent;
+use quorate_node::apply::StoreStatus;
 use quorate_node::boot::{Booted, boot, identify_with, snapshots, store_options};
 use quorate_node::liar::Gang;
 use quorate_node::members;
@@ -22,7 +23,6 @@ use quorate_runtime::config::{self, Cluster, Member, Resolved};
 use quorate_runtime::io::{Completion, Driver, Entropy};
 use quorate_runtime::log::Identity;
 use quorate_runtime::log::superblock::{self, Superblock};
-use quorate_store::agent::Told as StoreTold;
 use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
 use std::sync::{Arc, PoisonError};
@@ -64,7 +64,7 @@ pub struct Life {
     /// The state that the replica publishes.
     pub told: Told,
     /// The state that the store publishes.
-    pub store: StoreTold,
+    pub store: StoreStatus,
     /// The numbers of an orderly end.
     pub ending: Ending,
     pub(super) incarnation: u64,

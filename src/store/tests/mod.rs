@@ -1,6 +1,5 @@
 //! Tests of the store as a whole.
 
-mod agent;
 mod conversations;
 mod memory;
 mod properties;

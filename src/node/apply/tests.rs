@@ -1,26 +1,40 @@
-//! The agent between its rings.
+//! The agent between its rings, with the Redis store and with a simple machine.
 
-use super::support::{OPTIONS, ORIGIN, command};
-use crate::transcript::words;
-use crate::{Options, Ports, Store, StoreAgent, Told, Triggers, inspect};
+use super::Observable;
+use super::{ApplyAgent, Ports, Progress, StoreAgent, StoreStatus, Triggers};
 use quorate_core::base::ring::{Consumer, Producer, ring};
 use quorate_core::base::{Body, GROUP_ONE, Instant, NodeId, Origin, Slot, Stamp, Term};
 use quorate_core::crypto::{ClusterId, PublicKey, VerifyingKey};
+use quorate_core::machine::{Applier, Buffered, Context, SimpleMachine};
 use quorate_core::wire::hop::{Answer, Decided, Digested, Keep, Load, SnapshotId};
 use quorate_core::wire::members::{Amendment, Member, Membership, Voices};
 use quorate_core::wire::{Entry, EntryKind};
 use quorate_runtime::io::driver::Doorbell;
+use quorate_store::resp::{Op, batch};
+use quorate_store::{HashKey, Options, Store, inspect};
+use std::borrow::BorrowMut;
 use std::sync::Arc;
 use std::time::Duration;
+
+const OPTIONS: Options = Options { group: GROUP_ONE, key: HashKey([7; 16]), bucket_bits: 8 };
+const ORIGIN: Origin = Origin { node: NodeId(1), lane: 0, boot: 1 };
+
+/// A batch with the one Redis command in `line`.
+fn command(line: &str) -> Vec<u8> {
+    let (mut body, words) = (Vec::new(), line.split(' ').collect::<Vec<_>>());
+    let op = *Op::ALL.iter().find(|op| op.name() == words[0]).expect("a known command");
+    batch::write(&mut body, op, 0, words[1..].iter().map(|word| word.as_bytes()));
+    body
+}
 
 struct Mute;
 impl Doorbell for Mute {
     fn ring(&self) {}
 }
 
-struct Bench {
-    agent: StoreAgent,
-    told: Told,
+struct Bench<A = StoreAgent, Status = StoreStatus> {
+    agent: A,
+    status: Status,
     decided: Producer<Decided>,
     loads: Producer<Load>,
     answers: Consumer<Answer>,
@@ -34,7 +48,15 @@ fn bench(triggers: Triggers, capacity: usize) -> Bench {
 }
 
 fn bench_of(options: Options, triggers: Triggers, capacity: usize) -> Bench {
-    let told = Told::default();
+    connect(Store::new(options), triggers, capacity)
+}
+
+fn connect<M, S>(state: S, triggers: Triggers, capacity: usize) -> Bench<ApplyAgent<M, S>, M::Status>
+where
+    M: Observable<Status: Clone + Default>,
+    S: BorrowMut<Applier<M>>,
+{
+    let status = M::Status::default();
     let (decided, from_replica) = ring(1024);
     let (loads, from_keeper) = ring(16);
     let (to_reply, answers) = ring(capacity);
@@ -49,8 +71,8 @@ fn bench_of(options: Options, triggers: Triggers, capacity: usize) -> Bench {
         keeper: Arc::new(Mute),
         vouching: None,
     };
-    let agent = StoreAgent::new(Store::new(options), ORIGIN, ports, told.clone(), triggers);
-    Bench { agent, told, decided, loads, answers, digests, keeps, now: Instant::ZERO }
+    let agent = ApplyAgent::new(state, ORIGIN, ports, status.clone(), triggers);
+    Bench { agent, status, decided, loads, answers, digests, keeps, now: Instant::ZERO }
 }
 
 const NEVER: Triggers = Triggers {
@@ -63,27 +85,25 @@ const NEVER: Triggers = Triggers {
 };
 
 fn entry(slot: u64, origin: Origin, sequence: u64, line: &str) -> Entry {
-    let mut body = Vec::new();
-    command(&mut body, 0, &words(line));
+    let body = command(line);
     let (kind, body) = (EntryKind::Batch, Body::new(body.into()));
     let (term, slot, stamp) = (Term(1), Slot(slot), Stamp(slot * 10));
     Entry { term, slot, stamp, kind, origin, sequence, floor: sequence, body, ..Entry::default() }
 }
 
-impl Bench {
+impl<M: Observable, S: BorrowMut<Applier<M>>> Bench<ApplyAgent<M, S>, M::Status> {
     fn commit(&mut self, entry: Entry) {
         self.decided
             .push(Decided::Commit { group: GROUP_ONE, entry, at: self.now, is_answered: false })
             .unwrap();
     }
     fn read(&mut self, id: u64, slot: u64, line: &str) {
-        let mut body = Vec::new();
-        command(&mut body, 0, &words(line));
+        let body = command(line);
         let (slot, body) = (Slot(slot), body.into());
         self.decided.push(Decided::Read { group: GROUP_ONE, id, slot, body }).unwrap();
     }
     /// Turns until nothing is done, and takes all answers.
-    fn run(&mut self) -> Vec<Answer> {
+    fn settle(&mut self) -> Vec<Answer> {
         let mut answers = Vec::new();
         loop {
             self.now.0 += 1;
@@ -96,10 +116,18 @@ impl Bench {
                 answer
             }));
             if done == 0 && before == answers.len() {
-                self.agent.store().check();
                 return answers;
             }
         }
+    }
+}
+
+impl Bench {
+    /// Settles, and checks the store's invariants.
+    fn run(&mut self) -> Vec<Answer> {
+        let answers = self.settle();
+        self.agent.store().check();
+        answers
     }
     fn load(&mut self, id: SnapshotId, chunks: &[bytes::Bytes]) -> Vec<Answer> {
         self.loads.push(Load::Begin(id)).unwrap();
@@ -143,12 +171,12 @@ fn own_batches_are_answered_and_reads_wait_for_their_slot_and_for_those_before()
     bench.commit(entry(3, ORIGIN, 1, "SET k again"));
     let expected = [written(1, "+OK\r\n"), read(2, "$4\r\nours\r\n"), read(3, "$4\r\nours\r\n")];
     assert_eq!(bench.run(), expected, "a duplicate is not answered twice");
-    let told = &bench.told;
+    let status = &bench.status;
     assert_eq!(
-        (told.applied.get(), told.settled.get(), told.keys.get(), told.due.get()),
+        (status.applied.get(), status.settled.get(), status.keys.get(), status.due.get()),
         (3, 1, 1, u64::MAX)
     );
-    assert_eq!(told.memory.get(), bench.agent.store().memory());
+    assert_eq!(status.memory.get(), bench.agent.store().memory());
 }
 
 /// An entry in slot 1, after which slot 4 is the last of its epoch, and the voices of the next.
@@ -222,7 +250,7 @@ fn a_gap_waits_for_a_load_which_answers_for_what_it_swallowed() {
     let (id, chunks) = snapshot(ORIGIN, 7);
     let expected = [Answer::Superseded { sequence: 7 }, written(8, ":8\r\n"), read(1, "$1\r\n8\r\n")];
     assert_eq!(bench.load(id, &chunks), expected);
-    assert_eq!((bench.told.applied.get(), bench.told.settled.get()), (8, 8));
+    assert_eq!((bench.status.applied.get(), bench.status.settled.get()), (8, 8));
     // An older one changes nothing, and what it holds is not applied again.
     assert_eq!(bench.load(id, &chunks), []);
     bench.commit(entry(5, ORIGIN, 5, "INCR n"));
@@ -231,7 +259,7 @@ fn a_gap_waits_for_a_load_which_answers_for_what_it_swallowed() {
 }
 
 #[test]
-fn a_damaged_load_is_told_and_leaves_the_state_alone() {
+fn a_damaged_load_is_published_and_leaves_the_state_alone() {
     let mut bench = bench(NEVER, 64);
     bench.commit(entry(1, ORIGIN, 1, "INCR n"));
     bench.run();
@@ -239,9 +267,9 @@ fn a_damaged_load_is_told_and_leaves_the_state_alone() {
     let mut bytes = chunks.concat();
     bytes[20] ^= 1;
     assert_eq!(bench.load(id, &[bytes.into()]), []);
-    assert_eq!((bench.told.damaged.get(), bench.told.applied.get()), (1, 1));
+    assert_eq!((bench.status.damaged.get(), bench.status.applied.get()), (1, 1));
     assert_eq!(bench.load(id, &chunks), [Answer::Superseded { sequence: 7 }]);
-    assert_eq!((bench.told.damaged.get(), bench.told.applied.get()), (0, 7));
+    assert_eq!((bench.status.damaged.get(), bench.status.applied.get()), (0, 7));
 }
 
 #[test]
@@ -318,18 +346,18 @@ fn nodes_take_turns_at_their_snapshots() {
 }
 
 #[test]
-fn the_digest_is_told_when_nothing_was_written_for_a_while() {
+fn the_digest_is_published_when_nothing_was_written_for_a_while() {
     let mut bench = bench(NEVER, 64);
     bench.commit(entry(1, ORIGIN, 1, "SET a 1"));
     bench.run();
-    assert_eq!(bench.told.digest_slot.get(), 0);
+    assert_eq!(bench.status.digest_slot.get(), 0);
     let due = bench.agent.next_turn().unwrap();
     bench.now = due;
     bench.run();
-    assert_eq!((bench.told.digest_slot.get(), bench.agent.next_turn()), (1, None));
+    assert_eq!((bench.status.digest_slot.get(), bench.agent.next_turn()), (1, None));
     let mut twin = Store::new(OPTIONS);
     twin.apply(&entry(1, ORIGIN, 1, "SET a 1"), None);
-    assert_eq!(bench.told.digest.get().to_be_bytes(), twin.digest().0[..8]);
+    assert_eq!(bench.status.digest.get().to_be_bytes(), twin.digest().0[..8]);
 }
 
 #[test]
@@ -352,11 +380,11 @@ fn a_digest_is_of_the_state_after_its_slot_whatever_is_decided_behind_it() {
     assert_eq!(bench.digests.pop(), Some(Digested { group: GROUP_ONE, slot: Slot(2), digest }));
     assert_eq!(bench.agent.store().applied(), Slot(4));
     let Some(Keep::Begin(id)) = bench.keeps.pop() else { panic!("a snapshot was wanted") };
-    assert_eq!(id.slot, Slot(2), "of the state whose digest is told");
+    assert_eq!(id.slot, Slot(2), "of the state whose digest is sent");
 }
 
 #[test]
-fn a_snapshot_that_the_keeper_wants_is_made_though_none_is_due_unless_the_core_says_when() {
+fn a_snapshot_that_the_manager_wants_is_made_though_none_is_due_unless_the_core_says_when() {
     for (triggers, made) in [(Triggers { entries: 1_000, bytes: 1 << 30, ..NEVER }, 1), (NEVER, 0)] {
         let mut bench = bench(triggers, 1024);
         bench.commit(entry(1, ORIGIN, 1, "SET a 1"));
@@ -372,7 +400,7 @@ fn a_snapshot_that_the_keeper_wants_is_made_though_none_is_due_unless_the_core_s
 
 /// The core takes nothing while a ring of its own is full, and its checkpoints may be close together (level 2, seed 5550044).
 #[test]
-fn digests_that_the_core_has_no_ear_for_wait() {
+fn digests_wait_while_the_ring_to_the_replica_is_full() {
     let mut bench = bench(NEVER, 2);
     for slot in 1..=8 {
         bench.commit(entry(slot, ORIGIN, slot, "INCR n"));
@@ -380,13 +408,13 @@ fn digests_that_the_core_has_no_ear_for_wait() {
     }
     bench.run();
     assert_eq!(bench.agent.store().applied(), Slot(8), "nobody waits for them here");
-    let mut told = Vec::new();
+    let mut sent = Vec::new();
     for _ in 0..8 {
-        told.extend(std::iter::from_fn(|| bench.digests.pop()).map(|digested| digested.slot.0));
-        assert!(told.len() == 8 || bench.agent.next_turn().is_some());
+        sent.extend(std::iter::from_fn(|| bench.digests.pop()).map(|digested| digested.slot.0));
+        assert!(sent.len() == 8 || bench.agent.next_turn().is_some());
         bench.run();
     }
-    assert_eq!(told, (1..=8).collect::<Vec<_>>());
+    assert_eq!(sent, (1..=8).collect::<Vec<_>>());
 }
 
 #[test]
@@ -418,7 +446,7 @@ fn a_large_digest_is_made_by_and_by_unless_the_next_is_asked_for() {
             }
             assert!(100 < turns, "{turns}");
         }
-        assert_eq!(bench.digests.pop().map(|told| told.slot), Some(Slot(1000)));
+        assert_eq!(bench.digests.pop().map(|digested| digested.slot), Some(Slot(1000)));
     }
 }
 
@@ -486,4 +514,57 @@ fn a_large_state_is_saved_little_by_little_and_faster_where_much_is_applied() {
     for part in [saved(2, 0), saved(0, 500)] {
         assert!((1..8).contains(&part), "{part} tenths after half of that");
     }
+}
+
+/// Appends each command to a text, and answers with the text.
+#[derive(Default)]
+struct Journal(Vec<u8>);
+
+impl SimpleMachine for Journal {
+    fn apply(&mut self, command: &[u8], _context: &Context, reply: &mut Vec<u8>) {
+        self.0.extend_from_slice(command);
+        reply.extend_from_slice(&self.0);
+    }
+    fn query(&self, _query: &[u8], reply: &mut Vec<u8>) {
+        reply.extend_from_slice(&self.0);
+    }
+    fn snapshot(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice(&self.0);
+    }
+    fn restore(&self, snapshot: &[u8]) -> Result<Journal, Box<dyn std::error::Error + Send + Sync>> {
+        Ok(Journal(snapshot.to_vec()))
+    }
+}
+
+#[test]
+fn the_agent_hosts_a_machine_other_than_the_store() {
+    let host = || -> Bench<ApplyAgent<Buffered<Journal>>, Progress> {
+        connect(Applier::new(GROUP_ONE, Buffered::new(Journal::default())), NEVER, 64)
+    };
+    let append = |slot, sequence, text: &'static str| Entry {
+        body: Body::new(text.into()),
+        ..entry(slot, ORIGIN, sequence, "GET k")
+    };
+    let checkpoint = |keep| Decided::Digest { group: GROUP_ONE, slot: Slot(3), keep };
+    let (mut source, mut copy) = (host(), host());
+    [append(1, 1, "a"), append(2, 1, "a"), append(3, 2, "b")]
+        .into_iter()
+        .for_each(|entry| source.commit(entry));
+    source.decided.push(checkpoint(true)).unwrap();
+    assert_eq!(source.settle(), [written(1, "a"), written(2, "ab")]);
+
+    while let Some(message) = source.keeps.pop() {
+        let load = match message {
+            Keep::Begin(id) => Load::Begin(id),
+            Keep::Chunk(chunk) => Load::Chunk(chunk),
+            Keep::End => Load::End,
+            _ => panic!("the agent sends only snapshots"),
+        };
+        copy.loads.push(load).unwrap();
+    }
+    copy.decided.push(checkpoint(false)).unwrap();
+    copy.read(1, 3, "GET k");
+    assert_eq!(copy.settle(), [Answer::Superseded { sequence: 2 }, read(1, "ab")]);
+    assert_eq!(copy.digests.pop().unwrap(), source.digests.pop().unwrap());
+    assert_eq!((copy.status.applied.get(), copy.status.settled.get()), (3, 2));
 }

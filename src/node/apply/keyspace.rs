@@ -1,0 +1,69 @@
+//! The Redis store in an [`ApplyAgent`]: the numbers and metrics that are specific to its keyspace.
+
+use super::{ApplyAgent, Observable, Progress};
+use quorate_core::base::Number;
+use quorate_core::base::bounds::Bounds;
+use quorate_runtime::meter::Report;
+use quorate_store::{Keyspace, Store};
+
+/// The agent that applies entries to the Redis store.
+pub type StoreAgent = ApplyAgent<Keyspace, Store>;
+
+/// The numbers that a [`StoreAgent`] publishes: those of [`Progress`], then the keyspace's own.
+#[derive(Clone, Default)]
+pub struct StoreStatus {
+    /// The last applied slot. Numbers that describe a slot are set before this one.
+    pub applied: Number,
+    /// The logical size of the data, in bytes.
+    pub memory: Number,
+    /// When the next key expires, in ms since the Unix epoch, or `u64::MAX`.
+    pub due: Number,
+    /// The sequence number of this node's last applied batch.
+    pub settled: Number,
+    /// The first eight bytes of the state digest at `digest_slot`, big endian.
+    pub digest: Number,
+    /// The slot that `digest` belongs to; 0 before the first.
+    pub digest_slot: Number,
+    /// 1 after a snapshot could not be restored, until another one is.
+    pub damaged: Number,
+    /// The feature level in force.
+    pub level: Number,
+    /// The number of keys.
+    pub keys: Number,
+    /// The number of keys that expire.
+    pub expiring: Number,
+    /// The bytes of the longest key. The front end bounds replies by this and the next three fields.
+    pub longest_key: Number,
+    /// The bytes of the longest string.
+    pub longest_string: Number,
+    /// The logical bytes of the largest record.
+    pub largest_record: Number,
+    /// The size bounds of each bucket (`Options::bounds`). If it is empty, none are published.
+    pub bounds: Bounds,
+}
+
+impl Observable for Keyspace {
+    type Status = StoreStatus;
+
+    fn progress(status: &StoreStatus) -> Progress {
+        let StoreStatus { applied, memory, due, settled, digest, digest_slot, damaged, level, .. } =
+            status.clone();
+        Progress { applied, memory, due, settled, digest, digest_slot, damaged, level }
+    }
+    fn attach(&mut self, status: &StoreStatus) {
+        if !status.bounds.is_empty() {
+            self.publish_bounds(status.bounds.clone());
+        }
+    }
+    fn publish(&self, status: &StoreStatus) {
+        status.keys.set(self.keys() as u64);
+        status.expiring.set(self.expiring() as u64);
+        let extent = self.extent();
+        status.longest_key.set(extent.key);
+        status.longest_string.set(extent.string);
+        status.largest_record.set(extent.record);
+    }
+    fn report(&self, labels: &[(&'static str, &str)], to: &mut dyn Report) {
+        to.gauge("quorate_store_keys", "Keys in the store.", labels, self.keys() as f64);
+    }
+}
