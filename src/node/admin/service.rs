@@ -35,7 +35,7 @@ pub struct ServiceOptions {
     pub limits: Limits,
 }
 
-/// Why cannot start the admin endpoint.
+/// Why the admin endpoint cannot start.
 #[derive(thiserror::Error, Debug)]
 pub enum ServiceError {
     /// Another process has the address, or the machine does not.
