@@ -2,12 +2,12 @@
 
 use super::*;
 use crate::io::driver::Outcome;
+use crate::io::scratch::Scratch;
 use bytes::Bytes;
 use std::collections::HashMap;
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
 use std::os::unix::net::UnixStream;
-use std::path::PathBuf;
 
 const LISTEN: Token = Token { agent: 0, value: 1 };
 
@@ -23,26 +23,6 @@ fn small() -> UringOptions {
         receive_buffers: 4,
         receive_bytes: 1024,
         ..UringOptions::NODE
-    }
-}
-
-/// A directory of this test, removed at its end.
-struct Scratch(PathBuf);
-
-impl Scratch {
-    fn new(name: &str) -> Scratch {
-        let path = std::env::temp_dir().join(format!("quorate-io-{name}-{}", std::process::id()));
-        std::fs::create_dir_all(&path).unwrap();
-        Scratch(path)
-    }
-    fn path(&self, name: &str) -> PathBuf {
-        self.0.join(name)
-    }
-}
-
-impl Drop for Scratch {
-    fn drop(&mut self) {
-        std::fs::remove_dir_all(&self.0).unwrap();
     }
 }
 
@@ -178,7 +158,7 @@ fn bytes_come_back_over_tcp() {
 #[test]
 fn bytes_come_back_over_a_path() {
     let scratch = Scratch::new("echo");
-    let path = scratch.path("sock");
+    let path = scratch.path().join("sock");
     let mut driver = Bench::new(small());
     let listener = driver.listen(path.to_str().unwrap()).unwrap();
     assert_eq!(driver.local_address(listener).unwrap(), path.to_str().unwrap());
@@ -495,7 +475,7 @@ fn durable_writes_are_read_back() {
     let mut driver = Bench::new(small());
     for (name, direct) in [("direct", true), ("buffered", false)] {
         let options = OpenOptions { create: true, write: true, direct };
-        let file = driver.open(&scratch.path(name), options).unwrap();
+        let file = driver.open(&scratch.path().join(name), options).unwrap();
         assert!(direct || !driver.is_direct(file));
         // From a registered buffer, from a part of the huge page, and from the heap.
         write_and_read_back(&mut driver, file, 2);
@@ -504,8 +484,8 @@ fn durable_writes_are_read_back() {
         write_and_read_back(&mut driver, file, 80);
         driver.close_file(file);
     }
-    driver.sync_directory(&scratch.0).unwrap();
-    assert!(driver.open(&scratch.path("absent"), OpenOptions::default()).is_err());
+    driver.sync_directory(scratch.path()).unwrap();
+    assert!(driver.open(&scratch.path().join("absent"), OpenOptions::default()).is_err());
 }
 
 #[test]
@@ -513,7 +493,7 @@ fn space_that_is_set_aside_reads_as_zeros() {
     let scratch = Scratch::new("space");
     let mut driver = Bench::new(small());
     let options = OpenOptions { create: true, write: true, direct: false };
-    let file = driver.open(&scratch.path("file"), options).unwrap();
+    let file = driver.open(&scratch.path().join("file"), options).unwrap();
     driver.submit(Op::Allocate { file, bytes: 1 << 20 }, token(1));
     match next(&mut driver, token(1)).outcome {
         Outcome::Synced => assert_eq!(driver.file_len(file).unwrap(), 1 << 20),
@@ -531,10 +511,10 @@ fn space_that_is_set_aside_reads_as_zeros() {
 fn a_directory_is_synced_beside_the_loop_and_one_that_is_not_there_is_said() {
     let scratch = Scratch::new("directory");
     let mut driver = Bench::new(small());
-    let made = scratch.path("made").parent().expect("a file lies in a directory").to_path_buf();
+    let made = scratch.path().join("made").parent().expect("a file lies in a directory").to_path_buf();
     driver.submit(Op::SyncDirectory { path: made }, token(1));
     assert_eq!(say(&next(&mut driver, token(1)).outcome), "synced");
-    driver.submit(Op::SyncDirectory { path: scratch.path("nothing") }, token(2));
+    driver.submit(Op::SyncDirectory { path: scratch.path().join("nothing") }, token(2));
     let Outcome::Failed { error, .. } = next(&mut driver, token(2)).outcome else {
         panic!("it is not there")
     };
@@ -544,9 +524,9 @@ fn a_directory_is_synced_beside_the_loop_and_one_that_is_not_there_is_said() {
 #[test]
 fn a_refused_write_gives_its_buffer_back() {
     let scratch = Scratch::new("refused");
-    std::fs::write(scratch.path("readable"), b"x").unwrap();
+    std::fs::write(scratch.path().join("readable"), b"x").unwrap();
     let mut driver = Bench::new(small());
-    let file = driver.open(&scratch.path("readable"), OpenOptions::default()).unwrap();
+    let file = driver.open(&scratch.path().join("readable"), OpenOptions::default()).unwrap();
     let mut buffer = driver.buffer(4096);
     buffer.len = 4096;
     driver.submit(Op::Write { file, offset: 0, buffer, durable: true }, token(1));
@@ -581,8 +561,9 @@ fn the_registered_pool_is_small_and_comes_back() {
     // Another driver's buffer is written as an unregistered one.
     let mut other = Bench::new(UringOptions::NODE);
     let scratch = Scratch::new("foreign");
-    let file =
-        other.open(&scratch.path("file"), OpenOptions { create: true, write: true, direct: true }).unwrap();
+    let file = other
+        .open(&scratch.path().join("file"), OpenOptions { create: true, write: true, direct: true })
+        .unwrap();
     for mut buffer in again {
         buffer.len = 4096;
         other.submit(Op::Write { file, offset: 0, buffer, durable: false }, token(1));
@@ -663,7 +644,7 @@ fn a_write_waits_for_one_turn_and_leaves_with_the_messages_of_the_next() {
     let scratch = Scratch::new("waits");
     let (mut driver, fd, mut client) = connected(small());
     let options = OpenOptions { create: true, write: true, direct: true };
-    let file = driver.open(&scratch.path("file"), options).unwrap();
+    let file = driver.open(&scratch.path().join("file"), options).unwrap();
     let write = |driver: &mut Bench, name| {
         let mut buffer = driver.buffer(4096);
         buffer.len = 4096;
@@ -696,8 +677,9 @@ fn a_write_waits_for_one_turn_and_leaves_with_the_messages_of_the_next() {
 fn a_driver_with_everything_outstanding_can_be_dropped() {
     let scratch = Scratch::new("drop");
     let (mut driver, fd, client) = connected(small());
-    let file =
-        driver.open(&scratch.path("file"), OpenOptions { create: true, write: true, direct: true }).unwrap();
+    let file = driver
+        .open(&scratch.path().join("file"), OpenOptions { create: true, write: true, direct: true })
+        .unwrap();
     let mut buffer = driver.buffer(65_536);
     buffer.len = 65_536;
     driver.submit(Op::Write { file, offset: 0, buffer, durable: true }, token(1));
@@ -721,8 +703,8 @@ fn a_refused_connect_cancels_no_held_write() {
     let scratch = Scratch::new("linked");
     let mut driver = Bench::new(UringOptions::NODE);
     let options = OpenOptions { create: true, write: true, direct: true };
-    let file = driver.open(&scratch.path("file"), options).unwrap();
-    let address = scratch.path("nobody").to_str().unwrap().to_string();
+    let file = driver.open(&scratch.path().join("file"), options).unwrap();
+    let address = scratch.path().join("nobody").to_str().unwrap().to_string();
     // With one of these counts the connect is the request that lets the held write go.
     for before in 0..=WRITES_BEHIND_MAX {
         driver.enter(0, None);
