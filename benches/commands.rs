@@ -144,6 +144,7 @@ impl Front {
         let closed = begun.elapsed();
         while let Some(demand) = self.demands.pop() {
             let answer = match demand {
+                Demand::Group(_) => unreachable!("only group 1 runs here"),
                 Demand::Write { sequence, body, .. } => {
                     hash.update(&body.digest().0);
                     let (replies, ends) = oks(body.bytes());

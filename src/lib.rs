@@ -4,7 +4,7 @@
 //! Read `docs/internals/ARCHITECTURE.md` first.
 
 pub use quorate_bench as load;
-pub use quorate_core::{base, crypto, machine};
+pub use quorate_core::{base, catalog, crypto, machine};
 pub use quorate_node::{admin, replica};
 pub use quorate_runtime::{auth, io, log, meter, net};
 pub use quorate_sim as sim;

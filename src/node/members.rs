@@ -2,8 +2,9 @@
 
 use super::RunError;
 use super::sizes::Sizes;
-use quorate_core::base::GROUP_ONE;
 use quorate_core::base::hex::{from_hex, to_hex};
+use quorate_core::base::{GROUP_ONE, NodeId};
+use quorate_core::limits::{CLIENTS_MAX, NODES_MAX};
 use quorate_core::protocol::ProtocolKind;
 use quorate_core::protocol::bft::{CertificateChain, EpochCertificate, Vote};
 use quorate_core::wire::members::{Member, Membership};
@@ -20,6 +21,17 @@ pub fn genesis(config: &Resolved) -> Membership {
     let (faulty, operator) = (config.group.faulty as u8, config.cluster.operator.unwrap_or_default());
     let clients = config.cluster.clients.clone();
     Membership { epoch: 0, faulty, retired: Default::default(), operator, members, clients }
+}
+
+/// Every id that may ever be at the other end of a link: other nodes, and native clients.
+pub(crate) fn possible_peers(config: &Resolved) -> impl Iterator<Item = NodeId> + use<> {
+    let (capabilities, me) = (config.group.protocol.capabilities(), config.node.id);
+    let known: Vec<NodeId> = match capabilities.is_reconfigurable() || capabilities.native_clients {
+        // Any id may come into use while the node runs.
+        true => (1..=(NODES_MAX + CLIENTS_MAX) as u8).map(NodeId).collect(),
+        false => config.cluster.nodes().iter().collect(),
+    };
+    known.into_iter().filter(move |id| *id != me)
 }
 
 /// This node, if it came later: as its configuration says that it is to be known.

@@ -67,6 +67,7 @@ impl Disk {
         let records: Vec<Record> = records.into_iter().map(|(_, record)| record).collect();
         for record in &records {
             match record {
+                Record::Catalog { .. } | Record::Drop { .. } => unreachable!("only group 1 runs here"),
                 Record::Vote { .. } => (),
                 Record::Pbft { note, .. } => see_note(&mut self.seen, note),
                 Record::Entry { entry, .. } => {
@@ -144,6 +145,7 @@ impl Disk {
         self.stored.retain(|record| {
             at += 1;
             match record {
+                Record::Catalog { .. } | Record::Drop { .. } => unreachable!("only group 1 runs here"),
                 Record::Vote { .. } => Some(at - 1) == vote,
                 Record::Pbft { note: Note::View { .. }, .. } => Some(at - 1) == view,
                 Record::Pbft { note, .. } => slot < note.place(),
@@ -277,6 +279,7 @@ impl Disk {
 
     fn keep(&mut self, record: Record) {
         match &record {
+            Record::Catalog { .. } | Record::Drop { .. } => unreachable!("only group 1 runs here"),
             Record::Vote { term, vote, .. } => self.vote = (*term, *vote),
             Record::Pbft { note, .. } => self.keep_note(note),
             Record::Entry { entry, .. } => {

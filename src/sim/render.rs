@@ -31,6 +31,7 @@ pub fn entry_text(entry: &Entry) -> String {
 /// A message in a few words, its kind first.
 pub fn brief(message: &Message) -> String {
     match message {
+        Message::Forward(Forward::Catalog { body }) => format!("catalog of {} B", body.len()),
         Message::Raft(message) => raft_text(message),
         Message::Pbft(message) => pbft_text(message),
         Message::Forward(Forward::Batch { batch, attempt }) => {
@@ -197,6 +198,7 @@ fn note_text(note: &Note) -> String {
 /// A record in a few words.
 pub fn record_text(record: &Record) -> String {
     match record {
+        Record::Catalog { .. } | Record::Drop { .. } => unreachable!("only group 1 runs here"),
         Record::Pbft { note, .. } => note_text(note),
         Record::Vote { term, vote, .. } => match vote {
             Some(candidate) => format!("term {term} vote {candidate}"),
@@ -210,6 +212,7 @@ pub fn record_text(record: &Record) -> String {
 /// What a client is told, in a few words.
 pub fn answer_text(answer: &Answer) -> String {
     match answer {
+        Answer::Group(_) => unreachable!("only group 1 runs here"),
         Answer::Write { sequence, .. } => format!("write {sequence} answered"),
         Answer::Read { id, .. } => format!("read {id} answered"),
         Answer::WriteFailed { sequence, why } => format!("write {sequence} fails: {why:?}"),

@@ -4,8 +4,10 @@
 pub const FIRST: u64 = 1;
 /// Adds transactions and more string, hash and key commands. An unknown command gives an error and no longer ends its batch.
 pub const TRANSACTIONS: u64 = 2;
+/// Adds the catalog of groups, quiescence, rewritten log segments and wide node ids.
+pub const GROUPS: u64 = 3;
 /// The highest level that this build supports.
-pub const NEWEST: u64 = TRANSACTIONS;
+pub const NEWEST: u64 = GROUPS;
 
 /// The levels that the threads of a node share.
 #[derive(Clone, Debug, Default)]

@@ -79,6 +79,8 @@ fn own_protocol<M>(
         Input::Wanted { slot, ranges } => Input::Wanted { slot, ranges },
         Input::Poisoned { slot } => Input::Poisoned { slot },
         Input::Lost { peer } => Input::Lost { peer },
+        Input::Links { linked } => Input::Links { linked },
+        Input::Wake => Input::Wake,
         Input::Drain => Input::Drain,
         Input::Transfer { to } => Input::Transfer { to },
         Input::Timeout => Input::Timeout,
@@ -155,6 +157,9 @@ impl Lead for Engine {
     }
     fn set_room(&mut self, room: Room) {
         dispatch!(self, core => Lead::set_room(core.as_mut(), room));
+    }
+    fn is_quiescent(&self) -> bool {
+        dispatch!(self, core => Lead::is_quiescent(core.as_ref()))
     }
     fn has_lost_entries(&self) -> bool {
         dispatch!(self, core => Lead::has_lost_entries(core.as_ref()))

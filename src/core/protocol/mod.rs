@@ -144,6 +144,14 @@ pub enum Input<M> {
         /// The peer at the other end of the link.
         peer: NodeId,
     },
+    /// The peers to which this node has a live link, whenever they change. The host promises that it notices a silent peer, so a core
+    /// that has received this input may quiesce: stop its timers and messages while it has nothing to do.
+    Links {
+        /// The connected nodes, which may include nodes outside the group.
+        linked: NodeSet,
+    },
+    /// A request waits for the leader. A quiescent core restarts its timers, so that it notices if the leader is gone.
+    Wake,
     /// Orderly shutdown: hand leadership over.
     Drain,
     /// An operator wishes that another replica leads. It is given up when it does not come true soon.
@@ -279,6 +287,10 @@ pub trait Lead<M = crate::wire::Message>: Protocol<Message = M> {
     fn is_transferring(&self) -> bool;
     /// What the own log has room for, said as often as the host likes: whoever leads without room lets another lead, if one can.
     fn set_room(&mut self, _room: Room) {}
+    /// Whether the core has stopped its timers because it has nothing to do (see [`Input::Links`]).
+    fn is_quiescent(&self) -> bool {
+        false
+    }
     /// Whether a peer has shown that this replica's log lacked entries that it had acknowledged.
     fn has_lost_entries(&self) -> bool {
         false

@@ -41,6 +41,8 @@ pub struct Settings {
     pub fast_reads: bool,
     /// Whether native clients authenticate batches with MACs instead of signatures.
     pub client_macs: bool,
+    /// The member that should lead, counted from the lowest id, so that the leaders of many groups are spread over the nodes.
+    pub leader_offset: Option<usize>,
     /// The settings that only Raft has.
     pub raft: raft::Options,
     /// The settings that only PBFT has.
@@ -202,6 +204,7 @@ mod tests {
             verify: false,
             fast_reads: false,
             client_macs: false,
+            leader_offset: None,
             raft: raft::Options::default(),
             pbft: pbft::Settings {
                 sign_pre_prepares: true,

@@ -14,9 +14,10 @@ const REFUSED: u8 = 65;
 const REPLIED: u8 = 66;
 const READ: u8 = 67;
 const REPORT: u8 = 68;
+const CATALOG: u8 = 69;
 
 /// Kinds of this protocol.
-pub(super) const KINDS: RangeInclusive<u8> = BATCH..=REPORT;
+pub(super) const KINDS: RangeInclusive<u8> = BATCH..=CATALOG;
 
 #[derive(Archive, Serialize, Deserialize)]
 pub(super) struct BatchHead {
@@ -195,6 +196,7 @@ pub(super) fn encode(out: &mut Heads, message: &Message) -> u8 {
             put(out, &ReportHead { clock: clock.0, position: *position });
             REPORT
         }
+        Message::Catalog { .. } => CATALOG,
     }
 }
 
@@ -247,6 +249,7 @@ pub(super) fn decode(
             let ReportHead { clock, position } = take(bytes)?;
             Ok(Message::Report { clock: Stamp(clock), position })
         }
+        CATALOG => Ok(Message::Catalog { body: body_of(true, bodies)? }),
         other => Err(CodecError::UnknownKind(other)),
     }
 }
@@ -255,7 +258,7 @@ pub(super) fn for_each_body(message: &Message, f: &mut dyn FnMut(&Body)) {
     match message {
         Message::Batch { batch, .. } => f(&batch.body),
         Message::Replied(reply) => f(&reply.body),
-        Message::Read { body, .. } => f(body),
+        Message::Read { body, .. } | Message::Catalog { body } => f(body),
         Message::Refused { .. } | Message::Report { .. } => (),
     }
 }

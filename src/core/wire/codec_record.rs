@@ -5,6 +5,7 @@ use super::codec::{self, CodecError, EntryHead, Heads};
 use super::hop::{META_MAX, Meta, RecordKind, Stored};
 use super::pbft::{Note, Vote};
 use crate::base::{Body, Digest, NodeId, Slot, Stamp, Term, Ticket, View};
+use crate::catalog::CATALOG_RECORDS;
 use rkyv::{Archive, Deserialize, Serialize};
 use thiserror::Error;
 
@@ -101,6 +102,9 @@ impl Record {
                 let kind = kind_of(&note);
                 (group, kind, note.place(), put_note(&mut head, note))
             }
+            // As a vote, so that the log keeps the newest and repeats it in every segment.
+            Record::Catalog { body } => (CATALOG_RECORDS, RecordKind::Vote, Slot::ZERO, body),
+            Record::Drop { group } => (group, RecordKind::Drop, Slot::ZERO, Body::EMPTY),
         };
         Stored { ticket, group, kind, place, meta: Meta::new(&head), body }
     }
@@ -116,7 +120,9 @@ impl Record {
         let slot = match &record {
             Record::Entry { entry, .. } => entry.slot,
             Record::Pbft { note, .. } => note.place(),
-            Record::Vote { .. } | Record::Floor { .. } => stored.place,
+            Record::Vote { .. } | Record::Floor { .. } | Record::Catalog { .. } | Record::Drop { .. } => {
+                stored.place
+            }
         };
         if slot == stored.place {
             Ok(record)
@@ -129,6 +135,8 @@ impl Record {
 fn load(stored: &Stored, mut head: &[u8]) -> Result<Record, CodecError> {
     let group = stored.group;
     let record = match stored.kind {
+        RecordKind::Vote if group == CATALOG_RECORDS => Record::Catalog { body: stored.body.clone() },
+        RecordKind::Drop => Record::Drop { group },
         RecordKind::Vote => {
             let VoteHead { term, vote, voted, zero } = codec::take(&mut head)?;
             if zero != [0; 6] || (!voted && vote != 0) {

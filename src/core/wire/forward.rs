@@ -47,6 +47,11 @@ pub enum Message {
         /// The sender's log is durable up to this batch.
         position: u64,
     },
+    /// The sender's catalog, when it changes and when a link comes up. Catalogs exist from feature level 3 on.
+    Catalog {
+        /// The encoded catalog.
+        body: Body,
+    },
 }
 
 /// What one replica says that the replies to a batch are. A group whose members are not trusted says it from each of them, and whoever

@@ -205,6 +205,8 @@ pub struct Outgoing {
 /// take -> replica: what clients of this node want.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Demand {
+    /// Selects the group of the values that follow (`wire::grouped`).
+    Group(GroupId),
     /// Commands that change something, and reads that must follow them on their connection.
     Write {
         /// Numbers the lane's batches, from 1, without holes: it becomes the batch's sequence.
@@ -295,6 +297,8 @@ pub struct Digested {
 /// store, replica, take -> reply: something for clients. The sequence and id are those of `Demand`.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Answer {
+    /// Selects the group of the values that follow (`wire::grouped`).
+    Group(GroupId),
     /// The replies to a batch's commands, one after another; `ends[i]` is where the i-th ends.
     Write {
         /// The batch's sequence number.
@@ -369,6 +373,8 @@ pub enum Failure {
     Unverified,
     /// The node is going down and the commands were not appended: `-CLUSTERDOWN`.
     Draining,
+    /// The group was dropped, or this shard has not started it yet. The commands were not appended: `-TRYAGAIN`.
+    NoGroup,
 }
 
 /// replica -> log: a record as bytes, with a group, a kind and a place.
@@ -434,6 +440,8 @@ pub enum RecordKind {
     View = 6,
     /// As `Note`; the newest at its place can be read back (`LogFetch`).
     Value = 7,
+    /// The group is gone for good: none of its records is needed any more, and none follows.
+    Drop = 8,
 }
 
 /// replica -> log: old entries are wanted.
@@ -487,6 +495,10 @@ pub struct Certified {
 /// store, replica -> keeper: snapshots to be kept, pieces of a leader's snapshot, pieces wanted.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Keep {
+    /// Selects the group of the values that follow (`wire::grouped`).
+    Group(GroupId),
+    /// The log has durably dropped this group: delete its snapshots.
+    Drop(GroupId),
     /// A snapshot of the own store begins.
     Begin(SnapshotId),
     /// The next bytes of the snapshot.
@@ -611,6 +623,8 @@ pub enum Kept {
 /// keeper -> store: the state that a leader's snapshot brings, or that an own one is wanted.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Load {
+    /// Selects the group of the values that follow (`wire::grouped`).
+    Group(GroupId),
     /// A state begins; the present one stays in force until `End`.
     Begin(SnapshotId),
     /// The next bytes of the snapshot.

@@ -20,6 +20,7 @@ mod codec_record;
 pub mod entry;
 pub mod forward;
 pub mod frame;
+pub mod grouped;
 pub mod hello;
 pub mod hop;
 pub mod level;

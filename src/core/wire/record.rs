@@ -1,7 +1,7 @@
 //! The records that a protocol core asks to persist. `log` sees only a group, a kind, a slot and bytes.
 
 use super::{Entry, pbft};
-use crate::base::{GroupId, NodeId, Slot, Stamp, Term};
+use crate::base::{Body, GroupId, NodeId, Slot, Stamp, Term};
 
 /// What a core wants stored, in the one stream of its shard.
 #[derive(Clone, Debug, PartialEq)]
@@ -42,5 +42,15 @@ pub enum Record {
         group: GroupId,
         /// The PBFT state to persist.
         note: pbft::Note,
+    },
+    /// The newest catalog that the shard follows. It precedes every record of the groups that it adds.
+    Catalog {
+        /// The encoded catalog.
+        body: Body,
+    },
+    /// The group is gone for good, with all its records.
+    Drop {
+        /// The group that was dropped.
+        group: GroupId,
     },
 }

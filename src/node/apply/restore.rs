@@ -16,6 +16,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> ApplyAgent<M, S> {
                 return count;
             }
             match self.ports.loads.pop() {
+                Some(Load::Group(_)) => unreachable!("only group 1 runs here"),
                 None => return count,
                 Some(Load::Begin(id)) => {
                     self.abort_restore();

@@ -18,6 +18,7 @@ pub mod reads;
 pub mod route;
 pub mod seat;
 pub mod shard;
+mod timings;
 mod trips;
 
 pub use agent::ReplicaAgent;

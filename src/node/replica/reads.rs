@@ -175,6 +175,13 @@ impl Reads {
         self.granted.retain(|(_, demand)| fail(demand, Failure::Behind));
     }
 
+    /// Removes all reads and returns their ids, because the group was dropped.
+    pub(super) fn abandon(&mut self) -> impl Iterator<Item = u64> {
+        let granted = self.granted.drain(..).map(|(_, demand)| demand);
+        let asked = self.asked.drain(..).map(|(_, _, demand)| demand);
+        granted.chain(asked).chain(self.waiting.drain(..)).map(|demand| demand.id)
+    }
+
     /// When `expire` or `ask` has something to do. Nobody can be asked unless `may_read`: a pause that is over would wake for ever.
     pub fn deadline(&self, may_read: bool) -> Option<Instant> {
         let oldest = self

@@ -294,6 +294,14 @@ impl Route {
         }
     }
 
+    /// Fails every outstanding batch, because the group was dropped.
+    pub(super) fn abandon(&mut self) -> impl Iterator<Item = (u64, Failure)> {
+        self.bytes = 0;
+        let why =
+            |p: &Pending| if p.certainly_not_appended() { Failure::NoGroup } else { Failure::Indeterminate };
+        self.outstanding.drain(..).map(move |pending| (pending.sequence, why(&pending)))
+    }
+
     /// When `expire` or `dispatch` has something to do.
     pub fn deadline(&self) -> Option<Instant> {
         let due = self.outstanding.iter().map(|p| match p.sent {

@@ -1,14 +1,16 @@
 //! One group's place in a shard: its core, the route of its front, its reads, and the leader's guards.
 
 use super::log_time::LogTime;
+use super::timings::{self, Timings};
 use super::{reads, reads::Reads, route, route::Route, trips::Trips};
 use hdrhistogram::Histogram;
-use quorate_core::base::{Instant, NodeId, Slot, Stamp};
-use quorate_core::protocol::{Capabilities, Lead, ReadOrdering, Submission};
-use quorate_core::wire::Batch;
+use quorate_core::base::{Instant, NodeId, NodeSet, Slot, Stamp};
+use quorate_core::protocol::{
+    self as protocol, Capabilities, Commit, DigestAt, Input, Lead, Outbox, ReadAt, ReadOrdering, Submission,
+};
 use quorate_core::wire::forward::Refusal;
 use quorate_core::wire::level::Vote;
-use quorate_runtime::meter::latencies;
+use quorate_core::wire::{Batch, Message};
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -47,12 +49,36 @@ struct Proposed {
     at: Instant,
 }
 
+/// The output of a core that its own seat processes. The outbox is shared by all groups, so it is moved here after each step.
+#[derive(Default)]
+pub(super) struct Output {
+    pub commits: Vec<Commit>,
+    pub digests: Vec<DigestAt>,
+    pub reads: Vec<ReadAt>,
+    pub refusals: Vec<protocol::Refusal>,
+}
+
+impl Output {
+    #[inline]
+    fn take(&mut self, out: &mut Outbox) {
+        self.commits.append(&mut out.commits);
+        self.digests.append(&mut out.digests);
+        self.reads.append(&mut out.reads);
+        self.refusals.append(&mut out.refuse);
+    }
+}
+
 /// A group in a shard.
 pub struct Seat<E> {
     /// The protocol core.
     pub engine: E,
     /// What the core's protocol declares about itself.
     pub(super) capabilities: Capabilities,
+    /// The members, unless the core tracks them.
+    pub(super) initial_members: NodeSet,
+    /// The core has received `Input::Links`.
+    pub(super) knows_links: bool,
+    pub(super) output: Output,
     pub(super) route: Route,
     pub(super) reads: Reads,
     guards: Guards,
@@ -102,13 +128,38 @@ impl<E: Lead> Seat<E> {
             memory: 0,
             due: None,
             last_append: Instant::ZERO,
-            quorum: latencies(),
+            quorum: timings::unallocated(),
+            initial_members: NodeSet::default(),
+            knows_links: false,
+            output: Output::default(),
             trips: Trips::new(),
             time: LogTime::default(),
             vote: None,
             voted: None,
             is_forked: false,
         }
+    }
+
+    /// Gives the core one input. `out` has entered this group.
+    #[inline]
+    pub(super) fn step(&mut self, now: Instant, input: Input<Message>, out: &mut Outbox) {
+        self.engine.step(now, input, out);
+        self.output.take(out);
+    }
+    /// Ends the core's burst.
+    pub(super) fn settle(&mut self, now: Instant, out: &mut Outbox) {
+        self.engine.settle(now, out);
+        self.output.take(out);
+    }
+    /// The group's current members.
+    pub(super) fn members(&self) -> NodeSet {
+        self.engine.members().unwrap_or(self.initial_members)
+    }
+    /// Moves the latencies to `sum`, and frees the buffers that an idle group does not need.
+    pub(super) fn fold_timings(&mut self, sum: &mut Timings) {
+        sum.add(&self.quorum, &self.trips.nanos);
+        (self.quorum, self.trips, self.output) = (timings::unallocated(), Trips::new(), Output::default());
+        self.proposed.shrink_to_fit();
     }
 
     /// How many batches of this node's clients are outstanding, and how many of their reads wait here.
@@ -230,7 +281,7 @@ impl<E: Lead> Seat<E> {
     /// `slot` is decided.
     pub(super) fn committed(&mut self, now: Instant, slot: Slot) {
         while let Some(p) = self.proposed.get(self.committed).filter(|p| p.slot <= slot) {
-            self.quorum.saturating_record(now.since(p.at).as_nanos() as u64);
+            timings::record(&mut self.quorum, now.since(p.at));
             self.committed += 1;
         }
     }

@@ -7,22 +7,25 @@ use super::deadlines::Deadlines;
 use super::gate::Gate;
 use super::reads;
 use super::route::{self, Dispatch, Route};
-use super::seat::{Guards, LOG_RESERVE, Seat};
+use super::seat::{Guards, LOG_RESERVE, Output, Seat};
+use super::timings::Timings;
 use quorate_core::base::canary::{self, Canary};
 use quorate_core::base::{
-    Body, GroupId, Instant, JobId, NodeId, NodeSet, Origin, Slot, Stamp, Ticket, place,
+    Body, GROUP_ONE, GroupId, Instant, JobId, NodeId, NodeSet, Origin, Slot, Stamp, Ticket, place,
 };
 use quorate_core::crypto::SigningKey;
+use quorate_core::protocol::bft::Conviction;
 use quorate_core::protocol::outbox::Refused;
 use quorate_core::protocol::{Fault, Fetch, Fetched, Input, Lead, Outbox, RefusalKind, Room, Send, Target};
 use quorate_core::wire::forward::{self, Refusal};
+use quorate_core::wire::grouped::append_selected;
 use quorate_core::wire::hop::{
     Answer, Decided, Demand, Digested, Failure, Keep, LogFetch, Opened, Outgoing, SnapshotId, StateHead,
 };
 use quorate_core::wire::level::Vote;
 use quorate_core::wire::sequence::Verdict;
 use quorate_core::wire::{Batch, Message, Record};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// What a shard is made of.
 #[derive(Clone, Debug)]
@@ -56,7 +59,7 @@ pub struct Effects {
     pub fetches: Vec<LogFetch>,
     /// To the keeper of snapshots.
     pub keeps: Vec<Keep>,
-    /// To the clients of this node.
+    /// To the clients of this node. Here and in `keeps`, selectors (`wire::grouped`) enclose the values of groups other than group 1.
     pub answers: Vec<Answer>,
     /// Protocol violations by peers.
     pub faults: Vec<Fault>,
@@ -70,12 +73,20 @@ pub struct Shard<E> {
     gate: Gate,
     /// Links that came up anew while the gate was full.
     unheard: NodeSet,
+    /// The peers with a live link, once the host has allowed groups to quiesce.
+    linked: Option<NodeSet>,
+    /// The groups that were not quiescent when they were last settled. Only these can wait for a write.
+    awake: BTreeSet<GroupId>,
+    /// The groups that the last `settle` covered.
+    settled: Vec<GroupId>,
+    /// The latencies of groups that have quiesced or were dropped.
+    pub(super) past: Timings,
     deadlines: Deadlines,
     touched: Vec<GroupId>,
     free: Vec<Send>,
     dispatches: Vec<Dispatch>,
     /// Answers that came up between two settles.
-    answers: Vec<Answer>,
+    answers: Vec<(GroupId, Answer)>,
     /// Refusals that are to be told to other nodes.
     replies: Vec<Outgoing>,
     /// What native clients ask of the store alone.
@@ -96,6 +107,10 @@ impl<E: Lead> Shard<E> {
             out: Outbox::default(),
             gate: Gate::default(),
             unheard: NodeSet::default(),
+            linked: None,
+            awake: BTreeSet::new(),
+            settled: Vec::new(),
+            past: Timings::default(),
             deadlines: Deadlines::default(),
             touched: Vec::new(),
             free: Vec::new(),
@@ -111,12 +126,53 @@ impl<E: Lead> Shard<E> {
 
     /// Hosts a group. Its core has been recovered.
     pub fn add(&mut self, group: GroupId, engine: E) {
+        self.add_with(group, engine, self.options.members, self.options.guards.memory_max);
+    }
+    /// Like `add`, for a group with its own initial members and memory quota.
+    pub fn add_with(&mut self, group: GroupId, engine: E, members: NodeSet, memory_max: u64) {
         let Options { me, lane, boot, .. } = self.options;
         let route = Route::new(Origin { node: me, lane, boot }, self.options.route);
-        let seat = Seat::new(engine, route, self.options.reads, self.options.guards);
+        let mut seat =
+            Seat::new(engine, route, self.options.reads, Guards { memory_max, ..self.options.guards });
+        seat.initial_members = members;
+        if self.is_short() {
+            seat.engine.set_room(Room::None);
+        }
         let replaced = self.seats.insert(group, seat);
         assert!(replaced.is_none(), "group {group} is hosted twice");
         self.touched.push(group);
+    }
+    /// Drops a group for good: fails its outstanding requests and logs the drop. Its snapshots may be deleted once the ticket is durable.
+    /// The group need not be hosted.
+    pub fn drop_group(&mut self, group: GroupId) -> Ticket {
+        if let Some(mut seat) = self.seats.remove(&group) {
+            let write = |(sequence, why)| (group, Answer::WriteFailed { sequence, why });
+            self.answers.extend(seat.route.abandon().map(write));
+            let read = |id| (group, Answer::ReadFailed { id, why: Failure::NoGroup });
+            self.answers.extend(seat.reads.abandon().map(read));
+            seat.fold_timings(&mut self.past);
+        }
+        self.awake.remove(&group);
+        self.deadlines.set(group, None);
+        self.out.append(Record::Drop { group })
+    }
+    /// Logs a new version of the catalog. Call it before adding the groups that are new in it.
+    pub fn log_catalog(&mut self, body: Body) -> Ticket {
+        self.out.append(Record::Catalog { body })
+    }
+    /// Tells every group which peers have a live link. Groups quiesce only after the first call.
+    pub fn links(&mut self, now: Instant, linked: NodeSet) {
+        if self.linked.replace(linked) != Some(linked) {
+            self.step_all(now, || Input::Links { linked });
+        }
+    }
+    /// The groups that are not quiescent.
+    pub fn awake(&self) -> impl ExactSizeIterator<Item = GroupId> {
+        self.awake.iter().copied()
+    }
+    /// The groups whose state the last `settle` may have changed.
+    pub fn settled(&self) -> &[GroupId] {
+        &self.settled
     }
 
     /// The group's seat.
@@ -125,8 +181,7 @@ impl<E: Lead> Shard<E> {
     }
     /// Who is in the group.
     pub(super) fn members(&self, group: GroupId) -> NodeSet {
-        let of_core = self.seats.get(&group).and_then(|seat| seat.engine.members());
-        of_core.unwrap_or(self.options.members)
+        self.seats.get(&group).map_or(self.options.members, Seat::members)
     }
     /// An operator's batch, which its signature vouches for: the core has it ordered, whoever leads.
     pub fn amend(&mut self, now: Instant, clock: Stamp, group: GroupId, batch: Batch) {
@@ -189,16 +244,34 @@ impl<E: Lead> Shard<E> {
     /// Commands of this node's clients.
     pub fn demand(&mut self, now: Instant, group: GroupId, demand: Demand) {
         let is_short = self.is_short();
-        let Some(seat) = self.seats.get_mut(&group) else { return };
+        let Some(seat) = self.seats.get_mut(&group) else {
+            return self.refuse(group, demand, Failure::NoGroup);
+        };
+        if seat.engine.is_quiescent() {
+            self.out.enter(group);
+            seat.step(now, Input::Wake, &mut self.out);
+        }
         match demand {
+            Demand::Group(_) => unreachable!("the caller removes selectors"),
             // This node could not apply it, so it could not answer.
             Demand::Write { sequence, .. } if is_short => {
-                self.answers.push(Answer::WriteFailed { sequence, why: Failure::DiskFull });
+                self.answers.push((group, Answer::WriteFailed { sequence, why: Failure::DiskFull }));
             }
             Demand::Write { sequence, body, growth, .. } => seat.route.submit(now, sequence, body, growth),
             Demand::Read { id, body } => seat.reads.submit(now, id, body),
         }
         self.touched.push(group);
+    }
+
+    /// Fails a request without submitting it.
+    pub(super) fn refuse(&mut self, group: GroupId, demand: Demand, why: Failure) {
+        match demand {
+            Demand::Write { sequence, .. } => {
+                self.answers.push((group, Answer::WriteFailed { sequence, why }))
+            }
+            Demand::Read { id, .. } => self.answers.push((group, Answer::ReadFailed { id, why })),
+            Demand::Group(_) => (),
+        }
     }
 
     /// The log can take so many bytes more; `u64::MAX` while its disk is not full. A replica whose log is short of room takes no entries,
@@ -225,10 +298,14 @@ impl<E: Lead> Shard<E> {
     /// Every record up to `ticket` is on stable storage.
     pub fn durable(&mut self, now: Instant, ticket: Ticket) {
         self.gate.open(ticket, &mut self.free);
-        for (&group, seat) in &mut self.seats {
-            self.out.enter(group);
-            seat.engine.step(now, Input::Durable { ticket }, &mut self.out);
-            self.touched.push(group);
+        self.touched.extend(&self.awake);
+        self.touched.sort_unstable();
+        self.touched.dedup();
+        for &group in &self.touched {
+            if let Some(seat) = self.seats.get_mut(&group) {
+                self.out.enter(group);
+                seat.step(now, Input::Durable { ticket }, &mut self.out);
+            }
         }
         if !self.gate.is_full() {
             std::mem::take(&mut self.unheard).iter().for_each(|peer| self.repeat(now, peer));
@@ -297,9 +374,13 @@ impl<E: Lead> Shard<E> {
         }
     }
     fn repeat(&mut self, now: Instant, peer: NodeId) {
+        self.step_all(now, || Input::Lost { peer });
+    }
+    fn step_all(&mut self, now: Instant, input: impl Fn() -> Input<Message>) {
         for (&group, seat) in &mut self.seats {
             self.out.enter(group);
-            seat.engine.step(now, Input::Lost { peer }, &mut self.out);
+            seat.step(now, input(), &mut self.out);
+            self.touched.push(group);
         }
     }
 
@@ -308,11 +389,13 @@ impl<E: Lead> Shard<E> {
         let mut failed = Vec::new();
         for (&group, seat) in &mut self.seats {
             self.out.enter(group);
-            seat.engine.step(now, Input::Drain, &mut self.out);
+            seat.step(now, Input::Drain, &mut self.out);
             seat.route.drain(&mut failed);
+            self.answers.extend(
+                failed.drain(..).map(|(sequence, why)| (group, Answer::WriteFailed { sequence, why })),
+            );
             self.touched.push(group);
         }
-        self.answers.extend(failed.into_iter().map(|(sequence, why)| Answer::WriteFailed { sequence, why }));
     }
 
     /// An operator wishes that another replica leads the group: `to`, or whoever is furthest.
@@ -335,7 +418,7 @@ impl<E: Lead> Shard<E> {
         for &group in &touched {
             self.settle_group(now, clock, group, effects);
         }
-        self.touched = touched;
+        self.touched = std::mem::replace(&mut self.settled, touched);
         self.touched.clear();
         self.hand_over(effects);
     }
@@ -354,7 +437,7 @@ impl<E: Lead> Shard<E> {
         if let Some(seat) = self.seats.get_mut(&group) {
             self.out.enter(group);
             let input = input(&seat.engine);
-            seat.engine.step(now, input, &mut self.out);
+            seat.step(now, input, &mut self.out);
             self.touched.push(group);
         }
     }
@@ -363,7 +446,7 @@ impl<E: Lead> Shard<E> {
     fn tell_clock(&mut self, now: Instant, clock: Stamp, group: GroupId) {
         if let Some(seat) = self.seats.get_mut(&group).filter(|seat| seat.capabilities.is_byzantine()) {
             self.out.enter(group);
-            seat.engine.step(now, Input::Clock { clock }, &mut self.out);
+            seat.step(now, Input::Clock { clock }, &mut self.out);
         }
     }
 
@@ -384,6 +467,9 @@ impl<E: Lead> Shard<E> {
                 }
                 if is_client && 1 < attempt {
                     self.asked.push(Decided::Again { group, origin: batch.origin, sequence: batch.sequence });
+                }
+                if self.seats.get(&group).is_some_and(|seat| seat.engine.is_quiescent()) {
+                    self.step(now, group, |_| Input::Wake);
                 }
                 let (boot, lane, sequence) = (batch.origin.boot, batch.origin.lane, batch.sequence);
                 let is_backup = |seat: &Seat<E>| seat.rebroadcasts() && !seat.engine.is_leader();
@@ -412,12 +498,12 @@ impl<E: Lead> Shard<E> {
                 let forward::Reply { boot, lane, sequence, epoch, digest, .. } = reply;
                 let is_own = (boot, lane) == (self.options.boot, self.options.lane);
                 if is_own && self.members(group).contains(from) {
-                    self.answers.push(Answer::Vouched { sequence, from, epoch, digest });
+                    self.answers.push((group, Answer::Vouched { sequence, from, epoch, digest }));
                     self.touched.push(group);
                 }
             }
             // It is about the node, so the agent takes it.
-            forward::Message::Report { .. } => (),
+            forward::Message::Report { .. } | forward::Message::Catalog { .. } => (),
         }
     }
 
@@ -448,7 +534,7 @@ impl<E: Lead> Shard<E> {
             seat.route.loosen(sequence);
         }
         if let Some((sequence, why)) = seat.route.refused(now, from, sequence, attempt, why) {
-            self.answers.push(Answer::WriteFailed { sequence, why });
+            self.answers.push((group, Answer::WriteFailed { sequence, why }));
         }
         self.touched.push(group);
     }
@@ -468,9 +554,10 @@ impl<E: Lead> Shard<E> {
         let (growth, bytes, clock) = (batch.growth, batch.body.len(), seat.time.stamp(now, clock));
         self.out.enter(group);
         self.touched.push(group);
-        seat.engine.step(now, Input::Propose { batch, clock }, &mut self.out);
-        let refusal = self.out.refuse.iter().position(|r| matches!(r.what, Refused::Batch(_)));
-        match refusal.map(|index| self.out.refuse.remove(index).why) {
+        seat.step(now, Input::Propose { batch, clock }, &mut self.out);
+        let refusals = &mut seat.output.refusals;
+        let refusal = refusals.iter().position(|r| matches!(r.what, Refused::Batch(_)));
+        match refusal.map(|index| refusals.remove(index).why) {
             None => {
                 seat.appended(now, growth, bytes);
                 Ok(())
@@ -489,13 +576,14 @@ impl<E: Lead> Shard<E> {
         let Some(seat) = self.seats.get_mut(&group) else { return };
         if seat.engine.deadline().is_some_and(|at| at <= now) {
             self.out.enter(group);
-            seat.engine.step(now, Input::Timeout, &mut self.out);
+            seat.step(now, Input::Timeout, &mut self.out);
         }
         let mut failed = Vec::new();
         seat.route.expire(now, &mut failed);
-        self.answers.extend(failed.drain(..).map(|(sequence, why)| Answer::WriteFailed { sequence, why }));
+        self.answers
+            .extend(failed.drain(..).map(|(sequence, why)| (group, Answer::WriteFailed { sequence, why })));
         seat.reads.expire(now, &mut failed);
-        self.answers.extend(failed.drain(..).map(|(id, why)| Answer::ReadFailed { id, why }));
+        self.answers.extend(failed.drain(..).map(|(id, why)| (group, Answer::ReadFailed { id, why })));
         if seat.wants_stamp(now, clock) {
             // An empty batch carries the stamp alone. If the core refuses, it no longer leads, and the next leader will.
             let _ = self.propose(now, clock, group, Batch::default());
@@ -506,16 +594,40 @@ impl<E: Lead> Shard<E> {
         self.dispatch(now, clock, group, effects);
         let Some(seat) = self.seats.get_mut(&group) else { return };
         self.out.enter(group);
+        if let Some(linked) = self.linked.filter(|_| !std::mem::replace(&mut seat.knows_links, true)) {
+            seat.step(now, Input::Links { linked }, &mut self.out);
+        }
         if seat.may_read()
             && let Some(round) = seat.reads.ask(now)
         {
-            seat.engine.step(now, Input::Read { id: round }, &mut self.out);
+            seat.step(now, Input::Read { id: round }, &mut self.out);
         }
-        seat.engine.settle(now, &mut self.out);
+        seat.settle(now, &mut self.out);
         seat.time_trips(now);
+        let mut output = std::mem::take(&mut seat.output);
+        Self::deliver(now, clock, (group, seat), &mut output, effects);
+        seat.output = output;
+        // Leadership may have changed in this burst: what waits goes to the new leader in the next, which is due at once.
+        seat.follow();
+        self.deadlines.set(group, seat.deadline(now, clock));
+        if !seat.engine.is_quiescent() {
+            self.awake.insert(group);
+        } else if self.awake.remove(&group) && group != GROUP_ONE {
+            seat.fold_timings(&mut self.past);
+        }
+    }
+
+    /// Passes a core's commits, digest requests and read indexes on to the store.
+    fn deliver(
+        now: Instant,
+        clock: Stamp,
+        (group, seat): (GroupId, &mut Seat<E>),
+        output: &mut Output,
+        effects: &mut Effects,
+    ) {
         let own = seat.route.origin();
-        let mut digests = self.out.digests.drain(..).peekable();
-        for commit in self.out.commits.drain(..) {
+        let mut digests = output.digests.drain(..).peekable();
+        for commit in output.commits.drain(..) {
             let mut entry = commit.entry;
             // The digest after a slot is asked for behind that slot and before the next.
             while let Some(d) = digests.next_if(|d| d.slot < entry.slot) {
@@ -537,20 +649,17 @@ impl<E: Lead> Shard<E> {
             effects.decided.push(Decided::Commit { group, entry, at: now, is_answered });
         }
         effects.decided.extend(digests.map(|d| Decided::Digest { group, slot: d.slot, keep: d.keep }));
-        for read in self.out.reads.drain(..) {
+        for read in output.reads.drain(..) {
             seat.reads.granted(read.id, read.slot);
         }
         seat.reads.serve(seat.engine.commit(), |demand, slot| {
             effects.decided.push(Decided::Read { group, id: demand.id, slot, body: demand.body });
         });
-        for refusal in self.out.refuse.drain(..) {
+        for refusal in output.refusals.drain(..) {
             if let Refused::Reads { id } = refusal.what {
                 seat.reads.refused(now, id);
             }
         }
-        // Leadership may have changed in this burst: what waits goes to the new leader in the next, which is due at once.
-        seat.follow();
-        self.deadlines.set(group, seat.deadline(now, clock));
     }
 
     /// Hands what waits to whoever leads: to the own core, or over the link.
@@ -598,7 +707,7 @@ impl<E: Lead> Shard<E> {
         }
         if to != me {
             self.out.enter(group);
-            seat.engine.step(now, Input::Heard { from: me, batch: batch.clone() }, &mut self.out);
+            seat.step(now, Input::Heard { from: me, batch: batch.clone() }, &mut self.out);
         }
         if 1 < attempt {
             for other in members.iter().filter(|other| ![me, to].contains(other)) {
@@ -619,6 +728,8 @@ impl<E: Lead> Shard<E> {
         let mut free = std::mem::take(&mut self.free);
         for Send { group, to, message, .. } in free.drain(..) {
             match to {
+                // It was held in the gate while its group was dropped.
+                _ if group != GROUP_ONE && !self.seats.contains_key(&group) => (),
                 Target::One(to) => effects.outgoing.push(Outgoing { to, group, message }),
                 Target::Others => {
                     for to in self.members(group).iter().filter(|n| *n != me) {
@@ -630,7 +741,7 @@ impl<E: Lead> Shard<E> {
         self.free = free;
         effects.outgoing.append(&mut self.replies);
         effects.decided.append(&mut self.asked);
-        effects.answers.append(&mut self.answers);
+        append_selected(&mut effects.answers, self.answers.drain(..));
         effects.faults.append(&mut self.out.faults);
         for ship in self.out.ships.drain(..) {
             let (job, group) = (ship.job, ship.group);
@@ -646,9 +757,9 @@ impl<E: Lead> Shard<E> {
                 }
             }
         }
-        for c in self.out.convictions.drain(..) {
-            effects.keeps.push(Keep::Proof { accused: c.accused, kind: c.kind, proof: c.proof });
-        }
+        let proof =
+            |c: Conviction| (c.group, Keep::Proof { accused: c.accused, kind: c.kind, proof: c.proof });
+        append_selected(&mut effects.keeps, self.out.convictions.drain(..).map(proof));
         for i in self.out.installs.drain(..) {
             let id = SnapshotId { group: i.group, slot: i.slot, term: i.term, stamp: i.stamp };
             let (offset, total, body) = (i.offset, i.total, i.body);

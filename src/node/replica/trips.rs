@@ -1,9 +1,9 @@
 //! How long appends take to each follower and back, seen from outside the core: by when a slot was proposed, and by when a follower is
 //! known to hold it durably.
 
+use super::timings;
 use hdrhistogram::Histogram;
 use quorate_core::base::{Instant, NodeId, Slot};
-use quorate_runtime::meter::latencies;
 use std::collections::VecDeque;
 
 /// Proposals that are remembered; a follower that is farther behind is timed again once it has caught up.
@@ -20,7 +20,7 @@ pub(super) struct Trips {
 
 impl Trips {
     pub fn new() -> Trips {
-        Trips { left: VecDeque::new(), matched: Vec::new(), nanos: latencies() }
+        Trips { left: VecDeque::new(), matched: Vec::new(), nanos: timings::unallocated() }
     }
     /// The append of `slot` leaves.
     pub fn leaves(&mut self, slot: Slot, now: Instant) {
@@ -58,7 +58,7 @@ impl Trips {
             if let Some((left, at)) = arrived.checked_sub(1).map(|newest| self.left[newest])
                 && before < left
             {
-                self.nanos.saturating_record(now.since(at).as_nanos() as u64);
+                timings::record(&mut self.nanos, now.since(at));
             }
         }
         while self.left.front().is_some_and(|(slot, _)| all.is_none_or(|least| *slot <= least)) {

@@ -1,6 +1,7 @@
 //! What is equal on every node of a cluster.
 
 use quorate_core::base::{NodeId, NodeSet};
+use quorate_core::catalog::Definition;
 use quorate_core::crypto::{ClusterId, PublicKey, VerifyingKey};
 pub use quorate_core::wire::members::NativeClient;
 
@@ -39,6 +40,12 @@ pub struct Cluster {
     pub operator: Option<VerifyingKey>,
     /// The feature level at which the cluster began.
     pub initial_level: u64,
+    /// The number of shards on every node.
+    pub shards: u8,
+    /// The number of groups of the default class.
+    pub partitions: u32,
+    /// The other classes with which the cluster began.
+    pub groups: Vec<Definition>,
 }
 
 impl Cluster {

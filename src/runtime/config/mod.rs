@@ -9,6 +9,7 @@
 
 pub mod address;
 mod agreement;
+mod catalog;
 pub mod cluster;
 pub mod cores;
 pub mod error;

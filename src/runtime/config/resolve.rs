@@ -321,7 +321,17 @@ impl Layers {
         let clients = self.native_clients(&members)?;
         let (joined, operator) = (self.joined(&members)?, self.operator()?);
         let initial_level = self.integer("cluster.initial_level")?;
-        Ok(Cluster { id, members, clients, joined, operator, initial_level })
+        Ok(Cluster {
+            id,
+            members,
+            clients,
+            joined,
+            operator,
+            initial_level,
+            shards: 1,
+            partitions: 1,
+            groups: Vec::new(),
+        })
     }
 
     /// This node, where it is none of the first members.

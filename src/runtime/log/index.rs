@@ -116,6 +116,7 @@ impl Index {
             }
             // Nothing is looked up by it: it is read once, at the next start.
             RecordKind::Value | RecordKind::Note => (),
+            RecordKind::Drop => *group = Group::default(),
             RecordKind::Floor => group.raise_floor(stored()?),
             RecordKind::Reset => {
                 group.entries.clear();

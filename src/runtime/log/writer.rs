@@ -407,7 +407,7 @@ impl Log {
         match kind {
             RecordKind::Entry | RecordKind::Note | RecordKind::Value => segment.holds(group, place),
             RecordKind::Floor | RecordKind::Reset => self.floors.push_back((self.number + 1, group, place)),
-            RecordKind::Vote | RecordKind::View => {}
+            RecordKind::Vote | RecordKind::View | RecordKind::Drop => {}
         }
         let location = Location { segment: at.segment, position };
         let taken = self.index.take(group, kind, place, location, || Ok(stored));

@@ -181,6 +181,7 @@ impl SimKeeper {
 
     fn keep_own(&mut self, now: Instant, keep: Keep) {
         match keep {
+            Keep::Group(_) | Keep::Drop(_) => unreachable!("only group 1 runs here"),
             Keep::Begin(id) => self.own = Some((id, Vec::new())),
             Keep::Chunk(bytes) => {
                 if let Some((_, whole)) = &mut self.own {
@@ -204,6 +205,7 @@ impl SimKeeper {
 
     fn serve(&mut self, now: Instant, keep: Keep, disk: &mut Disk) {
         match keep {
+            Keep::Group(_) | Keep::Drop(_) => unreachable!("only group 1 runs here"),
             Keep::Fetch { job, group, slot, offset, bytes } => {
                 let piece = self.piece(now, slot, offset, bytes, disk);
                 self.kept.push_back(Kept::Fetched { job, group, piece });

@@ -139,6 +139,9 @@ impl Common {
             joined: None,
             operator: None,
             initial_level: quorate_core::base::level::NEWEST,
+            shards: 1,
+            partitions: 1,
+            groups: Vec::new(),
         };
         let (config, seed) = (swarm.config(cluster), prng.clone().next_u64());
         let gangs = |pbft| pbft::gangs(pbft, &config, &swarm.sizes, &secrets, seed);

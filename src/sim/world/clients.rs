@@ -176,6 +176,7 @@ impl World {
         let (is_corrupted, origin) = (self.is_corrupted(node), self.hosts[node].origin());
         let front = &mut self.outside[node].front;
         match *answer {
+            Answer::Group(_) => unreachable!("only group 1 runs here"),
             Answer::WriteFailed { sequence, why } => {
                 front.writes.remove(&sequence);
                 if why == Failure::Indeterminate || is_corrupted {

@@ -563,6 +563,7 @@ impl World {
     fn keep(&mut self, node: usize, keep: Keep) {
         let at = self.after_us(self.swarm.write_us_max);
         match keep {
+            Keep::Group(_) | Keep::Drop(_) => unreachable!("only group 1 runs here"),
             Keep::Piece { id, offset, total, body } => {
                 let Some(snapshot) = self.hosts[node].stage(id, offset, total, body.bytes()) else { return };
                 self.plan(at, node, Event::Installed { snapshot });

@@ -30,6 +30,7 @@ impl Trace {
     /// A client of a node asks for something.
     pub fn demands(&mut self, now: Instant, node: usize, demand: &Demand) {
         match demand {
+            Demand::Group(_) => unreachable!("only group 1 runs here"),
             Demand::Write { sequence, .. } => self.say(now, node, format_args!("< write {sequence}")),
             Demand::Read { id, .. } => self.say(now, node, format_args!("< read {id}")),
         }

@@ -342,6 +342,7 @@ impl Core {
     /// Somebody wants something. Write sequences rise.
     pub fn demand(&mut self, now: Instant, demand: Demand) {
         match demand {
+            Demand::Group(_) => unreachable!("only group 1 runs here"),
             Demand::Write { sequence, body, growth, .. } => {
                 assert!(self.writes.last < sequence, "sequences rise");
                 self.writes.last = sequence;
@@ -366,7 +367,8 @@ impl Core {
             Message::Refused { .. }
             | Message::Batch { .. }
             | Message::Read { .. }
-            | Message::Report { .. } => return,
+            | Message::Report { .. }
+            | Message::Catalog { .. } => return,
         };
         if reply.boot != self.settings.boot || !self.members.contains(&from) {
             return;

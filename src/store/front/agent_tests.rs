@@ -246,6 +246,7 @@ impl Front {
     fn answer_with(&mut self, reply: &str) {
         for demand in std::mem::take(&mut self.waiting) {
             let body = match &demand {
+                Demand::Group(_) => unreachable!("only group 1 runs here"),
                 Demand::Write { body, .. } => body.bytes().clone(),
                 Demand::Read { body, .. } => body.clone(),
             };
@@ -253,6 +254,7 @@ impl Front {
             let replies = Bytes::from(reply.repeat(count));
             let ends = (1..=count).map(|i| (reply.len() * i) as u32).collect();
             let answer = match demand {
+                Demand::Group(_) => unreachable!("only group 1 runs here"),
                 Demand::Write { sequence, .. } => {
                     Answer::Write { sequence, replies, ends, made: self.driver.now, voices: None }
                 }
@@ -431,6 +433,7 @@ fn who_does_not_read_while_all_have_too_much_unread_is_given_up_soon() {
 /// Commands that are with the store: how many, and the longest replies that they may get together.
 fn asked(front: &Front) -> usize {
     let bodies = front.waiting.iter().map(|demand| match demand {
+        Demand::Group(_) => unreachable!("only group 1 runs here"),
         Demand::Write { body, .. } => body.bytes().clone(),
         Demand::Read { body, .. } => body.clone(),
     });

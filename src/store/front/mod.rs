@@ -45,6 +45,7 @@ mod local;
 mod order;
 pub mod plan;
 mod reply;
+pub mod routes;
 mod seat;
 mod session;
 mod take;

@@ -138,6 +138,9 @@ fn text(why: Failure) -> &'static str {
         Failure::Unverified => {
             "-UNVERIFIED the command was executed, but other nodes contradict this node's reply; use another node\r\n"
         }
+        Failure::NoGroup => {
+            "-TRYAGAIN the key's group is being created or dropped; the command was not executed\r\n"
+        }
         Failure::Draining => "-CLUSTERDOWN this node is shutting down; the command was not executed\r\n",
     }
 }

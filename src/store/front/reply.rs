@@ -79,6 +79,7 @@ impl Reply {
 
     fn take_answer(&mut self, now: Instant, answer: Answer) {
         match answer {
+            Answer::Group(_) => unreachable!("only group 1 runs here"),
             Answer::Write { sequence, replies, ends, voices, .. } => match &mut self.verifier {
                 Some(verifier) if self.order.writes.is_open(sequence) => {
                     let outcome = verifier.replied(now, sequence, (replies, ends), voices);

@@ -124,6 +124,7 @@ fn short(plans: &[Plan]) -> String {
 
 fn ops(demand: &Demand) -> Vec<Op> {
     let bytes = match demand {
+        Demand::Group(_) => unreachable!("only group 1 runs here"),
         Demand::Write { body, .. } => body.bytes(),
         Demand::Read { body, .. } => body,
     };
@@ -246,6 +247,7 @@ fn offsets_that_a_client_makes_up_overflow_no_sum() {
         client.leave();
     }
     let growths = client.demands.iter().map(|demand| match demand {
+        Demand::Group(_) => unreachable!("only group 1 runs here"),
         Demand::Write { growth, .. } => *growth,
         Demand::Read { .. } => 0,
     });

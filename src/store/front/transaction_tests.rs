@@ -19,6 +19,7 @@ const ABORTED: &str = "-EXECABORT Transaction discarded because of previous erro
 fn batches(client: &mut Client) -> Vec<Vec<Op>> {
     client.leave();
     let ops = |demand: Demand| match demand {
+        Demand::Group(_) => unreachable!("only group 1 runs here"),
         Demand::Write { body, .. } => Reader::new(body.bytes()).map(|command| command.op).collect(),
         Demand::Read { body, .. } => Reader::new(&body).map(|command| command.op).collect(),
     };

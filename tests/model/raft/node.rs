@@ -48,6 +48,7 @@ impl Disk {
     fn write(&mut self, records: Vec<Record>) {
         for record in records {
             match record {
+                Record::Catalog { .. } | Record::Drop { .. } => unreachable!("only group 1 runs here"),
                 Record::Vote { term, vote, .. } => (self.term, self.vote) = (term, vote),
                 Record::Entry { entry, .. } => {
                     self.entries.truncate(entry.slot.0 as usize - 1);

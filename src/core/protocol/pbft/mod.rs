@@ -237,6 +237,7 @@ impl Protocol for Pbft {
             Input::Wanted { slot, ranges } => self.wanted(now, slot, ranges, out),
             Input::Poisoned { slot } => self.poisoned(now, slot, out),
             Input::Lost { peer } => self.lost(now, peer, out),
+            Input::Links { .. } | Input::Wake => (),
             Input::Drain => self.draining = self.draining.or(Some(now)),
             Input::Transfer { to } => self.hand_over(now, to, out),
             Input::Timeout => self.timeout(now, out),

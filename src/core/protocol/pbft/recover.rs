@@ -103,7 +103,9 @@ impl Replay {
                 self.forget(slot);
             }
             Record::Pbft { note, .. } => self.note(note),
-            Record::Vote { .. } | Record::Entry { .. } => return Err(Hole::OtherProtocol),
+            Record::Vote { .. } | Record::Entry { .. } | Record::Catalog { .. } | Record::Drop { .. } => {
+                return Err(Hole::OtherProtocol);
+            }
         }
         Ok(())
     }

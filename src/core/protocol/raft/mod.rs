@@ -168,6 +168,7 @@ impl Protocol for Raft {
             // A leader is trusted here, and its stamps are.
             Input::Heard { .. } | Input::Clock { .. } | Input::Digested { .. } => (),
             Input::Lost { peer } => self.lost(peer, out),
+            Input::Links { .. } | Input::Wake => (),
             Input::Drain => self.transfer.drain(),
             Input::Transfer { to } => self.wish(now, to),
             Input::Timeout => self.timeout(now, out),

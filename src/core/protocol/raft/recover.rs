@@ -61,7 +61,9 @@ impl Replay {
             }
             Record::Entry { entry, .. } => return self.entry(entry),
             Record::Floor { slot, term, stamp, reset, .. } => self.raise(Mark { slot, term, stamp }, reset),
-            Record::Pbft { .. } => return Err(Hole::OtherProtocol),
+            Record::Pbft { .. } | Record::Catalog { .. } | Record::Drop { .. } => {
+                return Err(Hole::OtherProtocol);
+            }
         }
         Ok(())
     }

@@ -349,6 +349,7 @@ impl Core {
 
     async fn take(self: &Rc<Self>, keep: Keep, hand: &mut Hand) {
         match keep {
+            Keep::Group(_) | Keep::Drop(_) => unreachable!("only group 1 runs here"),
             Keep::Begin(id) => self.begin(id, &mut hand.own).await,
             Keep::Chunk(bytes) => self.chunk(&bytes, &mut hand.own).await,
             Keep::End => self.end(&mut hand.own).await,

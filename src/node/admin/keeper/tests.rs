@@ -163,6 +163,7 @@ impl Plane {
         let (mut began, mut content) = (None, Vec::new());
         for load in self.loading.drain(..) {
             match load {
+                Load::Group(_) => unreachable!("only group 1 runs here"),
                 Load::Begin(id) => began = Some(id),
                 Load::Chunk(bytes) => content.extend_from_slice(&bytes),
                 Load::End => {}
@@ -217,6 +218,7 @@ impl Plane {
         let (mut began, mut content) = (None, Vec::new());
         loop {
             match self.load.pop() {
+                Some(Load::Group(_)) => unreachable!("only group 1 runs here"),
                 Some(Load::Begin(id)) => began = Some(id),
                 Some(Load::Chunk(bytes)) => content.extend_from_slice(&bytes),
                 Some(Load::End) => return (began.unwrap(), content),

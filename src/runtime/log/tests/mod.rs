@@ -56,6 +56,7 @@ fn fold<'a>(records: impl IntoIterator<Item = &'a Stored>) -> States {
     for r in records {
         let s = states.entry(r.group).or_default();
         match r.kind {
+            RecordKind::Drop => unreachable!("only group 1 runs here"),
             RecordKind::Vote | RecordKind::View => s.vote = Some(r.clone()),
             RecordKind::Note => s.notes.push(r.clone()),
             RecordKind::Value => {
@@ -210,6 +211,7 @@ fn assert_dense(recovered: &[Stored]) {
     for r in recovered {
         let last = last.entry(r.group).or_default();
         match r.kind {
+            RecordKind::Drop => unreachable!("only group 1 runs here"),
             RecordKind::Vote | RecordKind::View | RecordKind::Note | RecordKind::Value => {}
             RecordKind::Floor => {}
             RecordKind::Reset => *last = None,

@@ -1,0 +1,275 @@
+//! The [`Catalog`]: which groups a cluster has, and which group owns each key.
+//!
+//! A [`Class`] is the keys with one prefix, replicated by one protocol. It consists of one group per partition, with consecutive ids. The
+//! catalog is one versioned document that is replaced whole. Version 0 follows from the configuration; later versions are ordered by group 1.
+
+mod codec;
+mod router;
+mod slot;
+
+pub use router::Router;
+pub use slot::{SLOTS, key_slot};
+
+use crate::base::{GROUP_ONE, GroupId, NodeId, NodeSet};
+use crate::crypto::{ClusterId, PublicKey, Signature, VerifyingKey};
+use crate::limits::NODES_MAX;
+use crate::protocol::ProtocolKind;
+use crate::wire::members::{Member, Membership, NativeClient};
+use std::ops::{Range, RangeInclusive};
+
+/// The name of the class that owns all keys without a matching prefix.
+pub const DEFAULT_CLASS: &str = "default";
+/// The id under which a shard logs the catalog. No group has it.
+pub const CATALOG_RECORDS: GroupId = GroupId(0);
+/// The size of an encoded catalog. It travels as one argument, one message and one log record.
+pub const CATALOG_BYTES_MAX: usize = 256 << 10;
+/// The number of groups that exist at one time.
+pub const GROUPS_MAX: u32 = 65_536;
+/// The length of a class's name, and of its prefix, in bytes.
+pub const NAME_BYTES_MAX: usize = 255;
+
+/// What an operator asks for, in the configuration or at run time.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Definition {
+    /// The name of the class.
+    pub name: String,
+    /// The protocol of its groups.
+    pub protocol: ProtocolKind,
+    /// The prefix of its keys.
+    pub prefix: String,
+    /// The members of its groups; `None` for all nodes.
+    pub nodes: Option<NodeSet>,
+    /// The number of groups.
+    pub partitions: u32,
+    /// The memory quota of the whole class in bytes, 0 for no limit; `None` for `store.maxmemory`.
+    pub memory_max: Option<u64>,
+}
+
+/// Where a class is in its life. Only an active class has groups on the nodes and receives commands.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ClassState {
+    /// The groups that own the prefix so far are being fenced and checked for keys.
+    Creating,
+    /// It serves its keys.
+    Active,
+    /// Its groups are gone, and the fences are being lifted.
+    Dropping,
+}
+
+/// The keys with one prefix, and the groups that replicate them. Only `state` changes during its life.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Class {
+    /// Unique in the catalog.
+    pub name: String,
+    /// The protocol of its groups.
+    pub protocol: ProtocolKind,
+    /// Unique in the catalog, and empty only for the default class.
+    pub prefix: String,
+    /// The group of partition 0. The others follow it.
+    pub first_group: GroupId,
+    /// The number of groups, from 1 to [`SLOTS`].
+    pub partitions: u32,
+    /// The initial members of its groups.
+    pub members: NodeSet,
+    /// How many members may be Byzantine; 0 under a crash-tolerant protocol.
+    pub faulty: u8,
+    /// See [`Definition::memory_max`].
+    pub memory_max: Option<u64>,
+    /// The feature level at which its groups start.
+    pub level: u64,
+    /// The signing keys of all nodes, members or not, by rising id. Empty under a crash-tolerant protocol.
+    pub keys: Vec<(NodeId, VerifyingKey)>,
+    /// The operator's key when the class was created.
+    pub operator: Option<VerifyingKey>,
+    /// Whether it serves keys.
+    pub state: ClassState,
+}
+
+/// All classes of a cluster.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Catalog {
+    /// The cluster that it is valid for.
+    pub cluster: ClusterId,
+    /// Rises by one with each change.
+    pub version: u64,
+    /// The id of the next new group. Ids are never reused.
+    pub next_group: GroupId,
+    /// By rising `first_group`. The first is the default class, and it begins with group 1.
+    pub classes: Vec<Class>,
+    /// The operator's signature over [`Catalog::digest`].
+    pub signature: Option<Signature>,
+}
+
+impl ClassState {
+    /// The name in JSON and in tables.
+    pub fn name(self) -> &'static str {
+        match self {
+            ClassState::Creating => "creating",
+            ClassState::Active => "active",
+            ClassState::Dropping => "dropping",
+        }
+    }
+}
+
+impl Class {
+    /// The ids of its groups.
+    pub fn ids(&self) -> Range<u32> {
+        self.first_group.0..self.first_group.0 + self.partitions
+    }
+    /// Its groups, in the order of their partitions.
+    pub fn groups(&self) -> impl Iterator<Item = GroupId> + use<> {
+        self.ids().map(GroupId)
+    }
+    /// The group that owns a hash slot.
+    #[inline]
+    pub fn group_of_slot(&self, slot: u16) -> GroupId {
+        GroupId(self.first_group.0 + u32::from(slot) * self.partitions / u32::from(SLOTS))
+    }
+    /// The hash slots that one of its groups owns.
+    pub fn slots(&self, group: GroupId) -> RangeInclusive<u16> {
+        let start = |partition: u32| (partition * u32::from(SLOTS)).div_ceil(self.partitions);
+        let partition = group.0 - self.first_group.0;
+        start(partition) as u16..=(start(partition + 1) - 1) as u16
+    }
+    /// The quota of each of its groups in bytes, or 0 for no limit. `default` is the node's `store.maxmemory`.
+    pub fn group_memory_max(&self, default: u64) -> u64 {
+        match (self.memory_max.unwrap_or(default), u64::from(self.partitions)) {
+            (whole @ 0, _) | (whole, 1) => whole,
+            (whole, partitions) => (whole / partitions).max(1 << 20),
+        }
+    }
+    /// The initial membership of its groups, other than group 1. Other nodes appear as clients ([`client_position`]). Links belong to the
+    /// nodes, so the link keys and addresses are empty.
+    pub fn membership(&self) -> Membership {
+        let signing_key = |id| self.keys.iter().find(|(node, _)| *node == id).map(|(_, key)| *key);
+        let member = |id| Member {
+            id,
+            key: PublicKey([0; 32]),
+            signing_key: signing_key(id).unwrap_or_default(),
+            peer: String::new(),
+            client: String::new(),
+            admin: String::new(),
+        };
+        let others = self.keys.iter().filter(|(id, _)| !self.members.contains(*id));
+        let client = |&(id, signing_key): &(NodeId, VerifyingKey)| NativeClient {
+            id: client_position(id),
+            key: PublicKey([0; 32]),
+            signing_key,
+        };
+        Membership {
+            faulty: self.faulty,
+            operator: self.operator.unwrap_or_default(),
+            members: self.members.iter().map(member).collect(),
+            clients: others.map(client).collect(),
+            ..Membership::default()
+        }
+    }
+}
+
+impl Catalog {
+    /// Version 0: the default class, and the classes that the configuration lists. They take the level, keys and operator of `default`.
+    pub fn genesis(cluster: ClusterId, default: Class, definitions: &[Definition]) -> Catalog {
+        let next_group = GroupId(GROUP_ONE.0 + default.partitions);
+        let mut catalog = Catalog { cluster, version: 0, next_group, classes: vec![], signature: None };
+        catalog.classes.push(Class { keys: keys_for(default.protocol, &default.keys), ..default.clone() });
+        for definition in definitions {
+            catalog.push(definition, &default, ClassState::Active);
+        }
+        catalog
+    }
+
+    /// Appends a class, without checking the definition. `cluster` supplies all nodes, their keys, the operator and the level.
+    fn push(&mut self, definition: &Definition, cluster: &Class, state: ClassState) {
+        let Definition { name, protocol, prefix, nodes, partitions, memory_max } = definition.clone();
+        let members = nodes.unwrap_or(cluster.members);
+        let tolerated = if protocol.capabilities().is_byzantine() { (members.len() - 1) / 3 } else { 0 };
+        self.classes.push(Class {
+            name,
+            protocol,
+            prefix,
+            first_group: self.next_group,
+            partitions,
+            members,
+            faulty: tolerated as u8,
+            memory_max,
+            level: cluster.level,
+            keys: keys_for(protocol, &cluster.keys),
+            operator: cluster.operator,
+            state,
+        });
+        self.next_group.0 += partitions;
+    }
+
+    /// The class of keys without a matching prefix.
+    pub fn default_class(&self) -> &Class {
+        &self.classes[0]
+    }
+    /// The class with this name, in any state.
+    pub fn named(&self, name: &str) -> Option<&Class> {
+        self.classes.iter().find(|class| class.name == name)
+    }
+    /// The classes that serve keys.
+    pub fn active(&self) -> impl Iterator<Item = &Class> {
+        self.classes.iter().filter(|class| class.state == ClassState::Active)
+    }
+    /// The active class that a group belongs to.
+    pub fn class_of(&self, group: GroupId) -> Option<&Class> {
+        let after = self.classes.partition_point(|class| class.first_group <= group);
+        let class = &self.classes[after.checked_sub(1)?];
+        (class.state == ClassState::Active && class.ids().contains(&group.0)).then_some(class)
+    }
+    /// Whether a group is gone for good: its id was given out, and its class is neither active nor being created.
+    pub fn has_dropped(&self, group: GroupId) -> bool {
+        let holds = |class: &Class| class.state != ClassState::Dropping && class.ids().contains(&group.0);
+        (GROUP_ONE..self.next_group).contains(&group) && !self.classes.iter().any(holds)
+    }
+    /// The number of groups that serve keys.
+    pub fn group_count(&self) -> u32 {
+        self.active().map(|class| class.partitions).sum()
+    }
+
+    /// Whether this catalog can be a later version of `earlier`: it keeps each class as it was or drops it, and revives no group.
+    pub fn continues(&self, earlier: &Catalog) -> bool {
+        let is_kept = |class: &Class| {
+            let is_same = |old: &Class| *old == Class { state: old.state, ..class.clone() };
+            let same = earlier
+                .classes
+                .iter()
+                .find(|old| old.first_group == class.first_group)
+                .filter(|old| is_same(old));
+            same.is_some_and(|old| old.state as u8 <= class.state as u8)
+        };
+        // The default class is fixed by each node's configuration, which may lack the keys that were added to the others'.
+        let shape = |class: &Class| (class.protocol, class.partitions);
+        earlier.next_group <= self.next_group
+            && shape(self.default_class()) == shape(earlier.default_class())
+            && self.classes[1..].iter().all(|class| earlier.next_group <= class.first_group || is_kept(class))
+    }
+
+    /// Whether the change from this version to `next` needs the operator's signature. Once a cluster has a Byzantine-tolerant class, every
+    /// change does, so that no node can take keys from that class or fork the catalog.
+    pub fn needs_signature(&self, next: &Catalog) -> bool {
+        let is_byzantine = |class: &Class| class.protocol.capabilities().is_byzantine();
+        self.signature.is_some() || self.classes.iter().chain(&next.classes).any(is_byzantine)
+    }
+}
+
+fn keys_for(protocol: ProtocolKind, keys: &[(NodeId, VerifyingKey)]) -> Vec<(NodeId, VerifyingKey)> {
+    if protocol.capabilities().is_byzantine() { keys.to_vec() } else { Vec::new() }
+}
+
+/// The shard that hosts a group, on every node of a cluster with `shards` shards.
+#[inline]
+pub fn shard_of(group: GroupId, shards: u8) -> u8 {
+    (group.0.wrapping_sub(GROUP_ONE.0) % u32::from(shards)) as u8
+}
+
+/// The id that a node has in a group of which it is not a member. The group treats it as a native client.
+pub fn client_position(node: NodeId) -> NodeId {
+    NodeId(node.0 + NODES_MAX as u8)
+}
+
+/// The inverse of [`client_position`].
+pub fn node_at(client: NodeId) -> NodeId {
+    NodeId(client.0 - NODES_MAX as u8)
+}

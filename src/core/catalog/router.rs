@@ -1,0 +1,64 @@
+//! [`Router`]: finds the group of a key.
+
+use super::{Catalog, Class, key_slot};
+use crate::base::GroupId;
+use std::sync::Arc;
+
+/// An index of a catalog's active classes by prefix. A lookup is one binary search and does not allocate.
+#[derive(Clone, Debug)]
+pub struct Router {
+    catalog: Arc<Catalog>,
+    /// Sorted by prefix, so the default class comes first.
+    rows: Vec<Row>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Row {
+    /// An index into the catalog's classes.
+    class: usize,
+    /// The row with the longest proper prefix of this row's prefix.
+    parent: usize,
+}
+
+impl Router {
+    /// Indexes a catalog.
+    pub fn new(catalog: Arc<Catalog>) -> Router {
+        let classes = &catalog.classes;
+        let is_active = |class: &usize| classes[*class].state == super::ClassState::Active;
+        let mut sorted: Vec<usize> = (0..classes.len()).filter(is_active).collect();
+        sorted.sort_by_key(|class| &classes[*class].prefix);
+        let mut rows: Vec<Row> = Vec::with_capacity(sorted.len());
+        for class in sorted {
+            let mut parent = rows.len().saturating_sub(1);
+            while 0 < parent && !classes[class].prefix.starts_with(&classes[rows[parent].class].prefix) {
+                parent = rows[parent].parent;
+            }
+            rows.push(Row { class, parent });
+        }
+        Router { catalog, rows }
+    }
+
+    /// The indexed catalog.
+    pub fn catalog(&self) -> &Arc<Catalog> {
+        &self.catalog
+    }
+
+    /// The active class with the longest prefix that `key` begins with.
+    #[inline]
+    pub fn class_of(&self, key: &[u8]) -> &Class {
+        let class = |row: &Row| &self.catalog.classes[row.class];
+        // Every prefix of the key is also a prefix of the last row that sorts at or before the key.
+        let mut row = &self.rows[self.rows.partition_point(|row| class(row).prefix.as_bytes() <= key) - 1];
+        while !key.starts_with(class(row).prefix.as_bytes()) {
+            row = &self.rows[row.parent];
+        }
+        class(row)
+    }
+
+    /// The group that owns `key`.
+    #[inline]
+    pub fn group_of(&self, key: &[u8]) -> GroupId {
+        let class = self.class_of(key);
+        if class.partitions == 1 { class.first_group } else { class.group_of_slot(key_slot(key)) }
+    }
+}

@@ -1,0 +1,182 @@
+//! [`Directory`]: the newest catalog that a node has accepted, shared by all its threads.
+
+use super::Group;
+use crate::members;
+use crate::sizes::Sizes;
+use quorate_core::base::{GROUP_ONE, GroupId, Latest};
+use quorate_core::catalog::{Catalog, Router};
+use quorate_core::crypto::VerifyingKey;
+use quorate_core::protocol::bft::EpochCertificate;
+use quorate_core::wire::roster::Roster;
+use quorate_runtime::config::Resolved;
+use quorate_store::front::routes::Routes;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+
+const GROUPS_WITH_METRICS: usize = 32;
+
+/// One version of the catalog, with its active groups.
+pub struct Groups {
+    /// The catalog.
+    pub catalog: Arc<Catalog>,
+    /// Every active group, whether this node is a member or not.
+    pub all: BTreeMap<GroupId, Arc<Group>>,
+}
+
+impl Groups {
+    /// The groups of which this node's shard `shard` has a replica.
+    pub fn hosted(&self, shard: u8) -> impl Iterator<Item = &Arc<Group>> {
+        self.all.values().filter(move |group| group.shard == shard && group.is_member)
+    }
+    /// The groups with an id up to this one have metrics of their own. The others count only in totals, which bounds the number of series.
+    pub fn last_with_metrics(&self) -> GroupId {
+        self.all.keys().take(GROUPS_WITH_METRICS).last().copied().unwrap_or(GROUP_ONE)
+    }
+    /// Group 1, which every node hosts on shard 0.
+    pub fn first(&self) -> &Arc<Group> {
+        &self.all[&GROUP_ONE]
+    }
+}
+
+/// Why a node does not accept a catalog.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum Rejection {
+    /// It names another cluster.
+    #[error("the catalog belongs to another cluster")]
+    OtherCluster,
+    /// The node has no key to check the signature with.
+    #[error(
+        "the change needs the operator's signature, but this node has no `cluster.operator`; set it on every node and restart them"
+    )]
+    NoOperator,
+    /// The signature is missing or wrong.
+    #[error(
+        "the change needs the signature of the key in `cluster.operator`; make it with `quorate ctl groups`"
+    )]
+    Unsigned,
+    /// It redefines groups that exist or existed.
+    #[error("the catalog contradicts this node's version {0}: it redefines an existing or dropped group")]
+    Conflict(u64),
+}
+
+/// The catalog and the groups of a node. All clones are the same directory.
+#[derive(Clone)]
+pub struct Directory(Arc<Shared>);
+
+struct Shared {
+    config: Arc<Resolved>,
+    sizes: Sizes,
+    roster: Roster,
+    groups: Latest<Groups>,
+    routes: Latest<Routes>,
+    /// Held while a catalog is checked and published. Catalogs change rarely.
+    changing: Mutex<()>,
+}
+
+impl Directory {
+    /// The directory at version 0 of the catalog. `certificate` holds the members with which group 1 starts on this node.
+    pub fn new(config: &Resolved, sizes: &Sizes, certificate: &EpochCertificate) -> Directory {
+        let roster = Roster::new(members::roll(config, sizes, certificate));
+        let (config, sizes) = (Arc::new(config.clone()), *sizes);
+        let (groups, routes) = build(config.catalog(), None, &config, sizes);
+        groups.first().told.replicas.set(certificate.membership.members.len() as u64);
+        let (groups, routes) = (Latest::new(groups), Latest::new(routes));
+        Directory(Arc::new(Shared { config, sizes, roster, groups, routes, changing: Mutex::new(()) }))
+    }
+
+    /// The node's configuration.
+    pub fn config(&self) -> &Resolved {
+        &self.0.config
+    }
+    /// The members of group 1, who are the nodes of the cluster.
+    pub fn roster(&self) -> &Roster {
+        &self.0.roster
+    }
+    /// The newest groups. Takes a lock.
+    pub fn latest(&self) -> Arc<Groups> {
+        self.0.groups.latest()
+    }
+    /// The newest groups, if they have changed since the call that set `seen` (0 at first). Otherwise it costs one atomic load.
+    pub fn news(&self, seen: &mut u64) -> Option<Arc<Groups>> {
+        self.0.groups.news(seen)
+    }
+    /// The same for front ends. A version appears here only after `latest` has it.
+    pub fn routes(&self) -> Latest<Routes> {
+        self.0.routes.clone()
+    }
+
+    /// The key that signs changes of the catalog.
+    pub fn operator(&self) -> Option<VerifyingKey> {
+        let membership = &self.0.roster.latest().membership;
+        if membership.epoch == 0 { self.0.config.cluster.operator } else { Some(membership.operator) }
+    }
+
+    /// Checks a catalog from group 1, a peer or the operator, and adopts it if it is newer. Returns whether it was.
+    pub fn offer(&self, catalog: Catalog) -> Result<bool, Rejection> {
+        let _changing = self.0.changing.lock().unwrap_or_else(PoisonError::into_inner);
+        let current = self.latest();
+        if catalog.version <= current.catalog.version {
+            return Ok(false);
+        }
+        self.check(&current.catalog, &catalog)?;
+        self.publish(catalog, &current);
+        Ok(true)
+    }
+
+    /// Adopts a catalog from the node's own log, where it was checked before, if it is newer.
+    pub fn restore(&self, catalog: Catalog) {
+        let _changing = self.0.changing.lock().unwrap_or_else(PoisonError::into_inner);
+        let current = self.latest();
+        if current.catalog.version < catalog.version {
+            self.publish(catalog, &current);
+        }
+    }
+
+    /// Whether this node would accept `next` after `current`.
+    pub fn check(&self, current: &Catalog, next: &Catalog) -> Result<(), Rejection> {
+        if next.cluster != current.cluster {
+            return Err(Rejection::OtherCluster);
+        }
+        let is_signed = next.signature.is_some() || current.needs_signature(next);
+        if is_signed && !next.is_signed_by(self.operator().ok_or(Rejection::NoOperator)?) {
+            return Err(Rejection::Unsigned);
+        }
+        if next.continues(current) { Ok(()) } else { Err(Rejection::Conflict(current.version)) }
+    }
+
+    fn publish(&self, catalog: Catalog, current: &Groups) {
+        let previous = (current, &*self.0.routes.latest());
+        let (groups, routes) = build(catalog, Some(previous), &self.0.config, self.0.sizes);
+        self.0.groups.put(groups);
+        self.0.routes.put(routes);
+    }
+}
+
+/// Makes the groups of a catalog, and reuses those that exist.
+fn build(
+    catalog: Catalog,
+    previous: Option<(&Groups, &Routes)>,
+    config: &Arc<Resolved>,
+    sizes: Sizes,
+) -> (Groups, Routes) {
+    let (mut all, mut views) = (BTreeMap::new(), BTreeMap::new());
+    for class in catalog.active() {
+        let class = Arc::new(class.clone());
+        for id in class.groups() {
+            let known = |(groups, routes): (&Groups, &Routes)| {
+                Some((groups.all.get(&id)?.clone(), routes.groups.get(&id)?.clone()))
+            };
+            let (group, view) = previous.and_then(known).unwrap_or_else(|| {
+                let group = Group::new(id, class.clone(), config.clone(), sizes);
+                let view = group.view();
+                (Arc::new(group), Arc::new(view))
+            });
+            all.insert(id, group);
+            views.insert(id, view);
+        }
+    }
+    let catalog = Arc::new(catalog);
+    let routes =
+        Routes { router: Router::new(catalog.clone()), shards: config.cluster.shards, groups: views };
+    (Groups { catalog, all }, routes)
+}

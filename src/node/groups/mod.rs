@@ -1,0 +1,9 @@
+//! The groups of a node: the [`Directory`] holds the newest catalog and one [`Group`] for each of its groups.
+//!
+//! Agents never tell each other about groups. Each checks the directory's version once per turn and reconciles its own state with it.
+
+mod directory;
+mod group;
+
+pub use directory::{Directory, Groups, Rejection};
+pub use group::Group;

@@ -1,0 +1,31 @@
+//! The groups with which a cluster begins.
+
+use super::process::Resolved;
+use quorate_core::base::GROUP_ONE;
+use quorate_core::catalog::{Catalog, Class, ClassState, DEFAULT_CLASS};
+
+impl Resolved {
+    /// Version 0 of the catalog. It is equal on all nodes.
+    pub fn catalog(&self) -> Catalog {
+        let cluster = &self.cluster;
+        let default = Class {
+            name: DEFAULT_CLASS.into(),
+            protocol: self.group.protocol,
+            prefix: String::new(),
+            first_group: GROUP_ONE,
+            partitions: cluster.partitions,
+            members: cluster.nodes(),
+            faulty: self.group.faulty as u8,
+            memory_max: None,
+            level: cluster.initial_level,
+            keys: cluster
+                .members
+                .iter()
+                .filter_map(|member| Some((member.id, member.signing_key?)))
+                .collect(),
+            operator: cluster.operator,
+            state: ClassState::Active,
+        };
+        Catalog::genesis(cluster.id, default, &cluster.groups)
+    }
+}
