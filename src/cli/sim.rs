@@ -51,6 +51,10 @@ pub struct SimArgs {
     /// select the scenarios
     #[arg(long)]
     twins: bool,
+    /// Run several groups of mixed protocols on several shards, and create and drop groups under faults. --protocol then applies to
+    /// group 1
+    #[arg(long, conflicts_with = "twins")]
+    groups: bool,
     /// Number of seeds to run in parallel [default: one per core]
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=1024))]
     jobs: Option<u64>,
@@ -93,6 +97,7 @@ impl SimArgs {
             faults: self.faults,
             nodes: self.nodes.map(|nodes| nodes as usize),
             twins: self.twins,
+            groups: self.groups,
             canary: self.canary,
         }
     }
@@ -268,7 +273,7 @@ fn to_text(
     if *seeds < SEEDS_THAT_REACH_ALL || options.twins {
         return text;
     }
-    let missing = tally.coverage.missing(options.level, options.protocol);
+    let missing = tally.coverage.missing_with(options);
     let missing: Vec<&str> = missing.into_iter().map(|reached| reached.name()).collect();
     if !missing.is_empty() {
         text += &format!("never reached: {}\n", missing.join(", "));
@@ -284,14 +289,14 @@ fn to_json(tally: &Tally, options: &Options, jobs: usize, seconds: f64, smallest
             "events": violation.events, "message": violation.message,
         })
     };
-    let reached = |what: &Reached| (what.name().to_owned(), json!(tally.coverage.count(*what)));
+    let reached = |what: Reached| (what.name().to_owned(), json!(tally.coverage.count(what)));
     json!({
         "protocol": options.protocol.name(), "twins": options.twins, "level": options.level.name(), "faults": options.faults.to_string(),
-        "seeds": tally.seeds, "events": tally.events, "events_per_s": tally.events as f64 / seconds,
+        "groups": options.groups, "seeds": tally.seeds, "events": tally.events, "events_per_s": tally.events as f64 / seconds,
         "simulated_s": tally.simulated.as_secs_f64(), "seconds": seconds, "jobs": jobs,
         "violations": tally.findings.len(), "failures": tally.findings.iter().map(failure).collect::<Vec<_>>(),
         "smallest": smallest.map(failure),
-        "reached": Reached::of(options.level).iter().map(reached).collect::<serde_json::Map<_, _>>(),
+        "reached": Reached::with(options).map(reached).collect::<serde_json::Map<_, _>>(),
     })
 }
 
@@ -319,6 +324,7 @@ mod tests {
         for options in [
             Options::of(300),
             Options { faults, nodes: Some(4), ..Options::of(5) },
+            Options { groups: true, level: Level::Two, ..Options::of(300) },
             Options { canary, ..Options::of(20_000) },
             Options { protocol: ProtocolName::Pbft, twins: true, ..Options::of(20_000) },
         ] {

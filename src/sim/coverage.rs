@@ -2,7 +2,7 @@
 //! holds says nothing about what was never reached (Antithesis and FoundationDB call these "sometimes assertions").
 
 use super::network::Break;
-use super::options::{Level, ProtocolName};
+use super::options::{Level, Options, ProtocolName};
 
 /// Makes the enum and its names from one list.
 macro_rules! reached {
@@ -133,6 +133,22 @@ reached! {
     Judged = "signature checked ahead";
     /// A node's disks went back to an older copy.
     RolledBack = "disks rolled back";
+    /// A group was created. This and all that follow need `Options::groups`.
+    GroupCreated = "group created";
+    /// A group was dropped.
+    GroupDropped = "group dropped";
+    /// A crash lost a catalog that the shard had begun to follow. Level 1, like all that follow.
+    CatalogLost = "catalog lost in a crash";
+    /// A node restarted with the records of a group that its catalog no longer lists.
+    DropRepeated = "drop repeated after a crash";
+    /// A request failed because its group was dropped.
+    NoGroup = "request to a dropped group failed";
+    /// A request woke a quiescent replica while faults were injected.
+    Woken = "idle group used again";
+    /// A group made progress while another had no quorum.
+    BesideStalled = "progress beside a stalled group";
+    /// An idle group served again after its leader had died.
+    IdleFailover = "idle group replaced its leader";
 }
 
 impl Reached {
@@ -142,6 +158,17 @@ impl Reached {
         match level {
             Level::One => &Reached::ALL[..first_of_two],
             Level::Two => OF_LEVEL_TWO,
+        }
+    }
+    /// What a sweep with these options reports.
+    pub fn with(options: &Options) -> impl Iterator<Item = Reached> + use<> {
+        Reached::of(options.level).iter().chain(Reached::of_groups(options)).copied()
+    }
+    fn of_groups(options: &Options) -> &'static [Reached] {
+        match options.level {
+            _ if !options.groups => &[],
+            Level::One => &Reached::ALL[Reached::GroupCreated as usize..],
+            Level::Two => &[Reached::GroupCreated, Reached::GroupDropped],
         }
     }
 }
@@ -254,6 +281,13 @@ impl Coverage {
         let is_missing = |what: &Reached| self.count(*what) == 0 && !of_another.contains(what);
         Reached::of(level).iter().copied().filter(is_missing).collect()
     }
+    /// Like `missing`, for a sweep that may have several groups. Those never change their members.
+    pub fn missing_with(&self, options: &Options) -> Vec<Reached> {
+        let mut missing = self.missing(options.level, options.protocol);
+        missing.retain(|what| !options.groups || !matches!(what, Reached::Amended | Reached::Joined));
+        missing.extend(Reached::of_groups(options).iter().filter(|what| self.count(**what) == 0));
+        missing
+    }
 }
 
 #[cfg(test)]
@@ -273,9 +307,9 @@ mod tests {
             assert_eq!(missing.len(), of_raft - 1);
             assert!(!missing.contains(&Reached::Torn));
         }
-        let of_any = Reached::ALL
-            .iter()
-            .filter(|what| [Level::One, Level::Two].iter().any(|l| Reached::of(*l).contains(what)));
+        let with_groups = |level| Reached::with(&Options { level, groups: true, ..Options::of(1) });
+        let reported: Vec<Reached> = with_groups(Level::One).chain(with_groups(Level::Two)).collect();
+        let of_any = Reached::ALL.iter().filter(|what| reported.contains(what));
         assert_eq!(of_any.count(), Reached::ALL.len(), "what no level should meet with is never missed");
     }
 }

@@ -205,6 +205,8 @@ pub struct Options {
     pub nodes: Option<usize>,
     /// Seeds are numbers of stories of twins instead ([`crate::twins`]); of the rest only `nodes` and `canary` count.
     pub twins: bool,
+    /// The nodes host several groups of mixed protocols on several shards, and `protocol` is that of group 1.
+    pub groups: bool,
     /// A bug that is put in on purpose. Only builds with the feature `canaries` can.
     pub canary: Option<Canary>,
 }
@@ -242,19 +244,23 @@ impl Options {
             faults: Faults::ALL,
             nodes: None,
             twins: false,
+            groups: false,
             canary: None,
         }
     }
 
     /// The command that runs this seed.
     pub fn command(&self, seed: u64) -> String {
-        let Options { protocol, level, events, faults, nodes, twins, canary } = *self;
+        let Options { protocol, level, events, faults, nodes, twins, groups, canary } = *self;
         let mut text = format!("quorate sim --seed {seed} --events {events}");
         if protocol != ProtocolName::default() {
             text += &format!(" --protocol {}", protocol.name());
         }
         if level != Level::default() {
             text += &format!(" --level {}", level.name());
+        }
+        if groups {
+            text += " --groups";
         }
         if faults != Faults::ALL {
             text += &format!(" --faults {}", faults.at(level));
