@@ -7,7 +7,8 @@ use super::settings::Settings;
 use clap::Subcommand;
 use quorate_runtime::config::Layers;
 use quorate_runtime::config::Origin;
-use quorate_runtime::config::knobs::{Fallback, Kind, Knob};
+use quorate_runtime::config::knobs::{Fallback, GROUPS_KEY, Kind, Knob, MEMBERS_KEY};
+use quorate_runtime::config::layers::WrittenMember;
 use quorate_runtime::config::units;
 use serde_json::json;
 use std::time::Duration;
@@ -74,10 +75,14 @@ fn to_text(layers: &Layers) -> String {
     };
     let head = ["KEY", "VALUE", "LIMITS", "FROM", "MEANING"].map(String::from).to_vec();
     let mut text = columns(&std::iter::once(head).chain(layers.all().map(row)).collect::<Vec<_>>());
-    text += "\ncluster.members\n";
-    for member in &layers.members {
-        let keys = member.keys.iter().map(|(key, setting)| format!("{key} = {}", setting.text));
-        text += &format!("  {}  ({})\n", keys.collect::<Vec<_>>().join(", "), member.origin);
+    for (array, tables) in [(MEMBERS_KEY, &layers.members), (GROUPS_KEY, &layers.groups)] {
+        if !tables.is_empty() {
+            text += &format!("\n{array}\n");
+        }
+        for table in tables {
+            let keys = table.keys.iter().map(|(key, setting)| format!("{key} = {}", setting.text));
+            text += &format!("  {}  ({})\n", keys.collect::<Vec<_>>().join(", "), table.origin);
+        }
     }
     text
 }
@@ -87,11 +92,13 @@ fn to_json(layers: &Layers) -> serde_json::Value {
         let value = if knob.secret { value.map(|_| "(hidden)".to_owned()) } else { value };
         json!({"key": knob.key, "value": value, "from": origin.to_string(), "limits": limits(knob.kind), "meaning": knob.help})
     };
-    let members = layers.members.iter().map(|m| {
-        let keys = m.keys.iter().map(|(key, setting)| (key.clone(), setting.text.clone().into()));
+    let table = |table: &WrittenMember| {
+        let keys = table.keys.iter().map(|(key, setting)| (key.clone(), setting.text.clone().into()));
         serde_json::Value::Object(keys.collect())
-    });
-    json!({"settings": layers.all().map(setting).collect::<Vec<_>>(), "members": members.collect::<Vec<_>>()})
+    };
+    let [members, groups] =
+        [&layers.members, &layers.groups].map(|all| all.iter().map(table).collect::<Vec<_>>());
+    json!({"settings": layers.all().map(setting).collect::<Vec<_>>(), "members": members, "groups": groups})
 }
 
 fn shown(knob: &Knob, value: Option<String>) -> String {

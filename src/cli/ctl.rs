@@ -210,7 +210,7 @@ impl Told {
 fn present(config: &Resolved) -> Vec<String> {
     let named = config.cluster.members.iter().chain(&config.cluster.joined);
     let named: Vec<String> = named.filter_map(|member| member.admin.clone()).collect();
-    if config.cluster.operator.is_none() {
+    if config.cluster.operator.is_none() || !config.group.protocol.capabilities().is_reconfigurable() {
         return named;
     }
     let lineage = lineage::shown(config, &named);

@@ -5,9 +5,11 @@ use super::exit::{Exit, Failure};
 use super::init::{self, InitArgs, Layout};
 use super::lineage;
 use super::output::Output;
+use super::topology::{self, Topology};
 use clap::Args;
+use quorate_core::catalog::Catalog;
 use quorate_core::protocol::ProtocolKind;
-use quorate_runtime::config::Layers;
+use quorate_runtime::config::Resolved;
 use quorate_runtime::io::scratch::Scratch;
 use serde_json::json;
 use signal_hook::consts::{SIGINT, SIGTERM};
@@ -37,6 +39,8 @@ pub struct DemoArgs {
     /// With `none`, writes are acknowledged before they are synced, so a crash can lose them
     #[arg(long, value_name = "WHEN", value_parser = ["quorum-sync", "none"])]
     durability: Option<String>,
+    #[command(flatten)]
+    topology: Topology,
 }
 
 /// How often it looks whether it should end.
@@ -59,8 +63,17 @@ pub fn run(args: &DemoArgs, output: Output) -> Result<(), Failure> {
     let flags: Vec<String> =
         args.durability.iter().flat_map(|when| ["--durability".into(), when.clone()]).collect();
     let mut children = Children::start(&program, &layout, &flags)?;
-    refuse_changed(&layout)?;
-    output.print(|| welcome(&layout), || layout.to_json());
+    let config = layout.first_config()?;
+    refuse_changed(&layout, &config)?;
+    let (catalog, shards) = (config.catalog(), config.cluster.shards);
+    output.print(
+        || welcome(&layout, &catalog, shards),
+        || {
+            let mut json = layout.to_json();
+            topology::add_to_json(&mut json, &catalog, shards);
+            json
+        },
+    );
     let died = watch(&mut children, &stop, output);
     for (id, status) in children.stop() {
         tell(
@@ -94,14 +107,15 @@ fn layout(args: &DemoArgs, dir: PathBuf) -> Result<Layout, Failure> {
     };
     match wanted.dir.join("node-1.toml").exists() {
         true => init::open(&wanted.dir).and_then(|found| same(args, found)),
-        false => init::create(&wanted),
+        false => init::create_with(&wanted, &args.topology),
     }
 }
 
 /// A cluster stays what it was made as: what was typed and differs is refused, not left out.
 fn same(args: &DemoArgs, found: Layout) -> Result<Layout, Failure> {
     let first = &found.nodes[0];
-    let config = Layers::from_file(&first.config)?.resolve()?;
+    let config = found.first_config()?;
+    let (wanted, cluster) = (&args.topology, &config.cluster);
     let port = first.client.rsplit(':').next().and_then(|port| port.parse::<u16>().ok());
     let base_port = port.map(|port| port.saturating_sub(first.id.0.into()));
     let rows = [
@@ -109,6 +123,9 @@ fn same(args: &DemoArgs, found: Layout) -> Result<Layout, Failure> {
         ("--base-port", args.base_port.map(|p| p.to_string()), base_port.map(|p| p.to_string())),
         ("--protocol", args.protocol.clone(), Some(config.group.protocol.name().into())),
         ("--f", args.faulty.map(|f| f.to_string()), Some(config.group.faulty.to_string())),
+        ("--shards", wanted.shards.map(|s| s.to_string()), Some(cluster.shards.to_string())),
+        ("--partitions", wanted.partitions.map(|k| k.to_string()), Some(cluster.partitions.to_string())),
+        ("--group", wanted.group_flags(), Topology::of(cluster).group_flags().or(Some("none".into()))),
     ];
     for (flag, typed, is) in rows {
         if let (Some(typed), Some(is)) = (typed, is)
@@ -125,10 +142,9 @@ fn same(args: &DemoArgs, found: Layout) -> Result<Layout, Failure> {
 }
 
 /// A pbft group's members may have changed since it was made. No file here says so, but those that have stayed do.
-fn refuse_changed(layout: &Layout) -> Result<(), Failure> {
-    let config = Layers::from_file(&layout.nodes[0].config)?.resolve()?;
+fn refuse_changed(layout: &Layout, config: &Resolved) -> Result<(), Failure> {
     let admins: Vec<String> = layout.nodes.iter().map(|node| node.admin.clone()).collect();
-    let now = lineage::shown(&config, &admins).latest().nodes();
+    let now = lineage::shown(config, &admins).latest().nodes();
     if now == config.cluster.nodes() {
         return Ok(());
     }
@@ -161,10 +177,10 @@ fn tell(output: Output, text: &str, json: serde_json::Value) {
     output.print(|| text.to_owned(), || json);
 }
 
-fn welcome(layout: &Layout) -> String {
+fn welcome(layout: &Layout, catalog: &Catalog, shards: u8) -> String {
     let first = &layout.nodes[0];
     let port = first.client.rsplit(':').next().unwrap_or_default();
-    let mut text = layout.table();
+    let mut text = layout.table() + &topology::to_text(catalog, shards);
     text += &format!("\nFiles: {}\n\nTry this:\n", layout.dir.display());
     for line in [
         format!("  redis-cli -p {port} SET greeting hello"),
@@ -177,6 +193,9 @@ fn welcome(layout: &Layout) -> String {
         format!("  quorate ctl status --endpoints {}", first.admin),
     ] {
         text += &(line + "\n");
+    }
+    if 1 < catalog.group_count() {
+        text += &format!("  quorate ctl groups list --endpoints {}\n", first.admin);
     }
     text + "\nPress Ctrl-C to stop."
 }

@@ -5,12 +5,13 @@
 use super::exit::{Exit, Failure};
 use super::hosts;
 use super::output::{Output, columns};
+use super::topology::{self, Topology};
 use clap::Args;
 use quorate_core::base::NodeId;
 use quorate_core::base::hex::to_hex;
 use quorate_core::crypto::{ClusterId, SecretKey, SigningKey};
 use quorate_core::limits::{CLIENTS_MAX, NODES_MAX};
-use quorate_core::protocol::{Capabilities, Reconfiguration};
+use quorate_core::protocol::Capabilities;
 use quorate_node::admin::Token;
 use quorate_runtime::config::{self, ProtocolKind, units};
 use quorate_runtime::io::entropy::{Entropy, SystemEntropy};
@@ -71,7 +72,7 @@ pub struct Layout {
     pub clients: Vec<ClientLayout>,
     /// How many nodes of a pbft group may lie.
     pub faulty: Option<usize>,
-    /// Holds the key that changes a pbft group's members and keys. No node needs it.
+    /// Holds the key that signs changes of members, keys and groups. No node needs it.
     pub operator_file: Option<PathBuf>,
 }
 
@@ -101,12 +102,22 @@ pub struct NodeLayout {
 
 /// Runs the command.
 pub fn run(args: &InitArgs, output: Output) -> Result<(), Failure> {
-    let layout = create(args)?;
+    run_with(args, &Topology::default(), output)
+}
+
+pub(super) fn run_with(args: &InitArgs, topology: &Topology, output: Output) -> Result<(), Failure> {
+    let layout = create_with(args, topology)?;
+    let first = layout.first_config()?;
+    let (catalog, shards) = (first.catalog(), first.cluster.shards);
     let warnings = hosts::warnings(&hosts::names(args, 1)?);
     output.print(
-        || layout.to_text() + &warnings.iter().map(|text| format!("\nWarning: {text}.")).collect::<String>(),
+        || {
+            layout.to_text(&topology::to_text(&catalog, shards))
+                + &warnings.iter().map(|text| format!("\nWarning: {text}.")).collect::<String>()
+        },
         || {
             let mut json = layout.to_json();
+            topology::add_to_json(&mut json, &catalog, shards);
             json["warnings"] = json!(warnings);
             json
         },
@@ -116,7 +127,11 @@ pub fn run(args: &InitArgs, output: Output) -> Result<(), Failure> {
 
 /// Writes a whole cluster. Fails before the first write when anything is in the way.
 pub fn create(args: &InitArgs) -> Result<Layout, Failure> {
-    let plan = Plan::new(&InitArgs { hosts: hosts::names(args, 1)?, ..args.clone() })?;
+    create_with(args, &Topology::default())
+}
+
+pub(super) fn create_with(args: &InitArgs, topology: &Topology) -> Result<Layout, Failure> {
+    let plan = Plan::new(&InitArgs { hosts: hosts::names(args, 1)?, ..args.clone() }, topology.clone())?;
     plan.refuse_to_overwrite()?;
     plan.write()
 }
@@ -144,10 +159,16 @@ pub fn open(dir: &Path) -> Result<Layout, Failure> {
 }
 
 impl Layout {
-    fn to_text(&self) -> String {
+    /// The configuration of its first node, without the environment.
+    pub(super) fn first_config(&self) -> Result<config::Resolved, Failure> {
+        Ok(config::Layers::from_file(&self.nodes[0].config)?.resolve()?)
+    }
+
+    fn to_text(&self, groups: &str) -> String {
         let mut text =
             format!("cluster {} of {} nodes in {}\n\n", self.cluster, self.nodes.len(), self.dir.display());
         text += &self.table();
+        text += groups;
         text += "\nStart each node:\n";
         for node in &self.nodes {
             text += &format!("  quorate start --config {}\n", node.config.display());
@@ -160,7 +181,7 @@ impl Layout {
         }
         if let Some(file) = &self.operator_file {
             text += &format!(
-                "\nThe operator key {} authorizes membership changes. Nodes do not need it, so move it to a safe place.\n",
+                "\nThe operator key {} authorizes changes of members and groups wherever PBFT is used. Nodes do not need it, so move it to a safe place.\n",
                 file.display()
             );
         }
@@ -195,8 +216,9 @@ struct Plan {
     keys: Vec<SecretKey>,
     client_keys: Vec<SecretKey>,
     protocol: ProtocolKind,
-    /// The key that signs reconfiguration requests, if the protocol has them.
-    operator: Option<SigningKey>,
+    topology: Topology,
+    /// Every cluster gets one, because any cluster may get a Byzantine-tolerant group later.
+    operator: SigningKey,
     segment_bytes: u64,
     /// All nodes are on this machine.
     together: bool,
@@ -220,7 +242,7 @@ fn faulty(protocol: ProtocolKind, requested: Option<usize>, count: usize) -> Res
 }
 
 impl Plan {
-    fn new(args: &InitArgs) -> Result<Plan, Failure> {
+    fn new(args: &InitArgs, topology: Topology) -> Result<Plan, Failure> {
         let usage = |message: String| Err(Failure::new(Exit::Usage, message));
         let count = if args.hosts.is_empty() { args.nodes } else { args.hosts.len() };
         if !(1..=NODES_MAX).contains(&count) {
@@ -252,21 +274,20 @@ impl Plan {
         let nodes = (1..=count as u8).map(|id| NodeLayout::new(&dir, id, args)).collect();
         let client = |place| ClientLayout::new(&dir, NodeId((NODES_MAX + 1 + place) as u8));
         let clients = (0..args.clients).map(client).collect();
-        let has_operator = protocol.capabilities().reconfiguration == Reconfiguration::OperatorSigned;
-        let operator_file = has_operator.then(|| operator_file(&dir));
+        let operator_file = Some(operator_file(&dir));
         let mut random = || {
             let mut secret = [0; 32];
             entropy.fill(&mut secret);
             secret
         };
-        let operator = operator_file.is_some().then(|| SigningKey::from_entropy(random()));
+        let operator = SigningKey::from_entropy(random());
         let token_file = dir.join("admin.token");
         let layout = Layout { cluster, token_file, dir, nodes, clients, faulty, operator_file };
         let mut key = || SecretKey::from_entropy(random());
         let keys = (0..count).map(|_| key()).collect();
         let client_keys = (0..args.clients).map(|_| key()).collect();
         let together = args.hosts.is_empty();
-        let plan = Plan { protocol, keys, client_keys, operator, segment_bytes, together, layout };
+        let plan = Plan { protocol, topology, keys, client_keys, operator, segment_bytes, together, layout };
         plan.check()?;
         Ok(plan)
     }
@@ -279,7 +300,7 @@ impl Plan {
                 layers.add_flag("(a password will be there)", "client.insecure", "true")?;
                 layers.settings.remove("client.password_file");
             }
-            layers.resolve()?;
+            layers.resolve().map_err(Topology::blame)?;
         }
         Ok(())
     }
@@ -322,9 +343,7 @@ impl Plan {
         for (client, key) in self.layout.clients.iter().zip(&self.client_keys) {
             write_new(&client.key_file, &format!("{}\n", *key.to_hex()), 0o600)?;
         }
-        for (file, key) in self.layout.operator_file.iter().zip(&self.operator) {
-            write_new(file, &format!("{}\n", *key.to_hex()), 0o600)?;
-        }
+        write_new(&operator_file(&self.layout.dir), &format!("{}\n", *self.operator.to_hex()), 0o600)?;
         sync_dir(&self.layout.dir)?;
         Ok(self.layout)
     }
@@ -363,9 +382,8 @@ impl Plan {
         }
         text += &format!("[cluster]\nid = \"{}\"\n", self.layout.cluster);
         text += &format!("initial_level = {}\n", quorate_core::base::level::NEWEST);
-        if let Some(operator) = &self.operator {
-            text += &format!("operator = \"{}\"\n", operator.public());
-        }
+        text += &format!("operator = \"{}\"\n", self.operator.public());
+        text += &self.topology.to_toml();
         for (member, key) in self.layout.nodes.iter().zip(&self.keys) {
             text += &member_toml("members", &member.as_member(key));
         }
@@ -511,7 +529,7 @@ mod tests {
             let dir = scratch.path().join(nodes.to_string());
             let layout =
                 create(&InitArgs { protocol: "pbft".into(), faulty, ..args(&dir, nodes, &[]) }).unwrap();
-            assert!(layout.to_text().contains(says), "{}", layout.to_text());
+            assert!(layout.table().contains(says), "{}", layout.table());
         }
     }
 

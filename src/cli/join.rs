@@ -5,12 +5,14 @@
 use super::exit::{Exit, Failure};
 use super::init::{InitArgs, NodeLayout, make_dir, member_toml, write_new};
 use super::output::Output;
+use super::topology::Topology;
 use quorate_core::base::NodeId;
 use quorate_core::crypto::SecretKey;
 use quorate_core::limits::NODES_MAX;
 use quorate_core::protocol::Capabilities;
 use quorate_node::admin::Token;
-use quorate_runtime::config::{self, ClientAuth, ProtocolKind, Resolved, units};
+use quorate_runtime::config::knobs::Knob;
+use quorate_runtime::config::{self, Layers, ProtocolKind, Resolved, groups, units};
 use quorate_runtime::io::entropy::{Entropy, SystemEntropy};
 use quorate_runtime::log::{Identity, superblock};
 use serde_json::json;
@@ -73,12 +75,26 @@ pub fn create(args: &InitArgs, of: &Path) -> Result<NodeLayout, Failure> {
     let dir = std::path::absolute(&args.dir).map_err(|e| Failure::io(&args.dir, "resolve the path", &e))?;
     let host = hosts.first().map_or("127.0.0.1", String::as_str).to_owned();
     let node = NodeLayout::new(&dir, id, &InitArgs { hosts: vec![host; id.into()], ..args.clone() });
-    let newcomer = Newcomer { group, node, dir, together: args.hosts.is_empty() };
+    let group_section = group_section(&super::settings::file_and_environment(of)?);
+    let newcomer = Newcomer { group, group_section, node, dir, together: args.hosts.is_empty() };
     newcomer.write()
+}
+
+/// The lines under `[group]`, with the values of an existing node.
+fn group_section(layers: &Layers) -> String {
+    let line = |(knob, value, _): (&Knob, Option<String>, _)| {
+        let (key, value) = (knob.key.strip_prefix("group.")?, value?);
+        let value = value.trim();
+        let is_bare =
+            value.parse::<bool>().is_ok() || value.parse::<u32>().is_ok_and(|n| n.to_string() == value);
+        Some(format!("{key} = {}\n", if is_bare { value.to_owned() } else { groups::quoted(value) }))
+    };
+    layers.all().filter_map(line).collect()
 }
 
 struct Newcomer {
     group: Resolved,
+    group_section: String,
     node: NodeLayout,
     dir: PathBuf,
     together: bool,
@@ -134,26 +150,18 @@ impl Newcomer {
     }
 
     fn toml(&self, key: &SecretKey) -> String {
-        let (Resolved { cluster, group, log, store, client, .. }, node) = (&self.group, &self.node);
-        let auth = if group.client_auth == ClientAuth::Mac { "mac" } else { "sign" };
+        let (Resolved { cluster, log, store, client, .. }, node) = (&self.group, &self.node);
         let mut text = format!(
             "# Written by `quorate init --join`. [[cluster.members]] lists the initial members, not the current ones.\n\n\
              [node]\nid = {id}\ndir = \"node-{id}\"\nkey_file = \"node-{id}.key\"\ncharter_file = \"node-{id}.charter\"\n\n\
              [admin]\ntoken_file = \"admin.token\"\n\n\
              [log]\nsegment_bytes = \"{segment}\"\n\n\
              [store]\nmaxmemory = \"{memory}\"\n\n\
-             [group]\nprotocol = \"{protocol}\"\nf = {f}\nsign_pre_prepares = {sign}\ncollect_from = {collect}\nfast_path = {fast_path}\nclient_auth = \"{auth}\"\nverify = {verify}\n\
-             fast_reads = {fast}\n\n",
+             [group]\n{group}\n",
             id = node.id,
             segment = units::show_size(log.segment_bytes),
             memory = units::show_size(store.maxmemory),
-            protocol = group.protocol.name(),
-            f = group.faulty,
-            sign = group.sign_pre_prepares,
-            collect = group.collect_from,
-            fast_path = group.fast_path,
-            verify = group.verify,
-            fast = group.fast_reads,
+            group = self.group_section,
         );
         if self.together {
             text += "[placement]\npin = false\n\n";
@@ -165,6 +173,7 @@ impl Newcomer {
         if let Some(operator) = &cluster.operator {
             text += &format!("operator = \"{operator}\"\n");
         }
+        text += &Topology::of(cluster).to_toml();
         for member in &cluster.members {
             text += &member_toml("members", member);
         }

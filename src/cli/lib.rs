@@ -19,6 +19,7 @@ mod hosts;
 pub mod init;
 pub mod inspect;
 pub mod join;
+mod keygen;
 pub mod lineage;
 pub mod members;
 pub mod output;
@@ -30,6 +31,7 @@ pub mod sim;
 mod sim_runs;
 mod standing;
 pub mod start;
+mod topology;
 pub mod verify;
 pub mod version;
 
@@ -37,7 +39,7 @@ pub use exit::{Exit, Failure};
 pub use output::Output;
 
 use clap::parser::ValueSource;
-use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use clap::{ArgGroup, CommandFactory, FromArgMatches, Parser, Subcommand};
 use quorate_bench::cli::{BenchArgs, LimitNodeArgs};
 use quorate_runtime::config::address;
 
@@ -59,7 +61,15 @@ pub struct Cli {
 #[derive(Subcommand, Debug)]
 enum Command {
     /// Create the configuration files, keys and data directories for a new cluster
-    Init(init::InitArgs),
+    #[command(group = ArgGroup::new("topology").args(["groups", "partitions", "shards"]).multiple(true).conflicts_with("join"))]
+    Init {
+        #[command(flatten)]
+        args: init::InitArgs,
+        #[command(flatten)]
+        topology: topology::Topology,
+    },
+    /// Create an operator key, which a cluster needs before it can get PBFT groups
+    Keygen(keygen::KeygenArgs),
     /// Run one node until SIGTERM or SIGINT
     Start(start::StartArgs),
     /// Run a whole cluster on this machine until Ctrl-C
@@ -134,13 +144,14 @@ impl Cli {
 
     fn run(&self) -> Result<(), Failure> {
         match &self.command {
-            Command::Init(args) => match &args.join {
+            Command::Init { args, topology } => match &args.join {
                 Some(of) => join::run(args, of, self.output),
                 None if self.has_nodes_flag => {
-                    hosts::check_count(args).and_then(|()| init::run(args, self.output))
+                    hosts::check_count(args).and_then(|()| init::run_with(args, topology, self.output))
                 }
-                None => init::run(args, self.output),
+                None => init::run_with(args, topology, self.output),
             },
+            Command::Keygen(args) => keygen::run(args, self.output),
             Command::Start(args) => start::run(args, self.output),
             Command::Demo(args) => demo::run(args, self.output),
             Command::Bench(args) => bench::run(&with_plain_endpoints(args)?, self.output),
@@ -212,7 +223,7 @@ mod tests {
         let parse = |line: &str| Cli::from_words(line.split(' ').map(Into::into));
         let cli = parse("quorate init --dir d --protocol PBFT -o JSON").unwrap();
         assert_eq!(cli.output, Output::Json);
-        assert!(matches!(cli.command, Command::Init(args) if args.protocol == "pbft"));
+        assert!(matches!(cli.command, Command::Init { args, .. } if args.protocol == "pbft"));
         let cli =
             parse("quorate bench --durability None --distribution Uniform --rate MAX --wan Region").unwrap();
         assert!(matches!(cli.command, Command::Bench(args) if args.durability == "none"));

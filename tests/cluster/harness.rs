@@ -76,6 +76,23 @@ impl Cluster {
         Cluster::init_on(name, count, &[], &["--protocol", "pbft", "--clients", &clients.to_string()])
     }
 
+    /// `count` nodes, made and not yet started; `flags` is for `init`, like `--group`, `--partitions` and `--shards`.
+    pub fn init_flags(name: &str, count: usize, flags: &[&str]) -> Cluster {
+        Cluster::init_on(name, count, &[], flags)
+    }
+
+    /// Adds a `[[cluster.groups]]` table with these lines to every node, before the first start.
+    pub fn with_group(self, lines: &str) -> Cluster {
+        for node in 1..=self.nodes.len() {
+            let mut config = self.config(node);
+            let cluster = config["cluster"].as_table_mut().expect("a section");
+            let groups = cluster.entry("groups").or_insert_with(|| toml::Value::Array(Vec::new()));
+            groups.as_array_mut().expect("tables").push(lines.parse::<toml::Table>().expect("TOML").into());
+            std::fs::write(self.config_path(node), config.to_string()).expect("the file is ours");
+        }
+        self
+    }
+
     /// Waits until no other cluster runs, for a test of how fast things happen.
     pub fn alone(mut self) -> Cluster {
         // Whoever waits holds nothing, or two would wait for each other.

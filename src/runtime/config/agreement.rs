@@ -2,9 +2,13 @@
 
 use super::cluster::FORMAT_VERSION;
 use super::process::Resolved;
+use quorate_core::base::level;
+use quorate_core::catalog::Definition;
 use quorate_core::crypto::Fingerprint;
 use quorate_core::limits;
-use quorate_core::protocol::Reconfiguration;
+use quorate_core::protocol::bft::Quorum;
+use quorate_core::protocol::registry::Settings;
+use quorate_core::protocol::{ProtocolKind, Reconfiguration};
 
 impl Resolved {
     /// The group that this node is a member of, as it began: its protocol, its first members' ids, and whose word changes them. A data
@@ -19,11 +23,57 @@ impl Resolved {
             settings.extend_from_slice(&operator.0);
         }
         // Clusters of release 0.1.0 keep their fingerprint.
-        if self.cluster.initial_level != quorate_core::base::level::FIRST {
+        if self.cluster.initial_level != level::FIRST {
             settings.extend_from_slice(b"level");
             settings.extend_from_slice(&self.cluster.initial_level.to_le_bytes());
         }
+        self.put_topology(&mut settings);
         Fingerprint::of(&settings)
+    }
+
+    /// Appends what decides the group and the shard of each key. The defaults append nothing, so that older clusters keep their fingerprint.
+    fn put_topology(&self, out: &mut Vec<u8>) {
+        let cluster = &self.cluster;
+        if (cluster.shards, cluster.partitions) == (1, 1) && cluster.groups.is_empty() {
+            return;
+        }
+        out.extend_from_slice(b"groups");
+        out.push(cluster.shards);
+        out.extend_from_slice(&cluster.partitions.to_le_bytes());
+        for group in &cluster.groups {
+            for text in [&group.name[..], group.protocol.name(), &group.prefix] {
+                out.push(text.len() as u8);
+                out.extend_from_slice(text.as_bytes());
+            }
+            out.extend_from_slice(&group.nodes.unwrap_or(cluster.nodes()).0.to_le_bytes());
+            out.extend_from_slice(&group.partitions.to_le_bytes());
+            out.extend_from_slice(&group.memory_max.unwrap_or(u64::MAX).to_le_bytes());
+            // The operator's key is part of the membership that such a group signs.
+            if group.protocol.capabilities().is_byzantine() {
+                out.extend_from_slice(&cluster.operator.unwrap_or_default().0);
+            }
+        }
+    }
+
+    /// Appends the settings of Byzantine-tolerant classes beside a default class with another protocol. They may be created at any time.
+    fn put_byzantine_settings(&self, out: &mut Vec<u8>) {
+        // Older clusters keep their fingerprint. None of them has `verify` without a Byzantine-tolerant default group.
+        let is_verify_new = self.group.verify && !self.group.protocol.capabilities().is_byzantine();
+        if self.cluster.initial_level < level::GROUPS && !is_verify_new {
+            return;
+        }
+        // Only the first: a protocol that a later release adds to the registry must not change the fingerprint.
+        let first_byzantine = ProtocolKind::ALL.into_iter().find(|kind| kind.capabilities().is_byzantine());
+        let Some(protocol) = first_byzantine.filter(|kind| *kind != self.group.protocol) else { return };
+        let inherits_quota = |group: &Definition| group.protocol == protocol && group.memory_max.is_none();
+        let has_to_agree = self.cluster.groups.iter().any(inherits_quota);
+        let settings = Settings {
+            // Each class has its own f, in the catalog.
+            quorum: Quorum::new(1, 0).expect("one member is a quorum"),
+            memory_mib_max: if has_to_agree { self.store.mib_max() } else { 0 },
+            ..self.protocol_settings()
+        };
+        protocol.fingerprint(&settings, out);
     }
 
     /// What two nodes must have in common to talk at all: the group, the settings by which one judges what the other says, and the
@@ -33,6 +83,7 @@ impl Resolved {
         settings.extend_from_slice(&FORMAT_VERSION.to_le_bytes());
         settings.extend_from_slice(&self.membership().0);
         self.group.protocol.fingerprint(&self.protocol_settings(), &mut settings);
+        self.put_byzantine_settings(&mut settings);
         for limit in [
             limits::BATCH_BYTES_MAX,
             limits::FRAME_BYTES_MAX,

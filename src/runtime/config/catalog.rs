@@ -15,7 +15,11 @@ impl Resolved {
             first_group: GROUP_ONE,
             partitions: cluster.partitions,
             members: cluster.nodes(),
-            faulty: self.group.faulty as u8,
+            faulty: if self.group.protocol.capabilities().is_byzantine() {
+                self.group.faulty as u8
+            } else {
+                0
+            },
             memory_max: None,
             level: cluster.initial_level,
             keys: cluster

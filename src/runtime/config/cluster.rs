@@ -8,6 +8,9 @@ pub use quorate_core::wire::members::NativeClient;
 /// Changes when a node of the old format could not read what a node of the new one writes or sends.
 pub const FORMAT_VERSION: u32 = 1;
 
+/// The number of shards on a node.
+pub const SHARDS_MAX: usize = quorate_core::limits::CORES_MAX;
+
 /// A node as every other node knows it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Member {

@@ -1,6 +1,7 @@
 //! The table of all settings: one row each, with its kind and limits, its default, what it does and what it costs.
 
 use quorate_core::base::level;
+use quorate_core::catalog::SLOTS;
 use quorate_core::limits;
 
 /// What values a setting takes.
@@ -99,6 +100,14 @@ pub const CLIENTS_KEY: &str = "cluster.clients";
 /// The keys of one client.
 pub const CLIENT_KEYS: &[&str] = &["id", "key", "signing_key"];
 
+/// The array of tables that defines the classes of keys with which the cluster begins.
+pub const GROUPS_KEY: &str = "cluster.groups";
+/// The keys of one class.
+pub const GROUP_KEYS: &[&str] = &["name", "protocol", "prefix", "nodes", "partitions", "maxmemory"];
+
+/// The largest memory quota.
+pub(super) const MEMORY_BYTES_MAX: u64 = 1 << 44;
+
 /// All settings, in the order in which people read them.
 pub const KNOBS: &[Knob] = &[
     knob(
@@ -110,14 +119,26 @@ pub const KNOBS: &[Knob] = &[
     knob(
         "cluster.operator",
         Text,
-        Derived("none: fixed membership"),
-        "PBFT: the initial operator public key, which authorizes membership and key changes. Do not edit it after a rotation. Must be equal on all nodes.",
+        Derived("none: no reconfiguration, and no further PBFT groups"),
+        "The initial operator public key, which authorizes changes of members, keys and groups wherever PBFT is used. A Raft cluster can get one later (`quorate keygen`). Do not edit it after a rotation. Must be equal on all nodes.",
     ),
     knob(
         "cluster.initial_level",
         integer(level::FIRST as usize, level::NEWEST as usize),
         Value("1"),
         "The feature level at which the cluster was created, written by `quorate init`. Never change it: the level rises by itself when all members support a higher one.",
+    ),
+    knob(
+        "cluster.shards",
+        integer(1, super::cluster::SHARDS_MAX),
+        Value("1"),
+        "Number of shards per node. Each has its own threads, log and peer links, and hosts a share of the groups. Cannot be changed after the first start. Must be equal on all nodes.",
+    ),
+    knob(
+        "cluster.partitions",
+        integer(1, SLOTS as usize),
+        Value("1"),
+        "Number of groups over which keys without a matching prefix are spread by hash slot. Cannot be changed after the first start. Must be equal on all nodes.",
     ),
     knob("node.id", integer(1, limits::NODES_MAX), Required, "This node's id in [[cluster.members]]."),
     knob(
@@ -251,7 +272,7 @@ pub const KNOBS: &[Knob] = &[
         "group.protocol",
         OneOf(&ProtocolKind::NAMES),
         Value(ProtocolKind::DEFAULT.name()),
-        "The consensus protocol: `raft` tolerates crashes, `pbft` tolerates f Byzantine nodes out of 3f+1. Cannot be changed after the first start.",
+        "The consensus protocol of the default group: `raft` tolerates crashes, `pbft` tolerates f Byzantine nodes out of 3f+1. Cannot be changed after the first start.",
     ),
     knob(
         "group.verify",
@@ -263,7 +284,7 @@ pub const KNOBS: &[Knob] = &[
         "group.f",
         integer(0, (limits::NODES_MAX - 1) / 3),
         Derived("(n - 1) / 3"),
-        "PBFT: the number of Byzantine or failed nodes to tolerate. The quorum is ceil((n + f + 1) / 2), so setting f below (n - 1) / 3 can shrink it. Must be equal on all nodes.",
+        "PBFT: the number of Byzantine or failed nodes that the default group tolerates. The quorum is ceil((n + f + 1) / 2), so setting f below (n - 1) / 3 can shrink it. Must be equal on all nodes.",
     ),
     knob(
         "group.sign_pre_prepares",
@@ -405,9 +426,9 @@ pub const KNOBS: &[Knob] = &[
     ),
     knob(
         "store.maxmemory",
-        size(0, 1 << 44),
+        size(0, MEMORY_BYTES_MAX as usize),
         Value("1GiB"),
-        "Limit on the logical size of keys and values; a write that would exceed it gets `-OOM`. 0 means no limit. Resident memory can be twice as much. PBFT rounds it up to whole MiB, and there it must be equal on all nodes and clients.",
+        "Limit on the logical size of keys and values of each class without a quota of its own, shared evenly by its partitions; a write that would exceed it gets `-OOM`. 0 means no limit. Resident memory can be twice as much. PBFT rounds it up to whole MiB, and there it must be equal on all nodes and clients.",
     ),
     knob(
         "times.write_wait",
@@ -462,7 +483,7 @@ pub fn find(key: &str) -> Option<&'static Knob> {
 
 /// A key that looks like this one, if any does: for "did you mean".
 pub fn nearest(key: &str) -> Option<&'static str> {
-    let keys = KNOBS.iter().map(|k| k.key).chain([MEMBERS_KEY, JOINED_KEY, CLIENTS_KEY]);
+    let keys = KNOBS.iter().map(|k| k.key).chain([MEMBERS_KEY, JOINED_KEY, CLIENTS_KEY, GROUPS_KEY]);
     keys.map(|k| (similarity(key, k), k))
         .filter(|(s, _)| 0.75 <= *s)
         .max_by(|a, b| a.0.total_cmp(&b.0))

@@ -22,7 +22,7 @@ pub struct Setting {
     pub origin: Origin,
 }
 
-/// A member or a client as written: its keys, unchecked.
+/// A member, a client or a group as written: its keys, unchecked.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct WrittenMember {
     /// Key and value.
@@ -42,6 +42,8 @@ pub struct Layers {
     pub joined: Vec<WrittenMember>,
     /// `[[cluster.clients]]`, in the order of the file.
     pub clients: Vec<WrittenMember>,
+    /// `[[cluster.groups]]`, in the order of the file.
+    pub groups: Vec<WrittenMember>,
     /// Relative paths start here.
     pub base: PathBuf,
 }
@@ -142,6 +144,10 @@ impl Layers {
             self.clients = source.tables(knobs::CLIENTS_KEY, knobs::CLIENT_KEYS, value)?;
             return Ok(());
         }
+        if key == knobs::GROUPS_KEY {
+            self.groups = source.tables(knobs::GROUPS_KEY, knobs::GROUP_KEYS, value)?;
+            return Ok(());
+        }
         if knobs::find(&key).is_none() {
             return Err(source.unknown(key, name));
         }
@@ -218,7 +224,11 @@ impl Source<'_> {
                     let (origin, key) = (self.origin(name.span()), format!("{array}.{key}"));
                     return Err(ConfigError::UnknownKey { origin, nearest, key });
                 }
-                let text = self.scalar(&format!("{array}.{key}"), value)?;
+                let scalar = |value| self.scalar(&format!("{array}.{key}"), value);
+                let text = match value.get_ref().as_array().filter(|_| key == "nodes") {
+                    Some(items) => items.iter().map(scalar).collect::<Result<Vec<_>, _>>()?.join(", "),
+                    None => scalar(value)?,
+                };
                 keys.insert(key, Setting { text, origin: self.origin(name.span()) });
             }
             found.push(WrittenMember { keys, origin: self.origin(member.span()) });

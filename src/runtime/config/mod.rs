@@ -13,6 +13,7 @@ mod catalog;
 pub mod cluster;
 pub mod cores;
 pub mod error;
+pub mod groups;
 pub mod knobs;
 pub mod layers;
 mod origin;
@@ -22,6 +23,8 @@ mod resolve;
 pub mod text_file;
 pub mod units;
 
+#[cfg(test)]
+mod group_tests;
 #[cfg(test)]
 mod tests;
 

@@ -8,7 +8,7 @@ use super::layers::{Layers, Setting, WrittenMember};
 use super::origin::Origin;
 use super::process::*;
 use super::{ConfigError, address, text_file, units};
-use quorate_core::base::NodeId;
+use quorate_core::base::{NodeId, level};
 use quorate_core::crypto::{ClusterId, PublicKey, VerifyingKey};
 use quorate_core::limits::{CLIENTS_MAX, NODES_MAX};
 use quorate_core::protocol::Capabilities;
@@ -22,7 +22,7 @@ impl Layers {
         let cluster = self.cluster()?;
         let node = self.node(&cluster)?;
         let own = cluster.member(node.id).expect("checked by `node`");
-        Ok(Resolved {
+        let config = Resolved {
             client: self.client(own)?,
             peer: self.peer(own)?,
             admin: self.admin(own, &node)?,
@@ -36,7 +36,9 @@ impl Layers {
             log_lines: self.log_lines()?,
             cluster,
             node,
-        })
+        };
+        self.check_groups(&config)?;
+        Ok(config)
     }
 
     fn group(&self, cluster: &Cluster) -> Result<Group, ConfigError> {
@@ -65,13 +67,20 @@ impl Layers {
             clock_skew_max: self.duration("group.clock_skew_max")?,
             request_timeout: self.duration("group.request_timeout")?,
         };
-        if group.verify && !capabilities.is_byzantine() {
+        let may_get_groups = level::GROUPS <= cluster.initial_level || cluster.operator.is_some();
+        if group.verify && !capabilities.is_byzantine() && !may_get_groups {
             let names = ProtocolKind::names_with(Capabilities::is_byzantine);
             return Err(self.bad(
                 "group.verify",
                 format!("it applies only to {}", ProtocolKind::titles_with(Capabilities::is_byzantine)),
                 &format!("leave it out, or create a cluster with `quorate init --protocol {names}`"),
             ));
+        }
+        if group.fast_reads && !capabilities.native_clients {
+            let titles = ProtocolKind::titles_with(|other| other.native_clients);
+            let limit =
+                format!("it applies only to native clients, which need {titles} as the default group");
+            return Err(self.bad("group.fast_reads", limit, "leave it out"));
         }
         if group.fast_reads && !group.verify {
             return Err(self.bad(
@@ -328,9 +337,9 @@ impl Layers {
             joined,
             operator,
             initial_level,
-            shards: 1,
-            partitions: 1,
-            groups: Vec::new(),
+            shards: self.integer("cluster.shards")? as u8,
+            partitions: self.integer("cluster.partitions")? as u32,
+            groups: self.definitions()?,
         })
     }
 
@@ -401,7 +410,7 @@ impl Layers {
     fn origin(&self, key: &str) -> Origin {
         self.settings.get(key).map_or(Origin::Default, |s| s.origin.clone())
     }
-    fn bad(&self, key: &str, limit: String, cure: &str) -> ConfigError {
+    pub(super) fn bad(&self, key: &str, limit: String, cure: &str) -> ConfigError {
         let shown = match knobs::find(key) {
             Some(knob) if knob.secret => "(hidden)".to_owned(),
             _ => self.text(key).unwrap_or_default(),
@@ -604,7 +613,7 @@ fn bad_member(name: &str, setting: &Setting, limit: &str, cure: &str) -> ConfigE
 fn bad_client(name: &str, setting: &Setting, limit: &str, cure: &str) -> ConfigError {
     bad_of(super::knobs::CLIENTS_KEY, name, setting, limit, cure)
 }
-fn bad_of(array: &str, name: &str, setting: &Setting, limit: &str, cure: &str) -> ConfigError {
+pub(super) fn bad_of(array: &str, name: &str, setting: &Setting, limit: &str, cure: &str) -> ConfigError {
     BadValue {
         origin: setting.origin.clone(),
         key: format!("{array}.{name}"),

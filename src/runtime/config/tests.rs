@@ -5,7 +5,7 @@ use quorate_core::crypto::SigningKey;
 use std::path::Path;
 use std::time::Duration;
 
-const HEAD: &str = r#"
+pub(super) const HEAD: &str = r#"
 [cluster]
 id = "000102030405060708090a0b0c0d0e0f"
 [node]
@@ -13,7 +13,7 @@ id = 2
 dir = "node-2"
 "#;
 
-fn member(id: u8, port: u16) -> String {
+pub(super) fn member(id: u8, port: u16) -> String {
     format!(
         "[[cluster.members]]\nid = {id}\npeer = \"127.0.0.1:{port}\"\nclient = \"127.0.0.1:{}\"\nkey = \"{}\"\n",
         port + 1,
@@ -23,7 +23,11 @@ fn member(id: u8, port: u16) -> String {
 fn file() -> String {
     format!("{HEAD}{}{}", member(1, 7000), member(2, 7100))
 }
-fn load(text: &str, variables: &[(&str, &str)], flags: &[(&str, &str)]) -> Result<Resolved, ConfigError> {
+pub(super) fn load(
+    text: &str,
+    variables: &[(&str, &str)],
+    flags: &[(&str, &str)],
+) -> Result<Resolved, ConfigError> {
     let mut layers = Layers::from_text(text, Path::new("/etc/q/node.toml"))?;
     layers.add_environment(variables.iter().map(|(k, v)| (k.to_string(), v.to_string())))?;
     flags.iter().try_for_each(|(k, v)| layers.add_flag("--set", k, v))?;

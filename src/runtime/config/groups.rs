@@ -1,0 +1,170 @@
+//! `[[cluster.groups]]`: the classes of keys with which a cluster begins, besides the default class.
+
+use super::cluster::Cluster;
+use super::error::Invalid;
+use super::knobs::{GROUPS_KEY, MEMORY_BYTES_MAX};
+use super::layers::{Layers, WrittenMember};
+use super::process::Resolved;
+use super::resolve::bad_of;
+use super::{ConfigError, units};
+use quorate_core::base::{NodeId, NodeSet, level};
+use quorate_core::catalog::{Definition, SLOTS};
+use quorate_core::limits::NODES_MAX;
+use quorate_core::protocol::ProtocolKind;
+
+impl Layers {
+    /// Reads each table on its own. `check_groups` checks them against each other and the cluster.
+    pub(super) fn definitions(&self) -> Result<Vec<Definition>, ConfigError> {
+        self.groups.iter().map(definition).collect()
+    }
+
+    pub(super) fn check_groups(&self, config: &Resolved) -> Result<(), ConfigError> {
+        self.check_level(&config.cluster)?;
+        let cluster = &config.cluster;
+        for (place, (table, group)) in self.groups.iter().zip(&cluster.groups).enumerate() {
+            check(group, &cluster.groups[..place], cluster)
+                .map_err(|why| bad_of(GROUPS_KEY, "name", &table.keys["name"], &why.cause, &why.cure))?;
+        }
+        Ok(())
+    }
+
+    fn check_level(&self, cluster: &Cluster) -> Result<(), ConfigError> {
+        if level::GROUPS <= cluster.initial_level {
+            return Ok(());
+        }
+        let limit = format!(
+            "it needs a cluster that was created at feature level {} or higher, and cluster.initial_level is {}",
+            level::GROUPS,
+            cluster.initial_level
+        );
+        let cure = "remove it, or create a new cluster with `quorate init`";
+        match self.groups.first() {
+            _ if cluster.shards != 1 => Err(self.bad("cluster.shards", limit, cure)),
+            _ if cluster.partitions != 1 => Err(self.bad("cluster.partitions", limit, cure)),
+            Some(table) => {
+                let cure = "remove the table, and add the group with `quorate ctl groups create`";
+                Err(bad_of(GROUPS_KEY, "name", &table.keys["name"], &limit, cure))
+            }
+            None => Ok(()),
+        }
+    }
+}
+
+fn check(group: &Definition, earlier: &[Definition], cluster: &Cluster) -> Result<(), Invalid> {
+    let members = group.nodes.unwrap_or(cluster.nodes());
+    let count = cluster.partitions + group.partitions + earlier.iter().map(|g| g.partitions).sum::<u32>();
+    let is_byzantine = group.protocol.capabilities().is_byzantine();
+    let (cause, cure) = if [&group.name, &group.prefix].iter().any(|text| !(1..=255).contains(&text.len())) {
+        ("a name and a prefix have 1 to 255 bytes".to_owned(), "change it")
+    } else if group.name == "default" || earlier.iter().any(|other| other.name == group.name) {
+        (format!("the name {} is taken", group.name), "choose another")
+    } else if earlier.iter().any(|other| other.prefix == group.prefix) {
+        (format!("the prefix {} is taken", group.prefix), "choose another")
+    } else if let Some(node) = members.iter().find(|node| !cluster.nodes().contains(*node)) {
+        (format!("node {node} is not a member of the cluster"), "list only members")
+    } else if is_byzantine && members.len() < 4 {
+        ("it needs at least 4 nodes to tolerate a Byzantine one".to_owned(), "give it more nodes")
+    } else if is_byzantine && cluster.operator.is_none() {
+        ("it needs cluster.operator".to_owned(), "create a key with `quorate keygen`")
+    } else if 65_536 < count {
+        ("a cluster has at most 65536 groups".to_owned(), "use fewer partitions")
+    } else {
+        return Ok(());
+    };
+    Err(Invalid::new(cause, cure))
+}
+
+fn definition(table: &WrittenMember) -> Result<Definition, ConfigError> {
+    let missing = |key: &str| ConfigError::Missing {
+        key: format!("{GROUPS_KEY}.{key} at {}", table.origin),
+        cure: "a group needs name, protocol and prefix".into(),
+    };
+    let text = |key| table.keys.get(key).map(|setting| setting.text.clone()).ok_or_else(|| missing(key));
+    Ok(Definition {
+        name: text("name")?.trim().to_owned(),
+        protocol: optional(table, "protocol", protocol)?.ok_or_else(|| missing("protocol"))?,
+        prefix: text("prefix")?,
+        nodes: optional(table, "nodes", nodes)?,
+        partitions: optional(table, "partitions", partitions)?.unwrap_or(1),
+        memory_max: optional(table, "maxmemory", memory_max)?,
+    })
+}
+
+fn optional<T>(
+    table: &WrittenMember,
+    key: &str,
+    parse: fn(&str) -> Result<T, Invalid>,
+) -> Result<Option<T>, ConfigError> {
+    let Some(setting) = table.keys.get(key) else { return Ok(None) };
+    parse(setting.text.trim())
+        .map(Some)
+        .map_err(|why| bad_of(GROUPS_KEY, key, setting, &why.cause, &why.cure))
+}
+
+/// The protocol with this name, in any case.
+pub fn protocol(text: &str) -> Result<ProtocolKind, Invalid> {
+    let known = ProtocolKind::NAMES.join(", ");
+    ProtocolKind::named(&text.trim().to_ascii_lowercase())
+        .ok_or_else(|| Invalid::new(format!("the protocol must be one of {known}"), "write one of them"))
+}
+
+/// Node ids, separated by commas or spaces.
+pub fn nodes(text: &str) -> Result<NodeSet, Invalid> {
+    let cure = "list each member's id once, like [1, 2, 3]";
+    let mut nodes = NodeSet::default();
+    for word in text.split(|c: char| c == ',' || c.is_whitespace()).filter(|word| !word.is_empty()) {
+        let id = word.parse::<u8>().ok().filter(|id| (1..=NODES_MAX).contains(&usize::from(*id)));
+        let id =
+            id.ok_or_else(|| Invalid::new(format!("`{word}` is not an id from 1 to {NODES_MAX}"), cure))?;
+        if !nodes.insert(NodeId(id)) {
+            return Err(Invalid::new(format!("node {id} is listed twice"), cure));
+        }
+    }
+    if nodes.is_empty() { Err(Invalid::new("a group needs at least one member", cure)) } else { Ok(nodes) }
+}
+
+/// The number of partitions of a class. Each needs at least one hash slot.
+pub fn partitions(text: &str) -> Result<u32, Invalid> {
+    match units::integer(text)? {
+        count if (1..=u64::from(SLOTS)).contains(&count) => Ok(count as u32),
+        _ => Err(Invalid::new(format!("it must be from 1 to {SLOTS}"), "choose a value in that range")),
+    }
+}
+
+fn memory_max(text: &str) -> Result<u64, Invalid> {
+    match units::size(text)? {
+        bytes if bytes <= MEMORY_BYTES_MAX => Ok(bytes),
+        _ => Err(Invalid::new(
+            format!("it must be at most {}", units::show_size(MEMORY_BYTES_MAX)),
+            "lower it, or write 0 for no limit",
+        )),
+    }
+}
+
+/// A definition as a `[[cluster.groups]]` table, with an empty line before it.
+pub fn to_toml(definition: &Definition) -> String {
+    let Definition { name, protocol, prefix, nodes, partitions, memory_max } = definition;
+    let (name, protocol, prefix) = (quoted(name), protocol.name(), quoted(prefix));
+    let mut text =
+        format!("\n[[{GROUPS_KEY}]]\nname = {name}\nprotocol = \"{protocol}\"\nprefix = {prefix}\n");
+    if let Some(nodes) = nodes {
+        text += &format!("nodes = {:?}\n", nodes.iter().map(|node| node.0).collect::<Vec<_>>());
+    }
+    if *partitions != 1 {
+        text += &format!("partitions = {partitions}\n");
+    }
+    if let Some(bytes) = memory_max {
+        text += &format!("maxmemory = \"{}\"\n", units::show_size(*bytes));
+    }
+    text
+}
+
+/// A TOML basic string.
+pub fn quoted(text: &str) -> String {
+    let escape = |c: char| match c {
+        '"' | '\\' => format!("\\{c}"),
+        _ if c.is_control() => format!("\\u{:04X}", u32::from(c)),
+        _ => c.to_string(),
+    };
+    format!("\"{}\"", text.chars().map(escape).collect::<String>())
+}
