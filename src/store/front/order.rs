@@ -49,10 +49,6 @@ impl Road {
     pub fn settled(&self) -> u64 {
         self.settled
     }
-    /// Whether the batch was planned and is not answered.
-    pub fn is_open(&mut self, number: u64) -> bool {
-        self.batch(number).is_some_and(|batch| batch.outcome.is_none())
-    }
     fn batch(&mut self, number: u64) -> Option<&mut Batch> {
         let place = number.checked_sub(self.first)?;
         self.batches.get_mut(usize::try_from(place).ok()?)
@@ -364,13 +360,6 @@ impl Order {
     pub fn answer_read(&mut self, number: u64, outcome: Outcome) {
         let seats = self.reads.answer(number, outcome);
         seats.into_iter().for_each(|seat| self.list(seat));
-    }
-    /// No replies will come for write batches up to `last` that have none yet.
-    pub fn supersede(&mut self, last: u64) {
-        let known = self.writes.first + self.writes.batches.len() as u64;
-        for number in self.writes.settled + 1..known.min(last.saturating_add(1)) {
-            self.answer_write(number, Outcome::Failed(Failure::Indeterminate));
-        }
     }
 
     /// Something may be done for a seat.

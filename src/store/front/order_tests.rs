@@ -126,21 +126,6 @@ fn each_failure_is_told_once_a_command_and_late_answers_are_dropped() {
 }
 
 #[test]
-fn superseded_batches_without_an_answer_are_indeterminate_and_later_ones_wait() {
-    let (mut order, _) = order(1);
-    (1..=4).for_each(|batch| order.plan(FIRST, Plan::Write(range(batch, 0, 1))));
-    order.answer_write(2, replies("w", 1));
-    order.supersede(3);
-    let said = outgoing(&mut order, FIRST);
-    let begins: Vec<&str> = said.split_inclusive("\r\n").map(|line| &line[..4]).collect();
-    assert_eq!(begins[0], "-IND");
-    assert!(said.contains("w0 -INDETERMINATE"), "{said}");
-    assert_eq!(order.writes.settled(), 3);
-    order.supersede(u64::MAX);
-    assert_eq!(order.writes.settled(), 4, "no further than what was asked");
-}
-
-#[test]
 fn a_connection_closes_when_all_is_answered_and_sent() {
     let (mut order, flows) = order(1);
     order.plan(FIRST, Plan::Write(range(1, 0, 1)));

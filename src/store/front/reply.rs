@@ -2,10 +2,10 @@
 //!
 //! A socket has one outstanding send; what is answered meanwhile leaves with the next.
 
-use super::SHARD;
-use super::order::{Order, Outcome};
+use super::exchange::{Collector, Kind, Unverified};
+use super::order::Order;
 use super::plan::{Planned, Settled};
-use super::verify::{Verification, Verifier};
+use super::verify::Verification;
 use hdrhistogram::Histogram;
 use quorate_core::base::Instant;
 use quorate_core::base::ring::Consumer;
@@ -21,8 +21,7 @@ pub struct Reply {
     answers: [Consumer<Answer>; 2],
     settled: Settled,
     order: Order,
-    /// Where answers wait for other replicas to confirm them.
-    verifier: Option<Verifier>,
+    collector: Collector,
     slot: u8,
     sends: u64,
     bytes_out: u64,
@@ -47,7 +46,7 @@ impl Reply {
             answers,
             settled,
             order: Order::new(),
-            verifier: verification.map(Verifier::new),
+            collector: Collector::alone(verification),
             slot: 0,
             sends: 0,
             bytes_out: 0,
@@ -56,72 +55,39 @@ impl Reply {
         }
     }
 
+    /// Connects it to the exchange, which then decides by each batch's group whether to verify the answer.
+    pub fn collecting(self, collector: Collector) -> Reply {
+        Reply { collector, ..self }
+    }
+
     /// Takes what has come over the rings. The answers that are taken were there before the plans were looked at: whatever is
     /// answered has then been planned, although answers come by another way.
     fn hear(&mut self, now: Instant) -> usize {
         let counts = [self.answers[0].len(), self.answers[1].len()];
         let mut heard = counts[0] + counts[1];
         while let Some(Planned { seat, plan }) = self.plans.pop() {
+            self.collector.planned(&plan);
             self.order.plan(seat, plan);
             heard += 1;
         }
+        heard += self.collector.begin_turn(now);
         for (ring, count) in counts.into_iter().enumerate() {
             for _ in 0..count {
                 let Some(answer) = self.answers[ring].pop() else { break };
                 if let Answer::Write { made, .. } = &answer {
                     self.made.push(*made);
                 }
-                self.take_answer(now, answer);
+                self.collector.answer(now, ring, answer);
+            }
+        }
+        heard += self.collector.end_turn(now);
+        for (kind, number, outcome) in self.collector.finished() {
+            match kind {
+                Kind::Write => self.order.answer_write(number, outcome),
+                Kind::Read => self.order.answer_read(number, outcome),
             }
         }
         heard
-    }
-
-    fn take_answer(&mut self, now: Instant, answer: Answer) {
-        match answer {
-            Answer::Group(_) => unreachable!("only group 1 runs here"),
-            Answer::Write { sequence, replies, ends, voices, .. } => match &mut self.verifier {
-                Some(verifier) if self.order.writes.is_open(sequence) => {
-                    let outcome = verifier.replied(now, sequence, (replies, ends), voices);
-                    self.answer_write(sequence, outcome);
-                }
-                _ => self.order.answer_write(sequence, Outcome::Replies(replies, ends)),
-            },
-            Answer::Vouched { sequence, from, epoch, digest } => {
-                if let Some(verifier) = self.verifier.as_mut().filter(|_| self.order.writes.is_open(sequence))
-                {
-                    let outcome = verifier.vouched(sequence, from, (epoch, digest));
-                    self.answer_write(sequence, outcome);
-                }
-            }
-            Answer::Read { id, replies, ends } => self.order.answer_read(id, Outcome::Replies(replies, ends)),
-            Answer::WriteFailed { sequence, why } => {
-                self.verifier.iter_mut().for_each(|verifier| verifier.forget(sequence));
-                self.order.answer_write(sequence, Outcome::Failed(why));
-            }
-            Answer::ReadFailed { id, why } => self.order.answer_read(id, Outcome::Failed(why)),
-            Answer::Superseded { sequence } => {
-                self.order.supersede(sequence);
-                self.verifier.iter_mut().for_each(|verifier| verifier.settled(sequence));
-            }
-        }
-    }
-
-    fn answer_write(&mut self, sequence: u64, outcome: Option<Outcome>) {
-        if let Some(outcome) = outcome {
-            self.order.answer_write(sequence, outcome);
-        }
-    }
-
-    /// Gives up what others should have confirmed by now.
-    fn expire(&mut self, now: Instant) -> usize {
-        let mut count = 0;
-        while let Some((sequence, outcome)) = self.verifier.as_mut().and_then(|verifier| verifier.expire(now))
-        {
-            self.order.answer_write(sequence, outcome);
-            count += 1;
-        }
-        count
     }
 
     /// Sends to a seat, or closes it.
@@ -189,9 +155,6 @@ impl Agent for Reply {
 
     fn work(&mut self, driver: &mut dyn Driver) -> usize {
         let mut done = self.hear(driver.now());
-        if self.deadline().is_some_and(|at| at <= driver.now()) {
-            done += self.expire(driver.now());
-        }
         while let Some(seat) = self.order.next_ready() {
             self.act(seat, driver);
             done += 1;
@@ -206,7 +169,7 @@ impl Agent for Reply {
     }
 
     fn deadline(&self) -> Option<Instant> {
-        self.verifier.as_ref()?.deadline()
+        self.collector.deadline()
     }
 }
 
@@ -215,17 +178,13 @@ impl Metered for Reply {
         to.counter("quorate_commands_answered_total", "Commands answered.", &[], self.order.answered);
         to.counter("quorate_client_sends_total", "Send operations to clients.", &[], self.sends);
         to.counter("quorate_client_sent_bytes_total", "Bytes sent to clients.", &[], self.bytes_out);
-        Stage::Reply.report(("shard", SHARD), &self.reply, to);
-        if let Some(verifier) = &self.verifier {
+        let shard = ("shard", &*self.collector.shard().to_string());
+        Stage::Reply.report(shard, &self.reply, to);
+        if let Some(Unverified { contradicted, unconfirmed }) = self.collector.unverified() {
             let help = "Replies of this node that f+1 other nodes contradicted.";
-            to.counter(
-                "quorate_replies_contradicted_total",
-                help,
-                &[("shard", SHARD)],
-                verifier.contradicted,
-            );
+            to.counter("quorate_replies_contradicted_total", help, &[shard], contradicted);
             let help = "Replies of this node that too few nodes confirmed in time.";
-            to.counter("quorate_replies_unconfirmed_total", help, &[("shard", SHARD)], verifier.unconfirmed);
+            to.counter("quorate_replies_unconfirmed_total", help, &[shard], unconfirmed);
         }
         let help = "Client connections dropped because a send failed or the client did not read its replies.";
         to.counter("quorate_client_connections_broken_total", help, &[], self.order.broken);

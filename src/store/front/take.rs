@@ -3,11 +3,12 @@
 //! A receive buffer is parsed in place; only what is cut or cannot go on yet is copied. A connection that cannot go on is looked at
 //! once a turn (`watched`); one that can costs nothing but its own bytes.
 
+use super::exchange::Dispatcher;
 use super::gather::Lingering;
 use super::plan::{Flow, Plan, Planned, Settled};
 use super::seat::{Hold, Seat, Totals, Verdict};
 use super::session::{Desk, Identity, Session, Stop};
-use super::{Options, SHARD, View};
+use super::{Options, View};
 use bytes::Bytes;
 use hdrhistogram::Histogram;
 use quorate_core::base::Instant;
@@ -35,6 +36,7 @@ pub struct TakePorts {
 pub struct Take {
     desk: Desk,
     ports: TakePorts,
+    dispatcher: Dispatcher,
     slot: u8,
     listener: Option<Fd>,
     /// Connections that are accepted and not yet seated. With `open` at most `connections_max`.
@@ -86,6 +88,7 @@ impl Take {
         Take {
             desk: Desk::new(options, view),
             ports,
+            dispatcher: Dispatcher::alone(),
             slot: 0,
             listener: None,
             arrivals: VecDeque::new(),
@@ -104,6 +107,11 @@ impl Take {
             deaf: None,
             receive: latencies(),
         }
+    }
+
+    /// Connects it to the exchange, through which it reaches every group of the node.
+    pub fn dispatching(self, dispatcher: Dispatcher) -> Take {
+        Take { dispatcher, ..self }
     }
 
     fn token(&self, index: u32, life: u32) -> Token {
@@ -185,7 +193,7 @@ impl Take {
         // Before the run: an answer that comes meanwhile is news.
         (seat.answered, seat.sent) = (seat.session.flow.answered(), seat.session.flow.sent());
         self.desk.plans_room = self.ports.plans.room();
-        self.desk.demands_room = self.ports.demands.room();
+        self.desk.demands_room = self.dispatcher.space(&mut self.ports.demands);
         seat.stop = if seat.rejection.is_some() {
             seat.rest.append(fresh);
             let is_crowded = self.desk.options.partial_bytes_max < self.rest_bytes;
@@ -438,9 +446,9 @@ impl Take {
                 let came = std::mem::replace(left, driver.fresh());
                 self.receive.saturating_record(left.since(came).as_nanos() as u64);
             }
-            assert!(self.ports.demands.push(demand).is_ok(), "the session keeps to the room");
+            self.dispatcher.send(quorate_core::base::GROUP_ONE, demand);
         }
-        count
+        count.max(self.dispatcher.work(desk.now, &mut self.ports.demands))
     }
 
     /// A receive has ended, or brought bytes.
@@ -537,7 +545,7 @@ impl Agent for Take {
     }
 
     fn deadline(&self) -> Option<Instant> {
-        self.wake.into_iter().chain(self.desk.gather.due()).min()
+        self.wake.into_iter().chain(self.desk.gather.due()).chain(self.dispatcher.deadline()).min()
     }
 
     fn failure(&self) -> Option<String> {
@@ -600,7 +608,7 @@ impl Metered for Take {
         for (name, help, value) in counters {
             to.counter(name, help, &[], value);
         }
-        Stage::Receive.report(("shard", SHARD), &self.receive, to);
+        Stage::Receive.report(("shard", &self.dispatcher.shard().to_string()), &self.receive, to);
         to.gauge("quorate_client_connections", "Open client connections.", &[], self.open as f64);
         let unfinished = (self.rest_bytes + self.backlog_bytes) as f64;
         to.gauge(

@@ -94,11 +94,9 @@ impl Verifier {
     pub fn forget(&mut self, number: u64) {
         self.open.remove(&number);
     }
-    /// Everything up to `number` is.
-    pub fn settled(&mut self, number: u64) {
-        while self.open.first_key_value().is_some_and(|(first, _)| *first <= number) {
-            self.open.pop_first();
-        }
+    /// Whether no batch is being verified.
+    pub fn is_empty(&self) -> bool {
+        self.open.is_empty()
     }
     fn judge(&mut self, number: u64) -> Option<Outcome> {
         let Unverified { own, tally } = self.open.get(&number)?;
@@ -204,7 +202,7 @@ mod tests {
         let expired = verifier.expire(Instant::ZERO.after(WITHIN));
         assert!(matches!(expired, Some((1, Outcome::Failed(Failure::Indeterminate)))));
         assert_eq!((verifier.deadline(), verifier.unconfirmed), (None, 1));
-        verifier.settled(5);
+        verifier.forget(5);
         assert!(verifier.open.is_empty());
     }
 
