@@ -9,6 +9,7 @@ use quorate_core::crypto::VerifyingKey;
 use quorate_core::protocol::bft::EpochCertificate;
 use quorate_core::wire::roster::Roster;
 use quorate_runtime::config::Resolved;
+use quorate_store::front::Fronts;
 use quorate_store::front::routes::Routes;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -176,7 +177,8 @@ fn build(
         }
     }
     let catalog = Arc::new(catalog);
-    let routes =
-        Routes { router: Router::new(catalog.clone()), shards: config.cluster.shards, groups: views };
+    let shards = config.cluster.shards;
+    let fronts = previous.map_or_else(|| Fronts::new(shards), |(_, routes)| routes.fronts.clone());
+    let routes = Routes { router: Router::new(catalog.clone()), shards, fronts, groups: views };
     (Groups { catalog, all }, routes)
 }

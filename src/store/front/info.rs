@@ -65,7 +65,7 @@ fn server(desk: &Desk) -> String {
 
 fn clients(desk: &Desk) -> String {
     lines(&[
-        ("connected_clients", desk.directory.iter().flatten().count().to_string()),
+        ("connected_clients", desk.fronts.open().to_string()),
         ("maxclients", desk.options.connections_max.to_string()),
         ("blocked_clients", "0".to_string()),
     ])
@@ -84,12 +84,13 @@ fn persistence(desk: &Desk) -> String {
 }
 
 fn stats(desk: &Desk) -> String {
-    let counters = &desk.counters;
+    let Desk { counters, fronts, .. } = desk;
+    let (commands, bytes_in) = fronts.traffic_beside(desk.shard);
     lines(&[
-        ("total_connections_received", (counters.connections + counters.connections_refused).to_string()),
-        ("total_commands_processed", counters.commands.to_string()),
-        ("total_net_input_bytes", counters.bytes_in.to_string()),
-        ("rejected_connections", counters.connections_refused.to_string()),
+        ("total_connections_received", (fronts.served() + fronts.refused()).to_string()),
+        ("total_commands_processed", (counters.commands + commands).to_string()),
+        ("total_net_input_bytes", (counters.bytes_in + bytes_in).to_string()),
+        ("rejected_connections", fronts.refused().to_string()),
     ])
 }
 

@@ -39,6 +39,7 @@ mod catalogue;
 mod client;
 mod cluster;
 pub mod exchange;
+mod fronts;
 mod gather;
 mod help;
 mod info;
@@ -55,6 +56,7 @@ mod verify;
 mod view;
 
 pub use bound::Extent;
+pub use fronts::Fronts;
 pub use gather::Lingering;
 pub use reply::Reply;
 pub use take::{Take, TakePorts};
@@ -122,6 +124,17 @@ impl Options {
             stall_max: Duration::from_secs(30),
             reads_in_log: false,
         }
+    }
+
+    /// Reduces the node-wide memory limits to the share of one shard. A share still holds what a single connection may use.
+    fn divide(&mut self, shards: usize) {
+        let share = |whole: usize, min: usize| (whole / shards).max(min.min(whole));
+        let commands = 2 * self.limits.command_bytes_max;
+        self.pending_bytes_max = share(self.pending_bytes_max as usize, commands) as u64;
+        self.partial_bytes_max = share(self.partial_bytes_max, commands);
+        self.unsent_bytes_total_max =
+            share(self.unsent_bytes_total_max as usize, self.unsent_bytes_max as usize) as u64;
+        self.backlog_bytes_total_max = share(self.backlog_bytes_total_max, self.backlog_bytes_max);
     }
 }
 

@@ -1,6 +1,6 @@
 //! [`Routes`]: what the front end knows about the groups of its node. The node publishes a new value for each version of the catalog.
 
-use super::{Extent, Verification};
+use super::{Extent, Fronts, Verification};
 use quorate_core::base::{GroupId, Number};
 use quorate_core::catalog::Router;
 use std::collections::BTreeMap;
@@ -13,6 +13,8 @@ pub struct Routes {
     pub router: Router,
     /// The number of shards on each node.
     pub shards: u8,
+    /// What the front ends of those shards share. It is the same in every version.
+    pub fronts: Fronts,
     /// Every active group of the catalog, whether this node is a member or not.
     pub groups: BTreeMap<GroupId, Arc<GroupView>>,
 }

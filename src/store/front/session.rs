@@ -4,15 +4,16 @@
 
 use super::bound::{Largest, batch_bytes};
 use super::gather::{Cost, Gather, Lingering, Mark};
-use super::plan::{Flow, Plan, Range};
+use super::plan::{Flow, Plan, Range, Settled};
+use super::routes::Routes;
 use super::transaction::{Transaction, ends_transaction};
-use super::{Options, View, local};
+use super::{Fronts, Options, View, local};
 use crate::resp::command::{Command, Flags, Kind, level_error};
 use crate::resp::parse::{Limits, Parsed, Parser};
 use crate::resp::reply::{Version, Writer};
 use crate::resp::{Op, table};
 use bytes::Bytes;
-use quorate_core::base::{Instant, Number, Stamp, level};
+use quorate_core::base::{GROUP_ONE, GroupId, Instant, Latest, Number, Stamp, level};
 use quorate_core::limits::REPLIES_MADE_MAX;
 use quorate_core::wire::hop::Demand;
 use std::borrow::Cow;
@@ -62,6 +63,8 @@ pub(super) struct Desk {
     /// Digest of the password, so that comparing takes the same time whatever was sent.
     pub secret: Option<blake3::Hash>,
     pub view: View,
+    pub shard: u8,
+    pub fronts: Fronts,
     pub gather: Gather,
     /// The identity of each open connection, indexed by seat number.
     pub directory: Vec<Option<Identity>>,
@@ -83,7 +86,7 @@ pub(super) struct Desk {
     /// Plans of the session that runs. Handed on before `demands`, so that reply knows of a batch before its answer can come.
     pub plans: Vec<Plan>,
     /// Batches that were closed because they are full.
-    pub demands: Vec<Demand>,
+    pub demands: Vec<(GroupId, Demand)>,
     /// Local replies that are not yet a plan, and how many commands they answer.
     pub replies: Vec<u8>,
     pub replied: u32,
@@ -103,6 +106,8 @@ impl Desk {
             gather: Gather::new(Lingering::of(view.facts.replicas.get())),
             options,
             view,
+            shard: 0,
+            fronts: Fronts::new(1),
             directory: Vec::new(),
             counters: Counters::default(),
             now: Instant::ZERO,
@@ -158,10 +163,30 @@ impl Desk {
         }
     }
     fn leave_writes(&mut self) {
-        self.demands.extend(self.gather.leave_writes(self.now));
+        self.demands.extend(self.gather.leave_writes(self.now).map(|demand| (GROUP_ONE, demand)));
     }
     fn leave_reads(&mut self) {
-        self.demands.extend(self.gather.leave_reads());
+        self.demands.extend(self.gather.leave_reads().map(|demand| (GROUP_ONE, demand)));
+    }
+    /// Moves the batches that are due to `demands`, as far as `demands_room` allows.
+    pub fn close_due_batches(&mut self) {
+        self.demands.extend(self.gather.leave_due_writes(self.now).map(|demand| (GROUP_ONE, demand)));
+        self.leave_reads();
+    }
+    pub fn route_by(&mut self, routes: Latest<Routes>, shard: u8) {
+        (self.shard, self.fronts) = (shard, routes.latest().fronts.clone());
+        self.options.divide(self.fronts.shards());
+    }
+    /// Reads what others publish. The memory number is read after the settled numbers: growth is never counted too low.
+    pub fn refresh(&mut self, settled: &Settled) {
+        let writes = settled.writes.get();
+        self.gather.lingering = Lingering::of(self.view.facts.replicas.get());
+        self.gather.settled(writes, settled.reads.get());
+        self.unsent = settled.unsent.get();
+        let extent = &self.view.facts.extent;
+        self.memory = extent.memory.get();
+        self.largest.hear(extent, writes, self.gather.writes.place().0, self.gather.pending_growth());
+        self.loading = self.view.facts.loaded.get() == 0;
     }
 }
 

@@ -90,7 +90,7 @@ impl Client {
     pub fn leave(&mut self) {
         self.desk.leave_writes();
         self.desk.leave_reads();
-        self.demands.append(&mut self.desk.demands);
+        self.demands.extend(self.desk.demands.drain(..).map(|(_, demand)| demand));
     }
     /// Runs inline commands and returns the local replies to them.
     pub fn ask(&mut self, commands: &str) -> String {

@@ -4,15 +4,15 @@
 //! once a turn (`watched`); one that can costs nothing but its own bytes.
 
 use super::exchange::Dispatcher;
-use super::gather::Lingering;
 use super::plan::{Flow, Plan, Planned, Settled};
+use super::routes::Routes;
 use super::seat::{Hold, Seat, Totals, Verdict};
 use super::session::{Desk, Identity, Session, Stop};
 use super::{Options, View};
 use bytes::Bytes;
 use hdrhistogram::Histogram;
-use quorate_core::base::Instant;
 use quorate_core::base::ring::Producer;
+use quorate_core::base::{Instant, Latest};
 use quorate_core::wire::hop::Demand;
 use quorate_runtime::io::driver::listen_for;
 use quorate_runtime::io::{Agent, Completion, Driver, Fd, Op, Outcome, Token};
@@ -45,6 +45,10 @@ pub struct Take {
     free: Vec<u32>,
     /// Number of seats taken.
     open: usize,
+    /// This shard's part of `Facts::connections`.
+    open_published: usize,
+    /// The node is draining, and this shard has answered and closed all its connections.
+    is_drained: bool,
     /// Seats that are looked at every turn; each stands here at most once.
     watched: Vec<u32>,
     /// Lives given so far.
@@ -95,6 +99,8 @@ impl Take {
             seats: Vec::new(),
             free: Vec::new(),
             open: 0,
+            open_published: 0,
+            is_drained: false,
             watched: Vec::new(),
             lives: 0,
             rest_bytes: 0,
@@ -118,19 +124,11 @@ impl Take {
         Token { agent: self.slot, value: u64::from(life) << 32 | u64::from(index) }
     }
 
-    /// Reads what others publish. The memory number is read after the settled numbers: growth is never counted too low.
-    fn refresh(&mut self, driver: &mut dyn Driver) {
-        let (desk, settled) = (&mut self.desk, &self.ports.settled);
-        desk.now = driver.now();
-        desk.clock = driver.clock();
-        let writes = settled.writes.get();
-        desk.gather.lingering = Lingering::of(desk.view.facts.replicas.get());
-        desk.gather.settled(writes, settled.reads.get());
-        desk.unsent = settled.unsent.get();
-        let extent = &desk.view.facts.extent;
-        desk.memory = extent.memory.get();
-        desk.largest.hear(extent, writes, desk.gather.writes.place().0, desk.gather.pending_growth());
-        desk.loading = desk.view.facts.loaded.get() == 0;
+    /// Makes it the front end of shard `shard`, which routes commands to the groups of `routes`. Without this it serves the one group
+    /// that its [`View`] describes. The views of all shards must share one [`Facts`](super::Facts).
+    pub fn routing(mut self, routes: Latest<Routes>, shard: u8) -> Take {
+        self.desk.route_by(routes, shard);
+        self
     }
 
     // ---- connections come ---------------------------------------------------------------------------------------
@@ -139,7 +137,7 @@ impl Take {
         if self.desk.draining {
             return driver.submit(Op::Close { fd }, Token { agent: self.slot, value: REFUSAL });
         }
-        if self.desk.options.connections_max <= self.open + self.arrivals.len() {
+        if !self.desk.fronts.admit(self.desk.options.connections_max) {
             self.desk.counters.connections_refused += 1;
             let token = Token { agent: self.slot, value: REFUSAL | u64::from(fd.0) };
             return driver.submit(Op::Send { fd, parts: vec![Bytes::from_static(TOO_MANY)] }, token);
@@ -172,7 +170,7 @@ impl Take {
         self.lives = (self.lives + 1) & LIVES;
         let place = index as usize;
         self.desk.directory[place] = Some(Identity {
-            id: self.desk.counters.connections,
+            id: self.desk.fronts.next_id(),
             peer: driver.peer_address(fd).unwrap_or_default(),
             local: driver.local_address(fd).unwrap_or_default(),
             since: self.desk.now,
@@ -375,6 +373,7 @@ impl Take {
                 self.desk.directory[index as usize] = None;
                 self.free.push(index);
                 self.open -= 1;
+                self.desk.fronts.release();
                 freed += 1;
                 continue;
             }
@@ -425,7 +424,10 @@ impl Take {
         if let Some(fd) = self.listener.take() {
             driver.submit(Op::Close { fd }, token);
         }
-        self.arrivals.drain(..).for_each(|fd| driver.submit(Op::Close { fd }, token));
+        for fd in self.arrivals.drain(..) {
+            self.desk.fronts.release();
+            driver.submit(Op::Close { fd }, token);
+        }
         for index in 0..self.seats.len() as u32 {
             if let Some(seat) = self.seats[index as usize].as_mut() {
                 seat.ended = true;
@@ -437,18 +439,34 @@ impl Take {
     /// Hands the batches to the replica that are to leave.
     fn hand_demands(&mut self, driver: &dyn Driver) -> usize {
         let desk = &mut self.desk;
-        desk.demands.extend(desk.gather.leave_due_writes(desk.now));
-        desk.demands.extend(desk.gather.leave_reads());
+        desk.close_due_batches();
         let count = desk.demands.len();
         desk.counters.batches += count as u64;
-        for mut demand in desk.demands.drain(..) {
+        for (group, mut demand) in desk.demands.drain(..) {
             if let Demand::Write { left, .. } = &mut demand {
                 let came = std::mem::replace(left, driver.fresh());
                 self.receive.saturating_record(left.since(came).as_nanos() as u64);
             }
-            self.dispatcher.send(quorate_core::base::GROUP_ONE, demand);
+            self.dispatcher.send(group, demand);
         }
         count.max(self.dispatcher.work(desk.now, &mut self.ports.demands))
+    }
+
+    /// Publishes the numbers that concern the whole node.
+    fn publish(&mut self) {
+        let Desk { fronts, view, counters, gather, shard, draining, .. } = &self.desk;
+        fronts.publish(*shard, counters.commands, counters.bytes_in);
+        // All shards add to the same number.
+        if self.open != self.open_published {
+            view.facts.connections.add((self.open as u64).wrapping_sub(self.open_published as u64));
+            self.open_published = self.open;
+        }
+        if *draining && self.open == 0 && gather.is_settled() && !self.is_drained {
+            self.is_drained = true;
+            if fronts.finish_drain() {
+                view.facts.drained.set(1);
+            }
+        }
     }
 
     /// A receive has ended, or brought bytes.
@@ -528,7 +546,8 @@ impl Agent for Take {
     }
 
     fn work(&mut self, driver: &mut dyn Driver) -> usize {
-        self.refresh(driver);
+        (self.desk.now, self.desk.clock) = (driver.now(), driver.clock());
+        self.desk.refresh(&self.ports.settled);
         self.desk.view.follow();
         if !self.desk.draining && self.desk.view.facts.drain.get() == 1 {
             self.begin_drain(driver);
@@ -537,10 +556,7 @@ impl Agent for Take {
         self.wake = None;
         self.search(driver);
         let done = self.attend(driver) + self.hand_demands(driver) + seated;
-        self.desk.view.facts.connections.set(self.open as u64);
-        if self.desk.draining && self.open == 0 && self.desk.gather.is_settled() {
-            self.desk.view.facts.drained.set(1);
-        }
+        self.publish();
         done
     }
 

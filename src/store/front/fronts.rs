@@ -1,0 +1,82 @@
+//! [`Fronts`]: the few numbers that the front ends of a node's shards share.
+
+use quorate_core::base::Number;
+use std::sync::Arc;
+
+/// The node-wide state of all front ends. All clones are the same state.
+#[derive(Clone, Debug)]
+pub struct Fronts {
+    /// Connections that are accepted and not yet closed.
+    open: Number,
+    /// The last client id, which is also the number of connections that were ever served.
+    last_id: Number,
+    refused: Number,
+    /// How many shards have answered and closed all their connections after the node began to drain.
+    drained: Number,
+    /// By shard, so that no two threads write the same number for each command.
+    traffic: Arc<[Traffic]>,
+}
+
+#[derive(Debug, Default)]
+struct Traffic {
+    commands: Number,
+    bytes_in: Number,
+}
+
+impl Fronts {
+    /// The state of a node with `shards` shards and no connections.
+    pub fn new(shards: u8) -> Fronts {
+        Fronts {
+            open: Number::default(),
+            last_id: Number::default(),
+            refused: Number::default(),
+            drained: Number::default(),
+            traffic: (0..shards).map(|_| Traffic::default()).collect(),
+        }
+    }
+
+    pub(super) fn shards(&self) -> usize {
+        self.traffic.len()
+    }
+
+    /// Counts a new connection as open, unless the node has `connections_max` already.
+    pub(super) fn admit(&self, connections_max: usize) -> bool {
+        let is_admitted = self.open.add(1) < connections_max as u64;
+        if !is_admitted {
+            self.release();
+            self.refused.add(1);
+        }
+        is_admitted
+    }
+    /// Counts an admitted connection as closed.
+    pub(super) fn release(&self) {
+        self.open.add(1u64.wrapping_neg());
+    }
+    pub(super) fn next_id(&self) -> u64 {
+        self.last_id.add(1) + 1
+    }
+    /// Each shard calls this once. Returns whether it was the last.
+    pub(super) fn finish_drain(&self) -> bool {
+        self.drained.add(1) + 1 == self.shards() as u64
+    }
+    pub(super) fn publish(&self, shard: u8, commands: u64, bytes_in: u64) {
+        let traffic = &self.traffic[usize::from(shard)];
+        traffic.commands.set(commands);
+        traffic.bytes_in.set(bytes_in);
+    }
+
+    pub(super) fn open(&self) -> u64 {
+        self.open.get()
+    }
+    pub(super) fn served(&self) -> u64 {
+        self.last_id.get()
+    }
+    pub(super) fn refused(&self) -> u64 {
+        self.refused.get()
+    }
+    /// The commands and the bytes that the shards other than `shard` have received.
+    pub(super) fn traffic_beside(&self, shard: u8) -> (u64, u64) {
+        let others = self.traffic.iter().enumerate().filter(|(other, _)| *other != usize::from(shard));
+        others.fold((0, 0), |sum, (_, of)| (sum.0 + of.commands.get(), sum.1 + of.bytes_in.get()))
+    }
+}
