@@ -2,6 +2,7 @@
 
 /// A set of numbers below a fixed bound.
 pub(super) struct Bits {
+    /// Allocated by the first insertion.
     words: Vec<u64>,
     bound: usize,
     /// Invariant: no word before it has a bit set.
@@ -12,8 +13,12 @@ pub(super) struct Bits {
 impl Bits {
     /// The empty set of numbers below `bound`.
     pub fn new(bound: usize) -> Bits {
-        let words = vec![0; bound.div_ceil(64)];
-        Bits { first: words.len(), words, bound, count: 0 }
+        Bits { words: Vec::new(), bound, first: bound.div_ceil(64), count: 0 }
+    }
+    #[cold]
+    fn allocate(&mut self, number: usize) {
+        assert!(number < self.bound);
+        self.words = vec![0; self.bound.div_ceil(64)];
     }
     /// Members are below it.
     pub fn bound(&self) -> usize {
@@ -22,6 +27,9 @@ impl Bits {
     /// Adds a number; true if it was not there.
     pub fn insert(&mut self, number: usize) -> bool {
         let (word, bit) = (number / 64, 1 << (number % 64));
+        if self.words.len() <= word {
+            self.allocate(number);
+        }
         let fresh = self.words[word] & bit == 0;
         self.words[word] |= bit;
         self.first = self.first.min(word);
@@ -29,15 +37,17 @@ impl Bits {
         fresh
     }
     pub fn contains(&self, number: usize) -> bool {
-        self.words[number / 64] & (1 << (number % 64)) != 0
+        self.words.get(number / 64).is_some_and(|word| word & (1 << (number % 64)) != 0)
     }
     /// How many there are.
     pub fn len(&self) -> usize {
         self.count
     }
     pub fn remove(&mut self, number: usize) {
-        self.count -= usize::from(self.contains(number));
-        self.words[number / 64] &= !(1 << (number % 64));
+        if self.contains(number) {
+            self.count -= 1;
+            self.words[number / 64] &= !(1 << (number % 64));
+        }
     }
     /// Iterates over the members in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = usize> {

@@ -5,7 +5,7 @@
 
 use super::format;
 use super::merkle::{Tree, leaf_digest};
-use super::table::Bucket;
+use super::table::{Bucket, bucket_at};
 use super::warm;
 use quorate_core::base::Digest;
 use quorate_core::base::canary::{self, Canary};
@@ -76,9 +76,9 @@ impl Digesting {
     /// Hashes about `budget` bytes of what is lacking; the digest when it is made. `live` are the state's buckets.
     pub fn step(&mut self, live: &[Bucket], budget: usize) -> Option<Digest> {
         let buckets = self.frozen.as_ref().map_or(live, |frozen| frozen.as_slice());
-        warm::whole(self.tree.pending().map(|at| &buckets[at]));
+        warm::whole(self.tree.pending().map(|at| bucket_at(buckets, at)));
         let scratch = &mut self.scratch;
-        let made = self.tree.step(budget, |at| hash(scratch, at, &buckets[at]));
+        let made = self.tree.step(budget, |at| hash(scratch, at, bucket_at(buckets, at)));
         scratch.shrink_to(SCRATCH_BYTES);
         made
     }

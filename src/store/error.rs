@@ -85,6 +85,13 @@ pub enum CommandError {
          (`quorate ctl feature-level` shows which are missing)"
     )]
     UnknownOpcode { opcode: u8, level: u64 },
+    #[error(
+        "TRYAGAIN keys with the prefix '{prefix}' belong to another group, or to one that is being created or dropped; \
+         this command changed nothing"
+    )]
+    Fenced { prefix: String },
+    #[error("ERR the catalog is refused: {0}")]
+    Catalog(&'static str),
 }
 
 /// A command either writes its reply or says why not.

@@ -63,6 +63,7 @@ fn run(state: &mut State, command: &Command<'_>, reply: &mut Reply<'_>) -> Outco
     if !arity_holds(op, usize::from(command.count)) {
         return Err(CommandError::Arity(op.name().to_ascii_lowercase()));
     }
+    state.routing.admit(command)?;
     if state.is_full_for(command) {
         return Err(CommandError::OutOfMemory);
     }

@@ -1,7 +1,7 @@
 //! How large what is stored is: what replies can be long by. It is no part of the state, and no two replicas need agree on it.
 
 use super::record::Record;
-use super::table::Bucket;
+use super::table::{Bucket, bucket_at};
 use quorate_core::base::bounds::{Bounds, CLASSES, Class, Classes};
 
 /// Bounds of everything that is stored.
@@ -40,25 +40,24 @@ pub(super) struct Extents {
     most: Extent,
 }
 
-struct Counts {
-    of: [u32; CLASSES],
-    /// The highest class of which there is a bucket.
-    top: Class,
-}
+/// The number of buckets in each class. Invariant: the last is not 0.
+struct Counts(Vec<u32>);
 
 impl Counts {
     fn new(buckets: usize) -> Counts {
-        let mut of = [0; CLASSES];
-        of[0] = buckets as u32;
-        Counts { of, top: Class::SMALL }
+        Counts(vec![buckets as u32])
+    }
+    /// The highest class of which there is a bucket.
+    fn top(&self) -> Class {
+        Class((self.0.len() - 1) as u8)
     }
     fn change(&mut self, from: Class, to: Class) {
-        self.of[from.0 as usize] -= 1;
-        self.of[to.0 as usize] += 1;
-        self.top = self.top.max(to);
-        while self.of[self.top.0 as usize] == 0 {
-            self.top.0 -= 1;
+        if self.top() < to {
+            self.0.resize(usize::from(to.0) + 1, 0);
         }
+        self.0[usize::from(from.0)] -= 1;
+        self.0[usize::from(to.0)] += 1;
+        while self.0.pop_if(|count| *count == 0).is_some() {}
     }
 }
 
@@ -71,7 +70,7 @@ impl Extents {
     /// Returns the size bounds over all buckets.
     pub fn all(&self) -> Extent {
         let Extent { key, string, record } = self.most;
-        let (strings, records) = (self.strings.top.bytes_max(), self.records.top.bytes_max());
+        let (strings, records) = (self.strings.top().bytes_max(), self.records.top().bytes_max());
         Extent { key, string: string.min(strings), record: record.min(records) }
     }
     /// A record has come with such a key.
@@ -100,7 +99,7 @@ impl Extents {
     }
     /// All buckets are empty now.
     pub fn clear(&mut self) {
-        if (self.strings.top, self.records.top) != Default::default() {
+        if (self.strings.top(), self.records.top()) != Default::default() {
             (0..self.bounds.len()).for_each(|at| self.bounds.set(at, Classes::default()));
         }
         *self = Extents::new(std::mem::take(&mut self.bounds));
@@ -120,7 +119,8 @@ impl Extents {
     /// Panics when it does not fit the records of these buckets.
     pub fn check(&self, buckets: &[Bucket]) {
         let (mut strings, mut records) = ([0; CLASSES], [0; CLASSES]);
-        for (at, bucket) in buckets.iter().enumerate() {
+        for at in 0..self.bounds.len() {
+            let bucket = bucket_at(buckets, at);
             let (known, found) = (self.bounds.get(at), highest(bucket, None));
             assert_eq!(known.max(found), known);
             strings[known.string.0 as usize] += 1;
@@ -130,10 +130,10 @@ impl Extents {
                 assert!(record.longest() as u64 <= self.all().string && record.weight() <= self.all().record);
             }
         }
-        assert_eq!((strings, records), (self.strings.of, self.records.of));
-        let is_top =
-            |counts: &Counts| counts.of.iter().rposition(|count| *count != 0) == Some(counts.top.0 as usize);
-        assert!(is_top(&self.strings) && is_top(&self.records));
+        for (found, Counts(known)) in [(strings, &self.strings), (records, &self.records)] {
+            let top = found.iter().rposition(|count| *count != 0).expect("there are buckets");
+            assert_eq!(found[..=top], known[..]);
+        }
     }
 }
 

@@ -4,11 +4,13 @@
 //! header    magic 8 · group u32 · slot u64 · term u64 · stamp u64 · bucket bits u32 · hash key check u64 · lanes u32 · length u32
 //!           · length u32 of the members, if the magic is that of a group whose members were ever changed
 //!           · length u32 of the members and length u32 of the watches, if the magic is that of a state with watches
+//!           · those two lengths and length u32 of the routing, if the magic is that of a state with fences or a catalog
 //! lane      node u8 · lane u8 · boot u64 · last u64                                         (strictly rising)
 //! client    node u8 · lane u8 · replies u8 · boot u64                                       (strictly rising; of that length together)
 //! reply     sequence u64 · 1 u8 · length u32 · replies, or sequence u64 · 0 u8 · 32 u32 · their digest
 //! members   as in `wire::members`, of that length
 //! watches   as in `watches`, of that length
+//! routing   as in `routing`, of that length
 //! bucket    1 u8 · number u32 · records u32                                                 (any order, no empty ones)
 //! string    0 u8 · deadline u64 · key length u32 · key · value length u32 · value           (records strictly rising by key)
 //! hash      1 u8 · deadline u64 · key length u32 · key · fields u32
@@ -20,6 +22,7 @@
 
 use super::load::Damage;
 use super::record::View;
+use super::routing::Routing;
 use super::table::Bucket;
 use super::watches::Watches;
 use bytes::BufMut;
@@ -34,6 +37,10 @@ pub(super) const MAGIC: &[u8; 8] = b"QUOSNAP2";
 pub(super) const MAGIC_OF_MEMBERS: &[u8; 8] = b"QUOSNAP3";
 /// The same of a state with watches, which only feature level 2 and above can have.
 pub(super) const MAGIC_OF_WATCHES: &[u8; 8] = b"QUOSNAP4";
+/// The same of a state with fences or a catalog, which only feature level 3 and above can have.
+pub(super) const MAGIC_OF_ROUTING: &[u8; 8] = b"QUOSNAP5";
+/// Oldest first. Each has one more length in its header than the one before it.
+pub(super) const MAGICS: [&[u8; 8]; 4] = [MAGIC, MAGIC_OF_MEMBERS, MAGIC_OF_WATCHES, MAGIC_OF_ROUTING];
 /// A section with the records of a bucket.
 pub(super) const BUCKET: u8 = 1;
 /// The last section.
@@ -74,12 +81,12 @@ impl Header {
 
 /// Bytes of magic and id.
 pub(super) const ID_BYTES: usize = 8 + 4 + 8 + 8 + 8;
-/// Bytes of a header; four more where it knows of members, eight more with watches.
+/// Bytes of a header; four more where it knows of members, eight more with watches, twelve more with routing.
 pub(super) const HEADER_BYTES: usize = ID_BYTES + 4 + 8 + 4 + 4;
 
 /// Which state a snapshot is of that begins so. Sessions and last replies follow, and may be long.
 pub fn id_of(beginning: &[u8]) -> Result<SnapshotId, Damage> {
-    if ![MAGIC, MAGIC_OF_MEMBERS, MAGIC_OF_WATCHES].iter().any(|magic| beginning.starts_with(*magic)) {
+    if !MAGICS.iter().any(|magic| beginning.starts_with(*magic)) {
         return Err(Damage::Magic);
     }
     let cut = Damage::Malformed { at: beginning.len() as u64, what: "the header is truncated" };
@@ -96,19 +103,20 @@ pub(super) fn head_bytes(bytes: &[u8]) -> Option<usize> {
     let more = match bytes.first_chunk()? {
         MAGIC_OF_MEMBERS => 4 + number(HEADER_BYTES)?,
         MAGIC_OF_WATCHES => 8 + number(HEADER_BYTES)? + number(HEADER_BYTES + 4)?,
+        MAGIC_OF_ROUTING => {
+            12 + number(HEADER_BYTES)? + number(HEADER_BYTES + 4)? + number(HEADER_BYTES + 8)?
+        }
         _ => 0,
     };
     Some((HEADER_BYTES + replies + more).saturating_add(lanes.saturating_mul(LANE_BYTES)))
 }
 
-/// Appends a header with the sessions and the watches, in the oldest format that can hold them.
-pub(super) fn header(out: &mut Vec<u8>, header: &Header, sessions: &Sessions, watches: &Watches) {
-    let magic = match (watches.is_empty(), header.members) {
-        (false, _) => MAGIC_OF_WATCHES,
-        (true, 0) => MAGIC,
-        (true, _) => MAGIC_OF_MEMBERS,
-    };
-    out.put_slice(magic);
+/// Everything before the first bucket, in the oldest format that can hold it.
+pub(super) fn head(header: &Header, sessions: &Sessions, watches: &Watches, routing: &Routing) -> Vec<u8> {
+    let routing = routing.encode();
+    let lengths = [header.members, watches.encoded_len() as u32, routing.len() as u32];
+    let format = lengths.iter().rposition(|length| *length != 0).map_or(0, |last| last + 1);
+    let mut out = MAGICS[format].to_vec();
     out.put_u32_le(header.id.group.0);
     out.put_u64_le(header.id.slot.0);
     out.put_u64_le(header.id.term.0);
@@ -117,14 +125,11 @@ pub(super) fn header(out: &mut Vec<u8>, header: &Header, sessions: &Sessions, wa
     out.put_u64_le(header.key_check);
     out.put_u32_le(header.lanes);
     out.put_u32_le(header.replies);
-    if magic != MAGIC {
-        out.put_u32_le(header.members);
-    }
-    if magic == MAGIC_OF_WATCHES {
-        out.put_u32_le(watches.encoded_len() as u32);
-    }
-    sessions.encode_sections(out);
-    watches.encode(out);
+    lengths[..format].iter().for_each(|length| out.put_u32_le(*length));
+    sessions.encode_sections(&mut out);
+    watches.encode(&mut out);
+    out.put_slice(&routing);
+    out
 }
 
 /// Appends a bucket.

@@ -3,7 +3,7 @@
 use super::keyspace::Keyspace;
 use super::load::Damage;
 use super::ranges::{Assembly, BUCKET_BYTES, Index, Outline};
-use super::{Options, watches};
+use super::{Options, routing, watches};
 use quorate_core::base::Digest;
 use quorate_core::machine::Ranged;
 use quorate_core::machine::sessions::SECTIONS_BYTES_MAX;
@@ -20,7 +20,7 @@ impl Ranged for Keyspace {
     type Assembly = Assembly;
 
     fn manifest_bytes_max(options: &Options) -> u64 {
-        let head = SECTIONS_BYTES_MAX + watches::ENCODED_BYTES_MAX + 1024;
+        let head = SECTIONS_BYTES_MAX + watches::ENCODED_BYTES_MAX + routing::ENCODED_BYTES_MAX + 1024;
         (1u64 << options.bucket_bits) * BUCKET_BYTES as u64 + head as u64
     }
     fn begin_assembly(

@@ -106,9 +106,9 @@ pub(super) fn randomkey(state: &mut State, reply: &mut Reply<'_>) -> Outcome {
 /// One try. A bucket has places for three times as many records as buckets hold on average, and some: so a record that has its bucket
 /// for itself is drawn no more often than others.
 fn draw<'t>(table: &'t Table, now: Stamp, prng: &mut Prng) -> Option<&'t Record> {
-    let buckets = table.buckets();
-    let bucket = &buckets[prng.below(buckets.len() as u64) as usize];
-    let places = (2 + 3 * table.len() / buckets.len()).max(bucket.len());
+    let buckets = table.bucket_count();
+    let bucket = table.bucket(prng.below(buckets as u64) as usize);
+    let places = (2 + 3 * table.len() / buckets).max(bucket.len());
     let place = prng.below(places as u64) as usize;
     let record = if place < bucket.len() { in_order(bucket)[place] } else { return None };
     (!record.is_expired(now)).then_some(record)

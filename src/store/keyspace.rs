@@ -3,8 +3,10 @@
 use super::error::CommandError;
 use super::execute::{execute, refuse};
 use super::extents::Extent;
-use super::format::Header;
+use super::format::{self, Header};
 use super::load::{Damage, Loader};
+use super::routing::Routing;
+use super::routing::commands::{self, Authority, Call};
 use super::saving::Saving;
 use super::state::State;
 use super::store::Options;
@@ -15,9 +17,11 @@ use crate::resp::batch::Command;
 use bytes::Bytes;
 use quorate_core::base::bounds::Bounds;
 use quorate_core::base::{Digest, Origin, Prng, Stamp, level};
+use quorate_core::catalog::{Catalog, Class};
 use quorate_core::machine::sessions::SectionLengths;
 use quorate_core::machine::{Context, Digestible, Replies, Sessions, StateMachine};
 use quorate_core::wire::hop::SnapshotId;
+use std::sync::Arc;
 
 /// Expired keys that an entry frees, in addition to as many as its commands can create. The rest stay invisible until later entries.
 const PURGED_PER_ENTRY: usize = 64;
@@ -30,7 +34,8 @@ const EXPIRING_BYTES_MIN: usize = 24;
 pub struct Keyspace {
     options: Options,
     state: State,
-    /// The digest of the sessions and watches, for the digest in progress.
+    authority: Option<Authority>,
+    /// The digest of the sessions, watches and routing, for the digest in progress.
     head_digest: Digest,
 }
 
@@ -39,6 +44,7 @@ impl Keyspace {
     pub fn new(options: Options) -> Keyspace {
         let state = State {
             table: Table::new(options.key, options.bucket_bits),
+            routing: Routing::default(),
             now: Stamp::ZERO,
             prng: Prng::from_seed(0),
             memory_max: 0,
@@ -46,7 +52,21 @@ impl Keyspace {
             origin: Origin::default(),
             work: 0,
         };
-        Keyspace { options, state, head_digest: Digest::default() }
+        Keyspace { options, state, authority: None, head_digest: Digest::default() }
+    }
+    /// See [`Store::of_class`](super::Store::of_class).
+    pub(crate) fn join_class(&mut self, genesis: &Catalog, class: &Class) {
+        assert_eq!(genesis.version, 0, "replicas start at different later versions");
+        let is_byzantine = class.protocol.capabilities().is_byzantine();
+        self.authority = Some(Authority { cluster: genesis.cluster, is_byzantine, operator: class.operator });
+        if let Some(class) = genesis.class_of(self.options.group) {
+            self.state.routing = Routing::of(genesis, class);
+        }
+    }
+    /// The newest committed catalog. Only group 1 holds one, from version 1 on. Compare its `version` to notice a change.
+    #[inline]
+    pub fn catalog(&self) -> Option<&Arc<Catalog>> {
+        self.state.routing.catalog()
     }
     /// The number of keys, including expired ones that are not yet purged.
     pub fn keys(&self) -> usize {
@@ -101,6 +121,12 @@ impl StateMachine for Keyspace {
         self.state.level = context.level;
         self.state.origin = context.origin;
         self.state.work = 0;
+        if let Some(frame) = commands::only_in(batch, context.level) {
+            let in_force =
+                |first: Authority| Authority { operator: context.operator.or(first.operator), ..first };
+            let (group, authority) = (self.options.group, self.authority.map(in_force));
+            return Call { frame, group, authority, may_write: true }.execute(&mut self.state, replies);
+        }
         let mut commands = Commands::of(batch);
         while let Some(command) = self.next_command(&mut commands, replies.as_deref_mut()) {
             if replies.is_some() || !command.op.is_read() {
@@ -110,6 +136,10 @@ impl StateMachine for Keyspace {
     }
     fn query(&mut self, batch: &[u8], level: u64, replies: &mut Replies) {
         self.state.level = level;
+        if let Some(frame) = commands::only_in(batch, level) {
+            let call = Call { frame, group: self.options.group, authority: self.authority, may_write: false };
+            return call.execute(&mut self.state, Some(replies));
+        }
         let mut reads = Commands::of(batch);
         while let Some(command) = self.next_command(&mut reads, Some(replies)) {
             if command.op.is_read() {
@@ -142,7 +172,8 @@ impl StateMachine for Keyspace {
         let table = &self.state.table;
         let SectionLengths { lanes, replies, members } = sessions.section_lengths();
         let header = Header { id, bits: table.bits(), key_check: table.key_check(), lanes, replies, members };
-        let saving = Saving::new(&header, sessions, table.watches(), table.len(), table.memory());
+        let head = format::head(&header, sessions, table.watches(), &self.state.routing);
+        let saving = Saving::new(&head, table.bits(), table.len(), table.memory());
         self.state.table.begin_saving(saving);
     }
     fn snapshot_step(&mut self, budget: usize) -> bool {
@@ -170,8 +201,9 @@ impl StateMachine for Keyspace {
     fn finish_restore(&self, loader: &mut Loader) -> Result<Sessions, Damage> {
         loader.finish()
     }
-    fn install(&mut self, loader: Loader) {
+    fn install(&mut self, mut loader: Loader) {
         self.state.now = loader.id().stamp;
+        self.state.routing = loader.take_routing();
         let mut old = std::mem::replace(&mut self.state.table, loader.into_table());
         self.state.table.extents().succeed(old.extents());
         self.state.table.inherit(old);
@@ -183,7 +215,7 @@ impl StateMachine for Keyspace {
 
 impl Digestible for Keyspace {
     fn begin_digest(&mut self, sessions: Digest) {
-        self.head_digest = head_digest(sessions, self.state.table.watches());
+        self.head_digest = head_digest(sessions, self.state.table.watches(), &self.state.routing);
         self.state.table.begin_digest();
     }
     fn digest_step(&mut self, budget: usize) -> Option<Digest> {
@@ -195,8 +227,16 @@ impl Digestible for Keyspace {
     }
 }
 
-/// The digest of everything but the records. Without watches it is the digest of the sessions, as in release 0.1.0.
-pub(super) fn head_digest(sessions: Digest, watches: &Watches) -> Digest {
+/// The digest of everything but the records. Without watches and routing it is the digest of the sessions, as in release 0.1.0.
+pub(super) fn head_digest(sessions: Digest, watches: &Watches, routing: &Routing) -> Digest {
+    let rest = watches_digest(sessions, watches);
+    if routing.is_empty() {
+        return rest;
+    }
+    Digest::of(&[&b"quorate routing"[..], &rest.0, &routing.encode()].concat())
+}
+
+fn watches_digest(sessions: Digest, watches: &Watches) -> Digest {
     if watches.is_empty() {
         return sessions;
     }

@@ -4,6 +4,7 @@
 //! - `execute` dispatches a command to `strings`, `keys`, `expiry`, `hashes`, `scan` or `transaction`.
 //! - `watches`: the keys that connections watch. `floats`: the arithmetic of `INCRBYFLOAT`. `work`: the work limit of an entry.
 //! - `table`: all records, in buckets. `record`, `fields`: one record. `deadlines`: expiry. `graveyard`: deferred freeing. `warm`: prefetching.
+//! - [`routing`]: the catalog of groups and the fences around the keys of other groups.
 //! - `merkle`: the digest. `format`, `saving`, `load`: snapshots. [`inspect`] checks one offline; [`ranges`] and [`gather`] transfer one.
 
 pub mod client;
@@ -32,6 +33,7 @@ mod numbers;
 pub mod ranges;
 mod record;
 mod reply;
+pub mod routing;
 mod saving;
 mod scan;
 mod state;

@@ -3,6 +3,7 @@
 use super::fields::Fields;
 use super::format::{self, Header};
 use super::record::Record;
+use super::routing::{self, Routing};
 use super::table::{HashKey, Place, Table};
 use super::watches::{self, Watches};
 use quorate_core::base::{Digest, Stamp};
@@ -42,6 +43,8 @@ pub(super) trait Sink {
     fn header(&mut self, header: &Header, sessions: Sessions) -> Result<(), Damage>;
     /// Follows `header`.
     fn watches(&mut self, _watches: Watches) {}
+    /// Follows `watches`.
+    fn routing(&mut self, _routing: Routing) {}
     fn bucket(&mut self, number: u32);
     fn string(&mut self, key: &[u8], value: &[u8], deadline: Stamp) -> Result<(), Damage>;
     fn hash(&mut self, key: &[u8], fields: u32, deadline: Stamp) -> Result<(), Damage>;
@@ -174,12 +177,9 @@ impl Parser {
     }
 
     fn header(&mut self, unit: &mut Unit<'_>, sink: &mut impl Sink) -> Read<()> {
-        let begins = |magic: &[u8; 8]| unit.bytes.iter().zip(magic).all(|(a, b)| a == b);
-        let (knows_members, has_watches) =
-            (begins(format::MAGIC_OF_MEMBERS), begins(format::MAGIC_OF_WATCHES));
-        if !knows_members && !has_watches && !begins(format::MAGIC) {
-            return Err(Damage::Magic);
-        }
+        let begins = |magic: &&[u8; 8]| unit.bytes.iter().zip(*magic).all(|(a, b)| a == b);
+        let extra_lengths = format::MAGICS.iter().position(begins).ok_or(Damage::Magic)?;
+        let [knows_members, has_watches, has_routing] = [1, 2, 3].map(|count| count == extra_lengths);
         if unit.bytes.len() < format::HEADER_BYTES {
             return Ok(None);
         }
@@ -187,8 +187,9 @@ impl Parser {
         need!(unit.take(format::ID_BYTES));
         let (bits, key_check) = (need!(unit.u32()), need!(unit.u64()));
         let (lanes, replies) = (need!(unit.u32()), need!(unit.u32()));
-        let members = if knows_members || has_watches { need!(unit.u32()) } else { 0 };
-        let watches = if has_watches { need!(unit.u32()) as usize } else { 0 };
+        let members = if 1 <= extra_lengths { need!(unit.u32()) } else { 0 };
+        let watches = if 2 <= extra_lengths { need!(unit.u32()) as usize } else { 0 };
+        let routing = if has_routing { need!(unit.u32()) as usize } else { 0 };
         let header = Header { id, bits, key_check, lanes, replies, members };
         if !(1..=24).contains(&header.bits) {
             return self.malformed("the number of buckets is not between 2^1 and 2^24");
@@ -204,7 +205,13 @@ impl Parser {
         if watches::ENCODED_BYTES_MAX < watches || has_watches && watches == 0 {
             return self.malformed("the length of the watch table is out of range");
         }
+        if routing::ENCODED_BYTES_MAX < routing || has_routing && routing == 0 {
+            return self.malformed("the length of the fences and the catalog is out of range");
+        }
         let (sections, watches) = (need!(unit.take(sections)), need!(unit.take(watches)));
+        let Some(routing) = Routing::decode(need!(unit.take(routing))) else {
+            return self.malformed("the fences or the catalog are invalid");
+        };
         let sessions = match Sessions::decode_sections(lengths, sections) {
             Ok(sessions) => sessions,
             Err(what) => return self.malformed(what),
@@ -214,6 +221,7 @@ impl Parser {
         };
         sink.header(&header, sessions)?;
         sink.watches(watches);
+        sink.routing(routing);
         self.seen = Some(super::bits::Bits::new(1 << header.bits));
         self.expect = Expect::Section;
         Ok(Some(()))
@@ -335,6 +343,7 @@ impl Loader {
             wanted: id,
             sessions: Sessions::default(),
             watches: Watches::default(),
+            routing: Routing::default(),
             table: Table::new(key, bits),
             bucket: 0,
             hash: None,
@@ -356,6 +365,10 @@ impl Loader {
     pub(super) fn id(&self) -> SnapshotId {
         self.builder.wanted
     }
+    /// The fences and the catalog of a finished snapshot.
+    pub(super) fn take_routing(&mut self) -> Routing {
+        std::mem::take(&mut self.builder.routing)
+    }
     /// The records read so far.
     pub(super) fn into_table(self) -> Table {
         self.builder.table
@@ -366,6 +379,7 @@ struct Builder {
     wanted: SnapshotId,
     sessions: Sessions,
     watches: Watches,
+    routing: Routing,
     table: Table,
     bucket: u32,
     /// The hash whose fields are coming.
@@ -390,6 +404,9 @@ impl Sink for Builder {
     }
     fn watches(&mut self, watches: Watches) {
         self.watches = watches;
+    }
+    fn routing(&mut self, routing: Routing) {
+        self.routing = routing;
     }
     fn bucket(&mut self, number: u32) {
         self.bucket = number;

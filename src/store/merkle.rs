@@ -29,7 +29,7 @@ pub(super) fn leaf_bytes(digest: Digest) -> usize {
 
 /// A tree of digests over a fixed number of leaves.
 pub(super) struct Tree {
-    /// Leaves first, the root last. All zero stands for nothing below.
+    /// Leaves first, the root last. All zero stands for nothing below. A level is allocated when it gets another digest.
     levels: Vec<Vec<Digest>>,
     /// Leaves that have changed since the newest digest was begun.
     changed: Bits,
@@ -43,12 +43,10 @@ impl Tree {
     /// A tree over `leaves` empty leaves.
     pub fn new(leaves: usize) -> Tree {
         assert!(0 < leaves);
-        let mut levels = vec![vec![Digest::default(); leaves]];
-        while 1 < levels[levels.len() - 1].len() {
-            let nodes = levels[levels.len() - 1].len().div_ceil(FAN_OUT);
-            levels.push(vec![Digest::default(); nodes]);
-        }
-        let dirty = levels[1..].iter().map(|l| Bits::new(l.len())).collect();
+        let above = |nodes: &usize| (1 < *nodes).then(|| nodes.div_ceil(FAN_OUT));
+        let mut dirty: Vec<Bits> = std::iter::successors(above(&leaves), above).map(Bits::new).collect();
+        dirty.shrink_to_fit();
+        let levels = vec![Vec::new(); 1 + dirty.len()];
         Tree { levels, changed: Bits::new(leaves), pending: Bits::new(leaves), dirty }
     }
     /// A leaf's content will differ.
@@ -58,9 +56,12 @@ impl Tree {
     /// All leaves are going to be empty.
     pub fn clear(&mut self) {
         for (at, digest) in self.levels[0].iter().enumerate() {
-            if *digest != Digest::default() || self.pending.contains(at) {
+            if *digest != Digest::default() {
                 self.changed.insert(at);
             }
+        }
+        for at in self.pending.iter() {
+            self.changed.insert(at);
         }
     }
 
@@ -83,7 +84,7 @@ impl Tree {
     }
     /// Reads the digest that a pending leaf had, which `settle` will compare with (`warm`).
     pub fn touch(&self, leaf: usize) -> usize {
-        if self.is_pending(leaf) { self.levels[0][leaf].0[0].into() } else { 0 }
+        if self.is_pending(leaf) { self.get(0, leaf).0[0].into() } else { 0 }
     }
     /// The leaves that it lacks, in the order in which `step` takes them.
     pub fn pending(&self) -> impl Iterator<Item = usize> {
@@ -120,12 +121,23 @@ impl Tree {
                 self.set(level, at, digest);
             }
         }
-        Some(self.levels[self.levels.len() - 1][0])
+        Some(self.get(self.levels.len() - 1, 0))
+    }
+
+    fn get(&self, level: usize, at: usize) -> Digest {
+        self.levels[level].get(at).copied().unwrap_or_default()
     }
 
     fn set(&mut self, level: usize, at: usize, digest: Digest) {
-        let changed = std::mem::replace(&mut self.levels[level][at], digest) != digest;
-        if changed && level + 1 < self.levels.len() {
+        if self.get(level, at) == digest {
+            return;
+        }
+        if self.levels[level].is_empty() {
+            let nodes = level.checked_sub(1).map_or(&self.changed, |below| &self.dirty[below]).bound();
+            self.levels[level] = vec![Digest::default(); nodes];
+        }
+        self.levels[level][at] = digest;
+        if level + 1 < self.levels.len() {
             self.dirty[level].insert(at / FAN_OUT);
         }
     }

@@ -11,6 +11,7 @@ use super::inspect::Counter;
 use super::keyspace::{head_digest, state_digest};
 use super::load::{Damage, Parser, Sink};
 use super::merkle::{Tree, leaf_bytes, leaf_digest};
+use super::routing::Routing;
 use super::table::key_check;
 use super::watches::Watches;
 use bytes::BufMut;
@@ -40,6 +41,7 @@ struct Head {
     bytes: Vec<u8>,
     sessions: Sessions,
     watches: Watches,
+    routing: Routing,
 }
 
 /// Bytes of a bucket in an outline.
@@ -74,7 +76,7 @@ impl Outline {
         tree.begin();
         let records = tree.step(usize::MAX, |at| (digests[&at], 1)).expect("the budget is without limit");
         let sessions = self.head.sessions.digest(self.head.header.id.stamp);
-        state_digest(head_digest(sessions, &self.head.watches), records)
+        state_digest(head_digest(sessions, &self.head.watches, &self.head.routing), records)
     }
     /// The digest of a bucket, if it has one.
     pub fn bucket(&self, number: u32) -> Option<Digest> {
@@ -127,7 +129,13 @@ impl Outline {
             });
         }
         Ok(Outline {
-            head: Head { header, bytes: head.to_vec(), sessions, watches: reader.watches },
+            head: Head {
+                header,
+                bytes: head.to_vec(),
+                sessions,
+                watches: reader.watches,
+                routing: reader.routing,
+            },
             buckets,
         })
     }
@@ -138,6 +146,7 @@ impl Outline {
 struct Reader {
     head: Option<(Header, Sessions)>,
     watches: Watches,
+    routing: Routing,
 }
 
 impl Sink for Reader {
@@ -147,6 +156,9 @@ impl Sink for Reader {
     }
     fn watches(&mut self, watches: Watches) {
         self.watches = watches;
+    }
+    fn routing(&mut self, routing: Routing) {
+        self.routing = routing;
     }
     fn bucket(&mut self, _number: u32) {}
     fn string(&mut self, _key: &[u8], _value: &[u8], _deadline: Stamp) -> Result<(), Damage> {
@@ -251,6 +263,7 @@ struct Scan {
     counter: Counter,
     head: Option<(Header, Sessions)>,
     watches: Watches,
+    routing: Routing,
     head_bytes: Vec<u8>,
     at: u64,
     /// The bucket that is being read: number, where it begins, and its hash.
@@ -275,12 +288,14 @@ impl Indexing {
     /// What has been read of a snapshot that ends too early, or is damaged there.
     pub fn finish_part(mut self) -> Result<Index, Damage> {
         self.scan.end_bucket();
-        let Scan { head, watches, head_bytes, at, buckets, .. } = self.scan;
+        let Scan { head, watches, routing, head_bytes, at, buckets, .. } = self.scan;
         let (header, sessions) = head.ok_or(Damage::Truncated { at })?;
         let digests = buckets.iter().map(|(number, (.., digest))| (*number, *digest)).collect();
         let places = buckets.into_iter().map(|(number, (at, length, _))| (number, (at, length))).collect();
-        let outline =
-            Outline { head: Head { header, bytes: head_bytes, sessions, watches }, buckets: digests };
+        let outline = Outline {
+            head: Head { header, bytes: head_bytes, sessions, watches, routing },
+            buckets: digests,
+        };
         Ok(Index { outline, places })
     }
 }
@@ -303,6 +318,9 @@ impl Sink for Scan {
     }
     fn watches(&mut self, watches: Watches) {
         self.watches = watches;
+    }
+    fn routing(&mut self, routing: Routing) {
+        self.routing = routing;
     }
     fn bucket(&mut self, number: u32) {
         self.end_bucket();

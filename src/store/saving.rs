@@ -5,12 +5,10 @@
 //! when its chunk is taken. FLUSHALL hands over the old buckets, which then no longer change.
 
 use super::bits::Bits;
-use super::format::{self, Header};
-use super::table::Bucket;
-use super::watches::Watches;
+use super::format;
+use super::table::{Bucket, bucket_at};
 use bytes::{BufMut, Bytes, BytesMut};
 use quorate_core::base::canary::{self, Canary};
-use quorate_core::machine::Sessions;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -39,19 +37,11 @@ pub(super) struct Saving {
 }
 
 impl Saving {
-    /// Begins with a state's `header`, `sessions`, `watches`, number of records and logical bytes.
-    pub fn new(
-        header: &Header,
-        sessions: &Sessions,
-        watches: &Watches,
-        records: usize,
-        memory: u64,
-    ) -> Saving {
-        let buckets = 1 << header.bits;
-        let mut head = Vec::new();
-        format::header(&mut head, header, sessions, watches);
+    /// Begins with a state's encoded `head`, bucket bits, number of records and logical bytes.
+    pub fn new(head: &[u8], bits: u32, records: usize, memory: u64) -> Saving {
+        let buckets = 1 << bits;
         let mut out = BytesMut::with_capacity(CHUNK_BYTES * 2);
-        out.put_slice(&head);
+        out.put_slice(head);
         Saving {
             saved: Bits::new(buckets),
             next: 0,
@@ -99,7 +89,7 @@ impl Saving {
             self.next += 1;
             done += 1;
             if self.saved.insert(at) {
-                done += self.write(at, &buckets[at], None);
+                done += self.write(at, bucket_at(buckets, at), None);
             }
         }
         self.frozen = frozen;

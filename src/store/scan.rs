@@ -94,8 +94,9 @@ pub(super) fn scan(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -> 
     }
     let records = buckets[start.min(end)..end].iter().flat_map(in_order);
     let found: Vec<_> = records.filter(|r| !r.is_expired(state.now) && options.wants(r)).collect();
-    // Most of a small store's buckets are empty, and take less time.
-    options.charge(visited + end.saturating_sub(start) / 32, reply)?;
+    // Most of a small store's buckets are empty, and take less time. The charge must not depend on whether they are allocated.
+    let passed = if buckets.is_empty() { state.table.bucket_count() } else { end };
+    options.charge(visited + passed.saturating_sub(start) / 32, reply)?;
     head(reply, if end < buckets.len() { end } else { 0 }, found.len());
     found.iter().for_each(|record| reply.bulk(record.key()));
     Ok(())
@@ -109,7 +110,7 @@ pub(super) fn keys(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -> 
     let records = state.table.used().flat_map(in_order);
     let found: Vec<_> = records.filter(|r| !r.is_expired(state.now) && options.wants(r)).collect();
     // `used` can hold emptied buckets. Their number differs after a snapshot load, so all buckets are charged, as in SCAN.
-    options.charge(state.table.len() + state.table.buckets().len() / 32, reply)?;
+    options.charge(state.table.len() + state.table.bucket_count() / 32, reply)?;
     reply.array(found.len());
     found.iter().for_each(|record| reply.bulk(record.key()));
     Ok(())

@@ -3,6 +3,7 @@
 use super::error::CommandError;
 use super::fields::Fields;
 use super::record::{Record, View};
+use super::routing::Routing;
 use super::table::{Place, Table};
 use crate::resp::Op;
 use crate::resp::batch::Command;
@@ -11,6 +12,7 @@ use quorate_core::base::{Origin, Prng, Stamp};
 /// The records at a moment of the log.
 pub(super) struct State {
     pub table: Table,
+    pub routing: Routing,
     /// The stamp of the last applied entry: a record whose deadline it has reached cannot be seen.
     pub now: Stamp,
     /// Picks for RANDOMKEY. No part of the state: for reads that ride in the log it begins anew with each entry, as a function of its slot,

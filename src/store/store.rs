@@ -7,10 +7,12 @@ use super::table::HashKey;
 use bytes::Bytes;
 use quorate_core::base::bounds::Bounds;
 use quorate_core::base::{Digest, GroupId, NodeSet, Origin, Slot, Stamp};
+use quorate_core::catalog::{Catalog, Class};
 use quorate_core::machine::{Admission, Applier, Digestible, Replies, Restoring, Sessions, StateMachine};
 use quorate_core::wire::Entry;
 use quorate_core::wire::hop::SnapshotId;
 use std::borrow::{Borrow, BorrowMut};
+use std::sync::Arc;
 
 /// The settings of a store. They are equal on all replicas of a group.
 #[derive(Clone, Copy)]
@@ -30,8 +32,8 @@ impl Options {
     }
 }
 
-/// Buckets of a store, as a power of two: 65,536 of them cost 4.5 MB when empty and hold 15 keys each at a million. A digest hashes a
-/// changed record's whole bucket.
+/// Buckets of a store, as a power of two: 65,536 of them cost 2 MiB from the first key on, and as much again from the first digest
+/// on. They hold 15 keys each at a million. A digest hashes a changed record's whole bucket.
 pub const BUCKET_BITS: u32 = 16;
 
 /// The replicated state of a group that serves Redis commands. Equal entries produce equal states.
@@ -49,6 +51,20 @@ impl Store {
     #[must_use]
     pub fn starting_at(self, level: u64, members: NodeSet) -> Store {
         Store(self.0.starting_at(level, members))
+    }
+    /// The empty store of a group of `class`, in the cluster whose catalog began as `genesis` (version 0).
+    ///
+    /// A group of version 0 starts with the fences of that version. A later group starts with none: every front end that knows it also
+    /// knows the classes below it. A Byzantine-tolerant group accepts only catalogs that the operator has signed.
+    #[must_use]
+    pub fn of_class(mut self, genesis: &Catalog, class: &Class) -> Store {
+        assert_eq!(self.applied(), Slot::ZERO, "no entry has been applied");
+        self.0.machine_mut().join_class(genesis, class);
+        self
+    }
+    /// The newest committed catalog. Only group 1 holds one, from version 1 on. Compare its `version` to notice a change.
+    pub fn catalog(&self) -> Option<&Arc<Catalog>> {
+        self.0.machine().catalog()
     }
     /// The feature level in force.
     pub fn level(&self) -> u64 {

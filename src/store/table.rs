@@ -29,6 +29,13 @@ const PURGED_MIN: usize = 64;
 /// Some of the records.
 pub(super) type Bucket = HashTable<Record>;
 
+/// A bucket of a table whose buckets may not be allocated yet.
+#[inline]
+pub(super) fn bucket_at(buckets: &[Bucket], at: usize) -> &Bucket {
+    static EMPTY: Bucket = Bucket::new();
+    buckets.get(at).unwrap_or(&EMPTY)
+}
+
 /// The records of a bucket. Their order in it tells of its past, in which replicas with equal states may differ; their replies must not.
 pub(super) fn in_order(bucket: &Bucket) -> Vec<&Record> {
     let mut records: Vec<&Record> = bucket.iter().collect();
@@ -68,7 +75,7 @@ pub(super) struct Table {
     hasher: SipHasher13,
     /// By how much a hash is shifted to give its bucket.
     shift: u32,
-    /// Invariant: a power of two of them; a record is in the bucket of its place.
+    /// Allocated by the first insertion. Invariant: none or `bucket_count()`; a record is in the bucket of its place.
     buckets: Vec<Bucket>,
     /// Invariant: number of records.
     len: usize,
@@ -79,7 +86,7 @@ pub(super) struct Table {
     /// Invariant: the deadlines of all records that have one.
     deadlines: Deadlines,
     digesting: Digesting,
-    saving: Option<Saving>,
+    saving: Option<Box<Saving>>,
     graveyard: Graveyard,
     /// Invariant: every bucket that has records. FLUSHALL looks at these, so that it costs no more than what it takes out cost.
     used: Bits,
@@ -94,7 +101,7 @@ impl Table {
         Table {
             hasher: key.hasher(),
             shift: 64 - bits,
-            buckets: empty_buckets(bits),
+            buckets: Vec::new(),
             len: 0,
             memory: 0,
             extents: Extents::new(Bounds::new(key.hasher(), bits)),
@@ -136,8 +143,15 @@ impl Table {
     pub fn extent(&self) -> Extent {
         self.extents.all()
     }
+    /// All buckets, or none while they are not allocated. Replicas with equal states can differ in that, and their replies must not.
     pub fn buckets(&self) -> &[Bucket] {
         &self.buckets
+    }
+    pub fn bucket_count(&self) -> usize {
+        1 << self.bits()
+    }
+    pub fn bucket(&self, at: usize) -> &Bucket {
+        bucket_at(&self.buckets, at)
     }
     /// All buckets with records, in order, and some without.
     pub fn used(&self) -> impl Iterator<Item = &Bucket> {
@@ -155,18 +169,18 @@ impl Table {
 
     /// The record of `key`, expired or not.
     pub fn find(&self, place: Place, key: &[u8]) -> Option<&Record> {
-        self.buckets[place.bucket as usize].find(spread(place.mark), |r| r.is(place.mark, key))
+        self.buckets.get(place.bucket as usize)?.find(spread(place.mark), |r| r.is(place.mark, key))
     }
 
     /// The records that may be of this place: finding them reads no key, and beginning to look no record.
     pub fn search(&self, place: Place) -> impl Iterator<Item = &Record> {
-        self.buckets[place.bucket as usize].iter_hash(spread(place.mark))
+        self.bucket(place.bucket as usize).iter_hash(spread(place.mark))
     }
 
     /// The bucket of a place, if all of it has to be hashed before it changes.
     pub fn unhashed(&self, place: Place) -> Option<&Bucket> {
         let at = place.bucket as usize;
-        self.digesting.lacks(at).then(|| &self.buckets[at])
+        self.digesting.lacks(at).then(|| self.bucket(at))
     }
     /// Reads that bucket's last digest.
     pub fn touch_digest(&self, place: Place) -> usize {
@@ -181,7 +195,7 @@ impl Table {
         change: impl FnOnce(&mut Record) -> R,
     ) -> Option<R> {
         self.touch(place.bucket as usize);
-        let bucket = &mut self.buckets[place.bucket as usize];
+        let bucket = self.buckets.get_mut(place.bucket as usize)?;
         let record = bucket.find_mut(spread(place.mark), |r| r.is(place.mark, key))?;
         let (before, deadline) = (lengths(record), record.deadline);
         let result = change(record);
@@ -196,6 +210,9 @@ impl Table {
     /// Puts a record where there is none of its key.
     pub fn insert(&mut self, place: Place, record: Record) {
         debug_assert!(self.find(place, record.key()).is_none());
+        if self.buckets.is_empty() {
+            self.allocate();
+        }
         self.touch(place.bucket as usize);
         let lengths = lengths(&record);
         self.watches.changed(place);
@@ -250,10 +267,10 @@ impl Table {
     /// Takes all records out. They are dropped in later steps. New buckets take more memory than few records: whoever clears again and again
     /// must not be ahead of the dropping.
     pub fn clear(&mut self) {
-        let waits = self.digesting.waits() || self.saving.as_ref().is_some_and(Saving::waits);
+        let waits = self.digesting.waits() || self.saving.as_ref().is_some_and(|saving| saving.waits());
         // To drop much at once keeps everybody waiting as well; but what is to be dropped later must not gather.
         let is_dear = (waits || self.graveyard.is_empty()) && CLEARED_EACH_BYTES < self.memory;
-        if self.len < self.buckets.len() / 2 && !is_dear {
+        if self.len < self.bucket_count() / 2 && !is_dear {
             self.clear_each();
         } else {
             self.clear_at_once();
@@ -274,9 +291,8 @@ impl Table {
         }
     }
     fn clear_at_once(&mut self) {
-        self.used = Bits::new(self.buckets.len());
-        let empty = empty_buckets(self.bits());
-        let buckets = Arc::new(std::mem::replace(&mut self.buckets, empty));
+        self.used = Bits::new(self.bucket_count());
+        let buckets = Arc::new(std::mem::take(&mut self.buckets));
         if let Some(saving) = &mut self.saving {
             saving.freeze(&buckets);
         }
@@ -322,19 +338,19 @@ impl Table {
     /// Begins a snapshot of the present records.
     pub fn begin_saving(&mut self, saving: Saving) {
         assert!(self.saving.is_none(), "one snapshot at a time");
-        self.saving = Some(saving);
+        self.saving = Some(Box::new(saving));
     }
     /// The snapshot in the making.
     pub fn saving(&mut self) -> Option<&mut Saving> {
-        self.saving.as_mut()
+        self.saving.as_deref_mut()
     }
     /// How many logical bytes of the snapshot in the making nobody has taken.
     pub fn saving_lacking(&self) -> u64 {
-        self.saving.as_ref().map_or(0, Saving::lacking)
+        self.saving.as_deref().map_or(0, Saving::lacking)
     }
     /// The bytes of snapshot chunks that are ready and not yet taken.
     pub fn saving_ready_bytes(&self) -> usize {
-        self.saving.as_ref().map_or(0, Saving::ready_bytes)
+        self.saving.as_deref().map_or(0, Saving::ready_bytes)
     }
     /// Saves about `budget` bytes of buckets; true when the snapshot is complete.
     pub fn save_step(&mut self, budget: usize) -> bool {
@@ -342,7 +358,7 @@ impl Table {
     }
     /// Ends the snapshot in the making.
     pub fn abandon_saving(&mut self) {
-        if let Some(buckets) = self.saving.take().and_then(Saving::into_frozen) {
+        if let Some(buckets) = self.saving.take().and_then(|saving| saving.into_frozen()) {
             self.graveyard.bury_buckets(buckets);
         }
     }
@@ -370,11 +386,17 @@ impl Table {
         assert_eq!(self.deadlines.len(), expected.len());
     }
 
+    #[cold]
+    fn allocate(&mut self) {
+        self.buckets = (0..self.bucket_count()).map(|_| Bucket::new()).collect();
+    }
+
     /// A bucket is going to change.
     fn touch(&mut self, at: usize) {
-        let written = self.digesting.before_change(at, &self.buckets[at]);
+        let Some(bucket) = self.buckets.get(at) else { return };
+        let written = self.digesting.before_change(at, bucket);
         if let Some(saving) = &mut self.saving {
-            saving.before_change(at, &self.buckets[at], written);
+            saving.before_change(at, bucket, written);
         }
     }
 
@@ -384,7 +406,7 @@ impl Table {
 
     fn take_where(&mut self, place: Place, which: impl FnMut(&Record) -> bool) -> Option<Record> {
         self.touch(place.bucket as usize);
-        let bucket = &mut self.buckets[place.bucket as usize];
+        let bucket = self.buckets.get_mut(place.bucket as usize)?;
         let (record, _) = bucket.find_entry(spread(place.mark), which).ok()?.remove();
         self.watches.changed(place);
         if 16 < bucket.capacity() && bucket.len() < bucket.capacity() / 8 {
@@ -397,10 +419,6 @@ impl Table {
         self.deadlines.change(place, record.deadline, Stamp::ZERO);
         Some(record)
     }
-}
-
-fn empty_buckets(bits: u32) -> Vec<Bucket> {
-    (0..1usize << bits).map(|_| Bucket::new()).collect()
 }
 
 #[cfg(test)]

@@ -36,6 +36,8 @@ pub(super) fn exec(state: &mut State, command: &Command<'_>, mut replies: Option
         match &admitted {
             Ok(Some(steps)) => out.array(steps.clone().count()),
             Ok(None) => out.null_array(),
+            // Clients retry on this code, and would not on EXECABORT.
+            Err(error @ CommandError::Fenced { .. }) => out.error(&error.to_string()),
             Err(error) => out.error(&format!("EXECABORT Transaction discarded because of: {error}")),
         }
     }
@@ -63,10 +65,10 @@ fn admit<'a>(state: &mut State, mut args: Args<'a>) -> Result<Option<Frames<'a>>
     let is_unchanged = ticket.token == 0 || state.table.watches_mut().redeem(state.origin, ticket, state.now);
     let mut unchecked = steps.clone();
     for step in unchecked.by_ref().filter(|step| !matches!(step.opcode, LITERAL | TIME)) {
-        match step.command_at(state.level).map(|command| command.op) {
+        match step.command_at(state.level) {
             None => return Err(CommandError::UnknownOpcode { opcode: step.opcode, level: state.level }),
-            Some(Op::Watch | Op::Exec) => return Err(CommandError::Syntax),
-            Some(_) => {}
+            Some(Command { op: Op::Watch | Op::Exec, .. }) => return Err(CommandError::Syntax),
+            Some(command) => state.routing.admit(&command)?,
         }
     }
     if !unchecked.is_clean() {

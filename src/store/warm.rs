@@ -48,7 +48,7 @@ fn ask(table: &Table, reader: Frames<'_>) -> usize {
         count += 1;
     }
     let places = &places[..count];
-    let mut touched = places.iter().fold(0, |sum, place| sum ^ table.buckets()[place.bucket as usize].len());
+    let mut touched = places.iter().fold(0, |sum, place| sum ^ table.bucket(place.bucket as usize).len());
     touched ^= places.iter().fold(0, |sum, place| sum ^ table.touch_digest(*place));
     let mut searches: [Option<_>; TOGETHER] = [const { None }; TOGETHER];
     for (search, place) in searches.iter_mut().zip(places) {

@@ -6,8 +6,8 @@
 //! small values share one class, which needs no bookkeeping.
 
 use siphasher::sip::SipHasher13;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering};
+use std::sync::{Arc, OnceLock};
 
 /// So many bytes are small.
 pub const SMALL_MAX: u64 = 1 << SMALL_BITS;
@@ -65,19 +65,30 @@ struct Cells {
     hasher: SipHasher13,
     /// By how much a hash is shifted to give its cell.
     shift: u32,
-    cells: Box<[AtomicU16]>,
+    /// Allocated when the first cell gets a class that is not small.
+    cells: OnceLock<Box<[AtomicU16]>>,
+}
+
+impl Cells {
+    fn len(&self) -> usize {
+        1 << (64 - self.shift)
+    }
+    fn read(&self, cell: usize) -> Classes {
+        let both = self.cells.get().map_or(0, |cells| cells[cell].load(Ordering::Acquire));
+        let [string, record] = both.to_be_bytes();
+        Classes { string: Class(string), record: Class(record) }
+    }
 }
 
 impl Bounds {
     /// Of `2^bits` cells, all small, for keys that are hashed with this. The default has none: anything may be of any size there.
     pub fn new(hasher: SipHasher13, bits: u32) -> Bounds {
         assert!((1..=24).contains(&bits), "between 2 and 2^24 cells");
-        let cells = (0..1usize << bits).map(|_| AtomicU16::new(0)).collect();
-        Bounds(Some(Arc::new(Cells { hasher, shift: 64 - bits, cells })))
+        Bounds(Some(Arc::new(Cells { hasher, shift: 64 - bits, cells: OnceLock::new() })))
     }
     /// Number of cells.
     pub fn len(&self) -> usize {
-        self.0.as_ref().map_or(0, |cells| cells.cells.len())
+        self.0.as_ref().map_or(0, |cells| cells.len())
     }
     /// Whether nothing is known.
     pub fn is_empty(&self) -> bool {
@@ -89,24 +100,20 @@ impl Bounds {
     }
     /// No record with this key's hash has more.
     pub fn of(&self, hash: u64) -> Classes {
-        self.0.as_ref().map_or(Classes::default(), |cells| read(&cells.cells[(hash >> cells.shift) as usize]))
+        self.0.as_ref().map_or(Classes::default(), |cells| cells.read((hash >> cells.shift) as usize))
     }
     /// Returns the size classes recorded for `cell`.
     pub fn get(&self, cell: usize) -> Classes {
-        self.0.as_ref().map_or(Classes::default(), |cells| read(&cells.cells[cell]))
+        self.0.as_ref().map_or(Classes::default(), |cells| cells.read(cell))
     }
     /// Says it from now on.
     pub fn set(&self, cell: usize, classes: Classes) {
-        if let Some(cells) = &self.0 {
-            let both = u16::from(classes.string.0) << 8 | u16::from(classes.record.0);
-            cells.cells[cell].store(both, Ordering::Release);
+        let both = u16::from(classes.string.0) << 8 | u16::from(classes.record.0);
+        if let Some(cells) = self.0.as_ref().filter(|cells| both != 0 || cells.cells.get().is_some()) {
+            let allocate = || (0..cells.len()).map(|_| AtomicU16::new(0)).collect();
+            cells.cells.get_or_init(allocate)[cell].store(both, Ordering::Release);
         }
     }
-}
-
-fn read(cell: &AtomicU16) -> Classes {
-    let [string, record] = cell.load(Ordering::Acquire).to_be_bytes();
-    Classes { string: Class(string), record: Class(record) }
 }
 
 #[cfg(test)]

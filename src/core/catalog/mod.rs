@@ -3,6 +3,7 @@
 //! A [`Class`] is the keys with one prefix, replicated by one protocol. It consists of one group per partition, with consecutive ids. The
 //! catalog is one versioned document that is replaced whole. Version 0 follows from the configuration; later versions are ordered by group 1.
 
+pub mod change;
 mod codec;
 mod router;
 mod slot;

@@ -131,6 +131,7 @@ impl<M: StateMachine> Applier<M> {
             origin: entry.origin,
             level: self.level,
             size_bytes_max: u64::from(entry.memory_mib_max) << 20,
+            operator: self.sessions.members().now().map(|(_, membership)| membership.operator),
         };
         if reply_cache::is_cached(entry.origin) {
             // The reply cache is replicated state, so every replica produces these replies.

@@ -24,6 +24,7 @@ pub use sessions::{Admission, Sessions};
 pub use simple::{Buffered, RestoreError, SimpleMachine};
 
 use crate::base::{Digest, Origin, Slot, Stamp};
+use crate::crypto::VerifyingKey;
 use crate::wire::hop::SnapshotId;
 use bytes::Bytes;
 
@@ -51,6 +52,8 @@ pub struct Context {
     pub level: u64,
     /// The limit on [`StateMachine::size_bytes`] that the leader put into the entry, or 0 for none. The machine enforces it.
     pub size_bytes_max: u64,
+    /// The operator's key in the replicated membership. `None` in epoch 0, whose membership is in the configuration.
+    pub operator: Option<VerifyingKey>,
 }
 
 /// The data of a group and the commands on it. An [`Applier`] calls all methods, on one thread.

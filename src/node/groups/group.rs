@@ -96,7 +96,8 @@ impl Group {
     }
     /// Its state before the first entry.
     pub fn empty_store(&self) -> Store {
-        Store::new(self.store_options()).starting_at(self.class.level, self.class.members)
+        let store = Store::new(self.store_options()).starting_at(self.class.level, self.class.members);
+        store.of_class(&self.config.catalog(), &self.class)
     }
 
     /// The settings of its protocol.

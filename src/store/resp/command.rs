@@ -46,7 +46,7 @@ ops! {
     Flushdb = 71 "FLUSHDB", Keys = 72 "KEYS", Pexpireat = 73 "PEXPIREAT", Expiretime = 74 "EXPIRETIME", Pexpiretime = 75 "PEXPIRETIME",
     Rename = 76 "RENAME", Renamenx = 77 "RENAMENX", Copy = 78 "COPY", Touch = 79 "TOUCH",
     Hmset = 80 "HMSET", Hstrlen = 81 "HSTRLEN", Hincrbyfloat = 82 "HINCRBYFLOAT",
-    // 254 and 255 are taken by `transaction`.
+    // 240 to 243 are taken by `routing::commands`, and 254 and 255 by `transaction`.
 }
 
 /// The error for a command that the cluster's feature level does not allow yet.

@@ -1,0 +1,464 @@
+//! Creating and dropping classes: [`check`] validates a definition, and [`Change`] decides each next version of the catalog.
+//!
+//! Nothing here does I/O. A driver repeats four steps until [`Change::prepare`] returns `None`:
+//!
+//! 1. Give the newest committed catalog to [`Change::prepare`].
+//! 2. Do what the [`Preparation`] says in every group of the parent class.
+//! 3. Give the [`Finding`] to [`Change::next_version`].
+//! 4. Compare-and-set that version in group 1. Whether it wins or loses, group 1 then holds a newer catalog.
+//!
+//! Each version follows from the catalog that was prepared, and commits only directly after it. So a class becomes active only if its
+//! prefix has been fenced without interruption since the scan, whatever other changes run at the same time.
+
+use super::{
+    CATALOG_BYTES_MAX, Catalog, Class, ClassState, DEFAULT_CLASS, Definition, GROUPS_MAX, NAME_BYTES_MAX,
+    SLOTS,
+};
+use crate::base::{GroupId, NodeId, NodeSet, level};
+use crate::crypto::VerifyingKey;
+use std::fmt::Write;
+
+/// The smallest group that tolerates one Byzantine member.
+pub const BYZANTINE_MEMBERS_MIN: usize = 4;
+/// Cores count a quota in MiB, in 32 bits.
+const MEMORY_BYTES_MAX: u64 = (u32::MAX as u64) << 20;
+/// A change needs at most five versions. The rest is for versions that it loses to other changes.
+const VERSIONS_MAX: u32 = 32;
+const SIGNATURE_BYTES: usize = 64;
+/// An error shows this much of a key.
+pub const EXAMPLE_BYTES_MAX: usize = 128;
+
+/// What a new class takes from its cluster.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Cluster {
+    /// All nodes.
+    pub nodes: NodeSet,
+    /// The signing keys that are known, by rising id.
+    pub keys: Vec<(NodeId, VerifyingKey)>,
+    /// The operator's key.
+    pub operator: Option<VerifyingKey>,
+    /// The feature level in force.
+    pub level: u64,
+    /// The quota of a Byzantine-tolerant class that names none. Its replicas must agree on one, so this is needed where the nodes'
+    /// `store.maxmemory` may differ.
+    pub memory_max: Option<u64>,
+}
+
+/// Why a class is not created or dropped.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[allow(missing_docs)]
+pub enum ChangeError {
+    #[error(
+        "the group name {0:?} is invalid; use 1 to {NAME_BYTES_MAX} ASCII letters, digits, '-', '_' and '.', and begin with a letter"
+    )]
+    Name(String),
+    #[error(
+        "a group named {0:?} already exists with other settings; choose another name, or drop that group first"
+    )]
+    NameTaken(String),
+    #[error(
+        "the default group owns all keys without a matching prefix, and cannot be created or dropped; name another group"
+    )]
+    DefaultClass,
+    #[error("the prefix has {0} bytes; give one of 1 to {NAME_BYTES_MAX} bytes")]
+    PrefixLength(usize),
+    #[error(
+        "the prefix {prefix:?} belongs to the group {owner:?}; choose another prefix, or drop that group first"
+    )]
+    PrefixTaken { prefix: String, owner: String },
+    #[error("{0} partitions are out of range; give 1 to {SLOTS}, the number of hash slots")]
+    Partitions(u32),
+    #[error(
+        "the cluster would have {0} groups, above the limit of {GROUPS_MAX}; use fewer partitions, or drop a group"
+    )]
+    TooManyGroups(u64),
+    #[error("only {0} group ids are left, and ids are never reused; use fewer partitions")]
+    IdsExhausted(u32),
+    #[error(
+        "the catalog would have {0} bytes, above the limit of {CATALOG_BYTES_MAX}; drop a group, or use partitions instead of many prefixes"
+    )]
+    TooLarge(usize),
+    #[error("the list of nodes is empty; name at least one, or omit the list to use all nodes")]
+    NoNodes,
+    #[error("node {node} is not in the cluster; choose from the nodes {}", list(*.nodes))]
+    UnknownNode { node: NodeId, nodes: NodeSet },
+    #[error(
+        "a memory quota of {0} bytes is above the limit of {MEMORY_BYTES_MAX}; give a smaller one, or 0 for no limit"
+    )]
+    Memory(u64),
+    #[error(
+        "a {protocol} group needs at least {BYZANTINE_MEMBERS_MIN} members to tolerate a Byzantine one, but would have {count}; \
+         use more nodes, or a crash-tolerant protocol"
+    )]
+    TooFewMembers { protocol: &'static str, count: usize },
+    #[error(
+        "a {protocol} group needs the signing key of every node, but that of node {node} is unknown; set its `signing_key` in \
+         `[[cluster.members]]`, or create the group with `quorate ctl groups create` while all nodes are up"
+    )]
+    NoSigningKey { protocol: &'static str, node: NodeId },
+    #[error("the nodes {0} and {1} have the same signing key; give each node a key of its own")]
+    SharedSigningKey(NodeId, NodeId),
+    #[error(
+        "a {0} group needs an operator key, but the cluster has none; make one with `quorate keygen operator.key`, set \
+         `cluster.operator` on every node, and restart them one at a time"
+    )]
+    NoOperator(&'static str),
+    #[error(
+        "changing groups needs feature level {}, but the cluster is at level {level}; upgrade every member \
+         (`quorate ctl feature-level` shows which are missing)",
+        level::GROUPS
+    )]
+    Level { level: u64 },
+    #[error(
+        "keys with the prefix {prefix:?} exist, for example \"{}\"; delete them first, or choose another prefix",
+        .example.escape_ascii()
+    )]
+    KeysExist { prefix: String, example: Vec<u8> },
+    #[error("there is no group named {0:?}; `quorate ctl groups list` shows the names")]
+    NoSuchClass(String),
+    #[error(
+        "the group {name:?}, whose prefix overlaps, is in the state `{state}`; wait for that change, repeat it, or run \
+         `quorate ctl groups drop --name {name}`"
+    )]
+    Overlaps { name: String, state: &'static str },
+    #[error(
+        "another command dropped the group {0:?} while it was being created; repeat the command to create it"
+    )]
+    DroppedMeanwhile(String),
+    #[error(
+        "the change did not finish within {VERSIONS_MAX} versions of the catalog because of other changes; repeat the command"
+    )]
+    Contended,
+}
+
+/// What an operator asks for at run time.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Request {
+    /// Create a class. It succeeds without a change if an equal one is active.
+    Create(Definition),
+    /// Drop the class with this name, in any state, with all its keys.
+    Drop(String),
+}
+
+/// What must be done in each group of [`Catalog::parent`] of the prefix before the next version is published.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Preparation {
+    /// The prefix of the class that changes.
+    pub prefix: String,
+    /// First make the group adopt the fences of the catalog.
+    pub fence: bool,
+    /// Then search it for a key with the prefix.
+    pub scan: bool,
+}
+
+/// The result of a [`Preparation`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Finding {
+    /// Every group did what was asked, and has no such key.
+    Clear,
+    /// The first [`EXAMPLE_BYTES_MAX`] bytes of a key with the prefix.
+    Key(Vec<u8>),
+    /// A group holds other fences with the same or a later version, although the catalog is still the newest. They come from a version
+    /// that was signed but never committed. A higher version replaces them.
+    OtherFences,
+}
+
+/// A request in progress.
+#[derive(Clone, Debug)]
+pub struct Change {
+    request: Request,
+    cluster: Cluster,
+    /// The class that this change has worked on. A later class with the same name is another one.
+    class: Option<GroupId>,
+    /// The key because of which the creation is being undone.
+    example: Option<Vec<u8>>,
+    versions: u32,
+}
+
+impl Cluster {
+    /// The cluster that a default class describes. That is right for version 0.
+    pub fn of(default: &Class) -> Cluster {
+        let (nodes, keys) = (default.members, default.keys.clone());
+        Cluster { nodes, keys, operator: default.operator, level: default.level, memory_max: None }
+    }
+}
+
+impl Catalog {
+    /// The active class that owns the keys with `prefix` if no class has exactly that prefix.
+    pub fn parent(&self, prefix: &str) -> &Class {
+        let is_above =
+            |class: &&Class| class.prefix.len() < prefix.len() && prefix.starts_with(&class.prefix);
+        self.active().filter(is_above).max_by_key(|class| class.prefix.len()).unwrap_or(self.default_class())
+    }
+
+    /// The prefixes that the groups of `class` refuse, sorted. None begins with another.
+    pub fn fences(&self, class: &Class) -> Vec<&str> {
+        let is_below = |other: &&Class| {
+            let is_longer = class.prefix.len() < other.prefix.len();
+            is_longer && other.prefix.starts_with(&class.prefix) && other.state != ClassState::Dropping
+        };
+        let mut prefixes: Vec<&str> = self.classes.iter().filter(is_below).map(|c| &c.prefix[..]).collect();
+        prefixes.sort_unstable();
+        prefixes.dedup_by(|later, earlier| later.starts_with(*earlier));
+        prefixes
+    }
+
+    /// The next version, unsigned and without a change.
+    fn successor(&self) -> Catalog {
+        Catalog { version: self.version.saturating_add(1), signature: None, ..self.clone() }
+    }
+
+    /// The next version, in which a class has another state, or is removed.
+    fn with_state(&self, class: &Class, state: Option<ClassState>) -> Catalog {
+        let mut next = self.successor();
+        next.classes.retain_mut(|other| {
+            let state = if other.first_group == class.first_group { state } else { Some(other.state) };
+            state.map(|state| other.state = state).is_some()
+        });
+        next
+    }
+
+    /// The next version, with a new class. The definition has passed [`check_settings`].
+    fn with_class(&self, definition: &Definition, cluster: &Cluster, state: ClassState) -> Catalog {
+        let Cluster { nodes, keys, operator, level, memory_max } = cluster.clone();
+        let template = Class { members: nodes, keys, operator, level, ..self.default_class().clone() };
+        let mut next = self.successor();
+        let inherited = memory_max.filter(|_| definition.protocol.capabilities().is_byzantine());
+        let definition = Definition { memory_max: definition.memory_max.or(inherited), ..definition.clone() };
+        next.push(&definition, &template, state);
+        next
+    }
+}
+
+/// Checks that `definition` can be added to `catalog`. The feature level is not checked.
+pub fn check(catalog: &Catalog, definition: &Definition, cluster: &Cluster) -> Result<(), ChangeError> {
+    check_settings(definition, cluster)?;
+    let Definition { name, prefix, partitions, .. } = definition;
+    if catalog.named(name).is_some() {
+        return Err(ChangeError::NameTaken(name.clone()));
+    }
+    if let Some(owner) = catalog.classes.iter().find(|class| class.prefix == *prefix) {
+        let (name, state) = (owner.name.clone(), owner.state.name());
+        return Err(match owner.state {
+            ClassState::Active => ChangeError::PrefixTaken { prefix: prefix.clone(), owner: name },
+            _ => ChangeError::Overlaps { name, state },
+        });
+    }
+    let groups =
+        catalog.classes.iter().map(|class| class.partitions).chain([*partitions]).map(u64::from).sum();
+    if u64::from(GROUPS_MAX) < groups {
+        return Err(ChangeError::TooManyGroups(groups));
+    }
+    if catalog.next_group.0.checked_add(*partitions).is_none() {
+        return Err(ChangeError::IdsExhausted(u32::MAX - catalog.next_group.0));
+    }
+    let bytes = catalog.with_class(definition, cluster, ClassState::Active).encode().len() + SIGNATURE_BYTES;
+    if CATALOG_BYTES_MAX < bytes { Err(ChangeError::TooLarge(bytes)) } else { Ok(()) }
+}
+
+/// Checks the definitions of version 0, given the same arguments as [`Catalog::genesis`]. An error comes with the definition's index.
+pub fn check_genesis(default: &Class, definitions: &[Definition]) -> Result<(), (usize, ChangeError)> {
+    let cluster = Cluster::of(default);
+    let mut catalog = Catalog::genesis(crate::crypto::ClusterId([0; 16]), default.clone(), &[]);
+    for (index, definition) in definitions.iter().enumerate() {
+        check(&catalog, definition, &cluster).map_err(|error| (index, error))?;
+        catalog.push(definition, default, ClassState::Active);
+    }
+    Ok(())
+}
+
+/// Checks the name of a new class. It has no colon, so that it fits `NAME:PROTOCOL:PREFIX`, and it cannot be taken for a group id.
+pub fn check_name(name: &str) -> Result<(), ChangeError> {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+    let begins_well = name.starts_with(|first: char| first.is_ascii_alphabetic());
+    if !begins_well || NAME_BYTES_MAX < name.len() || !name.bytes().all(is_allowed) {
+        return Err(ChangeError::Name(name.into()));
+    }
+    if name == DEFAULT_CLASS { Err(ChangeError::DefaultClass) } else { Ok(()) }
+}
+
+/// The checks that do not depend on other classes.
+fn check_settings(definition: &Definition, cluster: &Cluster) -> Result<(), ChangeError> {
+    let Definition { name, protocol, prefix, nodes, partitions, memory_max } = definition;
+    check_name(name)?;
+    if !(1..=NAME_BYTES_MAX).contains(&prefix.len()) {
+        return Err(ChangeError::PrefixLength(prefix.len()));
+    }
+    if !(1..=u32::from(SLOTS)).contains(partitions) {
+        return Err(ChangeError::Partitions(*partitions));
+    }
+    if let Some(bytes) = memory_max.filter(|bytes| MEMORY_BYTES_MAX < *bytes) {
+        return Err(ChangeError::Memory(bytes));
+    }
+    let members = nodes.unwrap_or(cluster.nodes);
+    if members.is_empty() {
+        return Err(ChangeError::NoNodes);
+    }
+    if let Some(node) = members.iter().find(|node| !cluster.nodes.contains(*node)) {
+        return Err(ChangeError::UnknownNode { node, nodes: cluster.nodes });
+    }
+    if protocol.capabilities().is_byzantine() {
+        check_keys(protocol.name(), members, cluster)
+    } else {
+        Ok(())
+    }
+}
+
+fn check_keys(protocol: &'static str, members: NodeSet, cluster: &Cluster) -> Result<(), ChangeError> {
+    if members.len() < BYZANTINE_MEMBERS_MIN {
+        return Err(ChangeError::TooFewMembers { protocol, count: members.len() });
+    }
+    if cluster.operator.is_none() {
+        return Err(ChangeError::NoOperator(protocol));
+    }
+    // Nodes that are not members sign their requests to the group.
+    if let Some(node) = cluster.nodes.iter().find(|node| cluster.keys.iter().all(|(id, _)| id != node)) {
+        return Err(ChangeError::NoSigningKey { protocol, node });
+    }
+    for (index, (node, key)) in cluster.keys.iter().enumerate() {
+        if let Some((first, _)) = cluster.keys[..index].iter().find(|(_, other)| other == key) {
+            return Err(ChangeError::SharedSigningKey(*first, *node));
+        }
+    }
+    Ok(())
+}
+
+impl Request {
+    /// The name of the class.
+    pub fn name(&self) -> &str {
+        match self {
+            Request::Create(definition) => &definition.name,
+            Request::Drop(name) => name,
+        }
+    }
+}
+
+impl Change {
+    /// Begins a change. The keys of `cluster` matter only for a new Byzantine-tolerant class.
+    pub fn new(request: Request, cluster: Cluster) -> Result<Change, ChangeError> {
+        if cluster.level < level::GROUPS {
+            return Err(ChangeError::Level { level: cluster.level });
+        }
+        match &request {
+            Request::Create(definition) => check_settings(definition, &cluster)?,
+            Request::Drop(name) if name == DEFAULT_CLASS => return Err(ChangeError::DefaultClass),
+            Request::Drop(_) => {}
+        }
+        Ok(Change { request, cluster, class: None, example: None, versions: 0 })
+    }
+
+    /// What was asked for.
+    pub fn request(&self) -> &Request {
+        &self.request
+    }
+    /// Whether it has proposed a version. If not, a finished change found nothing to do.
+    pub fn has_proposed(&self) -> bool {
+        0 < self.versions
+    }
+
+    /// What must be done before the version after `current` is published. `None` when the change is complete.
+    pub fn prepare(&mut self, current: &Catalog) -> Result<Option<Preparation>, ChangeError> {
+        let class = self.class_in(current);
+        let preparation = match &self.request {
+            Request::Create(definition) => self.prepare_creation(current, definition, class)?,
+            Request::Drop(name) => match class {
+                None if self.class.is_none() => return Err(ChangeError::NoSuchClass(name.clone())),
+                None => None,
+                Some(class) => Some((&class.prefix, class.state == ClassState::Dropping, false)),
+            },
+        };
+        let Some((prefix, fence, scan)) = preparation else { return Ok(None) };
+        let preparation = Preparation { prefix: prefix.clone(), fence, scan };
+        if VERSIONS_MAX <= self.versions {
+            return Err(ChangeError::Contended);
+        }
+        // A creation first removes an earlier class of its name that is being dropped. That class is not its own.
+        let is_drop = matches!(self.request, Request::Drop(_));
+        if let Some(class) = class.filter(|class| is_drop || class.state != ClassState::Dropping) {
+            self.class = Some(class.first_group);
+        }
+        Ok(Some(preparation))
+    }
+
+    /// The prefix, and whether to fence and to scan.
+    fn prepare_creation<'a>(
+        &self,
+        current: &Catalog,
+        definition: &'a Definition,
+        class: Option<&'a Class>,
+    ) -> Result<Option<(&'a String, bool, bool)>, ChangeError> {
+        let Definition { name, prefix, .. } = definition;
+        let Some(class) = class else {
+            return match (&self.example, self.class) {
+                (Some(key), _) => {
+                    Err(ChangeError::KeysExist { prefix: prefix.clone(), example: key.clone() })
+                }
+                (None, Some(_)) => Err(ChangeError::DroppedMeanwhile(name.clone())),
+                (None, None) => self.check_new(current, definition).map(|()| Some((prefix, false, true))),
+            };
+        };
+        match class.state {
+            ClassState::Dropping => Ok(Some((&class.prefix, true, false))),
+            _ if !self.defines(definition, class) => Err(ChangeError::NameTaken(name.clone())),
+            ClassState::Creating => Ok(Some((prefix, true, true))),
+            ClassState::Active => Ok(None),
+        }
+    }
+
+    fn check_new(&self, current: &Catalog, definition: &Definition) -> Result<(), ChangeError> {
+        check(current, definition, &self.cluster)?;
+        // A new group starts without fences. That is safe only if every front end that knows it also routes by the classes below it.
+        let prefix = &definition.prefix;
+        let overlaps = |class: &&Class| class.prefix.starts_with(prefix) || prefix.starts_with(&class.prefix);
+        match current.classes.iter().filter(overlaps).find(|class| class.state != ClassState::Active) {
+            Some(class) => Err(ChangeError::Overlaps { name: class.name.clone(), state: class.state.name() }),
+            None => Ok(()),
+        }
+    }
+
+    /// The version after `current`, unsigned. [`Change::prepare`] has returned a preparation for `current`, and `finding` is its result.
+    pub fn next_version(&mut self, current: &Catalog, finding: Finding) -> Result<Catalog, ChangeError> {
+        self.versions += 1;
+        let example = match finding {
+            Finding::Clear => None,
+            Finding::Key(key) => Some(key),
+            Finding::OtherFences => return Ok(current.successor()),
+        };
+        let Some(class) = self.class_in(current) else {
+            let Request::Create(definition) = &self.request else { panic!("a prepared drop has a class") };
+            return match example {
+                Some(example) => Err(ChangeError::KeysExist { prefix: definition.prefix.clone(), example }),
+                None => Ok(current.with_class(definition, &self.cluster, ClassState::Creating)),
+            };
+        };
+        let state = match (class.state, &self.request) {
+            (ClassState::Dropping, _) => None,
+            (ClassState::Creating, Request::Create(_)) => {
+                self.example = example;
+                Some(if self.example.is_none() { ClassState::Active } else { ClassState::Dropping })
+            }
+            _ => Some(ClassState::Dropping),
+        };
+        Ok(current.with_state(class, state))
+    }
+
+    fn class_in<'a>(&self, catalog: &'a Catalog) -> Option<&'a Class> {
+        catalog.named(self.request.name()).filter(|class| self.class.is_none_or(|id| id == class.first_group))
+    }
+
+    fn defines(&self, definition: &Definition, class: &Class) -> bool {
+        let Definition { name: _, protocol, prefix, nodes, partitions, memory_max } = definition;
+        let inherits = self.cluster.memory_max.is_some() && protocol.capabilities().is_byzantine();
+        (protocol, prefix, partitions) == (&class.protocol, &class.prefix, &class.partitions)
+            && nodes.unwrap_or(self.cluster.nodes) == class.members
+            && (*memory_max == class.memory_max || memory_max.is_none() && inherits)
+    }
+}
+
+fn list(nodes: NodeSet) -> String {
+    let mut text = String::new();
+    for node in nodes.iter() {
+        _ = write!(text, "{}{node}", if text.is_empty() { "" } else { "," });
+    }
+    text
+}

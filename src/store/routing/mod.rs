@@ -1,0 +1,114 @@
+//! The keyspace's part in creating and dropping groups.
+//!
+//! - [`Routing`] is the replicated state: a group's fences, and in group 1 the catalog.
+//! - `commands` changes and reads it. These commands have no name, so Redis clients cannot send them.
+//! - [`Procedure`] sends them, to carry out a `quorate_core::catalog::change::Change`.
+
+pub(crate) mod commands;
+
+use crate::error::{CommandError, Outcome};
+use crate::resp::Op;
+use crate::resp::batch::Command;
+use bytes::BufMut;
+use quorate_core::catalog::{CATALOG_BYTES_MAX, Catalog, Class};
+use std::sync::Arc;
+
+/// The longest encoding. The fences are a part of some catalog.
+pub(crate) const ENCODED_BYTES_MAX: usize = 2 * CATALOG_BYTES_MAX;
+
+/// Which keys a group refuses because they belong to other groups.
+///
+/// ```text
+/// version u64 · fences u16 · (length u8 · prefix)... · the catalog, in group 1 from version 1 on
+/// ```
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Routing {
+    /// The version of the catalog that the fences come from.
+    version: u64,
+    /// Invariant: sorted, not empty, and none begins with another.
+    fences: Vec<String>,
+    /// Invariant: its version is `version`.
+    catalog: Option<Arc<Catalog>>,
+}
+
+impl Routing {
+    /// The fences that `catalog` gives the groups of `class`.
+    pub fn of(catalog: &Catalog, class: &Class) -> Routing {
+        let fences = catalog.fences(class).into_iter().map(String::from).collect();
+        Routing { version: catalog.version, fences, catalog: None }
+    }
+    /// Whether there is nothing to save or to hash.
+    pub fn is_empty(&self) -> bool {
+        self.version == 0 && self.fences.is_empty()
+    }
+    pub fn catalog(&self) -> Option<&Arc<Catalog>> {
+        self.catalog.as_ref()
+    }
+
+    /// Fails if the command names a fenced key. The steps of an `EXEC` must be checked one by one.
+    #[inline]
+    pub fn admit(&self, command: &Command<'_>) -> Outcome {
+        if self.fences.is_empty() { Ok(()) } else { self.admit_keys(command) }
+    }
+
+    #[inline(never)]
+    fn admit_keys(&self, command: &Command<'_>) -> Outcome {
+        use Op::*;
+        let (skipped, count, step) = match command.op {
+            Scan | Keys | Randomkey | Dbsize | Flushall | Flushdb | Exec => return Ok(()),
+            Mget | Del | Unlink | Exists | Touch => (0, usize::MAX, 1),
+            Mset | Msetnx => (0, usize::MAX, 2),
+            Rename | Renamenx | Copy => (0, 2, 1),
+            Watch => (1, usize::MAX, 1),
+            _ => (0, 1, 1),
+        };
+        match command.args().skip(skipped).step_by(step).take(count).find_map(|key| self.fence_of(key)) {
+            Some(prefix) => {
+                Err(CommandError::Fenced { prefix: prefix.as_bytes().escape_ascii().to_string() })
+            }
+            None => Ok(()),
+        }
+    }
+
+    fn fence_of(&self, key: &[u8]) -> Option<&String> {
+        let after = self.fences.partition_point(|prefix| prefix.as_bytes() <= key);
+        self.fences[..after].last().filter(|prefix| key.starts_with(prefix.as_bytes()))
+    }
+
+    /// Its bytes; none if it is empty.
+    pub fn encode(&self) -> Vec<u8> {
+        let mut out = Vec::new();
+        if self.is_empty() {
+            return out;
+        }
+        out.put_u64_le(self.version);
+        out.put_u16_le(self.fences.len() as u16);
+        for prefix in &self.fences {
+            out.put_u8(prefix.len() as u8);
+            out.put_slice(prefix.as_bytes());
+        }
+        out.extend(self.catalog.iter().flat_map(|catalog| catalog.encode()));
+        out
+    }
+
+    /// `None` for bytes that `encode` cannot have written.
+    pub fn decode(bytes: &[u8]) -> Option<Routing> {
+        if bytes.is_empty() {
+            return Some(Routing::default());
+        }
+        let (version, rest) = bytes.split_first_chunk()?;
+        let (count, mut rest) = rest.split_first_chunk()?;
+        let mut fences = Vec::new();
+        for _ in 0..u16::from_le_bytes(*count) {
+            let (length, tail) = rest.split_first().filter(|(length, _)| 0 < **length)?;
+            let (prefix, tail) = tail.split_at_checked(usize::from(*length))?;
+            fences.push(String::from_utf8(prefix.to_vec()).ok()?);
+            rest = tail;
+        }
+        let catalog = if rest.is_empty() { None } else { Some(Arc::new(Catalog::decode(rest)?)) };
+        let routing = Routing { version: u64::from_le_bytes(*version), fences, catalog };
+        let is_valid = routing.fences.is_sorted_by(|a, b| a < b && !b.starts_with(a))
+            && routing.catalog.as_ref().is_none_or(|catalog| catalog.version == routing.version);
+        (is_valid && !routing.is_empty()).then_some(routing)
+    }
+}
