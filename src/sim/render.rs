@@ -98,6 +98,7 @@ fn raft_text(message: &Raft) -> String {
             None => format!("ReadIndexReply term {term} refused"),
         },
         Raft::TimeoutNow { term } => format!("TimeoutNow term {term}"),
+        Raft::Signal { term, signal } => format!("{signal:?} term {term}"),
     }
 }
 

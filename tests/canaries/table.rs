@@ -141,4 +141,6 @@ pub const FOUND_AT_HOME: &[Canary] = &[
     Canary::FabricatedPrepared,
     Canary::FastOverPrepared,
     Canary::FastReadAfterAmnesia,
+    Canary::QuiescentWithoutLeader,
+    Canary::QuiescesOnOneReport,
 ];

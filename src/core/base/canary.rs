@@ -51,6 +51,8 @@ canaries! {
     NoPreVote = "no-pre-vote", "hazard R26; Raft thesis 9.6";
     /// A leader that has lost contact with a majority does not step down.
     NoCheckQuorum = "no-check-quorum", "hazard R26; Raft thesis 6.2";
+    /// A quiescent follower stays quiescent after the link to its leader is lost.
+    QuiescentWithoutLeader = "quiescent-without-leader", "Raft thesis 3.4: a follower must notice a failed leader";
 
     // Raft: the log.
     /// Entries are acknowledged before they are durable.
@@ -229,6 +231,8 @@ canaries! {
     AmendmentOfAnyCluster = "pbft-amendment-of-any-cluster", "Abadi and Needham 1996, Prudent Engineering Practice, principle 1";
     /// The primary's signatures are not verified until it equivocates.
     SignaturesUnseen = "pbft-signatures-unseen", "Haeberlen and others, PeerReview, SOSP 2007";
+    /// A replica quiesces as soon as one peer reports the same state.
+    QuiescesOnOneReport = "pbft-quiesces-on-one-report", "TOCS 2002, 5.2: status messages repair what was lost";
     /// A restarted replica forgets the values that it accepted.
     ForgetWhatWasSaid = "pbft-forget-what-was-said", "Bessani and others, USENIX ATC 2013";
 }

@@ -30,6 +30,14 @@ impl NodeSet {
     pub fn is_empty(self) -> bool {
         self.0 == 0
     }
+    /// The nodes that are in both sets.
+    pub(crate) fn and(self, other: NodeSet) -> NodeSet {
+        NodeSet(self.0 & other.0)
+    }
+    /// The nodes that are not in `other`.
+    pub(crate) fn without(self, other: NodeSet) -> NodeSet {
+        NodeSet(self.0 & !other.0)
+    }
     /// The members, in rising order.
     pub fn iter(self) -> impl Iterator<Item = NodeId> {
         (0..64).map(NodeId).filter(move |n| self.contains(*n))

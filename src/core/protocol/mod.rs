@@ -163,6 +163,9 @@ pub enum Input<M> {
     Timeout,
 }
 
+/// How long after its last request a group stays awake. A group with steady traffic then never pays for waking.
+const QUIESCE_AFTER: std::time::Duration = std::time::Duration::from_secs(1);
+
 /// What an errand brought back.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fetched {

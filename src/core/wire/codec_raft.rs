@@ -1,8 +1,8 @@
 //! The header encoding of [`raft::Message`](super::raft::Message).
 
 use super::codec::{Bodies, CodecError, Heads, OWN_HEAD_MAX, all_zero, body_of, put, take, take_entries};
-use super::raft::{AppendOutcome, Message};
-use crate::base::{Body, Slot, Stamp, Term};
+use super::raft::{AppendOutcome, Message, Signal};
+use crate::base::{Body, NodeId, Slot, Stamp, Term};
 use rkyv::{Archive, Deserialize, Serialize};
 
 const VOTE: u8 = 1;
@@ -16,6 +16,7 @@ const READ_INDEX_REPLY: u8 = 8;
 const TIMEOUT_NOW: u8 = 9;
 const HEARTBEAT: u8 = 10;
 const HEARTBEAT_REPLY: u8 = 11;
+const SIGNAL: u8 = 12;
 
 #[derive(Archive, Serialize, Deserialize)]
 struct VoteHead {
@@ -108,6 +109,16 @@ struct HeartbeatReplyHead {
     lags: bool,
     zero: [u8; 7],
 }
+/// Fields that a kind does not have are zero.
+#[derive(Archive, Serialize, Deserialize, PartialEq)]
+struct SignalHead {
+    term: u64,
+    commit: u64,
+    kind: u8,
+    leader: u8,
+    pinned: bool,
+    zero: [u8; 5],
+}
 const _: () = assert!(size_of::<ArchivedPieceHead>() <= OWN_HEAD_MAX);
 const _: () = assert!(size_of::<ArchivedAppendReplyHead>() <= OWN_HEAD_MAX);
 
@@ -172,7 +183,40 @@ pub(super) fn encode(out: &mut Heads, message: &Message) -> u8 {
             put(out, &TimeoutNowHead { term: term.0 });
             TIMEOUT_NOW
         }
+        Message::Signal { term, signal } => {
+            put(out, &signal_head(*term, *signal));
+            SIGNAL
+        }
     }
+}
+
+fn signal_head(term: Term, signal: Signal) -> SignalHead {
+    let head = |kind| SignalHead { term: term.0, commit: 0, kind, leader: 0, pinned: false, zero: [0; 5] };
+    match signal {
+        Signal::Quiesce { commit, pinned } => SignalHead { commit: commit.0, pinned, ..head(1) },
+        Signal::Quiesced { commit } => SignalHead { commit: commit.0, ..head(2) },
+        Signal::Wake => head(3),
+        Signal::LeaderAlive { leader } => SignalHead { leader: leader.0, ..head(4) },
+        Signal::Claim => head(5),
+        Signal::Appoint => head(6),
+    }
+}
+
+fn decode_signal(head: &SignalHead) -> Result<Message, CodecError> {
+    let (term, commit) = (Term(head.term), Slot(head.commit));
+    let signal = match head.kind {
+        1 => Signal::Quiesce { commit, pinned: head.pinned },
+        2 => Signal::Quiesced { commit },
+        3 => Signal::Wake,
+        4 => Signal::LeaderAlive { leader: NodeId(head.leader) },
+        5 => Signal::Claim,
+        6 => Signal::Appoint,
+        _ => return Err(CodecError::Malformed),
+    };
+    if signal_head(term, signal) != *head {
+        return Err(CodecError::Malformed);
+    }
+    Ok(Message::Signal { term, signal })
 }
 
 fn append_reply(term: Term, outcome: AppendOutcome, round: u64) -> AppendReplyHead {
@@ -220,6 +264,7 @@ pub(super) fn decode(
             })
         }
         APPEND_REPLY => decode_append_reply(&take(bytes)?),
+        SIGNAL => decode_signal(&take(bytes)?),
         other => Err(CodecError::UnknownKind(other)),
     }
 }

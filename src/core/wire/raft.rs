@@ -1,7 +1,7 @@
 //! The messages that Raft replicas exchange (thesis 3.3 to 3.5, 5, 6.4, 9.6).
 
 use super::Entry;
-use crate::base::{Body, Slot, Stamp, Term};
+use crate::base::{Body, NodeId, Slot, Stamp, Term};
 
 /// A message of a Raft group.
 #[derive(Clone, Debug, PartialEq)]
@@ -119,6 +119,41 @@ pub enum Message {
         /// The leader's term.
         term: Term,
     },
+    /// Quiescence and leader placement. Needs feature level 3.
+    Signal {
+        /// The sender's term.
+        term: Term,
+        /// What the sender announces or requests.
+        signal: Signal,
+    },
+}
+
+/// The messages of quiescence and leader placement. None of them affects safety.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Signal {
+    /// A heartbeat that also tells a follower to stop its election timer.
+    Quiesce {
+        /// The leader's commit index, which is also the end of its log and of the follower's.
+        commit: Slot,
+        /// An operator chose this leader, so it ignores `Claim`.
+        pinned: bool,
+    },
+    /// The follower has stopped its election timer.
+    Quiesced {
+        /// Echo of `Quiesce::commit`.
+        commit: Slot,
+    },
+    /// The follower has restarted its election timer and needs heartbeats.
+    Wake,
+    /// Accompanies a refused vote: the sender follows a live leader, and will campaign if it loses that leader.
+    LeaderAlive {
+        /// The sender's leader.
+        leader: NodeId,
+    },
+    /// The preferred leader has caught up and asks for a leadership transfer.
+    Claim,
+    /// `TimeoutNow` on an operator's request. The new leader is pinned for its term.
+    Appoint,
 }
 
 /// What a follower says to an append.

@@ -123,6 +123,19 @@ fn raft_message() -> impl Strategy<Value = raft::Message> {
             slot: slot.map(Slot)
         }),
         any::<u64>().prop_map(|t| M::TimeoutNow { term: Term(t) }),
+        (any::<([u64; 2], u8, bool)>(), 0..6usize).prop_map(|((n, leader, pinned), kind)| {
+            use super::raft::Signal::*;
+            let (commit, leader) = (Slot(n[1]), NodeId(leader));
+            let all = [
+                Quiesce { commit, pinned },
+                Quiesced { commit },
+                Wake,
+                LeaderAlive { leader },
+                Claim,
+                Appoint,
+            ];
+            M::Signal { term: Term(n[0]), signal: all[kind] }
+        }),
     ]
 }
 

@@ -45,6 +45,7 @@ impl Raft {
                 out.fault(from, FaultKind::RewritesCommitted { slot: prev_slot, commit: self.commit });
                 return;
             }
+            self.placement.restart_wait();
             if prev_slot <= self.credited {
                 self.report_loss(from, out);
             }
@@ -64,6 +65,9 @@ impl Raft {
         }
         if canary::on(Canary::CommitUnverified) {
             self.verified = self.verified.max(commit.min(self.tail.last()));
+        }
+        if self.verified < commit {
+            self.placement.restart_wait();
         }
         // Only what is known to agree with this leader's log may commit, not all that the own log holds (3.5).
         self.commit_to(commit.min(self.verified), out);

@@ -15,25 +15,28 @@ impl Raft {
         let (min, max) = (self.options.election_min, self.options.election_max);
         let spread = (max - min).as_nanos() as u64;
         self.patience = min + Duration::from_nanos(self.prng.below(spread));
-        self.election_at = now.after(self.patience);
+        self.restart_election_timer(now);
     }
 
     /// The leader of the own term has spoken.
     pub(super) fn hear_leader(&mut self, now: Instant) {
         self.heard = Some(now);
-        self.election_at = now.after(self.patience);
+        self.quiescence.hear_leader();
+        self.restart_election_timer(now);
     }
 
     /// "If a server receives a RequestVote request within the minimum election timeout of hearing from a current leader, it does
     /// not update its term or grant its vote" (4.2.3). A leader hears itself; its own doubt is `check_quorum`.
     pub(super) fn is_loyal(&self, now: Instant) -> bool {
-        let hears = self.heard.is_some_and(|heard| now.since(heard) < self.options.election_min);
+        let lease = self.options.election_min * self.pacing.factor(now);
+        let hears = self.heard.is_some_and(|heard| now.since(heard) < lease);
         self.options.check_quorum && (self.role == Role::Leader || hears)
     }
 
     /// The time-out has passed without a leader.
     pub(super) fn stand(&mut self, now: Instant, out: &mut Outbox) {
         assert_ne!(self.role, Role::Leader);
+        self.back_off(now);
         self.arm_election(now);
         if self.transfer.is_draining() {
             return;
@@ -108,6 +111,9 @@ impl Raft {
         // Granted, the answer names the term that was asked about; refused, our own, from which a straggler learns.
         let term = if granted { term } else { self.term };
         self.reply(Target::One(from), Message::VoteReply { term, granted, pre: true }, out);
+        if granted && self.linked.is_some() {
+            self.yield_to_candidate(now);
+        }
     }
 
     pub(super) fn on_vote(
@@ -179,6 +185,7 @@ impl Raft {
         self.role = Role::Leader;
         self.leader = Some(self.me);
         self.staging = None;
+        self.quiescence.hear_leader();
         let last = self.tail.last_mark();
         let followers = self.members.iter().filter(|id| *id != self.me);
         self.peers = followers.map(|id| Progress::new(id, last.slot.next(), now)).collect();
@@ -196,7 +203,9 @@ impl Raft {
     /// "A leader steps down if an election timeout elapses without a successful round of heartbeats to a majority" (6.2).
     pub(super) fn check_quorum(&mut self, now: Instant, out: &mut Outbox) {
         assert_eq!(self.role, Role::Leader);
-        let heard = self.peers.iter().filter(|p| now.since(p.heard) <= self.options.election_max).count();
+        let timeout = self.quorum_timeout(now);
+        let is_heard = |p: &&Progress| now.since(p.heard) <= timeout || self.quiescence.has_quiesced(p.id);
+        let heard = self.peers.iter().filter(is_heard).count();
         if self.options.check_quorum && heard + 1 < self.quorum() && !canary::on(Canary::NoCheckQuorum) {
             self.cause = Cause::Doubt;
             self.follow(now, None, out);

@@ -11,6 +11,8 @@
 //! - `snapshot`: for whom the log no longer has what it needs (5).
 //! - `read`: reads without log entries (6.4).
 //! - `loss`: a follower whose log lacks entries that it acknowledged.
+//! - `quiescence`: an idle group stops its timers. `pacing`: election timeouts when a node hosts many groups.
+//! - `placement`: leadership returns to the preferred member.
 //! - `recover`: a start from what was stored (3.8).
 //! - `registered`: the entry in the registry.
 //! - `outline`: what a model checker compares.
@@ -25,7 +27,10 @@ mod election;
 mod loss;
 pub mod options;
 mod outline;
+mod pacing;
+mod placement;
 mod progress;
+mod quiescence;
 mod read;
 pub mod recover;
 mod registered;
@@ -52,7 +57,10 @@ use crate::wire::raft::Message;
 use crate::wire::{Batch, Entry, EntryKind, Record};
 use append::Acknowledgement;
 use commit::CatchUp;
+use pacing::Pacing;
+use placement::Placement;
 use progress::Progress;
+use quiescence::Quiescence;
 use read::Reads;
 use shipping::Staging;
 use std::time::Duration;
@@ -140,6 +148,12 @@ pub struct Raft {
     acknowledgement: Option<Acknowledgement>,
     /// A leader's snapshot on its way in.
     staging: Option<Staging>,
+
+    /// The other members with a live link. `None` until the host allows quiescence.
+    linked: Option<NodeSet>,
+    quiescence: Quiescence,
+    pacing: Pacing,
+    placement: Placement,
 }
 
 impl Protocol for Raft {
@@ -149,8 +163,14 @@ impl Protocol for Raft {
         self.pay_reset(out);
         match input {
             Input::Receive { from, message } => self.receive(now, from, message, out),
-            Input::Propose { batch, clock } => self.propose(batch, clock, out),
-            Input::Read { id } => self.read(id, out),
+            Input::Propose { batch, clock } => {
+                self.note_request(now);
+                self.propose(batch, clock, out);
+            }
+            Input::Read { id } => {
+                self.note_request(now);
+                self.read(id, out);
+            }
             Input::Durable { ticket } => {
                 self.writes.durable(ticket);
                 self.recount = true;
@@ -167,10 +187,20 @@ impl Protocol for Raft {
             Input::Wanted { .. } | Input::Poisoned { .. } => (),
             // A leader is trusted here, and its stamps are.
             Input::Heard { .. } | Input::Clock { .. } | Input::Digested { .. } => (),
-            Input::Lost { peer } => self.lost(peer, out),
-            Input::Links { .. } | Input::Wake => (),
-            Input::Drain => self.transfer.drain(),
-            Input::Transfer { to } => self.wish(now, to),
+            Input::Lost { peer } => {
+                self.note_reconnection(now, peer);
+                self.lost(peer, out);
+            }
+            Input::Links { linked } => self.set_links(now, linked, out),
+            Input::Wake => self.note_request(now),
+            Input::Drain => {
+                self.wake(now);
+                self.transfer.drain();
+            }
+            Input::Transfer { to } => {
+                self.note_request(now);
+                self.transfer_for_operator(now, to);
+            }
             Input::Timeout => self.timeout(now, out),
         }
     }
@@ -182,6 +212,7 @@ impl Protocol for Raft {
             self.count(out);
             self.confirm_rounds(out);
             self.begin_round();
+            self.review_idleness(now);
             self.replicate(now, out);
             // Of a group of one, nobody has to confirm the round that has just begun.
             self.confirm_rounds(out);
@@ -191,13 +222,19 @@ impl Protocol for Raft {
         }
         self.deliver(out);
         self.evict();
+        self.settle_quiescence(now, out);
     }
 
     fn deadline(&self) -> Option<Instant> {
-        Some(match self.role {
+        let claim_at = self.placement.claim_at();
+        if self.quiescence.is_stopped() {
+            return claim_at;
+        }
+        let at = match self.role {
             Role::Leader => self.heartbeat_at,
             Role::Follower | Role::PreCandidate | Role::Candidate => self.election_at,
-        })
+        };
+        Some(claim_at.map_or(at, |claim_at| claim_at.min(at)))
     }
 
     fn check(&self) {
@@ -213,6 +250,7 @@ impl Protocol for Raft {
         assert!(self.role != Role::Leader || self.staging.is_none());
         self.peers.iter().for_each(|peer| peer.check(self.tail.last()));
         self.reads.check(self.role);
+        self.check_quiescence();
     }
 }
 
@@ -228,9 +266,13 @@ impl Raft {
             return;
         }
         let term = term_of(&message);
+        if self.linked.is_some() {
+            self.note_message(now, from, &message, out);
+        }
         if self.term < term && self.believes_term(now, &message) {
             let is_handed_over = matches!(message, Message::Vote { transfer: true, .. });
             self.cause = if is_handed_over { Cause::HandedOver } else { Cause::LaterTerm };
+            self.back_off(now);
             self.enter_term(now, term, None, out);
         }
         match message {
@@ -273,6 +315,7 @@ impl Raft {
             Message::ReadIndex { id, .. } => self.on_read_index(from, id, out),
             Message::ReadIndexReply { term, id, slot } => self.on_read_index_reply(from, term, id, slot, out),
             Message::TimeoutNow { term } => self.on_timeout_now(now, from, term, out),
+            Message::Signal { term, signal } => self.on_signal(now, from, term, signal, out),
         }
     }
 
@@ -307,6 +350,7 @@ impl Raft {
             self.beat = false;
         }
         self.role = Role::Follower;
+        self.quiescence.reset();
         self.set_leader(leader, out);
     }
 
@@ -316,6 +360,7 @@ impl Raft {
         }
         self.leader = leader;
         self.heard = None;
+        self.placement.restart_wait();
         self.credited = Slot::ZERO;
         self.staging = None;
         self.acknowledgement = None;
@@ -366,14 +411,19 @@ impl Raft {
     }
 
     fn timeout(&mut self, now: Instant, out: &mut Outbox) {
+        if self.quiescence.is_stopped() {
+            return;
+        }
         match self.role {
             Role::Leader if self.heartbeat_at <= now => {
-                self.heartbeat_at = now.after(self.options.heartbeat);
+                self.heartbeat_at = now.after(self.heartbeat_interval(now));
                 self.beat = true;
                 self.check_quorum(now, out);
             }
             Role::Follower | Role::PreCandidate | Role::Candidate if self.election_at <= now => {
-                self.stand(now, out);
+                if !self.park(now, out) {
+                    self.stand(now, out);
+                }
             }
             Role::Leader | Role::Follower | Role::PreCandidate | Role::Candidate => (),
         }
@@ -453,6 +503,7 @@ fn term_of(message: &Message) -> Term {
         | Message::PieceReply { term, .. }
         | Message::ReadIndex { term, .. }
         | Message::ReadIndexReply { term, .. }
+        | Message::Signal { term, .. }
         | Message::TimeoutNow { term } => *term,
     }
 }

@@ -160,6 +160,11 @@ impl Progress {
         self.mode = Mode::Replicate;
     }
 
+    /// Frees unused capacity.
+    pub fn shrink(&mut self) {
+        self.inflight.shrink_to_fit();
+    }
+
     /// Everything but times and names of errands.
     pub fn outline(&self, to: &mut impl Hasher) {
         let mode = match &self.mode {

@@ -78,6 +78,17 @@ impl Reads {
         assert!(self.rounds.iter().is_sorted_by(|a, b| a.number < b.number && a.slot <= b.slot));
         assert!(self.asked.iter().is_sorted_by(|a, b| a.0 < b.0));
     }
+    /// Whether no read is pending.
+    pub fn is_empty(&self) -> bool {
+        self.waiting.is_empty() && self.rounds.is_empty() && self.fresh.is_empty() && self.asked.is_empty()
+    }
+    /// Frees unused capacity.
+    pub fn shrink(&mut self) {
+        self.waiting.shrink_to_fit();
+        self.rounds.shrink_to_fit();
+        self.fresh.shrink_to_fit();
+        self.asked.shrink_to_fit();
+    }
     fn leader_len(&self) -> usize {
         self.waiting.len() + self.rounds.iter().map(|r| r.askers.len()).sum::<usize>()
     }

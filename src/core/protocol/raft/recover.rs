@@ -180,6 +180,10 @@ impl Raft {
             round_echoed: 0,
             acknowledgement: None,
             staging: None,
+            linked: None,
+            quiescence: Default::default(),
+            pacing: Default::default(),
+            placement: Default::default(),
             options,
             prng,
         };

@@ -39,7 +39,7 @@ impl Registered for Raft {
         let Startup { me, members, now, snapshot, seed, .. } = startup;
         let setup = Setup { me, members, options: settings.raft.clone(), seed: seed() };
         let mark = Mark { slot: snapshot.slot, term: snapshot.term, stamp: snapshot.stamp };
-        Raft::recover(setup, now, mark, replay)
+        Ok(Raft::recover(setup, now, mark, replay)?.with_leader_offset(settings.leader_offset, now))
     }
     fn logged_entry(record: &Record) -> Option<&Entry> {
         if let Record::Entry { entry, .. } = record { Some(entry) } else { None }
@@ -74,6 +74,9 @@ impl Lead<raft::Message> for Raft {
     }
     fn set_room(&mut self, room: Room) {
         self.set_room(room);
+    }
+    fn is_quiescent(&self) -> bool {
+        self.is_quiescent()
     }
     fn has_lost_entries(&self) -> bool {
         self.has_lost_entries()

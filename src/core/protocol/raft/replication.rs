@@ -18,6 +18,9 @@ impl Raft {
         assert_eq!(self.role, Role::Leader);
         let beat = std::mem::take(&mut self.beat);
         for peer in 0..self.peers.len() {
+            if self.quiescence.is_idle() && self.quiesce_follower(peer, beat, out) {
+                continue;
+            }
             if beat {
                 self.rewind_stalled(now, peer);
             }

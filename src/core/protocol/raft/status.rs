@@ -45,7 +45,7 @@ pub struct Follower {
     pub heard: Instant,
     /// Appends on their way.
     pub inflight: usize,
-    /// `probe`, `replicate` or `snapshot`.
+    /// `probe`, `replicate`, `snapshot` or `quiescent`.
     pub mode: &'static str,
 }
 
@@ -131,6 +131,7 @@ impl Raft {
             heard: p.heard,
             inflight: p.inflight(),
             mode: match p.mode {
+                _ if self.quiescence.has_quiesced(p.id) => "quiescent",
                 Mode::Probe { .. } => "probe",
                 Mode::Replicate => "replicate",
                 Mode::Snapshot(_) => "snapshot",

@@ -182,6 +182,12 @@ impl Tail {
         }
     }
 
+    /// Frees unused capacity.
+    pub(super) fn shrink(&mut self) {
+        self.entries.shrink_to_fit();
+        self.runs.shrink_to_fit();
+    }
+
     /// Everything at and below `floor` is in a snapshot and leaves the log.
     pub fn compact(&mut self, floor: Slot) {
         assert!(self.floor.slot <= floor && floor <= self.last());

@@ -3,7 +3,7 @@
 use super::{Raft, Role};
 use crate::base::{Instant, NodeId, Term};
 use crate::protocol::{Cause, Outbox, Room, Target};
-use crate::wire::raft::Message;
+use crate::wire::raft::{Message, Signal};
 use std::cmp::Ordering;
 
 /// How far the handing over has come.
@@ -26,6 +26,8 @@ struct Wish {
     /// Which; `None` for whoever is furthest.
     to: Option<NodeId>,
     since: Instant,
+    /// An operator asked for it, and not the preferred leader.
+    is_operators: bool,
 }
 
 impl Transfer {
@@ -51,6 +53,14 @@ impl Transfer {
     pub(super) fn is_wished(&self) -> bool {
         self.wish.is_some()
     }
+    /// Whether a leader has a reason to hand leadership over.
+    pub(super) fn is_wanted(&self) -> bool {
+        self.is_under_way() || self.offers != 0
+    }
+    /// Whether this replica would keep leadership if it got it.
+    pub(super) fn is_fit_to_lead(&self) -> bool {
+        !self.draining && self.room == Room::Enough
+    }
     /// This replica no longer leads.
     pub(super) fn cease(&mut self) {
         (self.wish, self.told) = (None, None);
@@ -58,11 +68,11 @@ impl Transfer {
 }
 
 impl Raft {
-    /// An operator wishes that `to`, or whoever is furthest, leads.
-    pub(super) fn wish(&mut self, now: Instant, to: Option<NodeId>) {
+    /// Starts a transfer to `to`, or to the follower that is furthest.
+    pub(super) fn wish(&mut self, now: Instant, to: Option<NodeId>, is_operators: bool) {
         let can = |id: NodeId| self.peers.iter().any(|p| p.id == id);
         if self.role == Role::Leader && to.map_or(!self.peers.is_empty(), can) {
-            self.transfer.wish = Some(Wish { to, since: now });
+            self.transfer.wish = Some(Wish { to, since: now, is_operators });
             self.transfer.told = None;
         }
     }
@@ -71,7 +81,7 @@ impl Raft {
     /// matches its own" (3.10). A target that does nothing with it is passed over for another after an election time-out.
     pub(super) fn hand_over(&mut self, now: Instant, out: &mut Outbox) {
         self.give_up_wish(now);
-        if !self.transfer.is_under_way() && self.transfer.offers == 0 {
+        if !self.transfer.is_wanted() {
             return;
         }
         let told = self.transfer.told;
@@ -81,14 +91,23 @@ impl Raft {
         let last = self.tail.last();
         let alive = |heard: Instant| now.since(heard) < self.options.election_max;
         let wished = self.transfer.wish.and_then(|wish| wish.to);
-        let fits = |id: NodeId| wished.is_none_or(|to| to == id);
+        let fits = |id: NodeId| {
+            wished.is_none_or(|to| to == id) && self.linked.is_none_or(|linked| linked.contains(id))
+        };
         let ready = self.peers.iter().filter(|p| p.matched == last && alive(p.heard) && fits(p.id));
         // Who was heard last; who has been told already comes last.
         let target = ready.max_by_key(|p| (told.is_none_or(|(id, _)| id != p.id), p.heard)).map(|p| p.id);
         if let Some(target) = target {
             self.transfer.told = Some((target, now));
             self.transfer.offers = self.transfer.offers.saturating_sub(1);
-            out.send(Target::One(target), Message::TimeoutNow { term: self.term });
+            let term = self.term;
+            let pins = self.linked.is_some() && self.transfer.wish.is_some_and(|wish| wish.is_operators);
+            let message = if pins {
+                Message::Signal { term, signal: Signal::Appoint }
+            } else {
+                Message::TimeoutNow { term }
+            };
+            out.send(Target::One(target), message);
         }
     }
 

@@ -39,6 +39,14 @@ impl Writes {
     pub fn is_vote_durable(&self) -> bool {
         self.vote <= self.ticket
     }
+    /// Whether every write is durable.
+    pub fn is_done(&self) -> bool {
+        self.runs.is_empty() && self.is_vote_durable()
+    }
+    /// Frees unused capacity.
+    pub fn shrink(&mut self) {
+        self.runs.shrink_to_fit();
+    }
     /// Term and vote are being written.
     pub fn vote(&mut self, ticket: Ticket) {
         assert!(self.vote < ticket);
