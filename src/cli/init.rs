@@ -336,7 +336,7 @@ impl Plan {
             write_new(&node.key_file(), &format!("{}\n", *self.keys[place].to_hex()), 0o600)?;
             make_dir(&node.data_dir())?;
             let identity = Identity { cluster: self.layout.cluster.0, node: node.id };
-            superblock::create(&node.data_dir(), identity, 1)
+            superblock::create(&node.data_dir(), identity, self.topology.shards.unwrap_or(1).into())
                 .map_err(|error| Failure::new(Exit::Io, error.to_string()))?;
             write_new(&node.config, &self.toml(place), 0o644)?;
         }

@@ -124,7 +124,7 @@ impl Newcomer {
         write_new(&self.node.key_file(), &format!("{}\n", *key.to_hex()), 0o600)?;
         make_dir(&self.node.data_dir())?;
         let identity = Identity { cluster: self.group.cluster.id.0, node: self.node.id };
-        superblock::create(&self.node.data_dir(), identity, 1)
+        superblock::create(&self.node.data_dir(), identity, self.group.cluster.shards.into())
             .map_err(|error| Failure::new(Exit::Io, error.to_string()))?;
         write_new(&self.node.config, &text, 0o644)?;
         Ok(self.node)

@@ -7,8 +7,13 @@ use quorate_core::catalog::{Catalog, Class, ClassState, DEFAULT_CLASS};
 impl Resolved {
     /// Version 0 of the catalog. It is equal on all nodes.
     pub fn catalog(&self) -> Catalog {
+        Catalog::genesis(self.cluster.id, self.default_class(), &self.cluster.groups)
+    }
+
+    /// The default class with the keys of all nodes, from which the other classes take theirs.
+    pub(super) fn default_class(&self) -> Class {
         let cluster = &self.cluster;
-        let default = Class {
+        Class {
             name: DEFAULT_CLASS.into(),
             protocol: self.group.protocol,
             prefix: String::new(),
@@ -29,7 +34,6 @@ impl Resolved {
                 .collect(),
             operator: cluster.operator,
             state: ClassState::Active,
-        };
-        Catalog::genesis(cluster.id, default, &cluster.groups)
+        }
     }
 }

@@ -8,6 +8,7 @@ use super::process::Resolved;
 use super::resolve::bad_of;
 use super::{ConfigError, units};
 use quorate_core::base::{NodeId, NodeSet, level};
+use quorate_core::catalog::change::{self, ChangeError};
 use quorate_core::catalog::{Definition, SLOTS};
 use quorate_core::limits::NODES_MAX;
 use quorate_core::protocol::ProtocolKind;
@@ -20,12 +21,17 @@ impl Layers {
 
     pub(super) fn check_groups(&self, config: &Resolved) -> Result<(), ConfigError> {
         self.check_level(&config.cluster)?;
-        let cluster = &config.cluster;
-        for (place, (table, group)) in self.groups.iter().zip(&cluster.groups).enumerate() {
-            check(group, &cluster.groups[..place], cluster)
-                .map_err(|why| bad_of(GROUPS_KEY, "name", &table.keys["name"], &why.cause, &why.cure))?;
-        }
-        Ok(())
+        change::check_genesis(&config.default_class(), &config.cluster.groups).map_err(|(index, error)| {
+            let text = error.to_string();
+            let (cause, cure) = text.split_once("; ").unwrap_or((&text, "change it"));
+            // The usual advice is for a running cluster.
+            let cure = match error {
+                ChangeError::NameTaken(_) => "choose another name",
+                ChangeError::PrefixTaken { .. } => "choose another prefix",
+                _ => cure,
+            };
+            bad_of(GROUPS_KEY, "name", &self.groups[index].keys["name"], cause, cure)
+        })
     }
 
     fn check_level(&self, cluster: &Cluster) -> Result<(), ConfigError> {
@@ -48,30 +54,6 @@ impl Layers {
             None => Ok(()),
         }
     }
-}
-
-fn check(group: &Definition, earlier: &[Definition], cluster: &Cluster) -> Result<(), Invalid> {
-    let members = group.nodes.unwrap_or(cluster.nodes());
-    let count = cluster.partitions + group.partitions + earlier.iter().map(|g| g.partitions).sum::<u32>();
-    let is_byzantine = group.protocol.capabilities().is_byzantine();
-    let (cause, cure) = if [&group.name, &group.prefix].iter().any(|text| !(1..=255).contains(&text.len())) {
-        ("a name and a prefix have 1 to 255 bytes".to_owned(), "change it")
-    } else if group.name == "default" || earlier.iter().any(|other| other.name == group.name) {
-        (format!("the name {} is taken", group.name), "choose another")
-    } else if earlier.iter().any(|other| other.prefix == group.prefix) {
-        (format!("the prefix {} is taken", group.prefix), "choose another")
-    } else if let Some(node) = members.iter().find(|node| !cluster.nodes().contains(*node)) {
-        (format!("node {node} is not a member of the cluster"), "list only members")
-    } else if is_byzantine && members.len() < 4 {
-        ("it needs at least 4 nodes to tolerate a Byzantine one".to_owned(), "give it more nodes")
-    } else if is_byzantine && cluster.operator.is_none() {
-        ("it needs cluster.operator".to_owned(), "create a key with `quorate keygen`")
-    } else if 65_536 < count {
-        ("a cluster has at most 65536 groups".to_owned(), "use fewer partitions")
-    } else {
-        return Ok(());
-    };
-    Err(Invalid::new(cause, cure))
 }
 
 fn definition(table: &WrittenMember) -> Result<Definition, ConfigError> {
