@@ -106,10 +106,8 @@ impl Attack {
             let text = Client::new(admin, ASK_WITHIN, None)
                 .get("/metrics")
                 .map_or(String::new(), |reply| reply.body);
-            let line = text.lines().find(|line| line.starts_with("quorate_lies_total"));
-            line.and_then(|line| line.rsplit(' ').next())
-                .and_then(|value| value.parse::<u64>().ok())
-                .unwrap_or(0)
+            let lines = text.lines().filter(|line| line.starts_with("quorate_lies_total"));
+            lines.filter_map(|line| line.rsplit(' ').next()?.parse::<u64>().ok()).sum::<u64>()
         };
         self.admins.iter().map(count).sum()
     }

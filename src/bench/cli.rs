@@ -8,6 +8,7 @@ use super::page::page;
 use super::plan::{Distribution, Plan, Preload};
 use super::proxy::{Shape, profile};
 use super::run::{self, AsNative, Options, Outcome, Target};
+use super::topology::Topology;
 use super::witness::Witness;
 use super::words::grouped;
 use super::workload::KEY_PREFIX;
@@ -44,6 +45,8 @@ pub struct BenchArgs {
     /// Number of nodes in the local cluster
     #[arg(long, default_value_t = 5)]
     pub nodes: usize,
+    #[command(flatten)]
+    topology: Topology,
     /// Where the local cluster stores its data [default: the first real disk among the temporary directory, /var and the current directory]
     #[arg(long, value_name = "DIR")]
     pub dir: Option<PathBuf>,
@@ -53,7 +56,7 @@ pub struct BenchArgs {
     /// Make the local nodes busy-poll instead of sleeping
     #[arg(long)]
     pub spin: bool,
-    /// Send load to all nodes, not only to the leader
+    /// Send load to all nodes, not only to the leaders
     #[arg(long)]
     pub spread: bool,
     /// Use the native PBFT client, which accepts a result once f+1 nodes return it
@@ -104,7 +107,7 @@ pub struct BenchArgs {
     /// Also measure a baseline: the same number of processes doing only the protocol's disk and network I/O (Raft's, with --endpoints)
     #[arg(long)]
     pub limit: bool,
-    /// Kill the leader this long after measuring starts, and report when writes resume
+    /// Kill the leader of group 1 this long after measuring starts, and report when writes resume
     #[arg(long, value_parser = units::duration_or_seconds, value_name = "TIME")]
     pub kill_leader_at: Option<Duration>,
     /// Make f PBFT nodes Byzantine during the middle third of the run, while the load goes through the others. With several names or `all`,
@@ -291,7 +294,7 @@ pub fn run(
 ) -> Result<Outcome, LoadError> {
     args.check()?;
     let mut progress = Progress::new(&args.turn);
-    run::run_preloaded(&args.options(), args.preload, &mut progress, witness, as_native)
+    run::run_preloaded(&args.options(), args.preload, args.topology, &mut progress, witness, as_native)
 }
 
 /// Writes the result in all its forms into `dir`.
@@ -508,6 +511,12 @@ mod tests {
             "bench --durability some",
             "bench --processes 7",
             "bench --attack rude",
+            "bench --groups 0",
+            "bench --partitions 16385",
+            "bench --idle-groups 65536",
+            "bench --shards 65",
+            "bench --groups 2 --endpoints a:1",
+            "bench --relaxed-order",
         ] {
             assert!(parse(words).is_err(), "{words}");
         }

@@ -8,6 +8,9 @@ use quorate_core::base::Instant;
 use quorate_runtime::io::driver::Fd;
 use std::collections::VecDeque;
 
+/// Lets the commands of one connection overtake each other if they go to different groups.
+pub(super) const RELAXED_ORDER: &[u8] = b"*3\r\n$6\r\nCLIENT\r\n$5\r\nORDER\r\n$7\r\nRELAXED\r\n";
+
 /// The state of a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum State {
@@ -15,6 +18,8 @@ pub(super) enum State {
     Down,
     /// The password is on its way.
     Authenticating,
+    /// The request for relaxed order is on its way.
+    Relaxing,
     /// The connection accepts commands.
     Ready,
 }
@@ -30,6 +35,8 @@ pub(super) struct Connection {
     pub(super) state: State,
     /// Which endpoint it goes to.
     pub(super) endpoint: usize,
+    /// Its own index, if it keeps to the keys of one group.
+    pub(super) bound_as: Option<usize>,
     /// Commands without a reply. Invariant: the sum of `runs`.
     pub(super) outstanding: usize,
     runs: VecDeque<Run>,
@@ -55,6 +62,7 @@ impl Connection {
             fd: None,
             state: State::Down,
             endpoint: index % endpoints,
+            bound_as: None,
             outstanding: 0,
             runs: VecDeque::new(),
             issued: 0,
@@ -70,9 +78,10 @@ impl Connection {
 
     /// Writes the next command; what it asks.
     pub(super) fn write(&mut self, workload: &mut Workload) -> Asked {
-        match &mut self.etcd {
-            None => workload.write(&mut self.out),
-            Some(session) => workload.put(|key, value| session.put(key, value, &mut self.out)),
+        match (&mut self.etcd, self.bound_as) {
+            (None, None) => workload.write(&mut self.out),
+            (None, Some(index)) => workload.write_within_group(index, &mut self.out),
+            (Some(session), _) => workload.put(|key, value| session.put(key, value, &mut self.out)),
         }
     }
 
@@ -112,10 +121,21 @@ impl Connection {
         }
     }
 
-    /// Begins with the password.
-    pub(super) fn authenticate(&mut self, password: &str) {
-        self.state = State::Authenticating;
-        self.out.put_slice(format!("*2\r\n$4\r\nAUTH\r\n${}\r\n{password}\r\n", password.len()).as_bytes());
+    /// Takes the next step from `Down` to `Ready`, and writes its command.
+    pub(super) fn prepare(&mut self, password: Option<&str>, relaxed_order: bool) {
+        self.state = match (self.state, password) {
+            (State::Down, Some(password)) => {
+                self.out.put_slice(
+                    format!("*2\r\n$4\r\nAUTH\r\n${}\r\n{password}\r\n", password.len()).as_bytes(),
+                );
+                State::Authenticating
+            }
+            (State::Down | State::Authenticating, _) if relaxed_order => {
+                self.out.put_slice(RELAXED_ORDER);
+                State::Relaxing
+            }
+            _ => State::Ready,
+        };
     }
 
     /// Forgets the lost connection; the next one goes to the next endpoint.

@@ -152,19 +152,27 @@ pub(super) struct Generator<'a> {
     preload: Option<preload::Preload>,
     /// How long to wait for replies after the load ends ([`Setup::timeout`]).
     timeout: Duration,
+    relaxed_order: bool,
 }
 
 /// What a load does before and after its plan.
 #[derive(Clone, Copy)]
-pub(super) struct Setup {
+pub(super) struct Setup<'a> {
     /// Write every key first.
     pub preload: bool,
     /// How long to wait for replies after the end of the load. The preload's time-outs derive from it.
     pub timeout: Duration,
+    /// The infix of each group's keys; empty for one group.
+    pub infixes: &'a [String],
+    /// Connection `c` uses only the keys of group `c % infixes.len()`.
+    pub is_bound: bool,
+    /// Send `CLIENT ORDER RELAXED` first.
+    pub relaxed_order: bool,
 }
 
-impl Setup {
-    pub(super) const PLAIN: Setup = Setup { preload: false, timeout: DRAIN_WITHIN };
+impl Setup<'_> {
+    pub(super) const PLAIN: Setup<'static> =
+        Setup { preload: false, timeout: DRAIN_WITHIN, infixes: &[], is_bound: false, relaxed_order: false };
 }
 
 /// Runs `plan` against `endpoints`, on the calling thread. The driver is this load's own: closed connections leave completions in it.
@@ -181,7 +189,7 @@ pub fn generate(
 }
 
 pub(super) fn generate_with(
-    setup: Setup,
+    setup: Setup<'_>,
     driver: &mut dyn Driver,
     plan: &Plan,
     endpoints: &[String],
@@ -192,8 +200,7 @@ pub(super) fn generate_with(
     assert!(plan.check().is_ok(), "plans are checked where they come from");
     assert!(!endpoints.is_empty());
     let testimony = witness.map(|witness| Testimony::new(witness, plan.connections));
-    let mut generator = Generator::new(driver, plan, endpoints, killed_at, testimony);
-    generator.timeout = setup.timeout;
+    let mut generator = Generator::new(setup, driver, plan, endpoints, killed_at, testimony);
     let outcome = generator.connect().and_then(|()| {
         if setup.preload {
             generator.measured.preloaded = Some(generator.preload(observer)?);
@@ -206,6 +213,7 @@ pub(super) fn generate_with(
 
 impl<'a> Generator<'a> {
     fn new(
+        setup: Setup<'_>,
         driver: &'a mut dyn Driver,
         plan: &'a Plan,
         endpoints: &'a [String],
@@ -214,12 +222,15 @@ impl<'a> Generator<'a> {
     ) -> Generator<'a> {
         let mut connections: Vec<Connection> =
             (0..plan.connections).map(|index| Connection::new(index, endpoints.len())).collect();
-        connections.iter_mut().for_each(|connection| connection.replies = reader(&testimony));
+        for (index, connection) in connections.iter_mut().enumerate() {
+            connection.replies = reader(&testimony);
+            connection.bound_as = setup.is_bound.then_some(index);
+        }
         Generator {
             driver,
             plan,
             endpoints,
-            workload: Workload::new(plan, 0),
+            workload: Workload::over_groups(plan, 0, setup.infixes),
             connections,
             measured: Measured::default(),
             killed_at,
@@ -233,7 +244,8 @@ impl<'a> Generator<'a> {
             retries: Vec::new(),
             testimony,
             preload: None,
-            timeout: DRAIN_WITHIN,
+            timeout: setup.timeout,
+            relaxed_order: setup.relaxed_order,
         }
     }
 
@@ -449,18 +461,19 @@ impl<'a> Generator<'a> {
     fn answered(&mut self, index: usize, mut replies: Replies) -> Result<(), GenerateError> {
         let connection = &mut self.connections[index];
         let mut answers = connection.replies.answers();
-        if connection.state == State::Authenticating && 0 < replies.total() {
+        if matches!(connection.state, State::Authenticating | State::Relaxing) && 0 < replies.total() {
             if replies.ok == 0 {
                 let text = self.measured.texts.keys().next().cloned().unwrap_or_default();
-                return Err(GenerateError::Password {
-                    endpoint: self.endpoints[connection.endpoint].clone(),
-                    text,
-                });
+                let endpoint = self.endpoints[connection.endpoint].clone();
+                if connection.state == State::Authenticating {
+                    return Err(GenerateError::Password { endpoint, text });
+                }
+                let source = std::io::Error::other(format!("it refuses CLIENT ORDER RELAXED ({text})"));
+                return Err(GenerateError::Connect { endpoint, source });
             }
             replies.ok -= 1;
             answers.drain(..answers.len().min(1));
-            connection.state = State::Ready;
-            self.ready += 1;
+            self.prepare(index);
         }
         let now = self.driver.now();
         self.testify(index, now, &answers);
@@ -493,18 +506,15 @@ impl<'a> Generator<'a> {
             let authority = &self.endpoints[connection.endpoint];
             connection.etcd = Some(Session::begin(authority, &mut connection.out));
         }
-        match &self.plan.password {
-            Some(password) => {
-                connection.authenticate(password);
-                self.soil(index);
-            }
-            None => {
-                connection.state = State::Ready;
-                self.ready += 1;
-                self.issue(index);
-            }
-        }
+        self.prepare(index);
+        self.issue(index);
         self.soil(index);
+    }
+
+    fn prepare(&mut self, index: usize) {
+        let connection = &mut self.connections[index];
+        connection.prepare(self.plan.password.as_deref(), self.relaxed_order);
+        self.ready += usize::from(connection.state == State::Ready);
     }
 
     /// The connection is gone, or could not be made. Before the load begins that is an error; afterwards another endpoint is tried.

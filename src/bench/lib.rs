@@ -37,11 +37,13 @@ pub mod error;
 
 mod connection;
 mod deal;
+mod groups;
 mod lines;
 #[cfg(test)]
 mod stall_tests;
 #[cfg(test)]
 mod tests;
+mod topology;
 mod words;
 
 pub use error::LoadError;

@@ -7,12 +7,14 @@ use super::ask;
 use super::error::LoadError;
 use super::lines::lines_of;
 use super::proxy::Shape;
+use super::topology::Topology;
 use super::wan::{self, Site, Wan};
 use quorate_core::base::Prng;
-use quorate_runtime::config::Layers;
 use quorate_runtime::config::cores::Cores;
+use quorate_runtime::config::{Layers, ProtocolKind, groups};
 use quorate_runtime::io::{clock, process};
 use serde::Deserialize;
+use std::io::Write;
 use std::net::TcpListener;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -111,8 +113,15 @@ struct NodeLayout {
 impl Cluster {
     /// Makes a cluster and waits until it serves.
     pub fn start(options: &ClusterOptions) -> Result<Cluster, LoadError> {
-        let layout = init(options)?;
-        let pin = pins(options.nodes * cores(&options.set));
+        Cluster::start_with(options, Topology::SINGLE)
+    }
+
+    /// The same with groups and shards. It waits only for group 1.
+    pub(super) fn start_with(options: &ClusterOptions, topology: Topology) -> Result<Cluster, LoadError> {
+        let layout = init(options, topology)?;
+        layout.nodes.iter().try_for_each(|node| add_groups(&node.config, options, topology))?;
+        let threads = usize::from(topology.shards) * cores(&options.set);
+        let pin = pins(options.nodes * threads);
         let site =
             |node: &'_ NodeLayout| Site { id: node.id, peer: node.peer.clone(), config: node.config.clone() };
         let sites: Vec<Site> = layout.nodes.iter().map(site).collect();
@@ -122,12 +131,17 @@ impl Cluster {
         let native = layout.clients.first().zip(layout.nodes.first()).map(native);
         let mut cluster = Cluster { native, nodes: Vec::new(), wan };
         for (index, node) in layout.nodes.iter().enumerate() {
-            cluster.nodes.push(spawn(options, node, index, pin)?);
+            // Each node has cores of its own; the first core is the load's.
+            cluster.nodes.push(spawn(options, node, index, pin.then_some(index * threads + 1))?);
         }
         for node in &mut cluster.nodes {
             node.wait_ready()?;
         }
-        cluster.wait_leader(LEADER_WITHIN)?;
+        cluster.wait_leader(if topology.busy() + topology.idle() == 1 {
+            LEADER_WITHIN
+        } else {
+            READY_WITHIN
+        })?;
         Ok(cluster)
     }
 
@@ -239,12 +253,13 @@ pub(super) fn collect_from(set: &[String]) -> usize {
     setting(set, "group.collect_from").and_then(|from| from.parse().ok()).unwrap_or(usize::MAX)
 }
 
-fn init(options: &ClusterOptions) -> Result<Layout, LoadError> {
+fn init(options: &ClusterOptions, topology: Topology) -> Result<Layout, LoadError> {
     let mut command = Command::new(&options.program);
     command.args(["init", "-o", "json", "--segment-bytes", "4MiB"]);
     command.arg("--dir").arg(options.dir.join("cluster"));
     command.arg("--nodes").arg(options.nodes.to_string());
     command.arg("--base-port").arg(free_ports(options.nodes)?.to_string());
+    command.args(topology.init_flags());
     if options.native {
         command.args(["--protocol", "pbft", "--clients", "1"]);
     }
@@ -255,6 +270,16 @@ fn init(options: &ClusterOptions) -> Result<Layout, LoadError> {
     }
     serde_json::from_slice(&output.stdout)
         .map_err(|error| LoadError::Child { what: format!("`init` printed no layout ({error})"), cure })
+}
+
+/// Appends the classes to a configuration. `init --group` cannot give them partitions.
+fn add_groups(config: &Path, options: &ClusterOptions, topology: Topology) -> Result<(), LoadError> {
+    let protocol = setting(&options.set, "group.protocol").and_then(|name| groups::protocol(&name).ok());
+    let definitions = topology.definitions(protocol.unwrap_or(ProtocolKind::DEFAULT));
+    let tables: String = definitions.iter().map(groups::to_toml).collect();
+    let file = std::fs::OpenOptions::new().append(true).open(config);
+    file.and_then(|mut file| file.write_all(tables.as_bytes()))
+        .map_err(|source| LoadError::file(config, "write it", source))
 }
 
 /// A range of ports of which those of so many nodes are free now. Somebody may take one meanwhile; the node then says so.
@@ -272,7 +297,12 @@ fn free_ports(nodes: usize) -> Result<u16, LoadError> {
     Err(LoadError::Child { what, cure: "stop the programs that use these ports".to_string() })
 }
 
-fn spawn(options: &ClusterOptions, node: &NodeLayout, index: usize, pin: bool) -> Result<Node, LoadError> {
+fn spawn(
+    options: &ClusterOptions,
+    node: &NodeLayout,
+    index: usize,
+    first_core: Option<usize>,
+) -> Result<Node, LoadError> {
     let path = options.dir.join(format!("node-{}.log", index + 1));
     let log = std::fs::File::create(&path).map_err(|source| LoadError::file(&path, "create it", source))?;
     let mut command = Command::new(&options.program);
@@ -281,10 +311,8 @@ fn spawn(options: &ClusterOptions, node: &NodeLayout, index: usize, pin: bool) -
     if options.spin {
         command.arg("--spin");
     }
-    command.arg("--set").arg(format!("placement.pin={pin}"));
-    // Each node cores of its own; the first is the load's.
-    let first = if pin { index * cores(&options.set) + 1 } else { 0 };
-    command.arg("--set").arg(format!("placement.first_core={first}"));
+    command.arg("--set").arg(format!("placement.pin={}", first_core.is_some()));
+    command.arg("--set").arg(format!("placement.first_core={}", first_core.unwrap_or(0)));
     let far = options.wan.as_ref().map(wan::settings).unwrap_or_default();
     for (key, value) in far {
         command.arg("--set").arg(format!("{key}={value}"));

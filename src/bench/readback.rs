@@ -1,7 +1,9 @@
 //! After a load every key that it touched is read once more: a write that was acknowledged and lost shows here at the latest.
 
 use super::ask;
+use super::connection::RELAXED_ORDER;
 use super::error::LoadError;
+use super::generator::Setup;
 use super::plan::Plan;
 use super::reply::{Answer, Errors, ReplyReader};
 use super::witness::{Testimony, Witness};
@@ -26,8 +28,19 @@ pub fn read_back(
     keys: &[u64],
     witness: &mut dyn Witness,
 ) -> Result<(), LoadError> {
+    read_back_with(Setup::PLAIN, plan, endpoints, keys, witness)
+}
+
+pub(super) fn read_back_with(
+    setup: Setup<'_>,
+    plan: &Plan,
+    endpoints: &[String],
+    keys: &[u64],
+    witness: &mut dyn Witness,
+) -> Result<(), LoadError> {
     let mut reader = Reader {
-        workload: Workload::new(plan, 0),
+        workload: Workload::over_groups(plan, 0, setup.infixes),
+        relaxed_order: setup.relaxed_order,
         // A client of its own: none of the load's connections.
         testimony: Testimony::new(witness, plan.connections + 1),
         client: plan.connections,
@@ -58,6 +71,7 @@ pub fn read_back(
 
 struct Reader<'a> {
     workload: Workload,
+    relaxed_order: bool,
     testimony: Testimony<'a>,
     client: usize,
 }
@@ -72,10 +86,13 @@ impl Reader<'_> {
                 format!("*2\r\n$4\r\nAUTH\r\n${}\r\n{password}\r\n", password.len()).as_bytes(),
             );
         }
+        if self.relaxed_order {
+            out.extend_from_slice(RELAXED_ORDER);
+        }
         keys.iter().for_each(|key| self.workload.read(*key, &mut out));
         let start = clock::monotonic();
         stream.write_all(&out)?;
-        let expected = keys.len() + usize::from(password.is_some());
+        let expected = keys.len() + usize::from(password.is_some()) + usize::from(self.relaxed_order);
         let mut replies = ReplyReader::keeping();
         let (mut answers, mut buffer) = (Vec::new(), vec![0; 64 << 10]);
         while answers.len() < expected {

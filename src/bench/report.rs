@@ -16,6 +16,9 @@ pub struct Report {
     pub protocol: String,
     /// The number of nodes.
     pub nodes: usize,
+    /// The groups and shards of the local cluster; none for other servers.
+    #[serde(flatten)]
+    pub topology: Option<TopologyReport>,
     /// What an acknowledgement means: `quorum-sync`, `none`, or `unknown` for servers that are not ours.
     pub durability: String,
     /// Mix, keys and pace in a few words.
@@ -80,7 +83,7 @@ pub struct Report {
     /// What was still done while nodes lied; none if none was told to.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub endured: Option<Endured>,
-    /// From the kill of the leader to the first answer to a command sent after it.
+    /// From the kill of the leader to the first answer to a command sent after it. With several busy groups, until all of them serve.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub recovery_ms: Option<f64>,
     /// The texts of errors, and how often each came.
@@ -92,6 +95,67 @@ pub struct Report {
     pub host: Host,
     /// The command line that started the run.
     pub command: String,
+}
+
+/// The groups and shards of a local cluster.
+#[derive(Clone, Copy, Debug, Serialize, PartialEq)]
+pub struct TopologyReport {
+    /// The classes of keys under load.
+    pub groups: u32,
+    /// The partitions of each.
+    pub partitions: u32,
+    /// Their product: the consensus groups under load.
+    pub busy_groups: u32,
+    /// The consensus groups without load.
+    pub idle_groups: u32,
+    /// The shards of each node.
+    pub shards: u8,
+    /// Whether every connection went to the leader of the keys that it used.
+    pub direct_to_leaders: bool,
+    /// The nodes before the load; none without `--idle-groups`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub at_rest: Option<AtRest>,
+    /// From the kill of a node until every idle group had committed a write.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub idle_recovery_ms: Option<f64>,
+}
+
+/// What nodes use while all groups are idle.
+#[derive(Clone, Copy, Debug, Serialize, PartialEq)]
+pub struct AtRest {
+    /// How long they were measured.
+    pub seconds: f64,
+    /// CPU time per second, the mean of the nodes: 0.02 is 2 % of a core.
+    pub cores_per_node: f64,
+    /// The same of the node that used most.
+    pub cores_of_busiest: f64,
+    /// Resident memory, the mean of the nodes.
+    pub memory_bytes_per_node: u64,
+    /// The same of the node that has most.
+    pub memory_bytes_of_largest: u64,
+}
+
+impl TopologyReport {
+    /// `None` for one group on one shard.
+    pub(super) fn summary(&self) -> Option<String> {
+        let [busy, idle] = [self.busy_groups, self.idle_groups].map(|count| grouped(count.into()));
+        let route = if self.direct_to_leaders { "to the leaders" } else { "through any node" };
+        let text = format!(
+            "{busy} busy, {idle} idle, {} per node; load goes {route}",
+            match self.shards {
+                1 => "1 shard".to_owned(),
+                shards => format!("{shards} shards"),
+            }
+        );
+        ((self.busy_groups, self.idle_groups, self.shards) != (1, 0, 1)).then_some(text)
+    }
+}
+
+impl AtRest {
+    fn to_text(self) -> String {
+        let (percent, megabytes) = (self.cores_per_node * 100.0, self.memory_bytes_per_node as f64 / 1e6);
+        format!("{percent:.2} % of a core and {megabytes:.1} MB per node, before the load")
+    }
 }
 
 /// The result of writing every key before a run.
@@ -231,6 +295,9 @@ impl Report {
             ("workload", format!("{}, {} B values", self.workload, self.value_bytes)),
             ("load", format!("{} connections x {} in flight", self.connections, self.in_flight)),
         ];
+        if let Some(summary) = self.topology.and_then(|topology| topology.summary()) {
+            rows.insert(1, ("groups", summary));
+        }
         if let Some(links) = &self.links {
             rows.push(("links", links.clone()));
         }
@@ -287,14 +354,22 @@ impl Report {
             let [mean, largest] = [mean, largest].map(|bytes| bytes as f64 / 1e6);
             rows.push(("memory/node", format!("{mean:.1} MB mean, {largest:.1} MB largest")));
         }
+        if let Some(at_rest) = self.topology.and_then(|topology| topology.at_rest) {
+            rows.push(("at rest", at_rest.to_text()));
+        }
     }
 
     fn fault_rows(&self, rows: &mut Vec<(&str, String)>) {
         if let Some(recovery) = self.recovery_ms {
+            let scope =
+                if self.topology.is_some_and(|t| 1 < t.busy_groups) { " in every busy group" } else { "" };
             rows.push((
                 "recovery",
-                format!("{recovery:.0} ms from killing the leader to the next successful write"),
+                format!("{recovery:.0} ms from killing the leader to the next successful write{scope}"),
             ));
+        }
+        if let Some(recovery) = self.topology.and_then(|topology| topology.idle_recovery_ms) {
+            rows.push(("  idle groups", format!("{recovery:.0} ms until each had committed a write")));
         }
         if let Some(endured) = &self.endured {
             let Endured { attack, liars, share, calm_per_s, .. } = endured;
@@ -364,6 +439,7 @@ pub(super) fn sample() -> Report {
     Report {
         protocol: "raft".into(),
         nodes: 5,
+        topology: None,
         durability: "quorum-sync".into(),
         workload: "write".into(),
         links: None,

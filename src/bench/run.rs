@@ -4,15 +4,17 @@ use super::attack::{Attack, Group, liars_max};
 use super::error::LoadError;
 use super::etcd;
 use super::generator::{self, KilledAt, Measured, Observer, Phase, Setup};
+use super::groups::{self, Recovery};
 use super::limit::{self, Bare, BareOptions};
 use super::local::{self, Cluster, ClusterOptions, NativeClient};
 use super::machine::{self, Host};
 use super::place::Place;
 use super::plan::{IN_FLIGHT_MAX, Plan, Preload};
 use super::proxy::Shape;
-use super::readback::read_back;
-use super::report::{CpuPerOperation, Latency, Moment, Report, RoundTrip};
+use super::readback::read_back_with;
+use super::report::{CpuPerOperation, Latency, Moment, Report, RoundTrip, TopologyReport};
 use super::standstills::Lookout;
+use super::topology::Topology;
 use super::witness::Witness;
 use super::workload::{FRESH_BYTES, Workload};
 use quorate_runtime::io::{Driver, Uring, UringOptions, clock, pipe, process};
@@ -116,27 +118,34 @@ pub fn run(
     witness: Option<&mut dyn Witness>,
     as_native: AsNative,
 ) -> Result<Outcome, LoadError> {
-    run_preloaded(options, Preload::Auto, observer, witness, as_native)
+    run_preloaded(options, Preload::Auto, Topology::SINGLE, observer, witness, as_native)
 }
 
 pub(super) fn run_preloaded(
     options: &Options,
     preload: Preload,
+    topology: Topology,
     observer: &mut dyn Observer,
     witness: Option<&mut dyn Witness>,
     as_native: AsNative,
 ) -> Result<Outcome, LoadError> {
     options.plan.check().map_err(LoadError::Usage)?;
     options.check()?;
-    let setup = Setup { preload: options.preloads(preload)?, ..Setup::PLAIN };
+    topology.check(options)?;
+    let (preload, infixes) = (options.preloads(preload)?, topology.infixes());
     process::sharpen_timers();
     let before = machine::core_round_trip_ns();
     let bare = if options.limit { Some(measure_limit(options, observer)?) } else { None };
-    let under = Under::start(options)?;
+    let mut under = Under::start(options, topology, observer)?;
+    let groups = under.prepare_groups(options, topology, observer)?;
+    let is_bound = 1 < infixes.len() && groups.is_some_and(|groups| groups.direct_to_leaders);
+    let relaxed_order = 1 < infixes.len() || topology.relaxed_order;
+    let setup = Setup { preload, infixes: &infixes, is_bound, relaxed_order, ..Setup::PLAIN };
     let mut watch = Watch::new(&under.processes, observer);
     let killed_at = KilledAt::default();
     let killer = Killer { armed: options.kill_leader_at, leader: under.leader, killed_at: killed_at.clone() };
     watch.killer = Some(killer);
+    let recoveries = under.watch_recoveries(options, topology, &killed_at);
     watch.attack = under.attack.clone();
     let plan = &options.plan;
     let mut driver = match under.cluster.as_ref().and_then(Cluster::native) {
@@ -156,10 +165,10 @@ pub(super) fn run_preloaded(
             witness,
         )
     };
-    let measured = match witness {
+    let mut measured = match witness {
         Some(witness) => {
             let measured = load(Some(&mut *witness))?;
-            read_back(plan, &under.all, &measured.touched, witness)?;
+            read_back_with(setup, plan, &under.all, &measured.touched, witness)?;
             measured
         }
         None => load(None)?,
@@ -167,13 +176,18 @@ pub(super) fn run_preloaded(
     let [disk_standstills, core_standstills] = [disk, cores].map(|lookout| lookout?.end());
     // A native client ends before the nodes do.
     drop(driver);
+    let [busy_recovery, idle_recovery] =
+        recoveries.map(|recovery| recovery.map(Recovery::finish).transpose());
+    measured.recovery = busy_recovery?.or(measured.recovery);
+    let idle_recovery_ms = idle_recovery?.map(|time| time.as_secs_f64() * 1e3);
+    let topology = groups.map(|groups| TopologyReport { idle_recovery_ms, ..groups });
     let usage = watch.usage();
     let endured = under.attack.as_ref().map(|attack| attack.judge(measured.recorder.ticks()));
     let host = Host::look(under.place.as_ref().map(Place::path));
     drop(under);
     let round_trip = RoundTrip { before, after: machine::core_round_trip_ns() };
     let report = options.report(&measured, &usage, bare, round_trip, host);
-    let report = Report { disk_standstills, core_standstills, endured, ..report };
+    let report = Report { topology, disk_standstills, core_standstills, endured, ..report };
     Ok(Outcome { report, measured, started: usage.started })
 }
 
@@ -242,7 +256,7 @@ fn measure_limit(options: &Options, observer: &mut dyn Observer) -> Result<BareF
 }
 
 impl Under {
-    fn start(options: &Options) -> Result<Under, LoadError> {
+    fn start(options: &Options, topology: Topology, observer: &dyn Observer) -> Result<Under, LoadError> {
         match &options.target {
             Target::Endpoints { endpoints, processes } => Ok(Under {
                 endpoints: endpoints.clone(),
@@ -256,7 +270,7 @@ impl Under {
             Target::Local { protocol: _, nodes, durability, spin, spread, set, wan, native, attack } => {
                 let place = Place::choose(options.dir.as_deref(), durability == VOLATILE)?;
                 let program = options.program.clone().map_or_else(local::own_program, Ok)?;
-                let cluster = Cluster::start(&ClusterOptions {
+                let settings = ClusterOptions {
                     program,
                     dir: place.path().to_path_buf(),
                     nodes: *nodes,
@@ -267,8 +281,10 @@ impl Under {
                     native: *native,
                     attack: attack.clone(),
                     variant: options.plan.seed,
-                })?;
-                let (leader, mut endpoints) = (cluster.wait_leader(Duration::ZERO)?, cluster.endpoints());
+                };
+                let cluster = Cluster::start_with(&settings, topology)?;
+                let leader = groups::await_all(&cluster, topology, observer)?;
+                let mut endpoints = cluster.endpoints();
                 let processes = cluster.processes();
                 let leader_process = processes[leader];
                 let mut all = endpoints.clone();
@@ -299,6 +315,66 @@ impl Under {
                 })
             }
         }
+    }
+
+    /// Measures the local cluster at rest, if that was asked for, and directs the connections to the leaders of several groups.
+    fn prepare_groups(
+        &mut self,
+        options: &Options,
+        topology: Topology,
+        observer: &dyn Observer,
+    ) -> Result<Option<TopologyReport>, LoadError> {
+        let (Target::Local { spread, native, attack, .. }, Some(cluster)) = (&options.target, &self.cluster)
+        else {
+            return Ok(None);
+        };
+        let (plan, busy_groups) = (&options.plan, topology.busy());
+        let measure = |_| groups::at_rest(&self.processes, plan.warm_up, plan.duration, observer);
+        let at_rest = topology.idle_groups.map(measure).transpose()?;
+        let is_aimed = !spread && !native && attack.is_none();
+        let direct_to_leaders = match busy_groups {
+            1 => is_aimed && options.kill_leader_at.is_none(),
+            _ => is_aimed && topology.fits(plan),
+        };
+        if 1 < busy_groups && direct_to_leaders {
+            let leaders = groups::leaders(&cluster.admins(), busy_groups)?;
+            self.leader = Some(self.processes[leaders[0]]);
+            // Connection `c` starts at endpoint `c`, and moves to the next when it breaks.
+            let first_choices = leaders.iter().cycle().take(plan.connections).map(|node| &self.all[*node]);
+            self.endpoints = first_choices.chain(&self.all).cloned().collect();
+        } else if 1 < busy_groups && attack.is_none() {
+            self.endpoints.clone_from(&self.all);
+        }
+        let Topology { groups, partitions, shards, .. } = topology;
+        let (idle_groups, idle_recovery_ms) = (topology.idle(), None);
+        Ok(Some(TopologyReport {
+            groups,
+            partitions,
+            busy_groups,
+            idle_groups,
+            shards,
+            direct_to_leaders,
+            at_rest,
+            idle_recovery_ms,
+        }))
+    }
+
+    /// Watches the recovery of the busy groups, if there are several, and that of the idle groups.
+    fn watch_recoveries(
+        &self,
+        options: &Options,
+        topology: Topology,
+        killed_at: &KilledAt,
+    ) -> [Option<Recovery>; 2] {
+        let watch = |keys: Vec<String>| {
+            let victim = options.kill_leader_at.and(self.leader).filter(|_| !keys.is_empty())?;
+            // With fewer nodes, nothing recovers.
+            let survivor =
+                self.processes.iter().position(|id| *id != victim).filter(|_| 3 <= self.all.len())?;
+            Some(Recovery::watch(self.all[survivor].clone(), keys, victim, killed_at.clone()))
+        };
+        [if 1 < topology.busy() { topology.busy_probes() } else { Vec::new() }, topology.idle_probes()]
+            .map(watch)
     }
 }
 
@@ -398,6 +474,7 @@ impl Options {
             }
             .to_string(),
             nodes: self.nodes(),
+            topology: None,
             durability: self.durability().to_string(),
             workload: plan.workload(),
             links: match &self.target {

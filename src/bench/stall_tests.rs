@@ -13,13 +13,13 @@ use std::time::Duration;
 const TIMEOUT: Duration = Duration::from_millis(300);
 const OK: &[u8] = b"+OK\r\n";
 
-fn run_with(setup: Setup, plan: &Plan, endpoint: String) -> Result<Measured, GenerateError> {
+fn run_with(setup: Setup<'_>, plan: &Plan, endpoint: String) -> Result<Measured, GenerateError> {
     let mut driver = Uring::new(UringOptions { write_buffers: 0, ..UringOptions::NODE }).unwrap();
     generate_with(setup, &mut driver, plan, &[endpoint], Arc::default(), &mut Phases::default(), None)
 }
 
 fn run(plan: &Plan, endpoint: String) -> Measured {
-    run_with(Setup { preload: false, timeout: TIMEOUT }, plan, endpoint).unwrap()
+    run_with(Setup { timeout: TIMEOUT, ..Setup::PLAIN }, plan, endpoint).unwrap()
 }
 
 fn writes() -> Plan {
@@ -119,9 +119,11 @@ fn a_read_only_server_is_measured_without_a_preload_and_a_silent_one_is_an_error
         Some(if name == "GET" { &b"$-1\r\n"[..] } else { b"-READONLY replica\r\n" }.to_vec())
     });
     let plan = Plan { read_percent: 100, ..writes() };
-    let measured = run_with(Setup { preload: true, timeout: 3 * TIMEOUT }, &plan, responder(answer)).unwrap();
+    let measured =
+        run_with(Setup { preload: true, timeout: 3 * TIMEOUT, ..Setup::PLAIN }, &plan, responder(answer))
+            .unwrap();
     assert_eq!(measured.preloaded.unwrap().error.as_deref(), Some("READONLY replica"));
     assert_eq!((measured.hits, measured.misses), (0, measured.ok));
-    let silent = run_with(Setup { preload: true, timeout: TIMEOUT }, &plan, stalls_after(0));
+    let silent = run_with(Setup { preload: true, timeout: TIMEOUT, ..Setup::PLAIN }, &plan, stalls_after(0));
     assert!(silent.err().unwrap().to_string().contains("while preloading"));
 }

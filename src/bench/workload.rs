@@ -25,6 +25,8 @@ pub struct Asked {
 /// Draws commands and writes them down.
 pub struct Workload {
     key_prefix: String,
+    /// Key number `n` belongs to group `n % infixes.len()`, and has that group's infix before its digits.
+    infixes: Vec<String>,
     random: Prng,
     keys: Keys,
     read_percent: u64,
@@ -43,12 +45,19 @@ struct Template {
 impl Workload {
     /// The commands of a plan. `stream` makes several generators of one plan differ.
     pub fn new(plan: &Plan, stream: u64) -> Workload {
+        Workload::over_groups(plan, stream, &[])
+    }
+
+    /// The same, with keys that are spread over one group per infix.
+    pub(super) fn over_groups(plan: &Plan, stream: u64, infixes: &[String]) -> Workload {
+        let infixes = if infixes.is_empty() { vec![String::new()] } else { infixes.to_vec() };
         let mut random = Prng::from_seed(plan.seed.wrapping_add(stream));
         let value: Vec<u8> = (0..plan.value_bytes).map(|_| b'a' + random.below(26) as u8).collect();
         let keys = Keys::new(plan.distribution, plan.keys);
-        let prefix = &plan.key_prefix;
+        let prefix = &(plan.key_prefix.clone() + &infixes[0]);
         Workload {
-            key_prefix: prefix.clone(),
+            key_prefix: plan.key_prefix.clone(),
+            infixes,
             random,
             keys,
             read_percent: u64::from(plan.read_percent),
@@ -61,10 +70,21 @@ impl Workload {
     /// Appends the next command; what it asks.
     pub fn write(&mut self, out: &mut BytesMut) -> Asked {
         let key = self.keys.draw(&mut self.random);
+        self.command(key, out)
+    }
+
+    /// Appends the next command of a connection that keeps to one group. The plan has at least one key per group.
+    pub(super) fn write_within_group(&mut self, connection: usize, out: &mut BytesMut) -> Asked {
+        let (drawn, groups) = (self.keys.draw(&mut self.random), self.infixes.len() as u64);
+        let key = drawn - drawn % groups + connection as u64 % groups;
+        self.command(if key < self.keys.count() { key } else { key - groups }, out)
+    }
+
+    fn command(&mut self, key: u64, out: &mut BytesMut) -> Asked {
         let read = 0 < self.read_percent && self.random.below(100) < self.read_percent;
         self.count += 1;
         let template = if read { &mut self.get } else { &mut self.set };
-        template.fill(key, self.count);
+        template.fill(&self.infixes, key, self.count);
         out.put_slice(&template.bytes);
         Asked { key, write: (!read).then_some(self.count) }
     }
@@ -72,7 +92,7 @@ impl Workload {
     /// Appends a write of `key`. With `only_if_absent` it is a `SET NX`, which leaves an existing value alone.
     pub(super) fn preload(&mut self, key: u64, only_if_absent: bool, out: &mut BytesMut) -> Asked {
         self.count += 1;
-        self.set.fill(key, self.count);
+        self.set.fill(&self.infixes, key, self.count);
         if only_if_absent {
             out.put_slice(b"*4");
             out.put_slice(&self.set.bytes[b"*3".len()..]);
@@ -87,24 +107,24 @@ impl Workload {
     pub fn put(&mut self, write: impl FnOnce(&[u8], &[u8])) -> Asked {
         let key = self.keys.draw(&mut self.random);
         self.count += 1;
-        self.set.fill(key, self.count);
-        write(self.set.key(self.key_prefix.len()), self.set.value());
+        self.set.fill(&self.infixes, key, self.count);
+        write(self.set.key(self.key_bytes() - KEY_DIGITS), self.set.value());
         Asked { key, write: Some(self.count) }
     }
 
     /// Bytes of a key.
     pub fn key_bytes(&self) -> usize {
-        self.key_prefix.len() + KEY_DIGITS
+        self.key_prefix.len() + self.infixes[0].len() + KEY_DIGITS
     }
 
     /// The name of a key.
     pub fn key_name(&self, key: u64) -> String {
-        format!("{}{key:0KEY_DIGITS$}", self.key_prefix)
+        format!("{}{}{key:0KEY_DIGITS$}", self.key_prefix, infix(&self.infixes, key))
     }
 
     /// Appends a read of that key.
     pub fn read(&mut self, key: u64, out: &mut BytesMut) {
-        self.get.fill(key, 0);
+        self.get.fill(&self.infixes, key, 0);
         out.put_slice(&self.get.bytes);
     }
 
@@ -128,6 +148,10 @@ impl Workload {
     }
 }
 
+fn infix(infixes: &[String], key: u64) -> &str {
+    &infixes[(key % infixes.len() as u64) as usize]
+}
+
 impl Template {
     fn set(prefix: &str, value: &[u8]) -> Template {
         let head = format!("*3\r\n$3\r\nSET\r\n${}\r\n{prefix}", prefix.len() + KEY_DIGITS);
@@ -144,7 +168,11 @@ impl Template {
         Template { bytes, key_at: head.len(), fresh_at: 0, fresh: 0 }
     }
 
-    fn fill(&mut self, key: u64, count: u64) {
+    fn fill(&mut self, infixes: &[String], key: u64, count: u64) {
+        if 1 < infixes.len() {
+            let infix = infix(infixes, key).as_bytes();
+            self.bytes[self.key_at - infix.len()..self.key_at].copy_from_slice(infix);
+        }
         let mut rest = key;
         for digit in self.bytes[self.key_at..self.key_at + KEY_DIGITS].iter_mut().rev() {
             *digit = b'0' + (rest % 10) as u8;
@@ -176,6 +204,12 @@ impl Keys {
         match distribution {
             Distribution::Uniform => Keys::Uniform { count },
             Distribution::Zipf => Keys::Zipf(Zipf::new(count)),
+        }
+    }
+
+    fn count(&self) -> u64 {
+        match self {
+            Keys::Uniform { count } | Keys::Zipf(Zipf { count, .. }) => *count,
         }
     }
 
@@ -309,6 +343,24 @@ mod tests {
         assert_eq!(Workload::new(&plan, 0).write(&mut out), asked);
         assert!(String::from_utf8_lossy(&out).ends_with(&parts), "{parts}");
         assert_eq!(Workload::new(&plan, 0).key_bytes(), 16);
+    }
+
+    #[test]
+    fn a_connection_that_keeps_to_a_group_uses_all_its_keys_and_no_others() {
+        let plan = Plan { keys: 10, ..plan(Distribution::Uniform, 50) };
+        let mut workload = Workload::over_groups(&plan, 0, &["a:", "b:", "c:"].map(String::from));
+        for (connection, infix, keys) in [(0, "a:", &[0, 3, 6, 9][..]), (4, "b:", &[1, 4, 7])] {
+            let mut seen = std::collections::BTreeSet::new();
+            for _ in 0..100 {
+                let mut out = BytesMut::new();
+                let key = workload.write_within_group(connection, &mut out).key;
+                let name = format!("key:{infix}{key:012}");
+                assert_eq!(workload.key_name(key), name);
+                assert!(String::from_utf8_lossy(&out).contains(&format!("$18\r\n{name}\r\n")));
+                seen.insert(key);
+            }
+            assert_eq!(Vec::from_iter(seen), keys);
+        }
     }
 
     #[test]

@@ -1,0 +1,192 @@
+//! Observes the groups of the local cluster from outside: whether they all serve, who leads them, and what they cost at rest.
+
+use super::error::LoadError;
+use super::generator::{GenerateError, KilledAt, Observer};
+use super::local::Cluster;
+use super::machine;
+use super::report::AtRest;
+use super::topology::Topology;
+use quorate_core::base::Instant;
+use quorate_node::admin::client::Client;
+use quorate_runtime::io::{clock, process};
+use std::io::{self, BufRead, BufReader, Write};
+use std::net::TcpStream;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+/// All groups must serve within this time, after the start and after a kill.
+const SERVE_WITHIN: Duration = Duration::from_secs(60);
+/// Longer than a node makes a command wait by default.
+const REPLY_WITHIN: Duration = Duration::from_secs(5);
+/// Leadership moves to the preferred nodes within this time, or the load goes to the leaders as they are.
+const SETTLE_WITHIN: Duration = Duration::from_secs(5);
+const RETRY_AFTER: Duration = Duration::from_millis(10);
+/// Probes that are sent together.
+const PIPELINE: usize = 4096;
+/// The longest measurement of nodes at rest.
+const REST_MAX: Duration = Duration::from_secs(5);
+
+/// Waits until every group serves, and returns the index of the node that leads group 1.
+pub(super) fn await_all(
+    cluster: &Cluster,
+    topology: Topology,
+    observer: &dyn Observer,
+) -> Result<usize, LoadError> {
+    if topology.busy() + topology.idle() == 1 {
+        return cluster.wait_leader(Duration::ZERO);
+    }
+    let probes = [topology.busy_probes(), topology.idle_probes()].concat();
+    await_serving(&cluster.endpoints()[0], probes, &|| observer.is_interrupted())?;
+    Ok(leaders(&cluster.admins(), 1)?[0])
+}
+
+/// Waits until the group of each key has committed a write. The write deletes that key, so it leaves nothing behind.
+fn await_serving(endpoint: &str, mut keys: Vec<String>, stop: &dyn Fn() -> bool) -> Result<(), LoadError> {
+    let limit = clock::monotonic().after(SERVE_WITHIN);
+    let mut last_error = String::new();
+    while !keys.is_empty() {
+        let mut served = vec![false; keys.len()];
+        if let Err(error) = probe(endpoint, &keys, &mut served, &mut last_error) {
+            last_error = error.to_string();
+        }
+        let mut served = served.into_iter();
+        keys.retain(|_| served.next() == Some(false));
+        if keys.is_empty() {
+            break;
+        } else if stop() {
+            return Err(GenerateError::Interrupted.into());
+        } else if limit <= clock::monotonic() {
+            let what = format!("{} groups did not serve within {SERVE_WITHIN:?}", keys.len());
+            return Err(LoadError::Child { what, cure: format!("last error from {endpoint}: {last_error}") });
+        }
+        std::thread::sleep(RETRY_AFTER);
+    }
+    Ok(())
+}
+
+fn probe(endpoint: &str, keys: &[String], served: &mut [bool], last_error: &mut String) -> io::Result<()> {
+    let stream = TcpStream::connect(endpoint)?;
+    stream.set_nodelay(true)?;
+    stream.set_read_timeout(Some(REPLY_WITHIN))?;
+    let mut replies = BufReader::new(&stream).lines();
+    let mut reply = || replies.next().unwrap_or(Err(io::ErrorKind::UnexpectedEof.into()));
+    (&stream).write_all(super::connection::RELAXED_ORDER)?;
+    reply()?;
+    for (keys, served) in keys.chunks(PIPELINE).zip(served.chunks_mut(PIPELINE)) {
+        let delete = |key: &String| format!("*2\r\n$3\r\nDEL\r\n${}\r\n{key}\r\n", key.len());
+        (&stream).write_all(keys.iter().map(delete).collect::<String>().as_bytes())?;
+        for is_served in served {
+            let line = reply()?;
+            *is_served = line.starts_with(':');
+            if !*is_served {
+                *last_error = line;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Measures how long after the kill a set of groups serves again. The load's first reply does not show that: it may come from a group
+/// whose leader is alive.
+pub(super) struct Recovery {
+    thread: Option<JoinHandle<Result<Duration, LoadError>>>,
+    is_cancelled: Arc<AtomicBool>,
+}
+
+impl Recovery {
+    /// `endpoint` must survive the kill.
+    pub fn watch(endpoint: String, keys: Vec<String>, victim: u32, killed_at: KilledAt) -> Recovery {
+        let is_cancelled = Arc::new(AtomicBool::new(false));
+        let flag = is_cancelled.clone();
+        let thread = std::thread::spawn(move || {
+            let stop = || flag.load(Ordering::Relaxed);
+            // The time is stored before the signal is sent, and a probe must not reach the victim in between.
+            while killed_at.load(Ordering::Relaxed) == 0 || machine::resident_bytes(victim).is_some() {
+                if stop() {
+                    return Err(GenerateError::Interrupted.into());
+                }
+                std::thread::sleep(Duration::from_millis(2));
+            }
+            await_serving(&endpoint, keys, &stop)?;
+            Ok(clock::monotonic().since(Instant(killed_at.load(Ordering::Relaxed))))
+        });
+        Recovery { thread: Some(thread), is_cancelled }
+    }
+
+    /// Waits for the result. Call it only after the kill.
+    pub fn finish(mut self) -> Result<Duration, LoadError> {
+        self.thread.take().expect("it is finished once").join().expect("the probe does not panic")
+    }
+}
+
+impl Drop for Recovery {
+    fn drop(&mut self) {
+        self.is_cancelled.store(true, Ordering::Relaxed);
+    }
+}
+
+/// The index of the node that leads each of the first `count` groups, once no node leads two more of them than another.
+pub(super) fn leaders(admins: &[String], count: u32) -> Result<Vec<usize>, LoadError> {
+    let client = Client::new(&admins[0], REPLY_WITHIN, None);
+    let leader = |group: u32| {
+        let reply = client.get(&format!("/statusz?group={group}")).map_err(|error| error.to_string())?;
+        let status: serde_json::Value = serde_json::from_str(&reply.body).unwrap_or_default();
+        let id = status["leader"].as_u64().filter(|id| (1..=admins.len() as u64).contains(id));
+        id.map(|id| id as usize - 1).ok_or_else(|| format!("group {group} has no leader"))
+    };
+    // Group 1 has a preferred leader only if its class has partitions.
+    let is_even = |leaders: &Vec<usize>| {
+        let led =
+            || (0..admins.len()).map(|node| leaders[1..].iter().filter(|leader| **leader == node).count());
+        led().max() <= led().min().map(|fewest| fewest + 1)
+    };
+    let limit = clock::monotonic().after(SETTLE_WITHIN);
+    loop {
+        let found: Result<Vec<usize>, String> = (1..=count).map(leader).collect();
+        if found.as_ref().is_ok_and(is_even) || limit <= clock::monotonic() {
+            return found.map_err(|last| LoadError::NoLeader { endpoints: admins.join(", "), last });
+        }
+        std::thread::sleep(10 * RETRY_AFTER);
+    }
+}
+
+/// Lets the nodes settle, then measures them for `duration` or five seconds, whichever is shorter.
+pub(super) fn at_rest(
+    processes: &[u32],
+    settle: Duration,
+    duration: Duration,
+    observer: &dyn Observer,
+) -> Result<AtRest, LoadError> {
+    let cpu_times =
+        || processes.iter().map(|id| process::cpu_time(*id).unwrap_or_default()).collect::<Vec<_>>();
+    sleep(settle, observer)?;
+    let (start, before) = (clock::monotonic(), cpu_times());
+    sleep(duration.min(REST_MAX), observer)?;
+    let (after, seconds) = (cpu_times(), clock::monotonic().since(start).as_secs_f64());
+    let cores: Vec<f64> = after
+        .iter()
+        .zip(before)
+        .map(|(after, before)| after.saturating_sub(before).as_secs_f64() / seconds)
+        .collect();
+    let memory: Vec<u64> = processes.iter().filter_map(|id| machine::resident_bytes(*id)).collect();
+    Ok(AtRest {
+        seconds,
+        cores_per_node: cores.iter().sum::<f64>() / cores.len() as f64,
+        cores_of_busiest: cores.iter().copied().fold(0.0, f64::max),
+        memory_bytes_per_node: memory.iter().sum::<u64>().checked_div(memory.len() as u64).unwrap_or(0),
+        memory_bytes_of_largest: memory.iter().copied().max().unwrap_or(0),
+    })
+}
+
+fn sleep(time: Duration, observer: &dyn Observer) -> Result<(), LoadError> {
+    let end = clock::monotonic().after(time);
+    while clock::monotonic() < end {
+        if observer.is_interrupted() {
+            return Err(GenerateError::Interrupted.into());
+        }
+        std::thread::sleep(5 * RETRY_AFTER);
+    }
+    Ok(())
+}

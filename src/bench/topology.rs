@@ -1,0 +1,197 @@
+//! [`Topology`]: the groups and shards of a benchmark's cluster, and key names that belong to a chosen group.
+//!
+//! A class is selected by a number in the key, and a partition by a hash tag: `key:0003:{a0Zx}000000000123`.
+
+use super::error::LoadError;
+use super::plan::Plan;
+use super::run::{Options, Target};
+use super::workload::KEY_PREFIX;
+use clap::Args;
+use quorate_core::catalog::{Definition, GROUPS_MAX, SLOTS, key_slot};
+use quorate_core::protocol::ProtocolKind;
+use quorate_runtime::config::cluster::SHARDS_MAX;
+use quorate_runtime::config::groups;
+
+/// More busy classes would not fit the catalog of a large cluster.
+const CLASSES_MAX: u32 = 256;
+
+/// The groups and shards of the local cluster.
+#[derive(Args, Clone, Copy, Debug)]
+pub(super) struct Topology {
+    /// Spread the load over N groups, each with a key prefix of its own
+    #[arg(long, value_name = "N", default_value_t = 1, conflicts_with = "endpoints")]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=i64::from(CLASSES_MAX)))]
+    pub groups: u32,
+    /// Split each of these groups into K partitions by hash slot
+    #[arg(long, value_name = "K", default_value_t = 1, value_parser = groups::partitions, conflicts_with = "endpoints")]
+    pub partitions: u32,
+    /// Add M groups that get no load, and measure the nodes at rest first; 0 measures the baseline
+    #[arg(long, value_name = "M", value_parser = parse_idle, conflicts_with = "endpoints")]
+    pub idle_groups: Option<u32>,
+    /// Shards per node
+    #[arg(long, value_name = "S", default_value_t = 1, conflicts_with = "endpoints")]
+    #[arg(value_parser = clap::value_parser!(u8).range(1..=SHARDS_MAX as i64))]
+    pub shards: u8,
+    /// Send CLIENT ORDER RELAXED on each connection, for --endpoints with several groups
+    #[arg(long, requires = "endpoints")]
+    pub relaxed_order: bool,
+}
+
+fn parse_idle(text: &str) -> Result<u32, String> {
+    let count = text.replace(['_', ','], "").parse().ok().filter(|count| *count < GROUPS_MAX);
+    count.ok_or_else(|| format!("it must be a whole number below {GROUPS_MAX}"))
+}
+
+impl Topology {
+    /// One group on one shard.
+    pub const SINGLE: Topology =
+        Topology { groups: 1, partitions: 1, idle_groups: None, shards: 1, relaxed_order: false };
+
+    /// The number of groups under load. Their ids begin at 1.
+    pub fn busy(self) -> u32 {
+        self.groups * self.partitions
+    }
+    /// The number of groups without load. Their ids follow those of the busy ones.
+    pub fn idle(self) -> u32 {
+        self.idle_groups.unwrap_or(0)
+    }
+
+    pub fn check(self, options: &Options) -> Result<(), LoadError> {
+        let (busy, all, keys) = (self.busy(), self.busy() + self.idle(), options.plan.keys);
+        let problem = match &options.target {
+            _ if GROUPS_MAX < all => {
+                format!(
+                    "these flags ask for {all} groups, but a cluster has at most {GROUPS_MAX}; lower them"
+                )
+            }
+            _ if keys < u64::from(busy) => {
+                format!("--keys is {keys}, but each of the {busy} groups needs a key; raise it")
+            }
+            Target::Local { native: true, .. } if 1 < busy => {
+                "--native reaches only group 1; omit --groups and --partitions".to_owned()
+            }
+            _ if self.relaxed_order && options.plan.etcd => {
+                "etcd:// has no CLIENT ORDER; omit --relaxed-order".to_owned()
+            }
+            _ => return Ok(()),
+        };
+        Err(LoadError::Usage(problem))
+    }
+
+    /// The flags for `init`. Defaults are left out, because `--program` may name a release that lacks these flags.
+    pub fn init_flags(self) -> Vec<String> {
+        let flags = [("--partitions", self.partitions), ("--shards", self.shards.into())];
+        flags.into_iter().filter(|(_, n)| *n != 1).map(|(flag, n)| format!("{flag}={n}")).collect()
+    }
+
+    /// The classes besides the default class, which is the first busy one.
+    pub fn definitions(self, protocol: ProtocolKind) -> Vec<Definition> {
+        let class = |name, prefix, partitions| Definition {
+            name,
+            protocol,
+            prefix,
+            nodes: None,
+            partitions,
+            memory_max: None,
+        };
+        let busy = |n| class(format!("busy-{n}"), format!("{KEY_PREFIX}{}", class_infix(n)), self.partitions);
+        let idle = |(n, partitions)| class(format!("idle-{n}"), idle_prefix(n), partitions);
+        (2..=self.groups).map(busy).chain(self.idle_classes().map(idle)).collect()
+    }
+
+    /// The number and the partitions of each idle class. A class has at most one partition per hash slot.
+    fn idle_classes(self) -> impl Iterator<Item = (u32, u32)> {
+        let (idle, slots) = (self.idle(), u32::from(SLOTS));
+        (0..idle.div_ceil(slots)).map(move |n| (n + 1, slots.min(idle - n * slots)))
+    }
+
+    /// For each busy group, by rising id, the text between a key's prefix and its number. All have the same length.
+    pub fn infixes(self) -> Vec<String> {
+        let tags = hash_tags(self.partitions);
+        let class = |n| if self.groups == 1 { String::new() } else { class_infix(n) };
+        (1..=self.groups).flat_map(|n| tags.iter().map(move |tag| class(n) + tag)).collect()
+    }
+
+    /// One key of each busy group that the load never uses.
+    pub fn busy_probes(self) -> Vec<String> {
+        self.infixes().iter().map(|infix| format!("{KEY_PREFIX}{infix}probe")).collect()
+    }
+
+    /// One key of each idle group.
+    pub fn idle_probes(self) -> Vec<String> {
+        let keys = |(n, partitions)| hash_tags(partitions).into_iter().map(move |tag| idle_prefix(n) + &tag);
+        self.idle_classes().flat_map(keys).collect()
+    }
+
+    /// Whether each connection can keep to one group, and all groups get a connection.
+    pub fn fits(self, plan: &Plan) -> bool {
+        self.busy() as usize <= plan.connections
+    }
+}
+
+fn class_infix(number: u32) -> String {
+    format!("{number:03}:")
+}
+
+fn idle_prefix(number: u32) -> String {
+    format!("idle:{number}:")
+}
+
+/// A hash tag for each partition of a class, with its braces. An only partition needs none.
+fn hash_tags(partitions: u32) -> Vec<String> {
+    const LETTERS: &[u8] = b"0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
+    let mut tags = vec![String::new(); partitions as usize];
+    let mut missing = if partitions == 1 { 0 } else { partitions };
+    let mut candidates = 0..LETTERS.len().pow(4);
+    while 0 < missing {
+        let number = candidates.next().expect("four letters reach every hash slot");
+        let tag = [3, 2, 1, 0].map(|place| LETTERS[number / LETTERS.len().pow(place) % LETTERS.len()]);
+        let found = &mut tags[(u32::from(key_slot(&tag)) * partitions / u32::from(SLOTS)) as usize];
+        if found.is_empty() {
+            *found = format!("{{{}}}", tag.escape_ascii());
+            missing -= 1;
+        }
+    }
+    tags
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_core::base::{GROUP_ONE, NodeSet};
+    use quorate_core::catalog::{Catalog, Class, ClassState, Router};
+    use std::sync::Arc;
+
+    fn catalog(topology: Topology) -> Catalog {
+        let default = Class {
+            name: "default".into(),
+            protocol: ProtocolKind::DEFAULT,
+            prefix: String::new(),
+            first_group: GROUP_ONE,
+            partitions: topology.partitions,
+            members: NodeSet(0b1110),
+            faulty: 0,
+            memory_max: None,
+            level: 3,
+            keys: Vec::new(),
+            operator: None,
+            state: ClassState::Active,
+        };
+        Catalog::genesis(Default::default(), default, &topology.definitions(ProtocolKind::DEFAULT))
+    }
+
+    #[test]
+    fn the_probes_reach_every_group_once_and_in_order() {
+        for (groups, partitions, idle) in [(1, 1, 0), (1, 1, 1), (16, 1, 0), (1, 7, 3), (3, 5, 16_385)] {
+            let topology = Topology { groups, partitions, idle_groups: Some(idle), ..Topology::SINGLE };
+            let router = Router::new(Arc::new(catalog(topology)));
+            let probes = [topology.busy_probes(), topology.idle_probes()].concat();
+            let reached: Vec<u32> = probes.iter().map(|key| router.group_of(key.as_bytes()).0).collect();
+            assert_eq!(reached, (1..=groups * partitions + idle).collect::<Vec<_>>());
+            let infixes = topology.infixes();
+            assert!(infixes.iter().all(|infix| infix.len() == infixes[0].len()));
+        }
+        assert_eq!(Topology::SINGLE.infixes(), [""]);
+        assert!(Topology::SINGLE.init_flags().is_empty());
+    }
+}
