@@ -199,7 +199,8 @@ impl Mouth {
                 continue;
             }
             let Some(opened) = self.opened.pop() else { return count - 1 };
-            let heard = self.gang().map_or(Fate::Pass, |gang| gang.mind().hears(now, self.me, &opened));
+            let gang = self.gang().filter(|_| opened.group == GROUP_ONE);
+            let heard = gang.map_or(Fate::Pass, |gang| gang.mind().hears(now, self.me, &opened));
             self.lies += u64::from(heard != Fate::Pass);
             match heard {
                 Fate::Pass => assert!(self.heard.push(opened).is_ok(), "there is room"),
@@ -232,6 +233,10 @@ impl Mouth {
     }
 
     fn twist(&mut self, now: Instant, way: usize, outgoing: Outgoing) {
+        // The attacks know the members and keys of group 1 only.
+        if outgoing.group != GROUP_ONE {
+            return self.ways[way].send(outgoing);
+        }
         let Some(gang) = self.gang() else {
             if let Some(liars) = self.liars() {
                 liars.mind().overhears(now, self.me, &outgoing);

@@ -23,6 +23,8 @@ const HELLO: usize = 72;
 pub const CAPABILITY_ENCRYPT: u64 = 1;
 /// The capability bits from here to bit 15 hold the highest feature level that the sender supports. Release 0.1.0 leaves them zero.
 pub const CAPABILITY_LEVEL_SHIFT: u32 = 8;
+/// The capability bits from here to bit 23 hold the number of the sender's shard.
+pub const CAPABILITY_SHARD_SHIFT: u32 = 16;
 
 /// Who somebody says to be.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -181,6 +183,10 @@ impl Hello {
     /// The highest feature level that the sender supports.
     pub fn level(&self) -> u64 {
         (self.capabilities >> CAPABILITY_LEVEL_SHIFT & 0xff).max(crate::base::level::FIRST)
+    }
+    /// The sender's shard, which links only to the same shard of another node.
+    pub fn shard(&self) -> u8 {
+        (self.capabilities >> CAPABILITY_SHARD_SHIFT) as u8
     }
     fn encode(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&VERSION.to_le_bytes());

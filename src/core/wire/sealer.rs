@@ -102,6 +102,10 @@ impl Sealer {
     pub fn waiting(&self, lane: Lane) -> usize {
         self.drafts[lane as usize].messages
     }
+    /// The bytes of the messages that wait in both lanes.
+    pub fn waiting_bytes(&self) -> usize {
+        self.drafts.iter().map(|draft| draft.bytes() - HEADER_BYTES).sum()
+    }
     /// Seals the lane's next frame, with or without messages in it: an empty one says that this node lives.
     pub fn seal(&mut self, lane: Lane) -> Sealed {
         let draft = &mut self.drafts[lane as usize];

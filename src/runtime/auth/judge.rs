@@ -4,7 +4,7 @@
 //! with the key by which it does. The replica takes a note for its own look if that is the key that counts for it, and looks for itself
 //! otherwise: its verdicts are the same with a judge and without. What does not hold is noted nowhere, and the replica finds the fault.
 
-use quorate_core::base::{NodeId, Number};
+use quorate_core::base::{GROUP_ONE, NodeId, Number};
 use quorate_core::crypto::{Keyring, Signed};
 use quorate_core::protocol::registry;
 use quorate_core::wire::Opened;
@@ -36,6 +36,10 @@ impl Judge {
     /// Notes what holds, up to the first signature that does not: whoever sent that shall not have more of them looked at. Gives back how
     /// many there are.
     pub fn judge(&mut self, opened: &mut Opened) -> usize {
+        // The roster has the keys of group 1 only.
+        if opened.group != GROUP_ONE {
+            return 0;
+        }
         let signed = self.signed(opened);
         if signed.is_empty() || self.is_unseen(opened.from) {
             return 0;
@@ -62,7 +66,7 @@ impl Judge {
 pub(super) mod tests {
     use super::*;
     use crate::config::NativeClient;
-    use quorate_core::base::{Body, GROUP_ONE, Origin, Slot, View};
+    use quorate_core::base::{Body, Origin, Slot, View};
     use quorate_core::crypto::{PublicKey, Signature, SigningKey};
     use quorate_core::wire::members::{Member, Membership};
     use quorate_core::wire::pbft::{Proposal, Vote};

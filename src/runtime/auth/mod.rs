@@ -7,6 +7,7 @@
 pub mod judge;
 pub mod open;
 pub mod seal;
+mod shares;
 
 pub use judge::Judge;
 pub use open::Open;

@@ -3,12 +3,16 @@
 //! It is the only place where something for a peer is dropped: behind it each frame is counted, and a gap would end the link. So it
 //! bounds what waits for a peer (`queue_bytes_max`), by the bytes that it has sealed and those that have left. After a drop the
 //! peer's number `lost` rises as soon as half of the queue is free again: telling it earlier would only fill the queue anew.
+//!
+//! The groups of a shard share the queue by a dynamic threshold (Choudhury and Hahne, 1998): the less a group has waiting, the further it
+//! may exceed the limit, by up to a quarter. A group that fills the queue alone stops at the limit, and leaves space for the others.
 
 use super::PEERS_MAX;
+use super::shares::Shares;
 use crate::io::{Agent, Driver};
 use crate::meter::{Metered, Report};
 use quorate_core::base::ring::{Consumer, Producer};
-use quorate_core::base::{Instant, NodeId};
+use quorate_core::base::{GROUP_ONE, GroupId, Instant, NodeId};
 use quorate_core::wire::frame::Lane;
 use quorate_core::wire::hop::{LinkId, Outgoing, PeerNumbers, SealLink, SealedFrame};
 use quorate_core::wire::sealer::{NotTaken, Sealer};
@@ -60,6 +64,8 @@ struct Peer {
     sealed_bytes: u64,
     /// Something was dropped since `lost` rose last.
     dropping: bool,
+    /// `None` while only group 1 has sent to this peer.
+    shares: Option<Shares>,
 }
 
 struct Link {
@@ -149,7 +155,8 @@ impl Seal {
         }
         let numbers = self.numbers.get(&id)?.clone();
         let place = self.peers.partition_point(|peer| peer.id < id);
-        self.peers.insert(place, Peer { id, numbers, link: None, sealed_bytes: 0, dropping: false });
+        self.peers
+            .insert(place, Peer { id, numbers, link: None, sealed_bytes: 0, dropping: false, shares: None });
         for (place, peer) in self.peers.iter().enumerate() {
             self.places[usize::from(peer.id.0)] = Some(place as u8);
         }
@@ -163,21 +170,25 @@ impl Seal {
         };
         let peer = &mut self.peers[usize::from(place)];
         let mut lane = Lane::of(&outgoing.message);
-        let waiting = peer.waiting_bytes();
+        let (waiting, share) = (peer.waiting_bytes(), peer.share_of(outgoing.group));
         let Some(link) = &mut peer.link else {
             self.counters.unlinked += 1;
             return;
         };
         let more = if lane == Lane::Urgent { URGENT_BYTES_MORE } else { 0 };
-        let bulk_waits = 0 < waiting || 0 < link.sealer.waiting(Lane::Bulk);
+        // A heartbeat stays behind its own group's entries only.
+        let bulk_waits = share.map_or(0 < waiting || 0 < link.sealer.waiting(Lane::Bulk), |share| 0 < share);
         if bulk_waits && Lane::keeps_its_place(&outgoing.message) {
             lane = Lane::Bulk;
         }
-        if self.settings.queue_bytes_max as u64 + more <= waiting {
+        let limit = self.settings.queue_bytes_max as u64;
+        let reserve = share.map_or(0, |share| limit.saturating_sub(share) / 4);
+        if limit + more + reserve <= waiting {
             self.counters.overflowed += 1;
             peer.dropping = true;
             return;
         }
+        let before = share.map(|_| peer.sealed_bytes + link.sealer.waiting_bytes() as u64);
         let mut taken = link.sealer.push(lane, outgoing.group, &outgoing.message);
         if taken == Err(NotTaken::Full) && self.out.room() != 0 {
             seal(peer, lane, now, &mut self.out, &mut self.counters);
@@ -185,7 +196,12 @@ impl Seal {
             taken = link.sealer.push(lane, outgoing.group, &outgoing.message);
         }
         match taken {
-            Ok(()) => {}
+            Ok(()) => {
+                if let Some(before) = before.filter(|_| lane == Lane::Bulk) {
+                    let end = peer.queued_up_to();
+                    peer.shares.iter_mut().for_each(|shares| shares.add(outgoing.group, end, end - before));
+                }
+            }
             Err(NotTaken::Full) => {
                 self.counters.overflowed += 1;
                 peer.dropping = true;
@@ -237,6 +253,22 @@ impl Peer {
     /// Bytes that were sealed and have not left.
     fn waiting_bytes(&self) -> u64 {
         self.sealed_bytes.saturating_sub(self.numbers.left.get())
+    }
+    /// The position of the end of the queue, with the messages that are not sealed yet.
+    fn queued_up_to(&self) -> u64 {
+        self.sealed_bytes + self.link.as_ref().map_or(0, |link| link.sealer.waiting_bytes() as u64)
+    }
+    /// The waiting bulk bytes of `group`; `None` while the queue has only ever held group 1.
+    fn share_of(&mut self, group: GroupId) -> Option<u64> {
+        if self.shares.is_none() && group == GROUP_ONE {
+            return None;
+        }
+        let (end, left) = (self.queued_up_to(), self.numbers.left.get());
+        let shares =
+            self.shares.get_or_insert_with(|| Shares::after_first_group(end, end.saturating_sub(left)));
+        // Messages that were not sealed when a link ended never leave.
+        shares.release(if end <= left { u64::MAX } else { left });
+        Some(shares.of(group))
     }
     /// Whether there was something to tell: the replica, which works before this agent, must look again.
     fn tell_lost(&mut self, queue_bytes_max: usize) -> bool {
@@ -405,6 +437,29 @@ mod tests {
         assert_eq!((rig.seal.turn(Instant::ZERO), rig.seal.turn(Instant::ZERO)), (1, 0));
         assert_eq!(rig.numbers[&PEERS[0]].lost.get(), 1);
         assert_eq!(rig.numbers[&PEERS[1]].lost.get(), 0);
+    }
+
+    #[test]
+    fn a_group_that_fills_the_queue_leaves_space_for_the_others_and_does_not_delay_their_heartbeats() {
+        let mut rig = rig(64);
+        let send = |rig: &mut Rig, group: u32, message: Message| {
+            rig.replica.push(Outgoing { to: PEERS[0], group: GroupId(group), message }).expect("room");
+            rig.seal.turn(Instant::ZERO);
+            rig.tx.pop().map(|frame| frame.lane)
+        };
+        let flood = |rig: &mut Rig, group| (0..200).filter_map(|_| send(rig, group, bulk(1000))).count();
+        for hog in [1, 5] {
+            let admitted = flood(&mut rig, hog);
+            assert!((80..100).contains(&admitted), "{admitted}");
+            assert_eq!(send(&mut rig, hog, heartbeat()), Some(Lane::Bulk));
+            assert_eq!(send(&mut rig, 2, heartbeat()), Some(Lane::Urgent));
+            let admitted = flood(&mut rig, 2);
+            assert!((10..25).contains(&admitted), "{admitted}");
+            (6..30).for_each(|group| _ = flood(&mut rig, group));
+            let waiting = rig.seal.peers[0].waiting_bytes();
+            assert!(waiting < QUEUE as u64 * 5 / 4 + 2000, "{waiting}");
+            rig.numbers[&PEERS[0]].left.add(waiting);
+        }
     }
 
     #[test]

@@ -209,10 +209,20 @@ pub trait Doorbell: Send + Sync {
 
 /// Starts listening for `whom` on `address`; an error says so.
 pub fn listen_for(whom: &str, address: &str, driver: &mut dyn Driver) -> io::Result<Fd> {
-    let told = |error: io::Error| {
-        io::Error::new(error.kind(), format!("cannot listen for {whom} on {address}: {error}"))
-    };
-    driver.listen(address).map_err(told)
+    driver.listen(address).map_err(|error| cannot_listen(whom, address, &error))
+}
+
+pub(super) fn cannot_listen(whom: &str, address: &str, error: &io::Error) -> io::Error {
+    io::Error::new(error.kind(), format!("cannot listen for {whom} on {address}: {error}"))
+}
+
+/// A connection on its way from one shard's driver to another's.
+#[derive(Debug)]
+pub enum Detached {
+    /// A socket of the kernel.
+    Descriptor(std::os::fd::OwnedFd),
+    /// The name of a socket in a driver that serves all shards, as in the simulator.
+    Name(Fd),
 }
 
 /// The data plane's road to the kernel. One a core; the thread that made it uses it.
@@ -228,6 +238,23 @@ pub trait Driver {
 
     /// Starts listening on `host:port`, or a path. Port 0 takes any; `local_address` tells which.
     fn listen(&mut self, address: &str) -> io::Result<Fd>;
+    /// Like `listen` on `host:port`, and lets other drivers join with `listen_beside` on the returned address. It fails if the port is in
+    /// use, even by listeners that share it.
+    fn listen_first(&mut self, address: &str) -> io::Result<(Fd, String)> {
+        Ok((self.listen(address)?, address.to_string()))
+    }
+    /// Adds a listener to the address of `listen_first`. The kernel spreads connections over the listeners (`SO_REUSEPORT`).
+    fn listen_beside(&mut self, address: &str) -> io::Result<Fd> {
+        self.listen(address)
+    }
+    /// Gives up an open connection that has no outstanding operation, without closing it.
+    fn detach(&mut self, fd: Fd) -> Detached {
+        Detached::Name(fd)
+    }
+    /// Takes over a connection from a driver of the same kind. If it cannot, it closes the connection.
+    fn attach(&mut self, socket: Detached) -> Option<Fd> {
+        if let Detached::Name(fd) = socket { Some(fd) } else { None }
+    }
     /// The address that a listener or connection is bound to.
     fn local_address(&self, fd: Fd) -> io::Result<String>;
     /// The address of the other side of a connection.

@@ -30,7 +30,9 @@ pub use error::DriverError;
 pub use setup::{Capabilities, Mode, UringOptions};
 
 use super::clock;
-use super::driver::{Buffer, BufferId, Completion, Doorbell, Driver, Fd, FileId, Op, OpenOptions, Token};
+use super::driver::{
+    Buffer, BufferId, Completion, Detached, Doorbell, Driver, Fd, FileId, Op, OpenOptions, Token,
+};
 use crate::meter::Report;
 use doorbell::Bell;
 use error::Machine;
@@ -44,6 +46,7 @@ use receive::ReceiveBuffers;
 use sockets::{PausedAccept, Sockets};
 use std::collections::VecDeque;
 use std::io;
+use std::os::fd::{FromRawFd, OwnedFd};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -324,6 +327,10 @@ impl Uring {
         }
     }
 
+    fn adopt(&mut self, socket: OwnedFd) -> io::Result<Fd> {
+        self.sockets.insert(socket).map_err(|_| io::Error::other(sockets_exhausted()))
+    }
+
     fn resume_accepts(&mut self) {
         for paused in std::mem::take(&mut self.paused) {
             self.start_accept(paused.listener, paused.token);
@@ -343,8 +350,22 @@ impl Driver for Uring {
     }
 
     fn listen(&mut self, address: &str) -> io::Result<Fd> {
-        let listener = address::listen(address)?;
-        self.sockets.insert(listener).map_err(|_| io::Error::other(sockets_exhausted()))
+        self.adopt(address::listen(address)?)
+    }
+    fn listen_first(&mut self, address: &str) -> io::Result<(Fd, String)> {
+        let (listener, bound) = address::listen_first(address)?;
+        Ok((self.adopt(listener)?, bound))
+    }
+    fn listen_beside(&mut self, address: &str) -> io::Result<Fd> {
+        self.adopt(address::listen_beside(address)?)
+    }
+    fn detach(&mut self, fd: Fd) -> Detached {
+        // SAFETY: the table has given the descriptor up, so this is its only owner.
+        Detached::Descriptor(unsafe { OwnedFd::from_raw_fd(self.sockets.forget(fd)) })
+    }
+    fn attach(&mut self, socket: Detached) -> Option<Fd> {
+        let Detached::Descriptor(socket) = socket else { return None };
+        self.adopt(socket).ok()
     }
     fn local_address(&self, fd: Fd) -> io::Result<String> {
         let descriptor = self.sockets.descriptor(fd).ok_or(io::ErrorKind::NotConnected)?;

@@ -65,7 +65,7 @@ pub enum SuperblockError {
         expected: Identity,
     },
     /// The node's identity matches, but the settings that define its group have changed.
-    #[error("{}: `group.protocol`, `cluster.operator`, `cluster.initial_level` or the ids in `[[cluster.members]]` have changed since this node's first start. \
+    #[error("{}: `group.protocol`, `cluster.operator`, `cluster.initial_level`, `cluster.shards`, `cluster.partitions`, `[[cluster.groups]]` or the ids in `[[cluster.members]]` have changed since this node's first start. \
              Different quorums over the same log can lose acknowledged writes. Cure: restore the old values; `[[cluster.members]]` always lists the initial members, and `quorate ctl members` changes the membership", file.display())]
     Regrouped {
         /// The superblock's path.
@@ -233,6 +233,12 @@ impl Superblock {
             next.write(driver, file).map_err(io)?;
             Ok(next)
         })
+    }
+    /// The history to recover a shard's log with. The superblock stores where each start ended in the log of shard 0 only. For another
+    /// shard, recovery finds the ends in the segments that the log still has, and assumes the latest possible end for older starts.
+    pub fn history_of(&self, shard: u8) -> History {
+        let forget_end = |starts: Starts| Starts { end: starts.end.filter(|_| shard == 0), ..starts };
+        History(self.history.0.map(forget_end))
     }
     /// Says that the log has been begun. After `Log::recover`, before anything is sent.
     pub fn establish(&mut self, driver: &mut dyn Driver, data: &Path) -> Result<(), SuperblockError> {

@@ -206,9 +206,13 @@ impl Figures {
             Value::Gauge(_) => "gauge",
             Value::Latency(_) => "histogram",
         };
-        let mut all = self.base.clone();
-        all.extend(owned(labels));
-        self.put(name, help, kind, all, value);
+        self.put(name, help, kind, self.labelled(labels), value);
+    }
+
+    /// The base labels that `labels` does not have itself, and then `labels`.
+    fn labelled(&self, labels: &[(&'static str, &str)]) -> Labels {
+        let base = self.base.iter().filter(|(name, _)| labels.iter().all(|(own, _)| own != name));
+        base.cloned().chain(owned(labels)).collect()
     }
 
     /// The figures in the Prometheus text format, version 0.0.4.
@@ -264,7 +268,7 @@ impl Report for Figures {
         label: &'static str,
         values: &'static [&'static str],
     ) {
-        let labels = [self.base.clone(), owned(labels)].concat();
+        let labels = self.labelled(labels);
         self.declared.push(Declared { name, help, labels, label, values });
     }
     fn gauge(&mut self, name: &'static str, help: &'static str, labels: &[(&'static str, &str)], value: f64) {

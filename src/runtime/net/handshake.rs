@@ -11,7 +11,7 @@
 //!                       <-                 ready, or refuse
 //! ```
 //! Either side may refuse instead, with a code and a message, so that both operators see the reason. Both
-//! hellos form the Noise prologue, so altering them in transit (another node id, fewer capabilities) fails
+//! hellos form the Noise prologue, so altering them in transit (another node id or shard, fewer capabilities) fails
 //! the handshake. A static key is accepted only if the configuration lists it for the node named in the
 //! hello. Between members that support feature level 2, Noise messages 2 and 3 carry a greeting
 //! (`continuity`).
@@ -21,7 +21,8 @@ use quorate_core::base::{NodeId, Stamp, level};
 use quorate_core::crypto::{ClusterId, Fingerprint, LinkKeys, Noise, NoiseError, PublicKey, SecretKey, Side};
 use quorate_core::limits::is_client;
 use quorate_core::wire::hello::{
-    CAPABILITY_ENCRYPT, CAPABILITY_LEVEL_SHIFT, Hello, Packet, PacketError, RefusalCode, VERSION,
+    CAPABILITY_ENCRYPT, CAPABILITY_LEVEL_SHIFT, CAPABILITY_SHARD_SHIFT, Hello, Packet, PacketError,
+    RefusalCode, VERSION,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use thiserror::Error;
@@ -72,12 +73,13 @@ impl Identity {
             self.other_for.remove(&peer);
         }
     }
-    fn hello(&self) -> Hello {
+    fn hello(&self, shard: u8) -> Hello {
         Hello {
             node: self.node,
             cluster: self.cluster,
             fingerprint: self.fingerprint,
             capabilities: (level::NEWEST << CAPABILITY_LEVEL_SHIFT)
+                | (u64::from(shard) << CAPABILITY_SHARD_SHIFT)
                 | if self.encrypt { CAPABILITY_ENCRYPT } else { 0 },
             boot: self.boot,
         }
@@ -138,6 +140,7 @@ pub(crate) struct Member<'a> {
 /// A handshake under way.
 pub struct Handshake {
     side: Side,
+    shard: u8,
     /// The peer that this node dialled; `None` for an accepted connection.
     dialled: Option<NodeId>,
     /// The random bytes from which the ephemeral key is made.
@@ -167,19 +170,28 @@ enum State {
 impl Handshake {
     /// Begins as the side that made the connection; `out` gets what is to be sent. `entropy` must be fresh.
     pub fn dial(identity: &Identity, peer: NodeId, entropy: [u8; 32], out: &mut Vec<u8>) -> Handshake {
-        let handshake = Handshake::new(identity, Side::Dialer, Some(peer), entropy);
-        out.extend_from_slice(&handshake.hello);
-        handshake
+        Handshake::begin(identity, 0, Some(peer), entropy, out)
     }
     /// Begins as the side that took the connection.
     pub fn accept(identity: &Identity, entropy: [u8; 32]) -> Handshake {
-        Handshake::new(identity, Side::Acceptor, None, entropy)
+        Handshake::begin(identity, 0, None, entropy, &mut Vec::new())
     }
-    fn new(identity: &Identity, side: Side, dialled: Option<NodeId>, entropy: [u8; 32]) -> Handshake {
+    /// Begins for one shard of the node: as the dialer if there is a `dialled` peer, otherwise as the acceptor.
+    pub(crate) fn begin(
+        identity: &Identity,
+        shard: u8,
+        dialled: Option<NodeId>,
+        entropy: [u8; 32],
+        out: &mut Vec<u8>,
+    ) -> Handshake {
         let mut hello = Vec::new();
-        Packet::Hello(identity.hello()).encode(&mut hello);
+        Packet::Hello(identity.hello(shard)).encode(&mut hello);
+        if dialled.is_some() {
+            out.extend_from_slice(&hello);
+        }
         Handshake {
-            side,
+            side: if dialled.is_some() { Side::Dialer } else { Side::Acceptor },
+            shard,
             dialled,
             entropy: Zeroizing::new(entropy),
             hello,
@@ -323,6 +335,16 @@ impl Handshake {
                 RefusalCode::UnknownNode,
                 format!(
                     "node {us} expected {whom} but reached node {them}; check the member ids and addresses in both configurations, or `quorate ctl members` if the membership has changed"
+                ),
+            ));
+        }
+        if hello.shard() != self.shard {
+            return Err(refused(
+                RefusalCode::UnknownNode,
+                format!(
+                    "shard {} of node {them} reached shard {} of node {us}; compare `cluster.shards` of both",
+                    hello.shard(),
+                    self.shard
                 ),
             ));
         }
@@ -607,6 +629,37 @@ mod tests {
         let (code, text) = refusal(&identity(3), &identity(2));
         assert_eq!(code, RefusalCode::UnknownNode);
         assert!(text.contains("expected node 1 but reached node 2"), "{text}");
+    }
+
+    #[test]
+    fn a_shard_links_only_to_the_same_shard_even_if_the_hellos_are_rewritten() {
+        const SHARD_AT: usize = 8 + 56 + 2;
+        let (dialer, acceptor, lives) = (identity(2), identity(1), Lives::new());
+        let meet = |shard: u8, is_rewritten: bool| {
+            let (mut there, mut back) = (Vec::new(), Vec::new());
+            let mut dialing = Handshake::begin(&dialer, 3, Some(NodeId(1)), [1; 32], &mut there);
+            let mut accepting = Handshake::begin(&acceptor, shard, None, [2; 32], &mut back);
+            for turn in 0..3 {
+                if is_rewritten && turn == 0 {
+                    there[SHARD_AT] = shard;
+                }
+                accepting.receive(&acceptor, &lives, &std::mem::take(&mut there), &mut back)?;
+                if is_rewritten && turn == 0 {
+                    back[SHARD_AT] = 3;
+                }
+                if let Some(link) =
+                    dialing.receive(&dialer, &lives, &std::mem::take(&mut back), &mut there)?
+                {
+                    return Ok(link.peer);
+                }
+            }
+            Err(HandshakeError::OutOfTurn)
+        };
+        assert_eq!(meet(3, false), Ok(NodeId(1)));
+        assert!(
+            meet(0, false).unwrap_err().to_string().contains("shard 3 of node 2 reached shard 0 of node 1")
+        );
+        assert!(matches!(meet(0, true), Err(HandshakeError::Refused { code: RefusalCode::Handshake, .. })));
     }
 
     #[test]

@@ -13,6 +13,7 @@ mod connections;
 mod ends;
 mod handshakes;
 mod roster;
+mod shards;
 mod turn;
 
 pub use roster::Following;
@@ -22,6 +23,7 @@ use super::connection::{Connection, Stage};
 use super::continuity::Continuity;
 use super::handshake::{Identity, Lives};
 use crate::io::driver::listen_for;
+use crate::io::port::SharedPort;
 use crate::io::{Agent, Completion, Driver, Entropy, Fd, Op, Outcome, Token};
 use crate::meter::{Metered, Report};
 use bytes::Bytes;
@@ -94,6 +96,8 @@ pub struct Rx {
     load: turn::Waiting,
     slot: u8,
     listener: Option<Fd>,
+    /// Of a node with several shards.
+    port: Option<SharedPort>,
     /// Accepting ended and goes on then.
     accept_at: Option<Instant>,
     /// By a number that rises and is the link's id too. Oldest first.
@@ -230,6 +234,7 @@ impl Rx {
             load: turn::Waiting::default(),
             slot: 0,
             listener: None,
+            port: None,
             accept_at: None,
             connections: BTreeMap::new(),
             last_connection: 0,
@@ -275,7 +280,9 @@ impl Agent for Rx {
     }
     fn start(&mut self, slot: u8, driver: &mut dyn Driver) -> io::Result<()> {
         self.slot = slot;
-        let Some(address) = &self.settings.listen else { return Ok(()) };
+        let Some(address) = self.settings.listen.as_ref().filter(|_| self.shard() == 0) else {
+            return Ok(());
+        };
         let listener = listen_for("peers", address, driver)?;
         self.listener = Some(listener);
         driver.submit(Op::Accept { listener }, self.token(Kind::Accept, 0));
@@ -286,7 +293,8 @@ impl Agent for Rx {
         let (kind, id) = (value >> 56, value & ((1 << 56) - 1));
         if kind == Kind::Accept as u64 {
             if let Outcome::Accepted(fd) = outcome {
-                self.accepted(fd, driver);
+                self.counters.accepted += 1;
+                self.admit(fd, driver);
             }
             if last {
                 let at = driver.now().after(ACCEPT_PAUSE);
@@ -321,7 +329,7 @@ impl Agent for Rx {
         }
     }
     fn work(&mut self, driver: &mut dyn Driver) -> usize {
-        let mut done = self.heed_roster(driver) + self.shake_hands(driver);
+        let mut done = self.heed_roster(driver) + self.take_passed(driver) + self.shake_hands(driver);
         done += self.heed_level(driver) + self.heed_numbers(driver) + self.tick(driver);
         done += self.announce(driver);
         if self.announcements.is_empty() {

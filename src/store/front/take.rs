@@ -15,6 +15,7 @@ use quorate_core::base::ring::Producer;
 use quorate_core::base::{Instant, Latest};
 use quorate_core::wire::hop::Demand;
 use quorate_runtime::io::driver::listen_for;
+use quorate_runtime::io::port::SharedPort;
 use quorate_runtime::io::{Agent, Completion, Driver, Fd, Op, Outcome, Token};
 use quorate_runtime::meter::stages::Stage;
 use quorate_runtime::meter::{Metered, Report, latencies};
@@ -39,6 +40,8 @@ pub struct Take {
     dispatcher: Dispatcher,
     slot: u8,
     listener: Option<Fd>,
+    /// Of a node with several shards.
+    port: Option<SharedPort>,
     /// Connections that are accepted and not yet seated. With `open` at most `connections_max`.
     arrivals: VecDeque<Fd>,
     seats: Vec<Option<Seat>>,
@@ -95,6 +98,7 @@ impl Take {
             dispatcher: Dispatcher::alone(),
             slot: 0,
             listener: None,
+            port: None,
             arrivals: VecDeque::new(),
             seats: Vec::new(),
             free: Vec::new(),
@@ -118,6 +122,11 @@ impl Take {
     /// Connects it to the exchange, through which it reaches every group of the node.
     pub fn dispatching(self, dispatcher: Dispatcher) -> Take {
         Take { dispatcher, ..self }
+    }
+
+    /// Makes it share the client address with the front ends of other shards.
+    pub fn sharing(self, port: SharedPort) -> Take {
+        Take { port: Some(port), ..self }
     }
 
     fn token(&self, index: u32, life: u32) -> Token {
@@ -148,6 +157,9 @@ impl Take {
     /// Seats those who have come, as far as reply can hear of them.
     fn seat_arrivals(&mut self, driver: &mut dyn Driver) -> usize {
         let mut seated = 0;
+        while let Some((fd, _)) = self.port.as_ref().and_then(|port| port.take(driver)) {
+            self.arrive(fd, driver);
+        }
         while !self.arrivals.is_empty() && 0 < self.ports.plans.room() {
             if let Some(fd) = self.arrivals.pop_front() {
                 self.seat(fd, driver);
@@ -522,9 +534,14 @@ impl Agent for Take {
     fn start(&mut self, slot: u8, driver: &mut dyn Driver) -> std::io::Result<()> {
         self.slot = slot;
         self.desk.started = driver.now();
-        let listener = listen_for("clients", &self.desk.options.address, driver)?;
-        self.listener = Some(listener);
-        driver.submit(Op::Accept { listener }, Token { agent: slot, value: LISTEN });
+        let address = &self.desk.options.address;
+        self.listener = match &mut self.port {
+            Some(port) => port.listen("clients", address, driver)?,
+            None => Some(listen_for("clients", address, driver)?),
+        };
+        if let Some(listener) = self.listener {
+            driver.submit(Op::Accept { listener }, Token { agent: slot, value: LISTEN });
+        }
         Ok(())
     }
 
@@ -533,7 +550,11 @@ impl Agent for Take {
         self.desk.clock = driver.clock();
         let value = completion.token.value;
         match completion.outcome {
-            Outcome::Accepted(fd) => self.arrive(fd, driver),
+            Outcome::Accepted(fd) => {
+                if let Some(fd) = self.port.as_mut().map_or(Some(fd), |port| port.spread(fd, driver)) {
+                    self.arrive(fd, driver);
+                }
+            }
             // The driver goes on by itself after whatever passes.
             Outcome::Failed { error, .. } if value == LISTEN && self.listener.is_some() => {
                 self.deaf =

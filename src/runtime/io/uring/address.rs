@@ -167,6 +167,32 @@ pub(super) fn listen(address: &str) -> io::Result<OwnedFd> {
             OwnedFd::from(listener)
         }
     };
+    begin_listening(listener)
+}
+
+/// A listening TCP socket that others can join, and its address. It binds without `SO_REUSEPORT` and sets the option afterwards, so a
+/// second node on the same port fails here and does not take half of the connections.
+pub(super) fn listen_first(address: &str) -> io::Result<(OwnedFd, String)> {
+    let listener = listen(address)?;
+    set(listener.as_raw_fd(), libc::SOL_SOCKET, libc::SO_REUSEPORT, 1)?;
+    let bound = name(listener.as_raw_fd(), End::Local)?;
+    Ok((listener, bound))
+}
+
+/// A further listening socket on the address that `listen_first` returned.
+pub(super) fn listen_beside(address: &str) -> io::Result<OwnedFd> {
+    let target = Target::Tcp(address.parse().map_err(io::Error::other)?);
+    let (socket, raw) = (target.socket()?, target.raw()?);
+    set(socket.as_raw_fd(), libc::SOL_SOCKET, libc::SO_REUSEADDR, 1)?;
+    set(socket.as_raw_fd(), libc::SOL_SOCKET, libc::SO_REUSEPORT, 1)?;
+    // SAFETY: pointer and length are those of a live address.
+    if unsafe { libc::bind(socket.as_raw_fd(), (&raw const raw.storage).cast(), raw.len) } != 0 {
+        return Err(io::Error::last_os_error());
+    }
+    begin_listening(socket)
+}
+
+fn begin_listening(listener: OwnedFd) -> io::Result<OwnedFd> {
     // SAFETY: no pointers are passed; the descriptor is open. Listening again only changes the backlog.
     if unsafe { libc::listen(listener.as_raw_fd(), BACKLOG) } != 0 {
         return Err(io::Error::last_os_error());

@@ -9,16 +9,20 @@ use quorate_core::wire::hop::LinkId;
 use std::io;
 
 impl Rx {
-    pub(super) fn accepted(&mut self, fd: Fd, driver: &mut dyn Driver) {
-        self.counters.accepted += 1;
-        if STRANGERS_MAX <= self.connections.values().filter(|c| c.is_stranger()).count() {
+    /// Begins the handshake of an accepted connection. Returns the connection's id.
+    pub(super) fn admit(&mut self, fd: Fd, driver: &mut dyn Driver) -> u64 {
+        // The connections of all shards arrive at the one that listens.
+        let shards = self.port.as_ref().filter(|_| self.listener.is_some()).map_or(1, |port| port.shards());
+        if STRANGERS_MAX * usize::from(shards)
+            <= self.connections.values().filter(|c| c.is_stranger()).count()
+        {
             self.counters.evicted += 1;
             let oldest = self.connections.iter().find(|(_, c)| c.is_stranger()).map(|(id, _)| *id);
             self.end(oldest.expect("there are many"), "too many unauthenticated connections", driver);
         }
         let entropy = self.fresh_entropy();
-        let handshake = Handshake::accept(&self.identity, entropy);
-        self.shake(fd, handshake, None, Vec::new(), driver);
+        let handshake = Handshake::begin(&self.identity, self.shard(), None, entropy, &mut Vec::new());
+        self.shake(fd, handshake, None, Vec::new(), driver)
     }
 
     pub(super) fn dialled(&mut self, to: NodeId, fd: Fd, driver: &mut dyn Driver) {
@@ -33,7 +37,7 @@ impl Rx {
         }
         let entropy = self.fresh_entropy();
         let mut hello = Vec::new();
-        let handshake = Handshake::dial(&self.identity, to, entropy, &mut hello);
+        let handshake = Handshake::begin(&self.identity, self.shard(), Some(to), entropy, &mut hello);
         let id = self.shake(fd, handshake, Some(to), hello, driver);
         self.peers.get_mut(&to).expect("it is wanted").connection = Some(id);
     }
@@ -125,6 +129,9 @@ impl Rx {
         match outcome {
             Outcome::Closed { stopped: true } => {
                 connection.receiving = Receiving::Off;
+                if connection.is_stranger() {
+                    self.shaking.push_back(id);
+                }
                 self.hold_back(id, driver);
             }
             Outcome::Received { .. } => driver.submit(Op::Receive { fd: connection.fd }, token),

@@ -24,6 +24,9 @@ impl Rx {
 
     /// Looks at what has come for a handshake; whether there was anything.
     pub(super) fn shake_one(&mut self, id: u64, driver: &mut dyn Driver) -> bool {
+        if !self.keeps(id, driver) {
+            return false;
+        }
         let Some(connection) = self.connections.get_mut(&id) else { return false };
         let Stage::Shaking { handshake, inbox, .. } = &mut connection.stage else { return false };
         if inbox.is_empty() {

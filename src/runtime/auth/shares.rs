@@ -1,0 +1,49 @@
+//! [`Shares`]: how many of the bytes that wait for one peer belong to each group.
+
+use quorate_core::base::{GROUP_ONE, GroupId};
+use std::collections::{BTreeMap, VecDeque};
+
+/// Positions count the bytes that were queued for the peer since the node started. The link sends urgent frames out of order, so a share
+/// can end a few bytes early or late.
+#[derive(Default)]
+pub(super) struct Shares {
+    /// Runs of one group's messages, oldest first: the position of the run's end, the group, and the run's bytes.
+    runs: VecDeque<(u64, GroupId, u64)>,
+    /// The sums of `runs`. It has no zeros.
+    groups: BTreeMap<GroupId, u64>,
+}
+
+impl Shares {
+    /// The shares at the moment when a second group first sends: the `waiting` bytes up to `end` are group 1's.
+    pub fn after_first_group(end: u64, waiting: u64) -> Shares {
+        let mut shares = Shares::default();
+        shares.add(GROUP_ONE, end, waiting);
+        shares
+    }
+
+    /// The bytes of `group` that wait.
+    pub fn of(&self, group: GroupId) -> u64 {
+        self.groups.get(&group).copied().unwrap_or(0)
+    }
+
+    /// `bytes` of `group` were queued, up to the position `end`.
+    pub fn add(&mut self, group: GroupId, end: u64, bytes: u64) {
+        if 0 < bytes {
+            self.runs.push_back((end, group, bytes));
+            *self.groups.entry(group).or_default() += bytes;
+        }
+    }
+
+    /// Everything up to the position `left` has been sent or discarded.
+    pub fn release(&mut self, left: u64) {
+        while let Some(&(end, group, bytes)) = self.runs.front()
+            && end <= left
+        {
+            self.runs.pop_front();
+            match self.of(group) - bytes {
+                0 => self.groups.remove(&group),
+                rest => self.groups.insert(group, rest),
+            };
+        }
+    }
+}
