@@ -1,6 +1,9 @@
 //! Applies committed entries, answers reads, and routes the replies.
 
-use super::{ApplyAgent, Observable, ReplySender};
+use super::Observable;
+use super::hosted::Hosted;
+use super::replies::GroupReplies;
+use super::shared::Shared;
 use quorate_core::base::{Instant, Origin, level, place};
 use quorate_core::limits::is_client;
 use quorate_core::machine::{Admission, Applier, Replies};
@@ -8,48 +11,47 @@ use quorate_core::wire::hop::{Answer, Decided};
 use quorate_core::wire::{Entry, EntryKind};
 use std::borrow::BorrowMut;
 
-/// The most entries and reads per turn.
-const DECIDED_PER_TURN: usize = 64;
-/// A turn ends after this many bytes of entry bodies.
-const BODY_BYTES_PER_TURN: usize = 256 << 10;
-/// A turn ends after this many bytes of replies, because producing them delays every other agent on the thread.
-const REPLY_BYTES_PER_TURN: usize = 2 << 20;
 /// The most memory that is reserved for replies in advance.
 const REPLIES_HINT_MAX: usize = 256 << 10;
 
 /// The fields of a [`Decided::Commit`].
 pub(super) struct Committed {
-    entry: Entry,
-    at: Instant,
+    pub entry: Entry,
+    pub at: Instant,
     is_answered: bool,
 }
 
 /// The reply sender, updated to the applier's epoch.
 fn sender<'a, M: Observable>(
-    sender: &'a mut Option<ReplySender>,
+    sender: &'a mut Option<GroupReplies>,
     applier: &Applier<M>,
-) -> Option<&'a mut ReplySender> {
+) -> Option<&'a mut GroupReplies> {
     let sender = sender.as_mut()?;
-    sender.heed(applier.sessions().members());
+    sender.follow(applier.sessions().members());
     Some(sender)
 }
 
-impl<M: Observable, S: BorrowMut<Applier<M>>> ApplyAgent<M, S> {
-    /// Processes input from the replica while there is space for answers. Returns the number of items and the bytes of their bodies.
-    pub(super) fn take_decided(&mut self, clock: &dyn Fn() -> Instant) -> (usize, usize) {
-        let (mut count, mut bytes) = (0, 0);
-        while count < DECIDED_PER_TURN
-            && bytes < BODY_BYTES_PER_TURN
-            && self.may_answer()
+impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
+    /// Processes input from the replica while there is space for answers. Returns the number of items.
+    pub(super) fn take_decided(
+        &mut self,
+        shared: &mut Shared,
+        quantum: usize,
+        clock: &dyn Fn() -> Instant,
+    ) -> usize {
+        let before = shared.spent.decided;
+        while shared.spent.decided - before < quantum
+            && shared.may_apply()
+            && shared.may_answer(self.id)
             && !self.snapshots.blocks_entries()
             // Beyond its own level this build would diverge, so the node stops (`failure`).
             && self.applier().level() <= level::NEWEST
         {
             if let Some((slot, with_snapshot)) = self.digests.requested {
-                if !self.begin_requested_digest(slot, with_snapshot) {
+                if !self.begin_requested_digest(shared, slot, with_snapshot) {
                     break;
                 }
-                count += 1;
+                shared.spent.decided += 1;
                 continue;
             }
             if let Some(held) = self.held.take() {
@@ -57,31 +59,31 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> ApplyAgent<M, S> {
                     self.held = Some(held);
                     break;
                 }
-                bytes += held.entry.body.len();
-                self.commit(held, clock);
-                count += 1;
+                shared.spent.body_bytes += held.entry.body.len();
+                self.commit(shared, held, clock);
+                shared.spent.decided += 1;
                 continue;
             }
-            match self.ports.decided.pop() {
+            match self.next_decided(shared) {
                 Some(Decided::Commit { entry, at, is_answered, .. }) => {
                     self.held = Some(Committed { entry, at, is_answered });
                 }
                 Some(Decided::Ask { origin, id, body, .. }) => {
-                    count += 1;
-                    self.read_unordered(origin, id, &body);
+                    shared.spent.decided += 1;
+                    self.read_unordered(shared, origin, id, &body);
                 }
                 Some(Decided::Again { origin, sequence, .. }) => {
-                    count += 1;
+                    shared.spent.decided += 1;
                     let applier: &Applier<M> = self.state.borrow();
-                    if let Some(sender) = sender(&mut self.ports.vouching, applier) {
+                    if let Some(sender) = sender(&mut self.replies, applier) {
                         sender.again(origin, sequence, applier.sessions().reply(origin, sequence));
                     }
                 }
                 Some(Decided::Digest { slot, keep, .. }) => self.digests.requested = Some((slot, keep)),
                 Some(Decided::Read { id, slot, body, .. }) => {
-                    count += 1;
+                    shared.spent.decided += 1;
                     if slot <= self.applier().applied() && self.waiting.is_empty() {
-                        self.read(id, &body);
+                        self.read(shared, id, &body);
                     } else {
                         self.waiting.push_back((slot, id, body));
                     }
@@ -89,20 +91,21 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> ApplyAgent<M, S> {
                 None => break,
             }
         }
-        (count, bytes)
+        shared.spent.decided - before
     }
 
     /// Applies an entry, unless a restored snapshot already covers it.
-    fn commit(&mut self, Committed { entry, at, is_answered }: Committed, clock: &dyn Fn() -> Instant) {
+    fn commit(&mut self, shared: &mut Shared, committed: Committed, clock: &dyn Fn() -> Instant) {
+        let Committed { entry, at, is_answered } = committed;
         let applier: &mut Applier<M> = self.state.borrow_mut();
         place::enter_slot(applier.group(), entry.slot);
         if entry.slot <= applier.applied() {
             return;
         }
-        let is_own = entry.origin == self.own;
+        let is_own = entry.origin == shared.own;
         // Both are read before applying, because the last entry of an epoch still belongs to that epoch.
         let voices = applier.sessions().members().now().map(|(_, members)| members.voices());
-        let sender = sender(&mut self.ports.vouching, applier);
+        let sender = sender(&mut self.replies, applier);
         // A member's low watermark rises with its own log while it still waits for the others' digests. So only a client's counts.
         let is_answered = is_answered && is_client(entry.origin.node);
         let is_remote = !is_own && !is_answered && sender.is_some_and(|s| s.is_owed(entry.origin.node));
@@ -112,61 +115,58 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> ApplyAgent<M, S> {
         });
         let admission = applier.apply(&entry, replies.as_mut());
         let made = clock();
-        self.latency.saturating_record(made.since(at).as_nanos() as u64);
+        shared.latency.saturating_record(made.since(at).as_nanos() as u64);
         self.snapshots.count_entry(entry.body.len());
         self.counts.count_entry(admission);
-        self.is_superseded |= is_own && admission == Admission::Stale;
+        shared.totals.entries += 1;
+        shared.is_superseded |= is_own && admission == Admission::Stale;
         let has_replies = admission == Admission::Applied && entry.kind == EntryKind::Batch;
         let Some(Replies { bytes, ends, spent }) = replies.filter(|_| has_replies) else { return };
-        self.reply_bytes += spent;
+        shared.spent.reply_bytes += spent;
         self.replies_hint = (bytes.len().min(REPLIES_HINT_MAX), ends.len());
         let (sequence, replies) = (entry.sequence, bytes.into());
         if is_own {
-            self.answer(Answer::Write { sequence, replies, ends, made, voices });
-        } else if let Some(sender) = &mut self.ports.vouching {
+            shared.answer(self.id, Answer::Write { sequence, replies, ends, made, voices });
+        } else if let Some(sender) = &mut self.replies {
             sender.replied(entry.origin, sequence, replies);
         }
     }
 
-    fn query(&mut self, batch: &[u8]) -> Replies {
+    fn query(&mut self, shared: &mut Shared, batch: &[u8]) -> Replies {
         let mut replies = Replies::default();
         self.applier_mut().query(batch, &mut replies);
         self.counts.reads += 1;
-        self.reply_bytes += replies.spent;
+        shared.totals.reads += 1;
+        shared.spent.reply_bytes += replies.spent;
         replies
     }
 
-    fn read(&mut self, id: u64, batch: &[u8]) {
-        let Replies { bytes, ends, .. } = self.query(batch);
-        self.answer(Answer::Read { id, replies: bytes.into(), ends });
+    fn read(&mut self, shared: &mut Shared, id: u64, batch: &[u8]) {
+        let Replies { bytes, ends, .. } = self.query(shared, batch);
+        shared.answer(self.id, Answer::Read { id, replies: bytes.into(), ends });
     }
 
     /// Answers a native client's fast read from the current state, which holds only committed entries.
-    fn read_unordered(&mut self, origin: Origin, id: u64, batch: &[u8]) {
-        let sender = sender::<M>(&mut self.ports.vouching, self.state.borrow());
-        if !sender.is_some_and(|sender| sender.may_ask(origin.node, self.now)) {
+    fn read_unordered(&mut self, shared: &mut Shared, origin: Origin, id: u64, batch: &[u8]) {
+        let sender = sender::<M>(&mut self.replies, self.state.borrow());
+        if !sender.is_some_and(|sender| sender.may_ask(origin.node, shared.now)) {
             return;
         }
-        let replies = self.query(batch);
-        if let Some(sender) = &mut self.ports.vouching {
+        let replies = self.query(shared, batch);
+        if let Some(sender) = &mut self.replies {
             sender.answered(origin, id, replies);
         }
     }
 
     /// Answers the waiting reads whose slot is applied.
-    pub(super) fn answer_waiting(&mut self) -> usize {
+    pub(super) fn answer_waiting(&mut self, shared: &mut Shared) -> usize {
         let (mut count, applied) = (0, self.applier().applied());
-        while self.may_answer() {
+        while !self.waiting.is_empty() && shared.may_answer(self.id) {
             let is_ready = self.waiting.front().is_some_and(|(slot, ..)| *slot <= applied);
             let Some((_, id, body)) = is_ready.then(|| self.waiting.pop_front()).flatten() else { break };
-            self.read(id, &body);
+            self.read(shared, id, &body);
             count += 1;
         }
         count
-    }
-
-    /// Whether the turn's budget and the ring allow another answer.
-    fn may_answer(&mut self) -> bool {
-        self.reply_bytes < REPLY_BYTES_PER_TURN && 0 < self.ports.answers.room()
     }
 }

@@ -1,13 +1,34 @@
 //! The Redis store in an [`ApplyAgent`]: the numbers and metrics that are specific to its keyspace.
 
-use super::{ApplyAgent, Observable, Progress};
-use quorate_core::base::Number;
+use super::follow::Factory;
+use super::{ApplyAgent, Observable, Ports, Progress};
+use crate::groups::{Directory, Group};
 use quorate_core::base::bounds::Bounds;
+use quorate_core::base::{NodeId, Number, Origin};
+use quorate_core::machine::StateMachine;
+use quorate_core::wire::hop::{PeerNumbers, SnapshotId};
 use quorate_runtime::meter::Report;
 use quorate_store::{Keyspace, Store};
+use std::collections::BTreeMap;
 
 /// The agent that applies entries to the Redis store.
 pub type StoreAgent = ApplyAgent<Keyspace, Store>;
+
+impl StoreAgent {
+    /// The agent for all groups that `directory` places on `shard`, now or later. A group without a recovered store in `stores` starts
+    /// empty. Of `ports.vouching` only the ring is used.
+    pub fn for_shard(
+        directory: Directory,
+        shard: u8,
+        stores: Vec<Store>,
+        own: Origin,
+        ports: Ports,
+        peers: &BTreeMap<NodeId, PeerNumbers>,
+    ) -> StoreAgent {
+        let factory = Factory { state: Group::empty_store, status: |group| group.store.clone() };
+        StoreAgent::following((directory, shard), (stores, factory), own, ports, peers)
+    }
+}
 
 /// The numbers that a [`StoreAgent`] publishes: those of [`Progress`], then the keyspace's own.
 #[derive(Clone, Default)]
@@ -65,5 +86,9 @@ impl Observable for Keyspace {
     }
     fn report(&self, labels: &[(&'static str, &str)], to: &mut dyn Report) {
         to.gauge("quorate_store_keys", "Keys in the store.", labels, self.keys() as f64);
+    }
+    fn dispose(&mut self) {
+        // A keyspace frees the table that it replaces in steps.
+        self.install(self.begin_restore(SnapshotId::default()));
     }
 }

@@ -1,17 +1,27 @@
-//! The [`ApplyAgent`]: drives a group's applier and its state machine from the rings of a node.
+//! The [`ApplyAgent`]: drives the appliers and state machines of a shard's groups from the rings of a node.
 //!
-//! A turn applies a bounded number of entries, answers the reads that are ready, and does one step of each background job.
+//! A turn visits only groups that have work, in rotation. Each applies a bounded number of entries, answers the reads that are ready, and
+//! does one step of each background job.
 //!
-//! - `commit`: entries and reads. `snapshot`: writing snapshots. `restore`: loading them. `digest`: state digests.
-//! - `pace` spreads snapshots and digests over time. `replies` sends replies to other nodes and to native clients.
+//! - The agent: `intake` sorts input by group, `schedule` decides which group runs, and `follow` starts and frees groups.
+//! - One group (`hosted`): `commit` has entries and reads, `snapshot` and `restore` have snapshots, `digest` has state digests, and `idle`
+//!   has what a group does when its input stops. `replies` sends replies to other nodes and to native clients.
+//! - `pace` spreads snapshots and digests over time, and `permits` limits how many snapshots are written at once.
 //! - `status`: published numbers and metrics. `keyspace` adds those of the Redis store, and is the only file that knows of it.
 
 mod commit;
 mod digest;
+mod follow;
+mod hosted;
+mod idle;
+mod intake;
 mod keyspace;
 mod pace;
+mod permits;
 mod replies;
 mod restore;
+mod schedule;
+mod shared;
 mod snapshot;
 mod status;
 #[cfg(test)]
@@ -22,28 +32,19 @@ pub use replies::ReplySender;
 pub use snapshot::Triggers;
 pub use status::{Observable, Progress};
 
-use bytes::Bytes;
-use commit::Committed;
-use digest::Digests;
-use hdrhistogram::Histogram;
+use follow::Follower;
+use hosted::Hosted;
 use quorate_core::base::ring::{Consumer, Producer};
-use quorate_core::base::{Instant, Origin, Slot, incarnation, level};
-use quorate_core::machine::{Applier, Restoring};
+use quorate_core::base::{GroupId, Instant, Origin, incarnation, level};
+use quorate_core::machine::Applier;
 use quorate_core::wire::hop::{Answer, Decided, Digested, Keep, Load};
 use quorate_runtime::io::agent::FULL_PAUSE;
 use quorate_runtime::io::driver::Doorbell;
 use quorate_runtime::io::{Agent, Driver};
-use quorate_runtime::meter::latencies;
-use snapshot::Snapshots;
-use status::Counts;
+use schedule::Schedule;
+use shared::Shared;
 use std::borrow::BorrowMut;
-use std::collections::VecDeque;
-
-/// Objects freed per turn, in addition to as many as the turn's commands can have created. Without that addition, a client that creates
-/// and deletes in a loop would outrun the freeing.
-const RECLAIMED_PER_TURN: usize = 1024;
-/// Creating an object, such as a record or a field, takes at least this many bytes of commands.
-const OBJECT_BYTES_MIN: usize = 3;
+use std::collections::{BTreeMap, VecDeque};
 
 /// The rings of an [`ApplyAgent`].
 pub struct Ports {
@@ -63,69 +64,42 @@ pub struct Ports {
     pub vouching: Option<ReplySender>,
 }
 
-/// Applies the committed entries of one group to the state machine `M`. `S` is the applier, or a type that wraps it.
+/// Applies the committed entries of one or more groups to state machines `M`. `S` is the applier, or a type that wraps it.
 pub struct ApplyAgent<M: Observable, S = Applier<M>> {
-    state: S,
-    /// The origin whose clients wait for replies at this node.
-    own: Origin,
-    ports: Ports,
-    status: M::Status,
-    progress: Progress,
-    now: Instant,
-    /// A committed entry that does not follow the last applied one. A restored snapshot will fill the gap.
-    held: Option<Committed>,
-    /// Reads whose slot is not yet applied, and all reads behind them. They are answered in order, so that a read never sees an older
-    /// state than an earlier read of its connection.
-    waiting: VecDeque<(Slot, u64, Bytes)>,
-    snapshots: Snapshots,
-    restoring: Option<Restoring<M>>,
-    digests: Digests,
-    /// The log holds batches of a later incarnation of this node.
-    is_superseded: bool,
-    /// A ring was full in this turn.
-    is_blocked: bool,
-    last_change: Instant,
-    /// The cost of this turn's replies, in bytes.
-    reply_bytes: usize,
-    /// The bytes and commands of the previous replies, to size the next buffers.
-    replies_hint: (usize, usize),
-    counts: Counts,
-    /// Nanoseconds from an entry's commit until its replies are ready.
-    latency: Histogram<u64>,
+    groups: BTreeMap<GroupId, Box<Hosted<M, S>>>,
+    /// Dropped groups whose memory is not yet freed.
+    dropped: VecDeque<Box<Hosted<M, S>>>,
+    shared: Shared,
+    schedule: Schedule,
+    /// Set if the groups come from a node's directory.
+    follower: Option<Follower<M, S>>,
 }
 
 impl<M: Observable, S: BorrowMut<Applier<M>>> ApplyAgent<M, S> {
-    /// `own` is the origin whose clients wait for replies at this node. The agent publishes its numbers in `status`.
-    pub fn new(mut state: S, own: Origin, ports: Ports, status: M::Status, triggers: Triggers) -> Self {
-        let applier: &mut Applier<M> = state.borrow_mut();
-        applier.machine_mut().attach(&status);
-        let agent = ApplyAgent {
-            digests: Digests::after(applier.applied()),
-            state,
-            own,
-            ports,
-            progress: M::progress(&status),
-            status,
-            now: Instant::ZERO,
-            held: None,
-            waiting: VecDeque::new(),
-            snapshots: Snapshots::new(triggers),
-            restoring: None,
-            is_superseded: false,
-            is_blocked: false,
-            last_change: Instant::ZERO,
-            reply_bytes: 0,
-            replies_hint: (0, 0),
-            counts: Counts::default(),
-            latency: latencies(),
-        };
-        agent.publish();
+    /// An agent for one group. `own` is the origin whose clients wait for replies at this node. The agent publishes its numbers in `status`.
+    pub fn new(state: S, own: Origin, ports: Ports, status: M::Status, triggers: Triggers) -> Self {
+        let (mut agent, replies) = Self::without_groups(own, ports);
+        agent.shared.sole = Some(state.borrow().group());
+        agent.host(Hosted::new(state, status, triggers, replies));
         agent
     }
 
-    /// The replicated state.
+    fn without_groups(own: Origin, ports: Ports) -> (Self, Option<replies::GroupReplies>) {
+        let (shared, replies) = Shared::new(own, ports);
+        let (groups, dropped, schedule) = (BTreeMap::new(), VecDeque::new(), Schedule::default());
+        (ApplyAgent { groups, dropped, shared, schedule, follower: None }, replies)
+    }
+
+    fn host(&mut self, mut group: Hosted<M, S>) {
+        group.last_change = self.shared.now;
+        group.publish(&mut self.shared);
+        self.schedule.wake(group.id, &mut group.place);
+        self.groups.insert(group.id, Box::new(group));
+    }
+
+    /// The replicated state of the group with the lowest id. Panics if the agent has no group.
     pub fn store(&self) -> &S {
-        &self.state
+        &self.groups.values().next().expect("the agent has a group").state
     }
 
     /// Runs one bounded turn at `now`, and returns how much work it did.
@@ -135,37 +109,27 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> ApplyAgent<M, S> {
 
     /// When the agent needs a turn even if no input arrives.
     pub fn next_turn(&self) -> Option<Instant> {
-        let retry = self.is_blocked.then(|| self.now.after(FULL_PAUSE));
-        retry.into_iter().chain(self.digest_deadline()).chain(self.snapshots.deadline(self.now)).min()
+        let retry = self.shared.is_blocked.then(|| self.shared.now.after(FULL_PAUSE));
+        let due = match self.shared.sole {
+            Some(id) => self.groups.get(&id).and_then(|group| group.deadline(&self.shared)),
+            None => self.schedule.deadline(),
+        };
+        retry.into_iter().chain(due).min()
     }
 
     /// `clock` gives the current time, to measure how long applying takes.
     fn turn_timed(&mut self, now: Instant, clock: &dyn Fn() -> Instant) -> usize {
-        (self.now, self.is_blocked, self.reply_bytes) = (now, self.ports.answers.room() == 0, 0);
-        let restored = self.step_restore();
-        let (applied, bytes) = self.take_decided(clock);
-        if 0 < restored + applied {
-            self.last_change = now;
-            self.publish();
-        }
-        let mut done = restored + applied + self.answer_waiting();
-        done += self.ports.vouching.as_mut().map_or(0, ReplySender::say);
-        done += self.step_snapshot() + self.send_digests();
-        done += self.step_digest();
-        done += self.applier_mut().machine_mut().reclaim(RECLAIMED_PER_TURN + bytes / OBJECT_BYTES_MIN);
-        if done == 0 { self.begin_idle_digest() } else { done }
-    }
-
-    fn applier(&self) -> &Applier<M> {
-        self.state.borrow()
-    }
-    fn applier_mut(&mut self) -> &mut Applier<M> {
-        self.state.borrow_mut()
-    }
-
-    /// Pushes an answer. The caller has checked that the ring has space.
-    fn answer(&mut self, answer: Answer) {
-        assert!(self.ports.answers.push(answer).is_ok(), "only this agent fills the ring");
+        self.shared.begin_turn(now);
+        let mut done = self.follow() + self.take_loads() + self.take_decided();
+        done += self.shared.send_digests();
+        done += match self.shared.sole.and_then(|id| self.groups.get_mut(&id)) {
+            Some(group) => group.turn(&mut self.shared, usize::MAX, clock),
+            None => self.visit_groups(clock),
+        };
+        self.offer_catalog();
+        done + usize::from(
+            self.shared.held.is_some() && self.shared.sole.is_some() && !self.shared.is_blocked,
+        )
     }
 }
 
@@ -177,7 +141,7 @@ where
         "store"
     }
     fn start(&mut self, _slot: u8, driver: &mut dyn Driver) -> std::io::Result<()> {
-        self.now = driver.now();
+        self.shared.now = driver.now();
         Ok(())
     }
     fn work(&mut self, driver: &mut dyn Driver) -> usize {
@@ -187,14 +151,17 @@ where
         self.next_turn()
     }
     fn failure(&self) -> Option<String> {
-        if level::NEWEST < self.applier().level() {
+        if level::NEWEST < self.shared.level_max {
             return Some(format!(
                 "the cluster is at feature level {}, and this build supports levels up to {}. Cure: install a newer release on this node",
-                self.applier().level(),
+                self.shared.level_max,
                 level::NEWEST
             ));
         }
-        self.is_superseded
-            .then(|| incarnation::refusal("the log holds writes from a later start of this node"))
+        let is_superseded = self.shared.is_superseded;
+        is_superseded.then(|| incarnation::refusal("the log holds writes from a later start of this node"))
+    }
+    fn take_warnings(&mut self) -> Vec<String> {
+        self.follower.as_mut().map(Follower::take_warnings).unwrap_or_default()
     }
 }

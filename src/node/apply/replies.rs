@@ -2,10 +2,14 @@
 //!
 //! A node gets only digests, because it produces the replies itself. A native client gets the replies, long ones from only f + 1 replicas.
 //! Delivery is unreliable: the latest digests are resent to a node after a loss on its link, and a client's replies when it retries.
+//!
+//! In a group other than group 1, the clients are the nodes that are not members. If such a group tolerates only crashes, one reply is enough.
 
+use crate::groups::Group;
 use bytes::Bytes;
 use quorate_core::base::ring::Producer;
-use quorate_core::base::{Body, Digest, GroupId, Instant, NodeId, NodeSet, Number, Origin};
+use quorate_core::base::{Body, Digest, GROUP_ONE, GroupId, Instant, NodeId, NodeSet, Number, Origin};
+use quorate_core::catalog::node_at;
 use quorate_core::limits::is_client;
 use quorate_core::machine::Replies;
 use quorate_core::machine::reply_cache::{CachedReply, WINDOW, is_cached};
@@ -13,6 +17,7 @@ use quorate_core::wire::forward::{Message, Reply};
 use quorate_core::wire::hop::Outgoing;
 use quorate_core::wire::members::Members;
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The digests retained per node, which is more than a front end has batches in flight. Each costs about 100 bytes.
@@ -31,10 +36,13 @@ const PENDING_BYTES_MAX: usize = 8 << 20;
 const FAST_READ_BYTES_MAX: usize = 16 << 20;
 const FAST_READ_PERIOD: Duration = Duration::from_millis(100);
 
+/// For each node, a number that rises when a message to it may have been lost.
+pub(super) type Losses = Arc<BTreeMap<NodeId, Number>>;
+
 /// Another node that waits for reply digests.
 struct Peer {
     id: NodeId,
-    /// Rises when a message to the node may have been lost. `lost_seen` is its last observed value.
+    /// Its entry in [`Losses`]. `lost_seen` is the last observed value.
     lost: Number,
     lost_seen: u64,
     retained: VecDeque<Reply>,
@@ -78,8 +86,15 @@ impl Client {
 
 /// Sends the replies of one group's replica to other nodes and to native clients.
 pub struct ReplySender {
-    group: GroupId,
     out: Producer<Outgoing>,
+    replies: GroupReplies,
+}
+
+/// The part of a [`ReplySender`] that belongs to one group. It allocates nothing until there is a reply.
+pub(super) struct GroupReplies {
+    group: GroupId,
+    /// Whether a client needs equal replies from several replicas.
+    is_byzantine: bool,
     /// The leader, as published by the replica.
     leader: Number,
     me: NodeId,
@@ -88,7 +103,9 @@ pub struct ReplySender {
     /// The epoch of the applied state. `members` are its members.
     epoch: u64,
     members: NodeSet,
-    /// Invariant: sorted by id.
+    /// The nodes that wait for digests, if any do.
+    losses: Option<Losses>,
+    /// Those of them that have been replied to. Invariant: sorted by id.
     peers: Vec<Peer>,
     /// The clients that this replica has replied to.
     clients: BTreeMap<NodeId, Client>,
@@ -103,17 +120,82 @@ impl ReplySender {
         (me, first): (NodeId, NodeSet),
         peers: impl Iterator<Item = (NodeId, Number)>,
     ) -> ReplySender {
-        let peer = |(id, lost): (NodeId, Number)| {
-            let lost_seen = lost.get();
-            Peer { id, lost, lost_seen, retained: VecDeque::new(), sent: 0 }
-        };
-        let mut peers: Vec<Peer> = peers.map(peer).collect();
-        peers.sort_by_key(|peer| peer.id);
-        let clients = BTreeMap::new();
-        ReplySender { group, out, leader, me, first, epoch: 0, members: first, peers, clients }
+        let losses = Some(Arc::new(peers.collect()));
+        ReplySender { out, replies: GroupReplies::new(group, leader, (me, first), losses) }
+    }
+    pub(super) fn into_parts(self) -> (Producer<Outgoing>, GroupReplies) {
+        (self.out, self.replies)
     }
     /// Adopts the membership of the applied state. Later replies carry its epoch.
     pub fn heed(&mut self, members: &Members) {
+        self.replies.follow(members);
+    }
+    /// Whether that node or client waits for this replica's replies.
+    pub fn is_owed(&mut self, node: NodeId) -> bool {
+        self.replies.is_owed(node)
+    }
+    /// Queues the concatenated replies to a batch.
+    pub fn replied(&mut self, origin: Origin, sequence: u64, replies: Bytes) {
+        self.replies.replied(origin, sequence, replies);
+    }
+    /// Whether the client's budget allows another fast read.
+    pub fn may_ask(&mut self, client: NodeId, now: Instant) -> bool {
+        self.replies.may_ask(client, now)
+    }
+    /// Queues the replies to a fast read.
+    pub fn answered(&mut self, origin: Origin, id: u64, replies: Replies) {
+        self.replies.answered(origin, id, replies);
+    }
+    /// Resends the full reply to a batch that a client has retried. `cached` is from the replicated reply cache.
+    pub fn again(&mut self, origin: Origin, sequence: u64, cached: Option<&CachedReply>) {
+        self.replies.again(origin, sequence, cached);
+    }
+    /// Sends queued replies while the ring has space, and returns how many.
+    pub fn say(&mut self) -> usize {
+        self.replies.send(&mut self.out).0
+    }
+}
+
+impl GroupReplies {
+    fn new(
+        group: GroupId,
+        leader: Number,
+        (me, first): (NodeId, NodeSet),
+        losses: Option<Losses>,
+    ) -> GroupReplies {
+        let (peers, clients) = (Vec::new(), BTreeMap::new());
+        GroupReplies {
+            group,
+            is_byzantine: true,
+            leader,
+            me,
+            first,
+            epoch: 0,
+            members: first,
+            losses,
+            peers,
+            clients,
+        }
+    }
+    /// The replies of node `me` in `group`, unless no other node or client can be waiting for them.
+    pub fn of(group: &Group, me: NodeId, losses: &Losses) -> Option<GroupReplies> {
+        let is_byzantine = group.class.protocol.capabilities().is_byzantine();
+        let (leader, losses) = (group.told.leader.clone(), group.verifies().then(|| losses.clone()));
+        let replies = GroupReplies::new(group.id, leader, (me, group.class.members), losses);
+        (is_byzantine || group.id != GROUP_ONE).then_some(GroupReplies { is_byzantine, ..replies })
+    }
+    /// Whether a loss on a link would cause digests to be sent again.
+    pub fn has_digests(&self) -> bool {
+        !self.peers.is_empty()
+    }
+    /// Frees the replies that are retained for nodes, which have all stopped waiting. Native clients choose their own timeouts.
+    pub fn forget(&mut self) {
+        self.peers = Vec::new();
+        if self.group != GROUP_ONE {
+            self.clients.clear();
+        }
+    }
+    pub fn follow(&mut self, members: &Members) {
         if self.epoch != members.epoch() {
             self.epoch = members.epoch();
             self.members = members.now().map_or(self.first, |(_, membership)| membership.nodes());
@@ -122,6 +204,9 @@ impl ReplySender {
     /// Whether this replica is one of the f + 1 that send a long reply in full. The members take turns, and they agree on the turn
     /// because they all apply a batch in the same epoch.
     fn sends_in_full(&self, lane: u8, sequence: u64) -> bool {
+        if !self.is_byzantine {
+            return true;
+        }
         let count = self.members.len().max(1);
         let turn = (sequence.wrapping_add(lane.into()) % count as u64) as usize;
         let position = self.members.iter().position(|member| member == self.me);
@@ -132,24 +217,34 @@ impl ReplySender {
         is_client(client).then(|| self.clients.entry(client).or_default())
     }
     fn find(&mut self, node: NodeId) -> Option<&mut Peer> {
-        let at = self.peers.binary_search_by_key(&node, |peer| peer.id).ok()?;
+        let at = match self.peers.binary_search_by_key(&node, |peer| peer.id) {
+            Ok(at) => at,
+            Err(at) => {
+                let lost = self.losses.as_ref()?.get(&node)?.clone();
+                let peer = Peer { id: node, lost_seen: lost.get(), lost, retained: VecDeque::new(), sent: 0 };
+                self.peers.insert(at, peer);
+                at
+            }
+        };
         Some(&mut self.peers[at])
     }
-    /// Whether that node or client waits for this replica's replies.
-    pub fn is_owed(&mut self, node: NodeId) -> bool {
-        self.find(node).is_some() || is_client(node)
+    pub fn is_owed(&self, node: NodeId) -> bool {
+        is_client(node) || self.losses.as_ref().is_some_and(|losses| losses.contains_key(&node))
     }
-    /// Queues the concatenated replies to a batch.
     pub fn replied(&mut self, origin: Origin, sequence: u64, replies: Bytes) {
         let leader = NodeId(self.leader.get() as u8);
         let Origin { boot, lane, .. } = origin;
         let (epoch, sends_in_full) = (self.epoch, self.sends_in_full(lane, sequence));
+        let leaves_it_to_leader = !self.is_byzantine && leader != self.me && leader != NodeId(0);
         if let Some(client) = self.client(origin.node) {
             let body = Body::new(replies);
             let digest = body.hash();
             let mut reply = Reply { boot, lane, sequence, leader, epoch, digest, body };
             if is_cached(origin) {
                 client.retain(&reply);
+            }
+            if leaves_it_to_leader {
+                return;
             }
             if WHOLE_BYTES_MAX < reply.body.len() && !sends_in_full {
                 reply.body = Body::EMPTY;
@@ -164,7 +259,6 @@ impl ReplySender {
         }
         peer.retained.push_back(Reply { boot, lane, sequence, leader, epoch, digest, body: Body::EMPTY });
     }
-    /// Whether the client's budget allows another fast read.
     pub fn may_ask(&mut self, client: NodeId, now: Instant) -> bool {
         let Some(client) = self.client(client) else { return false };
         if FAST_READ_PERIOD <= now.since(client.period_start) {
@@ -200,15 +294,16 @@ impl ReplySender {
             client.enqueue(Reply { leader, epoch, ..reply });
         }
     }
-    /// Sends queued replies while the ring has space, and returns how many.
-    pub fn say(&mut self) -> usize {
+    /// Sends queued replies while the ring has space, and returns how many and whether that was all.
+    pub fn send(&mut self, out: &mut Producer<Outgoing>) -> (usize, bool) {
         let mut count = 0;
         for (id, client) in &mut self.clients {
+            let to = if self.group == GROUP_ONE { *id } else { node_at(*id) };
             while let Some(reply) = client.pending.pop_front() {
                 let message = Message::Replied(reply.clone()).into();
-                if self.out.push(Outgoing { to: *id, group: self.group, message }).is_err() {
+                if out.push(Outgoing { to, group: self.group, message }).is_err() {
                     client.pending.push_front(reply);
-                    return count;
+                    return (count, false);
                 }
                 count += 1;
             }
@@ -220,14 +315,14 @@ impl ReplySender {
             }
             while let Some(reply) = peer.retained.get(peer.sent) {
                 let message = Message::Replied(reply.clone()).into();
-                if self.out.push(Outgoing { to: peer.id, group: self.group, message }).is_err() {
-                    return count;
+                if out.push(Outgoing { to: peer.id, group: self.group, message }).is_err() {
+                    return (count, false);
                 }
                 peer.sent += 1;
                 count += 1;
             }
         }
-        count
+        (count, true)
     }
 }
 
@@ -295,7 +390,7 @@ mod tests {
             [(PEER, Number::default())].into_iter(),
         );
         (1..=3 * RETAINED_MAX as u64).for_each(|sequence| sender.replied(origin(PEER), sequence, ok()));
-        assert_eq!(sender.peers[0].retained.len(), RETAINED_MAX);
+        assert_eq!(sender.replies.peers[0].retained.len(), RETAINED_MAX);
     }
 
     /// The sequence number and reply length of each message to the client.
@@ -321,7 +416,7 @@ mod tests {
             }
             sender.say();
         }
-        let client = &sender.clients[&CLIENT];
+        let client = &sender.replies.clients[&CLIENT];
         let retained: usize = client.last.values().map(|(retained, _)| bytes(retained)).sum();
         assert!(retained <= 2 * (LANE_BYTES_MAX + long().len()), "{retained}");
         assert!(bytes(&client.pending) <= PENDING_BYTES_MAX + long().len());

@@ -1,5 +1,7 @@
 //! Restores the state from a snapshot that the snapshot manager streams in.
 
+use super::hosted::Hosted;
+use super::shared::Shared;
 use super::{ApplyAgent, Observable};
 use quorate_core::machine::Applier;
 use quorate_core::wire::hop::{Answer, Load};
@@ -9,63 +11,79 @@ const CHUNKS_PER_TURN: usize = 2;
 
 impl<M: Observable, S: BorrowMut<Applier<M>>> ApplyAgent<M, S> {
     /// Processes messages from the snapshot manager, and returns how many.
-    pub(super) fn step_restore(&mut self) -> usize {
+    pub(super) fn take_loads(&mut self) -> usize {
         for count in 0..CHUNKS_PER_TURN {
+            let shared = &mut self.shared;
+            let next = shared.held_load.take().or_else(|| shared.loads_at.pop(&mut shared.ports.loads));
+            let Some((id, load)) = next else { return count };
             // Finishing a restore may produce an answer.
-            if self.ports.answers.room() == 0 {
+            if !shared.has_answer_space(id) {
+                shared.held_load = Some((id, load));
                 return count;
             }
-            match self.ports.loads.pop() {
-                Some(Load::Group(_)) => unreachable!("only group 1 runs here"),
-                None => return count,
-                Some(Load::Begin(id)) => {
-                    self.abort_restore();
-                    self.restoring = Some(self.applier().begin_restore(id));
-                }
-                Some(Load::Chunk(chunk)) => {
-                    if let Some(restoring) = &mut self.restoring
-                        && restoring.feed(&chunk).is_err()
-                    {
-                        self.fail_restore();
-                    }
-                }
-                Some(Load::End) => self.finish_restore(),
-                Some(Load::Wanted) => self.snapshots.request(),
+            self.start_if_new(id);
+            if let Some(group) = self.groups.get_mut(&id) {
+                group.load(&mut self.shared, load);
+                group.note_change(&mut self.shared);
+                self.schedule.wake(id, &mut group.place);
             }
         }
         CHUNKS_PER_TURN
     }
+}
 
-    fn finish_restore(&mut self) {
+impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
+    fn load(&mut self, shared: &mut Shared, load: Load) {
+        match load {
+            Load::Group(_) => unreachable!("a selection returns no selector"),
+            Load::Begin(id) => {
+                self.abort_restore();
+                self.restoring = Some(Box::new(self.applier().begin_restore(id)));
+            }
+            Load::Chunk(chunk) => {
+                if let Some(restoring) = &mut self.restoring
+                    && restoring.feed(&chunk).is_err()
+                {
+                    self.fail_restore(shared);
+                }
+            }
+            Load::End => self.finish_restore(shared),
+            Load::Wanted => self.snapshots.request(),
+        }
+    }
+
+    fn finish_restore(&mut self, shared: &mut Shared) {
         let Some(restoring) = self.restoring.take() else { return };
-        let settled = self.applier().sessions().last(self.own);
-        match self.applier_mut().finish_restore(restoring) {
-            Err(_) => self.fail_restore(),
+        let settled = self.applier().sessions().last(shared.own);
+        match self.applier_mut().finish_restore(*restoring) {
+            Err(_) => self.fail_restore(shared),
             Ok(false) => {}
             Ok(true) => {
                 let applied = self.applier().applied();
-                self.snapshots.restart();
+                self.snapshots.restart(self.id, &mut shared.permits);
                 self.digests.restart(applied);
                 self.progress.damaged.set(0);
                 self.counts.restores += 1;
-                let sequence = self.applier().sessions().last(self.own);
+                shared.totals.restores += 1;
+                let sequence = self.applier().sessions().last(shared.own);
                 if settled < sequence {
-                    self.answer(Answer::Superseded { sequence });
+                    shared.answer(self.id, Answer::Superseded { sequence });
                 }
             }
         }
     }
 
     /// The snapshot manager verifies what it sends, so this is a bug or a memory error. The state is kept, and the failure is published.
-    fn fail_restore(&mut self) {
+    fn fail_restore(&mut self, shared: &mut Shared) {
         self.abort_restore();
         self.progress.damaged.set(1);
         self.counts.failed_restores += 1;
+        shared.totals.failed_restores += 1;
     }
 
-    fn abort_restore(&mut self) {
+    pub(super) fn abort_restore(&mut self) {
         if let Some(restoring) = self.restoring.take() {
-            self.applier_mut().abort_restore(restoring);
+            self.applier_mut().abort_restore(*restoring);
         }
     }
 }

@@ -1,8 +1,11 @@
 //! Decides when to take a snapshot, and streams it to the snapshot manager while entries are applied.
 
+use super::Observable;
+use super::hosted::Hosted;
 use super::pace::Pace;
-use super::{ApplyAgent, Observable};
-use quorate_core::base::Instant;
+use super::permits::{Claim, Permits, Pool};
+use super::shared::Shared;
+use quorate_core::base::{GroupId, Instant};
 use quorate_core::machine::Applier;
 use quorate_core::wire::hop::{Keep, SnapshotId};
 use std::borrow::BorrowMut;
@@ -19,6 +22,9 @@ const URGENT_SPEEDUP: u32 = 8;
 const WRITE_AMPLIFICATION_MAX: u64 = 4;
 /// The approximate bytes that an entry adds to the log besides its body.
 const ENTRY_OVERHEAD: u64 = 128;
+/// An idle group takes a snapshot if its log has grown by this much since the previous one, and by this many times its state.
+const IDLE_LOG_BYTES_MIN: u64 = 2 << 20;
+const IDLE_LOG_RATIO_MIN: u64 = 2;
 
 /// When snapshots are taken, and how fast.
 #[derive(Clone, Copy, Debug)]
@@ -69,6 +75,12 @@ pub(super) struct Snapshots {
     /// The entries and log bytes applied since the last snapshot began.
     entries_since: u64,
     bytes_since: u64,
+    /// The part of `bytes_since` that is a head start, not log.
+    bytes_ahead: u64,
+    /// The group is idle, and a snapshot will shorten its log.
+    is_log_long: bool,
+    /// A scheduled snapshot begins once it has a permit. A checkpoint's begins at its slot, and only the writing waits.
+    claim: Claim,
 }
 
 impl Snapshots {
@@ -80,6 +92,9 @@ impl Snapshots {
             is_requested: false,
             entries_since: triggers.head_start(triggers.entries),
             bytes_since: triggers.head_start(triggers.bytes),
+            bytes_ahead: triggers.head_start(triggers.bytes),
+            is_log_long: false,
+            claim: Claim::new(if triggers.entries < u64::MAX { Pool::Scheduled } else { Pool::Checkpoint }),
         }
     }
     pub fn is_idle(&self) -> bool {
@@ -93,9 +108,20 @@ impl Snapshots {
     pub fn request(&mut self) {
         self.is_requested = self.triggers.entries < u64::MAX;
     }
-    /// A restored snapshot has replaced the state. The snapshot manager drops the unfinished one at the next `Begin`.
-    pub fn restart(&mut self) {
-        (self.phase, self.entries_since, self.bytes_since) = (Phase::Idle, 0, 0);
+    /// Requests a snapshot of an idle group if that frees much log, unless the protocol schedules them.
+    pub fn shorten_log(&mut self, state_bytes: u64) {
+        let log_bytes_min = IDLE_LOG_BYTES_MIN.max(state_bytes.saturating_mul(IDLE_LOG_RATIO_MIN));
+        self.is_log_long =
+            self.triggers.entries < u64::MAX && log_bytes_min <= self.bytes_since - self.bytes_ahead;
+    }
+    /// The state was replaced or dropped. The snapshot manager discards the unfinished snapshot by itself.
+    pub fn restart(&mut self, group: GroupId, permits: &mut Permits) {
+        self.phase = Phase::Idle;
+        self.reset_counts();
+        permits.release(group, &mut self.claim);
+    }
+    fn reset_counts(&mut self) {
+        (self.entries_since, self.bytes_since, self.bytes_ahead, self.is_log_long) = (0, 0, 0, false);
     }
     /// Whether further entries must wait for the snapshot in progress.
     pub fn blocks_entries(&self) -> bool {
@@ -107,64 +133,73 @@ impl Snapshots {
     }
     fn is_due(&self, state_bytes: u64) -> bool {
         let enough = self.triggers.entries <= self.entries_since || self.triggers.bytes <= self.bytes_since;
-        enough && state_bytes <= self.bytes_since.saturating_mul(WRITE_AMPLIFICATION_MAX)
+        let is_worthwhile = enough && state_bytes <= self.bytes_since.saturating_mul(WRITE_AMPLIFICATION_MAX);
+        is_worthwhile || self.is_requested || self.is_log_long || self.claim.is_made()
     }
 }
 
-impl<M: Observable, S: BorrowMut<Applier<M>>> ApplyAgent<M, S> {
+impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
     /// Continues the snapshot in progress, or begins one that is due.
-    pub(super) fn step_snapshot(&mut self) -> usize {
+    pub(super) fn step_snapshot(&mut self, shared: &mut Shared) -> usize {
         let before = self.snapshots.phase;
         let mut done = 0;
         match before {
             Phase::Idle => {
-                let is_requested = std::mem::take(&mut self.snapshots.is_requested);
-                if is_requested || self.snapshots.is_due(self.applier().machine().size_bytes()) {
-                    self.begin_snapshot(is_requested);
+                if self.snapshots.is_due(self.applier().machine().size_bytes())
+                    && shared.permits.acquire(self.id, &mut self.snapshots.claim)
+                {
+                    let is_requested = std::mem::take(&mut self.snapshots.is_requested);
+                    self.begin_snapshot(shared.now, is_requested);
                 }
             }
             Phase::Begin(id) => {
-                if self.send_to_manager(Keep::Begin(id)) {
+                if shared.permits.acquire(self.id, &mut self.snapshots.claim)
+                    && self.send_to_manager(shared, Keep::Begin(id))
+                {
                     self.snapshots.phase = Phase::Chunks;
                 }
             }
-            Phase::Chunks => done = self.send_chunks(),
+            Phase::Chunks => done = self.send_chunks(shared),
             Phase::End => {
-                if self.send_to_manager(Keep::End) {
+                if self.send_to_manager(shared, Keep::End) {
                     self.snapshots.phase = Phase::Idle;
+                    shared.permits.release(self.id, &mut self.snapshots.claim);
                     self.counts.snapshots += 1;
+                    shared.totals.snapshots += 1;
                 }
             }
         }
         done + usize::from(before != self.snapshots.phase)
     }
 
-    pub(super) fn begin_snapshot(&mut self, is_urgent: bool) {
+    pub(super) fn begin_snapshot(&mut self, now: Instant, is_urgent: bool) {
         let within = self.snapshots.triggers.within / if is_urgent { URGENT_SPEEDUP } else { 1 };
         self.snapshots.phase = Phase::Begin(self.applier_mut().begin_snapshot());
-        (self.snapshots.entries_since, self.snapshots.bytes_since) = (0, 0);
-        self.snapshots.pace = Pace::of_snapshot(self.now, self.applier().machine().size_bytes(), within);
+        self.snapshots.reset_counts();
+        self.snapshots.pace = Pace::of_snapshot(now, self.applier().machine().size_bytes(), within);
     }
 
-    /// Whether the snapshot in progress may pause. It may not once the next one is requested, because that can block all entries.
-    fn is_snapshot_on_schedule(&self) -> bool {
+    /// Whether the snapshot in progress may pause. It may not once the next one is requested, because that can block all entries,
+    /// nor while another group waits for its permit.
+    fn is_snapshot_on_schedule(&self, shared: &Shared) -> bool {
         let (applied, machine) = (self.applier().applied(), self.applier().machine());
         let is_urgent = self.digests.requested.is_some_and(|(slot, snapshot)| snapshot && slot <= applied)
-            || READY_BYTES_MAX < machine.snapshot_ready_bytes();
+            || READY_BYTES_MAX < machine.snapshot_ready_bytes()
+            || shared.permits.is_contended(&self.snapshots.claim);
         let Snapshots { triggers, pace, entries_since, bytes_since, .. } = &self.snapshots;
         let target = triggers.target(*entries_since, *bytes_since);
-        !is_urgent && pace.may_pause(self.now, target, machine.snapshot_remaining())
+        !is_urgent && pace.may_pause(shared.now, target, machine.snapshot_remaining())
     }
 
-    fn send_chunks(&mut self) -> usize {
-        if self.is_snapshot_on_schedule() {
+    fn send_chunks(&mut self, shared: &mut Shared) -> usize {
+        if self.is_snapshot_on_schedule(shared) {
             return 0;
         }
         // Steps wait for the snapshot manager. Writes do not, but they add at most the size of the state.
         let may_step = self.applier().machine().snapshot_ready_bytes() < SAVED_BYTES_PER_TURN;
         let is_complete = may_step && self.applier_mut().snapshot_step(SAVED_BYTES_PER_TURN);
         let mut done = usize::from(may_step);
-        while 0 < self.ports.keeps.room() {
+        while shared.has_keep_space(self.id) {
             let Some(chunk) = self.applier_mut().snapshot_chunk() else {
                 if is_complete {
                     self.applier_mut().end_snapshot();
@@ -172,9 +207,9 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> ApplyAgent<M, S> {
                 }
                 return done;
             };
-            self.send_to_manager(Keep::Chunk(chunk));
+            self.send_to_manager(shared, Keep::Chunk(chunk));
             done += 1;
-            if CHUNKS_PER_TURN < done || self.is_snapshot_on_schedule() {
+            if CHUNKS_PER_TURN < done || self.is_snapshot_on_schedule(shared) {
                 return done;
             }
         }
@@ -184,11 +219,8 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> ApplyAgent<M, S> {
     }
 
     /// Returns false if the ring to the snapshot manager is full.
-    fn send_to_manager(&mut self, message: Keep) -> bool {
-        let is_sent = self.ports.keeps.push(message).is_ok();
-        if is_sent {
-            self.ports.keeper.ring();
-        }
+    fn send_to_manager(&mut self, shared: &mut Shared, message: Keep) -> bool {
+        let is_sent = shared.send_to_manager(self.id, message);
         self.is_blocked |= !is_sent;
         is_sent
     }

@@ -1,7 +1,9 @@
 //! The numbers that the agent publishes for other agents, and its metrics. A machine adds its own through [`Observable`].
 
 use super::ApplyAgent;
-use quorate_core::base::Number;
+use super::hosted::Hosted;
+use super::shared::Shared;
+use quorate_core::base::{GROUP_ONE, GroupId, Number};
 use quorate_core::machine::{Admission, Applier, Buffered, Digestible, SimpleMachine};
 use quorate_runtime::meter::stages::Stage;
 use quorate_runtime::meter::{Metered, Report};
@@ -44,6 +46,14 @@ pub trait Observable: Digestible {
 
     /// Reports the machine's own metrics.
     fn report(&self, _labels: &[(&'static str, &str)], _to: &mut dyn Report) {}
+
+    /// The version and the encoding of the catalog of groups that the state holds. It is called after every turn that changed group 1.
+    fn catalog(&self) -> Option<(u64, &[u8])> {
+        None
+    }
+
+    /// Leaves the whole state to `reclaim`, because the group was dropped. Otherwise the state is freed in one step.
+    fn dispose(&mut self) {}
 }
 
 impl<M: SimpleMachine> Observable for Buffered<M> {
@@ -64,6 +74,20 @@ pub(super) struct Counts {
     pub snapshots: u64,
     pub restores: u64,
     pub failed_restores: u64,
+    /// The size of the state, as counted in [`Totals::memory`].
+    pub memory: u64,
+}
+
+/// The sums over all groups of the agent. The counters include dropped groups.
+#[derive(Default)]
+pub(super) struct Totals {
+    pub entries: u64,
+    pub reads: u64,
+    pub snapshots: u64,
+    pub restores: u64,
+    pub failed_restores: u64,
+    pub memory: u64,
+    pub backlog: usize,
 }
 
 impl Counts {
@@ -78,24 +102,26 @@ impl Counts {
     }
 }
 
-impl<M: Observable, S: BorrowMut<Applier<M>>> ApplyAgent<M, S> {
-    pub(super) fn publish(&self) {
+impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
+    pub(super) fn publish(&mut self, shared: &mut Shared) {
+        let memory = self.applier().machine().size_bytes();
+        shared.totals.memory =
+            shared.totals.memory - std::mem::replace(&mut self.counts.memory, memory) + memory;
         let (applier, machine) = (self.applier(), self.applier().machine());
-        self.progress.memory.set(machine.size_bytes());
+        shared.level_max = shared.level_max.max(applier.level());
+        shared.has_first_changed |= self.id == GROUP_ONE;
+        self.progress.memory.set(memory);
         self.progress.due.set(machine.next_deadline().map_or(u64::MAX, |deadline| deadline.0));
-        self.progress.settled.set(applier.sessions().last(self.own));
+        self.progress.settled.set(applier.sessions().last(shared.own));
         self.progress.level.set(applier.level());
         machine.publish(&self.status);
         self.progress.applied.set(applier.applied().0);
     }
-}
 
-impl<M: Observable, S: BorrowMut<Applier<M>>> Metered for ApplyAgent<M, S> {
     fn report(&self, to: &mut dyn Report) {
         let (counts, applier) = (&self.counts, self.applier());
         let group = applier.group().to_string();
         let labels: &[(&'static str, &str)] = &[("group", &group)];
-        Stage::Apply.report(("group", &group), &self.latency, to);
         to.counter("quorate_store_entries_total", "Entries applied.", labels, counts.entries);
         let help = "Log entries that had no effect, by reason.";
         for (why, count) in [("duplicate", counts.duplicates), ("gap", counts.gaps), ("stale", counts.stale)]
@@ -115,6 +141,52 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Metered for ApplyAgent<M, S> {
         let help = "Logical size of the stored data.";
         to.gauge("quorate_store_memory_bytes", help, labels, applier.machine().size_bytes() as f64);
         let help = "Read batches waiting for the store to reach their read index.";
-        to.gauge("quorate_store_reads_waiting", help, labels, self.waiting.len() as f64);
+        to.gauge(
+            "quorate_store_reads_waiting",
+            help,
+            labels,
+            (self.waiting.len() + self.backlog.reads()) as f64,
+        );
+    }
+}
+
+impl Shared {
+    fn report_totals(&self, labels: &[(&'static str, &str)], to: &mut dyn Report) {
+        let totals = &self.totals;
+        for (name, help, count) in [
+            ("quorate_shard_store_entries_total", "Entries applied by all groups.", totals.entries),
+            ("quorate_shard_store_reads_total", "Batches of reads answered by all groups.", totals.reads),
+            ("quorate_shard_store_snapshots_total", "Snapshots created by all groups.", totals.snapshots),
+            ("quorate_shard_store_loads_total", "Snapshots loaded by all groups.", totals.restores),
+            (
+                "quorate_shard_store_loads_damaged_total",
+                "Snapshots that a group could not load.",
+                totals.failed_restores,
+            ),
+        ] {
+            to.counter(name, help, labels, count);
+        }
+        let help = "Logical size of the data of all groups.";
+        to.gauge("quorate_shard_store_memory_bytes", help, labels, totals.memory as f64);
+        let help = "Committed entries and read batches that are queued for their group.";
+        to.gauge("quorate_shard_store_backlog", help, labels, totals.backlog as f64);
+        let help = "Groups whose snapshot waits for those of other groups.";
+        to.gauge("quorate_shard_store_snapshots_waiting", help, labels, self.permits.waiting() as f64);
+    }
+}
+
+impl<M: Observable, S: BorrowMut<Applier<M>>> Metered for ApplyAgent<M, S> {
+    fn report(&self, to: &mut dyn Report) {
+        let follower = self.follower.as_ref();
+        let shard = follower.map_or(0, |follower| follower.shard).to_string();
+        match self.shared.sole {
+            Some(group) => Stage::Apply.report(("group", &group.to_string()), &self.shared.latency, to),
+            None => Stage::Apply.report(("shard", &shard), &self.shared.latency, to),
+        }
+        let last = follower.map_or(GroupId(u32::MAX), |follower| follower.groups.last_with_metrics());
+        self.groups.range(..=last).for_each(|(_, group)| group.report(to));
+        if follower.is_some() {
+            self.shared.report_totals(&[("shard", &shard)], to);
+        }
     }
 }

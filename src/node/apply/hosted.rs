@@ -1,0 +1,120 @@
+//! [`Hosted`]: the state of one group in the agent. It has no rings or histograms, because a shard may have thousands of idle groups.
+
+use super::commit::Committed;
+use super::digest::Digests;
+use super::idle::Idle;
+use super::intake::Backlog;
+use super::replies::GroupReplies;
+use super::schedule::Place;
+use super::shared::Shared;
+use super::snapshot::Snapshots;
+use super::status::Counts;
+use super::{Observable, Progress, Triggers};
+use bytes::Bytes;
+use quorate_core::base::{GroupId, Instant, Slot};
+use quorate_core::machine::{Applier, Restoring};
+use quorate_runtime::io::agent::FULL_PAUSE;
+use std::borrow::BorrowMut;
+use std::collections::VecDeque;
+
+/// Objects freed per turn, in addition to as many as the turn's commands can have created. Without that addition, a client that creates
+/// and deletes in a loop would outrun the freeing.
+pub(super) const RECLAIMED_PER_TURN: usize = 1024;
+/// Creating an object, such as a record or a field, takes at least this many bytes of commands.
+const OBJECT_BYTES_MIN: usize = 3;
+
+pub(super) struct Hosted<M: Observable, S> {
+    pub id: GroupId,
+    pub state: S,
+    pub status: M::Status,
+    pub progress: Progress,
+    pub place: Place,
+    pub backlog: Backlog,
+    /// A committed entry that does not follow the last applied one. A restored snapshot will fill the gap.
+    pub held: Option<Committed>,
+    /// Reads whose slot is not yet applied, and all reads behind them. They are answered in order, so that a read never sees an older
+    /// state than an earlier read of its connection.
+    pub waiting: VecDeque<(Slot, u64, Bytes)>,
+    pub snapshots: Snapshots,
+    pub restoring: Option<Box<Restoring<M>>>,
+    pub digests: Digests,
+    pub replies: Option<GroupReplies>,
+    pub idle: Idle,
+    /// The ring to the snapshot manager or to other nodes was full in the group's last turn.
+    pub is_blocked: bool,
+    /// The group was dropped, and its machine has been told to free its state.
+    pub is_disposed: bool,
+    pub last_change: Instant,
+    /// The bytes and commands of the previous replies, to size the next buffers.
+    pub replies_hint: (usize, usize),
+    pub counts: Counts,
+}
+
+impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
+    pub fn new(mut state: S, status: M::Status, triggers: Triggers, replies: Option<GroupReplies>) -> Self {
+        let applier: &mut Applier<M> = state.borrow_mut();
+        applier.machine_mut().attach(&status);
+        Hosted {
+            id: applier.group(),
+            digests: Digests::after(applier.applied()),
+            state,
+            progress: M::progress(&status),
+            status,
+            place: Place::default(),
+            backlog: Backlog::default(),
+            held: None,
+            waiting: VecDeque::new(),
+            snapshots: Snapshots::new(triggers),
+            restoring: None,
+            replies,
+            idle: Idle::default(),
+            is_blocked: false,
+            is_disposed: false,
+            last_change: Instant::ZERO,
+            replies_hint: (0, 0),
+            counts: Counts::default(),
+        }
+    }
+
+    /// Processes at most `quantum` entries and reads, and does one step of each background job. Returns how much work that was.
+    pub fn turn(&mut self, shared: &mut Shared, quantum: usize, clock: &dyn Fn() -> Instant) -> usize {
+        self.is_blocked = false;
+        let bytes_before = shared.spent.body_bytes;
+        let applied = self.take_decided(shared, quantum, clock);
+        if 0 < applied {
+            self.note_change(shared);
+        }
+        let mut done = applied + self.answer_waiting(shared);
+        if let (Some(replies), Some(outgoing)) = (&mut self.replies, &mut shared.outgoing) {
+            let (sent, is_complete) = replies.send(outgoing);
+            done += sent;
+            self.is_blocked |= !is_complete;
+        }
+        let mut background = self.step_snapshot(shared) + self.step_digest(shared);
+        let created = (shared.spent.body_bytes - bytes_before) / OBJECT_BYTES_MIN;
+        background += self.applier_mut().machine_mut().reclaim(RECLAIMED_PER_TURN + created);
+        shared.spent.background_steps += usize::from(0 < background);
+        done += background;
+        if done == 0 { self.step_idle(shared) } else { done }
+    }
+
+    pub fn note_change(&mut self, shared: &mut Shared) {
+        self.last_change = shared.now;
+        self.idle.is_tidy = false;
+        self.publish(shared);
+    }
+
+    /// When the group needs a turn even if no input arrives.
+    pub fn deadline(&self, shared: &Shared) -> Option<Instant> {
+        let retry = self.is_blocked.then(|| shared.now.after(FULL_PAUSE));
+        let paced = self.digests.deadline(shared.now).into_iter().chain(self.snapshots.deadline(shared.now));
+        paced.chain(retry).chain(self.idle_deadline(shared)).min()
+    }
+
+    pub fn applier(&self) -> &Applier<M> {
+        self.state.borrow()
+    }
+    pub fn applier_mut(&mut self) -> &mut Applier<M> {
+        self.state.borrow_mut()
+    }
+}

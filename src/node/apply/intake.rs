@@ -1,0 +1,151 @@
+//! Moves the replica's input to the [`Backlog`] of its group, so that a group that has to wait does not block the ring for the others.
+
+use super::hosted::Hosted;
+use super::shared::Shared;
+use super::{ApplyAgent, Observable};
+use quorate_core::base::{GroupId, Origin};
+use quorate_core::machine::Applier;
+use quorate_core::wire::EntryKind;
+use quorate_core::wire::hop::{Answer, Decided, Failure};
+use std::borrow::BorrowMut;
+use std::collections::VecDeque;
+
+/// The most values that a turn takes from the ring. It exceeds what a turn applies, so a quiet group's entry overtakes a busy group's.
+const TAKEN_PER_TURN: usize = 256;
+/// The fast reads and retries in a backlog. Further ones are dropped, and their clients retry.
+pub(super) const UNORDERED_MAX: usize = 256;
+/// The read batches that wait in a group. Further ones fail.
+pub(super) const READS_MAX: usize = 16 << 10;
+/// With this many values in one backlog, the ring waits after all. Cores keep far fewer entries unapplied.
+const BACKLOG_MAX: usize = 128 << 10;
+
+/// The input of one group that is not yet processed, in order.
+#[derive(Default)]
+pub(super) struct Backlog {
+    values: VecDeque<Decided>,
+    /// How many of `values` are reads, and how many are fast reads or retries.
+    reads: usize,
+    unordered: usize,
+}
+
+impl Backlog {
+    fn count_of(&mut self, value: &Decided) -> Option<&mut usize> {
+        match value {
+            Decided::Read { .. } => Some(&mut self.reads),
+            Decided::Ask { .. } | Decided::Again { .. } => Some(&mut self.unordered),
+            Decided::Commit { .. } | Decided::Digest { .. } => None,
+        }
+    }
+    fn push(&mut self, value: Decided, shared: &mut Shared) {
+        if let Some(count) = self.count_of(&value) {
+            *count += 1;
+        }
+        shared.totals.backlog += 1;
+        self.values.push_back(value);
+    }
+    pub fn pop(&mut self, shared: &mut Shared) -> Option<Decided> {
+        let value = self.values.pop_front()?;
+        if let Some(count) = self.count_of(&value) {
+            *count -= 1;
+        }
+        shared.totals.backlog -= 1;
+        Some(value)
+    }
+    pub fn is_empty(&self) -> bool {
+        self.values.is_empty()
+    }
+    pub fn reads(&self) -> usize {
+        self.reads
+    }
+    pub fn shrink(&mut self) {
+        self.values.shrink_to_fit();
+    }
+}
+
+fn group_of(value: &Decided) -> GroupId {
+    match value {
+        Decided::Commit { group, .. }
+        | Decided::Ask { group, .. }
+        | Decided::Again { group, .. }
+        | Decided::Digest { group, .. }
+        | Decided::Read { group, .. } => *group,
+    }
+}
+
+/// The answer to input for a dropped group, if a client of this node waits for one.
+pub(super) fn refusal(value: &Decided, own: Origin) -> Option<Answer> {
+    match value {
+        Decided::Read { id, .. } => Some(Answer::ReadFailed { id: *id, why: Failure::NoGroup }),
+        Decided::Commit { entry, .. } if entry.origin == own && entry.kind == EntryKind::Batch => {
+            Some(Answer::WriteFailed { sequence: entry.sequence, why: Failure::Indeterminate })
+        }
+        _ => None,
+    }
+}
+
+impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
+    /// The group's next input.
+    pub(super) fn next_decided(&mut self, shared: &mut Shared) -> Option<Decided> {
+        if let Some(value) = self.backlog.pop(shared) {
+            return Some(value);
+        }
+        if shared.sole.is_none() || shared.held.is_some() {
+            return None;
+        }
+        let value = shared.ports.decided.pop()?;
+        if group_of(&value) == self.id {
+            return Some(value);
+        }
+        shared.held = Some(value);
+        None
+    }
+}
+
+impl<M: Observable, S: BorrowMut<Applier<M>>> ApplyAgent<M, S> {
+    /// Returns how many values it took.
+    pub(super) fn take_decided(&mut self) -> usize {
+        for count in 0..TAKEN_PER_TURN {
+            let shared = &mut self.shared;
+            let next =
+                shared.held.take().or_else(|| shared.sole.is_none().then(|| shared.ports.decided.pop())?);
+            let Some(value) = next else { return count };
+            self.shared.held = self.sort(value);
+            if self.shared.held.is_some() {
+                return count;
+            }
+        }
+        TAKEN_PER_TURN
+    }
+
+    /// Gives the value back if it has to wait.
+    fn sort(&mut self, value: Decided) -> Option<Decided> {
+        let id = group_of(&value);
+        self.start_if_new(id);
+        let answer = match (self.groups.get_mut(&id), &value) {
+            (None, _) => refusal(&value, self.shared.own),
+            (Some(group), Decided::Read { id, .. })
+                if READS_MAX <= group.backlog.reads + group.waiting.len() =>
+            {
+                Some(Answer::ReadFailed { id: *id, why: Failure::Behind })
+            }
+            (Some(group), Decided::Ask { .. } | Decided::Again { .. })
+                if UNORDERED_MAX <= group.backlog.unordered =>
+            {
+                None
+            }
+            (Some(group), _) if BACKLOG_MAX <= group.backlog.values.len() => return Some(value),
+            (Some(group), _) => {
+                group.backlog.push(value, &mut self.shared);
+                self.schedule.wake(id, &mut group.place);
+                return None;
+            }
+        };
+        if let Some(answer) = answer {
+            if !self.shared.has_answer_space(id) {
+                return Some(value);
+            }
+            self.shared.answer(id, answer);
+        }
+        None
+    }
+}

@@ -1,0 +1,153 @@
+//! [`Shared`]: the rings, the budget of a turn and the totals that all groups of an agent have in common.
+
+use super::Ports;
+use super::idle::Spacing;
+use super::permits::Permits;
+use super::replies::GroupReplies;
+use super::status::Totals;
+use hdrhistogram::Histogram;
+use quorate_core::base::ring::Producer;
+use quorate_core::base::{GroupId, Instant, Origin};
+use quorate_core::wire::grouped::Selection;
+use quorate_core::wire::hop::{Answer, Decided, Digested, Keep, Load, Outgoing};
+use quorate_runtime::meter::latencies;
+use std::collections::VecDeque;
+use std::time::Duration;
+
+/// The most entries and reads per turn.
+pub(super) const DECIDED_PER_TURN: usize = 64;
+/// A turn ends after this many bytes of entry bodies.
+const BODY_BYTES_PER_TURN: usize = 256 << 10;
+/// A turn ends after this many bytes of replies, because producing them delays every other agent on the thread.
+const REPLY_BYTES_PER_TURN: usize = 2 << 20;
+/// A turn ends after this many groups have done a step of a snapshot, of a digest or of freeing memory.
+const BACKGROUND_STEPS_PER_TURN: usize = 4;
+
+/// The work of the current turn, over all groups.
+#[derive(Default)]
+pub(super) struct Spent {
+    pub decided: usize,
+    pub body_bytes: usize,
+    pub reply_bytes: usize,
+    pub background_steps: usize,
+}
+
+pub(super) struct Shared {
+    /// The origin whose clients wait for replies at this node.
+    pub own: Origin,
+    pub ports: Ports,
+    /// The ring for replies to other nodes and to native clients.
+    pub outgoing: Option<Producer<Outgoing>>,
+    answers_at: Selection,
+    keeps_at: Selection,
+    pub loads_at: Selection,
+    /// The cluster's only group. It reads `decided` itself, so the replica waits whenever the group does.
+    pub sole: Option<GroupId>,
+    /// Input that has left its ring and is not yet with its group.
+    pub held: Option<Decided>,
+    pub held_load: Option<(GroupId, Load)>,
+    pub now: Instant,
+    pub spent: Spent,
+    /// `answers` or `digests` was full in this turn.
+    pub is_blocked: bool,
+    /// Finished digests that did not fit into the ring. The replica takes none while one of its own rings is full.
+    pub unsent_digests: VecDeque<Digested>,
+    pub permits: Permits,
+    pub idle_spacing: Spacing,
+    /// How long after its last input a group keeps replies for retries.
+    pub replies_kept_for: Duration,
+    /// Group 1 has changed since its catalog was last looked at.
+    pub has_first_changed: bool,
+    /// The highest feature level of a group.
+    pub level_max: u64,
+    /// A log holds batches of a later incarnation of this node.
+    pub is_superseded: bool,
+    pub totals: Totals,
+    /// Nanoseconds from an entry's commit until its replies are ready.
+    pub latency: Histogram<u64>,
+}
+
+impl Shared {
+    /// Also returns the part of `ports.vouching` that belongs to its group.
+    pub fn new(own: Origin, mut ports: Ports) -> (Shared, Option<GroupReplies>) {
+        let (outgoing, replies) = ports.vouching.take().map(|sender| sender.into_parts()).unzip();
+        let shared = Shared {
+            own,
+            ports,
+            outgoing,
+            answers_at: Selection::default(),
+            keeps_at: Selection::default(),
+            loads_at: Selection::default(),
+            sole: None,
+            held: None,
+            held_load: None,
+            now: Instant::ZERO,
+            spent: Spent::default(),
+            is_blocked: false,
+            unsent_digests: VecDeque::new(),
+            permits: Permits::default(),
+            idle_spacing: Spacing::default(),
+            replies_kept_for: Duration::ZERO,
+            has_first_changed: false,
+            level_max: 0,
+            is_superseded: false,
+            totals: Totals::default(),
+            latency: latencies(),
+        };
+        (shared, replies)
+    }
+
+    pub fn begin_turn(&mut self, now: Instant) {
+        (self.now, self.is_blocked, self.spent) = (now, self.ports.answers.room() == 0, Spent::default());
+    }
+    /// Whether the turn may apply more entries.
+    pub fn may_apply(&self) -> bool {
+        self.spent.decided < DECIDED_PER_TURN && self.spent.body_bytes < BODY_BYTES_PER_TURN
+    }
+    /// Whether the turn may visit another group.
+    pub fn may_visit(&self) -> bool {
+        self.may_apply()
+            && self.spent.reply_bytes < REPLY_BYTES_PER_TURN
+            && self.spent.background_steps < BACKGROUND_STEPS_PER_TURN
+    }
+    /// Whether the turn's budget and the ring allow another answer.
+    pub fn may_answer(&mut self, group: GroupId) -> bool {
+        self.spent.reply_bytes < REPLY_BYTES_PER_TURN && self.has_answer_space(group)
+    }
+    pub fn has_answer_space(&mut self, group: GroupId) -> bool {
+        let has_space = self.answers_at.has_space(&mut self.ports.answers, group);
+        self.is_blocked |= !has_space;
+        has_space
+    }
+    /// Pushes an answer. The caller has checked that the ring has space.
+    pub fn answer(&mut self, group: GroupId, answer: Answer) {
+        let pushed = self.answers_at.push(&mut self.ports.answers, group, answer);
+        assert!(pushed.is_ok(), "only this agent fills the ring");
+    }
+
+    pub fn has_keep_space(&mut self, group: GroupId) -> bool {
+        self.keeps_at.has_space(&mut self.ports.keeps, group)
+    }
+    /// Returns false if the ring to the snapshot manager is full.
+    pub fn send_to_manager(&mut self, group: GroupId, message: Keep) -> bool {
+        let is_sent =
+            self.has_keep_space(group) && self.keeps_at.push(&mut self.ports.keeps, group, message).is_ok();
+        if is_sent {
+            self.ports.keeper.ring();
+        }
+        is_sent
+    }
+
+    /// Sends finished digests to the replica, as far as the ring has space.
+    pub fn send_digests(&mut self) -> usize {
+        if self.unsent_digests.is_empty() {
+            return 0;
+        }
+        let count = self.ports.digests.room().min(self.unsent_digests.len());
+        for digested in self.unsent_digests.drain(..count) {
+            assert!(self.ports.digests.push(digested).is_ok(), "the ring has space");
+        }
+        self.is_blocked |= !self.unsent_digests.is_empty();
+        count
+    }
+}
