@@ -2,8 +2,9 @@
 
 use super::boot::{self, evidence, store_options};
 use super::sizes::Sizes;
-use crate::admin::keeper::{self, Check, Keeper, KeeperBell, Verify};
+use crate::admin::keeper::{self, Check, Keeper, KeeperBell, Limits, Verify};
 use crate::admin::{EventSink, Status};
+use crate::groups::Directory;
 use quorate_core::wire::hop::SnapshotId;
 use quorate_runtime::config::Resolved;
 use quorate_store as store;
@@ -33,6 +34,52 @@ pub fn keeper(
     };
     let verify = Arc::new(SnapshotCheck(store_options(config, &Sizes::NODE)));
     Keeper::new(options, ports, bell, snapshots, verify, status.clone(), events.clone())
+}
+
+/// The limits on snapshot I/O that all shards of the node share.
+#[allow(dead_code)]
+pub fn limits(config: &Resolved) -> Limits {
+    Limits::new(config.raft.snapshot_bytes_per_s, config.raft.snapshot_bytes_per_s)
+}
+
+/// The snapshot manager of one shard, ready for the admin thread. `snapshots` are those of the shard's groups.
+#[allow(dead_code)]
+pub fn for_shard(
+    directory: &Directory,
+    shard: u8,
+    ports: keeper::Ports,
+    bell: KeeperBell,
+    snapshots: Vec<(SnapshotId, PathBuf)>,
+    limits: &Limits,
+    (status, events): (&Arc<Status>, &EventSink),
+) -> Keeper {
+    let config = directory.config();
+    let options = keeper::Options {
+        directory: boot::snapshots(&config.node.dir),
+        evidence: evidence(&config.node.dir),
+        write_bytes_per_second: config.raft.snapshot_bytes_per_s,
+        read_bytes_per_second: config.raft.snapshot_bytes_per_s,
+        received_bytes_max: RECEIVED_SNAPSHOT_MAX,
+        keep_previous: directory.latest().first().keeps_previous_snapshot(),
+    };
+    let verify = Arc::new(GroupCheck(directory.clone()));
+    let keeper = Keeper::new(options, ports, bell, snapshots, verify, status.clone(), events.clone());
+    keeper.for_shard(directory.clone(), shard, limits.clone())
+}
+
+/// Checks a received snapshot against the settings of its group's store.
+struct GroupCheck(Directory);
+
+impl Verify for GroupCheck {
+    fn begin(&self, id: SnapshotId) -> Box<dyn Check> {
+        // The snapshot of a dropped group is discarded whatever the check finds.
+        let options =
+            self.0.latest().all.get(&id.group).map_or_else(|| self.options(), |group| group.store_options());
+        Box::new(Checking(Inspection::of(id, &options)))
+    }
+    fn options(&self) -> store::Options {
+        self.0.latest().first().store_options()
+    }
 }
 
 /// Lets the keeper check snapshots as the store knows how.

@@ -149,6 +149,13 @@ pub enum Event {
         /// The text of the warning.
         what: String,
     },
+    /// An event of a group other than group 1. Its line is that of `event`, with the field `group` first.
+    OfGroup {
+        /// The group's id.
+        group: u32,
+        /// What happened in it.
+        event: Box<Event>,
+    },
 }
 
 /// How urgent a line is.
@@ -235,6 +242,7 @@ impl Event {
             Event::Convicted { .. } => "convicted",
             Event::Refused { .. } => "refused",
             Event::Warning { .. } => "warning",
+            Event::OfGroup { event, .. } => event.kind(),
         }
     }
 
@@ -245,6 +253,7 @@ impl Event {
             Event::LeaderLost { in_order: true, .. } => Level::Info,
             Event::LeaderLost { .. } | Event::PeerDown { .. } | Event::Stall { .. } => Level::Warn,
             Event::Refused { .. } | Event::Warning { .. } => Level::Warn,
+            Event::OfGroup { event, .. } => event.level(),
             _ => Level::Info,
         }
     }
@@ -297,6 +306,9 @@ impl Event {
             Event::Convicted { peer, kind } => vec![("peer", (*peer).into()), ("kind", kind.as_ref().into())],
             Event::Refused { who, why } => vec![("who", who.as_str().into()), ("why", why.as_ref().into())],
             Event::Warning { what } => vec![("what", what.as_str().into())],
+            Event::OfGroup { group, event } => {
+                [vec![("group", u64::from(*group).into())], event.fields()].concat()
+            }
         }
     }
 }

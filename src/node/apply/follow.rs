@@ -7,7 +7,6 @@ use super::shared::Shared;
 use super::{ApplyAgent, Observable, Ports};
 use crate::groups::{Directory, Group, Groups};
 use quorate_core::base::{GROUP_ONE, GroupId, NodeId, Origin};
-use quorate_core::catalog::Catalog;
 use quorate_core::limits::is_client;
 use quorate_core::machine::Applier;
 use quorate_core::wire::hop::{Answer, Decided, Failure, PeerNumbers};
@@ -186,15 +185,10 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> ApplyAgent<M, S> {
         let has_changed = std::mem::take(&mut self.shared.has_first_changed);
         let (true, Some(follower)) = (has_changed, &mut self.follower) else { return };
         let stored = self.groups.get(&GROUP_ONE).and_then(|first| first.applier().machine().catalog());
-        let Some((version, bytes)) = stored.filter(|(version, _)| follower.offered != *version) else {
-            return;
-        };
+        let Some(catalog) = stored.filter(|catalog| follower.offered != catalog.version) else { return };
+        let version = catalog.version;
         follower.offered = version;
-        let why = match Catalog::decode(bytes).map(|catalog| follower.directory.offer(catalog)) {
-            Some(Ok(_)) => return,
-            Some(Err(rejection)) => rejection.to_string(),
-            None => "it is malformed".to_string(),
-        };
+        let Err(why) = follower.directory.offer(catalog.clone()) else { return };
         let current = follower.directory.latest().catalog.version;
         follower.warnings.push(format!(
             "group 1 holds version {version} of the catalog of groups, but this node stays at version {current}: {why}"

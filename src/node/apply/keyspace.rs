@@ -5,6 +5,7 @@ use super::{ApplyAgent, Observable, Ports, Progress};
 use crate::groups::{Directory, Group};
 use quorate_core::base::bounds::Bounds;
 use quorate_core::base::{NodeId, Number, Origin};
+use quorate_core::catalog::Catalog;
 use quorate_core::machine::StateMachine;
 use quorate_core::wire::hop::{PeerNumbers, SnapshotId};
 use quorate_runtime::meter::Report;
@@ -86,6 +87,9 @@ impl Observable for Keyspace {
     }
     fn report(&self, labels: &[(&'static str, &str)], to: &mut dyn Report) {
         to.gauge("quorate_store_keys", "Keys in the store.", labels, self.keys() as f64);
+    }
+    fn catalog(&self) -> Option<&Catalog> {
+        Keyspace::catalog(self).map(AsRef::as_ref)
     }
     fn dispose(&mut self) {
         // A keyspace frees the table that it replaces in steps.

@@ -4,6 +4,7 @@ use super::ApplyAgent;
 use super::hosted::Hosted;
 use super::shared::Shared;
 use quorate_core::base::{GROUP_ONE, GroupId, Number};
+use quorate_core::catalog::Catalog;
 use quorate_core::machine::{Admission, Applier, Buffered, Digestible, SimpleMachine};
 use quorate_runtime::meter::stages::Stage;
 use quorate_runtime::meter::{Metered, Report};
@@ -47,8 +48,8 @@ pub trait Observable: Digestible {
     /// Reports the machine's own metrics.
     fn report(&self, _labels: &[(&'static str, &str)], _to: &mut dyn Report) {}
 
-    /// The version and the encoding of the catalog of groups that the state holds. It is called after every turn that changed group 1.
-    fn catalog(&self) -> Option<(u64, &[u8])> {
+    /// The catalog of groups that the state holds. It is called after every turn that changed group 1.
+    fn catalog(&self) -> Option<&Catalog> {
         None
     }
 

@@ -1,6 +1,7 @@
 //! Where snapshots lie: names, and what is found at start. Blocking, for start-up; the running keeper uses glommio's files.
 
-use quorate_core::base::{GroupId, Slot};
+use quorate_core::base::{GROUP_ONE, GroupId, Slot};
+use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -10,6 +11,8 @@ const SUFFIX: &str = ".qs";
 pub(super) const TEMPORARY: &str = ".tmp";
 /// Of a certified state on its way in.
 pub(super) const GATHERED: &str = "gathered";
+/// For [`sweep_all`]: the group was dropped, and none of its files is needed.
+pub const KEEP_NONE: Slot = Slot(u64::MAX);
 
 /// A snapshot's path.
 pub fn path_of(directory: &Path, group: GroupId, slot: Slot) -> PathBuf {
@@ -23,13 +26,20 @@ pub(super) fn temporary_path_of(directory: &Path, group: GroupId, slot: Slot, wh
 
 /// Where what has come of a certified state lies once another one is wanted, or the node was started anew: that takes from it what is
 /// equal.
-pub(super) fn left_path(directory: &Path) -> PathBuf {
-    directory.join(format!("snapshot-left{TEMPORARY}"))
+pub(super) fn left_path(directory: &Path, group: GroupId) -> PathBuf {
+    extra_path(directory, "left", group)
 }
 
 /// Where the file of a replaced snapshot waits for the next one to be written over it.
-pub(super) fn spare_path(directory: &Path) -> PathBuf {
-    directory.join(format!("snapshot-spare{TEMPORARY}"))
+pub(super) fn spare_path(directory: &Path, group: GroupId) -> PathBuf {
+    extra_path(directory, "spare", group)
+}
+
+fn extra_path(directory: &Path, what: &str, group: GroupId) -> PathBuf {
+    match group {
+        GROUP_ONE => directory.join(format!("snapshot-{what}{TEMPORARY}")),
+        _ => directory.join(format!("snapshot-{what}-{group}{TEMPORARY}")),
+    }
 }
 
 /// A snapshot file, by its name.
@@ -46,17 +56,23 @@ pub struct Found {
 /// The group's snapshots in `directory`, newest first. More than one means that the node died before it could remove the older;
 /// when the newest does not pass its check, the next one may.
 pub fn survey(directory: &Path, group: GroupId) -> io::Result<Vec<Found>> {
-    let mut found = Vec::new();
+    Ok(survey_all(directory)?.remove(&group).unwrap_or_default())
+}
+
+/// The same for all groups, from one listing of the directory.
+pub fn survey_all(directory: &Path) -> io::Result<BTreeMap<GroupId, Vec<Found>>> {
+    let mut all: BTreeMap<GroupId, Vec<Found>> = BTreeMap::new();
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
-        let name = entry.file_name();
-        let Some((its_group, slot)) = name.to_str().and_then(parse) else { continue };
-        if its_group == group {
-            found.push(Found { path: entry.path(), slot, bytes: entry.metadata()?.len() });
-        }
+        let Some((group, slot)) = entry.file_name().to_str().and_then(parse) else { continue };
+        all.entry(group).or_default().push(Found {
+            path: entry.path(),
+            slot,
+            bytes: entry.metadata()?.len(),
+        });
     }
-    found.sort_by_key(|snapshot| std::cmp::Reverse(snapshot.slot));
-    Ok(found)
+    all.values_mut().for_each(|found| found.sort_by_key(|snapshot| std::cmp::Reverse(snapshot.slot)));
+    Ok(all)
 }
 
 /// The newest snapshot of the group, by name and unchecked.
@@ -67,21 +83,29 @@ pub fn newest(directory: &Path, group: GroupId) -> io::Result<Option<Found>> {
 /// Removes what was being written when the node died, and the group's snapshots before `keep`. Returns how many files went. What had come
 /// of a certified state is left for the next one.
 pub fn sweep(directory: &Path, group: GroupId, keep: Option<Slot>) -> io::Result<usize> {
-    let (mut removed, left) = (0, left_path(directory));
-    let gathered = format!(".{GATHERED}{TEMPORARY}");
+    sweep_all(directory, &|its| keep.filter(|_| its == group))
+}
+
+/// The same for all groups, from one listing of the directory. No snapshot manager may be running.
+pub fn sweep_all(directory: &Path, keep: &dyn Fn(GroupId) -> Option<Slot>) -> io::Result<usize> {
+    let mut removed = 0;
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
         let name = entry.file_name();
         let Some(name) = name.to_str() else { continue };
-        let unfinished = name.starts_with("snapshot-") && name.ends_with(TEMPORARY) && entry.path() != left;
-        // Where another one is left, this one has nothing yet that was not copied from there.
-        if unfinished && name.ends_with(&gathered) && !left.exists() {
-            fs::rename(entry.path(), &left)?;
+        let is_live = |group: &GroupId| keep(*group) != Some(KEEP_NONE);
+        if parse_left(name).filter(is_live).is_some() {
             continue;
         }
-        let older =
-            parse(name).is_some_and(|(its, slot)| its == group && keep.is_some_and(|keep| slot < keep));
-        if unfinished || older {
+        // Where another one is left, this one has nothing yet that was not copied from there.
+        let left = parse_gathered(name).filter(is_live).map(|group| left_path(directory, group));
+        if let Some(left) = left.filter(|left| !left.exists()) {
+            fs::rename(entry.path(), left)?;
+            continue;
+        }
+        let is_unfinished = name.starts_with("snapshot-") && name.ends_with(TEMPORARY);
+        let is_older = parse(name).is_some_and(|(group, slot)| keep(group).is_some_and(|keep| slot < keep));
+        if is_unfinished || is_older {
             fs::remove_file(entry.path())?;
             removed += 1;
         }
@@ -98,6 +122,20 @@ fn parse(name: &str) -> Option<(GroupId, Slot)> {
     let (group, slot) = (GroupId(group.parse().ok()?), Slot(slot.parse().ok()?));
     let same = path_of(Path::new(""), group, slot) == Path::new(name);
     same.then_some((group, slot))
+}
+
+/// The group of a name that `left_path` makes.
+fn parse_left(name: &str) -> Option<GroupId> {
+    match name.strip_prefix("snapshot-left")?.strip_suffix(TEMPORARY)? {
+        "" => Some(GROUP_ONE),
+        group => Some(GroupId(group.strip_prefix('-')?.parse().ok()?)),
+    }
+}
+
+/// The group of a certified state that was being received.
+fn parse_gathered(name: &str) -> Option<GroupId> {
+    let snapshot = name.strip_suffix(TEMPORARY)?.strip_suffix(GATHERED)?.strip_suffix('.')?;
+    parse(snapshot).map(|(group, _)| group)
 }
 
 #[cfg(test)]
@@ -136,5 +174,25 @@ mod tests {
         let kept =
             ["notes", "snapshot-1-+14.qs", "snapshot-1-013.qs", "snapshot-1-10.qs", "snapshot-2-11.qs"];
         assert_eq!(left, kept);
+    }
+
+    #[test]
+    fn one_sweep_serves_all_groups_and_leaves_nothing_of_a_dropped_one() {
+        let scratch = Scratch::new("sweep-all");
+        let directory = scratch.path();
+        for group in [2, 3, 4] {
+            for name in ["G-5.qs", "G-9.qs", "G-12.qs.gathered.tmp", "spare-G.tmp"] {
+                fs::write(directory.join(format!("snapshot-{}", name.replace('G', &group.to_string()))), "")
+                    .unwrap();
+            }
+        }
+        fs::write(left_path(directory, GroupId(4)), "").unwrap();
+        sweep_all(directory, &|group| [None, Some(Slot(9)), Some(KEEP_NONE)][group.0 as usize - 2]).unwrap();
+        let slots =
+            |(group, found): (GroupId, Vec<Found>)| (group.0, found.iter().map(|f| f.slot.0).collect());
+        let all: Vec<(u32, Vec<u64>)> = survey_all(directory).unwrap().into_iter().map(slots).collect();
+        assert_eq!(all, [(2, vec![9, 5]), (3, vec![9])]);
+        assert_eq!([2, 3, 4].map(|group| left_path(directory, GroupId(group)).exists()), [true, true, false]);
+        assert_eq!(fs::read_dir(directory).unwrap().count(), 5);
     }
 }

@@ -21,7 +21,7 @@ pub(super) struct Gathered {
     id: SnapshotId,
     gathering: Gathering,
     /// Once there is an outline.
-    writer: Option<Writer>,
+    pub writer: Option<Writer>,
 }
 
 impl Core {
@@ -33,7 +33,7 @@ impl Core {
         certified: &Certified,
         gathered: &mut Option<Gathered>,
     ) {
-        if self.installs.borrow().contains(&id) {
+        if self.installs.contains(id) {
             return;
         }
         if id.slot <= self.newest_slot(id.group) {
@@ -41,7 +41,9 @@ impl Core {
         }
         if gathered.as_ref().is_none_or(|known| !known.gathering.is_of(id, certified.digest)) {
             self.leave(gathered).await;
-            let gathering = Gathering::new(id, certified.digest, self.verify.options());
+            let options =
+                self.group(id.group).map_or_else(|| self.verify.options(), |group| group.store_options());
+            let gathering = Gathering::new(id, certified.digest, options);
             *gathered = Some(Gathered { id, gathering, writer: None });
         }
         let Some(known) = gathered.as_mut() else { return };
@@ -82,15 +84,16 @@ impl Core {
             match volume.index(&self.read_pace).await {
                 Ok(index) => self.copy_had(known, &volume, &index).await?,
                 // What the own disk does not give comes from others.
-                Err(error) => self.disk_error("reading the local snapshot", &error),
+                Err(error) => self.disk_error(id.group, "reading the local snapshot", &error),
             }
         }
-        if let Ok((file, bytes)) = open(&left_path(&self.options.directory)).await {
-            let volume = Volume::new(id, bytes, file);
+        let left = left_path(&self.options.directory, id.group);
+        if let Ok((file, bytes)) = open(&left).await {
+            let volume = Volume::new(id, bytes, left, file);
             if let Ok(index) = volume.index_of_part(&self.read_pace).await {
                 self.copy_had(known, &volume, &index).await?;
             }
-            self.remove_left().await;
+            self.remove_left(id.group).await;
         }
         Ok(())
     }
@@ -131,7 +134,7 @@ impl Core {
         match failure {
             None => {
                 if let Some(writer) = gathered.take().and_then(|known| known.writer) {
-                    self.spawn(id, move |core| async move { core.install(writer, false).await });
+                    self.spawn_install(writer, false).await;
                 }
             }
             // The disk, most likely. The core asks again when nothing comes for a while.
@@ -145,27 +148,29 @@ impl Core {
     /// Another state is wanted now.
     async fn leave(&self, gathered: &mut Option<Gathered>) {
         let Some(writer) = gathered.take().and_then(|known| known.writer) else { return };
-        if let Err(error) = writer.leave(&left_path(&self.options.directory), &self.write_pace).await {
-            self.disk_error("saving a partial state transfer", &error);
+        let group = writer.id.group;
+        if let Err(error) = writer.leave(&left_path(&self.options.directory, group), &self.write_pace).await {
+            self.disk_error(group, "saving a partial state transfer", &error);
         }
     }
 
     /// Gives up with all its space.
-    async fn give_up(&self, gathered: &mut Option<Gathered>) {
-        if let Some(writer) = gathered.take().and_then(|known| known.writer) {
+    pub(super) async fn give_up(&self, gathered: &mut Option<Gathered>) {
+        let Some(Gathered { id, writer, .. }) = gathered.take() else { return };
+        if let Some(writer) = writer {
             writer.discard().await;
         }
-        self.remove_left().await;
+        self.remove_left(id.group).await;
     }
 
     /// Removes what has come of an earlier state, if there is any.
-    pub(super) async fn remove_left(&self) {
-        let _ = glommio::io::remove(left_path(&self.options.directory)).await;
+    pub(super) async fn remove_left(&self, group: GroupId) {
+        let _ = glommio::io::remove(left_path(&self.options.directory, group)).await;
     }
 
     /// Gives up a state that the own snapshots have passed.
     pub(super) async fn tend_gathered(&self, gathered: &mut Option<Gathered>) {
-        if gathered.as_ref().is_some_and(|known| known.id.slot <= self.newest_slot(known.id.group)) {
+        if gathered.as_ref().is_some_and(|known| self.is_obsolete(known.id)) {
             self.give_up(gathered).await;
         }
     }
@@ -188,7 +193,7 @@ impl Core {
                 Some((volume.id, total, offset, Body::new(piece)))
             }
             Err(error) => {
-                self.disk_error("reading a snapshot", &error);
+                self.disk_error(group, "reading a snapshot", &error);
                 // The core has the next one made; until then others serve.
                 self.lose(volume.id);
                 None

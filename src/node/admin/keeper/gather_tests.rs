@@ -106,7 +106,7 @@ fn what_has_come_of_a_state_counts_for_the_next_one_and_after_a_restart() {
     taker.stop();
     // It lost the bytes that had not been written, and the disk changes one.
     files::sweep(scratch[1].path(), GROUP_ONE, None).unwrap();
-    let left = files::left_path(scratch[1].path());
+    let left = files::left_path(scratch[1].path(), GROUP_ONE);
     let mut bytes = std::fs::read(&left).unwrap();
     let value = bytes.windows(100).position(|bytes| bytes == [1; 100]).unwrap();
     bytes[value] = 3;

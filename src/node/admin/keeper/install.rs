@@ -3,13 +3,16 @@
 //! The replica acknowledges a piece when it hands it over, so a piece that does not come to the disk is asked for again
 //! (`Kept::Rewound`), and so is a whole snapshot that fails its check.
 
-use super::shelf::{Volume, read_exactly};
+use super::shelf::Volume;
 use super::writer::Writer;
 use super::{Check, Core, FULL_PAUSE};
 use crate::admin::events::Event;
-use quorate_core::base::Body;
+use glommio::sync::Semaphore;
+use quorate_core::base::{Body, GroupId};
 use quorate_core::wire::hop::{Kept, Load, SnapshotId, StateHead};
 use quorate_store::inspect::Inspection;
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::io;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -24,12 +27,64 @@ const ASK_PAUSE: Duration = Duration::from_millis(200);
 const STALL: Duration = Duration::from_secs(1);
 /// And one that gets no further for so long is given up with its space; its leader is gone.
 const GIVE_UP: Duration = Duration::from_secs(120);
-/// Whole snapshots that wait for their check, or are being checked and loaded.
+/// The complete snapshots of one group that wait for their check, or are being checked and loaded.
 const INSTALLS_MAX: usize = 2;
+/// The groups whose snapshot is checked or loaded at one time. Each has two states in memory meanwhile.
+const INSTALLING_GROUPS_MAX: usize = 4;
+
+/// The received snapshots that are complete and not yet with the store, and the requests to send one again.
+pub(super) struct Installs {
+    /// For each group that has any: its snapshots, and the turn that one of them holds.
+    pending: RefCell<BTreeMap<GroupId, (Vec<SnapshotId>, Rc<Semaphore>)>>,
+    turns: Semaphore,
+    /// Snapshots that have failed and will be requested again in a moment.
+    retrying: RefCell<BTreeMap<GroupId, SnapshotId>>,
+    /// What each group requested again last, from which offset and when.
+    asked: RefCell<BTreeMap<GroupId, (SnapshotId, u64, Instant)>>,
+}
+
+impl Installs {
+    pub fn new() -> Installs {
+        let turns = Semaphore::new(INSTALLING_GROUPS_MAX as u64);
+        Installs {
+            pending: RefCell::default(),
+            turns,
+            retrying: RefCell::default(),
+            asked: RefCell::default(),
+        }
+    }
+    pub fn contains(&self, id: SnapshotId) -> bool {
+        self.pending.borrow().get(&id.group).is_some_and(|(ids, _)| ids.contains(&id))
+    }
+    pub fn forget(&self, group: GroupId) {
+        self.asked.borrow_mut().remove(&group);
+    }
+    fn count(&self, group: GroupId) -> usize {
+        self.pending.borrow().get(&group).map_or(0, |(ids, _)| ids.len())
+    }
+    fn is_retrying(&self, id: SnapshotId) -> bool {
+        self.retrying.borrow().get(&id.group) == Some(&id)
+    }
+    /// Returns the turn of the snapshot's group.
+    fn add(&self, id: SnapshotId) -> Rc<Semaphore> {
+        let mut pending = self.pending.borrow_mut();
+        let (ids, turn) = pending.entry(id.group).or_insert_with(|| (Vec::new(), Rc::new(Semaphore::new(1))));
+        ids.push(id);
+        turn.clone()
+    }
+    fn remove(&self, id: SnapshotId) {
+        let mut pending = self.pending.borrow_mut();
+        let Some((ids, _)) = pending.get_mut(&id.group) else { return };
+        ids.retain(|other| *other != id);
+        if ids.is_empty() {
+            pending.remove(&id.group);
+        }
+    }
+}
 
 /// A leader's snapshot as far as it has come.
 pub(super) struct Staged {
-    writer: Writer,
+    pub writer: Writer,
     /// When its last piece came.
     moved: Instant,
 }
@@ -44,7 +99,7 @@ impl Core {
         body: &Body,
         staged: &mut Option<Staged>,
     ) {
-        if self.installs.borrow().contains(&id) || self.retrying.get() == Some(id) {
+        if self.installs.contains(id) || self.installs.is_retrying(id) {
             return;
         }
         if id.slot <= self.newest_slot(id.group) {
@@ -70,7 +125,7 @@ impl Core {
         }
         let Some(Staged { writer, .. }) = staged.take() else { return };
         match outcome {
-            Ok(_) if self.installs.borrow().len() < INSTALLS_MAX => self.spawn_install(writer),
+            Ok(_) if self.installs.count(id.group) < INSTALLS_MAX => self.spawn_install(writer, true).await,
             Ok(_) => {
                 writer.discard().await;
                 self.retry_later(id);
@@ -108,24 +163,24 @@ impl Core {
 
     /// Asks for what follows `next`, unless that was asked a moment ago.
     pub(super) async fn ask_again(&self, id: SnapshotId, next: u64) {
-        let (now, asked) = (Instant::now(), self.asked.get());
+        let (now, asked) = (Instant::now(), self.installs.asked.borrow().get(&id.group).copied());
         let is_echo = |(its, from, at): (SnapshotId, u64, Instant)| {
             (its, from) == (id, next) && now.duration_since(at) < ASK_PAUSE
         };
         if !asked.is_some_and(is_echo) {
-            self.asked.set(Some((id, next, now)));
+            self.installs.asked.borrow_mut().insert(id.group, (id, next, now));
             self.tell(Kept::Rewound { id, next }).await;
         }
     }
 
     /// Asks for the whole snapshot after a pause, in which its pieces are let go by: what has failed would fail at once again.
     fn retry_later(self: &Rc<Self>, id: SnapshotId) {
-        self.retrying.set(Some(id));
+        self.installs.retrying.borrow_mut().insert(id.group, id);
         let core = self.clone();
         glommio::spawn_local(async move {
             glommio::timer::sleep(core.retry_pause).await;
-            if core.retrying.get() == Some(id) {
-                core.retrying.set(None);
+            if core.installs.is_retrying(id) {
+                core.installs.retrying.borrow_mut().remove(&id.group);
             }
             core.tell(Kept::Rewound { id, next: 0 }).await;
         })
@@ -137,7 +192,7 @@ impl Core {
     pub(super) fn load_again(self: &Rc<Self>, sent: SnapshotId) {
         let newest =
             self.shelves.borrow_mut().get_mut(&sent.group).and_then(|shelf| shelf.ask(None, Instant::now()));
-        let Some(volume) = newest.filter(|_| self.installs.borrow().is_empty()) else { return };
+        let Some(volume) = newest.filter(|_| self.installs.count(sent.group) == 0) else { return };
         self.spawn(sent, move |core| async move {
             let brought = core.bring(&volume).await;
             if brought.is_err() {
@@ -147,22 +202,29 @@ impl Core {
         });
     }
 
-    fn spawn_install(self: &Rc<Self>, writer: Writer) {
-        self.spawn(writer.id, move |core| async move { core.install(writer, true).await });
+    pub(super) async fn spawn_install(self: &Rc<Self>, mut writer: Writer, is_to_be_checked: bool) {
+        // Any number of groups may wait for their turn, so they do it with their file closed.
+        let must_wait = INSTALLING_GROUPS_MAX <= self.installs.pending.borrow().len();
+        if must_wait && let Err(error) = writer.park(&self.write_pace).await {
+            self.failed(writer.id, &error.to_string());
+            self.retry_later(writer.id);
+            return writer.discard().await;
+        }
+        self.spawn(writer.id, move |core| async move { core.install(writer, is_to_be_checked).await });
     }
 
-    /// Checking and loading take long; pieces for followers are served meanwhile. One at a time.
-    pub(super) fn spawn<F>(self: &Rc<Self>, id: SnapshotId, work: impl FnOnce(Rc<Core>) -> F + 'static)
+    /// Checking and loading take long; pieces for followers are served meanwhile. One at a time per group.
+    fn spawn<F>(self: &Rc<Self>, id: SnapshotId, work: impl FnOnce(Rc<Core>) -> F + 'static)
     where
         F: Future<Output = Result<(), String>> + 'static,
     {
-        self.installs.borrow_mut().push(id);
+        let group_turn = self.installs.add(id);
         let core = self.clone();
         glommio::spawn_local(async move {
-            let turn = core.install_turn.acquire_permit(1).await;
-            let outcome = work(core.clone()).await;
+            let turn = (group_turn.acquire_permit(1).await, core.installs.turns.acquire_permit(1).await);
+            let outcome = Box::pin(work(core.clone())).await;
             drop(turn);
-            core.installs.borrow_mut().retain(|other| *other != id);
+            core.installs.remove(id);
             // Told last: whoever hears of it finds the keeper ready for the next try.
             if let Err(why) = outcome {
                 core.failed(id, &why);
@@ -190,9 +252,9 @@ impl Core {
     }
 
     /// Makes a whole snapshot durable and brings it to the store; unless it has been checked range by range, it is checked as a whole.
-    pub(super) async fn install(&self, mut writer: Writer, is_to_be_checked: bool) -> Result<(), String> {
+    async fn install(&self, mut writer: Writer, is_to_be_checked: bool) -> Result<(), String> {
         let outcome = match writer.complete(&self.write_pace).await {
-            Ok(()) if is_to_be_checked => self.check(&writer).await,
+            Ok(()) if is_to_be_checked => self.check(&mut writer).await,
             Ok(()) => Ok(()),
             Err(error) => Err(error.to_string()),
         };
@@ -213,19 +275,19 @@ impl Core {
         let head = self.load(volume).await.map_err(|error| error.to_string())?;
         let (id, bytes) = (volume.id, volume.bytes);
         self.counts.of(id.group, |tally| tally.installed += 1);
-        self.events.emit(Event::SnapshotInstalled { slot: id.slot.0, bytes });
+        self.succeeded(id.group, Event::SnapshotInstalled { slot: id.slot.0, bytes });
         self.tell(Kept::Installed { id, bytes, head }).await;
         Ok(())
     }
 
     /// Reads the file back, from its first byte to its last: what the disk holds is what counts.
-    async fn check(&self, writer: &Writer) -> Result<(), String> {
+    async fn check(&self, writer: &mut Writer) -> Result<(), String> {
         let mut check: Box<dyn Check> = self.verify.begin(writer.id);
         let (mut offset, total) = (0, writer.len());
         while offset < total {
             let want = (total - offset).min(CHUNK_BYTES as u64) as usize;
             self.read_pace.spend(want).await;
-            let bytes = read_exactly(writer.file(), offset, want).await.map_err(|error| error.to_string())?;
+            let bytes = writer.read(offset, want).await.map_err(|error| error.to_string())?;
             check.update(&bytes)?;
             offset += want as u64;
         }
@@ -234,7 +296,7 @@ impl Core {
 
     /// Streams a durable snapshot to the store. Gives back what the core must know of it.
     async fn load(&self, volume: &Volume) -> io::Result<StateHead> {
-        self.hand_over(Load::Begin(volume.id)).await;
+        self.hand_over(volume.id.group, Load::Begin(volume.id)).await;
         // Only what stands before the buckets is looked at; the store judges the whole.
         let (mut offset, mut begun, mut head) = (0, Some(Inspection::of_any()), StateHead::default());
         while offset < volume.bytes {
@@ -246,25 +308,33 @@ impl Core {
                 begun = begun.filter(|_| is_readable);
             }
             offset += bytes.len() as u64;
-            self.hand_over(Load::Chunk(bytes)).await;
+            self.hand_over(volume.id.group, Load::Chunk(bytes)).await;
         }
-        self.hand_over(Load::End).await;
+        self.hand_over(volume.id.group, Load::End).await;
         Ok(head)
     }
 
-    pub(super) async fn hand_over(&self, load: Load) {
+    pub(super) async fn hand_over(&self, group: GroupId, load: Load) {
         let mut load = load;
         loop {
-            match self.push(load) {
+            match self.push(group, load) {
                 Ok(()) => return self.wake_data_plane(),
                 Err(back) => load = back,
             }
+            // A selector may have filled the ring.
+            self.wake_data_plane();
             glommio::timer::sleep(FULL_PAUSE).await;
         }
     }
 
-    fn push(&self, load: Load) -> Result<(), Load> {
+    fn push(&self, group: GroupId, load: Load) -> Result<(), Load> {
         let mut ring = self.to_store.borrow_mut();
-        if CHUNKS_AHEAD_MAX <= ring.capacity() - ring.room() { Err(load) } else { ring.push(load) }
+        if CHUNKS_AHEAD_MAX <= ring.capacity() - ring.room() {
+            return Err(load);
+        }
+        let mut selection = self.loads_at.get();
+        let pushed = selection.push(&mut ring, group, load);
+        self.loads_at.set(selection);
+        pushed
     }
 }

@@ -7,12 +7,18 @@
 //!
 //! A failed disk operation ends one snapshot and is told as an event. An own snapshot is tried again when the next is due, a leader's
 //! is asked for again. Nothing was promised, because only `Kept` promises.
+//!
+//! One manager serves all groups of a shard. `own` writes their snapshots, `inbox` gives each group's transfers a fair share, and `shelf`
+//! keeps no file open for an idle group.
 
+mod counts;
 pub mod files;
 mod gather;
 #[cfg(test)]
 mod gather_tests;
+mod inbox;
 mod install;
+mod own;
 mod pace;
 pub mod proofs;
 mod shelf;
@@ -20,28 +26,32 @@ mod shelf;
 mod tests;
 mod writer;
 
+pub use counts::Counts;
+pub use pace::Limits;
+
 use super::bell::Bell;
 use super::events::{Event, EventSink};
 use super::status::{Convicted, Status};
+use crate::groups::{Directory, Group};
 use bytes::Bytes;
-use gather::Gathered;
 use glommio::io::BufferedFile;
 use glommio::sync::Semaphore;
-use install::Staged;
+use inbox::Inboxes;
+use install::Installs;
 use pace::Pace;
 use quorate_core::base::ring::{Consumer, Producer};
 use quorate_core::base::{Body, GROUP_ONE, GroupId, NodeId, Slot};
+use quorate_core::wire::grouped::Selection;
 use quorate_core::wire::hop::{Keep, Kept, Load, SnapshotId};
 use quorate_runtime::io::driver::Doorbell;
-use quorate_runtime::meter::{Metered, Report};
 use quorate_store as store;
 use shelf::{Piece, Shelf, Volume};
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::PathBuf;
 use std::rc::Rc;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use writer::Writer;
 
@@ -50,6 +60,9 @@ const FULL_PAUSE: Duration = Duration::from_millis(5);
 
 /// A leader's snapshot that has failed is asked for again after this long: a full disk does not empty at once.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
+
+/// The most groups that keep a replaced snapshot open for a follower. The followers of further groups restart with the newest.
+const SHIPPING_GROUPS_MAX: usize = 16;
 
 /// Checks that bytes are a whole snapshot. The store knows how; the composition brings the two together.
 pub trait Verify: Send + Sync {
@@ -124,88 +137,8 @@ pub struct Keeper {
     bell: KeeperBell,
     counts: Arc<Counts>,
     retry_pause: Duration,
-}
-
-/// What the keeper counts, a group. Touched by the service thread alone, so the lock is always free.
-pub struct Counts {
-    groups: Mutex<BTreeMap<GroupId, Tally>>,
-}
-
-/// What it counts of one group.
-#[derive(Default)]
-struct Tally {
-    snapshots: u64,
-    installed: u64,
-    failed: u64,
-    taken_bytes: u64,
-    shipped_bytes: u64,
-    ranges_fetched_bytes: u64,
-    ranges_had_bytes: u64,
-    newest_bytes: u64,
-    newest_slot: u64,
-}
-
-impl Default for Counts {
-    /// The group that every node hosts is told of from the start: what has not happened yet is a zero, not a gap.
-    fn default() -> Counts {
-        Counts { groups: Mutex::new(BTreeMap::from([(GROUP_ONE, Tally::default())])) }
-    }
-}
-
-impl Counts {
-    fn of(&self, group: GroupId, count: impl FnOnce(&mut Tally)) {
-        count(self.groups.lock().unwrap_or_else(PoisonError::into_inner).entry(group).or_default());
-    }
-}
-
-impl Metered for Counts {
-    fn report(&self, to: &mut dyn Report) {
-        for (group, tally) in &*self.groups.lock().unwrap_or_else(PoisonError::into_inner) {
-            tally.report(*group, to);
-        }
-    }
-}
-
-impl Tally {
-    fn report(&self, group: GroupId, to: &mut dyn Report) {
-        let group = group.to_string();
-        let labels: &[(&str, &str)] = &[("group", &group)];
-        for (name, help, count) in [
-            ("quorate_snapshots_total", "Snapshots that this node created and synced.", self.snapshots),
-            (
-                "quorate_snapshots_installed_total",
-                "Snapshots received from another node and synced.",
-                self.installed,
-            ),
-            ("quorate_snapshots_failed_total", "Snapshots that failed or were abandoned.", self.failed),
-            (
-                "quorate_snapshot_taken_bytes_total",
-                "Snapshot bytes received from the local store and from leaders.",
-                self.taken_bytes,
-            ),
-            (
-                "quorate_snapshot_shipped_bytes_total",
-                "Bytes of snapshots read for followers.",
-                self.shipped_bytes,
-            ),
-            (
-                "quorate_ranges_fetched_bytes_total",
-                "State transfer bytes fetched from other replicas, including Merkle leaves.",
-                self.ranges_fetched_bytes,
-            ),
-            (
-                "quorate_ranges_had_bytes_total",
-                "State transfer bytes reused from the local disk.",
-                self.ranges_had_bytes,
-            ),
-        ] {
-            to.counter(name, help, labels, count);
-        }
-        let help = "Size of the newest durable snapshot.";
-        to.gauge("quorate_snapshot_bytes", help, labels, self.newest_bytes as f64);
-        let help = "Last slot of the newest durable snapshot.";
-        to.gauge("quorate_snapshot_slot", help, labels, self.newest_slot as f64);
-    }
+    limits: Limits,
+    directory: Option<Directory>,
 }
 
 impl Keeper {
@@ -221,7 +154,29 @@ impl Keeper {
         events: EventSink,
     ) -> Keeper {
         let counts = Arc::new(Counts::default());
-        Keeper { options, ports, newest, verify, status, events, bell, counts, retry_pause: RETRY_PAUSE }
+        let limits = Limits::new(options.write_bytes_per_second, options.read_bytes_per_second);
+        let (retry_pause, directory) = (RETRY_PAUSE, None);
+        Keeper {
+            options,
+            ports,
+            newest,
+            verify,
+            status,
+            events,
+            bell,
+            counts,
+            retry_pause,
+            limits,
+            directory,
+        }
+    }
+
+    /// Serves the groups that `directory` places on `shard`. Their settings replace `Options::keep_previous` and `Verify::options`, and
+    /// `limits` replace the rates in `Options`.
+    #[must_use]
+    pub fn for_shard(self, directory: Directory, shard: u8, limits: Limits) -> Keeper {
+        let counts = Arc::new(Counts::of_shard(directory.clone(), shard));
+        Keeper { counts, limits, directory: Some(directory), ..self }
     }
 
     /// Changes how long after a failure a leader's snapshot is asked for again.
@@ -242,18 +197,31 @@ impl Keeper {
 
     /// Works for ever. On the service thread's executor.
     pub async fn run(self) {
-        let Keeper { options, ports, newest, verify, status, events, bell, counts, retry_pause } = self;
+        let Keeper {
+            options,
+            ports,
+            newest,
+            verify,
+            status,
+            events,
+            bell,
+            counts,
+            retry_pause,
+            limits,
+            directory,
+        } = self;
         let Ports { from_store, from_replica, to_replica, to_store, data_plane } = ports;
         let core = Rc::new(Core {
-            write_pace: Pace::new(options.write_bytes_per_second),
-            read_pace: Pace::new(options.read_bytes_per_second),
+            write_pace: limits.write,
+            read_pace: limits.read,
             options,
+            directory,
             shelves: RefCell::default(),
-            installs: RefCell::default(),
-            install_turn: Semaphore::new(1),
-            retrying: Cell::new(None),
+            shipping: RefCell::default(),
+            inboxes: Inboxes::new(),
+            installs: Installs::new(),
             retry_pause,
-            asked: Cell::new(None),
+            loads_at: Cell::default(),
             publishing: Semaphore::new(1),
             to_replica: RefCell::new(to_replica),
             to_store: RefCell::new(to_store),
@@ -266,26 +234,26 @@ impl Keeper {
         core.open(newest).await;
         let other = core.clone();
         let replica_bell = bell.replica.clone();
-        let of_replica = glommio::spawn_local(async move { other.listen(from_replica, replica_bell).await });
-        core.listen(from_store, bell.store.clone()).await;
+        let of_replica =
+            glommio::spawn_local(async move { other.serve_replica(from_replica, replica_bell).await });
+        core.serve_store(from_store, bell.store.clone()).await;
         of_replica.await;
     }
 }
 
-/// What both tasks of the keeper share.
+/// What all tasks of the keeper share.
 struct Core {
     options: Options,
-    write_pace: Pace,
-    read_pace: Pace,
+    directory: Option<Directory>,
+    write_pace: Arc<Pace>,
+    read_pace: Arc<Pace>,
     shelves: RefCell<BTreeMap<GroupId, Shelf>>,
-    /// Received snapshots that are whole and not yet with the store, and the turn that one of them has.
-    installs: RefCell<Vec<SnapshotId>>,
-    install_turn: Semaphore,
-    /// A received snapshot that has failed and is to be asked for again in a moment.
-    retrying: Cell<Option<SnapshotId>>,
+    /// The groups whose shelf holds a replaced snapshot.
+    shipping: RefCell<BTreeSet<GroupId>>,
+    inboxes: Inboxes,
+    installs: Installs,
     retry_pause: Duration,
-    /// What was asked for again last, from where and when.
-    asked: Cell<Option<(SnapshotId, u64, Instant)>>,
+    loads_at: Cell<Selection>,
     /// One permit, held from the look at the shelf to the placing on it.
     publishing: Semaphore,
     to_replica: RefCell<Producer<Kept>>,
@@ -297,133 +265,60 @@ struct Core {
     counts: Arc<Counts>,
 }
 
-/// What has come over one ring and is not finished.
-#[derive(Default)]
-struct Hand {
-    own: Own,
-    /// A leader's snapshot, as far as it has come.
-    staged: Option<Staged>,
-    /// A certified state, as far as it has come.
-    gathered: Option<Gathered>,
-}
-
-/// A snapshot of the own store.
-#[derive(Default)]
-enum Own {
-    /// None is being made.
-    #[default]
-    Idle,
-    /// It is being written.
-    Writing(Writer),
-    /// It has failed, or is older than what is there: its bytes are let go by until its end.
-    Skipping,
-}
-
 impl Core {
     /// Opens the snapshots that the node has started from.
     async fn open(&self, newest: Vec<(SnapshotId, PathBuf)>) {
         for (id, path) in newest {
             match open(&path).await {
-                Ok((file, bytes)) => drop(self.place(Volume::new(id, bytes, file)).await),
-                Err(error) => self.disk_error("opening a snapshot", &error),
+                Ok((file, bytes)) => drop(self.place(Volume::new(id, bytes, path, file)).await),
+                Err(error) => self.disk_error(id.group, "opening a snapshot", &error),
             }
         }
     }
 
-    /// Takes what comes over one ring, for ever.
-    async fn listen(self: Rc<Self>, mut ring: Consumer<Keep>, bell: Bell) {
-        let mut hand = Hand::default();
-        loop {
-            match ring.pop() {
-                Some(keep) => self.take(keep, &mut hand).await,
-                None => {
-                    let now = Instant::now();
-                    self.shelves.borrow_mut().values_mut().for_each(|shelf| shelf.forget_idle(now));
-                    self.tend(&mut hand.staged).await;
-                    self.tend_gathered(&mut hand.gathered).await;
-                    bell.rung().await;
-                }
-            }
-        }
+    fn group(&self, id: GroupId) -> Option<Arc<Group>> {
+        self.directory.as_ref()?.latest().all.get(&id).cloned()
+    }
+    /// Whether the group has left the directory. Messages for it may still be in the rings.
+    fn is_dropped(&self, group: GroupId) -> bool {
+        self.directory.is_some() && self.group(group).is_none()
     }
 
-    async fn take(self: &Rc<Self>, keep: Keep, hand: &mut Hand) {
-        match keep {
-            Keep::Group(_) | Keep::Drop(_) => unreachable!("only group 1 runs here"),
-            Keep::Begin(id) => self.begin(id, &mut hand.own).await,
-            Keep::Chunk(bytes) => self.chunk(&bytes, &mut hand.own).await,
-            Keep::End => self.end(&mut hand.own).await,
-            Keep::Proof { accused, kind, proof } => self.proof(accused, kind, proof.bytes()).await,
-            Keep::Piece { id, offset, total, body } => {
-                self.piece(id, offset, total, &body, &mut hand.staged).await;
-            }
-            Keep::Range { id, offset, total, body, certified } => {
-                self.range(id, (offset, total, body.bytes()), &certified, &mut hand.gathered).await;
-            }
-            Keep::FetchRange { job, group, slot, ranges, offset, bytes } => {
-                let piece = self.fetch_range(group, slot, ranges.bytes(), offset, bytes).await;
-                self.tell(Kept::Fetched { job, group, piece }).await;
-            }
-            Keep::Fetch { job, group, slot, offset, bytes } => {
-                let piece = self.fetch(group, slot, offset, bytes).await;
-                self.tell(Kept::Fetched { job, group, piece }).await;
-            }
+    /// Stores and reports proof that a replica is faulty. It is reported even if the disk refuses it.
+    async fn proof(&self, group: GroupId, accused: NodeId, kind: &'static str, proof: &Bytes) {
+        let path = proofs::path_of(&proofs::directory_of(&self.options.evidence, group), accused, kind);
+        let stored = async {
+            proofs::create_directory(&self.options.evidence, group).await?;
+            proofs::write(&path, proof).await
+        };
+        if let Err(error) = stored.await {
+            self.disk_error(group, "storing evidence", &error);
         }
+        self.emit(group, Event::Convicted { peer: accused.0, kind: kind.into() });
+        let convicted = Convicted { node: accused.0, kind: kind.into() };
+        if group == GROUP_ONE {
+            return self.status.convict(convicted, proof.clone());
+        }
+        // The admin endpoint serves only proofs that verify against group 1's members.
+        self.status.update(|facts| {
+            if !facts.convicted.contains(&convicted) {
+                facts.convicted.push(convicted);
+            }
+        });
     }
 
-    /// Proof that a replica lies. It is shown also when the disk refuses it: the others have it too.
-    async fn proof(&self, accused: NodeId, kind: &'static str, proof: &Bytes) {
-        let path = proofs::path_of(&self.options.evidence, accused, kind);
-        if let Err(error) = proofs::write(&path, proof).await {
-            self.disk_error("storing evidence", &error);
-        }
-        self.events.emit(Event::Convicted { peer: accused.0, kind: kind.into() });
-        self.status.convict(Convicted { node: accused.0, kind: kind.into() }, proof.clone());
-    }
-
-    /// A snapshot of the own store begins. One that was being made has been given up by the store.
-    async fn begin(&self, id: SnapshotId, own: &mut Own) {
-        if let Own::Writing(given_up) = std::mem::take(own) {
-            given_up.discard().await;
-        }
-        *own = Own::Skipping;
-        if id.slot <= self.newest_slot(id.group) {
-            return;
-        }
-        match Writer::recycle(&self.options.directory, id).await {
-            Ok(writer) => *own = Own::Writing(writer),
-            Err(error) => self.failed(id, &error.to_string()),
-        }
-    }
-
-    async fn chunk(&self, bytes: &[u8], own: &mut Own) {
-        let Own::Writing(writer) = own else { return };
-        self.counts.of(writer.id.group, |tally| tally.taken_bytes += bytes.len() as u64);
-        if let Err(error) = writer.append(bytes, &self.write_pace).await {
-            self.failed(writer.id, &error.to_string());
-            if let Own::Writing(writer) = std::mem::replace(own, Own::Skipping) {
-                writer.discard().await;
-            }
-        }
-    }
-
-    async fn end(&self, own: &mut Own) {
-        let Own::Writing(mut writer) = std::mem::take(own) else { return };
-        let (id, began) = (writer.id, writer.began);
-        if let Err(error) = writer.complete(&self.write_pace).await {
-            self.failed(id, &error.to_string());
-            writer.discard().await;
-            return;
-        }
-        match self.publish(writer).await {
-            Err(error) => self.failed(id, &error.to_string()),
-            // A leader's newer one has come in the meantime.
-            Ok(None) => {}
-            Ok(Some(volume)) => {
-                let bytes = volume.bytes;
-                self.counts.of(id.group, |tally| tally.snapshots += 1);
-                self.events.emit(Event::Snapshotted { slot: id.slot.0, bytes, took: began.elapsed() });
-                self.tell(Kept::Snapshotted { id, bytes }).await;
+    /// Deletes the snapshots of a dropped group. Its evidence stays, because that is about a node. The next start removes what fails here.
+    async fn delete(&self, group: GroupId) {
+        let (_turn, directory) = (self.publishing.acquire_permit(1).await, &self.options.directory);
+        let shelf = self.shelves.borrow_mut().remove(&group);
+        self.installs.forget(group);
+        self.counts.retire(group);
+        self.clear_failure(group);
+        let extras = [files::spare_path(directory, group), files::left_path(directory, group)];
+        for path in shelf.into_iter().flat_map(Shelf::into_paths).chain(extras) {
+            let removed = glommio::io::remove(path).await.map_err(io::Error::from);
+            if let Some(error) = removed.err().filter(|error| error.kind() != io::ErrorKind::NotFound) {
+                self.disk_error(group, "removing a snapshot of a dropped group", &error);
             }
         }
     }
@@ -432,13 +327,13 @@ impl Core {
     /// received one may become complete together, and only the newer may stay.
     async fn publish(&self, writer: Writer) -> io::Result<Option<Rc<Volume>>> {
         let _turn = self.publishing.acquire_permit(1).await?;
-        if writer.id.slot <= self.newest_slot(writer.id.group) {
+        if self.is_obsolete(writer.id) {
             writer.discard().await;
             return Ok(None);
         }
-        let (id, bytes, file) = writer.publish(&self.options.directory).await?;
-        self.remove_left().await;
-        Ok(Some(self.place(Volume::new(id, bytes, file)).await))
+        let volume = writer.publish(&self.options.directory).await?;
+        self.remove_left(volume.id.group).await;
+        Ok(Some(self.place(volume).await))
     }
 
     /// A piece for a follower. No piece when the snapshot is gone or cannot be read: the leader then begins with the newest. When that is
@@ -452,9 +347,9 @@ impl Core {
                 Some((volume.id, volume.bytes, offset, Body::new(piece)))
             }
             Err(error) => {
-                self.disk_error("reading a snapshot", &error);
+                self.disk_error(group, "reading a snapshot", &error);
                 if self.lose(volume.id) {
-                    self.hand_over(Load::Wanted).await;
+                    self.hand_over(group, Load::Wanted).await;
                 }
                 None
             }
@@ -464,38 +359,58 @@ impl Core {
     /// A snapshot cannot be read. True when it was the newest.
     fn lose(&self, id: SnapshotId) -> bool {
         let mut shelves = self.shelves.borrow_mut();
-        shelves.get_mut(&id.group).is_some_and(|shelf| shelf.lose(id.slot, &self.options.directory))
+        shelves.get_mut(&id.group).is_some_and(|shelf| shelf.lose(id.slot))
     }
 
     fn newest_slot(&self, group: GroupId) -> Slot {
         self.shelves.borrow().get(&group).map(Shelf::newest_slot).unwrap_or_default()
     }
 
+    /// Whether the group has a snapshot that is at least as new, or was dropped.
+    fn is_obsolete(&self, id: SnapshotId) -> bool {
+        id.slot <= self.newest_slot(id.group) || self.is_dropped(id.group)
+    }
+
     /// Puts a durable snapshot on its shelf, and retires the file that it replaces.
     async fn place(&self, volume: Volume) -> Rc<Volume> {
         let (id, bytes, volume) = (volume.id, volume.bytes, Rc::new(volume));
+        if id.group != GROUP_ONE {
+            volume.close().await;
+        }
+        let keep_previous =
+            self.group(id.group).map_or(self.options.keep_previous, |group| group.keeps_previous_snapshot());
         let replaced = {
-            let mut shelves = self.shelves.borrow_mut();
-            shelves.entry(id.group).or_default().place(
-                volume.clone(),
-                self.options.keep_previous,
-                &self.options.directory,
-                Instant::now(),
-            )
+            let (mut shelves, mut shipping) = (self.shelves.borrow_mut(), self.shipping.borrow_mut());
+            let may_ship =
+                shipping.len() < SHIPPING_GROUPS_MAX || shipping.contains(&id.group) || id.group == GROUP_ONE;
+            let shelf = shelves.entry(id.group).or_default();
+            let replaced = shelf.place(volume.clone(), keep_previous, may_ship, Instant::now());
+            shipping.extend(shelf.has_older().then_some(id.group));
+            replaced
         };
         self.counts.of(id.group, |tally| (tally.newest_bytes, tally.newest_slot) = (bytes, id.slot.0));
-        self.status.update(|facts| {
-            facts.snapshot.slot = id.slot.0;
-            facts.snapshot.bytes = bytes;
-            facts.snapshot.error = None;
-        });
+        if id.group == GROUP_ONE {
+            self.status.update(|facts| (facts.snapshot.slot, facts.snapshot.bytes) = (id.slot.0, bytes));
+        }
+        self.clear_failure(id.group);
         for file in replaced {
-            if let Err(error) = writer::retire(&self.options.directory, file).await {
+            if let Err(error) = writer::retire(&self.options.directory, id.group, file).await {
                 // It goes at the next start.
-                self.disk_error("removing an older snapshot", &error);
+                self.disk_error(id.group, "removing an older snapshot", &error);
             }
         }
         volume
+    }
+
+    /// Closes the replaced snapshots that no follower reads any more.
+    fn close_idle(&self) {
+        let (now, mut shelves) = (Instant::now(), self.shelves.borrow_mut());
+        self.shipping.borrow_mut().retain(|group| {
+            shelves.get_mut(group).is_some_and(|shelf| {
+                shelf.forget_idle(now);
+                shelf.has_older()
+            })
+        });
     }
 
     /// Tells the replica. Waits while its ring is full: what is told here is few and must not be lost.
@@ -516,13 +431,41 @@ impl Core {
     }
 
     fn failed(&self, id: SnapshotId, why: &str) {
+        if self.is_dropped(id.group) {
+            return;
+        }
         self.counts.of(id.group, |tally| tally.failed += 1);
-        self.status.update(|facts| facts.snapshot.error = Some(why.to_string()));
-        self.events.emit(Event::SnapshotFailed { slot: id.slot.0, why: why.to_string() });
+        let error =
+            if id.group == GROUP_ONE { why.to_string() } else { format!("group {}: {why}", id.group) };
+        self.status.update(|facts| facts.snapshot.error = Some(error));
+        self.emit(id.group, Event::SnapshotFailed { slot: id.slot.0, why: why.to_string() });
     }
 
-    fn disk_error(&self, operation: &'static str, error: &io::Error) {
-        self.events.emit(Event::DiskError { operation: operation.into(), why: error.to_string() });
+    /// The status shows the node's last failure until the group that it names succeeds.
+    fn clear_failure(&self, group: GroupId) {
+        let named = |error: &str| error.strip_prefix("group ")?.split_once(':')?.0.parse().ok().map(GroupId);
+        self.status.update(|facts| {
+            drop(facts.snapshot.error.take_if(|error| named(error).unwrap_or(GROUP_ONE) == group))
+        });
+    }
+
+    fn disk_error(&self, group: GroupId, operation: &'static str, error: &io::Error) {
+        self.emit(group, Event::DiskError { operation: operation.into(), why: error.to_string() });
+    }
+
+    /// Logs a routine event, but only for the groups that have metrics. Thousands of groups would crowd out all other events.
+    fn succeeded(&self, group: GroupId, event: Event) {
+        if self.directory.as_ref().is_none_or(|directory| group <= directory.latest().last_with_metrics()) {
+            self.emit(group, event);
+        }
+    }
+
+    fn emit(&self, group: GroupId, event: Event) {
+        self.events.emit(if group == GROUP_ONE {
+            event
+        } else {
+            Event::OfGroup { group: group.0, event: Box::new(event) }
+        });
     }
 }
 

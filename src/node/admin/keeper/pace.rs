@@ -1,22 +1,36 @@
 //! A rate limit on bytes, so that snapshots do not take the disk from the log.
 
-use std::cell::Cell;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 /// How far spending may run ahead of the rate.
 const AHEAD_MAX: Duration = Duration::from_millis(20);
+
+/// The limits on snapshot I/O. Clones share them, so that they hold for all shards of a node together.
+#[derive(Clone)]
+pub struct Limits {
+    pub(super) write: Arc<Pace>,
+    pub(super) read: Arc<Pace>,
+}
+
+impl Limits {
+    /// Each rate is in bytes per second, or 0 for no limit.
+    pub fn new(write_rate: u64, read_rate: u64) -> Limits {
+        Limits { write: Arc::new(Pace::new(write_rate)), read: Arc::new(Pace::new(read_rate)) }
+    }
+}
 
 /// Lets so many bytes pass a second.
 pub(super) struct Pace {
     /// 0 for no limit.
     bytes_per_second: u64,
     /// When everything spent so far is paid for.
-    paid_at: Cell<Option<Instant>>,
+    paid_at: Mutex<Option<Instant>>,
 }
 
 impl Pace {
     pub(super) fn new(bytes_per_second: u64) -> Pace {
-        Pace { bytes_per_second, paid_at: Cell::new(None) }
+        Pace { bytes_per_second, paid_at: Mutex::new(None) }
     }
 
     /// Spends `bytes`, and waits while spending is too far ahead.
@@ -33,8 +47,9 @@ impl Pace {
         }
         let cost = Duration::from_secs_f64(bytes as f64 / self.bytes_per_second as f64);
         // A pause earns nothing: after it the rate holds again from the first byte.
-        let paid_at = self.paid_at.get().map_or(now, |at| at.max(now)) + cost;
-        self.paid_at.set(Some(paid_at));
+        let mut shared = self.paid_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let paid_at = shared.map_or(now, |at| at.max(now)) + cost;
+        *shared = Some(paid_at);
         let ahead = paid_at.saturating_duration_since(now);
         if ahead <= AHEAD_MAX { Duration::ZERO } else { ahead }
     }

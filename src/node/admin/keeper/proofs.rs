@@ -3,12 +3,19 @@
 use super::files::TEMPORARY;
 use bytes::Bytes;
 use glommio::io::{BufferedFile, Directory};
-use quorate_core::base::NodeId;
+use quorate_core::base::{GROUP_ONE, GroupId, NodeId};
+use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
 const SUFFIX: &str = ".proof";
+const GROUP_PREFIX: &str = "group-";
+
+/// The directory of a group's proofs. Those of group 1 are in `evidence` itself.
+pub fn directory_of(evidence: &Path, group: GroupId) -> PathBuf {
+    if group == GROUP_ONE { evidence.to_path_buf() } else { evidence.join(format!("{GROUP_PREFIX}{group}")) }
+}
 
 /// The path of a proof.
 pub fn path_of(directory: &Path, accused: NodeId, kind: &str) -> PathBuf {
@@ -27,6 +34,32 @@ pub fn survey(directory: &Path) -> io::Result<Vec<(PathBuf, Bytes)>> {
     }
     found.sort();
     Ok(found)
+}
+
+/// The proofs of every group that has any, including dropped groups. Blocking.
+pub fn survey_all(evidence: &Path) -> io::Result<BTreeMap<GroupId, Vec<(PathBuf, Bytes)>>> {
+    let mut all = BTreeMap::from([(GROUP_ONE, survey(evidence)?)]);
+    for entry in fs::read_dir(evidence)? {
+        let path = entry?.path();
+        let group = path.file_name().and_then(|name| name.to_str()?.strip_prefix(GROUP_PREFIX)?.parse().ok());
+        if let Some(group) =
+            group.map(GroupId).filter(|group| path == directory_of(evidence, *group) && path.is_dir())
+        {
+            all.insert(group, survey(&path)?);
+        }
+    }
+    all.retain(|_, proofs| !proofs.is_empty());
+    Ok(all)
+}
+
+/// Durably creates the directory of a group's proofs.
+pub(super) async fn create_directory(evidence: &Path, group: GroupId) -> io::Result<()> {
+    if group == GROUP_ONE {
+        return Ok(());
+    }
+    let (evidence, directory) = (evidence.to_path_buf(), directory_of(evidence, group));
+    let create = move || fs::create_dir_all(directory).and_then(|()| fs::File::open(evidence)?.sync_all());
+    glommio::executor().spawn_blocking(create).await
 }
 
 /// Writes one and makes it durable.

@@ -1,7 +1,6 @@
-//! The durable snapshots of one group, open for reading: the newest, the one before it where that is asked for, and older ones while
+//! The durable snapshots of one group: the newest, the one before it where that is asked for, and older ones while
 //! somebody still ships them.
 
-use super::files::path_of;
 use super::pace::Pace;
 use bytes::{Bytes, BytesMut};
 use glommio::io::BufferedFile;
@@ -11,7 +10,7 @@ use quorate_store::Damage;
 use quorate_store::ranges::{Index, Indexing, Segment};
 use std::cell::RefCell;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -24,18 +23,51 @@ const INDEXED_BYTES: usize = 256 << 10;
 /// The maximum size of a snapshot chunk, in bytes.
 pub(super) const PIECE_BYTES_MAX: usize = 1 << 20;
 
-/// A snapshot's file, open.
+/// A snapshot's file. After [`Volume::close`] it is open only during a read.
 pub(super) struct Volume {
     pub(super) id: SnapshotId,
     pub(super) bytes: u64,
-    file: BufferedFile,
+    path: PathBuf,
+    file: RefCell<Option<Rc<BufferedFile>>>,
     /// Where its ranges lie, once somebody has asked.
     index: RefCell<Option<Rc<Index>>>,
 }
 
 impl Volume {
-    pub(super) fn new(id: SnapshotId, bytes: u64, file: BufferedFile) -> Volume {
-        Volume { id, bytes, file, index: RefCell::new(None) }
+    pub(super) fn new(id: SnapshotId, bytes: u64, path: PathBuf, file: BufferedFile) -> Volume {
+        Volume { id, bytes, path, file: RefCell::new(Some(Rc::new(file))), index: RefCell::new(None) }
+    }
+
+    pub(super) async fn close(&self) {
+        if let Some(file) = self.file.take() {
+            release(file).await;
+        }
+    }
+
+    /// Keeps the bytes readable after the file has lost its name.
+    pub(super) async fn keep_open(&self) -> io::Result<()> {
+        let file = self.open().await?;
+        self.file.replace(Some(file));
+        Ok(())
+    }
+
+    async fn open(&self) -> io::Result<Rc<BufferedFile>> {
+        let kept = || self.file.borrow().clone();
+        if let Some(file) = kept() {
+            return Ok(file);
+        }
+        match BufferedFile::open(&self.path).await {
+            Ok(file) => Ok(Rc::new(file)),
+            // It may have been replaced during the call.
+            Err(error) => kept().ok_or(error.into()),
+        }
+    }
+
+    async fn read_at(&self, offset: u64, bytes: usize) -> io::Result<Bytes> {
+        let file = self.open().await?;
+        let read = read_exactly(&file, offset, bytes).await;
+        release(file).await;
+        read
     }
 
     /// Where its ranges lie. Reads the whole file once, at `pace`.
@@ -80,21 +112,23 @@ impl Volume {
             return Ok(None);
         };
         let mut body = BytesMut::with_capacity(most.min(PIECE_BYTES_MAX));
+        let file = self.open().await?;
         for segment in segments {
             match segment {
                 Segment::Bytes(bytes) => body.extend_from_slice(&bytes),
                 Segment::File { at, length } => {
-                    body.extend_from_slice(&read_exactly(&self.file, at, length as usize).await?);
+                    body.extend_from_slice(&read_exactly(&file, at, length as usize).await?);
                 }
             }
         }
+        release(file).await;
         Ok(Some((total, body.freeze())))
     }
 
     /// A range, if there is one.
     pub(super) async fn range(&self, index: &Index, number: u32) -> io::Result<Bytes> {
         let (at, length) = index.place(number).unwrap_or_default();
-        read_exactly(&self.file, at, length as usize).await
+        self.read_at(at, length as usize).await
     }
 
     /// At most `bytes` bytes from `offset`; none at and behind the end.
@@ -104,7 +138,13 @@ impl Volume {
         if want == 0 {
             return Ok(Bytes::new());
         }
-        read_exactly(&self.file, offset, want).await
+        self.read_at(offset, want).await
+    }
+}
+
+async fn release(file: Rc<BufferedFile>) {
+    if let Some(file) = Rc::into_inner(file) {
+        let _ = file.close().await;
     }
 }
 
@@ -130,10 +170,6 @@ pub(super) async fn read_exactly(file: &BufferedFile, offset: u64, want: usize) 
     Ok(bytes.into())
 }
 
-fn name(directory: &Path, volume: &Volume) -> PathBuf {
-    path_of(directory, volume.id.group, volume.id.slot)
-}
-
 /// What is on the shelf of one group.
 #[derive(Default)]
 pub(super) struct Shelf {
@@ -151,6 +187,8 @@ pub(super) struct Replaced {
     pub(super) path: PathBuf,
     /// It is sound, and nobody reads it any more.
     pub(super) is_reusable: bool,
+    /// The snapshot, if it is still being read.
+    pub(super) in_use: Option<Rc<Volume>>,
 }
 
 struct Placed {
@@ -169,26 +207,32 @@ impl Shelf {
         self.newest.as_ref().map_or(Slot::ZERO, |placed| placed.volume.id.slot)
     }
 
-    /// Puts a newer snapshot on the shelf. Returns the files that it replaces.
+    /// Puts a newer snapshot on the shelf. Returns the files that it replaces. With `may_ship`, followers can finish reading them.
     pub(super) fn place(
         &mut self,
         volume: Rc<Volume>,
         keep_previous: bool,
-        directory: &Path,
+        may_ship: bool,
         now: Instant,
     ) -> Vec<Replaced> {
         assert!(self.newest_slot() < volume.id.slot, "snapshots only become newer");
-        let own = name(directory, &volume);
+        let own = volume.path.clone();
         let mut replaced: Vec<_> =
-            self.lost.drain(..).map(|path| Replaced { path, is_reusable: false }).collect();
+            self.lost.drain(..).map(|path| Replaced { path, is_reusable: false, in_use: None }).collect();
         let mut retired = self.newest.replace(Placed { volume, asked_at: None });
         if keep_previous && retired.is_some() {
             retired = std::mem::replace(&mut self.previous, retired);
         }
         if let Some(retired) = retired {
-            let is_reusable = retired.is_idle(now) && Rc::strong_count(&retired.volume) == 1;
-            replaced.push(Replaced { path: name(directory, &retired.volume), is_reusable });
-            self.older.push(retired);
+            let is_shipped = may_ship && !retired.is_idle(now);
+            let in_use =
+                (is_shipped || 1 < Rc::strong_count(&retired.volume)).then(|| retired.volume.clone());
+            replaced.push(Replaced {
+                path: retired.volume.path.clone(),
+                is_reusable: in_use.is_none(),
+                in_use,
+            });
+            self.older.extend(is_shipped.then_some(retired));
         }
         self.forget_idle(now);
         // One of the same slot lies under the same name.
@@ -197,12 +241,12 @@ impl Shelf {
     }
 
     /// A snapshot cannot be read. True when it was the newest: then there is none, and another of the same slot may come.
-    pub(super) fn lose(&mut self, slot: Slot, directory: &Path) -> bool {
+    pub(super) fn lose(&mut self, slot: Slot) -> bool {
         self.older.retain(|placed| placed.volume.id.slot != slot);
         let is_it = |placed: &mut Placed| placed.volume.id.slot == slot;
         let (previous, newest) = (self.previous.take_if(is_it), self.newest.take_if(is_it));
         let named = previous.iter().chain(&newest);
-        self.lost.extend(named.map(|placed| name(directory, &placed.volume)));
+        self.lost.extend(named.map(|placed| placed.volume.path.clone()));
         newest.is_some()
     }
 
@@ -212,6 +256,15 @@ impl Shelf {
         let placed = all.find(|placed| slot.is_none_or(|slot| placed.volume.id.slot == slot))?;
         placed.asked_at = Some(now);
         Some(placed.volume.clone())
+    }
+
+    pub(super) fn has_older(&self) -> bool {
+        !self.older.is_empty()
+    }
+
+    /// All files that have a name.
+    pub(super) fn into_paths(self) -> impl Iterator<Item = PathBuf> {
+        self.newest.into_iter().chain(self.previous).map(|placed| placed.volume.path.clone()).chain(self.lost)
     }
 
     /// Closes older snapshots that nobody asks for any more, and those above the limit.

@@ -9,8 +9,10 @@
 
 use super::files::{path_of, spare_path, temporary_path_of};
 use super::pace::Pace;
-use super::shelf::Replaced;
+use super::shelf::{Replaced, Volume, read_exactly};
+use bytes::Bytes;
 use glommio::io::{BufferedFile, Directory, OpenOptions};
+use quorate_core::base::{GROUP_ONE, GroupId};
 use quorate_core::wire::hop::SnapshotId;
 use quorate_runtime::io::page_cache;
 use std::fs::Metadata;
@@ -25,12 +27,15 @@ const WRITE_BYTES: usize = 256 * 1024;
 /// Bytes between two syncs. A sync of a growing file holds the log's writes up for about as long as it takes: on the virtual disk that we
 /// measure on, beside a snapshot of 100 MiB/s, the worst of a thousand 4 KiB writes took 16-20 ms with 8 MiB here and 11 ms with 1 MiB.
 const SYNC_BYTES: u64 = 1 << 20;
+/// A group other than group 1 keeps a spare file only from this size on. Removing a smaller one delays nothing.
+const SPARE_BYTES_MIN: u64 = 1 << 20;
 
 /// A file that is not yet a snapshot.
 pub(super) struct Writer {
     pub(super) id: SnapshotId,
     pub(super) began: Instant,
-    file: BufferedFile,
+    /// `None` while the writer is parked.
+    file: Option<BufferedFile>,
     path: PathBuf,
     buffer: Vec<u8>,
     /// Bytes handed to the kernel.
@@ -52,9 +57,9 @@ impl Writer {
         what: &str,
         total: Option<u64>,
     ) -> io::Result<Writer> {
-        let writer = Writer::open(directory, id, what, OpenOptions::new().truncate(true)).await?;
+        let mut writer = Writer::open(directory, id, what, OpenOptions::new().truncate(true)).await?;
         if let Some(total) = total.filter(|total| 0 < *total)
-            && let Err(error) = writer.file.pre_allocate(total, true).await
+            && let Err(error) = writer.file().await?.pre_allocate(total, true).await
         {
             let error = io::Error::from(error);
             if error.raw_os_error() == Some(libc::ENOSPC) {
@@ -69,13 +74,35 @@ impl Writer {
     async fn open(directory: &Path, id: SnapshotId, what: &str, how: &mut OpenOptions) -> io::Result<Writer> {
         let path = temporary_path_of(directory, id.group, id.slot, what);
         // Without a spare file a new one is made.
-        let _ = glommio::io::rename(spare_path(directory), &path).await;
+        let _ = glommio::io::rename(spare_path(directory, id.group), &path).await;
         let opened = how.read(true).write(true).create(true).buffered_open(&path).await;
         if opened.is_err() {
             let _ = glommio::io::remove(&path).await;
         }
-        let file = opened?;
+        let file = Some(opened?);
         Ok(Writer { id, began: Instant::now(), file, path, buffer: Vec::new(), written: 0, synced: 0 })
+    }
+
+    /// The file, which is opened again if the writer is parked.
+    async fn file(&mut self) -> io::Result<&mut BufferedFile> {
+        let file = match self.file.take() {
+            Some(file) => file,
+            None => OpenOptions::new().read(true).write(true).buffered_open(&self.path).await?,
+        };
+        Ok(self.file.insert(file))
+    }
+
+    /// Frees the buffer and the descriptor until the next use. It syncs first, because a closed file reports no write errors.
+    pub(super) async fn park(&mut self, pace: &Pace) -> io::Result<()> {
+        if !self.buffer.is_empty() {
+            self.flush(pace).await?;
+        }
+        let Some(file) = self.file.take() else { return Ok(()) };
+        if self.synced < self.written {
+            file.fdatasync().await?;
+            self.synced = self.written;
+        }
+        Ok(file.close().await?)
     }
 
     /// How many bytes it has taken.
@@ -102,7 +129,8 @@ impl Writer {
         let buffer = std::mem::take(&mut self.buffer);
         let len = buffer.len();
         pace.spend(len).await;
-        let written = self.file.write_at(buffer, self.written).await?;
+        let at = self.written;
+        let written = self.file().await?.write_at(buffer, at).await?;
         if written != len {
             // A regular file takes less than it is given when the disk is full.
             let text = format!("{written} of {len} bytes were written at {}", self.written);
@@ -110,7 +138,7 @@ impl Writer {
         }
         self.written += len as u64;
         if SYNC_BYTES <= self.written - self.synced {
-            self.file.fdatasync().await?;
+            self.file().await?.fdatasync().await?;
             self.synced = self.written;
         }
         self.release().await;
@@ -119,7 +147,7 @@ impl Writer {
 
     /// Not on the service thread, which must answer while the disk does not.
     async fn release(&self) {
-        let file = self.file.as_raw_fd();
+        let Some(file) = self.file.as_ref().map(AsRawFd::as_raw_fd) else { return };
         glommio::executor().spawn_blocking(move || page_cache::release(file)).await;
     }
 
@@ -128,33 +156,37 @@ impl Writer {
         if !self.buffer.is_empty() {
             self.flush(pace).await?;
         }
-        if self.written < self.file.file_size().await? {
-            self.file.truncate(self.written).await?;
+        let (written, file) = (self.written, self.file().await?);
+        if written < file.file_size().await? {
+            file.truncate(written).await?;
         }
-        self.file.fdatasync().await?;
+        file.fdatasync().await?;
+        self.synced = written;
         self.release().await;
         Ok(())
     }
 
     /// Reads back, for the check before the naming.
-    pub(super) fn file(&self) -> &BufferedFile {
-        &self.file
+    pub(super) async fn read(&mut self, offset: u64, bytes: usize) -> io::Result<Bytes> {
+        read_exactly(self.file().await?, offset, bytes).await
     }
 
     /// Gives the complete file its name, durably, and goes on with it for reading.
-    pub(super) async fn publish(self, directory: &Path) -> io::Result<(SnapshotId, u64, BufferedFile)> {
+    pub(super) async fn publish(self, directory: &Path) -> io::Result<Volume> {
         assert!(self.buffer.is_empty(), "a file is complete before it is published");
-        let Writer { id, mut file, path, written, .. } = self;
+        let Writer { id, file, path, written, .. } = self;
+        let (mut file, name) =
+            (file.expect("a complete file is open"), path_of(directory, id.group, id.slot));
         let named = async {
-            file.rename(path_of(directory, id.group, id.slot)).await?;
+            file.rename(&name).await?;
             let entries = Directory::open(directory).await?;
             entries.sync().await?;
             entries.close().await
         };
         match named.await {
-            Ok(()) => Ok((id, written, file)),
+            Ok(()) => Ok(Volume::new(id, written, name, file)),
             Err(error) => {
-                discard(file, &path).await;
+                discard(Some(file), &path).await;
                 Err(error.into())
             }
         }
@@ -163,11 +195,11 @@ impl Writer {
     /// Ends before the file is whole, and leaves it at `path`.
     pub(super) async fn leave(mut self, path: &Path, pace: &Pace) -> io::Result<()> {
         let left = match self.complete(pace).await {
-            Ok(()) => self.file.rename(path).await.map_err(io::Error::from),
+            Ok(()) => glommio::io::rename(&self.path, path).await.map_err(io::Error::from),
             Err(error) => Err(error),
         };
         match left {
-            Ok(()) => Ok(self.file.close().await?),
+            Ok(()) => self.park(pace).await,
             Err(error) => {
                 self.discard().await;
                 Err(error)
@@ -183,18 +215,25 @@ impl Writer {
 
 /// Takes the name from a snapshot that was replaced. Its file becomes the spare one, unless its bytes are still wanted: by the keeper, or by
 /// an operator who has given it another name, or protected it.
-pub(super) async fn retire(directory: &Path, replaced: Replaced) -> io::Result<()> {
-    let Replaced { path, is_reusable } = replaced;
+pub(super) async fn retire(directory: &Path, group: GroupId, replaced: Replaced) -> io::Result<()> {
+    let Replaced { path, is_reusable, in_use } = replaced;
+    if let Some(volume) = in_use {
+        // If this fails, so do the reads, and the follower starts again.
+        let _ = volume.keep_open().await;
+    }
     let is_ours = |file: Metadata| file.is_file() && file.nlink() == 1 && !file.permissions().readonly();
-    let is_spare = is_reusable && path.symlink_metadata().is_ok_and(is_ours);
-    if is_spare && glommio::io::rename(&path, spare_path(directory)).await.is_ok() {
+    let is_large = |file: &Metadata| group == GROUP_ONE || SPARE_BYTES_MIN <= file.len();
+    let is_spare = is_reusable && path.symlink_metadata().is_ok_and(|file| is_large(&file) && is_ours(file));
+    if is_spare && glommio::io::rename(&path, spare_path(directory, group)).await.is_ok() {
         return Ok(());
     }
     Ok(glommio::io::remove(&path).await?)
 }
 
 /// What cannot be removed now goes at the next start (`files::sweep`).
-async fn discard(file: BufferedFile, path: &Path) {
-    let _ = file.close().await;
+async fn discard(file: Option<BufferedFile>, path: &Path) {
+    if let Some(file) = file {
+        let _ = file.close().await;
+    }
     let _ = glommio::io::remove(path).await;
 }
