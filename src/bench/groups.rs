@@ -130,11 +130,15 @@ impl Drop for Recovery {
 /// The index of the node that leads each of the first `count` groups, once no node leads two more of them than another.
 pub(super) fn leaders(admins: &[String], count: u32) -> Result<Vec<usize>, LoadError> {
     let client = Client::new(&admins[0], REPLY_WITHIN, None);
-    let leader = |group: u32| {
-        let reply = client.get(&format!("/statusz?group={group}")).map_err(|error| error.to_string())?;
-        let status: serde_json::Value = serde_json::from_str(&reply.body).unwrap_or_default();
-        let id = status["leader"].as_u64().filter(|id| (1..=admins.len() as u64).contains(id));
-        id.map(|id| id as usize - 1).ok_or_else(|| format!("group {group} has no leader"))
+    let ask = || -> Result<Vec<usize>, String> {
+        let reply = client.get(&format!("/groups?limit={count}")).map_err(|error| error.to_string())?;
+        let list: serde_json::Value = serde_json::from_str(&reply.body).unwrap_or_default();
+        let leader = |place: usize| {
+            let id =
+                list["groups"][place]["leader"].as_u64().filter(|id| (1..=admins.len() as u64).contains(id));
+            id.map(|id| id as usize - 1).ok_or_else(|| format!("group {} has no leader", place + 1))
+        };
+        (0..count as usize).map(leader).collect()
     };
     // Group 1 has a preferred leader only if its class has partitions.
     let is_even = |leaders: &Vec<usize>| {
@@ -144,7 +148,7 @@ pub(super) fn leaders(admins: &[String], count: u32) -> Result<Vec<usize>, LoadE
     };
     let limit = clock::monotonic().after(SETTLE_WITHIN);
     loop {
-        let found: Result<Vec<usize>, String> = (1..=count).map(leader).collect();
+        let found = ask();
         if found.as_ref().is_ok_and(is_even) || limit <= clock::monotonic() {
             return found.map_err(|last| LoadError::NoLeader { endpoints: admins.join(", "), last });
         }

@@ -277,6 +277,9 @@ fn add_groups(config: &Path, options: &ClusterOptions, topology: Topology) -> Re
     let protocol = setting(&options.set, "group.protocol").and_then(|name| groups::protocol(&name).ok());
     let definitions = topology.definitions(protocol.unwrap_or(ProtocolKind::DEFAULT));
     let tables: String = definitions.iter().map(groups::to_toml).collect();
+    if tables.is_empty() {
+        return Ok(());
+    }
     let file = std::fs::OpenOptions::new().append(true).open(config);
     file.and_then(|mut file| file.write_all(tables.as_bytes()))
         .map_err(|source| LoadError::file(config, "write it", source))
