@@ -42,6 +42,13 @@ pub struct ClientArgs {
 /// Runs the command.
 pub fn run(args: &ClientArgs, output: Output) -> Result<(), Failure> {
     let config = args.settings.resolve()?;
+    if 1 < config.cluster.partitions {
+        let message = format!(
+            "cluster.partitions is {}, but a native client reaches only group 1; connect Redis clients to the nodes instead",
+            config.cluster.partitions
+        );
+        return Err(Failure::new(Exit::Usage, message));
+    }
     let secret = read_key(&args.key_file)?;
     if config.client.password.is_none()
         && !config.client.insecure

@@ -549,6 +549,31 @@ mod tests {
     }
 
     #[test]
+    fn groups_and_shards_reach_every_node_and_a_bad_group_is_named_by_its_flag() {
+        let scratch = Scratch::new("init-groups");
+        let with = |flags: &[&str]| {
+            let groups = flags.iter().map(|flag| topology::definition(flag).unwrap()).collect();
+            Topology { groups, partitions: Some(3), shards: Some(2) }
+        };
+        for (nodes, flags, part) in [
+            (3, &["rules:pbft:rules:"][..], "--group rules: a pbft group needs at least 4"),
+            (4, &["a:raft:x", "b:raft:x"], "--group b: the prefix \"x\" belongs to"),
+            (4, &["a:raft:"], "--group a: the prefix has 0 bytes"),
+        ] {
+            let error = create_with(&args(scratch.path(), nodes, &[]), &with(flags)).unwrap_err();
+            assert!(error.exit == Exit::Usage && error.message.contains(part), "{error}");
+        }
+        let layout = create_with(&args(scratch.path(), 4, &[]), &with(&["rules:pbft:a\"b:"])).unwrap();
+        assert!(layout.operator_file.as_ref().is_some_and(|file| file.exists()));
+        for node in &layout.nodes {
+            let config = config::Layers::from_file(&node.config).unwrap().resolve().unwrap();
+            let rules = config.catalog().named("rules").cloned().unwrap();
+            assert_eq!((rules.prefix.as_str(), rules.ids(), rules.faulty), ("a\"b:", 4..5, 1));
+            assert!(quorate_runtime::log::directory(&config.node.dir, 1).is_dir());
+        }
+    }
+
+    #[test]
     fn nothing_is_ever_overwritten() {
         let scratch = Scratch::new("init-twice");
         create(&args(scratch.path(), 3, &[])).unwrap();

@@ -195,7 +195,7 @@ impl Newcomer {
 
 #[cfg(test)]
 mod tests {
-    use super::super::init;
+    use super::super::{init, topology};
     use super::*;
     use quorate_node::members::{charters, joining};
     use quorate_runtime::io::scratch::Scratch;
@@ -207,7 +207,13 @@ mod tests {
     #[test]
     fn a_newcomer_agrees_with_the_first_members_and_names_itself_apart() {
         let scratch = Scratch::new("join");
-        let first = init::create(&args(scratch.path(), "pbft", None)).unwrap();
+        let groups = vec![topology::definition("chat:raft:chat:").unwrap()];
+        let topology = Topology { groups, partitions: None, shards: Some(2) };
+        let first = init::create_with(&args(scratch.path(), "pbft", None), &topology).unwrap();
+        let text = std::fs::read_to_string(&first.nodes[0].config).unwrap();
+        let tuned =
+            text.replace("[group]\n", "[group]\nverify = \"yes\"\ncollect_from = 4\nclient_auth = \"mac\"\n");
+        std::fs::write(&first.nodes[0].config, tuned).unwrap();
         let read = |path: &Path| config::Layers::from_file(path).unwrap().resolve().unwrap();
         let group = read(&first.nodes[0].config);
         for dir in [scratch.path().to_owned(), scratch.path().join("elsewhere")] {
@@ -218,6 +224,8 @@ mod tests {
                 (group.fingerprint(), group.membership())
             );
             assert_eq!((config.node.id, config.client.listen.as_str()), (NodeId(5), "127.0.0.1:7005"));
+            assert_eq!(config.group, group.group);
+            assert!(quorate_runtime::log::directory(&config.node.dir, 1).is_dir());
             let joining = joining(&config).expect("it came later");
             let secret = std::fs::read_to_string(&config.node.key_file).unwrap();
             let secret = SecretKey::parse(secret.trim()).unwrap();

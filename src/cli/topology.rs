@@ -47,6 +47,10 @@ impl Topology {
             ConfigError::BadValue(bad) if bad.key.starts_with(GROUPS_KEY) => {
                 Failure::new(Exit::Usage, format!("--group {}: {}; {}", bad.value, bad.limit, bad.cure))
             }
+            ConfigError::BadValue(bad) if bad.key == "cluster.partitions" => Failure::new(
+                Exit::Usage,
+                format!("--partitions is {}, but {}; {}", bad.value, bad.limit, bad.cure),
+            ),
             error => error.into(),
         }
     }
@@ -68,7 +72,7 @@ fn shards(text: &str) -> Result<u8, String> {
 }
 
 /// Reads `NAME:PROTOCOL:PREFIX`. The prefix is everything after the second colon.
-fn definition(text: &str) -> Result<Definition, String> {
+pub(super) fn definition(text: &str) -> Result<Definition, String> {
     let mut parts = text.trim().splitn(3, ':');
     let (Some(name), Some(protocol), Some(prefix)) = (parts.next(), parts.next(), parts.next()) else {
         return Err("it needs three parts; write NAME:PROTOCOL:PREFIX, like rules:pbft:rules:".into());

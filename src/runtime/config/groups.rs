@@ -21,6 +21,10 @@ impl Layers {
 
     pub(super) fn check_groups(&self, config: &Resolved) -> Result<(), ConfigError> {
         self.check_level(&config.cluster)?;
+        if 1 < config.cluster.partitions && !config.cluster.clients.is_empty() {
+            let limit = "native clients reach only group 1".to_owned();
+            return Err(self.bad("cluster.partitions", limit, "use one partition, or no native clients"));
+        }
         change::check_genesis(&config.default_class(), &config.cluster.groups).map_err(|(index, error)| {
             let text = error.to_string();
             let (cause, cure) = text.split_once("; ").unwrap_or((&text, "change it"));
