@@ -6,7 +6,7 @@ use super::extents::Extent;
 use super::format::{self, Header};
 use super::load::{Damage, Loader};
 use super::routing::Routing;
-use super::routing::commands::{self, Authority, Call};
+use super::routing::commands::{self, Authority, Internal};
 use super::saving::Saving;
 use super::state::State;
 use super::store::Options;
@@ -125,7 +125,7 @@ impl StateMachine for Keyspace {
             let in_force =
                 |first: Authority| Authority { operator: context.operator.or(first.operator), ..first };
             let (group, authority) = (self.options.group, self.authority.map(in_force));
-            return Call { frame, group, authority, may_write: true }.execute(&mut self.state, replies);
+            return Internal { frame, group, authority, may_write: true }.execute(&mut self.state, replies);
         }
         let mut commands = Commands::of(batch);
         while let Some(command) = self.next_command(&mut commands, replies.as_deref_mut()) {
@@ -137,8 +137,9 @@ impl StateMachine for Keyspace {
     fn query(&mut self, batch: &[u8], level: u64, replies: &mut Replies) {
         self.state.level = level;
         if let Some(frame) = commands::only_in(batch, level) {
-            let call = Call { frame, group: self.options.group, authority: self.authority, may_write: false };
-            return call.execute(&mut self.state, Some(replies));
+            let command =
+                Internal { frame, group: self.options.group, authority: self.authority, may_write: false };
+            return command.execute(&mut self.state, Some(replies));
         }
         let mut reads = Commands::of(batch);
         while let Some(command) = self.next_command(&mut reads, Some(replies)) {

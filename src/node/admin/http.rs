@@ -3,11 +3,12 @@
 //! Strict means: what RFC 9112 lets a server refuse is refused, because every leniency has been somebody's request smuggling. A
 //! hundred lines of our own are less to trust than a crate whose answers we would have to check again.
 
+use quorate_core::catalog::CATALOG_BYTES_MAX;
 use std::fmt::Write;
 
 /// Longest head of a request: its first line and its fields.
 pub const HEAD_BYTES_MAX: usize = 8 * 1024;
-/// Longest body of a request.
+/// Longest body of a request. One that carries a catalog may have `CATALOG_BYTES_MAX`.
 pub const BODY_BYTES_MAX: usize = 64 * 1024;
 /// Most fields of a head.
 const FIELDS_MAX: usize = 64;
@@ -23,6 +24,8 @@ pub enum Method {
     Head,
     /// Requests a change.
     Post,
+    /// Drops a group. Other paths do not support it.
+    Delete,
 }
 
 /// A request's head.
@@ -67,7 +70,7 @@ pub enum Malformed {
     #[error("the body is longer than {BODY_BYTES_MAX} bytes")]
     BodyTooLarge,
     /// A method that is not ours.
-    #[error("only GET, HEAD and POST are supported")]
+    #[error("only GET, HEAD and POST are supported, and DELETE for /groups/NAME")]
     Method,
     /// A body whose length is not told beforehand.
     #[error("Transfer-Encoding is not supported; send Content-Length")]
@@ -110,6 +113,9 @@ pub fn parse(bytes: &[u8]) -> Result<Option<(Request, usize)>, Malformed> {
     }
     let keep_alive = if minor == 1 { !fields.close } else { fields.keep_alive && !fields.close };
     let body_bytes = fields.length.unwrap_or(0);
+    if BODY_BYTES_MAX < body_bytes && !matches!(&path[..], "/catalog" | "/catalog/adopt") {
+        return Err(Malformed::BodyTooLarge);
+    }
     let request =
         Request { method, path, query, bearer: fields.bearer, body_bytes, body: Vec::new(), keep_alive };
     Ok(Some((request, end + 4)))
@@ -120,7 +126,7 @@ fn early(bytes: &[u8]) -> Result<(), Malformed> {
     let end = bytes.iter().position(|byte| !byte.is_ascii_uppercase());
     match end.map(|at| (&bytes[..at], bytes[at])) {
         None if bytes.len() <= METHOD_BYTES_MAX => Ok(()),
-        Some((b"GET" | b"HEAD" | b"POST", b' ')) => Ok(()),
+        Some((b"GET" | b"HEAD" | b"POST" | b"DELETE", b' ')) => Ok(()),
         Some((method, b' ')) if !method.is_empty() && method.len() <= METHOD_BYTES_MAX => {
             Err(Malformed::Method)
         }
@@ -169,6 +175,7 @@ fn request_line(line: &[u8]) -> Result<(Method, String, String, u8), Malformed> 
         b"GET" => Method::Get,
         b"HEAD" => Method::Head,
         b"POST" => Method::Post,
+        b"DELETE" if target.starts_with(b"/groups/") => Method::Delete,
         _ => return Err(Malformed::Method),
     };
     let visible = target.iter().all(|byte| byte.is_ascii_graphic() && *byte != b'#');
@@ -246,7 +253,7 @@ fn length(value: &[u8]) -> Result<usize, Malformed> {
     }
     let length = std::str::from_utf8(value).ok().and_then(|text| text.parse::<usize>().ok());
     // All digits, so what cannot be read is too large for a number, and so for us.
-    length.filter(|length| *length <= BODY_BYTES_MAX).ok_or(Malformed::BodyTooLarge)
+    length.filter(|length| *length <= CATALOG_BYTES_MAX).ok_or(Malformed::BodyTooLarge)
 }
 
 fn bearer(value: &[u8]) -> Option<String> {
@@ -312,9 +319,11 @@ fn reason(status: u16) -> &'static str {
     match status {
         100 => "Continue",
         200 => "OK",
+        201 => "Created",
         202 => "Accepted",
         400 => "Bad Request",
         401 => "Unauthorized",
+        403 => "Forbidden",
         404 => "Not Found",
         405 => "Method Not Allowed",
         408 => "Request Timeout",

@@ -41,4 +41,8 @@ pub type Answer = Result<String, String>;
 pub trait Probe: Send + Sync {
     /// Hands the question over. Dropping `answer` says that the data plane could not take it.
     fn ask(&self, ask: Ask, answer: Give<Answer>);
+    /// The node's groups. Without them the routes under `/groups` and `/catalog` answer 503.
+    fn groups(&self) -> Option<&super::GroupAccess> {
+        None
+    }
 }

@@ -1,6 +1,7 @@
 //! What each path answers. Facts come from the status, the board and the probe; nothing here knows of sockets.
 
 use super::context::Context;
+use super::groups;
 use super::http::{Method, Request, Response};
 use super::members;
 use super::probe::Ask;
@@ -22,15 +23,28 @@ GET  /statusz                 this node's status
 GET  /evidence                evidence of Byzantine behaviour
 GET  /members                 current membership and its first slot
 GET  /charters                epoch certificate chain
+GET  /groups?group=NAME       the groups, or those with one name or id
+GET  /catalog                 the committed catalog of groups, encoded
 POST /leader/transfer?to=N    transfer leadership (bearer token)
 POST /members                 submit a reconfiguration request (bearer token)
 POST /feature-level?excuse=N  raise the feature level without dead members (bearer token)
 POST /keys/next               generate this node's next keys (bearer token)
+POST /groups                  create a group from JSON (bearer token)
+DELETE /groups/NAME           drop a group with its keys (bearer token)
+POST /catalog                 publish the next catalog, for `quorate ctl groups` (bearer token)
+POST /catalog/prepare         fence and scan a prefix, for `quorate ctl groups` (bearer token)
+POST /catalog/adopt           adopt a committed catalog, for `quorate ctl groups` (bearer token)
 ";
 
 /// Answers a request.
 pub async fn answer(context: &Context, request: &Request) -> Response {
-    let post = request.method == Method::Post;
+    let post = matches!(request.method, Method::Post | Method::Delete);
+    if groups::has_path(&request.path) {
+        return match allowed(context, request) {
+            Err(refusal) if post => refusal,
+            _ => groups::answer(context, request).await,
+        };
+    }
     match (request.path.as_str(), post) {
         ("/", false) => Response::text(200, INDEX),
         ("/metrics", false) => metrics(context),
@@ -59,6 +73,11 @@ pub async fn answer(context: &Context, request: &Request) -> Response {
 
 /// What changes something. Whoever asks may.
 async fn change(context: &Context, request: &Request) -> Response {
+    if matches!(request.path.as_str(), "/members" | "/keys/next")
+        && let Err(refusal) = groups::check_one_group(context)
+    {
+        return refusal;
+    }
     match request.path.as_str() {
         "/members" => members::amend(context, request).await,
         "/keys/next" => members::make_keys(context),

@@ -1,12 +1,13 @@
 //! The HTTP server: connections on glommio, a bounded number of them, each with bounded memory and bounded patience.
 
 use super::context::Context;
-use super::http::{self, BODY_BYTES_MAX, HEAD_BYTES_MAX, Malformed, Method, Request, Response};
+use super::http::{self, HEAD_BYTES_MAX, Malformed, Method, Request, Response};
 use super::routes::answer;
 use futures_lite::{AsyncReadExt, AsyncWriteExt};
 use glommio::GlommioError;
 use glommio::net::{TcpListener, TcpStream};
 use glommio::timer::{sleep, timeout};
+use quorate_core::catalog::CATALOG_BYTES_MAX;
 use quorate_runtime::meter::{Metered, Report};
 use std::cell::Cell;
 use std::io;
@@ -19,7 +20,7 @@ use std::time::Duration;
 /// The server's limits.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// Most connections at once; each may hold `HEAD_BYTES_MAX + BODY_BYTES_MAX` bytes and one response.
+    /// Most connections at once; each may hold `HEAD_BYTES_MAX + CATALOG_BYTES_MAX` bytes and one response.
     pub connections_max: usize,
     /// How long a connection may be silent between requests.
     pub idle_wait: Duration,
@@ -213,7 +214,7 @@ async fn read_whole(stream: &mut TcpStream, bytes: &mut Vec<u8>) -> io::Result<T
 /// Reads what is there, at most a chunk. `bytes` stays bounded: it grows only while a request is not whole.
 async fn read_more(stream: &mut TcpStream, bytes: &mut Vec<u8>) -> io::Result<usize> {
     let mut chunk = [0; 4096];
-    let room = (HEAD_BYTES_MAX + BODY_BYTES_MAX).saturating_sub(bytes.len());
+    let room = (HEAD_BYTES_MAX + CATALOG_BYTES_MAX).saturating_sub(bytes.len());
     let want = chunk.len().min(room);
     let count = stream.read(&mut chunk[..want]).await?;
     bytes.extend_from_slice(&chunk[..count]);

@@ -42,7 +42,7 @@ pub(crate) struct Authority {
 }
 
 /// An internal command in its group.
-pub(crate) struct Call<'a> {
+pub(crate) struct Internal<'a> {
     pub frame: Frame<'a>,
     pub group: GroupId,
     /// `None` in a store that belongs to no cluster.
@@ -68,7 +68,7 @@ pub(crate) fn only_in(batch: &[u8], level: u64) -> Option<Frame<'_>> {
     frames.next().filter(|_| frames.is_clean())
 }
 
-impl Call<'_> {
+impl Internal<'_> {
     #[cold]
     pub fn execute(&self, state: &mut State, replies: Option<&mut Replies>) {
         let answer = match self.frame.opcode {

@@ -1,12 +1,15 @@
 //! The keyspace's part in creating and dropping groups.
 //!
-//! - [`Routing`] is the replicated state: a group's fences, and in group 1 the catalog.
+//! - `Routing` is the replicated state: a group's fences, and in group 1 the catalog.
 //! - `commands` changes and reads it. These commands have no name, so Redis clients cannot send them.
 //! - [`Procedure`] sends them, to carry out a `quorate_core::catalog::change::Change`.
 
 pub(crate) mod commands;
+pub(crate) mod procedure;
 
-use crate::error::{CommandError, Outcome};
+pub use procedure::{CALLS_OPEN_MAX, Call, Outcome, Procedure, ProcedureError};
+
+use crate::error::CommandError;
 use crate::resp::Op;
 use crate::resp::batch::Command;
 use bytes::BufMut;
@@ -47,12 +50,12 @@ impl Routing {
 
     /// Fails if the command names a fenced key. The steps of an `EXEC` must be checked one by one.
     #[inline]
-    pub fn admit(&self, command: &Command<'_>) -> Outcome {
+    pub fn admit(&self, command: &Command<'_>) -> Result<(), CommandError> {
         if self.fences.is_empty() { Ok(()) } else { self.admit_keys(command) }
     }
 
     #[inline(never)]
-    fn admit_keys(&self, command: &Command<'_>) -> Outcome {
+    fn admit_keys(&self, command: &Command<'_>) -> Result<(), CommandError> {
         use Op::*;
         let (skipped, count, step) = match command.op {
             Scan | Keys | Randomkey | Dbsize | Flushall | Flushdb | Exec => return Ok(()),

@@ -1,0 +1,139 @@
+//! The routes that list, create and drop groups.
+//!
+//! - `list`: `GET /groups`.
+//! - `change`: `POST /groups` and `DELETE /groups/NAME`. The node carries out the whole change, so it cannot need a signature.
+//! - `steps`: the routes under `/catalog`. Each is one step of a change that `quorate ctl groups` drives and signs.
+//! - `drive`: sends the calls of a procedure.
+
+mod change;
+mod drive;
+mod list;
+mod steps;
+
+use super::context::Context;
+use super::http::{Method, Request, Response};
+use crate::groups::Directory;
+use quorate_core::base::{GROUP_ONE, level};
+use quorate_core::catalog::Catalog;
+use quorate_core::catalog::change::{ChangeError, Cluster};
+use quorate_core::crypto::VerifyingKey;
+use quorate_store::front::exchange::Caller;
+use quorate_store::routing::ProcedureError;
+use serde_json::json;
+use std::sync::Arc;
+
+/// What the admin endpoint needs to show and change groups.
+#[derive(Clone)]
+pub struct GroupAccess {
+    /// The node's groups.
+    pub directory: Directory,
+    /// Sends batches to them.
+    pub caller: Caller,
+}
+
+/// A response, or the one that says why there is none.
+type Answer = Result<Response, Response>;
+
+/// Whether the path is one of these routes.
+pub(super) fn has_path(path: &str) -> bool {
+    matches!(path, "/groups" | "/catalog" | "/catalog/prepare" | "/catalog/adopt")
+        || path.starts_with("/groups/")
+}
+
+/// Answers a request for such a path. The caller has checked the token of a `POST` or `DELETE`.
+pub(super) async fn answer(context: &Context, request: &Request) -> Response {
+    let Some(access) = context.probe.groups() else { return error(503, "this node does not serve groups") };
+    let answer = match (request.method, request.path.as_str()) {
+        (Method::Post, "/groups") => change::create(access, &request.body).await,
+        (Method::Post, "/catalog") => steps::publish(access, &request.body).await,
+        (Method::Post, "/catalog/prepare") => steps::prepare(access, &request.body).await,
+        (Method::Post, "/catalog/adopt") => steps::adopt(access, request).await,
+        (_, "/groups") => list::list(&access.directory, request),
+        (_, "/catalog") => steps::read(access).await,
+        (method, path) => match path.strip_prefix("/groups/") {
+            Some(name) if method == Method::Delete => change::drop(access, name).await,
+            Some(_) => Err(Response::text(405, "use DELETE, or GET /groups?group=NAME\n")),
+            None => Err(Response::text(405, "use POST\n")),
+        },
+    };
+    answer.unwrap_or_else(|refusal| refusal)
+}
+
+/// Refuses a change of members or keys while other groups exist. Their members and keys are fixed in the catalog.
+pub(super) fn check_one_group(context: &Context) -> Result<(), Response> {
+    let Some(access) = context.probe.groups() else { return Ok(()) };
+    let count: u32 = access.directory.latest().catalog.classes.iter().map(|class| class.partitions).sum();
+    if count == 1 {
+        return Ok(());
+    }
+    let why = format!(
+        "members and keys can change only while the cluster has one group, but it has {count}; \
+         `quorate ctl groups list` shows them, and `quorate ctl groups drop` removes one with its keys"
+    );
+    Err(error(409, why))
+}
+
+impl GroupAccess {
+    fn genesis(&self) -> Arc<Catalog> {
+        Arc::new(self.directory.config().catalog())
+    }
+
+    /// The nodes of the cluster as a new class would get them.
+    fn cluster(&self) -> Cluster {
+        let (roll, config) = (self.directory.roster().latest(), self.directory.config());
+        let keys = roll.membership.members.iter().map(|member| (member.id, member.signing_key));
+        // Nodes compare this setting when they connect only if the default class is Byzantine-tolerant.
+        let may_differ = !config.group.protocol.capabilities().is_byzantine();
+        Cluster {
+            nodes: roll.membership.nodes(),
+            keys: keys.filter(|(_, key)| *key != VerifyingKey::default()).collect(),
+            operator: self.directory.operator(),
+            level: self.directory.latest().all[&GROUP_ONE].store.level.get(),
+            memory_max: may_differ.then_some(config.store.maxmemory),
+        }
+    }
+
+    /// Below level 3, replicas of older releases would not know the commands.
+    fn check_level(&self) -> Result<(), Response> {
+        match self.cluster().level {
+            0 => Err(error(503, "this node is recovering its log; try again in a moment")),
+            level if level < level::GROUPS => Err(refusal(&ChangeError::Level { level }.into())),
+            _ => Ok(()),
+        }
+    }
+
+    fn check_may_change(&self) -> Result<(), Response> {
+        self.check_level()?;
+        let Some(slot) = self.directory.roster().latest().boundary else { return Ok(()) };
+        let why = format!(
+            "a reconfiguration is in progress and takes effect after slot {}; change groups once `quorate ctl members` \
+             shows the new epoch",
+            slot.0
+        );
+        Err(error(409, why))
+    }
+}
+
+fn error(status: u16, why: impl ToString) -> Response {
+    Response::json(status, &json!({ "error": why.to_string() }))
+}
+
+fn refusal(why: &ProcedureError) -> Response {
+    use ChangeError::*;
+    let status = match why {
+        ProcedureError::Refused(NoSuchClass(_)) => 404,
+        ProcedureError::Refused(
+            Name(_)
+            | DefaultClass
+            | PrefixLength(_)
+            | Partitions(_)
+            | NoNodes
+            | UnknownNode { .. }
+            | Memory(_),
+        ) => 400,
+        ProcedureError::Refused(_) | ProcedureError::Rejected { .. } => 409,
+        ProcedureError::Unsigned => 403,
+        ProcedureError::Unavailable { .. } => 503,
+    };
+    error(status, why)
+}
