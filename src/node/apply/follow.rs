@@ -146,7 +146,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> ApplyAgent<M, S> {
         for id in gone {
             let mut group = self.groups.remove(&id).expect("it was just listed");
             self.schedule.disarm(id, &mut group.place);
-            group.snapshots.restart(id, &mut self.shared.permits);
+            group.snapshots.restart(id, &mut self.shared);
             self.shared.totals.memory -= group.counts.memory;
             self.dropped.push_back(group);
         }

@@ -11,7 +11,11 @@
 
 mod commit;
 mod digest;
+#[cfg(test)]
+pub(crate) mod fixture;
 mod follow;
+#[cfg(test)]
+mod group_tests;
 mod hosted;
 mod idle;
 mod intake;

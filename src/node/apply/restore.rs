@@ -60,7 +60,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
             Ok(false) => {}
             Ok(true) => {
                 let applied = self.applier().applied();
-                self.snapshots.restart(self.id, &mut shared.permits);
+                self.snapshots.restart(self.id, shared);
                 self.digests.restart(applied);
                 self.progress.damaged.set(0);
                 self.counts.restores += 1;

@@ -40,6 +40,8 @@ pub(super) struct Shared {
     pub outgoing: Option<Producer<Outgoing>>,
     answers_at: Selection,
     keeps_at: Selection,
+    /// The groups that found `keeps` full, in that order. Each holds a permit.
+    keeps_waiting: Vec<GroupId>,
     pub loads_at: Selection,
     /// The cluster's only group. It reads `decided` itself, so the replica waits whenever the group does.
     pub sole: Option<GroupId>,
@@ -77,6 +79,7 @@ impl Shared {
             outgoing,
             answers_at: Selection::default(),
             keeps_at: Selection::default(),
+            keeps_waiting: Vec::new(),
             loads_at: Selection::default(),
             sole: None,
             held: None,
@@ -125,14 +128,25 @@ impl Shared {
         assert!(pushed.is_ok(), "only this agent fills the ring");
     }
 
+    /// Whether the group may push to `keeps` now. It leaves space for those that have waited longer, or it could starve them.
     pub fn has_keep_space(&mut self, group: GroupId) -> bool {
-        self.keeps_at.has_space(&mut self.ports.keeps, group)
+        let position = self.keeps_waiting.iter().position(|waiting| *waiting == group);
+        let has_space = match position.unwrap_or(self.keeps_waiting.len()) {
+            0 => self.keeps_at.has_space(&mut self.ports.keeps, group),
+            ahead => 2 * (ahead + 1) <= self.ports.keeps.room(),
+        };
+        self.keeps_waiting.extend((!has_space && position.is_none()).then_some(group));
+        has_space
+    }
+    pub fn stop_waiting_for_keeps(&mut self, group: GroupId) {
+        self.keeps_waiting.retain(|waiting| *waiting != group);
     }
     /// Returns false if the ring to the snapshot manager is full.
     pub fn send_to_manager(&mut self, group: GroupId, message: Keep) -> bool {
         let is_sent =
             self.has_keep_space(group) && self.keeps_at.push(&mut self.ports.keeps, group, message).is_ok();
         if is_sent {
+            self.stop_waiting_for_keeps(group);
             self.ports.keeper.ring();
         }
         is_sent

@@ -3,7 +3,7 @@
 use super::Observable;
 use super::hosted::Hosted;
 use super::pace::Pace;
-use super::permits::{Claim, Permits, Pool};
+use super::permits::{Claim, Pool};
 use super::shared::Shared;
 use quorate_core::base::{GroupId, Instant};
 use quorate_core::machine::Applier;
@@ -115,10 +115,11 @@ impl Snapshots {
             self.triggers.entries < u64::MAX && log_bytes_min <= self.bytes_since - self.bytes_ahead;
     }
     /// The state was replaced or dropped. The snapshot manager discards the unfinished snapshot by itself.
-    pub fn restart(&mut self, group: GroupId, permits: &mut Permits) {
+    pub fn restart(&mut self, group: GroupId, shared: &mut Shared) {
         self.phase = Phase::Idle;
         self.reset_counts();
-        permits.release(group, &mut self.claim);
+        shared.permits.release(group, &mut self.claim);
+        shared.stop_waiting_for_keeps(group);
     }
     fn reset_counts(&mut self) {
         (self.entries_since, self.bytes_since, self.bytes_ahead, self.is_log_long) = (0, 0, 0, false);

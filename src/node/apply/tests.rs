@@ -17,17 +17,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const OPTIONS: Options = Options { group: GROUP_ONE, key: HashKey([7; 16]), bucket_bits: 8 };
-const ORIGIN: Origin = Origin { node: NodeId(1), lane: 0, boot: 1 };
+pub(super) const ORIGIN: Origin = Origin { node: NodeId(1), lane: 0, boot: 1 };
 
 /// A batch with the one Redis command in `line`.
-fn command(line: &str) -> Vec<u8> {
+pub(super) fn command(line: &str) -> Vec<u8> {
     let (mut body, words) = (Vec::new(), line.split(' ').collect::<Vec<_>>());
     let op = *Op::ALL.iter().find(|op| op.name() == words[0]).expect("a known command");
     batch::write(&mut body, op, 0, words[1..].iter().map(|word| word.as_bytes()));
     body
 }
 
-struct Mute;
+pub(super) struct Mute;
 impl Doorbell for Mute {
     fn ring(&self) {}
 }
@@ -84,7 +84,7 @@ const NEVER: Triggers = Triggers {
     within: Duration::ZERO,
 };
 
-fn entry(slot: u64, origin: Origin, sequence: u64, line: &str) -> Entry {
+pub(super) fn entry(slot: u64, origin: Origin, sequence: u64, line: &str) -> Entry {
     let body = command(line);
     let (kind, body) = (EntryKind::Batch, Body::new(body.into()));
     let (term, slot, stamp) = (Term(1), Slot(slot), Stamp(slot * 10));

@@ -16,6 +16,8 @@ pub mod files;
 mod gather;
 #[cfg(test)]
 mod gather_tests;
+#[cfg(test)]
+mod group_tests;
 mod inbox;
 mod install;
 mod own;

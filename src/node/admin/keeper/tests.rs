@@ -41,7 +41,7 @@ impl Check for SealedCheck {
     }
 }
 
-fn sealed(bytes: usize, seed: u64) -> Vec<u8> {
+pub(super) fn sealed(bytes: usize, seed: u64) -> Vec<u8> {
     let mut random = quorate_core::base::Prng::from_seed(seed);
     let mut content: Vec<u8> = (0..bytes).map(|_| random.next_u64() as u8).collect();
     let seal = Digest::of(&content);
@@ -49,7 +49,7 @@ fn sealed(bytes: usize, seed: u64) -> Vec<u8> {
     content
 }
 
-fn id(slot: u64) -> SnapshotId {
+pub(super) fn id(slot: u64) -> SnapshotId {
     SnapshotId { group: GROUP_ONE, slot: Slot(slot), term: Term(3), stamp: Stamp(99) }
 }
 
@@ -80,6 +80,19 @@ pub(super) fn plane(directory: &Path, newest: Vec<(SnapshotId, PathBuf)>) -> Pla
 }
 
 fn plane_that(directory: &Path, newest: Vec<(SnapshotId, PathBuf)>, keep_previous: bool) -> Plane {
+    plane_with(directory, newest, keep_previous, |keeper| keeper)
+}
+
+pub(super) fn plane_of_groups(directory: &Path, groups: Directory, read_rate: u64) -> Plane {
+    plane_with(directory, Vec::new(), false, |keeper| keeper.for_shard(groups, 0, Limits::new(0, read_rate)))
+}
+
+fn plane_with(
+    directory: &Path,
+    newest: Vec<(SnapshotId, PathBuf)>,
+    keep_previous: bool,
+    configure: impl FnOnce(Keeper) -> Keeper,
+) -> Plane {
     let (store, from_store) = ring(8);
     let (replica, from_replica) = ring(8);
     let (to_replica, kept) = ring(2);
@@ -99,7 +112,7 @@ fn plane_that(directory: &Path, newest: Vec<(SnapshotId, PathBuf)>, keep_previou
     let (events, _) = EventSink::new();
     let bell = KeeperBell::default();
     let keeper = Keeper::new(options, ports, bell.clone(), newest, Arc::new(Sealed), status.clone(), events);
-    let keeper = keeper.retry_after(Duration::ZERO);
+    let keeper = configure(keeper).retry_after(Duration::ZERO);
     let stop = Bell::new();
     let until = stop.clone();
     let thread = std::thread::spawn(move || {
@@ -163,7 +176,7 @@ impl Plane {
         let (mut began, mut content) = (None, Vec::new());
         for load in self.loading.drain(..) {
             match load {
-                Load::Group(_) => unreachable!("only group 1 runs here"),
+                Load::Group(_) => panic!("group 1 needs no selector"),
                 Load::Begin(id) => began = Some(id),
                 Load::Chunk(bytes) => content.extend_from_slice(&bytes),
                 Load::End => {}
@@ -171,6 +184,17 @@ impl Plane {
             }
         }
         began.map(|id| (id, content))
+    }
+    /// The bytes that were sent to the store for each group.
+    pub(super) fn loaded_by_group(&mut self) -> BTreeMap<GroupId, Vec<u8>> {
+        self.loading.extend(std::iter::from_fn(|| self.load.pop()));
+        let mut loaded = BTreeMap::<_, Vec<u8>>::new();
+        for (group, load) in quorate_core::wire::grouped::drain_selected(&mut self.loading) {
+            if let Load::Chunk(bytes) = load {
+                loaded.entry(group).or_default().extend_from_slice(&bytes);
+            }
+        }
+        loaded
     }
     fn snapshot(&mut self, slot: u64, content: &[u8]) {
         self.own(slot, content);
@@ -218,7 +242,7 @@ impl Plane {
         let (mut began, mut content) = (None, Vec::new());
         loop {
             match self.load.pop() {
-                Some(Load::Group(_)) => unreachable!("only group 1 runs here"),
+                Some(Load::Group(_)) => panic!("group 1 needs no selector"),
                 Some(Load::Begin(id)) => began = Some(id),
                 Some(Load::Chunk(bytes)) => content.extend_from_slice(&bytes),
                 Some(Load::End) => return (began.unwrap(), content),
@@ -242,7 +266,7 @@ impl Plane {
 
 const SPARE: &str = "snapshot-spare.tmp";
 
-fn names(directory: &Path) -> Vec<String> {
+pub(super) fn names(directory: &Path) -> Vec<String> {
     let entries = fs::read_dir(directory).unwrap();
     let mut names: Vec<_> = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
     names.sort();
