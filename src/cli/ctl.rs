@@ -3,6 +3,7 @@
 use super::evidence::{self, EvidenceArgs};
 use super::exit::{Exit, Failure};
 use super::feature_level::{self, LevelArgs};
+use super::groups::{self, GroupsAsk, Target};
 use super::lineage;
 use super::members::{self, KeysAsk, MembersAsk};
 use super::output::{Output, columns};
@@ -37,6 +38,11 @@ enum Ask {
     Members {
         #[command(subcommand)]
         what: Option<MembersAsk>,
+    },
+    /// List, create or drop groups: keys with one prefix, replicated by a protocol of their own
+    Groups {
+        #[command(subcommand)]
+        what: Option<GroupsAsk>,
     },
     /// Rotate a node's keys or the operator key of a PBFT cluster
     Keys {
@@ -88,6 +94,11 @@ pub fn run(args: &CtlArgs, output: Output) -> Result<(), Failure> {
         Ask::Members { what: None | Some(MembersAsk::List) } => nodes.members(output),
         Ask::Members { what: Some(what) } => {
             members::change(what, &nodes.addresses, nodes.config.as_ref(), args.config.as_deref(), output)
+        }
+        Ask::Groups { what } => {
+            let (addresses, config) = (&nodes.addresses, nodes.config.as_ref());
+            let target = Target { addresses, config, config_file: args.config.as_deref() };
+            groups::run(what.as_ref(), &target, |file| nodes.token(file), output)
         }
         Ask::Keys { what } => members::change_keys(
             what,

@@ -15,6 +15,7 @@ pub mod demo;
 pub mod evidence;
 pub mod exit;
 mod feature_level;
+mod groups;
 mod hosts;
 pub mod init;
 pub mod inspect;

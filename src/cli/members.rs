@@ -595,7 +595,7 @@ fn stays_able(next: &Membership, answering: NodeSet) -> Result<(), Failure> {
     Err(Failure::new(Exit::Unhealthy, message))
 }
 
-fn read_key(path: &Path) -> Result<SigningKey, Failure> {
+pub(super) fn read_key(path: &Path) -> Result<SigningKey, Failure> {
     let io = |error: std::io::Error| {
         let message = format!(
             "cannot read the operator key {}: {error}; pass the file that `quorate init` wrote with --operator-key FILE",

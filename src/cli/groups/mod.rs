@@ -1,0 +1,113 @@
+//! `quorate ctl groups`: lists, creates and drops groups.
+//!
+//! - `list` merges the nodes' reports.
+//! - `change` drives a change step by step and signs each version, because no node has the operator's key.
+//! - `survey` finds out what a change starts from, and `poll` asks many nodes at once.
+
+mod change;
+mod list;
+mod poll;
+mod survey;
+
+use super::exit::Failure;
+use super::output::Output;
+use clap::{Args, Subcommand};
+use quorate_core::base::NodeSet;
+use quorate_core::catalog::Definition;
+use quorate_core::catalog::change::Request;
+use quorate_core::protocol::ProtocolKind;
+use quorate_node::admin::Token;
+use quorate_runtime::config::{Resolved, groups, units};
+use std::path::{Path, PathBuf};
+
+/// The subcommands of `quorate ctl groups`.
+#[derive(Subcommand, Debug)]
+pub(super) enum GroupsAsk {
+    /// List the groups with their prefixes, members and leaders
+    List,
+    /// Create a group for the keys with a prefix; refused if such keys exist
+    Create(CreateArgs),
+    /// Drop a group and delete all its keys
+    Drop(DropArgs),
+}
+
+/// The arguments of `quorate ctl groups create`.
+#[derive(Args, Debug)]
+pub(super) struct CreateArgs {
+    /// Name of the group: letters, digits, '-', '_' and '.', beginning with a letter
+    #[arg(long)]
+    name: String,
+    /// Replication protocol of the group
+    #[arg(long, value_parser = groups::protocol)]
+    protocol: ProtocolKind,
+    /// The group owns the keys that begin with this text, unless another group has a longer matching prefix
+    #[arg(long)]
+    prefix: String,
+    /// Ids of its members, comma-separated [default: all nodes]
+    #[arg(long, value_name = "IDS", value_parser = groups::nodes)]
+    nodes: Option<NodeSet>,
+    /// Spread the keys over this many groups by hash slot
+    #[arg(long, value_name = "K", default_value_t = 1, value_parser = groups::partitions)]
+    partitions: u32,
+    /// Memory quota of all its partitions together, like 512MiB; 0 for no limit [default: store.maxmemory]
+    #[arg(long, value_name = "SIZE", value_parser = units::size)]
+    maxmemory: Option<u64>,
+    #[command(flatten)]
+    access: AccessArgs,
+}
+
+/// The arguments of `quorate ctl groups drop`.
+#[derive(Args, Debug)]
+pub(super) struct DropArgs {
+    /// Name of the group
+    #[arg(long)]
+    name: String,
+    #[command(flatten)]
+    access: AccessArgs,
+}
+
+#[derive(Args, Debug)]
+struct AccessArgs {
+    /// The operator's private key, needed once any group is Byzantine-tolerant [default: operator.key beside the configuration file]
+    #[arg(long, env = "QUORATE_OPERATOR_KEY", value_name = "FILE")]
+    operator_key: Option<PathBuf>,
+    /// The admin token [default: admin.token_file of the configuration]
+    #[arg(long, env = "QUORATE_TOKEN_FILE", value_name = "FILE")]
+    token_file: Option<PathBuf>,
+    /// How long to wait for each step: seconds, or a duration like 2m
+    #[arg(long, value_name = "TIME", default_value_t = 60, value_parser = units::seconds)]
+    wait: u64,
+}
+
+/// The cluster that the command line names.
+pub(super) struct Target<'a> {
+    /// The admin endpoints.
+    pub addresses: &'a [String],
+    pub config: Option<&'a Resolved>,
+    pub config_file: Option<&'a Path>,
+}
+
+/// Runs the command. `token` reads the admin token from the given file or the configured one.
+pub(super) fn run(
+    ask: Option<&GroupsAsk>,
+    target: &Target<'_>,
+    token: impl FnOnce(Option<&PathBuf>) -> Result<Token, Failure>,
+    output: Output,
+) -> Result<(), Failure> {
+    let (request, access) = match ask {
+        None | Some(GroupsAsk::List) => return list::run(target.addresses, output),
+        Some(GroupsAsk::Drop(DropArgs { name, access })) => (Request::Drop(name.clone()), access),
+        Some(GroupsAsk::Create(args)) => {
+            let definition = Definition {
+                name: args.name.clone(),
+                protocol: args.protocol,
+                prefix: args.prefix.clone(),
+                nodes: args.nodes,
+                partitions: args.partitions,
+                memory_max: args.maxmemory,
+            };
+            (Request::Create(definition), &args.access)
+        }
+    };
+    change::run(request, target, access, token(access.token_file.as_ref())?, output)
+}
