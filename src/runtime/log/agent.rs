@@ -7,7 +7,8 @@ use crate::io::{Agent, Completion, Driver};
 use crate::meter::stages::Stage;
 use crate::meter::{Metered, Report};
 use quorate_core::base::ring::{Consumer, Producer};
-use quorate_core::base::{GROUP_ONE, Instant, Number};
+use quorate_core::base::{GROUP_ONE, GroupId, Instant, Number};
+use quorate_core::catalog::CATALOG_RECORDS;
 use quorate_core::wire::hop::{LogFetch, LogFetched, Stored};
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,7 +40,7 @@ pub struct Told {
     pub room: Number,
     /// The number of segments still needed.
     pub segments: Number,
-    /// The total size of those segments, in bytes.
+    /// The total size of those segments and of the archive, in bytes.
     pub bytes: Number,
     /// The oldest place of the first group that they hold; 0 for none.
     pub first: Number,
@@ -55,6 +56,8 @@ pub struct LogAgent {
     write_at: Option<Instant>,
     /// Not all that was due could be written yet.
     is_behind: bool,
+    /// Returns the last group that has metrics of its own.
+    last_with_metrics: Box<dyn Fn() -> GroupId + Send + Sync>,
 }
 
 impl LogAgent {
@@ -63,7 +66,15 @@ impl LogAgent {
         rings.durable.set(0);
         rings.told.room.set(log.room_known());
         rings.told.position.set(log.durable_through);
-        LogAgent { log, rings, write_at: None, is_behind: false }
+        LogAgent { log, rings, write_at: None, is_behind: false, last_with_metrics: Box::new(|| GROUP_ONE) }
+    }
+    /// Reports series for the groups up to the id that `last` returns at each scrape. By default only group 1 has series.
+    pub fn with_group_metrics_up_to(
+        mut self,
+        last: impl Fn() -> GroupId + Send + Sync + 'static,
+    ) -> LogAgent {
+        self.last_with_metrics = Box::new(last);
+        self
     }
     /// Returns the log that this agent writes.
     pub fn log(&self) -> &Log {
@@ -115,6 +126,26 @@ impl LogAgent {
         segments.set(self.log.segment_count() as u64);
         bytes.set(self.log.needed_bytes());
         first.set(self.log.first(GROUP_ONE).0);
+    }
+    fn report_rewriting(&self, labels: &[(&'static str, &str)], to: &mut dyn Report) {
+        let (log, f) = (&self.log, &self.log.figures);
+        let counters = [
+            ("quorate_log_rewritten_segments_total", "Segments retired by rewriting.", f.rewritten),
+            ("quorate_log_archive_written_bytes_total", "Bytes written to the archive.", f.archived_bytes),
+            ("quorate_log_archive_compactions_total", "Compactions of the archive.", f.compactions),
+        ];
+        counters.into_iter().for_each(|(name, help, value)| to.counter(name, help, labels, value));
+        let gauges = [
+            ("quorate_log_live_bytes", "Bytes of the records that are still needed.", log.live_bytes()),
+            ("quorate_log_needed_bytes", "Bytes of the segments in use and the archive.", log.needed_bytes()),
+            ("quorate_log_archive_bytes", "Length of the archive.", log.archive_bytes()),
+            (
+                "quorate_log_rewriting",
+                "1 while records are copied to the archive.",
+                log.is_rewriting().into(),
+            ),
+        ];
+        gauges.into_iter().for_each(|(name, help, value)| to.gauge(name, help, labels, value as f64));
     }
 }
 
@@ -198,7 +229,10 @@ impl Metered for LogAgent {
             ),
         ];
         gauges.into_iter().for_each(|(name, help, value)| to.gauge(name, help, labels, value));
-        for (group, held) in self.log.index().groups() {
+        self.report_rewriting(labels, to);
+        let last = (self.last_with_metrics)();
+        let groups = self.log.index().groups().skip_while(|(group, _)| *group == CATALOG_RECORDS);
+        for (group, held) in groups.take_while(|(group, _)| *group <= last) {
             let group = group.to_string();
             let labels: &[(&str, &str)] = &[("group", &group), ("shard", &shard)];
             let entries = held.places().end - held.places().start;

@@ -5,15 +5,10 @@
 //! therefore filled with zeros, which doubles the bytes written. That does not pay when the disk is the
 //! bottleneck, so space is allocated first, and a segment that is needed before it is fully zeroed is used as
 //! it is.
-//!
-//! A segment is no longer needed once each group's durable compaction index (floor) is at or above all of its
-//! slots in the segment, and a later segment's preamble (the newest votes and floors) is durable. It is
-//! overwritten only after a durable batch has recorded this, because recovery trusts the newest `oldest` that
-//! it finds and requires every segment from there on.
 
+use super::Fatal;
 use super::segment::{self, FIRST_BATCH, Segment, SegmentHeader};
 use super::writer::{Free, Log, PREPARE};
-use super::{Fatal, pop_if};
 use crate::io::driver::{ALIGN, Buffer};
 use crate::io::{Driver, Op, Outcome};
 use quorate_core::base::Instant;
@@ -70,30 +65,22 @@ pub(super) fn lacking(error: &io::Error) -> Option<i32> {
 }
 
 impl Log {
-    /// Takes segments that are no longer needed out of the log.
-    pub(super) fn retire(&mut self) {
-        while 1 < self.segments.len() && self.is_dead(&self.segments[0]) {
-            let opened = |s: &Segment| s.opened_by != 0 && s.opened_by <= self.durable_through;
-            if !self.segments.iter().skip(1).any(opened) {
-                break;
-            }
-            let segment = self.segments.pop_front().expect("checked above");
-            self.retired.push_back(segment);
-            // Somebody has to say so before the file can be used again.
-            self.sealed = false;
+    /// Does the next step of the background work that is due: preparing, retiring and rewriting segments. Returns whether it did any.
+    pub fn prepare(&mut self, driver: &mut dyn Driver) -> bool {
+        let retires = self.retiring.is_unfinished && self.failed.is_none();
+        if retires {
+            self.retire();
         }
-        let stated = self.oldest_stated;
-        while let Some(segment) = pop_if(&mut self.retired, |s| s.sequence < stated) {
-            self.free.push(Free { file: segment.file, filled: segment.bytes == self.options.segment_bytes });
-        }
+        retires | self.prepare_segment(driver) | self.rewrite(driver)
     }
-    fn is_dead(&self, segment: &Segment) -> bool {
-        let floor = |group| self.index.group(group).map(|g| g.floor_durable);
-        segment.highest.iter().all(|(group, place)| floor(*group).is_some_and(|f| *place <= f))
+    /// When `prepare` has something to do again.
+    pub fn prepare_at(&self) -> Option<Instant> {
+        let retire_at = self.retiring.is_unfinished.then_some(Instant::ZERO);
+        [retire_at, self.prepare_segment_at(), self.rewrite_at()].into_iter().flatten().min()
     }
 
     /// Does the next step of preparing a segment, if one is wanted and it is time. Returns whether it did.
-    pub fn prepare(&mut self, driver: &mut dyn Driver) -> bool {
+    pub(super) fn prepare_segment(&mut self, driver: &mut dyn Driver) -> bool {
         if self.failed.is_some() {
             return false;
         }
@@ -164,8 +151,8 @@ impl Log {
     pub(super) fn leave_as_it_is(&mut self, sequence: u32) {
         self.preparing.take_if(|preparing| preparing.sequence == sequence);
     }
-    /// When `prepare` has something to do again.
-    pub fn prepare_at(&self) -> Option<Instant> {
+    /// When `prepare_segment` has something to do again.
+    pub(super) fn prepare_segment_at(&self) -> Option<Instant> {
         match &self.preparing {
             Some(preparing) => self.next_step().map(|_| preparing.not_before),
             None => (self.spares.len() < self.options.spares).then_some(self.create_at),

@@ -43,6 +43,14 @@ pub enum LogError {
         /// The number of files that the log had.
         files: u16,
     },
+    /// The archive is not there.
+    #[error("{} is missing or empty; the log needs {bytes} bytes of archived records from it. {REPLACE}", file.display())]
+    MissingArchive {
+        /// The path of the missing file.
+        file: PathBuf,
+        /// The length that the log records for it.
+        bytes: u64,
+    },
     /// The directory holds no log, although this node had one.
     #[error("{} holds no log, although this node had one: the directory was emptied or wiped. {REPLACE}", directory.display())]
     Wiped {

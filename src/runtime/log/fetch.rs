@@ -41,6 +41,8 @@ struct Running {
     file: u16,
     /// Where the read begins.
     offset: u64,
+    /// For the archive, its length when the read began. Records can move behind that while the read runs.
+    archive_bytes: u64,
 }
 
 enum Step {
@@ -93,6 +95,9 @@ impl Log {
         }
         moved
     }
+    fn is_on_disk(&self, at: Location) -> bool {
+        at.is_archived() || at < self.durable_end
+    }
     /// One read's worth: entries of one segment, durable ones, within the errand's bounds.
     fn plan(&self, fetch: &LogFetch) -> Step {
         let group = self.index.group(fetch.group);
@@ -103,7 +108,7 @@ impl Log {
             let is_to_come = !self.options.durable && newest < fetch.from;
             return if is_to_come { Step::Wait } else { Step::Gone };
         };
-        if self.durable_end <= first {
+        if !self.is_on_disk(first) {
             return Step::Wait;
         }
         let largest = record::batch_bytes(self.options.body_max);
@@ -115,16 +120,21 @@ impl Log {
         Step::Read(first, near.map_or(bytes, |n| bytes.min(n as usize)))
     }
     fn read(&mut self, driver: &mut dyn Driver, fetch: LogFetch, first: Location, bytes: usize) {
-        let file = self.file_of(first.segment).expect("an entry that counts lies in a needed segment");
-        let size = self.segment_bytes(first.segment);
-        let offset = u64::from(first.position) / ALIGN as u64 * ALIGN as u64;
-        let end = (first.position as usize + bytes).next_multiple_of(ALIGN).min(size as usize);
-        let len = end - offset as usize;
+        let (file, open, size) = if first.is_archived() {
+            self.archive.holding(first)
+        } else {
+            let file = self.file_of(first.segment).expect("an entry that counts lies in a needed segment");
+            (file, self.file(file), self.segment_bytes(first.segment).into())
+        };
+        let offset = first.offset() / ALIGN as u64 * ALIGN as u64;
+        let end = (first.offset() + bytes as u64).next_multiple_of(ALIGN as u64).min(size);
+        let len = (end - offset) as usize;
         self.fetches.counter += 1;
         let id = self.fetches.counter;
         let buffer = driver.buffer(len);
-        driver.submit(Op::Read { file: self.file(file), offset, len, buffer }, self.token(FETCH | id));
-        self.fetches.running.push(Running { id, fetch, segment: first.segment, file, offset });
+        driver.submit(Op::Read { file: open, offset, len, buffer }, self.token(FETCH | id));
+        let segment = first.segment;
+        self.fetches.running.push(Running { id, fetch, segment, file, offset, archive_bytes: size });
     }
     fn answer(&mut self, fetch: &LogFetch, records: Vec<Stored>) {
         let LogFetch { job, group, .. } = *fetch;
@@ -161,11 +171,12 @@ impl Log {
         while records.len() < count.max(1) {
             let place = Slot(from.0 + records.len() as u64);
             let location = match group.entry(place) {
-                Some(l) if l.segment == running.segment && l < self.durable_end => l,
+                Some(l) if l.is_archived() && running.archive_bytes <= l.offset() => break,
+                Some(l) if l.segment == running.segment && self.is_on_disk(l) => l,
                 _ => break,
             };
-            let Some(at) = u64::from(location.position).checked_sub(running.offset) else { break };
-            let flawed = |flaw| (u64::from(location.position), flaw);
+            let Some(at) = location.offset().checked_sub(running.offset) else { break };
+            let flawed = |flaw| (location.offset(), flaw);
             let rest = bytes.get(at as usize..).unwrap_or(&[]);
             let head = match Head::read(&self.keys, rest) {
                 Ok(head) => head,
@@ -173,9 +184,8 @@ impl Log {
                 Err(_) if !records.is_empty() => break,
                 Err(flaw) => return Err(flawed(flaw)),
             };
-            let here = Location { segment: head.segment, position: head.position };
             let is_kind = matches!(head.kind, RecordKind::Entry | RecordKind::Value);
-            if here != location || head.group != id || head.place != place || !is_kind {
+            if head.location() != location || head.group != id || head.place != place || !is_kind {
                 return Err(flawed(Flaw::Misplaced));
             }
             total += head.body as usize;

@@ -2,6 +2,7 @@
 //! large read-ahead requests.
 
 use super::LogError;
+use super::archive::Mark;
 use super::scan::{Expected, Source};
 use super::segment::{self, MISSING_MAX};
 use crate::io::driver::{ALIGN, OpenOptions, run_alone};
@@ -32,6 +33,8 @@ pub(super) struct Files<'a> {
     /// The open files, indexed by file number minus one.
     files: Vec<Option<FileId>>,
     sizes: Vec<u64>,
+    /// The archive's file number, handle and size, if it is open.
+    archive: Option<(u16, FileId, u64)>,
     /// What is at hand of which file, and from where.
     at: (u16, u64),
     bytes: Vec<u8>,
@@ -47,6 +50,7 @@ impl<'a> Files<'a> {
             driver,
             files: Vec::new(),
             sizes: Vec::new(),
+            archive: None,
             at: (0, 0),
             bytes: Vec::new(),
             ahead: VecDeque::new(),
@@ -74,11 +78,23 @@ impl<'a> Files<'a> {
         }
         Ok(files)
     }
+    /// Opens the file of the archive that `mark` names. One that is missing has the size 0.
+    pub(super) fn open_archive(&mut self, expected: &Expected, mark: Mark) -> Result<(), LogError> {
+        let (number, options) = (mark.file(), OpenOptions { create: false, write: false, direct: true });
+        let file = match self.driver.open(&segment::path(&expected.directory, number), options) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+            opened => opened.map_err(|error| expected.io(number, error))?,
+        };
+        let size = self.driver.file_len(file).map_err(|error| expected.io(number, error))?;
+        self.archive = Some((number, file, size));
+        Ok(())
+    }
     /// Closes them all; tells the highest number.
     pub(super) fn close(mut self) -> u16 {
         self.forget();
         let last = self.files.iter().rposition(Option::is_some).map_or(0, |i| i + 1);
-        self.files.into_iter().flatten().for_each(|f| self.driver.close_file(f));
+        let archive = self.archive.map(|(_, file, _)| file);
+        self.files.into_iter().flatten().chain(archive).for_each(|f| self.driver.close_file(f));
         last as u16
     }
     /// Writes durably.
@@ -91,7 +107,10 @@ impl<'a> Files<'a> {
     }
 
     fn id(&self, file: u16) -> io::Result<FileId> {
-        self.files[file as usize - 1].ok_or(io::ErrorKind::NotFound.into())
+        match self.archive {
+            Some((number, open, _)) if number == file => Ok(open),
+            _ => self.files[file as usize - 1].ok_or(io::ErrorKind::NotFound.into()),
+        }
     }
     /// Forgets what is at hand. Nothing is under way afterwards.
     fn forget(&mut self) {
@@ -167,7 +186,10 @@ impl Source for Files<'_> {
         (1..).zip(&self.files).filter(|(_, f)| f.is_some()).map(|(number, _)| number).collect()
     }
     fn size(&self, file: u16) -> u64 {
-        self.sizes[file as usize - 1]
+        match self.archive {
+            Some((number, _, size)) if number == file => size,
+            _ => self.sizes.get(file as usize - 1).copied().unwrap_or(0),
+        }
     }
     fn read(&mut self, file: u16, offset: u64, len: usize) -> io::Result<&[u8]> {
         let size = self.size(file);

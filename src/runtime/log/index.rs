@@ -1,18 +1,81 @@
-//! The in-memory index of the log: the location of each group's entries, and its newest vote and compaction
-//! index (floor).
+//! The in-memory index of the log: the location of each group's live records, its newest vote and compaction
+//! index (floor), and how many bytes are live.
 
-use super::record::Flaw;
-use quorate_core::base::{GroupId, Slot};
+use super::record::{self, BATCH_HEADER, Flaw, Head};
+use super::segment::FIRST_BATCH;
+use quorate_core::base::{GROUP_ONE, GroupId, Slot};
+use quorate_core::catalog::CATALOG_RECORDS;
 use quorate_core::wire::hop::{RecordKind, Stored};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// Where a record lies. Orders as the log does.
+/// Where a record lies. Locations in segments order as the log does; `archive` describes the others.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub struct Location {
     /// The segment's sequence.
     pub segment: u32,
     /// Bytes from the segment's start.
     pub position: u32,
+}
+
+/// A record's location and length.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Extent {
+    pub at: Location,
+    pub bytes: u32,
+}
+
+/// Whether only the newest record of this kind counts: a vote or a floor.
+pub(super) fn is_state(kind: RecordKind) -> bool {
+    matches!(kind, RecordKind::Vote | RecordKind::View | RecordKind::Floor | RecordKind::Reset)
+}
+pub(super) fn is_catalog(group: GroupId, kind: RecordKind) -> bool {
+    group == CATALOG_RECORDS && kind == RecordKind::Vote
+}
+
+/// Totals over the live records.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Usage {
+    pub in_segments: u64,
+    pub in_archive: u64,
+    /// The bytes of all votes and floors.
+    pub state_bytes: u64,
+    /// How many votes and floors each segment holds. Those of group 1 are in every preamble and do not count.
+    pins: BTreeMap<u32, u32>,
+}
+
+impl Usage {
+    fn total(&mut self, at: Location) -> &mut u64 {
+        if at.is_archived() { &mut self.in_archive } else { &mut self.in_segments }
+    }
+    fn add(&mut self, extent: Extent) {
+        *self.total(extent.at) += u64::from(extent.bytes);
+    }
+    fn remove(&mut self, extent: Extent) {
+        *self.total(extent.at) -= u64::from(extent.bytes);
+    }
+    fn shift(&mut self, extent: &mut Extent, to: Location) {
+        self.remove(*extent);
+        extent.at = to;
+        self.add(*extent);
+    }
+    /// Replaces the extent of a group's vote or floor.
+    fn set_state(&mut self, group: GroupId, state: &mut Option<Extent>, new: Option<Extent>) {
+        let pins = |extent: Extent| group != GROUP_ONE && !extent.at.is_archived();
+        if let Some(old) = std::mem::replace(state, new) {
+            self.remove(old);
+            self.state_bytes -= u64::from(old.bytes);
+            if pins(old) {
+                *self.pins.get_mut(&old.at.segment).expect("it was counted") -= 1;
+            }
+        }
+        if let Some(new) = new {
+            self.add(new);
+            self.state_bytes += u64::from(new.bytes);
+            if pins(new) {
+                *self.pins.entry(new.at.segment).or_default() += 1;
+            }
+        }
+    }
 }
 
 /// What the log holds of one group.
@@ -24,19 +87,24 @@ pub struct Group {
     pub floor: Option<Stored>,
     /// The floor as far as it is durable.
     pub floor_durable: Slot,
+    vote_extent: Option<Extent>,
+    floor_extent: Option<Extent>,
     /// The place of `entries[0]`.
     first: Slot,
-    /// The location of each entry, at eight bytes per slot.
-    entries: VecDeque<Location>,
+    /// Each entry, at twelve bytes per slot.
+    entries: VecDeque<Extent>,
     /// Where the newest value of each place lies, of a group whose places are not filled in order. All lie above the floor.
     values: BTreeMap<Slot, Location>,
+    /// All notes and values above the floor, in the order of the log.
+    notes: VecDeque<(Slot, Extent)>,
+    /// The archive may hold records of the group.
+    has_archived: bool,
 }
 
 impl Group {
     /// Where the entry or value at `place` lies.
     pub fn entry(&self, place: Slot) -> Option<Location> {
-        let entry = |index: u64| self.entries.get(usize::try_from(index).ok()?).copied();
-        let entry = place.0.checked_sub(self.first.0).and_then(entry);
+        let entry = self.entry_index(place).map(|index| self.entries[index].at);
         entry.or_else(|| self.values.get(&place).copied())
     }
     /// The first place that has an entry, and the one after the last.
@@ -56,29 +124,75 @@ impl Group {
     pub fn is_dense(&self) -> bool {
         self.entries.is_empty() || self.first == self.floor_place().next()
     }
+    /// The newest vote and floor.
+    pub(super) fn state(&self) -> impl Iterator<Item = Stored> + use<> {
+        [self.vote.clone(), self.floor.clone()].into_iter().flatten()
+    }
+    /// The places that have a value, rising.
+    pub(super) fn value_places(&self) -> impl Iterator<Item = Slot> + Clone {
+        self.values.keys().copied()
+    }
+    /// All live records.
+    pub(super) fn extents(&self) -> impl Iterator<Item = Extent> {
+        let records = self.entries.iter().chain(self.notes.iter().map(|(_, extent)| extent));
+        records.chain(&self.vote_extent).chain(&self.floor_extent).copied()
+    }
 
-    fn put_entry(&mut self, place: Slot, location: Location) -> Result<(), Flaw> {
+    fn entry_index(&self, place: Slot) -> Option<usize> {
+        self.places().contains(&place.0).then(|| (place.0 - self.first.0) as usize)
+    }
+    fn note_index(&self, at: Location) -> Option<usize> {
+        let index = self.notes.partition_point(|(_, note)| note.at.precedes(at));
+        self.notes.get(index).filter(|(_, note)| note.at == at).map(|_| index)
+    }
+    fn is_live(&self, kind: RecordKind, place: Slot, at: Location) -> bool {
+        let extent = match kind {
+            RecordKind::Vote | RecordKind::View => self.vote_extent,
+            RecordKind::Floor | RecordKind::Reset => self.floor_extent,
+            RecordKind::Entry => self.entry_index(place).map(|index| self.entries[index]),
+            RecordKind::Note | RecordKind::Value => self.note_index(at).map(|index| self.notes[index].1),
+            RecordKind::Drop => None,
+        };
+        extent.is_some_and(|extent| extent.at == at)
+    }
+    /// Returns whether the entry replaced others.
+    fn put_entry(&mut self, usage: &mut Usage, place: Slot, extent: Extent) -> Result<bool, Flaw> {
         if self.entries.is_empty() || place < self.first {
-            self.entries.clear();
             self.first = place;
         }
         let index = (place.0 - self.first.0) as usize;
         if self.entries.len() < index {
             return Err(Flaw::Hole);
         }
-        self.entries.truncate(index);
-        self.entries.push_back(location);
-        Ok(())
-    }
-    fn raise_floor(&mut self, stored: Stored) {
-        let floor = stored.place.max(self.floor_place());
-        let drop = (floor.0 + 1).saturating_sub(self.first.0).min(self.entries.len() as u64);
-        self.entries.drain(..drop as usize);
-        self.first = Slot(self.first.0 + drop);
-        self.values = self.values.split_off(&floor.next());
-        if stored.place == floor {
-            self.floor = Some(Stored { kind: RecordKind::Floor, ..stored });
+        let cuts = index < self.entries.len();
+        if cuts {
+            self.entries.drain(index..).for_each(|cut| usage.remove(cut));
         }
+        self.entries.push_back(extent);
+        usage.add(extent);
+        Ok(cuts)
+    }
+    fn raise_floor(&mut self, usage: &mut Usage, stored: Stored, extent: Extent) {
+        if stored.place < self.floor_place() {
+            return;
+        }
+        let floor = stored.place;
+        let drop = (floor.0 + 1).saturating_sub(self.first.0).min(self.entries.len() as u64);
+        self.entries.drain(..drop as usize).for_each(|passed| usage.remove(passed));
+        self.first = Slot(self.first.0 + drop);
+        // A preamble repeats the floor, which passes nothing then.
+        if self.floor_place() < floor {
+            self.values = self.values.split_off(&floor.next());
+            self.notes.iter().filter(|(place, _)| *place <= floor).for_each(|(_, note)| usage.remove(*note));
+            self.notes.retain(|(place, _)| floor < *place);
+        }
+        usage.set_state(stored.group, &mut self.floor_extent, Some(extent));
+        self.floor = Some(Stored { kind: RecordKind::Floor, ..stored });
+    }
+    fn void(&mut self, usage: &mut Usage) {
+        let notes = self.notes.drain(..).map(|(_, note)| note);
+        self.entries.drain(..).chain(notes).for_each(|extent| usage.remove(extent));
+        self.values.clear();
     }
 }
 
@@ -86,6 +200,15 @@ impl Group {
 #[derive(Clone, Debug, Default)]
 pub struct Index {
     groups: BTreeMap<GroupId, Group>,
+    usage: Usage,
+    /// See `is_tombstone`.
+    tombstones: BTreeSet<Location>,
+    /// The segments that hold a catalog, and whether they begin with one.
+    catalogs: BTreeMap<u32, bool>,
+    /// The newest segment in which a group was dropped.
+    dropped_in: u32,
+    /// A group other than group 1 has had records.
+    is_shared: bool,
 }
 
 impl Index {
@@ -106,45 +229,163 @@ impl Index {
         location: Location,
         stored: impl FnOnce() -> Result<Stored, Flaw>,
     ) -> Result<(), Flaw> {
-        let group = self.groups.entry(group).or_default();
+        self.take_extent(group, kind, place, Extent { at: location, bytes: 0 }, stored)
+    }
+    /// Like `take`, and counts the record's bytes while it is live.
+    pub(super) fn insert(&mut self, stored: &Stored, at: Location) -> Result<(), Flaw> {
+        let extent = Extent { at, bytes: record::record_bytes(stored) as u32 };
+        self.take_extent(stored.group, stored.kind, stored.place, extent, || Ok(stored.clone()))
+    }
+    fn take_extent(
+        &mut self,
+        id: GroupId,
+        kind: RecordKind,
+        place: Slot,
+        extent: Extent,
+        stored: impl FnOnce() -> Result<Stored, Flaw>,
+    ) -> Result<(), Flaw> {
+        if kind == RecordKind::Drop {
+            self.drop_group(id, extent.at);
+            return Ok(());
+        }
+        self.is_shared |= id != GROUP_ONE;
+        if is_catalog(id, kind) && !extent.at.is_archived() {
+            let is_first = extent.at.position == FIRST_BATCH + BATCH_HEADER as u32;
+            self.catalogs.entry(extent.at.segment).or_insert(is_first);
+        }
+        let (group, usage) = (self.groups.entry(id).or_default(), &mut self.usage);
+        let mut voids = false;
         match kind {
-            RecordKind::Vote | RecordKind::View => group.vote = Some(stored()?),
-            RecordKind::Entry => group.put_entry(place, location)?,
+            RecordKind::Vote | RecordKind::View => {
+                group.vote = Some(stored()?);
+                usage.set_state(id, &mut group.vote_extent, Some(extent));
+            }
+            RecordKind::Entry => voids = group.put_entry(usage, place, extent)?,
+            RecordKind::Value | RecordKind::Note if group.floor_place() < place => {
+                if kind == RecordKind::Value {
+                    group.values.insert(place, extent.at);
+                }
+                group.notes.push_back((place, extent));
+                usage.add(extent);
+            }
             // What lies at or below the floor leaves the log with its segment, and nothing may lead there.
-            RecordKind::Value if group.floor_place() < place => {
-                group.values.insert(place, location);
-            }
-            // Nothing is looked up by it: it is read once, at the next start.
-            RecordKind::Value | RecordKind::Note => (),
-            RecordKind::Drop => *group = Group::default(),
-            RecordKind::Floor => group.raise_floor(stored()?),
+            RecordKind::Value | RecordKind::Note | RecordKind::Drop => (),
+            RecordKind::Floor => group.raise_floor(usage, stored()?, extent),
             RecordKind::Reset => {
-                group.entries.clear();
-                group.values.clear();
-                group.raise_floor(stored()?);
+                voids = true;
+                group.void(usage);
+                group.raise_floor(usage, stored()?, extent);
             }
+        }
+        if voids && group.has_archived {
+            self.tombstones.insert(extent.at);
         }
         Ok(())
     }
+    fn drop_group(&mut self, id: GroupId, at: Location) {
+        let Some(mut group) = self.groups.remove(&id) else { return };
+        group.void(&mut self.usage);
+        self.usage.set_state(id, &mut group.vote_extent, None);
+        self.usage.set_state(id, &mut group.floor_extent, None);
+        (self.dropped_in, self.is_shared) = (at.segment, true);
+        if group.has_archived {
+            self.tombstones.insert(at);
+        }
+    }
     /// A floor has become durable.
     pub fn floor_durable(&mut self, group: GroupId, place: Slot) {
-        let group = self.groups.entry(group).or_default();
-        group.floor_durable = place.max(group.floor_durable);
+        if let Some(group) = self.groups.get_mut(&group) {
+            group.floor_durable = place.max(group.floor_durable);
+        }
     }
     /// Everything so far has become durable.
     pub fn all_durable(&mut self) {
         self.groups.values_mut().for_each(|g| g.floor_durable = g.floor_place());
     }
-    /// What every segment begins with.
+    /// The newest vote and floor of every group. The catalog comes first.
     pub fn preamble(&self) -> impl Iterator<Item = Stored> {
-        self.groups.values().flat_map(|g| [g.vote.clone(), g.floor.clone()]).flatten()
+        self.groups.values().flat_map(Group::state)
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.groups.len()
+    }
+    pub(super) fn usage(&self) -> &Usage {
+        &self.usage
+    }
+    pub(super) fn is_shared(&self) -> bool {
+        self.is_shared
+    }
+    /// Whether the segments from `oldest` on hold records of one group at most, apart from the catalog.
+    pub(super) fn has_one_group_since(&self, oldest: u32) -> bool {
+        self.dropped_in < oldest && self.len() <= 1 + usize::from(self.group(CATALOG_RECORDS).is_some())
+    }
+    pub(super) fn is_live(&self, head: &Head) -> bool {
+        self.group(head.group).is_some_and(|group| group.is_live(head.kind, head.place, head.location()))
+    }
+    /// Whether the record may void archived ones: a `Drop`, a `Reset`, or an entry that replaced others. Live or
+    /// not, it must follow them into the archive, or recovery would bring them back.
+    pub(super) fn is_tombstone(&self, at: Location) -> bool {
+        self.tombstones.contains(&at)
+    }
+    /// Whether the oldest segment is needed for a vote, a floor, a tombstone or the catalog.
+    pub(super) fn is_pinned(&self, oldest: u32, has_archive: bool) -> bool {
+        // Without an archive, replay is in order and must meet a catalog before the next segment's records.
+        let leads = self.catalogs.contains_key(&oldest) && self.catalogs.get(&(oldest + 1)) != Some(&true);
+        (leads && !has_archive)
+            || self.usage.pins.get(&oldest).is_some_and(|pins| 0 < *pins)
+            || self.tombstones.first().is_some_and(|at| at.segment == oldest)
+    }
+    /// The oldest segment has left the log.
+    pub(super) fn forget_segment(&mut self, oldest: u32) {
+        let pins = self.usage.pins.remove(&oldest);
+        assert!(pins.is_none_or(|pins| pins == 0), "segment {oldest} still holds a vote or a floor");
+        self.catalogs.remove(&oldest);
+        self.tombstones = self.tombstones.split_off(&Location { segment: oldest + 1, position: 0 });
+    }
+    /// A record of the group is on its way into the archive.
+    pub(super) fn note_archived(&mut self, group: GroupId) {
+        if let Some(group) = self.groups.get_mut(&group) {
+            group.has_archived = true;
+        }
+    }
+    /// Adds what recovery has learned from dead records, which the index does not get to see.
+    pub(super) fn restore(&mut self, live: &super::live::Live) {
+        live.archived_groups().for_each(|group| self.note_archived(group));
+        self.tombstones.extend(&live.tombstones);
+        (self.dropped_in, self.is_shared) = (live.dropped_in, true);
+    }
+    /// The record at `from` has been copied to `to`. Nothing changes if it has died meanwhile.
+    pub(super) fn relocate(&mut self, stored: &Stored, from: Location, to: Location) {
+        let Stored { group: id, kind, place, .. } = *stored;
+        let Some(group) = self.groups.get_mut(&id).filter(|group| group.is_live(kind, place, from)) else {
+            return;
+        };
+        let state = match kind {
+            RecordKind::Vote | RecordKind::View => &mut group.vote_extent,
+            RecordKind::Floor | RecordKind::Reset => &mut group.floor_extent,
+            RecordKind::Entry => {
+                let index = group.entry_index(place).expect("it is live");
+                return self.usage.shift(&mut group.entries[index], to);
+            }
+            RecordKind::Note | RecordKind::Value => {
+                if let Some(newest) = group.values.get_mut(&place).filter(|newest| **newest == from) {
+                    *newest = to;
+                }
+                let index = group.note_index(from).expect("it is live");
+                return self.usage.shift(&mut group.notes[index].1, to);
+            }
+            RecordKind::Drop => return,
+        };
+        let moved = state.map(|extent| Extent { at: to, ..extent });
+        self.usage.set_state(id, state, moved);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_core::base::{Body, GROUP_ONE, Ticket};
+    use quorate_core::base::{Body, Ticket};
     use quorate_core::wire::hop::Meta;
 
     /// Its segment goes, and nothing may lead there.

@@ -3,18 +3,20 @@
 //!
 //! Unlike startup, it verifies the body of every record, including obsolete ones.
 
-use super::index::{Index, Location};
-use super::record::{BatchHeader, Head, Keys};
+use super::archive::{self, Mark};
+use super::index::Index;
+use super::live::Live;
+use super::record::{BatchHeader, Flaw, Head, Keys};
 use super::scan::{Expected, Source, Step};
 use super::segment;
 use super::superblock::{self, Copy, Superblock};
 use super::{Identity, LogError, SuperblockError};
 use bytes::Bytes;
+use quorate_core::base::GroupId;
 use quorate_core::base::hex::to_hex;
-use quorate_core::base::{GroupId, Slot};
-use quorate_core::wire::hop::RecordKind;
+use quorate_core::catalog::{CATALOG_RECORDS, Catalog};
 use serde::Serialize;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::fs::File;
 use std::io;
@@ -47,6 +49,30 @@ pub struct SuperblockReport {
 #[derive(Clone, Debug, Serialize)]
 #[serde(tag = "line", rename_all = "snake_case")]
 pub enum Line {
+    /// The archive begins. It comes before the segments.
+    Archive {
+        /// The archive's file.
+        file: PathBuf,
+        /// It rises by one with each compaction.
+        epoch: u32,
+        /// The archive's length, in bytes.
+        bytes: u64,
+    },
+    /// A record of the archive.
+    Archived {
+        /// The record's offset in the file, in bytes.
+        offset: u64,
+        /// The group that the record belongs to.
+        group: u32,
+        /// The record's kind.
+        kind: String,
+        /// Its slot, for kinds that have one.
+        place: u64,
+        /// Bytes of its body.
+        body_bytes: u32,
+        /// The body's digest, in hexadecimal.
+        digest: String,
+    },
     /// A segment begins.
     Segment {
         /// The segment's file.
@@ -121,6 +147,28 @@ pub struct LogReport {
     pub torn: Option<String>,
     /// One report per group.
     pub groups: Vec<GroupReport>,
+    /// Bytes of the records that are still needed, in segments and archive.
+    pub live_bytes: u64,
+    /// The archive, if the log has one.
+    pub archive: Option<ArchiveReport>,
+    /// The newest catalog in the log.
+    #[serde(skip)]
+    pub catalog: Option<Catalog>,
+}
+
+/// What the archive of a log holds.
+#[derive(Clone, Debug, Serialize)]
+pub struct ArchiveReport {
+    /// The archive's file.
+    pub file: PathBuf,
+    /// It rises by one with each compaction.
+    pub epoch: u32,
+    /// The archive's length, in bytes. The file may be longer.
+    pub bytes: u64,
+    /// The number of its records, live or not.
+    pub records: u64,
+    /// Bytes of its records that are still needed.
+    pub live_bytes: u64,
 }
 
 /// What a log holds of one group.
@@ -136,6 +184,10 @@ pub struct GroupReport {
     pub last: u64,
     /// Whether there is a vote.
     pub vote: bool,
+    /// Bytes of its records that are still needed.
+    pub live_bytes: u64,
+    /// The part of those that is in the archive.
+    pub archived_bytes: u64,
 }
 
 /// Reads a data directory's superblock. Fails as a start would, but for whose it is.
@@ -177,10 +229,20 @@ pub fn log(
     let expected = Expected { directory, identity, shard };
     let mut files = Files::open(&expected.directory)?;
     let survey = expected.survey(&keys, &mut files)?;
-    let total = survey.segments.range(survey.statements.oldest..).map(|(_, h)| u64::from(h.bytes)).sum();
-    let mut report = LogReport { files: files.files.len(), ..LogReport::default() };
-    let (mut index, mut done, mut began) = (Index::default(), 0, 0);
-    let mut values = BTreeSet::new();
+    let mark = survey.statements.archive;
+    let segments = survey.segments.range(survey.statements.oldest..).map(|(_, h)| u64::from(h.bytes));
+    let total = mark.bytes() + segments.sum::<u64>();
+    let mut report = LogReport { files: files.files().len(), ..LogReport::default() };
+    let (mut index, mut done, mut began) = (Index::default(), 0, mark.bytes());
+    let live = Live::find(&expected, &keys, &mut files, &survey)?;
+    let mut take = |head: &Head, body: &[u8]| {
+        let stored = head.with_body(Bytes::copy_from_slice(body))?;
+        let is_live = live.as_ref().is_none_or(|live| live.contains(head));
+        if is_live { index.insert(&stored, head.location()) } else { Ok(()) }
+    };
+    if mark.exists() {
+        report.archive = Some(read_archive(&expected, &keys, &mut files, mark, &mut take, tell)?);
+    }
     let end = expected.walk(&keys, &mut files, &survey, &mut |step| {
         match step {
             Step::Segment(header) => {
@@ -198,12 +260,7 @@ pub fn log(
             }
             Step::Record(head, body) => {
                 report.records += 1;
-                let location = Location { segment: head.segment, position: head.position };
-                let stored = head.with_body(Bytes::copy_from_slice(body))?;
-                index.take(head.group, head.kind, head.place, location, || Ok(stored))?;
-                if head.kind == RecordKind::Value {
-                    values.insert((head.group, head.place));
-                }
+                take(head, body)?;
                 tell(Line::record(head));
             }
         }
@@ -211,29 +268,56 @@ pub fn log(
     })?;
     progress(total, total);
     report.durable_through = survey.statements.durable_through;
-    report.groups = groups(&index, &values);
+    report.groups = groups(&index);
+    let usage = index.usage();
+    report.live_bytes = usage.in_segments + usage.in_archive;
+    report.archive.iter_mut().for_each(|archive| archive.live_bytes = usage.in_archive);
+    let catalog = index.group(CATALOG_RECORDS).and_then(|group| group.vote.as_ref());
+    report.catalog = catalog.and_then(|stored| Catalog::decode(stored.body.bytes()));
     if let Some(end) = end {
         (report.last_batch, report.generation) = (end.number, end.generation);
         report.torn = end.torn.map(|flaw| flaw.to_string());
     }
     Ok(report)
 }
-/// Raft stores its entries in sequence. PBFT stores each as a value record, in any order; `values` are the places of these.
-fn groups(index: &Index, values: &BTreeSet<(GroupId, Slot)>) -> Vec<GroupReport> {
+fn read_archive(
+    expected: &Expected,
+    keys: &Keys,
+    files: &mut Files,
+    mark: Mark,
+    take: &mut dyn FnMut(&Head, &[u8]) -> Result<(), Flaw>,
+    tell: &mut dyn FnMut(Line),
+) -> Result<ArchiveReport, LogError> {
+    let (file, epoch, bytes) = (segment::path(&expected.directory, mark.file()), mark.epoch(), mark.bytes());
+    tell(Line::Archive { file: file.clone(), epoch, bytes });
+    let mut records = 0;
+    expected.walk_archive(keys, files, mark, &mut |step| {
+        if let Step::Record(head, body) = step {
+            records += 1;
+            take(head, body)?;
+            tell(Line::archived(head));
+        }
+        Ok(())
+    })?;
+    Ok(ArchiveReport { file, epoch, bytes, records, live_bytes: 0 })
+}
+/// Raft stores its entries in sequence. PBFT stores each as a value record, in any order.
+fn groups(index: &Index) -> Vec<GroupReport> {
     let report = |(id, group): (GroupId, &super::index::Group)| {
         let floor = group.floor_place().0;
-        let values = values.range((id, Slot::ZERO)..=(id, Slot(u64::MAX))).map(|(_, place)| *place);
-        let live = values.filter(|place| group.entry(*place).is_some()).map(|place| place.0);
-        let places = group.places().chain(live);
+        let places = group.places().chain(group.value_places().map(|place| place.0));
+        let archived = group.extents().filter(|extent| extent.at.is_archived());
         GroupReport {
             group: id.0,
             floor,
             first: places.clone().min().unwrap_or(floor + 1),
             last: places.max().unwrap_or(floor),
             vote: group.vote.is_some(),
+            live_bytes: group.extents().map(|extent| u64::from(extent.bytes)).sum(),
+            archived_bytes: archived.map(|extent| u64::from(extent.bytes)).sum(),
         }
     };
-    index.groups().map(report).collect()
+    index.groups().filter(|(id, _)| *id != CATALOG_RECORDS).map(report).collect()
 }
 
 impl Line {
@@ -247,6 +331,16 @@ impl Line {
             durable_through: header.durable_through,
             oldest_segment: header.oldest,
             generation: header.generation,
+        }
+    }
+    fn archived(head: &Head) -> Line {
+        Line::Archived {
+            offset: head.location().offset(),
+            group: head.group.0,
+            kind: format!("{:?}", head.kind).to_lowercase(),
+            place: head.place.0,
+            body_bytes: head.body,
+            digest: to_hex(&head.digest.0),
         }
     }
     fn record(head: &Head) -> Line {
@@ -266,6 +360,14 @@ impl Line {
 impl fmt::Display for Line {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Line::Archive { file, epoch, bytes } => {
+                write!(f, "archive in {}, {bytes} bytes, epoch {epoch}", file.display())
+            }
+            Line::Archived { offset, group, kind, place, body_bytes, digest } => write!(
+                f,
+                "    {kind} of group {group} at {offset}, slot {place}, body {body_bytes} bytes {}",
+                &digest[..16]
+            ),
             Line::Segment { file, sequence, bytes, generation } => {
                 write!(f, "segment {sequence} in {}, {bytes} bytes, generation {generation}", file.display())
             }
@@ -307,7 +409,8 @@ impl Files {
         for entry in std::fs::read_dir(directory).map_err(io)? {
             let name = entry.map_err(io)?.file_name();
             let number = name.to_str().and_then(|n| n.strip_suffix(".wal")).and_then(|n| n.parse().ok());
-            let Some(number) = number else { continue };
+            let is_named = |file: &u16| segment::path(directory, *file).ends_with(&name);
+            let Some(number) = number.or(archive::FILES.into_iter().find(is_named)) else { continue };
             let file = File::open(segment::path(directory, number)).map_err(io)?;
             let size = file.metadata().map_err(io)?.len();
             files.insert(number, (file, size));
@@ -318,10 +421,10 @@ impl Files {
 
 impl Source for Files {
     fn files(&self) -> Vec<u16> {
-        self.files.keys().copied().collect()
+        self.files.keys().copied().filter(|file| !archive::FILES.contains(file)).collect()
     }
     fn size(&self, file: u16) -> u64 {
-        self.files[&file].1
+        self.files.get(&file).map_or(0, |(_, size)| *size)
     }
     fn read(&mut self, number: u16, offset: u64, len: usize) -> io::Result<&[u8]> {
         let (file, size) = &self.files[&number];

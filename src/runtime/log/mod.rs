@@ -11,6 +11,9 @@
 //! record    head | meta | body                                   scan.rs, recover.rs: after a crash; fetch.rs: old entries
 //! ```
 //!
+//! Segments leave the log oldest first (`retire`). When an idle or stalled group pins the oldest one, its live
+//! records are copied (`rewrite`) to the *archive* (`archive`), which recovery reads before the segments (`live`).
+//!
 //! # Distinguishing a torn tail from damage
 //! Every batch contains its predecessor's checksum, so the batches after a bad one can be reached only by
 //! skipping it. Every batch header also records two facts that held when it was submitted: up to which batch
@@ -29,14 +32,18 @@
 //! replacement may be written to the next segment.
 
 pub mod agent;
+mod archive;
 pub mod compact;
 pub mod error;
 pub mod fetch;
 mod files;
 pub mod index;
 pub mod inspect;
+mod live;
 pub mod record;
 pub mod recover;
+mod retire;
+mod rewrite;
 pub mod scan;
 pub mod segment;
 pub mod superblock;
@@ -46,7 +53,9 @@ pub mod writer;
 mod tests;
 
 pub use agent::{LogAgent, Rings, Told};
+pub use archive::Mark as ArchiveMark;
 pub use error::{Fatal, LogError};
+pub use rewrite::bytes_max;
 pub use superblock::{Superblock, SuperblockError};
 pub use writer::Log;
 

@@ -9,6 +9,8 @@
 //! log.
 
 use super::Identity;
+use super::archive::Mark;
+use super::index::Location;
 use crate::io::driver::ALIGN;
 use bytes::Bytes;
 use quorate_core::base::canary::{self, Canary};
@@ -149,7 +151,12 @@ fn checksum_at(bytes: &[u8], at: usize) -> Checksum {
 impl BatchHeader {
     /// Writes it to the start of `out`; returns its checksum.
     pub fn write(&self, keys: &Keys, out: &mut [u8]) -> Checksum {
+        self.write_with(keys, Mark::default(), out)
+    }
+    /// Like `write`, and states the end of the archive.
+    pub(super) fn write_with(&self, keys: &Keys, archive: Mark, out: &mut [u8]) -> Checksum {
         out[..BATCH_HEADER].fill(0);
+        archive.write(out);
         out[16..24].copy_from_slice(&BATCH_MAGIC.to_le_bytes());
         out[24..40].copy_from_slice(&self.previous);
         out[40..56].copy_from_slice(&self.last);
@@ -166,6 +173,12 @@ impl BatchHeader {
         let checksum = sum(&keys.batch, &out[16..BATCH_HEADER]);
         out[..16].copy_from_slice(&checksum);
         checksum
+    }
+    /// Whether its lengths agree with each other and it fits into `room` bytes.
+    pub(super) fn is_sound(&self, room: u64) -> bool {
+        (BATCH_HEADER as u32..=self.length).contains(&self.used)
+            && self.length.is_multiple_of(ALIGN as u32)
+            && u64::from(self.length) <= room
     }
     /// Reads the header at the start of `bytes`, with its checksum. Where it lies and what it follows is for the caller to compare.
     pub fn read(keys: &Keys, bytes: &[u8]) -> Result<(BatchHeader, Checksum), Flaw> {
@@ -257,8 +270,8 @@ pub fn write_record(keys: &Keys, stored: &Stored, at: At, previous: Checksum, ou
 }
 
 fn kind_of(byte: u8) -> Option<RecordKind> {
-    use RecordKind::{Entry, Floor, Note, Reset, Value, View, Vote};
-    let kinds = [Vote, Entry, Floor, Reset, Note, View, Value];
+    use RecordKind::{Drop, Entry, Floor, Note, Reset, Value, View, Vote};
+    let kinds = [Vote, Entry, Floor, Reset, Note, View, Value, Drop];
     kinds.into_iter().find(|k| *k as u8 == byte)
 }
 
@@ -289,6 +302,9 @@ impl Head {
             kind: kind_of(bytes[104]).ok_or(Flaw::Kind)?,
             meta: Meta::new(&bytes[RECORD_HEAD..RECORD_HEAD + meta]),
         })
+    }
+    pub(super) fn location(&self) -> Location {
+        Location { segment: self.segment, position: self.position }
     }
     /// Bytes that the whole record takes.
     pub fn bytes(&self) -> usize {

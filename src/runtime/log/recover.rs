@@ -6,14 +6,19 @@
 //! running replica did. Each segment starts with the newest votes and compaction indexes (floors), so
 //! discarded segments are not needed.
 //!
+//! A log with an archive takes two passes (see `live`). The caller then receives the newest catalog, followed
+//! by the live records in the order in which they were written.
+//!
 //! # Why the tail is rewritten
 //! A killed process can leave batches that are readable but never reached stable storage. A replica that
 //! replays them will send messages based on them, so they must survive the next power failure. Recovery
 //! therefore rewrites, in place, every batch that no header records as durable. It then appends an empty
 //! batch of the new generation, which records that they are durable.
 
+use super::archive::Tail;
 use super::files::{Files, TOKEN};
-use super::index::{Index, Location};
+use super::index::{self, Index, Location};
+use super::live::Live;
 use super::record::{Flaw, Head, Keys};
 use super::scan::{End, Expected, Source, Step, Survey};
 use super::segment::{self, FIRST_BATCH, Segment};
@@ -76,7 +81,7 @@ impl Log {
         self.start(TOKEN.agent, driver).map_err(|error| LogError::Io { file: directory.clone(), error })?;
         driver.sync_directory(&directory).map_err(|error| LogError::Io { file: directory, error })?;
         self.named_count = self.file_count;
-        self.carry = self.index.preamble().collect();
+        self.carry = self.preamble();
         self.sealed = false;
         let mut completions = Vec::new();
         while !self.is_quiet() || self.active().sequence == 0 {
@@ -89,9 +94,9 @@ impl Log {
                 self.append(driver, &mut || None);
             }
             if !is_begun || !self.seal(driver) && self.flights.is_empty() {
-                self.prepare(driver);
+                self.prepare_segment(driver);
             }
-            driver.park(if self.flights.is_empty() { self.prepare_at() } else { None });
+            driver.park(if self.flights.is_empty() { self.prepare_segment_at() } else { None });
             driver.reap(&mut completions);
             completions.drain(..).for_each(|c| self.complete(c, driver));
             if let Some(fatal) = self.failed.take() {
@@ -117,6 +122,7 @@ fn before_all() -> Segment {
 struct Recovered {
     survey: Survey,
     end: End,
+    archive: Tail,
     index: Index,
     segments: VecDeque<Segment>,
     /// Batches that no statement calls durable: file, position, length.
@@ -133,6 +139,8 @@ struct Gathering<'a> {
     ends: Vec<(u64, u64)>,
     /// Entries whose bodies do not fit. They are damage if they count in the end.
     flawed: Vec<(GroupId, Slot, Location)>,
+    /// The records to replay, if the log has an archive; otherwise all are.
+    live: Option<&'a Live>,
     emit: &'a mut dyn FnMut(Stored),
 }
 
@@ -141,7 +149,8 @@ impl Gathering<'_> {
         match step {
             Step::Segment(h) => self.segments.push_back(Segment::empty(h.sequence, h.file, h.bytes)),
             Step::Batch(header) => {
-                let segment = self.segments.back_mut().expect("told of before its batches");
+                // The archive comes before the first segment.
+                let Some(segment) = self.segments.back_mut() else { return Ok(()) };
                 segment.end = header.position + header.length;
                 self.ends.pop_if(|(generation, _)| *generation == header.generation);
                 self.ends.push((header.generation, header.number));
@@ -155,27 +164,35 @@ impl Gathering<'_> {
     }
 
     fn record(&mut self, head: &Head, body: &[u8]) -> Result<(), Flaw> {
-        let location = Location { segment: head.segment, position: head.position };
+        let location = head.location();
+        let may_be_flawed = head.kind == RecordKind::Entry && !location.is_archived();
+        if self.live.is_some_and(|live| !live.contains(head)) {
+            return if may_be_flawed || head.fits(body) { Ok(()) } else { Err(Flaw::Body) };
+        }
         let body = Bytes::copy_from_slice(body);
-        if let RecordKind::Entry | RecordKind::Note | RecordKind::Value = head.kind {
-            let segment = self.segments.back_mut().expect("told of before its records");
+        if let RecordKind::Entry | RecordKind::Note | RecordKind::Value = head.kind
+            && let Some(segment) = self.segments.back_mut()
+        {
             segment.holds(head.group, head.place);
         }
         let stored = match head.with_body(body.clone()) {
-            Err(_) if head.kind == RecordKind::Entry && self.flawed.len() < FLAWED_MAX => {
+            Err(_) if may_be_flawed && self.flawed.len() < FLAWED_MAX => {
                 self.flawed.push((head.group, head.place, location));
                 head.with_any_body(body)
             }
             stored => stored?,
         };
-        self.index.take(head.group, head.kind, head.place, location, || Ok(stored.clone()))?;
-        (self.emit)(stored);
+        self.index.insert(&stored, location)?;
+        let came_first = self.live.is_some() && index::is_catalog(head.group, head.kind);
+        if !came_first {
+            (self.emit)(stored);
+        }
         Ok(())
     }
 }
 
 fn read(
-    source: &mut dyn Source,
+    source: &mut Files<'_>,
     expected: &Expected,
     keys: &Keys,
     options: &Options,
@@ -183,6 +200,12 @@ fn read(
     emit: &mut dyn FnMut(Stored),
 ) -> Result<Option<Recovered>, LogError> {
     let survey = expected.survey(keys, source)?;
+    let mark = survey.statements.archive;
+    if mark.exists() {
+        source.open_archive(expected, mark)?;
+    }
+    let live = Live::find(expected, keys, source, &survey)?;
+    live.iter().filter_map(|live| live.catalog.clone()).for_each(&mut *emit);
     let mut gathering = Gathering {
         index: Index::default(),
         segments: VecDeque::new(),
@@ -190,8 +213,10 @@ fn read(
         durable_through: survey.statements.durable_through,
         ends: Vec::new(),
         flawed: Vec::new(),
+        live: live.as_ref(),
         emit,
     };
+    let archive = expected.walk_archive(keys, source, mark, &mut |step| gathering.step(step))?;
     let end = expected.walk(keys, source, &survey, &mut |step| gathering.step(step))?;
     let Gathering { mut index, mut segments, doubtful, ends, flawed, .. } = gathering;
     let Some(end) = end else {
@@ -216,14 +241,16 @@ fn read(
         history.recovered(|start| last_of(start).map_or(end.number, |(_, batch)| end.number.min(*batch)));
     }
     index.all_durable();
+    live.iter().for_each(|live| index.restore(live));
     // A segment behind the end, of which nothing was valid, is a spare.
     segments.retain(|s| s.sequence <= end.segment);
-    Ok(Some(Recovered { survey, end, index, segments, doubtful }))
+    Ok(Some(Recovered { survey, end, archive, index, segments, doubtful }))
 }
 
 fn damaged(expected: &Expected, survey: &Survey, at: Location, flaw: Flaw) -> LogError {
-    let file = segment::path(&expected.directory, survey.segments[&at.segment].file);
-    LogError::Damaged { file, offset: u64::from(at.position), flaw }
+    let file =
+        if at.is_archived() { survey.statements.archive.file() } else { survey.segments[&at.segment].file };
+    LogError::Damaged { file: segment::path(&expected.directory, file), offset: at.offset(), flaw }
 }
 
 fn check_dense(expected: &Expected, survey: &Survey, index: &Index) -> Result<(), LogError> {
@@ -255,6 +282,7 @@ impl Recovered {
         (log.spares, log.free) = (spares, free);
         (log.number, log.chain, log.durable_through) = (self.end.number, self.end.chain, self.end.number);
         log.oldest_stated = oldest;
+        log.archive.committed = self.archive;
         log.torn = self.end.torn.map(|flaw| flaw.to_string());
         log
     }

@@ -7,7 +7,8 @@
 //! 2. *Walk*: follow the checksum chain from the oldest needed segment until a batch fails verification.
 //! 3. *Verdict*: that batch is damage if a header records it as durable; otherwise it is the end of the log.
 
-use super::record::{BATCH_HEADER, BatchHeader, Checksum, Flaw, Head, Keys, Records};
+use super::archive::Mark;
+use super::record::{BatchHeader, Checksum, Flaw, Head, Keys, Records};
 use super::segment::{self, FIRST_BATCH, Found, SegmentHeader};
 use super::{FORMAT_VERSION, Identity, LogError};
 use crate::io::driver::ALIGN;
@@ -45,10 +46,13 @@ pub struct Statements {
     pub oldest: u32,
     /// So many files there were.
     pub files: u16,
+    /// The end of the archive.
+    pub archive: Mark,
 }
 
 impl Statements {
-    fn hear(&mut self, header: &BatchHeader) {
+    fn hear(&mut self, header: &BatchHeader, bytes: &[u8]) {
+        self.archive = self.archive.max(Mark::read(bytes));
         self.durable_through = self.durable_through.max(header.durable_through);
         self.oldest = self.oldest.max(header.oldest);
         self.files = self.files.max(header.files);
@@ -95,7 +99,11 @@ pub struct End {
 }
 
 impl Expected {
-    fn io(&self, file: u16, error: io::Error) -> LogError {
+    pub(super) fn foreign(&self, file: PathBuf, header: &SegmentHeader) -> LogError {
+        let (found, found_shard) = (header.identity, header.shard);
+        LogError::Foreign { file, found, found_shard, expected: self.identity, expected_shard: self.shard }
+    }
+    pub(super) fn io(&self, file: u16, error: io::Error) -> LogError {
         LogError::Io { file: segment::path(&self.directory, file), error }
     }
     /// Reads all headers and statements.
@@ -132,9 +140,7 @@ impl Expected {
                 return Err(LogError::Format { file: path(), found, known: FORMAT_VERSION });
             }
             Found::Header(h) if h.identity != self.identity || h.shard != self.shard => {
-                let (found, found_shard) = (h.identity, h.shard);
-                let (expected, expected_shard) = (self.identity, self.shard);
-                return Err(LogError::Foreign { file: path(), found, found_shard, expected, expected_shard });
+                return Err(self.foreign(path(), &h));
             }
             // A file that is shorter than its header says, or a copy of another, is not what it says.
             Found::Header(h) if u64::from(h.bytes) <= size && h.file == file => h,
@@ -145,7 +151,7 @@ impl Expected {
         };
         survey.segments.insert(header.sequence, header);
         if let Ok((batch, _)) = BatchHeader::read(keys, bytes.get(ALIGN..).unwrap_or(&[])) {
-            survey.statements.hear(&batch);
+            survey.statements.hear(&batch, &bytes[ALIGN..]);
             if batch.segment == header.sequence && batch.position == FIRST_BATCH {
                 survey.newest = survey.newest.max(Some(header.sequence));
             }
@@ -169,7 +175,7 @@ impl Expected {
             }
             for block in bytes.chunks(ALIGN) {
                 if let Ok((header, _)) = BatchHeader::read(keys, block) {
-                    statements.hear(&header);
+                    statements.hear(&header, block);
                 }
             }
             offset += bytes.len() as u64;
@@ -186,7 +192,7 @@ impl Expected {
         survey: &Survey,
         visit: &mut dyn FnMut(Step<'_>) -> Result<(), Flaw>,
     ) -> Result<Option<End>, LogError> {
-        let Statements { durable_through, oldest, files } = survey.statements;
+        let Statements { durable_through, oldest, files, .. } = survey.statements;
         if let Some(number) = (1..=files).find(|n| !source.files().contains(n)) {
             return Err(LogError::MissingFile { file: segment::path(&self.directory, number), files });
         }
@@ -276,9 +282,7 @@ impl Walker<'_> {
             Err(flaw) => return Ok(Err(flaw)),
         };
         let misplaced = header.segment != segment.sequence || header.position != position;
-        let sound = (BATCH_HEADER as u32..=header.length).contains(&header.used)
-            && header.length.is_multiple_of(ALIGN as u32)
-            && header.length <= segment.bytes - position;
+        let sound = header.is_sound((segment.bytes - position).into());
         let follows = self.end.is_none_or(|end| {
             header.number == end.number + 1
                 && header.previous == end.chain
@@ -361,7 +365,7 @@ fn verify(keys: &Keys, header: &BatchHeader, bytes: &[u8]) -> Result<(), Flaw> {
 }
 
 /// Tells of a batch and its records while it verifies them; with an error, where in the batch it is.
-fn tell(
+pub(super) fn tell(
     keys: &Keys,
     header: &BatchHeader,
     bytes: &[u8],

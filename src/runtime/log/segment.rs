@@ -5,7 +5,7 @@
 //! has another sequence number and so fails verification.
 
 use super::record::{u32_at, u64_at};
-use super::{FORMAT_VERSION, Identity};
+use super::{FORMAT_VERSION, Identity, archive};
 use crate::io::driver::ALIGN;
 use quorate_core::base::{GroupId, NodeId, Slot};
 use std::collections::BTreeMap;
@@ -20,9 +20,12 @@ pub const FIRST_BATCH: u32 = ALIGN as u32;
 /// Of how many file numbers in a row none must exist before there are taken to be no more.
 pub const MISSING_MAX: u16 = 32;
 
-/// The file with this number.
+/// The file with this number. The two highest numbers name the files of the archive.
 pub fn path(directory: &Path, file: u16) -> PathBuf {
-    directory.join(format!("{file:04}.wal"))
+    match archive::FILES.iter().position(|number| *number == file) {
+        Some(side) => directory.join(format!("archive-{}", side + 1)),
+        None => directory.join(format!("{file:04}.wal")),
+    }
 }
 
 /// The first block of a segment's file.
@@ -105,10 +108,10 @@ pub struct Segment {
     pub bytes: u32,
     /// Where the next batch goes. Invariant: `FIRST_BATCH <= end <= bytes`, a whole number of blocks.
     pub end: u32,
-    /// The highest place of each group's entries in it, cut ones included.
+    /// The highest place of each group's entries in it, cut ones included. Groups whose floor has passed it may be missing.
     pub highest: BTreeMap<GroupId, Slot>,
-    /// The batch with which its preamble was complete: every group's newest vote and floor, so that no older segment is needed for
-    /// them. 0 before.
+    /// The batch with which its preamble was complete: the newest votes and floors that it repeats, so that no older segment is needed
+    /// for them. 0 before.
     pub opened_by: u64,
 }
 

@@ -21,6 +21,8 @@ use std::time::Duration;
 
 /// Marks a token's value: preparing a segment. Batches are named by their numbers.
 pub(super) const PREPARE: u64 = 1 << 62;
+/// Marks a token's value: a step of rewriting.
+pub(super) const REWRITE: u64 = 1 << 61;
 /// Marks a token's value: a fetch, whose number follows.
 pub(super) const FETCH: u64 = 1 << 63;
 
@@ -38,6 +40,8 @@ pub struct Log {
     /// Files that can be reused.
     pub(super) free: Vec<Free>,
     pub(super) preparing: Option<super::compact::Preparing>,
+    pub(super) retiring: super::retire::Retiring,
+    pub(super) archive: super::rewrite::Archive,
     /// The file system cannot set space aside.
     pub(super) cannot_allocate: bool,
     /// How long writes have taken lately.
@@ -102,6 +106,7 @@ pub(super) struct Flight {
     done: bool,
     last_ticket: Ticket,
     oldest: u32,
+    archive_epoch: u32,
     end: Location,
     submitted: Instant,
     /// Its write has failed for lack of space and has not succeeded since.
@@ -121,6 +126,9 @@ pub(super) struct Figures {
     pub created: u64,
     pub fetches: u64,
     pub fetched_bytes: u64,
+    pub rewritten: u64,
+    pub archived_bytes: u64,
+    pub compactions: u64,
     /// From when records were seen waiting to their submission.
     pub append: Histogram<u64>,
     /// From submission to stable storage.
@@ -140,6 +148,9 @@ impl Figures {
             created: 0,
             fetches: 0,
             fetched_bytes: 0,
+            rewritten: 0,
+            archived_bytes: 0,
+            compactions: 0,
             append: histogram(),
             sync: histogram(),
         }
@@ -169,6 +180,8 @@ impl Log {
             retired: VecDeque::new(),
             free: Vec::new(),
             preparing: None,
+            retiring: super::retire::Retiring::default(),
+            archive: super::rewrite::Archive::default(),
             create_at: Instant::ZERO,
             lacking: 0,
             cannot_allocate: false,
@@ -208,12 +221,17 @@ impl Log {
             let path = segment::path(&self.options.directory, file);
             self.add_file(driver, &path, false)?;
         }
-        Ok(())
+        self.archive.files = [None; 2];
+        match self.archive.committed.epoch {
+            0 => Ok(()),
+            epoch => self.open_archive(driver, epoch, false),
+        }
     }
     /// Closes the files. Nothing is in flight.
     pub(super) fn stop(&mut self, driver: &mut dyn Driver) {
         assert!(self.flights.is_empty());
-        self.files.drain(..).for_each(|f| driver.close_file(f));
+        let archive = std::mem::take(&mut self.archive.files).into_iter().flatten();
+        self.files.drain(..).chain(archive).for_each(|f| driver.close_file(f));
     }
     pub(super) fn add_file(
         &mut self,
@@ -354,7 +372,7 @@ impl Log {
         self.leave_as_it_is(next.sequence);
         self.segments.push_back(next);
         // What of the last preamble is still to be written goes with this one.
-        self.carry = self.index.preamble().collect();
+        self.carry = self.preamble();
     }
 
     fn fill_and_submit(
@@ -410,7 +428,7 @@ impl Log {
             RecordKind::Vote | RecordKind::View | RecordKind::Drop => {}
         }
         let location = Location { segment: at.segment, position };
-        let taken = self.index.take(group, kind, place, location, || Ok(stored));
+        let taken = self.index.insert(&stored, location);
         assert!(taken.is_ok(), "group {group}: {kind:?} at {place} leaves a hole");
     }
 
@@ -436,7 +454,7 @@ impl Log {
             records: building.records,
             files: self.named_count,
         };
-        self.chain = header.write(&self.keys, building.buffer.space());
+        self.chain = header.write_with(&self.keys, self.archive.committed.mark(), building.buffer.space());
         let (file, offset) = (segment.file, u64::from(segment.end));
         segment.end += length as u32;
         if segment.opened_by == 0 && self.carry.is_empty() {
@@ -447,6 +465,7 @@ impl Log {
             done: false,
             last_ticket: self.last_ticket,
             oldest,
+            archive_epoch: self.archive.committed.epoch,
             end: Location { segment: segment.sequence, position: segment.end },
             submitted: now,
             is_blocked: false,
@@ -495,6 +514,9 @@ impl Log {
         if completion.token.value & PREPARE != 0 {
             return self.prepared(completion.outcome, driver);
         }
+        if completion.token.value & REWRITE != 0 {
+            return self.rewritten(completion.outcome, driver);
+        }
         let index = (completion.token.value - self.flights[0].number) as usize;
         let flight = &mut self.flights[index];
         match completion.outcome {
@@ -534,9 +556,9 @@ impl Log {
     pub fn segment_count(&self) -> usize {
         self.segments.len()
     }
-    /// Bytes of the segments that are needed.
+    /// Bytes of the segments that are needed, and of the archive.
     pub fn needed_bytes(&self) -> u64 {
-        self.segments.iter().map(|segment| u64::from(segment.bytes)).sum()
+        self.segments.iter().map(|segment| u64::from(segment.bytes)).sum::<u64>() + self.archive_bytes()
     }
     /// What was wrong with the end that recovery has cut, if anything.
     pub fn torn(&self) -> Option<&str> {
@@ -560,6 +582,7 @@ impl Log {
             self.durable_ticket = flight.last_ticket;
             self.durable_end = flight.end;
             self.oldest_stated = flight.oldest;
+            self.archive.epoch_stated = flight.archive_epoch;
         }
         let through = self.durable_through;
         while let Some((_, group, place)) = pop_if(&mut self.floors, |(batch, ..)| *batch <= through) {

@@ -1,12 +1,15 @@
 //! Tests the log against a simple model, on an in-memory disk that can lose power, corrupt data and fill up.
 
+mod archive;
 mod crash;
 mod damage;
+mod groups;
 mod order;
 mod outside;
 mod points;
 mod random;
 mod real;
+mod replay;
 mod running;
 
 use super::{Identity, Log, LogError, Options};
@@ -14,6 +17,7 @@ use crate::io::memory::{Disk, MemoryDriver, Order, Sector, Survival};
 use crate::io::{Completion, Driver};
 use bytes::Bytes;
 use quorate_core::base::{Body, GroupId, NodeId, Slot, Ticket};
+use quorate_core::catalog::CATALOG_RECORDS;
 use quorate_core::wire::hop::{Meta, RecordKind, Stored};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -56,7 +60,7 @@ fn fold<'a>(records: impl IntoIterator<Item = &'a Stored>) -> States {
     for r in records {
         let s = states.entry(r.group).or_default();
         match r.kind {
-            RecordKind::Drop => unreachable!("only group 1 runs here"),
+            RecordKind::Drop => drop(states.remove(&r.group)),
             RecordKind::Vote | RecordKind::View => s.vote = Some(r.clone()),
             RecordKind::Note => s.notes.push(r.clone()),
             RecordKind::Value => {
@@ -73,6 +77,7 @@ fn fold<'a>(records: impl IntoIterator<Item = &'a Stored>) -> States {
                 if r.kind == RecordKind::Reset {
                     s.entries.clear();
                     s.values.clear();
+                    s.notes.clear();
                 }
                 s.notes.retain(|note| r.place < note.place);
                 s.floor = Some(Stored { kind: RecordKind::Floor, ..r.clone() });
@@ -180,10 +185,12 @@ impl World {
     fn restart(&mut self) {
         let durable = self.durable();
         let recovered = self.recover().unwrap();
-        let length = (durable..=self.history.len()).find(|k| fold(&self.history[..*k]) == fold(&recovered));
+        let states = fold(&recovered);
+        let length = (durable..=self.history.len()).find(|k| fold(&self.history[..*k]) == states);
         let length = length
             .unwrap_or_else(|| panic!("recovered {recovered:?} of {:?}, durable {durable}", self.history));
         self.history.truncate(length);
+        assert_catalog_leads(&self.history, &recovered);
         (self.before, self.taken) = (length, length);
     }
     fn recover(&mut self) -> Result<Vec<Stored>, LogError> {
@@ -211,15 +218,31 @@ fn assert_dense(recovered: &[Stored]) {
     for r in recovered {
         let last = last.entry(r.group).or_default();
         match r.kind {
-            RecordKind::Drop => unreachable!("only group 1 runs here"),
             RecordKind::Vote | RecordKind::View | RecordKind::Note | RecordKind::Value => {}
-            RecordKind::Floor => {}
+            RecordKind::Floor | RecordKind::Drop => {}
             RecordKind::Reset => *last = None,
             RecordKind::Entry => {
                 assert!(last.is_none_or(|last| r.place.0 <= last + 1), "{} follows {last:?}", r.place);
                 *last = Some(r.place.0);
             }
         }
+    }
+}
+
+/// Replay sees catalogs in order, and before each record one that is at least as new as the last one appended before it.
+fn assert_catalog_leads(history: &[Stored], recovered: &[Stored]) {
+    let is_catalog = |r: &Stored| r.group == CATALOG_RECORDS && r.kind == RecordKind::Vote;
+    // `World::push` numbers the records in their meta.
+    let number = |r: &Stored| u64::from_le_bytes(r.meta.bytes().try_into().unwrap()) as usize;
+    let catalogs: Vec<usize> = history.iter().filter(|r| is_catalog(r)).map(number).collect();
+    let mut seen = None;
+    for r in recovered {
+        if is_catalog(r) {
+            assert!(seen <= Some(number(r)));
+            seen = Some(number(r));
+        }
+        let needed = catalogs.iter().copied().rfind(|catalog| *catalog < number(r));
+        assert!(needed <= seen, "record {} needs catalog {needed:?}, after {seen:?}", number(r));
     }
 }
 

@@ -116,7 +116,8 @@ fn a_preamble_in_flight_holds_the_old_segment() {
 #[test]
 fn a_preamble_torn_in_its_middle_is_written_whole_by_the_next_life() {
     for survivors in 0..4usize {
-        let mut world = World::new();
+        // A preamble repeats all groups while they take at most an eighth of a segment.
+        let mut world = World::with(Options { segment_bytes: 320 << 10, ..options(1) });
         for group in 10..130 {
             world.push(GroupId(group), RecordKind::Vote, 0, vec![group as u8; 200]);
         }

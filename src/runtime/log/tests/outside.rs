@@ -4,6 +4,7 @@ use super::super::inspect::{self, Line};
 use super::super::{LogAgent, Rings, Told};
 use super::*;
 use crate::io::Agent;
+use crate::meter::{Metered, Report};
 use quorate_core::base::ring::{Consumer, Producer, ring};
 use quorate_core::base::{JobId, Number};
 use quorate_core::wire::hop::{LogFetch, LogFetched};
@@ -64,6 +65,31 @@ fn inspection_tells_what_recovery_finds_and_fails_where_it_fails() {
             other => panic!("{other}"),
         }
     }
+}
+
+#[test]
+fn inspection_reports_the_archive_and_its_damage() {
+    let mut world = World::archived();
+    world.push(groups::DROPPED, RecordKind::Drop, 0, vec![]);
+    world.rest();
+    let (exported, mut lines) = (Exported::of(&world, "archive"), Vec::new());
+    let report =
+        inspect::log(&exported.0, identity(), 0, &mut |_, _| {}, &mut |line| lines.push(line)).unwrap();
+    let archive = report.archive.unwrap();
+    assert_eq!((archive.bytes, report.live_bytes), (world.log.archive_bytes(), world.log.live_bytes()));
+    let groups: Vec<_> = report.groups.iter().map(|g| (g.group, g.archived_bytes)).collect();
+    assert_eq!(groups, [(1, 0), (3, 4 * 3120), (4, 4 * 3120)]);
+    assert_eq!((report.groups[1].first, report.groups[1].last, archive.live_bytes), (2, 5, 8 * 3120));
+    assert_eq!(lines.iter().filter(|l| matches!(l, Line::Archived { .. })).count() as u64, archive.records);
+    assert!(lines[0].to_string().starts_with("archive in "), "{}", lines[0]);
+
+    let inspect = || inspect::log(&exported.0, identity(), 0, &mut |_, _| {}, &mut |_| {}).unwrap_err();
+    let mut bytes = std::fs::read(&archive.file).unwrap();
+    bytes[5000] ^= 1;
+    std::fs::write(&archive.file, bytes).unwrap();
+    assert!(matches!(inspect(), LogError::Damaged { file, .. } if file == archive.file));
+    std::fs::remove_file(&archive.file).unwrap();
+    assert!(matches!(inspect(), LogError::MissingArchive { .. }));
 }
 
 /// What an agent's rings and numbers are to the others.
@@ -141,6 +167,50 @@ fn the_agent_publishes_the_ticket_answers_errands_and_rests() {
     }
     jobs.sort_unstable();
     assert_eq!(jobs, [1, 2, 3, 4, 5, 6, 7, 8]);
+}
+
+type Labels<'a> = &'a [(&'static str, &'a str)];
+
+/// The values of the metrics, by name and labels.
+#[derive(Default)]
+struct Series(BTreeMap<String, f64>);
+impl Report for Series {
+    fn counter(&mut self, name: &'static str, help: &'static str, labels: Labels<'_>, value: u64) {
+        self.gauge(name, help, labels, value as f64);
+    }
+    fn gauge(&mut self, name: &'static str, _: &'static str, labels: Labels<'_>, value: f64) {
+        let labels: Vec<String> = labels.iter().map(|(name, value)| format!("{name}={value}")).collect();
+        self.0.insert(format!("{name} {}", labels.join(",")), value);
+    }
+    fn latency(&mut self, _: &'static str, _: &'static str, _: Labels<'_>, _: &hdrhistogram::Histogram<u64>) {
+    }
+}
+
+#[test]
+fn the_agent_rewrites_by_its_own_deadlines_and_reports_the_archive() {
+    let World { mut driver, log, .. } = World::with(Options { shard: 2, ..options(1) });
+    let (agent, mut ends) = agent(log);
+    let mut agent = agent.with_group_metrics_up_to(|| groups::IDLE);
+    agent.start(2, &mut driver).unwrap();
+    let mut world = World::new();
+    world.push_quiet_groups();
+    (0..8).for_each(|_| world.push_busy_round());
+    for record in world.history {
+        ends.records.push(record).unwrap();
+        while 0 < turn(&mut driver, &mut agent) + driver.outstanding() || agent.deadline().is_some() {
+            driver.park(agent.deadline());
+        }
+    }
+    let mut series = Series::default();
+    agent.report(&mut series);
+    let value = |name: &str| series.0[&format!("quorate_log_{name} shard=2")] as u64;
+    assert!(0 < value("rewritten_segments_total") && value("rewriting") == 0);
+    assert!(
+        12 * 3120 < value("archive_bytes") && value("archive_bytes") == value("archive_written_bytes_total")
+    );
+    assert_eq!(ends.told.bytes.get(), ends.told.segments.get() * (64 << 10) + value("archive_bytes"));
+    let groups = series.0.keys().filter_map(|key| key.strip_prefix("quorate_log_entries "));
+    assert_eq!(groups.collect::<Vec<_>>(), ["group=1,shard=2", "group=3,shard=2"]);
 }
 
 #[test]

@@ -1,0 +1,121 @@
+//! The first of two passes over a log that has an archive. It finds out which records are live.
+//!
+//! Such a log is a subsequence of what was appended, with gaps. For example, the archive holds entries 5 to 14,
+//! entries 15 to 20 were left out because a later leader replaced them, and the next segment begins with entry
+//! 21. Only a later record tells whether 21 is dead or the floor has passed 14. The second pass therefore
+//! replays only the live records, which have no gaps.
+
+use super::LogError;
+use super::index::{self, Location};
+use super::record::{Flaw, Head, Keys};
+use super::scan::{Expected, Source, Step, Survey};
+use bytes::Bytes;
+use quorate_core::base::{GroupId, Slot};
+use quorate_core::wire::hop::{RecordKind, Stored};
+use std::collections::{BTreeMap, VecDeque};
+
+/// The live records of a log.
+#[derive(Default)]
+pub(super) struct Live {
+    groups: BTreeMap<GroupId, Group>,
+    /// The newest catalog.
+    pub catalog: Option<Stored>,
+    /// The tombstones in the segments (see `Index::is_tombstone`).
+    pub tombstones: Vec<Location>,
+    /// The newest segment in which a group was dropped.
+    pub dropped_in: u32,
+}
+
+#[derive(Default)]
+struct Group {
+    vote: Option<Location>,
+    floor: Option<Location>,
+    floor_place: Slot,
+    /// The newest `Reset` or `Drop`.
+    void_before: Option<Location>,
+    /// By rising place, possibly with gaps.
+    entries: VecDeque<(Slot, Location)>,
+    has_archived: bool,
+}
+
+impl Live {
+    /// Reads the whole log. Returns `None`, without reading, if it has no archive.
+    pub(super) fn find(
+        expected: &Expected,
+        keys: &Keys,
+        source: &mut dyn Source,
+        survey: &Survey,
+    ) -> Result<Option<Live>, LogError> {
+        if !survey.statements.archive.exists() {
+            return Ok(None);
+        }
+        let mut live = Live::default();
+        let mut visit = |step: Step<'_>| match step {
+            Step::Record(head, body) => live.take(head, body),
+            Step::Segment(_) | Step::Batch(_) => Ok(()),
+        };
+        expected.walk_archive(keys, source, survey.statements.archive, &mut visit)?;
+        expected.walk(keys, source, survey, &mut visit)?;
+        Ok(Some(live))
+    }
+
+    fn take(&mut self, head: &Head, body: &[u8]) -> Result<(), Flaw> {
+        let (at, place) = (head.location(), head.place);
+        if index::is_catalog(head.group, head.kind) {
+            self.catalog = Some(head.with_body(Bytes::copy_from_slice(body))?);
+        }
+        let group = self.groups.entry(head.group).or_default();
+        group.has_archived |= at.is_archived();
+        let mut voids = matches!(head.kind, RecordKind::Reset | RecordKind::Drop);
+        if voids {
+            group.entries.clear();
+            group.void_before = Some(at);
+        }
+        match head.kind {
+            RecordKind::Vote | RecordKind::View => group.vote = Some(at),
+            RecordKind::Entry => {
+                let kept = group.entries.partition_point(|(earlier, _)| *earlier < place);
+                voids = kept < group.entries.len();
+                group.entries.truncate(kept);
+                if group.floor_place < place {
+                    group.entries.push_back((place, at));
+                }
+            }
+            RecordKind::Floor | RecordKind::Reset if group.floor_place <= place => {
+                (group.floor, group.floor_place) = (Some(at), place);
+                let passed = group.entries.partition_point(|(earlier, _)| *earlier <= place);
+                group.entries.drain(..passed);
+            }
+            RecordKind::Drop => {
+                (group.vote, group.floor) = (None, None);
+                if !at.is_archived() {
+                    self.dropped_in = at.segment;
+                }
+            }
+            RecordKind::Floor | RecordKind::Reset | RecordKind::Note | RecordKind::Value => {}
+        }
+        if voids && group.has_archived && !at.is_archived() {
+            self.tombstones.push(at);
+        }
+        Ok(())
+    }
+
+    /// Whether the record is live.
+    pub(super) fn contains(&self, head: &Head) -> bool {
+        let (Some(group), at) = (self.groups.get(&head.group), head.location()) else { return false };
+        match head.kind {
+            RecordKind::Vote | RecordKind::View => group.vote == Some(at),
+            RecordKind::Floor | RecordKind::Reset => group.floor == Some(at),
+            RecordKind::Entry => group.entries.binary_search(&(head.place, at)).is_ok(),
+            RecordKind::Note | RecordKind::Value => {
+                group.floor_place < head.place && group.void_before.is_none_or(|void| void.precedes(at))
+            }
+            RecordKind::Drop => false,
+        }
+    }
+
+    /// The groups that have records in the archive, live or dead.
+    pub(super) fn archived_groups(&self) -> impl Iterator<Item = GroupId> {
+        self.groups.iter().filter(|(_, group)| group.has_archived).map(|(id, _)| *id)
+    }
+}

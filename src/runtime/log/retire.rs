@@ -1,0 +1,108 @@
+//! Decides when the oldest segment leaves the log, and what each new segment repeats for that purpose.
+//!
+//! A segment is dead once each group's durable compaction index (floor) is at or above all of its slots in the
+//! segment, and it holds no group's newest vote or floor. Every segment begins with a *preamble* that repeats
+//! those of group 1, and of all groups while they are few. A segment that does not die in time is rewritten
+//! (`rewrite`).
+//!
+//! A retired segment is overwritten only after a durable batch has recorded this, because recovery trusts the
+//! newest `oldest` that it finds and requires every segment from there on.
+
+use super::pop_if;
+use super::record::{self, BATCH_HEADER};
+use super::segment::Segment;
+use super::writer::{Free, Log};
+use crate::io::driver::ALIGN;
+use quorate_core::base::GROUP_ONE;
+use quorate_core::wire::hop::Stored;
+use std::collections::VecDeque;
+
+/// The limits of a preamble that covers all groups. Appends wait while it is written.
+const PREAMBLE_BYTES_MAX: usize = 512 << 10;
+const PREAMBLE_GROUPS_MAX: usize = 2048;
+/// How many groups of a segment are checked at once.
+const CHECKS_MAX: usize = 1024;
+
+/// The progress in retiring the oldest segment.
+#[derive(Default)]
+pub(super) struct Retiring {
+    /// The newest batch when the segment was found dead. The records that made it so are durable with that batch.
+    dead_after: Option<u64>,
+    /// The check stopped at `CHECKS_MAX` and continues in the next turn.
+    pub is_unfinished: bool,
+}
+
+impl Log {
+    /// The records that begin a segment, or an incarnation.
+    pub(super) fn preamble(&self) -> VecDeque<Stored> {
+        let (bytes, segment) = (self.index.usage().state_bytes as usize, self.options.segment_bytes as usize);
+        // Padding at most doubles it, and the longest record must still fit behind it.
+        let padded = 2 * (BATCH_HEADER + bytes).next_multiple_of(ALIGN);
+        let fits = ALIGN + padded + record::batch_bytes(self.options.body_max) <= segment;
+        if fits && bytes <= PREAMBLE_BYTES_MAX.min(segment / 8) && self.index.len() <= PREAMBLE_GROUPS_MAX {
+            return self.index.preamble().collect();
+        }
+        self.index.group(GROUP_ONE).into_iter().flat_map(|group| group.state()).collect()
+    }
+
+    /// Takes segments that are no longer needed out of the log, and starts rewriting if too many remain.
+    pub(super) fn retire(&mut self) {
+        self.retiring.is_unfinished = false;
+        if !self.archive.is_reading_segment() && self.archive.commit(self.durable_through) {
+            self.figures.compactions += 1;
+            self.sealed = false;
+        }
+        while 1 < self.segments.len() && self.release_oldest() {
+            let segment = self.segments.pop_front().expect("checked above");
+            self.index.forget_segment(segment.sequence);
+            self.retired.push_back(segment);
+            self.retiring.dead_after = None;
+            // A batch has to say so before the file can be used again.
+            self.sealed = false;
+        }
+        let stated = self.oldest_stated;
+        while let Some(segment) = pop_if(&mut self.retired, |s| s.sequence < stated) {
+            self.free.push(Free { file: segment.file, filled: segment.bytes == self.options.segment_bytes });
+        }
+        if self.index.is_shared() || self.archive_bytes() != 0 {
+            let is_pinned = 1 < self.segments.len() && !self.oldest_is_dead() && !self.retiring.is_unfinished;
+            self.plan_rewrite(is_pinned);
+        }
+    }
+
+    /// Whether the oldest segment can go now. If it was rewritten, this commits the archive in the same step.
+    fn release_oldest(&mut self) -> bool {
+        let through = self.durable_through;
+        let opened = |s: &Segment| s.opened_by != 0 && s.opened_by <= through;
+        let has_preamble = |log: &Log| log.segments.iter().skip(1).any(opened);
+        if self.archive.is_reading_segment() {
+            let is_rewritten = has_preamble(self) && self.archive.commit(through);
+            self.figures.rewritten += u64::from(is_rewritten);
+            return is_rewritten;
+        }
+        if !self.oldest_is_dead() {
+            return false;
+        }
+        // Pins and drops change when their record is appended, not when it is durable. Group 1 has neither.
+        let after =
+            if self.index.is_shared() { *self.retiring.dead_after.get_or_insert(self.number) } else { 0 };
+        after <= through && has_preamble(self)
+    }
+
+    /// Whether nothing in the oldest segment is needed. It is not the one being written.
+    pub(super) fn oldest_is_dead(&mut self) -> bool {
+        let oldest = &mut self.segments[0];
+        // Floors only rise, so a group that has passed the segment is not checked again.
+        for _ in 0..CHECKS_MAX {
+            let Some(highest) = oldest.highest.first_entry() else {
+                return !self.index.is_pinned(oldest.sequence, self.archive.committed.mark().exists());
+            };
+            if self.index.group(*highest.key()).is_some_and(|group| group.floor_durable < *highest.get()) {
+                return false;
+            }
+            highest.remove();
+        }
+        self.retiring.is_unfinished = true;
+        false
+    }
+}

@@ -1,0 +1,371 @@
+//! Rewriting: copies the live records of the oldest segment to the archive, so that an idle or stalled group
+//! does not pin the log. The same [`Job`] compacts the archive, by copying it to its other file.
+//!
+//! A job has one operation in flight and handles one read's worth of records per turn. Appends never wait for
+//! it. It decides by the index, which includes records that are not durable yet, so its result is committed
+//! only when everything appended until its end is durable.
+
+use super::archive::{self, FILES, Tail, side};
+use super::compact::{FULL_PAUSE, lacking};
+use super::index::Location;
+use super::record::{self, BATCH_HEADER, Checksum, Flaw, Found, Records};
+use super::segment::FIRST_BATCH;
+use super::writer::{Log, REWRITE};
+use super::{Fatal, index};
+use crate::io::driver::{ALIGN, OpenOptions};
+use crate::io::{Driver, FileId, Op, Outcome};
+use bytes::Bytes;
+use quorate_core::base::{GROUP_ONE, Instant};
+use quorate_core::wire::hop::{RecordKind, Stored};
+use std::io;
+
+/// The segments that a log may hold beyond twice its live bytes, the one being written included.
+const SLACK_SEGMENTS: u64 = 4;
+/// The bounds of one read, and of the records gathered for one write. At the lower bound, padding is still at
+/// most a quarter of a compacted archive, so compaction does not trigger itself.
+const STEP_BYTES_MIN: u64 = 16 << 10;
+const STEP_BYTES_MAX: u64 = 256 << 10;
+/// Reads grow by this factor while the log is this many segments over its budget.
+const CATCH_UP: u64 = 4;
+
+/// The most bytes that a log of several groups needs, in segments and archive, once rewriting has caught up.
+/// `live_bytes` is [`Log::live_bytes`].
+pub fn bytes_max(live_bytes: u64, segment_bytes: u32) -> u64 {
+    segments_budget(live_bytes, segment_bytes) + archive_budget(0, segment_bytes)
+}
+/// Rewriting starts only when over half of the bytes are dead, so it at most doubles the bytes written.
+fn segments_budget(live_bytes: u64, segment_bytes: u32) -> u64 {
+    2 * live_bytes + SLACK_SEGMENTS * u64::from(segment_bytes)
+}
+fn archive_budget(live_bytes: u64, segment_bytes: u32) -> u64 {
+    2 * live_bytes + u64::from(segment_bytes / 4).max(2 * STEP_BYTES_MIN)
+}
+
+/// The archive of a running log.
+#[derive(Default)]
+pub(super) struct Archive {
+    /// The end that new batches of the log state.
+    pub committed: Tail,
+    /// The epoch that the newest durable batch states. The other file may be overwritten.
+    pub epoch_stated: u32,
+    /// By `archive::side`, once opened.
+    pub files: [Option<FileId>; 2],
+    job: Option<Job>,
+}
+
+/// What a job copies.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Input {
+    Segment { sequence: u32, file: u16 },
+    Archive { epoch: u32 },
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Stage {
+    /// Creates the file of a new epoch and syncs its directory.
+    Create,
+    /// Writes that file's header.
+    Header,
+    Copy,
+    /// Waits until the batch of the log with this number is durable.
+    Commit(u64),
+}
+
+struct Job {
+    input: Input,
+    stage: Stage,
+    /// The offset of the next batch of the input, and the input's end.
+    offset: u64,
+    end: u64,
+    /// The checksum of the previous batch of the input.
+    chain: Option<Checksum>,
+    /// The size of the next read. It grows when a batch is longer.
+    read_bytes: u64,
+    /// The epoch that it writes.
+    epoch: u32,
+    /// The end of what it has written. Until a new epoch has its header, this is the committed end.
+    written: Tail,
+    /// The end after the write in flight.
+    writing: Option<Tail>,
+    /// The records for the next write, with their locations in the input.
+    output: Vec<(Location, Stored)>,
+    output_bytes: usize,
+    in_flight: bool,
+    not_before: Instant,
+}
+
+impl Input {
+    fn file(self) -> u16 {
+        match self {
+            Input::Segment { file, .. } => file,
+            Input::Archive { epoch } => FILES[side(epoch)],
+        }
+    }
+    fn location(self, offset: u64) -> Location {
+        match self {
+            Input::Segment { sequence, .. } => Location { segment: sequence, position: offset as u32 },
+            Input::Archive { epoch } => Location::in_archive(epoch, offset),
+        }
+    }
+}
+
+impl Archive {
+    /// The open file and the written length of the epoch that holds `at`.
+    pub(super) fn holding(&self, at: Location) -> (u16, FileId, u64) {
+        let written = self.job.as_ref().map(|job| job.written).filter(|tail| at.is_in_epoch(tail.epoch));
+        let tail = written.unwrap_or(self.committed);
+        (FILES[side(tail.epoch)], self.file(tail.epoch), tail.bytes)
+    }
+    fn file(&self, epoch: u32) -> FileId {
+        self.files[side(epoch)].expect("an epoch in use is open")
+    }
+    /// Whether a job reads the oldest segment.
+    pub(super) fn is_reading_segment(&self) -> bool {
+        self.job.as_ref().is_some_and(|job| matches!(job.input, Input::Segment { .. }))
+    }
+    /// Commits the job if it is done and the log is durable up to its end. Returns whether it did.
+    pub(super) fn commit(&mut self, durable_through: u64) -> bool {
+        let is_done = |job: &mut Job| matches!(job.stage, Stage::Commit(batch) if batch <= durable_through);
+        self.job.take_if(is_done).map(|job| self.committed = job.written).is_some()
+    }
+}
+
+impl Log {
+    /// The bytes of the records that are still needed, in segments and archive.
+    pub fn live_bytes(&self) -> u64 {
+        let usage = self.index.usage();
+        usage.in_segments + usage.in_archive
+    }
+    /// The length of the archive; 0 if the log has none.
+    pub fn archive_bytes(&self) -> u64 {
+        self.archive.committed.bytes
+    }
+    /// Whether a segment is being rewritten or the archive compacted.
+    pub fn is_rewriting(&self) -> bool {
+        self.archive.job.is_some()
+    }
+
+    /// Starts a job if the archive or the segments exceed their budget.
+    pub(super) fn plan_rewrite(&mut self, oldest_is_pinned: bool) {
+        if self.is_rewriting() {
+            return;
+        }
+        let (tail, segment_bytes) = (self.archive.committed, self.options.segment_bytes);
+        if archive_budget(self.index.usage().in_archive, segment_bytes) < tail.bytes {
+            if self.archive.epoch_stated == tail.epoch {
+                self.start_job(Input::Archive { epoch: tail.epoch }, tail.bytes, tail.epoch + 1);
+            }
+            return;
+        }
+        let oldest = &self.segments[0];
+        // A group that has the log to itself delays nobody, and its next snapshot frees the segment.
+        let is_alone = !oldest.highest.is_empty() && self.index.has_one_group_since(oldest.sequence);
+        if oldest_is_pinned && !is_alone && oldest.sequence < self.durable_end.segment && 0 < self.excess() {
+            let input = Input::Segment { sequence: oldest.sequence, file: oldest.file };
+            self.start_job(input, oldest.end.into(), tail.epoch.max(1));
+        }
+    }
+    /// By how many bytes the segments exceed their budget.
+    fn excess(&self) -> u64 {
+        let budget = segments_budget(self.index.usage().in_segments, self.options.segment_bytes);
+        (self.needed_bytes() - self.archive_bytes()).saturating_sub(budget)
+    }
+    fn step_bytes(&self) -> u64 {
+        let bytes = u64::from(self.options.segment_bytes / 4).clamp(STEP_BYTES_MIN, STEP_BYTES_MAX);
+        bytes.next_multiple_of(ALIGN as u64)
+    }
+    fn start_job(&mut self, input: Input, end: u64, epoch: u32) {
+        let written = self.archive.committed;
+        let is_behind = CATCH_UP * u64::from(self.options.segment_bytes) <= self.excess();
+        self.archive.job = Some(Job {
+            input,
+            stage: if epoch == written.epoch { Stage::Copy } else { Stage::Create },
+            offset: FIRST_BATCH.into(),
+            end,
+            chain: None,
+            read_bytes: self.step_bytes() * if is_behind { CATCH_UP } else { 1 },
+            epoch,
+            written,
+            writing: None,
+            output: Vec::new(),
+            output_bytes: 0,
+            in_flight: false,
+            not_before: Instant::ZERO,
+        });
+    }
+
+    /// When `rewrite` has something to do again.
+    pub(super) fn rewrite_at(&self) -> Option<Instant> {
+        let job = self.archive.job.as_ref()?;
+        (!job.in_flight && !matches!(job.stage, Stage::Commit(_))).then_some(job.not_before)
+    }
+    /// Does the job's next step if it is due. Returns whether it did.
+    pub(super) fn rewrite(&mut self, driver: &mut dyn Driver) -> bool {
+        if self.failed.is_some() || self.rewrite_at().is_none_or(|at| driver.now() < at) {
+            return false;
+        }
+        // A segment can die during the job. On a full disk that is the only way to get it back.
+        let is_needless = self.archive.is_reading_segment() && self.oldest_is_dead();
+        let mut job = self.archive.job.take().expect("a step is due");
+        let is_read = job.offset == job.end;
+        let op = match job.stage {
+            _ if is_needless => None,
+            Stage::Create => match self.open_archive(driver, job.epoch, true) {
+                Ok(()) => Some(Op::SyncDirectory { path: self.options.directory.clone() }),
+                Err(error) => {
+                    self.step_failed(&mut job, error, driver.now());
+                    self.archive.job = Some(job);
+                    return true;
+                }
+            },
+            Stage::Header => Some(self.write_op(&mut job, driver)),
+            _ if is_read && job.output.is_empty() => None,
+            _ if is_read || self.step_bytes() <= job.output_bytes as u64 => {
+                Some(self.write_op(&mut job, driver))
+            }
+            _ => Some(self.read_op(&job, driver)),
+        };
+        job.in_flight = op.is_some();
+        if op.is_none() {
+            job.stage = Stage::Commit(self.number);
+        }
+        self.archive.job = Some(job);
+        match op {
+            Some(op) => driver.submit(op, self.token(REWRITE)),
+            None => self.retire(),
+        }
+        true
+    }
+    /// Opens the file of an epoch unless it is open.
+    pub(super) fn open_archive(
+        &mut self,
+        driver: &mut dyn Driver,
+        epoch: u32,
+        create: bool,
+    ) -> io::Result<()> {
+        if self.archive.files[side(epoch)].is_none() {
+            let options = OpenOptions { create, write: true, direct: true };
+            self.archive.files[side(epoch)] = Some(driver.open(&self.path(FILES[side(epoch)]), options)?);
+        }
+        Ok(())
+    }
+    fn read_op(&self, job: &Job, driver: &mut dyn Driver) -> Op {
+        let file = match job.input {
+            Input::Segment { file, .. } => self.file(file),
+            Input::Archive { epoch } => self.archive.file(epoch),
+        };
+        let len = job.read_bytes.min(job.end - job.offset) as usize;
+        Op::Read { file, offset: job.offset, len, buffer: driver.buffer(len) }
+    }
+    fn write_op(&self, job: &mut Job, driver: &mut dyn Driver) -> Op {
+        let len = (BATCH_HEADER + job.output_bytes).next_multiple_of(ALIGN);
+        let mut buffer = driver.buffer(len);
+        buffer.len = len;
+        let out = &mut buffer.space()[..len];
+        let tail = if job.stage == Stage::Header {
+            Tail::begin(&self.options, job.epoch, out)
+        } else {
+            let records = job.output.iter().map(|(_, stored)| stored);
+            job.written.append(&self.keys, self.options.generation, records, out)
+        };
+        job.writing = Some(tail);
+        Op::Write {
+            file: self.archive.file(job.epoch),
+            offset: tail.bytes - len as u64,
+            buffer,
+            durable: true,
+        }
+    }
+
+    /// Takes the completion of the job's operation.
+    pub(super) fn rewritten(&mut self, outcome: Outcome, driver: &mut dyn Driver) {
+        let mut job = self.archive.job.take().expect("an operation belongs to a job");
+        job.in_flight = false;
+        match outcome {
+            Outcome::Synced => job.stage = Stage::Header,
+            Outcome::Read(buffer) => {
+                if let Err((offset, flaw)) = self.gather(&mut job, buffer.bytes()) {
+                    self.fail(Fatal::Damaged { file: self.path(job.input.file()), offset, flaw });
+                }
+                driver.release(buffer);
+            }
+            Outcome::Written(buffer) => {
+                self.figures.archived_bytes += buffer.len as u64;
+                driver.release(buffer);
+                self.relocate(&mut job);
+            }
+            Outcome::Failed { error, buffer } => {
+                buffer.into_iter().for_each(|buffer| driver.release(buffer));
+                self.step_failed(&mut job, error, driver.now());
+            }
+            _ => unreachable!("a job has only file operations"),
+        }
+        self.archive.job = Some(job);
+    }
+    /// Lack of space postpones the step, which then writes all its bytes again. Any other error stops the node.
+    fn step_failed(&mut self, job: &mut Job, error: io::Error, now: Instant) {
+        let (writing, file) = (job.writing.take(), self.path(FILES[side(job.epoch)]));
+        if lacking(&error).is_some() {
+            job.not_before = now.after(FULL_PAUSE);
+            return;
+        }
+        self.fail(match (job.stage, writing) {
+            (Stage::Create, _) => Fatal::Open { file, error },
+            (Stage::Header, _) => Fatal::Write { file, offset: 0, error },
+            (_, Some(_)) => Fatal::Write { file, offset: job.written.bytes, error },
+            (_, None) => Fatal::Read { file: self.path(job.input.file()), offset: job.offset, error },
+        });
+    }
+    /// Points the index at the records that have been written.
+    fn relocate(&mut self, job: &mut Job) {
+        let mut to = job.written.location();
+        to.position += BATCH_HEADER as u32;
+        for (from, stored) in job.output.drain(..) {
+            self.index.relocate(&stored, from, to);
+            to.position += record::record_bytes(&stored) as u32;
+        }
+        job.written = job.writing.take().expect("a write was in flight");
+        (job.stage, job.output_bytes) = (Stage::Copy, 0);
+    }
+
+    /// Takes the records to keep from the whole batches in `bytes`. An error has the offset of the damage.
+    fn gather(&mut self, job: &mut Job, mut bytes: &[u8]) -> Result<(), (u64, Flaw)> {
+        if (bytes.len() as u64) < job.read_bytes.min(job.end - job.offset) {
+            return Err((job.offset + bytes.len() as u64, Flaw::Length));
+        }
+        let keys = self.keys.clone();
+        while !bytes.is_empty() {
+            let (offset, at) = (job.offset, job.input.location(job.offset));
+            let (header, checksum) = archive::durable_header(&keys, bytes, (at, job.end - offset), job.chain)
+                .map_err(|flaw| (offset, flaw))?;
+            let Some((batch, rest)) = bytes.split_at_checked(header.length as usize) else {
+                job.read_bytes = job.read_bytes.max(header.length.into());
+                break;
+            };
+            let mut records = Records::of(&keys, header, batch);
+            while let Some(found) = records.read() {
+                let found = found.map_err(|flaw| (offset + records.at() as u64, flaw))?;
+                if let Some(stored) = self.keep(&found).map_err(|flaw| (offset + found.at as u64, flaw))? {
+                    self.index.note_archived(stored.group);
+                    job.output_bytes += record::record_bytes(&stored);
+                    job.output.push((found.head.location(), stored));
+                }
+            }
+            (job.offset, job.chain, bytes) = (offset + u64::from(header.length), Some(checksum), rest);
+        }
+        Ok(())
+    }
+    /// The record as the archive must hold it, if it must.
+    fn keep(&self, Found { head, body, .. }: &Found<'_>) -> Result<Option<Stored>, Flaw> {
+        let is_in_preamble = head.group == GROUP_ONE && index::is_state(head.kind);
+        let is_live = !is_in_preamble && self.index.is_live(head);
+        if !is_live && !self.index.is_tombstone(head.location()) {
+            return Ok(None);
+        }
+        if !is_live && head.kind == RecordKind::Entry {
+            // It only has to truncate what the archive holds. It is never replayed.
+            return Ok(Some(head.with_any_body(Bytes::new())));
+        }
+        head.with_body(Bytes::copy_from_slice(body)).map(Some)
+    }
+}
