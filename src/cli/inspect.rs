@@ -1,17 +1,21 @@
 //! `quorate inspect`: reads a node's files offline, checks them, and changes nothing.
 
+mod log;
+
 use super::exit::{Exit, Failure};
 use super::output::{Output, put};
 use clap::{Args, Subcommand};
 use indicatif::{ProgressBar, ProgressStyle};
-use quorate_core::base::GROUP_ONE;
+use quorate_core::base::{GROUP_ONE, GroupId};
+use quorate_core::catalog::{Catalog, DEFAULT_CLASS};
 use quorate_node::admin::keeper::files::{self, Found};
-use quorate_runtime::log::inspect::{self, Line, LogReport};
+use quorate_runtime::log::inspect;
 use quorate_runtime::log::{LogError, SuperblockError};
 use quorate_store::inspect::{Inspection, Summary};
 use serde_json::{Value, json};
 use std::fs::File;
 use std::io::{IsTerminal, Read};
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
 /// What to read. Exit code 7 means that the files are damaged.
@@ -20,7 +24,7 @@ pub enum InspectCommand {
     /// Verify and summarize the write-ahead log
     Log(LogArgs),
     /// Verify and summarize the snapshots
-    Snapshot(DirArgs),
+    Snapshot(SnapshotArgs),
     /// Show the node's identity and how often it has started
     Superblock(DirArgs),
 }
@@ -40,10 +44,55 @@ pub struct LogArgs {
     /// Print every segment, batch and record, not only the summary
     #[arg(long)]
     records: bool,
+    #[command(flatten)]
+    selection: Selection,
+}
+
+/// The arguments of `inspect snapshot`.
+#[derive(Args, Debug)]
+pub struct SnapshotArgs {
+    /// The node's data directory
+    dir: PathBuf,
+    #[command(flatten)]
+    selection: Selection,
+}
+
+#[derive(Args, Debug)]
+struct Selection {
+    /// Show only the group with this id, or the groups of the class with this name
+    #[arg(long, value_name = "NAME|ID")]
+    group: Option<String>,
+    /// List at most this many groups
+    #[arg(long, value_name = "N", default_value_t = 100)]
+    limit: usize,
+}
+
+impl Selection {
+    /// The ids of the selected groups. Only a name needs the `catalog`.
+    fn ids(
+        &self,
+        catalog: impl FnOnce() -> Result<Option<Catalog>, Failure>,
+    ) -> Result<RangeInclusive<u32>, Failure> {
+        let Some(name) = &self.group else { return Ok(0..=u32::MAX) };
+        if let Ok(id) = name.parse() {
+            return Ok(id..=id);
+        }
+        match catalog()?.as_ref().and_then(|catalog| catalog.named(name)) {
+            Some(class) => Ok(class.ids().start..=class.ids().end - 1),
+            None if name == DEFAULT_CLASS => Ok(GROUP_ONE.0..=GROUP_ONE.0),
+            None => {
+                let why =
+                    format!("the node's log knows no group named `{name}`; `inspect log` lists its groups");
+                Err(Failure::new(Exit::Usage, why))
+            }
+        }
+    }
 }
 
 /// Bytes read at once.
 const CHUNK_BYTES: usize = 1 << 20;
+/// How many damaged snapshots an error message names.
+const DAMAGED_MAX: usize = 10;
 
 impl From<SuperblockError> for Failure {
     fn from(error: SuperblockError) -> Failure {
@@ -64,8 +113,8 @@ impl From<LogError> for Failure {
 /// Runs the command.
 pub fn run(command: &InspectCommand, output: Output) -> Result<(), Failure> {
     match command {
-        InspectCommand::Log(args) => log(args, output),
-        InspectCommand::Snapshot(args) => snapshots(&args.dir, output),
+        InspectCommand::Log(args) => log::run(args, output),
+        InspectCommand::Snapshot(args) => snapshots(&args.dir, &args.selection, output),
         InspectCommand::Superblock(args) => superblock(&args.dir, output),
     }
 }
@@ -98,73 +147,38 @@ fn superblock(dir: &Path, output: Output) -> Result<(), Failure> {
     })
 }
 
-fn log(args: &LogArgs, output: Output) -> Result<(), Failure> {
-    let identity = inspect::identity(&args.dir)?;
-    let bar = bar("bytes of log");
-    let mut tell = |line: Line| {
-        if args.records {
-            bar.suspend(|| output.print(|| line.to_string(), || json!(line)));
-        }
-    };
-    let mut progress = |done, total| {
-        bar.set_length(total);
-        bar.set_position(done);
-    };
-    let report = inspect::log(&args.dir, identity, 0, &mut progress, &mut tell);
-    bar.finish_and_clear();
-    let report = report?;
-    output.print(|| log_text(&report), || json!(report));
-    Ok(())
-}
-
-fn log_text(report: &LogReport) -> String {
-    let mut text = format!(
-        "{} files, {} segments in use; {} batches with {} records, {} bytes\n\
-         last batch {} of generation {}, durable through {}\n",
-        report.files,
-        report.segments,
-        report.batches,
-        report.records,
-        report.bytes,
-        report.last_batch,
-        report.generation,
-        report.durable_through
-    );
-    for group in &report.groups {
-        let vote = if group.vote { "term or view recorded" } else { "no term or view recorded" };
-        let slots = match group.first <= group.last {
-            true => format!("slots {} to {}", group.first, group.last),
-            false => "no entries".to_string(),
-        };
-        text += &format!("group {}: {slots}, compacted through {}, {vote}\n", group.group, group.floor);
-    }
-    match &report.torn {
-        Some(flaw) => {
-            text + &format!("incomplete write after the last batch, which the next start discards: {flaw}\n")
-        }
-        None => text + "ends cleanly\n",
-    }
-}
-
-fn snapshots(dir: &Path, output: Output) -> Result<(), Failure> {
+fn snapshots(dir: &Path, selection: &Selection, output: Output) -> Result<(), Failure> {
     // One of the data directory, or its folder of snapshots itself.
     let folder = Some(dir.join("snapshots")).filter(|inner| inner.is_dir()).unwrap_or_else(|| dir.to_owned());
-    let found = files::survey(&folder, GROUP_ONE).map_err(|e| Failure::io(&folder, "read it", &e))?;
-    if found.is_empty() {
+    let ids = selection.ids(|| Ok(log::Logs::read(dir, None)?.catalog().cloned()))?;
+    let mut groups = files::survey_all(&folder).map_err(|e| Failure::io(&folder, "read it", &e))?;
+    groups.retain(|group, _| ids.contains(&group.0));
+    if groups.is_empty() {
         output.print(|| format!("{}: no snapshot yet", folder.display()), || json!([]));
         return Ok(());
     }
     let mut damaged = Vec::new();
     let mut results: Vec<Value> = Vec::new();
-    for snapshot in &found {
-        match snapshot_of(snapshot)? {
-            Ok(summary) if output == Output::Text => put(&snapshot_text(snapshot, &summary)),
-            Ok(summary) => results.push(snapshot_json(snapshot, &summary)),
-            Err(why) => {
-                results.push(json!({"file": snapshot.path, "damage": why}));
-                damaged.push(format!("{}: {why}", snapshot.path.display()));
+    for (index, (group, found)) in groups.iter().enumerate() {
+        for snapshot in found {
+            match snapshot_of(snapshot)? {
+                Ok(_) if selection.limit <= index => {}
+                Ok(summary) if output == Output::Text => put(&snapshot_text(snapshot, &summary)),
+                Ok(summary) => results.push(snapshot_json(*group, snapshot, &summary)),
+                Err(why) => {
+                    results.push(json!({"file": snapshot.path, "group": group.0, "damage": why}));
+                    damaged.push(format!("{}: {why}", snapshot.path.display()));
+                }
             }
         }
+    }
+    if selection.limit < groups.len() {
+        let (listed, all) = (selection.limit, groups.len());
+        eprintln!("{listed} of {all} groups listed, and all verified; use --group or --limit to see others");
+    }
+    if DAMAGED_MAX < damaged.len() {
+        let more = damaged.split_off(DAMAGED_MAX).len();
+        damaged.push(format!("{more} more are damaged, which `-o json` lists"));
     }
     if output == Output::Json {
         put(&Value::Array(results).to_string());
@@ -221,9 +235,9 @@ fn snapshot_text(found: &Found, s: &Summary) -> String {
     )
 }
 
-fn snapshot_json(found: &Found, s: &Summary) -> Value {
+fn snapshot_json(group: GroupId, found: &Found, s: &Summary) -> Value {
     json!({
-        "file": found.path, "slot": found.slot.0, "bytes": s.bytes, "strings": s.strings, "hashes": s.hashes, "fields": s.fields,
+        "file": found.path, "group": group.0, "slot": found.slot.0, "bytes": s.bytes, "strings": s.strings, "hashes": s.hashes, "fields": s.fields,
         "deadlines": s.deadlines, "expired": s.expired, "logical_bytes": s.memory, "buckets": s.buckets,
         "bucket_records_max": s.bucket_records_max, "value_bytes_max": s.value_bytes_max,
     })
@@ -257,11 +271,13 @@ mod tests {
     #[test]
     fn a_snapshot_that_is_none_fails_its_check_by_name() {
         let scratch = Scratch::new("inspect-snapshot");
-        snapshots(scratch.path(), Output::Json).unwrap();
-        let path = files::path_of(scratch.path(), GROUP_ONE, quorate_core::base::Slot(7));
+        let select = |group: Option<&str>| Selection { group: group.map(String::from), limit: 0 };
+        snapshots(scratch.path(), &select(None), Output::Json).unwrap();
+        let path = files::path_of(scratch.path(), GroupId(2), quorate_core::base::Slot(7));
         std::fs::write(&path, b"these are not the bytes of a snapshot, but enough of them to be judged by")
             .unwrap();
-        let failure = snapshots(scratch.path(), Output::Json).unwrap_err();
+        snapshots(scratch.path(), &select(Some("1")), Output::Json).unwrap();
+        let failure = snapshots(scratch.path(), &select(None), Output::Json).unwrap_err();
         assert_eq!(failure.exit, Exit::CheckFailed);
         assert!(failure.message.starts_with(&path.display().to_string()), "{failure}");
     }
