@@ -55,7 +55,6 @@ impl Group {
         };
         told.replicas.set(class.members.len() as u64);
         told.leaderless.set(class.protocol.capabilities().is_leaderless().into());
-        told.loaded.set((id != GROUP_ONE).into());
         let shard = shard_of(id, config.cluster.shards);
         let mut group =
             Group { id, class, shard, is_member, told, store: StoreStatus::default(), config, sizes };

@@ -4,6 +4,8 @@
 
 mod directory;
 mod group;
+mod replicas;
 
 pub use directory::{Directory, Groups, Rejection};
 pub use group::Group;
+pub(crate) use replicas::Replicas;

@@ -3,45 +3,50 @@
 //! It does no I/O of its own. What must not be lost (records, decisions, answers) waits here when a ring is full, and no input is
 //! taken meanwhile; what is weak by contract (messages to peers) is dropped and counted.
 
+mod hosting;
+mod metrics;
 mod monitoring;
+mod output;
+mod progress;
+mod questions;
+mod requests;
 #[cfg(test)]
 mod tests;
 
-use super::catch_up::CatchUp;
-use super::fault_metrics;
+pub(crate) use hosting::Logged;
+
 use super::monitor::Monitor;
 use super::shard::{Effects, Shard};
 use crossbeam::channel::Receiver;
 use hdrhistogram::Histogram;
+use hosting::Hosting;
+use metrics::Counts;
+use output::Waiting;
+use progress::Progress;
 use quorate_core::base::ring::{Consumer, Producer};
-use quorate_core::base::{GROUP_ONE, GroupId, Instant, NodeId, NodeSet, Number, Reign, Slot, Stamp, Ticket};
+use quorate_core::base::{GROUP_ONE, GroupId, Instant, NodeId, NodeSet, Number, Slot, Stamp, Ticket};
 use quorate_core::crypto::SigningKey;
-use quorate_core::protocol::{Fault, FaultKind, Fetched, FollowerStanding, Lead, registry};
+use quorate_core::protocol::{Fault, Fetched, FollowerStanding, Lead, registry};
+use quorate_core::wire::grouped::Selection;
 use quorate_core::wire::hop::{
     Answer, Decided, Demand, Digested, FollowerNumbers, Keep, Kept, LogFetch, LogFetched, Opened, Outgoing,
-    PeerNumbers, SnapshotId, StateHead, Stored,
+    PeerNumbers, Stored,
 };
-use quorate_core::wire::members::{Amendment, Membership};
-use quorate_core::wire::roster::{Roll, Roster};
-use quorate_core::wire::{Batch, Entry, Record};
+use quorate_core::wire::roster::Roster;
+use quorate_core::wire::{Batch, Entry, Message, Record, forward};
 use quorate_runtime::io::agent::FULL_PAUSE;
 use quorate_runtime::io::driver::Doorbell;
 use quorate_runtime::io::{Agent, Driver};
-use quorate_runtime::meter::stages::Stage;
-use quorate_runtime::meter::{Metered, Report, latencies};
-use std::collections::VecDeque;
+use quorate_runtime::meter::latencies;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::sync::{Arc, Mutex};
 
 /// Most inputs of each ring in a turn.
 const BURST_MAX: usize = 256;
 
 /// Snapshot errands that wait for the keeper before no input is taken; it is slow on purpose.
 const KEEPS_WAITING_MAX: usize = 64;
-
-/// How often a leader tells how far the others are: about as often as it hears of them.
-const TELL_EVERY: Duration = Duration::from_millis(50);
 
 /// Reads whose id has this bit are the node's own probes, not a client's.
 const PROBE: u64 = 1 << 63;
@@ -55,6 +60,15 @@ pub enum Question {
         /// Which; `None` for whoever is furthest.
         to: Option<NodeId>,
         /// Told what came of it, in a sentence either way.
+        answer: Verdict,
+    },
+    /// Like `Transfer`, for any group of this shard.
+    TransferIn {
+        /// The group.
+        group: GroupId,
+        /// The new leader; `None` for the follower that is furthest.
+        to: Option<NodeId>,
+        /// Receives the outcome.
         answer: Verdict,
     },
     /// Have an operator's amendment ordered.
@@ -165,6 +179,8 @@ pub struct Told {
     pub log_lead_ms: Number,
     /// 1 if the protocol has no leader.
     pub leaderless: Number,
+    /// 1 while the group is idle and has stopped its timers.
+    pub quiescent: Number,
 }
 
 impl Told {
@@ -179,40 +195,46 @@ impl Told {
 pub struct ReplicaAgent<E> {
     shard: Shard<E>,
     ports: Ports,
+    selections: Selections,
     heard: Heard,
+    /// The numbers of group 1 and of the shard as a whole.
     told: Told,
+    /// The numbers of each hosted group.
+    progress: BTreeMap<GroupId, Progress>,
+    /// The groups whose store is behind their core, and group 1. Only their stores' numbers are polled.
+    applying: BTreeSet<GroupId>,
+    /// A replica that runs without a node has only the groups that it was given.
+    hosting: Option<Hosting<E>>,
+    backlogs: BTreeMap<GroupId, VecDeque<Demand>>,
+    /// Until when a group ignores a peer that has flooded it.
+    barred: BTreeMap<(GroupId, NodeId), Instant>,
     effects: Effects,
-    records_waiting: VecDeque<Stored>,
-    decided_waiting: VecDeque<Decided>,
-    answers_waiting: VecDeque<Answer>,
-    fetches_waiting: VecDeque<LogFetch>,
+    waiting: Waiting,
     /// No input was taken then, because a ring was full.
     blocked_at: Option<Instant>,
+    /// The time of the last turn.
+    now: Instant,
     lost_seen: Vec<u64>,
     /// The places in `heard.peers` of the peers that there are.
     near: Vec<usize>,
+    /// The version of the roster that `near` was made from.
+    roster_seen: u64,
+    /// The peers with a live link, once there are several groups.
+    linked: NodeSet,
     /// The epoch and its last slot, as last told.
     epoch: Option<(u64, Option<Slot>)>,
     durable_seen: u64,
     /// The newest ticket that the shard holds for durable: `durable_seen`, or ahead of it where records count at once.
     counted: u64,
-    applied_seen: u64,
     room_seen: u64,
     draining: bool,
-    catch_up: CatchUp,
-    /// When the numbers of followers were last told.
-    told_at: Option<Instant>,
-    keeps_waiting: VecDeque<Keep>,
-    /// Installed, as the keeper says; the store has yet to come there.
-    installing: Option<(SnapshotId, u64, StateHead)>,
+    /// When the followers' progress was last published.
+    followers_at: Option<Instant>,
     probes: Vec<(u64, Option<Slot>, Probe)>,
     probe_next: u64,
-    /// A transfer is under way: to whom it was wished, and who waits for its end.
-    transfer: Option<(Option<NodeId>, Verdict)>,
-    messages_in: u64,
-    messages_dropped: u64,
-    pieces_dropped: u64,
-    commits: u64,
+    /// The leadership transfers in progress, each with its target and the operator's callback.
+    transfers: BTreeMap<GroupId, (Option<NodeId>, Verdict)>,
+    counts: Counts,
     /// Nanoseconds that batches of the front waited for a turn.
     queue: Histogram<u64>,
     faults: Vec<(Fault, u64)>,
@@ -221,44 +243,52 @@ pub struct ReplicaAgent<E> {
     failure: Option<String>,
 }
 
+/// The group at which this agent's end of each ring stands.
+#[derive(Default)]
+struct Selections {
+    demands: Selection,
+    answers: Selection,
+    keeps: Selection,
+}
+
 impl<E: Lead + Send> ReplicaAgent<E> {
-    /// `shard` has its groups, recovered; its store has applied up to `applied`.
+    /// `shard` has its groups, recovered. `heard` and `told` hold the numbers of group 1.
     pub fn new(shard: Shard<E>, ports: Ports, heard: Heard, told: Told) -> ReplicaAgent<E> {
-        let last = shard.seat(GROUP_ONE).map_or(Slot::ZERO, |seat| seat.engine.last());
-        let catch_up = CatchUp::new(last);
-        told.leaderless
-            .set(shard.seat(GROUP_ONE).is_some_and(|seat| seat.capabilities.is_leaderless()).into());
+        let first = shard.seat(GROUP_ONE).map(|seat| {
+            told.leaderless.set(seat.capabilities.is_leaderless().into());
+            (GROUP_ONE, Progress::of_first(&heard, told.clone(), seat.engine.last()))
+        });
+        let progress: BTreeMap<GroupId, Progress> = first.into_iter().collect();
         let lost_seen = heard.peers.iter().map(|(_, numbers)| numbers.lost.get()).collect();
         ReplicaAgent {
             shard,
             ports,
+            selections: Selections::default(),
             heard,
             told,
+            applying: progress.keys().copied().collect(),
+            progress,
+            hosting: None,
+            backlogs: BTreeMap::new(),
+            barred: BTreeMap::new(),
             effects: Effects::default(),
-            records_waiting: VecDeque::new(),
-            decided_waiting: VecDeque::new(),
-            answers_waiting: VecDeque::new(),
-            fetches_waiting: VecDeque::new(),
+            waiting: Waiting::default(),
             blocked_at: None,
+            now: Instant::ZERO,
             lost_seen,
             near: Vec::new(),
+            roster_seen: 0,
+            linked: NodeSet::default(),
             epoch: None,
             durable_seen: 0,
             counted: 0,
-            applied_seen: 0,
             room_seen: u64::MAX,
             draining: false,
-            catch_up,
-            told_at: None,
-            keeps_waiting: VecDeque::new(),
-            installing: None,
+            followers_at: None,
             probes: Vec::new(),
             probe_next: PROBE,
-            transfer: None,
-            messages_in: 0,
-            messages_dropped: 0,
-            pieces_dropped: 0,
-            commits: 0,
+            transfers: BTreeMap::new(),
+            counts: Counts::default(),
             queue: latencies(),
             faults: Vec::new(),
             monitor: None,
@@ -281,28 +311,9 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             self.shard.room(room);
             count += 1;
         }
-        let applied = self.heard.applied.get();
-        if self.applied_seen < applied {
-            self.applied_seen = applied;
-            let due = self.heard.due.get();
-            let due = (due != u64::MAX).then_some(Stamp(due));
-            self.shard.applied(now, GROUP_ONE, Slot(applied), self.heard.memory.get(), due);
-            self.installed(now, Slot(applied));
-            self.answer_probes(Slot(applied));
-            count += 1;
-        }
-        let mut is_relinked = false;
-        for &place in &self.near {
-            let ((peer, numbers), seen) = (&self.heard.peers[place], &mut self.lost_seen[place]);
-            let lost = numbers.lost.get();
-            if *seen != lost {
-                *seen = lost;
-                self.shard.lost(now, *peer);
-                is_relinked = true;
-                count += 1;
-            }
-        }
-        count += self.monitor(now, wall, is_relinked);
+        count += self.host(now) + self.hear_stores(now);
+        let changed = self.hear_links(now);
+        count += changed + self.monitor(now, wall, 0 < changed);
         if !self.draining && self.heard.drain.get() != 0 {
             self.draining = true;
             self.shard.drain(now);
@@ -311,28 +322,41 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         count
     }
 
+    /// Tells the groups of links that have changed or lost messages. Returns how many events there were.
+    fn hear_links(&mut self, now: Instant) -> usize {
+        if let Some(roll) = self.ports.roster.news(&mut self.roster_seen) {
+            let peers = self.heard.peers.iter().enumerate();
+            self.near = peers.filter(|(_, (id, _))| roll.contains(*id)).map(|(place, _)| place).collect();
+        }
+        let (mut lost, mut linked) = (NodeSet::default(), NodeSet::default());
+        for &place in &self.near {
+            let ((peer, numbers), seen) = (&self.heard.peers[place], &mut self.lost_seen[place]);
+            let losses = numbers.lost.get();
+            lost.extend((std::mem::replace(seen, losses) != losses).then_some(*peer));
+            linked.extend((numbers.level.get() != 0).then_some(*peer));
+        }
+        let before = std::mem::replace(&mut self.linked, linked);
+        let is_news = self.is_shared() && self.shard.links(now, linked);
+        if is_news {
+            self.send_catalog(NodeSet(linked.0 & !before.0));
+        }
+        lost.iter().for_each(|peer| self.shard.lost(now, peer));
+        if let Some(hosting) = &mut self.hosting {
+            NodeSet(lost.0 | (linked.0 ^ before.0)).iter().for_each(|peer| hosting.remotes.lost(peer));
+        }
+        lost.len() + usize::from(is_news)
+    }
+
     /// Takes a bounded number of inputs from each ring.
-    fn take(&mut self, now: Instant, clock: Stamp, fresh: impl Fn() -> Instant) -> usize {
-        let (mut count, mut taken) = (0, None);
+    fn take(&mut self, now: Instant, wall: Stamp, fresh: impl Fn() -> Instant) -> usize {
+        let mut count = 0;
         for _ in 0..BURST_MAX {
             let Some(opened) = self.ports.opened.pop() else { break };
-            self.note_report(now, &opened);
-            self.shard.receive(now, clock, opened);
-            self.messages_in += 1;
+            self.receive(now, wall, opened);
+            self.counts.messages_in += 1;
             count += 1;
         }
-        for _ in 0..BURST_MAX {
-            if !self.shard.has_room(GROUP_ONE) {
-                break;
-            }
-            let Some(demand) = self.ports.demands.pop() else { break };
-            if let Demand::Write { left, .. } = &demand {
-                let taken = *taken.get_or_insert_with(&fresh);
-                self.queue.saturating_record(taken.since(*left).as_nanos() as u64);
-            }
-            self.shard.demand(now, GROUP_ONE, demand);
-            count += 1;
-        }
+        count += self.take_requests(now, fresh);
         while let Some(LogFetched { job, group, records }) = self.ports.fetched.pop() {
             self.shard.fetched(now, group, job, entries(records));
             count += 1;
@@ -343,113 +367,28 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         }
         count += self.take_kept(now);
         while let Ok(question) = self.ports.questions.try_recv() {
-            match question {
-                Question::Read(probe) => {
-                    self.probe_next += 1;
-                    self.probes.push((self.probe_next, None, probe));
-                    let demand = Demand::Read { id: self.probe_next, body: bytes::Bytes::new() };
-                    self.shard.demand(now, GROUP_ONE, demand);
-                }
-                Question::Transfer { to, answer } => self.begin_transfer(now, to, answer),
-                Question::Amend { batch, answer } => self.amend(now, clock, batch, answer),
-                Question::Excuse { nodes, answer } => answer(self.excuse(clock, nodes)),
-                Question::Hold(key) => self.shard.hold(GROUP_ONE, key),
-            }
+            self.answer_question(now, wall, question);
             count += 1;
         }
         count
     }
 
-    /// Hands an operator's amendment to the core, unless it could not take effect.
-    fn amend(&mut self, now: Instant, clock: Stamp, batch: Batch, answer: Verdict) {
-        let Some(seat) = self.shard.seat(GROUP_ONE) else { return };
-        let epoch = batch.origin.boot;
-        // Who was a moment behind is handed it again, and another node may have had it ordered since.
-        let made = Amendment::decode(batch.body.bytes()).map(|amendment| amendment.membership);
-        let is_made = |membership: Option<&Membership>| made.is_some() && made.as_ref() == membership;
-        if is_made(seat.engine.membership().map(|(now, _)| now)) {
-            return answer(Ok(format!("the requested epoch {epoch} is in effect")));
+    fn receive(&mut self, now: Instant, wall: Stamp, opened: Opened) {
+        match &opened.message {
+            Message::Forward(forward::Message::Report { clock, position }) => {
+                return self.note_report(now, opened.from, *clock, *position);
+            }
+            Message::Forward(forward::Message::Catalog { body }) => {
+                return self.receive_catalog(opened.from, body);
+            }
+            _ => (),
         }
-        if is_made(seat.engine.coming()) {
-            return answer(Ok(format!("the requested epoch {epoch} is about to take effect")));
-        }
-        if let Err(why) = seat.engine.judge(&batch) {
-            return answer(Err(why.to_string()));
-        }
-        self.shard.amend(now, clock, GROUP_ONE, batch);
-        answer(Ok(format!("the reconfiguration request for epoch {epoch} was submitted")));
-    }
-
-    /// Tells everybody on this node when other members come into force, or are about to.
-    fn tell_members(&mut self) {
-        let Some(seat) = self.shard.seat(GROUP_ONE) else { return };
-        let epoch = seat.engine.epoch();
-        if self.epoch == Some(epoch) {
+        if self.barred.get(&(opened.group, opened.from)).is_some_and(|until| now < *until) {
             return;
         }
-        self.epoch = Some(epoch);
-        let latest = self.ports.roster.latest();
-        let mut roll = Roll { boundary: epoch.1, ..(*latest).clone() };
-        if let Some((membership, base)) = seat.engine.membership() {
-            (roll.membership, roll.base) = (membership.clone(), base);
-        }
-        roll.charters = seat.engine.charters();
-        let peers = self.heard.peers.iter().enumerate();
-        self.near = peers.filter(|(_, (id, _))| roll.contains(*id)).map(|(place, _)| place).collect();
-        self.told.replicas.set(roll.membership.members.len() as u64);
-        if roll != *latest {
-            self.ports.roster.put(roll);
-        }
-    }
-
-    fn begin_transfer(&mut self, now: Instant, to: Option<NodeId>, answer: Verdict) {
-        let Some(seat) = self.shard.seat(GROUP_ONE) else { return };
-        let known = |id: NodeId| self.told.members.iter().any(|(member, _)| *member == id);
-        let refusal = match (to, seat.engine.standing().leader) {
-            _ if seat.capabilities.is_leaderless() => Some("this protocol has no leader".to_string()),
-            _ if self.draining => {
-                Some("this node is shutting down and is already transferring leadership".to_string())
-            }
-            _ if self.transfer.is_some() => Some("another transfer is in progress".to_string()),
-            (_, None) => Some("no leader is known".to_string()),
-            (_, Some(leader)) if !seat.engine.is_leader() => {
-                Some(format!("node {leader} is the leader; send the request there"))
-            }
-            (Some(to), Some(leader)) if to == leader => Some(format!("node {to} leads already")),
-            (Some(to), _) if !known(to) => Some(format!("node {to} is not a member of the cluster")),
-            (Some(to), _) if seat.engine.heir().is_some_and(|heir| heir != to) => {
-                seat.engine.heir().map(|heir| format!("only node {heir}, the next primary, can take over"))
-            }
-            (None, _) if self.told.members.is_empty() => Some("there is no other member".to_string()),
-            _ => None,
-        };
-        if let Some(why) = refusal {
-            return answer(Err(why));
-        }
-        self.shard.transfer(now, GROUP_ONE, to);
-        self.transfer = Some((to, answer));
-    }
-
-    /// Tells whoever has wished for another leader what has come of it, once something has.
-    fn end_transfer(&mut self) {
-        let Some(seat) = self.shard.seat(GROUP_ONE).filter(|seat| !seat.engine.is_transferring()) else {
-            return;
-        };
-        let standing = seat.engine.standing();
-        // Between two leaders nothing can be said yet.
-        let Some(leader) = standing.leader else { return };
-        if let Some((to, answer)) = self.transfer.take() {
-            let leads = format!("node {leader} leads {}", Reign::of(standing.term));
-            let wished =
-                to.map_or("no other node took over".to_string(), |to| format!("node {to} did not take over"));
-            answer(match to {
-                _ if seat.engine.is_leader() && seat.engine.heir().is_some() => Err(format!(
-                    "{wished}; {leads} as before; a primary transfers only to the next primary, if that node responds, and at most once every few seconds"
-                )),
-                _ if seat.engine.is_leader() => Err(format!("{wished} in time; {leads} as before")),
-                Some(to) if to != leader => Err(format!("{leads}, not node {to}")),
-                _ => Ok(leads),
-            });
+        let opened = if opened.group == GROUP_ONE { Some(opened) } else { self.admit(now, opened) };
+        if let Some(opened) = opened {
+            self.shard.receive(now, wall, opened);
         }
     }
 
@@ -467,10 +406,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
     fn kept(&mut self, now: Instant, kept: Kept) {
         match kept {
             Kept::Snapshotted { id, bytes } => self.shard.snapshotted(now, id, bytes),
-            Kept::Installed { id, bytes, head } => {
-                self.installing = Some((id, bytes, head));
-                self.installed(now, Slot(self.applied_seen));
-            }
+            Kept::Installed { id, bytes, head } => self.begin_install(now, id, bytes, head),
             Kept::Rewound { id, next } => self.shard.rewound(now, id, next),
             Kept::Wanted { id, ranges } => self.shard.wanted(now, id, ranges),
             Kept::Poisoned { id } => self.shard.poisoned(now, id),
@@ -488,13 +424,6 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         }
     }
 
-    /// Tells the shard of a leader's snapshot once it is the store's state, and no earlier: what is committed next goes on from it.
-    fn installed(&mut self, now: Instant, applied: Slot) {
-        if let Some((id, bytes, head)) = self.installing.take_if(|(id, ..)| id.slot <= applied) {
-            self.shard.installed(now, id, bytes, head, self.heard.settled.get());
-        }
-    }
-
     /// Ends a burst.
     fn settle(&mut self, now: Instant, clock: Stamp) {
         loop {
@@ -503,13 +432,24 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             if self.failure.is_some() {
                 return;
             }
+            if let Some(hosting) = &mut self.hosting {
+                hosting.remotes.settle(now, self.linked, &mut self.effects);
+            }
             self.hand_over();
+            self.publish(now);
             // Whoever ends in order waits for the log after all.
             let counts_at_once = self.heard.is_volatile && !self.draining;
-            if !counts_at_once || !self.count_durable(now, self.shard.handed().0) {
+            let has_counted = counts_at_once && self.count_durable(now, self.shard.handed().0);
+            // A batch that was answered may have made space for one in a backlog.
+            if !has_counted && self.take_backlogs(now) == 0 {
                 return;
             }
         }
+    }
+
+    fn groups_deadline(&self) -> Option<Instant> {
+        let of_remotes = self.hosting.as_ref().and_then(|hosting| hosting.remotes.deadline());
+        self.shard.deadline().into_iter().chain(of_remotes).min()
     }
 
     /// Everything up to this ticket counts as durable. Whether that is news.
@@ -520,122 +460,6 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             self.shard.durable(now, Ticket(ticket));
         }
         is_news
-    }
-
-    /// Moves a burst's effects to the rings; what must not be lost waits when a ring is full.
-    fn hand_over(&mut self) {
-        let records = self.effects.records.drain(..).map(|(ticket, record)| record.store(ticket));
-        pass(records, &mut self.records_waiting, &mut self.ports.records);
-        self.commits += self.effects.decided.len() as u64;
-        let probes = &mut self.probes;
-        let decided = self.effects.decided.drain(..).filter(|d| match d {
-            Decided::Read { id, slot, .. } if PROBE < *id => {
-                probes.iter_mut().filter(|p| p.0 == *id).for_each(|p| p.1 = Some(*slot));
-                false
-            }
-            _ => true,
-        });
-        pass(decided, &mut self.decided_waiting, &mut self.ports.decided);
-        let answers = self.effects.answers.drain(..).filter(|a| match a {
-            Answer::ReadFailed { id, .. } if PROBE < *id => {
-                // Dropping it tells the prober.
-                probes.retain(|p| p.0 != *id);
-                false
-            }
-            _ => true,
-        });
-        pass(answers, &mut self.answers_waiting, &mut self.ports.answers);
-        pass(self.effects.fetches.drain(..), &mut self.fetches_waiting, &mut self.ports.fetches);
-        for outgoing in self.effects.outgoing.drain(..) {
-            // Delivery is weak by contract: the protocol sends again what still matters.
-            self.messages_dropped += u64::from(self.ports.outgoing.push(outgoing).is_err());
-        }
-        if !self.effects.keeps.is_empty() {
-            for keep in self.effects.keeps.drain(..) {
-                // A piece that finds the ring full is dropped, for the keeper asks again: a slow disk must not make this replica deaf.
-                match self.ports.keeps.push(keep) {
-                    Err(Keep::Piece { .. } | Keep::Range { .. }) => self.pieces_dropped += 1,
-                    Err(keep) => self.keeps_waiting.push_back(keep),
-                    Ok(()) => {}
-                }
-            }
-            self.ports.keeper.ring();
-        }
-        for fault in self.effects.faults.drain(..) {
-            if let FaultKind::Floods { until } = fault.kind
-                && let Some((_, numbers)) = self.heard.peers.iter().find(|(peer, _)| *peer == fault.peer)
-            {
-                numbers.barred.set(until.0);
-            }
-            count_fault(&mut self.faults, fault);
-        }
-        self.answer_probes(Slot(self.applied_seen));
-    }
-
-    fn answer_probes(&mut self, applied: Slot) {
-        while let Some(index) = self.probes.iter().position(|(_, slot, _)| slot.is_some_and(|s| s <= applied))
-        {
-            let (_, _, probe) = self.probes.swap_remove(index);
-            probe();
-        }
-    }
-
-    /// Whether a ring that must lose nothing is full.
-    fn is_blocked(&mut self) -> bool {
-        pass(std::iter::empty(), &mut self.records_waiting, &mut self.ports.records);
-        pass(std::iter::empty(), &mut self.decided_waiting, &mut self.ports.decided);
-        pass(std::iter::empty(), &mut self.answers_waiting, &mut self.ports.answers);
-        pass(std::iter::empty(), &mut self.fetches_waiting, &mut self.ports.fetches);
-        pass(std::iter::empty(), &mut self.keeps_waiting, &mut self.ports.keeps);
-        !(self.records_waiting.is_empty()
-            && self.decided_waiting.is_empty()
-            && self.answers_waiting.is_empty()
-            && self.fetches_waiting.is_empty())
-    }
-
-    fn tell(&mut self, now: Instant) {
-        let Some(seat) = self.shard.seat(GROUP_ONE) else { return };
-        let standing = seat.engine.standing();
-        self.told.leader.set(standing.leader.map_or(0, |n| u64::from(n.0)));
-        self.told.term.set(standing.term);
-        self.told.commit.set(standing.commit.0);
-        self.told.last.set(standing.last.0);
-        self.told.elections.set(standing.elections);
-        self.told.cause.set(standing.cause as u64);
-        let can_serve = standing.leader.is_some() || seat.capabilities.is_leaderless();
-        let applied = Slot(self.heard.applied.get());
-        let loading = self.catch_up.is_loading(can_serve, standing.commit, standing.last, applied);
-        self.told.loaded.set(u64::from(!loading));
-        let is_written = self.counted <= self.durable_seen;
-        let drained = self.draining && self.shard.is_quiet() && seat.engine.is_drained() && is_written;
-        self.told.drained.set(u64::from(drained));
-        if seat.engine.is_leader() && self.told_at.is_none_or(|at| TELL_EVERY <= now.since(at)) {
-            self.told_at = Some(now);
-            for follower in seat.engine.followers() {
-                let numbers = self.told.members.iter().find(|(id, _)| *id == follower.id);
-                let Some((_, numbers)) = numbers else { continue };
-                numbers.matched.set(follower.matched.0);
-                numbers.heard.set(follower.heard.0);
-                numbers.restored.set(u64::from(follower.mode == "snapshot"));
-            }
-        }
-    }
-}
-
-/// Pushes what waits, then `more`, keeping the order; what does not fit waits.
-fn pass<T>(more: impl Iterator<Item = T>, waiting: &mut VecDeque<T>, ring: &mut Producer<T>) {
-    while let Some(value) = waiting.pop_front() {
-        if let Err(value) = ring.push(value) {
-            waiting.push_front(value);
-            break;
-        }
-    }
-    for value in more {
-        if !waiting.is_empty() {
-            waiting.push_back(value);
-        } else if let Err(value) = ring.push(value) {
-            waiting.push_back(value);
-        }
     }
 }
 
@@ -648,142 +472,58 @@ fn entries(records: Vec<Stored>) -> Fetched {
     }
 }
 
-fn count_fault(faults: &mut Vec<(Fault, u64)>, fault: Fault) {
-    let same = |known: &Fault| {
-        known.peer == fault.peer && std::mem::discriminant(&known.kind) == std::mem::discriminant(&fault.kind)
-    };
-    match faults.iter_mut().find(|(known, _)| same(known)) {
-        // The newest stands for its kind: kinds and peers are few, so this stays small.
-        Some((known, count)) => (*known, *count) = (fault, *count + 1),
-        None => faults.push((fault, 1)),
-    }
-}
-
 impl<E: Lead + Send> Agent for ReplicaAgent<E> {
     fn name(&self) -> &'static str {
         "replica"
     }
     /// Arms the groups' deadlines: a node that hears of nobody, such as the only one of its cluster, must come to an election too.
     fn start(&mut self, _slot: u8, driver: &mut dyn Driver) -> io::Result<()> {
-        self.tell_members();
+        self.publish_members();
+        self.host(driver.now());
         self.settle(driver.now(), driver.clock());
-        self.tell(driver.now());
         Ok(())
     }
     fn work(&mut self, driver: &mut dyn Driver) -> usize {
         let (now, wall) = (driver.now(), driver.clock());
+        self.now = now;
         self.blocked_at = self.is_blocked().then_some(now);
         if self.blocked_at.is_some() {
             return 0;
         }
-        let count = if self.keeps_waiting.len() < KEEPS_WAITING_MAX {
-            self.hear(now, wall) + self.take(now, self.clock(now, wall), || driver.fresh())
+        let count = if self.waiting.keeps.len() < KEEPS_WAITING_MAX {
+            let heard = self.hear(now, wall);
+            self.correct_clock(now, wall);
+            heard + self.take(now, wall, || driver.fresh())
         } else {
             self.take_kept(now) + self.monitor(now, wall, false)
         };
-        if count == 0 && self.shard.deadline().is_none_or(|at| now < at) {
+        let count = count + self.flush_outgoing();
+        if count == 0 && self.groups_deadline().is_none_or(|at| now < at) {
             return 0;
         }
-        self.settle(now, self.clock(now, wall));
-        self.tell(now);
-        self.tell_members();
-        if self.transfer.is_some() {
-            self.end_transfer();
-        }
+        self.correct_clock(now, wall);
+        self.settle(now, wall);
+        self.told.drained.set(u64::from(self.draining && self.is_drained()));
+        self.publish_members();
+        self.end_transfers();
         // A time-out alone is work too: what it has brought about is for other agents, perhaps on other cores.
         count.max(1)
     }
     fn deadline(&self) -> Option<Instant> {
         // While a ring is full a time-out that is due could do nothing: its core would burn until there is room.
-        let due =
-            || self.shard.deadline().into_iter().chain(self.monitor.as_ref().map(Monitor::deadline)).min();
-        self.blocked_at.map_or_else(due, |at| Some(at.after(FULL_PAUSE)))
+        if let Some(at) = self.blocked_at {
+            return Some(at.after(FULL_PAUSE));
+        }
+        let has_backlog =
+            |hosting: &Hosting<E>| hosting.is_starting() || hosting.has_deletions(self.durable_seen);
+        let must_retry = !self.waiting.outgoing.is_empty() || self.hosting.as_ref().is_some_and(has_backlog);
+        let retry = must_retry.then(|| self.now.after(FULL_PAUSE));
+        [self.groups_deadline(), self.monitor.as_ref().map(Monitor::deadline), retry]
+            .into_iter()
+            .flatten()
+            .min()
     }
     fn failure(&self) -> Option<String> {
         self.failure.clone()
     }
-}
-
-impl<E: Lead + Send> Metered for ReplicaAgent<E> {
-    fn report(&self, to: &mut dyn Report) {
-        let shard = self.shard.number().to_string();
-        let of_all: &[(&str, &str)] = &[("shard", &shard)];
-        to.counter(
-            "quorate_messages_received_total",
-            "Messages received from peers.",
-            of_all,
-            self.messages_in,
-        );
-        to.counter(
-            "quorate_messages_dropped_total",
-            "Messages to peers dropped because the queue was full.",
-            of_all,
-            self.messages_dropped,
-        );
-        to.counter(
-            "quorate_snapshot_pieces_dropped_total",
-            "Snapshot chunks dropped because the snapshot manager's queue was full.",
-            of_all,
-            self.pieces_dropped,
-        );
-        to.counter(
-            "quorate_messages_without_room_total",
-            "Messages from peers dropped because the disk is full.",
-            of_all,
-            self.shard.unroomed(),
-        );
-        to.counter("quorate_decided_total", "Entries and reads handed to the store.", of_all, self.commits);
-        Stage::Queue.report(("shard", &shard), &self.queue, to);
-        to.gauge(
-            "quorate_gate_held",
-            "Messages that wait for their write to be durable.",
-            of_all,
-            self.shard.held() as f64,
-        );
-        let members = self.ports.roster.latest().membership.nodes();
-        fault_metrics::report_faults(to, &shard, members, &self.faults);
-        self.report_monitor(to);
-        for (group, seat) in self.shard.seats() {
-            report_group(to, group, seat);
-            if seat.capabilities.is_byzantine() {
-                fault_metrics::report_evidence(to, group, members, &seat.engine.convicted());
-            }
-            let followers = seat.engine.followers();
-            // A list is whole whenever the lock is free.
-            *self.told.followers.lock().unwrap_or_else(PoisonError::into_inner) = followers;
-        }
-    }
-}
-
-fn report_group<E: Lead>(to: &mut dyn Report, group: GroupId, seat: &super::seat::Seat<E>) {
-    let group = group.to_string();
-    let standing = seat.engine.standing();
-    let labels: &[(&str, &str)] = &[("group", &group)];
-    let leads = f64::from(u8::from(seat.engine.is_leader()));
-    to.gauge("quorate_is_leader", "1 when this replica leads the group.", labels, leads);
-    let Reign { epoch, term } = Reign::of(standing.term);
-    to.gauge("quorate_epoch", "The current membership epoch.", labels, epoch as f64);
-    to.gauge("quorate_term", "The group's term, or its view within the epoch.", labels, term as f64);
-    to.gauge("quorate_commit_slot", "The newest committed slot.", labels, standing.commit.0 as f64);
-    to.gauge("quorate_last_slot", "The newest slot in this node's log.", labels, standing.last.0 as f64);
-    to.counter(
-        "quorate_fast_decisions_total",
-        "Slots that PBFT committed in one round because all replicas accepted them.",
-        labels,
-        standing.fast,
-    );
-    to.counter(
-        "quorate_elections_total",
-        "Elections that this replica has started.",
-        labels,
-        standing.elections,
-    );
-    for follower in seat.engine.followers() {
-        let peer = follower.id.to_string();
-        let labels: &[(&str, &str)] = &[("group", &group), ("peer", &peer)];
-        let behind = standing.last.0.saturating_sub(follower.matched.0) as f64;
-        to.gauge("quorate_follower_behind", "Slots that a follower is not known to hold.", labels, behind);
-    }
-    Stage::Replicate.report(("group", &group), seat.trips(), to);
-    Stage::Quorum.report(("group", &group), &seat.quorum, to);
 }

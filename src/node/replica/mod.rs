@@ -15,6 +15,8 @@ mod leaderless_tests;
 mod log_time;
 pub(crate) mod monitor;
 pub mod reads;
+mod remote;
+mod remotes;
 pub mod route;
 pub mod seat;
 pub mod shard;

@@ -151,6 +151,10 @@ impl<E: Lead> Seat<E> {
         self.engine.settle(now, out);
         self.output.take(out);
     }
+    /// The clock for this group's timestamps. A core that checks timestamps itself keeps the own clock, which Byzantine peers cannot move.
+    pub(super) fn clock(&self, own: Stamp, corrected: Option<Stamp>) -> Stamp {
+        corrected.filter(|_| !self.capabilities.is_byzantine()).unwrap_or(own)
+    }
     /// The group's current members.
     pub(super) fn members(&self) -> NodeSet {
         self.engine.members().unwrap_or(self.initial_members)

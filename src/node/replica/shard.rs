@@ -81,6 +81,8 @@ pub struct Shard<E> {
     settled: Vec<GroupId>,
     /// The latencies of groups that have quiesced or were dropped.
     pub(super) past: Timings,
+    /// The clock of a majority, while the own one disagrees with it.
+    pub(super) corrected: Option<Stamp>,
     deadlines: Deadlines,
     touched: Vec<GroupId>,
     free: Vec<Send>,
@@ -111,6 +113,7 @@ impl<E: Lead> Shard<E> {
             awake: BTreeSet::new(),
             settled: Vec::new(),
             past: Timings::default(),
+            corrected: None,
             deadlines: Deadlines::default(),
             touched: Vec::new(),
             free: Vec::new(),
@@ -130,8 +133,7 @@ impl<E: Lead> Shard<E> {
     }
     /// Like `add`, for a group with its own initial members and memory quota.
     pub fn add_with(&mut self, group: GroupId, engine: E, members: NodeSet, memory_max: u64) {
-        let Options { me, lane, boot, .. } = self.options;
-        let route = Route::new(Origin { node: me, lane, boot }, self.options.route);
+        let route = Route::new(self.origin(), self.options.route);
         let mut seat =
             Seat::new(engine, route, self.options.reads, Guards { memory_max, ..self.options.guards });
         seat.initial_members = members;
@@ -160,11 +162,20 @@ impl<E: Lead> Shard<E> {
     pub fn log_catalog(&mut self, body: Body) -> Ticket {
         self.out.append(Record::Catalog { body })
     }
-    /// Tells every group which peers have a live link. Groups quiesce only after the first call.
-    pub fn links(&mut self, now: Instant, linked: NodeSet) {
-        if self.linked.replace(linked) != Some(linked) {
-            self.step_all(now, || Input::Links { linked });
+    /// Tells every group which peers have a live link, and returns whether that has changed. Groups quiesce only after the first call.
+    pub fn links(&mut self, now: Instant, linked: NodeSet) -> bool {
+        let is_news = self.linked.replace(linked) != Some(linked);
+        if is_news {
+            self.step_all(now, |_, _| Some(Input::Links { linked }));
         }
+        is_news
+    }
+    /// The origin of this shard's batches.
+    pub(super) fn origin(&self) -> Origin {
+        Origin { node: self.options.me, lane: self.options.lane, boot: self.options.boot }
+    }
+    pub(super) fn route_options(&self) -> route::Options {
+        self.options.route
     }
     /// The groups that are not quiescent.
     pub fn awake(&self) -> impl ExactSizeIterator<Item = GroupId> {
@@ -374,12 +385,15 @@ impl<E: Lead> Shard<E> {
         }
     }
     fn repeat(&mut self, now: Instant, peer: NodeId) {
-        self.step_all(now, || Input::Lost { peer });
+        self.step_all(now, |group, seat| {
+            (group == GROUP_ONE || seat.members().contains(peer)).then_some(Input::Lost { peer })
+        });
     }
-    fn step_all(&mut self, now: Instant, input: impl Fn() -> Input<Message>) {
+    fn step_all(&mut self, now: Instant, input: impl Fn(GroupId, &Seat<E>) -> Option<Input<Message>>) {
         for (&group, seat) in &mut self.seats {
+            let Some(input) = input(group, seat) else { continue };
             self.out.enter(group);
-            seat.step(now, input(), &mut self.out);
+            seat.step(now, input, &mut self.out);
             self.touched.push(group);
         }
     }
@@ -551,7 +565,8 @@ impl<E: Lead> Shard<E> {
             }
             return Err(why);
         }
-        let (growth, bytes, clock) = (batch.growth, batch.body.len(), seat.time.stamp(now, clock));
+        let (growth, bytes, clock) =
+            (batch.growth, batch.body.len(), seat.time.stamp(now, seat.clock(clock, self.corrected)));
         self.out.enter(group);
         self.touched.push(group);
         seat.step(now, Input::Propose { batch, clock }, &mut self.out);
@@ -584,7 +599,7 @@ impl<E: Lead> Shard<E> {
             .extend(failed.drain(..).map(|(sequence, why)| (group, Answer::WriteFailed { sequence, why })));
         seat.reads.expire(now, &mut failed);
         self.answers.extend(failed.drain(..).map(|(id, why)| (group, Answer::ReadFailed { id, why })));
-        if seat.wants_stamp(now, clock) {
+        if seat.wants_stamp(now, seat.clock(clock, self.corrected)) {
             // An empty batch carries the stamp alone. If the core refuses, it no longer leads, and the next leader will.
             let _ = self.propose(now, clock, group, Batch::default());
         }
@@ -609,7 +624,7 @@ impl<E: Lead> Shard<E> {
         seat.output = output;
         // Leadership may have changed in this burst: what waits goes to the new leader in the next, which is due at once.
         seat.follow();
-        self.deadlines.set(group, seat.deadline(now, clock));
+        self.deadlines.set(group, seat.deadline(now, seat.clock(clock, self.corrected)));
         if !seat.engine.is_quiescent() {
             self.awake.insert(group);
         } else if self.awake.remove(&group) && group != GROUP_ONE {

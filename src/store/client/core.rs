@@ -28,7 +28,6 @@
 //! is not answered when an epoch begins is asked anew of its members, who each know whether it has taken effect.
 
 use super::split;
-use crate::resp::batch::Reader;
 use bytes::Bytes;
 use quorate_core::base::canary::{self, Canary};
 use quorate_core::base::{Body, Digest, GroupId, Instant, Latency, NodeId, NodeSet, Origin, Prng};
@@ -302,6 +301,17 @@ impl Core {
     pub fn with_protocol(self, protocol: ProtocolKind) -> Core {
         Core { protocol, ..self }
     }
+    /// Sets the replica that gets the first batch. The default is the member with the lowest id.
+    #[must_use]
+    pub fn with_primary(self, primary: NodeId) -> Core {
+        Core { primary, ..self }
+    }
+    /// Ends the client. Returns its remaining answers, in which every outstanding batch is indeterminate.
+    pub fn abandon(mut self) -> Vec<Answer> {
+        let mut answers = std::mem::take(&mut self.answers);
+        answers.extend(self.pending().map(|pending| failed(pending.asked, Failure::Indeterminate)));
+        answers
+    }
     /// What has been done so far.
     pub fn counters(&self) -> Counters {
         self.counters
@@ -342,7 +352,7 @@ impl Core {
     /// Somebody wants something. Write sequences rise.
     pub fn demand(&mut self, now: Instant, demand: Demand) {
         match demand {
-            Demand::Group(_) => unreachable!("only group 1 runs here"),
+            Demand::Group(_) => unreachable!("the caller removes selectors"),
             Demand::Write { sequence, body, growth, .. } => {
                 assert!(self.writes.last < sequence, "sequences rise");
                 self.writes.last = sequence;
@@ -505,8 +515,7 @@ impl Core {
             false => super::level::complete(pending.body.bytes(), bytes),
         };
         self.is_above_level_one = is_above;
-        let count = Reader::new(pending.body.bytes()).count();
-        let ends = split::ends(&bytes, count);
+        let ends = split::reply_ends(pending.body.bytes(), &bytes);
         self.counters.answered += 1;
         self.answers.push(match (pending.asked, ends) {
             (Asked::Write(sequence), Some(ends)) => {

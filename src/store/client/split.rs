@@ -1,5 +1,10 @@
 //! Where each of several RESP replies ends.
 
+/// The end of each reply in `replies`; `None` unless there is exactly one for each command of `batch`.
+pub fn reply_ends(batch: &[u8], replies: &[u8]) -> Option<Vec<u32>> {
+    ends(replies, crate::resp::batch::Reader::new(batch).count())
+}
+
 /// The ends of `count` replies that stand one after another and fill `bytes`; `None` if they do not.
 pub fn ends(bytes: &[u8], count: usize) -> Option<Vec<u32>> {
     // A reply has at least three bytes: what is reserved is bounded by what is there.

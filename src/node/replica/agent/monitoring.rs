@@ -2,10 +2,9 @@
 
 use super::ReplicaAgent;
 use crate::replica::monitor::Monitor;
-use quorate_core::base::{GROUP_ONE, Instant, NodeSet, Stamp, incarnation};
+use quorate_core::base::{GROUP_ONE, Instant, NodeId, NodeSet, Stamp, incarnation};
 use quorate_core::protocol::Lead;
-use quorate_core::wire::hop::{Opened, Outgoing};
-use quorate_core::wire::{Message, forward};
+use quorate_core::wire::hop::Outgoing;
 use quorate_runtime::meter::Report;
 
 impl<E: Lead + Send> ReplicaAgent<E> {
@@ -14,12 +13,9 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         self
     }
 
-    /// The clock that the group's core gets. A core that checks timestamps itself keeps the own clock, which Byzantine peers cannot move.
-    pub(super) fn clock(&self, now: Instant, wall: Stamp) -> Stamp {
-        let corrected = self.monitor.as_ref().and_then(|monitor| monitor.correction(now, wall));
-        let is_trusting =
-            |_: &Stamp| self.shard.seat(GROUP_ONE).is_some_and(|seat| !seat.capabilities.is_byzantine());
-        corrected.filter(is_trusting).unwrap_or(wall)
+    /// Gives the shard the clock of a majority while the own one disagrees with it.
+    pub(super) fn correct_clock(&mut self, now: Instant, wall: Stamp) {
+        self.shard.corrected = self.monitor.as_ref().and_then(|monitor| monitor.correction(now, wall));
     }
 
     /// Does what is due once a period, and compares clocks when a link has come up. Returns how much was done.
@@ -29,7 +25,11 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         if !is_due && !is_relinked {
             return 0;
         }
-        let (members, peers) = (self.shard.members(GROUP_ONE), &self.heard.peers);
+        let members = match self.shard.seat(GROUP_ONE) {
+            Some(seat) => seat.members(),
+            None => self.ports.roster.latest().membership.nodes(),
+        };
+        let peers = &self.heard.peers;
         monitor.compare_clocks(now, wall, members, peers);
         if !is_due {
             return 0;
@@ -45,17 +45,17 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             self.effects.outgoing.extend(outgoing);
         }
         // While the store replays the log, the level that it shows may be an old one.
-        if let Some(vote) = monitor.vote(members, peers).filter(|_| self.told.loaded.get() != 0) {
+        let vote = self.shard.seat(GROUP_ONE).and_then(|_| monitor.vote(members, peers));
+        if let Some(vote) = vote.filter(|_| self.told.loaded.get() != 0) {
             self.shard.vote(GROUP_ONE, vote);
         }
+        self.resend_catalog();
         1
     }
 
     /// Keeps what a peer reports of itself.
-    pub(super) fn note_report(&self, now: Instant, opened: &Opened) {
-        if let Message::Forward(forward::Message::Report { clock, position }) = opened.message
-            && let Some((_, peer)) = self.heard.peers.iter().find(|(id, _)| *id == opened.from)
-        {
+    pub(super) fn note_report(&self, now: Instant, from: NodeId, clock: Stamp, position: u64) {
+        if let Some((_, peer)) = self.heard.peers.iter().find(|(id, _)| *id == from) {
             peer.set_clock(now, clock);
             peer.position.set(position.max(peer.position.get()));
         }
@@ -68,20 +68,20 @@ impl<E: Lead + Send> ReplicaAgent<E> {
 
     /// Why the node must stop, if the last burst has shown that it went back in time.
     pub(super) fn rollback(&self) -> Option<String> {
-        let seat = self.shard.seat(GROUP_ONE)?;
-        if seat.is_forked {
+        let mut seats = self.shard.settled().iter().filter_map(|group| self.shard.seat(*group));
+        if seats.clone().any(|seat| seat.is_forked) {
             return Some(incarnation::refusal(
                 "the log holds a write of this incarnation that this process did not make",
             ));
         }
         // Without durability such a loss is expected, and the replica catches up.
-        let has_lost = !self.heard.is_volatile && seat.engine.has_lost_entries();
+        let has_lost = !self.heard.is_volatile && seats.any(|seat| seat.engine.has_lost_entries());
         has_lost
             .then(|| incarnation::refusal("the log lacks entries that this node acknowledged to the leader"))
     }
 
     pub(super) fn report_monitor(&self, to: &mut dyn Report) {
-        let Some(monitor) = &self.monitor else { return };
+        let Some((monitor, _)) = self.monitor.as_ref().zip(self.shard.seat(GROUP_ONE)) else { return };
         let group = GROUP_ONE.to_string();
         let labels: &[(&str, &str)] = &[("group", &group)];
         let (skew_ms, lead_ms) = (self.told.clock_skew_ms.get() as i64, self.told.log_lead_ms.get());

@@ -8,6 +8,7 @@ use quorate_core::protocol::Engine;
 use quorate_core::protocol::raft::{self, Raft, Setup};
 use quorate_core::wire::members::Membership;
 use quorate_core::wire::pbft::Vote;
+use quorate_core::wire::roster::Roll;
 use quorate_runtime::io::memory::{Disk, MemoryDriver};
 
 struct Silent;
@@ -103,11 +104,11 @@ fn the_keepers_answers_are_taken_although_its_errands_wait() {
     let mut agent = ReplicaAgent::new(shard(3), ports(kept, keeps), heard(false), Told::default());
     let mut driver = MemoryDriver::new(Disk::shared());
     let errand = |job| Keep::Fetch { job: JobId(job), group: GROUP_ONE, slot: None, offset: 0, bytes: 1 };
-    agent.keeps_waiting.extend((1..=2 * KEEPS_WAITING_MAX as u64).map(errand));
+    agent.waiting.keeps.extend((1..=2 * KEEPS_WAITING_MAX as u64).map(|job| (GROUP_ONE, errand(job))));
     let gone = |job| Kept::Fetched { job: JobId(job), group: GROUP_ONE, piece: None };
     for job in 1..=40 {
         assert!(answer.push(gone(job)).is_ok(), "the keeper is kept waiting with answer {job}");
         agent.work(&mut driver);
     }
-    assert!(KEEPS_WAITING_MAX < agent.keeps_waiting.len(), "no errand was lost");
+    assert!(KEEPS_WAITING_MAX < agent.waiting.keeps.len(), "no errand was lost");
 }

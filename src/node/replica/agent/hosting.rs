@@ -1,0 +1,238 @@
+//! Keeps the shard's groups equal to the directory's: starts and drops replicas, logs each catalog, and exchanges catalogs with peers.
+
+use super::{Progress, ReplicaAgent};
+use crate::groups::{Directory, Group, Groups, Replicas};
+use crate::replica::remotes::Remotes;
+use quorate_core::base::{Body, GROUP_ONE, GroupId, Instant, NodeId, NodeSet, Ticket, level};
+use quorate_core::catalog::{Catalog, client_position, node_at};
+use quorate_core::limits::is_client;
+use quorate_core::protocol::{Engine, Lead};
+use quorate_core::wire::hop::{Keep, Opened, Outgoing};
+use quorate_core::wire::{Message, forward};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+
+/// The most replicas that one turn starts ahead of need.
+const STARTS_PER_TURN: usize = 64;
+/// The most catalogs of one peer that are checked in a period of the monitor. A check can cost a signature verification.
+const CATALOGS_PER_PERIOD: u8 = 4;
+
+/// What a shard's log says about its groups at startup.
+#[derive(Debug, Default)]
+pub(crate) struct Logged {
+    /// The version of the newest catalog in the log.
+    pub version: u64,
+    /// Dropped groups that still have records or snapshots.
+    pub leftovers: Vec<GroupId>,
+}
+
+/// The part of the replica agent that follows the directory.
+pub(super) struct Hosting<E> {
+    directory: Directory,
+    seen: u64,
+    pub groups: Arc<Groups>,
+    pub shard: u8,
+    logged: Logged,
+    pub replicas: Replicas,
+    into_core: fn(Engine) -> E,
+    /// Groups of this shard whose replicas have not started yet.
+    starting: BTreeSet<GroupId>,
+    /// Dropped groups whose snapshots are deleted once the ticket is durable.
+    dropping: VecDeque<(Ticket, GroupId)>,
+    pub remotes: Remotes,
+    /// The encoded catalog, unless it is version 0.
+    encoded: Option<Body>,
+    /// The peers that get the catalog again in the next period, because delivery is unreliable.
+    resend: NodeSet,
+    received: BTreeMap<NodeId, u8>,
+    /// The node has had more than one group since it started.
+    pub is_shared: bool,
+}
+
+impl<E> Hosting<E> {
+    pub fn is_starting(&self) -> bool {
+        !self.starting.is_empty()
+    }
+    pub fn has_deletions(&self, durable: u64) -> bool {
+        self.dropping.front().is_some_and(|(ticket, _)| ticket.0 <= durable)
+    }
+}
+
+impl ReplicaAgent<Engine> {
+    /// Hosts the directory's groups of shard `shard`. The agent's `Shard` holds those that were recovered.
+    pub(crate) fn hosting(
+        mut self,
+        directory: Directory,
+        shard: u8,
+        logged: Logged,
+        replicas: Replicas,
+    ) -> Self {
+        let groups = directory.latest();
+        self.hosting = Some(Hosting {
+            remotes: Remotes::new(self.shard.origin(), self.shard.route_options()),
+            directory,
+            seen: 0,
+            groups,
+            shard,
+            logged,
+            replicas,
+            into_core: |engine| engine,
+            starting: BTreeSet::new(),
+            dropping: VecDeque::new(),
+            encoded: None,
+            resend: NodeSet::default(),
+            received: BTreeMap::new(),
+            is_shared: false,
+        });
+        self
+    }
+}
+
+impl<E: Lead + Send> ReplicaAgent<E> {
+    /// Whether groups share this shard, so that none may hold up its rings or links.
+    pub(super) fn is_shared(&self) -> bool {
+        self.hosting.as_ref().is_some_and(|hosting| hosting.is_shared)
+    }
+
+    /// Follows the directory, and does a bounded part of the work that this causes. Returns how much was done.
+    pub(super) fn host(&mut self, now: Instant) -> usize {
+        let mut count = usize::from(self.follow_directory());
+        let Some(hosting) = &mut self.hosting else { return count };
+        // Deletions leave half of the ring to the work of live groups.
+        while hosting.has_deletions(self.durable_seen)
+            && self.effects.keeps.len() + self.ports.keeps.capacity() / 2 < self.ports.keeps.room()
+        {
+            self.effects.keeps.extend(hosting.dropping.pop_front().map(|(_, group)| Keep::Drop(group)));
+            count += 1;
+        }
+        for _ in 0..STARTS_PER_TURN {
+            let Some(group) = self.hosting.as_ref().and_then(|hosting| hosting.starting.first().copied())
+            else {
+                break;
+            };
+            self.start_replica(now, group);
+            count += 1;
+        }
+        count
+    }
+
+    fn follow_directory(&mut self) -> bool {
+        let Some(hosting) = &mut self.hosting else { return false };
+        let Some(groups) = hosting.directory.news(&mut hosting.seen) else { return false };
+        let catalog = &groups.catalog;
+        hosting.is_shared |= 1 < groups.all.len();
+        hosting.encoded = (0 < catalog.version).then(|| Body::new(catalog.encode().into()));
+        if let Some(encoded) = hosting.encoded.clone().filter(|_| hosting.logged.version < catalog.version) {
+            hosting.logged.version = catalog.version;
+            self.shard.log_catalog(encoded);
+        }
+        let exists = |group: GroupId| groups.all.contains_key(&group);
+        let gone: Vec<GroupId> =
+            self.shard.seats().map(|(group, _)| group).filter(|id| !exists(*id)).collect();
+        for group in gone.into_iter().chain(hosting.logged.leftovers.drain(..)) {
+            hosting.dropping.push_back((self.shard.drop_group(group), group));
+            self.progress.remove(&group);
+            self.applying.remove(&group);
+        }
+        hosting.remotes.retain(exists, &mut self.effects);
+        self.barred.retain(|(group, _), _| exists(*group));
+        hosting.starting.clear();
+        for group in groups.all.values().filter(|group| group.shard == hosting.shard) {
+            match self.shard.seat(group.id) {
+                _ if !group.is_member => group.told.loaded.set(1),
+                Some(_) if self.progress.contains_key(&group.id) => (),
+                Some(seat) => {
+                    self.progress.insert(group.id, Progress::of(group, seat.engine.last()));
+                    self.applying.insert(group.id);
+                }
+                None => drop(hosting.starting.insert(group.id)),
+            }
+        }
+        hosting.groups = groups;
+        self.send_catalog(self.linked);
+        true
+    }
+
+    fn start_replica(&mut self, now: Instant, id: GroupId) {
+        let Some(hosting) = self.hosting.as_mut() else { return };
+        if hosting.starting.remove(&id) {
+            let group = &hosting.groups.all[&id];
+            let core = (hosting.into_core)(hosting.replicas.start(group, now));
+            self.progress.insert(id, Progress::of(group, core.last()));
+            self.shard.add_with(id, core, group.class.members, group.memory_max());
+        }
+    }
+
+    /// A group of this shard other than group 1. If this node is a member, its replica has started afterwards.
+    pub(super) fn find(&mut self, now: Instant, id: GroupId) -> Option<Arc<Group>> {
+        // A front end may have seen a newer catalog during this turn.
+        if !self.hosting.as_ref()?.groups.all.contains_key(&id) {
+            self.follow_directory();
+        }
+        self.start_replica(now, id);
+        let hosting = self.hosting.as_ref()?;
+        hosting.groups.all.get(&id).filter(|group| group.shard == hosting.shard).cloned()
+    }
+
+    /// Takes a message about a group other than group 1. Returns it, with the sender's id in that group, if it is for the local replica.
+    pub(super) fn admit(&mut self, now: Instant, mut opened: Opened) -> Option<Opened> {
+        if is_client(opened.from) {
+            return None;
+        }
+        if self.shard.seat(opened.group).is_none() && !self.find(now, opened.group)?.is_member {
+            let remote = self.hosting.as_mut()?.remotes.existing(opened.group)?;
+            if let Message::Forward(message) = opened.message {
+                remote.receive(now, opened.from, message);
+            }
+            return None;
+        }
+        if !self.shard.members(opened.group).contains(opened.from) {
+            opened.from = client_position(opened.from);
+        }
+        Some(opened)
+    }
+
+    /// Sends the catalog to these peers now, and again in the next period. Only shard 0 does.
+    pub(super) fn send_catalog(&mut self, peers: NodeSet) {
+        let Some(hosting) = self.hosting.as_mut().filter(|hosting| hosting.shard == 0) else { return };
+        let Some(body) = &hosting.encoded else { return };
+        hosting.resend.extend(peers.iter());
+        let can_decode = self
+            .heard
+            .peers
+            .iter()
+            .filter(|(id, peer)| peers.contains(*id) && level::GROUPS <= peer.level.get());
+        let message = || forward::Message::Catalog { body: body.clone() }.into();
+        self.effects.outgoing.extend(can_decode.map(|(to, _)| Outgoing {
+            to: *to,
+            group: GROUP_ONE,
+            message: message(),
+        }));
+    }
+
+    /// Begins a period of the monitor.
+    pub(super) fn resend_catalog(&mut self) {
+        let Some(hosting) = &mut self.hosting else { return };
+        hosting.received.clear();
+        let peers = hosting.resend;
+        self.send_catalog(peers);
+        self.hosting.iter_mut().for_each(|hosting| hosting.resend = NodeSet::default());
+    }
+
+    /// A peer's catalog. It reaches this node even if a faulty leader of group 1 withholds it.
+    pub(super) fn receive_catalog(&mut self, from: NodeId, body: &Body) {
+        let Some(hosting) = self.hosting.as_mut().filter(|_| !is_client(from)) else { return };
+        let received = hosting.received.entry(from).or_default();
+        if *received < CATALOGS_PER_PERIOD {
+            *received += 1;
+            let is_valid =
+                Catalog::decode(body.bytes()).is_some_and(|catalog| hosting.directory.offer(catalog).is_ok());
+            self.counts.catalogs_rejected += u64::from(!is_valid);
+        }
+    }
+}
+
+/// The node behind an id in a group. Outside group 1, every client is a node that is not a member.
+pub(super) fn node_of(group: GroupId, id: NodeId) -> NodeId {
+    if group != GROUP_ONE && is_client(id) { node_at(id) } else { id }
+}

@@ -1,0 +1,159 @@
+//! Moves the effects of a burst to the rings.
+
+use super::hosting::node_of;
+use super::{PROBE, ReplicaAgent};
+use quorate_core::base::GroupId;
+use quorate_core::limits::is_client;
+use quorate_core::protocol::{Fault, FaultKind, Lead};
+use quorate_core::wire::grouped::drain_selected;
+use quorate_core::wire::hop::{Answer, Decided, Keep, LogFetch, Outgoing, Stored};
+use std::collections::VecDeque;
+
+/// The messages per hosted group that may wait for space in the ring. When a node fails, all its groups send at once.
+const OUTGOING_PER_GROUP: usize = 8;
+
+/// The values that found their ring full.
+#[derive(Default)]
+pub(super) struct Waiting {
+    records: VecDeque<Stored>,
+    decided: VecDeque<Decided>,
+    answers: VecDeque<(GroupId, Answer)>,
+    fetches: VecDeque<LogFetch>,
+    pub keeps: VecDeque<(GroupId, Keep)>,
+    pub outgoing: VecDeque<Outgoing>,
+}
+
+impl<E: Lead + Send> ReplicaAgent<E> {
+    /// Values that must not be lost wait when their ring is full.
+    pub(super) fn hand_over(&mut self) {
+        let ReplicaAgent { effects, waiting, ports, selections, probes, .. } = self;
+        let records = effects.records.drain(..).map(|(ticket, record)| record.store(ticket));
+        pass(records, &mut waiting.records, |record| ports.records.push(record));
+        self.counts.decided += effects.decided.len() as u64;
+        let decided = effects.decided.drain(..).filter(|d| match d {
+            Decided::Read { id, slot, .. } if PROBE < *id => {
+                probes.iter_mut().filter(|p| p.0 == *id).for_each(|p| p.1 = Some(*slot));
+                false
+            }
+            _ => true,
+        });
+        pass(decided, &mut waiting.decided, |decided| ports.decided.push(decided));
+        let answers = drain_selected(&mut effects.answers).filter(|(_, answer)| match answer {
+            Answer::ReadFailed { id, .. } if PROBE < *id => {
+                // Dropping a probe tells its caller that it failed.
+                probes.retain(|p| p.0 != *id);
+                false
+            }
+            _ => true,
+        });
+        pass(answers, &mut waiting.answers, |(group, answer)| {
+            selections.answers.push(&mut ports.answers, group, answer).map_err(|answer| (group, answer))
+        });
+        pass(effects.fetches.drain(..), &mut waiting.fetches, |fetch| ports.fetches.push(fetch));
+        if !effects.keeps.is_empty() {
+            for (group, keep) in drain_selected(&mut effects.keeps) {
+                // The snapshot manager asks for a dropped chunk again, so a slow disk does not stop this replica.
+                match selections.keeps.push(&mut ports.keeps, group, keep) {
+                    Err(Keep::Piece { .. } | Keep::Range { .. }) => self.counts.pieces_dropped += 1,
+                    Err(keep) => waiting.keeps.push_back((group, keep)),
+                    Ok(()) => {}
+                }
+            }
+            ports.keeper.ring();
+        }
+        self.send();
+        self.note_faults();
+        self.answer_probes();
+    }
+
+    fn send(&mut self) {
+        let waiting_max = if self.is_shared() { OUTGOING_PER_GROUP * self.progress.len() } else { 0 };
+        let (waiting, ring) = (&mut self.waiting.outgoing, &mut self.ports.outgoing);
+        for outgoing in self.effects.outgoing.drain(..) {
+            let outgoing = Outgoing { to: node_of(outgoing.group, outgoing.to), ..outgoing };
+            match if waiting.is_empty() { ring.push(outgoing) } else { Err(outgoing) } {
+                Ok(()) => (),
+                Err(outgoing) if waiting.len() < waiting_max => waiting.push_back(outgoing),
+                // Delivery is unreliable by contract: the protocol resends what still matters.
+                Err(_) => self.counts.messages_dropped += 1,
+            }
+        }
+    }
+
+    /// Returns how many waiting messages have left.
+    pub(super) fn flush_outgoing(&mut self) -> usize {
+        let before = self.waiting.outgoing.len();
+        pass(std::iter::empty(), &mut self.waiting.outgoing, |outgoing| self.ports.outgoing.push(outgoing));
+        if 0 < before && self.waiting.outgoing.is_empty() {
+            self.waiting.outgoing.shrink_to_fit();
+        }
+        before - self.waiting.outgoing.len()
+    }
+
+    fn note_faults(&mut self) {
+        let is_shared = self.is_shared();
+        for fault in self.effects.faults.drain(..) {
+            let fault = Fault { peer: node_of(fault.group, fault.peer), ..fault };
+            match (&fault.kind, self.heard.peers.iter().find(|(peer, _)| *peer == fault.peer)) {
+                // The other groups still need the link.
+                (FaultKind::Floods { until }, _) if is_shared && !is_client(fault.peer) => {
+                    self.barred.insert((fault.group, fault.peer), *until);
+                }
+                (FaultKind::Floods { until }, Some((_, numbers))) => numbers.barred.set(until.0),
+                _ => (),
+            }
+            count_fault(&mut self.faults, fault);
+        }
+    }
+
+    /// Retries the waiting values, and returns whether a ring that must lose nothing is still full.
+    pub(super) fn is_blocked(&mut self) -> bool {
+        let ReplicaAgent { waiting, ports, selections, .. } = self;
+        pass(std::iter::empty(), &mut waiting.records, |record| ports.records.push(record));
+        pass(std::iter::empty(), &mut waiting.decided, |decided| ports.decided.push(decided));
+        pass(std::iter::empty(), &mut waiting.answers, |(group, answer)| {
+            selections.answers.push(&mut ports.answers, group, answer).map_err(|answer| (group, answer))
+        });
+        pass(std::iter::empty(), &mut waiting.fetches, |fetch| ports.fetches.push(fetch));
+        pass(std::iter::empty(), &mut waiting.keeps, |(group, keep)| {
+            selections.keeps.push(&mut ports.keeps, group, keep).map_err(|keep| (group, keep))
+        });
+        !(waiting.records.is_empty()
+            && waiting.decided.is_empty()
+            && waiting.answers.is_empty()
+            && waiting.fetches.is_empty())
+    }
+}
+
+/// Pushes the waiting values and then `more`, in order. Those that do not fit wait.
+#[inline]
+fn pass<T>(
+    more: impl Iterator<Item = T>,
+    waiting: &mut VecDeque<T>,
+    mut push: impl FnMut(T) -> Result<(), T>,
+) {
+    while let Some(value) = waiting.pop_front() {
+        if let Err(value) = push(value) {
+            waiting.push_front(value);
+            break;
+        }
+    }
+    for value in more {
+        if !waiting.is_empty() {
+            waiting.push_back(value);
+        } else if let Err(value) = push(value) {
+            waiting.push_back(value);
+        }
+    }
+}
+
+fn count_fault(faults: &mut Vec<(Fault, u64)>, fault: Fault) {
+    let same = |known: &Fault| {
+        known.peer == fault.peer && std::mem::discriminant(&known.kind) == std::mem::discriminant(&fault.kind)
+    };
+    match faults.iter_mut().find(|(known, _)| same(known)) {
+        // The newest stands for its kind: kinds and peers are few, so this stays small.
+        Some((known, count)) => (*known, *count) = (fault, *count + 1),
+        None => faults.push((fault, 1)),
+    }
+}

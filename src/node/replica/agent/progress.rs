@@ -1,0 +1,125 @@
+//! The numbers that the replica agent exchanges with other agents for each group.
+
+use super::{Heard, ReplicaAgent, Told};
+use crate::groups::Group;
+use crate::replica::catch_up::CatchUp;
+use quorate_core::base::{GROUP_ONE, GroupId, Instant, Number, Slot, Stamp};
+use quorate_core::protocol::Lead;
+use quorate_core::wire::hop::{SnapshotId, StateHead};
+use std::time::Duration;
+
+/// How often a leader publishes its followers' progress: about as often as they reply.
+const FOLLOWERS_PERIOD: Duration = Duration::from_millis(50);
+
+/// One hosted group's numbers.
+pub(super) struct Progress {
+    pub told: Told,
+    /// The store's numbers; see [`Heard`].
+    applied: Number,
+    memory: Number,
+    due: Number,
+    settled: Number,
+    /// The last applied slot that the core knows of.
+    pub applied_seen: Slot,
+    catch_up: CatchUp,
+    /// A received snapshot that is durable, and that the store has yet to load.
+    installing: Option<Box<(SnapshotId, u64, StateHead)>>,
+}
+
+impl Progress {
+    /// Of group 1, whose log ends at `last`.
+    pub fn of_first(heard: &Heard, told: Told, last: Slot) -> Progress {
+        Progress::new(told, [&heard.applied, &heard.memory, &heard.due, &heard.settled], last)
+    }
+    pub fn of(Group { told, store, .. }: &Group, last: Slot) -> Progress {
+        Progress::new(told.clone(), [&store.applied, &store.memory, &store.due, &store.settled], last)
+    }
+    fn new(told: Told, numbers: [&Number; 4], last: Slot) -> Progress {
+        let [applied, memory, due, settled] = numbers.map(Number::clone);
+        let catch_up = CatchUp::new(last);
+        Progress { told, applied, memory, due, settled, applied_seen: Slot::ZERO, catch_up, installing: None }
+    }
+}
+
+impl<E: Lead + Send> ReplicaAgent<E> {
+    /// Tells the cores how far their stores have come. Returns how many have moved.
+    pub(super) fn hear_stores(&mut self, now: Instant) -> usize {
+        let (mut count, shard, all) = (0, &mut self.shard, &mut self.progress);
+        self.applying.retain(|&group| {
+            let Some(progress) = all.get_mut(&group) else { return false };
+            let applied = Slot(progress.applied.get());
+            if progress.applied_seen < applied {
+                progress.applied_seen = applied;
+                let due = Some(Stamp(progress.due.get())).filter(|due| due.0 != u64::MAX);
+                shard.applied(now, group, applied, progress.memory.get(), due);
+                count += 1;
+            }
+            // The core learns of a snapshot only once it is the store's state, because the next commit continues from it.
+            if let Some(installing) = progress.installing.take_if(|installing| installing.0.slot <= applied) {
+                let (id, bytes, head) = *installing;
+                shard.installed(now, id, bytes, head, progress.settled.get());
+                count += 1;
+            }
+            let is_behind = || shard.seat(group).is_some_and(|seat| applied < seat.engine.commit());
+            group == GROUP_ONE || progress.installing.is_some() || is_behind()
+        });
+        count
+    }
+
+    /// The snapshot manager has made a received snapshot durable and handed it to the store.
+    pub(super) fn begin_install(&mut self, now: Instant, id: SnapshotId, bytes: u64, head: StateHead) {
+        if let Some(progress) = self.progress.get_mut(&id.group) {
+            progress.installing = Some(Box::new((id, bytes, head)));
+            self.applying.insert(id.group);
+            self.hear_stores(now);
+        }
+    }
+
+    /// Publishes the state of the groups that the last burst covered.
+    pub(super) fn publish(&mut self, now: Instant) {
+        for index in 0..self.shard.settled().len() {
+            self.publish_group(self.shard.settled()[index]);
+        }
+        let Some(seat) = self.shard.seat(GROUP_ONE).filter(|seat| seat.engine.is_leader()) else { return };
+        if self.followers_at.is_none_or(|at| FOLLOWERS_PERIOD <= now.since(at)) {
+            self.followers_at = Some(now);
+            for follower in seat.engine.followers() {
+                let numbers = self.told.members.iter().find(|(id, _)| *id == follower.id);
+                let Some((_, numbers)) = numbers else { continue };
+                numbers.matched.set(follower.matched.0);
+                numbers.heard.set(follower.heard.0);
+                numbers.restored.set(u64::from(follower.mode == "snapshot"));
+            }
+        }
+    }
+
+    fn publish_group(&mut self, group: GroupId) {
+        let Some((seat, progress)) = self.shard.seat(group).zip(self.progress.get_mut(&group)) else {
+            return;
+        };
+        let (standing, told) = (seat.engine.standing(), &progress.told);
+        told.leader.set(standing.leader.map_or(0, |n| u64::from(n.0)));
+        told.term.set(standing.term);
+        told.commit.set(standing.commit.0);
+        told.last.set(standing.last.0);
+        told.elections.set(standing.elections);
+        told.cause.set(standing.cause as u64);
+        told.quiescent.set(seat.engine.is_quiescent().into());
+        let can_serve = standing.leader.is_some() || seat.capabilities.is_leaderless();
+        let applied = Slot(progress.applied.get());
+        let is_loading = progress.catch_up.is_loading(can_serve, standing.commit, standing.last, applied);
+        told.loaded.set(u64::from(!is_loading));
+        if progress.applied_seen < seat.engine.commit() {
+            self.applying.insert(group);
+        }
+    }
+
+    /// Whether an orderly shutdown has nothing left to wait for.
+    pub(super) fn is_drained(&self) -> bool {
+        self.counted <= self.durable_seen
+            && self.backlogs.is_empty()
+            && self.hosting.as_ref().is_none_or(|hosting| hosting.remotes.is_idle())
+            && self.shard.is_quiet()
+            && self.shard.seats().all(|(_, seat)| seat.engine.is_drained())
+    }
+}

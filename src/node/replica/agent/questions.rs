@@ -1,0 +1,141 @@
+//! The admin endpoint's requests to the replica agent: readiness probes, leadership transfers and reconfigurations.
+
+use super::{Question, ReplicaAgent, Verdict};
+use quorate_core::base::{GROUP_ONE, GroupId, Instant, NodeId, Reign, Slot, Stamp};
+use quorate_core::protocol::Lead;
+use quorate_core::wire::Batch;
+use quorate_core::wire::hop::Demand;
+use quorate_core::wire::members::{Amendment, Membership};
+use quorate_core::wire::roster::Roll;
+
+impl<E: Lead + Send> ReplicaAgent<E> {
+    pub(super) fn answer_question(&mut self, now: Instant, clock: Stamp, question: Question) {
+        match question {
+            Question::Read(probe) => {
+                self.probe_next += 1;
+                self.probes.push((self.probe_next, None, probe));
+                let demand = Demand::Read { id: self.probe_next, body: bytes::Bytes::new() };
+                self.shard.demand(now, GROUP_ONE, demand);
+            }
+            Question::Transfer { to, answer } => self.begin_transfer(now, GROUP_ONE, to, answer),
+            Question::TransferIn { group, to, answer } => self.begin_transfer(now, group, to, answer),
+            Question::Amend { batch, answer } => self.amend(now, clock, batch, answer),
+            Question::Excuse { nodes, answer } => answer(self.excuse(clock, nodes)),
+            Question::Hold(key) => {
+                self.hosting.iter_mut().for_each(|hosting| hosting.replicas.hold(key.clone()));
+                self.shard.hold(GROUP_ONE, key);
+            }
+        }
+    }
+
+    /// Completes the probes whose read index group 1 has applied.
+    pub(super) fn answer_probes(&mut self) {
+        let is_applied =
+            |slot: Slot| self.progress.get(&GROUP_ONE).is_some_and(|first| slot <= first.applied_seen);
+        while let Some(index) = self.probes.iter().position(|(_, slot, _)| slot.is_some_and(is_applied)) {
+            let (_, _, probe) = self.probes.swap_remove(index);
+            probe();
+        }
+    }
+
+    /// Hands an operator's amendment to the core, unless it could not take effect.
+    fn amend(&mut self, now: Instant, clock: Stamp, batch: Batch, answer: Verdict) {
+        let Some(seat) = self.shard.seat(GROUP_ONE) else { return };
+        let epoch = batch.origin.boot;
+        // Who was a moment behind is handed it again, and another node may have had it ordered since.
+        let made = Amendment::decode(batch.body.bytes()).map(|amendment| amendment.membership);
+        let is_made = |membership: Option<&Membership>| made.is_some() && made.as_ref() == membership;
+        if is_made(seat.engine.membership().map(|(now, _)| now)) {
+            return answer(Ok(format!("the requested epoch {epoch} is in effect")));
+        }
+        if is_made(seat.engine.coming()) {
+            return answer(Ok(format!("the requested epoch {epoch} is about to take effect")));
+        }
+        if let Err(why) = seat.engine.judge(&batch) {
+            return answer(Err(why.to_string()));
+        }
+        self.shard.amend(now, clock, GROUP_ONE, batch);
+        answer(Ok(format!("the reconfiguration request for epoch {epoch} was submitted")));
+    }
+
+    /// Publishes group 1's members when they change, or are about to.
+    pub(super) fn publish_members(&mut self) {
+        let Some(seat) = self.shard.seat(GROUP_ONE) else { return };
+        let epoch = seat.engine.epoch();
+        if self.epoch == Some(epoch) {
+            return;
+        }
+        self.epoch = Some(epoch);
+        let latest = self.ports.roster.latest();
+        let mut roll = Roll { boundary: epoch.1, ..(*latest).clone() };
+        if let Some((membership, base)) = seat.engine.membership() {
+            (roll.membership, roll.base) = (membership.clone(), base);
+        }
+        roll.charters = seat.engine.charters();
+        self.told.replicas.set(roll.membership.members.len() as u64);
+        if roll != *latest {
+            self.ports.roster.put(roll);
+        }
+    }
+
+    fn begin_transfer(&mut self, now: Instant, group: GroupId, to: Option<NodeId>, answer: Verdict) {
+        let Some(seat) = self.shard.seat(group) else {
+            return answer(Err(format!(
+                "this node is not a member of group {group}; send the request to its leader"
+            )));
+        };
+        let (members, whole) = (seat.members(), if group == GROUP_ONE { "cluster" } else { "group" });
+        let refusal = match (to, seat.engine.standing().leader) {
+            _ if seat.capabilities.is_leaderless() => Some("this protocol has no leader".to_string()),
+            _ if self.draining => {
+                Some("this node is shutting down and is already transferring leadership".to_string())
+            }
+            _ if self.transfers.contains_key(&group) => Some("another transfer is in progress".to_string()),
+            (_, None) => Some("no leader is known".to_string()),
+            (_, Some(leader)) if !seat.engine.is_leader() => {
+                Some(format!("node {leader} is the leader; send the request there"))
+            }
+            (Some(to), Some(leader)) if to == leader => Some(format!("node {to} leads already")),
+            (Some(to), _) if !members.contains(to) => {
+                Some(format!("node {to} is not a member of the {whole}"))
+            }
+            (Some(to), _) if seat.engine.heir().is_some_and(|heir| heir != to) => {
+                seat.engine.heir().map(|heir| format!("only node {heir}, the next primary, can take over"))
+            }
+            (None, _) if members.len() == 1 => Some("there is no other member".to_string()),
+            _ => None,
+        };
+        if let Some(why) = refusal {
+            return answer(Err(why));
+        }
+        self.shard.transfer(now, group, to);
+        self.transfers.insert(group, (to, answer));
+    }
+
+    /// Reports the transfers that have ended.
+    pub(super) fn end_transfers(&mut self) {
+        for (group, (to, answer)) in std::mem::take(&mut self.transfers) {
+            let Some(seat) = self.shard.seat(group) else {
+                answer(Err(format!("group {group} was dropped")));
+                continue;
+            };
+            let standing = seat.engine.standing();
+            // Between two leaders the outcome is still open.
+            let Some(leader) = standing.leader.filter(|_| !seat.engine.is_transferring()) else {
+                self.transfers.insert(group, (to, answer));
+                continue;
+            };
+            let leads = format!("node {leader} leads {}", Reign::of(standing.term));
+            let wished =
+                to.map_or("no other node took over".to_string(), |to| format!("node {to} did not take over"));
+            answer(match to {
+                _ if seat.engine.is_leader() && seat.engine.heir().is_some() => Err(format!(
+                    "{wished}; {leads} as before; a primary transfers only to the next primary, if that node responds, and at most once every few seconds"
+                )),
+                _ if seat.engine.is_leader() => Err(format!("{wished} in time; {leads} as before")),
+                Some(to) if to != leader => Err(format!("{leads}, not node {to}")),
+                _ => Ok(leads),
+            });
+        }
+    }
+}

@@ -1,0 +1,73 @@
+//! Takes the front end's batches. With several groups, a group that takes no more gets a backlog, so that it does not block the ring.
+
+use super::{BURST_MAX, ReplicaAgent};
+use quorate_core::base::{GROUP_ONE, GroupId, Instant};
+use quorate_core::protocol::Lead;
+use quorate_core::wire::hop::{Demand, Failure};
+
+/// The most batches in one group's backlog. The front ends' budgets bound their bytes.
+const BACKLOG_MAX: usize = 1024;
+
+impl<E: Lead + Send> ReplicaAgent<E> {
+    /// Returns how many batches were taken. `fresh` reads the clock.
+    pub(super) fn take_requests(&mut self, now: Instant, fresh: impl Fn() -> Instant) -> usize {
+        let (mut count, mut taken) = (self.take_backlogs(now), None);
+        for _ in 0..BURST_MAX {
+            if !self.is_shared() && self.shard.seat(GROUP_ONE).is_some() && !self.shard.has_room(GROUP_ONE) {
+                break;
+            }
+            let Some((group, demand)) = self.selections.demands.pop(&mut self.ports.demands) else { break };
+            if let Demand::Write { left, .. } = &demand {
+                let taken = *taken.get_or_insert_with(&fresh);
+                self.queue.saturating_record(taken.since(*left).as_nanos() as u64);
+            }
+            match self.backlogs.get_mut(&group) {
+                Some(backlog) if backlog.len() < BACKLOG_MAX => backlog.push_back(demand),
+                Some(_) => self.shard.refuse(group, demand, Failure::Overloaded),
+                None => {
+                    if let Err(demand) = self.submit(now, group, demand) {
+                        self.backlogs.entry(group).or_default().push_back(demand);
+                    }
+                }
+            }
+            count += 1;
+        }
+        count
+    }
+
+    pub(super) fn take_backlogs(&mut self, now: Instant) -> usize {
+        let mut count = 0;
+        for (group, mut backlog) in std::mem::take(&mut self.backlogs) {
+            while let Some(demand) = backlog.pop_front() {
+                if let Err(demand) = self.submit(now, group, demand) {
+                    backlog.push_front(demand);
+                    self.backlogs.insert(group, backlog);
+                    break;
+                }
+                count += 1;
+            }
+        }
+        count
+    }
+
+    /// Gives the batch back if its group has too many outstanding.
+    fn submit(&mut self, now: Instant, id: GroupId, demand: Demand) -> Result<(), Demand> {
+        if self.shard.seat(id).is_none() {
+            let group = self.find(now, id);
+            if let Some((group, hosting)) = group.filter(|group| !group.is_member).zip(self.hosting.as_mut())
+            {
+                let remote = hosting.remotes.client(&group, || hosting.replicas.key_in(&group));
+                if !remote.has_room() {
+                    return Err(demand);
+                }
+                remote.submit(now, demand);
+                return Ok(());
+            }
+        }
+        if self.shard.seat(id).is_some() && !self.shard.has_room(id) {
+            return Err(demand);
+        }
+        self.shard.demand(now, id, demand);
+        Ok(())
+    }
+}

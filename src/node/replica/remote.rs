@@ -1,0 +1,342 @@
+//! [`Remote`]: how a node submits batches to a group of which it is not a member.
+//!
+//! The node is a client of the group, under the id `catalog::client_position`. Its batches carry sequence numbers, so a retry takes effect
+//! once, and the members keep the replies to the last [`WINDOW`] batches. Reads go through the log.
+
+use super::route::{self, Dispatch, Route};
+use quorate_core::base::{Body, GroupId, Instant, NodeId, NodeSet, Origin};
+use quorate_core::wire::forward::{Message, Refusal, Reply};
+use quorate_core::wire::hop::{Answer, Demand, Failure, Outgoing};
+use quorate_store::client::{Core, WINDOW, reply_ends};
+use std::collections::BTreeMap;
+
+/// The client of one group.
+pub(super) enum Remote {
+    /// The members can only crash, so the leader's reply is enough.
+    Trusting(Box<Forwarder>),
+    /// The members may be Byzantine, so f + 1 of them must send the same reply.
+    Voting(Box<Core>),
+}
+
+impl Remote {
+    pub fn has_room(&self) -> bool {
+        match self {
+            Remote::Trusting(forwarder) => forwarder.route.has_room(),
+            Remote::Voting(core) => core.has_room(),
+        }
+    }
+    pub fn is_idle(&self) -> bool {
+        match self {
+            Remote::Trusting(forwarder) => forwarder.route.is_empty(),
+            Remote::Voting(core) => core.is_empty(),
+        }
+    }
+    /// The leader, if a member has named one.
+    pub fn leader(&self) -> Option<NodeId> {
+        match self {
+            Remote::Trusting(forwarder) => forwarder.is_confirmed.then_some(forwarder.target),
+            Remote::Voting(core) => Some(core.primary()),
+        }
+    }
+    pub fn submit(&mut self, now: Instant, demand: Demand) {
+        match self {
+            Remote::Trusting(forwarder) => forwarder.submit(now, demand),
+            Remote::Voting(core) => core.demand(now, demand),
+        }
+    }
+    pub fn receive(&mut self, now: Instant, from: NodeId, message: Message) {
+        match self {
+            Remote::Trusting(forwarder) => forwarder.receive(now, from, message),
+            Remote::Voting(core) => core.receive(now, from, message),
+        }
+    }
+    /// Messages to or from `peer` may have been lost.
+    pub fn lost(&mut self, peer: NodeId) {
+        if let Remote::Trusting(forwarder) = self {
+            forwarder.route.lost(peer);
+        }
+    }
+    /// An idle client has no deadline and sends nothing.
+    pub fn deadline(&self) -> Option<Instant> {
+        match self {
+            _ if self.is_idle() => None,
+            Remote::Trusting(forwarder) => forwarder.deadline(),
+            Remote::Voting(core) => Some(core.deadline()),
+        }
+    }
+    /// Ends a burst: runs the timeouts that are due, and hands over messages and answers.
+    pub fn settle(
+        &mut self,
+        now: Instant,
+        linked: NodeSet,
+        out: &mut Vec<Outgoing>,
+        answers: &mut Vec<Answer>,
+    ) {
+        match self {
+            Remote::Trusting(forwarder) => {
+                forwarder.settle(now, linked, out);
+                answers.append(&mut forwarder.answers);
+            }
+            Remote::Voting(core) => {
+                if !core.is_empty() && core.deadline() <= now {
+                    core.timeout(now);
+                }
+                out.append(&mut core.outgoing);
+                answers.append(&mut core.answers);
+            }
+        }
+    }
+    /// Fails everything outstanding, because the group was dropped.
+    pub fn abandon(self) -> Vec<Answer> {
+        match self {
+            Remote::Trusting(mut forwarder) => {
+                let failed: Vec<_> = forwarder.route.abandon().collect();
+                failed.into_iter().for_each(|(sequence, why)| forwarder.fail(sequence, why));
+                forwarder.answers
+            }
+            Remote::Voting(core) => core.abandon(),
+        }
+    }
+}
+
+/// The front end's name for a batch.
+#[derive(Clone, Copy)]
+enum Request {
+    Write(u64),
+    Read(u64),
+}
+
+/// Finds the leader of a crash-tolerant group by trying its members in turn, and forwards batches to it.
+pub(super) struct Forwarder {
+    group: GroupId,
+    members: NodeSet,
+    options: route::Options,
+    route: Route,
+    /// The member that is tried now, and whether it has shown that it leads.
+    target: NodeId,
+    is_confirmed: bool,
+    /// Since when the target owes a reply.
+    waiting_since: Instant,
+    /// Nothing is sent before this time, because the previous target has just refused.
+    paused_until: Option<Instant>,
+    sequence: u64,
+    /// The same batches as in `route`.
+    open: BTreeMap<u64, (Request, Body)>,
+    answers: Vec<Answer>,
+    dispatches: Vec<Dispatch>,
+}
+
+impl Forwarder {
+    /// `first` is the member to try first.
+    pub fn new(
+        group: GroupId,
+        origin: Origin,
+        members: NodeSet,
+        first: NodeId,
+        options: route::Options,
+    ) -> Forwarder {
+        let options = route::Options { batches_max: WINDOW, ..options };
+        Forwarder {
+            group,
+            members,
+            options,
+            route: Route::new(origin, options),
+            target: first,
+            is_confirmed: false,
+            waiting_since: Instant::ZERO,
+            paused_until: None,
+            sequence: 0,
+            open: BTreeMap::new(),
+            answers: Vec::new(),
+            dispatches: Vec::new(),
+        }
+    }
+
+    fn submit(&mut self, now: Instant, demand: Demand) {
+        let (request, body, growth) = match demand {
+            Demand::Write { sequence, body, growth, .. } => (Request::Write(sequence), body, growth),
+            Demand::Read { id, body } => (Request::Read(id), Body::new(body), 0),
+            Demand::Group(_) => unreachable!("the caller removes selectors"),
+        };
+        if self.route.is_empty() {
+            self.waiting_since = now;
+        }
+        self.sequence += 1;
+        self.open.insert(self.sequence, (request, body.clone()));
+        self.route.submit(now, self.sequence, body, growth);
+    }
+
+    fn receive(&mut self, now: Instant, from: NodeId, message: Message) {
+        let own = self.route.origin();
+        let is_own = |boot, lane| (boot, lane) == (own.boot, own.lane) && self.members.contains(from);
+        match message {
+            Message::Replied(reply) if is_own(reply.boot, reply.lane) => self.replied(now, from, &reply),
+            Message::Refused { boot, lane, sequence, attempt, why } if is_own(boot, lane) => {
+                if let Some((sequence, why)) = self.route.refused(now, from, sequence, attempt, why) {
+                    self.fail(sequence, why);
+                }
+                if from == self.target {
+                    self.waiting_since = now;
+                    if matches!(why, Refusal::NotLeader | Refusal::Draining) {
+                        self.paused_until.get_or_insert(now.after(self.options.refused_pause));
+                    }
+                }
+            }
+            _ => (),
+        }
+    }
+
+    fn replied(&mut self, now: Instant, from: NodeId, reply: &Reply) {
+        let Some((request, batch)) = self.open.get(&reply.sequence) else { return };
+        // A reply without its body is only a digest.
+        let Some(ends) = reply_ends(batch.bytes(), reply.body.bytes()) else { return };
+        let replies = reply.body.bytes().clone();
+        self.answers.push(match *request {
+            Request::Write(sequence) => Answer::Write { sequence, replies, ends, made: now, voices: None },
+            Request::Read(id) => Answer::Read { id, replies, ends },
+        });
+        self.open.remove(&reply.sequence);
+        // Earlier batches were applied before this one, and their replies were lost.
+        while let Some(earlier) = self.open.keys().next().copied().filter(|earlier| *earlier < reply.sequence)
+        {
+            self.fail(earlier, Failure::Indeterminate);
+        }
+        self.route.settle(reply.sequence);
+        self.waiting_since = now;
+        if from == reply.leader {
+            (self.target, self.is_confirmed, self.paused_until) = (from, true, None);
+        }
+    }
+
+    fn fail(&mut self, sequence: u64, why: Failure) {
+        self.answers.extend(self.open.remove(&sequence).map(|(request, _)| match (request, why) {
+            (Request::Write(sequence), why) => Answer::WriteFailed { sequence, why },
+            // A read has no effect, so it can always be retried.
+            (Request::Read(id), Failure::Indeterminate) => Answer::ReadFailed { id, why: Failure::NoLeader },
+            (Request::Read(id), why) => Answer::ReadFailed { id, why },
+        }));
+    }
+
+    fn settle(&mut self, now: Instant, linked: NodeSet, out: &mut Vec<Outgoing>) {
+        let mut failed = Vec::new();
+        self.route.expire(now, &mut failed);
+        failed.into_iter().for_each(|(sequence, why)| self.fail(sequence, why));
+        let was_refused = self.paused_until.take_if(|until| *until <= now).is_some();
+        let is_silent = !self.route.is_empty() && self.silent_at() <= now;
+        if was_refused || is_silent || !linked.contains(self.target) {
+            let mut others =
+                self.members.iter().chain(self.members.iter()).skip_while(|id| *id != self.target).skip(1);
+            let next = others.find(|id| linked.contains(*id)).unwrap_or(self.target);
+            (self.target, self.is_confirmed, self.waiting_since) = (next, false, now);
+        }
+        // During a pause the refusals of the batches in flight arrive, which shows that they were not appended.
+        if self.paused_until.is_some() {
+            return;
+        }
+        self.route.follow(linked.contains(self.target).then_some(self.target));
+        self.route.dispatch(now, &mut self.dispatches);
+        let group = self.group;
+        out.extend(self.dispatches.drain(..).map(|Dispatch { to, attempt, batch }| Outgoing {
+            to,
+            group,
+            message: Message::Batch { batch, attempt }.into(),
+        }));
+    }
+
+    /// Before the route's own retry, so that the retry goes to another member.
+    fn silent_at(&self) -> Instant {
+        self.waiting_since.after(self.options.retry_after * 3 / 4)
+    }
+
+    fn deadline(&self) -> Option<Instant> {
+        self.paused_until.or(self.route.deadline().into_iter().chain([self.silent_at()]).min())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use bytes::Bytes;
+    use quorate_store::resp::{Op, batch};
+
+    const ORIGIN: Origin = Origin { node: NodeId(67), lane: 0, boot: 9 };
+    const ALL: NodeSet = NodeSet(0b1110);
+    const MS: u64 = 1_000_000;
+
+    fn remote() -> Remote {
+        Remote::Trusting(Box::new(Forwarder::new(
+            GroupId(2),
+            ORIGIN,
+            ALL,
+            NodeId(2),
+            route::Options::default(),
+        )))
+    }
+    fn write(remote: &mut Remote, sequence: u64) {
+        let mut body = Vec::new();
+        batch::write(&mut body, Op::Incr, 0, [&b"k"[..]].into_iter());
+        let demand = Demand::Write { sequence, body: Body::new(body.into()), growth: 1, left: Instant::ZERO };
+        remote.submit(Instant::ZERO, demand);
+    }
+    /// The destination, sequence number and attempt of each batch sent, and the answers.
+    fn settle(remote: &mut Remote, ms: u64, linked: NodeSet) -> (Vec<(u8, u64, u32)>, Vec<Answer>) {
+        let (mut out, mut answers) = (Vec::new(), Vec::new());
+        remote.settle(Instant(ms * MS), linked, &mut out, &mut answers);
+        let sent = |outgoing: &Outgoing| match &outgoing.message {
+            quorate_core::wire::Message::Forward(Message::Batch { batch, attempt }) => {
+                (outgoing.to.0, batch.sequence, *attempt)
+            }
+            other => panic!("{other:?}"),
+        };
+        (out.iter().map(sent).collect(), answers)
+    }
+    fn refuse(remote: &mut Remote, ms: u64, from: u8, attempt: u32, why: Refusal) {
+        remote.receive(
+            Instant(ms * MS),
+            NodeId(from),
+            Message::Refused { boot: 9, lane: 0, sequence: 1, attempt, why },
+        );
+    }
+    fn reply(remote: &mut Remote, from: u8, sequence: u64) {
+        let (leader, body) = (NodeId(from), Body::new(Bytes::from_static(b":1\r\n")));
+        let reply = Reply { boot: 9, lane: 0, sequence, leader, epoch: 0, digest: body.hash(), body };
+        remote.receive(Instant(MS), leader, Message::Replied(reply));
+    }
+
+    #[test]
+    fn members_are_tried_in_turn_and_a_refusal_for_memory_is_final() {
+        let mut remote = remote();
+        write(&mut remote, 7);
+        assert_eq!(settle(&mut remote, 0, ALL).0, [(2, 1, 1)]);
+        refuse(&mut remote, 1, 2, 1, Refusal::NotLeader);
+        assert_eq!((settle(&mut remote, 1, ALL).0, remote.deadline()), (vec![], Some(Instant(21 * MS))));
+        assert_eq!(settle(&mut remote, 21, NodeSet(0b0110)).0, [(1, 1, 2)], "node 3 has no link");
+        refuse(&mut remote, 22, 1, 2, Refusal::OutOfMemory);
+        let failed = Answer::WriteFailed { sequence: 7, why: Failure::OutOfMemory };
+        assert_eq!((settle(&mut remote, 22, ALL), remote.deadline()), ((vec![], vec![failed]), None));
+    }
+
+    #[test]
+    fn a_silent_member_is_left_and_a_batch_whose_reply_was_lost_is_indeterminate() {
+        let mut remote = remote();
+        [7, 8].into_iter().for_each(|sequence| write(&mut remote, sequence));
+        assert_eq!(settle(&mut remote, 0, ALL).0, [(2, 1, 1), (2, 2, 1)]);
+        assert_eq!(settle(&mut remote, 750, ALL).0, [(3, 1, 2), (3, 2, 2)]);
+        reply(&mut remote, 4, 2);
+        assert!(!remote.is_idle(), "node 4 is not a member");
+        reply(&mut remote, 3, 2);
+        let answers = settle(&mut remote, 751, ALL).1;
+        assert!(matches!(answers[0], Answer::Write { sequence: 8, .. }));
+        assert_eq!(answers[1..], [Answer::WriteFailed { sequence: 7, why: Failure::Indeterminate }]);
+        assert_eq!((remote.leader(), remote.is_idle()), (Some(NodeId(3)), true));
+    }
+
+    #[test]
+    fn without_a_link_to_any_member_nothing_was_appended() {
+        let mut remote = remote();
+        write(&mut remote, 7);
+        assert_eq!(settle(&mut remote, 0, NodeSet::default()), (vec![], vec![]));
+        let failed = Answer::WriteFailed { sequence: 7, why: Failure::NoLeader };
+        assert_eq!(settle(&mut remote, 1000, NodeSet::default()).1, [failed]);
+    }
+}
