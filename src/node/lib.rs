@@ -43,7 +43,7 @@ use crossbeam::channel::Sender;
 use keys::Secrets;
 use liar::{Gang, Lies};
 use placement::Placement;
-use quorate_core::base::{GROUP_ONE, NodeId, Number, Slot};
+use quorate_core::base::{GROUP_ONE, GroupId, NodeId, Number, Slot};
 use quorate_core::crypto::SecretKey;
 use quorate_core::protocol::{Hole, Lead};
 use quorate_core::wire::roster::Roster;
@@ -109,6 +109,24 @@ pub enum RunError {
         slot: Slot,
         /// What is wrong with it.
         why: String,
+    },
+    /// The log holds records of a group that its catalog does not list for this shard.
+    #[error(
+        "the log of shard {shard} holds records of group {group}, which this node does not host there; restore `[[cluster.groups]]`, `cluster.partitions` and `cluster.shards` to what `quorate init` wrote, or replace this node"
+    )]
+    UnknownGroup {
+        /// The shard.
+        shard: u8,
+        /// The group.
+        group: GroupId,
+    },
+    /// A group other than group 1 cannot be recovered.
+    #[error("group {group}: {error}")]
+    Group {
+        /// The group.
+        group: GroupId,
+        /// The cause.
+        error: Box<RunError>,
     },
     /// A snapshot is not what was written, and what the log still has does not reach below it.
     #[error("the snapshot {} is damaged: {why}. The log was compacted up to this snapshot, so the node has no other copy of its data. {REPLACE}", path.display())]
@@ -313,7 +331,7 @@ fn assemble(
         liars: lies.map(|lies| lying(config, &secrets.own, &lies)).transpose()?,
         judges: placement.judges(),
     };
-    let (snapshots, superblock) = (booted.snapshots.clone(), booted.superblock);
+    let (snapshots, superblock) = (booted.snapshots.clone(), booted.superblock());
     let mut wired = wire(begun, config, &Sizes::NODE, secrets, booted, around);
     let kept = (wired.peers, wired.levels);
     let safeguards = Safeguards::start(&config.node.dir, superblock, kept, events.clone())?;

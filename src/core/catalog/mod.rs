@@ -242,9 +242,14 @@ impl Catalog {
         };
         // The default class is fixed by each node's configuration, which may lack the keys that were added to the others'.
         let shape = |class: &Class| (class.protocol, class.partitions);
-        earlier.next_group <= self.next_group
+        // A class that is being created has no groups, and its version may have lost the compare-and-set. So its ids bind nothing.
+        let is_tentative =
+            |last: &&Class| last.state == ClassState::Creating && last.ids().end == earlier.next_group.0;
+        let unused =
+            earlier.classes.last().filter(is_tentative).map_or(earlier.next_group, |last| last.first_group);
+        unused <= self.next_group
             && shape(self.default_class()) == shape(earlier.default_class())
-            && self.classes[1..].iter().all(|class| earlier.next_group <= class.first_group || is_kept(class))
+            && self.classes[1..].iter().all(|class| unused <= class.first_group || is_kept(class))
     }
 
     /// Whether the change from this version to `next` needs the operator's signature. Once a cluster has a Byzantine-tolerant class, every

@@ -89,6 +89,10 @@ impl Directory {
     pub fn config(&self) -> &Resolved {
         &self.0.config
     }
+    /// The sizes of the node's rings and stores.
+    pub fn sizes(&self) -> &Sizes {
+        &self.0.sizes
+    }
     /// The members of group 1, who are the nodes of the cluster.
     pub fn roster(&self) -> &Roster {
         &self.0.roster

@@ -2,7 +2,7 @@
 
 /// The end of each reply in `replies`; `None` unless there is exactly one for each command of `batch`.
 pub fn reply_ends(batch: &[u8], replies: &[u8]) -> Option<Vec<u32>> {
-    ends(replies, crate::resp::batch::Reader::new(batch).count())
+    ends(replies, crate::resp::batch::Frames::new(batch).count())
 }
 
 /// The ends of `count` replies that stand one after another and fill `bytes`; `None` if they do not.

@@ -20,7 +20,7 @@ pub(super) struct Counts {
 
 impl<E: Lead + Send> Metered for ReplicaAgent<E> {
     fn report(&self, to: &mut dyn Report) {
-        let shard = self.shard.number().to_string();
+        let shard = self.hosting.as_ref().map_or(self.shard.number(), |hosting| hosting.shard).to_string();
         let of_all: &[(&str, &str)] = &[("shard", &shard)];
         to.counter(
             "quorate_messages_received_total",

@@ -1,0 +1,147 @@
+//! The agents of the client port. They start before the node has read its state back, and tell clients that it is loading.
+
+use super::Ending;
+use crate::agent::NodeAgent;
+use crate::apply::StoreStatus;
+use crate::groups::Directory;
+use crate::members;
+use crate::replica::agent::Told;
+use crate::sizes::Sizes;
+use quorate_core::base::ring::{Consumer, Producer, ring};
+use quorate_core::base::{GROUP_ONE, NodeId, Number, Origin};
+use quorate_core::limits::BATCH_BYTES_MAX;
+use quorate_core::protocol::bft::EpochCertificate;
+use quorate_core::wire::hop::{Answer, Demand, PeerNumbers};
+use quorate_runtime::config::Resolved;
+use quorate_runtime::io::driver::Doorbell;
+use quorate_store::front::exchange::{self, Caller};
+use quorate_store::front::plan::Settled;
+use quorate_store::front::routes::GroupView;
+use quorate_store::front::{self, Facts, Member, Reply, Take, TakePorts, View};
+use quorate_store::resp::parse::Limits;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// A shard whose state is not read yet: the agents of its client port, and the far ends of their rings.
+pub struct Begun {
+    /// `take` and `reply`, which need nothing that is stored. The caller may take them out and run them ahead of the others.
+    pub clients: Option<[Box<dyn NodeAgent>; 2]>,
+    /// The numbers of an orderly end. All shards of a node share `drain` and `clients`.
+    pub ending: Ending,
+    pub(super) directory: Directory,
+    pub(super) caller: Caller,
+    pub(super) shard: u8,
+    pub(super) front: FrontEnds,
+    pub(super) view: View,
+    pub(super) numbers: BTreeMap<NodeId, PeerNumbers>,
+    /// On shard 0 these are the numbers of group 1. On the others they hold only what concerns the shard as a whole.
+    pub(super) told: Told,
+    pub(super) store_told: StoreStatus,
+}
+
+pub(super) struct FrontEnds {
+    pub demands: Consumer<Demand>,
+    pub answers: Producer<Answer>,
+    pub refusals: Producer<Answer>,
+}
+
+struct NoDoorbell;
+
+impl Doorbell for NoDoorbell {
+    fn ring(&self) {}
+}
+
+/// Begins a node with one shard. A call through its `Caller` does not wake the shard.
+pub fn begin(config: &Resolved, sizes: &Sizes, origin: Origin, charter: &EpochCertificate) -> Begun {
+    assert_eq!(config.cluster.shards, 1, "a node with several shards uses `begin_shards`");
+    begin_shards(&Directory::new(config, sizes, charter), origin, &[Arc::new(NoDoorbell)]).remove(0)
+}
+
+/// Begins every shard of a node. `doorbells` has one for each shard, which wakes the thread of its `take` and `reply`.
+pub fn begin_shards(directory: &Directory, origin: Origin, doorbells: &[Arc<dyn Doorbell>]) -> Vec<Begun> {
+    let (config, capacity) = (directory.config(), directory.sizes().ring_values);
+    let (first, of_node) = (directory.latest().first().clone(), Ending::default());
+    let view = client_view(directory, origin, &of_node);
+    let (halves, caller) = exchange::connect(capacity, &directory.routes(), doorbells);
+    let begin = |((dispatcher, collector), shard): (_, u8)| {
+        let (told, store_told) =
+            if shard == 0 { (first.told.clone(), first.store.clone()) } else { Default::default() };
+        let (plans, planned) = ring(capacity);
+        let (demand, demands) = ring(capacity);
+        let (answers, answered) = ring(capacity);
+        let (refusals, refused) = ring(capacity);
+        let settled = Settled::default();
+        let ports = TakePorts { plans, demands: demand, settled: settled.clone() };
+        let take = Take::new(client_options(config), view.clone(), ports);
+        let take = take.routing(directory.routes(), shard).dispatching(dispatcher);
+        let reply = Reply::new(planned, answered, refused, settled, None).collecting(collector);
+        Begun {
+            clients: Some([Box::new(take), Box::new(reply)]),
+            ending: Ending { replica: told.drained.clone(), ..of_node.clone() },
+            directory: directory.clone(),
+            caller: caller.clone(),
+            shard,
+            front: FrontEnds { demands, answers, refusals },
+            view: view.clone(),
+            numbers: members::possible_peers(config).map(|id| (id, PeerNumbers::default())).collect(),
+            told,
+            store_told,
+        }
+    };
+    halves.into_iter().zip(0..).map(begin).collect()
+}
+
+/// What the client port may use.
+pub(crate) fn client_options(config: &Resolved) -> front::Options {
+    let client = &config.client;
+    front::Options {
+        password: client.password.as_ref().map(|password| password.0.clone()),
+        limits: Limits {
+            args_max: client.arguments_max,
+            bulk_bytes_max: client.bulk_bytes_max,
+            // In a batch a command is no longer than it was received (inline ones are, but short).
+            command_bytes_max: BATCH_BYTES_MAX,
+        },
+        connections_max: client.connections_max,
+        pipeline_max: client.pipeline_max as u64,
+        pending_bytes_max: client.pending_bytes_max as u64,
+        unsent_bytes_max: client.output_bytes_max as u64,
+        backlog_bytes_max: client.input_bytes_max,
+        backlog_bytes_total_max: client.input_bytes_total_max,
+        reads_in_log: config.group.verify && config.group.protocol.capabilities().is_byzantine(),
+        ..front::Options::at(&client.listen)
+    }
+}
+
+/// What clients are told of this node and of group 1.
+fn client_view(directory: &Directory, origin: Origin, ending: &Ending) -> View {
+    let (config, first) = (directory.config(), directory.latest().first().clone());
+    let GroupView { leader, replicas, extent, memory_max, level, keys, expiring, loaded, .. } =
+        GroupView::clone(&directory.routes().latest().groups[&GROUP_ONE]);
+    View {
+        node: config.node.id,
+        cluster: u128::from_be_bytes(config.cluster.id.0),
+        generation: origin.boot,
+        members: config.cluster.members.iter().map(|member| Member::at(member.id, &member.client)).collect(),
+        roster: Some((directory.roster().clone(), 0)),
+        memory_max,
+        process: std::process::id(),
+        facts: Facts {
+            leader,
+            term: first.told.term.clone(),
+            replicas,
+            committed: first.told.commit.clone(),
+            applied: first.store.applied.clone(),
+            extent,
+            level,
+            keys,
+            expiring,
+            followers: first.told.members.clone(),
+            loaded,
+            drain: ending.drain.clone(),
+            connections: Number::default(),
+            unlinked: Number::new(u64::MAX),
+            drained: ending.clients.clone(),
+        },
+    }
+}
