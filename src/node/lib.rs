@@ -337,7 +337,9 @@ fn assemble(
     let safeguards = Safeguards::start(&config.node.dir, superblock, kept, events.clone())?;
     let _reclaim = reclaim::start(wired.store.memory.clone())
         .map_err(machine("cannot start the thread that returns free memory", MORE_PROCESSES))?;
-    let keeper = keeping::keeper(config, wired.keeper, bell, snapshots, &status, events);
+    let limits = keeping::limits(config);
+    let keeper =
+        keeping::for_shard(&wired.directory, 0, wired.keeper, bell, snapshots, &limits, (&status, events));
     let unlinked = wired.sight.unlinked.clone();
     let (mut links, mut sight) = (Some(wired.links), Some(wired.sight));
     let node = config.node.id.to_string();

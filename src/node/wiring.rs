@@ -27,6 +27,7 @@ use crate::groups::{Directory, Replicas};
 use crate::replica::agent::{Heard, Told};
 use crate::replica::monitor::Monitor;
 use crate::replica::{ReplicaAgent, Shard, seat, shard};
+use quorate_core::base::incarnation::History;
 use quorate_core::base::level::Levels;
 use quorate_core::base::ring::{Consumer, Producer};
 use quorate_core::base::{GROUP_ONE, NodeId, Number, Origin};
@@ -152,16 +153,19 @@ pub fn wire_shard(begun: Begun, secrets: Secrets, booted: BootedShard, around: S
     let (rx, keys) =
         make_links(config, Identified { secrets, origin, entropy }, &numbers, ends.rx, &roster, &probe);
     let first = directory.latest().first().clone();
-    let (continuity, monitor) = own_state(config, &rest.superblock, &log_told, &first.store);
+    let (continuity, monitor) = own_state(config, &rest.superblock, rest.history, &log_told, &first.store);
     let (levels, peers) = (continuity.levels.clone(), numbers.clone());
     let open = make_open(config, judges, (&roster, &first.told), ends.open.0, ends.open.1, &numbers);
     let seal = make_seal(config, config.node.id, ends.seal.0, ends.seal.1, ends.seal.2, &numbers);
     let tx = Tx::new(SEND_STALL_MAX, ends.tx.0, ends.tx.1, numbers);
     let mut sight = ReplicaSight::new(config.node.id, (&told, &store_told), &view, roster.clone(), log_told);
     sight.peers = peers.clone();
-    let (core, mut stores) = make_shard(&directory, origin, rest.replicas);
-    let store_ports = StorePorts { vouching: vouching(config, ends.replies, &told, &peers), ..ends.store };
-    let store = StoreAgent::new(stores.remove(0), origin, store_ports, store_told.clone(), first.triggers());
+    let (core, stores) = make_shard(&directory, origin, rest.replicas);
+    let (me, nodes) = (config.node.id, config.cluster.nodes());
+    let replies =
+        ReplySender::new(GROUP_ONE, ends.replies, told.leader.clone(), (me, nodes), std::iter::empty());
+    let store_ports = StorePorts { vouching: Some(replies), ..ends.store };
+    let store = StoreAgent::for_shard(directory.clone(), shard, stores, origin, store_ports, &peers);
     let replica = ReplicaAgent::new(core, ends.replica, heard, told).monitoring(monitor);
     let replica = replica.hosting(directory.clone(), shard, rest.logged, replicas);
     let mut agents: Vec<(Role, Box<dyn NodeAgent>)> =
@@ -231,35 +235,19 @@ fn make_shard(
 fn own_state(
     config: &Resolved,
     superblock: &Superblock,
+    history: History,
     log: &LogTold,
     store: &StoreStatus,
 ) -> (Continuity, Monitor) {
     let (in_force, stored) = (store.level.clone(), Number::new(superblock.level));
     let levels = Levels { in_force, wanted: Number::default(), stored };
     let continuity = Continuity {
-        history: superblock.history,
+        history,
         position: log.position.clone(),
         levels: levels.clone(),
         is_byzantine: config.group.protocol.capabilities().is_byzantine(),
     };
     (continuity, Monitor::new(config.node.id, levels, log.position.clone(), config.group.clock_skew_max))
-}
-
-/// What this node tells native clients, and where the group compares them other nodes, of the replies to their batches.
-fn vouching(
-    config: &Resolved,
-    out: Producer<Outgoing>,
-    told: &Told,
-    numbers: &BTreeMap<NodeId, PeerNumbers>,
-) -> Option<ReplySender> {
-    let verify = config.group.verify;
-    let may_be_member = |node: NodeId| usize::from(node.0) <= NODES_MAX;
-    let nodes = numbers.iter().filter(|(node, _)| verify && may_be_member(**node));
-    let nodes = nodes.map(|(node, numbers)| (*node, numbers.lost.clone()));
-    config.group.protocol.capabilities().is_byzantine().then(|| {
-        let who = (config.node.id, config.cluster.nodes());
-        ReplySender::new(GROUP_ONE, out, told.leader.clone(), who, nodes)
-    })
 }
 
 /// What opens frames, and where it `judges` checks the signatures in them.

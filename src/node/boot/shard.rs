@@ -7,6 +7,7 @@ use crate::admin::keeper::files::Found;
 use crate::groups::{Directory, Group, Groups, Replicas};
 use crate::keys::Secrets;
 use crate::replica::agent::Logged;
+use quorate_core::base::incarnation::History;
 use quorate_core::base::{Body, GROUP_ONE, GroupId, Instant, Origin, Slot};
 use quorate_core::catalog::{CATALOG_BYTES_MAX, Catalog, shard_of};
 use quorate_core::protocol::registry::Recovery;
@@ -41,6 +42,8 @@ pub struct BootedShard {
 /// The part of a shard's state that only the wiring uses.
 pub(crate) struct Rest {
     pub superblock: Superblock,
+    /// The node's starts, and where each ended in this shard's log.
+    pub history: History,
     /// By rising group.
     pub replicas: Vec<Recovered>,
     /// The newest catalog known when the shard was recovered.
@@ -80,7 +83,7 @@ pub fn boot_shard(
 ) -> Result<BootedShard, RunError> {
     let (config, place) = (directory.config(), files.place());
     let unreadable = |error| RunError::Unreadable { path: place.clone(), error };
-    let (log, mut replay) = replay_log(known, directory, shard, driver)?;
+    let (log, history, mut replay) = replay_log(known, directory, shard, driver)?;
     let is_last = shard + 1 == config.cluster.shards;
     if is_last {
         known.superblock.recovered(driver, &config.node.dir)?;
@@ -108,8 +111,13 @@ pub fn boot_shard(
     replay.dropped.extend(replay.recoveries.into_keys().chain(found.into_keys().filter(is_here)));
     let leftovers = replay.dropped.into_iter().filter(|group| groups.catalog.has_dropped(*group)).collect();
     let logged = Logged { version: replay.version, leftovers };
-    let rest =
-        Rest { superblock: known.superblock, replicas: recovered, catalog: groups.catalog.clone(), logged };
+    let rest = Rest {
+        superblock: known.superblock,
+        history,
+        replicas: recovered,
+        catalog: groups.catalog.clone(),
+        logged,
+    };
     Ok(BootedShard { rest, origin: known.origin, log, snapshots, passed_over, took: now.since(known.begun) })
 }
 
@@ -139,7 +147,7 @@ fn replay_log<'a>(
     directory: &'a Directory,
     shard: u8,
     driver: &mut dyn Driver,
-) -> Result<(Log, Replay<'a>), RunError> {
+) -> Result<(Log, History, Replay<'a>), RunError> {
     let (config, sizes, superblock) = (directory.config(), directory.sizes(), &mut known.superblock);
     let path = log::directory(&config.node.dir, shard.into());
     let mut options =
@@ -154,14 +162,16 @@ fn replay_log<'a>(
     options.batch_bytes = sizes.log_batch_bytes;
     let (recoveries, dropped) = (BTreeMap::new(), BTreeSet::new());
     let mut replay = Replay { directory, shard, groups: directory.latest(), version: 0, recoveries, dropped };
-    let mut outcome = Ok(());
-    let history = (shard == 0).then_some(&mut superblock.history);
-    let log = Log::recover_after(driver, options, history, &mut |stored| {
+    let (mut outcome, mut history) = (Ok(()), superblock.history_of(shard));
+    let log = Log::recover_after(driver, options, Some(&mut history), &mut |stored| {
         if outcome.is_ok() {
             outcome = replay.record(&stored);
         }
     })?;
-    outcome.map(|()| (log, replay))
+    if shard == 0 {
+        superblock.history = history;
+    }
+    outcome.map(|()| (log, history, replay))
 }
 
 const _: () = assert!(CATALOG_BYTES_MAX <= crate::sizes::Sizes::NODE.body_max, "a catalog fits a record");

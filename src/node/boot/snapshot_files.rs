@@ -70,6 +70,20 @@ impl Snapshots for SnapshotFiles {
     fn sweep(&mut self, keep: Option<Slot>) -> io::Result<()> {
         files::sweep(&self.directory, GROUP_ONE, keep).map(drop)
     }
+    fn survey_groups(&mut self) -> io::Result<BTreeMap<GroupId, Vec<Found>>> {
+        std::fs::create_dir_all(&self.directory)?;
+        files::survey_all(&self.directory)
+    }
+    fn proofs_of_groups(&mut self) -> io::Result<Vec<(GroupId, Bytes)>> {
+        std::fs::create_dir_all(&self.evidence)?;
+        let groups = proofs::survey_all(&self.evidence)?.into_iter();
+        Ok(groups
+            .flat_map(|(group, proofs)| proofs.into_iter().map(move |(_, proof)| (group, proof)))
+            .collect())
+    }
+    fn sweep_groups(&mut self, keep: &BTreeMap<GroupId, Option<Slot>>) -> io::Result<()> {
+        files::sweep_all(&self.directory, &|group| keep.get(&group).copied().flatten()).map(drop)
+    }
 }
 
 /// The result of loading one group's snapshot.

@@ -155,6 +155,10 @@ impl<E: Lead> Seat<E> {
     pub(super) fn clock(&self, own: Stamp, corrected: Option<Stamp>) -> Stamp {
         corrected.filter(|_| !self.capabilities.is_byzantine()).unwrap_or(own)
     }
+    /// Whether a request must restart the core's timers. An idle group without a leader delays its election until then.
+    pub(super) fn needs_wake(&self) -> bool {
+        self.engine.is_quiescent() || self.engine.leader().is_none()
+    }
     /// The group's current members.
     pub(super) fn members(&self) -> NodeSet {
         self.engine.members().unwrap_or(self.initial_members)

@@ -258,7 +258,7 @@ impl<E: Lead> Shard<E> {
         let Some(seat) = self.seats.get_mut(&group) else {
             return self.refuse(group, demand, Failure::NoGroup);
         };
-        if seat.engine.is_quiescent() {
+        if self.linked.is_some() && seat.needs_wake() {
             self.out.enter(group);
             seat.step(now, Input::Wake, &mut self.out);
         }
@@ -482,7 +482,7 @@ impl<E: Lead> Shard<E> {
                 if is_client && 1 < attempt {
                     self.asked.push(Decided::Again { group, origin: batch.origin, sequence: batch.sequence });
                 }
-                if self.seats.get(&group).is_some_and(|seat| seat.engine.is_quiescent()) {
+                if self.linked.is_some() && self.seats.get(&group).is_some_and(Seat::needs_wake) {
                     self.step(now, group, |_| Input::Wake);
                 }
                 let (boot, lane, sequence) = (batch.origin.boot, batch.origin.lane, batch.sequence);
