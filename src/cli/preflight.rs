@@ -39,6 +39,7 @@ pub(super) fn examine(config: &Resolved) -> Findings {
         listener("admin.listen", &config.admin.listen),
         service::look_ahead().map_err(|error| error.to_string()),
     ];
+    notes.extend(quorate_node::resource_warnings(config));
     Findings { problems: results.into_iter().filter_map(Result::err).collect(), notes }
 }
 
@@ -78,10 +79,10 @@ fn data(config: &Resolved, notes: &mut Vec<String>) -> Result<(), String> {
     if found.membership != [0; 32] && found.membership != config.membership().0 {
         return Err(SuperblockError::Regrouped { file }.to_string());
     }
-    let wal = log::directory(dir, 0);
+    let shards = 0..u16::from(config.cluster.shards);
     can_write(&file).map_err(|error| no_access(&file, &error))?;
     can_create_in(dir).map_err(|error| no_access(dir, &error))?;
-    can_use(&wal)?;
+    shards.clone().try_for_each(|shard| can_use(&log::directory(dir, shard)))?;
     // A start creates these two if they are missing.
     [boot::snapshots(dir), boot::evidence(dir)]
         .iter()
@@ -91,14 +92,14 @@ fn data(config: &Resolved, notes: &mut Vec<String>) -> Result<(), String> {
         return Ok(());
     }
     if !is_listed_as_locked(&file) {
-        let error = match log::inspect::log(dir, identity, 0, &mut |_, _| (), &mut |_| ()) {
-            Ok(report) if found.generation < report.generation => {
-                LogError::Generation { log: report.generation, superblock: found.generation + 1 }
+        let check = |shard| match log::inspect::log(dir, identity, shard, &mut |_, _| (), &mut |_| ())? {
+            report if found.generation < report.generation => {
+                Err(LogError::Generation { log: report.generation, superblock: found.generation + 1 })
             }
-            Ok(report) if 0 < report.segments => return Ok(()),
-            Ok(_) => LogError::Wiped { directory: wal },
-            Err(error) => error,
+            report if 0 < report.segments => Ok(()),
+            _ => Err(LogError::Wiped { directory: log::directory(dir, shard) }),
         };
+        let Err(error) = shards.into_iter().try_for_each(check) else { return Ok(()) };
         // A node in another container is not listed. The lock is tried only now, because holding it would make a start fail.
         if !matches!(superblock::lock(dir), Err(SuperblockError::InUse { .. })) {
             return Err(error.to_string());

@@ -14,7 +14,7 @@ use super::sizes::Sizes;
 use crate::groups::Directory;
 use quorate_core::base::{GROUP_ONE, GroupId, Instant, Origin, Slot};
 use quorate_core::protocol::bft::EpochCertificate;
-use quorate_core::protocol::{Engine, Lead, StateTransfer};
+use quorate_core::protocol::{Engine, Lead};
 use quorate_core::wire::hop::SnapshotId;
 use quorate_runtime::config::Resolved;
 use quorate_runtime::io::{Driver, Entropy, SystemEntropy};
@@ -56,9 +56,6 @@ pub struct Booted {
 }
 
 impl Booted {
-    pub(crate) fn superblock(&self) -> Superblock {
-        self.rest.superblock
-    }
     /// The newest slot of the log.
     pub fn last(&self) -> Slot {
         self.engine.last()
@@ -138,9 +135,4 @@ pub fn store_options(config: &Resolved, sizes: &Sizes) -> store::Options {
         key: HashKey::derive(&config.cluster.id.0),
         bucket_bits: sizes.bucket_bits,
     }
-}
-
-/// Whether the previous snapshot is kept too. The newest may not be certified yet, and then no peer would accept it.
-pub(super) fn keeps_previous(config: &Resolved) -> bool {
-    config.group.protocol.capabilities().state_transfer == StateTransfer::Certified
 }

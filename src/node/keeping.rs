@@ -1,7 +1,6 @@
 //! The keeper of snapshots as this node has it: where its files lie, how fast it may be, and how it checks what a leader sends.
 
-use super::boot::{self, evidence, store_options};
-use super::sizes::Sizes;
+use super::boot::{self, evidence};
 use crate::admin::keeper::{self, Check, Keeper, KeeperBell, Limits, Verify};
 use crate::admin::{EventSink, Status};
 use crate::groups::Directory;
@@ -15,35 +14,12 @@ use std::sync::Arc;
 /// Largest snapshot that is taken from a leader, in bytes.
 const RECEIVED_SNAPSHOT_MAX: u64 = 1 << 40;
 
-/// The keeper, ready for the service thread.
-pub fn keeper(
-    config: &Resolved,
-    ports: keeper::Ports,
-    bell: KeeperBell,
-    snapshots: Vec<(SnapshotId, PathBuf)>,
-    status: &Arc<Status>,
-    events: &EventSink,
-) -> Keeper {
-    let options = keeper::Options {
-        directory: boot::snapshots(&config.node.dir),
-        evidence: evidence(&config.node.dir),
-        write_bytes_per_second: config.raft.snapshot_bytes_per_s,
-        read_bytes_per_second: config.raft.snapshot_bytes_per_s,
-        received_bytes_max: RECEIVED_SNAPSHOT_MAX,
-        keep_previous: boot::keeps_previous(config),
-    };
-    let verify = Arc::new(SnapshotCheck(store_options(config, &Sizes::NODE)));
-    Keeper::new(options, ports, bell, snapshots, verify, status.clone(), events.clone())
-}
-
 /// The limits on snapshot I/O that all shards of the node share.
-#[allow(dead_code)]
 pub fn limits(config: &Resolved) -> Limits {
     Limits::new(config.raft.snapshot_bytes_per_s, config.raft.snapshot_bytes_per_s)
 }
 
 /// The snapshot manager of one shard, ready for the admin thread. `snapshots` are those of the shard's groups.
-#[allow(dead_code)]
 pub fn for_shard(
     directory: &Directory,
     shard: u8,
@@ -79,18 +55,6 @@ impl Verify for GroupCheck {
     }
     fn options(&self) -> store::Options {
         self.0.latest().first().store_options()
-    }
-}
-
-/// Lets the keeper check snapshots as the store knows how.
-struct SnapshotCheck(store::Options);
-
-impl Verify for SnapshotCheck {
-    fn begin(&self, id: SnapshotId) -> Box<dyn Check> {
-        Box::new(Checking(Inspection::of(id, &self.0)))
-    }
-    fn options(&self) -> store::Options {
-        self.0
     }
 }
 

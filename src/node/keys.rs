@@ -80,11 +80,16 @@ pub struct Maker {
     me: NodeId,
     key_file: PathBuf,
     roster: Roster,
+    shards: Vec<Holder>,
+    /// One key is made at a time.
+    making: Mutex<()>,
+}
+
+/// The agents of one shard that use the key.
+struct Holder {
     give: Box<dyn Fn(SecretKey) + Send + Sync>,
     /// The newest, until the links look for it; and the other end, to take out one that they have not looked at.
     to_links: (Sender<SecretKey>, Receiver<SecretKey>),
-    /// One key is made at a time.
-    making: Mutex<()>,
 }
 
 impl Maker {
@@ -96,7 +101,14 @@ impl Maker {
     ) -> (Maker, Receiver<SecretKey>) {
         let to_links = bounded(1);
         let (keys, me, key_file) = (to_links.1.clone(), config.node.id, config.node.key_file.clone());
-        (Maker { me, key_file, roster, give, to_links, making: Mutex::default() }, keys)
+        let shards = vec![Holder { give, to_links }];
+        (Maker { me, key_file, roster, shards, making: Mutex::default() }, keys)
+    }
+
+    /// One maker for the shards of both.
+    pub(crate) fn merge(mut self, other: Maker) -> Maker {
+        self.shards.extend(other.shards);
+        self
     }
 
     fn make(&self) -> io::Result<SecretKey> {
@@ -124,10 +136,11 @@ impl KeyMaker for Maker {
                 self.key_file.display()
             )
         })?;
-        (self.give)(key.clone());
-        let (to_links, earlier) = &self.to_links;
-        earlier.try_iter().for_each(drop);
-        to_links.try_send(key.clone()).expect("it was emptied, by the only one who fills it");
+        for Holder { give, to_links: (to_links, earlier) } in &self.shards {
+            give(key.clone());
+            earlier.try_iter().for_each(drop);
+            to_links.try_send(key.clone()).expect("it was emptied, by the only one who fills it");
+        }
         Ok((key.public(), key.signing().public()))
     }
 }
@@ -160,8 +173,7 @@ mod tests {
             me: NodeId(3),
             key_file: key_file.clone(),
             roster: roster.clone(),
-            give,
-            to_links,
+            shards: vec![Holder { give, to_links }],
             making: Mutex::default(),
         };
         let (made, signing) = maker.next().unwrap();

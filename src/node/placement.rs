@@ -13,8 +13,7 @@ pub struct Placement {
 }
 
 impl Placement {
-    /// What the operator has chosen, or how a node with one shard uses so many cores. More than seven change nothing as long as there is
-    /// one shard.
+    /// What the operator has chosen, or how a shard uses so many cores. More than seven change nothing. All shards have the same placement.
     ///
     /// Splitting by role pays only where a role is dear: a hop to a sleeping core costs about 2.5 us, so one core is the default.
     pub fn of(cores: &Cores) -> Placement {

@@ -1,9 +1,11 @@
 //! The service plane's way to ask the data plane.
 
 use crate::admin::bell::Give;
-use crate::admin::{Answer, Ask, Probe};
+use crate::admin::{Answer, Ask, GroupAccess, Probe};
 use crate::replica::agent::Question;
 use crossbeam::channel::Sender;
+use quorate_core::base::{GroupId, NodeId};
+use quorate_core::catalog::shard_of;
 use quorate_core::crypto::SecretKey;
 use quorate_runtime::io::driver::Doorbell;
 use std::sync::Arc;
@@ -22,7 +24,11 @@ impl DataPlaneProbe {
     /// Lets the replica sign with another key once the group's members list it.
     pub fn hold(&self, key: &SecretKey) {
         // A full channel means that nothing works there; the key is on the disk, and held from the next start on.
-        if self.ask.try_send(Question::Hold(key.signing())).is_ok() {
+        self.send(Question::Hold(key.signing()));
+    }
+    /// A full channel drops the question, which tells the asker.
+    fn send(&self, question: Question) {
+        if self.ask.try_send(question).is_ok() {
             self.doorbell.ring();
         }
     }
@@ -45,9 +51,31 @@ impl Probe for DataPlaneProbe {
                 Question::Amend { batch, answer: Box::new(|verdict| answer.give(verdict)) }
             }
         };
-        // A full channel drops the question, which tells the asker.
-        if self.ask.try_send(question).is_ok() {
-            self.doorbell.ring();
-        }
+        self.send(question);
+    }
+}
+
+/// Reaches every shard and group of a node.
+pub(crate) struct NodeProbe {
+    shards: Vec<Arc<DataPlaneProbe>>,
+    groups: GroupAccess,
+}
+
+impl NodeProbe {
+    pub fn new(shards: Vec<Arc<DataPlaneProbe>>, groups: GroupAccess) -> NodeProbe {
+        NodeProbe { shards, groups }
+    }
+}
+
+impl Probe for NodeProbe {
+    fn ask(&self, ask: Ask, answer: Give<Answer>) {
+        self.shards[0].ask(ask, answer);
+    }
+    fn transfer_in(&self, group: GroupId, to: Option<NodeId>, answer: Give<Answer>) {
+        let shard = &self.shards[usize::from(shard_of(group, self.shards.len() as u8))];
+        shard.send(Question::TransferIn { group, to, answer: Box::new(|verdict| answer.give(verdict)) });
+    }
+    fn groups(&self) -> Option<&GroupAccess> {
+        Some(&self.groups)
     }
 }

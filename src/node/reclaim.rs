@@ -1,7 +1,6 @@
 //! A background thread that returns freed memory to the operating system, for example after keys were deleted or have expired.
 
 use crossbeam::channel::{RecvTimeoutError, Sender, bounded};
-use quorate_core::base::Number;
 use quorate_runtime::io::{heap, process};
 use std::time::Duration;
 
@@ -15,11 +14,11 @@ const SERIES_PASSES: u32 = 4;
 /// Ticks between passes otherwise, as long as there is an excess.
 const IDLE_TICKS: u64 = 60;
 
-/// Starts the thread. It ends when the returned value is dropped.
-pub(super) fn start(store_bytes: Number) -> std::io::Result<Sender<()>> {
+/// Starts the thread. `store_bytes` sums the logical sizes of all stores. The thread ends when the returned value is dropped.
+pub(super) fn start(store_bytes: impl Fn() -> u64 + Send + 'static) -> std::io::Result<Sender<()>> {
     let (running, stopped) = bounded(0);
     let body = move || {
-        let excess = || process::resident_bytes() as i64 - 2 * store_bytes.get() as i64;
+        let excess = || process::resident_bytes() as i64 - 2 * store_bytes() as i64;
         let mut schedule = Schedule::new(excess());
         while stopped.recv_timeout(TICK) == Err(RecvTimeoutError::Timeout) {
             if schedule.tick(excess()) {

@@ -1,7 +1,7 @@
 //! The files that guard a data directory against going back in time, and the thread that keeps them up to date.
 //!
 //! - `peers` holds the last incarnation and log position seen of each peer (`net::continuity`). It is not synced: an old or torn copy
-//!   only holds less evidence.
+//!   only holds less evidence. Each shard has its own log positions, so shard N has `peers-N`.
 //! - `rolled-back` holds the reason for which this node stopped after a rollback. The node does not start while it exists.
 //! - The superblock records the feature level, so that a release that lacks the level refuses the directory.
 
@@ -73,15 +73,20 @@ pub(super) struct Safeguards {
 }
 
 impl Safeguards {
-    /// Restores what was seen of `peers` before this start, and keeps it from now on. Call it before any link is made.
+    /// Restores what each shard saw of its peers before this start, and keeps it from now on. Call it before any link is made.
     pub fn start(
         data: &Path,
         superblock: Superblock,
-        (peers, levels): (Peers, Levels),
+        (shards, levels): (Vec<Peers>, Levels),
         events: EventSink,
     ) -> Result<Safeguards, RunError> {
-        restore(&data.join(PEERS), &peers);
-        let mut files = Files { data: data.to_path_buf(), superblock, peers, levels, written: Vec::new() };
+        let file = |(shard, peers)| {
+            let path = data.join(if shard == 0 { PEERS.into() } else { format!("{PEERS}-{shard}") });
+            restore(&path, &peers);
+            PeersFile { path, peers, written: Vec::new() }
+        };
+        let shards = shards.into_iter().enumerate().map(file).collect();
+        let mut files = Files { data: data.to_path_buf(), superblock, shards, levels };
         let (stop, stopped) = bounded(0);
         let body = move || {
             let (mut is_running, mut has_failed) = (true, false);
@@ -117,9 +122,14 @@ impl Safeguards {
 struct Files {
     data: PathBuf,
     superblock: Superblock,
-    peers: Peers,
+    shards: Vec<PeersFile>,
     levels: Levels,
-    /// The rows that `peers` holds.
+}
+
+struct PeersFile {
+    path: PathBuf,
+    peers: Peers,
+    /// The rows that the file holds.
     written: Vec<u8>,
 }
 
@@ -130,11 +140,16 @@ impl Files {
             self.superblock.raise_level(&self.data, level)?;
             self.levels.stored.set(level);
         }
+        self.shards.iter_mut().try_for_each(PeersFile::update)
+    }
+}
+
+impl PeersFile {
+    fn update(&mut self) -> io::Result<()> {
         let rows = rows(&self.peers);
         if rows != self.written {
             // In place: replacing the file would make some file systems flush it, which delays the log's writes.
-            let mut file =
-                OpenOptions::new().write(true).create(true).truncate(false).open(self.data.join(PEERS))?;
+            let mut file = OpenOptions::new().write(true).create(true).truncate(false).open(&self.path)?;
             file.write_all(&[&Digest::of(&rows).0[..], &rows].concat())?;
             self.written = rows;
         }

@@ -1,9 +1,11 @@
 //! The threads of a node's data plane: one a core, and beside them one that reads back what was stored, while the cores already say that
 //! it does.
 
+use super::admin::service::{MEMLOCK_BYTES_MIN, memlock};
 use super::agent::NodeAgent;
 use super::ahead::{self, Ahead};
-use super::boot::{self, Booted, SnapshotFiles};
+use super::boot::{self, BootedShard, SnapshotFiles};
+use super::groups::Directory;
 use super::keys::Secrets;
 use super::placement::Placement;
 use super::run::{self, Core};
@@ -12,15 +14,17 @@ use super::wiring::Ending;
 use super::{MORE_PROCESSES, RunError, machine};
 use crossbeam::channel::{Receiver, Sender, bounded, select, unbounded};
 use quorate_core::base::{Number, Origin};
-use quorate_core::protocol::bft::EpochCertificate;
 use quorate_runtime::config::Resolved;
+use quorate_runtime::config::cores::Role;
 use quorate_runtime::io::driver::Doorbell;
-use quorate_runtime::io::{Driver, SystemEntropy, Uring, UringOptions, affinity};
+use quorate_runtime::io::{Driver, SystemEntropy, Uring, UringOptions, affinity, process};
 use std::sync::Arc;
 use std::time::Duration;
 
 /// How often an orderly end looks whether it is done.
 pub(super) const DRAIN_PAUSE: Duration = Duration::from_millis(5);
+/// The locked memory of one thread: its two queues, its buffer ring and its registered write buffers.
+const RING_LOCKED_BYTES: u64 = 96 << 10;
 /// The ring with which the log is read back: no sockets, and nothing that counts as locked memory.
 const READING: UringOptions = UringOptions {
     submissions: 16,
@@ -33,8 +37,8 @@ const READING: UringOptions = UringOptions {
 
 /// What a thread tells the main one.
 enum Word {
-    Known(Origin, EpochCertificate),
-    Booted(Box<Booted>),
+    Known(Origin, Directory),
+    Booted(Vec<BootedShard>),
     Started,
     Ended(Result<(), RunError>),
 }
@@ -42,9 +46,10 @@ enum Word {
 /// An agent that runs ahead of the others, with the number of its core and its place there.
 pub(super) type Place = (usize, usize);
 
-/// The threads of the data plane.
+/// The threads of the data plane, numbered shard by shard.
 pub(super) struct Threads {
-    pub(super) doorbells: Vec<Arc<dyn Doorbell>>,
+    pub(super) placement: Placement,
+    doorbells: Vec<Arc<dyn Doorbell>>,
     aheads: Vec<Sender<Vec<Ahead>>>,
     cores: Vec<Sender<Core>>,
     words: Receiver<Word>,
@@ -67,14 +72,16 @@ struct Awake {
 
 impl Threads {
     /// Starts them. Each core's makes its driver and waits for its agents; the other one begins to read.
-    pub(super) fn start(config: &Resolved, placement: &Placement) -> Result<Threads, RunError> {
+    pub(super) fn start(config: &Resolved) -> Result<Threads, RunError> {
+        let placement = Placement::of(&config.placement.cores);
         let (tell, words) = unbounded();
         let (tell_bell, bells) = unbounded();
         let allowed = affinity::cores();
-        let count = placement.cores.len();
+        let count = placement.cores.len() * usize::from(config.cluster.shards);
         let first = config.placement.first_core;
         let pins = config.placement.pin.then(|| affinity::plan(&allowed, first, count));
         let mut threads = Threads {
+            placement,
             doorbells: Vec::new(),
             aheads: Vec::new(),
             cores: Vec::new(),
@@ -82,7 +89,7 @@ impl Threads {
             handles: Vec::new(),
             stop: Number::default(),
             ring: String::new(),
-            remarks: remarks(config, &allowed, count),
+            remarks: resource_warnings(config),
         };
         let reading = {
             let (config, tell) = (config.clone(), tell.clone());
@@ -125,14 +132,11 @@ impl Threads {
         if threads.doorbells.len() < count { Err(threads.first_error()) } else { Ok(threads) }
     }
 
-    /// Waits until the node knows who it is, and with which members it begins. `None` when a signal comes before.
-    pub(super) fn known(
-        &self,
-        signals: &Receiver<i32>,
-    ) -> Result<Option<(Origin, EpochCertificate)>, RunError> {
+    /// Waits until the node knows who it is, and has its directory of groups. `None` when a signal comes before.
+    pub(super) fn known(&self, signals: &Receiver<i32>) -> Result<Option<(Origin, Directory)>, RunError> {
         match self.word(signals)? {
             None => Ok(None),
-            Some(Word::Known(origin, charter)) => Ok(Some((origin, charter))),
+            Some(Word::Known(origin, directory)) => Ok(Some((origin, directory))),
             Some(_) => Err(self.first_error()),
         }
     }
@@ -147,11 +151,11 @@ impl Threads {
         }
     }
 
-    /// Waits for what was stored. `None` when a signal comes before.
-    pub(super) fn booted(&self, signals: &Receiver<i32>) -> Result<Option<Booted>, RunError> {
+    /// Waits for what each shard has stored. `None` when a signal comes before.
+    pub(super) fn booted(&self, signals: &Receiver<i32>) -> Result<Option<Vec<BootedShard>>, RunError> {
         match self.word(signals)? {
             None => Ok(None),
-            Some(Word::Booted(booted)) => Ok(Some(*booted)),
+            Some(Word::Booted(booted)) => Ok(Some(booted)),
             Some(_) => Err(self.first_error()),
         }
     }
@@ -194,10 +198,10 @@ impl Threads {
     }
 
     /// Lets the node finish what it has begun, for so long at most.
-    pub(super) fn drain(&self, ending: &Ending, within: Duration) {
-        ending.drain.set(1);
+    pub(super) fn drain(&self, shards: &[Ending], within: Duration) {
+        shards.iter().for_each(|ending| ending.drain.set(1));
         let until = quorate_runtime::io::clock::monotonic().after(within);
-        while (ending.replica.get() == 0 || ending.clients.get() == 0)
+        while shards.iter().any(|ending| ending.replica.get() == 0 || ending.clients.get() == 0)
             && quorate_runtime::io::clock::monotonic() < until
         {
             self.doorbells.iter().for_each(|doorbell| doorbell.ring());
@@ -216,10 +220,31 @@ impl Threads {
         }
     }
 
-    /// What wakes the other cores.
-    pub(super) fn others(&self, index: usize) -> Vec<Arc<dyn Doorbell>> {
-        let others = self.doorbells.iter().enumerate().filter(|(i, _)| *i != index);
-        others.map(|(_, doorbell)| doorbell.clone()).collect()
+    /// The number of threads.
+    pub(super) fn count(&self) -> usize {
+        self.doorbells.len()
+    }
+
+    /// The number of the thread that is the `core`-th of a shard.
+    pub(super) fn index(&self, shard: u8, core: usize) -> usize {
+        usize::from(shard) * self.placement.cores.len() + core
+    }
+
+    /// Where a shard's agent runs.
+    pub(super) fn place_of(&self, shard: u8, role: Role) -> Place {
+        let (core, slot) = self.placement.place_of(role);
+        (self.index(shard, core), slot)
+    }
+
+    /// Wakes a shard's agent.
+    pub(super) fn doorbell(&self, shard: u8, role: Role) -> Arc<dyn Doorbell> {
+        self.doorbells[self.place_of(shard, role).0].clone()
+    }
+
+    /// The doorbells of the other threads of the same shard. Other shards are woken only by whoever hands them something.
+    pub(super) fn neighbours(&self, shard: u8, core: usize) -> Vec<Arc<dyn Doorbell>> {
+        let others = (0..self.placement.cores.len()).filter(|other| *other != core);
+        others.map(|other| self.doorbells[self.index(shard, other)].clone()).collect()
     }
 
     /// Why a thread ended, if one has said so.
@@ -237,23 +262,35 @@ impl Threads {
     }
 }
 
-/// What the machine or this version does not grant.
-fn remarks(config: &Resolved, allowed: &[usize], count: usize) -> Vec<String> {
+/// Describes the threads, cores and locked memory that the configuration asks for and will not get.
+pub fn resource_warnings(config: &Resolved) -> Vec<String> {
     let (wanted, first) = (config.placement.cores.count(), config.placement.first_core);
-    let mut remarks = Vec::new();
-    if count < wanted {
-        remarks.push(format!(
-            "placement.cores is {wanted}, but one shard uses at most {count} threads; starting {count}"
+    let (each, allowed) = (Placement::of(&config.placement.cores).cores.len(), affinity::cores());
+    let count = each * usize::from(config.cluster.shards);
+    let mut warnings = Vec::new();
+    if each < wanted {
+        warnings.push(format!(
+            "placement.cores is {wanted}, but one shard uses at most {each} threads; starting {count}"
         ));
     }
-    if config.placement.pin && affinity::plan(allowed, first, count).is_none() {
-        remarks.push(format!(
-            "placement.pin: no thread is pinned, because {count} threads starting at core {first} do not fit on the {} cores that this \
-             process may use; lower placement.cores or placement.first_core, or set placement.pin = false",
+    if config.placement.pin && affinity::plan(&allowed, first, count).is_none() {
+        let each_shard = if each < count { format!(" ({each} for each shard)") } else { String::new() };
+        warnings.push(format!(
+            "placement.pin: no thread is pinned, because {count} threads{each_shard} starting at core {first} do not fit on the {} cores \
+             that this process may use; lower placement.cores or placement.first_core, or set placement.pin = false",
             allowed.len()
         ));
     }
-    remarks
+    process::raise_locked_memory();
+    let needed = MEMLOCK_BYTES_MIN + (count as u64 - 1) * RING_LOCKED_BYTES;
+    if let Some(limit) = memlock().filter(|limit| (MEMLOCK_BYTES_MIN..needed).contains(limit)) {
+        warnings.push(format!(
+            "the rings of {count} threads lock about {needed} bytes, but the memlock limit is {limit}; raise it with `ulimit -l {}` or \
+             LimitMEMLOCK=, unless the process has CAP_IPC_LOCK",
+            needed / 1024
+        ));
+    }
+    warnings
 }
 
 /// The options of a data plane thread's ring.
@@ -270,15 +307,16 @@ fn spawn(name: &str, body: impl FnOnce() + Send + 'static) -> Result<std::thread
     thread.map_err(machine(format!("cannot start the thread {name}"), MORE_PROCESSES))
 }
 
-/// Reads back what was stored, with a ring of its own.
+/// Reads back what was stored, with a ring of its own. The shards take turns, because each log may hold a newer catalog.
 fn read_back(config: &Resolved, tell: &Sender<Word>) -> Result<(), RunError> {
     let mut driver = Uring::new(READING)?;
-    let known = boot::identify(config, &mut driver)?;
-    let _ = tell.send(Word::Known(known.origin, known.charter().clone()));
+    let mut known = boot::identify(config, &mut driver)?;
+    let directory = Directory::new(config, &Sizes::NODE, known.charter());
+    let _ = tell.send(Word::Known(known.origin, directory.clone()));
     let (secrets, entropy) = (Secrets::read(config)?, &mut SystemEntropy);
     let files = &mut SnapshotFiles::of(&config.node.dir);
-    let booted = boot::boot(known, config, &Sizes::NODE, &secrets, &mut driver, entropy, files)?;
-    let _ = tell.send(Word::Booted(Box::new(booted)));
+    let boot = |shard| boot::boot_shard(&mut known, &directory, shard, &secrets, &mut driver, entropy, files);
+    let _ = tell.send(Word::Booted((0..config.cluster.shards).map(boot).collect::<Result<_, _>>()?));
     Ok(())
 }
 

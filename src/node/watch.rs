@@ -2,15 +2,16 @@
 
 use super::agent::NodeAgent;
 use super::clock_warning::ClockWarning;
-use crate::admin::status::{Facts, FollowerFacts, PeerFacts};
+use super::shard_sight::{CatalogSight, LinksSight, LogSight, disk_error};
+use crate::admin::standing::fill_replica;
+use crate::admin::status::{Facts, PeerFacts};
 use crate::admin::{Event, EventSink, Status};
 use crate::apply::StoreStatus;
 use crate::replica::agent::Told;
-use crate::replica::seat::ROOM_MIN;
 use quorate_core::base::ring::Consumer;
 use quorate_core::base::{NodeId, Number, Reign};
 use quorate_core::limits::NODES_MAX;
-use quorate_core::protocol::{Cause, FollowerStanding};
+use quorate_core::protocol::Cause;
 use quorate_core::wire::hop::{LinkEvent, PeerNumbers};
 use quorate_core::wire::members::Membership;
 use quorate_core::wire::roster::Roster;
@@ -20,7 +21,7 @@ use quorate_runtime::meter::turn::Turns;
 use quorate_runtime::meter::{Board, Figures};
 use quorate_store::front::View;
 use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// A turn of an agent that is longer is told as an event: it kept every other agent of its core waiting.
@@ -37,6 +38,12 @@ pub struct Sights {
     pub replica: Option<ReplicaSight>,
     /// Who is in the group (the core of whoever says so).
     pub members: Option<MembersSight>,
+    /// The catalog of groups (the core of shard 0's replica).
+    pub catalog: Option<CatalogSight>,
+    /// Takes `links` on the shards after the first.
+    pub shard_links: Option<LinksSight>,
+    /// The log of a shard after the first (the core of its replica).
+    pub shard_log: Option<LogSight>,
 }
 
 /// Who is in the group, as it is told when that changes.
@@ -132,9 +139,16 @@ impl Watch {
     pub fn look(&mut self) {
         if let Some(links) = &mut self.sights.links {
             while let Some(event) = links.pop() {
-                publish_link(&self.sights.unlinked, &event);
-                tell_link(&self.status, &self.events, event);
+                if let Some(sight) = &mut self.sights.shard_links {
+                    sight.publish(&self.status, &self.events, event);
+                } else {
+                    publish_link(&self.sights.unlinked, &event);
+                    tell_link(&self.status, &self.events, event);
+                }
             }
+        }
+        if let Some(catalog) = &mut self.sights.catalog {
+            catalog.look(&self.events);
         }
         if let Some(members) = &mut self.sights.members {
             members.look(&self.events);
@@ -159,6 +173,9 @@ impl Watch {
             self.events.emit(Event::Stall { agent: agent.into(), took });
         }
         self.turns.begin_window();
+        if let Some(log) = &mut self.sights.shard_log {
+            log.report(&self.status, &self.events);
+        }
         if let Some(sight) = &mut self.sights.replica {
             sight.look(&self.events);
             let clock_warning = sight.clock.look(&sight.told, &self.events);
@@ -244,7 +261,7 @@ impl ReplicaSight {
 
     /// Tells when the log's disk is full, or no longer, and when a state came in that cannot be.
     fn look_at_state(&mut self, events: &EventSink) {
-        let full = self.disk_error();
+        let full = disk_error(&self.log);
         if full.is_some() != self.is_full {
             self.is_full = full.is_some();
             events
@@ -263,14 +280,6 @@ impl ReplicaSight {
                 events.emit(Event::SnapshotFailed { slot: self.applied.get(), why: why.into() });
             }
         }
-    }
-
-    /// Why nothing can be written.
-    fn disk_error(&self) -> Option<String> {
-        let room = self.log.room.get();
-        let full =
-            || format!("full: the log has {room} bytes of free space; writes are paused until there is more");
-        (room < ROOM_MIN).then(full)
     }
 
     /// The other members, each as its link stands.
@@ -293,27 +302,7 @@ impl ReplicaSight {
             let supported = self.peers.get(&NodeId(peer.node)).map(|numbers| numbers.level.get());
             peer.feature_level_supported = supported.filter(|level| *level != 0);
         }
-        let leader = self.told.leader.get() as u8;
-        facts.leader = (leader != 0).then_some(leader);
-        facts.role = match leader {
-            _ if self.told.leaderless.get() != 0 => Facts::LEADERLESS_ROLE,
-            0 => "candidate",
-            leader if leader == self.me.0 => "leader",
-            _ => "follower",
-        }
-        .to_string();
-        Reign { epoch: facts.epoch, term: facts.term } = Reign::of(self.told.term.get());
-        facts.commit = self.told.commit.get();
-        facts.last = self.told.last.get();
-        facts.elections = self.told.elections.get();
-        let followers = self.told.followers.lock().unwrap_or_else(PoisonError::into_inner);
-        let follower = |f: &FollowerStanding| FollowerFacts {
-            node: f.id.0,
-            matched: f.matched.0,
-            behind: facts.last.saturating_sub(f.matched.0),
-            state: f.mode.to_string(),
-        };
-        facts.followers = followers.iter().map(follower).collect();
+        fill_replica(facts, &self.told);
         facts.applied = self.applied.get();
         facts.memory.store_bytes = self.memory.get();
         facts.memory.resident_bytes = quorate_runtime::io::process::resident_bytes();
@@ -321,7 +310,7 @@ impl ReplicaSight {
         facts.log.segments = self.log.segments.get();
         facts.log.bytes = self.log.bytes.get();
         facts.log.first = self.log.first.get();
-        facts.disk_error = self.disk_error();
+        facts.disk_error = disk_error(&self.log);
     }
 }
 
@@ -364,6 +353,7 @@ fn tell_link(status: &Status, events: &EventSink, event: LinkEvent) {
 mod tests {
     use super::*;
     use crate::admin::events::Level;
+    use crate::replica::seat::ROOM_MIN;
     use quorate_core::wire::roster::Roll;
 
     fn sight() -> ReplicaSight {

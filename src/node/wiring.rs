@@ -9,6 +9,7 @@
 //! ```
 
 mod front;
+mod ports;
 mod rings;
 
 pub(super) use front::client_options;
@@ -23,18 +24,18 @@ use super::sizes::Sizes;
 use super::watch::ReplicaSight;
 use crate::admin::keeper;
 use crate::apply::{Ports as StorePorts, ReplySender, StoreAgent, StoreStatus};
-use crate::groups::{Directory, Replicas};
-use crate::replica::agent::{Heard, Told};
+use crate::groups::{Directory, Group, Replicas};
+use crate::replica::agent::Heard;
 use crate::replica::monitor::Monitor;
 use crate::replica::{ReplicaAgent, Shard, seat, shard};
 use quorate_core::base::incarnation::History;
 use quorate_core::base::level::Levels;
 use quorate_core::base::ring::{Consumer, Producer};
 use quorate_core::base::{GROUP_ONE, NodeId, Number, Origin};
-use quorate_core::catalog::Catalog;
+use quorate_core::catalog::{Catalog, Class};
 use quorate_core::limits::NODES_MAX;
 use quorate_core::protocol::Engine;
-use quorate_core::wire::hop::{Incoming, LinkEvent, Opened, Outgoing, PeerNumbers, SealLink, SealedFrame};
+use quorate_core::wire::hop::{LinkEvent, Outgoing, PeerNumbers, SealLink, SealedFrame};
 use quorate_core::wire::roster::{Roll, Roster};
 use quorate_runtime::auth::seal::Settings as SealSettings;
 use quorate_runtime::auth::{Judge, Open, Seal};
@@ -139,7 +140,19 @@ pub fn wire(
 
 /// Makes the other agents of one shard, and connects them all.
 pub fn wire_shard(begun: Begun, secrets: Secrets, booted: BootedShard, around: Surroundings) -> Wired {
-    let Begun { clients, ending, directory, caller, shard, front, view, numbers, told, store_told } = begun;
+    let Begun {
+        clients,
+        ending,
+        directory,
+        caller,
+        shard,
+        front,
+        peer_port,
+        view,
+        numbers,
+        told,
+        store_told,
+    } = begun;
     let Surroundings { doorbells, keeper: bell, entropy, liars, judges } = around;
     let (config, sizes, roster) = (directory.config(), directory.sizes(), directory.roster().clone());
     let (rings, mouth) = Rings::new(sizes).around(config.node.id, liars);
@@ -151,11 +164,13 @@ pub fn wire_shard(begun: Begun, secrets: Secrets, booted: BootedShard, around: S
     let probe = Arc::new(DataPlaneProbe::new(ask, doorbells(Role::Replica)));
     let replicas = Replicas::new(config.cluster.id, origin, &secrets);
     let (rx, keys) =
-        make_links(config, Identified { secrets, origin, entropy }, &numbers, ends.rx, &roster, &probe);
+        make_links(&directory, Identified { secrets, origin, entropy }, &numbers, ends.rx, &probe);
+    let rx = peer_port.into_iter().fold(rx, |rx, port| rx.sharing(port.waking(doorbells(Role::Rx))));
     let first = directory.latest().first().clone();
     let (continuity, monitor) = own_state(config, &rest.superblock, rest.history, &log_told, &first.store);
     let (levels, peers) = (continuity.levels.clone(), numbers.clone());
-    let open = make_open(config, judges, (&roster, &first.told), ends.open.0, ends.open.1, &numbers);
+    let open =
+        Open::new(ends.open.0, ends.open.1, numbers.clone()).judging(judges.then(|| make_judge(&directory)));
     let seal = make_seal(config, config.node.id, ends.seal.0, ends.seal.1, ends.seal.2, &numbers);
     let tx = Tx::new(SEND_STALL_MAX, ends.tx.0, ends.tx.1, numbers);
     let mut sight = ReplicaSight::new(config.node.id, (&told, &store_told), &view, roster.clone(), log_told);
@@ -250,18 +265,18 @@ fn own_state(
     (continuity, Monitor::new(config.node.id, levels, log.position.clone(), config.group.clock_skew_max))
 }
 
-/// What opens frames, and where it `judges` checks the signatures in them.
-fn make_open(
-    config: &Resolved,
-    judges: bool,
-    (roster, told): (&Roster, &Told),
-    incoming: Consumer<Incoming>,
-    out: Producer<Opened>,
-    numbers: &BTreeMap<NodeId, PeerNumbers>,
-) -> Open {
-    let judge = || Judge::new(roster.clone(), told.leader.clone());
-    let is_signed = config.group.protocol.capabilities().is_byzantine();
-    Open::new(incoming, out, numbers.clone()).judging((judges && is_signed).then(judge))
+/// Checks the signatures of all Byzantine-tolerant groups that this node hosts.
+fn make_judge(directory: &Directory) -> Judge {
+    let (directory, mut groups, mut seen) = (directory.clone(), directory.latest(), 0);
+    let judge = Judge::new(directory.roster().clone(), groups.first().told.leader.clone());
+    let is_signed = |group: &Group| group.is_member && group.class.protocol.capabilities().is_byzantine();
+    judge.finding_groups(Box::new(move |id| {
+        if let Some(newer) = directory.news(&mut seen) {
+            groups = newer;
+        }
+        let group = groups.all.get(&id).filter(|group| is_signed(group))?;
+        Some((group.class.clone(), NodeId(group.told.leader.get() as u8)))
+    }))
 }
 
 pub(super) fn make_seal(
@@ -312,19 +327,22 @@ fn heard(
 
 /// A node's links, which follow the members of its group, and what makes the keys that it shows there.
 fn make_links(
-    config: &Resolved,
+    directory: &Directory,
     identified: Identified,
     numbers: &BTreeMap<NodeId, PeerNumbers>,
     rings: RxRings,
-    roster: &Roster,
     probe: &Arc<DataPlaneProbe>,
 ) -> (Rx, Maker) {
-    let probe = probe.clone();
+    let (config, roster, probe) = (directory.config(), directory.roster(), probe.clone());
     let (maker, keys) = Maker::new(config, roster.clone(), Box::new(move |key| probe.hold(&key)));
     let mut seen = 0;
     let roll = roster.news(&mut seen).expect("nobody has looked before");
     let following = Following { roster: roster.clone(), numbers: numbers.clone(), keys, seen };
-    (make_rx(config, identified, numbers, rings, &roll).following(following), maker)
+    let directory = directory.clone();
+    let is_byzantine = |class: &Class| class.protocol.capabilities().is_byzantine();
+    let has_byzantine_group = move || directory.latest().catalog.active().any(is_byzantine);
+    let rx = make_rx(config, identified, numbers, rings, &roll);
+    (rx.following(following).distrusting(has_byzantine_group), maker)
 }
 
 /// A native client only dials, and knows members only.

@@ -26,6 +26,7 @@ mod planes;
 mod recovery;
 mod rollback;
 mod root;
+mod shards;
 mod slow_network;
 mod upgrade;
 mod verify;

@@ -1,6 +1,6 @@
 //! What the paths of the service plane share.
 
-use super::bell::once;
+use super::bell::{Give, once};
 use super::probe::{Answer, Ask, KeyMaker, Probe};
 use super::status::Status;
 use super::token::Token;
@@ -34,8 +34,13 @@ pub struct Context {
 impl Context {
     /// Asks the data plane and waits a bounded time.
     pub(super) async fn ask(&self, ask: Ask) -> Answer {
+        self.wait_for(|give| self.probe.ask(ask, give)).await
+    }
+
+    /// Waits a bounded time for the answer to the request that `send` makes.
+    pub(super) async fn wait_for(&self, send: impl FnOnce(Give<Answer>)) -> Answer {
         let (give, take) = once();
-        self.probe.ask(ask, give);
+        send(give);
         match glommio::timer::timeout(self.probe_wait, async move { Ok(take.await) }).await {
             Ok(Some(answer)) => answer,
             Ok(None) => Err("the data plane is not accepting requests".to_string()),

@@ -130,6 +130,15 @@ pub enum Event {
         /// The new level.
         level: u64,
     },
+    /// The node has adopted a new catalog of groups.
+    Catalog {
+        /// The catalog's version.
+        version: u64,
+        /// The number of active classes.
+        classes: u64,
+        /// The number of their groups.
+        groups: u64,
+    },
     /// There is proof that a replica lies: it is no longer followed as a primary.
     Convicted {
         /// The id of the faulty replica.
@@ -239,6 +248,7 @@ impl Event {
             Event::DiskError { .. } => "disk_error",
             Event::DiskRoom => "disk_room",
             Event::FeatureLevel { .. } => "feature_level",
+            Event::Catalog { .. } => "catalog",
             Event::Convicted { .. } => "convicted",
             Event::Refused { .. } => "refused",
             Event::Warning { .. } => "warning",
@@ -303,6 +313,13 @@ impl Event {
             }
             Event::DiskRoom => Vec::new(),
             Event::FeatureLevel { level } => vec![("to", (*level).into())],
+            Event::Catalog { version, classes, groups } => {
+                vec![
+                    ("version", (*version).into()),
+                    ("classes", (*classes).into()),
+                    ("groups", (*groups).into()),
+                ]
+            }
             Event::Convicted { peer, kind } => vec![("peer", (*peer).into()), ("kind", kind.as_ref().into())],
             Event::Refused { who, why } => vec![("who", who.as_str().into()), ("why", why.as_ref().into())],
             Event::Warning { what } => vec![("what", what.as_str().into())],

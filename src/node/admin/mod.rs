@@ -19,6 +19,7 @@ pub mod probe;
 mod routes;
 pub mod server;
 pub mod service;
+pub(crate) mod standing;
 pub mod status;
 pub mod token;
 

@@ -1,7 +1,7 @@
 //! What the service plane asks the data plane. The room of composition implements it; here are only the questions.
 
 use super::bell::Give;
-use quorate_core::base::{NodeId, NodeSet};
+use quorate_core::base::{GroupId, NodeId, NodeSet};
 use quorate_core::crypto::{PublicKey, VerifyingKey};
 use quorate_core::wire::Batch;
 
@@ -41,6 +41,8 @@ pub type Answer = Result<String, String>;
 pub trait Probe: Send + Sync {
     /// Hands the question over. Dropping `answer` says that the data plane could not take it.
     fn ask(&self, ask: Ask, answer: Give<Answer>);
+    /// Like `Ask::TransferLeader`, in any group.
+    fn transfer_in(&self, _group: GroupId, _to: Option<NodeId>, _answer: Give<Answer>) {}
     /// The node's groups. Without them the routes under `/groups` and `/catalog` answer 503.
     fn groups(&self) -> Option<&super::GroupAccess> {
         None

@@ -4,28 +4,31 @@ use super::context::Context;
 use super::groups;
 use super::http::{Method, Request, Response};
 use super::members;
-use super::probe::Ask;
+use super::probe::{Answer, Ask};
+use super::standing;
 use super::status::{Convicted, Facts, Status};
+use crate::groups::{Group, Groups};
 use bytes::Bytes;
 use quorate_core::base::hex::to_hex;
-use quorate_core::base::{NodeId, NodeSet};
+use quorate_core::base::{GROUP_ONE, GroupId, NodeId, NodeSet};
 use quorate_core::limits::NODES_MAX;
 use quorate_runtime::meter::Figures;
 use serde_json::{Value, json};
 use std::fmt::Write;
+use std::sync::Arc;
 
 const INDEX: &str = "\
 GET  /metrics                 metrics in Prometheus text format
 GET  /metrics.json            metrics as JSON, with quantiles
 GET  /livez                   liveness: the event loops are running
 GET  /readyz                  readiness: clients can be served (?verbose lists each check)
-GET  /statusz                 this node's status
+GET  /statusz                 this node's status (?group=ID for another group than 1)
 GET  /evidence                evidence of Byzantine behaviour
 GET  /members                 current membership and its first slot
 GET  /charters                epoch certificate chain
 GET  /groups?group=NAME       the groups, or those with one name or id
 GET  /catalog                 the committed catalog of groups, encoded
-POST /leader/transfer?to=N    transfer leadership (bearer token)
+POST /leader/transfer?to=N    transfer leadership (&group=ID for another group than 1; bearer token)
 POST /members                 submit a reconfiguration request (bearer token)
 POST /feature-level?excuse=N  raise the feature level without dead members (bearer token)
 POST /keys/next               generate this node's next keys (bearer token)
@@ -51,7 +54,7 @@ pub async fn answer(context: &Context, request: &Request) -> Response {
         ("/metrics.json", false) => Response::json(200, &figures(context).to_json()),
         ("/livez", false) => live(&context.status),
         ("/readyz", false) => ready(context, request.parameter("verbose").is_some()).await,
-        ("/statusz", false) => Response::json(200, &standing(&context.status)),
+        ("/statusz", false) => status(context, request),
         ("/evidence", false) => Response::json(200, &evidence(&context.status)),
         ("/members", false) => members::show(context),
         ("/charters", false) => members::charters(context),
@@ -123,6 +126,10 @@ async fn ready(context: &Context, verbose: bool) -> Response {
         Ok(_) => context.ask(Ask::LinearizableRead).await,
     };
     checks.push(("read", read));
+    let groups = context.probe.groups().map(|access| access.directory.latest());
+    if let Some(groups) = groups.filter(|groups| 1 < groups.all.len() || 1 < facts.shards) {
+        checks.push(("shards", standing::readiness(&context.status, &groups)));
+    }
     let ready = checks.iter().all(|(_, outcome)| outcome.is_ok());
     let mut body = String::new();
     for (name, outcome) in &checks {
@@ -161,14 +168,37 @@ fn disk(facts: &Facts) -> Check {
     ("disk", facts.disk_error.clone().map_or(Ok("no error".to_string()), Err))
 }
 
+/// The node's groups, and the one that the parameter `group` names, which is 1 by default. `None` if the probe reaches only group 1.
+fn chosen_group(context: &Context, request: &Request) -> Result<Option<(Arc<Groups>, Arc<Group>)>, Response> {
+    let id = match request.parameter("group") {
+        None => GROUP_ONE,
+        Some(text) => GroupId(text.parse().map_err(|_| {
+            Response::text(400, format!("`group` must be a group id, not {text:?}; GET /groups lists them\n"))
+        })?),
+    };
+    let groups = context.probe.groups().map(|access| access.directory.latest());
+    match groups.and_then(|groups| Some((groups.clone(), groups.all.get(&id)?.clone()))) {
+        None if id != GROUP_ONE => {
+            let error = format!("this node knows no group {id}; `quorate ctl groups list` lists them");
+            Err(Response::json(404, &json!({ "error": error })))
+        }
+        found => Ok(found),
+    }
+}
+
 /// What `/statusz` prints: the facts, and what only this plane knows.
-fn standing(status: &Status) -> Value {
-    let mut value = json!(status.facts());
+fn status(context: &Context, request: &Request) -> Response {
+    let status = &*context.status;
+    let mut value = json!(match chosen_group(context, request) {
+        Ok(Some((groups, group))) => standing::facts(status, &groups, &group),
+        Ok(None) => status.facts(),
+        Err(refusal) => return refusal,
+    });
     value["uptime_seconds"] = json!(status.uptime().as_secs());
     let stalled = status.stalled();
     let cores = stalled.iter().map(|(core, still)| json!({ "core": core, "seconds": still.as_secs() }));
     value["stalled_cores"] = cores.collect();
-    value
+    Response::json(200, &value)
 }
 
 /// What `quorate ctl evidence` reads: each proof as hexadecimal digits, so that it can be kept and checked elsewhere.
@@ -196,14 +226,18 @@ async fn transfer(context: &Context, request: &Request) -> Response {
         Some(Ok(node)) if 0 < node => Some(NodeId(node)),
         Some(_) => return Response::text(400, "`to` must be a node id\n"),
     };
-    outcome(context, Ask::TransferLeader { to }).await
+    outcome(match chosen_group(context, request) {
+        Ok(Some((_, group))) => context.wait_for(|give| context.probe.transfer_in(group.id, to, give)).await,
+        Ok(None) => context.ask(Ask::TransferLeader { to }).await,
+        Err(refusal) => return refusal,
+    })
 }
 
 async fn excuse(context: &Context, request: &Request) -> Response {
     let id =
         |text: &str| text.parse().ok().filter(|id| (1..=NODES_MAX).contains(&usize::from(*id))).map(NodeId);
     match request.parameter("excuse").and_then(|ids| ids.split(',').map(id).collect::<Option<NodeSet>>()) {
-        Some(nodes) => outcome(context, Ask::Excuse { nodes }).await,
+        Some(nodes) => outcome(context.ask(Ask::Excuse { nodes }).await),
         None => Response::text(
             400,
             format!("`excuse` must list node ids from 1 to {NODES_MAX}, separated by commas\n"),
@@ -211,8 +245,8 @@ async fn excuse(context: &Context, request: &Request) -> Response {
     }
 }
 
-async fn outcome(context: &Context, ask: Ask) -> Response {
-    match context.ask(ask).await {
+fn outcome(answer: Answer) -> Response {
+    match answer {
         Ok(fact) => Response::json(202, &json!({ "outcome": fact })),
         Err(why) => Response::json(409, &json!({ "error": why })),
     }

@@ -75,7 +75,7 @@ pub enum ServiceError {
 }
 
 /// glommio starts with no less, though it uses a third of it.
-const MEMLOCK_BYTES_MIN: u64 = 512 * 1024;
+pub(crate) const MEMLOCK_BYTES_MIN: u64 = 512 * 1024;
 
 /// Looks whether glommio can start. It panics where the kernel refuses a ring, so one is made beforehand: the smallest of our own,
 /// whose error names the switch, the filter or the limit.
@@ -98,7 +98,7 @@ pub fn look_ahead() -> Result<(), ServiceError> {
 }
 
 /// The soft limit on locked memory; `None` for no limit, or when the kernel does not say.
-fn memlock() -> Option<u64> {
+pub(crate) fn memlock() -> Option<u64> {
     let limits = std::fs::read_to_string("/proc/self/limits").ok()?;
     memlock_of(&limits)
 }
@@ -139,12 +139,22 @@ impl Service {
         keeper: Option<Keeper>,
         events: EventSink,
     ) -> Result<Service, ServiceError> {
+        Service::start_for_shards(options, context, keeper.into_iter().collect(), events)
+    }
+
+    /// Like `start`, with one snapshot manager for each shard.
+    pub(crate) fn start_for_shards(
+        options: ServiceOptions,
+        context: Context,
+        keepers: Vec<Keeper>,
+        events: EventSink,
+    ) -> Result<Service, ServiceError> {
         let stop = Arc::new(Stop::default());
         let (started, listening) = mpsc::channel();
         let of_thread = stop.clone();
         let thread = std::thread::Builder::new()
             .name("service".into())
-            .spawn(move || run(options, context, keeper, events, &of_thread, &started))
+            .spawn(move || run(options, context, keepers, events, &of_thread, &started))
             .map_err(|error| ServiceError::Other(error.to_string()))?;
         match listening.recv() {
             Ok(Ok(address)) => Ok(Service { address, stop, thread }),
@@ -170,7 +180,7 @@ impl Service {
 fn run(
     options: ServiceOptions,
     mut context: Context,
-    keeper: Option<Keeper>,
+    keepers: Vec<Keeper>,
     events: EventSink,
     stop: &Stop,
     started: &mpsc::Sender<Result<SocketAddr, ServiceError>>,
@@ -196,13 +206,13 @@ fn run(
         let counts = Arc::new(Counts::default());
         context.own.push(counts.clone());
         context.own.push(Arc::new(EventCounts(events.clone())));
-        let bell = keeper.as_ref().map(Keeper::bell);
-        if let Some(keeper) = keeper {
+        let bells = keepers.iter().map(Keeper::bell).collect();
+        for keeper in keepers {
             context.own.push(keeper.counts());
             glommio::spawn_local(keeper.run()).detach();
         }
         let context = Rc::new(context);
-        glommio::spawn_local(watch(context.clone(), bell, events)).detach();
+        glommio::spawn_local(watch(context.clone(), bells, events)).detach();
         glommio::spawn_local(serve(listener, context, counts, options.limits)).detach();
         // Whoever waits for the start may be gone; then so is the wish for a service.
         if started.send(Ok(address)).is_err() {
@@ -215,7 +225,7 @@ fn run(
 }
 
 /// Once a second: notes heartbeats, so that `/livez` judges by what was seen, and tells of cores that have become still.
-async fn watch(context: Rc<Context>, keeper: Option<KeeperBell>, events: EventSink) {
+async fn watch(context: Rc<Context>, keepers: Vec<KeeperBell>, events: EventSink) {
     let mut known = Vec::new();
     loop {
         glommio::timer::sleep(WATCH_PAUSE).await;
@@ -227,9 +237,7 @@ async fn watch(context: Rc<Context>, keeper: Option<KeeperBell>, events: EventSi
         }
         known = stalled.into_iter().map(|(core, _)| core).collect();
         // A ring that got lost on the way would otherwise leave a snapshot lying for ever.
-        if let Some(bell) = &keeper {
-            bell.ring();
-        }
+        keepers.iter().for_each(Doorbell::ring);
     }
 }
 

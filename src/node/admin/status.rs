@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use crossbeam::utils::CachePadded;
-use quorate_core::base::Reign;
+use quorate_core::base::{GROUP_ONE, GroupId, Reign};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -66,6 +66,41 @@ pub struct Facts {
     pub feature_level_supported: u64,
     /// What is wrong with the clock, if anything.
     pub clock_warning: Option<String>,
+    /// The name of the group's class.
+    pub class: String,
+    /// The shard that hosts the group.
+    pub shard: u8,
+    /// The node's number of shards.
+    pub shards: u8,
+    /// The version of the node's catalog of groups.
+    pub catalog_version: u64,
+    /// The numbers of groups.
+    pub groups: GroupCounts,
+}
+
+/// The numbers of groups, as one node sees them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct GroupCounts {
+    /// All groups of the cluster.
+    pub total: u64,
+    /// Those of which this node is a member. The counts below are among these.
+    pub hosted: u64,
+    /// Those that this node leads.
+    pub led: u64,
+    /// Those that need a leader, and of which this node knows none.
+    pub leaderless: u64,
+    /// Those that are not quiescent.
+    pub awake: u64,
+}
+
+/// What a shard after the first adds to the [`Facts`].
+#[derive(Debug, Default)]
+pub(crate) struct ShardFacts {
+    pub log: LogFacts,
+    pub disk_error: Option<String>,
+    /// By peer: whether the link is up, or why it ended.
+    pub links: BTreeMap<u8, Result<(), String>>,
 }
 
 impl Facts {
@@ -104,7 +139,7 @@ pub struct PeerFacts {
     pub node: u8,
     /// The address on which it accepts peers.
     pub address: String,
-    /// Whether the link is up.
+    /// Whether the link is up, on every shard.
     pub up: bool,
     /// The reason why the link is down.
     pub why: Option<String>,
@@ -163,8 +198,10 @@ pub struct MemoryFacts {
 /// Shared between the cores, which write, and the service plane, which reads.
 pub struct Status {
     facts: Mutex<Facts>,
-    /// The proofs of `Facts::convicted`: one of each kind a replica.
-    proofs: Mutex<BTreeMap<Convicted, Bytes>>,
+    /// Of the shards from 1 on.
+    shards: Mutex<Vec<ShardFacts>>,
+    /// The proofs of `Facts::convicted`: one for each replica, kind and group.
+    proofs: Mutex<BTreeMap<(Convicted, GroupId), Bytes>>,
     cores: Vec<CachePadded<AtomicU64>>,
     watched: Mutex<Vec<Watched>>,
     stall_after: Duration,
@@ -182,6 +219,7 @@ impl Status {
     pub fn new(cores: usize, stall_after: Duration, facts: Facts) -> Status {
         let started = Instant::now();
         Status {
+            shards: Mutex::new((1..facts.shards).map(|_| ShardFacts::default()).collect()),
             facts: Mutex::new(facts),
             proofs: Mutex::default(),
             cores: (0..cores).map(|_| CachePadded::new(AtomicU64::new(0))).collect(),
@@ -203,9 +241,27 @@ impl Status {
         change(&mut lock(&self.facts));
     }
 
+    /// Like `update`, for a shard after the first.
+    pub(crate) fn update_shard(&self, shard: u8, change: impl FnOnce(&mut ShardFacts)) {
+        change(&mut lock(&self.shards)[usize::from(shard) - 1]);
+    }
+
+    /// The log of any shard.
+    pub(super) fn log_of(&self, shard: u8) -> LogFacts {
+        match usize::from(shard).checked_sub(1) {
+            None => lock(&self.facts).log.clone(),
+            Some(index) => lock(&self.shards)[index].log.clone(),
+        }
+    }
+
     /// There is proof against a replica.
     pub fn convict(&self, convicted: Convicted, proof: Bytes) {
-        lock(&self.proofs).insert(convicted.clone(), proof);
+        self.convict_in(GROUP_ONE, convicted, proof);
+    }
+
+    /// Like `convict`, for any group.
+    pub(crate) fn convict_in(&self, group: GroupId, convicted: Convicted, proof: Bytes) {
+        lock(&self.proofs).insert((convicted.clone(), group), proof);
         self.update(|facts| {
             if !facts.convicted.contains(&convicted) {
                 facts.convicted.push(convicted);
@@ -215,12 +271,21 @@ impl Status {
 
     /// Returns each replica that was proved faulty, with the encoded proof.
     pub fn proofs(&self) -> Vec<(Convicted, Bytes)> {
-        lock(&self.proofs).iter().map(|(convicted, proof)| (convicted.clone(), proof.clone())).collect()
+        lock(&self.proofs).iter().map(|((convicted, _), proof)| (convicted.clone(), proof.clone())).collect()
     }
 
-    /// A copy of the facts.
+    /// A copy of the facts. The disk error and the links cover all shards.
     pub fn facts(&self) -> Facts {
-        lock(&self.facts).clone()
+        let mut facts = lock(&self.facts).clone();
+        for (shard, number) in lock(&self.shards).iter().zip(1..) {
+            facts.disk_error = facts.disk_error.or_else(|| shard.disk_error.clone());
+            for peer in facts.peers.iter_mut().filter(|peer| peer.up) {
+                let link = shard.links.get(&peer.node).cloned();
+                peer.why = link.unwrap_or_else(|| Err(format!("shard {number} has not connected yet"))).err();
+                peer.up = peer.why.is_none();
+            }
+        }
+        facts
     }
 
     /// Looks at the heartbeats, and tells which cores have been still for too long and for how long. The service thread calls it
@@ -259,6 +324,19 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_link_is_up_only_on_all_shards_and_any_shard_can_report_a_full_disk() {
+        let peers = vec![PeerFacts { node: 2, up: true, ..PeerFacts::default() }];
+        let status = Status::new(3, Duration::from_secs(5), Facts { shards: 3, peers, ..Facts::default() });
+        status.update_shard(1, |shard| _ = shard.links.insert(2, Ok(())));
+        let peer = status.facts().peers.remove(0);
+        assert_eq!((peer.up, peer.why.as_deref()), (false, Some("shard 2 has not connected yet")));
+        status.update_shard(2, |shard| _ = shard.links.insert(2, Ok(())));
+        assert!(status.facts().peers[0].up && status.facts().disk_error.is_none());
+        status.update_shard(1, |shard| shard.disk_error = Some("full".into()));
+        assert_eq!(status.facts().disk_error.as_deref(), Some("full"));
+    }
 
     #[test]
     fn a_core_that_beats_no_more_is_told_with_its_time() {

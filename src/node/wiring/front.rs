@@ -1,6 +1,7 @@
 //! The agents of the client port. They start before the node has read its state back, and tell clients that it is loading.
 
 use super::Ending;
+use super::ports::{self, PeerPort};
 use crate::agent::NodeAgent;
 use crate::apply::StoreStatus;
 use crate::groups::Directory;
@@ -32,6 +33,7 @@ pub struct Begun {
     pub(super) caller: Caller,
     pub(super) shard: u8,
     pub(super) front: FrontEnds,
+    pub(super) peer_port: Option<PeerPort>,
     pub(super) view: View,
     pub(super) numbers: BTreeMap<NodeId, PeerNumbers>,
     /// On shard 0 these are the numbers of group 1. On the others they hold only what concerns the shard as a whole.
@@ -63,7 +65,9 @@ pub fn begin_shards(directory: &Directory, origin: Origin, doorbells: &[Arc<dyn 
     let (first, of_node) = (directory.latest().first().clone(), Ending::default());
     let view = client_view(directory, origin, &of_node);
     let (halves, caller) = exchange::connect(capacity, &directory.routes(), doorbells);
+    let mut shared = ports::share(doorbells);
     let begin = |((dispatcher, collector), shard): (_, u8)| {
+        let (client_port, peer_port) = shared[usize::from(shard)].take().unzip();
         let (told, store_told) =
             if shard == 0 { (first.told.clone(), first.store.clone()) } else { Default::default() };
         let (plans, planned) = ring(capacity);
@@ -74,6 +78,7 @@ pub fn begin_shards(directory: &Directory, origin: Origin, doorbells: &[Arc<dyn 
         let ports = TakePorts { plans, demands: demand, settled: settled.clone() };
         let take = Take::new(client_options(config), view.clone(), ports);
         let take = take.routing(directory.routes(), shard).dispatching(dispatcher);
+        let take = client_port.into_iter().fold(take, Take::sharing);
         let reply = Reply::new(planned, answered, refused, settled, None).collecting(collector);
         Begun {
             clients: Some([Box::new(take), Box::new(reply)]),
@@ -82,6 +87,7 @@ pub fn begin_shards(directory: &Directory, origin: Origin, doorbells: &[Arc<dyn 
             caller: caller.clone(),
             shard,
             front: FrontEnds { demands, answers, refusals },
+            peer_port,
             view: view.clone(),
             numbers: members::possible_peers(config).map(|id| (id, PeerNumbers::default())).collect(),
             told,

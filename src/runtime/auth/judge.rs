@@ -4,16 +4,23 @@
 //! with the key by which it does. The replica takes a note for its own look if that is the key that counts for it, and looks for itself
 //! otherwise: its verdicts are the same with a judge and without. What does not hold is noted nowhere, and the replica finds the fault.
 
-use quorate_core::base::{GROUP_ONE, NodeId, Number};
-use quorate_core::crypto::{Keyring, Signed};
+use quorate_core::base::{GROUP_ONE, GroupId, NodeId, Number};
+use quorate_core::catalog::Class;
+use quorate_core::crypto::Keyring;
 use quorate_core::protocol::registry;
 use quorate_core::wire::Opened;
 use quorate_core::wire::roster::Roster;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// Whoever brings a signature that does not hold has so many of its next messages looked at by the replica alone, which for a while takes
 /// nothing of it either: to send such costs less than to look at them.
 const UNSEEN: u32 = 256;
+/// The number of classes whose keys are kept. The cache starts anew when it is full, which also forgets dropped classes.
+const CLASSES_MAX: usize = 256;
+
+/// Finds the class and the leader of a group, if its messages have signatures.
+pub type FindGroup = Box<dyn FnMut(GroupId) -> Option<(Arc<Class>, NodeId)> + Send>;
 
 /// Checks by the keys of the present epoch.
 pub struct Judge {
@@ -25,29 +32,40 @@ pub struct Judge {
     leader: Number,
     /// How many messages of each are not looked at here.
     unseen: BTreeMap<NodeId, u32>,
+    /// Without it there is only group 1.
+    find_group: Option<FindGroup>,
+    /// The keys of classes, by their first group.
+    classes: BTreeMap<GroupId, Keyring>,
 }
 
 impl Judge {
     /// Learns of the keys from the roster.
     pub fn new(roster: Roster, leader: Number) -> Judge {
-        Judge { roster, seen: 0, keys: Keyring::checking([]), leader, unseen: BTreeMap::new() }
+        let (keys, unseen, classes) = (Keyring::checking([]), BTreeMap::new(), BTreeMap::new());
+        Judge { roster, seen: 0, keys, leader, unseen, find_group: None, classes }
+    }
+
+    /// Checks the signatures of the groups that `find_group` finds, and of no others.
+    #[must_use]
+    pub fn finding_groups(self, find_group: FindGroup) -> Judge {
+        Judge { find_group: Some(find_group), ..self }
     }
 
     /// Notes what holds, up to the first signature that does not: whoever sent that shall not have more of them looked at. Gives back how
     /// many there are.
     pub fn judge(&mut self, opened: &mut Opened) -> usize {
-        // The roster has the keys of group 1 only.
-        if opened.group != GROUP_ONE {
-            return 0;
-        }
-        let signed = self.signed(opened);
+        let found = match &mut self.find_group {
+            Some(find_group) => find_group(opened.group).map(|(class, leader)| (Some(class), leader)),
+            None => (opened.group == GROUP_ONE).then(|| (None, NodeId(self.leader.get() as u8))),
+        };
+        let Some((class, leader)) = found else { return 0 };
+        // Group 1 changes its members, so its keys are the roster's.
+        let class = class.filter(|_| opened.group != GROUP_ONE);
+        let signed = registry::signatures(opened.group, &opened.message, opened.from == leader);
         if signed.is_empty() || self.is_unseen(opened.from) {
             return 0;
         }
-        if let Some(roll) = self.roster.news(&mut self.seen) {
-            self.keys = Keyring::checking(roll.membership.signing_keys());
-        }
-        opened.checks = self.keys.check(&signed);
+        opened.checks = self.keys_of(class.as_deref()).check(&signed);
         if opened.checks.len() < signed.len() {
             self.unseen.insert(opened.from, UNSEEN);
         }
@@ -57,8 +75,19 @@ impl Judge {
         self.unseen.get_mut(&node).filter(|left| **left != 0).map(|left| *left -= 1).is_some()
     }
 
-    fn signed(&self, Opened { from, group, message, .. }: &Opened) -> Vec<Signed> {
-        registry::signatures(*group, message, self.leader.get() == u64::from(from.0))
+    /// The keys of a class, or of group 1.
+    fn keys_of(&mut self, class: Option<&Class>) -> &mut Keyring {
+        let Some(class) = class else {
+            if let Some(roll) = self.roster.news(&mut self.seen) {
+                self.keys = Keyring::checking(roll.membership.signing_keys());
+            }
+            return &mut self.keys;
+        };
+        if CLASSES_MAX < self.classes.len() {
+            self.classes.clear();
+        }
+        let keys = || Keyring::checking(class.membership().signing_keys());
+        self.classes.entry(class.first_group).or_insert_with(keys)
     }
 }
 

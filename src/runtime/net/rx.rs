@@ -117,6 +117,8 @@ pub struct Rx {
     following: Option<Following>,
     /// Of a member; a native client has none.
     continuity: Option<Continuity>,
+    /// Whether a group of the node tolerates Byzantine members now, although group 1 may not.
+    has_byzantine_group: Box<dyn Fn() -> bool + Send>,
     /// The feature level that all links were checked against.
     level_checked: u64,
     /// Peers that have shown that this node has lost durable state.
@@ -246,6 +248,7 @@ impl Rx {
             stranger_refused: String::new(),
             following: None,
             continuity: None,
+            has_byzantine_group: Box::new(|| false),
             level_checked: 0,
             contradicted_by: NodeSet::default(),
             failure: None,
@@ -256,6 +259,11 @@ impl Rx {
     pub fn checking(mut self, continuity: Continuity) -> Rx {
         self.continuity = Some(continuity);
         self
+    }
+    /// While `has_byzantine_group` holds, one peer's claim of a rollback does not stop this node.
+    #[must_use]
+    pub fn distrusting(self, has_byzantine_group: impl Fn() -> bool + Send + 'static) -> Rx {
+        Rx { has_byzantine_group: Box::new(has_byzantine_group), ..self }
     }
     /// What has been done so far.
     pub fn counters(&self) -> Counters {

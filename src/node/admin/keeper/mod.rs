@@ -297,16 +297,7 @@ impl Core {
             self.disk_error(group, "storing evidence", &error);
         }
         self.emit(group, Event::Convicted { peer: accused.0, kind: kind.into() });
-        let convicted = Convicted { node: accused.0, kind: kind.into() };
-        if group == GROUP_ONE {
-            return self.status.convict(convicted, proof.clone());
-        }
-        // The admin endpoint serves only proofs that verify against group 1's members.
-        self.status.update(|facts| {
-            if !facts.convicted.contains(&convicted) {
-                facts.convicted.push(convicted);
-            }
-        });
+        self.status.convict_in(group, Convicted { node: accused.0, kind: kind.into() }, proof.clone());
     }
 
     /// Deletes the snapshots of a dropped group. Its evidence stays, because that is about a node. The next start removes what fails here.

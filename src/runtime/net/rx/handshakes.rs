@@ -113,8 +113,8 @@ impl Rx {
     fn contradicted(&mut self, peer: NodeId, evidence: &str) {
         self.contradicted_by.insert(peer);
         let others = self.peers.keys().filter(|id| !is_client(**id)).count();
-        let faulty =
-            if self.continuity.as_ref().is_some_and(|own| own.is_byzantine) { others / 3 } else { 0 };
+        let is_byzantine = self.continuity.as_ref().is_some_and(|own| own.is_byzantine);
+        let faulty = if is_byzantine || (self.has_byzantine_group)() { others / 3 } else { 0 };
         if faulty < self.contradicted_by.len() {
             self.failure = Some(incarnation::refusal(evidence));
         }

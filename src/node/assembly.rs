@@ -1,0 +1,237 @@
+//! Builds a running node from its recovered shards: the agents of each thread, the admin endpoint and the background threads.
+
+use crate::admin::keeper::{KeeperBell, Limits as SnapshotLimits};
+use crate::admin::server::Limits as HttpLimits;
+use crate::admin::status::{Convicted, Facts, PeerFacts};
+use crate::admin::{Context, Event, EventSink, GroupAccess, Keeper, Service, ServiceOptions, Status, Token};
+use crate::agent::NodeAgent;
+use crate::boot::BootedShard;
+use crate::groups::Directory;
+use crate::keys::{Maker, Secrets};
+use crate::liar::{self, Gang, Lies};
+use crate::probe::NodeProbe;
+use crate::run::Core;
+use crate::safeguards::Safeguards;
+use crate::shard_sight::{CatalogSight, LinksSight, LogSight};
+use crate::threads::Threads;
+use crate::watch::{MembersSight, Sights, Watch};
+use crate::wiring::{Begun, Surroundings, Wired, wire_shard};
+use crate::{MORE_PROCESSES, RunError, STALL_AFTER, keeping, machine, reclaim};
+use crossbeam::channel::Sender;
+use quorate_core::base::{GROUP_ONE, Number};
+use quorate_core::protocol::Lead;
+use quorate_runtime::config::cores::Role;
+use quorate_runtime::config::{Member, Resolved};
+use quorate_runtime::io::{SystemEntropy, listener};
+use quorate_runtime::meter::Board;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Commits that the store may be behind and the node still be ready.
+const APPLIED_LAG_MAX: u64 = 1024;
+/// How long a readiness probe waits for its read.
+const PROBE_WAIT: Duration = Duration::from_secs(2);
+
+/// Everything but the threads of the data plane.
+pub(super) struct Node {
+    /// In the order of the threads.
+    pub cores: Vec<Core>,
+    pub service: Service,
+    pub safeguards: Safeguards,
+    /// The thread that returns free memory runs until this is dropped.
+    _reclaim: Sender<()>,
+}
+
+/// What all shards are built with.
+struct Common<'a> {
+    directory: &'a Directory,
+    threads: &'a Threads,
+    secrets: Secrets,
+    status: Arc<Status>,
+    board: Arc<Board>,
+    events: &'a EventSink,
+    snapshot_limits: SnapshotLimits,
+}
+
+pub(super) fn assemble(
+    directory: &Directory,
+    lies: Option<Lies>,
+    threads: &Threads,
+    (begun, booted): (Vec<Begun>, Vec<BootedShard>),
+    events: &EventSink,
+) -> Result<Node, RunError> {
+    let config = directory.config();
+    let common = Common {
+        directory,
+        threads,
+        secrets: Secrets::read(config)?,
+        status: Arc::new(Status::new(threads.count(), STALL_AFTER, facts(config, &booted[0]))),
+        board: Arc::new(Board::new(threads.count())),
+        events,
+        snapshot_limits: keeping::limits(config),
+    };
+    let mut liars = lies.map(|lies| lying(config, &common.secrets, &lies)).transpose()?;
+    // Only the last shard's copy says that the logs exist.
+    let superblock = booted.last().expect("a node has a shard").rest.superblock;
+    let (mut cores, mut keepers, mut probes, mut peers) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+    let (mut keys, mut first) = (Vec::new(), None);
+    for ((begun, booted), shard) in begun.into_iter().zip(booted).zip(0..) {
+        let (bell, snapshots, is_direct) =
+            (KeeperBell::default(), booted.snapshots.clone(), !booted.log.is_buffered());
+        // The attacks concern group 1, so they run on shard 0.
+        let mut wired = common.wire(shard, begun, booted, &bell, liars.take());
+        let sights = sights(&wired, shard, is_direct);
+        let agents = std::mem::take(&mut wired.agents);
+        let Wired { keeper, probe, keys: maker, sight, links, peers: numbers, levels, caller, .. } = wired;
+        let replica = (shard == 0).then_some(sight);
+        cores.extend(common.cores(shard, agents, Sights { links: Some(links), replica, ..sights }));
+        let (limits, reports) = (&common.snapshot_limits, (&common.status, events));
+        keepers.push(keeping::for_shard(directory, shard, keeper, bell, snapshots, limits, reports));
+        probes.push(probe);
+        peers.push(numbers);
+        keys.push(maker);
+        first.get_or_insert((levels, caller));
+    }
+    let (levels, caller) = first.expect("a node has a shard");
+    let safeguards = Safeguards::start(&config.node.dir, superblock, (peers, levels), events.clone())?;
+    let groups = directory.clone();
+    let _reclaim =
+        reclaim::start(move || groups.latest().all.values().map(|group| group.store.memory.get()).sum())
+            .map_err(machine("cannot start the thread that returns free memory", MORE_PROCESSES))?;
+    let probe = NodeProbe::new(probes, GroupAccess { directory: directory.clone(), caller });
+    let keys = keys.into_iter().reduce(Maker::merge).expect("a node has a shard");
+    Ok(Node { cores, service: common.serve(probe, keys, keepers)?, safeguards, _reclaim })
+}
+
+impl Common<'_> {
+    fn wire(
+        &self,
+        shard: u8,
+        begun: Begun,
+        booted: BootedShard,
+        bell: &KeeperBell,
+        liars: Option<(Vec<Gang>, Number)>,
+    ) -> Wired {
+        for (group, engine) in booted.engines() {
+            for (node, kind, proof) in engine.evidence() {
+                let convicted = Convicted { node: node.0, kind: kind.into() };
+                self.status.convict_in(group, convicted, proof.bytes().clone());
+            }
+        }
+        let around = Surroundings {
+            doorbells: &|role| self.threads.doorbell(shard, role),
+            keeper: Arc::new(bell.clone()),
+            entropy: Box::new(SystemEntropy),
+            liars,
+            judges: self.threads.placement.judges(),
+        };
+        wire_shard(begun, self.secrets.clone(), booted, around)
+    }
+
+    /// Distributes one shard's agents over its threads. Each sight goes to the thread of the agent that it watches.
+    fn cores(&self, shard: u8, mut agents: Vec<(Role, Box<dyn NodeAgent>)>, mut sights: Sights) -> Vec<Core> {
+        let config = self.directory.config();
+        let (node, number) = (config.node.id.to_string(), shard.to_string());
+        let labels = [("node", &*node), ("shard", &*number)];
+        let labels = if config.cluster.shards == 1 { &labels[..1] } else { &labels };
+        let core = |(core, roles): (usize, &Vec<Role>)| {
+            let take = |role: &Role| {
+                let at = agents.iter().position(|(of, _)| of == role)?;
+                Some(agents.swap_remove(at).1)
+            };
+            let (has_rx, has_replica) = (roles.contains(&Role::Rx), roles.contains(&Role::Replica));
+            let sights = Sights {
+                links: sights.links.take_if(|_| has_rx),
+                shard_links: sights.shard_links.take_if(|_| has_rx),
+                unlinked: sights.unlinked.clone(),
+                replica: sights.replica.take_if(|_| has_replica),
+                members: sights.members.take_if(|_| has_replica),
+                catalog: sights.catalog.take_if(|_| has_replica),
+                shard_log: sights.shard_log.take_if(|_| has_replica),
+            };
+            let names: Vec<&'static str> = roles.iter().map(|role| role.agent()).collect();
+            let (index, status, board) =
+                (self.threads.index(shard, core), self.status.clone(), self.board.clone());
+            Core {
+                // The thread inserts those that are running already.
+                agents: roles.iter().filter_map(take).collect(),
+                begun: Vec::new(),
+                neighbours: self.threads.neighbours(shard, core),
+                watch: Watch::new(index, status, board, self.events.clone(), &names, labels, sights),
+                stop: self.threads.stop.clone(),
+            }
+        };
+        self.threads.placement.cores.iter().enumerate().map(core).collect()
+    }
+
+    fn serve(self, probe: NodeProbe, keys: Maker, keepers: Vec<Keeper>) -> Result<Service, RunError> {
+        let Common { directory, status, board, events, .. } = self;
+        let admin = &directory.config().admin;
+        let cure = "set admin.listen to a host:port of this machine";
+        let address = listener::resolve(&admin.listen)
+            .map_err(machine(format!("cannot resolve the admin address {}", admin.listen), cure))?[0];
+        // Without a readable token nothing can be changed over HTTP; that is no reason not to serve.
+        let token = Token::read(&admin.token_file)
+            .inspect_err(|error| events.emit(Event::Warning { what: error.to_string() }))
+            .ok();
+        let context = Context {
+            status,
+            board,
+            probe: Arc::new(probe),
+            roster: directory.roster().clone(),
+            keys: Arc::new(keys),
+            token,
+            applied_lag_max: APPLIED_LAG_MAX,
+            probe_wait: PROBE_WAIT,
+            own: Vec::new(),
+        };
+        let options = ServiceOptions { address, limits: HttpLimits::default() };
+        Ok(Service::start_for_shards(options, context, keepers, events.clone())?)
+    }
+}
+
+/// What a shard shows operators, apart from its links and group 1's replica.
+fn sights(wired: &Wired, shard: u8, is_direct: bool) -> Sights {
+    match shard {
+        0 => Sights {
+            unlinked: wired.sight.unlinked.clone(),
+            members: Some(MembersSight::new(wired.roster.clone())),
+            catalog: Some(CatalogSight::new(wired.directory.clone())),
+            ..Sights::default()
+        },
+        _ => Sights {
+            shard_links: Some(LinksSight::new(shard)),
+            shard_log: Some(LogSight::new(shard, wired.sight.log.clone(), is_direct)),
+            ..Sights::default()
+        },
+    }
+}
+
+/// The attacks of a node that was started with `--byzantine`, and the number of the current one.
+fn lying(config: &Resolved, secrets: &Secrets, lies: &Lies) -> Result<(Vec<Gang>, Number), RunError> {
+    let turn =
+        liar::watch(lies).map_err(machine("cannot start the thread for --byzantine", MORE_PROCESSES))?;
+    Ok((lies.liars(config, &secrets.own), turn))
+}
+
+/// The facts that are known before the threads run. `first` is shard 0.
+fn facts(config: &Resolved, first: &BootedShard) -> Facts {
+    let others = config.cluster.members.iter().filter(|m| m.id != config.node.id);
+    let peer = |m: &Member| PeerFacts { node: m.id.0, address: m.peer.clone(), ..PeerFacts::default() };
+    let mut facts = Facts {
+        node: config.node.id.0,
+        cluster: config.cluster.id.to_string(),
+        group: GROUP_ONE.0,
+        protocol: config.group.protocol.name().to_string(),
+        peers: others.map(peer).collect(),
+        version: env!("CARGO_PKG_VERSION").to_string(),
+        wire_version: quorate_core::wire::hello::VERSION.into(),
+        boot: first.origin.boot,
+        feature_level_supported: quorate_core::base::level::NEWEST,
+        shards: config.cluster.shards,
+        ..Facts::default()
+    };
+    facts.log.direct = !first.log.is_buffered();
+    facts.memory.store_bytes_max = config.catalog().default_class().group_memory_max(config.store.maxmemory);
+    facts
+}
