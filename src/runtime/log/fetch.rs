@@ -14,9 +14,10 @@ use super::writer::{FETCH, Log};
 use crate::io::driver::ALIGN;
 use crate::io::{Completion, Driver, Op, Outcome};
 use bytes::Bytes;
-use quorate_core::base::Slot;
+use quorate_core::base::{GroupId, Slot};
+use quorate_core::catalog::GROUPS_MAX;
 use quorate_core::wire::hop::{LogFetch, LogFetched, RecordKind, Stored};
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 /// How many errands are under way at most, answers that nobody has taken included.
 pub const FETCHES_MAX: usize = 8;
@@ -32,6 +33,8 @@ pub(super) struct Fetches {
     running: Vec<Running>,
     answers: VecDeque<LogFetched>,
     counter: u64,
+    /// The groups that were dropped lately, if the log is not durable. It would otherwise wait for their entries.
+    dropped: BTreeSet<GroupId>,
 }
 
 struct Running {
@@ -95,6 +98,16 @@ impl Log {
         }
         moved
     }
+    /// No entry of this group will come any more.
+    pub(super) fn stop_fetching(&mut self, group: GroupId) {
+        if !self.options.durable {
+            let dropped = &mut self.fetches.dropped;
+            if dropped.len() == GROUPS_MAX as usize {
+                dropped.pop_first();
+            }
+            dropped.insert(group);
+        }
+    }
     fn is_on_disk(&self, at: Location) -> bool {
         at.is_archived() || at < self.durable_end
     }
@@ -105,7 +118,8 @@ impl Log {
         let Some(first) = entry(fetch.from) else {
             // Nobody waits for a log that is not durable: what is asked for may still be on its way here.
             let newest = group.map_or(Slot::ZERO, |group| group.newest());
-            let is_to_come = !self.options.durable && newest < fetch.from;
+            let is_dropped = self.fetches.dropped.contains(&fetch.group);
+            let is_to_come = !self.options.durable && newest < fetch.from && !is_dropped;
             return if is_to_come { Step::Wait } else { Step::Gone };
         };
         if !self.is_on_disk(first) {

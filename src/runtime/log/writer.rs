@@ -425,7 +425,8 @@ impl Log {
         match kind {
             RecordKind::Entry | RecordKind::Note | RecordKind::Value => segment.holds(group, place),
             RecordKind::Floor | RecordKind::Reset => self.floors.push_back((self.number + 1, group, place)),
-            RecordKind::Vote | RecordKind::View | RecordKind::Drop => {}
+            RecordKind::Drop => self.stop_fetching(group),
+            RecordKind::Vote | RecordKind::View => {}
         }
         let location = Location { segment: at.segment, position };
         let taken = self.index.insert(&stored, location);

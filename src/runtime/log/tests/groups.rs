@@ -105,6 +105,17 @@ impl World {
     pub(super) fn is_archived(&self, group: GroupId, place: u64) -> bool {
         self.log.index().group(group).unwrap().entry(Slot(place)).unwrap().is_archived()
     }
+    /// Runs rounds of group 1 until a job is planned. It has not begun, and no batch is in flight.
+    fn until_rewriting(&mut self) {
+        while !self.log.is_rewriting() {
+            self.push_busy_round();
+            while self.durable() < self.history.len() {
+                self.append();
+                self.log.prepare_segment(&mut self.driver);
+                self.reap();
+            }
+        }
+    }
     fn has_archive_file(&self) -> bool {
         self.disk.borrow().paths().iter().any(|path| path.extension().is_none())
     }
@@ -330,14 +341,7 @@ fn a_full_disk_postpones_rewriting_and_does_not_hold_back_a_segment_that_dies() 
 fn appends_do_not_wait_for_a_step_of_rewriting() {
     let mut world = World::new();
     world.push_quiet_groups();
-    while !world.log.is_rewriting() {
-        world.push_busy_round();
-        while world.durable() < world.history.len() {
-            world.append();
-            world.log.prepare_segment(&mut world.driver);
-            world.reap();
-        }
-    }
+    world.until_rewriting();
     world.hold();
     assert!(world.log.rewrite(&mut world.driver));
     world.entry(STALLED, 6, 10);
@@ -345,4 +349,64 @@ fn appends_do_not_wait_for_a_step_of_rewriting() {
     world.driver.finish(1);
     world.reap();
     assert_eq!((world.durable(), world.driver.outstanding()), (world.history.len(), 1));
+}
+
+#[test]
+fn a_fetch_from_a_dropped_group_is_answered_even_if_the_log_is_not_durable() {
+    for durable in [true, false] {
+        let mut world = World::with(Options { durable, ..options(1) });
+        world.entry(G2, 1, 10);
+        world.push(G2, RecordKind::Drop, 0, vec![]);
+        world.rest();
+        world.log.fetch(LogFetch { job: JobId(0), group: G2, from: Slot(1), count: 1, bytes: 1 });
+        world.turn();
+        assert_eq!(world.log.take_fetched().unwrap().records, []);
+    }
+}
+
+/// Rewriting leaves out the entries that a drop has voided, so the drop must not be lost afterwards.
+#[test]
+fn a_rewrite_is_committed_only_when_the_records_that_it_relies_on_are_durable() {
+    let mut world = World::new();
+    world.push_quiet_groups();
+    world.until_rewriting();
+    world.hold();
+    world.push(IDLE, RecordKind::Drop, 0, vec![]);
+    world.append();
+    for _ in 0..30 {
+        world.log.rewrite(&mut world.driver);
+        if world.driver.outstanding() == 2 {
+            world.driver.finish(1);
+            world.reap();
+        }
+    }
+    assert!(world.log.rewrite_at().is_none() && world.log.is_rewriting());
+    assert_eq!((world.log.segments[0].sequence, world.log.archive_bytes()), (1, 0));
+    world.driver.finish(0);
+    world.reap();
+    assert!(1 < world.log.segments[0].sequence && 0 < world.log.archive_bytes());
+}
+
+/// Until then recovery reads the old file, so the next compaction must not overwrite it.
+#[test]
+fn the_archive_is_compacted_again_only_when_its_epoch_is_stated() {
+    let mut world = World::archived();
+    [IDLE, STALLED].into_iter().for_each(|group| world.push(group, RecordKind::Drop, 0, vec![]));
+    (1..=6).for_each(|place| world.entry(G2, place, 12_000));
+    world.busy(12);
+    (1..=14).for_each(|place| world.entry(GroupId(6), place, 12_000));
+    world.busy(20);
+    let epoch = world.log.archive.committed.epoch;
+    world.push(GroupId(6), RecordKind::Drop, 0, vec![]);
+    while world.log.archive.committed.epoch == epoch {
+        world.turn();
+    }
+    world.hold();
+    world.push(G2, RecordKind::Drop, 0, vec![]);
+    world.append();
+    world.log.retire();
+    assert!(!world.log.is_rewriting());
+    world.driver.set_order(Order::Submitted);
+    world.restart_whole();
+    assert_eq!(world.log.archive.committed.epoch, epoch + 2);
 }

@@ -54,3 +54,44 @@ fn a_node_lives_three_times_on_a_real_disk() {
         assert_eq!(recovered.iter().filter(|r| r.body.len() == 1 << 20).count(), [0, 0, 5, 7][life as usize]);
     }
 }
+
+#[test]
+fn the_archive_is_written_compacted_and_recovered_on_a_real_disk() {
+    let data = Data(std::env::temp_dir().join(format!("quorate-log-archive-{}", std::process::id())));
+    std::fs::create_dir_all(&data.0).unwrap();
+    let options = |generation| Options { directory: data.0.clone(), ..options(generation) };
+    let mut driver = Uring::new(UringOptions::NODE).unwrap();
+    let mut log = Log::recover(&mut driver, options(1), &mut |_| {}).unwrap();
+    log.start(1, &mut driver).unwrap();
+    let (mut script, mut taken, mut completions) = (World::new(), 0, Vec::new());
+    script.push_quiet_groups();
+    for round in 0..16 {
+        if round == 8 {
+            script.push(groups::DROPPED, RecordKind::Drop, 0, vec![]);
+            script.push(groups::IDLE, RecordKind::Floor, 5, vec![]);
+            script.push(groups::STALLED, RecordKind::Floor, 3, vec![]);
+        }
+        script.push_busy_round();
+        while taken < script.history.len() || !log.is_quiet() || log.is_rewriting() {
+            let mut rest = script.history[taken..].iter().cloned();
+            taken += log.append(&mut driver, &mut || rest.next());
+            log.seal(&mut driver);
+            log.prepare(&mut driver);
+            driver.park(Some(driver.now().after(Duration::from_millis(1))));
+            driver.reap(&mut completions);
+            completions.drain(..).for_each(|c| log.complete(c, &mut driver));
+            assert!(log.failed().is_none(), "{:?}", log.failed());
+        }
+    }
+    assert!(0 < log.figures.compactions && 0 < log.index().usage().in_archive);
+    // Zeros may still be on their way to the next segment.
+    while log.preparing.is_some() {
+        log.prepare(&mut driver);
+        driver.park(log.prepare_at());
+        driver.reap(&mut completions);
+        completions.drain(..).for_each(|c| log.complete(c, &mut driver));
+    }
+    let mut recovered = Vec::new();
+    Log::recover(&mut driver, options(2), &mut |stored| recovered.push(stored)).unwrap();
+    assert_eq!(fold(&recovered), fold(&script.history));
+}
