@@ -109,6 +109,27 @@ fn an_old_copy_of_the_archive_and_the_archive_of_another_shard_are_refused() {
     assert!(matches!(world.recover(), Err(LogError::Damaged { offset: 0, .. })));
 }
 
+/// A batch that was written and never committed verifies, and the next incarnation writes over it.
+#[test]
+fn an_abandoned_batch_does_not_pass_for_a_lost_write() {
+    let mut world = World::new();
+    world.entry(IDLE, 1, 10);
+    while world.log.index().usage().in_archive == 0 {
+        if world.is_at_rest() {
+            world.push_busy_round();
+        }
+        world.step();
+    }
+    world.lose_power(|_| Survival::Old);
+    let abandoned = world.disk.borrow().content(&archive_file()).unwrap().to_vec();
+    world.restart();
+    assert_eq!(world.log.archive_bytes(), 0);
+    world.busy(2);
+    assert_eq!(world.log.archive_bytes(), abandoned.len() as u64);
+    world.disk.borrow_mut().tamper(&archive_file(), &mut |bytes| bytes.clone_from(&abandoned));
+    assert!(matches!(world.recover(), Err(LogError::Damaged { offset: 4096, .. })));
+}
+
 #[test]
 fn damage_that_rewriting_or_a_fetch_meets_stops_the_log() {
     let flip = |world: &World, path: &Path| {

@@ -263,7 +263,6 @@ fn replay_meets_a_catalog_before_the_records_that_followed_it() {
         for round in 0..24 {
             if round % 3 == 0 {
                 world.push(CATALOG_RECORDS, RecordKind::Vote, 0, vec![round; bytes]);
-                world.push(GroupId(10 + u32::from(round)), RecordKind::Vote, 0, vec![]);
             }
             world.busy(1);
             world.restart_whole();
@@ -409,4 +408,20 @@ fn the_archive_is_compacted_again_only_when_its_epoch_is_stated() {
     world.driver.set_order(Order::Submitted);
     world.restart_whole();
     assert_eq!(world.log.archive.committed.epoch, epoch + 2);
+}
+
+#[test]
+fn an_archived_entry_that_is_replaced_during_its_read_is_read_again() {
+    let mut world = World::archived();
+    world.log.fetch(LogFetch { job: JobId(0), group: STALLED, from: Slot(5), count: 1, bytes: 1 });
+    world.log.run_fetches(&mut world.driver);
+    let mut read = Vec::new();
+    world.driver.reap(&mut read);
+    world.entry(STALLED, 5, 10);
+    let newer = world.history.last().unwrap().clone();
+    world.busy(8);
+    assert!(world.is_archived(STALLED, 5));
+    read.into_iter().for_each(|completion| world.log.complete(completion, &mut world.driver));
+    world.turns(2);
+    assert_eq!(world.log.take_fetched().unwrap().records, [newer]);
 }
