@@ -3,7 +3,6 @@
 use super::local::{compose, integer, other_subcommand};
 use super::session::{Args, Desk, Identity, Replies, Session, wrong_number};
 use crate::resp::reply::Version;
-use quorate_core::base::Instant;
 use std::fmt::Write;
 
 /// Longest name, library name and library version, in bytes: all connections' are kept.
@@ -23,6 +22,14 @@ pub(super) fn set_name(session: &Session, desk: &mut Desk, name: &[u8]) -> Resul
     Ok(())
 }
 
+/// Sets whether the connection's commands may overtake its earlier ones for other groups.
+pub(super) fn set_relaxed(session: &mut Session, desk: &mut Desk, is_relaxed: bool) {
+    session.sequence.is_relaxed = is_relaxed;
+    if let Some(identity) = identity(session, desk) {
+        identity.is_relaxed = is_relaxed;
+    }
+}
+
 /// Names stand in lines that are split at spaces: letters that would break a line are refused, as in Redis.
 fn checked(what: &str, name: &[u8]) -> Result<Vec<u8>, String> {
     if !name.iter().all(|b| b.is_ascii_graphic()) {
@@ -35,13 +42,14 @@ fn checked(what: &str, name: &[u8]) -> Result<Vec<u8>, String> {
 }
 
 /// The subcommands that take no more and no fewer than so many arguments, CLIENT and their name included.
-const ARITIES: [(&str, usize); 9] = [
+const ARITIES: [(&str, usize); 10] = [
     ("GETNAME", 2),
     ("GETREDIR", 2),
     ("ID", 2),
     ("INFO", 2),
     ("NO-EVICT", 3),
     ("NO-TOUCH", 3),
+    ("ORDER", 3),
     ("REPLY", 3),
     ("SETINFO", 4),
     ("SETNAME", 3),
@@ -69,12 +77,18 @@ pub(super) fn answer(session: &mut Session, desk: &mut Desk, args: Args) {
         let id = identity(session, desk).map_or(0, |identity| identity.id);
         session.reply(desk, |out| out.integer(id as i64));
     } else if args.is(1, "INFO") {
-        let line = identity(session, desk).cloned().map(|identity| line(&identity, desk.now));
+        let line = identity(session, desk).cloned().map(|identity| line(&identity, desk));
         session.reply(desk, |out| out.verbatim(&line.unwrap_or_default()));
     } else if args.is(1, "LIST") {
         list(session, desk, args);
     } else if args.is(1, "REPLY") {
         reply(session, desk, args);
+    } else if args.is(1, "ORDER") {
+        if !args.is(2, "RELAXED") && !args.is(2, "STRICT") {
+            return session.error(desk, "ERR syntax error; use CLIENT ORDER STRICT or CLIENT ORDER RELAXED");
+        }
+        set_relaxed(session, desk, args.is(2, "RELAXED"));
+        session.reply(desk, |out| out.ok());
     } else if args.is(1, "NO-EVICT") || args.is(1, "NO-TOUCH") {
         let known = args.is(2, "ON") || args.is(2, "OFF");
         done(if known { Ok(()) } else { Err("ERR syntax error".to_string()) }, session, desk);
@@ -146,20 +160,21 @@ fn list(session: &mut Session, desk: &mut Desk, args: Args) {
     }
     compose(session, desk, |desk, out| {
         let shown = |i: &&Identity| !none && wanted.as_ref().is_none_or(|ids| ids.contains(&(i.id as i64)));
-        let lines = desk.directory.iter().flatten().filter(shown).map(|i| line(i, desk.now));
+        let lines = desk.directory.iter().flatten().filter(shown).map(|i| line(i, desk));
         out.verbatim(&lines.collect::<String>());
     });
 }
 
 /// A line of CLIENT LIST. Its names are graphic ASCII.
-fn line(identity: &Identity, now: Instant) -> String {
+fn line(identity: &Identity, desk: &Desk) -> String {
+    let now = desk.now;
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let version = if identity.version == Version::Resp3 { 3 } else { 2 };
     let mut line = String::new();
     let written = writeln!(
         line,
         "id={} addr={} laddr={} name={} age={} idle={} flags={} db=0 sub=0 psub=0 multi={} cmd={} user=default redir=-1 \
-         resp={} lib-name={} lib-ver={}",
+         resp={} lib-name={} lib-ver={}{}",
         identity.id,
         identity.peer,
         identity.local,
@@ -172,6 +187,12 @@ fn line(identity: &Identity, now: Instant) -> String {
         version,
         text(&identity.library),
         text(&identity.library_version),
+        match identity.is_relaxed {
+            true => " order=relaxed",
+            // With one group the line stays as Redis clients know it.
+            false if desk.groups.is_single() => "",
+            false => " order=strict",
+        },
     );
     written.expect("a string takes whatever is written");
     line

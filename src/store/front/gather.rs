@@ -1,6 +1,6 @@
-//! Gathers the commands of all connections into one write batch and one read batch.
+//! Gathers the commands of all connections for one group into a write batch and a read batch.
 //!
-//! A command is copied once, here. Batches of a road are numbered from 1 without holes.
+//! A command is copied once, here. Batches of a road are numbered from 1 without holes; `groups` renumbers them as they leave.
 //!
 //! A batch costs every node writes to its log, messages and wake-ups, however small it is. So while a write batch is on its way, what
 //! comes meanwhile is gathered into the next one ([`Lingering`] says for how long), which leaves at the latest when those before are
@@ -129,10 +129,23 @@ impl Road {
             pending_cost: Cost::default(),
         }
     }
-    /// The number of the batch that is being gathered, and how many commands it has.
+    /// The number of the batch that is being gathered.
+    pub fn number(&self) -> u64 {
+        self.number
+    }
+    /// How many commands it has.
     #[inline]
-    pub fn place(&self) -> (u64, u32) {
-        (self.number, self.count)
+    pub fn count(&self) -> u32 {
+        self.count
+    }
+    /// How many batches have left and are not answered.
+    #[inline]
+    pub fn in_flight(&self) -> usize {
+        self.pending.len()
+    }
+    /// Every batch up to this number is answered.
+    pub fn settled(&self) -> u64 {
+        self.pending.front().map_or(self.number, |(number, ..)| *number) - 1
     }
     /// Bytes gathered.
     #[inline]
@@ -164,14 +177,17 @@ impl Road {
     pub fn holds(&self, mark: &Mark) -> bool {
         self.number == mark.number
     }
+    /// Appends a command, and returns its size in bytes.
     #[inline]
-    pub fn add<'a>(&mut self, op: Op, flags: u8, cost: Cost, args: impl Iterator<Item = &'a [u8]>) {
+    pub fn add<'a>(&mut self, op: Op, flags: u8, cost: Cost, args: impl Iterator<Item = &'a [u8]>) -> usize {
         if self.bytes.capacity() == 0 {
             self.bytes.reserve(self.expected + self.expected / 8 + 512);
         }
+        let before = self.bytes.len();
         batch::write(&mut self.bytes, op, flags, args);
         self.count += 1;
         self.cost += cost;
+        self.bytes.len() - before
     }
     fn leave(&mut self) -> Option<(u64, Bytes, u64)> {
         if self.count == 0 {
@@ -191,14 +207,13 @@ impl Road {
         (self.count, self.is_sealed) = (0, false);
         Some((number, Bytes::from(bytes), cost.growth))
     }
-    fn settled(&mut self, number: u64) {
-        while let Some(&(first, bytes, cost)) = self.pending.front()
-            && first <= number
-        {
-            self.pending_bytes -= bytes as u64;
-            self.pending_cost -= cost;
-            self.pending.pop_front();
-        }
+    /// Accounts for the answer to a batch in flight, and returns its bytes and cost. A failure can overtake earlier answers.
+    pub fn settle(&mut self, number: u64) -> (usize, Cost) {
+        let position = self.pending.iter().position(|(other, ..)| *other == number);
+        let (_, bytes, cost) = position.and_then(|at| self.pending.remove(at)).expect("a batch settles once");
+        self.pending_bytes -= bytes as u64;
+        self.pending_cost -= cost;
+        (bytes, cost)
     }
 }
 
@@ -264,11 +279,6 @@ impl Gather {
         let (id, body, _) = self.reads.leave()?;
         Some(Demand::Read { id, body })
     }
-    /// Batches up to these numbers are answered.
-    pub fn settled(&mut self, writes: u64, reads: u64) {
-        self.writes.settled(writes);
-        self.reads.settled(reads);
-    }
     /// Bytes that are gathered, or have left and are not answered.
     #[inline]
     pub fn pending_bytes(&self) -> u64 {
@@ -317,9 +327,12 @@ mod tests {
             assert_eq!((got, growth, body.len()), (sequence, 100, 13));
         }
         assert_eq!((gather.pending_bytes(), gather.pending_growth(), gather.pending_reply()), (39, 300, 21));
-        gather.settled(2, 0);
+        gather.writes.settle(2);
+        assert_eq!((gather.writes.settled(), gather.pending_bytes()), (0, 26), "batch 1 is still in flight");
+        gather.writes.settle(1);
+        assert_eq!(gather.writes.settled(), 2);
         assert_eq!((gather.pending_bytes(), gather.pending_growth(), gather.is_settled()), (13, 100, false));
-        gather.settled(3, 0);
+        gather.writes.settle(3);
         assert!(gather.is_settled() && gather.pending_reply() == 0);
     }
 
@@ -335,7 +348,7 @@ mod tests {
         gather.writes.add(Op::Incr, 0, cost(0, 0), key("third"));
         assert_eq!(gather.leave_due_writes(Instant(start.0 + 1)), None);
         assert_eq!(gather.due(), Some(start.after(Lingering::LEADER.linger)));
-        gather.settled(1, 0);
+        gather.writes.settle(1);
         let Some(Demand::Write { sequence: 2, body, .. }) = gather.leave_due_writes(Instant(start.0 + 2))
         else {
             panic!("the one before is answered")
@@ -358,7 +371,9 @@ mod tests {
         gather.writes.add(Op::Incr, 0, cost(0, 0), key("alone"));
         assert!(gather.leave_due_writes(now).is_some(), "nothing is on its way");
         let few = Lingering::of(4).few;
-        (0..few).for_each(|_| gather.writes.add(Op::Incr, 0, cost(0, 0), key("a")));
+        for _ in 0..few {
+            gather.writes.add(Op::Incr, 0, cost(0, 0), key("a"));
+        }
         assert_eq!(gather.leave_due_writes(now), None);
         assert_eq!(gather.due(), Some(now.after(Lingering::of(4).linger)));
         gather.lingering = Lingering::of(7);
@@ -372,7 +387,9 @@ mod tests {
         let mut gather = Gather::new(lingering);
         let mut now = Instant(1);
         let add = |gather: &mut Gather, count: u32, now: Instant| {
-            (0..count).for_each(|_| gather.writes.add(Op::Incr, 0, cost(0, 0), key("a")));
+            for _ in 0..count {
+                gather.writes.add(Op::Incr, 0, cost(0, 0), key("a"));
+            }
             gather.leave_due_writes(now)
         };
         assert!(add(&mut gather, 1, now).is_some(), "nothing is on its way");
@@ -387,9 +404,11 @@ mod tests {
             assert!(gather.leave_due_writes(now).is_some());
         }
         assert_eq!((add(&mut gather, few, now), gather.due()), (None, None), "enough are on their way");
-        gather.settled(1, 0);
+        gather.writes.settle(1);
         assert_eq!(gather.due(), Some(now.after(linger)));
-        gather.settled(open_max as u64, 0);
+        for number in 2..=open_max as u64 {
+            gather.writes.settle(number);
+        }
         assert!(gather.leave_due_writes(now).is_some(), "nothing is on its way");
     }
 

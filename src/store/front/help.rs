@@ -14,10 +14,11 @@ const HELPS: [(&str, &[Line]); 8] = [
             ("INFO", "Return information about this connection."),
             (
                 "LIST [TYPE NORMAL|MASTER|REPLICA|PUBSUB] [ID <id> [<id> ...]]",
-                "Return information about the connections of this node.",
+                "Return information about the connections of this node, or of this shard if it has several.",
             ),
             ("NO-EVICT ON|OFF", "No effect: a client that reads its replies is never evicted."),
             ("NO-TOUCH ON|OFF", "No effect: keys have no access time."),
+            ("ORDER STRICT|RELAXED", "Keep the order of commands across groups, or only within each group."),
             ("REPLY ON|OFF|SKIP", "Turn replies on this connection on or off, or skip the next one."),
             (
                 "SETINFO LIB-NAME|LIB-VER <value>",

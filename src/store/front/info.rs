@@ -1,6 +1,7 @@
 //! INFO, ROLE and CONFIG GET: facts and figures of this node in the form that clients and tools parse.
 
 use super::local::{compose, other_subcommand};
+use super::routes::GroupView;
 use super::session::{Args, Desk, Session, wrong_number};
 use super::view::REDIS_VERSION;
 use quorate_core::base::{NodeId, Reign};
@@ -34,6 +35,7 @@ pub(super) fn answer(session: &mut Session, desk: &mut Desk, args: Args) {
         }
         out.verbatim(&text);
     });
+    desk.count_groups_as_work();
 }
 
 fn line(text: &mut String, line: std::fmt::Arguments) {
@@ -71,10 +73,20 @@ fn clients(desk: &Desk) -> String {
     ])
 }
 
+/// Adds up a number over the groups of which this node has a replica.
+fn sum(desk: &Desk, number: impl Fn(&GroupView) -> u64) -> u64 {
+    desk.groups
+        .views()
+        .filter(|group| group.is_member)
+        .map(|group| number(group))
+        .fold(0, u64::saturating_add)
+}
+
 fn memory(desk: &Desk) -> String {
+    let is_limited = desk.groups.views().all(|group| !group.is_member || group.memory_max != 0);
     lines(&[
-        ("used_memory", desk.memory.to_string()),
-        ("maxmemory", desk.view.memory_max.to_string()),
+        ("used_memory", sum(desk, |group| group.extent.memory.get()).to_string()),
+        ("maxmemory", if is_limited { sum(desk, |group| group.memory_max) } else { 0 }.to_string()),
         ("maxmemory_policy", "noeviction".to_string()),
     ])
 }
@@ -138,10 +150,10 @@ fn cluster(_: &Desk) -> String {
 }
 
 fn keyspace(desk: &Desk) -> String {
-    match desk.view.facts.keys.get() {
+    match sum(desk, |group| group.keys.get()) {
         0 => String::new(),
         keys => {
-            let expires = desk.view.facts.expiring.get();
+            let expires = sum(desk, |group| group.expiring.get());
             lines(&[("db0", format!("keys={keys},expires={expires},avg_ttl=0"))])
         }
     }

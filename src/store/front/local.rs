@@ -194,6 +194,7 @@ fn reset(session: &mut Session, desk: &mut Desk) {
     session.end_transaction();
     session.version = Version::Resp2;
     session.replies = Replies::On;
+    client::set_relaxed(session, desk, false);
     session.authenticated = desk.secret.is_none();
     if let Some(identity) = client::identity(session, desk) {
         identity.name.clear();

@@ -1,8 +1,8 @@
 //! Client connections. Two agents on one thread, since both name the same sockets:
 //!
 //! - [`Take`] accepts, receives, parses, answers what concerns the connection alone (`session`, `local`), queues transactions
-//!   (`transaction`), and gathers what concerns
-//!   the data into batches (`gather`). A `seat` is what it holds of one connection.
+//!   (`transaction`), finds the group of each other command (`route`), and gathers it into that group's batches (`groups`, `gather`). It
+//!   splits a command that spans groups (`span`), whose replies `Reply` joins (`merge`). A `seat` is what it holds of one connection.
 //! - [`Reply`] puts what the store, the replica and `Take` answer into the order of each connection (`order`) and sends it.
 //!
 //! What flows down is a ring of [`plan::Planned`]: for each connection, in its order, where its next replies will come from. What flows
@@ -10,7 +10,7 @@
 //!
 //! # Why the commands of a connection take effect in the order sent, and reads are linearizable
 //!
-//! Two roads lead to the store. A *write batch* goes through the log; a *read batch* waits for a read index (thesis 6.4) and is then
+//! Two roads lead to the store of a group. A *write batch* goes through the log; a *read batch* waits for a read index (thesis 6.4) and is then
 //! answered from the own store without touching the log. On either road commands keep their order: the log applies batches of a lane
 //! by their sequence, read batches are granted and answered by their id. So order can be lost only between the roads, and three rules
 //! (`session`) keep it there:
@@ -27,6 +27,16 @@
 //! connection of any node: in the log because its place is decided after it came, by the index because the leader proves its
 //! leadership after it came. With the log's total order of writes that is linearizability.
 //!
+//! Rules 1 to 3 hold within each group. Groups share no log, so a fourth rule (`sequence`) orders the commands for different groups:
+//!
+//! 4. A command waits until the connection's earlier commands for other groups are answered. A command that spans groups waits for all
+//!    earlier commands, and all later ones wait for it.
+//!
+//! An answered command has taken effect, so the next takes effect later. The rule includes reads after reads. Suppose that a writer sets
+//! `data` in one group and then `ready` in another, and that a reader pipelines `GET ready` and `GET data`. If the second read ran first,
+//! the reader could see `ready` without `data`. An error is an answer too: after `-INDETERMINATE` the connection goes on, and the command
+//! may still take effect later. `CLIENT ORDER RELAXED` turns rule 4 off. Each command then stays linearizable, and replies stay in order.
+//!
 //! # Why replies cannot take all memory
 //!
 //! Nine bytes can ask for a megabyte. A command is handed on only when its reply has room, by an upper bound that is known before
@@ -41,15 +51,21 @@ mod cluster;
 pub mod exchange;
 mod fronts;
 mod gather;
+mod groups;
 mod help;
 mod info;
 mod local;
+mod merge;
 mod order;
 pub mod plan;
 mod reply;
+mod route;
 pub mod routes;
+mod scan;
 mod seat;
+mod sequence;
 mod session;
+mod span;
 mod take;
 mod transaction;
 mod verify;
@@ -100,7 +116,7 @@ pub struct Options {
     pub backlog_bytes_total_max: usize,
     /// A connection that must wait because of its unsent replies, and takes none of them for so long, is closed.
     pub stall_max: Duration,
-    /// Reads go the way of writes, so that every replica answers them: no node's own word is enough.
+    /// Reads go the way of writes, so that every replica answers them. With [`Take::routing`], each group decides this itself.
     pub reads_in_log: bool,
 }
 

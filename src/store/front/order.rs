@@ -3,11 +3,14 @@
 //! Every command belongs to a range, every range to a batch, and each costs the same whatever number of commands it has. A batch is
 //! kept until all its ranges have been served and no longer; what comes for a batch that is gone, or answered, is dropped.
 
-use super::plan::{Flow, Plan, Range};
+use super::exchange::Kind;
+use super::merge::Merge;
+use super::plan::{Boundary, Flow, Plan, Range, Settled, SpanPlan};
 use bytes::Bytes;
 use quorate_core::wire::hop::Failure;
 use quorate_runtime::io::Fd;
-use std::collections::VecDeque;
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 /// What became of a batch.
@@ -17,11 +20,9 @@ pub(super) enum Outcome {
     Replies(Bytes, Vec<u32>),
     /// One error for every command.
     Failed(Failure),
-    /// Served whole: nothing of it is kept.
-    Served,
 }
 
-/// A batch on its way. Invariant: `outcome` is `Served` only when `ranges` is 0.
+/// A batch with ranges that are not served.
 #[derive(Debug, Default)]
 struct Batch {
     /// How many ranges are not served.
@@ -31,42 +32,29 @@ struct Batch {
     seats: Vec<u32>,
 }
 
-/// The batches of one road, numbered from 1 without holes.
-#[derive(Debug)]
+/// The batches of one road. They are answered and served in any order, so a stalled group keeps only its own batches here.
+#[derive(Debug, Default)]
 pub(super) struct Road {
-    /// The number of `batches[0]`.
-    first: u64,
-    batches: VecDeque<Batch>,
-    /// Every batch up to this number is answered. Invariant: `first <= settled + 1`.
+    batches: BTreeMap<u64, Batch>,
+    /// The highest number that was planned.
+    planned: u64,
+    /// Every batch up to this number is answered.
     settled: u64,
 }
 
 impl Road {
-    fn new() -> Road {
-        Road { first: 1, batches: VecDeque::new(), settled: 0 }
-    }
     /// Every batch up to this number is answered.
     pub fn settled(&self) -> u64 {
         self.settled
     }
-    fn batch(&mut self, number: u64) -> Option<&mut Batch> {
-        let place = number.checked_sub(self.first)?;
-        self.batches.get_mut(usize::try_from(place).ok()?)
-    }
-    /// Whether the batch got an error although it may take effect.
-    fn is_uncertain(&mut self, number: u64) -> bool {
-        let outcome = self.batch(number).and_then(|batch| batch.outcome.as_ref());
-        matches!(outcome, Some(Outcome::Failed(Failure::Indeterminate | Failure::Unverified)))
-    }
     /// A range of the batch is wanted. Plans come before answers, so the batch is unanswered.
     fn expect(&mut self, seat: u32, number: u64) {
-        let next = self.first + self.batches.len() as u64;
-        assert!(self.first <= number && number <= next, "batches are numbered without holes");
-        if number == next {
-            self.batches.push_back(Batch::default());
-        }
-        let batch = self.batch(number).expect("it was made");
-        assert!(batch.outcome.is_none(), "a batch is planned whole before it leaves");
+        let batch = self.batches.entry(number).or_default();
+        assert!(
+            self.settled < number && batch.outcome.is_none(),
+            "a batch is planned whole before it leaves"
+        );
+        self.planned = self.planned.max(number);
         batch.ranges += 1;
         if batch.seats.last() != Some(&seat) {
             batch.seats.push(seat);
@@ -74,36 +62,37 @@ impl Road {
     }
     /// Takes the first answer to a batch; tells whose it is.
     fn answer(&mut self, number: u64, outcome: Outcome) -> Vec<u32> {
-        let Some(batch) = self.batch(number).filter(|b| b.outcome.is_none()) else { return Vec::new() };
+        let Some(batch) = self.batches.get_mut(&number).filter(|b| b.outcome.is_none()) else {
+            return Vec::new();
+        };
         batch.outcome = Some(outcome);
         let seats = std::mem::take(&mut batch.seats);
-        let mut next = self.settled + 1;
-        while self.batch(next).is_some_and(|b| b.outcome.is_some()) {
-            self.settled = next;
-            next += 1;
-        }
+        let unanswered = self.batches.range(self.settled + 1..).find(|(_, batch)| batch.outcome.is_none());
+        self.settled = unanswered.map_or(self.planned, |(number, _)| number - 1);
         seats
     }
-    /// Writes the replies to a range, if they are there.
-    fn serve(&mut self, range: &Range, outbox: Option<&mut Outbox>) -> bool {
-        let batch = self.batch(range.batch).expect("a batch is kept while a range of it is not served");
+    /// Passes the outcome of a range's batch to `write`, if it is there.
+    #[inline]
+    fn serve(&mut self, range: &Range, write: impl FnOnce(&Outcome)) -> bool {
+        let Entry::Occupied(mut entry) = self.batches.entry(range.batch) else {
+            unreachable!("a batch is kept while a range of it is not served")
+        };
+        let batch = entry.get_mut();
         let Some(outcome) = &batch.outcome else { return false };
-        if let Some(outbox) = outbox.filter(|_| !range.silent) {
-            outcome.write(range, outbox);
-        }
+        write(outcome);
         batch.ranges -= 1;
         if batch.ranges == 0 {
-            batch.outcome = Some(Outcome::Served);
-        }
-        while let Some(Outcome::Served) = self.batches.front().and_then(|b| b.outcome.as_ref()) {
-            self.batches.pop_front();
-            self.first += 1;
+            entry.remove();
         }
         true
     }
 }
 
 impl Outcome {
+    /// Whether the batch got an error although it may take effect.
+    fn is_uncertain(&self) -> bool {
+        matches!(self, Outcome::Failed(Failure::Indeterminate | Failure::Unverified))
+    }
     fn write(&self, range: &Range, outbox: &mut Outbox) {
         let (first, count) = (range.first as usize, range.count as usize);
         match self {
@@ -112,8 +101,22 @@ impl Outcome {
                 outbox.push(replies, start, ends[first + count - 1] as usize);
             }
             Outcome::Failed(why) => (0..count).for_each(|_| outbox.push_small(text(*why).as_bytes())),
-            Outcome::Served => unreachable!("a range is served once"),
         }
+    }
+    /// Adds the replies to a range to a merge. `merging` is the number of bytes that all merges hold.
+    fn merge(&self, range: &Range, merge: &mut Merge, merging: &mut usize) {
+        let others = *merging - merge.len();
+        for index in range.first as usize..(range.first + range.count) as usize {
+            let reply = match self {
+                Outcome::Replies(replies, ends) => {
+                    let start = if index == 0 { 0 } else { ends[index - 1] as usize };
+                    &replies[start..ends[index] as usize]
+                }
+                Outcome::Failed(why) => text(*why).as_bytes(),
+            };
+            merge.add(reply, self.is_uncertain(), others);
+        }
+        *merging = others + merge.len();
     }
 }
 
@@ -222,6 +225,8 @@ pub(super) struct Line {
     pub life: u32,
     /// What is still to be answered, in order.
     waiting: VecDeque<Plan>,
+    /// Set while the ranges at the front of `waiting` are the parts of one command.
+    merge: Option<Box<Merge>>,
     pub outbox: Outbox,
     answered: u64,
     /// Handed to the kernel and not yet sent.
@@ -295,20 +300,43 @@ pub(super) struct Order {
     pub unsent: u64,
     /// Commands answered.
     pub answered: u64,
+    /// Bytes that the merges of all lines hold.
+    merging: usize,
+    /// Batches that were answered out of order since the last `publish`.
+    early: Vec<(Kind, u64)>,
 }
 
 impl Order {
     pub fn new() -> Order {
         Order {
-            writes: Road::new(),
-            reads: Road::new(),
+            writes: Road::default(),
+            reads: Road::default(),
             lines: Vec::new(),
             ready: Vec::new(),
             lives: 0,
             broken: 0,
             unsent: 0,
             answered: 0,
+            merging: 0,
+            early: Vec::new(),
         }
+    }
+
+    /// Tells `take` how far things are. Returns how much has changed: `take`, which works before `reply`, must look again.
+    pub fn publish(&mut self, settled: &Settled) -> usize {
+        let Settled { writes, reads, unsent, broken, early } = settled;
+        let mut changed = self.early.len();
+        if 0 < changed {
+            early.append(&mut self.early);
+        }
+        let values = [self.writes.settled(), self.reads.settled(), self.unsent, self.broken];
+        for (number, value) in [writes, reads, unsent, broken].into_iter().zip(values) {
+            if number.get() != value {
+                number.set(value);
+                changed += 1;
+            }
+        }
+        changed
     }
 
     /// Takes the next plan of a seat.
@@ -318,7 +346,7 @@ impl Order {
             Plan::Write(range) => self.writes.expect(seat, range.batch),
             Plan::Read(range) => self.reads.expect(seat, range.batch),
             Plan::Abandon => self.break_off(seat),
-            Plan::Local { .. } | Plan::Close => {}
+            Plan::Local { .. } | Plan::Close | Plan::Span(_) => {}
         }
         let line = self.lines[seat as usize].as_mut().expect("plans are of open connections");
         line.waiting.push_back(plan);
@@ -340,6 +368,7 @@ impl Order {
             flow,
             life: self.lives,
             waiting: VecDeque::new(),
+            merge: None,
             outbox: Outbox::default(),
             answered: 0,
             under_way: 0,
@@ -353,12 +382,18 @@ impl Order {
 
     /// Takes what became of a write batch.
     pub fn answer_write(&mut self, number: u64, outcome: Outcome) {
-        let seats = self.writes.answer(number, outcome);
-        seats.into_iter().for_each(|seat| self.list(seat));
+        self.answer(Kind::Write, number, outcome);
     }
     /// Takes what became of a read batch.
     pub fn answer_read(&mut self, number: u64, outcome: Outcome) {
-        let seats = self.reads.answer(number, outcome);
+        self.answer(Kind::Read, number, outcome);
+    }
+    fn answer(&mut self, kind: Kind, number: u64, outcome: Outcome) {
+        let road = if kind == Kind::Write { &mut self.writes } else { &mut self.reads };
+        let seats = road.answer(number, outcome);
+        if road.settled < number && !seats.is_empty() {
+            self.early.push((kind, number));
+        }
         seats.into_iter().for_each(|seat| self.list(seat));
     }
 
@@ -392,6 +427,7 @@ impl Order {
     pub fn close(&mut self, seat: u32) {
         if let Some(line) = self.lines[seat as usize].take() {
             self.unsent -= line.unsent();
+            self.merging -= line.merge.as_ref().map_or(0, |merge| merge.len());
             line.gone();
         }
     }
@@ -408,7 +444,7 @@ impl Order {
     fn serve(&mut self, seat: u32) {
         let Some(line) = self.lines[seat as usize].as_mut() else { return };
         line.listed = false;
-        let before = (line.outbox.bytes, line.answered);
+        let (before, mut parts) = ((line.outbox.bytes, line.answered), 0);
         while let Some(plan) = line.waiting.front() {
             let outbox = (!line.broken).then_some(&mut line.outbox);
             let count = match plan {
@@ -421,13 +457,38 @@ impl Order {
                 Plan::Write(range) | Plan::Read(range) => {
                     let writes = matches!(plan, Plan::Write(_));
                     let road = if writes { &mut self.writes } else { &mut self.reads };
-                    if writes && road.is_uncertain(range.batch) {
-                        line.flow.set_last_uncertain(line.answered + u64::from(range.count));
-                    }
-                    if !road.serve(range, outbox) {
+                    let answered = line.answered + u64::from(range.count);
+                    let is_served = road.serve(range, |outcome| {
+                        if writes && outcome.is_uncertain() {
+                            line.flow.set_last_uncertain(answered);
+                        }
+                        if let Some(merge) = &mut line.merge {
+                            outcome.merge(range, merge, &mut self.merging);
+                            parts += u64::from(range.count);
+                            if merge.is_decided() {
+                                line.flow.set_last_decisive(answered);
+                            }
+                        } else if let Some(outbox) = outbox.filter(|_| !range.silent) {
+                            outcome.write(range, outbox);
+                        }
+                    });
+                    if !is_served {
                         break;
                     }
                     range.count
+                }
+                Plan::Span(SpanPlan(Boundary::Begin(op))) => {
+                    line.merge = Some(Box::new(Merge::new(*op)));
+                    0
+                }
+                Plan::Span(SpanPlan(Boundary::End(end))) => {
+                    let merge = line.merge.take().expect("a span begins before it ends");
+                    self.merging -= merge.len();
+                    if let Some(outbox) = outbox.filter(|_| !end.is_silent) {
+                        let reply = Bytes::from(merge.finish(end));
+                        outbox.push(&reply, 0, reply.len());
+                    }
+                    1
                 }
                 Plan::Open { .. } => unreachable!("a connection opens once"),
                 Plan::Close | Plan::Abandon => {
@@ -439,7 +500,7 @@ impl Order {
             line.waiting.pop_front();
         }
         self.unsent += line.outbox.bytes - before.0;
-        self.answered += line.answered - before.1;
+        self.answered += line.answered - before.1 - parts;
         // In this order: what counts as answered must not be missing from what is unsent.
         line.publish();
         line.flow.set_answered(line.answered);

@@ -1,10 +1,13 @@
 //! What take and reply tell each other: a plan down the ring, numbers back.
 
+use super::exchange::Kind;
+use super::merge::End;
+use crate::resp::Op;
 use bytes::Bytes;
 use quorate_core::base::Number;
 use quorate_runtime::io::Fd;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 
 /// The next thing that one connection is to be sent, or that happens to it. Plans of a connection are in its order.
 #[derive(Debug)]
@@ -40,6 +43,27 @@ pub enum Plan {
     Close,
     /// As `Close`, without sending what is unsent: its reader does not read.
     Abandon,
+    /// A command that spans groups begins or ends. The ranges in between are its parts.
+    Span(SpanPlan),
+}
+
+/// The beginning or the end of a command that spans groups.
+#[derive(Debug)]
+pub struct SpanPlan(pub(super) Boundary);
+
+#[derive(Debug)]
+pub(super) enum Boundary {
+    Begin(Op),
+    End(Box<End>),
+}
+
+impl SpanPlan {
+    pub(super) fn begin(op: Op) -> SpanPlan {
+        SpanPlan(Boundary::Begin(op))
+    }
+    pub(super) fn end(end: End) -> SpanPlan {
+        SpanPlan(Boundary::End(Box::new(end)))
+    }
 }
 
 /// Commands of one connection that stand side by side in a batch.
@@ -60,6 +84,7 @@ pub struct Range {
 pub struct Flow {
     answered: AtomicU64,
     last_uncertain: AtomicU64,
+    last_decisive: AtomicU64,
     unsent: AtomicU64,
     sent: AtomicU64,
     broken: AtomicBool,
@@ -95,6 +120,13 @@ impl Flow {
     pub(super) fn set_last_uncertain(&self, count: u64) {
         self.last_uncertain.store(count, Ordering::Relaxed);
     }
+    /// `answered` after the last part that made the further parts of its command useless; 0 if there was none.
+    pub(super) fn last_decisive(&self) -> u64 {
+        self.last_decisive.load(Ordering::Relaxed)
+    }
+    pub(super) fn set_last_decisive(&self, count: u64) {
+        self.last_decisive.store(count, Ordering::Relaxed);
+    }
     pub(super) fn set_answered(&self, count: u64) {
         self.answered.store(count, Ordering::Release);
     }
@@ -121,4 +153,29 @@ pub struct Settled {
     pub unsent: Number,
     /// How many connections have broken (`Flow::is_broken`) since the start.
     pub broken: Number,
+    pub(super) early: Arc<Early>,
+}
+
+/// Batches that were answered before one with a lower number, until take collects them. It holds no more than are in flight.
+#[derive(Debug, Default)]
+pub(super) struct Early {
+    /// Spares take the lock while batches are answered in order. Both agents run on one thread, so nobody waits for it.
+    has_any: AtomicBool,
+    batches: Mutex<Vec<(Kind, u64)>>,
+}
+
+impl Early {
+    pub fn append(&self, batches: &mut Vec<(Kind, u64)>) {
+        self.batches.lock().unwrap_or_else(PoisonError::into_inner).append(batches);
+        self.has_any.store(true, Ordering::Release);
+    }
+    #[inline]
+    pub fn take(&self) -> Vec<(Kind, u64)> {
+        if !self.has_any.load(Ordering::Acquire) {
+            return Vec::new();
+        }
+        let mut batches = self.batches.lock().unwrap_or_else(PoisonError::into_inner);
+        self.has_any.store(false, Ordering::Relaxed);
+        std::mem::take(&mut batches)
+    }
 }

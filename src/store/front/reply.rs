@@ -105,20 +105,6 @@ impl Reply {
         self.sends += 1;
         driver.submit(Op::Send { fd: line.fd, parts }, token(self.slot, seat, line.life));
     }
-
-    /// Tells `take` how far things are. Returns how much has changed: `take`, which works before this agent, must look again.
-    fn publish(&self) -> usize {
-        let Settled { writes, reads, unsent, broken } = &self.settled;
-        let (order, mut told) = (&self.order, 0);
-        let values = [order.writes.settled(), order.reads.settled(), order.unsent, order.broken];
-        for (number, value) in [writes, reads, unsent, broken].into_iter().zip(values) {
-            if number.get() != value {
-                number.set(value);
-                told += 1;
-            }
-        }
-        told
-    }
 }
 
 fn token(slot: u8, seat: u32, life: u32) -> Token {
@@ -159,7 +145,7 @@ impl Agent for Reply {
             self.act(seat, driver);
             done += 1;
         }
-        done += self.publish();
+        done += self.order.publish(&self.settled);
         if !self.made.is_empty() {
             let handed = driver.fresh();
             let nanos = self.made.drain(..).map(|made| handed.since(made).as_nanos() as u64);

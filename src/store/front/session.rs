@@ -2,19 +2,23 @@
 //!
 //! No socket and no ring is named here: [`Session::run`] is given bytes and the [`Desk`], on which it leaves what is to be handed on.
 
-use super::bound::{Largest, batch_bytes};
-use super::gather::{Cost, Gather, Lingering, Mark};
+use super::bound::batch_bytes;
+use super::exchange::Kind as Road;
+use super::gather::Cost;
+use super::groups::{FIRST, Groups, Handle};
 use super::plan::{Flow, Plan, Range, Settled};
+use super::route::Target;
 use super::routes::Routes;
+use super::sequence::Sequence;
+use super::span::Span;
 use super::transaction::{Transaction, ends_transaction};
 use super::{Fronts, Options, View, local};
-use crate::resp::command::{Command, Flags, Kind, level_error};
+use crate::resp::command::{Command, Flags, Kind};
 use crate::resp::parse::{Limits, Parsed, Parser};
 use crate::resp::reply::{Version, Writer};
 use crate::resp::{Op, table};
 use bytes::Bytes;
-use quorate_core::base::{GROUP_ONE, GroupId, Instant, Latest, Number, Stamp, level};
-use quorate_core::limits::REPLIES_MADE_MAX;
+use quorate_core::base::{GroupId, Instant, Latest, Number, Prng, Stamp};
 use quorate_core::wire::hop::Demand;
 use std::borrow::Cow;
 use std::collections::VecDeque;
@@ -37,6 +41,8 @@ pub(super) struct Identity {
     pub version: Version,
     /// Commands queued since MULTI.
     pub queued: Option<usize>,
+    /// Whether it has asked for `CLIENT ORDER RELAXED`.
+    pub is_relaxed: bool,
 }
 
 /// What take has counted since the start.
@@ -65,19 +71,16 @@ pub(super) struct Desk {
     pub view: View,
     pub shard: u8,
     pub fronts: Fronts,
-    pub gather: Gather,
+    pub groups: Groups,
     /// The identity of each open connection, indexed by seat number.
     pub directory: Vec<Option<Identity>>,
     pub counters: Counters,
     pub now: Instant,
     pub clock: Stamp,
     pub started: Instant,
+    /// Whether the node is loading its data. Commands for the store go by their own group instead.
     pub loading: bool,
     pub draining: bool,
-    /// Logical bytes of the store at the beginning of the turn.
-    pub memory: u64,
-    /// What replies can be long by.
-    pub largest: Largest,
     /// Bytes that are made and unsent, of all connections.
     pub unsent: u64,
     /// How many plans and demands the rings take.
@@ -96,14 +99,16 @@ pub(super) struct Desk {
     pub queued_bytes: Number,
     /// The last token given to a WATCH.
     pub watches: u64,
+    /// Draws the group for `RANDOMKEY`.
+    pub random: Prng,
 }
 
 impl Desk {
     pub fn new(options: Options, view: View) -> Desk {
-        let largest = Largest::of(&view.facts.extent);
         Desk {
             secret: options.password.as_ref().map(|p| blake3::hash(p.as_bytes())),
-            gather: Gather::new(Lingering::of(view.facts.replicas.get())),
+            groups: Groups::alone(&options, &view),
+            random: Prng::from_seed(view.generation << 8 | u64::from(view.node.0)),
             options,
             view,
             shard: 0,
@@ -115,8 +120,6 @@ impl Desk {
             started: Instant::ZERO,
             loading: false,
             draining: false,
-            memory: 0,
-            largest,
             unsent: 0,
             plans_room: 0,
             demands_room: 0,
@@ -129,23 +132,27 @@ impl Desk {
             watches: 0,
         }
     }
-    /// The error for a command that needs a higher feature level than the group is known to have.
+    /// Why a group does not take this command now.
     #[inline]
-    pub fn level_refusal(&self, name: &str, needed: u64) -> Option<String> {
-        let current = (level::FIRST < needed).then(|| self.view.facts.level.get())?;
-        (current != LEVEL_UNKNOWN && current < needed).then(|| level_error(name, needed, current))
-    }
-    /// Whether this many more logical bytes could pass the store's limit.
-    #[inline]
-    pub fn is_full_by(&self, growth: u64) -> bool {
-        let memory_max = self.view.memory_max;
-        0 < growth && 0 < memory_max && memory_max < self.memory + self.gather.pending_growth() + growth
+    pub fn refusal(&self, handle: Handle, command: &Command, op: Op) -> Option<Cow<'static, str>> {
+        let group = &self.groups[handle];
+        match op {
+            _ if group.is_loading && !command.flags.has(Flags::LOADING) => Some(LOADING.into()),
+            _ if self.draining => Some(DRAINING.into()),
+            // `exec` first reports a missing or failed MULTI.
+            Op::Exec => None,
+            _ => group.level_refusal(command.name, op.level()).map(Cow::Owned),
+        }
     }
     /// Whether one more command, which may close a batch, can be handed on.
     #[inline]
-    fn has_room(&self) -> bool {
+    pub fn has_room(&self) -> bool {
         // Two demands are kept for the batches that are still being gathered, two more for those that one command can close.
         self.plans.len() + 3 <= self.plans_room && self.demands.len() + 4 <= self.demands_room
+    }
+    /// Counts a look at every group like a long reply, so that a run ends after a few such commands.
+    pub fn count_groups_as_work(&mut self) {
+        self.composed += 32 * self.groups.routes().map_or(0, |routes| routes.groups.len() - 1);
     }
     /// Makes a plan of the local replies so far.
     pub fn flush_replies(&mut self) {
@@ -154,44 +161,28 @@ impl Desk {
             self.plans.push(Plan::Local { bytes, count: std::mem::take(&mut self.replied) });
         }
     }
-    /// Closes the write batch if it is too full for so many bytes of commands, with replies of so many.
+    /// Closes a batch if it is too full for so many bytes of commands, with replies of so many.
     #[inline]
-    fn make_room_in_writes(&mut self, bytes: usize, reply: u64) {
-        let bytes_max = self.options.batch_bytes_max.min(self.gather.lingering.bytes_max);
-        if self.gather.writes.is_full(bytes, reply, bytes_max) {
-            self.leave_writes();
-        }
+    fn make_space(&mut self, batch: (Handle, Road), bytes: usize, reply: u64) -> Result<(), Refusal> {
+        let limit = (self.options.batch_bytes_max, self.now);
+        self.groups.make_space(batch, (bytes, reply), limit, &mut self.demands).map_err(Refusal::Wait)
     }
-    fn leave_writes(&mut self) {
-        self.demands.extend(self.gather.leave_writes(self.now).map(|demand| (GROUP_ONE, demand)));
-    }
-    fn leave_reads(&mut self) {
-        self.demands.extend(self.gather.leave_reads().map(|demand| (GROUP_ONE, demand)));
-    }
-    /// Moves the batches that are due to `demands`, as far as `demands_room` allows.
+    /// Moves the batches that are due to `demands`.
     pub fn close_due_batches(&mut self) {
-        self.demands.extend(self.gather.leave_due_writes(self.now).map(|demand| (GROUP_ONE, demand)));
-        self.leave_reads();
+        self.groups.close_due(self.now, &mut self.demands);
     }
     pub fn route_by(&mut self, routes: Latest<Routes>, shard: u8) {
         (self.shard, self.fronts) = (shard, routes.latest().fronts.clone());
         self.options.divide(self.fronts.shards());
+        self.groups = Groups::routed(routes);
     }
-    /// Reads what others publish. The memory number is read after the settled numbers: growth is never counted too low.
+    /// Reads what others publish.
     pub fn refresh(&mut self, settled: &Settled) {
-        let writes = settled.writes.get();
-        self.gather.lingering = Lingering::of(self.view.facts.replicas.get());
-        self.gather.settled(writes, settled.reads.get());
+        self.groups.refresh(self.now, settled);
         self.unsent = settled.unsent.get();
-        let extent = &self.view.facts.extent;
-        self.memory = extent.memory.get();
-        self.largest.hear(extent, writes, self.gather.writes.place().0, self.gather.pending_growth());
         self.loading = self.view.facts.loaded.get() == 0;
     }
 }
-
-/// `Facts::level` of a native client that has not learnt it yet.
-const LEVEL_UNKNOWN: u64 = 0;
 
 /// Bytes of local replies after which a run ends: CLIENT LIST among thousands of connections is as much work as thousands of commands.
 const COMPOSED_BYTES_MAX: usize = 256 << 10;
@@ -285,13 +276,15 @@ pub(super) struct Session {
     promises: VecDeque<(u64, u64)>,
     /// Their sum, and that of the present run.
     promised: u64,
-    /// `planned` after the newest command that went into the log, and after the newest that took a read index.
-    last_write: u64,
-    last_read: u64,
+    pub sequence: Sequence,
+    /// Set while the first command of the input spans groups and is partly submitted.
+    pub span: Option<Box<Span>>,
     /// Between MULTI and EXEC.
     pub transaction: Option<Transaction>,
     /// The token of the last WATCH; 0 if nothing is watched.
     pub watch: u64,
+    /// The group of the last WATCH, and `Groups::version` at that time. Stale while nothing is watched.
+    pub watched: Option<(GroupId, u64)>,
     /// `planned` before the first WATCH that is in force, and after the last one that went into the log.
     pub before_watch: u64,
     pub last_watch: u64,
@@ -301,17 +294,28 @@ pub(super) struct Session {
 
 /// How a burst began: what rule 3 of `front` needs to know.
 pub(super) struct Burst {
-    mark: Mark,
+    /// Commands of the connection that were planned.
+    planned: u64,
     /// Commands of the connection that were answered.
-    answered: u64,
-    /// Reads of an earlier burst are unanswered.
-    reads_before: bool,
+    pub answered: u64,
+}
+
+/// A command for the store, without its arguments.
+#[derive(Clone, Copy)]
+pub(super) struct Submission {
+    pub handle: Handle,
+    pub op: Op,
+    /// Its `batch_bytes`.
+    pub bytes: usize,
+    pub cost: Cost,
+    /// Whether it is one part of a command that spans groups.
+    pub is_part: bool,
 }
 
 /// Why a command was not added to a batch.
 pub(super) enum Refusal {
     Wait(Stop),
-    Error(&'static str),
+    Error(Cow<'static, str>),
 }
 
 pub(super) enum Taken {
@@ -334,10 +338,11 @@ impl Session {
             planned: 0,
             promises: VecDeque::new(),
             promised: 0,
-            last_write: 0,
-            last_read: 0,
+            sequence: Sequence::new(),
+            span: None,
             transaction: None,
             watch: 0,
+            watched: None,
             before_watch: 0,
             last_watch: 0,
             captured: None,
@@ -350,8 +355,7 @@ impl Session {
         let answered = self.flow.answered();
         self.keep_promises(answered);
         let (unsent, before) = (self.flow.unsent(), self.promised);
-        let burst =
-            Burst { mark: desk.gather.reads.mark(), answered, reads_before: answered < self.last_read };
+        let burst = Burst { planned: self.planned, answered };
         let (mut used, mut commands) = (0, 0);
         desk.composed = 0;
         let stop = loop {
@@ -364,7 +368,8 @@ impl Session {
             if desk.options.burst_commands_max <= commands || COMPOSED_BYTES_MAX <= desk.composed {
                 break Stop::Budget;
             }
-            if desk.options.pipeline_max <= self.planned - answered {
+            let is_spanning = self.span.as_ref().is_some_and(|span| answered < span.resume_at);
+            if desk.options.pipeline_max <= self.planned - answered || is_spanning {
                 break Stop::Waiting;
             }
             if self.is_unread(desk, unsent) {
@@ -427,17 +432,21 @@ impl Session {
 
     /// Whether a reply of so many bytes has room: beside the connection's others, and beside all that are being made.
     #[inline]
-    fn room_for(&self, desk: &Desk, reply: u64) -> Result<(), Stop> {
+    fn room_for(&self, desk: &Desk, handle: Handle, reply: u64) -> Result<(), Stop> {
         let own = self.flow.unsent() + self.promised;
         if 0 < own && desk.options.unsent_bytes_max < own + reply {
             return Err(Stop::Unread);
         }
-        let all = desk.gather.pending_reply();
-        if 0 < all && (REPLIES_MADE_MAX as u64) < all + reply { Err(Stop::Full) } else { Ok(()) }
+        if desk.groups.fits_reply(handle, reply) { Ok(()) } else { Err(Stop::Full) }
     }
 
     #[inline]
     fn take(&mut self, desk: &mut Desk, args: Args, burst: &Burst) -> Taken {
+        if self.span.is_some()
+            && let Some(span) = self.span.take()
+        {
+            return self.continue_span(desk, span, args, burst);
+        }
         if args.len() == 0 {
             return Taken::Yes;
         }
@@ -454,137 +463,152 @@ impl Session {
             self.reject(desk, Some(command), &wrong_number(command.name));
             return Taken::Yes;
         }
-        if let Some(refusal) = self.refused(desk, command) {
-            if command.kind == Kind::Data(Op::Watch) && self.authenticated {
-                self.fail_watch(desk);
-            }
-            self.reject(desk, Some(command), &refusal);
-            return Taken::Yes;
-        }
+        let is_open = command.flags.has(Flags::NO_AUTH);
         match command.kind {
-            _ if self.transaction.is_some() && !ends_transaction(command) => self.queue(desk, command, args),
-            Kind::Data(Op::Exec) => return self.exec(desk, burst),
-            Kind::Data(Op::Watch) => return self.watch(desk, args, burst),
-            Kind::Data(op) => {
-                let arguments = args.from(1);
-                let bytes = batch_bytes(arguments.clone());
-                let growth = desk.largest.growth(op, (bytes, args.len()), arguments.clone());
-                let cost = Cost { growth, reply: desk.largest.reply(op, arguments.clone()) };
-                match self.submit(desk, op, arguments, bytes, cost, burst) {
-                    Ok(()) => {}
-                    Err(Refusal::Error(error)) => self.error(desk, error),
-                    Err(Refusal::Wait(stop)) => return Taken::Not(stop),
-                }
+            _ if !self.authenticated && !is_open => self.reject(desk, Some(command), NO_AUTH),
+            Kind::Data(op) => return self.take_data(desk, (command, op), args, burst),
+            _ if desk.loading && !command.flags.has(Flags::LOADING) && !is_open => {
+                self.reject(desk, Some(command), LOADING);
+            }
+            _ if self.transaction.is_some() && !ends_transaction(command) => {
+                self.queue(desk, command, FIRST, args)
             }
             Kind::Local(what) => local::answer(what, self, desk, args),
         }
         Taken::Yes
     }
 
-    /// Why this connection may not have this command now.
+    /// Takes a valid command for the store.
     #[inline]
-    fn refused(&self, desk: &Desk, command: &Command) -> Option<Cow<'static, str>> {
-        if !self.authenticated && !command.flags.has(Flags::NO_AUTH) {
-            return Some("NOAUTH Authentication required.".into());
+    fn take_data(
+        &mut self,
+        desk: &mut Desk,
+        (command, op): (&'static Command, Op),
+        args: Args,
+        burst: &Burst,
+    ) -> Taken {
+        let handle = match self.route(desk, command, op, args) {
+            Target::Group(handle) => handle,
+            Target::Several => return self.begin_span(desk, (command, op), args, burst),
+            Target::Refused(error) => return self.refuse(desk, command, error),
+        };
+        if let Some(error) = desk.refusal(handle, command, op) {
+            return self.refuse(desk, command, &error);
         }
-        if desk.loading && !command.flags.has(Flags::LOADING) && !command.flags.has(Flags::NO_AUTH) {
-            return Some(LOADING.into());
+        match op {
+            Op::Exec => return self.exec(desk, handle, burst),
+            _ if self.transaction.is_some() => self.queue(desk, command, handle, args),
+            Op::Watch => return self.watch(desk, handle, args, burst),
+            _ => {
+                let (arguments, largest) = (args.from(1), &desk.groups[handle].largest);
+                let bytes = batch_bytes(arguments.clone());
+                let growth = largest.growth(op, (bytes, args.len()), arguments.clone());
+                let cost = Cost { growth, reply: largest.reply(op, arguments.clone()) };
+                match self.submit(
+                    desk,
+                    Submission { handle, op, bytes, cost, is_part: false },
+                    arguments,
+                    burst,
+                ) {
+                    Ok(()) => {}
+                    Err(Refusal::Error(error)) => self.error(desk, &error),
+                    Err(Refusal::Wait(stop)) => return Taken::Not(stop),
+                }
+            }
         }
-        match command.kind {
-            Kind::Data(_) if desk.draining => Some(DRAINING.into()),
-            // `exec` first reports a missing or failed MULTI.
-            Kind::Data(Op::Exec) | Kind::Local(_) => None,
-            Kind::Data(op) => desk.level_refusal(command.name, op.level()).map(Cow::Owned),
-        }
+        Taken::Yes
     }
 
-    /// Adds a command for the store to the read batch or the write batch. `bytes` is its `batch_bytes`. After an error nothing has been added.
+    #[cold]
+    fn refuse(&mut self, desk: &mut Desk, command: &Command, error: &str) -> Taken {
+        if command.kind == Kind::Data(Op::Watch) {
+            self.fail_watch(desk);
+        }
+        self.reject(desk, Some(command), error);
+        Taken::Yes
+    }
+
+    /// Adds a command to the read batch or the write batch of its group. After an error nothing has been added.
     #[inline]
     pub(super) fn submit<'a>(
         &mut self,
         desk: &mut Desk,
-        op: Op,
+        Submission { handle, op, bytes, cost, is_part }: Submission,
         args: impl Iterator<Item = &'a [u8]> + Clone,
-        bytes: usize,
-        cost: Cost,
         burst: &Burst,
     ) -> Result<(), Refusal> {
         let (is_read, reply) = (op.is_read(), cost.reply);
-        self.room_for(desk, reply).map_err(Refusal::Wait)?;
+        if !self.sequence.enter(desk.groups[handle].id, burst.answered, is_part) {
+            return Err(Refusal::Wait(Stop::Waiting));
+        }
+        self.room_for(desk, handle, reply).map_err(Refusal::Wait)?;
         // Time passes with the log: where nothing is written, what is left of it would stand still.
         let is_logged = !is_read || matches!(op, Op::Ttl | Op::Pttl);
-        if is_logged && burst.answered < self.last_read {
-            if burst.reads_before || !desk.gather.reads.holds(&burst.mark) {
-                return Err(Refusal::Wait(Stop::Waiting));
-            }
-            self.demote(desk, burst);
+        if is_logged && burst.answered < self.sequence.newest.read {
+            self.demote(desk, handle, burst)?;
         }
-        let pending = desk.gather.pending_bytes();
-        if 0 < pending && desk.options.pending_bytes_max < pending + bytes as u64 {
+        if !desk.groups.fits_command(handle, bytes, desk.options.pending_bytes_max) {
             desk.counters.refused_overload += 1;
-            return Err(Refusal::Error("OVERLOADED too many commands are in flight; try again later"));
+            return Err(Refusal::Error("OVERLOADED too many commands are in flight; try again later".into()));
         }
-        if desk.is_full_by(cost.growth) {
+        let (group, newest) = (&desk.groups[handle], &mut self.sequence.newest);
+        if group.is_full_by(cost.growth) {
             desk.counters.refused_memory += 1;
-            return Err(Refusal::Error(OUT_OF_MEMORY));
+            return Err(Refusal::Error(OUT_OF_MEMORY.into()));
         }
-        let silent = self.is_silent();
-        let flags = self.version.flags();
-        self.promised += reply;
-        self.planned += 1;
-        let road = if !is_logged && self.last_write <= burst.answered && !desk.options.reads_in_log {
-            if desk.gather.reads.is_full(bytes, reply, desk.options.batch_bytes_max) {
-                desk.leave_reads();
+        let road = if !is_logged && newest.write <= burst.answered && !group.reads_in_log {
+            if newest.read <= burst.planned {
+                newest.mark = (newest.read <= burst.answered).then(|| group.gather.reads.mark());
             }
-            let (batch, first) = desk.gather.reads.place();
-            self.last_read = self.planned;
+            desk.make_space((handle, Road::Read), bytes, reply)?;
+            newest.read = self.planned + 1;
             desk.counters.reads += 1;
-            plan_read(desk, Range { batch, first, count: 1, silent });
-            &mut desk.gather.reads
+            Road::Read
         } else {
-            desk.make_room_in_writes(bytes, reply);
-            let (batch, first) = desk.gather.writes.place();
-            desk.largest.note(bytes, op, args.clone());
-            self.last_write = self.planned;
+            desk.make_space((handle, Road::Write), bytes, reply)?;
+            desk.groups[handle].largest.note(bytes, op, args.clone());
+            newest.write = self.planned + 1;
             desk.counters.writes += u64::from(!is_read);
             desk.counters.reads_in_log += u64::from(is_read);
-            plan_write(desk, Range { batch, first, count: 1, silent });
-            &mut desk.gather.writes
+            Road::Write
         };
-        road.add(op, flags, cost, args);
-        if level::FIRST < op.level() && desk.view.facts.level.get() == LEVEL_UNKNOWN {
-            road.seal();
+        self.promised += reply;
+        self.planned += 1;
+        let (batch, first) = desk.groups.add((handle, road), (op, self.version.flags(), cost), args);
+        let range = Range { batch, first, count: 1, silent: !is_part && self.is_silent() };
+        match road {
+            Road::Read => plan_read(desk, range),
+            Road::Write => plan_write(desk, range),
         }
         Ok(())
     }
 
-    /// Moves this burst's reads into the log's batch (rule 3 of `front`).
+    /// Moves this burst's reads into the log's batch, unless some unanswered read has left or is older (rule 3 of `front`).
     #[cold]
-    fn demote(&mut self, desk: &mut Desk, burst: &Burst) {
-        let (id, first_moved) = (desk.gather.reads.place().0, burst.mark.count());
-        let (bytes, reply) = (desk.gather.reads.len(), desk.gather.reads.reply());
-        desk.make_room_in_writes(bytes, reply);
-        let (sequence, first) = desk.gather.writes.place();
-        let moved = desk.gather.demote(&burst.mark);
+    fn demote(&mut self, desk: &mut Desk, handle: Handle, burst: &Burst) -> Result<(), Refusal> {
+        let (newest, reads) = (&mut self.sequence.newest, &desk.groups[handle].gather.reads);
+        let Some(mark) = newest.mark.filter(|mark| burst.planned < newest.read && reads.holds(mark)) else {
+            return Err(Refusal::Wait(Stop::Waiting));
+        };
+        desk.make_space((handle, Road::Write), reads.len(), reads.reply())?;
+        let (id, (batch, first), moved) = desk.groups.demote(handle, &mark);
         for plan in &mut desk.plans {
-            if let Plan::Read(range) = *plan {
-                assert!(range.batch == id && first_moved <= range.first);
-                *plan = Plan::Write(Range {
-                    batch: sequence,
-                    first: first + (range.first - first_moved),
-                    ..range
-                });
+            if let Plan::Read(range) = *plan
+                && range.batch == id
+            {
+                assert!(mark.count() <= range.first);
+                *plan = Plan::Write(Range { batch, first: first + (range.first - mark.count()), ..range });
             }
         }
         desk.counters.reads -= u64::from(moved);
         desk.counters.reads_in_log += u64::from(moved);
-        self.last_write = self.last_read;
-        self.last_read = 0;
+        newest.write = std::mem::take(&mut newest.read);
+        Ok(())
     }
 
     /// Whether the command that is being taken is not to be replied to. Asked once a command.
     #[inline]
-    fn is_silent(&mut self) -> bool {
+    pub fn is_silent(&mut self) -> bool {
         match self.replies {
             Replies::On => false,
             Replies::Off => true,
@@ -635,6 +659,7 @@ impl Session {
 pub(super) const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 /// A browser that a page has talk to this port would carry the page's commands in the body of its request.
 const WEB: &str = "ERR this port speaks the Redis protocol, not HTTP; closing the connection";
+const NO_AUTH: &str = "NOAUTH Authentication required.";
 const LOADING: &str = "LOADING this node is loading the dataset; the command was not executed";
 const DRAINING: &str = "CLUSTERDOWN this node is shutting down; the command was not executed";
 

@@ -3,7 +3,7 @@
 use super::*;
 use crate::front::view::{Facts, Member};
 use crate::resp::batch::Reader;
-use quorate_core::base::{NodeId, Prng};
+use quorate_core::base::{NodeId, level};
 use quorate_core::wire::hop::FollowerNumbers;
 use quorate_core::wire::members::Membership;
 use quorate_core::wire::roster::{Roll, Roster};
@@ -73,6 +73,7 @@ impl Client {
     pub fn with(options: Options) -> Client {
         let mut desk = Desk::new(options, view());
         desk.directory.push(Some(Identity { id: 5, peer: "1.2.3.4:5".into(), ..Identity::default() }));
+        assert!(desk.fronts.admit(1));
         desk.plans_room = 1 << 20;
         desk.demands_room = 1 << 20;
         let session = Session::new(0, Arc::default(), desk.secret.is_none());
@@ -88,8 +89,9 @@ impl Client {
     }
     /// The end of a turn.
     pub fn leave(&mut self) {
-        self.desk.leave_writes();
-        self.desk.leave_reads();
+        for road in [Road::Write, Road::Read] {
+            self.desk.groups.close(FIRST, road, self.desk.now, &mut self.desk.demands);
+        }
         self.demands.extend(self.desk.demands.drain(..).map(|(_, demand)| demand));
     }
     /// Runs inline commands and returns the local replies to them.
@@ -101,6 +103,13 @@ impl Client {
             other => format!("{other:?}"),
         });
         replies.collect()
+    }
+    pub fn set_loading(&mut self, is_loading: bool) {
+        self.desk.view.facts.loaded.set((!is_loading).into());
+        self.desk.refresh(&Settled::default());
+    }
+    pub fn set_memory_max(&mut self, bytes: u64) {
+        Arc::make_mut(&mut self.desk.groups[FIRST].view).memory_max = bytes;
     }
     fn answer_all(&mut self) {
         self.session.flow.set_answered(self.session.planned);
@@ -232,8 +241,8 @@ fn memory_and_flight_have_bounds_with_errors_of_their_own() {
     let mut client = Client::with(Options { pending_bytes_max: 40, ..Options::at("") });
     assert_eq!(client.ask("SET a 1\r\nSET a 2\r\nSET a 3\r\nPING").matches("-OVERLOADED").count(), 1);
     let mut client = Client::new();
-    client.desk.view.memory_max = 1000;
-    client.desk.memory = 990;
+    client.set_memory_max(1000);
+    client.desk.groups[FIRST].memory = 990;
     assert!(client.ask("SET a 1").starts_with("-OOM command not allowed when used memory > 'maxmemory'."));
     assert!(client.ask("DEL a").contains("Write"), "what frees memory is taken");
     assert!(client.ask("SETRANGE a 18446744073709551615 x").starts_with("-OOM"), "growth saturates");
@@ -252,7 +261,7 @@ fn offsets_that_a_client_makes_up_overflow_no_sum() {
         Demand::Read { .. } => 0,
     });
     assert!(growths.clone().all(|growth| (1..4096).contains(&growth)), "the store refuses them");
-    assert_eq!(growths.sum::<u64>(), client.desk.gather.pending_growth());
+    assert_eq!(growths.sum::<u64>(), client.desk.groups[FIRST].gather.pending_growth());
 }
 
 #[test]
@@ -266,9 +275,9 @@ fn errors_of_redis() {
     for (command, error) in cases {
         assert_eq!(client.ask(command), error);
     }
-    client.desk.loading = true;
+    client.set_loading(true);
     assert!(client.ask("GET a").starts_with("-LOADING "));
-    client.desk.loading = false;
+    client.set_loading(false);
     client.desk.draining = true;
     assert!(client.ask("GET a").starts_with("-CLUSTERDOWN "));
     assert_eq!(client.ask("PING"), "+PONG\r\n");
@@ -312,7 +321,7 @@ fn a_browser_that_is_made_to_talk_to_this_port_gets_nothing_done() {
 #[test]
 fn what_setrange_cannot_make_takes_no_memory_on_its_way() {
     let mut client = Client::new();
-    client.desk.view.memory_max = 1 << 30;
+    client.set_memory_max(1 << 30);
     client.run(b"SETRANGE k 1073741000 x\r\nSETRANGE k 2000000 x\r\nSET a 1\r\n");
     assert_eq!(short(&client.plans), "w1:0+3");
     client.leave();

@@ -129,6 +129,11 @@ impl Take {
         Take { port: Some(port), ..self }
     }
 
+    #[cfg(test)]
+    pub(super) fn groups(&self) -> &super::groups::Groups {
+        &self.desk.groups
+    }
+
     fn token(&self, index: u32, life: u32) -> Token {
         Token { agent: self.slot, value: u64::from(life) << 32 | u64::from(index) }
     }
@@ -466,14 +471,14 @@ impl Take {
 
     /// Publishes the numbers that concern the whole node.
     fn publish(&mut self) {
-        let Desk { fronts, view, counters, gather, shard, draining, .. } = &self.desk;
+        let Desk { fronts, view, counters, groups, shard, draining, .. } = &self.desk;
         fronts.publish(*shard, counters.commands, counters.bytes_in);
         // All shards add to the same number.
         if self.open != self.open_published {
             view.facts.connections.add((self.open as u64).wrapping_sub(self.open_published as u64));
             self.open_published = self.open;
         }
-        if *draining && self.open == 0 && gather.is_settled() && !self.is_drained {
+        if *draining && self.open == 0 && groups.is_settled() && !self.is_drained {
             self.is_drained = true;
             if fronts.finish_drain() {
                 view.facts.drained.set(1);
@@ -582,7 +587,7 @@ impl Agent for Take {
     }
 
     fn deadline(&self) -> Option<Instant> {
-        self.wake.into_iter().chain(self.desk.gather.due()).chain(self.dispatcher.deadline()).min()
+        self.wake.into_iter().chain(self.desk.groups.due()).chain(self.dispatcher.deadline()).min()
     }
 
     fn failure(&self) -> Option<String> {
@@ -654,7 +659,7 @@ impl Metered for Take {
             &[],
             unfinished,
         );
-        let pending = self.desk.gather.pending_bytes() as f64;
+        let pending = self.desk.groups.pending_bytes() as f64;
         to.gauge(
             "quorate_client_pending_bytes",
             "Bytes of commands that are waiting for a reply.",

@@ -3,16 +3,20 @@
 //! Commands after `MULTI` are queued here and enter the log as one `EXEC` command (`resp::transaction`). Nothing of a transaction leaves this
 //! node before `EXEC`, so one that is refused or discarded has no effect. The store keeps the watched keys; a connection only keeps the token
 //! of its last `WATCH`.
+//!
+//! A transaction runs in one group: that of its watched keys and queued commands, or group 1 if it has no keys.
 
-use super::bound::batch_bytes;
+use super::bound::{Largest, batch_bytes};
 use super::gather::Cost;
+use super::groups::{FIRST, Handle};
 use super::local;
-use super::session::{Args, Burst, Desk, OUT_OF_MEMORY, Refusal, Session, Stop, Taken};
-use crate::resp::Op;
+use super::route::{CROSS_TRANSACTION, owner};
+use super::session::{Args, Burst, Desk, OUT_OF_MEMORY, Refusal, Session, Stop, Submission, Taken};
 use crate::resp::batch::{Frames, write_frame};
 use crate::resp::command::{Command, Kind, Local};
 use crate::resp::transaction::{EXEC_OVERHEAD, LITERAL, TIME, Ticket};
-use quorate_core::base::{Number, level};
+use crate::resp::{Op, table};
+use quorate_core::base::{GroupId, Number, level};
 use quorate_core::limits::{BATCH_BYTES_MAX, REPLY_BYTES_MAX};
 use std::iter::once;
 
@@ -31,6 +35,9 @@ pub(super) enum Transaction {
 pub(super) struct Queue {
     steps: Vec<u8>,
     count: usize,
+    /// The group of the queued keys, by the routes of `Groups::version` `version`.
+    group: Option<GroupId>,
+    version: u64,
     /// Bytes queued by all connections. This queue's share is taken off when it is dropped, also with its connection.
     total: Number,
 }
@@ -61,11 +68,14 @@ pub(super) fn ends_transaction(command: &Command) -> bool {
 impl Session {
     pub(super) fn multi(&mut self, desk: &mut Desk) {
         // A node that is loading has not reached the current level yet. Redis accepts MULTI then, and EXEC checks again.
-        if let Some(error) = desk.level_refusal("multi", level::TRANSACTIONS).filter(|_| !desk.loading) {
+        if let Some(error) =
+            desk.groups[FIRST].level_refusal("multi", level::TRANSACTIONS).filter(|_| !desk.loading)
+        {
             self.transaction = Some(Transaction::Refused);
             return self.error(desk, &error);
         }
-        let queue = Queue { steps: Vec::new(), count: 0, total: desk.queued_bytes.clone() };
+        let (version, total) = (desk.groups.version(), desk.queued_bytes.clone());
+        let queue = Queue { steps: Vec::new(), count: 0, group: None, version, total };
         self.transaction = Some(Transaction::Open(queue));
         self.reply(desk, |out| out.ok());
     }
@@ -82,6 +92,35 @@ impl Session {
         (self.transaction, self.watch) = (None, 0);
     }
 
+    /// The group to which the watched keys and the queued commands bind the transaction. Fails if new routes have separated them.
+    pub(super) fn transaction_group(&mut self, desk: &Desk) -> Result<Option<GroupId>, &'static str> {
+        let version = desk.groups.version();
+        let watched =
+            self.watched.filter(|(_, at)| self.watch != 0 && *at == version).map(|(group, _)| group);
+        let (Some(Transaction::Open(queue)), Some(routes)) = (&mut self.transaction, desk.groups.routes())
+        else {
+            return Ok(watched);
+        };
+        if queue.version != version {
+            let mut groups = Frames::new(&queue.steps)
+                .filter_map(|step| step.command())
+                .map(|step| owner(&routes.router, table::find(step.op.name().as_bytes())?.keys, step.args()));
+            let first = groups.next();
+            if first.is_some_and(|first| first.is_none() || groups.any(|other| other != first)) {
+                return Err(CROSS_TRANSACTION);
+            }
+            (queue.group, queue.version) = (first.flatten(), version);
+        }
+        Ok(queue.group.or(watched))
+    }
+
+    /// After a change of the routes, a watched key may belong to a group that does not know of the watch. So the watch fails.
+    fn check_watched_group(&mut self, desk: &mut Desk) {
+        if self.watch != 0 && self.watched.take_if(|(_, at)| *at != desk.groups.version()).is_some() {
+            self.fail_watch(desk);
+        }
+    }
+
     /// Answers a command that is not executed or queued. An open transaction will fail.
     #[cold]
     pub(super) fn reject(&mut self, desk: &mut Desk, command: Option<&Command>, error: &str) {
@@ -95,6 +134,7 @@ impl Session {
 
     /// The client may not have waited for the reply to a `WATCH` that is refused. The store never sees this token, so `EXEC` returns nil.
     pub(super) fn fail_watch(&mut self, desk: &mut Desk) {
+        self.watched = self.watched.filter(|_| self.watch != 0);
         desk.watches += 1;
         self.watch = desk.watches;
     }
@@ -105,8 +145,8 @@ impl Session {
         self.error(desk, &format!("EXECABORT Transaction discarded because of: {cause}"));
     }
 
-    /// Takes a valid command after `MULTI`.
-    pub(super) fn queue(&mut self, desk: &mut Desk, command: &Command, args: Args) {
+    /// Takes a valid command after `MULTI`. `handle` is its group, if it is for the store.
+    pub(super) fn queue(&mut self, desk: &mut Desk, command: &Command, handle: Handle, args: Args) {
         let queued = match command.kind {
             _ if matches!(self.transaction, Some(Transaction::Refused)) => {
                 return self.error(desk, AFTER_REFUSAL);
@@ -114,8 +154,11 @@ impl Session {
             Kind::Local(Local::Multi) => return self.error(desk, "ERR MULTI calls can not be nested"),
             Kind::Data(Op::Watch) => return self.error(desk, "ERR WATCH inside MULTI is not allowed"),
             Kind::Data(op) => {
-                let size = (batch_bytes(args.from(1)), args.len());
-                if desk.is_full_by(desk.largest.growth(op, size, args.from(1))) {
+                let (size, group) = ((batch_bytes(args.from(1)), args.len()), &desk.groups[handle]);
+                if let Some(Transaction::Open(queue)) = &mut self.transaction {
+                    queue.group = Some(group.id);
+                }
+                if group.is_full_by(group.largest.growth(op, size, args.from(1))) {
                     desk.counters.refused_memory += 1;
                     Err(OUT_OF_MEMORY.to_string())
                 } else {
@@ -137,7 +180,7 @@ impl Session {
     /// The reply to a local command, to be sent as part of the reply to `EXEC`.
     fn rehearse(&mut self, desk: &mut Desk, what: Local, args: Args) -> Result<Vec<u8>, String> {
         // These change the connection. Only the store knows whether the transaction runs, so they could not be part of it.
-        let sets_client = ["SETNAME", "SETINFO", "REPLY"].iter().any(|name| args.is(1, name));
+        let sets_client = ["SETNAME", "SETINFO", "REPLY", "ORDER"].iter().any(|name| args.is(1, name));
         if matches!(what, Local::Auth | Local::Hello) || what == Local::Client && sets_client {
             return Err(NOT_ALLOWED.to_string());
         }
@@ -175,7 +218,7 @@ impl Session {
         Ok(())
     }
 
-    pub(super) fn exec(&mut self, desk: &mut Desk, burst: &Burst) -> Taken {
+    pub(super) fn exec(&mut self, desk: &mut Desk, handle: Handle, burst: &Burst) -> Taken {
         let queue = match self.transaction.take() {
             Some(Transaction::Open(queue)) => queue,
             Some(Transaction::Failed | Transaction::Refused) => {
@@ -188,7 +231,7 @@ impl Session {
                 return Taken::Yes;
             }
         };
-        if let Some(error) = desk.level_refusal("exec", Op::Exec.level()) {
+        if let Some(error) = desk.groups[handle].level_refusal("exec", Op::Exec.level()) {
             self.abort(desk, &error);
             return Taken::Yes;
         }
@@ -200,12 +243,14 @@ impl Session {
         if self.watch != 0 && self.before_watch < self.flow.last_uncertain() {
             self.fail_watch(desk);
         }
-        let ticket = Ticket { connection: self.seat, token: self.watch }.encode();
+        self.check_watched_group(desk);
+        let ticket = self.ticket(desk, self.watch).encode();
         let bytes = EXEC_OVERHEAD + queue.steps.len();
-        let cost = cost(desk, &queue.steps);
-        match self.submit(desk, Op::Exec, [&ticket[..], &queue.steps].into_iter(), bytes, cost, burst) {
+        let cost = cost(&mut desk.groups[handle].largest, &queue.steps);
+        let exec = Submission { handle, op: Op::Exec, bytes, cost, is_part: false };
+        match self.submit(desk, exec, [&ticket[..], &queue.steps].into_iter(), burst) {
             Ok(()) => self.end_transaction(),
-            Err(Refusal::Error(error)) => self.abort(desk, error),
+            Err(Refusal::Error(error)) => self.abort(desk, &error),
             Err(Refusal::Wait(stop)) => {
                 self.transaction = Some(Transaction::Open(queue));
                 return Taken::Not(stop);
@@ -214,9 +259,15 @@ impl Session {
         Taken::Yes
     }
 
-    pub(super) fn watch(&mut self, desk: &mut Desk, args: Args, burst: &Burst) -> Taken {
+    /// A group sees all front ends of a node as one, so the connection's index includes the shard.
+    fn ticket(&self, desk: &Desk, token: u64) -> Ticket {
+        Ticket { connection: u32::from(desk.shard) << 24 | self.seat, token }
+    }
+
+    pub(super) fn watch(&mut self, desk: &mut Desk, handle: Handle, args: Args, burst: &Burst) -> Taken {
+        self.check_watched_group(desk);
         let token = desk.watches + 1;
-        let tickets = Ticket { connection: self.seat, token }.encode_after(self.watch);
+        let tickets = self.ticket(desk, token).encode_after(self.watch);
         let arguments = once(&tickets[..]).chain(args.from(1).map(|key| -> &[u8] { key }));
         let cost = Cost { growth: 0, reply: super::bound::SMALL_BYTES };
         let bytes = batch_bytes(arguments.clone());
@@ -226,19 +277,21 @@ impl Session {
         if BATCH_BYTES_MAX < bytes {
             self.error(desk, &format!("ERR WATCH exceeds {BATCH_BYTES_MAX} bytes; watch fewer keys at once"));
         } else {
-            match self.submit(desk, Op::Watch, arguments, bytes, cost, burst) {
+            let watch = Submission { handle, op: Op::Watch, bytes, cost, is_part: false };
+            match self.submit(desk, watch, arguments, burst) {
                 Ok(()) => self.last_watch = self.planned,
-                Err(Refusal::Error(error)) => self.error(desk, error),
+                Err(Refusal::Error(error)) => self.error(desk, &error),
                 Err(Refusal::Wait(stop)) => return Taken::Not(stop),
             }
         }
         (desk.watches, self.watch) = (token, token);
+        self.watched = Some((desk.groups[handle].id, desk.groups.version()));
         Taken::Yes
     }
 }
 
 /// What the steps can add to the store, and how long their reply can be.
-fn cost(desk: &mut Desk, steps: &[u8]) -> Cost {
+fn cost(largest: &mut Largest, steps: &[u8]) -> Cost {
     /// The reply of TIME.
     const TIME_BYTES: usize = 64;
     let mut cost = Cost { growth: 0, reply: super::bound::SMALL_BYTES };
@@ -250,10 +303,10 @@ fn cost(desk: &mut Desk, steps: &[u8]) -> Cost {
         let (op, args) = (command.op, command.args());
         // These can return all that earlier steps have written.
         let lists = matches!(op, Op::Hgetall | Op::Hkeys | Op::Hvals | Op::Hscan | Op::Scan | Op::Keys);
-        cost.reply += desk.largest.reply(op, args.clone()) + if lists { cost.growth } else { 0 };
+        cost.reply += largest.reply(op, args.clone()) + if lists { cost.growth } else { 0 };
         let bytes = batch_bytes(args.clone());
-        cost.growth += desk.largest.growth(op, (bytes, 1 + usize::from(command.count)), args.clone());
-        desk.largest.note(bytes, op, args);
+        cost.growth += largest.growth(op, (bytes, 1 + usize::from(command.count)), args.clone());
+        largest.note(bytes, op, args);
     }
     Cost { reply: cost.reply.min(REPLY_BYTES_MAX as u64), ..cost }
 }

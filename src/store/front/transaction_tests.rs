@@ -1,6 +1,7 @@
 //! What a connection hands to the log, and what it keeps from it. `tests/cluster/clients/transactions.txt` has the replies that Redis defines.
 
 use crate::front::Options;
+use crate::front::groups::FIRST;
 use crate::front::order::{Order, Outcome};
 use crate::front::plan::Plan;
 use crate::front::session::Stop;
@@ -74,14 +75,14 @@ fn at_level_1_newer_commands_and_all_commands_of_a_transaction_stay_out_of_the_l
 fn a_transaction_that_begins_while_the_node_loads_runs_whole_or_not_at_all() {
     let mut client = Client::new();
     client.desk.view.facts.level.set(level::FIRST);
-    client.desk.loading = true;
+    client.set_loading(true);
     assert!(client.ask("MULTI\r\nINCR n").starts_with("+OK\r\n-LOADING"));
-    client.desk.loading = false;
+    client.set_loading(false);
     assert_eq!(client.ask("INCR n\r\nEXEC"), format!("+QUEUED\r\n{ABORTED}"));
-    client.desk.loading = true;
+    client.set_loading(true);
     assert!(client.ask("MULTI\r\nEXEC").contains("-EXECABORT Transaction discarded because of: LOADING"));
     client.ask("MULTI");
-    client.desk.loading = false;
+    client.set_loading(false);
     assert!(client.ask("INCR n\r\nEXEC").contains("because of: 'exec' needs feature level 2"));
     assert!(batches(&mut client).is_empty());
 }
@@ -89,9 +90,9 @@ fn a_transaction_that_begins_while_the_node_loads_runs_whole_or_not_at_all() {
 #[test]
 fn after_a_refused_watch_exec_names_a_watch_that_the_store_does_not_have() {
     let mut client = Client::new();
-    client.desk.loading = true;
+    client.set_loading(true);
     assert!(client.ask("WATCH a").starts_with("-LOADING"));
-    client.desk.loading = false;
+    client.set_loading(false);
     client.ask("MULTI\r\nEXEC");
     client.leave();
     let [Demand::Write { body, .. }] = &client.demands[..] else { panic!("one batch") };
@@ -132,7 +133,10 @@ fn exec_is_charged_the_bytes_that_it_takes_in_its_batch() {
     client.ask("MULTI\r\nSET a 1");
     let queued = client.desk.queued_bytes.get() as usize;
     client.ask("EXEC");
-    assert_eq!(client.desk.gather.writes.len(), crate::resp::transaction::EXEC_OVERHEAD + queued);
+    assert_eq!(
+        client.desk.groups[FIRST].gather.writes.len(),
+        crate::resp::transaction::EXEC_OVERHEAD + queued
+    );
 }
 
 #[test]
@@ -142,7 +146,7 @@ fn limits_refuse_the_whole_transaction() {
     assert!(client.ask(&set(BATCH_BYTES_MAX / 2)).contains("exceeds 1114112 bytes at command 2"));
     assert_eq!((client.desk.queued_bytes.get(), client.ask("EXEC")), (0, ABORTED.into()));
 
-    client.desk.view.memory_max = 10_000;
+    client.set_memory_max(10_000);
     assert!(client.ask(&format!("MULTI\r\n{}", set(20_000))).contains("-OOM"));
     assert_eq!(client.ask("EXEC"), ABORTED);
     let reply = client.ask(&format!("MULTI\r\n{0}\r\n{0}\r\nEXEC", set(6_000)));
@@ -176,15 +180,18 @@ fn commands_that_change_the_connection_cannot_be_queued() {
 fn replies_and_growth_are_reserved_for_what_a_transaction_writes_copies_and_renames() {
     let mut client = Client::new();
     client.ask(&format!("MULTI\r\n{}\r\nRENAME k a\r\nCOPY a b\r\nGET b\r\nKEYS *\r\nEXEC", set(100_000)));
-    assert!(200_000 < client.desk.gather.pending_reply());
+    assert!(200_000 < client.desk.groups[FIRST].gather.pending_reply());
 
     let mut client = Client::new();
     let extent = client.desk.view.facts.extent.clone();
     extent.largest_record.set(500_000);
     extent.memory.set(700_000);
-    client.desk.largest.hear(&extent, 0, 1, 0);
+    client.desk.groups[FIRST].largest.hear(&extent, 0, 1, 0);
     client.ask("COPY a b\r\nKEYS *");
-    assert!(500_000 < client.desk.gather.pending_growth() && 700_000 < client.desk.gather.pending_reply());
+    assert!(
+        500_000 < client.desk.groups[FIRST].gather.pending_growth()
+            && 700_000 < client.desk.groups[FIRST].gather.pending_reply()
+    );
 }
 
 #[test]

@@ -246,7 +246,6 @@ impl Collector {
                 callback(Ok(Replies { bytes, ends }))
             }
             (Requester::Call(callback), Outcome::Failed(why)) => callback(Err(why)),
-            (Requester::Call(_), Outcome::Served) => unreachable!("only `Order` marks a batch as served"),
         }
     }
 

@@ -177,6 +177,16 @@ impl Seat {
 
     /// One turn of a connection whose commands are rejected. `is_crowded`: incomplete commands of all connections exceed their limit.
     pub fn reject(&mut self, desk: &mut Desk, is_crowded: bool) -> Stop {
+        if self.session.span.is_some() && !desk.has_room() {
+            return Stop::Full;
+        }
+        // The first command is partly executed, so it cannot be discarded with the others.
+        if let Some(span) = self.session.span.take() {
+            self.session.end_span(desk, *span, Some("OVERLOADED pipeline too long".into()));
+            if let Ok(Parsed::Command { used }) = self.parser.parse(self.rest.bytes(), &desk.options.limits) {
+                self.rest.consume(used);
+            }
+        }
         let has_more = self.discard(desk, is_crowded);
         let (session, rejection) = (&mut self.session, self.rejection.as_mut().expect("the caller checked"));
         let is_answered = session.flow.answered() == session.planned;

@@ -1,0 +1,82 @@
+//! Finds the group of a command, by its keys and by the connection's transaction.
+
+use super::groups::{FIRST, Handle};
+use super::scan;
+use super::session::{Args, Desk, Session};
+use crate::resp::Op;
+use crate::resp::command::{Command, Keys};
+use quorate_core::base::{GROUP_ONE, GroupId};
+use quorate_core::catalog::Router;
+
+pub(super) const CROSS_KEYS: &str = "CROSSSLOT Keys in request don't belong to the same group; send one command per group, \
+                                     or use keys with the same prefix and {hash tag}";
+pub(super) const CROSS_TRANSACTION: &str = "CROSSSLOT Keys in transaction don't belong to the same group; watch and use only \
+                                            keys with the same prefix and {hash tag}";
+const SPANS_IN_TRANSACTION: &str = "CROSSSLOT This command spans several groups; send it outside MULTI";
+
+/// Where a command goes.
+pub(super) enum Target {
+    Group(Handle),
+    /// It is split into one part for each group (`span`).
+    Several,
+    /// It gets this error.
+    Refused(&'static str),
+}
+
+/// The group that owns all keys of a command. `None` if they belong to several groups, or if it has none. `args` follow the name.
+#[inline]
+pub(super) fn owner<'a>(
+    router: &Router,
+    spec: Keys,
+    args: impl Iterator<Item = &'a [u8]>,
+) -> Option<GroupId> {
+    let first = usize::try_from(spec.first - 1).ok()?;
+    let count = usize::try_from(spec.last - spec.first + 1).ok().filter(|_| 0 < spec.last);
+    let keys = args.skip(first).take(count.unwrap_or(usize::MAX)).step_by(spec.step as usize);
+    let mut groups = keys.map(|key| router.group_of(key));
+    let group = groups.next()?;
+    groups.all(|other| other == group).then_some(group)
+}
+
+impl Session {
+    /// Routes a command for the store whose number of arguments is valid.
+    #[inline]
+    pub(super) fn route(&mut self, desk: &mut Desk, command: &Command, op: Op, args: Args) -> Target {
+        if desk.groups.is_single() && op != Op::Scan {
+            return Target::Group(FIRST);
+        }
+        match self.find_group(desk, command, op, args) {
+            Ok(Some(group)) => Target::Group(desk.groups.select(group)),
+            Ok(None) => Target::Several,
+            Err(error) => Target::Refused(error),
+        }
+    }
+
+    fn find_group(
+        &mut self,
+        desk: &Desk,
+        command: &Command,
+        op: Op,
+        args: Args,
+    ) -> Result<Option<GroupId>, &'static str> {
+        let Some(routes) = desk.groups.routes() else { return Ok(Some(GROUP_ONE)) };
+        let is_queued = self.transaction.is_some();
+        if op == Op::Scan && scan::is_for_group_one(routes, args.at(1), is_queued) {
+            return Ok(Some(GROUP_ONE));
+        }
+        if op == Op::Exec || op == Op::Watch && is_queued {
+            return Ok(self.transaction_group(desk)?.or(Some(GROUP_ONE)));
+        }
+        let owner = owner(&routes.router, command.keys, args.from(1));
+        let can_split = command.keys.first == 0 || matches!(op, Op::Mget | Op::Exists | Op::Touch);
+        match owner {
+            None if !can_split => Err(CROSS_KEYS),
+            None if is_queued => Err(SPANS_IN_TRANSACTION),
+            Some(group) if is_queued || op == Op::Watch => match self.transaction_group(desk)? {
+                Some(bound) if bound != group => Err(CROSS_TRANSACTION),
+                _ => Ok(owner),
+            },
+            _ => Ok(owner),
+        }
+    }
+}
