@@ -144,6 +144,7 @@ fn pbft_text(message: &Pbft) -> String {
             format!("Collected: {phase:?} view {view} [{}]", all.join(" "))
         }
         Pbft::Status(status) => status_text(*status),
+        Pbft::Idle { status, .. } => format!("Idle {}", status_text(*status)),
         Pbft::Decided { entries, votes } => {
             let slots: Vec<u64> =
                 entries.iter().map(|e| e.slot.0).chain(votes.iter().map(|v| v.slot.0)).collect();

@@ -21,6 +21,9 @@ pub mod raft;
 mod registered;
 pub mod registry;
 
+#[cfg(test)]
+mod idle_tests;
+
 pub use amendment::Unfit;
 pub use capabilities::{
     Capabilities, Communication, FaultModel, ReadOrdering, Reconfiguration, StateTransfer, Submission,

@@ -34,9 +34,11 @@ const SUCCESSION: u8 = 31;
 const CHARTER: u8 = 32;
 const BALLOT: u8 = 33;
 const COLLECTED: u8 = 34;
+const IDLE: u8 = 35;
+const IDLE_WANTS_REPLY: u8 = 36;
 
 /// Kinds of this protocol.
-pub(super) const KINDS: RangeInclusive<u8> = PRE_PREPARE..=COLLECTED;
+pub(super) const KINDS: RangeInclusive<u8> = PRE_PREPARE..=IDLE_WANTS_REPLY;
 
 #[derive(Archive, Serialize, Deserialize)]
 struct ViewHead {
@@ -233,24 +235,13 @@ pub(super) fn encode(out: &mut Heads, message: &Message) -> u8 {
             collected.encode(out);
             COLLECTED
         }
-        &Message::Status(status) => {
-            let Status { view, active, stable, executed, bodies, complains, directly, moves, spoilt } =
-                status;
-            let (view, stable, executed, spoilt, zero) = (view.0, stable.0, executed.0, spoilt.0, [0; 3]);
-            let head = StatusHead {
-                view,
-                stable,
-                executed,
-                spoilt,
-                active,
-                bodies,
-                complains,
-                directly,
-                moves,
-                zero,
-            };
-            put(out, &head);
+        Message::Status(status) => {
+            put_status(out, *status);
             STATUS
+        }
+        Message::Idle { status, wants_reply } => {
+            put_status(out, *status);
+            if *wants_reply { IDLE_WANTS_REPLY } else { IDLE }
         }
         Message::Decided { .. } | Message::Want { .. } | Message::Have { .. } => encode_values(out, message),
         Message::Request { batch } => {
@@ -263,6 +254,15 @@ pub(super) fn encode(out: &mut Heads, message: &Message) -> u8 {
         Message::Succession(_) => SUCCESSION,
         Message::Charter(_) => CHARTER,
     }
+}
+
+fn put_status(out: &mut Heads, status: Status) {
+    let Status { view, active, stable, executed, bodies, complains, directly, moves, spoilt } = status;
+    let (view, stable, executed, spoilt, zero) = (view.0, stable.0, executed.0, spoilt.0, [0; 3]);
+    put(
+        out,
+        &StatusHead { view, stable, executed, spoilt, active, bodies, complains, directly, moves, zero },
+    );
 }
 
 fn encode_piece(out: &mut Heads, message: &Message) -> u8 {
@@ -347,7 +347,10 @@ pub(super) fn decode(
             let view = SharedView::decode(body_of(true, bodies)?);
             view.map(Message::NewView).ok_or(CodecError::Malformed)
         }
-        STATUS => decode_status(bytes),
+        STATUS => take_status(bytes).map(Message::Status),
+        IDLE | IDLE_WANTS_REPLY => {
+            Ok(Message::Idle { status: take_status(bytes)?, wants_reply: kind != IDLE })
+        }
         DECIDED | WANT | HAVE => decode_values(kind, count, bytes, bodies),
         REQUEST => {
             let head: BatchHead = take(bytes)?;
@@ -362,13 +365,12 @@ pub(super) fn decode(
     }
 }
 
-fn decode_status(bytes: &mut &[u8]) -> Result<Message, CodecError> {
+fn take_status(bytes: &mut &[u8]) -> Result<Status, CodecError> {
     let StatusHead { view, stable, executed, spoilt, active, bodies, complains, directly, moves, zero } =
         take(bytes)?;
     codec::all_zero(&zero)?;
     let (view, stable, executed, spoilt) = (View(view), Slot(stable), Slot(executed), NodeSet(spoilt));
-    let status = Status { view, active, stable, executed, bodies, complains, directly, moves, spoilt };
-    Ok(Message::Status(status))
+    Ok(Status { view, active, stable, executed, bodies, complains, directly, moves, spoilt })
 }
 
 fn decode_epoch(kind: u8, bodies: &mut dyn Bodies) -> Result<Message, CodecError> {

@@ -96,6 +96,7 @@ impl Lane {
             | pbft::Message::Checkpoint { .. }
             | pbft::Message::Succession(_)
             | pbft::Message::Status(_)
+            | pbft::Message::Idle { .. }
             | pbft::Message::Want { .. }
             | pbft::Message::PieceWant { .. } => Lane::Urgent,
         }

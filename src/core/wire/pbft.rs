@@ -75,6 +75,13 @@ pub enum Message {
     NewView(SharedView),
     /// Where the sender stands: asks for what it misses, and shows to others what they miss.
     Status(Status),
+    /// The status of a replica that has nothing to do and wants to quiesce. Needs feature level 3.
+    Idle {
+        /// Where the sender stands.
+        status: Status,
+        /// The sender does not know yet that the receiver is idle in the same state.
+        wants_reply: bool,
+    },
     /// "These slots are decided, with these values."
     Decided {
         /// The values whose bodies were asked for.

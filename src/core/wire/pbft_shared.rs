@@ -25,6 +25,10 @@ impl SharedView {
     pub fn body(&self) -> &Body {
         &self.body
     }
+    /// The same new-view without a reference to the buffer in which it arrived.
+    pub(crate) fn detached(&self) -> SharedView {
+        SharedView { new_view: self.new_view.clone(), body: self.body.detached() }
+    }
     /// The value, to be changed or kept by itself.
     pub fn into_inner(self) -> NewView {
         Arc::unwrap_or_clone(self.new_view)

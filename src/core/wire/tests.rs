@@ -303,6 +303,7 @@ fn pbft_message() -> impl Strategy<Value = pbft::Message> {
             M::NewView(pbft::NewView { view: View(view), changes, signature: signature(view) }.into())
         }),
         status().prop_map(M::Status),
+        (status(), any::<bool>()).prop_map(|(status, wants_reply)| M::Idle { status, wants_reply }),
         (entries(), votes()).prop_map(|(entries, votes)| M::Decided { entries, votes }),
         votes().prop_map(|votes| M::Want { votes }),
         entries().prop_map(|entries| M::Have { entries }),
@@ -663,4 +664,21 @@ fn an_empty_frame_says_that_its_sender_lives() {
     let mut out = Vec::new();
     assert_eq!(opener.open(joined(&alive).into(), &mut out).expect("authentic").messages, 0);
     assert!(out.is_empty());
+}
+
+#[test]
+fn messages_of_quiescence_keep_their_encoding() {
+    use raft::Signal::*;
+    let (commit, leader) = (Slot(9), NodeId(2));
+    let signals =
+        [Quiesce { commit, pinned: true }, Quiesced { commit }, Wake, LeaderAlive { leader }, Claim, Appoint];
+    let signals = signals.map(|signal| Message::Raft(raft::Message::Signal { term: Term(5), signal }));
+    let status = pbft::Status::at(View(5), commit);
+    let idle = [false, true].map(|wants_reply| Message::Pbft(pbft::Message::Idle { status, wants_reply }));
+    let line = |message: &Message| {
+        let mut heads = codec::Heads::new();
+        codec::encode(&mut heads, GroupId(7), message);
+        heads.iter().map(|byte| format!("{byte:02x}")).chain(["\n".to_string()]).collect::<String>()
+    };
+    assert_eq!(signals.iter().chain(&idle).map(line).collect::<String>(), include_str!("quiescence.hex"));
 }

@@ -20,6 +20,8 @@ pub struct Conviction {
 /// What a proof claims, before anyone has verified it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Claim {
+    /// The group in which the violation occurred.
+    pub group: GroupId,
     /// The replica that it accuses.
     pub accused: NodeId,
     /// The kind of proof, as one word.

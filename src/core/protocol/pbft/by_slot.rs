@@ -43,6 +43,9 @@ impl<T: Default> BySlot<T> {
     pub fn len(&self) -> usize {
         self.0.len()
     }
+    pub fn shrink(&mut self) {
+        self.0.shrink_to_fit();
+    }
     pub fn retain(&mut self, stays: impl Fn(Slot) -> bool) {
         self.0.retain(|(slot, _)| stays(*slot));
     }

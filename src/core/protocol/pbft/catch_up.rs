@@ -85,11 +85,14 @@ impl Pbft {
     }
 
     fn say_status_to(&self, node: NodeId, bodies: bool, moves: bool, out: &mut Outbox) {
+        self.say(Target::One(node), Message::Status(self.own_status(bodies, moves)), out);
+    }
+
+    pub(super) fn own_status(&self, bodies: bool, moves: bool) -> Status {
         let stable = self.checkpoints.stable.slot;
         let (view, active, executed, complains) = (self.view, self.active, self.executed, self.complains());
         let (directly, spoilt) = (self.collecting.wants_directly(), self.collecting.spoilt);
-        let status = Status { view, active, stable, executed, bodies, complains, directly, moves, spoilt };
-        self.say(Target::One(node), Message::Status(status), out);
+        Status { view, active, stable, executed, bodies, complains, directly, moves, spoilt }
     }
 
     /// What was asked and not answered, and what others need for a view to begin.

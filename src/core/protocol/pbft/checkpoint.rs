@@ -89,6 +89,10 @@ impl Checkpoints {
         all.dedup_by_key(|vote| vote.slot);
         all
     }
+    /// Whether the store owes a digest.
+    pub fn awaits_digest(&self) -> bool {
+        !self.asked.is_empty()
+    }
     /// The own state at a slot.
     pub fn own(&self, slot: Slot) -> Option<Digest> {
         self.own.get(&slot).map(|(digest, _)| *digest)

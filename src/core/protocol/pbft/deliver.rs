@@ -68,6 +68,15 @@ impl Delivery {
             self.given_bytes -= self.given.pop_front().map_or(0, |(_, bytes)| bytes);
         }
     }
+    /// Whether the store has applied everything.
+    pub fn is_done(&self) -> bool {
+        self.due.is_empty() && self.given.is_empty()
+    }
+    /// Frees unused capacity.
+    pub fn shrink(&mut self) {
+        self.due.shrink_to_fit();
+        self.given.shrink_to_fit();
+    }
     /// The store has a state that came whole, of a slot above all that is due.
     pub fn clear(&mut self) {
         *self = Delivery { applied: self.applied, lagged_at: self.lagged_at, ..Delivery::default() };

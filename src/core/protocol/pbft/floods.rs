@@ -99,7 +99,7 @@ fn reach(message: &Message, own: View) -> Option<(usize, View, Slot)> {
         Message::Prepare { view, votes } => (Phase::Prepare, view, votes),
         Message::Commit { view, votes } => (Phase::Commit, view, votes),
         Message::Ballot(Ballot { phase, view, votes, .. }) => (*phase, view, votes),
-        Message::Status(status) => return Some((2, own, status.executed)),
+        Message::Status(status) | Message::Idle { status, .. } => return Some((2, own, status.executed)),
         Message::Checkpoint { vote, .. } => return Some((3, own, vote.slot)),
         _ => return None,
     };

@@ -18,6 +18,7 @@
 //! - `view_change`, `choose`: another primary, and what its view begins with (4.5, figure 4).
 //! - `past`, `catch_up`, `transfer`: what a replica has missed, from any other, believed only with `f + 1` voices or a certificate (4.6,
 //!   6.2). `peers`: where the others stand, and what each was told already.
+//! - `quiescence`: an idle group stops its status messages.
 //! - `epochs`: members come and go, keys change.
 //! - `evidence`: signed words that contradict each other. `liars`: what a replica that lies would say, for tests.
 //! - `recover`: a start from what was stored. `status`: what others see of a replica. `outline`: what a model checker compares.
@@ -48,6 +49,7 @@ mod pace;
 mod past;
 mod patience;
 mod peers;
+mod quiescence;
 pub mod recover;
 mod registered;
 mod requests;
@@ -89,6 +91,7 @@ use leisure::Leisure;
 use pace::Pace;
 use past::Past;
 use peers::{Peers, Word};
+use quiescence::Quiescence;
 use requests::Requests;
 use schedule::Schedule;
 use signing::Signing;
@@ -121,8 +124,10 @@ pub struct Pbft {
     group: GroupId,
     me: NodeId,
     boot: u64,
-    /// Of the present epoch. Rising; the primary of its view number `v` is the one at `v mod n`.
+    /// Of the present epoch. Rising; the primary of its view number `v` is the one at `(v + leader_offset) mod n`.
     members: Vec<NodeId>,
+    /// Equal at all replicas.
+    leader_offset: usize,
     quorum: Quorum,
     keys: Keyring,
     epochs: Epochs,
@@ -198,6 +203,7 @@ pub struct Pbft {
     /// Votes of views to come: only a canary keeps any.
     ahead: Vec<Vote>,
     next_job: JobId,
+    quiescence: Quiescence,
 }
 
 impl Protocol for Pbft {
@@ -205,6 +211,7 @@ impl Protocol for Pbft {
 
     fn step(&mut self, now: Instant, input: Input<Message>, out: &mut Outbox) {
         self.replay(out);
+        self.note_input(now, &input);
         match input {
             Input::Receive { from, message } => self.receive(now, from, message, out),
             Input::Propose { batch, clock } => {
@@ -237,7 +244,8 @@ impl Protocol for Pbft {
             Input::Wanted { slot, ranges } => self.wanted(now, slot, ranges, out),
             Input::Poisoned { slot } => self.poisoned(now, slot, out),
             Input::Lost { peer } => self.lost(now, peer, out),
-            Input::Links { .. } | Input::Wake => (),
+            Input::Links { linked } => self.quiescence.set_links(linked),
+            Input::Wake => (),
             Input::Drain => self.draining = self.draining.or(Some(now)),
             Input::Transfer { to } => self.hand_over(now, to, out),
             Input::Timeout => self.timeout(now, out),
@@ -248,6 +256,7 @@ impl Protocol for Pbft {
         self.replay(out);
         self.cross(now, out);
         if !self.is_member() {
+            self.quiescence.wake();
             return self.execute(now, out);
         }
         self.shun(now, out);
@@ -266,16 +275,12 @@ impl Protocol for Pbft {
         if self.is_left_out() {
             self.peers.leaves_out(self.executed);
         }
+        self.settle_quiescence(now);
     }
 
     fn deadline(&self) -> Option<Instant> {
-        let status = Some(self.peers.status_at()).filter(|_| self.is_member());
-        let hope = self.changing.hopes_until.filter(|_| self.primary() == self.me);
-        let changing = self.changing.deadline;
-        let (held, show, signs) = (self.fast.deadline(), self.show_at(), self.signs_at());
-        let told = self.leisure.deadline();
-        let all = [status, self.late_at(), self.impatient_at(), changing, hope, held, told, show, signs];
-        all.into_iter().flatten().min()
+        let status = Some(self.peers.status_at()).filter(|_| self.is_member() && !self.is_quiescent());
+        [status, self.work_deadline()].into_iter().flatten().min()
     }
 
     fn check(&self) {
@@ -293,10 +298,21 @@ impl Protocol for Pbft {
         assert!(self.unspoken.iter().zip(self.unspoken.iter().skip(1)).all(|(a, b)| a.0 <= b.0));
         self.requests.check();
         self.changing.check(self.view, self.active);
+        self.check_quiescence();
     }
 }
 
 impl Pbft {
+    /// The earliest timer other than that of the status message.
+    fn work_deadline(&self) -> Option<Instant> {
+        let hope = self.changing.hopes_until.filter(|_| self.primary() == self.me);
+        let changing = self.changing.deadline;
+        let (held, show, signs) = (self.fast.deadline(), self.show_at(), self.signs_at());
+        let told = self.leisure.deadline();
+        let all = [self.late_at(), self.impatient_at(), changing, hope, held, told, show, signs];
+        all.into_iter().flatten().min()
+    }
+
     /// Takes a peer's message. What it says is not yet believed.
     fn receive(&mut self, now: Instant, from: NodeId, message: Message, out: &mut Outbox) {
         let is_peer = from != self.me && self.members.contains(&from) && self.is_member();
@@ -331,7 +347,11 @@ impl Pbft {
             }
             Message::ViewChange(change) => self.on_view_change(now, from, change, out),
             Message::NewView(view) => self.on_new_view(now, view, out),
-            Message::Status(status) => self.on_status(now, from, Word::of(status, now), status.bodies, out),
+            Message::Status(status) => {
+                self.quiescence.forget(from);
+                self.on_status(now, from, Word::of(status, now), status.bodies, out);
+            }
+            Message::Idle { status, wants_reply } => self.on_idle(now, from, status, wants_reply, out),
             Message::Decided { entries, votes } => self.on_decided(now, from, entries, votes, out),
             Message::Want { votes } => self.on_want(from, votes, out),
             Message::Have { entries } => self.on_have(now, from, entries, out),
@@ -348,7 +368,7 @@ impl Pbft {
 
     /// Who leads a view of this epoch: "the primary of a view is the replica p such that p = v mod n" (TOCS 2002, 4.1).
     fn primary_of(&self, view: View) -> NodeId {
-        self.members[(view.number() % self.members.len() as u64) as usize]
+        self.members[primary_index(view, self.leader_offset, self.members.len())]
     }
     fn primary(&self) -> NodeId {
         self.primary_of(self.view)
@@ -426,7 +446,9 @@ impl Pbft {
             self.look_for_heir(now);
             self.suspect_tags(now);
             self.look_at_signatures(now, out);
-            self.say_status(now, out);
+            if !self.announce_idle(now, out) {
+                self.say_status(now, out);
+            }
             self.ask_again(now, out);
             self.consider_complaints(now, out);
         }
@@ -435,6 +457,11 @@ impl Pbft {
 
 /// Whether a proposal may be proposed: what a core answers when it may not.
 type Admitted = Result<(), RefusalKind>;
+
+/// The position of a view's primary among `members` replicas.
+fn primary_index(view: View, leader_offset: usize, members: usize) -> usize {
+    ((view.number() + leader_offset as u64) % members as u64) as usize
+}
 
 /// Nodes as a set.
 fn set(nodes: &[NodeId]) -> NodeSet {

@@ -248,6 +248,11 @@ impl Pbft {
                 out.send(Target::One(self.primary()), Message::Request { batch });
             }
             self.judge_turns(now, out);
+        } else if let Some(leader) = self.leader().filter(|_| self.quiescence.is_allowed()) {
+            // Only this replica may hold a batch whose origin has crashed, and it would keep the group awake for ever.
+            for batch in self.requests.relay(me, now, after, hears_within) {
+                out.send(Target::One(leader), Message::Request { batch });
+            }
         }
     }
 

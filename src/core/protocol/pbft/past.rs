@@ -57,6 +57,12 @@ impl Past {
         self.entries.clear();
         self.bytes = 0;
     }
+    /// Leaves all values to the log, and frees unused capacity.
+    pub fn shrink(&mut self) {
+        self.shed_all();
+        self.entries.shrink_to_fit();
+        self.digests.shrink_to_fit();
+    }
     /// The state came whole from others.
     pub fn clear(&mut self) {
         *self = Past::default();

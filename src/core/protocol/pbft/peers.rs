@@ -222,6 +222,22 @@ impl Peers {
         let stall = self.moved_at.after(self.pause);
         if self.stands { self.beat_at.min(stall) } else { self.beat_at }
     }
+    /// These peers are silent by agreement, so their last status is still current.
+    pub fn refresh(&mut self, now: Instant, peers: NodeSet) {
+        self.words
+            .iter_mut()
+            .filter(|(node, _)| peers.contains(**node))
+            .for_each(|(_, word)| word.heard = now);
+    }
+    /// Restarts the status timer after quiescence.
+    pub fn resume(&mut self, at: Instant) {
+        self.beat_at = at;
+    }
+    /// Forgets what limits the repetition of answers.
+    pub fn shrink(&mut self) {
+        (self.values, self.prepares, self.commits) = Default::default();
+        (self.answered, self.given) = Default::default();
+    }
     /// Whether the regular status is due while slots are being executed.
     pub fn is_routine(&self, now: Instant) -> bool {
         self.beat_at <= now && now < self.executed_at.after(self.pause)

@@ -74,6 +74,7 @@ pub struct Replay {
     decided: VecDeque<Slot>,
     /// Most bytes of values in memory, beside those that are not decided.
     bytes_max: usize,
+    leader_offset: usize,
 }
 
 impl Replay {
@@ -92,7 +93,15 @@ impl Replay {
             charters: Vec::new(),
             decided: VecDeque::new(),
             bytes_max: options.cache_bytes_max,
+            leader_offset: 0,
         }
+    }
+
+    /// Makes the member at `offset`, counted from the lowest id, the primary of the first view. All replicas must use the same offset, at
+    /// every start.
+    #[must_use]
+    pub fn with_leader_offset(self, offset: Option<usize>) -> Replay {
+        Replay { leader_offset: offset.unwrap_or(0), ..self }
     }
 
     /// Takes the next record, in the order of their writing.
@@ -360,6 +369,8 @@ impl Pbft {
             handed_over_at: None,
             ahead: Vec::new(),
             next_job: JobId::default(),
+            quiescence: Default::default(),
+            leader_offset: replay.leader_offset,
             options,
             members,
         }

@@ -43,7 +43,7 @@ impl Registered for Pbft {
         if let Message::Pbft(message) = message { Some(message) } else { None }
     }
     fn begin_replay(settings: &Settings) -> Replay {
-        Replay::new(&Options::from_settings(settings))
+        Replay::new(&Options::from_settings(settings)).with_leader_offset(settings.leader_offset)
     }
     fn replay(replay: &mut Replay, record: Record) -> Result<(), Hole> {
         replay.record(record)
@@ -118,8 +118,8 @@ impl Registered for Pbft {
         }
     }
     fn read_evidence(proof: &[u8]) -> Option<Claim> {
-        let Accusation { accused, proof, .. } = Accusation::decode(proof)?;
-        Some(Claim { accused, kind: proof.name(), description: proof.describe() })
+        let Accusation { group, accused, proof } = Accusation::decode(proof)?;
+        Some(Claim { group, accused, kind: proof.name(), description: proof.describe() })
     }
     fn verify_evidence(settings: &Settings, chain: &CertificateChain, proof: &[u8]) -> Option<Verdict> {
         let accusation = Accusation::decode(proof)?;
@@ -214,6 +214,9 @@ impl Lead<pbft::Message> for Pbft {
     }
     fn set_room(&mut self, room: Room) {
         self.set_room(room);
+    }
+    fn is_quiescent(&self) -> bool {
+        self.is_quiescent()
     }
     fn is_drained(&self) -> bool {
         self.is_drained()

@@ -195,6 +195,13 @@ impl Queue {
 }
 
 impl Requests {
+    /// Frees unused capacity. An emptied map keeps its last node.
+    pub fn shrink(&mut self) {
+        for queue in self.queues.values_mut() {
+            queue.heard.shrink_to_fit();
+            queue.assigned = std::mem::take(&mut queue.assigned).into_iter().collect();
+        }
+    }
     /// Whether this batch would have no effect any more.
     pub fn is_settled(&self, batch: &Batch) -> bool {
         self.queues.get(&batch.origin.node).is_some_and(|queue| queue.is_settled(batch))

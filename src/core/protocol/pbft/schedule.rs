@@ -58,6 +58,10 @@ impl Schedule {
     pub fn iter(&self) -> impl Iterator<Item = &Batch> {
         self.lines.values().flat_map(|line| &line.batches)
     }
+    /// Frees unused capacity.
+    pub fn shrink(&mut self) {
+        self.lines.values_mut().for_each(|line| line.batches.shrink_to_fit());
+    }
     /// Goes to the end of its origin's line.
     pub fn push(&mut self, batch: Batch) {
         self.len += 1;

@@ -41,6 +41,10 @@ impl Signing {
     pub fn complains(&self) -> bool {
         self.is_owed_long
     }
+    /// Whether this backup is asking the primary for signatures.
+    pub fn is_owed(&self) -> bool {
+        self.owed_since.is_some()
+    }
     /// Whether all is signed.
     pub fn is_done(&self) -> bool {
         self.unsigned.is_empty()

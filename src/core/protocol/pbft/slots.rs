@@ -330,6 +330,19 @@ impl Slots {
         self.places.iter_mut().take_while(|(slot, _)| *slot <= upto).for_each(|(_, place)| place.pass());
         self.bytes = self.sum(Place::bytes);
     }
+    /// Frees unused capacity, and the receive buffers that the primary's signed assignments keep alive.
+    pub(super) fn shrink(&mut self) {
+        self.places.shrink();
+        let mut copy = Body::EMPTY;
+        for (_, place) in self.places.iter_mut() {
+            place.ballots.shrink_to_fit();
+            // Consecutive slots share one signature.
+            if copy.digest() != place.said.digest() {
+                copy = place.said.detached();
+            }
+            place.said = copy.clone();
+        }
+    }
     /// Bytes of the bodies that are here.
     pub fn bytes(&self) -> usize {
         self.bytes

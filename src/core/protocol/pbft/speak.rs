@@ -29,6 +29,13 @@ impl Speech {
         self.prepares.clear();
         self.commits.clear();
     }
+    /// Frees unused capacity.
+    pub fn shrink(&mut self) {
+        self.fresh.shrink_to_fit();
+        self.prepares.shrink_to_fit();
+        self.commits.shrink_to_fit();
+        self.late.shrink_to_fit();
+    }
     /// Whether nothing waits, to be said or to be written.
     pub fn is_silent(&self) -> bool {
         self.fresh.is_empty() && self.prepares.is_empty() && self.commits.is_empty() && self.late.is_empty()

@@ -116,6 +116,8 @@ impl Pbft {
         let one = |(id, word): (NodeId, super::peers::Word)| {
             let mode = if self.evidence.convicts(id) {
                 "convicted"
+            } else if self.quiescence.is_level(id) {
+                "quiescent"
             } else if word.active && word.view == self.view {
                 "active"
             } else {

@@ -166,6 +166,7 @@ pub struct Scene {
     /// The newest view that a correct node has spoken of.
     pub view: View,
     keys: BTreeMap<NodeId, Keyring>,
+    leader_offset: usize,
 }
 
 impl Scene {
@@ -180,7 +181,7 @@ impl Scene {
     }
     /// Returns the primary of `view`.
     pub fn primary_of(&self, view: View) -> NodeId {
-        NodeId((view.number() % self.nodes as u64) as u8 + 1)
+        NodeId(super::primary_index(view, self.leader_offset, self.nodes) as u8 + 1)
     }
     /// One of the corrupted.
     pub fn any_liar(&mut self) -> NodeId {
@@ -280,10 +281,17 @@ impl Liars {
         let corrupted: NodeSet = keys.keys().copied().collect();
         assert!(!corrupted.is_empty() && corrupted.len() <= quorum.f());
         let (now, view) = (Instant::ZERO, View::ZERO);
-        let mut scene = Scene { prng, now, nodes, corrupted, options, quorum, view, keys };
+        let mut scene = Scene { prng, now, nodes, corrupted, options, quorum, view, keys, leader_offset: 0 };
         let attacks = attacks.iter().map(|attack| attack.make(&mut scene)).collect();
         let (waiting, requests_left) = (VecDeque::new(), usize::MAX);
         Liars { scene, attacks, waiting, requests_left, is_calm: false }
+    }
+
+    /// Attacks a group whose primaries are rotated by `offset` (`Replay::with_leader_offset`).
+    #[must_use]
+    pub fn with_leader_offset(mut self, offset: Option<usize>) -> Liars {
+        self.scene.leader_offset = offset.unwrap_or(0);
+        self
     }
 
     fn wait(&mut self, words: Vec<Word>) {

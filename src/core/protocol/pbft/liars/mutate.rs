@@ -127,7 +127,7 @@ pub fn mutate(mut message: Message, choice: u64) -> Message {
             }
             *shared = new_view.into();
         }
-        Message::Status(status) => a_status(status, choice),
+        Message::Status(status) | Message::Idle { status, .. } => a_status(status, choice),
         Message::Decided { entries, votes } => match choice % 2 {
             0 => list(entries, how, an_entry),
             _ => list(votes, how, one_vote),

@@ -1,0 +1,278 @@
+//! An idle group stops its status messages, which are its only periodic work.
+//!
+//! Quiescence stops that one timer. A quiescent replica handles every message as usual, and any request or open slot starts the usual
+//! timers. A replica quiesces only when *every* linked member has reported the same state as its own. So a Byzantine member can keep
+//! it awake, but cannot hide a correct member that is ahead.
+
+use super::peers::Word;
+use super::{Pbft, set};
+use crate::base::canary::{self, Canary};
+use crate::base::{Instant, NodeId, NodeSet, Slot, View};
+use crate::protocol::{Input, Outbox, QUIESCE_AFTER, Room, Target};
+use crate::wire::pbft::{Message, Status};
+
+/// What replicas compare to find that they are level.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Position {
+    view: View,
+    active: bool,
+    stable: Slot,
+    executed: Slot,
+}
+
+impl Position {
+    fn of(word: Word) -> Position {
+        Position { view: word.view, active: word.active, stable: word.stable, executed: word.executed }
+    }
+    /// Whether a replica here lacks something that one at `other` has.
+    fn trails(self, other: Position) -> bool {
+        // A view that has not begun has nothing to offer, and a replica that asks for one alone may wait for ever.
+        let lacks_view = (other.active && (self.view, self.active) < (other.view, true))
+            || self.view.epoch() < other.view.epoch();
+        lacks_view || self.stable < other.stable || self.executed < other.executed
+    }
+    fn is_level_with(self, other: Position) -> bool {
+        !self.trails(other) && !other.trails(self)
+    }
+}
+
+/// The state of quiescence. It keeps its default until the first `Input::Links`.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Quiescence {
+    /// The nodes with a live link, members or not.
+    linked: Option<NodeSet>,
+    /// The own position when `level` was last valid.
+    position: Position,
+    /// The members that have reported being idle and level with `position`, and nothing else since.
+    level: NodeSet,
+    /// The replica stays awake until then, because of a request.
+    busy_until: Instant,
+    /// This replica has announced that it is idle, and has had no work since.
+    is_idle: bool,
+    /// At the last settle, it was idle and all linked members were level. The status timer is stopped.
+    is_quiescent: bool,
+    /// Memory was released since it became idle. A Byzantine member must not be able to trigger that again and again.
+    has_released: bool,
+}
+
+impl Quiescence {
+    pub(super) fn set_links(&mut self, linked: NodeSet) {
+        self.linked = Some(linked);
+        self.level = self.level.and(linked);
+    }
+    pub(super) fn is_allowed(&self) -> bool {
+        self.linked.is_some()
+    }
+    pub(super) fn is_level(&self, peer: NodeId) -> bool {
+        self.level.contains(peer)
+    }
+    /// `peer` is awake, or may have restarted.
+    pub(super) fn forget(&mut self, peer: NodeId) {
+        self.level.remove(peer);
+    }
+    pub(super) fn wake(&mut self) {
+        (self.is_idle, self.is_quiescent) = (false, false);
+    }
+}
+
+impl Pbft {
+    /// Whether the replica has no timer running and waits for no write, read or apply.
+    pub fn is_quiescent(&self) -> bool {
+        self.quiescence.is_quiescent
+    }
+
+    /// Runs before an input is processed.
+    #[inline]
+    pub(super) fn note_input(&mut self, now: Instant, input: &Input<Message>) {
+        if self.quiescence.linked.is_none() {
+            return;
+        }
+        if self.quiescence.is_idle {
+            self.peers.refresh(now, self.quiescence.level);
+        }
+        if std::mem::take(&mut self.quiescence.is_quiescent) {
+            // What the status timer would have done meanwhile.
+            self.changing.patience.rest(now);
+            self.floods.forgive(now);
+            self.peers.resume(now.after(self.options.status_every));
+        }
+        match input {
+            Input::Propose { .. }
+            | Input::Heard { .. }
+            | Input::Read { .. }
+            | Input::Wake
+            | Input::Transfer { .. } => {
+                self.quiescence.busy_until = now.after(QUIESCE_AFTER);
+                self.quiescence.wake();
+            }
+            Input::Lost { peer } => self.quiescence.forget(*peer),
+            _ => (),
+        }
+    }
+
+    /// The status timer has expired. Sends `Idle` in place of the status, and returns true, if this replica has nothing to do.
+    pub(super) fn announce_idle(&mut self, now: Instant, out: &mut Outbox) -> bool {
+        if self.quiescence.linked.is_none() {
+            return false;
+        }
+        self.track_position();
+        let (linked, position) = (self.linked_members(), self.position());
+        // Only an ordinary status asks for missing values.
+        let is_ahead = |peer| self.peers.word(peer).is_some_and(|word| position.trails(Position::of(word)));
+        if now < self.quiescence.busy_until || self.has_work() || linked.iter().any(is_ahead) {
+            self.quiescence.is_idle = false;
+            return false;
+        }
+        let was_idle = std::mem::replace(&mut self.quiescence.is_idle, true);
+        self.quiescence.has_released &= was_idle;
+        self.floods.asks(now);
+        self.peers.beat(now, self.options.status_every);
+        for peer in linked.iter() {
+            let wants_reply = !self.quiescence.is_level(peer);
+            if wants_reply || !was_idle {
+                self.send_idle(peer, wants_reply, out);
+            }
+        }
+        true
+    }
+
+    pub(super) fn on_idle(
+        &mut self,
+        now: Instant,
+        from: NodeId,
+        status: Status,
+        wants_reply: bool,
+        out: &mut Outbox,
+    ) {
+        self.track_position();
+        let word = Word::of(status, now);
+        if !Position::of(word).is_level_with(self.position())
+            || word.complains
+            || !self.linked_members().contains(from)
+        {
+            self.quiescence.forget(from);
+            return self.on_status(now, from, word, false, out);
+        }
+        self.quiescence.level.insert(from);
+        if !self.quiescence.is_idle {
+            // It may be idle only because it has missed the slots that are open here.
+            return self.on_status(now, from, word, false, out);
+        }
+        self.peers.hear(from, word);
+        if wants_reply {
+            self.send_idle(from, false, out);
+        }
+    }
+
+    fn send_idle(&self, to: NodeId, wants_reply: bool, out: &mut Outbox) {
+        self.say(Target::One(to), Message::Idle { status: self.own_status(false, false), wants_reply }, out);
+    }
+
+    /// Ends the burst: stops or restarts the status timer, and frees memory when the replica becomes quiescent.
+    #[inline]
+    pub(super) fn settle_quiescence(&mut self, now: Instant) {
+        if self.quiescence.linked.is_none() {
+            return;
+        }
+        self.track_position();
+        self.quiescence.is_idle = self.quiescence.is_idle && !self.has_work();
+        let level = self.quiescence.level;
+        let is_level = || {
+            self.linked_members() == level || (canary::on(Canary::QuiescesOnOneReport) && !level.is_empty())
+        };
+        let is_quiescent = self.quiescence.is_idle && is_level();
+        if std::mem::replace(&mut self.quiescence.is_quiescent, is_quiescent) && !is_quiescent {
+            // A full disk wakes the replica without an input.
+            self.peers.resume(now.after(self.options.status_every));
+        }
+        if is_quiescent && !std::mem::replace(&mut self.quiescence.has_released, true) {
+            self.release_memory();
+        }
+    }
+
+    fn position(&self) -> Position {
+        Position {
+            view: self.view,
+            active: self.active,
+            stable: self.checkpoints.stable.slot,
+            executed: self.executed,
+        }
+    }
+
+    /// Reports about an earlier position are void.
+    fn track_position(&mut self) {
+        let position = self.position();
+        if std::mem::replace(&mut self.quiescence.position, position) != position {
+            (self.quiescence.level, self.quiescence.is_idle) = (NodeSet::default(), false);
+        }
+    }
+
+    fn linked_members(&self) -> NodeSet {
+        let mut linked = self.quiescence.linked.unwrap_or_default().and(set(&self.members));
+        linked.remove(self.me);
+        linked
+    }
+
+    /// Whether anything is pending that needs a timer or an answer from the host.
+    fn has_work(&self) -> bool {
+        self.requests.len() != 0
+            || self.schedule.len() != 0
+            // Votes without an assignment do not count: if they lead to a decision, the voters' positions show it.
+            || self.slots.above(self.executed).any(|(_, place)| place.assigned.or(place.committed).is_some())
+            || self.awaits_host()
+            || self.awaits_peers()
+            || self.work_deadline().is_some()
+            || self.draining.is_some()
+            || (self.is_primary() && self.room != Room::Enough)
+    }
+
+    fn awaits_host(&self) -> bool {
+        !self.unspoken.is_empty()
+            || !self.speech.is_silent()
+            || !self.delivery.is_done()
+            || !self.reading.is_empty()
+            || self.checkpoints.awaits_digest()
+    }
+
+    fn awaits_peers(&self) -> bool {
+        let linked = self.linked_members();
+        let is_unstable = self.checkpoints.stable.slot.0 + self.options.checkpoint_every <= self.executed.0;
+        // Without a linked quorum none of these can finish, so they wait for `Input::Links`.
+        let needs_quorum = self.is_changing_with_others() || is_unstable || self.complains();
+        (needs_quorum && self.quorum.strong() <= linked.len() + 1)
+            || (self.signing.is_owed() && linked.contains(self.primary()))
+            || self.transfer.is_coming()
+            || self.boundary().is_some()
+    }
+
+    /// Whether this replica is among `f + 1` that have left their view, which is enough for the rest to follow.
+    fn is_changing_with_others(&self) -> bool {
+        let has_left = |peer: &NodeId| self.peers.word(*peer).is_none_or(|word| !word.active);
+        !self.active && self.quorum.weak() <= 1 + self.linked_members().iter().filter(has_left).count()
+    }
+
+    /// The slots above the stable checkpoint stay, without their bodies: a view change must report them.
+    fn release_memory(&mut self) {
+        self.past.shrink();
+        self.slots.shrink();
+        self.delivery.shrink();
+        self.speech.shrink();
+        self.requests.shrink();
+        self.peers.shrink();
+        self.unspoken.shrink_to_fit();
+        self.schedule.shrink();
+        self.checks = Vec::new();
+        self.signing.newest = self.signing.newest.detached();
+        self.new_view = self.new_view.as_ref().map(|new_view| new_view.detached());
+    }
+
+    pub(super) fn check_quiescence(&self) {
+        let Quiescence { linked, level, is_idle, is_quiescent, .. } = self.quiescence;
+        assert!(!is_quiescent || (self.linked_members() == level && is_idle));
+        assert!(!is_quiescent || (self.requests.len() == 0 && self.work_deadline().is_none()));
+        assert!(!is_quiescent || !self.awaits_host(), "a quiescent replica gets no `Durable`");
+        assert!(linked.is_some() || !is_idle);
+        assert!(level.without(linked.unwrap_or_default()).is_empty());
+        assert!(!level.contains(self.me));
+    }
+}
