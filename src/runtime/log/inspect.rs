@@ -285,7 +285,7 @@ fn read_archive(
     keys: &Keys,
     files: &mut Files,
     mark: Mark,
-    take: &mut dyn FnMut(&Head, &[u8]) -> Result<(), Flaw>,
+    take: &mut impl FnMut(&Head, &[u8]) -> Result<(), Flaw>,
     tell: &mut dyn FnMut(Line),
 ) -> Result<ArchiveReport, LogError> {
     let (file, epoch, bytes) = (segment::path(&expected.directory, mark.file()), mark.epoch(), mark.bytes());

@@ -42,7 +42,7 @@ fn a_crash_at_any_operation_of_rewriting_and_compaction_loses_nothing() {
             }
             assert!(rounds < 100);
         }
-        if world.log.is_rewriting() && world.history.len() % 2 == 0 {
+        if world.log.is_rewriting() && world.history.len().is_multiple_of(2) {
             world.entry(STALLED, 5, 100);
         }
         world.step();
