@@ -5,16 +5,18 @@ mod group;
 mod pbft;
 mod raft;
 
-use super::{Lead, ProtocolKind};
+use super::{Input, Lead, ProtocolKind};
 use crate::base::Prng;
 use group::Group;
+
+const SEEDS: u64 = 20;
 
 /// Applies random faults and requests, heals everything, and expects a group that is silent and still serves.
 fn survives_faults(protocol: ProtocolKind, ids: &[u8], seed: u64) {
     let mut prng = Prng::from_seed(seed);
     let mut group = Group::new(protocol, ids, Some(seed as usize % ids.len()), seed);
     group.loss = [0, 20][prng.below(2) as usize];
-    for _ in 0..25 {
+    for round in 1..=25 {
         let mut pick = || ids[prng.below(ids.len() as u64) as usize];
         let (a, b) = (pick(), pick());
         match prng.below(8) {
@@ -22,6 +24,7 @@ fn survives_faults(protocol: ProtocolKind, ids: &[u8], seed: u64) {
             1 | 2 if a != b => group.join(a, b),
             3 => group.crash(a),
             4 | 5 => group.start(a),
+            6 if seed.is_multiple_of(2) => group.input(a, Input::Read { id: round }),
             _ => group.write(a),
         }
         let scale = [5, 300, 4000][prng.below(3) as usize];
@@ -38,13 +41,9 @@ fn survives_faults(protocol: ProtocolKind, ids: &[u8], seed: u64) {
     assert!(group.is_silent(), "seed {seed}: {}", group.describe());
 }
 
-fn seeds() -> std::ops::Range<u64> {
-    0..std::env::var("QUORATE_SEEDS").map_or(20, |text| text.parse().expect("a number"))
-}
-
 #[test]
 fn raft_serves_and_quiesces_after_random_faults() {
-    seeds().for_each(|seed| {
+    (0..SEEDS).for_each(|seed| {
         survives_faults(ProtocolKind::Raft, &[1, 2, 3, 4, 5][..3 + seed as usize % 3], seed)
     });
 }
@@ -57,5 +56,5 @@ fn pbft_orders_a_batch_whose_origin_has_crashed() {
 
 #[test]
 fn pbft_serves_and_quiesces_after_random_faults() {
-    seeds().for_each(|seed| survives_faults(ProtocolKind::Pbft, &[2, 5, 7, 40], seed));
+    (0..SEEDS).for_each(|seed| survives_faults(ProtocolKind::Pbft, &[2, 5, 7, 40], seed));
 }

@@ -63,6 +63,16 @@ fn writes_reads_and_clients_wake_the_group_without_a_view_change() {
 }
 
 #[test]
+fn a_lost_read_marker_is_repeated() {
+    let mut group = four();
+    group.drops = |from, _, _| from == 7;
+    group.input(7, Input::Read { id: 1 });
+    group.drops = |_, _, _| false;
+    group.settles();
+    assert_eq!((group.reads, group.term(2)), (1, 0));
+}
+
+#[test]
 fn a_dead_primary_is_replaced_at_the_next_request() {
     let mut group = four();
     group.crash(2);

@@ -243,6 +243,12 @@ impl Pbft {
                 out.send(Target::Others, Message::Request { batch });
             }
         }
+        // Only the next read would repeat a lost marker, and until then this replica would complain and keep the group awake.
+        if self.quiescence.is_allowed() {
+            for batch in self.requests.share_markers(me, now, after) {
+                out.send(Target::Others, Message::Request { batch });
+            }
+        }
         if self.active {
             for batch in self.requests.relay(me, now, after, hears_within) {
                 out.send(Target::One(self.primary()), Message::Request { batch });

@@ -312,10 +312,7 @@ impl Pbft {
         let mut decided = replay.decided(replay.decided_since(slot));
         let replayed = decided.split_off(decided.iter().take_while(|(_, entry)| entry.slot <= slot).count());
         let past = replay.past(decided, &options);
-        replay.restore_view();
-        replay.slots.raise(replay.stable.slot);
-        replay.slots.collect(slot);
-        replay.slots.pass_all(slot);
+        replay.restore_slots(slot);
         Pbft {
             checkpoints: replay.checkpoints(slot),
             cluster,
@@ -473,6 +470,14 @@ impl Replay {
     fn forget(&mut self, floor: Slot) {
         self.said = self.said.split_off(&floor.next());
         self.slots.forget(floor);
+    }
+
+    /// Rebuilds the window above the snapshot at `slot`.
+    fn restore_slots(&mut self, slot: Slot) {
+        self.restore_view();
+        self.slots.raise(self.stable.slot);
+        self.slots.collect(slot);
+        self.slots.pass_all(slot);
     }
 
     /// What stands of the present view.

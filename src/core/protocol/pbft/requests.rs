@@ -419,6 +419,13 @@ impl Requests {
         tell(ordered.filter(waits), now, after, &mut told);
         told
     }
+    /// The read markers of node `me` that have waited for so long.
+    pub fn share_markers(&mut self, me: NodeId, now: Instant, after: Duration) -> Vec<Batch> {
+        let (heard, mut told) = (self.queues.get_mut(&me).map(|queue| &mut queue.heard), Vec::new());
+        let is_due = |heard: &&mut Heard| heard.batch.origin.lane == READ_LANE && heard.waits(now, after);
+        tell(heard.into_iter().flatten().filter(is_due), now, after, &mut told);
+        told
+    }
     /// Batches of others that have waited for so long without a slot, or seem to be passed over: their origin told everybody, and perhaps
     /// could not tell the primary. Not at once: most often it did, and what is long would come to the primary from each backup.
     pub fn relay(&mut self, me: NodeId, now: Instant, after: Duration, hears_within: Duration) -> Vec<Batch> {
