@@ -8,20 +8,20 @@
 //! - Every queue is bounded.
 //! - No correct node is accused, and against none is there proof (hazard A1).
 
-use super::node::Node;
+use super::node::{Life, Node};
 use crate::coverage::{Coverage, Reached};
 use crate::history::{History, Limits, Model, Verdict, check};
 use crate::violation::{fail, hold};
 use hdrhistogram::Histogram;
-use quorate_core::base::{NodeId, NodeSet};
+use quorate_core::base::{GroupId, NodeId, NodeSet};
 use quorate_core::limits::FRAME_BYTES_AIM;
 use quorate_core::wire::hop::SnapshotId;
+use quorate_node::groups::Group;
 use quorate_runtime::meter::Report;
-use quorate_store::{self as store, Store};
 use std::collections::BTreeMap;
 
-/// Operations on files that a node has under way at most: batches in flight, reads, the preparation of a segment.
-const OPERATIONS_MAX: usize = 4 + 4 + 1;
+/// Operations on files that a shard has under way at most: batches in flight, reads, the preparation of a segment, rewriting.
+const OPERATIONS_MAX: usize = 4 + 4 + 1 + 1;
 /// Values that wait at the keeper for room in a ring.
 const KEPT_MAX: usize = 4096;
 /// Steps of the search for a history's order, after which it is left undecided.
@@ -51,45 +51,44 @@ const BOUNDED: &[(&str, f64)] = &[
 
 /// The checkers of a whole-node run, with what they have observed so far.
 pub struct Checks {
-    options: store::Options,
     liars: NodeSet,
-    /// Leaders are elected.
-    elects: bool,
     /// Who led in each term.
-    leaders: BTreeMap<u64, u64>,
+    leaders: BTreeMap<(GroupId, u64), u64>,
     /// The digest at each slot, and who made it first.
-    digests: BTreeMap<u64, (u64, usize)>,
-    applied: u64,
+    digests: BTreeMap<(GroupId, u64), (u64, usize)>,
+    /// The newest slot of each group that any node has applied.
+    applied: BTreeMap<GroupId, u64>,
     looked: u64,
     /// A device has lied: nothing is promised but that nobody panics.
     pub lenient: bool,
 }
 
 impl Checks {
-    /// For stores made so, among these liars.
-    pub fn new(options: store::Options, liars: NodeSet, elects: bool) -> Checks {
+    /// Nothing is demanded of `liars`.
+    pub fn new(liars: NodeSet) -> Checks {
         Checks {
-            options,
             liars,
-            elects,
             leaders: BTreeMap::new(),
             digests: BTreeMap::new(),
-            applied: 0,
+            applied: BTreeMap::new(),
             looked: 0,
             lenient: false,
         }
     }
-    /// The newest slot that any node has applied.
+    /// The slots that were applied, summed over all groups.
     pub fn applied(&self) -> u64 {
-        self.applied
+        self.applied.values().sum()
     }
 
     /// Checks the properties after a turn of `node`.
     pub fn turn(&mut self, node: &mut Node, events: u64, coverage: &mut Coverage) {
         let (index, is_liar) = (node.index, self.liars.contains(node.id()));
         let life = node.life.as_mut().expect("it has just had a turn");
-        let (published, proven) =
-            (std::mem::take(&mut life.keeper.published), std::mem::take(&mut life.keeper.proven));
+        let (mut published, mut proven) = (Vec::new(), Vec::new());
+        for keeper in life.keepers_mut() {
+            published.append(&mut keeper.published);
+            proven.append(&mut keeper.proven);
+        }
         if is_liar {
             return;
         }
@@ -97,21 +96,20 @@ impl Checks {
             self.convicts(index, accused);
             coverage.saw(Reached::Convicted);
         }
-        let (leader, term) = (life.told.leader.get(), life.told.term.get());
-        if leader != 0 && self.elects {
-            self.leads(term, leader);
-        }
-        self.applied = self.applied.max(life.store.applied.get());
-        let slot = life.store.digest_slot.get();
-        if slot != 0 {
-            let digest = life.store.digest.get();
-            self.digest(slot, digest, index);
-        }
-        let (operations, kept) = (life.driver.outstanding(), life.keeper.waiting());
-        hold!(BOUNDED_MEMORY, operations <= OPERATIONS_MAX, "{operations} operations on files");
+        let groups = life.directory.latest();
+        groups.all.values().filter(|group| group.is_member).for_each(|group| self.replica(group, index));
+        let (operations, kept) =
+            (life.driver.outstanding(), life.keepers().map(|keeper| keeper.waiting()).sum::<usize>());
+        hold!(
+            BOUNDED_MEMORY,
+            operations <= OPERATIONS_MAX * life.keepers().count(),
+            "{operations} operations on files"
+        );
         hold!(BOUNDED_MEMORY, kept <= KEPT_MAX, "{kept} values wait at the keeper");
         for (id, bytes) in published {
-            self.snapshot(id, &bytes, index);
+            if let Some(group) = groups.all.get(&id.group) {
+                self.snapshot(group, id, &bytes, index);
+            }
         }
         if self.looked + LOOK_EVERY <= events {
             self.looked = events;
@@ -120,10 +118,21 @@ impl Checks {
         }
     }
 
-    fn leads(&mut self, term: u64, leader: u64) {
-        let known = *self.leaders.entry(term).or_insert(leader);
+    fn replica(&mut self, Group { id, class, told, store, .. }: &Group, node: usize) {
+        if told.leader.get() != 0 && !class.protocol.capabilities().is_byzantine() {
+            self.leads(*id, told.term.get(), told.leader.get());
+        }
+        let applied = self.applied.entry(*id).or_default();
+        *applied = store.applied.get().max(*applied);
+        if store.digest_slot.get() != 0 {
+            self.digest(*id, store.digest_slot.get(), store.digest.get(), node);
+        }
+    }
+
+    fn leads(&mut self, group: GroupId, term: u64, leader: u64) {
+        let known = *self.leaders.entry((group, term)).or_insert(leader);
         let is_one = known == leader || self.lenient;
-        hold!(ELECTION_SAFETY, is_one, "term {term} has leaders {known} and {leader}");
+        hold!(ELECTION_SAFETY, is_one, "term {term} of group {group} has leaders {known} and {leader}");
     }
 
     /// A correct node has proof against another.
@@ -131,35 +140,36 @@ impl Checks {
         let is_right = self.liars.contains(accused) || self.lenient;
         hold!(ACCUSATION, is_right, "node {} has proof against node {accused}", index + 1);
     }
-    fn digest(&mut self, slot: u64, digest: u64, node: usize) {
-        let (known, first) = *self.digests.entry(slot).or_insert((digest, node));
+    fn digest(&mut self, group: GroupId, slot: u64, digest: u64, node: usize) {
+        let (known, first) = *self.digests.entry((group, slot)).or_insert((digest, node));
         hold!(
             STATE_MACHINE_SAFETY,
             known == digest || self.lenient,
-            "at slot {slot} node {} has {known:x}, node {} has {digest:x}",
+            "at slot {slot} of group {group} node {} has {known:x}, node {} has {digest:x}",
             first + 1,
             node + 1
         );
     }
-    fn snapshot(&mut self, id: SnapshotId, bytes: &[u8], node: usize) {
-        let mut store = Store::new(self.options);
+    fn snapshot(&mut self, group: &Group, id: SnapshotId, bytes: &[u8], node: usize) {
+        let mut store = group.empty_store();
         let mut loading = store.loading(id);
         loading.feed(bytes).expect("a snapshot that a node made or checked is whole");
         store.replace(loading).expect("a snapshot that a node made or checked is whole");
         let digest = u64::from_be_bytes(store.digest().0[..8].try_into().expect("eight bytes"));
-        self.digest(id.slot.0, digest, node);
+        self.digest(id.group, id.slot.0, digest, node);
     }
 
     /// Whether all these nodes have applied the same, have nothing left to do, and have equal digests.
     pub fn are_equal(&self, nodes: &[Node], live: &[usize]) -> bool {
-        let standing = |node: &usize| {
-            let life = nodes[*node].life.as_ref()?;
-            let (applied, slot) = (life.store.applied.get(), life.store.digest_slot.get());
-            (applied == slot && applied == self.applied).then(|| life.store.digest.get())
+        // `digest` has compared the digests of equal slots.
+        let is_current = |group: &Group| {
+            let (applied, slot) = (group.store.applied.get(), group.store.digest_slot.get());
+            applied == slot && applied == self.applied.get(&group.id).copied().unwrap_or(0)
         };
-        let mut digests = live.iter().map(standing);
-        let first = digests.next().flatten();
-        first.is_some() && digests.all(|digest| digest == first)
+        let are_current = |life: &Life| {
+            life.directory.latest().all.values().all(|group| !group.is_member || is_current(group))
+        };
+        live.iter().all(|node| nodes[*node].life.as_ref().is_some_and(are_current))
     }
 
     /// Holds what clients were told against the specification. Gives back how many keys are undecided.
@@ -234,29 +244,26 @@ mod tests {
     use crate::violation::violates;
     use quorate_core::base::GROUP_ONE;
 
-    const OPTIONS: store::Options =
-        store::Options { group: GROUP_ONE, key: store::HashKey([7; 16]), bucket_bits: 6 };
-
     fn liars() -> NodeSet {
         [NodeId(4)].into_iter().collect()
     }
 
     #[test]
     fn a_second_leader_of_a_term_is_told_but_where_a_device_has_lied() {
-        let mut checks = Checks::new(OPTIONS, liars(), true);
-        [(1, 1), (1, 1), (2, 3)].into_iter().for_each(|(term, leader)| checks.leads(term, leader));
-        violates("election safety", || checks.leads(2, 1));
+        let mut checks = Checks::new(liars());
+        [(1, 1), (1, 1), (2, 3)].into_iter().for_each(|(term, leader)| checks.leads(GROUP_ONE, term, leader));
+        violates("election safety", || checks.leads(GROUP_ONE, 2, 1));
         checks.lenient = true;
-        checks.leads(2, 1);
+        checks.leads(GROUP_ONE, 2, 1);
     }
 
     #[test]
     fn two_digests_at_a_slot_are_told() {
-        let mut checks = Checks::new(OPTIONS, liars(), true);
-        checks.digest(1, 5, 0);
-        checks.digest(1, 5, 1);
-        checks.digest(2, 6, 1);
-        violates("state machine safety", || checks.digest(2, 5, 0));
+        let mut checks = Checks::new(liars());
+        checks.digest(GROUP_ONE, 1, 5, 0);
+        checks.digest(GROUP_ONE, 1, 5, 1);
+        checks.digest(GROUP_ONE, 2, 6, 1);
+        violates("state machine safety", || checks.digest(GROUP_ONE, 2, 5, 0));
     }
 
     #[test]
@@ -275,7 +282,7 @@ mod tests {
         let mut accuse = |peer| look.counter("quorate_faults_total", "", &[("peer", peer)], 1);
         accuse("4");
         violates("no correct node is accused", || accuse("2"));
-        let checks = Checks::new(OPTIONS, liars(), false);
+        let checks = Checks::new(liars());
         checks.convicts(1, NodeId(4));
         violates("no correct node is accused", || checks.convicts(1, NodeId(2)));
     }

@@ -5,6 +5,7 @@
 //! are unknown.
 
 use super::driver::Connection;
+use super::mix::GroupMix;
 use crate::history::event::{Builder, Invocation};
 use crate::history::{History, Literal, Outcome, Verb};
 use crate::violation::{fail, hold};
@@ -18,6 +19,10 @@ const EXACTLY_ONCE: &str = "exactly once";
 const KEY_OPERATIONS_MAX: u64 = 40;
 /// Unknown outcomes after which it does.
 const KEY_UNKNOWN_MAX: u64 = 6;
+/// `Asked::slot` of a command on a key that is used only once or twice, and is not audited.
+const NO_SLOT: usize = usize::MAX - 1;
+/// The keys under the prefix of each operator's class: a text and a counter, which are never deleted.
+const OPERATOR_KINDS: [Kind; 2] = [Kind::Text, Kind::Counter];
 
 /// What became of an operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -65,10 +70,17 @@ enum Kind {
 /// A key in use.
 #[derive(Clone, Debug)]
 struct Key {
+    prefix: String,
     kind: Kind,
     generation: u64,
     operations: u64,
     unknown: u64,
+}
+
+impl Key {
+    fn new(kind: Kind) -> Key {
+        Key { prefix: String::new(), kind, generation: 0, operations: 0, unknown: 0 }
+    }
 }
 
 /// A command that waits for its reply.
@@ -125,9 +137,32 @@ impl Client {
     }
 }
 
+/// The part of an [`Account`] that only a run with groups has.
+#[derive(Default)]
+struct Classes {
+    /// The prefixes of the classes that are never dropped. Empty in a run without groups.
+    prefixes: Vec<String>,
+    /// The slot of the first operator's first key.
+    first_operator_slot: usize,
+    /// The prefixes of dropped classes, and when each drop began. From then on their keys may vanish at any time.
+    retired: Vec<(String, u64)>,
+    /// Keys whose writes were acknowledged since the last `take_written`.
+    written: Vec<String>,
+    /// The keys of the check in `order`.
+    pairs: Vec<[String; 2]>,
+    is_relaxed: bool,
+}
+
+impl Classes {
+    fn retired_at(&self, key: &str) -> Option<u64> {
+        self.retired.iter().find(|(prefix, _)| key.starts_with(prefix)).map(|(_, at)| *at)
+    }
+}
+
 /// All keys, and everything that clients were told.
 pub struct Account {
     keys: Vec<Key>,
+    classes: Classes,
     history: Builder,
     value: u64,
     /// Bytes by which some values are longer than need be.
@@ -152,9 +187,10 @@ impl Account {
     /// For so many keys at a time.
     pub fn new(keys: u64, ballast: u64) -> Account {
         let kind = |slot: u64| [Kind::Register, Kind::Text, Kind::Counter][slot as usize % 3];
-        let key = |slot| Key { kind: kind(slot), generation: 0, operations: 0, unknown: 0 };
+        let key = |slot| Key::new(kind(slot));
         let mut account = Account {
             keys: (0..keys).map(key).collect(),
+            classes: Classes::default(),
             history: Builder::default(),
             value: 0,
             ballast,
@@ -175,7 +211,78 @@ impl Account {
             Kind::Text => 't',
             Kind::Counter => 'c',
         };
-        format!("{letter}{slot}.{}", self.keys[slot].generation)
+        format!("{}{letter}{slot}.{}", self.keys[slot].prefix, self.keys[slot].generation)
+    }
+
+    /// Spreads the keys over the classes of `mix`, and adds keys for those that its operators create.
+    pub(super) fn spread(&mut self, mix: &GroupMix, prng: &mut Prng) {
+        let prefixes = mix.busy_prefixes();
+        for key in &mut self.keys {
+            key.prefix.clone_from(&prefixes[prng.below(prefixes.len() as u64) as usize]);
+        }
+        let first_operator_slot = self.keys.len();
+        self.classes =
+            Classes { prefixes, first_operator_slot, is_relaxed: mix.relaxed, ..Classes::default() };
+        self.keys.extend((0..mix.operators).flat_map(|_| OPERATOR_KINDS.map(Key::new)));
+        self.used = (0..self.keys.len()).map(|slot| self.name(slot)).collect();
+    }
+    /// Moves an operator's keys to the prefix of its new class.
+    pub(super) fn use_prefix(&mut self, operator: usize, prefix: &str) {
+        let first = self.classes.first_operator_slot + operator * OPERATOR_KINDS.len();
+        for slot in first..first + OPERATOR_KINDS.len() {
+            self.keys[slot].prefix = prefix.into();
+            self.renew(slot);
+        }
+    }
+    /// The class with this prefix is being dropped. Clients go on using its keys, but nothing is promised about them any more.
+    pub(super) fn retire(&mut self, prefix: &str, now: u64) {
+        self.classes.retired.push((prefix.into(), now));
+        self.appended.retain(|key, _| !key.starts_with(prefix));
+    }
+    pub(super) fn take_written(&mut self) -> impl Iterator<Item = String> {
+        self.classes.written.drain(..)
+    }
+    pub(super) fn pairs(&self) -> &[[String; 2]] {
+        &self.classes.pairs
+    }
+
+    /// Appends a write of a fresh key to `out`.
+    pub(super) fn ask_probe(&mut self, client: &mut Client, key: String, now: u64, out: &mut Vec<u8>) {
+        encode(&["SET".into(), key.clone(), "1".into()], out);
+        let argument = Some(Literal::Integer(1));
+        client.asked.push_back(Asked { key, slot: NO_SLOT, verb: Verb::Write, argument, start: now });
+    }
+    /// Appends the writes of a new pair of keys to `out`, or the reads of the newest pair (see `order`).
+    pub(super) fn ask_pair(&mut self, client: &mut Client, now: u64, prng: &mut Prng, out: &mut Vec<u8>) {
+        if self.classes.is_relaxed {
+            encode(&["CLIENT", "ORDER", "RELAXED"].map(String::from), out);
+            client.asked.push_back(Asked {
+                key: String::new(),
+                slot: NO_SLOT,
+                verb: Verb::Write,
+                argument: None,
+                start: now,
+            });
+        }
+        let Classes { prefixes, pairs, .. } = &mut self.classes;
+        if let Some(pair) = pairs.last().filter(|_| prng.chance(3, 4)) {
+            for key in pair.iter().rev().cloned() {
+                encode(&["GET".into(), key.clone()], out);
+                client.asked.push_back(Asked {
+                    key,
+                    slot: NO_SLOT,
+                    verb: Verb::Read,
+                    argument: None,
+                    start: now,
+                });
+            }
+            return;
+        }
+        let pair = ["first", "second"].map(|name| {
+            format!("{}{name}{}", prefixes[prng.below(prefixes.len() as u64) as usize], pairs.len())
+        });
+        pairs.push(pair.clone());
+        pair.into_iter().for_each(|key| self.ask_probe(client, key, now, out));
     }
 
     /// Writes a client's next command behind `out`.
@@ -226,7 +333,7 @@ impl Account {
 
     /// Lets every key that was ever used be read once more.
     pub fn begin_audit(&mut self) {
-        self.audit = self.used.iter().cloned().collect();
+        self.audit = self.used.iter().filter(|key| self.classes.retired_at(key).is_none()).cloned().collect();
     }
     /// Keys that are still to be read.
     pub fn audit_left(&self) -> usize {
@@ -240,8 +347,8 @@ impl Account {
     }
 
     fn renew(&mut self, slot: usize) {
-        let Key { kind, generation, .. } = self.keys[slot];
-        self.keys[slot] = Key { kind, generation: generation + 1, operations: 0, unknown: 0 };
+        let key = &mut self.keys[slot];
+        (key.generation, key.operations, key.unknown) = (key.generation + 1, 0, 0);
         let name = self.name(slot);
         self.used.push(name);
     }
@@ -289,6 +396,21 @@ impl Account {
     fn record(&mut self, client: usize, asked: Asked, outcome: Outcome, result: Option<Literal>, now: u64) {
         let Asked { key, slot, verb, argument, start } = asked;
         let is_read = verb == Verb::Read;
+        if key.is_empty() {
+            return;
+        }
+        if outcome == Outcome::Ok && !is_read && !self.classes.prefixes.is_empty() {
+            self.classes.written.push(key.clone());
+        }
+        let retired_at = self.classes.retired_at(&key);
+        if retired_at.is_some_and(|at| at <= start || is_read) {
+            return;
+        }
+        let (outcome, result) = if retired_at.is_some() && outcome == Outcome::Ok {
+            (Outcome::Unknown, None)
+        } else {
+            (outcome, result)
+        };
         if slot == usize::MAX && outcome != Outcome::Ok {
             self.audit.push_back(key.clone());
         }
@@ -310,7 +432,7 @@ impl Account {
                 self.renew(slot);
             }
         }
-        if let (Verb::Append, Some(Literal::Text(text))) = (verb, &argument) {
+        if let (Verb::Append, Some(Literal::Text(text)), None) = (verb, &argument, retired_at) {
             self.appended.entry(key.clone()).or_default().push((text.to_string(), fate));
         }
         let args = argument.into_iter().collect();

@@ -123,6 +123,10 @@ impl Disk {
     pub fn names_in<'a>(&'a self, directory: &'a Path) -> impl Iterator<Item = &'a Path> {
         self.names.keys().map(|path| path.as_path()).filter(move |path| path.parent() == Some(directory))
     }
+    /// The names of all files, in order.
+    pub(super) fn names(&self) -> impl Iterator<Item = &Path> {
+        self.names.keys().map(|path| path.as_path())
+    }
     /// The entries of a directory are durable.
     pub fn sync_directory(&mut self, directory: &Path) {
         for (path, inode) in &self.names {

@@ -353,7 +353,11 @@ impl SimDriver {
     }
     /// The listener of that address, if there is one.
     pub fn listener(&self, address: &str) -> Option<Fd> {
-        self.listeners.iter().find(|(_, l)| l.address == address).map(|(fd, _)| Fd(*fd))
+        self.listeners(address).next()
+    }
+    /// All listeners of that address. Each shard has one for clients.
+    pub(super) fn listeners(&self, address: &str) -> impl Iterator<Item = Fd> {
+        self.listeners.iter().filter(move |(_, l)| l.address == address).map(|(fd, _)| Fd(*fd))
     }
     /// A connection has come in.
     pub fn knock(&mut self, listener: Fd, connection: Connection, peer: String) {

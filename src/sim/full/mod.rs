@@ -5,7 +5,7 @@
 //! - [`World`]: the cluster, first under faults and then healed, and its clients, whose histories are
 //!   checked.
 //! - [`Swarm`]: the faults and limits that a seed selects. [`Pbft`]: the same for a PBFT group, including its
-//!   Byzantine nodes.
+//!   Byzantine nodes. [`GroupMix`]: the same for several groups and shards.
 //! - [`driver`]: the simulated `io::Driver`, which operates on [`disk`] and [`sockets`].
 //!
 //! Three parts are not production code: the snapshot manager ([`keeper`]), the admin endpoint, and a core's
@@ -17,9 +17,14 @@ pub mod client;
 pub mod disk;
 pub mod driver;
 mod gather;
+mod group_keeper;
+mod groups;
 mod harm;
 pub mod keeper;
+mod mix;
 pub mod node;
+mod operator;
+mod order;
 pub mod pbft;
 mod rollback;
 pub mod sockets;
@@ -29,6 +34,7 @@ mod trace;
 mod traffic;
 pub mod world;
 
+pub use mix::GroupMix;
 pub use pbft::Pbft;
 pub use swarm::Swarm;
 pub use world::{Outcome, World};

@@ -7,22 +7,25 @@ use super::pbft::{self, Pbft};
 use super::swarm::Swarm;
 use quorate_core::base::ring::Consumer;
 use quorate_core::base::{Instant, NodeId, Number, Prng, Stamp, place};
-use quorate_core::crypto::{ClusterId, SecretKey};
-use quorate_core::wire::hop::{LinkEvent, PeerNumbers};
+use quorate_core::catalog::Catalog;
+use quorate_core::crypto::{ClusterId, SecretKey, SigningKey, VerifyingKey};
+use quorate_core::wire::hop::{LinkEvent, PeerNumbers, SnapshotId};
 use quorate_node::RunError;
 use quorate_node::agent::NodeAgent;
 use quorate_node::apply::StoreStatus;
-use quorate_node::boot::{Booted, boot, identify_with, snapshots, store_options};
+use quorate_node::boot::{BootedShard, boot_shard, identify_with, snapshots, store_options};
+use quorate_node::groups::Directory;
 use quorate_node::liar::Gang;
-use quorate_node::members;
 use quorate_node::replica::agent::Told;
 use quorate_node::sizes::Sizes;
-use quorate_node::wiring::{Ending, Surroundings, begin, wire};
+use quorate_node::wiring::{Ending, Surroundings, Wired, begin_shards, wire_shard};
 use quorate_runtime::config::cores::Cores;
 use quorate_runtime::config::{self, Cluster, Member, Resolved};
+use quorate_runtime::io::driver::Doorbell;
 use quorate_runtime::io::{Completion, Driver, Entropy};
 use quorate_runtime::log::Identity;
 use quorate_runtime::log::superblock::{self, Superblock};
+use quorate_store::front::exchange::Caller;
 use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
 use std::sync::{Arc, PoisonError};
@@ -30,6 +33,7 @@ use std::time::Duration;
 
 /// Changes of links that are remembered, for who wants to know why a cluster is stuck.
 const TOLD_OF_LINKS_MAX: usize = 4;
+const AGENTS_PER_SHARD: usize = 9;
 /// Passes over all agents in one turn, after which time must go on.
 const PASSES_MAX: usize = 64;
 
@@ -57,10 +61,13 @@ pub fn client_address(index: usize) -> String {
 pub struct Life {
     /// Its driver, with the disk of the log.
     pub driver: SimDriver,
-    /// In the order of the wiring, which is that of `Token::agent`.
+    /// Shard by shard in the order of the wiring, which is that of `Token::agent`.
     agents: Vec<Box<dyn NodeAgent>>,
-    /// The simulated snapshot manager.
+    /// The simulated snapshot manager of shard 0.
     pub keeper: SimKeeper,
+    other_keepers: Vec<SimKeeper>,
+    pub(super) directory: Directory,
+    pub(super) caller: Caller,
     /// The state that the replica publishes.
     pub told: Told,
     /// The state that the store publishes.
@@ -71,12 +78,12 @@ pub struct Life {
     /// The newest durable batch of the log.
     pub(super) position: Number,
     pub(super) peers: BTreeMap<NodeId, PeerNumbers>,
-    links: Consumer<LinkEvent>,
+    links: Vec<Consumer<LinkEvent>>,
     /// The most recent link events.
     told_of_links: VecDeque<LinkEvent>,
     completions: Vec<Completion>,
     /// In how many passes of the last turn each agent had something to do, the keeper last.
-    restless: [u64; 10],
+    restless: Vec<u64>,
 }
 
 /// Why a node is not running.
@@ -105,7 +112,7 @@ pub struct Common {
     config: Resolved,
     pub(super) sizes: Sizes,
     manners: Manners,
-    /// The PBFT settings; `None` for a Raft group.
+    /// The PBFT settings; `None` if all groups run Raft.
     pub(super) pbft: Option<Pbft>,
     /// What makes some of its nodes lie, and hear what the others say.
     gangs: Vec<Gang>,
@@ -123,13 +130,15 @@ impl Common {
             SecretKey::from_entropy(bytes)
         };
         let secrets: Vec<SecretKey> = (0..swarm.nodes).map(|_| secret()).collect();
+        let mix = swarm.groups.as_ref();
+        let pbft = swarm.pbft.as_ref().or_else(|| mix?.pbft.as_ref());
         let member = |(index, secret): (usize, &SecretKey)| Member {
             id: NodeId(index as u8 + 1),
             peer: peer_address(index),
             client: client_address(index),
             admin: None,
             key: secret.public(),
-            signing_key: swarm.pbft.as_ref().map(|_| secret.signing().public()),
+            signing_key: pbft.map(|_| secret.signing().public()),
         };
         let members = secrets.iter().enumerate().map(member).collect();
         let cluster = Cluster {
@@ -137,11 +146,11 @@ impl Common {
             members,
             clients: Vec::new(),
             joined: None,
-            operator: None,
+            operator: mix.map(|_| operator_key().public()),
             initial_level: quorate_core::base::level::NEWEST,
-            shards: 1,
-            partitions: 1,
-            groups: Vec::new(),
+            shards: mix.map_or(1, |mix| mix.shards),
+            partitions: mix.map_or(1, |mix| mix.partitions),
+            groups: mix.map(|mix| mix.classes.clone()).unwrap_or_default(),
         };
         let (config, seed) = (swarm.config(cluster), prng.clone().next_u64());
         let gangs = |pbft| pbft::gangs(pbft, &config, &swarm.sizes, &secrets, seed);
@@ -150,7 +159,7 @@ impl Common {
             config,
             sizes: swarm.sizes,
             manners: swarm.manners,
-            pbft: swarm.pbft.clone(),
+            pbft: pbft.cloned(),
             secrets,
             keeper_delay: swarm.keeper_delay,
         }
@@ -166,6 +175,16 @@ impl Common {
     pub fn store_options(&self) -> quorate_store::Options {
         store_options(&self.config, &self.sizes)
     }
+    /// What an operator needs: version 0 of the catalog, the signing keys of the nodes, and the operator's own key.
+    pub(super) fn authority(&self) -> (Catalog, Vec<(NodeId, VerifyingKey)>, SigningKey) {
+        let keys =
+            self.config.cluster.members.iter().filter_map(|member| Some((member.id, member.signing_key?)));
+        (self.config.catalog(), keys.collect(), operator_key())
+    }
+}
+
+fn operator_key() -> SigningKey {
+    SigningKey::from_entropy([9; 32])
 }
 
 /// Where a node keeps its data, on its own disks.
@@ -284,9 +303,14 @@ impl Node {
             short_transfers: common.manners.short_transfers,
             prng: Prng::from_seed(seed ^ 1),
         };
-        let secret = &common.secrets[self.index];
-        let booted = identify_with(&config, &mut driver, seed).and_then(|known| {
-            boot(known, &config, &common.sizes, &secret.clone().into(), &mut driver, &mut entropy, &mut shelf)
+        let secrets = common.secrets[self.index].clone().into();
+        let booted = identify_with(&config, &mut driver, seed).and_then(|mut known| {
+            let directory = Directory::new(&config, &common.sizes, known.charter());
+            let boot = |shard| {
+                boot_shard(&mut known, &directory, shard, &secrets, &mut driver, &mut entropy, &mut shelf)
+            };
+            let shards = (0..config.cluster.shards).map(boot).collect::<Result<Vec<_>, _>>()?;
+            Ok((directory, shards))
         });
         match booted {
             _ if driver.has_died() => {
@@ -302,55 +326,69 @@ impl Node {
                 });
                 None
             }
-            Ok(booted) => {
+            Ok((directory, shards)) => {
                 let took = driver.now.since(begun);
                 driver.run();
-                self.live(common, &config, booted, driver, entropy);
+                self.live(common, directory, shards, driver, entropy);
                 Some(took)
             }
         }
     }
 
+    /// Connects the agents of all shards, and makes a snapshot manager for each.
+    fn wire(
+        &self,
+        common: &Common,
+        directory: &Directory,
+        shards: Vec<BootedShard>,
+        entropy: Seeded,
+    ) -> Vec<(Wired, Vec<SnapshotId>)> {
+        let doorbells: Vec<Arc<dyn Doorbell>> = vec![Arc::new(Silent); shards.len()];
+        let begun = begin_shards(directory, shards[0].origin, &doorbells);
+        let wire = |((begun, booted), shard): ((_, BootedShard), u64)| {
+            let newest = booted.snapshots.iter().map(|(id, _)| *id).collect();
+            let prng = if shard == 0 {
+                entropy.0.clone()
+            } else {
+                Prng::from_seed(entropy.0.clone().next_u64() ^ shard)
+            };
+            let around = Surroundings {
+                doorbells: &|_| Arc::new(Silent),
+                keeper: Arc::new(Silent),
+                entropy: Box::new(Seeded(prng)),
+                liars: (shard == 0 && !common.gangs.is_empty())
+                    .then(|| (common.gangs.clone(), self.turn.clone())),
+                judges: common.pbft.as_ref().is_some_and(|pbft| pbft.judges),
+            };
+            (wire_shard(begun, common.secrets[self.index].clone().into(), booted, around), newest)
+        };
+        begun.into_iter().zip(shards).zip(0..).map(wire).collect()
+    }
+
     fn live(
         &mut self,
         common: &Common,
-        config: &Resolved,
-        booted: Booted,
+        directory: Directory,
+        shards: Vec<BootedShard>,
         mut driver: SimDriver,
         entropy: Seeded,
     ) {
-        let incarnation = booted.origin.boot;
-        let snapshot = booted.snapshots.last().map(|(id, _)| *id);
-        let secret = common.secrets[self.index].clone();
-        let around = Surroundings {
-            doorbells: &|_| Arc::new(Silent),
-            keeper: Arc::new(Silent),
-            entropy: Box::new(entropy),
-            liars: (!common.gangs.is_empty()).then(|| (common.gangs.clone(), self.turn.clone())),
-            judges: common.pbft.as_ref().is_some_and(|pbft| pbft.judges),
-        };
-        let wired = wire(
-            begin(config, &common.sizes, booted.origin, &members::first(config)),
-            config,
-            &common.sizes,
-            secret.into(),
-            booted,
-            around,
-        );
+        let incarnation = shards[0].origin.boot;
+        let shards = self.wire(common, &directory, shards, entropy);
+        let Wired { sight, store, ending, peers, caller, .. } = &shards[0].0;
+        let (told, position, caller) = (sight.told.clone(), sight.log.position.clone(), caller.clone());
+        let (store, ending, peers) = (store.clone(), ending.clone(), peers.clone());
         for (id, (incarnation, position)) in &self.seen {
-            wired.peers[id].incarnation.set(*incarnation);
-            wired.peers[id].position.set(*position);
+            peers[id].incarnation.set(*incarnation);
+            peers[id].position.set(*position);
         }
-        let options = store_options(config, &common.sizes);
-        let keeper = SimKeeper::new(
-            wired.keeper,
-            snapshots(&data()),
-            options,
-            snapshot,
-            common.keeper_delay,
-            common.pbft.is_some(),
-        );
-        let mut agents: Vec<Box<dyn NodeAgent>> = wired.agents.into_iter().map(|(_, agent)| agent).collect();
+        let (mut agents, mut keepers, mut links) = (Vec::new(), Vec::new(), Vec::new());
+        for (wired, newest) in shards {
+            assert_eq!(wired.agents.len(), AGENTS_PER_SHARD);
+            agents.extend(wired.agents.into_iter().map(|(_, agent)| agent));
+            keepers.push(SimKeeper::following(wired.keeper, directory.clone(), &newest, common.keeper_delay));
+            links.push(wired.links);
+        }
         for (slot, agent) in agents.iter_mut().enumerate() {
             place::enter_agent(agent.name());
             agent.start(slot as u8, &mut driver).expect("a simulated driver listens and opens");
@@ -358,29 +396,30 @@ impl Node {
         self.down = None;
         self.life = Some(Life {
             driver,
+            restless: vec![0; agents.len() + 1],
             agents,
-            keeper,
-            told: wired.sight.told.clone(),
-            store: wired.store,
-            ending: wired.ending,
+            keeper: keepers.remove(0),
+            other_keepers: keepers,
+            directory,
+            caller,
+            told,
+            store,
+            ending,
             incarnation,
-            position: wired.sight.log.position.clone(),
-            peers: wired.peers,
-            links: wired.links,
+            position,
+            peers,
+            links,
             told_of_links: VecDeque::new(),
             completions: Vec::new(),
-            restless: [0; 10],
         });
     }
 
     /// Ends a life: the process is killed, or power is lost.
     pub fn crash(&mut self, power: bool, seed: u64) {
         let Some(life) = self.life.take() else { return };
-        let Life { driver, keeper, peers, .. } = life;
+        self.kept.add(life.snapshot_counts());
+        let Life { driver, peers, .. } = life;
         self.seen = peers.iter().map(|(id, peer)| (*id, peer.seen())).collect();
-        self.kept.made += keeper.counts.made;
-        self.kept.installed += keeper.counts.installed;
-        self.kept.failed += keeper.counts.failed;
         self.disk = Some(driver.die(power));
         if power {
             self.shelf.lose_power([].into_iter(), &mut Prng::from_seed(seed));
@@ -411,14 +450,34 @@ fn is_passing(error: &RunError) -> bool {
 }
 
 impl Life {
+    pub(super) fn keepers(&self) -> impl Iterator<Item = &SimKeeper> {
+        std::iter::once(&self.keeper).chain(&self.other_keepers)
+    }
+    pub(super) fn keepers_mut(&mut self) -> impl Iterator<Item = &mut SimKeeper> {
+        std::iter::once(&mut self.keeper).chain(&mut self.other_keepers)
+    }
+    pub(super) fn snapshot_counts(&self) -> keeper::Counts {
+        let mut sum = keeper::Counts::default();
+        self.keepers().for_each(|keeper| sum.add(keeper.counts));
+        sum
+    }
+    pub(super) fn report_shard(&self, shard: u8, to: &mut dyn quorate_runtime::meter::Report) {
+        self.agents[usize::from(shard) * AGENTS_PER_SHARD..][..AGENTS_PER_SHARD]
+            .iter()
+            .for_each(|agent| agent.report(to));
+    }
+
     /// The agents that never came to an end of their work in a whole turn, with how often they worked in it.
     pub fn restless(&self) -> Vec<(&'static str, u64)> {
         let names = self.agents.iter().map(|agent| agent.name()).chain(["keeper"]);
-        names.zip(self.restless).filter(|(_, passes)| PASSES_MAX as u64 <= 2 * passes).collect()
+        names
+            .zip(self.restless.iter().copied())
+            .filter(|(_, passes)| PASSES_MAX as u64 <= 2 * passes)
+            .collect()
     }
 
     fn turn(&mut self, shelf: &mut Disk, prng: &mut Prng, skip_per_mille: u64) -> Turn {
-        self.restless = [0; 10];
+        self.restless.fill(0);
         for pass in 0..PASSES_MAX {
             let (done, skipped) = self.pass(shelf, prng, skip_per_mille);
             if let Some(failure) = self.agents.iter().find_map(|agent| agent.failure()) {
@@ -440,8 +499,7 @@ impl Life {
             place::enter_agent(agent.name());
             agent.complete(completion, &mut self.driver);
         }
-        let mut order: [u8; 9] = [0, 1, 2, 3, 4, 5, 6, 7, 8];
-        assert_eq!(order.len(), self.agents.len());
+        let mut order: Vec<u8> = (0..self.agents.len() as u8).collect();
         for last in (1..order.len()).rev() {
             order.swap(last, prng.below(last as u64 + 1) as usize);
         }
@@ -458,10 +516,11 @@ impl Life {
             self.restless[usize::from(index)] += u64::from(0 < worked);
             done += worked;
         }
-        let kept = self.keeper.work(self.driver.now, shelf);
-        self.restless[9] += u64::from(0 < kept);
+        let now = self.driver.now;
+        let kept: usize = self.keepers_mut().map(|keeper| keeper.work(now, shelf)).sum();
+        self.restless[self.agents.len()] += u64::from(0 < kept);
         done += kept;
-        while let Some(event) = self.links.pop() {
+        while let Some(event) = self.links.iter_mut().find_map(Consumer::pop) {
             self.told_of_links.truncate(TOLD_OF_LINKS_MAX - 1);
             self.told_of_links.push_front(event);
         }
@@ -471,9 +530,25 @@ impl Life {
     /// How it stands, for people.
     pub fn standing(&self) -> String {
         let followers = self.told.followers.lock().unwrap_or_else(PoisonError::into_inner);
+        let groups = self.directory.latest();
+        let other = |group: &Arc<quorate_node::groups::Group>| {
+            let (told, store, class) = (&group.told, &group.store, &group.class);
+            let numbers =
+                [&told.leader, &told.term, &told.commit, &told.last, &store.applied, &store.digest_slot];
+            let [leader, term, commit, last, applied, digested] = numbers.map(Number::get);
+            format!(
+                "\n  group {} ({} {:?} on {:?}, catalog {}): leader {leader} term {term} commit {commit} last {last} applied {applied} \
+                 digest of {digested}",
+                group.id,
+                class.protocol.name(),
+                class.prefix,
+                class.members,
+                groups.catalog.version
+            )
+        };
         format!(
             "leader {} term {} commit {} last {} applied {} digest of {} {:x}; followers {followers:?}; links {:?}; \
-             agents without end {:?}, impatient {:?}; operations {}; keeper: {}",
+             agents without end {:?}, impatient {:?}; operations {}; keeper: {}{}",
             self.told.leader.get(),
             self.told.term.get(),
             self.told.commit.get(),
@@ -485,19 +560,24 @@ impl Life {
             self.restless(),
             self.impatient(),
             self.driver.outstanding(),
-            self.keeper.standing(),
+            self.keepers().map(SimKeeper::standing).collect::<Vec<_>>().join("; "),
+            groups.all.values().skip(1).map(other).collect::<String>(),
         )
     }
     /// Who wants to be called at once.
     pub fn impatient(&self) -> Vec<&'static str> {
         let is_due = |at: Option<Instant>| at.is_some_and(|at| at <= self.driver.now);
         let agents = self.agents.iter().filter(|agent| is_due(agent.deadline())).map(|agent| agent.name());
-        let keeper = is_due(self.keeper.deadline()).then_some("keeper");
+        let keeper = self.keepers().any(|keeper| is_due(keeper.deadline())).then_some("keeper");
         agents.chain(keeper).collect()
     }
     /// When it is to be called although nothing has happened.
     pub fn deadline(&self) -> Option<Instant> {
-        self.agents.iter().filter_map(|agent| agent.deadline()).chain(self.keeper.deadline()).min()
+        self.agents
+            .iter()
+            .filter_map(|agent| agent.deadline())
+            .chain(self.keepers().filter_map(SimKeeper::deadline))
+            .min()
     }
     /// Reports the metrics of all agents.
     pub fn report(&self, to: &mut dyn quorate_runtime::meter::Report) {

@@ -1,6 +1,7 @@
 //! Which faults and limits a seed stands for, as at level 1: drawn, not fixed, and tiny limits often.
 
 use super::driver::Manners;
+use super::mix::GroupMix;
 use super::node::base_config;
 use super::pbft::Pbft;
 use crate::options::{Fault, Options, ProtocolName};
@@ -93,6 +94,8 @@ pub struct Swarm {
     pub lying_disks: usize,
     /// Of a PBFT group; one of Raft otherwise.
     pub pbft: Option<Pbft>,
+    /// The other groups and the shards, if there are any.
+    pub groups: Option<GroupMix>,
 
     raft: Raft,
     segment: u64,
@@ -134,7 +137,23 @@ impl Swarm {
         if options.protocol == ProtocolName::Pbft {
             swarm.become_pbft(&mut Prng::from_seed(seed.rotate_left(17) ^ 1), options);
         }
+        if options.groups {
+            swarm.add_groups(&mut Prng::from_seed(seed.rotate_left(29) ^ 2), options);
+        }
         swarm.within(options)
+    }
+
+    fn add_groups(&mut self, prng: &mut Prng, options: &Options) {
+        if self.pbft.is_none() {
+            self.nodes = options.nodes.unwrap_or([1, 2, 3, 3, 4, 4, 5, 5][prng.below(8) as usize]);
+        }
+        let mix = GroupMix::draw(prng, self.nodes, self.pbft.as_ref(), options);
+        if let Some(pbft) = &mix.pbft {
+            // A class tolerates as many faults as its size allows, and several may share a ring.
+            self.fit(&Pbft { faulty: (self.nodes - 1) / 3, ..pbft.clone() });
+            self.sizes.ring_values = self.sizes.ring_values.max(96 * self.nodes);
+        }
+        self.groups = Some(mix);
     }
 
     /// Draws what a PBFT group has and one of Raft has not.
@@ -142,6 +161,12 @@ impl Swarm {
         let nodes = [1, 3, 4, 4, 4, 4, 4, 5, 6, 7][prng.below(10) as usize];
         self.nodes = options.nodes.unwrap_or(nodes);
         let pbft = Pbft::draw(prng, self.nodes, options);
+        self.fit(&pbft);
+        self.pbft = Some(pbft);
+    }
+
+    /// Raises the limits that are too small for PBFT.
+    fn fit(&mut self, pbft: &Pbft) {
         self.sizes.pbft = Some(pbft.sizes);
         // Frames are long: in segments of a few bytes most of what happens would be their arriving.
         self.segment_bytes = self.segment_bytes.max(100);
@@ -151,7 +176,6 @@ impl Swarm {
         self.sizes.new_view_bytes_max = pbft.new_view_bytes(self.nodes);
         let longest = self.sizes.body_max.max(self.sizes.new_view_bytes_max);
         self.segment = self.segment.max(2 * batch_bytes(longest).next_multiple_of(4096) as u64);
-        self.pbft = Some(pbft);
     }
 
     /// The mixture of a seed, of a Raft group.
@@ -345,6 +369,7 @@ impl Swarm {
             rollback: 0,
             lying_disks: 0,
             pbft: None,
+            groups: None,
             raft: Raft::CALM,
             segment: 64 << 10,
         }
@@ -397,6 +422,10 @@ impl Swarm {
         config.log.segment_bytes = self.segment;
         if let Some(pbft) = &self.pbft {
             pbft.configure(&mut config.group);
+        } else if let Some(pbft) = self.groups.as_ref().and_then(|mix| mix.pbft.as_ref()) {
+            let (protocol, faulty) = (config.group.protocol, config.group.faulty);
+            pbft.configure(&mut config.group);
+            (config.group.protocol, config.group.faulty) = (protocol, faulty);
         }
         config
     }

@@ -204,6 +204,9 @@ impl World {
                 let client = &mut self.clients[index];
                 let (node, len) = (client.node, bytes.len());
                 self.outside[node].written += self.account.hear(client, self.now, &bytes);
+                if let Some(groups) = &mut self.groups {
+                    self.account.take_written().for_each(|key| groups.acknowledged(node, key));
+                }
                 self.took(connection, len);
                 let client = &self.clients[index];
                 if client.connection.is_none() {
@@ -246,7 +249,9 @@ impl World {
     fn knock(&mut self, dialler: Party, target: usize, address: &str) -> Option<u64> {
         let life = self.nodes[target].lives;
         let driver = &mut self.nodes[target].life.as_mut()?.driver;
-        let listener = driver.listener(address)?;
+        let listeners: Vec<Fd> = driver.listeners(address).collect();
+        let drawn = if 1 < listeners.len() { self.prng.below(listeners.len() as u64) } else { 0 };
+        let listener = *listeners.get(drawn as usize)?;
         let acceptor = Party::Node { index: target, life };
         let [_, accepted] = self.streams.connect(dialler, acceptor);
         let name = match dialler {
@@ -315,7 +320,7 @@ impl World {
         self.set_timer(index, pause);
     }
     /// A client trusts the node that it talks to: what a liar tells its own clients, nobody answers for.
-    fn any_trusted(&mut self) -> usize {
+    pub(super) fn any_trusted(&mut self) -> usize {
         loop {
             let node = self.prng.below(self.nodes.len() as u64) as usize;
             if !self.is_liar(node) {
@@ -335,8 +340,21 @@ impl World {
         self.set_timer(index, pause);
     }
     fn client_asks(&mut self, index: usize, connection: Connection) {
-        let (mut out, count) = (Vec::new(), 1 + self.prng.below(self.swarm.pipeline));
+        let (mut out, mut count) = (Vec::new(), 1 + self.prng.below(self.swarm.pipeline));
+        let is_sent = self.sent_to(index).is_some();
         let client = &mut self.clients[index];
+        if let (Some(groups), Phase::Work) = (&mut self.groups, self.phase) {
+            if is_sent {
+                groups
+                    .probe_keys()
+                    .into_iter()
+                    .for_each(|key| self.account.ask_probe(client, key, self.now, &mut out));
+                count = 0;
+            } else if self.prng.chance(1, 3) {
+                self.account.ask_pair(client, self.now, &mut self.prng, &mut out);
+                count -= 1;
+            }
+        }
         for _ in 0..count {
             match self.phase {
                 Phase::Work => {

@@ -5,6 +5,7 @@
 use super::checks::{Checks, Lies};
 use super::client::{Account, Client};
 use super::disk::Harms;
+use super::groups::GroupRun;
 use super::harm::RESTS_AFTER_MS;
 use super::node::{Common, Down, Node};
 use super::pbft;
@@ -66,6 +67,8 @@ pub(super) enum Event {
     Gone { node: usize, life: u64 },
     /// A disk works again as it should.
     DiskWell { node: usize },
+    /// An operator's pause ends.
+    Operator { index: usize },
 }
 
 struct Planned {
@@ -193,7 +196,8 @@ pub struct World {
     /// Nodes whose disks may rot.
     pub(super) rotting: Vec<usize>,
     pub(super) backup: Option<Backup>,
-    is_healing: bool,
+    pub(super) is_healing: bool,
+    pub(super) groups: Option<GroupRun>,
     pub(super) streams: Streams,
     pub(super) clients: Vec<Client>,
     pub(super) timers: Vec<u64>,
@@ -253,7 +257,11 @@ impl World {
             Node::new(index, &common, rate, prng.below(1 << 40), 1_000_000 + prng.below(10_000))
         };
         let nodes: Vec<Node> = (0..swarm.nodes).map(node).collect();
-        let account = Account::new(swarm.keys, swarm.ballast);
+        let mut account = Account::new(swarm.keys, swarm.ballast);
+        let groups = swarm.groups.as_ref().map(|mix| {
+            account.spread(mix, &mut prng);
+            GroupRun::new(common.authority().0, mix.operators)
+        });
         let mut world = World {
             now: 0,
             outside: vec![Outside::default(); nodes.len()],
@@ -262,6 +270,7 @@ impl World {
             rotting: swarm.rotting(),
             backup: None,
             is_healing: false,
+            groups,
             streams: Streams::default(),
             clients: (0..swarm.clients).map(Client::new).collect(),
             timers: vec![0; swarm.clients],
@@ -275,7 +284,7 @@ impl World {
             wanted: None,
             queue: BinaryHeap::new(),
             serial: 0,
-            checks: Checks::new(common.store_options(), swarm.liars(), swarm.pbft.is_none()),
+            checks: Checks::new(swarm.liars()),
             events: 0,
             transcript: seed,
             failures: 0,
@@ -294,6 +303,9 @@ impl World {
         }
         for index in 0..world.clients.len() {
             world.set_timer(index, 100 * MS);
+        }
+        for index in 0..world.groups.as_ref().map_or(0, |groups| groups.operators.len()) {
+            world.plan_within(500_000, Event::Operator { index });
         }
         world
     }
@@ -389,6 +401,7 @@ impl World {
                     self.crash(node, false);
                 }
             }
+            Event::Operator { index } => self.operate(index),
             Event::DiskWell { node } => {
                 self.outside[node].slow = false;
                 self.nodes[node].disk().capacity = None;
@@ -462,6 +475,9 @@ impl World {
             return;
         }
         let turn = self.nodes[node].turn(self.now, &mut self.prng, self.swarm.skip_per_mille);
+        if let (Some(groups), Some(life)) = (&mut self.groups, &self.nodes[node].life) {
+            groups.follows(node, &life.directory.latest().catalog, self.checks.lenient);
+        }
         if let Some(why) = turn.failure {
             self.failures += 1;
             self.say_of(node, format_args!("> cannot go on: {why}"));
@@ -470,6 +486,7 @@ impl World {
         }
         self.check_rolled_back(node);
         self.grant(node);
+        self.continue_attempts(node);
         self.checks.turn(&mut self.nodes[node], self.events, &mut self.coverage);
         self.note(node);
         let life = self.nodes[node].lives;
@@ -503,6 +520,11 @@ impl World {
             }
         }
         self.transcript = what.into_iter().fold(self.transcript, mix);
+        if let Some(life) = &self.nodes[node].life {
+            let others = life.directory.latest();
+            self.transcript =
+                others.all.values().skip(1).map(|group| group.store.applied.get()).fold(self.transcript, mix);
+        }
     }
 
     /// A node's life ends; it comes back a little later.
@@ -520,6 +542,7 @@ impl World {
         self.checks.lenient |= self.outside[node].has_lied;
         self.say_of(node, format_args!("crash{}", if power { ": no power" } else { "" }));
         self.nodes[node].crash(power, seed);
+        self.continue_attempts(node);
         self.outside[node].dark = power;
         self.outside[node].wake_at = None;
         self.note(node);
@@ -556,25 +579,44 @@ impl World {
                 }
                 continue;
             }
-            let behind = live.iter().find(|node| self.outside[**node].written == written[**node]);
+            // With groups, `heal_groups` demands a write per node and group instead.
+            let behind = live
+                .iter()
+                .find(|node| self.groups.is_none() && self.outside[**node].written == written[**node]);
             self.wanted = behind.copied().filter(|_| self.phase == Phase::Work);
+            let has_worked = self.phase == Phase::Work && behind.is_none() && self.heal_groups(&live);
+            // Keys of a group without a quorum cannot be audited.
+            if (has_worked || self.phase != Phase::Work)
+                && self.groups.as_ref().is_some_and(|groups| !groups.have_quorums(&live))
+            {
+                return false;
+            }
             let busy = self.clients.iter().any(Client::is_busy);
             match self.phase {
-                Phase::Work if behind.is_none() => self.phase = Phase::Settle,
+                Phase::Work if has_worked => self.phase = Phase::Settle,
                 Phase::Settle if !busy => {
                     self.account.begin_audit();
                     self.phase = Phase::Audit;
                 }
                 Phase::Audit if self.account.audit_left() == 0 && !busy => self.phase = Phase::Rest,
-                Phase::Rest if self.tampered_links() == 0 && self.checks.are_equal(&self.nodes, &live) => {
-                    return true;
-                }
+                Phase::Rest if self.is_at_rest(&live) => return true,
                 _ => (),
             }
             if HEALING_MAX < passed {
                 self.stuck(behind.copied());
             }
         }
+    }
+
+    fn is_at_rest(&self, live: &[usize]) -> bool {
+        let is_current = |node: &usize| {
+            let version = self.nodes[*node].life.as_ref().map(|life| life.directory.latest().catalog.version);
+            self.groups.as_ref().is_none_or(|groups| version == Some(groups.catalog.version))
+        };
+        self.tampered_links() == 0
+            && live.iter().all(is_current)
+            && self.checks.are_equal(&self.nodes, live)
+            && self.excess_on_disk(live).is_none()
     }
 
     fn calm(&mut self) {
@@ -607,6 +649,10 @@ impl World {
         if self.phase == Phase::Rest && 0 < tampered {
             fail(TAMPERED_ENDS, format_args!("{tampered} go on\n{}", nodes.join("\n")));
         }
+        let excess = self.excess_on_disk(&self.live()).filter(|_| self.phase == Phase::Rest);
+        if let Some(missing) = self.explain_groups(excess, &nodes.join("\n")) {
+            fail(PROGRESS, format_args!("{missing}\n{}", nodes.join("\n")));
+        }
         let missing = match (self.phase, behind) {
             (Phase::Work, Some(node)) => format!("a write at node {} takes no effect", node + 1),
             (Phase::Settle, _) => "clients wait for answers".to_string(),
@@ -624,7 +670,11 @@ impl World {
         let lied = self.checks.lenient;
         let Account { acknowledged, reads, refused, unknown, .. } = self.account;
         let account = std::mem::replace(&mut self.account, Account::new(0, 0));
+        let pairs = account.pairs().to_vec();
         let (history, appended) = account.close();
+        if !lied {
+            super::order::check(&history, &pairs);
+        }
         let undecided = if lied { 0 } else { self.checks.clients(&history) };
         if !waiting {
             appended.check(&history);
@@ -651,7 +701,7 @@ impl World {
                 life.report(&mut Lies(&mut self.coverage));
             }
             outcome.lives += node.lives;
-            let running = node.life.as_ref().map(|life| life.keeper.counts).unwrap_or_default();
+            let running = node.life.as_ref().map(|life| life.snapshot_counts()).unwrap_or_default();
             outcome.snapshots += node.kept.made + running.made;
             outcome.installed += node.kept.installed + running.installed;
             for harms in node.harms() {

@@ -1,0 +1,398 @@
+//! The properties of a run with several groups.
+//!
+//! - All nodes hold the same catalog at each version, and no creation hides an acknowledged key.
+//! - After healing, every group with a quorum takes writes at every node, also while another group has none.
+//! - At rest, each log is within its bound, and no snapshot of a dropped group is left.
+
+use super::node::Life;
+use super::operator::Operator;
+use super::world::World;
+use crate::coverage::Reached;
+use crate::violation::{fail, hold};
+use hdrhistogram::Histogram;
+use quorate_core::base::GroupId;
+use quorate_core::catalog::{Catalog, Class, ClassState, Router};
+use quorate_core::protocol::bft::Quorum;
+use quorate_runtime::log;
+use quorate_runtime::meter::Report;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+const CATALOG_AGREEMENT: &str = "one catalog per version";
+const NO_HIDDEN_KEY: &str = "a creation hides no key";
+const INDEPENDENCE: &str = "progress beside a stalled group";
+const BOUNDED_LOG: &str = "bounded log";
+const BOUNDED_SNAPSHOTS: &str = "bounded snapshot files";
+
+/// What the world keeps about the groups of a run.
+pub(super) struct GroupRun {
+    pub operators: Vec<Operator>,
+    /// The newest catalog that any node has accepted.
+    pub catalog: Arc<Catalog>,
+    router: Router,
+    versions: BTreeMap<u64, Arc<Catalog>>,
+    /// The prefixes that operators have asked for, and those that they have begun to drop. None is used twice.
+    pub new_prefixes: Vec<String>,
+    pub dropped_prefixes: Vec<String>,
+    /// Acknowledged keys under new prefixes that no class has owned yet. Clients never delete them.
+    keys_of_parents: BTreeMap<String, String>,
+    ever_active: BTreeSet<String>,
+    stage: Stage,
+    /// The nodes at which a group has acknowledged a write in this stage.
+    served: BTreeSet<(usize, GroupId)>,
+    /// The groups that owe a write at the node that `World::wanted` names.
+    owing: Vec<GroupId>,
+    probes: u64,
+}
+
+/// The steps of healing that precede the audit.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Stage {
+    /// Operators complete their requests.
+    Changes,
+    /// Each group takes a write at each node.
+    Writes,
+    /// The same while this node is cut off, which leaves a group without a quorum.
+    Isolated(usize),
+    Done,
+}
+
+impl GroupRun {
+    pub fn new(catalog: Catalog, operators: usize) -> GroupRun {
+        let catalog = Arc::new(catalog);
+        GroupRun {
+            operators: std::iter::repeat_with(Operator::default).take(operators).collect(),
+            router: Router::new(catalog.clone()),
+            catalog,
+            versions: BTreeMap::new(),
+            new_prefixes: Vec::new(),
+            dropped_prefixes: Vec::new(),
+            keys_of_parents: BTreeMap::new(),
+            ever_active: BTreeSet::new(),
+            stage: Stage::Changes,
+            served: BTreeSet::new(),
+            owing: Vec::new(),
+            probes: 0,
+        }
+    }
+
+    /// A node follows `catalog`.
+    pub fn follows(&mut self, node: usize, catalog: &Arc<Catalog>, is_lenient: bool) {
+        let known = self.versions.entry(catalog.version).or_insert_with(|| catalog.clone());
+        hold!(
+            CATALOG_AGREEMENT,
+            known == catalog || is_lenient,
+            "node {} has {catalog:?}, another has {known:?}",
+            node + 1
+        );
+        if catalog.version <= self.catalog.version {
+            return;
+        }
+        (self.catalog, self.router) = (catalog.clone(), Router::new(catalog.clone()));
+        for class in catalog.active() {
+            let hidden = self.keys_of_parents.get(&class.prefix);
+            hold!(
+                NO_HIDDEN_KEY,
+                hidden.is_none() || is_lenient,
+                "{} is active, but its parent has {hidden:?}",
+                class.name
+            );
+            self.ever_active.insert(class.prefix.clone());
+        }
+    }
+
+    /// `node` has acknowledged a write to `key`.
+    pub fn acknowledged(&mut self, node: usize, key: String) {
+        self.served.insert((node, self.router.group_of(key.as_bytes())));
+        let is_parents = |prefix: &&String| {
+            key.starts_with(*prefix)
+                && !self.ever_active.contains(*prefix)
+                && !self.dropped_prefixes.contains(prefix)
+        };
+        if let Some(prefix) = self.new_prefixes.iter().find(is_parents) {
+            self.keys_of_parents.insert(prefix.clone(), key);
+        }
+    }
+
+    /// A fresh key in each group that owes a write. It has the prefix of a dropped class where one lies in that group, because the fence
+    /// must be gone.
+    pub fn probe_keys(&mut self) -> Vec<String> {
+        let mut keys = Vec::new();
+        for group in &self.owing {
+            let Some(class) = self.catalog.class_of(*group) else { continue };
+            let is_freed = |prefix: &&String| self.router.class_of(prefix.as_bytes()) == class;
+            let prefix = self.dropped_prefixes.iter().rfind(is_freed).unwrap_or(&class.prefix);
+            let mut candidates = std::iter::repeat_with(|| {
+                self.probes += 1;
+                format!("{prefix}p{}", self.probes)
+            });
+            keys.extend(candidates.find(|key| self.router.group_of(key.as_bytes()) == *group));
+        }
+        keys
+    }
+
+    pub fn have_quorums(&self, nodes: &[usize]) -> bool {
+        self.catalog.active().all(|class| has_quorum(class, nodes))
+    }
+
+    /// Finds the first of `nodes` at which groups with a quorum among them owe a write.
+    fn find_owing(&mut self, nodes: &[usize]) -> Option<usize> {
+        let groups =
+            || self.catalog.active().filter(|class| has_quorum(class, nodes)).flat_map(Class::groups);
+        let node =
+            *nodes.iter().find(|node| groups().any(|group| !self.served.contains(&(**node, group))))?;
+        self.owing = groups().filter(|group| !self.served.contains(&(node, *group))).collect();
+        Some(node)
+    }
+
+    fn enter(&mut self, stage: Stage) {
+        (self.stage, self.served, self.owing) = (stage, BTreeSet::new(), Vec::new());
+    }
+}
+
+fn has_quorum(class: &Class, nodes: &[usize]) -> bool {
+    let count = class.members.len();
+    let needed = match class.protocol.capabilities().is_byzantine() {
+        true => Quorum::new(count, class.faulty.into()).expect("a class is validated").exact(),
+        false => count / 2 + 1,
+    };
+    needed <= class.members.iter().filter(|id| nodes.contains(&(usize::from(id.0) - 1))).count()
+}
+
+fn without(nodes: &[usize], node: usize) -> Vec<usize> {
+    nodes.iter().copied().filter(|other| *other != node).collect()
+}
+
+impl World {
+    /// Advances the healing of the groups, and returns whether it is complete. Meanwhile `wanted` names the node that owes writes.
+    pub(super) fn heal_groups(&mut self, live: &[usize]) -> bool {
+        let Some(groups) = &mut self.groups else { return true };
+        let is_changing = groups.operators.iter().any(Operator::is_busy)
+            || groups.catalog.classes.iter().any(|class| class.state != ClassState::Active);
+        // A change cannot complete while a group lacks its quorum. The prefix then stays fenced.
+        if is_changing && groups.have_quorums(live) && !matches!(groups.stage, Stage::Isolated(_)) {
+            groups.enter(Stage::Changes);
+            self.wanted = None;
+            return false;
+        } else if is_changing {
+            groups.dropped_prefixes.clear();
+        }
+        self.wanted = match groups.stage {
+            Stage::Changes | Stage::Done => None,
+            Stage::Writes => groups.find_owing(live),
+            Stage::Isolated(node) => groups.find_owing(&without(live, node)),
+        };
+        match groups.stage {
+            _ if self.wanted.is_some() => {}
+            Stage::Changes => groups.enter(Stage::Writes),
+            Stage::Writes => {
+                let stalls_some = |node: &usize| {
+                    let (rest, active) = (without(live, *node), || groups.catalog.active());
+                    !groups.have_quorums(&rest) && active().any(|class| has_quorum(class, &rest))
+                };
+                let isolated = live.iter().copied().find(stalls_some);
+                groups.enter(isolated.map_or(Stage::Done, Stage::Isolated));
+                isolated.into_iter().for_each(|node| self.network.split(1 << node));
+            }
+            Stage::Isolated(_) => {
+                groups.enter(Stage::Done);
+                self.network.heal();
+                self.coverage.saw(Reached::BesideStalled);
+            }
+            Stage::Done => return true,
+        }
+        false
+    }
+
+    /// The first excess on the disks of these nodes: the property, and a description.
+    pub(super) fn excess_on_disk(&self, live: &[usize]) -> Option<(&'static str, String)> {
+        self.groups.as_ref()?;
+        live.iter().find_map(|index| {
+            let node = &self.nodes[*index];
+            let life = node.life.as_ref()?;
+            let files = super::keeper::snapshots_on(
+                &node.shelf,
+                &quorate_node::boot::snapshots(&super::node::data()),
+            );
+            let counts = files.iter().map(|(group, found)| (*group, found.len()));
+            let (property, what) =
+                excess_snapshot(counts, &life.directory.latest().catalog).or_else(|| excess_log(life))?;
+            Some((property, format!("node {}: {what}", index + 1)))
+        })
+    }
+
+    /// Healing has taken too long. Fails if a property of groups explains that, and otherwise says what the groups wait for.
+    pub(super) fn explain_groups(
+        &self,
+        excess: Option<(&'static str, String)>,
+        nodes: &str,
+    ) -> Option<String> {
+        let groups = self.groups.as_ref()?;
+        if let Some((property, what)) = excess {
+            fail(property, format_args!("{what}\n{nodes}"));
+        }
+        let owing = format!(
+            "groups {:?} take no write at node {}",
+            groups.owing,
+            self.wanted.map_or(0, |node| node + 1)
+        );
+        match groups.stage {
+            Stage::Changes => Some(format!("the catalog stays at {:?}", groups.catalog)),
+            Stage::Writes => Some(owing),
+            Stage::Isolated(node) => {
+                fail(INDEPENDENCE, format_args!("{owing} while node {} is cut off\n{nodes}", node + 1))
+            }
+            Stage::Done => None,
+        }
+    }
+}
+
+/// A group has its newest snapshot, and perhaps a damaged one that a start passed over.
+fn excess_snapshot(
+    mut files: impl Iterator<Item = (GroupId, usize)>,
+    catalog: &Catalog,
+) -> Option<(&'static str, String)> {
+    let (group, count) = files.find(|(group, count)| catalog.has_dropped(*group) || 2 < *count)?;
+    Some((BOUNDED_SNAPSHOTS, format!("group {group} has {count} files")))
+}
+
+fn excess_log(life: &Life) -> Option<(&'static str, String)> {
+    let (config, groups) = (life.directory.config(), life.directory.latest());
+    // The log of a lone group is bounded by that group's snapshots.
+    (0..config.cluster.shards).filter(|shard| groups.hosted(*shard).nth(1).is_some()).find_map(|shard| {
+        let mut sizes = LogSizes::default();
+        life.report_shard(shard, &mut sizes);
+        sizes.excess(config.log.segment_bytes as u32)
+    })
+}
+
+#[derive(Default)]
+struct LogSizes {
+    live: Option<u64>,
+    needed: Option<u64>,
+}
+
+impl LogSizes {
+    fn excess(&self, segment_bytes: u32) -> Option<(&'static str, String)> {
+        let (live, needed) = self.live.zip(self.needed).expect("the log reports its sizes");
+        let max = log::bytes_max(live, segment_bytes);
+        (max < needed).then(|| {
+            (BOUNDED_LOG, format!("a log needs {needed} bytes for {live} live ones; the bound is {max}"))
+        })
+    }
+}
+
+impl Report for LogSizes {
+    fn counter(&mut self, _: &'static str, _: &'static str, _: &[(&'static str, &str)], _: u64) {}
+    fn gauge(&mut self, name: &'static str, _: &'static str, _: &[(&'static str, &str)], value: f64) {
+        match name {
+            "quorate_log_live_bytes" => self.live = Some(value as u64),
+            "quorate_log_needed_bytes" => self.needed = Some(value as u64),
+            _ => {}
+        }
+    }
+    fn latency(&mut self, _: &'static str, _: &'static str, _: &[(&'static str, &str)], _: &Histogram<u64>) {}
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::super::{GroupMix, Swarm};
+    use super::*;
+    use crate::violation::violates;
+    use quorate_core::base::NodeId;
+    use quorate_core::catalog::Definition;
+    use quorate_core::protocol::ProtocolKind;
+
+    /// No faults, two shards, a class on nodes 1 and 2, and an idle class.
+    pub fn calm(nodes: usize) -> Swarm {
+        let class = |name: &str, nodes| Definition {
+            name: name.into(),
+            protocol: ProtocolKind::Raft,
+            prefix: format!("{name}:"),
+            nodes,
+            partitions: 2,
+            memory_max: None,
+        };
+        let classes = vec![class("a", Some([NodeId(1), NodeId(2)].into_iter().collect())), class("z", None)];
+        let mut swarm = Swarm::calm(nodes);
+        swarm.groups = Some(GroupMix {
+            shards: 2,
+            partitions: 1,
+            classes,
+            pbft: None,
+            operators: 1,
+            pause_us: 100_000,
+            relaxed: false,
+        });
+        swarm
+    }
+
+    fn run() -> GroupRun {
+        World::new(1, calm(3)).groups.expect("it has groups")
+    }
+
+    /// The next version, with the last class under another prefix.
+    fn with_prefix(run: &GroupRun, prefix: &str) -> Arc<Catalog> {
+        let mut catalog = Catalog { version: 1, ..Catalog::clone(&run.catalog) };
+        catalog.classes[2].prefix = prefix.into();
+        Arc::new(catalog)
+    }
+
+    #[test]
+    fn a_calm_cluster_creates_and_drops_groups_and_serves_beside_a_stalled_one() {
+        let outcome = World::run_swarm(1, calm(3), 20_000);
+        for reached in [Reached::GroupCreated, Reached::GroupDropped, Reached::BesideStalled] {
+            assert_ne!(outcome.coverage.count(reached), 0, "{}", reached.name());
+        }
+        assert_eq!((outcome.failures, outcome.waiting, outcome.lives), (0, 0, 3));
+        assert_eq!(outcome, World::run_swarm(1, calm(3), 20_000), "a run is a function of its seed");
+    }
+
+    #[test]
+    fn clients_that_relax_the_order_violate_it() {
+        let mut swarm = calm(3);
+        (swarm.clients, swarm.think_us, swarm.write_us) = (10, 1_000, 5_000);
+        swarm.groups.as_mut().expect("it has groups").relaxed = true;
+        violates("order within a connection", || {
+            (1..=10).for_each(|seed| _ = World::run_swarm(seed, swarm.clone(), 30_000))
+        });
+    }
+
+    #[test]
+    fn two_catalogs_of_one_version_are_a_violation() {
+        let mut run = run();
+        let (one, other) = (with_prefix(&run, "x:"), with_prefix(&run, "y:"));
+        run.follows(0, &one, false);
+        run.follows(1, &one, false);
+        violates("one catalog per version", || run.follows(2, &other, false));
+    }
+
+    #[test]
+    fn a_class_that_becomes_active_over_an_acknowledged_key_is_a_violation() {
+        let mut run = run();
+        run.new_prefixes.push("n0:".into());
+        run.acknowledged(0, "n0:c1".into());
+        let next = with_prefix(&run, "n0:");
+        violates("a creation hides no key", || run.follows(0, &next, false));
+    }
+
+    #[test]
+    fn groups_that_wait_for_a_stalled_one_are_a_violation() {
+        let mut world = World::new(1, calm(3));
+        world.groups.as_mut().expect("it has groups").enter(Stage::Isolated(0));
+        violates("progress beside a stalled group", || _ = world.explain_groups(None, ""));
+    }
+
+    #[test]
+    fn a_pinned_log_and_the_snapshot_of_a_dropped_group_are_violations() {
+        let world = World::new(1, calm(3));
+        let log = |needed| LogSizes { live: Some(1000), needed: Some(needed) }.excess(4096);
+        assert_eq!(log(4 * 4096), None);
+        violates("bounded log", || _ = world.explain_groups(log(100 * 4096), ""));
+        let mut catalog = Catalog::clone(&run().catalog);
+        catalog.classes.pop();
+        let files = |group| excess_snapshot([(GroupId(group), 1)].into_iter(), &catalog);
+        assert_eq!(files(3), None);
+        violates("bounded snapshot files", || _ = world.explain_groups(files(4), ""));
+    }
+}
