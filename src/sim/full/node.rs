@@ -77,7 +77,8 @@ pub struct Life {
     pub(super) incarnation: u64,
     /// The newest durable batch of the log.
     pub(super) position: Number,
-    pub(super) peers: BTreeMap<NodeId, PeerNumbers>,
+    /// Of each shard.
+    pub(super) peers: Vec<BTreeMap<NodeId, PeerNumbers>>,
     links: Vec<Consumer<LinkEvent>>,
     /// The most recent link events.
     told_of_links: VecDeque<LinkEvent>,
@@ -216,8 +217,8 @@ pub struct Node {
     pub offset: u64,
     /// The wall clock is so many milliseconds ahead.
     pub wall: u64,
-    /// The incarnations and log positions that earlier starts saw of the peers: the file of `node::safeguards`.
-    seen: BTreeMap<NodeId, (u64, u64)>,
+    /// The incarnations and log positions that each shard saw of its peers in earlier starts: the files of `node::safeguards`.
+    seen: BTreeMap<(usize, NodeId), (u64, u64)>,
 }
 
 impl Node {
@@ -245,11 +246,11 @@ impl Node {
             seen: BTreeMap::new(),
         }
     }
-    /// The last incarnation and log position that it saw of `peer`.
+    /// The last incarnation and log position that its shard 0 saw of `peer`.
     pub(super) fn seen(&self, peer: NodeId) -> (u64, u64) {
         match &self.life {
-            Some(life) => life.peers[&peer].seen(),
-            None => self.seen.get(&peer).copied().unwrap_or_default(),
+            Some(life) => life.peers[0][&peer].seen(),
+            None => self.seen.get(&(0, peer)).copied().unwrap_or_default(),
         }
     }
     /// Returns the node's id, which is its index plus one.
@@ -375,12 +376,13 @@ impl Node {
     ) {
         let incarnation = shards[0].origin.boot;
         let shards = self.wire(common, &directory, shards, entropy);
-        let Wired { sight, store, ending, peers, caller, .. } = &shards[0].0;
+        let Wired { sight, store, ending, caller, .. } = &shards[0].0;
         let (told, position, caller) = (sight.told.clone(), sight.log.position.clone(), caller.clone());
-        let (store, ending, peers) = (store.clone(), ending.clone(), peers.clone());
-        for (id, (incarnation, position)) in &self.seen {
-            peers[id].incarnation.set(*incarnation);
-            peers[id].position.set(*position);
+        let (store, ending) = (store.clone(), ending.clone());
+        let peers: Vec<_> = shards.iter().map(|(wired, _)| wired.peers.clone()).collect();
+        for ((shard, id), (incarnation, position)) in &self.seen {
+            peers[*shard][id].incarnation.set(*incarnation);
+            peers[*shard][id].position.set(*position);
         }
         let (mut agents, mut keepers, mut links) = (Vec::new(), Vec::new(), Vec::new());
         for (wired, newest) in shards {
@@ -419,7 +421,9 @@ impl Node {
         let Some(life) = self.life.take() else { return };
         self.kept.add(life.snapshot_counts());
         let Life { driver, peers, .. } = life;
-        self.seen = peers.iter().map(|(id, peer)| (*id, peer.seen())).collect();
+        for (shard, peers) in peers.iter().enumerate() {
+            self.seen.extend(peers.iter().map(|(id, peer)| ((shard, *id), peer.seen())));
+        }
         self.disk = Some(driver.die(power));
         if power {
             self.shelf.lose_power([].into_iter(), &mut Prng::from_seed(seed));

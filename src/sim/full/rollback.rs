@@ -62,7 +62,8 @@ impl World {
         let Some(life) = self.nodes[node].life.as_ref().filter(|_| self.outside[node].is_rolled_back) else {
             return;
         };
-        let linked = life.peers.iter().find(|(id, peer)| peer.level.get() != 0 && !self.liars.contains(**id));
+        let linked =
+            life.peers[0].iter().find(|(id, peer)| peer.level.get() != 0 && !self.liars.contains(**id));
         hold!(
             NO_VOTE,
             linked.is_none(),
