@@ -168,7 +168,7 @@ impl Reached {
         match options.level {
             _ if !options.groups => &[],
             Level::One => &Reached::ALL[Reached::GroupCreated as usize..],
-            Level::Two => &[Reached::GroupCreated, Reached::GroupDropped],
+            Level::Two => &[Reached::GroupCreated, Reached::GroupDropped, Reached::BesideStalled],
         }
     }
 }
