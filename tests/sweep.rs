@@ -56,6 +56,35 @@ fn no_property_is_violated_under_random_faults() {
     }
 }
 
+#[test]
+fn no_property_is_violated_with_several_groups() {
+    let first = setting("QUORATE_SEED", 1);
+    let (goes_on, done) = (|| true, |_: &Tally| ());
+    let mut coverage = Coverage::default();
+    for (level, protocol, count) in [
+        (Level::One, ProtocolName::Raft, 30),
+        (Level::One, ProtocolName::Pbft, 15),
+        (Level::Two, ProtocolName::Raft, 3),
+    ] {
+        let tally = sweep(&Sweep {
+            seeds: first..first.saturating_add(count),
+            options: Options { level, protocol, groups: true, ..Options::of(6_000) },
+            run: &sim::run,
+            jobs: 2,
+            findings_max: 10,
+            goes_on: &goes_on,
+            done: &done,
+        });
+        assert!(tally.findings.is_empty(), "{}", describe(&tally.findings));
+        coverage.add(&tally.coverage);
+    }
+    // The rarer situations need more seeds than this; `quorate sim --groups` reports them.
+    use Reached::{BesideStalled, GroupCreated, GroupDropped, IdleFailover, NoGroup};
+    for what in [GroupCreated, GroupDropped, NoGroup, BesideStalled, IdleFailover] {
+        assert!(0 < coverage.count(what), "the sweep no longer reaches {:?}", what.name());
+    }
+}
+
 /// A line of `seeds.txt` is the command that the finding named.
 #[derive(Parser)]
 struct Line {

@@ -67,7 +67,7 @@ impl Disk {
         let records: Vec<Record> = records.into_iter().map(|(_, record)| record).collect();
         for record in &records {
             match record {
-                Record::Catalog { .. } | Record::Drop { .. } => unreachable!("only group 1 runs here"),
+                Record::Catalog { .. } | Record::Drop { .. } => unreachable!("it belongs to the shard"),
                 Record::Vote { .. } => (),
                 Record::Pbft { note, .. } => see_note(&mut self.seen, note),
                 Record::Entry { entry, .. } => {
@@ -93,6 +93,22 @@ impl Disk {
             watermark = Some(write.last);
         }
         watermark
+    }
+
+    /// Finishes the writes up to the watermark of a log that several groups share.
+    pub(crate) fn finish_through(&mut self, watermark: Ticket) {
+        while let Some(write) = self.writes.front().map(|w| w.last).filter(|last| *last <= watermark) {
+            self.finish(write);
+        }
+    }
+
+    /// The number of slots above the floor that have a durable record. A log cannot free these.
+    pub(crate) fn live_slots(&self) -> usize {
+        let floor = self.stored.iter().rev().find_map(|record| match record {
+            Record::Floor { slot, .. } => Some(*slot),
+            _ => None,
+        });
+        self.held.len() + self.values.range(floor.unwrap_or_default().next()..).count()
     }
 
     /// Finishes everything that is under way.
@@ -145,7 +161,7 @@ impl Disk {
         self.stored.retain(|record| {
             at += 1;
             match record {
-                Record::Catalog { .. } | Record::Drop { .. } => unreachable!("only group 1 runs here"),
+                Record::Catalog { .. } | Record::Drop { .. } => unreachable!("it belongs to the shard"),
                 Record::Vote { .. } => Some(at - 1) == vote,
                 Record::Pbft { note: Note::View { .. }, .. } => Some(at - 1) == view,
                 Record::Pbft { note, .. } => slot < note.place(),
@@ -279,7 +295,7 @@ impl Disk {
 
     fn keep(&mut self, record: Record) {
         match &record {
-            Record::Catalog { .. } | Record::Drop { .. } => unreachable!("only group 1 runs here"),
+            Record::Catalog { .. } | Record::Drop { .. } => unreachable!("it belongs to the shard"),
             Record::Vote { term, vote, .. } => self.vote = (*term, *vote),
             Record::Pbft { note, .. } => self.keep_note(note),
             Record::Entry { entry, .. } => {

@@ -1,24 +1,20 @@
-//! A simulated node: the real shard with a real core, a disk, a state machine, and what lies between them.
+//! A simulated node with one group: the real shard with a real core, and a [`Replica`] for its disk and store.
 
-use super::disk::{Disk, Snapshot};
-use super::machine::Machine;
+use super::disk::Snapshot;
 use super::options::ProtocolName;
-use super::ranges::{self, Brought, Gathered};
-use bytes::Bytes;
-use quorate_core::base::{Digest, GROUP_ONE, Instant, NodeId, NodeSet, Origin, Slot};
+use super::replica::Replica;
+use quorate_core::base::{Digest, GROUP_ONE, Instant, NodeId, NodeSet, Slot};
 use quorate_core::crypto::sign::modelled_key;
 use quorate_core::crypto::{ClusterId, Keyring, PublicKey, VerifyingKey};
 use quorate_core::protocol::Engine;
 use quorate_core::protocol::pbft::{self, Pbft};
-use quorate_core::protocol::raft::{Options, Raft, Replay, Setup};
+use quorate_core::protocol::raft::{Options, Raft};
 use quorate_core::wire::Batch;
-use quorate_core::wire::hop::{Certified, Decided, SnapshotId};
 use quorate_core::wire::members::{Amendment, Member, Membership, OPERATOR};
 use quorate_core::wire::pbft::{Vote, signed_batch};
-use quorate_core::wire::sequence::Verdict;
 use quorate_node::replica::{Shard, reads, route, seat, shard};
 use quorate_runtime::config::NativeClient;
-use std::collections::VecDeque;
+use std::ops::{Deref, DerefMut};
 
 /// What all nodes of a simulated cluster have in common.
 #[derive(Clone, Debug)]
@@ -39,30 +35,38 @@ pub struct Common {
     pub guards: seat::Guards,
 }
 
-/// One simulated node: a real shard with a simulated disk and store.
+impl Common {
+    /// How many messages a peer sends before it waits for an answer.
+    pub(crate) fn window(&self) -> usize {
+        match self.protocol {
+            ProtocolName::Raft => self.raft.window_appends_max,
+            ProtocolName::Pbft => self.pbft.window as usize,
+        }
+    }
+}
+
+/// One simulated node: a real shard that hosts group 1. It dereferences to that group's disk and store.
 pub struct Host {
-    /// The node's index, from 0.
-    pub index: usize,
-    /// The node's incarnation, which increases with each start.
-    pub boot: u64,
-    /// It came to a group that was there: in which epoch, above which state.
-    joined: Option<(Vote, Membership)>,
-    /// Whether it runs.
-    pub is_up: bool,
     /// The same shard type that a real node runs.
     pub shard: Shard<Engine>,
-    /// The state that survives a crash.
-    pub disk: Disk,
-    /// The state machine that stands in for the store.
-    pub machine: Machine,
-    /// Decided, not yet applied.
-    pub decided: VecDeque<Decided>,
-    /// Reads that wait for a slot: the demand's id and the slot.
-    reads: Vec<(u64, Slot)>,
-    /// A leader's snapshot, as far as it has come.
-    staging: Option<(SnapshotId, Vec<u8>)>,
-    /// A certified state, as far as it has come.
-    gathered: Gathered,
+    replica: Replica,
+}
+
+impl Deref for Host {
+    type Target = Replica;
+    fn deref(&self) -> &Replica {
+        &self.replica
+    }
+}
+impl DerefMut for Host {
+    fn deref_mut(&mut self) -> &mut Replica {
+        &mut self.replica
+    }
+}
+impl AsRef<Replica> for Host {
+    fn as_ref(&self) -> &Replica {
+        &self.replica
+    }
 }
 
 /// What applying has brought about for this node's clients.
@@ -96,22 +100,8 @@ pub enum Effect {
 impl Host {
     /// A node that has never run.
     pub fn new(index: usize, common: &Common, now: Instant, seed: u64) -> Host {
-        let shard = empty_shard(index, 0, common);
-        let (disk, machine) = (Disk::default(), Machine::default());
-        let (decided, reads) = (VecDeque::new(), Vec::new());
-        let mut host = Host {
-            index,
-            boot: 0,
-            joined: None,
-            is_up: false,
-            shard,
-            disk,
-            machine,
-            decided,
-            reads,
-            staging: None,
-            gathered: Gathered::default(),
-        };
+        let replica = Replica::new(index, GROUP_ONE, 0, members(common.nodes));
+        let mut host = Host { shard: empty_shard(index, 0, 0, common), replica };
         host.start(common, now, seed);
         host
     }
@@ -128,66 +118,14 @@ impl Host {
 
     /// Begins a life with what the disk holds.
     pub fn start(&mut self, common: &Common, now: Instant, seed: u64) {
-        assert!(!self.is_up);
         self.boot += 1;
-        self.is_up = true;
-        self.machine = self.disk.snapshot().map_or_else(Machine::default, |s| Machine::load(&s.bytes));
-        let members = members(common.nodes);
-        let engine = match common.protocol {
-            ProtocolName::Raft => {
-                let setup = Setup { me: self.id(), members, options: common.raft.clone(), seed };
-                let mut replay = Replay::new(&setup.options);
-                let replayed = self.disk.records().into_iter().try_for_each(|record| replay.record(record));
-                let raft = replayed.and_then(|()| Raft::recover(setup, now, self.disk.mark(), replay));
-                Engine::Raft(Box::new(raft.expect("a simulated disk loses nothing that was acknowledged")))
-            }
-            ProtocolName::Pbft => {
-                let setup = self.pbft_setup(common);
-                let mut replay = pbft::Replay::new(&setup.options);
-                let replayed = self.disk.records().into_iter().try_for_each(|record| replay.record(record));
-                let mark = self.disk.mark();
-                let pbft = replayed.and_then(|()| Pbft::recover(setup, now, (mark.slot, mark.stamp), replay));
-                let mut pbft = pbft.expect("a simulated disk loses nothing that was acknowledged");
-                self.disk.proofs.iter().for_each(|proof| pbft.recall(proof));
-                let settled = self.machine.head().settled;
-                settled.into_iter().for_each(|(origin, last)| pbft.recall_settled(origin, last));
-                Engine::Pbft(Box::new(pbft))
-            }
-        };
-        self.shard = empty_shard(self.index, self.boot, common);
-        self.shard.add(GROUP_ONE, engine);
-    }
-
-    fn pbft_setup(&self, common: &Common) -> pbft::Setup {
-        let mut setup = pbft_setup(self.id(), self.boot, common);
-        if let Some((base, membership)) = &self.joined {
-            setup.anchor = pbft::Anchor { epoch: membership.epoch, base: *base };
-            setup.keys = setup.keys.renewed(setup.me, membership.signing_keys());
-            setup.options.faulty_max = Some(membership.faulty.into());
-            setup.members = membership.nodes();
-        }
-        setup.state = self.machine.members.clone();
-        setup
-    }
-
-    /// Ends a life. Of the records under way `keep` survive.
-    pub fn crash(&mut self, keep: usize) {
-        assert!(self.is_up);
-        self.is_up = false;
-        self.disk.crash(keep);
-        self.decided.clear();
-        self.reads.clear();
-        self.staging = None;
-        self.gathered = Gathered::default();
+        self.shard = empty_shard(self.index, 0, self.boot, common);
+        self.shard.add(GROUP_ONE, self.replica.recover(common, now, seed));
     }
 
     /// Returns the node's id, which is its index plus one.
     pub fn id(&self) -> NodeId {
-        NodeId(self.index as u8 + 1)
-    }
-    /// Names its front in this life.
-    pub fn origin(&self) -> Origin {
-        Origin { node: self.id(), lane: 0, boot: self.boot }
+        self.replica.id()
     }
     /// The protocol core.
     pub fn engine(&self) -> &Engine {
@@ -209,78 +147,7 @@ impl Host {
     }
     /// Where it stands, for people.
     pub fn describe(&self) -> String {
-        let (id, applied) = (self.id(), self.machine.applied);
-        match self.engine() {
-            Engine::Raft(raft) => format!("node {id} applied {applied} {:?}", raft.status()),
-            Engine::Pbft(pbft) => format!(
-                "node {id} applied {applied} {:?} active {} epoch {} stable {} held {:?} {:?}",
-                pbft.standing(),
-                pbft.is_active(),
-                pbft.epoch(),
-                pbft.stable().slot,
-                pbft.held(),
-                pbft.followers()
-            ),
-        }
-    }
-
-    /// Applies at most `count` of what is decided.
-    pub fn apply(&mut self, count: usize) -> Vec<Effect> {
-        let mut effects = Vec::new();
-        for _ in 0..count {
-            match self.decided.pop_front() {
-                // A leader's snapshot may have brought it already.
-                Some(Decided::Commit { entry, .. }) if self.machine.applied < entry.slot => {
-                    let verdict = self.machine.apply(&entry);
-                    effects.push(Effect::Applied(entry.slot));
-                    if verdict == Some(Verdict::Applied) && entry.origin == self.origin() {
-                        effects.push(Effect::Written { sequence: entry.sequence, slot: entry.slot });
-                    }
-                }
-                Some(Decided::Read { id, slot, .. }) => self.reads.push((id, slot)),
-                Some(Decided::Digest { slot, keep, .. }) if slot == self.machine.applied => {
-                    let (id, bytes) = (self.machine.id(GROUP_ONE), self.machine.save());
-                    let digest = ranges::digest(&bytes);
-                    effects.push(Effect::Digested {
-                        slot,
-                        digest,
-                        keep: keep.then_some(Snapshot { id, bytes }),
-                    });
-                }
-                // A state that came whole has gone past it.
-                Some(Decided::Digest { .. }) => (),
-                Some(Decided::Commit { .. } | Decided::Ask { .. } | Decided::Again { .. }) | None => (),
-            }
-            let applied = self.machine.applied;
-            let ready = self.reads.extract_if(.., |(_, slot)| *slot <= applied);
-            effects.extend(ready.map(|(id, _)| Effect::Read { id }));
-        }
-        effects
-    }
-
-    /// A piece of a leader's snapshot: gives back the snapshot when it is whole.
-    pub fn stage(&mut self, id: SnapshotId, offset: u64, total: u64, body: &[u8]) -> Option<Snapshot> {
-        if offset == 0 {
-            self.staging = Some((id, Vec::new()));
-        }
-        let (staged, bytes) = self.staging.as_mut().expect("the first piece came first");
-        assert_eq!((*staged, bytes.len() as u64), (id, offset), "pieces join");
-        bytes.extend_from_slice(body);
-        (bytes.len() as u64 == total).then(|| Snapshot { id, bytes: std::mem::take(bytes).into() })
-    }
-
-    /// A piece of a certified state.
-    pub fn gather(&mut self, id: SnapshotId, piece: (u64, u64, &[u8]), certified: &Certified) -> Brought {
-        let own = self.disk.snapshot().map_or_else(Bytes::new, |snapshot| snapshot.bytes.clone());
-        self.gathered.take(id, piece, certified, &own)
-    }
-
-    /// A leader's snapshot is durable: it becomes the state if it is newer.
-    pub fn install(&mut self, snapshot: &Snapshot) {
-        self.disk.keep_snapshot(snapshot.clone());
-        if self.machine.applied < snapshot.id.slot {
-            self.machine = Machine::load(&snapshot.bytes);
-        }
+        self.describe_with(self.engine())
     }
 }
 
@@ -341,11 +208,12 @@ pub fn members(nodes: usize) -> NodeSet {
     (1..=nodes as u8).map(NodeId).collect()
 }
 
-fn empty_shard(index: usize, boot: u64, common: &Common) -> Shard<Engine> {
+/// A shard that hosts no group yet.
+pub(crate) fn empty_shard(index: usize, lane: u8, boot: u64, common: &Common) -> Shard<Engine> {
     Shard::new(shard::Options {
         me: NodeId(index as u8 + 1),
         members: members(common.nodes),
-        lane: 0,
+        lane,
         boot,
         route: common.route,
         reads: common.reads,

@@ -29,6 +29,7 @@ pub mod options;
 pub mod outside;
 pub mod ranges;
 pub mod render;
+pub mod replica;
 pub mod script;
 pub mod shrink;
 pub mod swarm;

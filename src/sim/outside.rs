@@ -352,7 +352,7 @@ impl World {
         let replica = &mut self.replicas[at];
         replica.vouching.heed(replica.store.sessions().members());
         match message {
-            Message::Catalog { .. } => unreachable!("only group 1 runs here"),
+            Message::Catalog { .. } => unreachable!("a client sends no catalog"),
             Message::Batch { batch, attempt } => {
                 if 1 < attempt {
                     let kept = replica.store.sessions().reply(batch.origin, batch.sequence);

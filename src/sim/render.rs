@@ -200,7 +200,8 @@ fn note_text(note: &Note) -> String {
 /// A record in a few words.
 pub fn record_text(record: &Record) -> String {
     match record {
-        Record::Catalog { .. } | Record::Drop { .. } => unreachable!("only group 1 runs here"),
+        Record::Catalog { .. } => "catalog".into(),
+        Record::Drop { group } => format!("drop group {group}"),
         Record::Pbft { note, .. } => note_text(note),
         Record::Vote { term, vote, .. } => match vote {
             Some(candidate) => format!("term {term} vote {candidate}"),
@@ -214,7 +215,7 @@ pub fn record_text(record: &Record) -> String {
 /// What a client is told, in a few words.
 pub fn answer_text(answer: &Answer) -> String {
     match answer {
-        Answer::Group(_) => unreachable!("only group 1 runs here"),
+        Answer::Group(group) => format!("answers of group {group}"),
         Answer::Write { sequence, .. } => format!("write {sequence} answered"),
         Answer::Read { id, .. } => format!("read {id} answered"),
         Answer::WriteFailed { sequence, why } => format!("write {sequence} fails: {why:?}"),

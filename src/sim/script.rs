@@ -369,7 +369,7 @@ impl Script {
     fn keep(&mut self, node: usize, keep: Keep) -> bool {
         let (now, host) = (self.clocks[node], &mut self.hosts[node]);
         match keep {
-            Keep::Group(_) | Keep::Drop(_) => unreachable!("only group 1 runs here"),
+            Keep::Group(_) | Keep::Drop(_) => unreachable!("a scenario has one group"),
             Keep::Fetch { job, slot, offset, bytes, .. } => {
                 let found = host.disk.piece(slot, offset, bytes);
                 host.shard.fetched(now, GROUP_ONE, job, found);

@@ -76,7 +76,9 @@ pub struct Swarm {
 impl Swarm {
     /// The mixture of a seed, within what the options allow.
     pub fn draw(prng: &mut Prng, options: &Options) -> Swarm {
-        let drawn = often(prng, &[1, 2, 3, 3, 3, 4, 5, 5, 7]);
+        let sizes: &[u64] =
+            if options.groups { &[1, 3, 3, 4, 4, 5, 5, 5, 7] } else { &[1, 2, 3, 3, 3, 4, 5, 5, 7] };
+        let drawn = often(prng, sizes);
         let nodes = options.nodes.unwrap_or(drawn as usize);
         let mut often = |chances: &[u64]| often(prng, chances);
         let mut swarm = Swarm {
@@ -238,6 +240,10 @@ impl Swarm {
         zero(Fault::Drift, &mut self.drift_per_mille);
         zero(Fault::Reconfigure, &mut self.amend);
         zero(Fault::BigMac, &mut self.big_mac);
+        if options.groups {
+            // A cluster with several groups refuses to change its members.
+            self.amend = 0;
+        }
         self.keeps_order |= !options.faults.has(Fault::Reorder);
         self.hunt &= options.faults.has(Fault::Hunt);
         if !options.faults.has(Fault::Queue) {
@@ -258,7 +264,8 @@ impl Swarm {
     }
 }
 
-fn often(prng: &mut Prng, chances: &[u64]) -> u64 {
+/// Draws one of `chances`.
+pub(crate) fn often(prng: &mut Prng, chances: &[u64]) -> u64 {
     chances[prng.below(chances.len() as u64) as usize]
 }
 

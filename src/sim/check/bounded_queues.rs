@@ -2,30 +2,38 @@
 //! queue of a node grows beyond what its options allow.
 
 use crate::host::{Common, Host};
+use crate::replica::Replica;
 use crate::violation::hold;
-use quorate_core::base::{GROUP_ONE, Slot};
+use quorate_core::base::{GROUP_ONE, NodeId, Slot};
+use quorate_core::protocol::Engine;
 use quorate_core::protocol::raft::Raft;
 use quorate_node::replica::gate::HELD_MAX;
+use quorate_node::replica::seat::Seat;
 
 const PROPERTY: &str = "bounded-queues";
 
 /// Looks at the queues that a node has whatever its protocol. A peer sends up to `window` messages that are not answered yet.
 pub fn check(host: &Host, common: &Common, window: usize) {
-    let id = host.id();
-    let seat = host.shard.seat(GROUP_ONE).expect("the group is hosted");
-    let (batches, reads) = seat.waiting();
-    let Common { route, nodes, .. } = common;
-    hold!(PROPERTY, batches <= route.batches_max, "node {id}: {batches} batches are outstanding");
-    hold!(PROPERTY, reads <= common.reads.demands_max, "node {id}: {reads} reads wait");
+    check_seat(host.id(), host.shard.seat(GROUP_ONE).expect("the group is hosted"), common);
+    check_gate(host.id(), host.shard.held(), common.nodes * window);
+}
 
-    let held = host.shard.held();
+/// Checks the requests that wait in one group.
+pub(super) fn check_seat(id: NodeId, seat: &Seat<Engine>, common: &Common) {
+    let (batches, reads) = seat.waiting();
+    hold!(PROPERTY, batches <= common.route.batches_max, "node {id}: {batches} batches are outstanding");
+    hold!(PROPERTY, reads <= common.reads.demands_max, "node {id}: {reads} reads wait");
+}
+
+/// Checks a shard's gate, given how many unanswered messages the peers may send in all its groups together.
+pub(crate) fn check_gate(id: NodeId, held: usize, windows: usize) {
     // What answers no entries (votes, probes) is not counted against the gate's limit; it comes by ones, and may come twice.
-    let held_max = HELD_MAX + 4 * nodes * window;
+    let held_max = HELD_MAX + 4 * windows;
     hold!(PROPERTY, held <= held_max, "node {id}: {held} messages wait for a write, at most {held_max}");
 }
 
 /// Looks at what a core of Raft keeps in memory, and at what its followers have not answered.
-pub fn check_raft(host: &Host, core: &Raft, common: &Common) {
+pub fn check_raft(host: &Replica, core: &Raft, common: &Common) {
     let (id, options) = (host.id(), &common.raft);
     // By what the core knows: the store may have applied more than the core has been told of.
     let above = |slot: Slot| (core.last().0 - slot.0) as usize;

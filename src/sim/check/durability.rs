@@ -2,15 +2,15 @@
 //! (thesis 3.5), and copies are counted when they are on stable storage (3.8, 10.2.1). So when anyone first says that an entry is
 //! committed, a majority would still have it if the power failed now.
 
-use crate::host::Host;
+use crate::replica::Replica;
 use crate::violation::hold;
 use quorate_core::base::{Slot, Term};
 
 const PROPERTY: &str = "durability";
 
 /// Panics if fewer than a majority of disks hold the entry.
-pub fn check(hosts: &[Host], slot: Slot, term: Term) {
-    let holding = hosts.iter().filter(|host| host.disk.holds(slot, term)).count();
+pub fn check(hosts: &[impl AsRef<Replica>], slot: Slot, term: Term) {
+    let holding = hosts.iter().map(AsRef::as_ref).filter(|host| host.disk.holds(slot, term)).count();
     hold!(
         PROPERTY,
         hosts.len() / 2 < holding,

@@ -1,6 +1,6 @@
 //! Leader Append-Only: "a leader never overwrites or deletes entries in its log; it only appends new entries" (thesis, figure 3.2).
 
-use crate::host::Host;
+use crate::replica::Replica;
 use crate::violation::hold;
 use quorate_core::base::{NodeId, Slot, Term};
 use quorate_core::protocol::raft::Raft;
@@ -18,7 +18,7 @@ pub struct LeaderAppendOnly {
 
 impl LeaderAppendOnly {
     /// A node's core wrote `entry` in the burst that has just ended.
-    pub fn appended(&self, host: &Host, core: &Raft, entry: &Entry) {
+    pub fn appended(&self, host: &Replica, core: &Raft, entry: &Entry) {
         if let Some(last) = self.last(host, core) {
             let Entry { slot, term, .. } = entry;
             hold!(PROPERTY, last < *slot, "leader {} writes slot {slot} of term {term} again", host.id());
@@ -26,7 +26,7 @@ impl LeaderAppendOnly {
     }
 
     /// A burst of a node has ended.
-    pub fn observe(&mut self, host: &Host, core: &Raft) {
+    pub fn observe(&mut self, host: &Replica, core: &Raft) {
         if let Some(last) = self.last(host, core) {
             hold!(
                 PROPERTY,
@@ -42,7 +42,7 @@ impl LeaderAppendOnly {
     }
 
     /// The newest slot of a node that leads the same term as before.
-    fn last(&self, host: &Host, core: &Raft) -> Option<Slot> {
+    fn last(&self, host: &Replica, core: &Raft) -> Option<Slot> {
         let (boot, term, last) = *self.led.get(&host.id())?;
         (core.is_leader() && (boot, term) == (host.boot, core.term())).then_some(last)
     }

@@ -5,11 +5,16 @@
 //! replies. Properties of one protocol's messages are in that protocol's module ([`raft`]).
 
 pub mod bounded_queues;
+pub(crate) mod bounded_wal;
+pub(crate) mod dropped;
 pub mod durability;
 pub mod election_safety;
 pub mod exactly_once;
+pub(crate) mod idle;
+pub(crate) mod isolation;
 pub mod leader_append_only;
 pub mod leader_completeness;
+pub(crate) mod leader_spread;
 pub mod linearizability;
 pub mod log_matching;
 pub mod monotonic;
@@ -27,11 +32,13 @@ pub mod validity;
 
 use super::coverage::{Coverage, Reached};
 use super::host::{Common, Host};
+use super::replica::Replica;
 use quorate_core::base::{NodeSet, Slot};
-use quorate_core::protocol::Engine;
+use quorate_core::protocol::{Engine, Lead};
 use quorate_core::wire::hop::Decided;
 use quorate_core::wire::sequence::Verdict;
 use quorate_node::replica::Effects;
+use quorate_node::replica::seat::Seat;
 
 /// All checkers of a run.
 pub struct Checks {
@@ -85,23 +92,33 @@ impl Checks {
     /// A burst of node `at` has ended with `effects`, none of which has left yet.
     pub fn burst(&mut self, hosts: &[Host], at: usize, effects: &Effects) {
         let host = &hosts[at];
-        host.shard.check();
-        self.monotonic_commit.observe(host);
-        match host.engine() {
+        bounded_queues::check_gate(host.id(), host.shard.held(), self.common.nodes * self.common.window());
+        self.burst_of(hosts, at, host.shard.seat(host.group).expect("the group is hosted"), effects);
+    }
+
+    /// Like `burst`, for one group of a shard. `hosts` are the group's members, and `effects` are its own.
+    pub(crate) fn burst_of(
+        &mut self,
+        hosts: &[impl AsRef<Replica>],
+        at: usize,
+        seat: &Seat<Engine>,
+        effects: &Effects,
+    ) {
+        let host = hosts[at].as_ref();
+        seat.check();
+        self.monotonic_commit.observe_replica(host, seat.engine.commit());
+        bounded_queues::check_seat(host.id(), seat, &self.common);
+        match &seat.engine {
             Engine::Raft(core) => {
-                bounded_queues::check(host, &self.common, self.common.raft.window_appends_max);
                 bounded_queues::check_raft(host, core, &self.common);
                 self.raft.burst(host, core, effects, &mut self.coverage);
             }
-            Engine::Pbft(core) => {
-                bounded_queues::check(host, &self.common, core.options().window as usize);
-                self.pbft.burst(hosts, host, core, effects, &mut self.coverage);
-            }
+            Engine::Pbft(core) => self.pbft.burst(hosts, host, core, effects, &mut self.coverage),
         }
-        self.commits(hosts, at, effects);
+        self.commits(hosts, &seat.engine, effects);
     }
 
-    fn commits(&mut self, hosts: &[Host], at: usize, effects: &Effects) {
+    fn commits(&mut self, hosts: &[impl AsRef<Replica>], engine: &Engine, effects: &Effects) {
         let mut newest = None;
         for decided in &effects.decided {
             if let Decided::Commit { entry, .. } = decided
@@ -110,7 +127,7 @@ impl Checks {
                 self.exactly_once.committed(entry, verdict);
                 self.validity.committed(entry, self.corrupted);
                 self.reached(verdict);
-                match hosts[at].engine() {
+                match engine {
                     Engine::Raft(core) => self.raft.committed(core, entry, &mut self.coverage),
                     Engine::Pbft(_) => (),
                 }
@@ -118,7 +135,7 @@ impl Checks {
             }
         }
         if let Some(entry) = newest {
-            match hosts[at].engine() {
+            match engine {
                 Engine::Raft(_) => durability::check(hosts, entry.slot, entry.term),
                 Engine::Pbft(_) => self.pbft.is_held(hosts, entry),
             }
@@ -134,7 +151,7 @@ impl Checks {
     }
 
     /// Node `host` has applied up to `slot`.
-    pub fn applied(&mut self, host: &Host, slot: Slot) {
+    pub fn applied(&mut self, host: &Replica, slot: Slot) {
         self.state_machine_safety.applied(host, slot);
         self.state_digest.applied(host);
     }

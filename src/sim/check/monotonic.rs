@@ -1,7 +1,7 @@
 //! Monotonicity of what Raft keeps: "current term numbers increase monotonically over time" (thesis 3.3), also over a crash; and
 //! "index of highest log entry known to be replicated ... increases monotonically" (figure 3.1, matchIndex), as does a log's floor.
 
-use crate::host::Host;
+use crate::replica::Replica;
 use crate::violation::hold;
 use quorate_core::base::{NodeId, Slot, Term};
 use quorate_core::protocol::raft::Raft;
@@ -27,7 +27,7 @@ pub struct Monotonic {
 
 impl Monotonic {
     /// Compares a node with how it was seen last in the same life.
-    pub fn observe(&mut self, host: &Host, core: &Raft) {
+    pub fn observe(&mut self, host: &Replica, core: &Raft) {
         let (id, seen) = (host.id(), self.seen.entry(host.id()).or_default());
         let (term, floor) = (core.term(), core.tail().floor().slot);
         let is_same_life = seen.boot == host.boot;

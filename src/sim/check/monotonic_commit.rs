@@ -2,6 +2,7 @@
 //! lastApplied are "initialized to 0, increases monotonically"), and nothing is applied that is not decided.
 
 use crate::host::Host;
+use crate::replica::Replica;
 use crate::violation::hold;
 use quorate_core::base::{NodeId, Slot};
 use quorate_core::protocol::Lead;
@@ -18,8 +19,11 @@ pub struct MonotonicCommit {
 impl MonotonicCommit {
     /// Compares a node with how it was seen last in the same life.
     pub fn observe(&mut self, host: &Host) {
+        self.observe_replica(host, host.engine().commit());
+    }
+
+    pub(super) fn observe_replica(&mut self, host: &Replica, commit: Slot) {
         let (id, applied) = (host.id(), host.machine.applied);
-        let commit = host.engine().commit();
         let seen = self.seen.entry(id).or_default();
         if seen.0 == host.boot {
             hold!(

@@ -1,7 +1,7 @@
 //! One vote a term: "each server will vote for at most one candidate in a given term" (thesis 3.4), and keeps it through a crash:
 //! votedFor is "updated on stable storage before responding" (figure 3.1). So over all lives of a node no vote changes within a term.
 
-use crate::host::Host;
+use crate::replica::Replica;
 use crate::violation::hold;
 use quorate_core::base::{NodeId, Term};
 use quorate_core::protocol::raft::Raft;
@@ -20,7 +20,7 @@ pub struct OneVote {
 
 impl OneVote {
     /// What a node holds its vote to be now. Within a life it does not change but to a newer term.
-    pub fn holds(&mut self, host: &Host, core: &Raft) {
+    pub fn holds(&mut self, host: &Replica, core: &Raft) {
         let now = (host.boot, core.term(), core.vote());
         let before = self.held.insert(host.id(), now).unwrap_or(now);
         let is_same_term = (before.0, before.1) == (now.0, now.1);

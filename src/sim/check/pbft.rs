@@ -3,7 +3,7 @@
 //! quorum stands behind (TOCS 2002, 4.3), equal slots have equal states, and what it holds stays bounded whatever others say.
 
 use crate::coverage::{Coverage, Reached};
-use crate::host::Host;
+use crate::replica::Replica;
 use crate::violation::{fail, hold};
 use quorate_core::base::{Body, Digest, NodeId, NodeSet, Slot, View};
 use quorate_core::protocol::bft::Quorum;
@@ -46,8 +46,8 @@ impl PbftChecks {
     /// A burst of a correct node has ended.
     pub fn burst(
         &mut self,
-        hosts: &[Host],
-        host: &Host,
+        hosts: &[impl AsRef<Replica>],
+        host: &Replica,
         core: &Pbft,
         effects: &Effects,
         coverage: &mut Coverage,
@@ -87,7 +87,7 @@ impl PbftChecks {
         self.convicted.insert(node)
     }
 
-    fn said(&mut self, hosts: &[Host], host: &Host, message: &Message) {
+    fn said(&mut self, hosts: &[impl AsRef<Replica>], host: &Replica, message: &Message) {
         let id = host.id();
         match message {
             Message::PrePrepare { view, proposals, .. } => {
@@ -122,10 +122,10 @@ impl PbftChecks {
     }
 
     /// What a primary signs after it has assigned it is what it has assigned. Others pass its words on, or ask for them.
-    fn signed(&mut self, host: &Host, words: &Body) {
+    fn signed(&mut self, host: &Replica, words: &Body) {
         let words = Words::decode(words.bytes()).expect("a correct replica's");
         let (_, members, _) = self.epochs[&words.view.epoch()];
-        if members.iter().nth(words.view.number() as usize % members.len()) == Some(host.id()) {
+        if primary(host, members, words.view) == Some(host.id()) {
             for vote in words.votes {
                 self.accepts(host, words.view, vote);
                 once(&mut self.assigned, (words.view, vote.slot), vote.digest, host.id());
@@ -133,7 +133,14 @@ impl PbftChecks {
         }
     }
 
-    fn votes(&mut self, hosts: &[Host], host: &Host, phase: Phase, view: View, votes: &[Vote]) {
+    fn votes(
+        &mut self,
+        hosts: &[impl AsRef<Replica>],
+        host: &Replica,
+        phase: Phase,
+        view: View,
+        votes: &[Vote],
+    ) {
         for vote in votes {
             if phase == Phase::Prepare {
                 self.accepts(host, view, *vote);
@@ -152,7 +159,7 @@ impl PbftChecks {
         who.insert(id);
     }
 
-    fn accepts(&mut self, host: &Host, view: View, vote: Vote) {
+    fn accepts(&mut self, host: &Replica, view: View, vote: Vote) {
         durable(host, view, vote, false);
         let first = *self.accepted.entry((host.id(), view, vote.slot)).or_insert(vote.digest);
         if first != vote.digest {
@@ -164,13 +171,13 @@ impl PbftChecks {
 
 impl PbftChecks {
     /// What prepared was accepted by a quorum, so by that many less the liars.
-    fn is_certified(&self, hosts: &[Host], host: &Host, view: View, vote: Vote) {
+    fn is_certified(&self, hosts: &[impl AsRef<Replica>], host: &Replica, view: View, vote: Vote) {
         let (_, members, quorum) = self.epochs[&view.epoch()];
-        let primary = members.iter().nth(view.number() as usize % members.len());
+        let primary = primary(host, members, view);
         // A primary has accepted what its new-view begins with once it has entered that view.
-        let leads = |other: &Host| primary == Some(other.id());
-        let entered = |other: &Host| leads(other) && 0 < view.number() && view <= other.disk.view();
-        let accepts = |other: &&Host| other.disk.said(view, vote, false) || entered(other);
+        let leads = |other: &Replica| primary == Some(other.id());
+        let entered = |other: &Replica| leads(other) && 0 < view.number() && view <= other.disk.view();
+        let accepts = |other: &&Replica| other.disk.said(view, vote, false) || entered(other);
         let accepted = self.correct(hosts).filter(accepts).count();
         let (id, slot, enough) = (host.id(), vote.slot, quorum.exact() <= accepted + self.liars.len());
         hold!(CERTIFICATES, enough, "node {id} says that slot {slot} prepared, which {accepted} accepted");
@@ -188,7 +195,7 @@ impl PbftChecks {
     }
 
     /// What is stable was said by a quorum, this node among them, or lies below what was: equal histories came to equal states.
-    fn is_stable(&mut self, host: &Host, core: &Pbft) {
+    fn is_stable(&mut self, host: &Replica, core: &Pbft) {
         let (id, stable) = (host.id(), core.stable());
         if self.stable.insert(id, stable.slot) == Some(stable.slot) || stable.slot == Slot::ZERO {
             return;
@@ -206,11 +213,11 @@ impl PbftChecks {
 
     /// A decided value prepared at a quorum in one view, or all have accepted it in one, and it is on the disks of so many that all may lose
     /// power.
-    pub fn is_held(&self, hosts: &[Host], entry: &Entry) {
+    pub fn is_held(&self, hosts: &[impl AsRef<Replica>], entry: &Entry) {
         let quorum = self.quorum_at(entry.slot);
         let most = |prepared: bool| {
             let mut voices: BTreeMap<(View, Digest), usize> = BTreeMap::new();
-            let of = |host: &Host| host.disk.voted(entry.slot, prepared).collect::<Vec<_>>();
+            let of = |host: &Replica| host.disk.voted(entry.slot, prepared).collect::<Vec<_>>();
             self.correct(hosts).flat_map(of).for_each(|value| *voices.entry(value).or_default() += 1);
             voices.values().max().copied().unwrap_or(0)
         };
@@ -224,7 +231,7 @@ impl PbftChecks {
             entry.slot
         );
         if entry.kind == EntryKind::Batch {
-            let holders = hosts.iter().filter(|host| host.disk.holds_value(entry)).count();
+            let holders = hosts.iter().map(AsRef::as_ref).filter(|host| host.disk.holds_value(entry)).count();
             let enough = quorum.exact() <= holders + quorum.f();
             hold!(HELD, enough, "slot {} is decided and on {holders} disks", entry.slot);
         }
@@ -236,10 +243,15 @@ impl PbftChecks {
         before.expect("the first epoch begins below every slot").2
     }
 
-    fn correct<'a>(&self, hosts: &'a [Host]) -> impl Iterator<Item = &'a Host> {
+    fn correct<'a>(&self, hosts: &'a [impl AsRef<Replica>]) -> impl Iterator<Item = &'a Replica> {
         let liars = self.liars;
-        hosts.iter().filter(move |host| !liars.contains(host.id()))
+        hosts.iter().map(AsRef::as_ref).filter(move |host| !liars.contains(host.id()))
     }
+}
+
+/// The primary of `view` in the group of `host`.
+fn primary(host: &Replica, members: NodeSet, view: View) -> Option<NodeId> {
+    members.iter().nth((view.number() as usize + host.leader_offset.unwrap_or(0)) % members.len())
 }
 
 /// Two correct replicas never say different digests there.
@@ -257,7 +269,7 @@ fn once<K: Ord + std::fmt::Debug + Copy>(
     }
 }
 
-fn durable(host: &Host, view: View, vote: Vote, prepared: bool) {
+fn durable(host: &Replica, view: View, vote: Vote, prepared: bool) {
     if !host.disk.said(view, vote, prepared) {
         let (id, slot, what) = (host.id(), vote.slot, if prepared { "prepared" } else { "accepted" });
         fail(
@@ -295,6 +307,7 @@ const HEARD_OF_NODE: usize = 512;
 mod tests {
     use super::*;
     use crate::check::testing::{entry, hosts};
+    use crate::host::Host;
     use crate::options::ProtocolName;
     use crate::violation::violates;
     use quorate_core::base::{GROUP_ONE, Ticket};

@@ -4,6 +4,7 @@
 
 use crate::host::Host;
 use crate::machine::Machine;
+use crate::replica::Replica;
 use crate::violation::fail;
 
 const PROPERTY: &str = "progress";
@@ -29,15 +30,24 @@ pub fn right_of(part: u64, quorum: usize) -> Right {
 }
 
 /// Whether a node is up and has applied everything in `reference`.
-pub fn is_equal(host: &Host, reference: &Machine) -> bool {
+pub fn is_equal(host: &Replica, reference: &Machine) -> bool {
     host.is_up && host.machine.applied == reference.applied && host.machine == *reference
 }
 
 /// Panics with what every node knows.
 pub fn stuck(hosts: &[Host], reference: &Machine, part: impl Iterator<Item = usize>, missing: &str) -> ! {
+    stuck_at(hosts.iter().filter(|host| host.is_up).map(Host::describe), reference, part, missing)
+}
+
+/// Like `stuck`, given a description of each running replica.
+pub(crate) fn stuck_at(
+    replicas: impl Iterator<Item = String>,
+    reference: &Machine,
+    part: impl Iterator<Item = usize>,
+    missing: &str,
+) -> ! {
     let part: Vec<String> = part.map(|node| (node + 1).to_string()).collect();
-    let up = hosts.iter().filter(|host| host.is_up);
-    let seen: Vec<String> = up.map(|host| format!("\n  {}", host.describe())).collect();
+    let seen: Vec<String> = replicas.map(|replica| format!("\n  {replica}")).collect();
     let (part, applied, seen) = (part.join(" "), reference.applied, seen.concat());
     fail(PROPERTY, format_args!("nodes {part}: {missing}; the history ends at {applied}{seen}"))
 }

@@ -2,7 +2,7 @@
 //! stable storage before responding to RPCs"). So nothing that leaves a node speaks of a vote or an entry that a power failure now
 //! would undo.
 
-use crate::host::Host;
+use crate::replica::Replica;
 use crate::violation::hold;
 use quorate_core::base::NodeId;
 use quorate_core::protocol::raft::Raft;
@@ -11,7 +11,7 @@ use quorate_core::wire::raft::{AppendOutcome, Message};
 const PROPERTY: &str = "promises";
 
 /// Looks at a message of `host` that is free to leave for `to`.
-pub fn check(host: &Host, core: &Raft, to: NodeId, message: &Message) {
+pub fn check(host: &Replica, core: &Raft, to: NodeId, message: &Message) {
     let promised = match message {
         Message::Vote { term, pre: false, .. } => Some((*term, host.id())),
         Message::VoteReply { term, granted: true, pre: false } => Some((*term, to)),

@@ -4,8 +4,8 @@ use super::{
     election_safety, leader_append_only, leader_completeness, log_matching, monotonic, one_vote, promises,
 };
 use crate::coverage::{Coverage, Reached};
-use crate::host::Host;
-use quorate_core::base::{GROUP_ONE, NodeId, Slot};
+use crate::replica::Replica;
+use quorate_core::base::{NodeId, Slot};
 use quorate_core::protocol::raft::Raft;
 use quorate_core::wire::{Entry, Message, Record, raft};
 use quorate_node::replica::Effects;
@@ -26,7 +26,7 @@ pub struct RaftChecks {
 
 impl RaftChecks {
     /// A burst of a node has ended.
-    pub fn burst(&mut self, host: &Host, core: &Raft, effects: &Effects, coverage: &mut Coverage) {
+    pub fn burst(&mut self, host: &Replica, core: &Raft, effects: &Effects, coverage: &mut Coverage) {
         self.monotonic.observe(host, core);
         self.one_vote.holds(host, core);
         if core.is_leader() && self.election_safety.leads(core.term(), host.id()) {
@@ -41,7 +41,7 @@ impl RaftChecks {
         }
         self.leader_append_only.observe(host, core);
         for sent in &effects.outgoing {
-            assert_eq!(sent.group, GROUP_ONE);
+            assert_eq!(sent.group, host.group);
             let Message::Raft(message) = &sent.message else { continue };
             promises::check(host, core, sent.to, message);
             match message {
@@ -58,7 +58,7 @@ impl RaftChecks {
     }
 
     /// An entry at or below the newest slot that the node had in this life cuts what stood there.
-    fn cuts(&mut self, host: &Host, entry: &Entry, coverage: &mut Coverage) {
+    fn cuts(&mut self, host: &Replica, entry: &Entry, coverage: &mut Coverage) {
         let newest = self.newest.entry(host.id()).or_default();
         if newest.0 == host.boot && entry.slot <= newest.1 {
             coverage.saw(Reached::Cut);

@@ -2,7 +2,7 @@
 //! equal commands in equal order stay equal), whether they came there by applying or by a snapshot. A digest over the whole state is
 //! compared, not only the history that led to it: a snapshot may name its slot rightly and hold the wrong state.
 
-use crate::host::Host;
+use crate::replica::Replica;
 use crate::violation::hold;
 use quorate_core::base::Slot;
 use std::collections::BTreeMap;
@@ -19,7 +19,7 @@ pub struct StateDigest {
 
 impl StateDigest {
     /// A node's state is up to date with the slot that it says it has applied.
-    pub fn applied(&mut self, host: &Host) {
+    pub fn applied(&mut self, host: &Replica) {
         let (slot, digest) = (host.machine.applied, host.machine.digest());
         let first = *self.seen.entry(slot).or_insert(digest);
         hold!(PROPERTY, first == digest, "node {} has another state at slot {slot}", host.id());

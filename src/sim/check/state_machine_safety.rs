@@ -1,8 +1,8 @@
 //! State Machine Safety: "if a server has applied a log entry at a given index to its state machine, no other server will ever apply
 //! a different log entry for the same index" (thesis, figure 3.2). And equal entries make equal states, snapshots included.
 
-use crate::host::Host;
 use crate::machine::{Machine, digest};
+use crate::replica::Replica;
 use crate::violation::hold;
 use quorate_core::base::Slot;
 use quorate_core::wire::Entry;
@@ -33,7 +33,7 @@ impl StateMachineSafety {
     }
 
     /// A node has applied up to `slot`: its state is the history's.
-    pub fn applied(&self, host: &Host, slot: Slot) {
+    pub fn applied(&self, host: &Replica, slot: Slot) {
         let Some(place) = slot.0.checked_sub(1) else { return };
         let (_, chain) = self.history[place as usize];
         hold!(PROPERTY, host.machine.chain == chain, "node {} has another history at slot {slot}", host.id());

@@ -2,6 +2,8 @@
 //! (`protocol::pbft::tags`). Nobody answers it, and it asks for nothing any more once the world heals.
 
 use super::World;
+use super::group::FIRST;
+use super::node::id_of;
 use crate::host::{CLIENT, keys};
 use quorate_core::base::{Body, GROUP_ONE, NodeId, Origin};
 use quorate_core::crypto::Signature;
@@ -13,7 +15,7 @@ use quorate_core::wire::{Batch, Message};
 impl World {
     /// It says its newest batch again, or the next one, to some of the nodes.
     pub(super) fn say_big_mac(&mut self) {
-        let (count, dice) = (self.hosts.len(), &mut self.dice.harm);
+        let (count, dice) = (self.nodes.len(), &mut self.dice.harm);
         self.big_macs += u64::from(self.big_macs == 0 || dice.chance(2, 3));
         let (is_signed, convinced, told) =
             (dice.chance(1, 4), dice.below(1 << count), dice.below(1 << count));
@@ -22,18 +24,18 @@ impl World {
         let mut batch = Batch { origin, sequence, floor: sequence, body, ..Batch::default() };
         let (keys, said) = (keys(CLIENT, count), signed_batch(GROUP_ONE, &batch));
         let some = |set: u64| (0..count).filter(move |node| set >> node & 1 == 1);
-        let replicas: Vec<NodeId> = some(convinced).map(|node| self.hosts[node].id()).collect();
+        let replicas: Vec<NodeId> = some(convinced).map(id_of).collect();
         batch.macs = keys.authenticator(&replicas, &said);
         batch.signature = if is_signed { keys.sign(&said) } else { Signature::NONE };
-        self.checks.validity.asked(origin, batch.body.digest());
+        self.groups[FIRST].checks.validity.asked(origin, batch.body.digest());
         for node in some(told) {
-            if !self.hosts[node].is_up || self.outside[node].is_paused {
+            if !self.nodes[node].is_up || self.nodes[node].is_paused {
                 continue;
             }
             let message = Message::from(forward::Message::Batch { batch: batch.clone(), attempt: 1 });
-            let (now, clock) = (self.local(node), self.outside[node].clock.stamp(self.now));
-            self.hosts[node].shard.receive(now, clock, Opened::assumed(CLIENT, GROUP_ONE, message));
-            self.touch(node);
+            let (now, clock) = (self.local(node), self.nodes[node].clock.stamp(self.now));
+            self.nodes[node].shards[0].shard.receive(now, clock, Opened::assumed(CLIENT, GROUP_ONE, message));
+            self.touch(node, 0);
         }
     }
 }

@@ -1,11 +1,14 @@
 //! What is asked of the nodes, and what becomes of it.
 
+use super::group::{FIRST, Group, Place};
+use super::node::id_of;
 use super::{Event, World};
+use crate::check::isolation;
 use crate::coverage::Reached;
 use crate::disk::Snapshot;
 use crate::host::Effect;
 use bytes::Bytes;
-use quorate_core::base::{Body, Digest, GROUP_ONE, Instant, NodeId, Slot};
+use quorate_core::base::{Body, Digest, Instant, NodeId, Slot};
 use quorate_core::protocol::Lead;
 use quorate_core::wire::hop::{Answer, Demand, Digested, Failure};
 use std::collections::BTreeMap;
@@ -24,6 +27,8 @@ pub struct Front {
     pub reads: BTreeMap<u64, Slot>,
     /// Writes that were acknowledged.
     pub written: u64,
+    /// Reads that were answered.
+    pub answered: u64,
 }
 
 impl Front {
@@ -38,31 +43,44 @@ impl Front {
 }
 
 impl World {
-    /// Iterates over the nodes that have acknowledged a client's write since their last start.
+    /// Iterates over the nodes that have acknowledged a client's write to group 1 since their last start.
     pub(super) fn served(&self) -> impl Iterator<Item = NodeId> {
-        let all = self.hosts.iter().zip(&self.outside);
-        all.filter(|(_, outside)| 0 < outside.front.written).map(|(host, _)| host.id())
+        let all = self.places(FIRST, u64::MAX);
+        all.filter(|place| 0 < self.store(*place).front.written).map(|place| id_of(place.node))
     }
 
     /// Perhaps a client wants something now.
     pub(super) fn want(&mut self) {
         let dice = &mut self.dice.clients;
-        let is_wanted = dice.chance(self.swarm.demand_per_mille, 1000);
-        if is_wanted {
-            let node = dice.below(self.hosts.len() as u64) as usize;
-            let is_read = dice.chance(self.swarm.reads_of_ten, 10);
-            self.demand(node, is_read);
+        if !dice.chance(self.swarm.demand_per_mille, 1000) {
+            return;
+        }
+        let group = match &self.layout {
+            None => FIRST,
+            Some(layout) if self.now < layout.lull_until => return,
+            Some(_) => dice.below(self.groups.len() as u64) as usize,
+        };
+        let Group { replicas, shard, is_busy, .. } = &self.groups[group];
+        let at = dice.below(replicas.len() as u64) as usize;
+        let is_read = dice.chance(self.swarm.reads_of_ten, 10);
+        let place = Place { group, node: replicas[at].index, shard: *shard, at };
+        let is_quiescent = self.engine(place).is_some_and(Lead::is_quiescent);
+        if *is_busy && self.demand(place, is_read) && is_quiescent {
+            self.saw(Reached::Woken);
         }
     }
 
     /// A client of a node asks, if the node takes demands now. True if it does.
-    pub(super) fn demand(&mut self, node: usize, is_read: bool) -> bool {
-        let (host, outside) = (&mut self.hosts[node], &mut self.outside[node]);
-        let is_full = self.swarm.decided_max <= host.decided.len();
-        if !host.is_up || outside.is_paused || is_full || !host.shard.has_room(GROUP_ONE) {
+    pub(super) fn demand(&mut self, place: Place, is_read: bool) -> bool {
+        let (node, group) = (&self.nodes[place.node], &self.groups[place.group]);
+        let (hosted, id) = (&node.shards[place.shard], group.id);
+        // A front end may route to a group that its shard has dropped.
+        let has_room = hosted.shard.has_room(id) || group.is_dropped_in(hosted.catalog);
+        if !node.is_up || node.is_paused || !has_room || self.is_full(place.node, place.shard) {
             return false;
         }
-        let (front, invoked) = (&mut outside.front, self.checks.linearizability.invoked());
+        let Group { replicas, stores, checks, .. } = &mut self.groups[place.group];
+        let (front, invoked) = (&mut stores[place.at].front, checks.linearizability.invoked());
         let demand = if is_read {
             front.read += 1;
             front.reads.insert(front.read, invoked);
@@ -73,127 +91,136 @@ impl World {
             let dice = &mut self.dice.clients;
             let (key, value) = (dice.below(8) as u8, dice.next_u64());
             let body = Body::new([[key; 8], value.to_le_bytes()].concat().into());
-            self.checks.validity.asked(host.origin(), body.digest());
+            checks.validity.asked(replicas[place.at].origin(), body.digest());
             Demand::Write { sequence: front.sequence, body, growth: 1, left: self.now }
         };
-        if let Some(trace) = &mut self.trace {
-            trace.demands(self.now, node, &demand);
+        if let Some(trace) = self.tracing_at(place) {
+            trace.demands(&demand);
         }
-        let now = self.local(node);
-        self.hosts[node].shard.demand(now, GROUP_ONE, demand);
-        self.touch(node);
+        let now = self.local(place.node);
+        self.shard_mut(place).demand(now, id, demand);
+        self.touch(place.node, place.shard);
         true
     }
 
-    /// The store takes some of what is decided, and answers.
-    pub(super) fn apply(&mut self, node: usize) {
+    /// The store takes some of what is decided, and answers. It finishes what was decided before its group was dropped.
+    pub(super) fn apply(&mut self, place: Place) {
         let count = 1 + self.dice.times.below(20) as usize;
-        let effects = self.hosts[node].apply(count);
+        let effects = self.replica_mut(place).apply(count);
         let mut digests = Vec::new();
-        let is_follower = !self.hosts[node].engine().is_leader();
-        let is_correct = !self.is_corrupted(node);
+        let is_follower = !self.engine(place).is_some_and(Lead::is_leader);
+        let is_correct = !self.is_corrupted(place);
         for effect in effects {
-            let (host, front) = (&self.hosts[node], &mut self.outside[node].front);
+            let Group { replicas, stores, checks, .. } = &mut self.groups[place.group];
+            let (host, front) = (&replicas[place.at], &mut stores[place.at].front);
             match effect {
                 Effect::Applied(slot) if is_correct && slot == host.machine.applied => {
-                    self.checks.applied(host, slot);
+                    checks.applied(host, slot);
                 }
                 Effect::Applied(_) => (),
                 // What a liar tells its own clients is nobody's promise.
                 Effect::Written { sequence, .. } if !is_correct => drop(front.writes.remove(&sequence)),
                 Effect::Read { id } if !is_correct => drop(front.reads.remove(&id)),
                 Effect::Written { sequence, slot } => {
-                    self.checks.exactly_once.acknowledged(host.origin(), sequence, slot);
+                    checks.exactly_once.acknowledged(host.origin(), sequence, slot);
                     front.written += 1;
                     if let Some(invoked) = front.writes.remove(&sequence) {
-                        self.checks.linearizability.wrote(invoked, slot);
+                        checks.linearizability.wrote(invoked, slot);
                     }
                     self.saw(Reached::Written);
-                    if let Some(trace) = &mut self.trace {
-                        trace.answers(self.now, node, format_args!("> write {sequence} answered at {slot}"));
+                    if let Some(trace) = self.tracing_at(place) {
+                        trace.answers(format_args!("> write {sequence} answered at {slot}"));
                     }
                 }
                 Effect::Digested { slot, digest, keep } => digests.push((slot, digest, keep)),
                 Effect::Read { id } => {
                     let invoked = front.reads.remove(&id).expect("a read is answered once");
+                    front.answered += 1;
                     let slot = host.machine.applied;
-                    self.checks.linearizability.read(invoked, slot);
+                    checks.linearizability.read(invoked, slot);
                     self.saw(if is_follower { Reached::FollowerRead } else { Reached::Read });
-                    if let Some(trace) = &mut self.trace {
-                        trace.answers(self.now, node, format_args!("> read {id} answered at {slot}"));
+                    if let Some(trace) = self.tracing_at(place) {
+                        trace.answers(format_args!("> read {id} answered at {slot}"));
                     }
                 }
             }
         }
-        self.outside[node].is_applying = false;
-        let (now, applied) = (self.local(node), self.hosts[node].machine.applied);
-        self.hosts[node].shard.applied(now, GROUP_ONE, applied, 0, None);
-        self.digested(node, digests);
-        if !self.hosts[node].engine().is_watched() {
-            self.snapshot(node);
+        self.store_mut(place).is_applying = false;
+        let (now, replica) = (self.local(place.node), self.replica(place));
+        let (group, applied) = (replica.group, replica.machine.applied);
+        self.shard_mut(place).applied(now, group, applied, 0, None);
+        self.digested(place, digests);
+        if self.engine(place).is_some_and(|engine| !engine.is_watched()) {
+            self.snapshot(place);
         }
     }
 
     /// The store tells the digests that the core wanted.
-    fn digested(&mut self, node: usize, digests: Vec<(Slot, Digest, Option<Snapshot>)>) {
-        let now = self.local(node);
+    fn digested(&mut self, place: Place, digests: Vec<(Slot, Digest, Option<Snapshot>)>) {
+        let (now, group) = (self.local(place.node), self.replica(place).group);
         for (slot, digest, keep) in digests {
-            self.hosts[node].shard.digested(now, Digested { group: GROUP_ONE, slot, digest });
+            self.shard_mut(place).digested(now, Digested { group, slot, digest });
             // What newcomers begin with is made whatever else is being saved.
-            let ends_epoch = self.hosts[node].machine.members.now().is_some_and(|(since, _)| *since == slot);
-            if let Some(snapshot) = keep.filter(|_| ends_epoch || !self.outside[node].is_snapshotting) {
+            let ends_epoch =
+                self.replica(place).machine.members.now().is_some_and(|(since, _)| *since == slot);
+            if let Some(snapshot) = keep.filter(|_| ends_epoch || !self.store(place).is_snapshotting) {
                 let at = self.after_us(20 * self.swarm.write_us_max);
-                let outside = &mut self.outside[node];
-                let at = at.max(Instant(outside.snapshots_until.0 + 1));
-                (outside.is_snapshotting, outside.snapshots_until, outside.snapshot_at) = (true, at, slot);
-                self.plan(at, node, Event::Snapshotted { snapshot });
+                let store = self.store_mut(place);
+                let at = at.max(Instant(store.snapshots_until.0 + 1));
+                (store.is_snapshotting, store.snapshots_until, store.snapshot_at) = (true, at, slot);
+                self.plan_at(at, place, Event::Snapshotted { snapshot });
             }
         }
     }
 
     /// Whether the store has applied enough beside a snapshot in the making.
-    pub(super) fn waits_for_snapshot(&self, node: usize) -> bool {
-        let (outside, applied) = (&self.outside[node], self.hosts[node].machine.applied);
-        let bytes = VALUE_BYTES * applied.0.saturating_sub(outside.snapshot_at.0);
-        outside.is_snapshotting && self.swarm.common.pbft.beside_snapshot_max() <= bytes
+    pub(super) fn waits_for_snapshot(&self, place: Place) -> bool {
+        let (store, applied) = (self.store(place), self.replica(place).machine.applied);
+        let bytes = VALUE_BYTES * applied.0.saturating_sub(store.snapshot_at.0);
+        store.is_snapshotting && self.groups[place.group].common.pbft.beside_snapshot_max() <= bytes
     }
 
     /// The store makes a snapshot, if one is due.
-    fn snapshot(&mut self, node: usize) {
-        let (machine, outside) = (&self.hosts[node].machine, &mut self.outside[node]);
-        if !outside.is_snapshotting && outside.snapshot_at.0 + self.swarm.snapshot_every <= machine.applied.0
-        {
-            outside.is_snapshotting = true;
-            outside.snapshot_at = machine.applied;
-            let snapshot = Snapshot { id: machine.id(GROUP_ONE), bytes: machine.save() };
+    fn snapshot(&mut self, place: Place) {
+        let Group { id, replicas, stores, snapshot_every, .. } = &mut self.groups[place.group];
+        let (machine, store) = (&replicas[place.at].machine, &mut stores[place.at]);
+        if !store.is_snapshotting && store.snapshot_at.0 + *snapshot_every <= machine.applied.0 {
+            store.is_snapshotting = true;
+            store.snapshot_at = machine.applied;
+            let snapshot = Snapshot { id: machine.id(*id), bytes: machine.save() };
             let at = self.after_us(20 * self.swarm.write_us_max);
-            self.plan(at, node, Event::Snapshotted { snapshot });
+            self.plan_at(at, place, Event::Snapshotted { snapshot });
         }
     }
 
     /// The replica answers what will not come to the store.
-    pub(super) fn answer(&mut self, node: usize, answer: &Answer) {
-        let (is_corrupted, origin) = (self.is_corrupted(node), self.hosts[node].origin());
-        let front = &mut self.outside[node].front;
-        match *answer {
-            Answer::Group(_) => unreachable!("only group 1 runs here"),
+    pub(super) fn answer(&mut self, place: Place, answer: &Answer) {
+        let (is_corrupted, origin) = (self.is_corrupted(place), self.replica(place).origin());
+        let Group { id: group, stores, checks, .. } = &mut self.groups[place.group];
+        let front = &mut stores[place.at].front;
+        let (number, asked, why) = match *answer {
             Answer::WriteFailed { sequence, why } => {
-                front.writes.remove(&sequence);
                 if why == Failure::Indeterminate || is_corrupted {
-                    self.saw(Reached::WriteUnknown);
+                    checks.coverage.saw(Reached::WriteUnknown);
                 } else {
-                    self.checks.exactly_once.refused(origin, sequence);
-                    self.saw(Reached::WriteRefused);
+                    checks.exactly_once.refused(origin, sequence);
+                    checks.coverage.saw(Reached::WriteRefused);
                 }
+                (sequence, front.writes.remove(&sequence), why)
             }
-            Answer::ReadFailed { id, .. } => {
-                front.reads.remove(&id);
-                self.saw(Reached::ReadRefused);
+            Answer::ReadFailed { id, why } => {
+                checks.coverage.saw(Reached::ReadRefused);
+                (id, front.reads.remove(&id), why)
             }
+            Answer::Group(_) => unreachable!("selectors were removed"),
             Answer::Vouched { .. } => unreachable!("these stores vouch for nothing"),
             Answer::Write { .. } | Answer::Read { .. } | Answer::Superseded { .. } => {
                 unreachable!("the store answers these")
             }
+        };
+        checks.coverage.saw_times(Reached::NoGroup, (why == Failure::NoGroup).into());
+        if self.layout.is_some() && !is_corrupted {
+            isolation::answer(origin.node, *group, number, asked.is_some());
         }
     }
 }

@@ -1,6 +1,8 @@
 //! What goes wrong.
 
-use super::{Event, Outside, Planned, World};
+use super::node::id_of;
+use super::wal::Logged;
+use super::{Event, Planned, World};
 use crate::coverage::Reached;
 use crate::network::Break;
 use crate::swarm::Swarm;
@@ -29,7 +31,11 @@ impl World {
             self.crash(node);
         } else if falls_on(compact) {
             let node = self.any_node();
-            self.hosts[node].disk.compact();
+            for group in &mut self.groups {
+                if let Some(at) = group.position(node) {
+                    group.replicas[at].disk.compact();
+                }
+            }
         } else if falls_on(relink) {
             let (a, b) = (self.any_node(), self.any_node());
             self.relink(a, b);
@@ -37,7 +43,7 @@ impl World {
             self.break_or_heal();
         } else if falls_on(blackout) {
             self.saw(Reached::Blackout);
-            (0..self.hosts.len()).for_each(|node| self.crash(node));
+            (0..self.nodes.len()).for_each(|node| self.crash(node));
         } else if falls_on(pause) {
             let node = self.any_node();
             self.pause(node);
@@ -53,44 +59,57 @@ impl World {
     }
 
     pub(super) fn any_node(&mut self) -> usize {
-        self.dice.harm.below(self.hosts.len() as u64) as usize
+        self.dice.harm.below(self.nodes.len() as u64) as usize
     }
 
     /// Power is lost. Of the records under way a random prefix survives.
     pub(super) fn crash(&mut self, node: usize) {
-        let host = &mut self.hosts[node];
-        if !host.is_up {
+        if !std::mem::take(&mut self.nodes[node].is_up) {
             return;
         }
-        let unfinished = host.disk.unfinished();
+        self.shards().for_each(|shard| self.crash_shard(node, shard));
+        let at = self.after_us(800_000);
+        self.plan(at, node, Event::Restart);
+        self.watch_links();
+    }
+
+    fn crash_shard(&mut self, node: usize, shard: usize) {
+        let hosted = &mut self.nodes[node].shards[shard];
+        let unfinished = hosted.wal.unfinished();
         let keep = self.dice.harm.below(unfinished as u64 + 1) as usize;
-        host.crash(keep);
+        let kept = hosted.wal.crash(keep);
+        for group in self.groups.iter_mut().filter(|group| group.shard == shard) {
+            if let Some(at) = group.position(node) {
+                let keep = kept.iter().filter(|record| **record == Logged::Of(group.id)).count();
+                group.replicas[at].crash(keep);
+            }
+        }
+        // What has not been taken in dies with the node.
+        for Planned { event, .. } in std::mem::take(&mut hosted.inbox) {
+            if let Event::Deliver { from, .. } = event {
+                self.networks[shard].arrive(from, node);
+            }
+        }
+        if hosted.wal.catalog < hosted.catalog {
+            self.saw(Reached::CatalogLost);
+        }
         if 0 < keep && keep < unfinished {
             self.saw(Reached::Torn);
         }
-        // What has not been taken in dies with the node.
-        for Planned { event, .. } in std::mem::take(&mut self.outside[node].inbox) {
-            if let Event::Deliver { from, .. } = event {
-                self.network.arrive(from, node);
-            }
-        }
-        let at = self.after_us(800_000);
-        self.plan(at, node, Event::Restart);
     }
 
     pub(super) fn restart(&mut self, node: usize) {
-        let (now, seed) = (self.local(node), self.dice.seeds.next_u64());
-        self.hosts[node].start(&self.swarm.common, now, seed);
-        let before = std::mem::take(&mut self.outside[node]);
-        let storm = if before.storm == 0 { self.draw_storm() } else { before.storm - 1 };
-        let snapshot_at = self.hosts[node].machine.applied;
-        self.outside[node] = Outside { clock: before.clock, storm, snapshot_at, ..Outside::default() };
+        let seed = self.dice.seeds.next_u64();
+        self.boot(node, seed);
+        let before = self.nodes[node].storm;
+        let storm = if before == 0 { self.draw_storm() } else { before - 1 };
+        self.nodes[node].storm = storm;
         if 0 < storm {
             self.saw(Reached::Storm);
             let at = self.after_us(20_000);
             self.plan(at, node, Event::Crash);
         }
-        self.settle(node);
+        self.settle_node(node);
     }
 
     fn draw_storm(&mut self) -> u64 {
@@ -100,27 +119,31 @@ impl World {
     }
 
     fn pause(&mut self, node: usize) {
-        if self.hosts[node].is_up && !self.outside[node].is_paused {
+        if self.nodes[node].is_up && !self.nodes[node].is_paused {
             self.saw(Reached::Paused);
-            self.outside[node].is_paused = true;
+            self.nodes[node].is_paused = true;
             let at = self.after_us(1_000_000);
             self.plan(at, node, Event::Resume);
+            self.watch_links();
         }
     }
 
     pub(super) fn resume(&mut self, node: usize) {
-        self.outside[node].is_paused = false;
-        self.unload(node);
+        self.nodes[node].is_paused = false;
+        self.watch_links();
+        self.shards().for_each(|shard| self.unload(node, shard));
     }
 
     /// A node is told to go down in order, and is gone a little later.
     fn drain(&mut self) {
         let node = self.any_node();
-        if self.hosts[node].is_up && !self.outside[node].is_paused {
+        if self.nodes[node].is_up && !self.nodes[node].is_paused {
             self.saw(Reached::Drained);
             let now = self.local(node);
-            self.hosts[node].shard.drain(now);
-            self.touch(node);
+            for shard in self.shards() {
+                self.nodes[node].shards[shard].shard.drain(now);
+                self.touch(node, shard);
+            }
             let at = self.after_us(1_000_000);
             self.plan(at, node, Event::Crash);
         }
@@ -129,13 +152,13 @@ impl World {
     fn jump(&mut self) {
         let node = self.any_node();
         let (is_back, by) = (self.dice.harm.chance(1, 2), self.dice.harm.below(JUMP_MS_MAX));
-        let wall = &mut self.outside[node].clock.wall_ms;
+        let wall = &mut self.nodes[node].clock.wall_ms;
         *wall = if is_back { wall.saturating_sub(by) } else { wall.saturating_add(by) };
         self.saw(Reached::Jumped);
     }
 
     fn break_or_heal(&mut self) {
-        if self.network.is_broken() {
+        if self.networks[0].is_broken() {
             self.mend();
         } else {
             self.break_somehow();
@@ -150,8 +173,9 @@ impl World {
 
     fn break_somehow(&mut self) {
         let way = Break::ALL[self.dice.harm.below(Break::ALL.len() as u64) as usize];
-        let mut dice = Prng::from_seed(self.dice.harm.next_u64());
-        self.network.break_as(way, &mut dice);
+        let seed = self.dice.harm.next_u64();
+        self.networks.iter_mut().for_each(|network| network.break_as(way, &mut Prng::from_seed(seed)));
+        self.watch_links();
         self.saw(way.reached());
         if let Some(trace) = &mut self.trace {
             trace.network(self.now, &format!("the network breaks: {way:?}"));
@@ -164,7 +188,7 @@ impl World {
             return;
         }
         self.saw(Reached::Flapped);
-        if self.network.is_broken() {
+        if self.networks[0].is_broken() {
             self.mend();
         } else {
             self.break_somehow();
@@ -180,17 +204,21 @@ impl World {
         if let Some(trace) = &mut self.trace {
             trace.network(self.now, "the network heals");
         }
-        for (a, b) in self.network.heal() {
+        // The same links are cut on every shard.
+        let healed = self.networks.iter_mut().fold(Vec::new(), |_, network| network.heal());
+        for (a, b) in healed {
             self.relink(a, b);
         }
+        self.watch_links();
     }
 
     pub(super) fn relink(&mut self, a: usize, b: usize) {
         // Who has not come yet has no links.
-        if a != b && a.max(b) < self.hosts.len() {
-            let (peer_of_a, peer_of_b) = (self.hosts[b].id(), self.hosts[a].id());
-            self.lose(a, peer_of_a);
-            self.lose(b, peer_of_b);
+        if a != b && a.max(b) < self.nodes.len() {
+            for shard in self.shards() {
+                self.lose(a, shard, id_of(b));
+                self.lose(b, shard, id_of(a));
+            }
         }
     }
 }

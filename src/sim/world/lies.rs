@@ -1,9 +1,10 @@
 //! What an adversary makes of a run: which words leave, and whose.
 
 use super::World;
+use super::group::{FIRST, Place};
+use super::node::{id_of, index_of};
 use crate::adversary::{Adversary, Fate, Word};
 use crate::coverage::Reached;
-use crate::host::Host;
 use crate::violation::hold;
 use quorate_core::base::{NodeId, NodeSet, Prng};
 use quorate_core::protocol::{Fault, FaultKind};
@@ -13,78 +14,84 @@ use std::time::Duration;
 const ACCUSATION: &str = "no-correct-node-is-accused";
 
 impl World {
-    /// From now on somebody sees all messages.
+    /// From now on somebody sees all messages of group 1. A node that it corrupts stays correct in the other groups.
     pub(super) fn face(&mut self, adversary: Box<dyn Adversary>) {
-        self.corrupted = adversary.corrupted();
-        self.checks.corrupt(self.corrupted);
-        self.adversary = Some(adversary);
+        let group = &mut self.groups[FIRST];
+        group.corrupted = adversary.corrupted();
+        group.checks.corrupt(group.corrupted);
+        group.adversary = Some(adversary);
     }
 
-    /// Nodes of which something is demanded.
-    pub(super) fn correct(&self) -> impl Iterator<Item = &Host> {
-        self.hosts.iter().filter(|host| !self.corrupted.contains(host.id()))
+    /// The replicas of group 1 of which something is demanded.
+    pub(super) fn correct(&self) -> impl Iterator<Item = Place> + use<> {
+        self.places(FIRST, !(self.groups[FIRST].corrupted.0 >> 1))
     }
 
-    pub(super) fn is_corrupted(&self, node: usize) -> bool {
-        self.corrupted.contains(self.hosts[node].id())
+    pub(super) fn is_corrupted(&self, place: Place) -> bool {
+        self.groups[place.group].corrupted.contains(id_of(place.node))
     }
 
     /// A correct node accuses another of a misdeed: a liar, or something is wrong with the accuser.
-    pub(super) fn accuse(&mut self, node: usize, Fault { peer, kind, .. }: &Fault) {
+    pub(super) fn accuse(&mut self, place: Place, Fault { peer, kind, .. }: &Fault) {
+        let is_liar = self.groups[place.group].corrupted.contains(*peer);
         // Who is in another epoch signs with another key, or is no member yet: that is no lie.
         let is_of_epochs = matches!(kind, FaultKind::BadSignature | FaultKind::NotMember);
-        if self.is_amended() && is_of_epochs && !self.corrupted.contains(*peer) {
+        if self.is_amended() && is_of_epochs && !is_liar {
             return;
         }
-        let is_liar = self.corrupted.contains(*peer);
-        hold!(ACCUSATION, is_liar, "node {} accuses {peer} of {kind:?}", node + 1);
+        hold!(ACCUSATION, is_liar, "node {} accuses {peer} of {kind:?}", place.node + 1);
         self.accused.insert(*peer);
         self.saw(Reached::Accused);
     }
 
     /// A message leaves its node.
-    pub(super) fn leave(&mut self, node: usize, to: NodeId, mut message: Message) {
+    pub(super) fn leave(&mut self, place: Place, to: NodeId, mut message: Message) {
         name_awaited(&mut message);
-        let from = self.hosts[node].id();
-        let Some(mut adversary) = self.adversary.take() else {
-            return self.transmit(node, to, message, None);
+        let (from, corrupted) = (id_of(place.node), self.groups[place.group].corrupted);
+        let Some(mut adversary) = self.groups[place.group].adversary.take() else {
+            return self.transmit(place, to, message, None);
         };
         let mut words = Vec::new();
-        if self.corrupted.contains(from) {
+        if corrupted.contains(from) {
             let wanted = Word { from, to, message, after: Duration::ZERO };
             adversary.instead(self.now, wanted.clone(), &mut words);
             let is_lie = !is_as_wanted(&wanted, &words, self.swarm.common.nodes);
-            self.checks.coverage.saw_times(Reached::Lied, is_lie.into());
+            self.groups[place.group].checks.coverage.saw_times(Reached::Lied, is_lie.into());
         } else {
-            let mut fate = match self.corrupted.contains(to) {
+            let mut fate = match corrupted.contains(to) {
                 true => adversary.hears(self.now, from, to, &message),
                 false => Fate::Pass,
             };
-            self.checks.coverage.saw_times(Reached::Lied, (fate != Fate::Pass).into());
+            self.groups[place.group].checks.coverage.saw_times(Reached::Lied, (fate != Fate::Pass).into());
             if fate == Fate::Pass {
                 fate = adversary.fate(self.now, from, to, &message);
             }
             match fate {
-                Fate::Lose => (),
-                Fate::Pass => self.transmit(node, to, message, None),
+                Fate::Lose if corrupted.contains(to) => (),
+                Fate::Lose => self.drop_message(place, to),
+                Fate::Pass => self.transmit(place, to, message, None),
                 Fate::Hold(time) => {
                     self.saw(Reached::Held);
-                    self.transmit(node, to, message, Some(time));
+                    self.transmit(place, to, message, Some(time));
                 }
             }
         }
         let answers = words.len();
         adversary.unasked(self.now, &mut words);
-        self.checks.coverage.saw_times(Reached::Lied, (words.len() - answers) as u64);
-        self.adversary = Some(adversary);
-        words.into_iter().for_each(|word| self.say(word));
+        self.groups[place.group].checks.coverage.saw_times(Reached::Lied, (words.len() - answers) as u64);
+        self.groups[place.group].adversary = Some(adversary);
+        words.into_iter().for_each(|word| self.say(place.group, word));
     }
 
     /// A corrupted node says something. Among themselves they need no network.
-    fn say(&mut self, Word { from, to, message, after }: Word) {
-        assert!(self.corrupted.contains(from), "links are authentic: nobody speaks as node {from}");
+    fn say(&mut self, group: usize, Word { from, to, message, after }: Word) {
+        assert!(
+            self.groups[group].corrupted.contains(from),
+            "links are authentic: nobody speaks as node {from}"
+        );
         if from != to {
-            self.transmit(from.0 as usize - 1, to, message, Some(after));
+            let place = self.place(group, index_of(from)).expect("a corrupted node is a member");
+            self.transmit(place, to, message, Some(after));
         }
     }
 }

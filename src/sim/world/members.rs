@@ -1,10 +1,14 @@
 //! The operator of a simulated PBFT group: members come, go and are given other keys, one amendment at a time.
 
-use super::{Outside, World};
+use super::World;
+use super::group::{FIRST, Place, Store};
+use super::node::{Node, index_of};
 use crate::coverage::Reached;
-use crate::host::{self, Host};
+use crate::host;
+use crate::replica::Replica;
 use quorate_core::base::{GROUP_ONE, NodeId};
 use quorate_core::crypto::sign::modelled_key;
+use quorate_core::protocol::Engine;
 use quorate_core::protocol::pbft::Pbft;
 use quorate_core::wire::Batch;
 use quorate_core::wire::members::{Member, Membership, OPERATOR};
@@ -31,7 +35,7 @@ impl World {
 
     /// Who is in the group after everything that was ever decided.
     fn membership(&self) -> Membership {
-        let reference = self.checks.state_machine_safety.reference();
+        let reference = self.groups[FIRST].checks.state_machine_safety.reference();
         let first = || {
             let members: Vec<Member> =
                 host::members(self.swarm.common.nodes).iter().map(|id| host::member(id, 0)).collect();
@@ -49,27 +53,34 @@ impl World {
         reference.members.now().map_or_else(first, |(_, membership)| membership.clone())
     }
 
-    /// The members as bits by node; all nodes where that never changes.
-    pub(super) fn members(&self) -> u64 {
-        let all = (1 << self.hosts.len()) - 1;
+    /// A group's members as bits by node.
+    pub(super) fn members(&self, group: usize) -> u64 {
+        let all = self.groups[group].members.0 >> 1;
         if self.is_amended() { self.membership().nodes().0 >> 1 & all } else { all }
+    }
+
+    /// The core of a running PBFT replica.
+    fn pbft(&self, place: Place) -> Option<&Pbft> {
+        match self.engine(place).filter(|_| self.replica(place).is_up)? {
+            Engine::Raft(_) => None,
+            Engine::Pbft(pbft) => Some(pbft),
+        }
     }
 
     /// A correct replica that is in this epoch, and one of its members.
     fn one_in(&self, epoch: u64) -> Option<&Pbft> {
-        let mut cores = self.correct().filter(|host| host.is_up).filter_map(Host::pbft);
+        let mut cores = self.correct().filter_map(|place| self.pbft(place));
         cores.find(|core| core.epoch() == epoch && core.is_member())
     }
 
     /// Whether no amendment is under way, and all correct members are in one epoch and have the state that it begins with. Before that a
     /// newcomer is one that is missing: a quorum with it may know less than the group has decided.
     pub(super) fn is_settled(&self) -> bool {
-        let reference = self.checks.state_machine_safety.reference();
+        let reference = self.groups[FIRST].checks.state_machine_safety.reference();
         let (epoch, members) = (reference.members.epoch(), self.membership());
         let is_in = |id: NodeId| {
-            let host = self.hosts.get(usize::from(id.0) - 1);
-            let core = host.filter(|host| host.is_up).and_then(Host::pbft);
-            self.corrupted.contains(id)
+            let core = self.place(FIRST, index_of(id)).and_then(|place| self.pbft(place));
+            self.groups[FIRST].corrupted.contains(id)
                 || core.is_some_and(|core| {
                     let has_state = core.epoch_base().slot <= core.executed();
                     core.epoch() == epoch && has_state && !core.is_amended()
@@ -80,7 +91,7 @@ impl World {
 
     /// The operator asks for other members, unless an amendment is under way.
     pub(super) fn amend(&mut self) {
-        let reference = self.checks.state_machine_safety.reference();
+        let reference = self.groups[FIRST].checks.state_machine_safety.reference();
         let is_free = reference.members.next().is_none() && self.one_in(reference.members.epoch()).is_some();
         let Some(membership) = self.draw_membership().filter(|_| is_free) else { return };
         self.operator.number += 1;
@@ -88,28 +99,28 @@ impl World {
         let batch = host::amendment(&self.swarm.common.pbft, membership, self.operator.number);
         let batch = host::signed_by(self.membership().operator, batch);
         self.operator.newest = Some((epoch, batch.clone()));
-        self.checks.validity.asked(batch.origin, batch.body.digest());
+        self.groups[FIRST].checks.validity.asked(batch.origin, batch.body.digest());
         // To some of the nodes; whoever hears of it watches that it is ordered.
-        let told = 1 + self.dice.harm.below(self.hosts.len() as u64) as usize;
-        let (first, count) = (self.any_node(), self.hosts.len());
+        let told = 1 + self.dice.harm.below(self.nodes.len() as u64) as usize;
+        let (first, count) = (self.any_node(), self.nodes.len());
         (0..told).map(|at| (first + at) % count).for_each(|node| self.hand_in(node, &batch));
     }
 
     fn hand_in(&mut self, node: usize, batch: &Batch) {
-        if self.hosts[node].is_up && !self.outside[node].is_paused {
-            let (now, clock) = (self.local(node), self.outside[node].clock.stamp(self.now));
-            self.hosts[node].shard.amend(now, clock, GROUP_ONE, batch.clone());
-            self.touch(node);
+        if self.nodes[node].is_up && !self.nodes[node].is_paused {
+            let (now, clock) = (self.local(node), self.nodes[node].clock.stamp(self.now));
+            self.nodes[node].shards[0].shard.amend(now, clock, GROUP_ONE, batch.clone());
+            self.touch(node, 0);
         }
     }
 
     /// What was asked for and not ordered is asked for again, of everybody: else a message that is late, or a liar that alone was told,
     /// would bring other members at any time later, when it has been decided of whom what is demanded.
     fn amend_again(&mut self) {
-        let members = &self.checks.state_machine_safety.reference().members;
+        let members = &self.groups[FIRST].checks.state_machine_safety.reference().members;
         let next = members.next().is_none().then(|| members.epoch() + 1);
         if let Some((_, batch)) = self.operator.newest.clone().filter(|(epoch, _)| Some(*epoch) == next) {
-            (0..self.hosts.len()).for_each(|node| self.hand_in(node, &batch));
+            (0..self.nodes.len()).for_each(|node| self.hand_in(node, &batch));
         }
     }
 
@@ -130,23 +141,23 @@ impl World {
             next.retired.insert(next.members.remove(at).id);
         }
         if comes {
-            let id = NodeId(self.hosts.len() as u8 + 1);
+            let id = NodeId(self.nodes.len() as u8 + 1);
             next.members.push(host::member(id, generation));
         }
         if generation.is_multiple_of(2) {
             next.operator = modelled_key(OPERATOR, next.operator.0[1].wrapping_add(generation));
         }
         let room = self.swarm.common.nodes + NEWCOMERS_MAX;
-        let liars = next.nodes().iter().filter(|id| self.corrupted.contains(*id)).count();
+        let liars = next.nodes().iter().filter(|id| self.groups[FIRST].corrupted.contains(*id)).count();
         next.faulty = (next.members.len().max(1) as u8 - 1) / 3;
-        let known = next.nodes().iter().filter(|id| usize::from(id.0) <= self.hosts.len()).count();
+        let known = next.nodes().iter().filter(|id| usize::from(id.0) <= self.nodes.len()).count();
         let is_possible = usize::from(next.faulty) < known && liars <= next.faulty.into();
-        (is_possible && (!comes || self.hosts.len() < room)).then_some(next)
+        (is_possible && (!comes || self.nodes.len() < room)).then_some(next)
     }
 
     /// Whoever has become a member is started, with the word of a replica that is in that epoch.
     pub(super) fn welcome(&mut self) {
-        let epoch = self.checks.state_machine_safety.reference().members.epoch();
+        let epoch = self.groups[FIRST].checks.state_machine_safety.reference().members.epoch();
         if !self.is_amended() || self.operator.seen == epoch {
             return;
         }
@@ -154,21 +165,26 @@ impl World {
         self.operator.seen = epoch;
         self.saw(Reached::Amended);
         let membership = self.membership();
-        let newcomers = membership.nodes().iter().filter(|id| self.hosts.len() < usize::from(id.0)).count();
+        let newcomers = membership.nodes().iter().filter(|id| self.nodes.len() < usize::from(id.0)).count();
         for _ in 0..newcomers {
-            let node = self.hosts.len();
-            self.outside.push(Outside { clock: self.outside[0].clock, ..Outside::default() });
-            let (now, of) = (self.local(node), (base, membership.clone()));
-            self.hosts.push(Host::newcomer(node, &self.swarm.common, now, of));
+            let node = self.nodes.len();
+            self.nodes.push(Node::new(node, self.nodes[0].clock, 1, &self.swarm.common));
+            let mut replica = Replica::new(node, GROUP_ONE, 0, host::members(self.swarm.common.nodes));
+            replica.joined = Some((base, membership.clone()));
+            let group = &mut self.groups[FIRST];
+            group.members.insert(replica.id());
+            group.replicas.push(replica);
+            group.stores.push(Store::default());
+            self.boot(node, 0);
             self.saw(Reached::Joined);
-            self.settle(node);
+            self.settle_node(node);
         }
     }
 
     /// What is under way with members comes to its end.
     pub(super) fn until_settled(&mut self) {
         if self.is_amended() {
-            self.until(self.correct_members(), "members do not come to one epoch", |world| {
+            self.until(FIRST, self.correct_members(FIRST), "members do not come to one epoch", |world| {
                 if world.is_settled() {
                     world.amend_again();
                 }

@@ -1,46 +1,60 @@
 //! Many nodes under random faults. [`World::run`] executes one run: it injects faults, heals the cluster, and
 //! then requires progress and equal states.
 //!
-//! - This file: the events that reach a node, and the effects of its output.
+//! - This file: the events that reach a node.
+//! - `node`, `wal`, `group`: the state of nodes, of their shards' logs, and of groups. One group on one shard is the special case.
+//! - `burst`: the effects of a shard's output.
+//! - `catalog`, `links`: what only a run with several groups has.
 //! - `members`: the operator, who changes members and keys.
 //! - `harm`: fault injection.
 //! - `lies`: the behaviour of Byzantine nodes.
 //! - `big_mac`: the behaviour of a Byzantine client.
 //! - `clients`: the requests sent to the nodes.
-//! - `healing`: what must hold once the faults stop.
+//! - `healing`, `resting`: what must hold once the faults stop.
 
 mod agenda;
 mod big_mac;
+mod burst;
+mod catalog;
 mod clients;
 mod clock;
+mod group;
 mod harm;
 mod healing;
 mod lies;
+mod links;
 mod members;
+mod node;
+mod resting;
 mod trace;
+mod wal;
 
 use super::adversary::{Adversary, Hunter};
 use super::check::Checks;
 use super::coverage::{Coverage, Reached};
 use super::disk::Snapshot;
-use super::host::{CLIENT, Host};
+use super::host;
 use super::liars::{self, Attack};
-use super::machine::{Machine, mix};
+use super::machine::Machine;
 use super::network::Network;
 use super::options::{Fault, Options};
-use super::ranges::Brought;
 use super::swarm::Swarm;
 use super::violation;
 use agenda::Agenda;
+use catalog::Layout;
 use clock::Clock;
-use quorate_core::base::{Body, GROUP_ONE, Instant, JobId, NodeId, NodeSet, Prng, Slot, Ticket};
+use group::{FIRST, Group, Place};
+use node::Node;
+use quorate_core::base::{Body, GROUP_ONE, Instant, JobId, NodeId, NodeSet, Prng, Ticket};
 use quorate_core::protocol::{Fetched, Lead};
-use quorate_core::wire::Message;
-use quorate_core::wire::hop::{Keep, LogFetch, Opened, Outgoing, SnapshotId};
+use quorate_core::wire::hop::{Opened, SnapshotId};
 use quorate_node::replica::Effects;
-use std::collections::VecDeque;
+use std::ops::Range;
 use std::time::Duration;
 use trace::Trace;
+
+/// With several groups, an event happens at least this often.
+const TICK_US_MAX: u64 = 50_000;
 
 enum Event {
     Deliver {
@@ -76,6 +90,16 @@ enum Event {
     Lost {
         peer: NodeId,
     },
+    /// The shard looks whether its link to a peer works.
+    Link {
+        peer: NodeId,
+    },
+    /// The shard learns a version of the catalog.
+    Learn {
+        catalog: u64,
+    },
+    /// Time passes although all groups are idle.
+    Tick,
     Wake,
     /// The replica's turn ends.
     Turn,
@@ -92,30 +116,11 @@ enum Event {
 /// An event happens at a node; except for restarts and messages, in that life only.
 struct Planned {
     node: usize,
+    shard: usize,
+    /// The group, if the event is for one replica.
+    group: Option<usize>,
     boot: u64,
     event: Event,
-}
-
-/// What the outside of a node keeps of it.
-#[derive(Default)]
-struct Outside {
-    clock: Clock,
-    is_paused: bool,
-    /// Peers of which it is about to hear that something may be lost: a number, not a queue.
-    lost: NodeSet,
-    /// What has come while the node takes nothing: it stands still, or its store is full.
-    inbox: VecDeque<Planned>,
-    /// Times that it will crash again as soon as it is back.
-    storm: u64,
-    wake_at: Option<Instant>,
-    is_turning: bool,
-    is_applying: bool,
-    is_snapshotting: bool,
-    snapshot_at: Slot,
-    /// The newest snapshot under way is durable by then: a later one comes after it.
-    snapshots_until: Instant,
-    leads: bool,
-    front: clients::Front,
 }
 
 /// What a run came to.
@@ -171,13 +176,14 @@ pub struct World {
     now: Instant,
     dice: Dice,
     swarm: Swarm,
-    hosts: Vec<Host>,
-    outside: Vec<Outside>,
-    network: Network,
-    adversary: Option<Box<dyn Adversary>>,
-    corrupted: NodeSet,
+    /// `None` in a run with one group.
+    layout: Option<Layout>,
+    nodes: Vec<Node>,
+    /// By id, from 1.
+    groups: Vec<Group>,
+    /// By shard. Each shard has its own links, and a partition cuts them alike.
+    networks: Vec<Network>,
     agenda: Agenda<Planned>,
-    checks: Checks,
     effects: Effects,
     events: u64,
     transcript: u64,
@@ -218,10 +224,11 @@ impl World {
     }
 
     fn play(mut self, options: &Options) -> Siege {
-        (0..self.hosts.len()).for_each(|node| self.settle(node));
+        (0..self.nodes.len()).for_each(|node| self.settle_node(node));
         while self.events < options.events {
             self.tick();
             self.harm();
+            self.manage();
             self.want();
         }
         let besieged = self.outcome();
@@ -241,30 +248,29 @@ impl World {
             times: stream(4),
             seeds: stream(5),
         };
-        let (nodes, is_amended) = (swarm.common.nodes, swarm.amends);
-        let mut outside = Vec::new();
-        for _ in 0..nodes {
+        let layout = options.groups.then(|| Layout::draw(stream(8), options));
+        let (count, shards) = (swarm.common.nodes, layout.as_ref().map_or(1, |layout| layout.shards));
+        let mut nodes = Vec::new();
+        for index in 0..count {
             let rate = 1000 - swarm.drift_per_mille + prng.below(2 * swarm.drift_per_mille + 1);
             let clock = Clock { rate, offset: prng.below(1 << 40), wall_ms: prng.below(10_000) };
-            outside.push(Outside { clock, ..Outside::default() });
+            nodes.push(Node::new(index, clock, shards, &swarm.common));
         }
-        let start = |n: usize| Host::new(n, &swarm.common, Instant(outside[n].clock.offset), prng.next_u64());
-        let hosts = (0..nodes).map(start).collect();
-        let checks = Checks::of(&swarm.common);
-        let hunter = Hunter::new(stream(6), nodes);
+        let first =
+            Group::new(GROUP_ONE, 0, host::members(count), swarm.common.clone(), swarm.snapshot_every);
+        let network = Network::new(count + if swarm.amends { members::NEWCOMERS_MAX } else { 0 });
+        let hunter = Hunter::new(stream(6), count);
         let hunter: Option<Box<dyn Adversary>> = if swarm.hunt { Some(Box::new(hunter)) } else { None };
         let liars = liars::draw(stream(7), &swarm.common, options);
         let mut world = World {
             now: Instant::ZERO,
             dice,
             swarm,
-            hosts,
-            outside,
-            network: Network::new(nodes + if is_amended { members::NEWCOMERS_MAX } else { 0 }),
-            adversary: None,
-            corrupted: NodeSet::default(),
+            layout,
+            nodes,
+            groups: vec![first],
+            networks: vec![network; shards],
             agenda: Agenda::new(),
-            checks,
             effects: Effects::default(),
             events: 0,
             transcript: seed,
@@ -273,41 +279,61 @@ impl World {
             big_macs: 0,
             trace: None,
         };
+        world.draw_groups();
+        (0..count).for_each(|node| world.boot(node, prng.next_u64()));
         if let Some(adversary) = liars.map(|liars| Box::new(liars) as Box<dyn Adversary>).or(hunter) {
             world.face(adversary);
+        }
+        if options.groups {
+            world.plan(Instant::ZERO, 0, Event::Tick);
         }
         world
     }
 
     fn outcome(&self) -> Outcome {
+        let sum = |count: fn(&Checks) -> u64| self.groups.iter().map(|group| count(&group.checks)).sum();
+        let mut coverage = Coverage::default();
+        self.groups.iter().for_each(|group| coverage.add(&group.checks.coverage));
+        let terms = self.correct().filter_map(|place| Some(self.engine(place)?.standing().term));
         Outcome {
             transcript: self.transcript,
             events: self.events,
             simulated: self.now.since(Instant::ZERO),
-            committed: self.checks.state_machine_safety.reference().applied.0,
-            acknowledged: self.checks.exactly_once.acknowledged,
+            committed: sum(|checks| checks.state_machine_safety.reference().applied.0),
+            acknowledged: sum(|checks| checks.exactly_once.acknowledged),
             served: self.served().collect(),
-            reads: self.checks.linearizability.reads,
+            reads: sum(|checks| checks.linearizability.reads),
             accused: self.accused,
-            convicted: self.checks.convicted(),
-            term: self.correct().map(|host| host.engine().standing().term).max().unwrap_or(0),
-            lives: self.hosts.iter().map(|h| h.boot).sum(),
-            coverage: self.checks.coverage,
+            convicted: self.groups[FIRST].checks.convicted(),
+            term: terms.max().unwrap_or(0),
+            lives: self.nodes.iter().map(|node| node.boot).sum(),
+            coverage,
         }
     }
 
+    /// Plans an event for a whole node.
     fn plan(&mut self, at: Instant, node: usize, event: Event) {
-        let boot = self.hosts[node].boot;
-        self.agenda.plan(at, Planned { node, boot, event });
+        self.plan_on(at, node, 0, event);
+    }
+    /// Plans an event for one shard.
+    fn plan_on(&mut self, at: Instant, node: usize, shard: usize, event: Event) {
+        self.agenda.plan(at, Planned { node, shard, group: None, boot: self.nodes[node].boot, event });
+    }
+    /// Plans an event for one replica.
+    fn plan_at(&mut self, at: Instant, Place { group, node, shard, .. }: Place, event: Event) {
+        self.agenda.plan(at, Planned { node, shard, group: Some(group), boot: self.nodes[node].boot, event });
     }
     fn after_us(&mut self, max: u64) -> Instant {
         self.now.after(Duration::from_micros(1 + self.dice.times.below(max)))
     }
     fn local(&self, node: usize) -> Instant {
-        self.outside[node].clock.local(self.now)
+        self.nodes[node].clock.local(self.now)
+    }
+    fn shards(&self) -> Range<usize> {
+        0..self.networks.len()
     }
     fn saw(&mut self, what: Reached) {
-        self.checks.coverage.saw(what);
+        self.groups[FIRST].checks.coverage.saw(what);
     }
 
     /// The next thing happens.
@@ -320,274 +346,149 @@ impl World {
         self.welcome();
     }
 
-    /// Something comes to a node, which may have no room for it now.
+    /// Something comes to a shard, which may have no room for it now.
     fn take(&mut self, planned: Planned) {
-        let node = planned.node;
+        let Planned { node, shard, group, ref event, .. } = planned;
         let is_outside =
-            matches!(planned.event, Event::Restart | Event::Crash | Event::Resume | Event::Flap { .. });
+            matches!(event, Event::Restart | Event::Crash | Event::Resume | Event::Flap { .. } | Event::Tick);
         // There is room again when the store goes on.
-        let is_awaited = matches!(planned.event, Event::Snapshotted { .. }) && self.waits_for_snapshot(node);
-        let needs_room = !(is_outside || is_awaited || matches!(planned.event, Event::Apply | Event::Turn));
-        let is_held = self.outside[node].is_paused && !is_outside;
+        let is_awaited = matches!(event, Event::Snapshotted { .. })
+            && group
+                .and_then(|group| self.place(group, node))
+                .is_some_and(|place| self.waits_for_snapshot(place));
+        let needs_room = !(is_outside || is_awaited || matches!(event, Event::Apply | Event::Turn));
+        let is_held = self.nodes[node].is_paused && !is_outside;
         if is_held {
-            self.outside[node].inbox.push_back(planned);
-        } else if needs_room && self.swarm.decided_max <= self.hosts[node].decided.len() {
+            self.nodes[node].shards[shard].inbox.push_back(planned);
+        } else if needs_room && self.is_full(node, shard) {
             self.saw(Reached::Stalled);
-            self.outside[node].inbox.push_back(planned);
+            self.nodes[node].shards[shard].inbox.push_back(planned);
         } else {
             self.happen(planned);
         }
     }
 
-    /// A node may have room again: what has come meanwhile is taken, in order.
-    fn unload(&mut self, node: usize) {
-        for planned in std::mem::take(&mut self.outside[node].inbox) {
+    /// Whether a shard's store takes no more. Its groups share one ring.
+    fn is_full(&self, node: usize, shard: usize) -> bool {
+        let places = (0..self.groups.len()).filter_map(|group| self.place_on(group, node, shard));
+        self.swarm.decided_max <= places.map(|place| self.replica(place).decided.len()).sum()
+    }
+
+    /// A shard may have room again: what has come meanwhile is taken, in order.
+    fn unload(&mut self, node: usize, shard: usize) {
+        for planned in std::mem::take(&mut self.nodes[node].shards[shard].inbox) {
             self.take(planned);
         }
     }
 
-    fn happen(&mut self, Planned { node, boot, event }: Planned) {
+    fn happen(&mut self, Planned { node, shard, group, boot, event }: Planned) {
         if let Event::Deliver { from, .. } = event {
-            self.network.arrive(from, node);
+            self.networks[shard].arrive(from, node);
         }
-        let host = &self.hosts[node];
+        let host = &self.nodes[node];
         let is_meant = match event {
-            Event::Restart => !host.is_up,
+            Event::Restart => !host.is_up && !host.stays_down,
             Event::Deliver { .. } => host.is_up,
-            Event::Flap { .. } => true,
+            Event::Flap { .. } | Event::Tick => true,
             _ => host.is_up && host.boot == boot,
         };
-        if is_meant {
-            if let Some(trace) = &mut self.trace {
-                trace.happens(self.now, node, &event);
+        if !is_meant {
+            return;
+        }
+        if let Some(trace) = self.tracing(node, shard, group) {
+            trace.happens(&event);
+        }
+        match (event, group.and_then(|group| self.place(group, node))) {
+            (Event::Restart, _) => self.restart(node),
+            (Event::Crash, _) => self.crash(node),
+            (Event::Resume, _) => self.resume(node),
+            (Event::Flap { left }, _) => self.flap(left),
+            (Event::Turn, _) => self.settle(node, shard),
+            (Event::Tick, _) => {
+                let at = self.after_us(TICK_US_MAX);
+                self.plan(at, node, Event::Tick);
             }
-            match event {
-                Event::Restart => self.restart(node),
-                Event::Crash => self.crash(node),
-                Event::Resume => self.resume(node),
-                Event::Flap { left } => self.flap(left),
-                Event::Turn => self.settle(node),
-                Event::Apply => {
-                    self.apply(node);
-                    self.touch(node);
-                    self.unload(node);
-                }
-                event => self.tell(node, event),
+            (Event::Apply, Some(place)) => {
+                self.apply(place);
+                self.touch(node, shard);
+                self.unload(node, shard);
             }
+            (event, Some(place)) => self.tell_replica(place, event),
+            (event, None) => self.tell_shard(node, shard, event),
         }
     }
 
-    /// A fact for the replica of a node.
-    fn tell(&mut self, node: usize, event: Event) {
+    /// A fact for a whole shard.
+    fn tell_shard(&mut self, node: usize, shard: usize, event: Event) {
         let now = self.local(node);
-        let host = &mut self.hosts[node];
+        let hosted = &mut self.nodes[node].shards[shard];
         match event {
-            Event::Deliver { opened, .. } => {
-                host.shard.receive(now, self.outside[node].clock.stamp(self.now), opened);
+            Event::Written { ticket } => {
+                let Some(watermark) = hosted.wal.finish(ticket) else { return };
+                hosted.shard.durable(now, watermark);
+                for group in 0..self.groups.len() {
+                    if let Some(place) = self.place_on(group, node, shard) {
+                        self.replica_mut(place).disk.finish_through(watermark);
+                    }
+                }
             }
-            Event::Written { ticket } => match host.disk.finish(ticket) {
-                Some(watermark) => host.shard.durable(now, watermark),
-                None => return,
-            },
+            Event::Lost { peer } => {
+                hosted.lost.remove(peer);
+                hosted.shard.lost(now, peer);
+            }
+            Event::Link { peer } => self.look_at_link(node, shard, peer),
+            Event::Learn { catalog } if catalog <= hosted.catalog => return,
+            Event::Learn { catalog } => {
+                let seed = self.dice.seeds.next_u64();
+                self.follow(node, shard, catalog, seed);
+            }
+            Event::Wake => hosted.wake_at = None,
+            _ => unreachable!("no fact for a shard"),
+        }
+        self.touch(node, shard);
+    }
+
+    /// A fact for one group of a shard.
+    fn tell_replica(&mut self, place: Place, event: Event) {
+        let (now, stamp) = (self.local(place.node), self.nodes[place.node].clock.stamp(self.now));
+        let shard = &mut self.nodes[place.node].shards[place.shard].shard;
+        let group = &mut self.groups[place.group];
+        match event {
+            Event::Deliver { opened, .. } => shard.receive(now, stamp, opened),
             Event::Fetched { job, found } => {
                 if matches!(found, Fetched::Entries(_)) {
-                    self.checks.coverage.saw(Reached::Fetched);
+                    group.checks.coverage.saw(Reached::Fetched);
                 }
-                host.shard.fetched(now, GROUP_ONE, job, found);
+                shard.fetched(now, group.id, job, found);
             }
             Event::Snapshotted { snapshot } => {
                 let (id, bytes) = (snapshot.id, snapshot.bytes.len() as u64);
-                host.disk.keep_snapshot(snapshot);
-                self.outside[node].is_snapshotting = false;
-                host.shard.snapshotted(now, id, bytes);
+                group.replicas[place.at].disk.keep_snapshot(snapshot);
+                group.stores[place.at].is_snapshotting = false;
+                shard.snapshotted(now, id, bytes);
             }
-            Event::Installed { snapshot } => self.installed(node, &snapshot),
-            Event::Poisoned { id } => host.shard.poisoned(now, id),
-            Event::Wanted { id, ranges } => host.shard.wanted(now, id, ranges),
-            Event::Lost { peer } => {
-                self.outside[node].lost.remove(peer);
-                host.shard.lost(now, peer);
-            }
-            Event::Wake => self.outside[node].wake_at = None,
-            Event::Restart
-            | Event::Crash
-            | Event::Resume
-            | Event::Flap { .. }
-            | Event::Turn
-            | Event::Apply => {
-                unreachable!("no facts for a replica")
-            }
+            Event::Installed { snapshot } => self.installed(place, &snapshot),
+            Event::Poisoned { id } => shard.poisoned(now, id),
+            Event::Wanted { id, ranges } => shard.wanted(now, id, ranges),
+            _ => unreachable!("no fact for a replica"),
         }
-        self.touch(node);
+        self.touch(place.node, place.shard);
     }
 
-    fn installed(&mut self, node: usize, snapshot: &Snapshot) {
-        let now = self.local(node);
-        let host = &mut self.hosts[node];
-        host.install(snapshot);
-        let last = host.machine.last_of(host.origin());
+    fn installed(&mut self, place: Place, snapshot: &Snapshot) {
+        let now = self.local(place.node);
+        let replica = self.replica_mut(place);
+        replica.install(snapshot);
+        let last = replica.machine.last_of(replica.origin());
         let head = Machine::load(&snapshot.bytes).head();
-        host.shard.installed(now, snapshot.id, snapshot.bytes.len() as u64, head, last);
+        self.shard_mut(place).installed(now, snapshot.id, snapshot.bytes.len() as u64, head, last);
         // Their effects came without replies.
-        self.outside[node].front.superseded(last);
-        if !self.corrupted.contains(self.hosts[node].id()) {
-            self.checks.applied(&self.hosts[node], self.hosts[node].machine.applied);
+        self.store_mut(place).front.superseded(last);
+        if !self.is_corrupted(place) {
+            let Group { checks, replicas, .. } = &mut self.groups[place.group];
+            checks.applied(&replicas[place.at], replicas[place.at].machine.applied);
         }
         self.saw(Reached::Installed);
-    }
-
-    /// A fact has been told. The turn ends now or soon, and takes in what comes meanwhile.
-    fn touch(&mut self, node: usize) {
-        if self.swarm.turn_us_max == 0 {
-            self.settle(node);
-        } else if !self.outside[node].is_turning {
-            self.outside[node].is_turning = true;
-            let at = self.after_us(self.swarm.turn_us_max);
-            self.plan(at, node, Event::Turn);
-        }
-    }
-
-    /// Ends a node's burst: its checkers first, then what it wants from the world.
-    fn settle(&mut self, node: usize) {
-        self.outside[node].is_turning = false;
-        let (now, stamp) = (self.local(node), self.outside[node].clock.stamp(self.now));
-        let mut effects = std::mem::take(&mut self.effects);
-        self.hosts[node].shard.settle(now, stamp, &mut effects);
-        let id = self.hosts[node].id();
-        if !self.corrupted.contains(id) {
-            self.checks.burst(&self.hosts, node, &effects);
-        }
-        self.look(node, &effects);
-        if let Some(trace) = &mut self.trace {
-            trace.wants(self.now, node, &effects);
-        }
-        for Outgoing { to, message, .. } in
-            effects.outgoing.drain(..).filter(|outgoing| outgoing.to != CLIENT)
-        {
-            self.leave(node, to, message);
-        }
-        if let Some(ticket) = self.hosts[node].disk.write(std::mem::take(&mut effects.records)) {
-            let at = self.after_us(self.swarm.write_us_max);
-            self.plan(at, node, Event::Written { ticket });
-        }
-        self.hosts[node].decided.extend(effects.decided.drain(..));
-        let may_apply = !self.outside[node].is_applying && !self.waits_for_snapshot(node);
-        if may_apply && !self.hosts[node].decided.is_empty() {
-            self.outside[node].is_applying = true;
-            let at = self.after_us(self.swarm.apply_us_max);
-            self.plan(at, node, Event::Apply);
-        }
-        effects.fetches.drain(..).for_each(|fetch| self.fetch(node, fetch));
-        effects.keeps.drain(..).for_each(|keep| self.keep(node, keep));
-        effects.answers.drain(..).for_each(|answer| self.answer(node, &answer));
-        let is_correct = !self.corrupted.contains(id);
-        for fault in effects.faults.drain(..).filter(|_| is_correct) {
-            self.accuse(node, &fault);
-        }
-        self.effects = effects;
-        self.plan_wake(node);
-    }
-
-    /// Notes what a burst has come to: in the transcript's hash, and in what the run has met with.
-    fn look(&mut self, node: usize, effects: &Effects) {
-        let engine = self.hosts[node].engine();
-        let (standing, leads) = (engine.standing(), engine.is_leader());
-        let sizes =
-            [effects.outgoing.len(), effects.records.len(), effects.decided.len(), effects.answers.len()];
-        let what =
-            [self.now.0, node as u64, standing.term, standing.commit.0, standing.last.0, u64::from(leads)];
-        let all = what.into_iter().chain(sizes.map(|size| size as u64));
-        self.transcript = all.fold(self.transcript, mix);
-        if leads != std::mem::replace(&mut self.outside[node].leads, leads) {
-            self.saw(if leads { Reached::Elected } else { Reached::Deposed });
-        }
-    }
-
-    fn plan_wake(&mut self, node: usize) {
-        let Some(due) = self.hosts[node].shard.deadline() else { return };
-        let outside = &mut self.outside[node];
-        let soonest = Instant(self.now.0 + 1000);
-        let at = Instant(outside.clock.world(due).0 + 1000).max(soonest);
-        if outside.wake_at.is_none_or(|planned| at < planned) {
-            outside.wake_at = Some(at);
-            self.plan(at, node, Event::Wake);
-        }
-    }
-
-    /// The network takes a message.
-    fn transmit(&mut self, node: usize, to: NodeId, message: Message, hold: Option<Duration>) {
-        let (from, to_id, to) = (self.hosts[node].id(), to, to.0 as usize - 1);
-        assert_ne!(node, to);
-        let Swarm { drop_per_mille, repeat_per_mille, late_per_mille, delay_us_max, keeps_order, .. } =
-            self.swarm;
-        let dice = &mut self.dice.network;
-        let (is_lost, is_repeated) = (dice.chance(drop_per_mille, 1000), dice.chance(repeat_per_mille, 1000));
-        let is_late = dice.chance(late_per_mille, 1000);
-        let is_there = to < self.hosts.len();
-        if is_lost || !is_there || !self.network.is_up(node, to) {
-            return;
-        }
-        if self.swarm.queue_max <= self.network.holds(node, to) {
-            self.saw(Reached::Overflow);
-            return self.lose(node, to_id);
-        }
-        // A core must endure repeated messages; a route may rely on the counters of the link, which lets no frame in twice: it
-        // believes that a batch was not appended when the one frame that carried it was refused.
-        let is_repeated = is_repeated && !matches!(message, Message::Forward(_));
-        let opened = Opened::assumed(from, GROUP_ONE, message);
-        let again = is_repeated.then(|| opened.clone());
-        let delay = if is_late { 2_000_000 } else { delay_us_max };
-        for opened in again.into_iter().chain([opened]) {
-            let micros = 1 + self.dice.network.below(delay);
-            let at = self.now.after(hold.unwrap_or_default() + Duration::from_micros(micros));
-            let at = self.network.send(node, to, at, keeps_order);
-            self.plan(at, to, Event::Deliver { from: node, opened });
-        }
-    }
-
-    /// A node will hear that something it sent to `peer` may be lost: once, however much it is.
-    fn lose(&mut self, node: usize, peer: NodeId) {
-        if self.hosts[node].is_up && self.outside[node].lost.insert(peer) {
-            let at = self.after_us(self.swarm.delay_us_max);
-            self.plan(at, node, Event::Lost { peer });
-        }
-    }
-
-    fn fetch(&mut self, node: usize, fetch: LogFetch) {
-        let LogFetch { job, from, count, bytes, .. } = fetch;
-        let found = self.hosts[node].disk.entries(from, count, bytes);
-        let at = self.after_us(self.swarm.write_us_max);
-        self.plan(at, node, Event::Fetched { job, found });
-    }
-
-    fn keep(&mut self, node: usize, keep: Keep) {
-        let at = self.after_us(self.swarm.write_us_max);
-        match keep {
-            Keep::Group(_) | Keep::Drop(_) => unreachable!("only group 1 runs here"),
-            Keep::Piece { id, offset, total, body } => {
-                let Some(snapshot) = self.hosts[node].stage(id, offset, total, body.bytes()) else { return };
-                self.plan(at, node, Event::Installed { snapshot });
-            }
-            Keep::Range { id, offset, total, body, certified } => {
-                let event = match self.hosts[node].gather(id, (offset, total, body.bytes()), &certified) {
-                    Brought::Nothing => return,
-                    Brought::Wanted(ranges) => Event::Wanted { id, ranges },
-                    Brought::Poisoned => Event::Poisoned { id },
-                    Brought::Whole(snapshot) => Event::Installed { snapshot },
-                };
-                self.plan(at, node, event);
-            }
-            Keep::FetchRange { job, slot, ranges, offset, bytes, .. } => {
-                let found = self.hosts[node].disk.range_piece(slot, ranges.bytes(), offset, bytes);
-                self.plan(at, node, Event::Fetched { job, found });
-            }
-            Keep::Fetch { job, slot, offset, bytes, .. } => {
-                let found = self.hosts[node].disk.piece(slot, offset, bytes);
-                self.plan(at, node, Event::Fetched { job, found });
-            }
-            Keep::Proof { proof, .. } => self.hosts[node].disk.proofs.push(proof),
-            Keep::Begin(_) | Keep::Chunk(_) | Keep::End => unreachable!("a shard says no such thing"),
-        }
     }
 }
 
@@ -596,6 +497,7 @@ mod tests {
     use super::*;
     use crate::adversary::{Fate, Word};
     use crate::options::Faults;
+    use quorate_core::wire::Message;
 
     #[test]
     fn a_run_is_a_function_of_its_seed() {
@@ -607,6 +509,14 @@ mod tests {
         assert!(0 < first.committed);
         let traced = World::run_traced(7, &options, |_| ());
         assert_eq!(traced, first, "who looks on changes nothing");
+    }
+
+    #[test]
+    fn a_run_with_several_groups_is_a_function_of_its_seed() {
+        let options = Options { groups: true, ..Options::of(2000) };
+        let first = World::run(7, &options);
+        assert_eq!(World::run_traced(7, &options, |_| ()), first);
+        assert_ne!(first.transcript, World::run(7, &Options::of(2000)).transcript);
     }
 
     #[test]
@@ -635,12 +545,13 @@ mod tests {
         let options = Options { faults: Faults::NONE, nodes: Some(3), ..Options::of(3000) };
         let mut world = World::new(1, &options);
         world.face(Box::new(Mute(NodeId(1))));
-        (0..3).for_each(|node| world.settle(node));
+        (0..3).for_each(|node| world.settle_node(node));
         while world.events < 3000 {
             world.tick();
             world.want();
         }
-        assert!(!world.hosts[0].engine().is_leader(), "nobody hears it");
-        assert!(world.hosts[1..].iter().any(|host| host.engine().is_leader()));
+        let stores = &world.groups[FIRST].stores;
+        assert!(!stores[0].leads, "nobody hears it");
+        assert!(stores[1..].iter().any(|store| store.leads));
     }
 }

@@ -1,0 +1,64 @@
+//! The WAL stays bounded: the records that a log must keep do not grow with the history. A group keeps those above its floor, and a
+//! dropped group keeps none. Level 2 checks that the real log frees the rest.
+
+use crate::host::Common;
+use crate::options::ProtocolName;
+use crate::replica::Replica;
+use crate::violation::hold;
+use quorate_core::base::{GroupId, NodeId};
+
+const PROPERTY: &str = "bounded-wal";
+
+/// The most slots above the floor, for a group whose store takes a snapshot every so many slots unless the core decides.
+pub fn slots_max(common: &Common, snapshot_every: u64) -> usize {
+    let slots = match common.protocol {
+        ProtocolName::Raft => snapshot_every + common.raft.trailing_entries,
+        ProtocolName::Pbft => common.pbft.snapshot_every + common.pbft.window,
+    };
+    slots as usize
+}
+
+/// Whether a replica is within the limit. A crash or a lagging follower can hold the floor back until the next snapshot, so the replica
+/// may exceed the limit until `writes` more writes must have caused one.
+pub fn is_within(replica: &Replica, slots_max: usize, writes: usize) -> bool {
+    let (id, group, live) = (replica.id(), replica.group, replica.disk.live_slots());
+    let is_within = live <= slots_max;
+    hold!(
+        PROPERTY,
+        is_within || writes <= 2 * slots_max,
+        "node {id} keeps {live} slots of group {group}, at most {slots_max}"
+    );
+    is_within
+}
+
+/// A node has durably followed the catalog that dropped `group`, and has no write under way.
+pub fn dropped(node: NodeId, group: GroupId, has_records: bool) {
+    hold!(PROPERTY, !has_records, "node {node} keeps records of the dropped group {group}");
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::check::testing::{entry, hosts};
+    use crate::violation::violates;
+    use quorate_core::base::{GROUP_ONE, Slot, Stamp, Term, Ticket};
+    use quorate_core::wire::Record;
+
+    #[test]
+    fn a_floor_that_never_rises_is_reported() {
+        let (mut host, group) = (hosts(ProtocolName::Raft, 1).remove(0), GROUP_ONE);
+        host.disk.write(
+            (1..=5)
+                .map(|slot| (Ticket(slot), Record::Entry { group, entry: entry(1, slot, b"x") }))
+                .collect(),
+        );
+        host.disk.finish_all();
+        assert!(!is_within(&host, 3, 6));
+        violates("bounded-wal", || assert!(!is_within(&host, 3, 7)));
+        let floor = Record::Floor { group, slot: Slot(2), term: Term(1), stamp: Stamp::ZERO, reset: false };
+        host.disk.write(vec![(Ticket(6), floor)]);
+        host.disk.finish_all();
+        assert!(is_within(&host, 3, 7));
+        violates("bounded-wal", || dropped(host.id(), GroupId(2), true));
+    }
+}

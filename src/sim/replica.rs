@@ -1,0 +1,214 @@
+//! [`Replica`]: what a simulated node keeps for one group outside its shard: a disk, a state machine, and the queues between them.
+
+use super::disk::{Disk, Snapshot};
+use super::host::{CLIENT, Common, Effect, pbft_setup};
+use super::machine::Machine;
+use super::options::ProtocolName;
+use super::ranges::{self, Brought, Gathered};
+use bytes::Bytes;
+use quorate_core::base::{GroupId, Instant, NodeId, NodeSet, Origin, Slot};
+use quorate_core::crypto::Keyring;
+use quorate_core::protocol::Engine;
+use quorate_core::protocol::pbft::{self, Pbft};
+use quorate_core::protocol::raft::{Raft, Replay, Setup};
+use quorate_core::wire::hop::{Certified, Decided, SnapshotId};
+use quorate_core::wire::members::{Membership, OPERATOR};
+use quorate_core::wire::pbft::Vote;
+use quorate_core::wire::sequence::Verdict;
+use std::collections::VecDeque;
+
+/// One group's disk and store on one node.
+pub struct Replica {
+    /// The node's index, from 0.
+    pub index: usize,
+    /// The node's incarnation, which increases with each start.
+    pub boot: u64,
+    /// Whether the node runs and hosts the group.
+    pub is_up: bool,
+    /// The state that survives a crash.
+    pub disk: Disk,
+    /// The state machine that stands in for the store.
+    pub machine: Machine,
+    /// Decided, not yet applied.
+    pub decided: VecDeque<Decided>,
+    pub(crate) group: GroupId,
+    /// For a node that joined a running group: the state that its first epoch begins with, and that epoch's members.
+    pub(crate) joined: Option<(Vote, Membership)>,
+    /// The position of the member that should lead, in a run with several groups.
+    pub(crate) leader_offset: Option<usize>,
+    shard: u8,
+    /// The group's initial members.
+    members: NodeSet,
+    /// Reads that wait for a slot: the demand's id and the slot.
+    reads: Vec<(u64, Slot)>,
+    /// A leader's snapshot, as far as it has come.
+    staging: Option<(SnapshotId, Vec<u8>)>,
+    /// A certified state, as far as it has come.
+    gathered: Gathered,
+}
+
+impl AsRef<Replica> for Replica {
+    fn as_ref(&self) -> &Replica {
+        self
+    }
+}
+
+impl Replica {
+    /// A replica that has never run.
+    pub(crate) fn new(index: usize, group: GroupId, shard: u8, members: NodeSet) -> Replica {
+        Replica {
+            index,
+            boot: 0,
+            is_up: false,
+            disk: Disk::default(),
+            machine: Machine::default(),
+            decided: VecDeque::new(),
+            group,
+            joined: None,
+            leader_offset: None,
+            shard,
+            members,
+            reads: Vec::new(),
+            staging: None,
+            gathered: Gathered::default(),
+        }
+    }
+
+    /// Restores the state machine from the disk, and returns the core for the shard to host.
+    pub(crate) fn recover(&mut self, common: &Common, now: Instant, seed: u64) -> Engine {
+        assert!(!self.is_up);
+        self.is_up = true;
+        self.machine = self.disk.snapshot().map_or_else(Machine::default, |s| Machine::load(&s.bytes));
+        match common.protocol {
+            ProtocolName::Raft => {
+                let setup =
+                    Setup { me: self.id(), members: self.members, options: common.raft.clone(), seed };
+                let mut replay = Replay::new(&setup.options);
+                let replayed = self.disk.records().into_iter().try_for_each(|record| replay.record(record));
+                let raft = replayed.and_then(|()| Raft::recover(setup, now, self.disk.mark(), replay));
+                let raft = raft.expect("a simulated disk loses nothing that was acknowledged");
+                Engine::Raft(Box::new(raft.with_leader_offset(self.leader_offset, now)))
+            }
+            ProtocolName::Pbft => {
+                let setup = self.pbft_setup(common);
+                let mut replay = pbft::Replay::new(&setup.options).with_leader_offset(self.leader_offset);
+                let replayed = self.disk.records().into_iter().try_for_each(|record| replay.record(record));
+                let mark = self.disk.mark();
+                let pbft = replayed.and_then(|()| Pbft::recover(setup, now, (mark.slot, mark.stamp), replay));
+                let mut pbft = pbft.expect("a simulated disk loses nothing that was acknowledged");
+                self.disk.proofs.iter().for_each(|proof| pbft.recall(proof));
+                let settled = self.machine.head().settled;
+                settled.into_iter().for_each(|(origin, last)| pbft.recall_settled(origin, last));
+                Engine::Pbft(Box::new(pbft))
+            }
+        }
+    }
+
+    fn pbft_setup(&self, common: &Common) -> pbft::Setup {
+        let keys = Keyring::modelled(self.id(), self.members).with_modelled(OPERATOR).with_modelled(CLIENT);
+        let (group, members) = (self.group, self.members);
+        let mut setup = pbft::Setup { group, members, keys, ..pbft_setup(self.id(), self.boot, common) };
+        if let Some((base, membership)) = &self.joined {
+            setup.anchor = pbft::Anchor { epoch: membership.epoch, base: *base };
+            setup.keys = setup.keys.renewed(setup.me, membership.signing_keys());
+            setup.options.faulty_max = Some(membership.faulty.into());
+            setup.members = membership.nodes();
+        }
+        setup.state = self.machine.members.clone();
+        setup
+    }
+
+    /// Ends a life. Of the records under way `keep` survive.
+    pub fn crash(&mut self, keep: usize) {
+        self.is_up = false;
+        self.disk.crash(keep);
+        self.decided.clear();
+        self.reads.clear();
+        self.staging = None;
+        self.gathered = Gathered::default();
+    }
+
+    /// Returns the node's id, which is its index plus one.
+    pub fn id(&self) -> NodeId {
+        NodeId(self.index as u8 + 1)
+    }
+    /// Names its front in this life.
+    pub fn origin(&self) -> Origin {
+        Origin { node: self.id(), lane: self.shard, boot: self.boot }
+    }
+    /// Where it stands, for people.
+    pub(crate) fn describe_with(&self, engine: &Engine) -> String {
+        let (id, applied) = (self.id(), self.machine.applied);
+        match engine {
+            Engine::Raft(raft) => format!("node {id} applied {applied} {:?}", raft.status()),
+            Engine::Pbft(pbft) => format!(
+                "node {id} applied {applied} {:?} active {} epoch {} stable {} held {:?} {:?}",
+                pbft.standing(),
+                pbft.is_active(),
+                pbft.epoch(),
+                pbft.stable().slot,
+                pbft.held(),
+                pbft.followers()
+            ),
+        }
+    }
+
+    /// Applies at most `count` of what is decided.
+    pub fn apply(&mut self, count: usize) -> Vec<Effect> {
+        let mut effects = Vec::new();
+        for _ in 0..count {
+            match self.decided.pop_front() {
+                // A leader's snapshot may have brought it already.
+                Some(Decided::Commit { entry, .. }) if self.machine.applied < entry.slot => {
+                    let verdict = self.machine.apply(&entry);
+                    effects.push(Effect::Applied(entry.slot));
+                    if verdict == Some(Verdict::Applied) && entry.origin == self.origin() {
+                        effects.push(Effect::Written { sequence: entry.sequence, slot: entry.slot });
+                    }
+                }
+                Some(Decided::Read { id, slot, .. }) => self.reads.push((id, slot)),
+                Some(Decided::Digest { slot, keep, .. }) if slot == self.machine.applied => {
+                    let (id, bytes) = (self.machine.id(self.group), self.machine.save());
+                    let digest = ranges::digest(&bytes);
+                    effects.push(Effect::Digested {
+                        slot,
+                        digest,
+                        keep: keep.then_some(Snapshot { id, bytes }),
+                    });
+                }
+                // A state that came whole has gone past it.
+                Some(Decided::Digest { .. }) => (),
+                Some(Decided::Commit { .. } | Decided::Ask { .. } | Decided::Again { .. }) | None => (),
+            }
+            let applied = self.machine.applied;
+            let ready = self.reads.extract_if(.., |(_, slot)| *slot <= applied);
+            effects.extend(ready.map(|(id, _)| Effect::Read { id }));
+        }
+        effects
+    }
+
+    /// A piece of a leader's snapshot: gives back the snapshot when it is whole.
+    pub fn stage(&mut self, id: SnapshotId, offset: u64, total: u64, body: &[u8]) -> Option<Snapshot> {
+        if offset == 0 {
+            self.staging = Some((id, Vec::new()));
+        }
+        let (staged, bytes) = self.staging.as_mut().expect("the first piece came first");
+        assert_eq!((*staged, bytes.len() as u64), (id, offset), "pieces join");
+        bytes.extend_from_slice(body);
+        (bytes.len() as u64 == total).then(|| Snapshot { id, bytes: std::mem::take(bytes).into() })
+    }
+
+    /// A piece of a certified state.
+    pub fn gather(&mut self, id: SnapshotId, piece: (u64, u64, &[u8]), certified: &Certified) -> Brought {
+        let own = self.disk.snapshot().map_or_else(Bytes::new, |snapshot| snapshot.bytes.clone());
+        self.gathered.take(id, piece, certified, &own)
+    }
+
+    /// A leader's snapshot is durable: it becomes the state if it is newer.
+    pub fn install(&mut self, snapshot: &Snapshot) {
+        self.disk.keep_snapshot(snapshot.clone());
+        if self.machine.applied < snapshot.id.slot {
+            self.machine = Machine::load(&snapshot.bytes);
+        }
+    }
+}

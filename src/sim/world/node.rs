@@ -1,0 +1,109 @@
+//! [`Node`]: a simulated node with its shards, and how it starts.
+
+use super::clock::Clock;
+use super::wal::Wal;
+use super::{Planned, World};
+use crate::host::{Common, empty_shard};
+use quorate_core::base::{GroupId, Instant, NodeId, NodeSet};
+use quorate_core::protocol::Engine;
+use quorate_node::replica::Shard;
+use std::collections::{BTreeSet, VecDeque};
+
+/// One node.
+pub struct Node {
+    pub clock: Clock,
+    /// Its incarnation, which increases with each start.
+    pub boot: u64,
+    pub is_up: bool,
+    pub is_paused: bool,
+    /// It does not restart after a crash.
+    pub stays_down: bool,
+    /// Times that it will crash again as soon as it is back.
+    pub storm: u64,
+    pub shards: Vec<NodeShard>,
+}
+
+/// The real shard, and what its host keeps for it. Only `wal` survives a crash.
+pub struct NodeShard {
+    pub shard: Shard<Engine>,
+    pub wal: Wal,
+    /// The version of the catalog that it follows.
+    pub catalog: u64,
+    /// The groups whose drop it has logged.
+    pub dropped: BTreeSet<GroupId>,
+    /// It has followed a catalog with several groups since it started. Only then does it tell its cores about links.
+    pub is_shared: bool,
+    /// The peers whose links it takes for live.
+    pub linked: NodeSet,
+    /// Peers of which it is about to hear that something may be lost: a number, not a queue.
+    pub lost: NodeSet,
+    /// What has come while it takes nothing: the node stands still, or its store is full.
+    pub inbox: VecDeque<Planned>,
+    pub wake_at: Option<Instant>,
+    pub is_turning: bool,
+    /// It has not yet compared its log with the catalog.
+    pub is_starting: bool,
+}
+
+impl NodeShard {
+    fn new(shard: Shard<Engine>, wal: Wal) -> NodeShard {
+        NodeShard {
+            shard,
+            catalog: wal.catalog,
+            dropped: wal.dropped.clone(),
+            wal,
+            linked: NodeSet::default(),
+            lost: NodeSet::default(),
+            inbox: VecDeque::new(),
+            wake_at: None,
+            is_turning: false,
+            is_starting: true,
+            is_shared: false,
+        }
+    }
+}
+
+impl Node {
+    /// A node that has never run.
+    pub fn new(index: usize, clock: Clock, shards: usize, common: &Common) -> Node {
+        let shard = |shard| NodeShard::new(empty_shard(index, shard as u8, 0, common), Wal::default());
+        let shards = (0..shards).map(shard).collect();
+        Node { clock, boot: 0, is_up: false, is_paused: false, stays_down: false, storm: 0, shards }
+    }
+}
+
+/// The id of the node with this index.
+pub fn id_of(node: usize) -> NodeId {
+    NodeId(node as u8 + 1)
+}
+/// The index of the node with this id.
+pub fn index_of(id: NodeId) -> usize {
+    usize::from(id.0) - 1
+}
+
+impl World {
+    /// Starts a node from its disks. All its shards follow the newest catalog that any of them has logged.
+    pub(super) fn boot(&mut self, index: usize, seed: u64) {
+        let node = &mut self.nodes[index];
+        assert!(!node.is_up);
+        (node.boot, node.is_up, node.is_paused) = (node.boot + 1, true, false);
+        for (number, hosted) in node.shards.iter_mut().enumerate() {
+            let shard = empty_shard(index, number as u8, node.boot, &self.swarm.common);
+            *hosted = NodeShard::new(shard, std::mem::take(&mut hosted.wal));
+        }
+        self.groups.iter_mut().for_each(|group| group.reboot(index, node.boot));
+        let catalog = node.shards.iter().map(|hosted| hosted.catalog).max().unwrap_or(0);
+        for shard in self.shards() {
+            self.follow(index, shard, catalog, seed);
+        }
+        if self.layout.is_some() {
+            self.connect(index);
+            self.announce(index);
+        }
+    }
+
+    /// Ends the burst of each shard of a node.
+    pub(super) fn settle_node(&mut self, node: usize) {
+        self.shards().for_each(|shard| self.settle(node, shard));
+    }
+}
