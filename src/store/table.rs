@@ -458,6 +458,17 @@ mod tests {
     }
 
     #[test]
+    fn only_an_insertion_allocates_the_buckets() {
+        let mut table = table(&[]);
+        let place = table.place(b"a");
+        assert!(table.update(place, b"a", |_| ()).is_none() && !table.remove(place, b"a"));
+        table.clear();
+        table.begin_digest();
+        assert_eq!(table.digest_step(usize::MAX), Some(Digest::default()));
+        assert_eq!((table.buckets.capacity(), table.bucket_count()), (0, 256));
+    }
+
+    #[test]
     fn clearing_a_small_table_again_and_again_leaves_nothing_to_be_dropped() {
         let (mut table, long) = (table(&["a", "b"]), vec![b'v'; 2 << 20]);
         for value in [&b"v"[..], &long, &long, &long, &long, b"v"] {

@@ -7,6 +7,7 @@ mod demo;
 mod faults;
 mod flood;
 mod full_disk;
+mod groups_admin;
 pub mod harness;
 mod identity;
 mod input;

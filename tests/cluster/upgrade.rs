@@ -3,6 +3,7 @@
 
 use super::harness::{Cluster, Reply, await_some, http_get, quorate};
 use super::load::Load;
+use quorate::base::level::NEWEST;
 use std::path::PathBuf;
 
 /// Writes after a restart that show that the cluster has recovered.
@@ -13,12 +14,12 @@ fn level(cluster: &Cluster, node: usize) -> Option<u64> {
     serde_json::from_str::<serde_json::Value>(&status).ok()?["feature_level"].as_u64()
 }
 
-/// Waits until every running node is at level 2 and runs one of its commands.
-fn await_level_two(cluster: &Cluster) {
+/// Waits until every running node is at the newest level and runs a command that level 1 lacks.
+fn await_newest_level(cluster: &Cluster) {
     for node in cluster.running() {
         await_some(
-            || level(cluster, node).filter(|level| *level == 2),
-            || format!("node {node} is at level 2"),
+            || level(cluster, node).filter(|level| *level == NEWEST),
+            || format!("node {node} is at level {NEWEST}"),
         );
         let set =
             || cluster.client(node).command(&["SETEX", "new", "100", "v"]).ok().filter(|r| *r == Reply::ok());
@@ -57,10 +58,10 @@ fn the_level_waits_for_a_dead_member_until_it_is_excused(mut cluster: Cluster) {
     let (code, said) = ctl(&cluster, &["--excuse", "9"]);
     assert!(code != Some(0) && said.contains("node 9 is not a member"), "{said}");
     let (code, said) = ctl(&cluster, &["--excuse", &dead.to_string()]);
-    assert!(code == Some(0) && said.contains("feature level 2"), "{said}");
-    await_level_two(&cluster);
+    assert!(code == Some(0) && said.contains(&format!("feature level {NEWEST}")), "{said}");
+    await_newest_level(&cluster);
     (1..dead).for_each(|node| cluster.kill(node));
-    await_level_two(&cluster.serving());
+    await_newest_level(&cluster.serving());
 }
 
 #[test]
@@ -101,7 +102,7 @@ fn rolls_from_the_first_release(name: &str, count: usize, flags: &[&str]) {
         refuses_new_commands(&cluster, node);
     }
     restart(&mut cluster, count, None);
-    await_level_two(&cluster);
+    await_newest_level(&cluster);
     load.await_each(ENOUGH);
     load.finish(&cluster);
 

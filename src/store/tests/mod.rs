@@ -1,7 +1,9 @@
 //! Tests of the store as a whole.
 
 mod conversations;
+mod fences;
 mod memory;
+mod procedures;
 mod properties;
 mod ranges;
 mod replies;

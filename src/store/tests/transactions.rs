@@ -14,13 +14,13 @@ use quorate_core::wire::Entry;
 
 const NOW: Stamp = Stamp(1000);
 
-fn batch_of(lines: &[&str]) -> Vec<u8> {
+pub(super) fn batch_of(lines: &[&str]) -> Vec<u8> {
     let mut body = Vec::new();
     lines.iter().for_each(|line| _ = command(&mut body, 0, &words(line)));
     body
 }
 
-fn watch(connection: u32, token: u64, previous: u64, keys: &str) -> Vec<u8> {
+pub(super) fn watch(connection: u32, token: u64, previous: u64, keys: &str) -> Vec<u8> {
     let (mut body, tickets) = (Vec::new(), Ticket { connection, token }.encode_after(previous));
     batch::write(
         &mut body,
@@ -31,7 +31,7 @@ fn watch(connection: u32, token: u64, previous: u64, keys: &str) -> Vec<u8> {
     body
 }
 
-fn exec(connection: u32, token: u64, steps: &[u8]) -> Vec<u8> {
+pub(super) fn exec(connection: u32, token: u64, steps: &[u8]) -> Vec<u8> {
     let mut body = Vec::new();
     batch::write(&mut body, Op::Exec, 0, [&Ticket { connection, token }.encode()[..], steps].into_iter());
     body
@@ -49,11 +49,11 @@ fn replies_to(store: &mut Store, entry: &Entry) -> String {
     texts.join(" | ")
 }
 
-fn apply(store: &mut Store, body: Vec<u8>) -> String {
+pub(super) fn apply(store: &mut Store, body: Vec<u8>) -> String {
     replies_to(store, &entry_after(store, NOW, body))
 }
 
-fn runs(store: &mut Store, connection: u32, token: u64) -> bool {
+pub(super) fn runs(store: &mut Store, connection: u32, token: u64) -> bool {
     match &*apply(store, exec(connection, token, &[])) {
         "[]" => true,
         "nil-array" => false,
@@ -61,7 +61,7 @@ fn runs(store: &mut Store, connection: u32, token: u64) -> bool {
     }
 }
 
-fn snapshot(store: &mut Store) -> Vec<u8> {
+pub(super) fn snapshot(store: &mut Store) -> Vec<u8> {
     store.begin_snapshot();
     assert!(store.snapshot_step(usize::MAX));
     let chunks: Vec<_> = std::iter::from_fn(|| store.snapshot_chunk()).collect();
@@ -69,7 +69,7 @@ fn snapshot(store: &mut Store) -> Vec<u8> {
     chunks.concat()
 }
 
-fn restore(bytes: &[u8]) -> Store {
+pub(super) fn restore(bytes: &[u8]) -> Store {
     let mut store = Store::new(OPTIONS);
     let mut loading = store.loading(id_of(bytes).unwrap());
     bytes.chunks(5).for_each(|chunk| loading.feed(chunk).unwrap());
@@ -78,7 +78,7 @@ fn restore(bytes: &[u8]) -> Store {
 }
 
 /// The snapshot as PBFT's state transfer rebuilds it from an outline and buckets.
-fn transferred(store: &mut Store) -> Vec<u8> {
+pub(super) fn transferred(store: &mut Store) -> Vec<u8> {
     let (file, mut indexing) = (snapshot(store), Indexing::begin());
     indexing.feed(&file).unwrap();
     let index = indexing.finish().unwrap();
@@ -336,7 +336,7 @@ fn a_transaction_with_a_step_that_cannot_be_read_runs_nothing() {
 fn from_level_2_on_an_unknown_opcode_gets_an_error_and_the_batch_continues() {
     let (mut store, mut silent) = (Store::new(OPTIONS), Store::new(OPTIONS));
     let replies = apply(&mut store, with_opcode(200));
-    assert!(replies.starts_with(":1 | -ERR unknown command (opcode 200) at feature level 2;"), "{replies}");
+    assert!(replies.starts_with(":1 | -ERR unknown command (opcode 200) at feature level 3;"), "{replies}");
     assert!(replies.ends_with(" | :2"));
     silent.apply(&entry_after(&silent, NOW, with_opcode(200)), None);
     assert_eq!(store.digest(), silent.digest());

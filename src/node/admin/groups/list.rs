@@ -99,6 +99,6 @@ fn row<'a>(directory: &Directory, groups: &Groups, class: &'a Class, id: GroupId
         term: number(|group| &group.told.term),
         commit: number(|group| &group.told.commit),
         applied: number(|group| &group.store.applied),
-        quiescent: None,
+        quiescent: number(|group| &group.told.quiescent).map(|flag| flag != 0),
     }
 }
