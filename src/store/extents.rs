@@ -107,7 +107,9 @@ impl Extents {
     /// From now on others read this there.
     pub fn publish(&mut self, to: Bounds) {
         assert_eq!(to.len(), self.bounds.len(), "a cell a bucket");
-        (0..to.len()).for_each(|at| to.set(at, self.bounds.get(at)));
+        if self.bounds.is_allocated() || to.is_allocated() {
+            (0..to.len()).for_each(|at| to.set(at, self.bounds.get(at)));
+        }
         self.bounds = to;
     }
     /// Goes on where others read what `other` says, which is about to be emptied.

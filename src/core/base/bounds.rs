@@ -94,6 +94,10 @@ impl Bounds {
     pub fn is_empty(&self) -> bool {
         self.0.is_none()
     }
+    /// Whether any cell has ever had a class that is not small.
+    pub fn is_allocated(&self) -> bool {
+        self.0.as_ref().is_some_and(|cells| cells.cells.get().is_some())
+    }
     /// The hash of a key, of which the upper bits are its cell.
     pub fn hash(&self, key: &[u8]) -> Option<u64> {
         self.0.as_ref().map(|cells| cells.hasher.hash(key))
@@ -109,7 +113,7 @@ impl Bounds {
     /// Says it from now on.
     pub fn set(&self, cell: usize, classes: Classes) {
         let both = u16::from(classes.string.0) << 8 | u16::from(classes.record.0);
-        if let Some(cells) = self.0.as_ref().filter(|cells| both != 0 || cells.cells.get().is_some()) {
+        if let Some(cells) = self.0.as_ref().filter(|_| both != 0 || self.is_allocated()) {
             let allocate = || (0..cells.len()).map(|_| AtomicU16::new(0)).collect();
             cells.cells.get_or_init(allocate)[cell].store(both, Ordering::Release);
         }
