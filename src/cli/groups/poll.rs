@@ -55,7 +55,7 @@ pub(super) fn poll(
             until = Some(Instant::now() + grace);
         }
         if until.is_none() && (!is_value || answers.values.len() + answers.errors.len() == asked) {
-            wanted += 1;
+            wanted = asked + 1;
         }
     }
 }
@@ -154,6 +154,13 @@ mod tests {
     fn more_nodes_are_asked_until_enough_agree() {
         let answers = polled(&["clear", "down", "key", "key"], 2);
         assert_eq!(answers.agreed(2, &["finding"]), Some(&json!({ "finding": "key" })));
+    }
+
+    #[test]
+    fn all_nodes_can_be_asked_at_once() {
+        let addresses = ["a".to_string(), "b".to_string()];
+        let answers = poll(&addresses, usize::MAX, Duration::ZERO, |_| Ok(Value::Null), |_| false);
+        assert_eq!((answers.values.len(), answers.missing(&addresses).len()), (2, 0));
     }
 
     #[test]
