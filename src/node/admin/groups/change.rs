@@ -10,7 +10,8 @@ use quorate_store::routing::{Outcome, Procedure, ProcedureError};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-const EXAMPLE: &str = r#"{"name": "chat", "protocol": "raft", "prefix": "chat:", "nodes": [1, 2, 3], "partitions": 4, "maxmemory": "1GiB"}"#;
+const FIELDS: &str =
+    "`name`, `protocol` and `prefix`, and optionally `nodes` (a list of ids), `partitions` and `maxmemory`";
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -64,11 +65,8 @@ async fn carry_out(access: &GroupAccess, request: Request) -> Result<Outcome, Re
 }
 
 fn definition(body: &[u8]) -> Result<Definition, String> {
-    let body: Body = serde_json::from_slice(body).map_err(|why| {
-        format!(
-            "the body is invalid: {why}; send JSON like {EXAMPLE}, where the last three fields are optional"
-        )
-    })?;
+    let body: Body = serde_json::from_slice(body)
+        .map_err(|why| format!("the body is invalid: {why}; send a JSON object with {FIELDS}"))?;
     let invalid =
         |field: &str, text: &str, why: Invalid| format!("`{field}` is {text}: {}; {}", why.cause, why.cure);
     let nodes = |ids: Vec<u64>| {
@@ -92,6 +90,8 @@ fn definition(body: &[u8]) -> Result<Definition, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const EXAMPLE: &str = r#"{"name": "chat", "protocol": "raft", "prefix": "chat:", "nodes": [1, 2, 3], "partitions": 4, "maxmemory": "1GiB"}"#;
 
     #[test]
     fn a_body_is_read_with_its_defaults_and_errors_name_the_field() {

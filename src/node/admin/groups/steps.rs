@@ -2,11 +2,12 @@
 
 use super::{Answer, GroupAccess, error};
 use crate::admin::http::{Request, Response};
-use crate::keys;
 use quorate_core::base::hex::to_hex;
 use quorate_core::base::level;
 use quorate_core::catalog::Catalog;
 use quorate_core::catalog::change::{Cluster, Finding, Preparation};
+use quorate_core::crypto::SecretKey;
+use quorate_runtime::config::text_file;
 use quorate_store::routing::Procedure;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -34,7 +35,10 @@ pub(super) async fn read(access: &GroupAccess) -> Answer {
     let config = access.directory.config();
     let listed = |node| keys.iter().find(|(id, _)| *id == node).map(|(_, key)| key.to_string());
     // The configuration of a crash-tolerant cluster need not list signing keys.
-    let from_file = || Some(keys::read(&config.node.key_file).ok()?.signing().public().to_string());
+    let from_file = || {
+        let text = text_file::read(&config.node.key_file, text_file::SECRET_BYTES_MAX).ok()?;
+        Some(SecretKey::parse(text.trim()).ok()?.signing().public().to_string())
+    };
     let mut answer = describe(&catalog);
     answer["node"] = json!(config.node.id.0);
     answer["signing_key"] = json!(listed(config.node.id).or_else(from_file));
