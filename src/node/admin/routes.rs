@@ -168,8 +168,10 @@ fn disk(facts: &Facts) -> Check {
     ("disk", facts.disk_error.clone().map_or(Ok("no error".to_string()), Err))
 }
 
+type Chosen = (Arc<Groups>, Arc<Group>);
+
 /// The node's groups, and the one that the parameter `group` names, which is 1 by default. `None` if the probe reaches only group 1.
-fn chosen_group(context: &Context, request: &Request) -> Result<Option<(Arc<Groups>, Arc<Group>)>, Response> {
+fn chosen_group(context: &Context, request: &Request) -> Result<Option<Chosen>, Response> {
     let id = match request.parameter("group") {
         None => GROUP_ONE,
         Some(text) => GroupId(text.parse().map_err(|_| {
