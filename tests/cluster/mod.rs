@@ -8,6 +8,7 @@ mod faults;
 mod flood;
 mod full_disk;
 mod groups_admin;
+mod groups_clients;
 pub mod harness;
 mod identity;
 mod input;

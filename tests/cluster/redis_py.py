@@ -1,10 +1,46 @@
-"""What an application does with redis-py, asserted. Arguments: host and port of a node."""
+"""What an application does with redis-py, asserted. Arguments: host and port of a node, and `groups` if the cluster is partitioned."""
 import sys
 import time
 
 import redis
 
 host, port = sys.argv[1], int(sys.argv[2])
+
+
+def partitioned() -> None:
+    """The default class has six partitions, and the keys that begin with `a:` have a group of their own."""
+    plain = redis.Redis(host=host, port=port, decode_responses=True)
+    keys = [f"{prefix}{i}" for prefix in ("k", "a:") for i in range(50)]
+    pipe = plain.pipeline(transaction=False)
+    pipe.execute_command("CLIENT", "ORDER", "RELAXED")
+    for key in keys:
+        pipe.set(key, key)
+    assert all(pipe.execute())
+    assert plain.mget(keys) == keys and sorted(plain.scan_iter()) == sorted(keys)
+    try:
+        plain.mset({"k0": "", "a:0": ""})
+        raise SystemExit("MSET across groups must fail")
+    except redis.ResponseError as error:
+        assert "same group" in str(error), error
+    if not hasattr(redis, "RedisCluster"):
+        print(f"the cluster client is not tested: redis-py {redis.__version__} has none")
+        return
+    cluster = redis.RedisCluster(host=host, port=port, decode_responses=True)
+    assert len({cluster.get_node_from_key(key).name for key in keys}) == 3, "keys go to their leaders"
+    assert [cluster.get(key) for key in keys] == keys and cluster.mget_nonatomic(keys) == keys
+    batch = cluster.pipeline()
+    for key in keys:
+        batch.append(key, "!")
+    assert batch.execute() == [len(key) + 1 for key in keys]
+    assert cluster.mset({"{t}1": "x", "{t}2": "y"}) and cluster.delete("{t}1", "{t}2") == 2
+    assert set(cluster.scan_iter()) == set(keys) and sorted(cluster.keys()) == sorted(keys)
+    assert cluster.flushall() and plain.dbsize() == 0
+
+
+if sys.argv[3:] == ["groups"]:
+    partitioned()
+    print("all asserted")
+    sys.exit()
 for protocol in (2, 3):
     try:
         r = redis.Redis(host=host, port=port, protocol=protocol, decode_responses=True)

@@ -1,8 +1,8 @@
 //! Take and reply together over sockets in memory, with a store in between that answers `+OK` to everything when it is told to.
 
 mod backlog;
-mod groups;
-mod spans;
+mod group_tests;
+mod span_tests;
 
 use super::gather::Lingering;
 use super::plan::Settled;

@@ -1,6 +1,6 @@
 //! Commands that span groups.
 
-use super::groups::{Node, catalog, routes};
+use super::group_tests::{Node, catalog, routes};
 use super::*;
 use crate::front::span::PARTS_MAX;
 use quorate_core::catalog::ClassState;
