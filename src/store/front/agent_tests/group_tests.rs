@@ -91,7 +91,7 @@ impl Node {
     pub fn three() -> Node {
         Node::new(three(|_| {}))
     }
-    fn with(options: Options, view: View, routes: Latest<Routes>, shard: u8) -> Node {
+    pub fn with(options: Options, view: View, routes: Latest<Routes>, shard: u8) -> Node {
         let front = Front::of(options, view);
         Node {
             front: Front { take: front.take.routing(routes.clone(), shard), prompt: false, ..front },

@@ -3,6 +3,7 @@
 use super::group_tests::{Node, catalog, routes};
 use super::*;
 use crate::front::span::PARTS_MAX;
+use quorate_core::base::Latest;
 use quorate_core::catalog::ClassState;
 use std::collections::BTreeSet;
 
@@ -189,4 +190,26 @@ fn with_one_group_a_cursor_is_the_stores_own() {
     assert_eq!(node.ask(fd, "MULTI; DBSIZE; EXEC"), "+OK +QUEUED *1 :50");
     node.publish(catalog(1, &[]));
     assert_eq!(node.ask(fd, &format!("SCAN {}", u64::MAX)), "*2 $1 0 *0");
+}
+
+#[test]
+fn a_rejected_pipeline_does_not_report_a_running_flush_as_not_executed() {
+    let options = Options { unsent_bytes_max: 1000, backlog_bytes_max: 32 << 10, ..Options::at("x") };
+    let mut node = Node::with(options, view(), Latest::new(routes(catalog(1, &["a:"]), None)), 0);
+    let fd = node.front.connect();
+    node.ask(fd, &format!("CLIENT ORDER RELAXED; SET x {}", "v".repeat(2000)));
+    // After further writes the front end expects a short value, so the FLUSHALL begins before the reply to the GET is unread.
+    fill(&mut node, fd, "k", 4);
+    node.front.driver.at(fd).stalled = true;
+    node.stalled.insert(2);
+    node.ask(fd, &format!("GET x; FLUSHALL{}", "; PING".repeat(10_000)));
+    for _ in 0..80 {
+        node.front.driver.now = node.front.driver.now.after(Duration::from_millis(50));
+        node.front.run();
+    }
+    node.front.driver.at(fd).stalled = false;
+    node.stalled.clear();
+    let replies = node.replies(fd);
+    assert!(replies.contains("vvv -INDETERMINATE FLUSHALL "), "{replies:.2400}");
+    assert_eq!(replies.matches("-OVERLOADED").count(), 10_000);
 }
