@@ -1,5 +1,6 @@
 //! `quorate ctl`: asks running nodes over their service planes.
 
+use super::chosen_group::{ChosenGroup, Listed};
 use super::evidence::{self, EvidenceArgs};
 use super::exit::{Exit, Failure};
 use super::feature_level::{self, LevelArgs};
@@ -9,6 +10,7 @@ use super::members::{self, KeysAsk, MembersAsk};
 use super::output::{Output, columns};
 use super::settings::read;
 use clap::{Args, Subcommand};
+use quorate_core::base::{GROUP_ONE, GroupId};
 use quorate_core::protocol::ProtocolKind;
 use quorate_node::admin::client::{Client, ClientError, PATIENCE};
 use quorate_node::admin::{Facts, Token};
@@ -25,6 +27,9 @@ pub struct CtlArgs {
     /// Any node's configuration file, which lists the admin endpoints
     #[arg(long, short, global = true, env = "QUORATE_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
+    /// The group to query or change, for status, leader, members and evidence [default: group 1; for evidence, all]
+    #[arg(long, global = true, value_name = "NAME[/PARTITION]|ID")]
+    group: Option<String>,
     #[command(subcommand)]
     what: Ask,
 }
@@ -89,8 +94,10 @@ impl From<ClientError> for Failure {
 pub fn run(args: &CtlArgs, output: Output) -> Result<(), Failure> {
     let nodes = Nodes::of(args)?;
     match &args.what {
-        Ask::Evidence(what) => evidence::run(what, &nodes.addresses, nodes.config.as_ref(), output),
-        Ask::Status => status(&nodes.ask(), output),
+        Ask::Evidence(what) => {
+            evidence::run_for(what, &nodes.addresses, nodes.config.as_ref(), nodes.group.as_ref(), output)
+        }
+        Ask::Status => status(&nodes.ask()?, nodes.group_id()?, output),
         Ask::Members { what: None | Some(MembersAsk::List) } => nodes.members(output),
         Ask::Members { what: Some(what) } => {
             members::change(what, &nodes.addresses, nodes.config.as_ref(), args.config.as_deref(), output)
@@ -110,7 +117,7 @@ pub fn run(args: &CtlArgs, output: Output) -> Result<(), Failure> {
         Ask::FeatureLevel(what) => {
             feature_level::run(what, &nodes.addresses, || nodes.token(what.token_file.as_ref()), output)
         }
-        Ask::Leader { change: None } => leader(&nodes.ask(), output),
+        Ask::Leader { change: None } => leader(&nodes.ask()?, output),
         Ask::Leader { change: Some(LeaderAsk::Transfer { to, token_file }) } => {
             transfer(&nodes, *to, nodes.token(token_file.as_ref())?, output)
         }
@@ -123,6 +130,7 @@ struct Nodes {
     /// As the configuration names it.
     token_file: Option<PathBuf>,
     config: Option<Resolved>,
+    group: Option<ChosenGroup>,
 }
 
 /// One node's answer.
@@ -130,6 +138,7 @@ type Answered = (String, Result<Facts, ClientError>);
 
 impl Nodes {
     fn of(args: &CtlArgs) -> Result<Nodes, Failure> {
+        args.check_group()?;
         let mut addresses = admin_endpoints(&args.endpoints)?;
         let config = args.config.as_ref().map(|path| read(path)).transpose()?;
         let is_offline = matches!(&args.what, Ask::Evidence(what) if what.is_offline());
@@ -141,7 +150,12 @@ impl Nodes {
             return Err(Failure::new(Exit::Usage, message));
         }
         let token_file = config.as_ref().map(|config| config.admin.token_file.clone());
-        Ok(Nodes { addresses, token_file, config })
+        let group = args.group.as_ref().map(|typed| ChosenGroup::find(&addresses, typed)).transpose()?;
+        Ok(Nodes { addresses, token_file, config, group })
+    }
+
+    fn group_id(&self) -> Result<Option<GroupId>, Failure> {
+        self.group.as_ref().map(ChosenGroup::id).transpose()
     }
 
     /// The admin token in `file`, or in the file that the configuration names.
@@ -151,9 +165,19 @@ impl Nodes {
         Token::read(path).map_err(|error| Failure::new(Exit::Io, error.to_string()))
     }
 
-    fn ask(&self) -> Vec<Answered> {
-        let ask = |address: &String| (address.clone(), Client::new(address, PATIENCE, None).status());
-        self.addresses.iter().map(ask).collect()
+    /// The status of every node; with `--group`, that group's status on its members.
+    fn ask(&self) -> Result<Vec<Answered>, Failure> {
+        let id = self.group_id()?;
+        let ask = |address: &String| {
+            let answer =
+                id.map_or_else(|| Client::new(address, PATIENCE, None).status(), |id| status_of(address, id));
+            (address.clone(), answer)
+        };
+        let answers = self.addresses.iter().map(ask).collect();
+        match &self.group {
+            Some(group) => of_members(answers, &group.first.members),
+            None => Ok(answers),
+        }
     }
 
     /// Who is in the group, as most of those say who answer; the first of them shows its links.
@@ -172,8 +196,50 @@ impl Nodes {
         let differ = told.iter().filter(|other| other.group != shown.group);
         let differ = differ.map(|other| format!("{} reports a different membership", other.address));
         let failed: Vec<String> = failed.iter().map(ClientError::to_string).chain(differ).collect();
-        members(shown, &failed, output)
+        match self.group.as_ref().filter(|group| !group.includes(GROUP_ONE)) {
+            Some(group) => members(&shown.within(&group.first), &failed, output),
+            None => members(shown, &failed, output),
+        }
     }
+}
+
+impl CtlArgs {
+    fn check_group(&self) -> Result<(), Failure> {
+        let why = match &self.what {
+            _ if self.group.is_none() => return Ok(()),
+            Ask::Evidence(what) if what.is_offline() => {
+                "--group needs running nodes; leave it out, and pass the directory evidence/group-ID to --from"
+            }
+            Ask::Status | Ask::Leader { .. } | Ask::Evidence(_) => return Ok(()),
+            Ask::Members { what: None | Some(MembersAsk::List) } => return Ok(()),
+            _ => "this command applies to the whole cluster; leave out --group",
+        };
+        Err(Failure::new(Exit::Usage, why))
+    }
+}
+
+fn status_of(address: &str, group: GroupId) -> Result<Facts, ClientError> {
+    let reply = Client::new(address, PATIENCE, None).get(&format!("/statusz?group={}", group.0))?;
+    serde_json::from_str(&reply.body).map_err(|error| ClientError::Foreign {
+        address: address.to_owned(),
+        why: format!("/statusz: {error}"),
+    })
+}
+
+/// Keeps the answers that count towards a group's majority. A silent node may be any node, so it counts while members are missing.
+fn of_members(mut answers: Vec<Answered>, members: &[u8]) -> Result<Vec<Answered>, Failure> {
+    answers.retain(|(_, answer)| answer.as_ref().map_or(true, |facts| members.contains(&facts.node)));
+    let mut missing =
+        members.len().saturating_sub(answers.iter().filter(|(_, answer)| answer.is_ok()).count());
+    answers
+        .retain(|(_, answer)| answer.is_ok() || missing.checked_sub(1).map(|left| missing = left).is_some());
+    if answers.is_empty() {
+        let message = format!(
+            "no queried node is a member of this group; query the nodes {members:?}, or pass --config FILE"
+        );
+        return Err(Failure::new(Exit::Usage, message));
+    }
+    Ok(answers)
 }
 
 /// The admin endpoints that `--endpoints` names, each once: a node that is named twice must not count twice towards a majority.
@@ -213,6 +279,21 @@ impl Told {
                 .retain(|name, _| !["node", "boundary", "base_slot", "base_digest"].contains(&name.as_str()));
         }
         Ok(Told { address: address.to_string(), facts, answer, group })
+    }
+
+    /// The same for a group other than group 1. Its members never change, and it has no native clients.
+    fn within(&self, group: &Listed) -> Told {
+        let is_member = |member: &&Value| group.members.iter().any(|id| member["id"] == *id);
+        let members: Vec<&Value> =
+            self.answer["members"].as_array().into_iter().flatten().filter(is_member).collect();
+        let is_byzantine =
+            ProtocolKind::named(&group.protocol).is_some_and(|kind| kind.capabilities().is_byzantine());
+        let faulty = if is_byzantine { group.members.len().saturating_sub(1) / 3 } else { 0 };
+        let answer = json!({
+            "epoch": 0, "f": faulty, "operator": self.answer["operator"], "members": members, "clients": [], "retired": [], "base_slot": 0,
+        });
+        let facts = Facts { protocol: group.protocol.clone(), ..self.facts.clone() };
+        Told { address: self.address.clone(), facts, answer, group: Value::Null }
     }
 }
 
@@ -272,12 +353,20 @@ fn no_leader(answers: &[Answered]) -> Failure {
     Failure::new(Exit::Unhealthy, message)
 }
 
-fn status(answers: &[Answered], output: Output) -> Result<(), Failure> {
-    let warnings = warnings(answers);
+fn status(answers: &[Answered], group: Option<GroupId>, output: Output) -> Result<(), Failure> {
+    let mut warnings = warnings(answers);
+    let text = match group {
+        Some(group) => format!("group {}:\n{}", group.0, table(answers)),
+        None => {
+            warnings.extend(warnings_of_groups(answers));
+            groups_table(answers)
+                .map_or_else(|| table(answers), |groups| format!("group 1:\n{}\n{groups}", table(answers)))
+        }
+    };
     let nodes: Vec<Value> = answers.iter().map(as_json).collect();
     output.print(
-        || warnings.iter().fold(table(answers), |text, warning| format!("{text}warning: {warning}\n")),
-        || json!({"leader": agreed(answers), "nodes": nodes, "warnings": warnings}),
+        || warnings.iter().fold(text, |text, warning| format!("{text}warning: {warning}\n")),
+        || json!({"group": group.unwrap_or(GROUP_ONE).0, "leader": agreed(answers), "nodes": nodes, "warnings": warnings}),
     );
     if is_leaderless(answers) || agreed(answers).is_some() { Ok(()) } else { Err(no_leader(answers)) }
 }
@@ -296,6 +385,43 @@ fn warnings(answers: &[Answered]) -> Vec<String> {
         }
     }
     warnings
+}
+
+fn warnings_of_groups(answers: &[Answered]) -> Vec<String> {
+    let all = || answers.iter().filter_map(|(_, answer)| answer.as_ref().ok());
+    let newest = all().map(|facts| facts.catalog_version).max().unwrap_or(0);
+    let mut warnings = Vec::new();
+    for Facts { node, groups, catalog_version, .. } in all() {
+        if 1 < groups.total && 0 < groups.leaderless {
+            let (count, hosted) = (groups.leaderless, groups.hosted);
+            warnings.push(format!("node {node} knows no leader for {count} of its {hosted} groups; see `quorate ctl groups list`"));
+        }
+        if *catalog_version < newest {
+            warnings.push(format!(
+                "node {node} has version {catalog_version} of the list of groups, and others have {newest}"
+            ));
+        }
+    }
+    warnings
+}
+
+/// How the groups are spread over the nodes. `None` for one group on one shard.
+fn groups_table(answers: &[Answered]) -> Option<String> {
+    let all = || answers.iter().filter_map(|(_, answer)| answer.as_ref().ok());
+    let newest =
+        all().max_by_key(|facts| facts.catalog_version).filter(|f| 1 < f.groups.total || 1 < f.shards)?;
+    let head = ["NODE", "MEMBER OF", "LEADS", "AWAKE", "NO LEADER"].map(String::from).to_vec();
+    let row = |Facts { node, groups, .. }: &Facts| {
+        let counts =
+            [groups.hosted, groups.led, groups.awake, groups.leaderless].map(|count| count.to_string());
+        std::iter::once(node.to_string()).chain(counts).collect()
+    };
+    let counted = |count: u64, noun: &str| format!("{count} {noun}{}", if count == 1 { "" } else { "s" });
+    let (groups, shards) = (counted(newest.groups.total, "group"), counted(newest.shards.into(), "shard"));
+    Some(format!(
+        "{groups} on {shards}:\n{}",
+        columns(&std::iter::once(head).chain(all().map(row)).collect::<Vec<_>>())
+    ))
 }
 
 fn as_json((address, answer): &Answered) -> Value {
@@ -399,7 +525,7 @@ fn leader(answers: &[Answered], output: Output) -> Result<(), Failure> {
 
 /// Asks the leader to let another node lead.
 fn transfer(nodes: &Nodes, to: Option<u8>, token: Token, output: Output) -> Result<(), Failure> {
-    let answers = nodes.ask();
+    let answers = nodes.ask()?;
     let leader = agreed(&answers).ok_or_else(|| no_leader(&answers))?;
     let leads = |answered: &&Answered| answered.1.as_ref().is_ok_and(|facts| facts.node == leader);
     let (address, _) = answers.iter().find(leads).ok_or_else(|| {
@@ -408,7 +534,9 @@ fn transfer(nodes: &Nodes, to: Option<u8>, token: Token, output: Output) -> Resu
         );
         Failure::new(Exit::Usage, message)
     })?;
-    let path = to.map_or("/leader/transfer".to_string(), |to| format!("/leader/transfer?to={to}"));
+    let group = nodes.group_id()?.map(|group| format!("group={}", group.0));
+    let query: Vec<String> = to.map(|to| format!("to={to}")).into_iter().chain(group).collect();
+    let path = format!("/leader/transfer{}{}", if query.is_empty() { "" } else { "?" }, query.join("&"));
     let reply = Client::new(address, PATIENCE, Some(token)).post(&path)?;
     let outcome: Value = serde_json::from_str(&reply.body).unwrap_or_default();
     output.print(
@@ -462,6 +590,29 @@ mod tests {
     }
 
     #[test]
+    fn only_members_count_towards_the_majority_of_a_group() {
+        let five = || vec![answer(1, Some(1)), answer(2, Some(1)), answer(3, None), silent(), silent()];
+        assert_eq!(agreed(&five()), None);
+        assert_eq!(agreed(&of_members(five(), &[1, 2, 4]).unwrap()), Some(1));
+        assert_eq!(agreed(&of_members(five(), &[1, 4, 5]).unwrap()), None);
+        assert_eq!(of_members(vec![answer(3, None)], &[1, 2]).unwrap_err().exit, Exit::Usage);
+    }
+
+    #[test]
+    fn groups_are_summarised_only_where_there_are_several() {
+        assert_eq!(groups_table(&[answer(1, Some(1))]), None);
+        let mut facts = Facts { node: 2, shards: 2, catalog_version: 4, ..Facts::default() };
+        (facts.groups.total, facts.groups.hosted, facts.groups.leaderless) = (5, 4, 1);
+        let answers = [answer(1, Some(1)), ("h:2".into(), Ok(facts))];
+        assert!(groups_table(&answers).unwrap().starts_with("5 groups on 2 shards:"));
+        let warnings = warnings_of_groups(&answers).join("\n");
+        assert!(
+            warnings.contains("node 1 has version 0")
+                && warnings.contains("node 2 knows no leader for 1 of its 4")
+        );
+    }
+
+    #[test]
     fn an_epoch_is_told_apart_from_its_views() {
         let facts = |epoch, term| Facts { epoch, term, ..Facts::default() };
         assert_eq!([reign(&facts(3, 2)), reign(&facts(0, 7))], ["3.2", "7"]);
@@ -473,7 +624,7 @@ mod tests {
         let foreign = ("h:1".into(), Err(ClientError::Foreign { address: "h:1".into(), why: "RESP".into() }));
         assert!(no_leader(&[silent(), foreign]).message.contains("not its client or peer port"));
         assert_eq!(no_leader(&[silent(), answer(1, None)]).exit, Exit::Unhealthy);
-        assert_eq!(status(&[silent()], Output::Json).unwrap_err().exit, Exit::NoConnection);
+        assert_eq!(status(&[silent()], None, Output::Json).unwrap_err().exit, Exit::NoConnection);
         let text = table(&[answer(1, Some(1)), silent()]);
         assert!(text.contains("h:1") && text.contains("no connection to h:9"), "{text}");
     }

@@ -1,12 +1,15 @@
 //! `quorate ctl evidence`: proof that replicas lie, as nodes keep it or as it lies in files, judged here with the keys of the members of
 //! its time: those that a configuration lists, and those that follow from them by what nodes, or a file, show.
 
+use super::chosen_group::ChosenGroup;
 use super::exit::{Exit, Failure};
 use super::lineage;
 use super::output::{Output, columns};
 use bytes::Bytes;
 use clap::Args;
 use quorate_core::base::hex::{from_hex, to_hex};
+use quorate_core::base::{GROUP_ONE, GroupId};
+use quorate_core::catalog::Catalog;
 use quorate_core::protocol::bft::{CertificateChain, Verdict};
 use quorate_core::protocol::registry;
 use quorate_node::admin::client::{Client, ClientError, PATIENCE};
@@ -14,6 +17,7 @@ use quorate_node::admin::keeper::proofs;
 use quorate_node::members;
 use quorate_runtime::config::Resolved;
 use serde_json::{Value, json};
+use std::cell::OnceCell;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
@@ -52,6 +56,17 @@ pub fn run(
     config: Option<&Resolved>,
     output: Output,
 ) -> Result<(), Failure> {
+    run_for(args, nodes, config, None, output)
+}
+
+/// The same, for the chosen groups only.
+pub(super) fn run_for(
+    args: &EvidenceArgs,
+    nodes: &[String],
+    config: Option<&Resolved>,
+    chosen: Option<&ChosenGroup>,
+    output: Output,
+) -> Result<(), Failure> {
     if args.verify && config.is_none() {
         let message = "--verify needs the members' keys; pass --config FILE";
         return Err(Failure::new(Exit::Usage, message));
@@ -63,10 +78,16 @@ pub fn run(
     } else {
         ask(nodes, &mut all)?
     };
+    all.retain(|proof, _| chosen.is_none_or(|chosen| chosen.includes(group_of(proof))));
     let lineage = config.map(|config| lineage_of(args, config, nodes)).transpose()?;
+    let catalog = OnceCell::new();
     let judged = |proof: &Bytes| {
         let (config, lineage) = config.zip(lineage.as_ref())?;
-        Some(registry::verify_evidence(&config.protocol_settings(), lineage, proof))
+        let catalog = || catalog.get_or_init(|| trusted_catalog(config, lineage, nodes));
+        Some(match group_of(proof) {
+            GROUP_ONE => registry::verify_evidence(&config.protocol_settings(), lineage, proof),
+            group => verify_in(catalog(), group, config, proof),
+        })
     };
     let exhibits: Vec<Exhibit> =
         all.into_iter().map(|(proof, seen_by)| Exhibit { verdict: judged(&proof), proof, seen_by }).collect();
@@ -77,6 +98,37 @@ pub fn run(
     match lineage.filter(|_| args.verify) {
         Some(lineage) => sum_up(&exhibits, lineage.latest().epoch),
         None => Ok(()),
+    }
+}
+
+/// A proof that cannot be decoded counts as group 1's, where it is found invalid.
+fn group_of(proof: &[u8]) -> GroupId {
+    registry::read_evidence(proof).map_or(GROUP_ONE, |claim| claim.group)
+}
+
+/// The newest catalog that a node shows with the operator's signature, or else the one in the configuration. An unsigned catalog could
+/// give a node any key.
+fn trusted_catalog(config: &Resolved, lineage: &CertificateChain, nodes: &[String]) -> Catalog {
+    let shown = |address: &String| {
+        let reply = Client::new(address, PATIENCE, None).get("/catalog").ok()?;
+        Catalog::decode(&from_hex(serde_json::from_str::<Value>(&reply.body).ok()?["catalog"].as_str()?)?)
+    };
+    let is_trusted = |catalog: &Catalog| {
+        catalog.cluster == config.cluster.id && catalog.is_signed_by(lineage.latest().operator)
+    };
+    let newest = nodes.iter().filter_map(shown).filter(is_trusted).max_by_key(|catalog| catalog.version);
+    newest.unwrap_or_else(|| config.catalog())
+}
+
+/// Verifies a proof of a group other than group 1. The keys of such a group never change.
+fn verify_in(catalog: &Catalog, group: GroupId, config: &Resolved, proof: &[u8]) -> Verdict {
+    match catalog.class_of(group) {
+        None => Verdict::Unknown,
+        Some(class) if !class.protocol.capabilities().is_byzantine() => Verdict::Fails(0),
+        Some(class) => {
+            let chain = CertificateChain::new(group, class.membership());
+            registry::verify_evidence(&config.protocol_settings(), &chain, proof)
+        }
     }
 }
 
@@ -99,6 +151,14 @@ fn sum_up(exhibits: &[Exhibit], known: u64) -> Result<(), Failure> {
         return Err(Failure::new(Exit::CheckFailed, message));
     }
     let unknown = exhibits.iter().filter(|one| one.verdict == Some(Verdict::Unknown));
+    if let Some(group) = unknown.clone().map(|one| group_of(&one.proof)).find(|group| *group != GROUP_ONE) {
+        let message = format!(
+            "the proofs of group {} cannot be verified: it is neither in the configuration nor in a signed catalog of the queried nodes; \
+             name running nodes with --endpoints, unless the group was dropped",
+            group.0
+        );
+        return Err(Failure::new(Exit::Unknown, message));
+    }
     let whose: Vec<String> = unknown.map(|one| format!("node {}", claim(one).0)).collect();
     if !whose.is_empty() {
         let message = format!(
@@ -115,7 +175,7 @@ fn sum_up(exhibits: &[Exhibit], known: u64) -> Result<(), Failure> {
 fn read(path: &Path, all: &mut BTreeMap<Bytes, Vec<String>>) -> Result<(), Failure> {
     let io = |error: std::io::Error| Failure::new(Exit::Io, format!("{}: {error}", path.display()));
     let found = match path.is_dir() {
-        true => proofs::survey(path).map_err(io)?,
+        true => proofs::survey_all(path).map_err(io)?.into_values().flatten().collect(),
         false => vec![(path.to_path_buf(), std::fs::read(path).map_err(io)?.into())],
     };
     for (path, proof) in found {
@@ -176,6 +236,10 @@ fn table(exhibits: &[Exhibit]) -> String {
     let head = ["ACCUSED", "KIND", "VERDICT", "DETAILS", "HELD BY"].map(String::from).to_vec();
     let row = |exhibit: &Exhibit| {
         let (accused, kind, what) = claim(exhibit);
+        let what = match group_of(&exhibit.proof) {
+            GROUP_ONE => what,
+            group => format!("in group {}, {what}", group.0),
+        };
         vec![accused, kind.into(), verdict(exhibit), what, exhibit.seen_by.join(", ")]
     };
     columns(&std::iter::once(head).chain(exhibits.iter().map(row)).collect::<Vec<_>>())
@@ -190,6 +254,7 @@ fn as_json(exhibit: &Exhibit) -> Value {
     };
     json!({
         "accused": accused.parse::<u8>().ok(),
+        "group": group_of(&exhibit.proof).0,
         "kind": kind,
         "what": what,
         "kept_by": exhibit.seen_by,
@@ -302,6 +367,35 @@ mod tests {
             let verdict = registry::verify_evidence(&config.protocol_settings(), known, &accusation.encode());
             assert_eq!(verdict, expected, "{accusation:?}");
         }
+    }
+
+    #[test]
+    fn a_proof_of_another_group_is_judged_by_the_members_of_that_group() {
+        use super::super::{init, topology};
+        use quorate_core::wire::pbft::signed_checkpoint;
+        let scratch = quorate_runtime::io::scratch::Scratch::new("judged-groups");
+        let groups =
+            ["rules:pbft:r", "limits:pbft:l", "chat:raft:c"].map(|flag| topology::definition(flag).unwrap());
+        let topology = topology::Topology { groups: groups.to_vec(), ..Default::default() };
+        let config = init::create_with(&init::InitArgs::of(scratch.path(), 4), &topology)
+            .unwrap()
+            .first_config()
+            .unwrap();
+        let key = quorate_node::keys::read(&config.node.key_file).unwrap().signing();
+        let verdict = |claimed, signed_for| {
+            let signed = |value| {
+                let vote = Vote { slot: Slot(64), digest: Digest([value; 32]) };
+                (vote, key.sign(&signed_checkpoint(GroupId(signed_for), &vote)))
+            };
+            let proof = Proof::Checkpoints(signed(1), signed(2));
+            let proof = Accusation { group: GroupId(claimed), accused: NodeId(1), proof }.encode();
+            verify_in(&config.catalog(), group_of(&proof), &config, &proof)
+        };
+        assert_eq!([verdict(2, 2), verdict(3, 3)], [Verdict::Convicts(0); 2]);
+        assert_eq!(
+            [verdict(3, 2), verdict(4, 4), verdict(5, 5)],
+            [Verdict::Fails(0), Verdict::Fails(0), Verdict::Unknown]
+        );
     }
 
     #[test]

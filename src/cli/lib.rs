@@ -6,6 +6,7 @@
 pub mod bench;
 pub mod check;
 mod choices;
+mod chosen_group;
 pub mod client;
 pub mod cluster;
 pub mod completions;
