@@ -242,7 +242,7 @@ pub const KNOBS: &[Knob] = &[
         "peer.queue_bytes_max",
         size(limits::FRAME_BYTES_MAX, 1024 * MIB),
         Value("32MiB"),
-        "Maximum bytes queued for one peer; beyond it, frames are dropped and resent later. Each slow peer can use this much memory.",
+        "Maximum bytes queued for one peer in each shard; beyond it, frames are dropped and resent later. Each slow peer can use this much memory, and a quarter more with several groups.",
     ),
     knob(
         "peer.reconnect_min",
@@ -447,13 +447,13 @@ pub const KNOBS: &[Knob] = &[
         "placement.cores",
         Text,
         Value("1"),
-        "Number of data-plane threads, 1 to 64; at most 7 are used. More threads help only if each has its own core, because waking another core costs 2.5 us. Can also list the roles of each thread: 4 means `rx take tx reply, open seal, replica store, log`.",
+        "Number of data-plane threads per shard, 1 to 64; at most 7 are used. More threads help only if each has its own core, because waking another core costs 2.5 us. Can also list the roles of each thread: 4 means `rx take tx reply, open seal, replica store, log`.",
     ),
     knob(
         "placement.first_core",
         integer(0, 4095),
         Value("0"),
-        "The core that the first thread is pinned to. Further threads use the following cores.",
+        "The core that the first thread is pinned to. Further threads, and further shards, use the following cores.",
     ),
     knob(
         "placement.pin",
