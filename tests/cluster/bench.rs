@@ -154,3 +154,22 @@ fn the_measure_script_replaces_only_the_table_of_its_page() {
         (old.find("| Configuration").unwrap(), old.find("\n<!-- scripts/measure: end").unwrap());
     assert_eq!(std::fs::read_to_string(page).unwrap(), format!("{}{table}{}", &old[..begin], &old[end..]));
 }
+
+#[test]
+fn a_verified_bench_of_busy_and_idle_groups_outlives_a_node() {
+    let turn = Cluster::init("bench-groups", 3);
+    let args = "bench --nodes 3 --groups 2 --partitions 3 --idle-groups 50 --shards 2 --verify --reads 40 --kill-leader-at 500ms \
+                --duration 1500ms --warm-up 300ms -c 12 -P 4 --keys 2000 --no-results -o json";
+    let report = bench(&turn, args);
+    for (name, value) in
+        [("groups", 2), ("partitions", 3), ("busy_groups", 6), ("idle_groups", 50), ("shards", 2)]
+    {
+        assert_eq!(report[name], value, "{name}: {report}");
+    }
+    assert_eq!(report["verified"]["linearizable"], true, "{report}");
+    for figure in
+        [&report["recovery_ms"], &report["idle_recovery_ms"], &report["at_rest"]["memory_bytes_per_node"]]
+    {
+        assert!(Some(0.0) < figure.as_f64(), "{report}");
+    }
+}

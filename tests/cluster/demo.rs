@@ -34,6 +34,7 @@ fn a_demonstration_of_pbft_does_what_it_says_and_leaves_nothing() {
     let port = free_base(4).to_string();
     let mut command = quorate();
     command.args(["demo", "--protocol", "pbft", "--nodes", "4", "--base-port", &port]);
+    command.args(["--group", "chat:raft:chat:"]);
     let spawned = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn();
     let mut demo = Demo(spawned.expect("quorate runs"));
     let mut said = BufReader::new(demo.0.stdout.take().expect("piped"));
@@ -46,6 +47,11 @@ fn a_demonstration_of_pbft_does_what_it_says_and_leaves_nothing() {
     let proposed = |word: &str| lines.iter().find(|line| line.contains(word)).expect("it is proposed");
     assert_eq!(type_in(proposed(" SET greeting")), Reply::ok());
     assert_eq!(type_in(proposed(" GET greeting")), Reply::bulk("hello"));
+    assert_eq!(
+        proposed("chat:*").split_whitespace().collect::<Vec<_>>(),
+        ["chat", "raft", "chat:*", "1", "1,2,3,4"]
+    );
+    assert_eq!(type_in(&proposed(" SET greeting").replace("greeting", "chat:greeting")), Reply::ok());
     let files = Path::new(proposed("Files: ").trim_start_matches("Files: "));
     assert!(files.join("node-4.toml").exists(), "{files:?}");
 

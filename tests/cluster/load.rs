@@ -39,6 +39,8 @@ struct Written {
 /// What all clients share.
 struct Shared {
     begun: Instant,
+    /// The keys are spread over these prefixes.
+    prefixes: &'static [&'static str],
     stop: AtomicBool,
     operations: AtomicU64,
     written: Mutex<Vec<Written>>,
@@ -73,6 +75,11 @@ impl Load {
         Load::through(cluster, (1..=cluster.clients.len()).collect())
     }
 
+    /// The same with keys that are spread over several prefixes.
+    pub fn with_prefixes(cluster: &Cluster, prefixes: &'static [&'static str]) -> Load {
+        Load::of((1..).zip(cluster.clients.clone()).collect(), prefixes)
+    }
+
     /// The same through some nodes only.
     pub fn through(cluster: &Cluster, nodes: Vec<usize>) -> Load {
         Load::at(nodes.iter().map(|node| (*node, cluster.clients[node - 1].clone())).collect())
@@ -80,11 +87,16 @@ impl Load {
 
     /// The same through some nodes, or native clients, that are there.
     pub fn at(places: Vec<(usize, String)>) -> Load {
+        Load::of(places, &[""])
+    }
+
+    fn of(places: Vec<(usize, String)>, prefixes: &'static [&'static str]) -> Load {
         let addresses: Vec<String> = places.iter().map(|(_, address)| address.clone()).collect();
         let history = Shelf::default();
         let recorder = Recorder::new(history.clone(), Some(Model::Any)).expect("memory takes everything");
         let shared = Arc::new(Shared {
             begun: Instant::now(),
+            prefixes,
             stop: AtomicBool::new(false),
             operations: AtomicU64::new(0),
             written: Mutex::new(Vec::new()),
@@ -145,10 +157,10 @@ impl Load {
     pub fn finish(self, cluster: &Cluster) {
         self.shared.stop.store(true, Ordering::Relaxed);
         self.clients.into_iter().for_each(|client| client.join().expect("a client that ends"));
-        let begun = self.shared.begun;
+        let Shared { begun, prefixes, .. } = *self.shared;
         let epochs = self.shared.operations.load(Ordering::Relaxed) / OPERATIONS;
         let keys: Vec<String> =
-            (0..=epochs).flat_map(|epoch| (0..KEYS).map(move |key| name(epoch, key))).collect();
+            (0..=epochs).flat_map(|epoch| (0..KEYS).map(move |key| name(prefixes, epoch, key))).collect();
         let running = cluster.running();
         let is_there = |id: &usize| NODES_MAX < *id || running.contains(id);
         for (id, address) in self.places.iter().filter(|(id, _)| is_there(id)) {
@@ -201,10 +213,10 @@ struct Worker {
     shared: Arc<Shared>,
 }
 
-fn name(epoch: u64, key: u64) -> String {
+fn name(prefixes: &[&str], epoch: u64, key: u64) -> String {
     // Every fourth counts.
     let kind = if key.is_multiple_of(4) { "counter" } else { "register" };
-    format!("{kind}:{epoch}:{key}")
+    format!("{}{kind}:{epoch}:{key}", prefixes[(key / 4) as usize % prefixes.len()])
 }
 
 impl Worker {
@@ -218,7 +230,7 @@ impl Worker {
             }
             let epoch = self.shared.operations.fetch_add(1, Ordering::Relaxed) / OPERATIONS;
             let key = self.random.below(KEYS);
-            self.operate(&name(epoch, key), key.is_multiple_of(4));
+            self.operate(&name(self.shared.prefixes, epoch, key), key.is_multiple_of(4));
         }
     }
 

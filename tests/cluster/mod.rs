@@ -7,6 +7,7 @@ mod demo;
 mod faults;
 mod flood;
 mod full_disk;
+mod groups;
 mod groups_admin;
 mod groups_clients;
 pub mod harness;
