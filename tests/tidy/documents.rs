@@ -98,6 +98,7 @@ fn settings_exist(file: &File) -> Vec<String> {
                 && word != knobs::MEMBERS_KEY
                 && word != knobs::CLIENTS_KEY
                 && word != knobs::JOINED_KEY
+                && word != knobs::GROUPS_KEY
             {
                 wrong.push(format!("{}: there is no setting {word}", file.path));
             }

@@ -65,7 +65,8 @@ impl Resolved {
         // Only the first: a protocol that a later release adds to the registry must not change the fingerprint.
         let first_byzantine = ProtocolKind::ALL.into_iter().find(|kind| kind.capabilities().is_byzantine());
         let Some(protocol) = first_byzantine.filter(|kind| *kind != self.group.protocol) else { return };
-        let inherits_quota = |group: &Definition| group.protocol == protocol && group.memory_max.is_none();
+        let inherits_quota =
+            |group: &Definition| group.protocol.capabilities().is_byzantine() && group.memory_max.is_none();
         let has_to_agree = self.cluster.groups.iter().any(inherits_quota);
         let settings = Settings {
             // Each class has its own f, in the catalog.
