@@ -163,3 +163,25 @@ fn an_older_copy_of_one_shards_log_is_refused_and_a_restart_is_not() {
     let said = refusal(&mut cluster, 3);
     assert!(said.contains("older copy") && said.contains("durable up to batch"), "{said}");
 }
+
+#[test]
+fn a_byzantine_group_on_another_shard_has_its_signatures_checked_on_a_dedicated_core() {
+    let mut cluster =
+        Cluster::init_flags("shards-mixed", 4, &["--shards", "2", "--group", "rules:pbft:rules:"]);
+    (1..=4).for_each(|node| cluster.set(node, "placement", "cores", "2"));
+    cluster = cluster.patient().serving();
+    (1..=4).for_each(|node| await_groups(&cluster, node));
+    for (node, count) in (1..=4).cycle().zip(1..=20) {
+        let reply = cluster.client(node).command(&["INCR", "rules:hits"]).expect("the node runs");
+        assert_eq!(reply, Reply::Integer(count));
+    }
+    let facts = status(&cluster, 1, "?group=2");
+    assert_eq!((facts.protocol.as_str(), facts.shard), ("pbft", 1));
+    let is_checked = |line: &str| {
+        let series = "quorate_signatures_checked_ahead_total{node=\"1\",shard=\"1\"} ";
+        line.strip_prefix(series).is_some_and(|count| count != "0")
+    };
+    let checked =
+        || http_get(&cluster.admins[0], "/metrics").filter(|(_, text)| text.lines().any(is_checked));
+    await_some(checked, || "shard 1 checks signatures before its replica sees them".to_string());
+}
