@@ -140,19 +140,8 @@ pub fn wire(
 
 /// Makes the other agents of one shard, and connects them all.
 pub fn wire_shard(begun: Begun, secrets: Secrets, booted: BootedShard, around: Surroundings) -> Wired {
-    let Begun {
-        clients,
-        ending,
-        directory,
-        caller,
-        shard,
-        front,
-        peer_port,
-        view,
-        numbers,
-        told,
-        store_told,
-    } = begun;
+    let Begun { clients, ending, directory, caller, shard, front, view, numbers, told, .. } = begun;
+    let (peer_port, store_told) = (begun.peer_port, begun.store_told);
     let Surroundings { doorbells, keeper: bell, entropy, liars, judges } = around;
     let (config, sizes, roster) = (directory.config(), directory.sizes(), directory.roster().clone());
     let (rings, mouth) = Rings::new(sizes).around(config.node.id, liars);

@@ -1,3 +1,5 @@
+//! The exchange between several shards on one thread. The tests play the front ends and the replicas.
+
 use super::collector::DROPPED_WAIT;
 use super::dispatcher::WAITING_MAX;
 use super::*;
