@@ -32,8 +32,11 @@ pub(super) struct Call {
 /// A handle to the exchange for other threads. All clones are equivalent.
 #[derive(Clone)]
 pub struct Caller {
-    shards: Arc<[(SyncSender<Call>, Arc<dyn Doorbell>)]>,
+    shards: Arc<[Mailbox]>,
 }
+
+/// One shard's queue of calls, and the doorbell of its dispatcher.
+type Mailbox = (SyncSender<Call>, Arc<dyn Doorbell>);
 
 impl Caller {
     pub(super) fn new(doorbells: &[Arc<dyn Doorbell>]) -> (Caller, Vec<Receiver<Call>>) {
