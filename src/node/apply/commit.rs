@@ -114,6 +114,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
             Replies { bytes: Vec::with_capacity(bytes), ends: Vec::with_capacity(commands), spent: 0 }
         });
         let admission = applier.apply(&entry, replies.as_mut());
+        shared.offer_catalog(self.id, applier.machine());
         let made = clock();
         shared.latency.saturating_record(made.since(at).as_nanos() as u64);
         self.snapshots.count_entry(entry.body.len());

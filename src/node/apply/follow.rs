@@ -1,5 +1,6 @@
-//! Keeps the agent's groups equal to those that the node's [`Directory`] places on its shard, and hands group 1's catalog to the directory.
+//! Keeps the agent's groups equal to those that the node's [`Directory`] places on its shard.
 
+use super::catalog::CatalogOffers;
 use super::hosted::{Hosted, RECLAIMED_PER_TURN};
 use super::intake::refusal;
 use super::replies::{GroupReplies, Losses};
@@ -34,15 +35,9 @@ pub(super) struct Follower<M: Observable, S> {
     losses: Losses,
     /// The sum of `losses` when the groups were last woken to resend, or `None` if no group sends digests.
     losses_seen: Option<u64>,
-    /// The version of the last catalog that was found in group 1.
-    offered: u64,
-    warnings: Vec<String>,
 }
 
 impl<M: Observable, S: BorrowMut<Applier<M>>> Follower<M, S> {
-    pub fn take_warnings(&mut self) -> Vec<String> {
-        std::mem::take(&mut self.warnings)
-    }
     fn hosted(&self, id: GroupId) -> Option<&Group> {
         self.groups.all.get(&id).map(Arc::as_ref).filter(|group| group.shard == self.shard && group.is_member)
     }
@@ -71,23 +66,14 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> ApplyAgent<M, S> {
     ) -> Self {
         let (mut agent, _) = Self::without_groups(own, ports);
         agent.shared.replies_kept_for = 2 * directory.config().times.answer_within;
+        agent.shared.catalogs = Some(CatalogOffers::new(directory.clone()));
         let nodes = peers.iter().filter(|(node, _)| !is_client(**node));
         let losses = Arc::new(nodes.map(|(node, numbers)| (*node, numbers.lost.clone())).collect());
         let mut seen = 0;
         let groups = directory.news(&mut seen).expect("a first call finds news");
-        let (unstarted, warnings) = (Vec::new(), Vec::new());
-        let follower = Follower {
-            directory,
-            shard,
-            seen,
-            groups,
-            factory,
-            unstarted,
-            losses,
-            losses_seen: None,
-            offered: 0,
-            warnings,
-        };
+        let unstarted = Vec::new();
+        let follower =
+            Follower { directory, shard, seen, groups, factory, unstarted, losses, losses_seen: None };
         for state in states {
             if let Some(group) = follower.start(state.borrow().group(), Some(state)) {
                 agent.host(group);
@@ -178,21 +164,6 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> ApplyAgent<M, S> {
             self.dropped.pop_front();
         }
         GROUPS_PER_TURN
-    }
-
-    /// Offers the catalog in group 1's state to the directory, once per version.
-    pub(super) fn offer_catalog(&mut self) {
-        let has_changed = std::mem::take(&mut self.shared.has_first_changed);
-        let (true, Some(follower)) = (has_changed, &mut self.follower) else { return };
-        let stored = self.groups.get(&GROUP_ONE).and_then(|first| first.applier().machine().catalog());
-        let Some(catalog) = stored.filter(|catalog| follower.offered != catalog.version) else { return };
-        let version = catalog.version;
-        follower.offered = version;
-        let Err(why) = follower.directory.offer(catalog.clone()) else { return };
-        let current = follower.directory.latest().catalog.version;
-        follower.warnings.push(format!(
-            "group 1 holds version {version} of the catalog of groups, but this node stays at version {current}: {why}"
-        ));
     }
 }
 

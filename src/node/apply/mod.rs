@@ -3,12 +3,14 @@
 //! A turn visits only groups that have work, in rotation. Each applies a bounded number of entries, answers the reads that are ready, and
 //! does one step of each background job.
 //!
-//! - The agent: `intake` sorts input by group, `schedule` decides which group runs, and `follow` starts and frees groups.
+//! - The agent: `intake` sorts input by group, `schedule` decides which group runs, `follow` starts and frees groups, and `catalog`
+//!   publishes group 1's catalog.
 //! - One group (`hosted`): `commit` has entries and reads, `snapshot` and `restore` have snapshots, `digest` has state digests, and `idle`
 //!   has what a group does when its input stops. `replies` sends replies to other nodes and to native clients.
 //! - `pace` spreads snapshots and digests over time, and `permits` limits how many snapshots are written at once.
 //! - `status`: published numbers and metrics. `keyspace` adds those of the Redis store, and is the only file that knows of it.
 
+mod catalog;
 mod commit;
 mod digest;
 #[cfg(test)]
@@ -97,6 +99,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> ApplyAgent<M, S> {
     fn host(&mut self, mut group: Hosted<M, S>) {
         group.last_change = self.shared.now;
         group.publish(&mut self.shared);
+        self.shared.offer_catalog(group.id, group.applier().machine());
         self.schedule.wake(group.id, &mut group.place);
         self.groups.insert(group.id, Box::new(group));
     }
@@ -130,7 +133,6 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> ApplyAgent<M, S> {
             Some(group) => group.turn(&mut self.shared, usize::MAX, clock),
             None => self.visit_groups(clock),
         };
-        self.offer_catalog();
         done + usize::from(
             self.shared.held.is_some() && self.shared.sole.is_some() && !self.shared.is_blocked,
         )
@@ -166,6 +168,10 @@ where
         is_superseded.then(|| incarnation::refusal("the log holds writes from a later start of this node"))
     }
     fn take_warnings(&mut self) -> Vec<String> {
-        self.follower.as_mut().map(Follower::take_warnings).unwrap_or_default()
+        self.shared
+            .catalogs
+            .as_mut()
+            .map(|catalogs| std::mem::take(&mut catalogs.warnings))
+            .unwrap_or_default()
     }
 }

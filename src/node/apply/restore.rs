@@ -59,6 +59,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
             Err(_) => self.fail_restore(shared),
             Ok(false) => {}
             Ok(true) => {
+                shared.offer_catalog(self.id, self.applier().machine());
                 let applied = self.applier().applied();
                 self.snapshots.restart(self.id, shared);
                 self.digests.restart(applied);

@@ -1,13 +1,14 @@
 //! [`Shared`]: the rings, the budget of a turn and the totals that all groups of an agent have in common.
 
-use super::Ports;
+use super::catalog::CatalogOffers;
 use super::idle::Spacing;
 use super::permits::Permits;
 use super::replies::GroupReplies;
 use super::status::Totals;
+use super::{Observable, Ports};
 use hdrhistogram::Histogram;
 use quorate_core::base::ring::Producer;
-use quorate_core::base::{GroupId, Instant, Origin};
+use quorate_core::base::{GROUP_ONE, GroupId, Instant, Origin};
 use quorate_core::wire::grouped::Selection;
 use quorate_core::wire::hop::{Answer, Decided, Digested, Keep, Load, Outgoing};
 use quorate_runtime::meter::latencies;
@@ -58,8 +59,7 @@ pub(super) struct Shared {
     pub idle_spacing: Spacing,
     /// How long after its last input a group keeps replies for retries.
     pub replies_kept_for: Duration,
-    /// Group 1 has changed since its catalog was last looked at.
-    pub has_first_changed: bool,
+    pub catalogs: Option<CatalogOffers>,
     /// The highest feature level of a group.
     pub level_max: u64,
     /// A log holds batches of a later incarnation of this node.
@@ -91,7 +91,7 @@ impl Shared {
             permits: Permits::default(),
             idle_spacing: Spacing::default(),
             replies_kept_for: Duration::ZERO,
-            has_first_changed: false,
+            catalogs: None,
             level_max: 0,
             is_superseded: false,
             totals: Totals::default(),
@@ -116,6 +116,17 @@ impl Shared {
     /// Whether the turn's budget and the ring allow another answer.
     pub fn may_answer(&mut self, group: GroupId) -> bool {
         self.spent.reply_bytes < REPLY_BYTES_PER_TURN && self.has_answer_space(group)
+    }
+    /// Call it after a change of the state and before any answer from that state. Commands that span groups rely on it: a front end
+    /// that has an answer of group 1 also has the routes of the catalog that group 1 held then.
+    #[inline]
+    pub fn offer_catalog(&mut self, group: GroupId, machine: &impl Observable) {
+        if group == GROUP_ONE
+            && let Some(catalog) = machine.catalog()
+            && let Some(catalogs) = &mut self.catalogs
+        {
+            catalogs.offer(catalog);
+        }
     }
     pub fn has_answer_space(&mut self, group: GroupId) -> bool {
         let has_space = self.answers_at.has_space(&mut self.ports.answers, group);

@@ -3,7 +3,7 @@
 use super::ApplyAgent;
 use super::hosted::Hosted;
 use super::shared::Shared;
-use quorate_core::base::{GROUP_ONE, GroupId, Number};
+use quorate_core::base::{GroupId, Number};
 use quorate_core::catalog::Catalog;
 use quorate_core::machine::{Admission, Applier, Buffered, Digestible, SimpleMachine};
 use quorate_runtime::meter::stages::Stage;
@@ -48,7 +48,7 @@ pub trait Observable: Digestible {
     /// Reports the machine's own metrics.
     fn report(&self, _labels: &[(&'static str, &str)], _to: &mut dyn Report) {}
 
-    /// The catalog of groups that the state holds. It is called after every turn that changed group 1.
+    /// The catalog of groups that the state holds. It is called after every entry of group 1, so it must be cheap.
     fn catalog(&self) -> Option<&Catalog> {
         None
     }
@@ -110,7 +110,6 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
             shared.totals.memory - std::mem::replace(&mut self.counts.memory, memory) + memory;
         let (applier, machine) = (self.applier(), self.applier().machine());
         shared.level_max = shared.level_max.max(applier.level());
-        shared.has_first_changed |= self.id == GROUP_ONE;
         self.progress.memory.set(memory);
         self.progress.due.set(machine.next_deadline().map_or(u64::MAX, |deadline| deadline.0));
         self.progress.settled.set(applier.sessions().last(shared.own));

@@ -45,6 +45,13 @@ pub(super) struct GroupRun {
     probes: u64,
 }
 
+/// A bound that a node's disk exceeds, with a description.
+#[derive(PartialEq, Eq, Debug)]
+pub(super) enum Excess {
+    Log(String),
+    Snapshots(String),
+}
+
 /// The steps of healing that precede the audit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Stage {
@@ -204,8 +211,8 @@ impl World {
         false
     }
 
-    /// The first excess on the disks of these nodes: the property, and a description.
-    pub(super) fn excess_on_disk(&self, live: &[usize]) -> Option<(&'static str, String)> {
+    /// The first excess on the disks of these nodes, and the node's index.
+    pub(super) fn excess_on_disk(&self, live: &[usize]) -> Option<(usize, Excess)> {
         self.groups.as_ref()?;
         live.iter().find_map(|index| {
             let node = &self.nodes[*index];
@@ -215,21 +222,23 @@ impl World {
                 &quorate_node::boot::snapshots(&super::node::data()),
             );
             let counts = files.iter().map(|(group, found)| (*group, found.len()));
-            let (property, what) =
+            let excess =
                 excess_snapshot(counts, &life.directory.latest().catalog).or_else(|| excess_log(life))?;
-            Some((property, format!("node {}: {what}", index + 1)))
+            Some((*index, excess))
         })
     }
 
     /// Healing has taken too long. Fails if a property of groups explains that, and otherwise says what the groups wait for.
-    pub(super) fn explain_groups(
-        &self,
-        excess: Option<(&'static str, String)>,
-        nodes: &str,
-    ) -> Option<String> {
+    pub(super) fn explain_groups(&self, excess: Option<(usize, Excess)>, nodes: &str) -> Option<String> {
         let groups = self.groups.as_ref()?;
-        if let Some((property, what)) = excess {
-            fail(property, format_args!("{what}\n{nodes}"));
+        match excess {
+            Some((node, Excess::Log(what))) => {
+                fail(BOUNDED_LOG, format_args!("node {}: {what}\n{nodes}", node + 1))
+            }
+            Some((node, Excess::Snapshots(what))) => {
+                fail(BOUNDED_SNAPSHOTS, format_args!("node {}: {what}\n{nodes}", node + 1))
+            }
+            None => {}
         }
         let owing = format!(
             "groups {:?} take no write at node {}",
@@ -248,15 +257,12 @@ impl World {
 }
 
 /// A group has its newest snapshot, and perhaps a damaged one that a start passed over.
-fn excess_snapshot(
-    mut files: impl Iterator<Item = (GroupId, usize)>,
-    catalog: &Catalog,
-) -> Option<(&'static str, String)> {
+fn excess_snapshot(mut files: impl Iterator<Item = (GroupId, usize)>, catalog: &Catalog) -> Option<Excess> {
     let (group, count) = files.find(|(group, count)| catalog.has_dropped(*group) || 2 < *count)?;
-    Some((BOUNDED_SNAPSHOTS, format!("group {group} has {count} files")))
+    Some(Excess::Snapshots(format!("group {group} has {count} files")))
 }
 
-fn excess_log(life: &Life) -> Option<(&'static str, String)> {
+fn excess_log(life: &Life) -> Option<Excess> {
     let (config, groups) = (life.directory.config(), life.directory.latest());
     // The log of a lone group is bounded by that group's snapshots.
     (0..config.cluster.shards).filter(|shard| groups.hosted(*shard).nth(1).is_some()).find_map(|shard| {
@@ -273,11 +279,11 @@ struct LogSizes {
 }
 
 impl LogSizes {
-    fn excess(&self, segment_bytes: u32) -> Option<(&'static str, String)> {
+    fn excess(&self, segment_bytes: u32) -> Option<Excess> {
         let (live, needed) = self.live.zip(self.needed).expect("the log reports its sizes");
         let max = log::bytes_max(live, segment_bytes);
         (max < needed).then(|| {
-            (BOUNDED_LOG, format!("a log needs {needed} bytes for {live} live ones; the bound is {max}"))
+            Excess::Log(format!("a log needs {needed} bytes for {live} live ones; the bound is {max}"))
         })
     }
 }
@@ -388,11 +394,11 @@ pub(super) mod tests {
         let world = World::new(1, calm(3));
         let log = |needed| LogSizes { live: Some(1000), needed: Some(needed) }.excess(4096);
         assert_eq!(log(4 * 4096), None);
-        violates("bounded log", || _ = world.explain_groups(log(100 * 4096), ""));
+        violates("bounded log", || _ = world.explain_groups(Some(0).zip(log(100 * 4096)), ""));
         let mut catalog = Catalog::clone(&run().catalog);
         catalog.classes.pop();
         let files = |group| excess_snapshot([(GroupId(group), 1)].into_iter(), &catalog);
         assert_eq!(files(3), None);
-        violates("bounded snapshot files", || _ = world.explain_groups(files(4), ""));
+        violates("bounded snapshot files", || _ = world.explain_groups(Some(0).zip(files(4)), ""));
     }
 }

@@ -344,7 +344,7 @@ impl Node {
         shards: Vec<BootedShard>,
         entropy: Seeded,
     ) -> Vec<(Wired, Vec<SnapshotId>)> {
-        let doorbells: Vec<Arc<dyn Doorbell>> = vec![Arc::new(Silent); shards.len()];
+        let doorbells: Vec<_> = shards.iter().map(|_| Arc::new(Silent) as Arc<dyn Doorbell>).collect();
         let begun = begin_shards(directory, shards[0].origin, &doorbells);
         let wire = |((begun, booted), shard): ((_, BootedShard), u64)| {
             let newest = booted.snapshots.iter().map(|(id, _)| *id).collect();
