@@ -1,21 +1,63 @@
 //! The agent with several groups, which follow a directory.
 
-use super::fixture::{directory, drop_class, next_catalog};
 use super::intake::READS_MAX;
 use super::permits::PERMITS_MAX;
 use super::tests::{Mute, ORIGIN, command, entry};
 use super::{Ports, ReplySender, StoreAgent};
 use crate::groups::Directory;
+use crate::members;
+use crate::sizes::Sizes;
 use quorate_core::base::ring::{Consumer, Producer, ring};
 use quorate_core::base::{Body, GROUP_ONE, GroupId, Instant, NodeId, NodeSet, Number, Origin, Slot};
 use quorate_core::catalog::{Catalog, Class, client_position};
+use quorate_core::crypto::SigningKey;
 use quorate_core::wire::grouped::Selection;
 use quorate_core::wire::hop::{Answer, Decided, Keep, Load, Outgoing, PeerNumbers};
 use quorate_core::wire::{self, Entry, forward};
+use quorate_runtime::config::Layers;
 use quorate_runtime::io::Agent;
 use quorate_runtime::meter::{Figures, Metered};
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::sync::Arc;
+
+/// The directory of node 1 of five, with one shard. Each class is a name, a protocol and a number of partitions. Its groups follow group
+/// 1, and their members are nodes 1 to 4.
+pub(crate) fn directory(classes: &[(&str, &str, u32)]) -> Directory {
+    let key = |seed| SigningKey::from_entropy([seed; 32]).public();
+    let mut text = format!(
+        "[node]\nid = 1\ndir = 'data'\n[group]\nverify = {}\n[cluster]\nid = '{}'\ninitial_level = 3\noperator = '{}'\n",
+        classes.iter().any(|(_, protocol, _)| *protocol != "raft"),
+        "07".repeat(16),
+        key(99)
+    );
+    for id in 1..=5 {
+        text += &format!(
+            "[[cluster.members]]\nid = {id}\npeer = '127.0.0.1:7{id}00'\nclient = '127.0.0.1:7{id}01'\nkey = '{}'\nsigning_key = '{}'\n",
+            format!("{id:02x}").repeat(32),
+            key(id)
+        );
+    }
+    for (name, protocol, partitions) in classes {
+        text += &format!(
+            "[[cluster.groups]]\nname = '{name}'\nprotocol = '{protocol}'\nprefix = '{name}:'\npartitions = {partitions}\nnodes = [1, 2, 3, 4]\n"
+        );
+    }
+    let config = Layers::from_text(&text, Path::new("/node.toml")).unwrap().resolve().unwrap();
+    Directory::new(&config, &Sizes { bucket_bits: 6, ..Sizes::NODE }, &members::first(&config))
+}
+
+/// The next version of the catalog, after `change`.
+fn next_catalog(directory: &Directory, change: impl FnOnce(&mut Catalog)) -> Catalog {
+    let mut catalog = Catalog::clone(&directory.latest().catalog);
+    catalog.version += 1;
+    change(&mut catalog);
+    catalog
+}
+
+pub(crate) fn drop_class(directory: &Directory, name: &str) {
+    directory.restore(next_catalog(directory, |catalog| catalog.classes.retain(|class| class.name != name)));
+}
 
 struct Shard {
     agent: StoreAgent,

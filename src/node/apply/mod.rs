@@ -13,11 +13,9 @@
 mod catalog;
 mod commit;
 mod digest;
-#[cfg(test)]
-pub(crate) mod fixture;
 mod follow;
 #[cfg(test)]
-mod group_tests;
+pub(crate) mod group_tests;
 mod hosted;
 mod idle;
 mod intake;

@@ -2,7 +2,7 @@
 
 use super::tests::{Plane, id, names, plane_of_groups, sealed};
 use super::*;
-use crate::apply::fixture::{directory, drop_class};
+use crate::apply::group_tests::{directory, drop_class};
 use quorate_core::base::JobId;
 use quorate_core::wire::hop::Keep;
 use quorate_runtime::io::scratch::Scratch;

@@ -32,10 +32,12 @@ const INSTALLS_MAX: usize = 2;
 /// The groups whose snapshot is checked or loaded at one time. Each has two states in memory meanwhile.
 const INSTALLING_GROUPS_MAX: usize = 4;
 
+/// A group's complete snapshots, and the turn that one of them holds.
+type Pending = (Vec<SnapshotId>, Rc<Semaphore>);
+
 /// The received snapshots that are complete and not yet with the store, and the requests to send one again.
 pub(super) struct Installs {
-    /// For each group that has any: its snapshots, and the turn that one of them holds.
-    pending: RefCell<BTreeMap<GroupId, (Vec<SnapshotId>, Rc<Semaphore>)>>,
+    pending: RefCell<BTreeMap<GroupId, Pending>>,
     turns: Semaphore,
     /// Snapshots that have failed and will be requested again in a moment.
     retrying: RefCell<BTreeMap<GroupId, SnapshotId>>,
