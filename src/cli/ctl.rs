@@ -481,9 +481,14 @@ fn members(Told { facts, answer, .. }: &Told, failed: &[String], output: Output)
     let row = |member: &Value| {
         let text = |name: &str| member[name].as_str().unwrap_or_default().to_owned();
         let id = member["id"].as_u64().unwrap_or_default();
-        vec![id.to_string(), text("peer"), text("client"), text("admin"), link(id as u8)]
+        // Release 0.1.0 reports no position, and its ids are positions.
+        let position = member["position"].as_u64().unwrap_or(id) as u8;
+        let name =
+            if u64::from(position) == id { id.to_string() } else { format!("{id} (position {position})") };
+        vec![name, text("peer"), text("client"), text("admin"), link(position)]
     };
-    let of_group = ["epoch", "f", "operator", "members", "clients", "retired", "boundary", "base_slot"];
+    let of_group =
+        ["epoch", "f", "operator", "members", "clients", "retired", "next_id", "boundary", "base_slot"];
     output.print(
         || {
             let head = ["NODE", "PEERS", "CLIENTS", "ADMIN", "LINK"].map(String::from).to_vec();
@@ -496,6 +501,7 @@ fn members(Told { facts, answer, .. }: &Told, failed: &[String], output: Output)
                     (&answer["clients"], answer["operator"].as_str().unwrap_or_default());
                 text += &format!("epoch {}, f = {}\n", answer["epoch"], answer["f"]);
                 text += &format!("native clients {clients}, operator key {operator}\n");
+                text.extend(answer["next_id"].as_u64().map(|id| format!("the next free node id is {id}\n")));
             }
             if let Some(boundary) = answer["boundary"].as_u64() {
                 text += &format!("a reconfiguration is in progress and takes effect after slot {boundary}\n");

@@ -102,6 +102,7 @@ fn layout(args: &DemoArgs, dir: PathBuf) -> Result<Layout, Failure> {
         faulty: args.faulty,
         clients: 0,
         join: None,
+        member_id: None,
         id: None,
         segment_bytes: "4MiB".into(),
     };

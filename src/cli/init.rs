@@ -49,8 +49,11 @@ pub struct InitArgs {
     /// Create one new node for a running PBFT cluster; FILE is the configuration of any existing node
     #[arg(long, value_name = "FILE", requires = "id")]
     pub join: Option<PathBuf>,
-    /// With --join: the id of the new node, which the cluster must never have used
-    #[arg(long, value_name = "N", requires = "join")]
+    /// With --join: the id of the new node, which the cluster must never have used; `ctl members` shows the next free one
+    #[arg(id = "id", long = "id", value_name = "N", requires = "join")]
+    pub member_id: Option<u32>,
+    /// The same for programs that name an id up to 255; `member_id` takes precedence.
+    #[arg(skip)]
     pub id: Option<u8>,
     /// Size of each log segment file
     #[arg(long, value_name = "SIZE", default_value = "64MiB")]
@@ -428,6 +431,7 @@ impl InitArgs {
             faulty: None,
             clients: 0,
             join: None,
+            member_id: None,
             id: None,
             segment_bytes,
         }
@@ -462,7 +466,12 @@ impl NodeLayout {
 
 /// A member as a configuration lists it.
 pub(super) fn member_toml(array: &str, member: &config::Member) -> String {
-    let config::Member { id, peer, client, admin, key, signing_key } = member;
+    member_toml_with_id(array, member.id.0.into(), member)
+}
+
+/// The same for a member whose id may differ from its position.
+pub(super) fn member_toml_with_id(array: &str, id: u32, member: &config::Member) -> String {
+    let config::Member { peer, client, admin, key, signing_key, .. } = member;
     let mut text = format!("\n[[cluster.{array}]]\nid = {id}\npeer = \"{peer}\"\nclient = \"{client}\"\n");
     text += &admin.iter().map(|admin| format!("admin = \"{admin}\"\n")).collect::<String>();
     text += &format!("key = \"{key}\"\n");

@@ -3,13 +3,12 @@
 //! starts, its charter says, which `quorate ctl members add` writes when the group has let it in.
 
 use super::exit::{Exit, Failure};
-use super::init::{InitArgs, NodeLayout, make_dir, member_toml, write_new};
+use super::init::{InitArgs, NodeLayout, make_dir, member_toml, member_toml_with_id, write_new};
 use super::output::Output;
 use super::topology::Topology;
-use quorate_core::base::NodeId;
 use quorate_core::crypto::SecretKey;
-use quorate_core::limits::NODES_MAX;
 use quorate_core::protocol::Capabilities;
+use quorate_core::wire::members::MemberId;
 use quorate_node::admin::Token;
 use quorate_runtime::config::knobs::Knob;
 use quorate_runtime::config::{self, Layers, ProtocolKind, Resolved, groups, units};
@@ -21,7 +20,7 @@ use std::path::{Path, PathBuf};
 /// Makes a newcomer's files. Fails before the first write when anything is in the way.
 pub fn run(args: &InitArgs, of: &Path, output: Output) -> Result<(), Failure> {
     let node = create(args, of)?;
-    let (config, id) = (node.config.display(), node.id);
+    let (config, id) = (node.config.display(), args.member_id.unwrap_or(node.id.0.into()));
     output.print(
         || {
             format!(
@@ -30,7 +29,7 @@ pub fn run(args: &InitArgs, of: &Path, output: Output) -> Result<(), Failure> {
                 of.display()
             )
         },
-        || json!({"id": id.0, "config": node.config, "client": node.client, "peer": node.peer, "admin": node.admin}),
+        || json!({"id": id, "position": node.id.0, "config": node.config, "client": node.client, "peer": node.peer, "admin": node.admin}),
     );
     Ok(())
 }
@@ -46,12 +45,14 @@ pub fn create(args: &InitArgs, of: &Path) -> Result<NodeLayout, Failure> {
             ProtocolKind::titles_with(Capabilities::is_reconfigurable)
         )));
     }
-    let id = args.id.ok_or_else(|| usage("--join needs the id of the new node; pass --id N".into()))?;
-    if group.cluster.member(NodeId(id)).is_some() || !(1..=NODES_MAX).contains(&usize::from(id)) {
-        return Err(usage(format!(
-            "--id is {id}, but it must be from 1 to {NODES_MAX} and unused; choose an id that no current or former member has"
-        )));
-    }
+    let number = args.member_id.or(args.id.map(u32::from));
+    let number = number.ok_or_else(|| usage("--join needs the id of the new node; pass --id N".into()))?;
+    let is_initial = |id: &MemberId| id.generation() == 0 && group.cluster.nodes().contains(id.position());
+    let member_id = MemberId::new(number).filter(|id| !is_initial(id) && *id != group.member_id()).ok_or_else(|| {
+        usage(format!("--id is {number}, but it must be at least 1 and unused; `quorate ctl members` shows the next free id"))
+    })?;
+    // Ports follow from the position, which no other running node has.
+    let id = member_id.position().0;
     if 65_535 < usize::from(args.base_port) + 200 + usize::from(id) {
         return Err(usage(format!(
             "--base-port is {}, but ports end at 65535; choose a lower one",
@@ -75,8 +76,10 @@ pub fn create(args: &InitArgs, of: &Path) -> Result<NodeLayout, Failure> {
     let dir = std::path::absolute(&args.dir).map_err(|e| Failure::io(&args.dir, "resolve the path", &e))?;
     let host = hosts.first().map_or("127.0.0.1", String::as_str).to_owned();
     let node = NodeLayout::new(&dir, id, &InitArgs { hosts: vec![host; id.into()], ..args.clone() });
+    let node = NodeLayout { config: dir.join(format!("node-{member_id}.toml")), ..node };
     let group_section = group_section(&super::settings::file_and_environment(of)?);
-    let newcomer = Newcomer { group, group_section, node, dir, together: args.hosts.is_empty() };
+    let newcomer =
+        Newcomer { id: member_id, group, group_section, node, dir, together: args.hosts.is_empty() };
     newcomer.write()
 }
 
@@ -93,6 +96,7 @@ fn group_section(layers: &Layers) -> String {
 }
 
 struct Newcomer {
+    id: MemberId,
     group: Resolved,
     group_section: String,
     node: NodeLayout,
@@ -158,7 +162,7 @@ impl Newcomer {
              [log]\nsegment_bytes = \"{segment}\"\n\n\
              [store]\nmaxmemory = \"{memory}\"\n\n\
              [group]\n{group}\n",
-            id = node.id,
+            id = self.id,
             segment = units::show_size(log.segment_bytes),
             memory = units::show_size(store.maxmemory),
             group = self.group_section,
@@ -186,8 +190,9 @@ impl Newcomer {
         let (id, peer, client) = (node.id, node.peer.clone(), node.client.clone());
         let (public, signing) = (key.public(), Some(key.signing().public()));
         let admin = Some(node.admin.clone());
-        text + &member_toml(
+        text + &member_toml_with_id(
             "joined",
+            self.id.get(),
             &config::Member { id, peer, client, admin, key: public, signing_key: signing },
         )
     }
@@ -197,6 +202,7 @@ impl Newcomer {
 mod tests {
     use super::super::{init, topology};
     use super::*;
+    use quorate_core::base::NodeId;
     use quorate_node::members::{charters, joining};
     use quorate_runtime::io::scratch::Scratch;
 
@@ -256,7 +262,7 @@ mod tests {
             (&raft, Some(5), "fixed membership"),
             (&pbft, None, "--id N"),
             (&pbft, Some(4), "unused"),
-            (&pbft, Some(64), "from 1 to 63"),
+            (&pbft, Some(0), "at least 1"),
         ] {
             let error = create(&args(&dir, "raft", id), &of.nodes[0].config).unwrap_err();
             assert!(error.message.contains(part), "{error}");

@@ -13,7 +13,7 @@ use quorate_core::base::{GROUP_ONE, NodeId, NodeSet};
 use quorate_core::crypto::{PublicKey, SigningKey, VerifyingKey};
 use quorate_core::protocol::Capabilities;
 use quorate_core::protocol::bft::{EpochCertificate, Quorum};
-use quorate_core::wire::members::{Amendment, Member, Membership, Signed};
+use quorate_core::wire::members::{Amendment, Member, MemberId, Membership, Signed};
 use quorate_core::wire::roster::Roll;
 use quorate_node::admin::Token;
 use quorate_node::admin::client::{Client, ClientError, PATIENCE};
@@ -91,8 +91,8 @@ pub struct AddArgs {
 #[derive(Args, Debug)]
 pub struct RemoveArgs {
     /// Id of the node
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..64))]
-    id: u8,
+    #[arg(long, value_name = "N", value_parser = member_id)]
+    id: MemberId,
     #[command(flatten)]
     how: HowArgs,
 }
@@ -101,8 +101,8 @@ pub struct RemoveArgs {
 #[derive(Args, Debug)]
 pub struct ReplaceArgs {
     /// Id of the node to remove
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..64))]
-    id: u8,
+    #[arg(long, value_name = "N", value_parser = member_id)]
+    id: MemberId,
     #[command(flatten)]
     add: AddArgs,
 }
@@ -134,8 +134,8 @@ pub struct RemoveClientArgs {
 #[derive(Args, Debug)]
 pub struct RotateArgs {
     /// Id of the node
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..64))]
-    id: u8,
+    #[arg(long, value_name = "N", value_parser = member_id)]
+    id: MemberId,
     #[command(flatten)]
     how: HowArgs,
 }
@@ -155,13 +155,17 @@ const CROSSING: Duration = Duration::from_secs(2);
 /// How often the nodes are asked whether a change is in force.
 const PAUSE: Duration = Duration::from_millis(100);
 
+fn member_id(text: &str) -> Result<MemberId, String> {
+    text.parse().ok().and_then(MemberId::new).ok_or_else(|| format!("node ids are 1 to {}", u32::MAX))
+}
+
 /// What is to be different.
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum Change {
-    Add(Member),
-    Remove(NodeId),
-    Replace(NodeId, Member),
-    Rekey(NodeId, PublicKey, VerifyingKey),
+    Add(MemberId, Member),
+    Remove(MemberId),
+    Replace(MemberId, (MemberId, Member)),
+    Rekey(MemberId, PublicKey, VerifyingKey),
     Operator(VerifyingKey),
     AddClient(NativeClient),
     RemoveClient(NodeId),
@@ -181,15 +185,15 @@ pub fn change(
         MembersAsk::Charter(args) => lineage::write(args, nodes, config, output),
         MembersAsk::Add(args) => {
             let newcomer = Newcomer::read(args)?;
-            group(&args.how)?.admit(Change::Add(newcomer.member.clone()), &newcomer, output)
+            group(&args.how)?.admit(Change::Add(newcomer.id, newcomer.member.clone()), &newcomer, output)
         }
         MembersAsk::Replace(ReplaceArgs { id, add }) => {
             let newcomer = Newcomer::read(add)?;
-            let change = Change::Replace(NodeId(*id), newcomer.member.clone());
+            let change = Change::Replace(*id, (newcomer.id, newcomer.member.clone()));
             group(&add.how)?.admit(change, &newcomer, output)
         }
         MembersAsk::Remove(args) => {
-            let (membership, _) = group(&args.how)?.amend(|_| Ok(Change::Remove(NodeId(args.id))))?;
+            let (membership, _) = group(&args.how)?.amend(|_| Ok(Change::Remove(args.id)))?;
             tell(&membership, &format!("node {} was removed; stop its process", args.id), output);
             Ok(())
         }
@@ -212,7 +216,7 @@ pub fn change_keys(
 ) -> Result<(), Failure> {
     let group = |how| Group::new(nodes, config, file, how);
     match ask {
-        KeysAsk::Rotate(args) => rotate(&group(&args.how)?, NodeId(args.id), output),
+        KeysAsk::Rotate(args) => rotate(&group(&args.how)?, args.id, output),
         KeysAsk::RotateOperator(OperatorArgs { to, how }) => {
             let (membership, _) = group(how)?.amend(|_| {
                 make_secret(to)?;
@@ -250,9 +254,10 @@ fn make_secret(path: &Path) -> Result<(), Failure> {
     keys::make(path).map(drop).map_err(|error| Failure::io(path, "write it", &error))
 }
 
-fn rotate(group: &Group, id: NodeId, output: Output) -> Result<(), Failure> {
+fn rotate(group: &Group, id: MemberId, output: Output) -> Result<(), Failure> {
     let (membership, _) = group.amend(|standing| {
-        let member = standing.membership.members.iter().find(|member| member.id == id);
+        let member =
+            standing.membership.members.iter().find(|member| standing.membership.id_at(member.id) == id);
         let member = member.ok_or_else(|| no_member(id, &standing.membership))?;
         let address = [&member.admin].into_iter().find(|address| !address.is_empty());
         let address = address.ok_or_else(|| {
@@ -291,22 +296,25 @@ fn next_keys(client: &Client, address: &str) -> Result<(PublicKey, VerifyingKey)
 }
 
 fn tell(membership: &Membership, what: &str, output: Output) {
-    let ids: Vec<u8> = membership.members.iter().map(|member| member.id.0).collect();
+    let ids_at =
+        |positions: NodeSet| positions.iter().map(|position| membership.id_at(position).get()).collect();
+    let (ids, retired): (Vec<u32>, Vec<u32>) = (ids_at(membership.nodes()), ids_at(membership.retired));
     output.print(
         || {
             let (epoch, f) = (membership.epoch, membership.faulty);
-            let names: Vec<String> = ids.iter().map(u8::to_string).collect();
+            let names: Vec<String> = ids.iter().map(u32::to_string).collect();
             format!("epoch {epoch}: nodes {}, f = {f}\n{what}", names.join(", "))
         },
         || {
             json!({"epoch": membership.epoch, "f": membership.faulty, "members": ids,
-                   "retired": membership.retired.iter().map(|id| id.0).collect::<Vec<_>>(), "outcome": what})
+                   "retired": retired, "outcome": what})
         },
     );
 }
 
 /// A node that is to come.
 struct Newcomer {
+    id: MemberId,
     member: Member,
     charter: PathBuf,
 }
@@ -331,7 +339,7 @@ impl Newcomer {
             );
             return Err(Failure::new(Exit::Usage, message));
         }
-        Ok(Newcomer { member, charter })
+        Ok(Newcomer { id: config.member_id(), member, charter })
     }
 }
 
@@ -384,7 +392,7 @@ impl<'a> Group<'a> {
             if is_there { (now.membership, now.charters) } else { self.amend(|_| Ok(change))? };
         members::write(&charters, &newcomer.charter)
             .map_err(|error| Failure::io(&newcomer.charter, "write it", &error))?;
-        let id = newcomer.member.id;
+        let id = newcomer.id;
         tell(
             &membership,
             &format!(
@@ -501,14 +509,29 @@ impl<'a> Group<'a> {
     }
 }
 
-fn no_member(id: NodeId, membership: &Membership) -> Failure {
-    let ids: Vec<String> = membership.members.iter().map(|member| member.id.to_string()).collect();
+fn no_member(id: MemberId, membership: &Membership) -> Failure {
+    let ids: Vec<String> =
+        membership.members.iter().map(|member| membership.id_at(member.id).to_string()).collect();
     let message = format!(
         "node {id} is not a member; the members of epoch {} are {}",
         membership.epoch,
         ids.join(", ")
     );
     Failure::new(Exit::Usage, message)
+}
+
+fn why_not_free(id: MemberId, now: &Membership) -> String {
+    let (position, holder) = (id.position(), now.id_at(id.position()));
+    let why = match now.nodes().contains(position) {
+        true if holder == id => return format!("node {id} is already a member"),
+        true => format!("node {id} needs position {position}, which node {holder} holds"),
+        false if holder == id => format!("node {id} is a former member, and ids cannot be reused"),
+        false => format!("node {id} needs position {position}, which the later node {holder} has held"),
+    };
+    match now.next_id() {
+        Some(free) => format!("{why}; run `quorate init --join` with --id {free}"),
+        None => format!("{why}; all 63 positions are taken, so remove a node first"),
+    }
 }
 
 /// The membership after a change. What no group can be is refused here, with its cure.
@@ -518,34 +541,28 @@ fn next(now: &Membership, change: &Change, faulty: Option<u8>) -> Result<Members
     next.epoch += 1;
     next.faulty = faulty.unwrap_or(now.faulty);
     if let Change::Remove(id) | Change::Replace(id, _) | Change::Rekey(id, ..) = change
-        && !now.nodes().contains(*id)
+        && !(now.nodes().contains(id.position()) && now.id_at(id.position()) == *id)
     {
         return Err(no_member(*id, now));
     }
     if let Change::Remove(id) | Change::Replace(id, _) = change {
-        next.members.retain(|member| member.id != *id);
-        next.retired.insert(*id);
+        next.members.retain(|member| member.id != id.position());
+        next.retired.insert(id.position());
     }
-    if let Change::Add(member) | Change::Replace(_, member) = change {
-        let id = member.id;
-        if next.retired.contains(id) {
-            return usage(format!(
-                "node {id} is a former member, and ids cannot be reused; run `quorate init --join` with another --id"
-            ));
-        }
-        if next.nodes().contains(id) {
-            return usage(format!("node {id} is already a member"));
+    if let Change::Add(id, member) | Change::Replace(_, (id, member)) = change {
+        if !now.is_free(*id) {
+            return usage(why_not_free(*id, now));
         }
         if next.members.iter().any(|m| m.key == member.key || m.signing_key == member.signing_key) {
             return usage(format!(
                 "node {id} has the key of a member; create new keys with `quorate init --join`"
             ));
         }
-        next.members.push(member.clone());
-        next.members.sort_by_key(|member| member.id);
+        next.admit(*id, member.clone());
     }
     if let Change::Rekey(id, key, signing_key) = change {
-        let member = next.members.iter_mut().find(|member| member.id == *id).expect("it was looked for");
+        let member =
+            next.members.iter_mut().find(|member| member.id == id.position()).expect("it was looked for");
         (member.key, member.signing_key) = (*key, *signing_key);
     }
     if let Change::Operator(key) = change {
@@ -621,6 +638,9 @@ pub(super) fn read_key(path: &Path) -> Result<SigningKey, Failure> {
 mod tests {
     use super::*;
 
+    fn id(id: u32) -> MemberId {
+        MemberId::new(id).unwrap()
+    }
     fn member(id: u8) -> Member {
         let (key, signing_key) = (PublicKey([id; 32]), VerifyingKey([id; 32]));
         Member {
@@ -643,6 +663,7 @@ mod tests {
             epoch: 3,
             faulty,
             retired: NodeSet(retired),
+            wide_ids: Vec::new(),
             operator: operator(1).public(),
             clients: vec![guest(64, 1)],
             members: ids.into_iter().map(member).collect(),
@@ -662,25 +683,26 @@ mod tests {
         assert_eq!(clients(Change::RemoveClient(NodeId(64))), []);
         let key = operator(2).public();
         assert_eq!(of(Change::Operator(key)), Membership { epoch: 4, operator: key, ..now.clone() });
-        assert_eq!(of(Change::Add(member(5))), Membership { epoch: 4, ..group(1..=5, 1, 0) });
-        let replaced = of(Change::Replace(NodeId(2), member(5)));
+        assert_eq!(of(Change::Add(id(5), member(5))), Membership { epoch: 4, ..group(1..=5, 1, 0) });
+        let replaced = of(Change::Replace(id(2), (id(5), member(5))));
         assert_eq!(replaced, Membership { epoch: 4, ..group([1, 3, 4, 5], 1, 1 << 2) });
-        let rekeyed = of(Change::Rekey(NodeId(3), PublicKey([9; 32]), VerifyingKey([8; 32])));
+        let rekeyed = of(Change::Rekey(id(3), PublicKey([9; 32]), VerifyingKey([8; 32])));
         assert_eq!(
             (rekeyed.members[2].key.0[0], rekeyed.members[2].signing_key.0[0], rekeyed.nodes()),
             (9, 8, now.nodes())
         );
         let five = group(1..=5, 1, 0);
-        let four = next(&five, &Change::Remove(NodeId(1)), None).expect("four bear one");
+        let four = next(&five, &Change::Remove(id(1)), None).expect("four bear one");
         assert_eq!(four, Membership { epoch: 4, ..group(2..=5, 1, 1 << 1) });
-        let seven = next(&group(1..=6, 1, 0), &Change::Add(member(7)), Some(2)).expect("seven bear two");
+        let seven =
+            next(&group(1..=6, 1, 0), &Change::Add(id(7), member(7)), Some(2)).expect("seven bear two");
         assert_eq!(seven.faulty, 2);
     }
 
     #[test]
     fn what_no_group_can_be_is_refused_with_value_limit_and_cure() {
         let now = group(1..=4, 1, 1 << 9);
-        let remove = Change::Remove(NodeId(4));
+        let remove = Change::Remove(id(4));
         let below = why(&now, &remove, None);
         assert!(
             below.contains("3 members tolerate at most 0 Byzantine nodes, but f is 1")
@@ -689,18 +711,18 @@ mod tests {
         );
         assert_eq!(next(&now, &remove, Some(0)).expect("three bear none").members.len(), 3);
         assert!(
-            why(&now, &Change::Remove(NodeId(5)), None)
+            why(&now, &Change::Remove(id(5)), None)
                 .contains("node 5 is not a member; the members of epoch 3 are 1, 2, 3, 4")
         );
         assert!(why(&now, &Change::Operator(now.operator), None).contains("already the operator key"));
         assert!(why(&now, &Change::RemoveClient(NodeId(65)), None).contains("would change nothing"));
-        assert!(why(&now, &Change::Add(member(4)), None).contains("already a member"));
-        assert!(why(&now, &Change::Add(member(9)), None).contains("cannot be reused"));
+        assert!(why(&now, &Change::Add(id(4), member(4)), None).contains("already a member"));
+        assert!(why(&now, &Change::Add(id(9), member(9)), None).contains("cannot be reused"));
         assert!(
-            why(&now, &Change::Add(Member { key: PublicKey([1; 32]), ..member(5) }), None)
+            why(&now, &Change::Add(id(5), Member { key: PublicKey([1; 32]), ..member(5) }), None)
                 .contains("the key of a member")
         );
-        assert!(why(&now, &Change::Add(member(5)), Some(2)).contains("at most 1"));
+        assert!(why(&now, &Change::Add(id(5), member(5)), Some(2)).contains("at most 1"));
     }
 
     /// Four, of which one is dead for good: a fifth that has yet to start would leave three of the four that must agree.
@@ -708,14 +730,14 @@ mod tests {
     fn nobody_is_let_in_while_too_few_would_be_left_to_write() {
         let (now, there) = (group(1..=4, 1, 0), (1..=3).map(NodeId).collect());
         let after = |change| next(&now, &change, None).expect("it can be");
-        let why = stays_able(&after(Change::Add(member(5))), there).unwrap_err();
+        let why = stays_able(&after(Change::Add(id(5), member(5))), there).unwrap_err();
         assert_eq!(why.exit, Exit::Unhealthy);
         assert!(
             why.message.starts_with("3 of the 5 members would be reachable, but a quorum is 4"),
             "{}",
             why.message
         );
-        assert!(stays_able(&after(Change::Replace(NodeId(4), member(5))), there).is_ok());
-        assert!(stays_able(&after(Change::Add(member(5))), now.nodes()).is_ok());
+        assert!(stays_able(&after(Change::Replace(id(4), (id(5), member(5)))), there).is_ok());
+        assert!(stays_able(&after(Change::Add(id(5), member(5))), now.nodes()).is_ok());
     }
 }

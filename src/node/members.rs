@@ -20,7 +20,15 @@ pub fn genesis(config: &Resolved) -> Membership {
     let members = config.cluster.members.iter().map(member).collect();
     let (faulty, operator) = (config.group.faulty as u8, config.cluster.operator.unwrap_or_default());
     let clients = config.cluster.clients.clone();
-    Membership { epoch: 0, faulty, retired: Default::default(), operator, members, clients }
+    Membership {
+        epoch: 0,
+        faulty,
+        retired: Default::default(),
+        wide_ids: Vec::new(),
+        operator,
+        members,
+        clients,
+    }
 }
 
 /// Every id that may ever be at the other end of a link: other nodes, and native clients.
@@ -61,8 +69,10 @@ pub fn charters(config: &Resolved) -> Result<Vec<EpochCertificate>, RunError> {
     let wrong = |why: String| RunError::Charter { node: config.node.id, path: path.clone(), why };
     let (charters, _) = read(config, path).map_err(wrong)?;
     let begins = charters.last().expect("one at least");
-    if !begins.membership.nodes().contains(config.node.id) {
-        return Err(wrong(format!("node {} is not a member in its last epoch", config.node.id)));
+    if !begins.membership.nodes().contains(config.node.id)
+        || begins.membership.id_at(config.node.id) != config.member_id()
+    {
+        return Err(wrong(format!("node {} is not a member in its last epoch", config.member_id())));
     }
     Ok(charters)
 }

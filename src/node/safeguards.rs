@@ -26,8 +26,8 @@ const PEERS: &str = "peers";
 const ROLLED_BACK: &str = "rolled-back";
 /// How often the files are brought up to date.
 const PERIOD: Duration = Duration::from_millis(250);
-/// `peers` is a digest followed by one row for each member id: incarnation and position, little endian.
-const ROW_BYTES: usize = 16;
+/// `peers` is a digest followed by one row for each position: incarnation, log position and generation, little endian.
+const ROW_BYTES: usize = 24;
 const ROWS: usize = 64;
 
 type Peers = BTreeMap<NodeId, PeerNumbers>;
@@ -164,9 +164,11 @@ fn members(peers: &Peers) -> impl Iterator<Item = (usize, &PeerNumbers)> {
 fn rows(peers: &Peers) -> Vec<u8> {
     let mut rows = vec![0; ROWS * ROW_BYTES];
     for (at, peer) in members(peers) {
+        // Read first, so that what was seen is never of an earlier generation.
+        let generation = peer.generation.get();
         let (incarnation, position) = peer.seen();
         rows[at..at + ROW_BYTES]
-            .copy_from_slice([incarnation, position].map(u64::to_le_bytes).as_flattened());
+            .copy_from_slice([incarnation, position, generation].map(u64::to_le_bytes).as_flattened());
     }
     rows
 }
@@ -182,5 +184,6 @@ fn restore(path: &Path, peers: &Peers) {
     for (at, peer) in members(peers) {
         peer.incarnation.set(number(at));
         peer.position.set(number(at + 8));
+        peer.generation.set(number(at + 16));
     }
 }

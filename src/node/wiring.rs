@@ -177,7 +177,7 @@ pub fn wire_shard(begun: Begun, secrets: Secrets, booted: BootedShard, around: S
     let (take, reply) = clients.map(|[take, reply]| ((Role::Take, take), (Role::Reply, reply))).unzip();
     agents.extend(take);
     agents.push((Role::Replica, behind(mouth, replica)));
-    agents.push((Role::Log, Box::new(LogAgent::new(log, ends.log))));
+    agents.push((Role::Log, Box::new(make_log(log, ends.log, directory.clone()))));
     agents.push((Role::Store, Box::new(store)));
     agents.push((Role::Seal, Box::new(seal)));
     agents.push((Role::Tx, Box::new(tx)));
@@ -199,6 +199,14 @@ pub fn wire_shard(begun: Begun, secrets: Secrets, booted: BootedShard, around: S
         directory,
         caller,
     }
+}
+
+fn make_log(
+    log: quorate_runtime::log::Log,
+    rings: quorate_runtime::log::Rings,
+    directory: Directory,
+) -> LogAgent {
+    LogAgent::new(log, rings).with_group_metrics_up_to(move || directory.latest().last_with_metrics())
 }
 
 /// Puts the recovered cores into a shard, and returns their stores.

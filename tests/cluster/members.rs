@@ -389,3 +389,31 @@ fn verified_answers_and_fast_reads_follow_how_many_may_lie() {
     fault.recovered(ENOUGH);
     load.finish(&cluster);
 }
+
+#[test]
+fn a_node_with_a_wide_id_takes_the_position_of_a_former_member() {
+    let mut cluster = Cluster::start_pbft("wide-ids", 4);
+    let write = |cluster: &Cluster, node: usize, count: &str| {
+        let set = || (cluster.client(node).command(&["SET", "k", count]).ok()? == Reply::ok()).then_some(());
+        await_some(set, || format!("node {node} writes"));
+        assert_eq!(cluster.client(1).command(&["GET", "k"]).expect("a reply"), Reply::bulk(count));
+    };
+    write(&cluster, 4, "1");
+    let (fifth, wide) = (join(&mut cluster, 5), join(&mut cluster, 67));
+    let why = refusal(&cluster, &["members", "replace", "--id", "4", "--member", &wide]);
+    assert!(why.contains("needs position 4, which node 4 holds") && why.contains("--id 5"), "{why}");
+    assert_eq!(change(&cluster, &["members", "replace", "--id", "4", "--member", &fifth]), [1, 2, 3, 5]);
+    cluster.kill(4);
+    cluster.start_node(5);
+    write(&cluster, 5, "2");
+    // Its peers remember a start of node 4, which must not count as a rollback of node 67.
+    assert_eq!(change(&cluster, &["members", "replace", "--id", "3", "--member", &wide]), [1, 2, 67, 5]);
+    cluster.kill(3);
+    cluster.start_node(67);
+    write(&cluster, 67, "3");
+    cluster.kill(2);
+    write(&cluster, 67, "4");
+    let shown = members(&cluster, 67);
+    assert_eq!((&shown["members"][2]["position"], &shown["next_id"]), (&4.into(), &69.into()));
+    assert!(refusal(&cluster, &["members", "remove", "--id", "4"]).contains("node 4 is not a member"));
+}

@@ -170,7 +170,9 @@ fn rule_5_roles_do_not_name_each_other() {
 fn parts_do_not_name_the_composition(file: &File) -> Vec<String> {
     match file.room() {
         Some("admin" | "apply" | "replica") => {
-            names(file, |n| within(n, "crate::node"), "the composition uses its parts, never the reverse")
+            // The directory of groups is shared state, which every part follows.
+            let is_composition = |n: &str| within(n, "crate::node") && !within(n, "crate::node::groups");
+            names(file, is_composition, "the composition uses its parts, never the reverse")
         }
         _ => Vec::new(),
     }

@@ -106,6 +106,7 @@ impl<M: StateMachine> Applier<M> {
         } else {
             self.apply_batch(entry, replies)
         };
+        self.sessions.forget(self.sessions.members().taken_over_after(entry.slot));
         let members_changed = self.sessions.members_mut().reach(entry.slot);
         // A new level applies from the next entry on.
         if members_changed || entry.origin.lane == wire::level::LANE {

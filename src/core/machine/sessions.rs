@@ -4,7 +4,7 @@
 //! (Raft thesis 6.3). The reply cache and the membership are stored with it, because they are replicated in the same way.
 
 use super::reply_cache::{self, CachedReply, ReplyCache};
-use crate::base::{Digest, NodeId, Origin, Stamp};
+use crate::base::{Digest, NodeId, NodeSet, Origin, Stamp};
 use crate::wire::members::{Members, STATE_BYTES_MAX};
 use crate::wire::sequence::{Verdict, judge};
 
@@ -23,7 +23,7 @@ pub enum Admission {
 
 /// For each lane (a node's or client's stream of batches), the newest incarnation and its last applied batch.
 ///
-/// A lane costs 24 bytes and is never removed, because an old batch could then be applied again. There are at most 2^16 lanes.
+/// A lane costs 24 bytes and is not removed while its node can sign, because an old batch could then be applied again. There are at most 2^16 lanes.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Sessions {
     /// Invariant: strictly ascending by `(node, lane)`.
@@ -98,6 +98,14 @@ impl Sessions {
             Err(at) => self.lanes.insert(at, lane),
         }
         Admission::Applied
+    }
+
+    /// Removes the lanes of these positions, which other nodes take over (see [`Members::taken_over_after`]).
+    #[inline]
+    pub(super) fn forget(&mut self, positions: NodeSet) {
+        if !positions.is_empty() {
+            self.lanes.retain(|lane| !positions.contains(lane.origin.node));
+        }
     }
 
     /// The sequence number of the last applied batch of this origin, or 0.

@@ -66,10 +66,10 @@ pub enum Unfit {
     },
     /// An id comes back.
     #[error(
-        "node {node} is a former member or is being removed, and ids cannot be reused; choose another id"
+        "position {node} would go to a node whose id was used before, and ids cannot be reused; `quorate ctl members` shows the next free id"
     )]
     Returns {
-        /// The id that would be reused.
+        /// The position of the id that would be reused.
         node: NodeId,
     },
     /// One at a time.

@@ -161,6 +161,8 @@ pub struct PeerNumbers {
     pub incarnation: Number,
     /// The highest durable log position that the peer has reported.
     pub position: Number,
+    /// The generation of the node that `incarnation` and `position` were seen of (`members::MemberId`).
+    pub generation: Number,
 }
 
 impl PeerNumbers {
@@ -172,6 +174,14 @@ impl PeerNumbers {
     /// The peer's wall clock showed `clock` at `now`.
     pub fn set_clock(&self, now: Instant, clock: Stamp) {
         self.clock_offset.set(clock.0.wrapping_sub(now.millis()));
+    }
+    /// Forgets what was seen of an earlier holder of the peer's position.
+    pub fn follow_generation(&self, generation: u32) {
+        if self.generation.get() < generation.into() {
+            self.position.set(0);
+            self.incarnation.set(0);
+            self.generation.set(generation.into());
+        }
     }
     /// The last incarnation and log position that were seen of the peer. The position is read first, so it is never of a later incarnation.
     pub fn seen(&self) -> (u64, u64) {

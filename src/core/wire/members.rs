@@ -9,10 +9,13 @@
 //! ```text
 //! amendment   cluster 16 · window u64 · checkpoints u64 · membership
 //! membership  epoch u64 · faulty u8 · retired u64 · operator's signing key 32 · members u8 · member... · clients u8 · client...
+//!             · if bit 0 of `retired` is set: count u8 · member id u32...      (positions rise; from feature level 3 on)
 //! member      id u8 · key 32 · signing key 32 · (length u8 · address) for peers, clients and the admin endpoint     (ids rise)
 //! client      id u8 · key 32 · signing key 32      (ids rise)
 //! state       1 u8 if a membership is in force, else 0 · (slot u64 · length u32 · membership)... · the same for the next one
 //! ```
+
+pub use super::member_id::MemberId;
 
 use super::Batch;
 use super::bft::signed_batch;
@@ -31,13 +34,21 @@ pub const ADDRESS_BYTES_MAX: usize = 255;
 const IDS: u8 = 64;
 
 /// Bytes of a state's encoding at most: two memberships of the longest members.
-pub const STATE_BYTES_MAX: usize =
-    2 * (1 + 8 + 4 + 51 + IDS as usize * (68 + 3 * ADDRESS_BYTES_MAX) + CLIENTS_MAX * 65);
+pub const STATE_BYTES_MAX: usize = 2
+    * (1 + 8
+        + 4
+        + 51
+        + IDS as usize * (68 + 3 * ADDRESS_BYTES_MAX)
+        + CLIENTS_MAX * 65
+        + 1
+        + IDS as usize * 4);
+/// The bit of the encoded `retired` set, which no node has, that announces wide ids.
+const HAS_WIDE_IDS: u64 = 1;
 
 /// A replica as the group's own state knows it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Member {
-    /// Its name: used once in the life of a group.
+    /// Its position. [`Membership::id_at`] gives its id.
     pub id: NodeId,
     /// Its static key, by which links know it.
     pub key: PublicKey,
@@ -69,8 +80,10 @@ pub struct Membership {
     pub epoch: u64,
     /// How many of them may lie.
     pub faulty: u8,
-    /// Ids that were members' and never are again: what an id has signed or submitted stays its own.
+    /// The positions whose last holder has left. Only a node with a higher id can take one.
     pub retired: NodeSet,
+    /// The id of the current or last holder of each position, where it differs from the position. By rising position.
+    pub wide_ids: Vec<MemberId>,
     /// Whose signature brings the next epoch.
     pub operator: VerifyingKey,
     /// Rising by id.
@@ -133,6 +146,45 @@ impl Membership {
     pub fn nodes(&self) -> NodeSet {
         self.members.iter().map(|member| member.id).collect()
     }
+    /// The id of the node that holds a position, or held it last. Panics unless the position is from 1 to 63.
+    pub fn id_at(&self, position: NodeId) -> MemberId {
+        let wide = self.wide_ids.iter().find(|id| id.position() == position).copied();
+        wide.or(MemberId::at(position, 0)).expect("it is a position")
+    }
+    /// Whether a node can join with this id: its position is vacant, and no holder of that position had this id or a higher one.
+    pub fn is_free(&self, id: MemberId) -> bool {
+        let position = id.position();
+        !self.nodes().contains(position) && (!self.retired.contains(position) || self.id_at(position) < id)
+    }
+    /// The lowest free id above all that were used; `None` if every position is taken.
+    pub fn next_id(&self) -> Option<MemberId> {
+        let used =
+            self.nodes().iter().chain(self.retired.iter()).map(|position| self.id_at(position).get()).max();
+        let above = |step| MemberId::new(used.unwrap_or(0).checked_add(step)?);
+        (1..u32::from(IDS)).filter_map(above).find(|id| self.is_free(*id))
+    }
+    /// Adds a member under a free id.
+    pub fn admit(&mut self, id: MemberId, member: Member) {
+        assert!(self.is_free(id) && id.position() == member.id);
+        self.retired.remove(member.id);
+        self.wide_ids.retain(|wide| wide.position() != member.id);
+        self.wide_ids.extend((0 < id.generation()).then_some(id));
+        self.wide_ids.sort_by_key(|wide| wide.position());
+        self.members.push(member);
+        self.members.sort_by_key(|member| member.id);
+    }
+    /// The first position at which `next` would let an id be used twice: it forgets a holder, renames one, or admits an id that is not free.
+    pub fn reused_by(&self, next: &Membership) -> Option<NodeId> {
+        let is_reused = |position: &NodeId| {
+            let (before, after) = (self.id_at(*position), next.id_at(*position));
+            match (self.nodes().contains(*position), next.nodes().contains(*position)) {
+                (true, true) => before != after,
+                (false, true) => !self.is_free(after),
+                (_, false) => before != after || !next.retired.contains(*position),
+            }
+        };
+        NodeSet(self.nodes().0 | self.retired.0).iter().find(is_reused)
+    }
     /// Returns the voter set of this membership.
     pub fn voices(&self) -> Voices {
         Voices { epoch: self.epoch, nodes: self.nodes(), faulty: self.faulty }
@@ -153,7 +205,7 @@ impl Membership {
     pub fn encode(&self, out: &mut Vec<u8>) {
         out.put_u64_le(self.epoch);
         out.put_u8(self.faulty);
-        out.put_u64_le(self.retired.0);
+        out.put_u64_le(self.retired.0 | if self.wide_ids.is_empty() { 0 } else { HAS_WIDE_IDS });
         out.put_slice(&self.operator.0);
         out.put_u8(self.members.len() as u8);
         for member in &self.members {
@@ -171,12 +223,17 @@ impl Membership {
             out.put_slice(&client.key.0);
             out.put_slice(&client.signing_key.0);
         }
+        if !self.wide_ids.is_empty() {
+            out.put_u8(self.wide_ids.len() as u8);
+            self.wide_ids.iter().for_each(|id| out.put_u32_le(id.get()));
+        }
     }
     /// Reads one off the front. `None` where no encoding could be so, or no group could be: too few members for the liars that it is
     /// to bear, ids that do not rise, an id or a key for two.
     pub fn take(bytes: &mut &[u8]) -> Option<Membership> {
         let (epoch, [faulty]) = (u64::from_le_bytes(array(bytes)?), array(bytes)?);
-        let retired = NodeSet(u64::from_le_bytes(array(bytes)?));
+        let bits = u64::from_le_bytes(array(bytes)?);
+        let retired = NodeSet(bits & !HAS_WIDE_IDS);
         let (operator, [count]) = (VerifyingKey(array(bytes)?), array(bytes)?);
         let members = (0..count).map(|_| Member::take(bytes)).collect::<Option<Vec<Member>>>()?;
         let [count] = array(bytes)?;
@@ -186,7 +243,11 @@ impl Membership {
             Some(NativeClient { id: NodeId(id), key, signing_key })
         };
         let clients = (0..count).map(|_| client(bytes)).collect::<Option<Vec<NativeClient>>>()?;
-        let read = Membership { epoch, faulty, retired, operator, members, clients };
+        let [count] =
+            if bits & HAS_WIDE_IDS == 0 { [0] } else { array(bytes).filter(|[count]| 0 < *count)? };
+        let wide_ids =
+            (0..count).map(|_| MemberId::new(u32::from_le_bytes(array(bytes)?))).collect::<Option<_>>()?;
+        let read = Membership { epoch, faulty, retired, wide_ids, operator, members, clients };
         read.is_sound().then_some(read)
     }
     fn is_sound(&self) -> bool {
@@ -200,6 +261,11 @@ impl Membership {
         keys.sort_unstable();
         links.sort_unstable();
         let differ = keys.is_sorted_by(|a, b| a < b) && links.is_sorted_by(|a, b| a < b);
+        let is_held =
+            |id: &MemberId| self.nodes().contains(id.position()) || self.retired.contains(id.position());
+        let known = known
+            && self.wide_ids.is_sorted_by(|a, b| a.position() < b.position())
+            && self.wide_ids.iter().all(|id| 0 < id.generation() && is_held(id));
         rises && known && differ && 0 < self.epoch && 3 * usize::from(self.faulty) < self.members.len()
     }
 }
@@ -290,13 +356,25 @@ impl Members {
         let Some(amendment) = Amendment::decode(body) else { return false };
         let Some(boundary) = amendment.boundary(slot) else { return false };
         let next = amendment.membership;
-        let gone = self.now.as_ref().map_or(0, |(_, now)| (now.nodes().0 & !next.nodes().0) | now.retired.0);
-        let follows = next.epoch == self.epoch() + 1 && gone & !next.retired.0 == 0;
+        let keeps_ids = self.now.as_ref().is_none_or(|(_, now)| now.reused_by(&next).is_none());
+        let follows = next.epoch == self.epoch() + 1 && keeps_ids;
         let takes_effect = self.next.is_none() && follows;
         if takes_effect {
             self.next = Some((boundary, next));
         }
         takes_effect
+    }
+    /// The positions that get a new holder above `slot`. Call it before `reach`.
+    ///
+    /// The sessions of the previous holders must be forgotten then, or a Byzantine one could have left an incarnation so high that all
+    /// batches of its successor are stale. None of their batches can be ordered again, because their keys were revoked an epoch ago.
+    pub fn taken_over_after(&self, slot: Slot) -> NodeSet {
+        match (&self.now, &self.next) {
+            (Some((_, now)), Some((boundary, next))) if *boundary == slot => {
+                NodeSet(now.retired.0 & next.nodes().0)
+            }
+            _ => NodeSet::default(),
+        }
     }
     /// Everything up to `slot` has been applied. Whether another epoch begins above it.
     pub fn reach(&mut self, slot: Slot) -> bool {
@@ -385,7 +463,73 @@ mod tests {
         };
         let (retired, clients) = (NodeSet(retired), [64, 127].map(client).into());
         let operator = VerifyingKey([9; 32]);
-        Membership { epoch, faulty: 1, retired, operator, members, clients }
+        Membership { epoch, faulty: 1, retired, wide_ids: Vec::new(), operator, members, clients }
+    }
+
+    /// `now` with its lowest id replaced by the next free one.
+    fn replaced(now: &Membership) -> Membership {
+        let mut next = Membership { epoch: now.epoch + 1, ..now.clone() };
+        let id = now.next_id().expect("positions are vacant");
+        let oldest = now.nodes().iter().min_by_key(|position| now.id_at(*position)).expect("members");
+        next.members.retain(|member| member.id != oldest);
+        next.retired.insert(oldest);
+        next.admit(id, membership(1, [id.position().0], 0).members.remove(0));
+        next
+    }
+    fn amendment_to(membership: &Membership) -> Vec<u8> {
+        Amendment {
+            cluster: ClusterId([1; 16]),
+            window: 0,
+            checkpoint_every: 1,
+            membership: membership.clone(),
+        }
+        .encode()
+    }
+
+    #[test]
+    fn nodes_can_be_replaced_without_end_and_no_id_returns() {
+        let (mut state, mut now, mut taken_over) = (Members::default(), membership(0, 1..=4, 0), 0);
+        now.clients.clear();
+        for slot in (1..=200).map(Slot) {
+            let next = replaced(&now);
+            assert!(state.amend(slot, &amendment_to(&next)));
+            taken_over += state.taken_over_after(slot).len();
+            assert!(state.reach(slot));
+            assert_eq!(Members::decode(&state.bytes()), Some(state.clone()));
+            now = next;
+        }
+        let ids: Vec<u32> = now.nodes().iter().map(|position| now.id_at(position).get()).collect();
+        assert_eq!((ids, taken_over), (vec![201, 202, 203, 204], 204 - 63));
+        let is_free = |id| now.is_free(MemberId::new(id).expect("not 0"));
+        assert_eq!([200, 137, 201, 264, 205, 263].map(is_free), [false, false, false, false, true, true]);
+        let mut refuses = |change: &dyn Fn(&mut Membership)| {
+            let mut next = replaced(&now);
+            change(&mut next);
+            Amendment::decode(&amendment_to(&next)).is_some() && !state.amend(Slot(201), &amendment_to(&next))
+        };
+        let rename = |from: u32, to: u32| {
+            move |next: &mut Membership| {
+                next.wide_ids
+                    .iter_mut()
+                    .filter(|id| id.get() == from)
+                    .for_each(|id| *id = MemberId::new(to).expect("not 0"));
+            }
+        };
+        assert!(refuses(&rename(205, 142)), "a former member returns");
+        assert!(refuses(&rename(204, 267)), "a member changes its id");
+        assert!(refuses(&rename(200, 137)), "a former member is forgotten");
+    }
+
+    #[test]
+    fn the_stored_form_with_wide_ids_stays_readable() {
+        let bytes = crate::base::hex::from_hex(include_str!("membership_with_wide_ids.hex").trim())
+            .expect("hexadecimal");
+        let mut expected = membership(7, 1..=3, 0b11_0000);
+        expected.admit(MemberId::new(67).expect("not 0"), membership(1, [4], 0).members.remove(0));
+        let mut encoded = Vec::new();
+        expected.encode(&mut encoded);
+        assert_eq!(crate::base::hex::to_hex(&encoded), crate::base::hex::to_hex(&bytes));
+        assert_eq!(Membership::take(&mut &bytes[..]), Some(expected));
     }
     fn amendment(membership: Membership) -> Vec<u8> {
         Amendment { cluster: ClusterId([7; 16]), window: 8, checkpoint_every: 4, membership }.encode()

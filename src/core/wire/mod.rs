@@ -24,6 +24,7 @@ pub mod grouped;
 pub mod hello;
 pub mod hop;
 pub mod level;
+mod member_id;
 pub mod members;
 pub mod opened;
 pub mod opener;

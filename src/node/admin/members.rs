@@ -15,7 +15,7 @@ pub(super) fn show(context: &Context) -> Response {
     let mut bytes = Vec::new();
     membership.encode(&mut bytes);
     let member = |m: &Member| -> Value {
-        json!({"id": m.id.0, "peer": m.peer, "client": m.client, "admin": m.admin,
+        json!({"id": membership.id_at(m.id).get(), "position": m.id.0, "peer": m.peer, "client": m.client, "admin": m.admin,
                "key": m.key.to_string(), "signing_key": m.signing_key.to_string()})
     };
     let answer = json!({
@@ -27,7 +27,8 @@ pub(super) fn show(context: &Context) -> Response {
         "members": membership.members.iter().map(member).collect::<Vec<_>>(),
         "operator": membership.operator.to_string(),
         "clients": membership.clients.iter().map(|client| client.id.0).collect::<Vec<_>>(),
-        "retired": membership.retired.iter().map(|id| id.0).collect::<Vec<_>>(),
+        "retired": membership.retired.iter().map(|position| membership.id_at(position).get()).collect::<Vec<_>>(),
+        "next_id": membership.next_id().map(|id| id.get()),
         "boundary": roll.boundary.map(|slot| slot.0),
         "base_slot": roll.base.slot.0,
         "base_digest": to_hex(&roll.base.digest.0),

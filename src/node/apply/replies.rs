@@ -480,6 +480,7 @@ mod tests {
         let membership = Membership {
             epoch: 1,
             retired: [1, 3, 4].map(NodeId).into_iter().collect(),
+            wide_ids: Vec::new(),
             members: members.into(),
             ..Membership::default()
         };

@@ -31,7 +31,7 @@ impl Groups {
     }
     /// The groups with an id up to this one have metrics of their own. The others count only in totals, which bounds the number of series.
     pub fn last_with_metrics(&self) -> GroupId {
-        self.all.keys().take(GROUPS_WITH_METRICS).last().copied().unwrap_or(GROUP_ONE)
+        self.all.keys().take(GROUPS_WITH_METRICS).fold(GROUP_ONE, |_, group| *group)
     }
     /// Group 1, which every node hosts on shard 0.
     pub fn first(&self) -> &Arc<Group> {

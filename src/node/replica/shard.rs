@@ -27,6 +27,10 @@ use quorate_core::wire::sequence::Verdict;
 use quorate_core::wire::{Batch, Message, Record};
 use std::collections::{BTreeMap, BTreeSet};
 
+/// The most timeouts in one burst. It is well below the messages of a burst, so that an overloaded shard completes the elections that it
+/// has begun before it begins more.
+const TIMEOUTS_PER_BURST: usize = 32;
+
 /// What a shard is made of.
 #[derive(Clone, Debug)]
 pub struct Options {
@@ -423,7 +427,8 @@ impl<E: Lead> Shard<E> {
     }
     /// Ends the burst: time-outs that are due, one settle a touched group, all lanes.
     pub fn settle(&mut self, now: Instant, clock: Stamp, effects: &mut Effects) {
-        while let Some(group) = self.deadlines.pop_due(now) {
+        for _ in 0..TIMEOUTS_PER_BURST {
+            let Some(group) = self.deadlines.pop_due(now) else { break };
             self.time_out(now, clock, group);
         }
         self.touched.sort_unstable();

@@ -39,6 +39,8 @@ pub struct Cluster {
     pub clients: Vec<NativeClient>,
     /// This node itself, where it came later.
     pub joined: Option<Member>,
+    /// The generation of this node's id (`MemberId`), of which `joined` holds the position. 0 for an initial member.
+    pub joined_generation: u32,
     /// The public half of the key that changes members and keys; without one they stay as they are.
     pub operator: Option<VerifyingKey>,
     /// The feature level at which the cluster began.
@@ -52,9 +54,9 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// The first member of that name, or this node where it came later.
+    /// The node at a position: this node if it came later and has that position, or else the initial member.
     pub fn member(&self, id: NodeId) -> Option<&Member> {
-        self.members.iter().chain(&self.joined).find(|m| m.id == id)
+        self.joined.iter().chain(&self.members).find(|m| m.id == id)
     }
     /// The ids of all first members.
     pub fn nodes(&self) -> NodeSet {

@@ -140,7 +140,12 @@ pub const KNOBS: &[Knob] = &[
         Value("1"),
         "Number of groups over which keys without a matching prefix are spread by hash slot. Cannot be changed after the first start. Must be equal on all nodes.",
     ),
-    knob("node.id", integer(1, limits::NODES_MAX), Required, "This node's id in [[cluster.members]]."),
+    knob(
+        "node.id",
+        integer(1, u32::MAX as usize),
+        Required,
+        "This node's id in [[cluster.members]], or in [[cluster.joined]] if it was added later.",
+    ),
     knob(
         "node.dir",
         Path,

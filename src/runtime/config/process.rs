@@ -6,6 +6,7 @@ pub use quorate_core::protocol::ProtocolKind;
 use super::cluster::Cluster;
 use super::cores::Cores;
 use quorate_core::base::NodeId;
+use quorate_core::wire::members::MemberId;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -42,6 +43,10 @@ pub struct Resolved {
 }
 
 impl Resolved {
+    /// This node's id in the cluster, of which `node.id` is the position.
+    pub fn member_id(&self) -> MemberId {
+        MemberId::at(self.node.id, self.cluster.joined_generation).expect("checked when resolved")
+    }
     /// This node as the others know it.
     pub fn own_member(&self) -> &super::cluster::Member {
         self.cluster.member(self.node.id).expect("checked when resolved")
@@ -51,7 +56,7 @@ impl Resolved {
 /// `[node]`: which member this process is.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Node {
-    /// This node's member id.
+    /// This node's position, which equals its id unless that is above 63 (`Resolved::member_id`).
     pub id: NodeId,
     /// Superblock, log and snapshots live here.
     pub dir: PathBuf,

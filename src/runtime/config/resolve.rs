@@ -12,6 +12,7 @@ use quorate_core::base::{NodeId, level};
 use quorate_core::crypto::{ClusterId, PublicKey, VerifyingKey};
 use quorate_core::limits::{CLIENTS_MAX, NODES_MAX};
 use quorate_core::protocol::Capabilities;
+use quorate_core::wire::members::MemberId;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -127,8 +128,9 @@ impl Layers {
     }
 
     fn node(&self, cluster: &Cluster) -> Result<Node, ConfigError> {
-        let id = NodeId(self.integer("node.id")? as u8);
-        if cluster.member(id).is_none() {
+        let member_id = MemberId::new(self.integer("node.id")? as u32).expect("the setting is at least 1");
+        let id = member_id.position();
+        if cluster.member(id).is_none() || member_id.generation() != cluster.joined_generation {
             let ids: Vec<String> = cluster.members.iter().map(|m| m.id.to_string()).collect();
             return Err(self.bad(
                 "node.id",
@@ -329,12 +331,15 @@ impl Layers {
         members.sort_by_key(|m| m.id);
         let clients = self.native_clients(&members)?;
         let (joined, operator) = (self.joined(&members)?, self.operator()?);
+        let (joined, joined_generation) =
+            joined.map_or((None, 0), |(member, generation)| (Some(member), generation));
         let initial_level = self.integer("cluster.initial_level")?;
         Ok(Cluster {
             id,
             members,
             clients,
             joined,
+            joined_generation,
             operator,
             initial_level,
             shards: self.integer("cluster.shards")? as u8,
@@ -344,10 +349,16 @@ impl Layers {
     }
 
     /// This node, where it is none of the first members.
-    fn joined(&self, members: &[Member]) -> Result<Option<Member>, ConfigError> {
+    fn joined(&self, members: &[Member]) -> Result<Option<(Member, u32)>, ConfigError> {
         let Some(written) = self.joined.first() else { return Ok(None) };
-        let member = written.resolve()?;
-        members.iter().try_for_each(|other| written.differs_from(&member, other))?;
+        let id = written.required("id")?;
+        let id = id.text.parse().ok().and_then(MemberId::new).ok_or_else(|| {
+            bad_of(knobs::JOINED_KEY, "id", id, "ids are 1 to 4294967295", "set it to node.id")
+        })?;
+        let member = written.resolve_at(id.position())?;
+        // A later generation follows an initial member that has left, perhaps at the same address.
+        let mut others = members.iter().filter(|other| id.generation() == 0 || other.id != member.id);
+        others.try_for_each(|other| written.differs_from(&member, other))?;
         let bad = |name: &str, limit: &str, cure: &str| {
             Err(bad_of(knobs::JOINED_KEY, name, &written.keys[name], limit, cure))
         };
@@ -355,7 +366,7 @@ impl Layers {
             _ if 1 < self.joined.len() => {
                 bad("id", "[[cluster.joined]] may list only this node", "remove the other entries")
             }
-            Some(own) if own == member.id.to_string() => Ok(Some(member)),
+            Some(own) if own == id.to_string() => Ok(Some((member, id.generation()))),
             _ => bad("id", "[[cluster.joined]] must describe this node", "set it to node.id"),
         }
     }
@@ -523,6 +534,10 @@ impl WrittenMember {
             .filter(|n| (1..=quorate_core::limits::NODES_MAX).contains(&usize::from(*n)));
         let number =
             number.ok_or_else(|| bad_member("id", id, "ids are 1 to 63", "number the members from 1"))?;
+        self.resolve_at(NodeId(number))
+    }
+
+    fn resolve_at(&self, id: NodeId) -> Result<Member, ConfigError> {
         let key = self.required("key")?;
         let public = PublicKey::parse(&key.text).map_err(|error| {
             bad_member("key", key, &error.to_string(), "copy it from the file that `quorate init` wrote")
@@ -539,7 +554,7 @@ impl WrittenMember {
         let admin =
             self.keys.get("admin").map(|s| check_address("cluster.members.admin", s, 1)).transpose()?;
         Ok(Member {
-            id: NodeId(number),
+            id,
             peer: check_address("cluster.members.peer", self.required("peer")?, 1)?,
             client: check_address("cluster.members.client", client, 1)?,
             admin,

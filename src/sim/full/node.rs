@@ -147,6 +147,7 @@ impl Common {
             members,
             clients: Vec::new(),
             joined: None,
+            joined_generation: 0,
             operator: mix.map(|_| operator_key().public()),
             initial_level: quorate_core::base::level::NEWEST,
             shards: mix.map_or(1, |mix| mix.shards),

@@ -45,6 +45,7 @@ impl World {
                 epoch: 0,
                 faulty,
                 retired: Default::default(),
+                wide_ids: Vec::new(),
                 operator: modelled_key(OPERATOR, 0),
                 members,
                 clients: vec![host::client(0)],

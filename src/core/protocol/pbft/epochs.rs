@@ -182,9 +182,13 @@ impl Pbft {
             return Err(Unfit::UnderWay { boundary });
         }
         let next = &amendment.membership;
-        let gone = self.epochs.membership.as_ref().map_or(NodeSet::default(), |now| now.retired);
-        let left = self.members.iter().copied().filter(|node| !next.nodes().contains(*node));
-        match left.chain(gone.iter()).find(|node| !next.retired.contains(*node)) {
+        // The members of epoch 0 are not in the state. Their ids equal their positions.
+        let is_lost = |node: &NodeId| {
+            let is_known = next.nodes().contains(*node) || next.retired.contains(*node);
+            !is_known || (self.epochs.number == 0 && next.id_at(*node).generation() != 0)
+        };
+        let reused = self.epochs.state.now().and_then(|(_, now)| now.reused_by(next));
+        match self.members.iter().copied().find(is_lost).or(reused) {
             Some(node) => Err(Unfit::Returns { node }),
             None => Ok(()),
         }
@@ -202,6 +206,11 @@ impl Pbft {
     pub(super) fn heed(&mut self, now: Instant, entry: &Entry) {
         let is_batch = entry.kind == EntryKind::Batch && entry.origin.node == OPERATOR;
         let is_amended = is_batch && self.epochs.state.amend(entry.slot, entry.body.bytes());
+        self.epochs
+            .state
+            .taken_over_after(entry.slot)
+            .iter()
+            .for_each(|position| self.requests.forget_executed(position));
         let is_reached = self.epochs.state.reach(entry.slot);
         let is_checkpoint = entry.slot.0.is_multiple_of(self.options.checkpoint_every);
         if (is_amended || is_checkpoint) && self.boundary().is_some() {

@@ -350,6 +350,10 @@ impl Requests {
             queue.bytes = 0;
         }
     }
+    /// Forgets which batches of a position were executed, because it has a new holder.
+    pub fn forget_executed(&mut self, position: NodeId) {
+        self.queues.entry(position).and_modify(|queue| queue.executed.clear());
+    }
     /// Whether a batch of this node waits, or stands in a slot that is not executed.
     pub fn hears(&self, node: NodeId) -> bool {
         let is_under_way = |queue: &Queue| !queue.heard.is_empty() || !queue.assigned.is_empty();

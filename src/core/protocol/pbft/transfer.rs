@@ -287,6 +287,11 @@ impl Pbft {
         self.slots.pass_all(slot);
         self.requests.forget_heard();
         self.requests.pass(slot);
+        // This replica may have missed the slot at which a position changed its holder.
+        let members = crate::wire::members::Members::decode(head.members.bytes()).unwrap_or_default();
+        for id in members.now().iter().flat_map(|(_, now)| &now.wide_ids) {
+            self.requests.forget_executed(id.position());
+        }
         head.settled.iter().for_each(|(origin, last)| self.requests.recall(*origin, *last));
         self.checkpoints.know(vote, stamp);
         self.checkpoints.keep(slot);

@@ -1,5 +1,8 @@
 //! Moves the effects of a burst to the rings.
 
+// A full ring gives the value back, and boxing it would allocate.
+#![allow(clippy::result_large_err)]
+
 use super::hosting::node_of;
 use super::{PROBE, ReplicaAgent};
 use quorate_core::base::GroupId;

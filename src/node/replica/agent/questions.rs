@@ -1,7 +1,7 @@
 //! The admin endpoint's requests to the replica agent: readiness probes, leadership transfers and reconfigurations.
 
 use super::{Question, ReplicaAgent, Verdict};
-use quorate_core::base::{GROUP_ONE, GroupId, Instant, NodeId, Reign, Slot, Stamp};
+use quorate_core::base::{GROUP_ONE, GroupId, Instant, NodeId, Reign, Slot, Stamp, level};
 use quorate_core::protocol::Lead;
 use quorate_core::wire::Batch;
 use quorate_core::wire::hop::Demand;
@@ -50,6 +50,13 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         }
         if is_made(seat.engine.coming()) {
             return answer(Ok(format!("the requested epoch {epoch} is about to take effect")));
+        }
+        let level = self.monitor.as_ref().map_or(level::NEWEST, |monitor| monitor.level());
+        if level < level::GROUPS && made.is_some_and(|made| !made.wide_ids.is_empty()) {
+            return answer(Err(format!(
+                "node ids above 63 need feature level {}, but the cluster is at level {level}; upgrade all nodes first",
+                level::GROUPS
+            )));
         }
         if let Err(why) = seat.engine.judge(&batch) {
             return answer(Err(why.to_string()));

@@ -50,6 +50,9 @@ impl Rx {
         let may_link = |id| (is_heard || is_client(id)) && following.numbers.contains_key(&id);
         let others = roll.linked().filter(|(id, ..)| may_link(*id));
         let others: BTreeMap<_, _> = others.map(|(id, key, address)| (id, (key, address))).collect();
+        for id in &roll.membership.wide_ids {
+            following.numbers.get(&id.position()).inspect(|peer| peer.follow_generation(id.generation()));
+        }
         self.take_keys();
         if let Some(own) = own {
             self.identity.take_up(own);
