@@ -15,6 +15,8 @@ use std::time::Duration;
 
 /// Once enough nodes agree, the others get this long.
 const GRACE: Duration = Duration::from_secs(2);
+/// The smallest cluster that tolerates a Byzantine node.
+const BYZANTINE_NODES_MIN: usize = 4;
 const AGREED: &[&str] = &["catalog", "nodes", "operator"];
 
 pub(super) struct Survey {
@@ -64,7 +66,7 @@ impl Survey {
             keys: nodes.iter().filter_map(|id| Some((id, key(id)?))).collect(),
             operator: key_in(&agreed["operator"]),
             level: ranked("feature_level").unwrap_or_default(),
-            memory_max: ranked("maxmemory"),
+            memory_max: default_quota(answers, needed),
         };
         if is_signed && !catalog.needs_signature(&catalog) {
             check_operators(answers)?;
@@ -73,6 +75,13 @@ impl Survey {
         addresses.sort_by_key(|address| answers.values.iter().all(|(other, _)| other != address));
         Ok(Survey { catalog, cluster, is_signed, needed, addresses })
     }
+}
+
+/// The `store.maxmemory` that enough nodes report, or else the largest, so that a faulty node cannot lower the quota of a new class.
+fn default_quota(answers: &Answers, needed: usize) -> Option<u64> {
+    let quotas = || answers.values.iter().filter_map(|(_, value)| value["maxmemory"].as_u64());
+    let is_agreed = |quota: &u64| needed <= quotas().filter(|other| other == quota).count();
+    quotas().filter(is_agreed).max().or(quotas().max())
 }
 
 /// The number of nodes that must agree, and whether the change is signed. A faulty node can only make both stricter.
@@ -88,7 +97,8 @@ fn needed(target: &Target<'_>, request: &Request, answers: &Answers) -> (usize, 
     let mut sizes: Vec<usize> = answers.values.iter().map(|(_, value)| listed(value).count()).collect();
     sizes.sort_unstable();
     let reported = sizes.get(sizes.len() / 2).copied().unwrap_or_default();
-    let configured = target.config.map_or(0, |config| config.cluster.members.len());
+    // Without a configuration, one faulty node could pose as the whole cluster.
+    let configured = target.config.map_or(BYZANTINE_NODES_MIN, |config| config.cluster.members.len());
     let nodes = reported.max(configured).max(target.addresses.len());
     (nodes.saturating_sub(1) / 3 + 1, true)
 }

@@ -47,7 +47,7 @@ pub enum Message {
         /// The sender's log is durable up to this batch.
         position: u64,
     },
-    /// The sender's catalog, when it changes and when a link comes up. Catalogs exist from feature level 3 on.
+    /// The sender's catalog if it is signed, when it changes and when a link comes up. Catalogs exist from feature level 3 on.
     Catalog {
         /// The encoded catalog.
         body: Body,

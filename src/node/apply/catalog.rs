@@ -25,6 +25,10 @@ impl CatalogOffers {
 
     #[cold]
     fn offer_new(&mut self, catalog: &Catalog) {
+        // A Byzantine-tolerant group 1 has checked the signature, with an operator key that may have been replaced since.
+        if self.directory.config().group.protocol.capabilities().is_byzantine() {
+            return self.directory.restore(catalog.clone());
+        }
         let Err(why) = self.directory.offer(catalog.clone()) else { return };
         let (version, current) = (catalog.version, self.directory.latest().catalog.version);
         self.warnings.push(format!(

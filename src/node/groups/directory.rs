@@ -121,7 +121,10 @@ impl Directory {
         let _changing = self.0.changing.lock().unwrap_or_else(PoisonError::into_inner);
         let current = self.latest();
         if catalog.version <= current.catalog.version {
-            return Ok(false);
+            // No unsigned version follows a signed one, so this node's was forged. The operator must hear of that.
+            let is_forked =
+                catalog.signature.is_some() && current.catalog.signature.is_none() && 0 < catalog.version;
+            return if is_forked { Err(Rejection::Conflict(current.catalog.version)) } else { Ok(false) };
         }
         self.check(&current.catalog, &catalog)?;
         self.publish(catalog, &current);

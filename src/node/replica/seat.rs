@@ -4,7 +4,7 @@ use super::log_time::LogTime;
 use super::timings::{self, Timings};
 use super::{reads, reads::Reads, route, route::Route, trips::Trips};
 use hdrhistogram::Histogram;
-use quorate_core::base::{Instant, NodeId, NodeSet, Slot, Stamp};
+use quorate_core::base::{Instant, NodeId, NodeSet, Slot, Stamp, Ticket};
 use quorate_core::protocol::{
     self as protocol, Capabilities, Commit, DigestAt, Input, Lead, Outbox, ReadAt, ReadOrdering, Submission,
 };
@@ -79,6 +79,8 @@ pub struct Seat<E> {
     /// The core has received `Input::Links`.
     pub(super) knows_links: bool,
     pub(super) output: Output,
+    /// The ticket of the core's newest record.
+    pub(super) last_ticket: Ticket,
     pub(super) route: Route,
     pub(super) reads: Reads,
     guards: Guards,
@@ -132,6 +134,7 @@ impl<E: Lead> Seat<E> {
             initial_members: NodeSet::default(),
             knows_links: false,
             output: Output::default(),
+            last_ticket: Ticket::ZERO,
             trips: Trips::new(),
             time: LogTime::default(),
             vote: None,
@@ -143,12 +146,21 @@ impl<E: Lead> Seat<E> {
     /// Gives the core one input. `out` has entered this group.
     #[inline]
     pub(super) fn step(&mut self, now: Instant, input: Input<Message>, out: &mut Outbox) {
+        let before = out.last_ticket();
         self.engine.step(now, input, out);
-        self.output.take(out);
+        self.take_output(before, out);
     }
     /// Ends the core's burst.
     pub(super) fn settle(&mut self, now: Instant, out: &mut Outbox) {
+        let before = out.last_ticket();
         self.engine.settle(now, out);
+        self.take_output(before, out);
+    }
+    #[inline]
+    fn take_output(&mut self, before: Ticket, out: &mut Outbox) {
+        if before < out.last_ticket() {
+            self.last_ticket = out.last_ticket();
+        }
         self.output.take(out);
     }
     /// The clock for this group's timestamps. A core that checks timestamps itself keeps the own clock, which Byzantine peers cannot move.

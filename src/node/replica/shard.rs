@@ -79,8 +79,11 @@ pub struct Shard<E> {
     unheard: NodeSet,
     /// The peers with a live link, once the host has allowed groups to quiesce.
     linked: Option<NodeSet>,
-    /// The groups that were not quiescent when they were last settled. Only these can wait for a write.
+    /// The groups that were not quiescent when they were last settled.
     awake: BTreeSet<GroupId>,
+    /// Those of them that may wait for a write. Only they get `Input::Durable`, so a sync does not cost a step of every group.
+    writing: BTreeSet<GroupId>,
+    durable: Ticket,
     /// The groups that the last `settle` covered.
     settled: Vec<GroupId>,
     /// The latencies of groups that have quiesced or were dropped.
@@ -115,6 +118,8 @@ impl<E: Lead> Shard<E> {
             unheard: NodeSet::default(),
             linked: None,
             awake: BTreeSet::new(),
+            writing: BTreeSet::new(),
+            durable: Ticket::ZERO,
             settled: Vec::new(),
             past: Timings::default(),
             corrected: None,
@@ -159,6 +164,7 @@ impl<E: Lead> Shard<E> {
             seat.fold_timings(&mut self.past);
         }
         self.awake.remove(&group);
+        self.writing.remove(&group);
         self.deadlines.set(group, None);
         self.out.append(Record::Drop { group })
     }
@@ -313,7 +319,8 @@ impl<E: Lead> Shard<E> {
     /// Every record up to `ticket` is on stable storage.
     pub fn durable(&mut self, now: Instant, ticket: Ticket) {
         self.gate.open(ticket, &mut self.free);
-        self.touched.extend(&self.awake);
+        self.durable = ticket;
+        self.touched.extend(&self.writing);
         self.touched.sort_unstable();
         self.touched.dedup();
         for &group in &self.touched {
@@ -630,6 +637,13 @@ impl<E: Lead> Shard<E> {
         // Leadership may have changed in this burst: what waits goes to the new leader in the next, which is due at once.
         seat.follow();
         self.deadlines.set(group, seat.deadline(now, seat.clock(clock, self.corrected)));
+        // A Byzantine-tolerant core holds back its own votes until all earlier records are durable, whichever group wrote them.
+        let may_wait =
+            group == GROUP_ONE || seat.capabilities.is_byzantine() || self.durable < seat.last_ticket;
+        match may_wait && !seat.engine.is_quiescent() {
+            true => self.writing.insert(group),
+            false => self.writing.remove(&group),
+        };
         if !seat.engine.is_quiescent() {
             self.awake.insert(group);
         } else if self.awake.remove(&group) && group != GROUP_ONE {

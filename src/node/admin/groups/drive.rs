@@ -43,7 +43,12 @@ impl GroupAccess {
     /// A faulty leader of a crash-tolerant group 1 can report any catalog. The operator must not be led to sign its successor.
     fn verify(&self, known: &Catalog, reported: &Catalog) -> Result<(), Response> {
         // A version that was signed and never committed can put this node ahead by one.
-        let is_stale = reported.version.saturating_add(1) < known.version;
+        let is_far_behind = reported.version.saturating_add(1) < known.version;
+        // From there the operator could be led to abort the creation of a class that already holds data.
+        let hides_a_class = known.signature.is_some()
+            && reported.version <= known.version
+            && known.active().any(|class| reported.class_of(class.first_group).is_none());
+        let is_stale = is_far_behind || hides_a_class;
         let is_forged = 0 < reported.version
             && reported != known
             && !matches!(self.directory.check(known, reported), Ok(()) | Err(Rejection::Conflict(_)));

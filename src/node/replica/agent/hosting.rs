@@ -192,10 +192,13 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         Some(opened)
     }
 
-    /// Sends the catalog to these peers now, and again in the next period. Only shard 0 does.
+    /// Sends a signed catalog to these peers now, and again in the next period. Only shard 0 does.
     pub(super) fn send_catalog(&mut self, peers: NodeSet) {
         let Some(hosting) = self.hosting.as_mut().filter(|hosting| hosting.shard == 0) else { return };
-        let Some(body) = &hosting.encoded else { return };
+        let Some(body) = hosting.encoded.as_ref().filter(|_| hosting.groups.catalog.signature.is_some())
+        else {
+            return;
+        };
         hosting.resend.extend(peers.iter());
         let can_decode = self
             .heard
@@ -219,14 +222,16 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         self.hosting.iter_mut().for_each(|hosting| hosting.resend = NodeSet::default());
     }
 
-    /// A peer's catalog. It reaches this node even if a faulty leader of group 1 withholds it.
+    /// A peer's catalog. It reaches this node even if a faulty leader of group 1 withholds it. Only a signed one counts,
+    /// because any peer could make up another.
     pub(super) fn receive_catalog(&mut self, from: NodeId, body: &Body) {
         let Some(hosting) = self.hosting.as_mut().filter(|_| !is_client(from)) else { return };
         let received = hosting.received.entry(from).or_default();
         if *received < CATALOGS_PER_PERIOD {
             *received += 1;
-            let is_valid =
-                Catalog::decode(body.bytes()).is_some_and(|catalog| hosting.directory.offer(catalog).is_ok());
+            let is_valid = Catalog::decode(body.bytes()).is_some_and(|catalog| {
+                catalog.signature.is_some() && hosting.directory.offer(catalog).is_ok()
+            });
             self.counts.catalogs_rejected += u64::from(!is_valid);
         }
     }
