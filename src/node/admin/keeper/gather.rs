@@ -195,7 +195,7 @@ impl Core {
             Err(error) => {
                 self.disk_error(group, "reading a snapshot", &error);
                 // The core has the next one made; until then others serve.
-                self.lose(volume.id);
+                self.lose(volume.id, &error);
                 None
             }
         }

@@ -197,10 +197,7 @@ impl Core {
         let Some(volume) = newest.filter(|_| self.installs.count(sent.group) == 0) else { return };
         self.spawn(sent, move |core| async move {
             let brought = core.bring(&volume).await;
-            if brought.is_err() {
-                core.lose(volume.id);
-            }
-            brought
+            brought.inspect_err(|error| _ = core.lose(volume.id, error)).map_err(|error| error.to_string())
         });
     }
 
@@ -266,15 +263,15 @@ impl Core {
         }
         // None when an own one has become durable meanwhile: then the store is there already.
         match self.publish(writer).await.map_err(|error| error.to_string())? {
-            Some(volume) => self.bring(&volume).await,
+            Some(volume) => self.bring(&volume).await.map_err(|error| error.to_string()),
             None => Ok(()),
         }
     }
 
     /// Brings a durable snapshot to the store, and tells the replica. When it fails the store keeps its present state, for a load
     /// counts only with its end.
-    async fn bring(&self, volume: &Volume) -> Result<(), String> {
-        let head = self.load(volume).await.map_err(|error| error.to_string())?;
+    async fn bring(&self, volume: &Volume) -> std::io::Result<()> {
+        let head = self.load(volume).await?;
         let (id, bytes) = (volume.id, volume.bytes);
         self.counts.of(id.group, |tally| tally.installed += 1);
         self.succeeded(id.group, Event::SnapshotInstalled { slot: id.slot.0, bytes });

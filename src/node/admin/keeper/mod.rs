@@ -341,7 +341,7 @@ impl Core {
             }
             Err(error) => {
                 self.disk_error(group, "reading a snapshot", &error);
-                if self.lose(volume.id) {
+                if self.lose(volume.id, &error) {
                     self.hand_over(group, Load::Wanted).await;
                 }
                 None
@@ -349,8 +349,12 @@ impl Core {
         }
     }
 
-    /// A snapshot cannot be read. True when it was the newest.
-    fn lose(&self, id: SnapshotId) -> bool {
+    /// A snapshot cannot be read. True when it was the newest. It is kept if the process only lacked memory or descriptors.
+    fn lose(&self, id: SnapshotId, error: &io::Error) -> bool {
+        const TRANSIENT: [i32; 3] = [12 /* ENOMEM */, 23 /* ENFILE */, 24 /* EMFILE */];
+        if error.raw_os_error().is_some_and(|number| TRANSIENT.contains(&number)) {
+            return false;
+        }
         let mut shelves = self.shelves.borrow_mut();
         shelves.get_mut(&id.group).is_some_and(|shelf| shelf.lose(id.slot))
     }
