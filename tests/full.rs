@@ -81,7 +81,7 @@ fn whole_nodes_of_pbft_keep_every_promise_under_random_faults_and_lies() {
     keeps_every_promise(
         ProtocolName::Pbft,
         120,
-        &[Reached::Unreadable, Reached::Misdirected, Reached::RolledBack],
+        &[Reached::Unreadable, Reached::Misdirected, Reached::Refused, Reached::RolledBack],
     );
 }
 
