@@ -88,7 +88,7 @@ fn pbft_refuses_a_copy_from_before_the_last_start_and_the_refusal_survives_resta
 /// Whether `node` has recorded a log position of `peer` of at least `position`.
 fn has_seen(cluster: &Cluster, node: usize, peer: usize, position: u64) -> Option<u64> {
     let file = std::fs::read(cluster.data_dir(node).join("peers")).ok()?;
-    let at = 32 + 16 * peer + 8;
+    let at = 32 + 24 * peer + 8;
     Some(u64::from_le_bytes(file.get(at..at + 8)?.try_into().ok()?)).filter(|seen| position <= *seen)
 }
 

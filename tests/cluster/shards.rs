@@ -148,7 +148,7 @@ fn an_older_copy_of_one_shards_log_is_refused_and_a_restart_is_not() {
     copy_directory(&wal, &copy);
     let seen = |cluster: &Cluster, node| {
         let file = std::fs::read(cluster.data_dir(node).join("peers-1")).unwrap_or_default();
-        file.get(32 + 16 * 3 + 8..).and_then(|row| row.first_chunk()).map_or(0, |at| u64::from_le_bytes(*at))
+        file.get(32 + 24 * 3 + 8..).and_then(|row| row.first_chunk()).map_or(0, |at| u64::from_le_bytes(*at))
     };
     for round in 0..2 {
         cluster.start_node(3);
