@@ -79,6 +79,8 @@ impl Rx {
         for id in changed {
             // Only present members count against the bound on Byzantine ones.
             self.contradicted_by.remove(id);
+            // The next holder of the position may have a lower incarnation.
+            self.lives.remove(&id);
             let why = match others.contains_key(&id) {
                 true => format!("node {id} has new keys since epoch {epoch}"),
                 false => format!("node {id} is not a member since epoch {epoch}"),
