@@ -93,7 +93,7 @@ impl Raft {
             && self.has_linked_majority()
             && self.transfer.is_fit_to_lead()
             && !self.abstains()
-            && self.staging.is_none()
+            && !self.awaits_snapshot()
             && unapplied <= self.options.catch_up_entries_max as u64
     }
 

@@ -151,6 +151,11 @@ impl Raft {
         self.reply(Target::One(from), message, out);
     }
 
+    /// Whether a snapshot is arriving that the log has not overtaken. The leader abandons one that it has.
+    pub(super) fn awaits_snapshot(&self) -> bool {
+        self.staging.as_ref().is_some_and(|staging| self.commit < staging.mark.slot)
+    }
+
     /// Pieces that were handed over did not come to the disk. The leader, for whom they are acknowledged, is told.
     pub(super) fn rewound(&mut self, slot: Slot, next: u64, out: &mut Outbox) {
         let Some(staging) = self.staging.as_mut().filter(|staging| staging.mark.slot == slot) else { return };
