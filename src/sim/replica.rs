@@ -187,6 +187,12 @@ impl Replica {
         effects
     }
 
+    /// Removes the reads that wait for a slot, once the group is dropped and everything decided is applied. Returns their ids.
+    pub(crate) fn abandon_reads(&mut self) -> Vec<u64> {
+        let is_finished = !self.is_up && self.decided.is_empty();
+        self.reads.extract_if(.., |_| is_finished).map(|(id, _)| id).collect()
+    }
+
     /// A piece of a leader's snapshot: gives back the snapshot when it is whole.
     pub fn stage(&mut self, id: SnapshotId, offset: u64, total: u64, body: &[u8]) -> Option<Snapshot> {
         if offset == 0 {

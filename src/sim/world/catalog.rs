@@ -2,7 +2,7 @@
 //!
 //! The catalog is modelled by its version. The operator publishes a version at once, and each shard of each node learns it later.
 
-use super::group::{FIRST, Group};
+use super::group::{FIRST, Group, Place};
 use super::node::id_of;
 use super::{Event, World};
 use crate::adversary::Hunter;
@@ -177,6 +177,7 @@ impl World {
         if hosted.is_shared {
             hosted.shard.links(now, hosted.linked);
         }
+        let mut dropped = Vec::new();
         for group in self.groups.iter_mut().filter(|group| group.shard == shard && group.created <= catalog) {
             let Some(at) = group.position(node) else { continue };
             let (id, is_up) = (group.id, group.replicas[at].is_up);
@@ -186,6 +187,7 @@ impl World {
                 if is_up || is_repeated {
                     hosted.shard.drop_group(id);
                     group.replicas[at].is_up = false;
+                    dropped.push(Place { group: id.0 as usize - 1, node, shard, at });
                     group.checks.coverage.saw_times(Reached::DropRepeated, is_repeated.into());
                 }
             } else if !is_up {
@@ -197,6 +199,7 @@ impl World {
                 hosted.shard.add_with(id, engine, initial, group.common.guards.memory_max);
             }
         }
+        dropped.into_iter().for_each(|place| self.fail_abandoned_reads(place));
     }
 }
 

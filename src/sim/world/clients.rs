@@ -146,12 +146,20 @@ impl World {
             }
         }
         self.store_mut(place).is_applying = false;
+        self.fail_abandoned_reads(place);
         let (now, replica) = (self.local(place.node), self.replica(place));
         let (group, applied) = (replica.group, replica.machine.applied);
         self.shard_mut(place).applied(now, group, applied, 0, None);
         self.digested(place, digests);
         if self.engine(place).is_some_and(|engine| !engine.is_watched()) {
             self.snapshot(place);
+        }
+    }
+
+    /// Like a real store, fails the reads of a dropped group whose slot will never be applied.
+    pub(super) fn fail_abandoned_reads(&mut self, place: Place) {
+        for id in self.replica_mut(place).abandon_reads() {
+            self.answer(place, &Answer::ReadFailed { id, why: Failure::NoGroup });
         }
     }
 
