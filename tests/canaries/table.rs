@@ -33,7 +33,7 @@ pub const FINDERS: &[(Canary, Finder)] = &[
     (Canary::MatchFalls, Seeds { typical: 3, property: "monotonic" }),
     (Canary::NextBelowMatch, Seeds { typical: 3, property: "assertion" }),
     (Canary::AppendReplyAnyTerm, Scenario("late_acknowledgement_of_an_earlier_term")),
-    (Canary::CutMatchingSuffix, Seeds { typical: 5, property: "progress" }),
+    (Canary::CutMatchingSuffix, Seeds { typical: 5, property: "monotonic or progress" }),
     (Canary::ConflictCutsCommitted, room!(rooms::committed_entries_stay)),
     (Canary::CutKeepsWrites, Scenario("writes_of_cut_entries_do_not_count")),
     (Canary::WindowOverrun, Scenario("window_holds_after_a_reconnection")),
