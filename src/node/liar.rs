@@ -233,7 +233,7 @@ impl Mouth {
     }
 
     fn twist(&mut self, now: Instant, way: usize, outgoing: Outgoing) {
-        // The attacks know the members and keys of group 1 only.
+        // Only group 1 is attacked, because forging messages needs the members and keys of the group.
         if outgoing.group != GROUP_ONE {
             return self.ways[way].send(outgoing);
         }

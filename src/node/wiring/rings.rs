@@ -80,7 +80,7 @@ impl Rings {
             loads: ring(few),
         }
     }
-    /// Puts a liar between replica and store, and their peers.
+    /// Routes the messages between this shard and its peers through the Byzantine behaviours, if there are any.
     pub fn around(mut self, me: NodeId, liars: Option<(Vec<Gang>, Number)>) -> (Rings, Option<Mouth>) {
         let (opened, ways) = (&mut self.opened.1, [&mut self.outgoing.0, &mut self.vouched.0]);
         let mouth = liars.map(|(gangs, turn)| Mouth::between(me, gangs, turn, opened, ways));

@@ -64,7 +64,7 @@ pub struct Checks {
 }
 
 impl Checks {
-    /// Nothing is demanded of `liars`.
+    /// The checks skip the given Byzantine replicas.
     pub fn new(liars: NodeSet) -> Checks {
         Checks {
             liars,

@@ -287,7 +287,7 @@ impl Liars {
         Liars { scene, attacks, waiting, requests_left, is_calm: false }
     }
 
-    /// Attacks a group whose primaries are rotated by `offset` (`Replay::with_leader_offset`).
+    /// Sets the offset by which the attacked group rotates its primaries.
     #[must_use]
     pub fn with_leader_offset(mut self, offset: Option<usize>) -> Liars {
         self.scene.leader_offset = offset.unwrap_or(0);
