@@ -171,6 +171,28 @@ fn a_raft_cluster_without_keys_gets_raft_groups_and_then_pbft_groups() {
 }
 
 #[test]
+fn the_first_pbft_class_serves_only_after_every_node_has_a_signed_catalog() {
+    let mut cluster = Cluster::start("groups-first-signed", 4);
+    let rules = "groups create --name rules --protocol pbft --prefix rules:";
+    cluster.kill(4);
+    cluster.await_leader();
+    refused(&cluster, rules, "needs all 4 nodes, but node 4 has not confirmed");
+    assert_eq!(names(&cluster), ["default"]);
+
+    let three = format!("{rules} --endpoints {}", cluster.admins[..3].join(","));
+    refused(&cluster, &three, "node 4 has not confirmed");
+    assert_eq!(ctl_json(&cluster, "groups list")["groups"][1]["state"], "creating");
+
+    cluster.start_node(4);
+    cluster.await_all();
+    assert_eq!(ctl_json(&cluster, rules)["outcome"], "created");
+    assert_eq!(redis(&cluster, 4, "SET rules:1 v"), Reply::ok());
+    cluster.kill(4);
+    cluster.await_leader();
+    ctl_json(&cluster, "groups create --name more --protocol pbft --prefix more:");
+}
+
+#[test]
 fn only_the_operator_changes_a_cluster_with_a_pbft_group() {
     let mut cluster = Cluster::init_flags("groups-signed", 4, &["--group", "rules:pbft:rules:"]).serving();
     assert_eq!(redis(&cluster, 1, "SET rules:vip:1 v"), Reply::ok());

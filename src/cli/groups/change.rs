@@ -4,11 +4,12 @@
 //! result of each scan, and a signed catalog must verify with the operator's own key.
 
 use super::poll::{Answers, object, poll};
-use super::survey::{Survey, catalog_in};
+use super::survey::{Survey, catalog_in, require_all};
 use super::{AccessArgs, Target};
 use crate::exit::{Exit, Failure};
 use crate::members::read_key;
 use crate::output::Output;
+use quorate_core::base::NodeSet;
 use quorate_core::base::hex::from_hex;
 use quorate_core::catalog::change::{Change, ChangeError, Finding, Preparation, Request};
 use quorate_core::catalog::{Catalog, Class, ClassState};
@@ -27,6 +28,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 
 struct Driver {
     addresses: Vec<String>,
+    nodes: NodeSet,
     /// See [`Survey::needed`].
     needed: usize,
     token: Token,
@@ -46,7 +48,8 @@ pub(super) fn run(
     let survey = Survey::ask(target, &request, wait)?;
     let mut change = Change::new(request, survey.cluster.clone())?;
     let operator = survey.is_signed.then(|| operator_key(target, access, &survey)).transpose()?;
-    let driver = Driver { addresses: survey.addresses, needed: survey.needed, token, operator, wait, output };
+    let (addresses, nodes, needed) = (survey.addresses, survey.cluster.nodes, survey.needed);
+    let driver = Driver { addresses, nodes, needed, token, operator, wait, output };
     let catalog = driver.carry_out(&mut change, driver.believe(survey.catalog)?)?;
     driver.finish(&change, &catalog)
 }
@@ -85,12 +88,23 @@ impl Driver {
                     "another command has created a Byzantine-tolerant group meanwhile; repeat this one";
                 next.sign(self.operator.as_ref().ok_or_else(|| Failure::new(Exit::ServerError, message))?);
             }
+            if next.has_byzantine_group() && !current.has_byzantine_group() {
+                self.store_everywhere(&current)?;
+            }
             let name = change.request().name();
             let state = next.named(name).map_or("removed", |class| class.state.name());
             self.progress(&format!("publishing version {} of the catalog: {name} is {state}", next.version));
             current = self.newer(&current, &self.step("/catalog", next.encode(), &["catalog"])?)?;
         }
         Ok(current)
+    }
+
+    /// Makes every node store a signed version before the first Byzantine-tolerant class serves. A node that had only unsigned
+    /// versions would accept a forged one from a faulty leader of group 1, and route the keys of that class elsewhere.
+    fn store_everywhere(&self, signed: &Catalog) -> Result<(), Failure> {
+        self.progress(&format!("waiting until every node has stored the signed version {}", signed.version));
+        let answers = self.hand_out(signed, "?durable", self.addresses.len());
+        require_all(self.nodes, &self.addresses, &answers)
     }
 
     /// The newest catalog, and the finding if that is still `current`.
@@ -180,7 +194,8 @@ impl Driver {
             Some(_) => format!("waiting until {name} serves on every node"),
             None => format!("handing version {} to every node", catalog.version),
         });
-        let answers = self.hand_out(catalog, created);
+        let query = created.map_or(String::new(), |class| format!("?group={}", class.name));
+        let answers = self.hand_out(catalog, &query, self.needed);
         if created.is_some() && answers.values.len() < self.needed {
             let why = answers.failure(self.needed).message;
             let message =
@@ -214,8 +229,7 @@ impl Driver {
         Ok(())
     }
 
-    fn hand_out(&self, catalog: &Catalog, created: Option<&Class>) -> Answers {
-        let query = created.map_or(String::new(), |class| format!("?group={}", class.name));
+    fn hand_out(&self, catalog: &Catalog, query: &str, needed: usize) -> Answers {
         let (path, body) = (format!("/catalog/adopt{query}"), catalog.encode());
         let (token, wait, begun) = (self.token.clone(), self.wait, Instant::now());
         let ask = move |address: &str| loop {
@@ -226,7 +240,7 @@ impl Driver {
                 reply => return object(address, &reply?),
             }
         };
-        poll(&self.addresses, usize::MAX, GRACE, ask, |answers| self.needed <= answers.values.len())
+        poll(&self.addresses, usize::MAX, GRACE, ask, |answers| needed <= answers.values.len())
     }
 
     fn progress(&self, line: &str) {

@@ -71,6 +71,10 @@ impl Survey {
         if is_signed && !catalog.needs_signature(&catalog) {
             check_operators(answers)?;
         }
+        // Failing here leaves no half-created class behind. A node that is merely slow gets its chance later.
+        if is_byzantine(request) && !catalog.has_byzantine_group() && !answers.errors.is_empty() {
+            require_all(nodes, target.addresses, answers)?;
+        }
         let mut addresses = target.addresses.to_vec();
         addresses.sort_by_key(|address| answers.values.iter().all(|(other, _)| other != address));
         Ok(Survey { catalog, cluster, is_signed, needed, addresses })
@@ -87,7 +91,7 @@ fn default_quota(answers: &Answers, needed: usize) -> Option<u64> {
 /// The number of nodes that must agree, and whether the change is signed. A faulty node can only make both stricter.
 fn needed(target: &Target<'_>, request: &Request, answers: &Answers) -> (usize, bool) {
     let needs_signature = |catalog: Catalog| catalog.needs_signature(&catalog);
-    let is_signed = matches!(request, Request::Create(new) if new.protocol.capabilities().is_byzantine())
+    let is_signed = is_byzantine(request)
         || target.config.is_some_and(|config| needs_signature(config.catalog()))
         || answers.values.iter().any(|(_, value)| catalog_in(value).is_ok_and(needs_signature));
     if !is_signed {
@@ -101,6 +105,23 @@ fn needed(target: &Target<'_>, request: &Request, answers: &Answers) -> (usize, 
     let configured = target.config.map_or(BYZANTINE_NODES_MIN, |config| config.cluster.members.len());
     let nodes = reported.max(configured).max(target.addresses.len());
     (nodes.saturating_sub(1) / 3 + 1, true)
+}
+
+fn is_byzantine(request: &Request) -> bool {
+    matches!(request, Request::Create(new) if new.protocol.capabilities().is_byzantine())
+}
+
+/// Fails unless each node has answered. A faulty node can pose as another, but then its own answer is missing.
+pub(super) fn require_all(nodes: NodeSet, addresses: &[String], answers: &Answers) -> Result<(), Failure> {
+    let answered: NodeSet = answers.values.iter().filter_map(|(_, value)| id_in(&value["node"])).collect();
+    let Some(node) = nodes.iter().find(|node| !answered.contains(*node)) else { return Ok(()) };
+    let reasons: String = answers.missing(addresses).iter().map(|(_, why)| format!(" ({why})")).collect();
+    let message = format!(
+        "the first Byzantine-tolerant class needs all {} nodes, but node {node} has not confirmed{reasons}; \
+         start or replace it, or add it to --endpoints, and repeat the command",
+        nodes.len()
+    );
+    Err(Failure::new(Exit::Unhealthy, message))
 }
 
 /// A node that lacks the operator's key would reject the first signed version and every later one.

@@ -224,6 +224,10 @@ impl Catalog {
         let holds = |class: &Class| class.state != ClassState::Dropping && class.ids().contains(&group.0);
         (GROUP_ONE..self.next_group).contains(&group) && !self.classes.iter().any(holds)
     }
+    /// Whether a Byzantine-tolerant class serves keys.
+    pub fn has_byzantine_group(&self) -> bool {
+        self.active().any(|class| class.protocol.capabilities().is_byzantine())
+    }
     /// The number of groups that serve keys.
     pub fn group_count(&self) -> u32 {
         self.active().map(|class| class.partitions).sum()

@@ -12,6 +12,7 @@ use quorate_runtime::config::Resolved;
 use quorate_store::front::Fronts;
 use quorate_store::front::routes::Routes;
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 const GROUPS_WITH_METRICS: usize = 32;
@@ -72,6 +73,8 @@ struct Shared {
     routes: Latest<Routes>,
     /// Held while a catalog is checked and published. Catalogs change rarely.
     changing: Mutex<()>,
+    /// The newest version that is durable in the log of any shard.
+    durable: AtomicU64,
 }
 
 impl Directory {
@@ -82,7 +85,8 @@ impl Directory {
         let (groups, routes) = build(config.catalog(), None, &config, sizes);
         groups.first().told.replicas.set(certificate.membership.members.len() as u64);
         let (groups, routes) = (Latest::new(groups), Latest::new(routes));
-        Directory(Arc::new(Shared { config, sizes, roster, groups, routes, changing: Mutex::new(()) }))
+        let (changing, durable) = Default::default();
+        Directory(Arc::new(Shared { config, sizes, roster, groups, routes, changing, durable }))
     }
 
     /// The node's configuration.
@@ -108,6 +112,15 @@ impl Directory {
     /// The same for front ends. A version appears here only after `latest` has it.
     pub fn routes(&self) -> Latest<Routes> {
         self.0.routes.clone()
+    }
+
+    /// The version from which the node would continue after a crash.
+    pub(crate) fn durable_version(&self) -> u64 {
+        self.0.durable.load(Ordering::Acquire)
+    }
+    /// Records that a shard's log holds this version durably.
+    pub(crate) fn set_durable(&self, version: u64) {
+        self.0.durable.fetch_max(version, Ordering::AcqRel);
     }
 
     /// The key that signs changes of the catalog.

@@ -514,8 +514,7 @@ impl<E: Lead + Send> Agent for ReplicaAgent<E> {
         if let Some(at) = self.blocked_at {
             return Some(at.after(FULL_PAUSE));
         }
-        let has_backlog =
-            |hosting: &Hosting<E>| hosting.is_starting() || hosting.has_deletions(self.durable_seen);
+        let has_backlog = |hosting: &Hosting<E>| hosting.has_backlog(self.durable_seen);
         let must_retry = !self.waiting.outgoing.is_empty() || self.hosting.as_ref().is_some_and(has_backlog);
         let retry = must_retry.then(|| self.now.after(FULL_PAUSE));
         [self.groups_deadline(), self.monitor.as_ref().map(Monitor::deadline), retry]

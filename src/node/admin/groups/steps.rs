@@ -83,7 +83,8 @@ pub(super) async fn publish(access: &GroupAccess, body: &[u8]) -> Answer {
     Ok(Response::json(200, &describe(&outcome.catalog)))
 }
 
-/// `POST /catalog/adopt`: brings this node to a committed catalog. With `?group=NAME` it answers once that class serves here.
+/// `POST /catalog/adopt`: brings this node to a committed catalog. With `?group=NAME` it answers once that class serves here,
+/// and with `?durable` once the catalog would survive a crash.
 pub(super) async fn adopt(access: &GroupAccess, request: &Request) -> Answer {
     let committed = decode(&request.body)?;
     let version = committed.version;
@@ -99,6 +100,9 @@ pub(super) async fn adopt(access: &GroupAccess, request: &Request) -> Answer {
             409,
             format!("version {version} is not committed; the newest is {}", catalog.version),
         ));
+    }
+    if request.parameter("durable").is_some() && access.directory.durable_version() < version {
+        return Err(error(503, format!("version {version} of the catalog is not on this node's disk yet")));
     }
     if let Some(name) = request.parameter("group") {
         let class = catalog.active().find(|class| class.name == name);

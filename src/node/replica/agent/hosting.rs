@@ -33,6 +33,8 @@ pub(super) struct Hosting<E> {
     pub groups: Arc<Groups>,
     pub shard: u8,
     logged: Logged,
+    /// The record of the version in `logged`, until it is durable.
+    unsynced: Option<Ticket>,
     pub replicas: Replicas,
     into_core: fn(Engine) -> E,
     /// Groups of this shard whose replicas have not started yet.
@@ -50,10 +52,13 @@ pub(super) struct Hosting<E> {
 }
 
 impl<E> Hosting<E> {
-    pub fn is_starting(&self) -> bool {
+    /// Whether `host` has work, given the durable ticket.
+    pub fn has_backlog(&self, durable: u64) -> bool {
         !self.starting.is_empty()
+            || self.has_deletions(durable)
+            || self.unsynced.is_some_and(|ticket| ticket.0 <= durable)
     }
-    pub fn has_deletions(&self, durable: u64) -> bool {
+    fn has_deletions(&self, durable: u64) -> bool {
         self.dropping.front().is_some_and(|(ticket, _)| ticket.0 <= durable)
     }
 }
@@ -68,6 +73,7 @@ impl ReplicaAgent<Engine> {
         replicas: Replicas,
     ) -> Self {
         let groups = directory.latest();
+        directory.set_durable(logged.version);
         self.hosting = Some(Hosting {
             remotes: Remotes::new(self.shard.origin(), self.shard.route_options()),
             directory,
@@ -75,6 +81,7 @@ impl ReplicaAgent<Engine> {
             groups,
             shard,
             logged,
+            unsynced: None,
             replicas,
             into_core: |engine| engine,
             starting: BTreeSet::new(),
@@ -98,6 +105,9 @@ impl<E: Lead + Send> ReplicaAgent<E> {
     pub(super) fn host(&mut self, now: Instant) -> usize {
         let mut count = usize::from(self.follow_directory());
         let Some(hosting) = &mut self.hosting else { return count };
+        if hosting.unsynced.take_if(|ticket| ticket.0 <= self.durable_seen).is_some() {
+            hosting.directory.set_durable(hosting.logged.version);
+        }
         // Deletions leave half of the ring to the work of live groups.
         while hosting.has_deletions(self.durable_seen)
             && self.effects.keeps.len() + self.ports.keeps.capacity() / 2 < self.ports.keeps.room()
@@ -124,7 +134,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         hosting.encoded = (0 < catalog.version).then(|| Body::new(catalog.encode().into()));
         if let Some(encoded) = hosting.encoded.clone().filter(|_| hosting.logged.version < catalog.version) {
             hosting.logged.version = catalog.version;
-            self.shard.log_catalog(encoded);
+            hosting.unsynced = Some(self.shard.log_catalog(encoded));
         }
         let exists = |group: GroupId| groups.all.contains_key(&group);
         let gone: Vec<GroupId> =
