@@ -353,6 +353,7 @@ impl World {
         replica.vouching.heed(replica.store.sessions().members());
         match message {
             Message::Catalog { .. } => unreachable!("a client sends no catalog"),
+            Message::Members { .. } => unreachable!("a client sends no membership"),
             Message::Batch { batch, attempt } => {
                 if 1 < attempt {
                     let kept = replica.store.sessions().reply(batch.origin, batch.sequence);

@@ -32,6 +32,7 @@ pub fn entry_text(entry: &Entry) -> String {
 pub fn brief(message: &Message) -> String {
     match message {
         Message::Forward(Forward::Catalog { body }) => format!("catalog of {} B", body.len()),
+        Message::Forward(Forward::Members { body }) => format!("membership of {} B", body.len()),
         Message::Raft(message) => raft_text(message),
         Message::Pbft(message) => pbft_text(message),
         Message::Forward(Forward::Batch { batch, attempt }) => {

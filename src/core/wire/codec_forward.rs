@@ -15,9 +15,10 @@ const REPLIED: u8 = 66;
 const READ: u8 = 67;
 const REPORT: u8 = 68;
 const CATALOG: u8 = 69;
+const MEMBERS: u8 = 70;
 
 /// Kinds of this protocol.
-pub(super) const KINDS: RangeInclusive<u8> = BATCH..=CATALOG;
+pub(super) const KINDS: RangeInclusive<u8> = BATCH..=MEMBERS;
 
 #[derive(Archive, Serialize, Deserialize)]
 pub(super) struct BatchHead {
@@ -197,6 +198,7 @@ pub(super) fn encode(out: &mut Heads, message: &Message) -> u8 {
             REPORT
         }
         Message::Catalog { .. } => CATALOG,
+        Message::Members { .. } => MEMBERS,
     }
 }
 
@@ -250,6 +252,7 @@ pub(super) fn decode(
             Ok(Message::Report { clock: Stamp(clock), position })
         }
         CATALOG => Ok(Message::Catalog { body: body_of(true, bodies)? }),
+        MEMBERS => Ok(Message::Members { body: body_of(true, bodies)? }),
         other => Err(CodecError::UnknownKind(other)),
     }
 }
@@ -258,7 +261,7 @@ pub(super) fn for_each_body(message: &Message, f: &mut dyn FnMut(&Body)) {
     match message {
         Message::Batch { batch, .. } => f(&batch.body),
         Message::Replied(reply) => f(&reply.body),
-        Message::Read { body, .. } | Message::Catalog { body } => f(body),
+        Message::Read { body, .. } | Message::Catalog { body } | Message::Members { body } => f(body),
         Message::Refused { .. } | Message::Report { .. } => (),
     }
 }

@@ -52,6 +52,12 @@ pub enum Message {
         /// The encoded catalog.
         body: Body,
     },
+    /// The newest committed members of group 1 that the sender knows, when they change and when a link comes up. Sent only where
+    /// members change by joint consensus, so from feature level 3 on.
+    Members {
+        /// An encoded `roster::Notice`.
+        body: Body,
+    },
 }
 
 /// What one replica says that the replies to a batch are. A group whose members are not trusted says it from each of them, and whoever

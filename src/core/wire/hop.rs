@@ -385,6 +385,8 @@ pub enum Failure {
     Draining,
     /// The group was dropped, or this shard has not started it yet. The commands were not appended: `-TRYAGAIN`.
     NoGroup,
+    /// This node is a witness, and has no state machine: `-ERR`.
+    Witness,
 }
 
 /// replica -> log: a record as bytes, with a group, a kind and a place.

@@ -529,7 +529,9 @@ impl<E: Lead> Shard<E> {
                 }
             }
             // It is about the node, so the agent takes it.
-            forward::Message::Report { .. } | forward::Message::Catalog { .. } => (),
+            forward::Message::Report { .. }
+            | forward::Message::Catalog { .. }
+            | forward::Message::Members { .. } => (),
         }
     }
 

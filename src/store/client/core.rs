@@ -378,6 +378,7 @@ impl Core {
             | Message::Batch { .. }
             | Message::Read { .. }
             | Message::Report { .. }
+            | Message::Members { .. }
             | Message::Catalog { .. } => return,
         };
         if reply.boot != self.settings.boot || !self.members.contains(&from) {

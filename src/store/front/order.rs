@@ -140,6 +140,9 @@ fn text(why: Failure) -> &'static str {
         Failure::NoGroup => {
             "-TRYAGAIN the key's group is being created or dropped; the command was not executed\r\n"
         }
+        Failure::Witness => {
+            "-ERR this node is a witness and holds no data; connect to a node that CLUSTER NODES lists\r\n"
+        }
         Failure::Draining => "-CLUSTERDOWN this node is shutting down; the command was not executed\r\n",
     }
 }

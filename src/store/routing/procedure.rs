@@ -355,6 +355,7 @@ fn describe(failure: Failure) -> &'static str {
         Failure::Behind => "is behind on this node",
         Failure::Unverified => "gave a reply that other replicas contradict",
         Failure::Draining => "is stopping on this node",
+        Failure::Witness => "has no state on this node, which is a witness",
         Failure::NoGroup => "does not run on this node",
     }
 }
