@@ -663,10 +663,10 @@ mod tests {
             epoch: 3,
             faulty,
             retired: NodeSet(retired),
-            wide_ids: Vec::new(),
             operator: operator(1).public(),
             clients: vec![guest(64, 1)],
             members: ids.into_iter().map(member).collect(),
+            ..Membership::default()
         }
     }
     fn why(now: &Membership, change: &Change, faulty: Option<u8>) -> String {

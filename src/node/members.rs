@@ -20,15 +20,7 @@ pub fn genesis(config: &Resolved) -> Membership {
     let members = config.cluster.members.iter().map(member).collect();
     let (faulty, operator) = (config.group.faulty as u8, config.cluster.operator.unwrap_or_default());
     let clients = config.cluster.clients.clone();
-    Membership {
-        epoch: 0,
-        faulty,
-        retired: Default::default(),
-        wide_ids: Vec::new(),
-        operator,
-        members,
-        clients,
-    }
+    Membership { epoch: 0, faulty, operator, members, clients, ..Membership::default() }
 }
 
 /// Every id that may ever be at the other end of a link: other nodes, and native clients.

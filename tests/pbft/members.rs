@@ -18,15 +18,7 @@ const LONG: Duration = Duration::from_secs(2);
 fn membership(epoch: u64, faulty: u8, members: &[(u8, u8)], retired: &[u8]) -> Membership {
     let retired: NodeSet = retired.iter().copied().map(NodeId).collect();
     let members = members.iter().map(|(id, key)| member(NodeId(*id), *key)).collect();
-    Membership {
-        epoch,
-        faulty,
-        retired,
-        wide_ids: Vec::new(),
-        operator: operator(0),
-        members,
-        clients: Vec::new(),
-    }
+    Membership { epoch, faulty, retired, operator: operator(0), members, ..Membership::default() }
 }
 
 /// The operator's key of that number.

@@ -31,11 +31,18 @@ impl NodeSet {
         self.0 == 0
     }
     /// The nodes that are in both sets.
-    pub(crate) fn and(self, other: NodeSet) -> NodeSet {
+    #[must_use]
+    pub fn and(self, other: NodeSet) -> NodeSet {
         NodeSet(self.0 & other.0)
     }
+    /// The nodes that are in either set.
+    #[must_use]
+    pub fn or(self, other: NodeSet) -> NodeSet {
+        NodeSet(self.0 | other.0)
+    }
     /// The nodes that are not in `other`.
-    pub(crate) fn without(self, other: NodeSet) -> NodeSet {
+    #[must_use]
+    pub fn without(self, other: NodeSet) -> NodeSet {
         NodeSet(self.0 & !other.0)
     }
     /// The members, in rising order.

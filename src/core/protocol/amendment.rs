@@ -7,7 +7,7 @@ use crate::crypto::ClusterId;
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Unfit {
     /// Another protocol's group.
-    #[error("the membership of a Raft cluster is fixed at `init`; only PBFT supports reconfiguration")]
+    #[error("this protocol does not support reconfiguration; its members are fixed at `init`")]
     Fixed,
     /// The replica stands by.
     #[error("this node is not a member in epoch {epoch}; send the request to a member")]
@@ -86,4 +86,84 @@ pub enum Unfit {
         /// The current epoch.
         epoch: u64,
     },
+    /// Only the leader changes the members.
+    #[error("this node is not the leader; {}", leader.map_or("retry when one is elected".into(), |leader| format!("send the request to node {leader}")))]
+    NotLeader {
+        /// The leader, if one is known.
+        leader: Option<NodeId>,
+    },
+    /// The leader has not committed an entry in its term, or is handing over.
+    #[error("leadership is changing; retry in a moment")]
+    LeaderChanging,
+    /// A new member would vote at once.
+    #[error("node {node} is not a learner; add it as a learner, and promote it when it has caught up")]
+    NotLearner {
+        /// The new voter.
+        node: NodeId,
+    },
+    /// A voter of the new configuration lacks too much of the log.
+    #[error(
+        "node {node} has not caught up: it has the log up to slot {matched} and needs slot {needed}; retry when it has"
+    )]
+    Behind {
+        /// The member that is behind.
+        node: NodeId,
+        /// The last slot that it has acknowledged.
+        matched: Slot,
+        /// The slot that it must reach.
+        needed: Slot,
+    },
+    /// A learner that is to vote does not answer.
+    #[error("node {node} does not answer the leader; start it, and retry when it has caught up")]
+    Unreachable {
+        /// The learner.
+        node: NodeId,
+    },
+    /// The group could not commit after the change.
+    #[error(
+        "the change would lose the quorum: {reachable} of {voters} voters would be reachable, and {needed} are needed; start or remove the unreachable voters first"
+    )]
+    Quorum {
+        /// The voters that answer the leader.
+        reachable: usize,
+        /// All voters.
+        voters: usize,
+        /// Their majority.
+        needed: usize,
+    },
+    /// No voter would remain.
+    #[error("the change would leave no voter; promote another member first")]
+    NoVoter,
+    /// Too many witnesses for the voters with data.
+    #[error(
+        "the voters would be {data} with data and {witnesses} without, but a group can have only one witness, and only beside at least 2 voters with data; add such a voter or remove the witness first"
+    )]
+    Witnesses {
+        /// The voters with a state machine.
+        data: usize,
+        /// The voting witnesses.
+        witnesses: usize,
+    },
+    /// A member would gain or lose its state machine.
+    #[error(
+        "node {node} cannot change between a witness and a member with data; remove it and add a new node"
+    )]
+    WitnessChanges {
+        /// The member.
+        node: NodeId,
+    },
+}
+
+impl Unfit {
+    /// Whether the same request may succeed shortly, at the leader, without an operator's help.
+    pub fn is_transient(&self) -> bool {
+        matches!(
+            self,
+            Unfit::NotLeader { .. }
+                | Unfit::LeaderChanging
+                | Unfit::UnderWay { .. }
+                | Unfit::Behind { .. }
+                | Unfit::Unreachable { .. }
+        )
+    }
 }

@@ -82,6 +82,8 @@ pub enum Reconfiguration {
     Fixed,
     /// The operator signs a reconfiguration request, and an epoch certificate proves the result.
     OperatorSigned,
+    /// The leader appends the request, and voters change by joint consensus. Members can be learners and witnesses. Needs feature level 3.
+    Joint,
 }
 
 /// Who exchanges messages for each batch.

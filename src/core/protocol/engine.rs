@@ -116,6 +116,9 @@ impl Lead for Engine {
     fn judge(&self, request: &Batch) -> Result<(), Unfit> {
         dispatch!(self, core => Lead::judge(core.as_ref(), request))
     }
+    fn is_witness(&self) -> bool {
+        dispatch!(self, core => Lead::is_witness(core.as_ref()))
+    }
     fn hold(&mut self, key: SigningKey) {
         dispatch!(self, core => Lead::hold(core.as_mut(), key));
     }
@@ -157,6 +160,9 @@ impl Lead for Engine {
     }
     fn set_room(&mut self, room: Room) {
         dispatch!(self, core => Lead::set_room(core.as_mut(), room));
+    }
+    fn set_eligible(&mut self, is_eligible: bool) {
+        dispatch!(self, core => Lead::set_eligible(core.as_mut(), is_eligible));
     }
     fn is_quiescent(&self) -> bool {
         dispatch!(self, core => Lead::is_quiescent(core.as_ref()))

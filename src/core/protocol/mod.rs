@@ -62,7 +62,8 @@ pub enum Input<M> {
         /// This node's wall clock; the entry's stamp is the larger of it and the previous entry's stamp.
         clock: Stamp,
     },
-    /// A batch of this node's clients is on its way to whoever leads, who must have it ordered soon.
+    /// A batch of this node's clients is on its way to whoever leads, who must have it ordered soon. An operator's reconfiguration
+    /// request also arrives this way, and is ignored unless [`Lead::judge`] accepts it.
     Heard {
         /// Who tells: this node itself for those of its own clients.
         from: NodeId,
@@ -253,6 +254,10 @@ pub trait Lead<M = crate::wire::Message>: Protocol<Message = M> {
     fn judge(&self, _amendment: &Batch) -> Result<(), Unfit> {
         Err(Unfit::Fixed)
     }
+    /// Whether this replica is a witness: it emits no commits and refuses reads, so its node cannot serve the group's clients.
+    fn is_witness(&self) -> bool {
+        false
+    }
     /// Holds another key, to sign with from the epoch on whose members list it.
     fn hold(&mut self, _key: SigningKey) {}
     /// How a core written for release 0.1.0 asks for the capabilities of PBFT instead of those of Raft. Nodes use [`Lead::capabilities`].
@@ -293,6 +298,8 @@ pub trait Lead<M = crate::wire::Message>: Protocol<Message = M> {
     fn is_transferring(&self) -> bool;
     /// What the own log has room for, said as often as the host likes: whoever leads without room lets another lead, if one can.
     fn set_room(&mut self, _room: Room) {}
+    /// Whether this replica should lead. While it should not, it hands leadership over if another can take it, and campaigns late.
+    fn set_eligible(&mut self, _is_eligible: bool) {}
     /// Whether the core has stopped its timers because it has nothing to do (see [`Input::Links`]).
     fn is_quiescent(&self) -> bool {
         false

@@ -1,4 +1,4 @@
-//! The replicated membership of a Byzantine-tolerant group. An [`Amendment`] is a reconfiguration request:
+//! The replicated membership of a group. An [`Amendment`] is a reconfiguration request:
 //! the operator signs it, the log orders it like any batch, and it lists the whole next [`Membership`].
 //! [`Members`] is the membership as the replicated state holds it.
 //!
@@ -10,12 +10,15 @@
 //! amendment   cluster 16 · window u64 · checkpoints u64 · membership
 //! membership  epoch u64 · faulty u8 · retired u64 · operator's signing key 32 · members u8 · member... · clients u8 · client...
 //!             · if bit 0 of `retired` is set: count u8 · member id u32...      (positions rise; from feature level 3 on)
+//!             · if bit 7 of `faulty` is set: roles      (from feature level 3 on)
+//! roles       learners u64 · witnesses u64 · outgoing u64 · leaving u64 · staged u64 · length u8 · approval
 //! member      id u8 · key 32 · signing key 32 · (length u8 · address) for peers, clients and the admin endpoint     (ids rise)
 //! client      id u8 · key 32 · signing key 32      (ids rise)
 //! state       1 u8 if a membership is in force, else 0 · (slot u64 · length u32 · membership)... · the same for the next one
 //! ```
 
 pub use super::member_id::MemberId;
+pub use super::roles::MemberRole;
 
 use super::Batch;
 use super::bft::signed_batch;
@@ -41,9 +44,12 @@ pub const STATE_BYTES_MAX: usize = 2
         + IDS as usize * (68 + 3 * ADDRESS_BYTES_MAX)
         + CLIENTS_MAX * 65
         + 1
-        + IDS as usize * 4);
+        + IDS as usize * 4
+        + super::roles::ROLES_BYTES_MAX);
 /// The bit of the encoded `retired` set, which no node has, that announces wide ids.
 const HAS_WIDE_IDS: u64 = 1;
+/// The bit of the encoded `faulty` that announces roles.
+const HAS_ROLES: u8 = 0x80;
 
 /// A replica as the group's own state knows it.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -90,6 +96,26 @@ pub struct Membership {
     pub members: Vec<Member>,
     /// Who may ask them beside the members' own clients. Rising by id.
     pub clients: Vec<NativeClient>,
+    /// The members that do not vote. This and the following fields are empty except under `Reconfiguration::Joint`.
+    pub learners: NodeSet,
+    /// The members without a state machine. A member is a witness for life or never.
+    pub witnesses: NodeSet,
+    /// In a joint configuration, the old voters.
+    pub outgoing: NodeSet,
+    /// The old voters that are removed when the joint configuration ends.
+    pub leaving: NodeSet,
+    /// The learners that the node promotes once they have caught up. The core only carries this field and the next.
+    pub staged: NodeSet,
+    /// The operator's approval of the members, at most 255 bytes. The node defines and checks it.
+    pub approval: Vec<u8>,
+}
+
+impl Member {
+    /// A member without keys and addresses, for a group that uses its node's links.
+    pub fn bare(id: NodeId) -> Member {
+        let (peer, client, admin) = Default::default();
+        Member { id, key: PublicKey([0; 32]), signing_key: VerifyingKey::default(), peer, client, admin }
+    }
 }
 
 /// Whose word counts in an epoch, and how many of them may lie.
@@ -204,7 +230,7 @@ impl Membership {
     /// Appends its bytes.
     pub fn encode(&self, out: &mut Vec<u8>) {
         out.put_u64_le(self.epoch);
-        out.put_u8(self.faulty);
+        out.put_u8(self.faulty | if self.has_roles() { HAS_ROLES } else { 0 });
         out.put_u64_le(self.retired.0 | if self.wide_ids.is_empty() { 0 } else { HAS_WIDE_IDS });
         out.put_slice(&self.operator.0);
         out.put_u8(self.members.len() as u8);
@@ -227,6 +253,9 @@ impl Membership {
             out.put_u8(self.wide_ids.len() as u8);
             self.wide_ids.iter().for_each(|id| out.put_u32_le(id.get()));
         }
+        if self.has_roles() {
+            self.encode_roles(out);
+        }
     }
     /// Reads one off the front. `None` where no encoding could be so, or no group could be: too few members for the liars that it is
     /// to bear, ids that do not rise, an id or a key for two.
@@ -247,7 +276,20 @@ impl Membership {
             if bits & HAS_WIDE_IDS == 0 { [0] } else { array(bytes).filter(|[count]| 0 < *count)? };
         let wide_ids =
             (0..count).map(|_| MemberId::new(u32::from_le_bytes(array(bytes)?))).collect::<Option<_>>()?;
-        let read = Membership { epoch, faulty, retired, wide_ids, operator, members, clients };
+        let (has_roles, faulty) = (faulty & HAS_ROLES != 0, faulty & !HAS_ROLES);
+        let mut read = Membership {
+            epoch,
+            faulty,
+            retired,
+            wide_ids,
+            operator,
+            members,
+            clients,
+            ..Membership::default()
+        };
+        if has_roles {
+            read.take_roles(bytes)?;
+        }
         read.is_sound().then_some(read)
     }
     fn is_sound(&self) -> bool {
@@ -258,6 +300,9 @@ impl Membership {
         let signs = members.iter().map(|m| m.signing_key).chain(clients.iter().map(|c| c.signing_key));
         let mut keys: Vec<_> = signs.collect();
         let mut links: Vec<_> = members.iter().map(|m| m.key).chain(clients.iter().map(|c| c.key)).collect();
+        // Only group 1 lists link keys, and members sign only where some may be Byzantine.
+        links.retain(|key| key.0 != [0; 32]);
+        keys.retain(|key| 0 < self.faulty || *key != VerifyingKey::default());
         keys.sort_unstable();
         links.sort_unstable();
         let differ = keys.is_sorted_by(|a, b| a < b) && links.is_sorted_by(|a, b| a < b);
@@ -299,7 +344,7 @@ impl Amendment {
         let window = u64::from_le_bytes(array(&mut bytes)?);
         let checkpoint_every = u64::from_le_bytes(array(&mut bytes)?);
         let membership = Membership::take(&mut bytes)?;
-        let whole = bytes.is_empty() && 0 < checkpoint_every;
+        let whole = bytes.is_empty() && 0 < checkpoint_every && (window == 0 || !membership.has_roles());
         whole.then_some(Amendment { cluster, window, checkpoint_every, membership })
     }
     /// The last slot of the old epoch, if it is ordered at `slot`: the first checkpoint a whole window above. Whoever has not executed
@@ -315,6 +360,10 @@ impl Signed {
         let batch = amendment.batch(number);
         let signature = key.sign(&signed_batch(group, &batch));
         Signed { number, signature, amendment: batch.body.bytes().to_vec() }
+    }
+    /// A request without a signature, for a protocol that needs none.
+    pub fn unsigned(amendment: &Amendment, number: u64) -> Signed {
+        Signed { number, signature: Signature::default(), amendment: amendment.encode() }
     }
     /// Encodes the number, the signature and the request.
     pub fn bytes(&self) -> Vec<u8> {
@@ -334,6 +383,10 @@ impl Signed {
 }
 
 impl Members {
+    /// The state in which `membership` is in force above `slot`.
+    pub fn at(slot: Slot, membership: Membership) -> Members {
+        Members { now: Some((slot, membership)), next: None }
+    }
     /// The epoch in force after what has been applied.
     pub fn epoch(&self) -> u64 {
         self.now.as_ref().map_or(0, |(_, now)| now.epoch)
@@ -463,7 +516,7 @@ mod tests {
         };
         let (retired, clients) = (NodeSet(retired), [64, 127].map(client).into());
         let operator = VerifyingKey([9; 32]);
-        Membership { epoch, faulty: 1, retired, wide_ids: Vec::new(), operator, members, clients }
+        Membership { epoch, faulty: 1, retired, operator, members, clients, ..Membership::default() }
     }
 
     /// `now` with its lowest id replaced by the next free one.

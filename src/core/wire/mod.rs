@@ -36,6 +36,7 @@ mod pbft_shared;
 pub mod peek;
 pub mod raft;
 pub mod record;
+mod roles;
 pub mod roster;
 pub mod sealer;
 pub mod sequence;

@@ -44,11 +44,10 @@ impl World {
             Membership {
                 epoch: 0,
                 faulty,
-                retired: Default::default(),
-                wide_ids: Vec::new(),
                 operator: modelled_key(OPERATOR, 0),
                 members,
                 clients: vec![host::client(0)],
+                ..Membership::default()
             }
         };
         reference.members.now().map_or_else(first, |(_, membership)| membership.clone())

@@ -1,0 +1,130 @@
+//! Learners, witnesses and joint configurations: the part of a [`Membership`] that only `Reconfiguration::Joint` uses.
+//!
+//! To change a group, edit a copy of its membership and pass it to [`Membership::change_to`]. If the voters differ, the result is a
+//! *joint* configuration (Raft thesis 4.3), and the leader appends its [`Membership::target`] once it is committed.
+
+use super::members::{Amendment, Membership, array};
+use crate::base::{NodeId, NodeSet};
+use crate::crypto::ClusterId;
+use bytes::BufMut;
+
+/// The most bytes that roles add to an encoded membership.
+pub(super) const ROLES_BYTES_MAX: usize = 5 * 8 + 1 + u8::MAX as usize;
+
+/// What a member does in its group.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum MemberRole {
+    /// Votes, and has a state machine.
+    Voter,
+    /// Does not vote. A witness is a learner too until it is promoted.
+    Learner,
+    /// Votes, and has no state machine.
+    Witness,
+}
+
+impl MemberRole {
+    /// The role's name in commands and JSON.
+    pub fn name(self) -> &'static str {
+        match self {
+            MemberRole::Voter => "voter",
+            MemberRole::Learner => "learner",
+            MemberRole::Witness => "witness",
+        }
+    }
+}
+
+impl Membership {
+    /// The members that vote, including witnesses. In a joint configuration, the new voters.
+    pub fn voters(&self) -> NodeSet {
+        self.nodes().without(self.learners).without(self.leaving)
+    }
+    /// Whether decisions need a majority of the old voters too.
+    pub fn is_joint(&self) -> bool {
+        !self.outgoing.is_empty()
+    }
+    /// The role of a member.
+    pub fn role_of(&self, node: NodeId) -> Option<MemberRole> {
+        self.nodes().contains(node).then(|| match () {
+            _ if self.learners.contains(node) => MemberRole::Learner,
+            _ if self.witnesses.contains(node) => MemberRole::Witness,
+            _ => MemberRole::Voter,
+        })
+    }
+    /// Removes a member. Its id cannot be used again.
+    pub fn retire(&mut self, node: NodeId) {
+        if self.nodes().contains(node) {
+            self.members.retain(|member| member.id != node);
+            self.retired.insert(node);
+            self.learners.remove(node);
+            self.witnesses.remove(node);
+            self.staged.remove(node);
+        }
+    }
+
+    /// The configuration of the next epoch on the way to `target`, whose own epoch is ignored.
+    #[must_use]
+    pub fn change_to(&self, target: Membership) -> Membership {
+        let none = NodeSet::default();
+        let mut next = Membership { epoch: self.epoch + 1, outgoing: none, leaving: none, ..target };
+        next.staged = next.staged.and(next.learners);
+        if next.voters() != self.voters() {
+            next.outgoing = self.voters();
+            next.leaving = next.outgoing.without(next.nodes());
+            next.retired = next.retired.without(next.leaving);
+            next.witnesses = next.witnesses.or(self.witnesses.and(next.leaving));
+            next.members.extend(self.members.iter().filter(|m| next.leaving.contains(m.id)).cloned());
+            next.members.sort_by_key(|member| member.id);
+        }
+        next
+    }
+    /// The configuration in which a change ends: the one after a joint configuration, or else this one.
+    #[must_use]
+    pub fn target(&self) -> Membership {
+        let mut target = self.clone();
+        if self.is_joint() {
+            self.leaving.iter().for_each(|node| target.retire(node));
+            (target.outgoing, target.leaving) = Default::default();
+            target.epoch += 1;
+        }
+        target
+    }
+
+    fn role_sets(&self) -> [NodeSet; 5] {
+        [self.learners, self.witnesses, self.outgoing, self.leaving, self.staged]
+    }
+    pub(super) fn has_roles(&self) -> bool {
+        self.role_sets() != [NodeSet::default(); 5] || !self.approval.is_empty()
+    }
+    pub(super) fn encode_roles(&self, out: &mut Vec<u8>) {
+        self.role_sets().iter().for_each(|set| out.put_u64_le(set.0));
+        out.put_u8(self.approval.len() as u8);
+        out.put_slice(&self.approval);
+    }
+    pub(super) fn take_roles(&mut self, bytes: &mut &[u8]) -> Option<()> {
+        let Membership { learners, witnesses, outgoing, leaving, staged, .. } = self;
+        for set in [learners, witnesses, outgoing, leaving, staged] {
+            *set = NodeSet(u64::from_le_bytes(array(bytes)?));
+        }
+        let [length] = array(bytes)?;
+        let (approval, rest) = bytes.split_at_checked(length.into())?;
+        (self.approval, *bytes) = (approval.to_vec(), rest);
+        let is_sound = self.has_roles()
+            && self.role_sets().iter().all(|set| set.without(self.nodes()).is_empty())
+            && self.staged.without(self.learners).is_empty()
+            && self.leaving.without(self.outgoing).is_empty()
+            && self.leaving.and(self.learners).is_empty()
+            && self.epoch < u64::MAX;
+        is_sound.then_some(())
+    }
+}
+
+impl Amendment {
+    /// A request for `Reconfiguration::Joint`. The state machine records it at its own slot.
+    pub fn immediate(cluster: ClusterId, membership: Membership) -> Amendment {
+        Amendment { cluster, window: 0, checkpoint_every: 1, membership }
+    }
+    /// Whether it is of that kind.
+    pub fn is_immediate(&self) -> bool {
+        (self.window, self.checkpoint_every) == (0, 1)
+    }
+}
