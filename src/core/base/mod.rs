@@ -14,6 +14,7 @@ pub mod level;
 pub mod number;
 pub mod place;
 pub mod prng;
+pub mod read_mode;
 pub mod ring;
 pub mod run_on;
 pub mod set;
@@ -24,6 +25,7 @@ pub use latency::Latency;
 pub use latest::Latest;
 pub use number::Number;
 pub use prng::Prng;
+pub use read_mode::ReadMode;
 pub use set::NodeSet;
 pub use time::{Instant, Stamp};
 
