@@ -33,6 +33,19 @@ fn see_note(seen: &mut BTreeMap<Slot, Entry>, note: &Note) {
     }
 }
 
+/// The slot of a floor or a marker, and whether it voids the log.
+fn floor_of(record: &Record) -> Option<(Slot, bool)> {
+    match record {
+        Record::Floor { slot, reset, .. } | Record::Marker { slot, reset, .. } => Some((*slot, *reset)),
+        _ => None,
+    }
+}
+
+/// Drops what lies at or below a floor, or everything.
+fn raise<T>(log: &mut BTreeMap<Slot, T>, slot: Slot, reset: bool) {
+    *log = if reset { BTreeMap::new() } else { log.split_off(&slot.next()) };
+}
+
 /// What survives a crash, and what is on its way to that.
 #[derive(Default)]
 pub struct Disk {
@@ -43,6 +56,8 @@ pub struct Disk {
     seen: BTreeMap<Slot, Entry>,
     /// The log as a restart would see it: terms are enough.
     held: BTreeMap<Slot, Term>,
+    /// A witness's newest durable marker.
+    marker: Slot,
     /// What a PBFT replica has durably said of each slot: view, digest, and whether it prepared.
     said: BTreeMap<Slot, BTreeSet<(View, Digest, bool)>>,
     /// The bodies of values that it holds durably.
@@ -74,8 +89,9 @@ impl Disk {
                     self.seen.split_off(&entry.slot);
                     self.seen.insert(entry.slot, entry.clone());
                 }
-                Record::Floor { slot, reset: false, .. } => self.seen = self.seen.split_off(&slot.next()),
-                Record::Floor { reset: true, .. } => self.seen.clear(),
+                Record::Floor { slot, reset, .. } | Record::Marker { slot, reset, .. } => {
+                    raise(&mut self.seen, *slot, *reset)
+                }
             }
         }
         self.writes.push_back(Write { last, records, is_done: false });
@@ -104,10 +120,7 @@ impl Disk {
 
     /// The number of slots above the floor that have a durable record. A log cannot free these.
     pub(crate) fn live_slots(&self) -> usize {
-        let floor = self.stored.iter().rev().find_map(|record| match record {
-            Record::Floor { slot, .. } => Some(*slot),
-            _ => None,
-        });
+        let floor = self.stored.iter().rev().find_map(floor_of).map(|(slot, _)| slot);
         self.held.len() + self.values.range(floor.unwrap_or_default().next()..).count()
     }
 
@@ -149,14 +162,14 @@ impl Disk {
 
     /// Drops what the newest floor and vote have made superfluous.
     pub fn compact(&mut self) {
-        let floor = self.stored.iter().rposition(|r| matches!(r, Record::Floor { .. }));
+        let floor = self.stored.iter().rposition(|r| floor_of(r).is_some());
         let vote = self.stored.iter().rposition(|r| matches!(r, Record::Vote { .. }));
         let is_view = |r: &Record| matches!(r, Record::Pbft { note: Note::View { .. }, .. });
         let view = self.stored.iter().rposition(is_view);
-        let Some((floor, Record::Floor { slot, .. })) = floor.map(|at| (at, self.stored[at].clone())) else {
+        let Some((floor, (slot, _))) = floor.and_then(|at| Some((at, floor_of(&self.stored[at])?))) else {
             return;
         };
-        let reset = self.stored.iter().rposition(|r| matches!(r, Record::Floor { reset: true, .. }));
+        let reset = self.stored.iter().rposition(|r| floor_of(r).is_some_and(|(_, reset)| reset));
         let mut at = 0;
         self.stored.retain(|record| {
             at += 1;
@@ -165,20 +178,25 @@ impl Disk {
                 Record::Vote { .. } => Some(at - 1) == vote,
                 Record::Pbft { note: Note::View { .. }, .. } => Some(at - 1) == view,
                 Record::Pbft { note, .. } => slot < note.place(),
-                Record::Floor { .. } => at - 1 == floor,
+                Record::Floor { .. } | Record::Marker { .. } => at - 1 == floor,
                 Record::Entry { entry, .. } => slot < entry.slot && reset.is_none_or(|reset| reset < at - 1),
             }
         });
     }
 
-    /// Whether a restart would have the entry `(slot, term)`, in the log or in a snapshot.
+    /// Whether a restart would have the entry `(slot, term)`, in the log or in a snapshot, or a marker for it.
     pub fn holds(&self, slot: Slot, term: Term) -> bool {
+        self.has_content(slot, term) || slot <= self.marker
+    }
+
+    /// Like `holds`, but a marker does not count.
+    pub(crate) fn has_content(&self, slot: Slot, term: Term) -> bool {
         self.held.get(&slot) == Some(&term) || self.snapshots.back().is_some_and(|s| slot <= s.id.slot)
     }
 
     /// Whether a restart would have any entry at `slot`.
     pub fn holds_some(&self, slot: Slot) -> bool {
-        let covered = self.snapshots.back().map_or(Slot::ZERO, |s| s.id.slot);
+        let covered = self.snapshots.back().map_or(self.marker, |s| s.id.slot);
         slot <= covered || self.held.contains_key(&slot)
     }
 
@@ -302,8 +320,11 @@ impl Disk {
                 self.held.split_off(&entry.slot);
                 self.held.insert(entry.slot, entry.term);
             }
-            Record::Floor { slot, reset: false, .. } => self.held = self.held.split_off(&slot.next()),
-            Record::Floor { reset: true, .. } => self.held.clear(),
+            Record::Floor { slot, reset, .. } => raise(&mut self.held, *slot, *reset),
+            Record::Marker { slot, reset, .. } => {
+                self.marker = *slot;
+                raise(&mut self.held, *slot, *reset);
+            }
         }
         self.stored.push(record);
     }

@@ -93,6 +93,7 @@ fn raft_text(message: &Raft) -> String {
             let what = if *installed { "installed".to_string() } else { format!("next {next}") };
             format!("PieceReply term {term} of {slot}: {what}")
         }
+        Raft::Marker { term, slot, slot_term, .. } => format!("Marker term {term} at {slot}@{slot_term}"),
         Raft::ReadIndex { term, .. } => format!("ReadIndex term {term}"),
         Raft::ReadIndexReply { term, slot, .. } => match slot {
             Some(slot) => format!("ReadIndexReply term {term} at {slot}"),
@@ -209,6 +210,7 @@ pub fn record_text(record: &Record) -> String {
             None => format!("term {term}"),
         },
         Record::Entry { entry, .. } => format!("{}={}", entry.slot, entry_text(entry)),
+        Record::Marker { slot, reset, .. } => format!("marker {slot}{}", if *reset { " reset" } else { "" }),
         Record::Floor { slot, reset, .. } => format!("floor {slot}{}", if *reset { " reset" } else { "" }),
     }
 }

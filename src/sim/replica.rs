@@ -10,7 +10,7 @@ use quorate_core::base::{GroupId, Instant, NodeId, NodeSet, Origin, Slot};
 use quorate_core::crypto::Keyring;
 use quorate_core::protocol::Engine;
 use quorate_core::protocol::pbft::{self, Pbft};
-use quorate_core::protocol::raft::{Raft, Replay, Setup};
+use quorate_core::protocol::raft::{Base, Raft, Replay, Setup};
 use quorate_core::wire::hop::{Certified, Decided, SnapshotId};
 use quorate_core::wire::members::{Membership, OPERATOR};
 use quorate_core::wire::pbft::Vote;
@@ -85,7 +85,10 @@ impl Replica {
                     Setup { me: self.id(), members: self.members, options: common.raft.clone(), seed };
                 let mut replay = Replay::new(&setup.options);
                 let replayed = self.disk.records().into_iter().try_for_each(|record| replay.record(record));
-                let raft = replayed.and_then(|()| Raft::recover(setup, now, self.disk.mark(), replay));
+                let anchor = self.joined.as_ref().map(|(_, membership)| membership.clone());
+                let base = Base { anchor, snapshot: self.machine.members.clone(), ..Base::default() };
+                let raft =
+                    replayed.and_then(|()| Raft::recover_from(setup, now, self.disk.mark(), replay, base));
                 let raft = raft.expect("a simulated disk loses nothing that was acknowledged");
                 Engine::Raft(Box::new(raft.with_leader_offset(self.leader_offset, now)))
             }

@@ -98,6 +98,26 @@ canaries! {
     /// A snapshot replaces a newer state.
     SnapshotOverNewer = "snapshot-over-newer", "Raft thesis 5, figure 5.3";
 
+    // Raft: membership.
+    /// A new leader changes one voter without a joint configuration, before it has committed in its term.
+    ChangeBeforeOwnCommit = "change-before-own-commit", "hazard R17; Ongaro, raft-dev 2015";
+    /// A leader starts a membership change while another is in progress.
+    TwoPendingChanges = "two-pending-changes", "hazard R18; Raft thesis 4.1";
+    /// A configuration is used from its commit instead of from its append.
+    ConfigurationAtCommit = "configuration-at-commit", "hazard R18; Raft thesis 4.1";
+    /// A joint configuration needs one majority of all its voters instead of a majority of each set.
+    JointCountsUnion = "joint-counts-union", "hazard R19; CCF";
+    /// A removed leader stops replicating before its removal is committed.
+    RemovedLeaderStopsEarly = "removed-leader-stops-early", "hazard R20; Raft thesis 4.2.2";
+    /// The messages of a removed member raise the term.
+    RemovedMemberDisrupts = "removed-member-disrupts", "hazard R20; Raft thesis 4.2.3";
+    /// Learners count towards quorums.
+    LearnerInQuorum = "learner-in-quorum", "hazard R21; Raft thesis 4.2.1";
+    /// A learner is promoted before it has caught up.
+    PromotedBehind = "promoted-behind", "hazard R21; Raft thesis 4.2.1";
+    /// A witness discards committed entries that only one voter with data holds.
+    MarkerAtCommit = "marker-at-commit", "Raft thesis 3.6.3: a committed entry must survive on every quorum";
+
     // Raft: reads.
     /// A read index is taken before the leader has committed in its term.
     ReadBeforeOwnCommit = "read-before-own-commit", "hazard R22; Raft thesis 6.4";

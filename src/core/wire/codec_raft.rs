@@ -17,6 +17,7 @@ const TIMEOUT_NOW: u8 = 9;
 const HEARTBEAT: u8 = 10;
 const HEARTBEAT_REPLY: u8 = 11;
 const SIGNAL: u8 = 12;
+const MARKER: u8 = 13;
 
 #[derive(Archive, Serialize, Deserialize)]
 struct VoteHead {
@@ -77,6 +78,15 @@ struct PieceReplyHead {
     slot: u64,
     next: u64,
     installed: bool,
+    zero: [u8; 7],
+}
+#[derive(Archive, Serialize, Deserialize)]
+struct MarkerHead {
+    term: u64,
+    slot: u64,
+    slot_term: u64,
+    stamp: u64,
+    has_body: bool,
     zero: [u8; 7],
 }
 #[derive(Archive, Serialize, Deserialize)]
@@ -170,6 +180,14 @@ pub(super) fn encode(out: &mut Heads, message: &Message) -> u8 {
             put(out, &PieceReplyHead { term, slot, next, installed, zero: [0; 7] });
             PIECE_REPLY
         }
+        Message::Marker { term, slot, slot_term, stamp, members } => {
+            let (term, slot, slot_term, stamp) = (term.0, slot.0, slot_term.0, stamp.0);
+            put(
+                out,
+                &MarkerHead { term, slot, slot_term, stamp, has_body: !members.is_empty(), zero: [0; 7] },
+            );
+            MARKER
+        }
         Message::ReadIndex { term, id } => {
             put(out, &ReadIndexHead { term: term.0, id: *id });
             READ_INDEX
@@ -199,6 +217,7 @@ fn signal_head(term: Term, signal: Signal) -> SignalHead {
         Signal::LeaderAlive { leader } => SignalHead { leader: leader.0, ..head(4) },
         Signal::Claim => head(5),
         Signal::Appoint => head(6),
+        Signal::Holdings { full } => head(7 + u8::from(full)),
     }
 }
 
@@ -211,6 +230,7 @@ fn decode_signal(head: &SignalHead) -> Result<Message, CodecError> {
         4 => Signal::LeaderAlive { leader: NodeId(head.leader) },
         5 => Signal::Claim,
         6 => Signal::Appoint,
+        7 | 8 => Signal::Holdings { full: head.kind == 8 },
         _ => return Err(CodecError::Malformed),
     };
     if signal_head(term, signal) != *head {
@@ -262,6 +282,12 @@ pub(super) fn decode(
                 entries: take_entries(entries, bytes, bodies)?,
                 round,
             })
+        }
+        MARKER => {
+            let MarkerHead { term, slot, slot_term, stamp, has_body, zero } = take(bytes)?;
+            all_zero(&zero)?;
+            let (term, slot, slot_term, stamp) = (Term(term), Slot(slot), Term(slot_term), Stamp(stamp));
+            Ok(Message::Marker { term, slot, slot_term, stamp, members: body_of(has_body, bodies)? })
         }
         APPEND_REPLY => decode_append_reply(&take(bytes)?),
         SIGNAL => decode_signal(&take(bytes)?),
@@ -345,7 +371,7 @@ fn decode_append_reply(head: &AppendReplyHead) -> Result<Message, CodecError> {
 pub(super) fn for_each_body(message: &Message, f: &mut dyn FnMut(&Body)) {
     match message {
         Message::Append { entries, .. } => entries.iter().for_each(|entry| f(&entry.body)),
-        Message::Piece { body, .. } => f(body),
+        Message::Piece { body, .. } | Message::Marker { members: body, .. } => f(body),
         _ => {}
     }
 }

@@ -98,6 +98,12 @@ impl Record {
                 codec::put(&mut head, &FloorHead { term: term.0, stamp: stamp.0 });
                 (group, if reset { RecordKind::Reset } else { RecordKind::Floor }, slot, Body::EMPTY)
             }
+            Record::Marker { group, slot, term, stamp, reset, members } => {
+                return Stored {
+                    body: members,
+                    ..Record::Floor { group, slot, term, stamp, reset }.store(ticket)
+                };
+            }
             Record::Pbft { group, note } => {
                 let kind = kind_of(&note);
                 (group, kind, note.place(), put_note(&mut head, note))
@@ -120,9 +126,11 @@ impl Record {
         let slot = match &record {
             Record::Entry { entry, .. } => entry.slot,
             Record::Pbft { note, .. } => note.place(),
-            Record::Vote { .. } | Record::Floor { .. } | Record::Catalog { .. } | Record::Drop { .. } => {
-                stored.place
-            }
+            Record::Vote { .. }
+            | Record::Floor { .. }
+            | Record::Marker { .. }
+            | Record::Catalog { .. }
+            | Record::Drop { .. } => stored.place,
         };
         if slot == stored.place {
             Ok(record)
@@ -154,7 +162,11 @@ fn load(stored: &Stored, mut head: &[u8]) -> Result<Record, CodecError> {
         RecordKind::Floor | RecordKind::Reset => {
             let FloorHead { term, stamp } = codec::take(&mut head)?;
             let reset = stored.kind == RecordKind::Reset;
-            Record::Floor { group, slot: stored.place, term: Term(term), stamp: Stamp(stamp), reset }
+            let (slot, term, stamp) = (stored.place, Term(term), Stamp(stamp));
+            match stored.body.is_empty() {
+                true => Record::Floor { group, slot, term, stamp, reset },
+                false => Record::Marker { group, slot, term, stamp, reset, members: stored.body.clone() },
+            }
         }
         RecordKind::Note | RecordKind::View | RecordKind::Value => {
             let note = take_note(&mut head, stored)?;

@@ -297,7 +297,14 @@ impl Membership {
         let rises = members.is_sorted_by(|a, b| a.id < b.id) && clients.is_sorted_by(|a, b| a.id < b.id);
         let known = members.iter().all(|m| (1..IDS).contains(&m.id.0) && !self.retired.contains(m.id))
             && clients.iter().all(|client| is_client(client.id));
-        let signs = members.iter().map(|m| m.signing_key).chain(clients.iter().map(|c| c.signing_key));
+        // A node can be a member and a client of the same group.
+        let is_member = |c: &&NativeClient| {
+            members
+                .iter()
+                .any(|m| m.signing_key == c.signing_key && m.id.0.checked_add(IDS - 1) == Some(c.id.0))
+        };
+        let others = clients.iter().filter(|client| !is_member(client));
+        let signs = members.iter().map(|m| m.signing_key).chain(others.map(|c| c.signing_key));
         let mut keys: Vec<_> = signs.collect();
         let mut links: Vec<_> = members.iter().map(|m| m.key).chain(clients.iter().map(|c| c.key)).collect();
         // Only group 1 lists link keys, and members sign only where some may be Byzantine.

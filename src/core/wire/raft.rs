@@ -119,6 +119,20 @@ pub enum Message {
         /// The leader's term.
         term: Term,
     },
+    /// A snapshot without content, for a witness: a quorum of the voters with data holds the committed log up to `slot`. It is answered
+    /// like an append. Needs feature level 3.
+    Marker {
+        /// The leader's term.
+        term: Term,
+        /// The last slot that the witness need not hold.
+        slot: Slot,
+        /// The term of the entry at `slot`.
+        slot_term: Term,
+        /// At most the timestamp of that entry.
+        stamp: Stamp,
+        /// The committed membership, as [`Members`](super::members::Members) encodes it.
+        members: Body,
+    },
     /// Quiescence and leader placement. Needs feature level 3.
     Signal {
         /// The sender's term.
@@ -128,7 +142,7 @@ pub enum Message {
     },
 }
 
-/// The messages of quiescence and leader placement. None of them affects safety.
+/// The messages of quiescence, leader placement and a witness's limit. None of them affects safety.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Signal {
     /// A heartbeat that also tells a follower to stop its election timer.
@@ -154,6 +168,11 @@ pub enum Signal {
     Claim,
     /// `TimeoutNow` on an operator's request. The new leader is pinned for its term.
     Appoint,
+    /// A witness's report on the entries that it holds.
+    Holdings {
+        /// They have reached its limit.
+        full: bool,
+    },
 }
 
 /// What a follower says to an append.

@@ -36,6 +36,21 @@ pub enum Record {
         /// Whether entries above `slot` are void.
         reset: bool,
     },
+    /// The floor of a witness, which has no snapshot. Needs feature level 3.
+    Marker {
+        /// The group that this belongs to.
+        group: GroupId,
+        /// The last slot that the witness need not hold.
+        slot: Slot,
+        /// The term of the entry at `slot`.
+        term: Term,
+        /// At most the timestamp of that entry.
+        stamp: Stamp,
+        /// Whether entries above `slot` are void.
+        reset: bool,
+        /// The committed membership, as [`Members`](super::members::Members) encodes it. Never empty.
+        members: Body,
+    },
     /// What a PBFT replica must not forget.
     Pbft {
         /// The group that this belongs to.

@@ -31,7 +31,7 @@ pub fn message(node: NodeId, sent: &Outgoing, protocol: ProtocolName, members: N
 /// A record is logged for a group with this protocol.
 pub fn record(node: NodeId, record: &Record, protocol: ProtocolName) {
     let is_own = match record {
-        Record::Vote { .. } | Record::Entry { .. } => protocol == ProtocolName::Raft,
+        Record::Vote { .. } | Record::Entry { .. } | Record::Marker { .. } => protocol == ProtocolName::Raft,
         Record::Pbft { .. } => protocol == ProtocolName::Pbft,
         Record::Floor { .. } | Record::Catalog { .. } | Record::Drop { .. } => true,
     };

@@ -81,6 +81,7 @@ impl World {
                 Record::Vote { group, .. }
                 | Record::Entry { group, .. }
                 | Record::Floor { group, .. }
+                | Record::Marker { group, .. }
                 | Record::Pbft { group, .. } => *group,
             };
             dropped::record(id_of(node), id, self.nodes[node].shards[shard].dropped.contains(&id));

@@ -54,7 +54,9 @@ impl Disk {
                     self.entries.truncate(entry.slot.0 as usize - 1);
                     self.entries.push(entry);
                 }
-                Record::Floor { .. } | Record::Pbft { .. } => panic!("no snapshots, and no other protocol"),
+                Record::Floor { .. } | Record::Marker { .. } | Record::Pbft { .. } => {
+                    panic!("no snapshots, and no other protocol")
+                }
             }
         }
     }

@@ -112,7 +112,11 @@ impl Replay {
                 self.forget(slot);
             }
             Record::Pbft { note, .. } => self.note(note),
-            Record::Vote { .. } | Record::Entry { .. } | Record::Catalog { .. } | Record::Drop { .. } => {
+            Record::Vote { .. }
+            | Record::Entry { .. }
+            | Record::Marker { .. }
+            | Record::Catalog { .. }
+            | Record::Drop { .. } => {
                 return Err(Hole::OtherProtocol);
             }
         }

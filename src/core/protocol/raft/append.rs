@@ -71,6 +71,10 @@ impl Raft {
         }
         // Only what is known to agree with this leader's log may commit, not all that the own log holds (3.5).
         self.commit_to(commit.min(self.verified), out);
+        self.owe_acknowledgement(from, round, is_question);
+    }
+
+    pub(super) fn owe_acknowledgement(&mut self, from: NodeId, round: u64, is_question: bool) {
         let earlier = self.acknowledgement.filter(|a| a.to == from);
         let earlier_round = earlier.map_or(self.round_echoed, |a| a.round);
         self.acknowledgement = Some(Acknowledgement {
@@ -102,6 +106,7 @@ impl Raft {
             if self.tail.last() < commit {
                 self.report_loss(from, out);
             }
+            self.report_holdings(from, true, out);
         } else if self.term == term {
             return;
         }
@@ -178,9 +183,18 @@ impl Raft {
     fn cut(&mut self, slot: Slot) {
         self.tail.cut(slot);
         self.writes.cut(slot);
+        if self.configurations.cut(slot) {
+            self.configuration_changed();
+        }
     }
 
-    fn refuse_append(&mut self, from: NodeId, outcome: AppendOutcome, round: u64, out: &mut Outbox) {
+    pub(super) fn refuse_append(
+        &mut self,
+        from: NodeId,
+        outcome: AppendOutcome,
+        round: u64,
+        out: &mut Outbox,
+    ) {
         let round = if outcome == AppendOutcome::Stale { 0 } else { round };
         let message = Message::AppendReply { term: self.term, outcome, round };
         self.reply(Target::One(from), message, out);
@@ -191,6 +205,7 @@ impl Raft {
     pub(super) fn acknowledge(&mut self, out: &mut Outbox) {
         let Some(Acknowledgement { to, round, is_urgent }) = self.acknowledgement.take() else { return };
         assert_eq!(self.leader, Some(to));
+        self.report_holdings(to, false, out);
         self.round_echoed = self.round_echoed.max(round);
         let (term, to) = (self.term, Target::One(to));
         let durable = if canary::on(Canary::AckBeforeDurable) { self.verified } else { self.writes.slot() };

@@ -38,30 +38,29 @@ impl Raft {
     /// The highest slot that a majority holds durably. This replica's own copy counts like any other: when it is durable
     /// (10.2.1), else it could commit, crash, forget, and be led by one that never had it.
     fn held_by_quorum(&self) -> Slot {
-        let mut held = [Slot::ZERO; 64];
-        let is_single = self.members.len() == 1;
-        held[0] = match () {
+        let own = match () {
             _ if canary::on(Canary::CountOwnUndurable) => self.tail.last(),
-            _ if canary::on(Canary::SingleNodeUndurable) && is_single => self.tail.last(),
+            _ if canary::on(Canary::SingleNodeUndurable) && self.peers.is_empty() => self.tail.last(),
             _ => self.writes.slot(),
         };
-        for (place, peer) in held[1..].iter_mut().zip(&self.peers) {
-            *place = peer.matched;
-        }
-        let held = &mut held[..=self.peers.len()];
-        held.sort_unstable_by(|a, b| b.cmp(a));
-        held[self.quorum() - 1]
+        self.quorum_value(own, |p| p.matched)
     }
 
     /// Decides everything up to `slot`. The commit index only rises, whatever is said.
     pub(super) fn commit_to(&mut self, slot: Slot, out: &mut Outbox) {
         assert!(slot <= self.verified && self.verified <= self.tail.last());
         self.commit = if canary::on(Canary::CommitFalls) { slot } else { self.commit.max(slot) };
+        if self.configurations.commit(self.commit) {
+            self.configuration_changed();
+        }
         self.deliver(out);
     }
 
     /// Hands the store what is decided, in order; what has left memory comes from disk first.
     pub(super) fn deliver(&mut self, out: &mut Outbox) {
+        if self.is_witness() {
+            (self.delivered, self.applied) = (self.commit, self.commit);
+        }
         while self.delivered < self.commit {
             let Some(entry) = self.tail.get(self.delivered.next()).cloned() else {
                 return self.fetch_decided(out);

@@ -43,10 +43,11 @@ impl Raft {
         }
         self.cause = Cause::Silence;
         self.follow(now, None, out);
-        if self.abstains() {
+        if self.abstains() || !self.may_campaign() {
             return;
         }
-        if self.options.pre_vote && 1 < self.members.len() && !canary::on(Canary::NoPreVote) {
+        let is_alone = self.is_quorum(NodeSet::from_iter([self.me]));
+        if self.options.pre_vote && !is_alone && !canary::on(Canary::NoPreVote) {
             self.try_out(out);
         } else {
             self.campaign(now, false, out);
@@ -91,6 +92,7 @@ impl Raft {
     fn is_up_to_date(&self, theirs: (Term, Slot)) -> bool {
         let last = self.tail.last_mark();
         match () {
+            _ if !self.may_vote() => false,
             _ if self.abstains() && theirs < self.lacked => false,
             _ if canary::on(Canary::VoteWithoutLogCheck) => true,
             _ if canary::on(Canary::UpToDateByLength) => last.slot <= theirs.1,
@@ -159,7 +161,7 @@ impl Raft {
             return;
         }
         self.votes.insert(from);
-        if self.votes.len() < self.quorum() {
+        if !self.is_quorum(self.votes) {
             return;
         }
         if pre {
@@ -173,7 +175,7 @@ impl Raft {
     /// A candidate's own vote counts when it is durable, like any other.
     pub(super) fn count_own_vote(&mut self, now: Instant, out: &mut Outbox) {
         let counts = self.role == Role::Candidate && self.writes.is_vote_durable();
-        if counts && self.votes.insert(self.me) && self.quorum() <= self.votes.len() {
+        if counts && self.votes.insert(self.me) && self.is_quorum(self.votes) {
             self.lead(now, out);
         }
     }
@@ -181,14 +183,15 @@ impl Raft {
     /// "Once a candidate wins an election, it becomes leader" (3.4).
     fn lead(&mut self, now: Instant, out: &mut Outbox) {
         assert_eq!(self.role, Role::Candidate);
-        assert!(self.quorum() <= self.votes.len() && self.vote == Some(self.me));
+        assert!(self.is_quorum(self.votes) && self.vote == Some(self.me));
         self.role = Role::Leader;
         self.leader = Some(self.me);
         self.staging = None;
         self.quiescence.hear_leader();
         let last = self.tail.last_mark();
-        let followers = self.members.iter().filter(|id| *id != self.me);
-        self.peers = followers.map(|id| Progress::new(id, last.slot.next(), now)).collect();
+        self.add_followers(Progress::new);
+        self.begin_witnessing();
+        self.transfer.begin_term(self.is_witness());
         self.reads.start_term();
         // Only an entry of the own term commits by being counted (3.6.2), and only then is the commit index known (6.4).
         let slot = last.slot.next();
@@ -204,9 +207,8 @@ impl Raft {
     pub(super) fn check_quorum(&mut self, now: Instant, out: &mut Outbox) {
         assert_eq!(self.role, Role::Leader);
         let timeout = self.quorum_timeout(now);
-        let is_heard = |p: &&Progress| now.since(p.heard) <= timeout || self.quiescence.has_quiesced(p.id);
-        let heard = self.peers.iter().filter(is_heard).count();
-        if self.options.check_quorum && heard + 1 < self.quorum() && !canary::on(Canary::NoCheckQuorum) {
+        let is_heard = |p: &Progress| now.since(p.heard) <= timeout || self.quiescence.has_quiesced(p.id);
+        if self.options.check_quorum && !self.has_quorum(is_heard) && !canary::on(Canary::NoCheckQuorum) {
             self.cause = Cause::Doubt;
             self.follow(now, None, out);
         }

@@ -9,6 +9,7 @@
 //! - `replication`, `progress`: how a leader brings entries to followers (3.5, 10.2.1).
 //! - `commit`: what is decided (3.6.2).
 //! - `snapshot`: for whom the log no longer has what it needs (5).
+//! - `configuration`, `membership`: who votes, and how that changes (4). `witness`: a voter without a state machine.
 //! - `read`: reads without log entries (6.4).
 //! - `loss`: a follower whose log lacks entries that it acknowledged.
 //! - `quiescence`: an idle group stops its timers. `pacing`: election timeouts when a node hosts many groups.
@@ -23,8 +24,10 @@
 
 mod append;
 mod commit;
+mod configuration;
 mod election;
 mod loss;
+mod membership;
 pub mod options;
 mod outline;
 mod pacing;
@@ -40,23 +43,27 @@ mod snapshot;
 pub mod status;
 pub mod tail;
 mod transfer;
+mod witness;
 mod writes;
 
 #[cfg(test)]
 mod tests;
 
 pub use options::Options;
-pub use recover::{Replay, Setup};
+pub use recover::{Base, Replay, Setup};
 pub use status::Status;
 pub use tail::Mark;
 
 use crate::base::canary::{self, Canary};
 use crate::base::{Instant, JobId, NodeId, NodeSet, Prng, Slot, Stamp, Term};
+use crate::crypto::ClusterId;
 use crate::protocol::{Cause, FaultKind, Fetched, Input, Outbox, Protocol, RefusalKind, Refused};
+use crate::wire::members::OPERATOR;
 use crate::wire::raft::Message;
 use crate::wire::{Batch, Entry, EntryKind, Record};
 use append::Acknowledgement;
 use commit::CatchUp;
+use configuration::Configurations;
 use pacing::Pacing;
 use placement::Placement;
 use progress::Progress;
@@ -66,6 +73,7 @@ use shipping::Staging;
 use std::time::Duration;
 use tail::Tail;
 use transfer::Transfer;
+use witness::{Holdings, Witnessing};
 use writes::Writes;
 
 /// What a replica is at the moment.
@@ -89,8 +97,13 @@ const NUMBER_MAX: u64 = 1 << 62;
 pub struct Raft {
     options: Options,
     me: NodeId,
-    members: NodeSet,
+    /// The generation of this replica's member id.
+    generation: u32,
+    cluster: ClusterId,
+    configurations: Configurations,
     prng: Prng,
+    /// The time of the last call.
+    now: Instant,
 
     /// Rises. Persistent, as is `vote`: a record is written in the step that changes it.
     term: Term,
@@ -135,6 +148,11 @@ pub struct Raft {
 
     /// Followers, while leader; empty otherwise. In rising order of their ids.
     peers: Vec<Progress>,
+    /// Running while `peers` includes removed members.
+    departure_ends: Option<Instant>,
+    witnessing: Witnessing,
+    /// Present exactly at a witness.
+    holdings: Option<Box<Holdings>>,
     /// A heartbeat is due at the end of the burst.
     beat: bool,
     /// Matched or durable slots moved in this burst.
@@ -149,7 +167,7 @@ pub struct Raft {
     /// A leader's snapshot on its way in.
     staging: Option<Staging>,
 
-    /// The other members with a live link. `None` until the host allows quiescence.
+    /// The other nodes with a live link. `None` until the host allows quiescence.
     linked: Option<NodeSet>,
     quiescence: Quiescence,
     pacing: Pacing,
@@ -160,8 +178,13 @@ impl Protocol for Raft {
     type Message = Message;
 
     fn step(&mut self, now: Instant, input: Input<Message>, out: &mut Outbox) {
+        self.now = now;
         self.pay_reset(out);
         match input {
+            Input::Heard { batch, .. } if batch.origin.node == OPERATOR => {
+                self.reconfigure(batch, out);
+                self.note_request(now);
+            }
             Input::Receive { from, message } => self.receive(now, from, message, out),
             Input::Propose { batch, clock } => {
                 self.note_request(now);
@@ -169,6 +192,10 @@ impl Protocol for Raft {
             }
             Input::Read { id } => {
                 self.note_request(now);
+                if self.is_witness() {
+                    return out
+                        .refuse(Refused::Reads { id }, RefusalKind::NotLeader { leader: self.leader() });
+                }
                 self.read(id, out);
             }
             Input::Durable { ticket } => {
@@ -179,8 +206,10 @@ impl Protocol for Raft {
             Input::Applied { slot } => self.note_applied(slot),
             Input::Fetched { job, found } => self.fetched(now, job, found, out),
             Input::Snapshotted { slot, .. } => self.snapshotted(now, slot, out),
-            Input::Installed { slot, term, stamp, .. } => {
-                self.installed(Mark { slot, term, stamp }, out);
+            Input::Installed { slot, term, stamp, head, .. } => {
+                self.installed(Mark { slot, term, stamp }, &head.members, out);
+                // Its configuration may give a replica without a leader a reason to campaign.
+                self.wake(now);
             }
             Input::Rewound { slot, next } => self.rewound(slot, next, out),
             // A leader is trusted, and sends whole snapshots.
@@ -206,10 +235,14 @@ impl Protocol for Raft {
     }
 
     fn settle(&mut self, now: Instant, out: &mut Outbox) {
+        self.now = now;
         self.pay_reset(out);
         self.acknowledge(out);
         if self.role == Role::Leader {
             self.count(out);
+            self.advance_configuration(now, out);
+            self.watch_data_voters(now);
+            self.yield_leadership(now);
             self.confirm_rounds(out);
             self.begin_round();
             self.review_idleness(now);
@@ -245,7 +278,8 @@ impl Protocol for Raft {
         assert!(self.commit <= self.verified && self.verified <= self.tail.last());
         assert!(self.tail.last_mark().term <= self.term);
         assert_eq!(self.role == Role::Leader, self.leader == Some(self.me));
-        assert_eq!(self.role == Role::Leader && 1 < self.members.len(), !self.peers.is_empty());
+        assert!(self.role == Role::Leader || self.peers.is_empty());
+        assert!(self.configurations.pending().is_none_or(|pending| pending.slot <= self.tail.last()));
         assert!(self.role == Role::Follower || self.role == Role::PreCandidate || self.vote == Some(self.me));
         assert!(self.role != Role::Leader || self.staging.is_none());
         self.peers.iter().for_each(|peer| peer.check(self.tail.last()));
@@ -257,8 +291,11 @@ impl Protocol for Raft {
 impl Raft {
     /// Takes a peer's message: terms first (3.3), then by kind.
     fn receive(&mut self, now: Instant, from: NodeId, message: Message, out: &mut Outbox) {
-        if from == self.me || !self.members.contains(from) {
-            out.fault(from, FaultKind::NotMember);
+        if from == self.me || !(self.members().contains(from) || self.hears_non_member(from, &message)) {
+            // A removed member may not know that it is.
+            if !self.is_retired(from) {
+                out.fault(from, FaultKind::NotMember);
+            }
             return;
         }
         if !is_sane(&message) {
@@ -275,6 +312,10 @@ impl Raft {
             self.back_off(now);
             self.enter_term(now, term, None, out);
         }
+        self.dispatch(now, from, message, out);
+    }
+
+    fn dispatch(&mut self, now: Instant, from: NodeId, message: Message, out: &mut Outbox) {
         match message {
             Message::Vote { pre: true, term, last_slot, last_term, .. } => {
                 self.on_pre_vote(now, from, term, (last_term, last_slot), out);
@@ -312,6 +353,9 @@ impl Raft {
                     self.on_piece_reply(now, from, slot, next, installed, out);
                 }
             }
+            Message::Marker { term, slot, slot_term, stamp, members } => {
+                self.on_marker(now, from, term, Mark { slot, term: slot_term, stamp }, &members, out);
+            }
             Message::ReadIndex { id, .. } => self.on_read_index(from, id, out),
             Message::ReadIndexReply { term, id, slot } => self.on_read_index_reply(from, term, id, slot, out),
             Message::TimeoutNow { term } => self.on_timeout_now(now, from, term, out),
@@ -346,6 +390,7 @@ impl Raft {
             self.arm_election(now);
             self.refuse_rounds(out);
             self.peers.clear();
+            self.departure_ends = None;
             self.transfer.cease();
             self.beat = false;
         }
@@ -378,8 +423,13 @@ impl Raft {
     fn append(&mut self, entry: Entry, out: &mut Outbox) {
         let slot = entry.slot;
         let ticket = out.append(Record::Entry { group: out.group(), entry: entry.clone() });
+        let is_configuration = self.configurations.append(&entry);
+        self.holdings.iter_mut().for_each(|holdings| holdings.add(&entry));
         self.tail.push(entry);
         self.writes.entry(ticket, slot);
+        if is_configuration {
+            self.configuration_changed();
+        }
     }
 
     /// "The leader appends the command to its log as a new entry" (3.5).
@@ -389,8 +439,13 @@ impl Raft {
             Some(RefusalKind::NotLeader { leader: self.leader })
         } else if self.transfer.is_under_way() {
             Some(RefusalKind::Draining)
-        } else if self.options.uncommitted_entries_max <= last.slot.0 - self.commit.0 {
+        } else if self.options.uncommitted_entries_max <= last.slot.0 - self.commit.0
+            || self.is_witness_full()
+        {
             Some(RefusalKind::Overloaded)
+        } else if batch.origin.node == OPERATOR {
+            // A configuration must pass `judge`.
+            Some(RefusalKind::Void)
         } else {
             None
         };
@@ -434,7 +489,7 @@ impl Raft {
         match self.role {
             Role::Leader => self.ask_anew(peer),
             Role::Follower if self.leader == Some(peer) => self.repeat_question(out),
-            Role::Candidate if self.members.contains(peer) => self.request_vote(peer, out),
+            Role::Candidate if self.members().contains(peer) => self.request_vote(peer, out),
             Role::Follower | Role::PreCandidate | Role::Candidate => (),
         }
     }
@@ -476,10 +531,6 @@ impl Raft {
         self.delivered = self.delivered.max(self.applied);
     }
 
-    fn quorum(&self) -> usize {
-        self.members.len() / 2 + 1
-    }
-
     fn peer(&self, id: NodeId) -> Option<usize> {
         self.peers.iter().position(|p| p.id == id)
     }
@@ -501,6 +552,7 @@ fn term_of(message: &Message) -> Term {
         | Message::HeartbeatReply { term, .. }
         | Message::Piece { term, .. }
         | Message::PieceReply { term, .. }
+        | Message::Marker { term, .. }
         | Message::ReadIndex { term, .. }
         | Message::ReadIndexReply { term, .. }
         | Message::Signal { term, .. }
@@ -513,6 +565,7 @@ fn is_sane(message: &Message) -> bool {
     let numbers = match message {
         Message::Append { prev_slot, entries, .. } => [prev_slot.0, entries.len() as u64, 0],
         Message::Piece { slot, offset, total, .. } => [slot.0, *offset, *total],
+        Message::Marker { slot, .. } => [slot.0, 0, 0],
         _ => [0; 3],
     };
     term_of(message).0 < NUMBER_MAX && numbers.into_iter().all(|n| n < NUMBER_MAX)

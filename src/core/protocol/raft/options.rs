@@ -53,6 +53,8 @@ pub struct Options {
     /// A leader that hears from no majority within `election_max` steps down (thesis 6.2), and a node that hears its leader
     /// ignores other candidates (thesis 4.2.3).
     pub check_quorum: bool,
+    /// The bytes of entries at which a witness asks the leader to refuse writes; costs that much disk, and the entries then in flight.
+    pub witness_bytes_max: u64,
 }
 
 impl Default for Options {
@@ -80,6 +82,7 @@ impl Default for Options {
             read_rounds_max: 8,
             pre_vote: true,
             check_quorum: true,
+            witness_bytes_max: 1 << 30,
         }
     }
 }
@@ -92,7 +95,7 @@ impl Options {
         assert!(1 <= self.max_log_entries_per_append && 1 <= self.append_bytes_max);
         assert!(1 <= self.window_appends_max && 1 <= self.window_bytes_max);
         assert!(1 <= self.catch_up_entries_max && 1 <= self.catch_up_bytes_max);
-        assert!(1 <= self.trailing_entries);
+        assert!(1 <= self.trailing_entries && 1 <= self.witness_bytes_max);
         assert!(1 <= self.piece_bytes_max && 1 <= self.piece_window_bytes_max && 1 <= self.pieces_bytes_max);
         assert!(1 <= self.uncommitted_entries_max);
         assert!(1 <= self.reads_max && 1 <= self.read_rounds_max);

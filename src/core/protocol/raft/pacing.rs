@@ -53,8 +53,15 @@ impl Raft {
     #[inline]
     pub(super) fn restart_election_timer(&mut self, now: Instant) {
         let factor = self.pacing.factor(now);
-        self.election_at = now.after(if factor == 1 { self.patience } else { self.patience * factor });
+        let timeout = self.patience + self.reluctance();
+        self.election_at = now.after(if factor == 1 { timeout } else { timeout * factor });
         self.pacing.is_deferred = false;
+    }
+
+    /// The head start that a replica gives the others if it would not keep leadership.
+    #[inline]
+    fn reluctance(&self) -> Duration {
+        if self.transfer.is_eligible() { Duration::ZERO } else { self.options.election_max }
     }
 
     /// An election begins, here or elsewhere.
@@ -78,13 +85,13 @@ impl Raft {
     pub(super) fn schedule_election(&mut self, now: Instant, may_postpone: bool) {
         let (min, max) = (self.options.election_min, self.options.election_max);
         let delay = match self.placement.preferred() {
-            Some(preferred) if preferred == self.me => self.draw(min),
+            Some(preferred) if preferred == self.me && self.transfer.is_eligible() => self.draw(min),
             _ if self.quiescence.is_busy(now) => self.patience,
             _ if self.linked.is_none() => max + self.patience,
             Some(preferred) if self.is_linked(preferred) => max * HEAD_START + self.draw(max),
             _ => min + self.draw(max * SPREAD),
         };
-        let at = now.after(delay);
+        let at = now.after(delay + self.reluctance());
         self.election_at = if may_postpone { at } else { self.election_at.min(at) };
         self.pacing = Pacing { is_deferred: true, ..Pacing::default() };
     }

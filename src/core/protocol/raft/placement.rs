@@ -20,6 +20,8 @@ const STABLE_AFTER: Duration = Duration::from_secs(60);
 /// Which member should lead, and this replica's efforts to become it.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Placement {
+    /// Which of the voters with data is preferred, counted from the lowest id.
+    offset: Option<usize>,
     preferred: Option<NodeId>,
     /// The term whose leader an operator chose.
     pinned: Option<Term>,
@@ -50,11 +52,19 @@ impl Raft {
     /// Prefers the member at `offset`, counted from the lowest id, as the leader. Call it before the first step.
     #[must_use]
     pub fn with_leader_offset(mut self, offset: Option<usize>, now: Instant) -> Raft {
-        if let Some(offset) = offset {
-            self.placement.preferred = self.members.iter().nth(offset % self.members.len());
+        if offset.is_some() {
+            self.placement.offset = offset;
+            self.choose_preferred();
             self.schedule_election(now, true);
         }
         self
+    }
+
+    pub(super) fn choose_preferred(&mut self) {
+        let voters = self.configurations.latest().data_voters();
+        let index = self.placement.offset.and_then(|offset| offset.checked_rem(voters.len()));
+        self.placement.preferred = index.and_then(|index| voters.iter().nth(index));
+        self.placement.restart_wait();
     }
 
     pub(super) fn is_pinned(&self) -> bool {
@@ -93,6 +103,7 @@ impl Raft {
             && self.has_linked_majority()
             && self.transfer.is_fit_to_lead()
             && !self.abstains()
+            && self.may_campaign()
             && !self.awaits_snapshot()
             && unapplied <= self.options.catch_up_entries_max as u64
     }

@@ -58,6 +58,12 @@ pub struct Progress {
     pub keeps: Option<Kept>,
     /// It waits for the commit index to reach this slot: its clients or its reads do.
     pub wanted: Slot,
+    /// It has no state machine, and so gets markers instead of snapshots.
+    pub is_witness: bool,
+    /// The last marker sent to a witness, and when.
+    pub marked: (Slot, Instant),
+    /// The witness has reported that it is at its limit.
+    pub is_full: bool,
 }
 
 impl Progress {
@@ -77,7 +83,15 @@ impl Progress {
             told: Slot::ZERO,
             keeps: None,
             wanted: Slot::ZERO,
+            is_witness: false,
+            marked: (Slot::ZERO, now),
+            is_full: false,
         }
+    }
+
+    /// A member that was just added, and probably has no log.
+    pub fn joining(id: NodeId, next: Slot, now: Instant) -> Progress {
+        Progress { mode: Mode::Probe { asked: false }, ..Progress::new(id, next, now) }
     }
 
     /// It has answered, and knows of that round.

@@ -71,7 +71,7 @@ impl Raft {
     }
 
     pub(super) fn has_linked_majority(&self) -> bool {
-        self.linked.is_some_and(|linked| self.quorum() <= linked.len() + 1)
+        self.linked.is_some_and(|linked| self.is_quorum(linked.or(NodeSet::from_iter([self.me]))))
     }
 
     /// Restarts a stopped election timer. A leader restarts its own timer in `review_idleness`.
@@ -120,7 +120,10 @@ impl Raft {
         match self.leader {
             // Its link is up, but it has stepped down or restarted.
             Some(leader) if leader == from && self.term < term => self.lose_leader(now, out),
-            Some(leader) if leader != from && self.is_loyal(now) => {
+            // The signal promises a campaign when the leader is lost.
+            Some(leader)
+                if leader != from && self.is_loyal(now) && self.may_campaign() && !self.is_witness() =>
+            {
                 self.signal(from, Signal::LeaderAlive { leader }, out);
             }
             _ => (),
@@ -129,7 +132,7 @@ impl Raft {
 
     /// Messages to `peer` may be lost, and it may have restarted.
     pub(super) fn note_reconnection(&mut self, now: Instant, peer: NodeId) {
-        if self.linked.is_none() || !self.members.contains(peer) {
+        if self.linked.is_none() || !self.contacts().contains(peer) {
             return;
         }
         match self.leader {
@@ -144,11 +147,17 @@ impl Raft {
         }
     }
 
-    pub(super) fn set_links(&mut self, now: Instant, linked: NodeSet, out: &mut Outbox) {
-        let mut linked = linked.and(self.members);
+    /// The nodes whose links matter. A leader or a proxy may be unknown to a log that is behind.
+    fn contacts(&self) -> NodeSet {
+        self.members().or(self.leader.into_iter().chain(self.quiescence.proxy).collect())
+    }
+
+    pub(super) fn set_links(&mut self, now: Instant, mut linked: NodeSet, out: &mut Outbox) {
         linked.remove(self.me);
         let had_majority = self.has_linked_majority();
-        let before = self.linked.replace(linked);
+        let contacts = self.contacts();
+        let before = self.linked.replace(linked).map(|before| before.and(contacts));
+        let linked = linked.and(contacts);
         if before == Some(linked) {
             return;
         }
@@ -198,6 +207,9 @@ impl Raft {
             Signal::Quiesce { commit, pinned } => self.on_quiesce(now, from, term, commit, pinned, out),
             Signal::Quiesced { commit } if leads => self.on_quiesced(now, from, commit),
             Signal::Claim if leads => self.on_claim(now, from),
+            Signal::Holdings { full } if leads => {
+                self.peers.iter_mut().filter(|p| p.id == from).for_each(|p| p.is_full = full);
+            }
             Signal::Appoint => self.on_appoint(now, from, term, out),
             Signal::LeaderAlive { leader } if self.leader.is_none() => {
                 if self.is_linked(from) && !self.is_linked(leader) && leader != self.me {
@@ -205,7 +217,11 @@ impl Raft {
                 }
             }
             // Like any message, `Wake` has had its effect in `note_message`.
-            Signal::Wake | Signal::Quiesced { .. } | Signal::Claim | Signal::LeaderAlive { .. } => (),
+            Signal::Wake
+            | Signal::Holdings { .. }
+            | Signal::Quiesced { .. }
+            | Signal::Claim
+            | Signal::LeaderAlive { .. } => (),
         }
     }
 
@@ -223,12 +239,16 @@ impl Raft {
         let is_idle = !self.quiescence.is_busy(now)
             && self.has_linked_majority()
             && self.commit == self.tail.last()
+            && self.departure_ends.is_none()
             && self.reads.is_empty()
             && !self.transfer.is_wanted();
         if std::mem::replace(&mut self.quiescence.is_idle, is_idle) && !is_idle {
-            self.members.iter().for_each(|peer| self.resume_heartbeats(now, peer));
+            self.members()
+                .or(self.quiescence.quiesced)
+                .iter()
+                .for_each(|peer| self.resume_heartbeats(now, peer));
         }
-        let is_stopped = is_idle && self.quiescence.quiesced == linked;
+        let is_stopped = is_idle && self.quiescence.quiesced == linked.and(self.members());
         let was_stopped = std::mem::replace(&mut self.quiescence.is_stopped, is_stopped);
         if was_stopped && !is_stopped && self.heartbeat_at <= now {
             self.heartbeat_at = now.after(self.options.heartbeat);
@@ -317,7 +337,7 @@ impl Raft {
         // Even a replica without a majority campaigns once: that tells the members that rely on it that it has no leader.
         let has_campaigned = std::mem::replace(&mut self.quiescence.has_campaigned, true);
         let proxy = self.quiescence.proxy;
-        let is_futile = proxy.is_some() || !self.has_linked_majority();
+        let is_futile = proxy.is_some() || !self.has_linked_majority() || !self.may_campaign();
         let parks = has_campaigned && is_futile && !self.quiescence.is_busy(now);
         if parks {
             self.follow(now, None, out);
@@ -382,7 +402,10 @@ impl Raft {
                 assert!(self.is_linked(leader), "a follower without a timer has a link to its leader");
                 assert_eq!(self.commit, self.tail.last());
             }
-            None => assert!(proxy.is_some_and(|proxy| self.is_linked(proxy)) || !self.has_linked_majority()),
+            None => {
+                let has_proxy = proxy.is_some_and(|proxy| self.is_linked(proxy));
+                assert!(has_proxy || !self.has_linked_majority() || !self.may_campaign());
+            }
         }
     }
 }

@@ -138,8 +138,7 @@ impl Raft {
     /// "The leader issues a new round of heartbeats and waits for their acknowledgments from a majority" (6.4).
     pub(super) fn confirm_rounds(&mut self, out: &mut Outbox) {
         while let Some(number) = self.reads.rounds.front().map(|round| round.number) {
-            let confirmed = self.peers.iter().filter(|p| number <= p.round).count() + 1;
-            if confirmed < self.quorum() && !canary::on(Canary::ReadWithoutRound) {
+            if !self.has_quorum(|p| number <= p.round) && !canary::on(Canary::ReadWithoutRound) {
                 return;
             }
             let Some(Round { slot, askers, .. }) = self.reads.rounds.pop_front() else { return };

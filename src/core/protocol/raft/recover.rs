@@ -1,15 +1,19 @@
 //! A start from what was stored (thesis 3.8): the newest durable snapshot, and the records of the log in the order of their writing.
 
 use super::commit::CatchUp;
+use super::configuration::{Configuration, Configurations};
 use super::options::Options;
 use super::read::Reads;
 use super::tail::{Mark, Tail};
 use super::transfer::Transfer;
+use super::witness::Holdings;
 use super::writes::Writes;
 use super::{Raft, Role};
 use crate::base::canary::{self, Canary};
 use crate::base::{Instant, JobId, NodeId, NodeSet, Prng, Slot, Term};
+use crate::crypto::ClusterId;
 use crate::protocol::{Cause, Hole};
+use crate::wire::members::{Members, Membership};
 use crate::wire::{Entry, Record};
 
 /// What a replica is made of.
@@ -17,12 +21,26 @@ use crate::wire::{Entry, Record};
 pub struct Setup {
     /// This replica's id.
     pub me: NodeId,
-    /// All replicas of the group, this one among them.
+    /// The group's initial members. A replica that joins later is not among them.
     pub members: NodeSet,
     /// The protocol's tuning options.
     pub options: Options,
     /// Must differ from life to life and from replica to replica: time-outs and question numbers are drawn from it.
     pub seed: u64,
+}
+
+/// What a replica knows of its group's members apart from the log.
+#[derive(Clone, Debug, Default)]
+pub struct Base {
+    /// The cluster that reconfiguration requests must name.
+    pub cluster: ClusterId,
+    /// The generation of this replica's member id. A configuration with another one lists an earlier holder of its position.
+    pub generation: u32,
+    /// A committed membership that a joining replica starts with, at every start. It skips older ones, and does not vote until its log
+    /// has reached this one.
+    pub anchor: Option<Membership>,
+    /// The membership state in the snapshot.
+    pub snapshot: Members,
 }
 
 /// What the records of a log add up to, told one at a time in the order of their writing: those that were cut or voided later too.
@@ -35,6 +53,10 @@ pub struct Replay {
     tail: Tail,
     /// The newest record of a floor.
     floor: Option<Mark>,
+    configurations: Configurations,
+    /// The log has a marker, so it is a witness's.
+    is_witness: bool,
+    holdings: Holdings,
     entries_max: usize,
     bytes_max: usize,
 }
@@ -47,6 +69,9 @@ impl Replay {
             vote: None,
             tail: Tail::new(Mark::ZERO),
             floor: None,
+            configurations: Configurations::default(),
+            is_witness: false,
+            holdings: Holdings::default(),
             entries_max: options.unapplied_entries_max,
             bytes_max: options.unapplied_bytes_max,
         }
@@ -61,6 +86,12 @@ impl Replay {
             }
             Record::Entry { entry, .. } => return self.entry(entry),
             Record::Floor { slot, term, stamp, reset, .. } => self.raise(Mark { slot, term, stamp }, reset),
+            Record::Marker { slot, term, stamp, reset, members, .. } => {
+                let state = Members::decode(members.bytes()).ok_or(Hole::OtherProtocol)?;
+                self.raise(Mark { slot, term, stamp }, reset);
+                Configuration::of_state(&state).into_iter().for_each(|it| self.configurations.adopt(it));
+                self.is_witness = true;
+            }
             Record::Pbft { .. } | Record::Catalog { .. } | Record::Drop { .. } => {
                 return Err(Hole::OtherProtocol);
             }
@@ -70,7 +101,9 @@ impl Replay {
 
     fn raise(&mut self, mark: Mark, reset: bool) {
         self.floor = Some(mark);
+        self.holdings.release(mark.slot, reset);
         if reset || self.tail.last() < mark.slot {
+            self.configurations.cut(Slot::ZERO);
             self.tail.reset(mark);
         } else if self.tail.floor().slot <= mark.slot {
             self.tail.compact_to(mark);
@@ -88,6 +121,9 @@ impl Replay {
         } else if entry.slot != self.tail.last().next() {
             return Err(Hole::Entries { expected: self.tail.last().next(), found: entry.slot });
         }
+        self.configurations.cut(entry.slot);
+        self.configurations.append(&entry);
+        self.holdings.add(&entry);
         self.tail.push(entry);
         self.tail.evict(self.tail.last(), self.entries_max, self.bytes_max);
         Ok(())
@@ -110,6 +146,7 @@ impl Replay {
             self.tail.compact_to(snapshot);
         } else {
             self.tail.reset(snapshot);
+            self.configurations.cut(Slot::ZERO);
         }
         Ok(agrees)
     }
@@ -129,27 +166,53 @@ impl Raft {
 
     /// A replica as it was when its node went down. `snapshot` is the newest durable one (`Mark::ZERO` if there is none); `replay` was
     /// told all that the log still holds: what is at and below the snapshot too, since that tells whether the log agrees with it.
-    pub fn recover(setup: Setup, now: Instant, snapshot: Mark, mut replay: Replay) -> Result<Raft, Hole> {
+    pub fn recover(setup: Setup, now: Instant, snapshot: Mark, replay: Replay) -> Result<Raft, Hole> {
+        Raft::recover_from(setup, now, snapshot, replay, Base::default())
+    }
+
+    /// Like `recover`, for a group whose members may have changed.
+    pub fn recover_from(
+        setup: Setup,
+        now: Instant,
+        snapshot: Mark,
+        mut replay: Replay,
+        base: Base,
+    ) -> Result<Raft, Hole> {
+        // A witness's marker stands for a snapshot.
+        let snapshot = replay.floor.filter(|_| replay.is_witness).unwrap_or(snapshot);
         // A crash may have come between the snapshot and what the log says of it: what follows in the log is not known to follow it.
         let owes_reset = !replay.join(snapshot)?;
         // A snapshot may be durable before the term of its last entry: no vote of that term has left then.
         if replay.term < snapshot.term {
             (replay.term, replay.vote) = (snapshot.term, None);
         }
-        Ok(Raft::start(setup, now, snapshot, replay, owes_reset))
+        let mut known = Configurations::new(setup.members, base.anchor);
+        let anchor = known.committed();
+        replay.is_witness |= anchor.lists(setup.me, base.generation) && anchor.witnesses.contains(setup.me);
+        Configuration::of_state(&base.snapshot).into_iter().for_each(|committed| known.adopt(committed));
+        known.extend(replay.configurations);
+        known.commit(snapshot.slot);
+        replay.configurations = known;
+        Ok(Raft {
+            cluster: base.cluster,
+            generation: base.generation,
+            ..Raft::start(setup, now, snapshot, replay, owes_reset)
+        })
     }
 
     fn start(setup: Setup, now: Instant, snapshot: Mark, replay: Replay, owes_reset: bool) -> Raft {
-        let Setup { me, members, options, seed } = setup;
+        let Setup { me, options, seed, .. } = setup;
         options.check();
-        assert!(members.contains(me), "this replica is a member");
         let mut prng = Prng::from_seed(seed);
         // Half of the numbers are left to count on from there.
         let first_question = prng.next_u64() >> 1;
-        let Replay { term, vote, tail, .. } = replay;
+        let Replay { term, vote, tail, configurations, is_witness, holdings, .. } = replay;
         let mut raft = Raft {
             me,
-            members,
+            cluster: ClusterId::default(),
+            generation: 0,
+            configurations,
+            now,
             term,
             vote,
             role: Role::Follower,
@@ -172,6 +235,9 @@ impl Raft {
             heard: None,
             heartbeat_at: now,
             peers: Vec::new(),
+            departure_ends: None,
+            witnessing: Default::default(),
+            holdings: is_witness.then(|| Box::new(holdings)),
             beat: false,
             recount: false,
             next_job: JobId::default(),

@@ -1,15 +1,17 @@
 //! Raft's entry in the registry, and its answers to the node's questions.
 
 use super::status::Follower;
-use super::{Mark, Raft, Replay, Setup};
-use crate::base::{NodeId, Slot};
+use super::{Base, Mark, Raft, Replay, Setup};
+use crate::base::{NodeId, NodeSet, Slot};
+use crate::protocol::bft::Vote;
 use crate::protocol::registered::{Registered, Startup};
 use crate::protocol::registry::Settings;
 use crate::protocol::{
     Capabilities, Communication, FaultModel, FollowerStanding, Hole, Lead, ReadOrdering, Reconfiguration,
-    Room, Standing, StateTransfer, Submission,
+    Room, Standing, StateTransfer, Submission, Unfit,
 };
-use crate::wire::{Entry, Message, Record, raft};
+use crate::wire::members::Membership;
+use crate::wire::{Batch, Entry, Message, Record, raft};
 
 impl Registered for Raft {
     const NAME: &'static str = "raft";
@@ -19,7 +21,7 @@ impl Registered for Raft {
         submission: Submission::Leader,
         reads: ReadOrdering::Leader,
         state_transfer: StateTransfer::Trusted,
-        reconfiguration: Reconfiguration::Fixed,
+        reconfiguration: Reconfiguration::Joint,
         communication: Communication::Star,
         native_clients: false,
     };
@@ -36,10 +38,14 @@ impl Registered for Raft {
         replay.record(record)
     }
     fn restore(replay: Replay, settings: &Settings, startup: Startup) -> Result<Raft, Hole> {
-        let Startup { me, members, now, snapshot, seed, .. } = startup;
+        let Startup { cluster, me, members, now, snapshot, snapshot_members, mut certificates, seed, .. } =
+            startup;
+        let anchor = certificates.pop().map(|certificate| certificate.membership);
+        let base = Base { cluster, generation: 0, anchor, snapshot: snapshot_members };
         let setup = Setup { me, members, options: settings.raft.clone(), seed: seed() };
         let mark = Mark { slot: snapshot.slot, term: snapshot.term, stamp: snapshot.stamp };
-        Ok(Raft::recover(setup, now, mark, replay)?.with_leader_offset(settings.leader_offset, now))
+        Ok(Raft::recover_from(setup, now, mark, replay, base)?
+            .with_leader_offset(settings.leader_offset, now))
     }
     fn logged_entry(record: &Record) -> Option<&Entry> {
         if let Record::Entry { entry, .. } = record { Some(entry) } else { None }
@@ -54,6 +60,27 @@ impl Lead<raft::Message> for Raft {
     }
     fn is_leader(&self) -> bool {
         self.is_leader()
+    }
+    fn members(&self) -> Option<NodeSet> {
+        Some(self.members())
+    }
+    fn epoch(&self) -> (u64, Option<Slot>) {
+        (self.configurations.committed().epoch, self.pending_membership().map(|(slot, _)| slot))
+    }
+    fn membership(&self) -> Option<(&Membership, Vote)> {
+        self.membership().map(|(slot, membership)| (membership, Vote { slot, ..Vote::default() }))
+    }
+    fn coming(&self) -> Option<&Membership> {
+        self.pending_membership().map(|(_, membership)| membership)
+    }
+    fn judge(&self, request: &Batch) -> Result<(), Unfit> {
+        self.judge(request)
+    }
+    fn is_witness(&self) -> bool {
+        self.is_witness()
+    }
+    fn set_eligible(&mut self, is_eligible: bool) {
+        self.set_eligible(is_eligible);
     }
     fn last(&self) -> Slot {
         self.last()

@@ -21,10 +21,19 @@ impl Raft {
             if self.quiescence.is_idle() && self.quiesce_follower(peer, beat, out) {
                 continue;
             }
+            let p = &self.peers[peer];
+            // The first marker makes a replica a witness for good, so it waits until that is committed.
+            if p.is_witness
+                && p.marked.0 == Slot::ZERO
+                && !self.configurations.committed().nodes.contains(p.id)
+            {
+                continue;
+            }
+            let gets_entries = !p.is_witness || self.mark_witness(now, peer, beat, out);
             if beat {
                 self.rewind_stalled(now, peer);
             }
-            let sent = self.feed(now, peer, out);
+            let sent = self.feed(now, peer, gets_entries, out);
             let p = &self.peers[peer];
             let waits =
                 p.round_sent < self.reads.round() || (p.is_untold(self.commit) && self.commit <= p.matched);
@@ -54,7 +63,7 @@ impl Raft {
     }
 
     /// Sends what the follower lacks, as far as the window allows. True if an append has left.
-    fn feed(&mut self, now: Instant, peer: usize, out: &mut Outbox) -> bool {
+    fn feed(&mut self, now: Instant, peer: usize, gets_entries: bool, out: &mut Outbox) -> bool {
         let mut sent = false;
         loop {
             let (floor, last) = (self.tail.floor().slot, self.tail.last());
@@ -74,7 +83,7 @@ impl Raft {
                 }
                 Mode::Replicate => {
                     let has_room = p.has_room(self.options.window_appends_max, self.options.window_bytes_max);
-                    if last < p.next || !has_room {
+                    if last < p.next || !has_room || !gets_entries {
                         return sent;
                     }
                     if p.next <= self.tail.base() {

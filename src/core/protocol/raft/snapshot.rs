@@ -1,5 +1,6 @@
 //! For whom the log no longer has what it needs: snapshots in pieces, and what leaves the log when one is taken (thesis 5).
 
+use super::configuration::Configuration;
 use super::progress::{Kept, Mode, Progress};
 use super::shipping::Staging;
 use super::tail::Mark;
@@ -8,6 +9,7 @@ use crate::base::canary::{self, Canary};
 use crate::base::{Body, Instant, NodeId, Slot, Term};
 use crate::protocol::{FaultKind, Fetch, Outbox, Target};
 use crate::wire::Record;
+use crate::wire::members::Members;
 use crate::wire::raft::Message;
 
 impl Mode {
@@ -24,6 +26,9 @@ impl Raft {
     pub(super) fn fetch_piece(&mut self, peer: usize, out: &mut Outbox) {
         let p = &self.peers[peer];
         let Mode::Snapshot(shipping) = &p.mode else { return };
+        if self.is_witness() || p.is_witness {
+            return;
+        }
         let of_all = || self.peers.iter().map(|p| p.mode.pieces_under_way()).sum::<u64>();
         if p.fetch.is_none()
             && shipping.has_room(self.options.piece_window_bytes_max)
@@ -126,7 +131,7 @@ impl Raft {
             return;
         }
         let end = offset + body.len() as u64;
-        if total < end || (body.is_empty() && 0 < total) || term < mark.term {
+        if self.is_witness() || total < end || (body.is_empty() && 0 < total) || term < mark.term {
             out.fault(from, FaultKind::BadPiece { offset, expected: total });
             return;
         }
@@ -168,7 +173,7 @@ impl Raft {
     }
 
     /// A snapshot that came in pieces has become the store's state and is durable.
-    pub(super) fn installed(&mut self, mark: Mark, out: &mut Outbox) {
+    pub(super) fn installed(&mut self, mark: Mark, members: &Body, out: &mut Outbox) {
         self.staging = None;
         if self.commit < mark.slot || canary::on(Canary::SnapshotOverNewer) {
             // "If existing log entry has same index and term as snapshot's last included entry, retain log entries following it"
@@ -181,11 +186,16 @@ impl Raft {
             } else {
                 self.tail.reset(mark);
                 self.writes.reset(mark.slot);
+                self.configurations.cut(Slot::ZERO);
                 self.verified = mark.slot;
             }
             self.verified = self.verified.max(mark.slot);
             self.commit = mark.slot;
             self.note_applied(mark.slot);
+            let installed = Members::decode(members.bytes()).as_ref().and_then(Configuration::of_state);
+            installed.into_iter().for_each(|committed| self.configurations.adopt(committed));
+            self.configurations.commit(mark.slot);
+            self.configuration_changed();
             if canary::on(Canary::TermFromSnapshot) {
                 self.term = mark.term;
             }
@@ -208,7 +218,7 @@ impl Raft {
     /// A snapshot of the own store is durable: all but the newest of what it holds leaves the log. What trails is for followers
     /// that are a little behind, to whom entries are cheaper than a snapshot.
     pub(super) fn snapshotted(&mut self, now: Instant, slot: Slot, out: &mut Outbox) {
-        if self.commit < slot {
+        if self.commit < slot || self.is_witness() {
             // Taken from a state that a leader's snapshot brought, of which this core is yet to be told.
             return;
         }

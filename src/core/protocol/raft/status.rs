@@ -45,7 +45,7 @@ pub struct Follower {
     pub heard: Instant,
     /// Appends on their way.
     pub inflight: usize,
-    /// `probe`, `replicate`, `snapshot` or `quiescent`.
+    /// `probe`, `replicate`, `snapshot` or `quiescent`; for a witness also `full`.
     pub mode: &'static str,
 }
 
@@ -92,11 +92,15 @@ impl Raft {
     }
     /// What the log has room for.
     pub fn set_room(&mut self, room: Room) {
-        self.transfer.set_room(room, self.members.len() as u8 - 1);
+        self.transfer.set_room(room, self.successors().len() as u8);
+    }
+    /// Whether this replica should lead (see `Lead::set_eligible`).
+    pub fn set_eligible(&mut self, is_eligible: bool) {
+        self.transfer.set_eligible(is_eligible);
     }
     /// Whether leadership, if it was held, has been handed over after `Input::Drain`.
     pub fn is_drained(&self) -> bool {
-        self.transfer.is_draining() && (self.role != Role::Leader || self.members.len() == 1)
+        self.transfer.is_draining() && (self.role != Role::Leader || self.successors().is_empty())
     }
     /// At the leader: what each other member is known to hold durably.
     pub fn holdings(&self) -> impl Iterator<Item = (NodeId, Slot)> {
@@ -132,6 +136,7 @@ impl Raft {
             inflight: p.inflight(),
             mode: match p.mode {
                 _ if self.quiescence.has_quiesced(p.id) => "quiescent",
+                _ if p.is_full => "full",
                 Mode::Probe { .. } => "probe",
                 Mode::Replicate => "replicate",
                 Mode::Snapshot(_) => "snapshot",

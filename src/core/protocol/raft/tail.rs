@@ -12,7 +12,7 @@ use crate::wire::Entry;
 use std::collections::VecDeque;
 
 /// Bytes that an entry adds to the log beside its body, about.
-const ENTRY_OVERHEAD: u64 = 128;
+pub(super) const ENTRY_OVERHEAD: u64 = 128;
 
 /// An entry without its content.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]

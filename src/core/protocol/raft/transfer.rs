@@ -1,7 +1,8 @@
-//! Handing leadership over (thesis 3.10): when the node is shut down in order, when its disk is full, and when an operator wishes it.
+//! Handing leadership over (thesis 3.10): when the node is shut down in order, when its disk is full, when an operator wishes it,
+//! and when the leader is removed or is a witness.
 
 use super::{Raft, Role};
-use crate::base::{Instant, NodeId, Term};
+use crate::base::{Instant, NodeId, NodeSet, Term};
 use crate::protocol::{Cause, Outbox, Room, Target};
 use crate::wire::raft::{Message, Signal};
 use std::cmp::Ordering;
@@ -16,6 +17,14 @@ pub(super) struct Transfer {
     room: Room,
     /// The log has come to have less room: so many others are asked to lead instead. Once each, for theirs may have no more.
     offers: u8,
+    /// Since when this leader is no longer a voter.
+    retired: Option<Instant>,
+    /// This leader is a witness.
+    is_witness: bool,
+    /// An operator wants other replicas to lead.
+    is_ineligible: bool,
+    /// The members that this ineligible leader has asked to take over. Once each, because they may be ineligible too.
+    asked: NodeSet,
     /// Who was told to stand for election, and when.
     told: Option<(NodeId, Instant)>,
 }
@@ -42,12 +51,29 @@ impl Transfer {
         }
         self.room = room;
     }
+    pub(super) fn begin_term(&mut self, is_witness: bool) {
+        (self.is_witness, self.asked) = (is_witness, NodeSet::default());
+    }
+    pub(super) fn retire(&mut self, now: Instant) {
+        if self.retired.is_none() {
+            (self.retired, self.wish, self.told) = (Some(now), None, None);
+        }
+    }
+    pub(super) fn set_eligible(&mut self, is_eligible: bool) {
+        self.is_ineligible = !is_eligible;
+        if is_eligible {
+            self.asked = NodeSet::default();
+        }
+    }
+    pub(super) fn is_eligible(&self) -> bool {
+        !self.is_ineligible
+    }
     pub(super) fn is_draining(&self) -> bool {
         self.draining
     }
     /// Whether this replica, if it leads, is about to lead no more: "the prior leader stops accepting new client requests" (3.10).
     pub(super) fn is_under_way(&self) -> bool {
-        self.draining || self.wish.is_some()
+        self.draining || self.wish.is_some() || self.retired.is_some() || self.is_witness
     }
     /// Whether somebody waits to hear what becomes of a wish.
     pub(super) fn is_wished(&self) -> bool {
@@ -59,21 +85,35 @@ impl Transfer {
     }
     /// Whether this replica would keep leadership if it got it.
     pub(super) fn is_fit_to_lead(&self) -> bool {
-        !self.draining && self.room == Room::Enough
+        !self.draining && !self.is_ineligible && self.room == Room::Enough
     }
     /// This replica no longer leads.
     pub(super) fn cease(&mut self) {
-        (self.wish, self.told) = (None, None);
+        (self.wish, self.told, self.retired, self.is_witness) = (None, None, None, false);
     }
 }
 
 impl Raft {
     /// Starts a transfer to `to`, or to the follower that is furthest.
     pub(super) fn wish(&mut self, now: Instant, to: Option<NodeId>, is_operators: bool) {
-        let can = |id: NodeId| self.peers.iter().any(|p| p.id == id);
-        if self.role == Role::Leader && to.map_or(!self.peers.is_empty(), can) {
+        let successors = self.successors();
+        if self.role == Role::Leader && to.map_or(!successors.is_empty(), |to| successors.contains(to)) {
             self.transfer.wish = Some(Wish { to, since: now, is_operators });
             self.transfer.told = None;
+        }
+    }
+
+    /// An ineligible leader asks the next member that could take over.
+    #[inline]
+    pub(super) fn yield_leadership(&mut self, now: Instant) {
+        if self.transfer.is_eligible() || self.transfer.is_under_way() {
+            return;
+        }
+        let unasked = self.successors().without(self.transfer.asked);
+        let able = self.peers.iter().filter(|p| unasked.contains(p.id) && self.is_reachable(p));
+        if let Some(id) = able.max_by_key(|p| p.matched).map(|p| p.id) {
+            self.transfer.asked.insert(id);
+            self.wish(now, Some(id), false);
         }
     }
 
@@ -84,7 +124,21 @@ impl Raft {
         if !self.transfer.is_wanted() {
             return;
         }
-        let told = self.transfer.told;
+        // A removed leader waits for its last entries to commit, so that its clients get their replies. It cannot tell whether its
+        // successor wins, because that one no longer talks to it.
+        let is_overdue = self.transfer.retired.map(|since| self.options.election_max <= now.since(since));
+        if is_overdue == Some(false) && self.commit < self.tail.last() {
+            return;
+        }
+        self.appoint_successor(now, out);
+        if is_overdue.is_some_and(|is_overdue| is_overdue || self.transfer.told.is_some()) {
+            self.cause = Cause::HandedOver;
+            self.follow(now, None, out);
+        }
+    }
+
+    fn appoint_successor(&mut self, now: Instant, out: &mut Outbox) {
+        let (told, successors) = (self.transfer.told, self.successors());
         if told.is_some_and(|(_, at)| now.since(at) < self.options.election_max) {
             return;
         }
@@ -92,7 +146,9 @@ impl Raft {
         let alive = |heard: Instant| now.since(heard) < self.options.election_max;
         let wished = self.transfer.wish.and_then(|wish| wish.to);
         let fits = |id: NodeId| {
-            wished.is_none_or(|to| to == id) && self.linked.is_none_or(|linked| linked.contains(id))
+            successors.contains(id)
+                && wished.is_none_or(|to| to == id)
+                && self.linked.is_none_or(|linked| linked.contains(id))
         };
         let ready = self.peers.iter().filter(|p| p.matched == last && alive(p.heard) && fits(p.id));
         // Who was heard last; who has been told already comes last.
@@ -123,7 +179,9 @@ impl Raft {
     /// "The target server starts an election (as if its election timeout had elapsed)", without asking first, and in a way that
     /// those who still hear the old leader accept (4.2.3).
     pub(super) fn on_timeout_now(&mut self, now: Instant, from: NodeId, term: Term, out: &mut Outbox) {
-        if term == self.term && self.leader == Some(from) && !self.transfer.draining && !self.abstains() {
+        let is_willing = self.transfer.is_eligible() || self.is_witness_peer(from);
+        let is_able = !self.transfer.draining && !self.abstains() && self.may_campaign();
+        if term == self.term && self.leader == Some(from) && is_willing && is_able {
             self.arm_election(now);
             self.cause = Cause::HandedOver;
             self.campaign(now, true, out);

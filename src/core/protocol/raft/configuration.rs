@@ -1,0 +1,160 @@
+//! Who is in the group according to the log (thesis 4.1, 4.3). A [`Configuration`] counts quorums, and [`Configurations`] follows the log.
+
+use crate::base::canary::{self, Canary};
+use crate::base::{NodeId, NodeSet, Slot};
+use crate::wire::members::{Amendment, Members, Membership, OPERATOR};
+use crate::wire::{Entry, EntryKind};
+use std::sync::Arc;
+
+/// One membership, as the sets that quorums need.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Configuration {
+    pub epoch: u64,
+    /// The slot of its entry.
+    pub slot: Slot,
+    pub nodes: NodeSet,
+    /// The voters; the new ones while it is joint.
+    pub incoming: NodeSet,
+    /// The old voters while it is joint, else empty.
+    pub outgoing: NodeSet,
+    pub witnesses: NodeSet,
+    /// `None` in epoch 0.
+    pub membership: Option<Arc<Membership>>,
+}
+
+impl Configuration {
+    /// Epoch 0, in which every member votes.
+    pub fn initial(nodes: NodeSet) -> Configuration {
+        Configuration { nodes, incoming: nodes, ..Configuration::default() }
+    }
+    pub fn new(slot: Slot, membership: Membership) -> Configuration {
+        let nodes = membership.nodes();
+        let learners_vote = canary::on(Canary::LearnerInQuorum);
+        Configuration {
+            epoch: membership.epoch,
+            slot,
+            nodes,
+            incoming: if learners_vote { nodes.without(membership.leaving) } else { membership.voters() },
+            outgoing: membership.outgoing,
+            witnesses: membership.witnesses,
+            membership: Some(Arc::new(membership)),
+        }
+    }
+    /// The configuration in force in a replicated state, unless that is in epoch 0.
+    pub fn of_state(state: &Members) -> Option<Configuration> {
+        state.now().map(|(slot, membership)| Configuration::new(*slot, membership.clone()))
+    }
+    /// The encoded state in which this configuration is in force.
+    pub fn state(&self) -> Vec<u8> {
+        let state = |membership: &Membership| Members::at(self.slot, membership.clone()).bytes();
+        self.membership.as_deref().map(state).unwrap_or_default()
+    }
+
+    /// Whether this holder of a position is a member.
+    pub fn lists(&self, position: NodeId, generation: u32) -> bool {
+        let listed = || self.membership.as_ref().map_or(0, |it| it.id_at(position).generation());
+        self.nodes.contains(position) && listed() == generation
+    }
+    /// The old and the new voters.
+    pub fn voters(&self) -> NodeSet {
+        self.incoming.or(self.outgoing)
+    }
+    /// The members that may keep leadership.
+    pub fn data_voters(&self) -> NodeSet {
+        self.incoming.without(self.witnesses)
+    }
+    /// The sets of which a quorum needs a majority each: "agreement (for elections and entry commitment) requires separate majorities
+    /// from both the old and new configurations" (4.3).
+    pub fn voter_sets(&self) -> impl Iterator<Item = NodeSet> {
+        let sets = match canary::on(Canary::JointCountsUnion) {
+            true => [self.voters(), NodeSet::default()],
+            false => [self.incoming, self.outgoing],
+        };
+        sets.into_iter().filter(|set| !set.is_empty())
+    }
+    pub fn is_quorum(&self, nodes: NodeSet) -> bool {
+        !self.incoming.is_empty() && self.voter_sets().all(|set| set.len() < 2 * set.and(nodes).len())
+    }
+}
+
+/// The newest configuration known to be committed, and the one after it in the log.
+///
+/// A leader appends a configuration only when the previous one is committed. So a log with two proves that the first is, and no older
+/// one can return by truncation.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Configurations {
+    committed: Configuration,
+    /// Invariant: its entry is in the log, and its epoch is above that of `committed`.
+    pending: Option<Box<Configuration>>,
+    /// `committed` was given to a joining replica, and its log has not come that far.
+    is_ahead_of_log: bool,
+}
+
+impl Configurations {
+    /// The configurations of a replica before its first entry. An anchor is a later, committed membership.
+    pub fn new(initial: NodeSet, anchor: Option<Membership>) -> Configurations {
+        let anchor = anchor.filter(|anchor| 0 < anchor.epoch).map(|it| Configuration::new(Slot::ZERO, it));
+        let is_ahead_of_log = anchor.is_some();
+        let committed = anchor.unwrap_or_else(|| Configuration::initial(initial));
+        Configurations { committed, pending: None, is_ahead_of_log }
+    }
+    pub fn committed(&self) -> &Configuration {
+        &self.committed
+    }
+    pub fn pending(&self) -> Option<&Configuration> {
+        self.pending.as_deref()
+    }
+    /// "Each server always uses the latest configuration found in its log, regardless of whether the entry is committed" (4.1).
+    #[inline]
+    pub fn latest(&self) -> &Configuration {
+        self.pending().filter(|_| !canary::on(Canary::ConfigurationAtCommit)).unwrap_or(&self.committed)
+    }
+    /// The members of both configurations.
+    pub fn nodes(&self) -> NodeSet {
+        self.pending().map_or(self.committed.nodes, |pending| pending.nodes.or(self.committed.nodes))
+    }
+    pub fn is_ahead_of_log(&self) -> bool {
+        self.is_ahead_of_log
+    }
+
+    /// An entry was appended. True if it is a configuration.
+    #[inline]
+    pub fn append(&mut self, entry: &Entry) -> bool {
+        if entry.origin.node != OPERATOR || entry.kind != EntryKind::Batch {
+            return false;
+        }
+        let Some(amendment) = Amendment::decode(entry.body.bytes()) else { return false };
+        self.push(Configuration::new(entry.slot, amendment.membership));
+        true
+    }
+    fn push(&mut self, next: Configuration) {
+        if self.committed.epoch < next.epoch {
+            if let Some(previous) = self.pending.replace(Box::new(next)) {
+                self.adopt(*previous);
+            }
+        } else if self.committed.membership == next.membership {
+            self.adopt(next);
+        }
+    }
+    /// The entries from `slot` on are gone. True if a configuration was among them.
+    pub fn cut(&mut self, slot: Slot) -> bool {
+        self.pending.take_if(|pending| slot <= pending.slot).is_some()
+    }
+    /// The log is committed up to `slot`. True if that commits a configuration.
+    #[inline]
+    pub fn commit(&mut self, slot: Slot) -> bool {
+        self.pending.take_if(|pending| pending.slot <= slot).map(|pending| self.adopt(*pending)).is_some()
+    }
+    /// Takes a committed configuration that the log or a snapshot holds, unless it is older.
+    pub fn adopt(&mut self, committed: Configuration) {
+        if self.committed.epoch <= committed.epoch && committed.membership.is_some() {
+            self.pending.take_if(|pending| pending.epoch <= committed.epoch);
+            (self.committed, self.is_ahead_of_log) = (committed, false);
+        }
+    }
+    /// Adds what a replayed log holds.
+    pub fn extend(&mut self, replayed: Configurations) {
+        self.adopt(replayed.committed);
+        replayed.pending.into_iter().for_each(|pending| self.push(*pending));
+    }
+}
