@@ -258,7 +258,7 @@ fn random_command(prng: &mut Prng) -> Vec<Vec<u8>> {
     // What depends on chance, or on how soon an expired key leaves memory, cannot be compared.
     // WATCH and EXEC need a front (`cluster::transactions`).
     let is_compared = |op: &&Op| match op {
-        Op::Randomkey | Op::Dbsize | Op::Flushall | Op::Flushdb | Op::Watch | Op::Exec => false,
+        Op::Randomkey | Op::Dbsize | Op::Flushall | Op::Flushdb | Op::Watch | Op::Exec | Op::Once => false,
         Op::Incrbyfloat | Op::Hincrbyfloat => HAS_80_BIT_FLOATS,
         _ => true,
     };

@@ -92,6 +92,27 @@ pub enum CommandError {
     Fenced { prefix: String },
     #[error("ERR the catalog is refused: {0}")]
     Catalog(&'static str),
+    #[error("ERR keys with this prefix are reserved for the records of ONCE; choose another key")]
+    ReservedKey,
+    #[error(
+        "ERR sequence {sequence} of this client id has named a different command; use a new sequence for each command"
+    )]
+    SequenceReused { sequence: u64 },
+    #[error(
+        "ERR the client id has the time {created}, more than {limit} ms ahead of the cluster's time {now}; take the time from TIME"
+    )]
+    ClientAhead { created: u64, now: u64, limit: u64 },
+    #[error(
+        "EXPIRED the client id is too old, so an earlier attempt may have run; this one has not. Use a new client id, \
+         with the time {now} or later"
+    )]
+    ClientExpired { now: u64 },
+    #[error(
+        "EXPIRED sequence {newer} has replaced the record of sequence {sequence}, so an earlier attempt may have run; this one has not"
+    )]
+    SequenceExpired { sequence: u64, newer: u64 },
+    #[error("EXECUTED the command ran in an earlier attempt, but its reply was too long to keep")]
+    ReplyNotKept,
 }
 
 /// A command either writes its reply or says why not.

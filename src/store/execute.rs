@@ -3,7 +3,7 @@
 use super::error::{CommandError, Outcome};
 use super::reply::Reply;
 use super::state::State;
-use super::{expiry, hashes, keys, scan, strings, transaction, work};
+use super::{expiry, hashes, keys, named, scan, strings, transaction, work};
 use crate::resp::Op;
 use crate::resp::batch::Command;
 use crate::resp::reply::{Version, Writer};
@@ -14,6 +14,7 @@ use quorate_core::machine::Replies;
 pub(super) fn execute(state: &mut State, command: &Command<'_>, mut replies: Option<&mut Replies>) {
     match command.op {
         Op::Exec => transaction::exec(state, command, replies.as_deref_mut()),
+        Op::Once => named::once(state, command, replies.as_deref_mut()),
         op if work::is_counted(op) => match (work::charge(state, command), replies.as_deref_mut()) {
             (Ok(()), replies) => answer(state, command, replies, REPLY_BYTES_MAX),
             (Err(error), Some(replies)) => write_error(replies, &error),
@@ -64,6 +65,7 @@ fn run(state: &mut State, command: &Command<'_>, reply: &mut Reply<'_>) -> Outco
         return Err(CommandError::Arity(op.name().to_ascii_lowercase()));
     }
     state.routing.admit(command)?;
+    named::records::admit(state, command)?;
     if state.is_full_for(command) {
         return Err(CommandError::OutOfMemory);
     }
@@ -110,8 +112,8 @@ fn run(state: &mut State, command: &Command<'_>, reply: &mut Reply<'_>) -> Outco
         Hstrlen => hashes::hstrlen(state, args, reply),
         Hincrbyfloat => hashes::hincrbyfloat(state, args, reply),
         Watch => transaction::watch(state, args, reply),
-        // `execute` handles it, and a transaction cannot contain another.
-        Exec => Err(CommandError::Syntax),
+        // `execute` handles these, and a transaction cannot contain them.
+        Exec | Once => Err(CommandError::Syntax),
     }
 }
 
@@ -126,7 +128,7 @@ fn arity_holds(op: Op, count: usize) -> bool {
         | Hstrlen | Exec => count == 2,
         Getrange | Setrange | Hsetnx | Hincrby | Setex | Psetex | Hincrbyfloat => count == 3,
         Flushall | Flushdb => true,
-        Getex | Mget | Del | Unlink | Exists | Scan | Touch => 1 <= count,
+        Getex | Mget | Del | Unlink | Exists | Scan | Touch | Once => 1 <= count,
         Set | Expire | Pexpire | Expireat | Hmget | Hdel | Hscan | Pexpireat | Copy | Watch => 2 <= count,
         Mset | Msetnx => 2 <= count && count.is_multiple_of(2),
         Hset | Hmset => 3 <= count && !count.is_multiple_of(2),

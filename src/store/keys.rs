@@ -1,6 +1,7 @@
 //! Commands on keys of any type.
 
 use super::error::{CommandError, Outcome};
+use super::named::records::flush_others;
 use super::numbers::integer;
 use super::record::{Record, View};
 use super::reply::Reply;
@@ -111,7 +112,7 @@ fn draw<'t>(table: &'t Table, now: Stamp, prng: &mut Prng) -> Option<&'t Record>
     let places = (2 + 3 * table.len() / buckets).max(bucket.len());
     let place = prng.below(places as u64) as usize;
     let record = if place < bucket.len() { in_order(bucket)[place] } else { return None };
-    (!record.is_expired(now)).then_some(record)
+    record.is_listed(now).then_some(record)
 }
 
 /// From the record of a drawn number on, the first that can be seen.
@@ -122,7 +123,7 @@ fn count_off<'t>(table: &'t Table, now: Stamp, prng: &mut Prng) -> Option<&'t Re
         left -= if is_here { 0 } else { bucket.len() };
         is_here
     })?;
-    let visible = |record: &&Record| !record.is_expired(now);
+    let visible = |record: &&Record| record.is_listed(now);
     let found = table.used().nth(first).and_then(|b| in_order(b).into_iter().skip(left).find(visible));
     let mut later = table.used().skip(first + 1).chain(table.used().take(first + 1));
     let least = |bucket: &'t Bucket| bucket.iter().filter(visible).min_by_key(|record| record.key());
@@ -131,7 +132,7 @@ fn count_off<'t>(table: &'t Table, now: Stamp, prng: &mut Prng) -> Option<&'t Re
 
 /// DBSIZE: as in Redis, keys that are expired count until they are purged.
 pub(super) fn dbsize(state: &State, reply: &mut Reply<'_>) -> Outcome {
-    reply.count(state.table.len());
+    reply.count(state.keys());
     Ok(())
 }
 
@@ -141,7 +142,7 @@ pub(super) fn flushall(state: &mut State, mut args: Args<'_>, reply: &mut Reply<
     if args.next().is_some_and(|mode| !known(mode)) || args.next().is_some() {
         return Err(CommandError::Syntax);
     }
-    state.table.clear();
+    flush_others(state);
     reply.ok();
     Ok(())
 }

@@ -51,6 +51,7 @@ impl Keyspace {
             level: level::NEWEST,
             origin: Origin::default(),
             work: 0,
+            named_reply_bytes: 0,
         };
         Keyspace { options, state, authority: None, head_digest: Digest::default() }
     }
@@ -70,11 +71,11 @@ impl Keyspace {
     }
     /// The number of keys, including expired ones that are not yet purged.
     pub fn keys(&self) -> usize {
-        self.state.table.len()
+        self.state.keys()
     }
     /// The number of keys that expire. Keys with the same deadline and the same hash count once.
     pub fn expiring(&self) -> usize {
-        self.state.table.deadlines().len()
+        self.state.table.deadlines().len().saturating_sub(self.state.table.hidden().len())
     }
     /// The sizes of the largest key, string and record, which bound the length of replies.
     pub fn extent(&self) -> Extent {
@@ -120,7 +121,7 @@ impl StateMachine for Keyspace {
         self.state.memory_max = context.size_bytes_max;
         self.state.level = context.level;
         self.state.origin = context.origin;
-        self.state.work = 0;
+        (self.state.work, self.state.named_reply_bytes) = (0, 0);
         if let Some(frame) = commands::only_in(batch, context.level) {
             let in_force =
                 |first: Authority| Authority { operator: context.operator.or(first.operator), ..first };

@@ -2,6 +2,7 @@
 //!
 //! - [`Keyspace`] implements `quorate_core::machine::StateMachine`. [`Store`] is an applier with that machine.
 //! - `execute` dispatches a command to `strings`, `keys`, `expiry`, `hashes`, `scan` or `transaction`.
+//! - `named`: commands that run at most once, and their records.
 //! - `watches`: the keys that connections watch. `floats`: the arithmetic of `INCRBYFLOAT`. `work`: the work limit of an entry.
 //! - `table`: all records, in buckets. `record`, `fields`: one record. `deadlines`: expiry. `graveyard`: deferred freeing. `warm`: prefetching.
 //! - [`routing`]: the catalog of groups and the fences around the keys of other groups.
@@ -29,6 +30,7 @@ mod keys;
 mod keyspace;
 mod load;
 mod merkle;
+mod named;
 mod numbers;
 pub mod ranges;
 mod record;

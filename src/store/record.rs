@@ -1,6 +1,7 @@
 //! A key with its value.
 
 use super::fields::{Fields, replace_tail};
+use super::named::records::is_hidden;
 use quorate_core::base::Stamp;
 
 /// Logical bytes of a record beside its key and value: what it takes in its bucket, in the allocator and in the deadlines, rounded.
@@ -87,6 +88,10 @@ impl Record {
     /// Whether it cannot be seen at `now`.
     pub fn is_expired(&self, now: Stamp) -> bool {
         self.deadline != Stamp::ZERO && self.deadline <= now
+    }
+    /// Whether `SCAN`, `KEYS` and `RANDOMKEY` may return it at `now`.
+    pub fn is_listed(&self, now: Stamp) -> bool {
+        !self.is_expired(now) && !is_hidden(self.key())
     }
     /// Logical bytes.
     pub fn weight(&self) -> u64 {

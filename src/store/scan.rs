@@ -93,7 +93,7 @@ pub(super) fn scan(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -> 
         end += 1;
     }
     let records = buckets[start.min(end)..end].iter().flat_map(in_order);
-    let found: Vec<_> = records.filter(|r| !r.is_expired(state.now) && options.wants(r)).collect();
+    let found: Vec<_> = records.filter(|r| r.is_listed(state.now) && options.wants(r)).collect();
     // Most of a small store's buckets are empty, and take less time. The charge must not depend on whether they are allocated.
     let passed = if buckets.is_empty() { state.table.bucket_count() } else { end };
     options.charge(visited + passed.saturating_sub(start) / 32, reply)?;
@@ -108,7 +108,7 @@ pub(super) fn keys(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -> 
     let options = Options { pattern, ..Options::new() };
     // Sorted before they are matched: whether a pattern runs out of steps depends on the order.
     let records = state.table.used().flat_map(in_order);
-    let found: Vec<_> = records.filter(|r| !r.is_expired(state.now) && options.wants(r)).collect();
+    let found: Vec<_> = records.filter(|r| r.is_listed(state.now) && options.wants(r)).collect();
     // `used` can hold emptied buckets. Their number differs after a snapshot load, so all buckets are charged, as in SCAN.
     options.charge(state.table.len() + state.table.bucket_count() / 32, reply)?;
     reply.array(found.len());

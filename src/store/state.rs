@@ -27,9 +27,15 @@ pub(super) struct State {
     pub origin: Origin,
     /// What that entry has been charged so far (`work`). No part of the state.
     pub work: u64,
+    /// The cost of the replies to that entry's named commands, which every replica produces. No part of the state.
+    pub named_reply_bytes: usize,
 }
 
 impl State {
+    /// The number of keys that clients have stored, including expired ones that are not yet purged.
+    pub fn keys(&self) -> usize {
+        self.table.len() - self.table.hidden().len()
+    }
     /// Whether the command could take the records past their bound: the same at every replica, for it follows from state and entry alone.
     pub fn is_full_for(&self, command: &Command<'_>) -> bool {
         if self.memory_max == 0 {

@@ -10,6 +10,7 @@ use super::digesting::Digesting;
 use super::extents::{Extent, Extents, lengths};
 use super::fields::{Fields, spread};
 use super::graveyard::Graveyard;
+use super::named::records::Hidden;
 use super::record::Record;
 use super::saving::Saving;
 use super::watches::Watches;
@@ -92,6 +93,8 @@ pub(super) struct Table {
     used: Bits,
     /// Invariant: no key of a watch has changed since it was added.
     watches: Watches,
+    /// Invariant: lists exactly the records with reserved keys.
+    hidden: Hidden,
 }
 
 impl Table {
@@ -111,6 +114,7 @@ impl Table {
             graveyard: Graveyard::default(),
             used: Bits::new(1 << bits),
             watches: Watches::default(),
+            hidden: Hidden::default(),
         }
     }
 
@@ -160,6 +164,9 @@ impl Table {
     pub fn deadlines(&self) -> &Deadlines {
         &self.deadlines
     }
+    pub fn hidden(&self) -> &Hidden {
+        &self.hidden
+    }
     pub fn watches(&self) -> &Watches {
         &self.watches
     }
@@ -198,7 +205,9 @@ impl Table {
         let bucket = self.buckets.get_mut(place.bucket as usize)?;
         let record = bucket.find_mut(spread(place.mark), |r| r.is(place.mark, key))?;
         let (before, deadline) = (lengths(record), record.deadline);
+        self.hidden.remove(record);
         let result = change(record);
+        self.hidden.add(record);
         self.watches.changed(place);
         let after = lengths(record);
         self.memory = self.memory - before.1 + after.1;
@@ -216,6 +225,7 @@ impl Table {
         self.touch(place.bucket as usize);
         let lengths = lengths(&record);
         self.watches.changed(place);
+        self.hidden.add(&record);
         self.len += 1;
         self.memory += lengths.1;
         self.extents.key(record.key().len());
@@ -278,6 +288,7 @@ impl Table {
         self.graveyard.bury_deadlines(std::mem::take(&mut self.deadlines));
         self.extents.clear();
         self.watches.flushed();
+        self.hidden = Hidden::default();
         (self.len, self.memory) = (0, 0);
     }
     fn clear_each(&mut self) {
@@ -376,6 +387,9 @@ impl Table {
             self.buckets.iter().enumerate().all(|(at, bucket)| bucket.is_empty() || self.used.contains(at))
         );
         self.extents.check(&self.buckets);
+        let mut hidden = Hidden::default();
+        records().for_each(|(_, record)| hidden.add(record));
+        assert_eq!(self.hidden, hidden);
         let mut expected: Vec<_> = records()
             .filter(|(_, r)| r.deadline != Stamp::ZERO)
             .map(|(at, r)| (r.deadline, Place { bucket: at as u32, mark: r.mark() }))
@@ -413,6 +427,7 @@ impl Table {
             bucket.shrink_to(bucket.len() * 2, |r| spread(r.mark()));
         }
         let lengths = lengths(&record);
+        self.hidden.remove(&record);
         self.len -= 1;
         self.memory -= lengths.1;
         self.extents.change(place.bucket, lengths, (0, 0), bucket);

@@ -67,7 +67,7 @@ fn admit<'a>(state: &mut State, mut args: Args<'a>) -> Result<Option<Frames<'a>>
     for step in unchecked.by_ref().filter(|step| !matches!(step.opcode, LITERAL | TIME)) {
         match step.command_at(state.level) {
             None => return Err(CommandError::UnknownOpcode { opcode: step.opcode, level: state.level }),
-            Some(Command { op: Op::Watch | Op::Exec, .. }) => return Err(CommandError::Syntax),
+            Some(Command { op: Op::Watch | Op::Exec | Op::Once, .. }) => return Err(CommandError::Syntax),
             Some(command) => state.routing.admit(&command)?,
         }
     }

@@ -5,6 +5,7 @@
 
 use super::error::{CommandError, Outcome};
 use super::floats::is_slow;
+use super::named::records::flush_work;
 use super::record::{RECORD_OVERHEAD, Record, View};
 use super::state::State;
 use crate::resp::Op;
@@ -19,10 +20,19 @@ const FREE_BYTES_MAX: u64 = 2 << 10;
 /// The work of one addition with a number that is slow to convert.
 pub(super) const SLOW_FLOAT_WORK: u64 = 256 << 10;
 
-/// Whether a command can count as work. None of them exists at feature level 1.
+/// Whether a command can count as work. At feature level 1 none does any.
 #[inline]
 pub(super) fn is_counted(op: Op) -> bool {
-    matches!(op, Op::Copy | Op::Rename | Op::Renamenx | Op::Incrbyfloat | Op::Hincrbyfloat)
+    matches!(
+        op,
+        Op::Copy
+            | Op::Rename
+            | Op::Renamenx
+            | Op::Incrbyfloat
+            | Op::Hincrbyfloat
+            | Op::Flushall
+            | Op::Flushdb
+    )
 }
 
 /// Charges the entry for a command outside a transaction, or refuses it.
@@ -66,6 +76,7 @@ fn work_of(state: &State, command: &Command<'_>, first: Estimate) -> u64 {
         Op::Incrbyfloat | Op::Hincrbyfloat if first.has_slow_float || adds_slow_float(state, command) => {
             SLOW_FLOAT_WORK
         }
+        Op::Flushall | Op::Flushdb => flush_work(state),
         _ if first.weight <= FREE_BYTES_MAX => 0,
         Op::Copy => first.weight,
         // Only a string is copied. The fields of a hash stay in place.
@@ -120,6 +131,9 @@ impl<'a> Forecast<'_, 'a> {
     fn step(&mut self, command: &Command<'a>) -> u64 {
         use Op::*;
         let (op, mut args) = (command.op, command.args());
+        if matches!(op, Flushall | Flushdb) {
+            return flush_work(self.state);
+        }
         let Some(key) = args.next().filter(|_| !op.is_read()) else { return 0 };
         let first = *self.key(key);
         let work = work_of(self.state, command, first);

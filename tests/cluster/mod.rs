@@ -20,6 +20,7 @@ pub mod load;
 pub mod members;
 mod memory;
 mod metrics;
+mod named;
 mod native;
 mod operator;
 mod partitions;

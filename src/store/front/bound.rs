@@ -122,7 +122,7 @@ impl Largest {
         let known = self.string.min(SMALL_MAX).max(self.sent[0].all);
         if matches!(op, Op::Copy | Op::Rename | Op::Renamenx) {
             self.note_moved(args);
-        } else if known < bytes as u64 && !matches!(op, Op::Watch | Op::Exec) {
+        } else if known < bytes as u64 && !matches!(op, Op::Watch | Op::Exec | Op::Once) {
             self.note_long(op, args);
         }
     }

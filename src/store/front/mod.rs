@@ -56,6 +56,7 @@ mod help;
 mod info;
 mod local;
 mod merge;
+mod named;
 mod order;
 pub mod plan;
 mod reply;

@@ -466,6 +466,7 @@ impl Session {
         let is_open = command.flags.has(Flags::NO_AUTH);
         match command.kind {
             _ if !self.authenticated && !is_open => self.reject(desk, Some(command), NO_AUTH),
+            Kind::Data(Op::Once) => return self.take_named(desk, command, args, burst),
             Kind::Data(op) => return self.take_data(desk, (command, op), args, burst),
             _ if desk.loading && !command.flags.has(Flags::LOADING) && !is_open => {
                 self.reject(desk, Some(command), LOADING);
@@ -496,7 +497,7 @@ impl Session {
             return self.refuse(desk, command, &error);
         }
         match op {
-            Op::Exec => return self.exec(desk, handle, burst),
+            Op::Exec => return self.exec(desk, handle, None, burst),
             _ if self.transaction.is_some() => self.queue(desk, command, handle, args),
             Op::Watch => return self.watch(desk, handle, args, burst),
             _ => {

@@ -14,6 +14,7 @@ use super::route::{CROSS_TRANSACTION, owner};
 use super::session::{Args, Burst, Desk, OUT_OF_MEMORY, Refusal, Session, Stop, Submission, Taken};
 use crate::resp::batch::{Frames, write_frame};
 use crate::resp::command::{Command, Kind, Local};
+use crate::resp::named::Name;
 use crate::resp::transaction::{EXEC_OVERHEAD, LITERAL, TIME, Ticket};
 use crate::resp::{Op, table};
 use quorate_core::base::{GroupId, Number, level};
@@ -218,7 +219,13 @@ impl Session {
         Ok(())
     }
 
-    pub(super) fn exec(&mut self, desk: &mut Desk, handle: Handle, burst: &Burst) -> Taken {
+    pub(super) fn exec(
+        &mut self,
+        desk: &mut Desk,
+        handle: Handle,
+        name: Option<Name>,
+        burst: &Burst,
+    ) -> Taken {
         let queue = match self.transaction.take() {
             Some(Transaction::Open(queue)) => queue,
             Some(Transaction::Failed | Transaction::Refused) => {
@@ -248,7 +255,12 @@ impl Session {
         let bytes = EXEC_OVERHEAD + queue.steps.len();
         let cost = cost(&mut desk.groups[handle].largest, &queue.steps);
         let exec = Submission { handle, op: Op::Exec, bytes, cost, is_part: false };
-        match self.submit(desk, exec, [&ticket[..], &queue.steps].into_iter(), burst) {
+        let args = [&ticket[..], &queue.steps].into_iter();
+        let submitted = match name {
+            Some(name) => self.submit_as(desk, name, exec, args, burst),
+            None => self.submit(desk, exec, args, burst),
+        };
+        match submitted {
             Ok(()) => self.end_transaction(),
             Err(Refusal::Error(error)) => self.abort(desk, &error),
             Err(Refusal::Wait(stop)) => {

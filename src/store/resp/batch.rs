@@ -76,6 +76,16 @@ impl<'a> Command<'a> {
     pub fn args(&self) -> Args<'a> {
         Args { rest: self.args }
     }
+    /// The same command without its first argument.
+    pub(crate) fn without_first_argument(&self) -> Command<'a> {
+        let mut args = self.args();
+        args.next();
+        Command { count: self.count.saturating_sub(1), args: args.rest, ..*self }
+    }
+    /// The same command with another opcode and other flags.
+    pub(crate) fn as_op(&self, op: Op, flags: u8) -> Command<'a> {
+        Command { op, flags, ..*self }
+    }
     /// Upper bound of the logical bytes by which it can make a store grow, without the record that COPY copies and the steps of EXEC.
     pub fn growth(&self) -> u64 {
         if !self.op.may_grow() {

@@ -46,6 +46,8 @@ ops! {
     Flushdb = 71 "FLUSHDB", Keys = 72 "KEYS", Pexpireat = 73 "PEXPIREAT", Expiretime = 74 "EXPIRETIME", Pexpiretime = 75 "PEXPIRETIME",
     Rename = 76 "RENAME", Renamenx = 77 "RENAMENX", Copy = 78 "COPY", Touch = 79 "TOUCH",
     Hmset = 80 "HMSET", Hstrlen = 81 "HSTRLEN", Hincrbyfloat = 82 "HINCRBYFLOAT",
+    // Feature level 3
+    Once = 83 "ONCE",
     // 240 to 243 are taken by `routing::commands`, and 254 and 255 by `transaction`.
 }
 
@@ -63,7 +65,13 @@ impl Op {
     /// The lowest feature level at which a replica executes it.
     #[inline]
     pub(crate) fn level(self) -> u64 {
-        if self < Op::Watch { level::FIRST } else { level::TRANSACTIONS }
+        if self < Op::Watch {
+            level::FIRST
+        } else if self < Op::Once {
+            level::TRANSACTIONS
+        } else {
+            level::GROUPS
+        }
     }
     /// Whether it changes nothing.
     pub fn is_read(self) -> bool {

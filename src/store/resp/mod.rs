@@ -4,11 +4,12 @@
 //!   all commands.
 //! - [`batch`]: the encoding of commands from a front end through the log to every store.
 //! - [`parse`]: the command parser. [`reply`]: the reply writer.
-//! - `transaction`: `WATCH` and `EXEC` in a batch. `glob`: the patterns of `KEYS` and `SCAN`.
+//! - `transaction`: `WATCH` and `EXEC` in a batch. `named`: `ONCE` in a batch. `glob`: the patterns of `KEYS` and `SCAN`.
 
 pub mod batch;
 pub mod command;
 pub(crate) mod glob;
+pub(crate) mod named;
 pub mod parse;
 pub mod reply;
 mod rows;

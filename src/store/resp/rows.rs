@@ -641,6 +641,16 @@ pub static COMMANDS: &[Command] = &[
         summary: "Stops watching all keys.",
     },
     Command {
+        name: "once",
+        kind: Kind::Data(Op::Once),
+        arity: -4,
+        flags: Flags::WRITE,
+        keys: NONE,
+        group: Group::Transactions,
+        since: "7.0.0",
+        summary: "Runs a command at most once for a client id and sequence, and repeats its reply to retries.",
+    },
+    Command {
         name: "acl",
         kind: Kind::Local(Local::Acl),
         arity: -2,

@@ -3,6 +3,7 @@
 mod conversations;
 mod fences;
 mod memory;
+mod named;
 mod procedures;
 mod properties;
 mod ranges;

@@ -1,0 +1,250 @@
+//! `ONCE` as the log carries it.
+
+use super::support::{OPTIONS, call, entry_after, tick};
+use super::transactions::{batch_of, restore, snapshot, transferred, watch};
+use crate::named::records::{PREFIX, RETENTION_MS, WINDOW};
+use crate::resp::Op;
+use crate::resp::batch::{self, FLAG_RESP3, Reader};
+use crate::resp::named::{ClientId, Name};
+use crate::resp::transaction::Ticket;
+use crate::transcript::{render, words};
+use crate::{Replies, Store};
+use quorate_core::base::{NodeSet, Stamp, level};
+
+const NOW: Stamp = Stamp(1000);
+const CLIENT: &str = "1000-a";
+
+fn name(client: &str, sequence: u64) -> Name<'_> {
+    Name {
+        op: Op::Exec,
+        is_full: false,
+        sequence,
+        quota: 0,
+        client: ClientId::parse(client.as_bytes()).unwrap(),
+    }
+}
+
+/// Wraps the only command of `body`.
+fn wrap(name: Name, flags: u8, body: &[u8]) -> Vec<u8> {
+    let (command, mut buffer, mut out) = (Reader::new(body).next().unwrap(), [0; _], Vec::new());
+    let name = Name { op: command.op, ..name }.encode(&mut buffer);
+    batch::write(&mut out, Op::Once, flags, [name].into_iter().chain(command.args()));
+    out
+}
+
+fn exec(token: u64, steps: &[&str]) -> Vec<u8> {
+    let (mut body, ticket) = (Vec::new(), Ticket { connection: 1, token }.encode());
+    batch::write(&mut body, Op::Exec, 0, [&ticket[..], &batch_of(steps)].into_iter());
+    body
+}
+
+fn raw(store: &mut Store, body: Vec<u8>) -> Vec<u8> {
+    let mut replies = Replies::default();
+    store.apply(&entry_after(store, NOW, body), Some(&mut replies));
+    assert_eq!(replies.ends.last(), Some(&(replies.bytes.len() as u32)));
+    replies.bytes
+}
+
+fn ask(store: &mut Store, body: Vec<u8>) -> String {
+    render(&raw(store, body)).expect("a whole reply").0
+}
+
+fn once(store: &mut Store, name: Name, line: &str) -> String {
+    ask(store, wrap(name, 0, &batch_of(&[line])))
+}
+
+fn plain(store: &mut Store, line: &str) -> String {
+    call(store, NOW, 0, &words(line))
+}
+
+#[test]
+fn a_retry_returns_the_first_reply_and_another_command_under_the_name_is_refused() {
+    let mut store = Store::new(OPTIONS);
+    for (client, sequence, reply) in
+        [(CLIENT, 2, ":1"), (CLIENT, 1, ":2"), ("1000-b", 1, ":3"), (CLIENT, 2, ":1"), (CLIENT, 1, ":2")]
+    {
+        assert_eq!(once(&mut store, name(client, sequence), "INCR n"), reply);
+    }
+    assert!(once(&mut store, name(CLIENT, 1), "INCR m").contains("has named a different command"));
+    assert_eq!(plain(&mut store, "MGET n m"), r#"["3" nil]"#);
+    // An error of the command itself is its result.
+    assert!(once(&mut store, name(CLIENT, 3), "HSET n f v").starts_with("-WRONGTYPE"));
+    plain(&mut store, "DEL n");
+    assert!(once(&mut store, name(CLIENT, 3), "HSET n f v").starts_with("-WRONGTYPE"));
+    store.check();
+}
+
+#[test]
+fn a_retry_gets_the_bytes_of_its_own_protocol_version() {
+    let mut store = Store::new(OPTIONS);
+    raw(&mut store, batch_of(&[r#"HSET h f "_\x0d\x0a%1\x0d\x0a""#]));
+    let reads = ["HGETALL h", "GET no", "MGET no no", "HGET h f", "TYPE h", "INCR h"];
+    for (sequence, line) in (0..).zip(reads) {
+        for flags in [[0, FLAG_RESP3], [FLAG_RESP3, 0]][sequence as usize % 2] {
+            let mut body = batch_of(&[line]);
+            body[1] = flags;
+            assert_eq!(raw(&mut store, wrap(name(CLIENT, sequence), flags, &body)), raw(&mut store, body));
+        }
+    }
+    let transaction = exec(0, &reads);
+    assert_eq!(raw(&mut store, wrap(name(CLIENT, 9), 0, &transaction)), raw(&mut store, transaction.clone()));
+    assert!(raw(&mut store, wrap(name(CLIENT, 9), FLAG_RESP3, &transaction)).starts_with(b"*6\r\n%1\r\n"));
+}
+
+#[test]
+fn a_retry_with_a_broken_watch_settles_a_watched_transaction() {
+    let mut store = Store::new(OPTIONS);
+    let attempt = |store: &mut Store, sequence, token| {
+        ask(store, wrap(name(CLIENT, sequence), 0, &exec(token, &["INCR n"])))
+    };
+    raw(&mut store, watch(1, 1, 0, "n"));
+    assert_eq!([attempt(&mut store, 1, 1), attempt(&mut store, 1, 99)], ["[:1]", "[:1]"]);
+    // The retry overtakes the first attempt, which then must not run.
+    let mut other = exec(99, &["INCR n"]);
+    other[12] = 2;
+    raw(&mut store, watch(1, 2, 0, "n"));
+    assert_eq!(ask(&mut store, wrap(name(CLIENT, 2), 0, &other)), "nil-array");
+    assert_eq!(attempt(&mut store, 2, 2), "nil-array");
+    assert_eq!(plain(&mut store, "GET n"), r#""1""#);
+}
+
+#[test]
+fn a_retry_after_the_window_or_the_retention_is_refused() {
+    let mut store = Store::new(OPTIONS);
+    (0..=WINDOW).for_each(|sequence| _ = once(&mut store, name(CLIENT, sequence), "INCR n"));
+    assert!(once(&mut store, name(CLIENT, 0), "INCR n").starts_with("-EXPIRED sequence 128"));
+    tick(&mut store, Stamp(NOW.0 + RETENTION_MS - 1));
+    assert_eq!(once(&mut store, name(CLIENT, 1), "INCR n"), ":2");
+    tick(&mut store, Stamp(NOW.0 + RETENTION_MS));
+    for sequence in [1, 500] {
+        assert!(once(&mut store, name(CLIENT, sequence), "INCR n").starts_with("-EXPIRED the client id"));
+    }
+    assert_eq!(plain(&mut store, "GETDEL n"), r#""129""#);
+    assert_eq!((store.memory(), store.next_deadline()), (0, None));
+}
+
+#[test]
+fn an_id_from_the_near_future_keeps_its_record_until_it_is_old_and_one_from_the_far_future_is_refused() {
+    let mut store = Store::new(OPTIONS);
+    assert!(
+        once(&mut store, name("18446744073709551615-a", 1), "INCR n").contains("ahead of the cluster's time")
+    );
+    assert_eq!(once(&mut store, name("31000-a", 1), "INCR n"), ":1");
+    tick(&mut store, Stamp(31_000 + RETENTION_MS - 1));
+    assert_eq!(once(&mut store, name("31000-a", 1), "INCR n"), ":1");
+    tick(&mut store, Stamp(31_000 + RETENTION_MS));
+    assert!(once(&mut store, name("31000-a", 1), "INCR n").starts_with("-EXPIRED"));
+}
+
+#[test]
+fn evicted_clients_are_refused_also_after_a_restore_and_new_ones_are_served() {
+    let (mut store, quota) = (Store::new(OPTIONS), 64 << 10);
+    let clients: Vec<String> = (1000..1200).map(|time| format!("{time}-c")).collect();
+    for (time, client) in (1000..).zip(&clients) {
+        tick(&mut store, Stamp(time));
+        assert_eq!(once(&mut store, Name { quota, ..name(client, 1) }, "INCR n"), format!(":{}", time - 999));
+        assert!(store.memory() <= quota / 8 + 100);
+    }
+    let mut store = restore(&snapshot(&mut store));
+    store.check();
+    let replies: Vec<_> = clients.iter().map(|client| once(&mut store, name(client, 1), "INCR n")).collect();
+    assert!(replies[0].starts_with("-EXPIRED") && replies[199] == ":200");
+    assert_eq!(once(&mut store, name("1200-new", 1), "INCR n"), ":201");
+}
+
+#[test]
+fn long_replies_are_dropped_oldest_first_and_their_commands_do_not_run_again() {
+    let (mut store, value) = (Store::new(OPTIONS), "v".repeat(1 << 20));
+    for sequence in 0..5 {
+        plain(&mut store, &format!("SET k {value}"));
+        assert_eq!(once(&mut store, name(CLIENT, sequence), "GETDEL k").len(), value.len() + 2);
+    }
+    plain(&mut store, "SET k new");
+    assert!(store.memory() < 4 << 20);
+    assert!(once(&mut store, name(CLIENT, 0), "GETDEL k").starts_with("-EXECUTED"));
+    assert_eq!(once(&mut store, name(CLIENT, 4), "GETDEL k").len(), value.len() + 2);
+    assert_eq!(plain(&mut store, "GET k"), r#""new""#);
+}
+
+#[test]
+fn a_full_group_repeats_replies_and_does_not_record_its_refusals() {
+    let mut store = Store::new(OPTIONS);
+    let full = |sequence| Name { is_full: true, ..name(CLIENT, sequence) };
+    assert_eq!(once(&mut store, name(CLIENT, 1), "INCR n"), ":1");
+    assert_eq!(once(&mut store, full(1), "INCR n"), ":1");
+    assert!(once(&mut store, full(2), "INCR n").starts_with("-OOM"));
+    assert_eq!(once(&mut store, name(CLIENT, 2), "INCR n"), ":2");
+    let large = "SETRANGE k 2000000 x";
+    for (sequence, body, reply) in [(3, batch_of(&[large]), ":2000001"), (4, exec(0, &[large]), "[:2000001]")]
+    {
+        let (mut entry, mut replies) =
+            (entry_after(&store, NOW, wrap(name(CLIENT, sequence), 0, &body)), Replies::default());
+        entry.memory_mib_max = 1;
+        store.apply(&entry, Some(&mut replies));
+        assert!(String::from_utf8_lossy(&replies.bytes).contains("OOM"));
+        assert_eq!(ask(&mut store, wrap(name(CLIENT, sequence), 0, &body)), reply);
+    }
+}
+
+#[test]
+fn records_are_invisible_and_survive_flushall() {
+    let mut store = Store::new(OPTIONS);
+    once(&mut store, name(CLIENT, 1), "INCR n");
+    assert_eq!(once(&mut store, name(CLIENT, 2), "FLUSHALL"), "+OK");
+    let listings = ["DBSIZE", "KEYS *", "RANDOMKEY", "SCAN 0 COUNT 1000"].map(|line| plain(&mut store, line));
+    assert_eq!(listings, [":0", "[]", "nil", r#"["0" []]"#]);
+    assert_eq!((store.len(), store.expiring()), (0, 0));
+    let key: String = PREFIX.iter().chain(CLIENT.as_bytes()).map(|byte| format!("\\x{byte:02x}")).collect();
+    for line in ["HGETALL #", "DEL n #", "MSET n 1 # 1", "RENAME n #", "SET # 1"] {
+        assert!(plain(&mut store, &line.replace('#', &key)).contains("reserved"), "{line}");
+    }
+    plain(&mut store, "SET kept 1");
+    assert_eq!(once(&mut store, name(CLIENT, 1), "INCR n"), ":1");
+    assert_eq!(once(&mut store, name(CLIENT, 2), "FLUSHALL"), "+OK");
+    assert_eq!(plain(&mut store, "KEYS *"), r#"["kept"]"#);
+    store.check();
+}
+
+#[test]
+fn all_replicas_record_the_same_and_snapshots_and_state_transfer_carry_it() {
+    let (mut origin, mut other) = (Store::new(OPTIONS), Store::new(OPTIONS));
+    let body = [
+        batch_of(&["MSET a 1 b 1 c 1 d 1 e 1 f 1", "RANDOMKEY"]),
+        wrap(name(CLIENT, 1), 0, &exec(0, &["INCR n", "RANDOMKEY", "RANDOMKEY", "GET n"])),
+    ];
+    raw(&mut origin, body.concat());
+    other.apply(&entry_after(&other, NOW, body.concat()), None);
+    assert_eq!(origin.digest(), other.digest());
+    let (saved, sent) = (snapshot(&mut other), transferred(&mut other));
+    let first = ask(&mut origin, body[1].clone());
+    assert!(first.starts_with("[:1 "));
+    for bytes in [saved, sent] {
+        assert_eq!(ask(&mut restore(&bytes), body[1].clone()), first);
+    }
+}
+
+#[test]
+fn malformed_names_and_levels_below_3_get_errors() {
+    let (mut store, body) = (Store::new(OPTIONS), wrap(name(CLIENT, 1), 0, &batch_of(&["INCR n"])));
+    for opcode in [Op::Once as u8, Op::Watch as u8, Op::Exec as u8, 200] {
+        let mut body = body.clone();
+        body[12] = opcode;
+        assert!(ask(&mut store, body).contains("syntax error"));
+    }
+    assert_eq!(plain(&mut store, "ONCE x y"), "-ERR syntax error");
+    let mut old = Store::new(OPTIONS).starting_at(level::TRANSACTIONS, NodeSet::default());
+    assert!(ask(&mut old, body).contains("at feature level 2"));
+    assert_eq!((store.len(), old.memory()), (0, 0));
+}
+
+/// The named command and the two kinds of record are stored in logs and snapshots.
+#[test]
+fn the_formats_are_stable() {
+    let mut store = Store::new(OPTIONS);
+    let body = wrap(Name { quota: 2048, ..name("1001-b", 7) }, 0, &batch_of(&["INCR n"]));
+    once(&mut store, name(CLIENT, 1), "INCR n");
+    assert_eq!(ask(&mut store, body.clone()), ":2");
+    let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
+    let found = format!("{}\n{}\n", hex(&body), hex(&snapshot(&mut store)));
+    assert_eq!(found, include_str!("named.hex"));
+}
