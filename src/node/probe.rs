@@ -2,7 +2,7 @@
 
 use crate::admin::bell::Give;
 use crate::admin::{Answer, Ask, GroupAccess, Probe};
-use crate::replica::agent::Question;
+use crate::replica::agent::{MoveRequest, Question};
 use crossbeam::channel::Sender;
 use quorate_core::base::{GroupId, NodeId};
 use quorate_core::catalog::shard_of;
@@ -74,6 +74,9 @@ impl Probe for NodeProbe {
     fn transfer_in(&self, group: GroupId, to: Option<NodeId>, answer: Give<Answer>) {
         let shard = &self.shards[usize::from(shard_of(group, self.shards.len() as u8))];
         shard.send(Question::TransferIn { group, to, answer: Box::new(|verdict| answer.give(verdict)) });
+    }
+    fn advance_moves(&self, shard: u8, request: MoveRequest) {
+        self.shards[usize::from(shard)].send(Question::Move(request));
     }
     fn groups(&self) -> Option<&GroupAccess> {
         Some(&self.groups)

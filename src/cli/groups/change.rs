@@ -26,13 +26,14 @@ const ATTEMPTS_MAX: usize = 3;
 const GRACE: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(100);
 
-struct Driver {
+/// Reads and publishes versions of the catalog through the nodes.
+pub(super) struct Driver {
     addresses: Vec<String>,
     nodes: NodeSet,
     /// See [`Survey::needed`].
-    needed: usize,
+    pub needed: usize,
     token: Token,
-    operator: Option<SigningKey>,
+    pub operator: Option<SigningKey>,
     wait: Duration,
     output: Output,
 }
@@ -45,11 +46,10 @@ pub(super) fn run(
     output: Output,
 ) -> Result<(), Failure> {
     let wait = Duration::from_secs(access.wait.clamp(1, u32::MAX.into()));
-    let survey = Survey::ask(target, &request, wait)?;
-    let mut change = Change::new(request, survey.cluster.clone())?;
+    let survey = Survey::ask(target, Some(&request), wait)?;
+    let mut change = Change::new(request, survey.cluster.clone())?.among(survey.nodes.clone())?;
     let operator = survey.is_signed.then(|| operator_key(target, access, &survey)).transpose()?;
-    let (addresses, nodes, needed) = (survey.addresses, survey.cluster.nodes, survey.needed);
-    let driver = Driver { addresses, nodes, needed, token, operator, wait, output };
+    let driver = Driver::new(&survey, token, operator, wait, output);
     let catalog = driver.carry_out(&mut change, driver.believe(survey.catalog)?)?;
     driver.finish(&change, &catalog)
 }
@@ -75,6 +75,29 @@ fn operator_key(target: &Target<'_>, access: &AccessArgs, survey: &Survey) -> Re
 }
 
 impl Driver {
+    pub fn new(survey: &Survey, token: Token, operator: Option<SigningKey>, wait: Duration, output: Output) -> Driver {
+        let (addresses, nodes, needed) = (survey.addresses.clone(), survey.cluster.nodes, survey.needed);
+        Driver { addresses, nodes, needed, token, operator, wait, output }
+    }
+
+    /// Signs `next` if it needs that, and commits it unless another version has followed `current`. Returns the committed catalog, and
+    /// whether that is `next`.
+    pub fn publish(&self, current: &Catalog, mut next: Catalog) -> Result<(Catalog, bool), Failure> {
+        if current.needs_signature(&next) {
+            let message = "another command has created a Byzantine-tolerant group meanwhile; repeat this one";
+            next.sign(self.operator.as_ref().ok_or_else(|| Failure::new(Exit::ServerError, message))?);
+        }
+        let committed = self.newer(current, &self.step("/catalog", next.encode(), &["catalog"])?)?;
+        let has_won = committed == next;
+        Ok((committed, has_won))
+    }
+
+    /// The committed catalog, which is `current` or a later one.
+    pub fn reread(&self, current: &Catalog) -> Result<Catalog, Failure> {
+        // This compare-and-set loses, and its answer has the catalog.
+        self.believe(catalog_in(&self.step("/catalog", current.encode(), &["catalog"])?)?)
+    }
+
     fn carry_out(&self, change: &mut Change, mut current: Catalog) -> Result<Catalog, Failure> {
         while let Some(preparation) = change.prepare(&current)? {
             let (newest, finding) = self.prepare(&current, &preparation)?;
@@ -82,19 +105,14 @@ impl Driver {
                 current = newest;
                 continue;
             };
-            let mut next = change.next_version(&current, finding)?;
-            if current.needs_signature(&next) {
-                let message =
-                    "another command has created a Byzantine-tolerant group meanwhile; repeat this one";
-                next.sign(self.operator.as_ref().ok_or_else(|| Failure::new(Exit::ServerError, message))?);
-            }
+            let next = change.next_version(&current, finding)?;
             if next.has_byzantine_group() && !current.has_byzantine_group() {
                 self.store_everywhere(&current)?;
             }
             let name = change.request().name();
             let state = next.named(name).map_or("removed", |class| class.state.name());
             self.progress(&format!("publishing version {} of the catalog: {name} is {state}", next.version));
-            current = self.newer(&current, &self.step("/catalog", next.encode(), &["catalog"])?)?;
+            current = self.publish(&current, next)?.0;
         }
         Ok(current)
     }
@@ -169,7 +187,7 @@ impl Driver {
     }
 
     /// Checks a catalog that enough nodes have reported. That suffices for version 0, and for one without a Byzantine-tolerant class.
-    fn believe(&self, catalog: Catalog) -> Result<Catalog, Failure> {
+    pub fn believe(&self, catalog: Catalog) -> Result<Catalog, Failure> {
         // The operator's key can change only while the default class is the only one. Such a catalog may carry an earlier key's signature.
         let must_verify =
             0 < catalog.version && 1 < catalog.classes.len() && catalog.needs_signature(&catalog);
@@ -229,7 +247,7 @@ impl Driver {
         Ok(())
     }
 
-    fn hand_out(&self, catalog: &Catalog, query: &str, needed: usize) -> Answers {
+    pub fn hand_out(&self, catalog: &Catalog, query: &str, needed: usize) -> Answers {
         let (path, body) = (format!("/catalog/adopt{query}"), catalog.encode());
         let (token, wait, begun) = (self.token.clone(), self.wait, Instant::now());
         let ask = move |address: &str| loop {
@@ -243,7 +261,7 @@ impl Driver {
         poll(&self.addresses, usize::MAX, GRACE, ask, |answers| needed <= answers.values.len())
     }
 
-    fn progress(&self, line: &str) {
+    pub fn progress(&self, line: &str) {
         if self.output == Output::Text {
             let _ = writeln!(std::io::stderr(), "{line}");
         }
@@ -263,7 +281,7 @@ impl From<ChangeError> for Failure {
     fn from(error: ChangeError) -> Failure {
         use ChangeError::*;
         let exit = match error {
-            KeysExist { .. } | Level { .. } | Overlaps { .. } | DroppedMeanwhile(_) | Contended => {
+            KeysExist { .. } | Level { .. } | Overlaps { .. } | DroppedMeanwhile(_) | Contended | Leaving(_) | NodesChanged => {
                 Exit::ServerError
             }
             _ => Exit::Usage,

@@ -100,10 +100,14 @@ fn table(groups: &[Value]) -> String {
     let joined = |value: &Value, by: &str| {
         value.as_array().into_iter().flatten().map(cell).collect::<Vec<_>>().join(by)
     };
+    let members = |group: &Value| match &group["moving_to"] {
+        Value::Null => joined(&group["members"], ","),
+        target => format!("{}->{}", joined(&group["members"], ","), joined(target, ",")),
+    };
     let row = |group: &Value| {
         let mut row: Vec<String> =
             ["id", "name", "protocol", "prefix"].map(|field| cell(&group[field])).into();
-        row.extend([joined(&group["slots"], "-"), cell(&group["shard"]), joined(&group["members"], ",")]);
+        row.extend([joined(&group["slots"], "-"), cell(&group["shard"]), members(group)]);
         row.push(group["leader"].as_u64().map_or("none".into(), |leader| leader.to_string()));
         row.extend([cell(&group["state"]), cell(&group["keys"])]);
         row.push(

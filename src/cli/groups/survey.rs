@@ -6,9 +6,10 @@ use crate::exit::{Exit, Failure};
 use quorate_core::base::hex::from_hex;
 use quorate_core::base::{NodeId, NodeSet};
 use quorate_core::catalog::Catalog;
-use quorate_core::catalog::change::{Cluster, Request};
+use quorate_core::catalog::change::{Cluster, Nodes, Request};
 use quorate_core::crypto::VerifyingKey;
 use quorate_core::limits::NODES_MAX;
+use quorate_core::wire::members::MemberId;
 use quorate_node::admin::client::Client;
 use serde_json::Value;
 use std::time::Duration;
@@ -22,6 +23,7 @@ const AGREED: &[&str] = &["catalog", "nodes", "operator"];
 pub(super) struct Survey {
     pub catalog: Catalog,
     pub cluster: Cluster,
+    pub nodes: Nodes,
     /// Whether the versions of this change must be signed.
     pub is_signed: bool,
     /// The number of equal answers that include a correct node's.
@@ -31,14 +33,15 @@ pub(super) struct Survey {
 }
 
 impl Survey {
-    pub fn ask(target: &Target<'_>, request: &Request, wait: Duration) -> Result<Survey, Failure> {
+    /// `request` is `None` for a move.
+    pub fn ask(target: &Target<'_>, request: Option<&Request>, wait: Duration) -> Result<Survey, Failure> {
         let ask = move |address: &str| object(address, &Client::new(address, wait, None).get("/catalog")?);
         let is_enough =
             |answers: &Answers| answers.agreed(needed(target, request, answers).0, AGREED).is_some();
         Survey::of(target, request, &poll(target.addresses, usize::MAX, GRACE, ask, is_enough))
     }
 
-    fn of(target: &Target<'_>, request: &Request, answers: &Answers) -> Result<Survey, Failure> {
+    fn of(target: &Target<'_>, request: Option<&Request>, answers: &Answers) -> Result<Survey, Failure> {
         let (needed, is_signed) = needed(target, request, answers);
         let agreed = answers.agreed(needed, AGREED).ok_or_else(|| answers.failure(needed))?;
         let catalog = catalog_in(agreed)?;
@@ -77,7 +80,14 @@ impl Survey {
         }
         let mut addresses = target.addresses.to_vec();
         addresses.sort_by_key(|address| answers.values.iter().all(|(other, _)| other != address));
-        Ok(Survey { catalog, cluster, is_signed, needed, addresses })
+        let member_id = |node: &Value| MemberId::new(node["member_id"].as_u64()?.try_into().ok()?);
+        let voters = listed(agreed).filter(|node| node["data_voter"] == true);
+        let nodes = Nodes {
+            version: catalog.version,
+            ids: listed(agreed).filter_map(member_id).collect(),
+            voters: voters.filter_map(|node| id_in(&node["id"])).collect(),
+        };
+        Ok(Survey { catalog, cluster, nodes, is_signed, needed, addresses })
     }
 }
 
@@ -89,7 +99,7 @@ fn default_quota(answers: &Answers, needed: usize) -> Option<u64> {
 }
 
 /// The number of nodes that must agree, and whether the change is signed. A faulty node can only make both stricter.
-fn needed(target: &Target<'_>, request: &Request, answers: &Answers) -> (usize, bool) {
+fn needed(target: &Target<'_>, request: Option<&Request>, answers: &Answers) -> (usize, bool) {
     let needs_signature = |catalog: Catalog| catalog.needs_signature(&catalog);
     let is_signed = is_byzantine(request)
         || target.config.is_some_and(|config| needs_signature(config.catalog()))
@@ -107,8 +117,8 @@ fn needed(target: &Target<'_>, request: &Request, answers: &Answers) -> (usize, 
     (nodes.saturating_sub(1) / 3 + 1, true)
 }
 
-fn is_byzantine(request: &Request) -> bool {
-    matches!(request, Request::Create(new) if new.protocol.capabilities().is_byzantine())
+fn is_byzantine(request: Option<&Request>) -> bool {
+    matches!(request, Some(Request::Create(new)) if new.protocol.capabilities().is_byzantine())
 }
 
 /// Fails unless each node has answered. A faulty node can pose as another, but then its own answer is missing.

@@ -12,11 +12,13 @@
 
 use super::{
     CATALOG_BYTES_MAX, Catalog, Class, ClassState, DEFAULT_CLASS, Definition, GROUPS_MAX, NAME_BYTES_MAX,
-    SLOTS,
+    Placement, SIGNATURE_BYTES, SLOTS,
 };
 use crate::base::{GroupId, NodeId, NodeSet, level};
 use crate::crypto::VerifyingKey;
+use crate::wire::members::MemberId;
 use std::fmt::Write;
+use std::sync::Arc;
 
 /// The smallest group that tolerates one Byzantine member.
 pub const BYZANTINE_MEMBERS_MIN: usize = 4;
@@ -24,7 +26,6 @@ pub const BYZANTINE_MEMBERS_MIN: usize = 4;
 const MEMORY_BYTES_MAX: u64 = (u32::MAX as u64) << 20;
 /// A change needs at most five versions. The rest is for versions that it loses to other changes.
 const VERSIONS_MAX: u32 = 32;
-const SIGNATURE_BYTES: usize = 64;
 /// An error shows this much of a key.
 pub const EXAMPLE_BYTES_MAX: usize = 128;
 
@@ -42,6 +43,17 @@ pub struct Cluster {
     /// The quota of a Byzantine-tolerant class that names none. Its replicas must agree on one, so this is needed where the nodes'
     /// `store.maxmemory` may differ.
     pub memory_max: Option<u64>,
+}
+
+/// The members of group 1, as they were when the catalog had a certain version.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Nodes {
+    /// That version. It must have been read before the members.
+    pub version: u64,
+    /// The ids of all nodes.
+    pub ids: Vec<MemberId>,
+    /// The voters with data, which are the members of a class that names none.
+    pub voters: NodeSet,
 }
 
 /// Why a class is not created or dropped.
@@ -129,6 +141,12 @@ pub enum ChangeError {
         "the change did not finish within {VERSIONS_MAX} versions of the catalog because of other changes; repeat the command"
     )]
     Contended,
+    #[error(
+        "node {0} is leaving the cluster; wait for `quorate ctl members remove` or `replace`, or repeat it, and then create the group"
+    )]
+    Leaving(MemberId),
+    #[error("the nodes of the cluster have changed since this command began; repeat it")]
+    NodesChanged,
 }
 
 /// What an operator asks for at run time.
@@ -168,6 +186,7 @@ pub enum Finding {
 pub struct Change {
     request: Request,
     cluster: Cluster,
+    nodes: Option<Nodes>,
     /// The class that this change has worked on. A later class with the same name is another one.
     class: Option<GroupId>,
     /// The key because of which the creation is being undone.
@@ -204,7 +223,7 @@ impl Catalog {
     }
 
     /// The next version, unsigned and without a change.
-    fn successor(&self) -> Catalog {
+    pub(super) fn successor(&self) -> Catalog {
         Catalog { version: self.version.saturating_add(1), signature: None, ..self.clone() }
     }
 
@@ -215,6 +234,9 @@ impl Catalog {
             let state = if other.first_group == class.first_group { state } else { Some(other.state) };
             state.map(|state| other.state = state).is_some()
         });
+        if state == Some(ClassState::Dropping) {
+            next.placements.remove(&class.first_group);
+        }
         next
     }
 
@@ -344,7 +366,16 @@ impl Change {
             Request::Drop(name) if name == DEFAULT_CLASS => return Err(ChangeError::DefaultClass),
             Request::Drop(_) => {}
         }
-        Ok(Change { request, cluster, class: None, example: None, versions: 0 })
+        Ok(Change { request, cluster, nodes: None, class: None, example: None, versions: 0 })
+    }
+
+    /// Creates the class on these nodes, and only if no node has joined or begun to leave since they were read.
+    pub fn among(mut self, nodes: Nodes) -> Result<Change, ChangeError> {
+        if let Request::Create(definition) = &mut self.request {
+            definition.nodes.get_or_insert(nodes.voters);
+            check_settings(definition, &self.cluster)?;
+        }
+        Ok(Change { nodes: Some(nodes), ..self })
     }
 
     /// What was asked for.
@@ -399,7 +430,7 @@ impl Change {
         };
         match class.state {
             ClassState::Dropping => Ok(Some((&class.prefix, true, false))),
-            _ if !self.defines(definition, class) => Err(ChangeError::NameTaken(name.clone())),
+            _ if !self.defines(definition, class, &current.placement(class)) => Err(ChangeError::NameTaken(name.clone())),
             ClassState::Creating => Ok(Some((prefix, true, true))),
             ClassState::Active => Ok(None),
         }
@@ -407,6 +438,15 @@ impl Change {
 
     fn check_new(&self, current: &Catalog, definition: &Definition) -> Result<(), ChangeError> {
         check(current, definition, &self.cluster)?;
+        if let Some(Nodes { version, ids, .. }) = &self.nodes {
+            let is_member = |id: &MemberId| definition.nodes.is_none_or(|nodes| nodes.contains(id.position()));
+            if *version < current.nodes_changed {
+                return Err(ChangeError::NodesChanged);
+            }
+            if let Some(id) = ids.iter().copied().find(|id| is_member(id) && current.has_departed(*id)) {
+                return Err(ChangeError::Leaving(id));
+            }
+        }
         // A new group starts without fences. That is safe only if every front end that knows it also routes by the classes below it.
         let prefix = &definition.prefix;
         let overlaps = |class: &&Class| class.prefix.starts_with(prefix) || prefix.starts_with(&class.prefix);
@@ -428,7 +468,7 @@ impl Change {
             let Request::Create(definition) = &self.request else { panic!("a prepared drop has a class") };
             return match example {
                 Some(example) => Err(ChangeError::KeysExist { prefix: definition.prefix.clone(), example }),
-                None => Ok(current.with_class(definition, &self.cluster, ClassState::Creating)),
+                None => Ok(self.with_new_class(current, definition)),
             };
         };
         let state = match (class.state, &self.request) {
@@ -442,20 +482,30 @@ impl Change {
         Ok(current.with_state(class, state))
     }
 
+    fn with_new_class(&self, current: &Catalog, definition: &Definition) -> Catalog {
+        let mut next = current.with_class(definition, &self.cluster, ClassState::Creating);
+        let class = next.classes.last().expect("it was just added");
+        let placement = Placement::initial(class, self.nodes.as_ref().map_or(&[], |nodes| &nodes.ids));
+        if placement != *next.placement(class) {
+            next.placements.insert(class.first_group, Arc::new(placement));
+        }
+        next
+    }
+
     fn class_in<'a>(&self, catalog: &'a Catalog) -> Option<&'a Class> {
         catalog.named(self.request.name()).filter(|class| self.class.is_none_or(|id| id == class.first_group))
     }
 
-    fn defines(&self, definition: &Definition, class: &Class) -> bool {
+    fn defines(&self, definition: &Definition, class: &Class, placement: &Placement) -> bool {
         let Definition { name: _, protocol, prefix, nodes, partitions, memory_max } = definition;
         let inherits = self.cluster.memory_max.is_some() && protocol.capabilities().is_byzantine();
         (protocol, prefix, partitions) == (&class.protocol, &class.prefix, &class.partitions)
-            && nodes.unwrap_or(self.cluster.nodes) == class.members
+            && nodes.unwrap_or(self.cluster.nodes) == placement.goal().members
             && (*memory_max == class.memory_max || memory_max.is_none() && inherits)
     }
 }
 
-fn list(nodes: NodeSet) -> String {
+pub(super) fn list(nodes: NodeSet) -> String {
     let mut text = String::new();
     for node in nodes.iter() {
         _ = write!(text, "{}{node}", if text.is_empty() { "" } else { "," });

@@ -2,21 +2,27 @@
 //!
 //! ```text
 //! catalog   "QUOCAT01" · cluster 16 · version u64 · next group u32 · classes u16 · class... · optional signature 64
+//!           "QUOCAT02" has `moves` before the signature. It is written only if `moves` holds anything
+//! moves     nodes changed u64 · ids (departed) · placements u16 · (placement · classes u16 · first group u32...)...
+//! placement hosts u8 · (node id u32 · member id u32)... · members (current) · 0 u8, or 1 u8 and members (target)
+//! members   epoch u64 · faulty u8 · members u64 · learners u64 · witnesses u64 · retired u64 · ids (wide) · keys
+//! ids       count u8 · id u32...              keys       count u8 · (node u8 · key 32)...
 //! class     name · protocol · prefix · first group u32 · partitions u32 · members u64 · faulty u8 · optional quota u64 · level u64
-//!           · keys u8 · (node u8 · key 32)... · optional operator 32 · state u8
+//!           · keys · optional operator 32 · state u8
 //! text      length u8 · UTF-8                 optional   0 u8, or 1 u8 and the value
 //! ```
 
-use super::{CATALOG_BYTES_MAX, Catalog, Class, ClassState, GROUPS_MAX, SLOTS};
+use super::{CATALOG_BYTES_MAX, Catalog, Class, ClassState, Configuration, GROUPS_MAX, Host, Placement, SLOTS};
 use crate::base::{Digest, GROUP_ONE, GroupId, NodeId, NodeSet};
 use crate::crypto::{ClusterId, Keyring, Signature, SigningKey, VerifyingKey};
-use crate::limits::NODES_MAX;
 use crate::protocol::ProtocolKind;
-use crate::wire::members::{OPERATOR, array, text};
+use crate::wire::members::{MemberId, OPERATOR, array, text};
 use bytes::BufMut;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 const MAGIC: [u8; 8] = *b"QUOCAT01";
+const MAGIC_WITH_MOVES: [u8; 8] = *b"QUOCAT02";
 const STATES: [ClassState; 3] = [ClassState::Creating, ClassState::Active, ClassState::Dropping];
 
 impl Catalog {
@@ -29,17 +35,25 @@ impl Catalog {
 
     /// Reads a catalog from untrusted bytes. `None` if they are malformed or break an invariant. The signature is not verified.
     pub fn decode(mut bytes: &[u8]) -> Option<Catalog> {
-        let bytes = &mut bytes;
-        if CATALOG_BYTES_MAX < bytes.len() || array(bytes)? != MAGIC {
+        let (whole, bytes) = (bytes, &mut bytes);
+        let magic = array(bytes)?;
+        if CATALOG_BYTES_MAX < whole.len() || ![MAGIC, MAGIC_WITH_MOVES].contains(&magic) {
             return None;
         }
         let (cluster, version) = (ClusterId(array(bytes)?), u64::from_le_bytes(array(bytes)?));
         let next_group = GroupId(u32::from_le_bytes(array(bytes)?));
         let count = u16::from_le_bytes(array(bytes)?);
         let classes = (0..count).map(|_| Class::take(bytes)).collect::<Option<Vec<Class>>>()?;
-        let signature = take_optional(bytes)?.map(Signature);
-        let catalog = Catalog { cluster, version, next_group, classes, signature };
-        (bytes.is_empty() && catalog.is_valid()).then_some(catalog)
+        let (placements, departed, signature) = Default::default();
+        let mut catalog =
+            Catalog { cluster, version, next_group, classes, placements, departed, nodes_changed: 0, signature };
+        if magic == MAGIC_WITH_MOVES {
+            catalog.take_moves(bytes)?;
+        }
+        catalog.signature = take_optional(bytes)?.map(Signature);
+        // A catalog has one encoding, so what is signed is what was sent.
+        let is_canonical = || magic == MAGIC || catalog.encode() == whole;
+        (bytes.is_empty() && catalog.is_valid() && is_canonical()).then_some(catalog)
     }
 
     /// The digest of everything but the signature.
@@ -57,13 +71,44 @@ impl Catalog {
     }
 
     fn content(&self) -> Vec<u8> {
-        let mut out = MAGIC.to_vec();
+        let has_moves = self.nodes_changed != 0 || !self.departed.is_empty() || !self.placements.is_empty();
+        let mut out = if has_moves { MAGIC_WITH_MOVES } else { MAGIC }.to_vec();
         out.put_slice(&self.cluster.0);
         out.put_u64_le(self.version);
         out.put_u32_le(self.next_group.0);
         out.put_u16_le(self.classes.len() as u16);
         self.classes.iter().for_each(|class| class.put(&mut out));
+        if has_moves {
+            self.put_moves(&mut out);
+        }
         out
+    }
+
+    /// Classes on the same nodes move together, so each placement is written once.
+    fn put_moves(&self, out: &mut Vec<u8>) {
+        out.put_u64_le(self.nodes_changed);
+        put_ids(out, &self.departed);
+        let mut classes_by_placement: BTreeMap<Vec<u8>, Vec<GroupId>> = BTreeMap::new();
+        for (class, placement) in &self.placements {
+            classes_by_placement.entry(placement.encode()).or_default().push(*class);
+        }
+        out.put_u16_le(classes_by_placement.len() as u16);
+        for (placement, classes) in classes_by_placement {
+            out.put_slice(&placement);
+            out.put_u16_le(classes.len() as u16);
+            classes.iter().for_each(|class| out.put_u32_le(class.0));
+        }
+    }
+
+    fn take_moves(&mut self, bytes: &mut &[u8]) -> Option<()> {
+        (self.nodes_changed, self.departed) = (u64::from_le_bytes(array(bytes)?), take_ids(bytes)?);
+        for _ in 0..u16::from_le_bytes(array(bytes)?) {
+            let placement = Arc::new(Placement::take(bytes)?);
+            for _ in 0..u16::from_le_bytes(array(bytes)?) {
+                self.placements.insert(GroupId(u32::from_le_bytes(array(bytes)?)), placement.clone());
+            }
+        }
+        Some(())
     }
 
     fn is_valid(&self) -> bool {
@@ -74,12 +119,18 @@ impl Catalog {
         let is_unique = |of: fn(&Class) -> &String| {
             classes.iter().map(of).collect::<BTreeSet<_>>().len() == classes.len()
         };
+        let is_placed = |(first, placement): (&GroupId, &Arc<Placement>)| {
+            let class = classes.binary_search_by_key(first, |class| class.first_group);
+            class.is_ok_and(|index| placement.is_valid(&classes[index]))
+        };
         classes.first().is_some_and(is_default)
             && classes.is_sorted_by(|a, b| a.ids().end <= b.first_group.0)
             && classes.iter().all(|class| class.ids().end <= self.next_group.0)
             && classes.iter().map(|class| class.partitions).sum::<u32>() <= GROUPS_MAX
             && is_unique(|class| &class.name)
             && is_unique(|class| &class.prefix)
+            && self.departed.is_sorted_by(|a, b| a.position() < b.position())
+            && self.placements.iter().all(is_placed)
     }
 }
 
@@ -95,11 +146,7 @@ impl Class {
         out.put_u8(self.faulty);
         put_optional(out, self.memory_max.map(u64::to_le_bytes));
         out.put_u64_le(self.level);
-        out.put_u8(self.keys.len() as u8);
-        for (node, key) in &self.keys {
-            out.put_u8(node.0);
-            out.put_slice(&key.0);
-        }
+        put_keys(out, &self.keys);
         put_optional(out, self.operator.map(|key| key.0));
         out.put_u8(self.state as u8);
     }
@@ -110,9 +157,7 @@ impl Class {
         let partitions = u32::from_le_bytes(array(bytes)?);
         let (members, [faulty]) = (NodeSet(u64::from_le_bytes(array(bytes)?)), array(bytes)?);
         let memory_max = take_optional(bytes)?.map(u64::from_le_bytes);
-        let (level, [count]) = (u64::from_le_bytes(array(bytes)?), array(bytes)?);
-        let key = |bytes: &mut &[u8]| Some((NodeId(array::<1>(bytes)?[0]), VerifyingKey(array(bytes)?)));
-        let keys = (0..count).map(|_| key(bytes)).collect::<Option<Vec<_>>>()?;
+        let (level, keys) = (u64::from_le_bytes(array(bytes)?), take_keys(bytes)?);
         let operator = take_optional(bytes)?.map(VerifyingKey);
         let state = *STATES.get(usize::from(array::<1>(bytes)?[0]))?;
         let class = Class {
@@ -133,16 +178,81 @@ impl Class {
     }
 
     fn is_valid(&self) -> bool {
-        let has_key = |id| self.keys.iter().any(|(node, _)| *node == id);
         (1..=u32::from(SLOTS)).contains(&self.partitions)
             && self.first_group.0.checked_add(self.partitions).is_some()
-            && !self.members.contains(NodeId(0))
-            && 3 * usize::from(self.faulty) < self.members.len()
             && self.memory_max.is_none_or(|bytes| u32::try_from(bytes.div_ceil(1 << 20)).is_ok())
-            && self.keys.is_sorted_by(|a, b| a.0 < b.0)
-            && self.keys.iter().all(|(node, _)| (1..=NODES_MAX).contains(&usize::from(node.0)))
-            && (!self.protocol.capabilities().is_byzantine() || self.members.iter().all(has_key))
+            && Configuration::initial(self).is_valid(self)
     }
+}
+
+impl Placement {
+    fn encode(&self) -> Vec<u8> {
+        let mut out = vec![self.hosts.len() as u8];
+        self.hosts.iter().flat_map(|host| [host.node, host.member]).for_each(|id| out.put_u32_le(id.get()));
+        self.current.put(&mut out);
+        out.put_u8(self.target.is_some().into());
+        self.target.iter().for_each(|target| target.put(&mut out));
+        out
+    }
+
+    fn take(bytes: &mut &[u8]) -> Option<Placement> {
+        let [count] = array(bytes)?;
+        let host = |bytes: &mut &[u8]| Some(Host { node: take_id(bytes)?, member: take_id(bytes)? });
+        let hosts = (0..count).map(|_| host(bytes)).collect::<Option<_>>()?;
+        let current = Configuration::take(bytes)?;
+        let target = match take_optional::<0>(bytes)? {
+            Some([]) => Some(Configuration::take(bytes)?),
+            None => None,
+        };
+        Some(Placement { hosts, current, target })
+    }
+}
+
+impl Configuration {
+    fn put(&self, out: &mut Vec<u8>) {
+        out.put_u64_le(self.epoch);
+        out.put_u8(self.faulty);
+        [self.members, self.learners, self.witnesses, self.retired].iter().for_each(|set| out.put_u64_le(set.0));
+        put_ids(out, &self.wide_ids);
+        put_keys(out, &self.keys);
+    }
+
+    fn take(bytes: &mut &[u8]) -> Option<Configuration> {
+        let (epoch, [faulty]) = (u64::from_le_bytes(array(bytes)?), array(bytes)?);
+        let mut set = || array(bytes).map(|bits| NodeSet(u64::from_le_bytes(bits)));
+        let (members, learners, witnesses, retired) = (set()?, set()?, set()?, set()?);
+        let (wide_ids, keys) = (take_ids(bytes)?, take_keys(bytes)?);
+        // An epoch shares a word with the view number, and the next epoch must exist.
+        (epoch < u32::MAX.into())
+            .then_some(Configuration { epoch, faulty, members, learners, witnesses, retired, wide_ids, keys })
+    }
+}
+
+fn put_ids(out: &mut Vec<u8>, ids: &[MemberId]) {
+    out.put_u8(ids.len() as u8);
+    ids.iter().for_each(|id| out.put_u32_le(id.get()));
+}
+
+fn take_id(bytes: &mut &[u8]) -> Option<MemberId> {
+    MemberId::new(u32::from_le_bytes(array(bytes)?))
+}
+
+fn take_ids(bytes: &mut &[u8]) -> Option<Vec<MemberId>> {
+    let [count] = array(bytes)?;
+    (0..count).map(|_| take_id(bytes)).collect()
+}
+
+fn put_keys(out: &mut Vec<u8>, keys: &[(NodeId, VerifyingKey)]) {
+    out.put_u8(keys.len() as u8);
+    for (node, key) in keys {
+        out.put_u8(node.0);
+        out.put_slice(&key.0);
+    }
+}
+
+fn take_keys(bytes: &mut &[u8]) -> Option<Vec<(NodeId, VerifyingKey)>> {
+    let [count] = array(bytes)?;
+    (0..count).map(|_| Some((NodeId(array::<1>(bytes)?[0]), VerifyingKey(array(bytes)?)))).collect()
 }
 
 fn put_optional<const N: usize>(out: &mut Vec<u8>, value: Option<[u8; N]>) {

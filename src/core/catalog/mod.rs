@@ -5,18 +5,23 @@
 
 pub mod change;
 mod codec;
+pub mod moves;
+mod placement;
 mod router;
 mod slot;
 
+pub use placement::{Configuration, Host, Placement};
 pub use router::Router;
 pub use slot::{SLOTS, key_slot};
 
 use crate::base::{GROUP_ONE, GroupId, NodeId, NodeSet};
-use crate::crypto::{ClusterId, PublicKey, Signature, VerifyingKey};
+use crate::crypto::{ClusterId, Signature, VerifyingKey};
 use crate::limits::NODES_MAX;
 use crate::protocol::ProtocolKind;
-use crate::wire::members::{Member, Membership, NativeClient};
+use crate::wire::members::{MemberId, Membership};
+use std::collections::BTreeMap;
 use std::ops::{Range, RangeInclusive};
+use std::sync::Arc;
 
 /// The name of the class that owns all keys without a matching prefix.
 pub const DEFAULT_CLASS: &str = "default";
@@ -28,6 +33,7 @@ pub const CATALOG_BYTES_MAX: usize = 256 << 10;
 pub const GROUPS_MAX: u32 = 65_536;
 /// The length of a class's name, and of its prefix, in bytes.
 pub const NAME_BYTES_MAX: usize = 255;
+const SIGNATURE_BYTES: usize = 64;
 
 /// What an operator asks for, in the configuration or at run time.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -70,7 +76,7 @@ pub struct Class {
     pub first_group: GroupId,
     /// The number of groups, from 1 to [`SLOTS`].
     pub partitions: u32,
-    /// The initial members of its groups.
+    /// The initial members of its groups. [`Catalog::placement`] has the current ones.
     pub members: NodeSet,
     /// How many members may be Byzantine; 0 under a crash-tolerant protocol.
     pub faulty: u8,
@@ -78,7 +84,7 @@ pub struct Class {
     pub memory_max: Option<u64>,
     /// The feature level at which its groups start.
     pub level: u64,
-    /// The signing keys of all nodes, members or not, by rising id. Empty under a crash-tolerant protocol.
+    /// The initial signing keys of all nodes, members or not, by rising id. Empty under a crash-tolerant protocol.
     pub keys: Vec<(NodeId, VerifyingKey)>,
     /// The operator's key when the class was created.
     pub operator: Option<VerifyingKey>,
@@ -97,6 +103,12 @@ pub struct Catalog {
     pub next_group: GroupId,
     /// By rising `first_group`. The first is the default class, and it begins with group 1.
     pub classes: Vec<Class>,
+    /// The placements that do not follow from their class alone, by the class's first group.
+    pub placements: BTreeMap<GroupId, Arc<Placement>>,
+    /// For each position, the last node that has begun to leave the cluster. By rising position.
+    pub departed: Vec<MemberId>,
+    /// The last version that added a node to the cluster, removed one or changed its key.
+    pub nodes_changed: u64,
     /// The operator's signature over [`Catalog::digest`].
     pub signature: Option<Signature>,
 }
@@ -139,31 +151,9 @@ impl Class {
             (whole, partitions) => (whole / partitions).max(1 << 20),
         }
     }
-    /// The initial membership of its groups, other than group 1. Other nodes appear as clients ([`client_position`]). Links belong to the
-    /// nodes, so the link keys and addresses are empty.
+    /// The initial membership of its groups, other than group 1.
     pub fn membership(&self) -> Membership {
-        let signing_key = |id| self.keys.iter().find(|(node, _)| *node == id).map(|(_, key)| *key);
-        let member = |id| Member {
-            id,
-            key: PublicKey([0; 32]),
-            signing_key: signing_key(id).unwrap_or_default(),
-            peer: String::new(),
-            client: String::new(),
-            admin: String::new(),
-        };
-        let others = self.keys.iter().filter(|(id, _)| !self.members.contains(*id));
-        let client = |&(id, signing_key): &(NodeId, VerifyingKey)| NativeClient {
-            id: client_position(id),
-            key: PublicKey([0; 32]),
-            signing_key,
-        };
-        Membership {
-            faulty: self.faulty,
-            operator: self.operator.unwrap_or_default(),
-            members: self.members.iter().map(member).collect(),
-            clients: others.map(client).collect(),
-            ..Membership::default()
-        }
+        Configuration::initial(self).membership(self)
     }
 }
 
@@ -171,7 +161,9 @@ impl Catalog {
     /// Version 0: the default class, and the classes that the configuration lists. They take the level, keys and operator of `default`.
     pub fn genesis(cluster: ClusterId, default: Class, definitions: &[Definition]) -> Catalog {
         let next_group = GroupId(GROUP_ONE.0 + default.partitions);
-        let mut catalog = Catalog { cluster, version: 0, next_group, classes: vec![], signature: None };
+        let (classes, placements, departed, signature) = Default::default();
+        let mut catalog =
+            Catalog { cluster, version: 0, next_group, classes, placements, departed, nodes_changed: 0, signature };
         catalog.classes.push(Class { keys: keys_for(default.protocol, &default.keys), ..default.clone() });
         for definition in definitions {
             catalog.push(definition, &default, ClassState::Active);
@@ -274,7 +266,7 @@ pub fn shard_of(group: GroupId, shards: u8) -> u8 {
     (group.0.wrapping_sub(GROUP_ONE.0) % u32::from(shards)) as u8
 }
 
-/// The id that a node has in a group of which it is not a member. The group treats it as a native client.
+/// The id under which a node sends batches to a group without using a replica of its own. The group treats it as a native client.
 pub fn client_position(node: NodeId) -> NodeId {
     NodeId(node.0 + NODES_MAX as u8)
 }

@@ -11,8 +11,8 @@ use quorate_core::wire::roster::Roster;
 use quorate_runtime::config::Resolved;
 use quorate_store::front::Fronts;
 use quorate_store::front::routes::Routes;
-use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 const GROUPS_WITH_METRICS: usize = 32;
@@ -23,12 +23,19 @@ pub struct Groups {
     pub catalog: Arc<Catalog>,
     /// Every active group, whether this node is a member or not.
     pub all: BTreeMap<GroupId, Arc<Group>>,
+    /// The groups whose replica on this node is being deleted. The node starts no new one until [`Directory::release`], so every agent
+    /// sees the group without a replica in between, however fast the catalog changes.
+    pub(crate) retiring: BTreeSet<GroupId>,
 }
 
 impl Groups {
     /// The groups of which this node's shard `shard` has a replica.
     pub fn hosted(&self, shard: u8) -> impl Iterator<Item = &Arc<Group>> {
         self.all.values().filter(move |group| group.shard == shard && group.is_member)
+    }
+    /// Whether the group was dropped, or exists without a replica on this node.
+    pub(crate) fn has_left(&self, id: GroupId) -> bool {
+        self.all.get(&id).map_or_else(|| self.catalog.has_dropped(id), |group| !group.is_member)
     }
     /// The groups with an id up to this one have metrics of their own. The others count only in totals, which bounds the number of series.
     pub fn last_with_metrics(&self) -> GroupId {
@@ -75,6 +82,8 @@ struct Shared {
     changing: Mutex<()>,
     /// The newest version that is durable in the log of any shard.
     durable: AtomicU64,
+    /// The number of shards that have built their replicas.
+    recovered: AtomicU8,
 }
 
 impl Directory {
@@ -82,11 +91,11 @@ impl Directory {
     pub fn new(config: &Resolved, sizes: &Sizes, certificate: &EpochCertificate) -> Directory {
         let roster = Roster::new(members::roll(config, sizes, certificate));
         let (config, sizes) = (Arc::new(config.clone()), *sizes);
-        let (groups, routes) = build(config.catalog(), None, &config, sizes);
+        let (groups, routes) = build(Arc::new(config.catalog()), None, BTreeSet::new(), (&config, sizes, 0));
         groups.first().told.replicas.set(certificate.membership.members.len() as u64);
         let (groups, routes) = (Latest::new(groups), Latest::new(routes));
-        let (changing, durable) = Default::default();
-        Directory(Arc::new(Shared { config, sizes, roster, groups, routes, changing, durable }))
+        let (changing, durable, recovered) = Default::default();
+        Directory(Arc::new(Shared { config, sizes, roster, groups, routes, changing, durable, recovered }))
     }
 
     /// The node's configuration.
@@ -123,10 +132,17 @@ impl Directory {
         self.0.durable.fetch_max(version, Ordering::AcqRel);
     }
 
+    /// Whether this node is a witness in group 1. It then has no state machine to learn the catalog from.
+    pub(crate) fn is_witness(&self) -> bool {
+        self.0.roster.latest().membership.witnesses.contains(self.0.config.node.id)
+    }
+
     /// The key that signs changes of the catalog.
     pub fn operator(&self) -> Option<VerifyingKey> {
-        let membership = &self.0.roster.latest().membership;
-        if membership.epoch == 0 { self.0.config.cluster.operator } else { Some(membership.operator) }
+        let (config, membership) = (&self.0.config, &self.0.roster.latest().membership);
+        // One faulty leader can write any membership into a crash-tolerant group 1.
+        let is_replicated = 0 < membership.epoch && config.group.protocol.capabilities().is_byzantine();
+        if is_replicated { Some(membership.operator) } else { config.cluster.operator }
     }
 
     /// Checks a catalog from group 1, a peer or the operator, and adopts it if it is newer. Returns whether it was.
@@ -140,7 +156,7 @@ impl Directory {
             return if is_forked { Err(Rejection::Conflict(current.catalog.version)) } else { Ok(false) };
         }
         self.check(&current.catalog, &catalog)?;
-        self.publish(catalog, &current);
+        self.publish(Arc::new(catalog), &current, current.retiring.clone());
         Ok(true)
     }
 
@@ -149,8 +165,26 @@ impl Directory {
         let _changing = self.0.changing.lock().unwrap_or_else(PoisonError::into_inner);
         let current = self.latest();
         if current.catalog.version < catalog.version {
-            self.publish(catalog, &current);
+            self.publish(Arc::new(catalog), &current, current.retiring.clone());
         }
+    }
+
+    /// Records that the next shard builds its replicas from the returned groups. `stale` are its groups with records of an earlier replica.
+    pub(crate) fn recover_shard(&self, stale: &BTreeSet<GroupId>) -> Arc<Groups> {
+        let _changing = self.0.changing.lock().unwrap_or_else(PoisonError::into_inner);
+        let current = self.latest();
+        if stale.iter().any(|id| current.all.contains_key(id)) {
+            self.publish(current.catalog.clone(), &current, &current.retiring | stale);
+        }
+        self.0.recovered.fetch_add(1, Ordering::AcqRel);
+        self.latest()
+    }
+
+    /// Records that the replicas of these groups are deleted.
+    pub(crate) fn release(&self, deleted: &BTreeSet<GroupId>) {
+        let _changing = self.0.changing.lock().unwrap_or_else(PoisonError::into_inner);
+        let current = self.latest();
+        self.publish(current.catalog.clone(), &current, &current.retiring - deleted);
     }
 
     /// Whether this node would accept `next` after `current`.
@@ -165,40 +199,49 @@ impl Directory {
         if next.continues(current) { Ok(()) } else { Err(Rejection::Conflict(current.version)) }
     }
 
-    fn publish(&self, catalog: Catalog, current: &Groups) {
+    fn publish(&self, catalog: Arc<Catalog>, current: &Groups, retiring: BTreeSet<GroupId>) {
         let previous = (current, &*self.0.routes.latest());
-        let (groups, routes) = build(catalog, Some(previous), &self.0.config, self.0.sizes);
+        let node = (&self.0.config, self.0.sizes, self.0.recovered.load(Ordering::Acquire));
+        let (groups, routes) = build(catalog, Some(previous), retiring, node);
         self.0.groups.put(groups);
         self.0.routes.put(routes);
     }
 }
 
-/// Makes the groups of a catalog, and reuses those that exist.
+/// Makes the groups of a catalog, and reuses those that have not changed. The first `recovered` shards have replicas.
 fn build(
-    catalog: Catalog,
+    catalog: Arc<Catalog>,
     previous: Option<(&Groups, &Routes)>,
-    config: &Arc<Resolved>,
-    sizes: Sizes,
+    mut retiring: BTreeSet<GroupId>,
+    (config, sizes, recovered): (&Arc<Resolved>, Sizes, u8),
 ) -> (Groups, Routes) {
     let (mut all, mut views) = (BTreeMap::new(), BTreeMap::new());
     for class in catalog.active() {
-        let class = Arc::new(class.clone());
+        let (class, placement) = (Arc::new(class.clone()), catalog.placement(class));
+        let wanted = placement.host(config.member_id()).map(|host| host.member);
         for id in class.groups() {
-            let known = |(groups, routes): (&Groups, &Routes)| {
-                Some((groups.all.get(&id)?.clone(), routes.groups.get(&id)?.clone()))
+            let known = previous.and_then(|(groups, routes)| groups.all.get(&id).zip(routes.groups.get(&id)));
+            let before = known.map(|(group, _)| &**group);
+            if before.is_some_and(|group| group.replica.is_some() && group.replica != wanted && group.shard < recovered) {
+                retiring.insert(id);
+            }
+            let replica = wanted.filter(|_| id != GROUP_ONE && !retiring.contains(&id));
+            let is_same = |group: &Group| id == GROUP_ONE || (group.replica == replica && group.placement == placement);
+            let (group, view) = match known.filter(|(group, _)| is_same(group)) {
+                Some((group, view)) => (group.clone(), view.clone()),
+                None => {
+                    let group = Group::new(id, (class.clone(), placement.clone()), replica, before, (config.clone(), sizes));
+                    let view = group.view();
+                    (Arc::new(group), Arc::new(view))
+                }
             };
-            let (group, view) = previous.and_then(known).unwrap_or_else(|| {
-                let group = Group::new(id, class.clone(), config.clone(), sizes);
-                let view = group.view();
-                (Arc::new(group), Arc::new(view))
-            });
             all.insert(id, group);
             views.insert(id, view);
         }
     }
-    let catalog = Arc::new(catalog);
+    retiring.retain(|id| all.contains_key(id));
     let shards = config.cluster.shards;
     let fronts = previous.map_or_else(|| Fronts::new(shards), |(_, routes)| routes.fronts.clone());
     let routes = Routes { router: Router::new(catalog.clone()), shards, fronts, groups: views };
-    (Groups { catalog, all }, routes)
+    (Groups { catalog, all, retiring }, routes)
 }

@@ -6,11 +6,13 @@ use crate::members;
 use crate::replica::agent::Told;
 use crate::sizes::Sizes;
 use quorate_core::base::{GROUP_ONE, GroupId, NodeId, Number};
-use quorate_core::catalog::{Class, shard_of};
+use quorate_core::catalog::{Class, Configuration, Placement, shard_of};
+use quorate_core::crypto::ClusterId;
 use quorate_core::limits::is_client;
-use quorate_core::protocol::bft::Quorum;
+use quorate_core::protocol::bft::{CertificateChain, CheckpointSchedule, Quorum};
 use quorate_core::protocol::registry::Settings;
 use quorate_core::protocol::{Communication, StateTransfer};
+use quorate_core::wire::members::{Amendment, MemberId};
 use quorate_runtime::config::Resolved;
 use quorate_store::front::routes::GroupView;
 use quorate_store::front::{Extent, Verification};
@@ -26,16 +28,21 @@ const SNAPSHOT_BYTES_MIN: u64 = 1 << 20;
 /// A partition has at least 2^this buckets.
 const BUCKET_BITS_MIN: u32 = 4;
 
-/// One group on this node. The value stays the same for the life of the group.
+/// One group on this node. The directory replaces the value when the placement of its class changes.
 pub struct Group {
     /// The group's id.
     pub id: GroupId,
     /// The class that it belongs to.
     pub class: Arc<Class>,
+    /// Where the class has its replicas. It does not apply to group 1.
+    pub placement: Arc<Placement>,
     /// The shard that hosts its replica, or that forwards its batches if this node is not a member.
     pub shard: u8,
-    /// Whether this node has a replica.
+    /// Whether this node has a replica. During a move that can be one that is not a member yet, or not any more.
     pub is_member: bool,
+    /// The id of that replica in the group, unless this is group 1.
+    pub(crate) replica: Option<MemberId>,
+    pub(crate) forwarded: Forwarded,
     /// The numbers that the replica publishes.
     pub told: Told,
     /// The numbers that the state machine publishes.
@@ -44,26 +51,68 @@ pub struct Group {
     sizes: Sizes,
 }
 
+/// What a node learns about a group by forwarding batches to it. The numbers stay the same for the life of the group.
+#[derive(Clone, Default)]
+pub(crate) struct Forwarded {
+    pub leader: Number,
+    /// The sizes of the longest replies so far.
+    pub longest_string: Number,
+    pub largest_record: Number,
+    /// 1 once the group's shard runs.
+    pub is_ready: Number,
+}
+
 impl Group {
-    pub(super) fn new(id: GroupId, class: Arc<Class>, config: Arc<Resolved>, sizes: Sizes) -> Group {
-        let me = config.node.id;
-        // Only group 1 changes its members, and every node is one of them.
-        let is_member = id == GROUP_ONE || class.members.contains(me);
-        let told = match id {
-            GROUP_ONE => Told::of(members::possible_peers(&config).filter(|peer| !is_client(*peer))),
-            _ => Told::default(),
+    /// `replica` is the id of this node's replica. The numbers of `previous` are kept as far as they still apply.
+    pub(super) fn new(
+        id: GroupId,
+        (class, placement): (Arc<Class>, Arc<Placement>),
+        replica: Option<MemberId>,
+        previous: Option<&Group>,
+        (config, sizes): (Arc<Resolved>, Sizes),
+    ) -> Group {
+        let (is_member, shard) = (id == GROUP_ONE || replica.is_some(), shard_of(id, config.cluster.shards));
+        let forwarded = previous.map(|group| group.forwarded.clone()).unwrap_or_default();
+        let kept = previous.filter(|group| group.replica == replica);
+        let told = match kept {
+            Some(group) => group.told.clone(),
+            None if id == GROUP_ONE => Told::of(members::possible_peers(&config).filter(|peer| !is_client(*peer))),
+            None if is_member => Told::default(),
+            None => Told { leader: forwarded.leader.clone(), ..Told::default() },
         };
-        told.replicas.set(class.members.len() as u64);
+        told.replicas.set(placement.current.members.len() as u64);
         told.leaderless.set(class.protocol.capabilities().is_leaderless().into());
-        let shard = shard_of(id, config.cluster.shards);
+        let store = kept.map(|group| group.store.clone()).unwrap_or_default();
         let mut group =
-            Group { id, class, shard, is_member, told, store: StoreStatus::default(), config, sizes };
-        group.store.level.set(if id == GROUP_ONE { 0 } else { group.class.level });
-        group.store.due.set(u64::MAX);
-        if is_member {
-            group.store.bounds = group.store_options().bounds();
+            Group { id, class, placement, shard, is_member, replica, forwarded, told, store, config, sizes };
+        if kept.is_none() {
+            group.store.level.set(if id == GROUP_ONE { 0 } else { group.class.level });
+            group.store.due.set(u64::MAX);
+            if is_member {
+                group.store.bounds = group.store_options().bounds();
+            }
         }
         group
+    }
+
+    /// Whether this node's replica has the group's data and was a member when the last move ended.
+    pub(crate) fn is_settled_member(&self) -> bool {
+        let current = &self.placement.current;
+        self.replica.is_some_and(|id| current.members.without(current.witnesses).contains(id.position()))
+    }
+
+    /// The cluster's id.
+    pub(crate) fn cluster(&self) -> ClusterId {
+        self.config.cluster.id
+    }
+    /// The request that gives the group these members.
+    pub(crate) fn amendment(&self, target: &Configuration) -> Amendment {
+        amendment(&self.config, &self.sizes, &self.class, target)
+    }
+
+    /// A chain that begins with the members that the catalog names.
+    pub(crate) fn certificate_chain(&self) -> CertificateChain {
+        CertificateChain::new(self.id, self.placement.current.membership(&self.class))
     }
 
     /// The number of its partition within its class.
@@ -124,14 +173,15 @@ impl Group {
     }
     /// The member that leads when all members are up.
     pub fn preferred_leader(&self) -> Option<NodeId> {
-        self.class.members.iter().nth(self.leader_offset()?)
+        let members = self.placement.current.voters();
+        members.iter().nth(self.leader_offset()?.checked_rem(members.len())?)
     }
 
     /// When this node takes snapshots: as often as the other members, but earlier by its position among them, so that they take turns.
     pub fn triggers(&self) -> Triggers {
-        let (members, raft) = (self.class.members, &self.config.raft);
+        let (members, raft) = (self.placement.positions(), &self.config.raft);
         let position = members.iter().filter(|member| *member < self.config.node.id).count();
-        let ahead = (position * 1000 / members.len()) as u64;
+        let ahead = (position * 1000 / members.len().max(position + 1)) as u64;
         let within = SAVED_WITHIN + SAVED_WITHIN * ahead as u32 / 1000;
         if let Some(schedule) = self.class.protocol.checkpoints(&self.protocol_settings()) {
             // The core requests snapshots at the same slots on all replicas, so each replica writes more slowly.
@@ -160,8 +210,8 @@ impl Group {
             fast_reads: self.protocol_settings().fast_reads,
             within: config.times.answer_within,
         };
-        GroupView {
-            is_member: self.is_member,
+        let view = GroupView {
+            is_member: true,
             // Without a leader, every node is a master to its Redis clients.
             leader: match capabilities.is_leaderless() {
                 true => Number::new(config.node.id.0.into()),
@@ -183,8 +233,22 @@ impl Group {
             keys: store.keys.clone(),
             expiring: store.expiring.clone(),
             loaded: told.loaded.clone(),
-            // A node that is not a member compares the members' replies anyway.
-            verification: (self.is_member && self.verifies()).then(verification),
+            // Also without a replica, because a move can hand a batch to a local replica before the front end learns of it.
+            verification: self.verifies().then(verification),
+        };
+        if self.id == GROUP_ONE || self.is_settled_member() {
+            return view;
         }
+        let Forwarded { longest_string, largest_record, is_ready: loaded, .. } = self.forwarded.clone();
+        let extent = Extent { longest_string, largest_record, ..Extent::default() };
+        GroupView { is_member: false, extent, keys: Number::default(), expiring: Number::default(), loaded, ..view }
     }
+}
+
+/// The request that the operator signs to give the groups of `class` these members.
+pub fn amendment(config: &Resolved, sizes: &Sizes, class: &Class, target: &Configuration) -> Amendment {
+    let quorum = Quorum::new(class.members.len(), class.faulty.into()).expect("a class is validated");
+    let schedule = class.protocol.checkpoints(&Settings { quorum, ..sizes.protocol_settings(config) });
+    let CheckpointSchedule { window, checkpoint_every, .. } = schedule.unwrap_or_default();
+    Amendment { cluster: config.cluster.id, window, checkpoint_every, membership: target.membership(class) }
 }

@@ -7,5 +7,5 @@ mod group;
 mod replicas;
 
 pub use directory::{Directory, Groups, Rejection};
-pub use group::Group;
+pub use group::{Group, amendment};
 pub(crate) use replicas::Replicas;

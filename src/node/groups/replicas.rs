@@ -28,16 +28,21 @@ impl Replicas {
         self.keys.push(key);
     }
 
-    /// The key that the group's class lists for this node, or else the configured one.
-    pub fn key_in(&self, group: &Group) -> SigningKey {
-        let is_listed = |key: &&SigningKey| group.class.keys.contains(&(self.origin.node, key.public()));
-        self.keys.iter().find(is_listed).unwrap_or(&self.keys[0]).clone()
+    /// All of this node's signing keys.
+    pub fn keys(&self) -> &[SigningKey] {
+        &self.keys
     }
 
-    /// The startup of a replica without a snapshot, in the group's first epoch.
+    /// The startup of a replica without a snapshot, in the first epoch that it needs to know.
     pub fn startup<'a>(&self, group: &Group, now: Instant, seed: &'a mut dyn FnMut() -> u64) -> Startup<'a> {
         let own = Keyring::new(self.keys[0].clone(), []);
-        let membership = group.class.membership();
+        // Members keep only their newest certificates, so a joiner starts from the members that the signed catalog names. Later it
+        // finds its epoch in its own log.
+        let is_joining = group.replica.is_some() && !group.is_settled_member();
+        let membership = match is_joining && group.class.is_changed_by_signature() {
+            true => group.placement.current.membership(&group.class),
+            false => group.class.membership(),
+        };
         Startup {
             cluster: self.cluster,
             group: group.id,

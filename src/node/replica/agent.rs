@@ -6,6 +6,7 @@
 mod hosting;
 mod metrics;
 mod monitoring;
+mod moving;
 mod output;
 mod progress;
 mod questions;
@@ -14,6 +15,7 @@ mod requests;
 mod tests;
 
 pub(crate) use hosting::Logged;
+pub use moving::{MoveReport, MoveRequest};
 
 use super::monitor::Monitor;
 use super::shard::{Effects, Shard};
@@ -78,6 +80,8 @@ pub enum Question {
         /// Told whether it is on its way.
         answer: Verdict,
     },
+    /// Advance groups of this shard towards the members that the catalog gives them.
+    Move(MoveRequest),
     /// Hold another key, to sign with once the members list it.
     Hold(SigningKey),
     /// Vote for a higher feature level without waiting for some members.
@@ -433,7 +437,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
                 return;
             }
             if let Some(hosting) = &mut self.hosting {
-                hosting.remotes.settle(now, self.linked, &mut self.effects);
+                hosting.remotes.settle(now, self.linked, &self.shard, &mut self.effects);
             }
             self.hand_over();
             self.publish(now);

@@ -1,10 +1,12 @@
-//! [`Remote`]: how a node submits batches to a group of which it is not a member.
+//! [`Remote`]: how a node submits batches to a group without using a replica of its own.
 //!
 //! The node is a client of the group, under the id `catalog::client_position`. Its batches carry sequence numbers, so a retry takes effect
 //! once, and the members keep the replies to the last [`WINDOW`] batches. Reads go through the log.
 
 use super::route::{self, Dispatch, Route};
+use crate::groups::Group;
 use quorate_core::base::{Body, GroupId, Instant, NodeId, NodeSet, Origin};
+use quorate_core::protocol::bft::EpochCertificate;
 use quorate_core::wire::forward::{Message, Refusal, Reply};
 use quorate_core::wire::hop::{Answer, Demand, Failure, Outgoing};
 use quorate_store::client::{Core, WINDOW, reply_ends};
@@ -48,6 +50,19 @@ impl Remote {
         match self {
             Remote::Trusting(forwarder) => forwarder.receive(now, from, message),
             Remote::Voting(core) => core.receive(now, from, message),
+        }
+    }
+    /// A member has shown how an epoch began.
+    pub fn certified(&mut self, now: Instant, certificate: &EpochCertificate) {
+        if let Remote::Voting(core) = self {
+            core.chartered(now, certificate);
+        }
+    }
+    /// The placement of the group has changed.
+    pub fn follow(&mut self, now: Instant, group: &Group) {
+        match self {
+            Remote::Trusting(forwarder) => forwarder.set_members(group.placement.positions()),
+            Remote::Voting(core) => core.skip_to(now, group.certificate_chain()),
         }
     }
     /// Messages to or from `peer` may have been lost.
@@ -149,6 +164,13 @@ impl Forwarder {
             open: BTreeMap::new(),
             answers: Vec::new(),
             dispatches: Vec::new(),
+        }
+    }
+
+    fn set_members(&mut self, members: NodeSet) {
+        self.members = members;
+        if !members.contains(self.target) {
+            (self.target, self.is_confirmed) = (members.iter().next().expect("a class has hosts"), false);
         }
     }
 

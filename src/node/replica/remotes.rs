@@ -1,16 +1,18 @@
-//! [`Remotes`]: a shard's clients of the groups of which its node is not a member.
+//! [`Remotes`]: a shard's clients of the groups that its node does not host, or is joining or leaving.
 
 use super::deadlines::Deadlines;
 use super::remote::{Forwarder, Remote};
 use super::route;
-use super::shard::Effects;
-use crate::groups::Group;
+use super::shard::{Effects, Shard};
+use crate::groups::{Group, Groups};
 use quorate_core::base::{GroupId, Instant, NodeId, NodeSet, Origin};
-use quorate_core::catalog::client_position;
+use quorate_core::catalog::{client_position, node_at};
 use quorate_core::crypto::SigningKey;
-use quorate_core::protocol::bft::CertificateChain;
+use quorate_core::protocol::Lead;
+use quorate_core::wire::Message;
 use quorate_core::wire::grouped::append_selected;
-use quorate_core::wire::hop::Answer;
+use quorate_core::wire::hop::{Answer, Outgoing};
+use quorate_core::wire::members::Voices;
 use quorate_store::client::{self, Auth, Core};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,6 +27,7 @@ pub(super) struct Remotes {
     touched: Vec<GroupId>,
     deadlines: Deadlines,
     answers: Vec<Answer>,
+    outgoing: Vec<Outgoing>,
 }
 
 impl Remotes {
@@ -38,14 +41,15 @@ impl Remotes {
             touched: Vec::new(),
             deadlines: Deadlines::default(),
             answers: Vec::new(),
+            outgoing: Vec::new(),
         }
     }
 
-    /// The client of `group`, which the next `settle` covers. `key` gives the key that this node signs with there.
-    pub fn client(&mut self, group: &Arc<Group>, key: impl FnOnce() -> SigningKey) -> &mut Remote {
+    /// The client of `group`, which the next `settle` covers. `keys` are this node's signing keys.
+    pub fn client(&mut self, group: &Arc<Group>, keys: &[SigningKey]) -> &mut Remote {
         self.touched.push(group.id);
         let (origin, options) = (self.origin, self.options);
-        let create = || (group.clone(), connect(group, origin, options, key));
+        let create = || (group.clone(), connect(group, origin, options, keys));
         &mut self.clients.entry(group.id).or_insert_with(create).1
     }
     /// The same, if it exists.
@@ -53,6 +57,20 @@ impl Remotes {
         let (_, remote) = self.clients.get_mut(&group)?;
         self.touched.push(group);
         Some(remote)
+    }
+
+    /// Whether the client of `group` has outstanding batches.
+    #[inline]
+    pub fn is_busy(&self, group: GroupId) -> bool {
+        self.clients.get(&group).is_some_and(|(_, remote)| !remote.is_idle())
+    }
+    /// Gives the clients the key of a rotation.
+    pub fn hold(&mut self, key: &SigningKey) {
+        for (_, remote) in self.clients.values_mut() {
+            if let Remote::Voting(core) = remote {
+                core.hold(key.clone());
+            }
+        }
     }
 
     /// The link to `peer` has changed, or has lost messages.
@@ -63,9 +81,20 @@ impl Remotes {
         self.touched.extend(&self.busy);
     }
 
-    /// Removes the clients of groups that no longer exist, and fails their batches.
-    pub fn retain(&mut self, exists: impl Fn(GroupId) -> bool, effects: &mut Effects) {
-        let gone: Vec<GroupId> = self.clients.keys().copied().filter(|group| !exists(*group)).collect();
+    /// Follows changed placements. Removes the clients of groups that no longer exist, and fails their batches.
+    pub fn follow(&mut self, now: Instant, groups: &Groups, effects: &mut Effects) {
+        let mut gone = Vec::new();
+        for (id, (known, remote)) in &mut self.clients {
+            match groups.all.get(id) {
+                Some(group) if Arc::ptr_eq(group, known) => (),
+                Some(group) => {
+                    remote.follow(now, group);
+                    *known = group.clone();
+                    self.touched.push(*id);
+                }
+                None => gone.push(*id),
+            }
+        }
         for group in gone {
             let (_, remote) = self.clients.remove(&group).expect("it was listed");
             append_selected(&mut effects.answers, remote.abandon().into_iter().map(|answer| (group, answer)));
@@ -74,16 +103,34 @@ impl Remotes {
         }
     }
 
-    pub fn settle(&mut self, now: Instant, linked: NodeSet, effects: &mut Effects) {
+    pub fn settle<E: Lead>(&mut self, now: Instant, linked: NodeSet, shard: &Shard<E>, effects: &mut Effects) {
         self.touched.extend(std::iter::from_fn(|| self.deadlines.pop_due(now)));
         self.touched.sort_unstable();
         self.touched.dedup();
         for id in self.touched.drain(..) {
             let Some((group, remote)) = self.clients.get_mut(&id) else { continue };
-            remote.settle(now, linked, &mut effects.outgoing, &mut self.answers);
-            self.answers.iter().for_each(|answer| learn_sizes(group, answer));
+            // The members would take this node's request for certificates for its replica's, so the client gets them from that replica.
+            let replica = shard.seat(id).map(|seat| &seat.engine);
+            if let (Some(replica), Remote::Voting(core)) = (replica, &mut *remote)
+                && core.lineage().latest().epoch < replica.epoch().0
+            {
+                replica.charters().iter().for_each(|certificate| core.chartered(now, certificate));
+            }
+            remote.settle(now, linked, &mut self.outgoing, &mut self.answers);
+            let me = node_at(self.origin.node);
+            let is_sent = |sent: &Outgoing| {
+                sent.to != me && (replica.is_none() || matches!(sent.message, Message::Forward(_)))
+            };
+            effects.outgoing.extend(self.outgoing.drain(..).filter(is_sent));
+            for answer in &mut self.answers {
+                learn_sizes(group, answer);
+                // The client has compared the members' replies, so the front end needs no further confirmation.
+                if let Answer::Write { voices, .. } = answer {
+                    *voices = Some(Voices { epoch: 0, nodes: [me].into_iter().collect(), faulty: 0 });
+                }
+            }
             append_selected(&mut effects.answers, self.answers.drain(..).map(|answer| (id, answer)));
-            group.told.leader.set(remote.leader().map_or(0, |leader| leader.0.into()));
+            group.forwarded.leader.set(remote.leader().map_or(0, |leader| leader.0.into()));
             self.deadlines.set(id, remote.deadline());
             match remote.is_idle() {
                 true => self.busy.remove(&id),
@@ -104,12 +151,12 @@ fn connect(
     group: &Group,
     origin: Origin,
     options: route::Options,
-    key: impl FnOnce() -> SigningKey,
+    keys: &[SigningKey],
 ) -> Remote {
-    let class = &group.class;
-    let first = group.preferred_leader().or(class.members.iter().next()).expect("a class has members");
+    let (class, hosts) = (&group.class, group.placement.positions());
+    let first = group.preferred_leader().or(hosts.iter().next()).expect("a class has hosts");
     if !class.protocol.capabilities().is_byzantine() {
-        return Remote::Trusting(Box::new(Forwarder::new(group.id, origin, class.members, first, options)));
+        return Remote::Trusting(Box::new(Forwarder::new(group.id, origin, hosts, first, options)));
     }
     let settings = client::Settings {
         group: group.id,
@@ -121,10 +168,10 @@ fn connect(
         retry_after: options.answer_within / 10,
         answer_within: options.answer_within,
     };
-    let chain = CertificateChain::new(group.id, class.membership());
-    Remote::Voting(Box::new(
-        Core::new(settings, chain, key()).with_protocol(class.protocol).with_primary(first),
-    ))
+    let core = Core::new(settings, group.certificate_chain(), keys[0].clone());
+    let mut core = core.with_protocol(class.protocol).with_primary(first);
+    keys[1..].iter().for_each(|key| core.hold(key.clone()));
+    Remote::Voting(Box::new(core))
 }
 
 /// Without a replica, the longest reply so far is the front end's only estimate of how long the next ones can be.
@@ -132,8 +179,8 @@ fn learn_sizes(group: &Group, answer: &Answer) {
     let (Answer::Write { ends, .. } | Answer::Read { ends, .. }) = answer else { return };
     let starts = std::iter::once(&0).chain(ends);
     let longest = ends.iter().zip(starts).map(|(end, start)| u64::from(end - start)).max().unwrap_or(0);
-    if group.store.largest_record.get() < longest {
-        group.store.largest_record.set(longest);
-        group.store.longest_string.set(longest.min(quorate_core::limits::VALUE_BYTES_MAX as u64));
+    if group.forwarded.largest_record.get() < longest {
+        group.forwarded.largest_record.set(longest);
+        group.forwarded.longest_string.set(longest.min(quorate_core::limits::VALUE_BYTES_MAX as u64));
     }
 }

@@ -445,9 +445,25 @@ impl Core {
 
     /// Somebody shows how an epoch began. That its members of the epoch before have signed it is what counts, not who shows it.
     pub fn chartered(&mut self, now: Instant, charter: &EpochCertificate) {
-        if !self.lineage.follow(charter) {
-            return;
+        if self.lineage.follow(charter) {
+            self.enter_epoch(now);
         }
+    }
+
+    /// Continues from the last members of `lineage`, which the caller trusts, if they are of a later epoch.
+    pub fn skip_to(&mut self, now: Instant, lineage: CertificateChain) {
+        if self.lineage.latest().epoch < lineage.latest().epoch {
+            self.lineage = lineage;
+            self.enter_epoch(now);
+        }
+    }
+
+    /// Holds another key, to sign with in the epochs that list it.
+    pub fn hold(&mut self, key: SigningKey) {
+        self.keys = self.keys.clone().with_spare(key).renewed(self.settings.me, self.lineage.latest().signing_keys());
+    }
+
+    fn enter_epoch(&mut self, now: Instant) {
         let latest = self.lineage.latest();
         self.keys = self.keys.renewed(self.settings.me, latest.signing_keys());
         self.members = latest.nodes().iter().collect();

@@ -269,8 +269,13 @@ impl Groups {
             return;
         };
         self.is_single = routes.groups.len() == 1;
-        // Only the limit of group 1 can change: any other group exists only among several.
-        self[FIRST].limit_batches(&routes);
+        for group in &mut self.states {
+            // A group gets another view when it moves to this node or away from it.
+            if let Some(view) = routes.groups.get(&group.id).filter(|view| !Arc::ptr_eq(view, &group.view)) {
+                (group.largest, group.view) = (Largest::of(&view.extent), view.clone());
+            }
+            group.limit_batches(&routes);
+        }
         self.routes = Some(routes);
     }
 

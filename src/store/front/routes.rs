@@ -19,7 +19,7 @@ pub struct Routes {
     pub groups: BTreeMap<GroupId, Arc<GroupView>>,
 }
 
-/// One group, as the front ends of a node see it. The value stays the same for the life of the group.
+/// One group, as the front ends of a node see it. It is replaced when the group's placement changes.
 #[derive(Clone, Debug)]
 pub struct GroupView {
     /// Whether this node has a replica. Otherwise it forwards batches to the members, and `extent` is an estimate from past replies.

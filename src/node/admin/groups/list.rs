@@ -3,7 +3,7 @@
 use super::{Answer, error};
 use crate::admin::http::{Request, Response};
 use crate::groups::{Directory, Groups};
-use quorate_core::base::{GROUP_ONE, GroupId, Number};
+use quorate_core::base::{GROUP_ONE, GroupId, NodeSet, Number};
 use quorate_core::catalog::{Class, shard_of};
 use serde::Serialize;
 use std::ops::Range;
@@ -23,6 +23,10 @@ struct Row<'a> {
     protocol: &'static str,
     prefix: &'a str,
     members: Vec<u8>,
+    learners: Vec<u8>,
+    witnesses: Vec<u8>,
+    /// The members after the move in progress.
+    moving_to: Option<Vec<u8>>,
     leader: Option<u64>,
     partition: u32,
     partitions: u32,
@@ -76,8 +80,14 @@ fn select(classes: &[Class], text: &str) -> Option<Range<u32>> {
 
 fn row<'a>(directory: &Directory, groups: &Groups, class: &'a Class, id: GroupId) -> Row<'a> {
     let (config, group) = (directory.config(), groups.all.get(&id));
-    let members =
-        if id == GROUP_ONE { directory.roster().latest().membership.nodes() } else { class.members };
+    let placement = group.map_or_else(|| groups.catalog.placement(class), |group| group.placement.clone());
+    let (members, learners, witnesses) = if id == GROUP_ONE {
+        let membership = &directory.roster().latest().membership;
+        (membership.nodes(), membership.learners, membership.witnesses)
+    } else {
+        (placement.current.members, placement.current.learners, placement.current.witnesses)
+    };
+    let positions = |nodes: NodeSet| nodes.iter().map(|node| node.0).collect();
     let replica = group.filter(|group| group.is_member);
     let number = |of: fn(&crate::groups::Group) -> &Number| replica.map(|group| of(group).get());
     let slots = class.slots(id);
@@ -86,7 +96,10 @@ fn row<'a>(directory: &Directory, groups: &Groups, class: &'a Class, id: GroupId
         id: id.0,
         protocol: class.protocol.name(),
         prefix: &class.prefix,
-        members: members.iter().map(|node| node.0).collect(),
+        members: positions(members),
+        learners: positions(learners),
+        witnesses: positions(witnesses),
+        moving_to: placement.target.as_ref().filter(|_| id != GROUP_ONE).map(|target| positions(target.members)),
         leader: group.map(|group| group.told.leader.get()).filter(|leader| *leader != 0),
         partition: id.0 - class.first_group.0,
         partitions: class.partitions,

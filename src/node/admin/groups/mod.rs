@@ -3,22 +3,25 @@
 //! - `list`: `GET /groups`.
 //! - `change`: `POST /groups` and `DELETE /groups/NAME`. The node carries out the whole change, so it cannot need a signature.
 //! - `steps`: the routes under `/catalog`. Each is one step of a change that `quorate ctl groups` drives and signs.
+//! - `moves`: `POST /catalog/move`, with which `quorate ctl members` changes the members of groups other than group 1.
 //! - `drive`: sends the calls of a procedure.
 
 mod change;
 mod drive;
 mod list;
+mod moves;
 mod steps;
 
 use super::context::Context;
 use super::http::{Method, Request, Response};
 use crate::groups::Directory;
 use quorate_core::base::{GROUP_ONE, level};
-use quorate_core::catalog::Catalog;
-use quorate_core::catalog::change::{ChangeError, Cluster};
+use quorate_core::catalog::{Catalog, Class};
+use quorate_core::catalog::change::{ChangeError, Cluster, Nodes};
 use quorate_core::crypto::VerifyingKey;
 use quorate_store::front::exchange::Caller;
 use quorate_store::routing::ProcedureError;
+use quorate_core::wire::members::{Amendment, Signed};
 use serde_json::json;
 use std::sync::Arc;
 
@@ -36,7 +39,7 @@ type Answer = Result<Response, Response>;
 
 /// Whether the path is one of these routes.
 pub(super) fn has_path(path: &str) -> bool {
-    matches!(path, "/groups" | "/catalog" | "/catalog/prepare" | "/catalog/adopt")
+    matches!(path, "/groups" | "/catalog" | "/catalog/prepare" | "/catalog/adopt" | "/catalog/move")
         || path.starts_with("/groups/")
 }
 
@@ -48,6 +51,7 @@ pub(super) async fn answer(context: &Context, request: &Request) -> Response {
         (Method::Post, "/catalog") => steps::publish(access, &request.body).await,
         (Method::Post, "/catalog/prepare") => steps::prepare(access, &request.body).await,
         (Method::Post, "/catalog/adopt") => steps::adopt(access, request).await,
+        (Method::Post, "/catalog/move") => moves::advance(context, access, &request.body).await,
         (_, "/groups") => list::list(&access.directory, request),
         (_, "/catalog") => steps::read(access).await,
         (method, path) => match path.strip_prefix("/groups/") {
@@ -73,6 +77,36 @@ pub(super) fn check_one_group(context: &Context) -> Result<(), Response> {
     Err(error(409, why))
 }
 
+/// Refuses a reconfiguration of group 1 in `request` that would strand other groups. They learn of changes only from the catalog.
+pub(super) fn check_members(context: &Context, request: &Request) -> Result<(), Response> {
+    let amendment = Signed::decode(&request.body).and_then(|batch| Amendment::decode(batch.body.bytes()));
+    let Some((access, amendment)) = context.probe.groups().zip(amendment) else { return Ok(()) };
+    let (catalog, roll) = (access.directory.latest().catalog.clone(), access.directory.roster().latest());
+    let (now, next) = (&roll.membership, amendment.membership.target());
+    let count: u32 = catalog.classes.iter().map(|class| class.partitions).sum();
+    if 1 < count && access.directory.operator().is_some_and(|operator| operator != next.operator) {
+        let why = format!(
+            "the operator key can change only while the cluster has one group, but it has {count}; \
+             `quorate ctl groups list` shows them, and `quorate ctl groups drop` removes one with its keys"
+        );
+        return Err(error(409, why));
+    }
+    // A Byzantine-tolerant group 1 must replace a dead node before the new one can start, and so before the other groups can move.
+    let is_replaced_first = catalog.default_class().is_changed_by_signature() && next.nodes() != next.nodes().and(now.nodes());
+    for node in now.nodes().without(next.nodes()).iter().filter(|_| !is_replaced_first) {
+        let id = now.id_at(node);
+        let is_hosted = |class: &&Class| !class.placed_ids().is_empty() && catalog.placement(class).host(id).is_some();
+        if let Some(class) = catalog.active().find(is_hosted) {
+            let why = format!(
+                "node {id} still hosts the group {:?}; `quorate ctl members remove` and `replace` move its groups first",
+                class.name
+            );
+            return Err(error(409, why));
+        }
+    }
+    Ok(())
+}
+
 impl GroupAccess {
     fn genesis(&self) -> Arc<Catalog> {
         Arc::new(self.directory.config().catalog())
@@ -91,6 +125,13 @@ impl GroupAccess {
             level: self.directory.latest().all[&GROUP_ONE].store.level.get(),
             memory_max: may_differ.then_some(config.store.maxmemory),
         }
+    }
+
+    /// The members of group 1, which are read after the catalog had `version`.
+    fn nodes(&self, version: u64) -> Nodes {
+        let membership = &self.directory.roster().latest().membership;
+        let ids = membership.nodes().iter().map(|position| membership.id_at(position)).collect();
+        Nodes { version, ids, voters: membership.voters().without(membership.witnesses) }
     }
 
     /// Below level 3, replicas of older releases would not know the commands.

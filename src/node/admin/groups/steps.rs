@@ -5,8 +5,9 @@ use crate::admin::http::{Request, Response};
 use quorate_core::base::hex::to_hex;
 use quorate_core::base::level;
 use quorate_core::catalog::Catalog;
-use quorate_core::catalog::change::{Cluster, Finding, Preparation};
+use quorate_core::catalog::change::{Cluster, Finding, Nodes, Preparation};
 use quorate_core::crypto::SecretKey;
+use quorate_core::wire::members::MemberId;
 use quorate_runtime::config::text_file;
 use quorate_store::routing::Procedure;
 use serde::Deserialize;
@@ -31,7 +32,7 @@ pub(super) async fn read(access: &GroupAccess) -> Answer {
             access.run(Procedure::read(access.genesis())).await?.catalog
         }
     };
-    let Cluster { nodes, keys, operator, level, memory_max } = access.cluster();
+    let Cluster { keys, operator, level, memory_max, .. } = access.cluster();
     let config = access.directory.config();
     let listed = |node| keys.iter().find(|(id, _)| *id == node).map(|(_, key)| key.to_string());
     // The configuration of a crash-tolerant cluster need not list signing keys.
@@ -42,7 +43,12 @@ pub(super) async fn read(access: &GroupAccess) -> Answer {
     let mut answer = describe(&catalog);
     answer["node"] = json!(config.node.id.0);
     answer["signing_key"] = json!(listed(config.node.id).or_else(from_file));
-    answer["nodes"] = nodes.iter().map(|node| json!({ "id": node.0, "signing_key": listed(node) })).collect();
+    let Nodes { ids, voters, .. } = access.nodes(catalog.version);
+    let node = |id: &MemberId| {
+        let (position, is_voter) = (id.position(), voters.contains(id.position()));
+        json!({ "id": position.0, "member_id": id.get(), "data_voter": is_voter, "signing_key": listed(position) })
+    };
+    answer["nodes"] = ids.iter().map(node).collect();
     answer["operator"] = json!(operator.map(|key| key.to_string()));
     answer["feature_level"] = json!(level);
     answer["maxmemory"] = json!(memory_max);
@@ -88,8 +94,8 @@ pub(super) async fn publish(access: &GroupAccess, body: &[u8]) -> Answer {
 pub(super) async fn adopt(access: &GroupAccess, request: &Request) -> Answer {
     let committed = decode(&request.body)?;
     let version = committed.version;
-    if committed.signature.is_some() {
-        // The signature is enough, so this works on a node that group 1 does not reach.
+    if committed.signature.is_some() || access.directory.is_witness() {
+        // The signature is enough, so this works on a node that group 1 does not reach. A witness has no other source.
         access.directory.offer(committed).map_err(|why| error(409, why))?;
     } else if access.directory.latest().catalog.version < version {
         access.run(Procedure::read(access.genesis())).await?;

@@ -1,5 +1,6 @@
 //! Keeps the shard's groups equal to the directory's: starts and drops replicas, logs each catalog, and exchanges catalogs with peers.
 
+use super::moving::Transitions;
 use super::{Progress, ReplicaAgent};
 use crate::groups::{Directory, Group, Groups, Replicas};
 use crate::replica::remotes::Remotes;
@@ -11,24 +12,27 @@ use quorate_core::wire::hop::{Keep, Opened, Outgoing};
 use quorate_core::wire::{Message, forward};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The most replicas that one turn starts ahead of need.
 const STARTS_PER_TURN: usize = 64;
 /// The most catalogs of one peer that are checked in a period of the monitor. A check can cost a signature verification.
 const CATALOGS_PER_PERIOD: u8 = 4;
+/// After the last deletion, the other agents get this long to finish their work for the deleted replicas before new ones may start.
+const RELEASE_AFTER: Duration = Duration::from_secs(1);
 
 /// What a shard's log says about its groups at startup.
 #[derive(Debug, Default)]
 pub(crate) struct Logged {
     /// The version of the newest catalog in the log.
     pub version: u64,
-    /// Dropped groups that still have records or snapshots.
+    /// Groups that were dropped or have moved away, and still have records or snapshots.
     pub leftovers: Vec<GroupId>,
 }
 
 /// The part of the replica agent that follows the directory.
 pub(super) struct Hosting<E> {
-    directory: Directory,
+    pub directory: Directory,
     seen: u64,
     pub groups: Arc<Groups>,
     pub shard: u8,
@@ -41,6 +45,9 @@ pub(super) struct Hosting<E> {
     starting: BTreeSet<GroupId>,
     /// Dropped groups whose snapshots are deleted once the ticket is durable.
     dropping: VecDeque<(Ticket, GroupId)>,
+    /// The groups in `Groups::retiring` whose drop is logged, and when the last deletion was requested.
+    retired: (BTreeSet<GroupId>, Instant),
+    pub transitions: Transitions,
     pub remotes: Remotes,
     /// The encoded catalog, unless it is version 0.
     encoded: Option<Body>,
@@ -57,6 +64,11 @@ impl<E> Hosting<E> {
         !self.starting.is_empty()
             || self.has_deletions(durable)
             || self.unsynced.is_some_and(|ticket| ticket.0 <= durable)
+    }
+    /// Whether this node's batches for a hosted group may go, or have gone, through a client.
+    #[inline]
+    pub fn is_in_transition(&self, group: GroupId) -> bool {
+        self.transitions.groups.contains(&group) || self.remotes.is_busy(group)
     }
     fn has_deletions(&self, durable: u64) -> bool {
         self.dropping.front().is_some_and(|(ticket, _)| ticket.0 <= durable)
@@ -86,6 +98,8 @@ impl ReplicaAgent<Engine> {
             into_core: |engine| engine,
             starting: BTreeSet::new(),
             dropping: VecDeque::new(),
+            retired: (BTreeSet::new(), Instant::ZERO),
+            transitions: Transitions::default(),
             encoded: None,
             resend: NodeSet::default(),
             received: BTreeMap::new(),
@@ -103,7 +117,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
 
     /// Follows the directory, and does a bounded part of the work that this causes. Returns how much was done.
     pub(super) fn host(&mut self, now: Instant) -> usize {
-        let mut count = usize::from(self.follow_directory());
+        let mut count = usize::from(self.follow_directory(now));
         let Some(hosting) = &mut self.hosting else { return count };
         if hosting.unsynced.take_if(|ticket| ticket.0 <= self.durable_seen).is_some() {
             hosting.directory.set_durable(hosting.logged.version);
@@ -113,7 +127,13 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             && self.effects.keeps.len() + self.ports.keeps.capacity() / 2 < self.ports.keeps.room()
         {
             self.effects.keeps.extend(hosting.dropping.pop_front().map(|(_, group)| Keep::Drop(group)));
+            hosting.retired.1 = now;
             count += 1;
+        }
+        // The monitor's period brings a turn for this.
+        let (retired, deleted_at) = &mut hosting.retired;
+        if !retired.is_empty() && hosting.dropping.is_empty() && RELEASE_AFTER <= now.since(*deleted_at) {
+            hosting.directory.release(&std::mem::take(retired));
         }
         for _ in 0..STARTS_PER_TURN {
             let Some(group) = self.hosting.as_ref().and_then(|hosting| hosting.starting.first().copied())
@@ -126,7 +146,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         count
     }
 
-    fn follow_directory(&mut self) -> bool {
+    pub(super) fn follow_directory(&mut self, now: Instant) -> bool {
         let Some(hosting) = &mut self.hosting else { return false };
         let Some(groups) = hosting.directory.news(&mut hosting.seen) else { return false };
         let catalog = &groups.catalog;
@@ -137,17 +157,22 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             hosting.unsynced = Some(self.shard.log_catalog(encoded));
         }
         let exists = |group: GroupId| groups.all.contains_key(&group);
-        let gone: Vec<GroupId> =
-            self.shard.seats().map(|(group, _)| group).filter(|id| !exists(*id)).collect();
-        for group in gone.into_iter().chain(hosting.logged.leftovers.drain(..)) {
+        let mut gone: BTreeSet<GroupId> = hosting.logged.leftovers.drain(..).collect();
+        gone.extend(self.shard.seats().map(|(group, _)| group).filter(|id| !exists(*id)));
+        let is_here = |id: &GroupId| groups.all[id].shard == hosting.shard;
+        let retiring = groups.retiring.iter().copied().filter(is_here);
+        gone.extend(retiring.filter(|id| hosting.retired.0.insert(*id)));
+        for group in gone {
             hosting.dropping.push_back((self.shard.drop_group(group), group));
             self.progress.remove(&group);
             self.applying.remove(&group);
         }
-        hosting.remotes.retain(exists, &mut self.effects);
+        hosting.remotes.follow(now, &groups, &mut self.effects);
+        hosting.transitions.follow(&groups, hosting.shard);
         self.barred.retain(|(group, _), _| exists(*group));
         hosting.starting.clear();
         for group in groups.all.values().filter(|group| group.shard == hosting.shard) {
+            group.forwarded.is_ready.set(1);
             match self.shard.seat(group.id) {
                 _ if !group.is_member => group.told.loaded.set(1),
                 Some(_) if self.progress.contains_key(&group.id) => (),
@@ -158,8 +183,11 @@ impl<E: Lead + Send> ReplicaAgent<E> {
                 None => drop(hosting.starting.insert(group.id)),
             }
         }
+        let is_new = hosting.groups.catalog.version != groups.catalog.version;
         hosting.groups = groups;
-        self.send_catalog(self.linked);
+        if is_new {
+            self.send_catalog(self.linked);
+        }
         true
     }
 
@@ -177,7 +205,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
     pub(super) fn find(&mut self, now: Instant, id: GroupId) -> Option<Arc<Group>> {
         // A front end may have seen a newer catalog during this turn.
         if !self.hosting.as_ref()?.groups.all.contains_key(&id) {
-            self.follow_directory();
+            self.follow_directory(now);
         }
         self.start_replica(now, id);
         let hosting = self.hosting.as_ref()?;
@@ -186,28 +214,43 @@ impl<E: Lead + Send> ReplicaAgent<E> {
 
     /// Takes a message about a group other than group 1. Returns it, with the sender's id in that group, if it is for the local replica.
     pub(super) fn admit(&mut self, now: Instant, mut opened: Opened) -> Option<Opened> {
-        if is_client(opened.from) {
+        let (id, from) = (opened.group, opened.from);
+        if is_client(from) {
             return None;
         }
-        if self.shard.seat(opened.group).is_none() && !self.find(now, opened.group)?.is_member {
-            let remote = self.hosting.as_mut()?.remotes.existing(opened.group)?;
-            if let Message::Forward(message) = opened.message {
-                remote.receive(now, opened.from, message);
+        if self.shard.seat(id).is_none() && !self.find(now, id)?.is_member {
+            self.show_client(now, &opened);
+            return None;
+        }
+        if self.hosting.as_ref().is_some_and(|hosting| hosting.is_in_transition(id)) {
+            self.request_certificates(&opened);
+            if self.show_client(now, &opened) {
+                return None;
             }
-            return None;
         }
-        if !self.shard.members(opened.group).contains(opened.from) {
-            opened.from = client_position(opened.from);
+        let is_member = self.shard.members(id).contains(from);
+        let is_from_client = match &opened.message {
+            // A member sends as a client while it joins or leaves.
+            Message::Forward(forward::Message::Batch { batch, .. }) => {
+                !is_member || batch.origin.node == client_position(from)
+            }
+            Message::Forward(_) => !is_member,
+            // A crash-tolerant replica that is behind must hear a leader that it does not know yet.
+            _ => !is_member && self.shard.seat(id)?.capabilities.is_byzantine(),
+        };
+        if is_from_client {
+            opened.from = client_position(from);
         }
         Some(opened)
     }
 
-    /// Sends a signed catalog to these peers now, and again in the next period. Only shard 0 does.
+    /// Sends the catalog to these peers now, and again in the next period. Only shard 0 does. Only witnesses get an unsigned one.
     pub(super) fn send_catalog(&mut self, peers: NodeSet) {
         let Some(hosting) = self.hosting.as_mut().filter(|hosting| hosting.shard == 0) else { return };
-        let Some(body) = hosting.encoded.as_ref().filter(|_| hosting.groups.catalog.signature.is_some())
-        else {
-            return;
+        let Some(body) = &hosting.encoded else { return };
+        let peers = match hosting.groups.catalog.signature {
+            Some(_) => peers,
+            None => peers.and(hosting.directory.roster().latest().membership.witnesses),
         };
         hosting.resend.extend(peers.iter());
         let can_decode = self
@@ -227,27 +270,28 @@ impl<E: Lead + Send> ReplicaAgent<E> {
     pub(super) fn resend_catalog(&mut self) {
         let Some(hosting) = &mut self.hosting else { return };
         hosting.received.clear();
+        hosting.transitions.asked.clear();
         let peers = hosting.resend;
         self.send_catalog(peers);
         self.hosting.iter_mut().for_each(|hosting| hosting.resend = NodeSet::default());
     }
 
     /// A peer's catalog. It reaches this node even if a faulty leader of group 1 withholds it. Only a signed one counts,
-    /// because any peer could make up another.
+    /// because any peer could make up another, except at a witness, which has no other source.
     pub(super) fn receive_catalog(&mut self, from: NodeId, body: &Body) {
         let Some(hosting) = self.hosting.as_mut().filter(|_| !is_client(from)) else { return };
         let received = hosting.received.entry(from).or_default();
         if *received < CATALOGS_PER_PERIOD {
             *received += 1;
             let is_valid = Catalog::decode(body.bytes()).is_some_and(|catalog| {
-                catalog.signature.is_some() && hosting.directory.offer(catalog).is_ok()
+                (catalog.signature.is_some() || hosting.directory.is_witness()) && hosting.directory.offer(catalog).is_ok()
             });
             self.counts.catalogs_rejected += u64::from(!is_valid);
         }
     }
 }
 
-/// The node behind an id in a group. Outside group 1, every client is a node that is not a member.
+/// The node behind an id in a group. Outside group 1, every client is a node.
 pub(super) fn node_of(group: GroupId, id: NodeId) -> NodeId {
     if group != GROUP_ONE && is_client(id) { node_at(id) } else { id }
 }

@@ -2,7 +2,7 @@
 
 use super::ReplicaAgent;
 use crate::replica::monitor::Monitor;
-use quorate_core::base::{GROUP_ONE, Instant, NodeId, NodeSet, Stamp, incarnation};
+use quorate_core::base::{GROUP_ONE, GroupId, Instant, NodeId, NodeSet, Stamp, incarnation};
 use quorate_core::protocol::Lead;
 use quorate_core::wire::hop::Outgoing;
 use quorate_runtime::meter::Report;
@@ -69,7 +69,10 @@ impl<E: Lead + Send> ReplicaAgent<E> {
     /// Why the node must stop, if the last burst has shown that it went back in time.
     pub(super) fn rollback(&self) -> Option<String> {
         let mut seats = self.shard.settled().iter().filter_map(|group| self.shard.seat(*group));
-        if seats.clone().any(|seat| seat.is_forked) {
+        let is_forked = |group: &GroupId| {
+            self.shard.seat(*group).is_some_and(|seat| seat.is_forked) && !self.has_had_replica(*group)
+        };
+        if self.shard.settled().iter().any(is_forked) {
             return Some(incarnation::refusal(
                 "the log holds a write of this incarnation that this process did not make",
             ));

@@ -21,6 +21,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             Question::TransferIn { group, to, answer } => self.begin_transfer(now, group, to, answer),
             Question::Amend { batch, answer } => self.amend(now, clock, batch, answer),
             Question::Excuse { nodes, answer } => answer(self.excuse(clock, nodes)),
+            Question::Move(request) => self.advance_moves(now, clock, request),
             Question::Hold(key) => {
                 self.hosting.iter_mut().for_each(|hosting| hosting.replicas.hold(key.clone()));
                 self.shard.hold(GROUP_ONE, key);

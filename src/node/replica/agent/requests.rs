@@ -1,5 +1,6 @@
 //! Takes the front end's batches. With several groups, a group that takes no more gets a backlog, so that it does not block the ring.
 
+use super::moving::Path;
 use super::{BURST_MAX, ReplicaAgent};
 use quorate_core::base::{GROUP_ONE, GroupId, Instant};
 use quorate_core::protocol::Lead;
@@ -52,16 +53,14 @@ impl<E: Lead + Send> ReplicaAgent<E> {
 
     /// Gives the batch back if its group has too many outstanding.
     fn submit(&mut self, now: Instant, id: GroupId, demand: Demand) -> Result<(), Demand> {
-        if self.shard.seat(id).is_none() {
-            let group = self.find(now, id);
-            if let Some((group, hosting)) = group.filter(|group| !group.is_member).zip(self.hosting.as_mut())
-            {
-                let remote = hosting.remotes.client(&group, || hosting.replicas.key_in(&group));
-                if !remote.has_room() {
-                    return Err(demand);
+        if id != GROUP_ONE {
+            match self.choose_path(now, id) {
+                Path::Replica => (),
+                Path::Client(remote) => {
+                    remote.submit(now, demand);
+                    return Ok(());
                 }
-                remote.submit(now, demand);
-                return Ok(());
+                Path::Wait => return Err(demand),
             }
         }
         if self.shard.seat(id).is_some() && !self.shard.has_room(id) {

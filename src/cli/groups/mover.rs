@@ -1,0 +1,234 @@
+//! [`Mover`]: the part of `quorate ctl members` and `quorate ctl keys` that concerns groups other than group 1.
+//!
+//! It publishes the targets of a [`Move`], lets [`Rounds`] change the members of each group, and publishes the result. It keeps no state
+//! of its own, so a repeated command continues where an interrupted one stopped.
+
+use super::Target;
+use super::change::Driver;
+use super::rounds::{Ended, Rounds};
+use super::survey::Survey;
+use crate::exit::{Exit, Failure};
+use crate::output::Output;
+use quorate_core::base::{GroupId, NodeId, NodeSet, level};
+use quorate_core::catalog::moves::{Move, MoveError};
+use quorate_core::catalog::{Catalog, Class, Configuration, Placement};
+use quorate_core::crypto::{SigningKey, VerifyingKey};
+use quorate_core::protocol::bft::Quorum;
+use quorate_core::wire::members::{MemberId, MemberRole, Membership};
+use quorate_node::admin::Token;
+use quorate_runtime::config::Resolved;
+use serde_json::json;
+use std::time::Duration;
+
+/// How often a step is planned again because another command has changed the catalog.
+const ATTEMPTS_MAX: usize = 32;
+
+/// A cluster whose groups are to move.
+pub(crate) struct Mover<'a> {
+    /// The admin endpoints of all nodes, including one that joins.
+    pub addresses: &'a [String],
+    pub config: &'a Resolved,
+    /// The verified members of group 1, including a node that joins.
+    pub nodes: &'a Membership,
+    pub token: Token,
+    /// Needed once the catalog is signed.
+    pub operator: Option<SigningKey>,
+    /// `--f`: the Byzantine members that the named class, or else the default class, is to tolerate.
+    pub faulty: Option<u8>,
+    /// How long to wait without progress.
+    pub wait: Duration,
+    pub output: Output,
+}
+
+/// A change of one class. The nodes are members of group 1.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum ClassChange {
+    Add(NodeId, MemberRole),
+    Promote(NodeId),
+    Remove(NodeId),
+    Replace(NodeId, NodeId),
+}
+
+impl Mover<'_> {
+    /// Takes `from` out of every class, and puts `to` in its place. Without `from`, `to` joins the default class in its role in group 1.
+    pub fn move_groups(&self, from: Option<NodeId>, to: Option<NodeId>) -> Result<(), Failure> {
+        let role = |node| self.nodes.role_of(node).unwrap_or(MemberRole::Voter);
+        self.run(&self.request(None, from, to.map(|node| (node, role(node))))).map(drop)
+    }
+
+    /// Gives every Byzantine-tolerant class the next signing key of a node.
+    pub fn rekey(&self, node: NodeId, key: VerifyingKey) -> Result<(), Failure> {
+        self.run(&Move { key: Some((node, key)), ..self.request(None, None, None) }).map(drop)
+    }
+
+    /// Changes the members of one class, and prints them.
+    pub fn change_class(&self, name: &str, change: ClassChange) -> Result<(), Failure> {
+        let (from, to) = match change {
+            ClassChange::Add(node, role) => (None, Some((node, role))),
+            ClassChange::Promote(node) => (None, Some((node, MemberRole::Voter))),
+            ClassChange::Remove(node) => (Some(node), None),
+            ClassChange::Replace(from, to) => (Some(from), Some((to, MemberRole::Voter))),
+        };
+        if let Some((node, _)) = to {
+            self.check_joiner(node, from)?;
+        }
+        let request = Move { must_be_member: matches!(change, ClassChange::Promote(_)), ..self.request(Some(name), from, to) };
+        let catalog = self.run(&request)?;
+        let class = catalog.active().find(|class| class.name == name);
+        let placement = catalog.placement(class.ok_or_else(|| MoveError::NoSuchClass(name.into()))?);
+        let Placement { hosts, current, .. } = &*placement;
+        let members = || hosts.iter().filter_map(|host| Some((host.node, current.role_of(host.node.position())?)));
+        let ids = |wanted: Option<MemberRole>| -> Vec<u32> {
+            members().filter(|(_, role)| wanted.is_none_or(|wanted| wanted == *role)).map(|(id, _)| id.get()).collect()
+        };
+        let show = |(id, role): (MemberId, MemberRole)| match role {
+            MemberRole::Voter => id.to_string(),
+            _ => format!("{id} ({})", role.name()),
+        };
+        self.output.print(
+            || format!("{name}: nodes {}", members().map(show).collect::<Vec<_>>().join(", ")),
+            || {
+                json!({ "name": name, "version": catalog.version, "f": current.faulty, "members": ids(None),
+                        "learners": ids(Some(MemberRole::Learner)), "witnesses": ids(Some(MemberRole::Witness)) })
+            },
+        );
+        Ok(())
+    }
+
+    fn check_joiner(&self, node: NodeId, replaced: Option<NodeId>) -> Result<(), Failure> {
+        let id = self.nodes.id_at(node);
+        let why = match self.nodes.role_of(node) {
+            None => format!("node {id} is not in the cluster; first add it without --group"),
+            _ if replaced == Some(node) => format!("node {id} cannot replace itself; name another node"),
+            _ => return Ok(()),
+        };
+        Err(Failure::new(Exit::Usage, why))
+    }
+
+    fn request(&self, class: Option<&str>, from: Option<NodeId>, to: Option<(NodeId, MemberRole)>) -> Move {
+        let joiner = self.nodes.members.iter().find(|member| to.is_some_and(|(node, _)| node == member.id));
+        // A node of a crash-tolerant cluster need not list its signing key. Its classes have it then.
+        let key = joiner.map(|member| (member.id, member.signing_key));
+        Move {
+            class: class.map(String::from),
+            from: from.map(|node| self.nodes.id_at(node)),
+            to: to.map(|(node, role)| (self.nodes.id_at(node), role)),
+            must_be_member: false,
+            key: key.filter(|(_, key)| *key != VerifyingKey::default()),
+            faulty: self.faulty,
+            nodes: self.nodes.nodes(),
+        }
+    }
+
+    /// Returns the catalog after the move.
+    fn run(&self, request: &Move) -> Result<Catalog, Failure> {
+        let target = Target { addresses: self.addresses, config: Some(self.config), config_file: None };
+        let survey = Survey::ask(&target, None, self.wait)?;
+        if survey.cluster.level < level::GROUPS {
+            return Ok(survey.catalog);
+        }
+        let operator = survey.is_signed.then(|| self.operator_key(&survey)).transpose()?;
+        let driver = Driver::new(&survey, self.token.clone(), operator, self.wait, self.output);
+        let (mut catalog, mut rounds) = (driver.believe(survey.catalog)?, Rounds::new(self, &driver, request.from));
+        for _ in 0..ATTEMPTS_MAX {
+            let earlier = request.waits_for(&catalog)?;
+            if !earlier.is_empty() {
+                driver.progress("finishing an earlier change of members first");
+                catalog = complete(&driver, &mut rounds, catalog, |class, _| earlier.contains(&class.first_group))?;
+                continue;
+            }
+            let next = request.begin(&catalog)?;
+            check_quorums(&mut rounds, request, &catalog, &next)?;
+            let has_won;
+            (catalog, has_won) = driver.publish(&catalog, next)?;
+            if has_won {
+                return complete(&driver, &mut rounds, catalog, |class, placement| request.concerns(class, placement));
+            }
+        }
+        Err(contended())
+    }
+
+    fn operator_key(&self, survey: &Survey) -> Result<SigningKey, Failure> {
+        let why = match (&self.operator, survey.cluster.operator) {
+            (Some(key), Some(expected)) if key.public() == expected => return Ok(key.clone()),
+            (Some(key), Some(expected)) => format!(
+                "the given operator key has the public key {}, but the cluster's is {expected}; pass the right file with --operator-key",
+                key.public()
+            ),
+            _ => "this change needs the operator's signature, because the cluster has or had a Byzantine-tolerant group; \
+                  pass --operator-key FILE"
+                .to_string(),
+        };
+        Err(Failure::new(Exit::Usage, why))
+    }
+}
+
+/// Brings the moving classes that `is_chosen` selects to their targets, and ends their moves. Returns the catalog after that.
+fn complete(
+    driver: &Driver,
+    rounds: &mut Rounds<'_>,
+    mut catalog: Catalog,
+    is_chosen: impl Fn(&Class, &Placement) -> bool,
+) -> Result<Catalog, Failure> {
+    for _ in 0..ATTEMPTS_MAX {
+        driver.hand_out(&catalog, "?durable", driver.needed);
+        let classes: Vec<(&Class, &Placement)> =
+            catalog.moving().filter(|(class, placement)| is_chosen(class, placement)).collect();
+        if classes.is_empty() {
+            return Ok(catalog);
+        }
+        let target = |(class, placement): &(&Class, &Placement)| (class.first_group, placement.goal().clone());
+        let targets: Vec<(GroupId, Configuration)> = classes.iter().map(target).collect();
+        catalog = match rounds.run(&catalog, &classes)? {
+            Ended::Reached => driver.publish(&catalog, catalog.end_moves(&targets))?.0,
+            Ended::Outdated => driver.reread(&catalog)?,
+        };
+    }
+    Err(contended())
+}
+
+/// Waits for a node that is to host groups, and refuses a move that some class could not complete with the nodes that answer.
+fn check_quorums(rounds: &mut Rounds<'_>, request: &Move, before: &Catalog, next: &Catalog) -> Result<(), Failure> {
+    let classes = || next.moving().filter(|(class, placement)| request.concerns(class, placement));
+    if classes().next().is_none() {
+        return Ok(());
+    }
+    let joiner = request.to.map(|(node, _)| node);
+    let answering = rounds.answering(joiner.filter(|node| classes().any(|(_, placed)| placed.host(*node).is_some())))?;
+    for (class, placement) in classes() {
+        let name = &class.name;
+        let short = |configuration| shortage(class, configuration, answering);
+        // Some groups of an interrupted move may have left the current members behind.
+        if let Some(why) = short(&placement.current).filter(|_| before.placement(class).target.is_none()) {
+            let why = format!("the group {name:?} has no quorum: {why}; start its members, or drop it with its keys");
+            return Err(Failure::new(Exit::Unhealthy, why));
+        }
+        if let Some(why) = short(placement.goal()) {
+            let why = format!("the group {name:?} would lose its quorum: {why}; start or replace the other members first");
+            return Err(Failure::new(Exit::Unhealthy, why));
+        }
+    }
+    Ok(())
+}
+
+/// The numbers, if too few of the voters answer.
+fn shortage(class: &Class, configuration: &Configuration, answering: NodeSet) -> Option<String> {
+    let (voters, reachable) = (configuration.voters().len(), configuration.voters().and(answering).len());
+    let needed = match class.protocol.capabilities().is_byzantine() {
+        true => Quorum::new(voters, configuration.faulty.into())?.strong(),
+        false => voters / 2 + 1,
+    };
+    (reachable < needed).then(|| format!("{reachable} of {voters} voters are reachable, and {needed} are needed"))
+}
+
+fn contended() -> Failure {
+    let message = format!("other commands changed the catalog {ATTEMPTS_MAX} times during this one; repeat it");
+    Failure::new(Exit::ServerError, message)
+}
+
+impl From<MoveError> for Failure {
+    fn from(error: MoveError) -> Failure {
+        let is_state = matches!(error, MoveError::Creating(_) | MoveError::StillHost { .. } | MoveError::TooLarge(_));
+        Failure::new(if is_state { Exit::ServerError } else { Exit::Usage }, error.to_string())
+    }
+}

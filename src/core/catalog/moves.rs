@@ -1,0 +1,305 @@
+//! Moving classes between nodes: a [`Move`] decides the versions of the catalog. Nothing here does I/O.
+//!
+//! 1. [`Move::begin`] gives each affected class a target, and makes the new members hosts.
+//! 2. The driver changes the members of every group of those classes to the target.
+//! 3. [`Catalog::end_moves`] makes the targets current. The nodes that have left then delete their replicas.
+//!
+//! Each step follows from the committed catalog and the groups' members, so a repeated command continues an interrupted one.
+
+use super::change::list;
+use super::placement::{Configuration, Host, Placement};
+use super::{CATALOG_BYTES_MAX, Catalog, Class, ClassState, SIGNATURE_BYTES};
+use crate::base::{GROUP_ONE, GroupId, NodeId, NodeSet};
+use crate::crypto::VerifyingKey;
+use crate::protocol::Reconfiguration;
+use crate::wire::members::{MemberId, MemberRole};
+use std::ops::Range;
+use std::sync::Arc;
+
+/// What an operator asks for.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Move {
+    /// The class to change. `None` if the nodes leave and join the whole cluster.
+    pub class: Option<String>,
+    /// The node that leaves.
+    pub from: Option<MemberId>,
+    /// The node that joins or gets another role. If it replaces a node, it takes that one's role instead.
+    pub to: Option<(MemberId, MemberRole)>,
+    /// Whether `to` must be a member of the class already, as for a promotion.
+    pub must_be_member: bool,
+    /// A node's signing key, which every affected Byzantine-tolerant class is to have.
+    pub key: Option<(NodeId, VerifyingKey)>,
+    /// The number of Byzantine members that the named class, or else the default class, is to tolerate.
+    pub faulty: Option<u8>,
+    /// The nodes of the cluster. A class that changes forgets the keys of all others.
+    pub nodes: NodeSet,
+}
+
+/// Why a move does not begin.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[allow(missing_docs)]
+pub enum MoveError {
+    #[error("there is no active group named {0:?}; `quorate ctl groups list` shows the names")]
+    NoSuchClass(String),
+    #[error("the default group has all nodes of the cluster as members; omit --group to change them")]
+    DefaultClass,
+    #[error(
+        "the group {0:?} is being created; wait for that command, repeat it, or run `quorate ctl groups drop --name {0}`"
+    )]
+    Creating(String),
+    #[error("the members of the {protocol} group {class:?} cannot change; drop the group first")]
+    Fixed { class: String, protocol: &'static str },
+    #[error("node {node} is not a member of the group {class:?}, whose members are {}; name one of them", list(*.members))]
+    NotMember { class: String, node: MemberId, members: NodeSet },
+    #[error("node {node} is a {role} of the group {class:?}; remove it from the group before it gets another role")]
+    OtherRole { class: String, node: MemberId, role: &'static str },
+    #[error("node {0} is leaving the cluster, so it cannot join a group; choose another node")]
+    Departed(MemberId),
+    #[error(
+        "node {node} is still leaving the group {class:?}; repeat the command that removes it, and then this one"
+    )]
+    StillHost { class: String, node: MemberId },
+    #[error("the {protocol} group {class:?} has no {role}s; add the node as a voter")]
+    Role { class: String, protocol: &'static str, role: &'static str },
+    #[error(
+        "the group {0:?} would have no voter with data; replace the node, add another with `quorate ctl members add --group {0}`, \
+         or drop the group"
+    )]
+    NoVoter(String),
+    #[error(
+        "the group {class:?} would have {data} voters with data and {witnesses} without, but it can have only one witness, and only \
+         beside at least 2 voters with data; add such a voter or remove the witness first"
+    )]
+    Witnesses { class: String, data: usize, witnesses: usize },
+    #[error(
+        "the group {class:?} would have {count} members, but needs {} to tolerate f = {faulty} Byzantine ones; replace the node, or first \
+         add another with `quorate ctl members add --group {class}`",
+        3 * usize::from(*.faulty) + 1
+    )]
+    TooFewMembers { class: String, count: usize, faulty: u8 },
+    #[error(
+        "the group {class:?} needs a signing key of node {node} that no other node has; create the node with `quorate init --join`"
+    )]
+    Key { class: String, node: NodeId },
+    #[error("the catalog would have {0} bytes, above the limit of {CATALOG_BYTES_MAX}; drop a group first")]
+    TooLarge(usize),
+    #[error("version {0} of the catalog is too high to give a new member an id; restore the data into a new cluster")]
+    Exhausted(u64),
+}
+
+impl Class {
+    /// The groups that its placement applies to: all but group 1.
+    pub fn placed_ids(&self) -> Range<u32> {
+        self.first_group.0.max(GROUP_ONE.0 + 1)..self.ids().end
+    }
+    /// Whether a change of its members takes one epoch and needs the operator's signature.
+    pub fn is_changed_by_signature(&self) -> bool {
+        self.protocol.capabilities().reconfiguration == Reconfiguration::OperatorSigned
+    }
+}
+
+impl Catalog {
+    /// The classes with a move in progress.
+    pub fn moving(&self) -> impl Iterator<Item = (&Class, &Placement)> {
+        self.active().filter_map(|class| {
+            let placement = self.placements.get(&class.first_group)?;
+            placement.target.is_some().then_some((class, &**placement))
+        })
+    }
+
+    /// Whether the removal of this node from the cluster has begun or ended.
+    pub fn has_departed(&self, node: MemberId) -> bool {
+        self.departed.iter().any(|last| last.position() == node.position() && node <= *last)
+    }
+
+    /// The next version, unsigned, in which the moves of the classes in `reached` have ended. `reached` has each class's first group and
+    /// the target that all its groups have reached. A class that has got another target since is left as it is.
+    pub fn end_moves(&self, reached: &[(GroupId, Configuration)]) -> Catalog {
+        let mut next = self.successor();
+        for (class, target) in reached {
+            let Some(placement) = next.placements.get_mut(class) else { continue };
+            if placement.target.as_ref() == Some(target) {
+                let placement = Arc::make_mut(placement);
+                placement.hosts.retain(|host| target.members.contains(host.node.position()));
+                (placement.current, placement.target) = (target.clone(), None);
+            }
+        }
+        next
+    }
+}
+
+impl Move {
+    /// Whether a moving class must reach its target for this move to be complete.
+    pub fn concerns(&self, class: &Class, placement: &Placement) -> bool {
+        if let Some(name) = &self.class {
+            return class.name == *name;
+        }
+        let mut nodes = self.from.into_iter().chain(self.to.map(|(node, _)| node));
+        let lacks_key = |(node, key)| !class.keys.is_empty() && placement.current.key_of(node) != Some(key);
+        nodes.any(|node| placement.host(node).is_some()) || self.key.is_some_and(lacks_key)
+    }
+
+    /// The classes whose earlier move must end before this one begins. The operator must never sign two memberships for one epoch.
+    pub fn waits_for(&self, catalog: &Catalog) -> Result<Vec<GroupId>, MoveError> {
+        let next = self.begin(catalog)?;
+        let is_changed = |(class, placement): &(&Class, &Placement)| {
+            class.is_changed_by_signature() && next.placement(class).target != placement.target
+        };
+        Ok(catalog.moving().filter(is_changed).map(|(class, _)| class.first_group).collect())
+    }
+
+    /// The next version, unsigned, with the targets of this move. Publish it only if [`Move::waits_for`] returns no class.
+    pub fn begin(&self, catalog: &Catalog) -> Result<Catalog, MoveError> {
+        let mut next = catalog.successor();
+        if let Some((node, _)) = self.to.filter(|(node, _)| catalog.has_departed(*node)) {
+            return Err(MoveError::Departed(node));
+        }
+        if self.class.is_none() {
+            next.nodes_changed = next.version;
+            if let Some(node) = self.from.filter(|node| !catalog.has_departed(*node)) {
+                next.departed.retain(|last| last.position() != node.position());
+                next.departed.push(node);
+                next.departed.sort_by_key(|last| last.position());
+            }
+        }
+        for class in self.classes(catalog)? {
+            let before = catalog.placement(class);
+            let after = self.place(class, &before, next.version)?;
+            if after != *before {
+                next.placements.insert(class.first_group, Arc::new(after));
+            }
+        }
+        let bytes = next.encode().len() + SIGNATURE_BYTES;
+        if CATALOG_BYTES_MAX < bytes { Err(MoveError::TooLarge(bytes)) } else { Ok(next) }
+    }
+
+    fn classes<'a>(&self, catalog: &'a Catalog) -> Result<Vec<&'a Class>, MoveError> {
+        let Some(name) = &self.class else {
+            // Its members were chosen from the nodes before this move.
+            if let Some(class) = catalog.classes.iter().find(|class| class.state == ClassState::Creating) {
+                return Err(MoveError::Creating(class.name.clone()));
+            }
+            return Ok(catalog.active().filter(|class| !class.placed_ids().is_empty()).collect());
+        };
+        match catalog.active().find(|class| class.name == *name) {
+            None => Err(MoveError::NoSuchClass(name.clone())),
+            Some(class) if class.first_group == GROUP_ONE => Err(MoveError::DefaultClass),
+            Some(class) => Ok(vec![class]),
+        }
+    }
+
+    /// The placement of one class after this move has begun in `version`.
+    fn place(&self, class: &Class, before: &Placement, version: u64) -> Result<Placement, MoveError> {
+        let (mut hosts, mut goal) = (before.hosts.clone(), before.goal().clone());
+        let role_of = |node: MemberId| before.host(node).and_then(|_| before.goal().role_of(node.position()));
+        let is_chosen = self.class.is_some() || class.first_group == GROUP_ONE;
+        let replaced = self.from.and_then(|node| Some((node.position(), role_of(node)?)));
+        if let Some((position, _)) = replaced {
+            goal.remove(position);
+        }
+        let joins = match (self.to, replaced) {
+            (Some((node, _)), Some((_, role))) if role_of(node) != Some(MemberRole::Voter) => Some((node, role)),
+            (Some(joins), None) if is_chosen && self.from.is_none() => Some(joins),
+            _ => None,
+        };
+        let not_member = |node| MoveError::NotMember { class: class.name.clone(), node, members: before.goal().members };
+        if let Some((node, role)) = joins {
+            match role_of(node) {
+                None if self.must_be_member => return Err(not_member(node)),
+                None => hosts.push(goal.add(class, before, (node, role), version)?),
+                Some(MemberRole::Learner) if role == MemberRole::Voter => goal.learners.remove(node.position()),
+                Some(held) if held == role => (),
+                Some(held) => {
+                    return Err(MoveError::OtherRole { class: class.name.clone(), node, role: held.name() });
+                }
+            }
+        }
+        // A repeated command finds the node gone, and its successor there.
+        if let Some(node) = self.from.filter(|_| self.class.is_some() && replaced.is_none())
+            && !(goal.retired.contains(node.position()) && self.to.is_none_or(|(to, _)| role_of(to).is_some()))
+        {
+            return Err(not_member(node));
+        }
+        if class.protocol.capabilities().is_byzantine() {
+            goal.faulty = self.faulty.filter(|_| is_chosen).unwrap_or(goal.faulty);
+            self.key.into_iter().for_each(|(node, key)| goal.set_key(node, key));
+        }
+        if goal == *before.goal() {
+            return Ok(before.clone());
+        }
+        goal.keys.retain(|(node, _)| self.nodes.or(goal.members).contains(*node));
+        goal.epoch = before.current.epoch + 1;
+        goal.check(class)?;
+        hosts.sort_by_key(|host| host.node.position());
+        Ok(Placement { hosts, current: before.current.clone(), target: Some(goal) })
+    }
+}
+
+impl Configuration {
+    fn remove(&mut self, position: NodeId) {
+        for set in [&mut self.members, &mut self.learners, &mut self.witnesses] {
+            set.remove(position);
+        }
+        self.retired.insert(position);
+    }
+
+    fn add(
+        &mut self,
+        class: &Class,
+        placement: &Placement,
+        (node, role): (MemberId, MemberRole),
+        version: u64,
+    ) -> Result<Host, MoveError> {
+        let (position, name) = (node.position(), || class.name.clone());
+        // A new generation would make that node delete replicas that some groups may still count on.
+        if let Some(host) = placement.hosts.iter().find(|host| host.node.position() == position) {
+            return Err(MoveError::StillHost { class: name(), node: host.node });
+        }
+        if role != MemberRole::Voter && class.is_changed_by_signature() {
+            return Err(MoveError::Role { class: name(), protocol: class.protocol.name(), role: role.name() });
+        }
+        let member = u32::try_from(version).ok().and_then(|generation| MemberId::at(position, generation));
+        let member = member.ok_or(MoveError::Exhausted(version))?;
+        self.members.insert(position);
+        self.retired.remove(position);
+        self.learners.extend((role == MemberRole::Learner).then_some(position));
+        self.witnesses.extend((role == MemberRole::Witness).then_some(position));
+        self.wide_ids.retain(|id| id.position() != position);
+        self.wide_ids.push(member);
+        self.wide_ids.sort_by_key(|id| id.position());
+        Ok(Host { node, member })
+    }
+
+    fn set_key(&mut self, node: NodeId, key: VerifyingKey) {
+        self.keys.retain(|(other, _)| *other != node);
+        self.keys.push((node, key));
+        self.keys.sort_by_key(|(node, _)| *node);
+    }
+
+    /// Refuses a target that no group of the class could reach.
+    fn check(&self, class: &Class) -> Result<(), MoveError> {
+        let (name, capabilities) = (class.name.clone(), class.protocol.capabilities());
+        let (data, witnesses) = (self.voters().without(self.witnesses).len(), self.witnesses.len());
+        let has_own_key = |node: &NodeId| {
+            let is_unique = |key| self.keys.iter().filter(|(_, other)| *other == key).count() == 1;
+            self.key_of(*node).is_some_and(|key| key.is_valid() && is_unique(key))
+        };
+        let signers: NodeSet = self.members.iter().chain(self.keys.iter().map(|(node, _)| *node)).collect();
+        if !capabilities.is_reconfigurable() {
+            Err(MoveError::Fixed { class: name, protocol: class.protocol.name() })
+        } else if data == 0 {
+            Err(MoveError::NoVoter(name))
+        } else if 1 < witnesses || (witnesses == 1 && data < 2) {
+            Err(MoveError::Witnesses { class: name, data, witnesses })
+        } else if self.members.len() <= 3 * usize::from(self.faulty) {
+            Err(MoveError::TooFewMembers { class: name, count: self.members.len(), faulty: self.faulty })
+        } else if let Some(node) = signers.iter().find(|node| capabilities.is_byzantine() && !has_own_key(node)) {
+            Err(MoveError::Key { class: name, node })
+        } else {
+            Ok(())
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,244 @@
+//! The replica agent's part in moving groups between nodes.
+//!
+//! - It takes each group one step towards the target of its placement when the operator asks ([`MoveRequest`]).
+//! - It chooses whether this node's batches go through its replica or through a client ([`Path`]). A node is a client while it joins and
+//!   while it leaves, so no batch waits for a replica that is behind or is about to be removed.
+
+use super::ReplicaAgent;
+use crate::groups::{Group, Groups};
+use crate::replica::remote::Remote;
+use crate::replica::seat::Seat;
+use quorate_core::base::{GROUP_ONE, GroupId, Instant, NodeId, Stamp};
+use quorate_core::catalog::Configuration;
+use quorate_core::crypto::{Signature, SigningKey};
+use quorate_core::protocol::{Lead, Unfit};
+use quorate_core::wire::hop::{Opened, Outgoing};
+use quorate_core::wire::members::{Amendment, MemberRole};
+use quorate_core::wire::{Batch, Message, forward};
+use std::collections::BTreeSet;
+
+/// One round of a move, for some groups of a shard.
+pub struct MoveRequest {
+    /// The version of the catalog whose targets are meant. A node with another version does nothing.
+    pub(crate) version: u64,
+    /// The groups, each with the operator's signature if it is to be submitted in this round.
+    pub(crate) groups: Vec<(GroupId, Option<Signature>)>,
+    /// Receives a report for each of them that has a replica here.
+    pub(crate) answer: Box<dyn FnOnce(Vec<MoveReport>) + Send>,
+}
+
+/// How far one replica has come in a move.
+#[derive(Debug)]
+pub struct MoveReport {
+    pub(crate) group: GroupId,
+    /// The target is committed, and under a Byzantine-tolerant protocol this replica also has the state from which its epoch begins.
+    pub(crate) is_done: bool,
+    /// What the group waits for, if this replica knows.
+    pub(crate) note: Option<String>,
+}
+
+/// Where a batch of this node goes.
+pub(super) enum Path<'a> {
+    Replica,
+    Client(&'a mut Remote),
+    /// The client is full, or the other path still has batches, which this one must not overtake.
+    Wait,
+}
+
+/// The hosted groups of a shard in which this node is not simply a member.
+#[derive(Default)]
+pub(super) struct Transitions {
+    /// Those that are moving, and those in which it is a witness.
+    pub groups: BTreeSet<GroupId>,
+    /// The peers that a joining replica has asked for epoch certificates in this period of the monitor.
+    pub asked: BTreeSet<(GroupId, NodeId)>,
+    /// The groups of which this process has deleted a replica.
+    deleted: BTreeSet<GroupId>,
+}
+
+impl Transitions {
+    pub fn follow(&mut self, groups: &Groups, shard: u8) {
+        let is_changing = |group: &Group| group.placement.target.is_some() || !group.is_settled_member();
+        let hosted = groups.hosted(shard).filter(|group| group.id != GROUP_ONE);
+        self.groups = hosted.filter(|group| is_changing(group)).map(|group| group.id).collect();
+        self.deleted.extend(&groups.retiring);
+        self.deleted.retain(|id| groups.all.contains_key(id));
+    }
+}
+
+impl<E: Lead + Send> ReplicaAgent<E> {
+    /// The path for a batch of a group other than group 1.
+    #[inline]
+    pub(super) fn choose_path(&mut self, now: Instant, id: GroupId) -> Path<'_> {
+        let is_steady = self.hosting.as_ref().is_none_or(|hosting| !hosting.is_in_transition(id));
+        if is_steady && self.shard.seat(id).is_some() {
+            return Path::Replica;
+        }
+        // The shard refuses the batches of a group that does not exist.
+        let Some((group, hosting)) = self.find(now, id).zip(self.hosting.as_mut()) else { return Path::Replica };
+        match self.shard.seat(id) {
+            Some(seat) if can_serve(&group, seat) => {
+                if hosting.remotes.is_busy(id) { Path::Wait } else { Path::Replica }
+            }
+            Some(seat) if seat.waiting() != (0, 0) => Path::Wait,
+            _ => match hosting.remotes.client(&group, hosting.replicas.keys()) {
+                remote if remote.has_room() => Path::Client(remote),
+                _ => Path::Wait,
+            },
+        }
+    }
+
+    /// Shows a message to the group's client, if there is one. Returns whether the message was for the client alone.
+    pub(super) fn show_client(&mut self, now: Instant, opened: &Opened) -> bool {
+        let Some(hosting) = &mut self.hosting else { return false };
+        let protocol = hosting.groups.all.get(&opened.group).map(|group| group.class.protocol);
+        let Some((remote, protocol)) = hosting.remotes.existing(opened.group).zip(protocol) else { return false };
+        match &opened.message {
+            Message::Forward(message @ (forward::Message::Replied(_) | forward::Message::Refused { .. })) => {
+                // The replica may still wait for other members to confirm its replies.
+                let is_own = !remote.is_idle() && matches!(message, forward::Message::Refused { .. });
+                remote.receive(now, opened.from, message.clone());
+                is_own
+            }
+            message => {
+                protocol.certificate_in(message).into_iter().for_each(|shown| remote.certified(now, shown));
+                false
+            }
+        }
+    }
+
+    /// A joining replica that the members address has been admitted in an epoch that it does not know. It asks how that epoch began.
+    pub(super) fn request_certificates(&mut self, opened: &Opened) {
+        let (id, to) = (opened.group, opened.from);
+        let Some((hosting, seat)) = self.hosting.as_mut().zip(self.shard.seat(id)) else { return };
+        let Some(group) = hosting.groups.all.get(&id) else { return };
+        if !matches!(opened.message, Message::Forward(_))
+            && group.replica.is_some_and(|me| !seat.members().contains(me.position()))
+            && !group.is_settled_member()
+            && let Some(message) = group.class.protocol.certificate_request(seat.engine.epoch().0)
+            && hosting.transitions.asked.insert((id, to))
+        {
+            self.effects.outgoing.push(Outgoing { to, group: id, message });
+        }
+    }
+
+    /// Whether an earlier replica of this process may have put batches into the group's log.
+    pub(super) fn has_had_replica(&self, group: GroupId) -> bool {
+        self.hosting.as_ref().is_some_and(|hosting| hosting.transitions.deleted.contains(&group))
+    }
+
+    /// Gives the key of a rotation to every replica and client.
+    pub(super) fn hold(&mut self, key: &SigningKey) {
+        if let Some(hosting) = &mut self.hosting {
+            hosting.replicas.hold(key.clone());
+            hosting.remotes.hold(key);
+        }
+        let groups: Vec<GroupId> = self.shard.seats().map(|(group, _)| group).collect();
+        groups.into_iter().for_each(|group| self.shard.hold(group, key.clone()));
+    }
+
+    /// Takes each group of the request one step further if this replica can, and reports on it.
+    pub(super) fn advance_moves(&mut self, now: Instant, clock: Stamp, request: MoveRequest) {
+        let MoveRequest { version, groups, answer } = request;
+        self.follow_directory(now);
+        if self.hosting.as_ref().is_none_or(|hosting| hosting.groups.catalog.version != version) {
+            return answer(Vec::new());
+        }
+        let report = |(id, signature)| {
+            let group = self.find(now, id).filter(|_| id != GROUP_ONE)?;
+            let (target, seat) = (group.placement.target.as_ref()?, self.shard.seat(id)?);
+            let (is_done, step) = match group.class.is_changed_by_signature() {
+                true => signed_step(&group, target, seat, (version, signature)),
+                false => joint_step(&group, target, seat),
+            };
+            if let Some(to) = step.successor {
+                self.shard.transfer(now, id, Some(to));
+            }
+            if let Some(batch) = step.request {
+                self.shard.amend(now, clock, id, batch);
+            }
+            Some(MoveReport { group: id, is_done, note: step.refusal.map(|why| why.to_string()) })
+        };
+        answer(groups.into_iter().filter_map(report).collect());
+    }
+}
+
+/// Whether this node's batches should go through its replica.
+fn can_serve<E: Lead>(group: &Group, seat: &Seat<E>) -> bool {
+    let Some(me) = group.replica else { return false };
+    match group.placement.goal().role_of(me.position()) {
+        Some(MemberRole::Witness) => false,
+        Some(_) if group.is_settled_member() => true,
+        // A client cannot reach the replica on its own node, so a leader always serves.
+        Some(_) => {
+            let has_joined = seat.engine.membership().is_some_and(|(membership, base)| {
+                let is_listed = membership.nodes().contains(me.position());
+                is_listed && membership.id_at(me.position()) == me && base.slot <= seat.applied
+            });
+            has_joined || seat.engine.is_leader()
+        }
+        None => seat.engine.is_leader() && !seat.engine.is_witness(),
+    }
+}
+
+/// What one replica does in a round.
+#[derive(Default)]
+struct Step {
+    /// A leader that is to leave hands over first, so that its own batches are answered before it is removed.
+    successor: Option<NodeId>,
+    request: Option<Batch>,
+    refusal: Option<Unfit>,
+}
+
+impl Step {
+    fn submit<E: Lead>(seat: &Seat<E>, batch: Batch) -> Step {
+        match seat.engine.judge(&batch) {
+            Ok(()) => Step { request: Some(batch), ..Step::default() },
+            Err(why) => Step { refusal: Some(why), ..Step::default() },
+        }
+    }
+}
+
+/// Whether the target is reached, and the next step, where every member submits the operator's signed request.
+fn signed_step<E: Lead>(
+    group: &Group,
+    target: &Configuration,
+    seat: &Seat<E>,
+    (number, signature): (u64, Option<Signature>),
+) -> (bool, Step) {
+    let engine = &seat.engine;
+    if target.epoch <= engine.epoch().0 {
+        return (engine.membership().is_some_and(|(_, base)| base.slot <= seat.applied), Step::default());
+    }
+    let is_member = group.replica.is_some_and(|me| seat.members().contains(me.position()));
+    let Some(signature) = signature.filter(|_| is_member && engine.coming().is_none()) else {
+        return (false, Step::default());
+    };
+    let batch = Batch { signature, ..group.amendment(target).batch(number) };
+    let is_leaving = group.replica.is_some_and(|me| !target.members.contains(me.position()));
+    let successor = engine.heir().filter(|_| is_leaving && engine.is_leader());
+    (false, Step { successor, ..Step::submit(seat, batch) })
+}
+
+/// The same under joint consensus, where only the leader acts.
+fn joint_step<E: Lead>(group: &Group, target: &Configuration, seat: &Seat<E>) -> (bool, Step) {
+    let (engine, initial) = (&seat.engine, group.class.membership());
+    let now = engine.membership().map_or(&initial, |(now, _)| now);
+    if target.is_reached_by(now) {
+        return (true, Step::default());
+    }
+    if !engine.is_leader() || engine.is_transferring() || engine.coming().is_some() || now.is_joint() {
+        return (false, Step::default());
+    }
+    let next = target.step_from(now);
+    let is_leaving = group.replica.is_some_and(|me| next.leaving.contains(me.position()));
+    let step = Step::submit(seat, Amendment::immediate(group.cluster(), next).batch(1));
+    let staying = now.voters().and(target.voters()).without(target.witnesses);
+    let successor = engine.followers().into_iter().filter(|follower| staying.contains(follower.id));
+    match successor.max_by_key(|follower| (follower.heard, follower.matched)) {
+        Some(to) if is_leaving && step.request.is_some() && engine.commit() <= to.matched => {
+            (false, Step { successor: Some(to.id), ..Step::default() })
+        }
+        _ => (false, step),
+    }
+}
