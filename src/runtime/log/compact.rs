@@ -147,6 +147,10 @@ impl Log {
             .front()
             .is_some_and(|next| filling.is_none_or(|filling| filling.sequence != next.sequence))
     }
+    /// Whether a step of preparing a segment is in flight.
+    pub(super) fn is_preparing(&self) -> bool {
+        self.preparing.as_ref().is_some_and(|preparing| preparing.in_flight.is_some())
+    }
     /// This segment is in use: it gets no more zeros.
     pub(super) fn leave_as_it_is(&mut self, sequence: u32) {
         self.preparing.take_if(|preparing| preparing.sequence == sequence);

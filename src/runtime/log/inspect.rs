@@ -395,7 +395,7 @@ impl fmt::Display for Line {
 }
 
 /// The files, read through the page cache.
-struct Files {
+pub(super) struct Files {
     files: BTreeMap<u16, (File, u64)>,
     window: Vec<u8>,
     /// File and offset of the window.
@@ -403,7 +403,7 @@ struct Files {
 }
 
 impl Files {
-    fn open(directory: &Path) -> Result<Files, LogError> {
+    pub(super) fn open(directory: &Path) -> Result<Files, LogError> {
         let io = |error| LogError::Io { file: directory.to_path_buf(), error };
         let mut files = BTreeMap::new();
         for entry in std::fs::read_dir(directory).map_err(io)? {

@@ -40,6 +40,7 @@ mod files;
 pub mod index;
 pub mod inspect;
 mod live;
+pub mod offline;
 pub mod record;
 pub mod recover;
 mod retire;

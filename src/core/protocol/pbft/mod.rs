@@ -106,7 +106,7 @@ use view_change::Changing;
 const NUMBER_MAX: u64 = 1 << 62;
 
 /// The lane of batches that order reads: they carry no commands, and the store never sees their origin.
-const READ_LANE: u8 = u8::MAX;
+pub(super) const READ_LANE: u8 = u8::MAX;
 
 /// Something of the own that counts once it is durable.
 #[derive(Clone, Copy, Debug, PartialEq)]

@@ -1,0 +1,177 @@
+//! Writes and reads a group's log records without a core, for commands that make a new cluster from old data.
+//!
+//! [`seed_position`] and [`seed_records`] make a group begin at a snapshot. [`LogTail`] finds the entries that one replica's log holds.
+
+use super::pbft::READ_LANE;
+use super::registry::Settings;
+use super::{Hole, ProtocolKind};
+use crate::base::{Digest, Slot, Term};
+use crate::wire::hop::SnapshotId;
+use crate::wire::pbft::{self, NULL, Note, Vote};
+use crate::wire::{Entry, Record};
+use std::collections::BTreeMap;
+
+/// The slot and term of a snapshot from which all members of a new group start.
+pub fn seed_position(protocol: ProtocolKind, settings: &Settings) -> (Slot, Term) {
+    match protocol.checkpoints(settings) {
+        Some(schedule) => (Slot(schedule.snapshot_every), Term::ZERO),
+        None => (Slot(1), Term(1)),
+    }
+}
+
+/// The log of a replica that has that snapshot, whose state has `digest`. With it, a replica that lacks the snapshot refuses to start.
+pub fn seed_records(protocol: ProtocolKind, id: SnapshotId, digest: Digest) -> Vec<Record> {
+    let SnapshotId { group, slot, term, stamp } = id;
+    let first = match protocol {
+        ProtocolKind::Raft => Record::Vote { group, term, vote: None },
+        ProtocolKind::Pbft => Record::Pbft {
+            group,
+            note: Note::Checkpoint { vote: Vote { slot, digest }, stable: true, kept: true },
+        },
+    };
+    vec![first, Record::Floor { group, slot, term, stamp, reset: false }]
+}
+
+/// The entries of one group in one replica's log, committed or not.
+#[derive(Default)]
+pub struct LogTail {
+    floor: Slot,
+    slots: BTreeMap<Slot, Candidates>,
+}
+
+#[derive(Default)]
+struct Candidates {
+    values: Vec<(Digest, Entry)>,
+    /// The committed value, or else the one that was accepted last.
+    chosen: Digest,
+    is_committed: bool,
+}
+
+/// The entries that follow a snapshot.
+#[derive(Debug, Default, PartialEq)]
+pub struct Continuation {
+    /// Consecutive entries from the slot after the snapshot.
+    pub entries: Vec<Entry>,
+    /// How many of them, from the first on, the log records as committed. Some protocols record none.
+    pub committed: usize,
+    /// The number of later slots that cannot be applied, because the log lacks an entry before them.
+    pub unusable: usize,
+}
+
+impl LogTail {
+    /// Takes the group's next record, in the order of writing.
+    pub fn record(&mut self, record: Record) {
+        match record {
+            Record::Entry { entry, .. } => {
+                self.slots.split_off(&entry.slot);
+                self.accept(entry, Digest::default(), false);
+            }
+            Record::Floor { slot, reset, .. } => {
+                self.floor = self.floor.max(slot);
+                self.slots = if reset { BTreeMap::new() } else { self.slots.split_off(&slot.next()) };
+            }
+            Record::Pbft { note: Note::PrePrepared { entry, .. }, .. } => {
+                self.accept(entry.clone(), pbft::digest(&entry), false);
+            }
+            Record::Pbft { note: Note::Learned { entry }, .. } => {
+                self.accept(entry.clone(), pbft::digest(&entry), true);
+            }
+            Record::Pbft { note: Note::Assigned { vote, .. } | Note::Prepared { vote, .. }, .. } => {
+                self.choose(vote, false);
+            }
+            Record::Pbft { note: Note::Committed { vote }, .. } => self.choose(vote, true),
+            _ => {}
+        }
+    }
+
+    fn accept(&mut self, entry: Entry, digest: Digest, is_committed: bool) {
+        self.choose(Vote { slot: entry.slot, digest }, is_committed);
+        self.slots.entry(entry.slot).or_default().values.push((digest, entry));
+    }
+
+    fn choose(&mut self, vote: Vote, is_committed: bool) {
+        let candidates = self.slots.entry(vote.slot).or_default();
+        if !candidates.is_committed {
+            (candidates.chosen, candidates.is_committed) = (vote.digest, is_committed);
+        }
+    }
+
+    /// The entries after `snapshot`. It fails if the log was compacted beyond that snapshot.
+    pub fn after(&self, protocol: ProtocolKind, snapshot: SnapshotId) -> Result<Continuation, Hole> {
+        if snapshot.slot < self.floor {
+            return Err(Hole::Snapshot { floor: self.floor, snapshot: snapshot.slot });
+        }
+        let entry_at = |slot| self.slots.get(&slot).and_then(|found| found.entry(protocol, slot));
+        let mut found = Continuation::default();
+        // A crash can come between the installation of a snapshot and the record that voids a conflicting log.
+        if entry_at(snapshot.slot).is_none_or(|entry| entry.term == snapshot.term) {
+            found.entries = (snapshot.slot.0 + 1..).map_while(|slot| entry_at(Slot(slot))).collect();
+            let later = || self.slots.range(snapshot.slot.next()..).map(|(_, candidates)| candidates);
+            found.committed = later().take(found.entries.len()).take_while(|one| one.is_committed).count();
+            found.unusable = later().count() - found.entries.len();
+        }
+        Ok(found)
+    }
+}
+
+impl Candidates {
+    /// The chosen entry as a store would get it.
+    fn entry(&self, protocol: ProtocolKind, slot: Slot) -> Option<Entry> {
+        let value =
+            self.values.iter().find(|(digest, _)| *digest == self.chosen).map(|(_, entry)| entry.clone());
+        let empty = Entry { slot, ..Entry::default() };
+        match (protocol, value) {
+            (ProtocolKind::Pbft, None) if self.chosen == NULL => Some(empty),
+            (ProtocolKind::Pbft, Some(read)) if read.origin.lane == READ_LANE => {
+                Some(Entry { stamp: read.stamp, ..empty })
+            }
+            (_, value) => value,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::{GROUP_ONE, Stamp, View};
+
+    fn entry(slot: u64, term: u64, stamp: u64) -> Entry {
+        Entry { slot: Slot(slot), term: Term(term), stamp: Stamp(stamp), ..Entry::default() }
+    }
+
+    fn snapshot(slot: u64, term: u64) -> SnapshotId {
+        SnapshotId { slot: Slot(slot), term: Term(term), ..SnapshotId::default() }
+    }
+
+    #[test]
+    fn a_raft_tail_follows_truncations_and_must_agree_with_its_snapshot() {
+        let (mut tail, group, raft) = (LogTail::default(), GROUP_ONE, ProtocolKind::Raft);
+        for (slot, term) in [(1, 1), (2, 1), (3, 1), (4, 1), (5, 1), (3, 2), (4, 2)] {
+            tail.record(Record::Entry { group, entry: entry(slot, term, 0) });
+        }
+        tail.record(Record::Floor { group, slot: Slot(1), term: Term(1), stamp: Stamp(0), reset: false });
+        assert_eq!(tail.after(raft, snapshot(2, 1)).unwrap().entries, [entry(3, 2, 0), entry(4, 2, 0)]);
+        assert_eq!(tail.after(raft, snapshot(3, 3)).unwrap(), Continuation::default());
+        assert!(tail.after(raft, snapshot(0, 0)).is_err());
+    }
+
+    #[test]
+    fn a_pbft_tail_prefers_committed_values_and_ends_at_a_gap() {
+        let (mut tail, view) = (LogTail::default(), View::ZERO);
+        let vote = |entry: &Entry| Vote { slot: entry.slot, digest: pbft::digest(entry) };
+        for note in [
+            Note::PrePrepared { view, entry: entry(1, 0, 10) },
+            Note::Committed { vote: vote(&entry(1, 0, 10)) },
+            Note::PrePrepared { view, entry: entry(1, 0, 11) },
+            Note::PrePrepared { view, entry: entry(2, 0, 20) },
+            Note::Assigned { view, vote: Vote { slot: Slot(2), digest: NULL } },
+            Note::PrePrepared { view, entry: entry(3, 0, 30) },
+            Note::PrePrepared { view, entry: entry(5, 0, 50) },
+        ] {
+            tail.record(Record::Pbft { group: GROUP_ONE, note });
+        }
+        let entries = vec![entry(1, 0, 10), entry(2, 0, 0), entry(3, 0, 30)];
+        let found = tail.after(ProtocolKind::Pbft, snapshot(0, 0)).unwrap();
+        assert_eq!(found, Continuation { entries, committed: 1, unusable: 1 });
+    }
+}
