@@ -1,5 +1,6 @@
 //! `quorate ctl`: asks running nodes over their service planes.
 
+use super::backup::take::{self, BackupArgs};
 use super::chosen_group::{ChosenGroup, Listed};
 use super::evidence::{self, EvidenceArgs};
 use super::exit::{Exit, Failure};
@@ -58,6 +59,8 @@ enum Ask {
     Evidence(EvidenceArgs),
     /// Show the cluster's feature level and what each member supports, or raise it without dead members
     FeatureLevel(LevelArgs),
+    /// Write a backup of all groups to a file while the cluster serves
+    Backup(BackupArgs),
     /// Show the leader, or transfer leadership
     Leader {
         #[command(subcommand)]
@@ -117,6 +120,10 @@ pub fn run(args: &CtlArgs, output: Output) -> Result<(), Failure> {
         Ask::FeatureLevel(what) => {
             feature_level::run(what, &nodes.addresses, || nodes.token(what.token_file.as_ref()), output)
         }
+        Ask::Backup(what) => {
+            let token = nodes.token(what.token_file.as_ref())?;
+            take::run(what, &nodes.addresses, nodes.config.as_ref(), &token, output)
+        }
         Ask::Leader { change: None } => leader(&nodes.ask()?, output),
         Ask::Leader { change: Some(LeaderAsk::Transfer { to, token_file }) } => {
             transfer(&nodes, *to, nodes.token(token_file.as_ref())?, output)
@@ -160,7 +167,7 @@ impl Nodes {
 
     /// The admin token in `file`, or in the file that the configuration names.
     fn token(&self, file: Option<&PathBuf>) -> Result<Token, Failure> {
-        let message = "this change needs the admin token; pass --token-file FILE or --config FILE";
+        let message = "this command needs the admin token; pass --token-file FILE or --config FILE";
         let path = file.or(self.token_file.as_ref()).ok_or_else(|| Failure::new(Exit::Usage, message))?;
         Token::read(path).map_err(|error| Failure::new(Exit::Io, error.to_string()))
     }

@@ -139,6 +139,11 @@ pub(super) fn create_with(args: &InitArgs, topology: &Topology) -> Result<Layout
     plan.write()
 }
 
+/// Checks the arguments of `create_with`, and writes nothing.
+pub(super) fn check(args: &InitArgs, topology: &Topology) -> Result<(), Failure> {
+    Plan::new(&InitArgs { hosts: hosts::names(args, 1)?, ..args.clone() }, topology.clone()).map(drop)
+}
+
 /// Finds the cluster that an earlier `create` left in `dir`, by the configuration of its first node.
 pub fn open(dir: &Path) -> Result<Layout, Failure> {
     let dir = std::path::absolute(dir).map_err(|e| Failure::io(dir, "resolve the path", &e))?;
@@ -167,7 +172,7 @@ impl Layout {
         Ok(config::Layers::from_file(&self.nodes[0].config)?.resolve()?)
     }
 
-    fn to_text(&self, groups: &str) -> String {
+    pub(super) fn to_text(&self, groups: &str) -> String {
         let mut text =
             format!("cluster {} of {} nodes in {}\n\n", self.cluster, self.nodes.len(), self.dir.display());
         text += &self.table();

@@ -2,6 +2,7 @@
 
 mod log;
 
+use super::backup::verify::{self, VerifyArgs};
 use super::exit::{Exit, Failure};
 use super::output::{Output, put};
 use clap::{Args, Subcommand};
@@ -27,6 +28,8 @@ pub enum InspectCommand {
     Snapshot(SnapshotArgs),
     /// Show the node's identity and how often it has started
     Superblock(DirArgs),
+    /// Verify and summarize a backup without restoring it
+    Backup(VerifyArgs),
 }
 
 /// The arguments of an `inspect` subcommand that takes only a directory.
@@ -115,6 +118,7 @@ pub fn run(command: &InspectCommand, output: Output) -> Result<(), Failure> {
     match command {
         InspectCommand::Log(args) => log::run(args, output),
         InspectCommand::Snapshot(args) => snapshots(&args.dir, &args.selection, output),
+        InspectCommand::Backup(args) => verify::run(args, output),
         InspectCommand::Superblock(args) => superblock(&args.dir, output),
     }
 }

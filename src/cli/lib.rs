@@ -3,6 +3,7 @@
 //!
 //! Nothing here is part of the data plane.
 
+mod backup;
 pub mod bench;
 pub mod check;
 mod choices;
@@ -70,6 +71,10 @@ enum Command {
         #[command(flatten)]
         topology: topology::Topology,
     },
+    /// Create a new cluster from a backup
+    Restore(backup::restore::RestoreArgs),
+    /// Create a new cluster from a survivor's data, after a quorum is lost for good
+    ForceNewCluster(backup::force::ForceArgs),
     /// Create an operator key, which a cluster needs before it can get PBFT groups
     Keygen(keygen::KeygenArgs),
     /// Run one node until SIGTERM or SIGINT
@@ -88,7 +93,7 @@ enum Command {
     Client(client::ClientArgs),
     /// Query and administer a running cluster
     Ctl(ctl::CtlArgs),
-    /// Read and verify the data directory of a stopped node
+    /// Read and verify the data directory of a stopped node, or a backup
     #[command(subcommand)]
     Inspect(inspect::InspectCommand),
     /// Check a node's configuration, or show its settings
@@ -153,6 +158,8 @@ impl Cli {
                 }
                 None => init::run_with(args, topology, self.output),
             },
+            Command::Restore(args) => backup::restore::run(args, self.output),
+            Command::ForceNewCluster(args) => backup::force::run(args, self.output),
             Command::Keygen(args) => keygen::run(args, self.output),
             Command::Start(args) => start::run(args, self.output),
             Command::Demo(args) => demo::run(args, self.output),

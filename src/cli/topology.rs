@@ -64,7 +64,7 @@ impl Topology {
     }
 }
 
-fn shards(text: &str) -> Result<u8, String> {
+pub(super) fn shards(text: &str) -> Result<u8, String> {
     match units::integer(text).map_err(|why| why.to_string())? {
         count if (1..=SHARDS_MAX as u64).contains(&count) => Ok(count as u8),
         _ => Err(format!("it must be from 1 to {SHARDS_MAX}; choose at most the number of cores")),

@@ -2,6 +2,7 @@
 
 mod shard;
 mod snapshot_files;
+pub(crate) mod survivor;
 
 pub(crate) use shard::Recovered;
 pub use shard::{BootedShard, boot_shard};

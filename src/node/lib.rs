@@ -6,6 +6,7 @@
 
 pub mod admin;
 pub mod apply;
+pub mod backup;
 pub mod groups;
 pub mod replica;
 

@@ -4,6 +4,7 @@ use super::Options;
 use super::fields::FIELD_OVERHEAD;
 use super::format::Header;
 use super::load::{Damage, Parser, Sink};
+use super::named::records::is_hidden;
 use super::record::RECORD_OVERHEAD;
 use super::table::key_check;
 use quorate_core::base::{Body, Stamp};
@@ -22,6 +23,8 @@ pub struct Summary {
     pub strings: u64,
     /// Keys with a hash.
     pub hashes: u64,
+    /// Those of the keys that are records of named commands, which clients do not see.
+    pub hidden: u64,
     /// Fields of all hashes.
     pub fields: u64,
     /// Keys with a deadline.
@@ -106,6 +109,7 @@ pub(super) struct Counter {
 impl Counter {
     fn record(&mut self, key: &[u8], deadline: Stamp) {
         let stamp = self.summary.header.map_or(Stamp::ZERO, |h| h.id.stamp);
+        self.summary.hidden += u64::from(is_hidden(key));
         self.summary.deadlines += u64::from(deadline != Stamp::ZERO);
         self.summary.expired += u64::from(deadline != Stamp::ZERO && deadline <= stamp);
         self.summary.memory += key.len() as u64 + RECORD_OVERHEAD;

@@ -33,7 +33,7 @@ const EXPIRING_BYTES_MIN: usize = 24;
 /// The keys of one group, with their values, deadlines and watches.
 pub struct Keyspace {
     options: Options,
-    state: State,
+    pub(super) state: State,
     authority: Option<Authority>,
     /// The digest of the sessions, watches and routing, for the digest in progress.
     head_digest: Digest,

@@ -88,6 +88,8 @@ pub(super) struct Table {
     deadlines: Deadlines,
     digesting: Digesting,
     saving: Option<Box<Saving>>,
+    /// A second snapshot in progress, for a backup.
+    export: Option<Box<Saving>>,
     graveyard: Graveyard,
     /// Invariant: every bucket that has records. FLUSHALL looks at these, so that it costs no more than what it takes out cost.
     used: Bits,
@@ -111,6 +113,7 @@ impl Table {
             deadlines: Deadlines::default(),
             digesting: Digesting::new(1 << bits),
             saving: None,
+            export: None,
             graveyard: Graveyard::default(),
             used: Bits::new(1 << bits),
             watches: Watches::default(),
@@ -278,6 +281,7 @@ impl Table {
     /// must not be ahead of the dropping.
     pub fn clear(&mut self) {
         let waits = self.digesting.waits() || self.saving.as_ref().is_some_and(|saving| saving.waits());
+        let waits = waits || self.export.as_ref().is_some_and(|export| export.waits());
         // To drop much at once keeps everybody waiting as well; but what is to be dropped later must not gather.
         let is_dear = (waits || self.graveyard.is_empty()) && CLEARED_EACH_BYTES < self.memory;
         if self.len < self.bucket_count() / 2 && !is_dear {
@@ -308,6 +312,7 @@ impl Table {
             saving.freeze(&buckets);
         }
         self.digesting.freeze(&buckets);
+        self.export.iter_mut().for_each(|export| export.freeze(&buckets));
         self.graveyard.bury_buckets(buckets);
     }
 
@@ -317,6 +322,7 @@ impl Table {
     }
     /// Takes over what an abandoned table still has to drop, and its records.
     pub fn inherit(&mut self, mut other: Table) {
+        other.replace_export(None);
         other.abandon_saving();
         other.clear();
         if let Some(buckets) = other.digesting.thaw() {
@@ -374,6 +380,18 @@ impl Table {
         }
     }
 
+    /// The export in progress, and the buckets for its next step.
+    pub fn export(&mut self) -> Option<(&mut Saving, &[Bucket])> {
+        Some((self.export.as_deref_mut()?, &self.buckets))
+    }
+    /// Ends the export in progress, and begins `next`.
+    pub fn replace_export(&mut self, next: Option<Saving>) {
+        let previous = std::mem::replace(&mut self.export, next.map(Box::new));
+        if let Some(buckets) = previous.and_then(|export| export.into_frozen()) {
+            self.graveyard.bury_buckets(buckets);
+        }
+    }
+
     /// Panics when an invariant does not hold.
     pub fn check(&self) {
         let records = || self.buckets.iter().enumerate().flat_map(|(at, b)| b.iter().map(move |r| (at, r)));
@@ -409,6 +427,9 @@ impl Table {
     fn touch(&mut self, at: usize) {
         let Some(bucket) = self.buckets.get(at) else { return };
         let written = self.digesting.before_change(at, bucket);
+        if let Some(export) = &mut self.export {
+            export.before_change(at, bucket, written);
+        }
         if let Some(saving) = &mut self.saving {
             saving.before_change(at, bucket, written);
         }

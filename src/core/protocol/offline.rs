@@ -36,6 +36,7 @@ pub fn seed_records(protocol: ProtocolKind, id: SnapshotId, digest: Digest) -> V
 #[derive(Default)]
 pub struct LogTail {
     floor: Slot,
+    is_witness: bool,
     slots: BTreeMap<Slot, Candidates>,
 }
 
@@ -80,8 +81,14 @@ impl LogTail {
                 self.choose(vote, false);
             }
             Record::Pbft { note: Note::Committed { vote }, .. } => self.choose(vote, true),
-            _ => {}
+            Record::Marker { .. } => self.is_witness = true,
+            Record::Pbft { .. } | Record::Vote { .. } | Record::Catalog { .. } | Record::Drop { .. } => {}
         }
+    }
+
+    /// Whether the log is that of a witness, which has no state to apply its entries to.
+    pub fn is_witness(&self) -> bool {
+        self.is_witness
     }
 
     fn accept(&mut self, entry: Entry, digest: Digest, is_committed: bool) {

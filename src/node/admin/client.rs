@@ -1,9 +1,10 @@
 //! The other side of `server`: a blocking HTTP client for `quorate ctl`. One request a connection, nothing that our server does not
 //! speak.
 
+use super::http::HEAD_BYTES_MAX;
 use super::status::Facts;
 use super::token::Token;
-use std::io::{self, Read, Write};
+use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
 use std::time::{Duration, Instant};
 
@@ -119,6 +120,21 @@ impl Client {
         self.accept(reply?)
     }
 
+    /// `POST path` with the token, for a response whose body ends with the connection. Each read of the body may take `wait`.
+    pub fn post_streaming(&self, path: &str, body: &[u8]) -> Result<impl Read + Send + use<>, ClientError> {
+        let broken = |error| ClientError::Broken { address: self.address.clone(), error };
+        let mut reader = BufReader::new(self.send("POST", path, body)?);
+        let (mut head, mut limited) = (Vec::new(), (&mut reader).take(HEAD_BYTES_MAX as u64));
+        while !head.ends_with(b"\r\n\r\n") && 0 < limited.read_until(b'\n', &mut head).map_err(broken)? {}
+        if !head.starts_with(b"HTTP/1.1 200 ") {
+            self.accept(self.reply(head.as_slice().chain(reader))?)?;
+            return Err(self.foreign("its reply is not a stream".into()));
+        }
+        let (buffered, stream) = (io::Cursor::new(reader.buffer().to_vec()), reader.into_inner().stream);
+        stream.set_read_timeout(Some(self.wait)).map_err(broken)?;
+        Ok(buffered.chain(BufReader::new(stream)))
+    }
+
     fn accept(&self, reply: Reply) -> Result<Reply, ClientError> {
         if (200..300).contains(&reply.status) {
             return Ok(reply);
@@ -128,6 +144,10 @@ impl Client {
     }
 
     fn exchange(&self, method: &str, path: &str, body: &[u8]) -> Result<Reply, ClientError> {
+        self.reply(self.send(method, path, body)?)
+    }
+
+    fn send(&self, method: &str, path: &str, body: &[u8]) -> Result<Timed, ClientError> {
         let broken = |error| ClientError::Broken { address: self.address.clone(), error };
         let mut stream = self.connect(Instant::now() + self.wait)?;
         let bearer = match &self.token {
@@ -140,8 +160,13 @@ impl Client {
             body.len()
         );
         stream.write_all(&[head.as_bytes(), body].concat()).map_err(broken)?;
+        Ok(stream)
+    }
+
+    fn reply(&self, stream: impl Read) -> Result<Reply, ClientError> {
+        let broken = |error| ClientError::Broken { address: self.address.clone(), error };
         let mut bytes = Vec::new();
-        (&mut stream).take(RESPONSE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(broken)?;
+        stream.take(RESPONSE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(broken)?;
         if bytes.is_empty() {
             return Err(broken(io::ErrorKind::UnexpectedEof.into()));
         }

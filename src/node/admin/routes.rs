@@ -1,5 +1,6 @@
 //! What each path answers. Facts come from the status, the board and the probe; nothing here knows of sockets.
 
+use super::backup;
 use super::context::Context;
 use super::groups;
 use super::http::{Method, Request, Response};
@@ -7,6 +8,7 @@ use super::members;
 use super::probe::{Answer, Ask};
 use super::standing;
 use super::status::{Convicted, Facts, Status};
+use crate::backup::protocol::{CAPTURE_PATH, SURVEY_PATH};
 use crate::groups::{Group, Groups};
 use bytes::Bytes;
 use quorate_core::base::hex::to_hex;
@@ -37,6 +39,8 @@ DELETE /groups/NAME           drop a group with its keys (bearer token)
 POST /catalog                 publish the next catalog, for `quorate ctl groups` (bearer token)
 POST /catalog/prepare         fence and scan a prefix, for `quorate ctl groups` (bearer token)
 POST /catalog/adopt           adopt a committed catalog, for `quorate ctl groups` (bearer token)
+POST /backup/survey           the cluster's shape, for `quorate ctl backup` (bearer token)
+POST /backup/capture          stream the state of groups, for `quorate ctl backup` (bearer token)
 ";
 
 /// Answers a request.
@@ -58,6 +62,11 @@ pub async fn answer(context: &Context, request: &Request) -> Response {
         ("/evidence", false) => Response::json(200, &evidence(&context.status)),
         ("/members", false) => members::show(context),
         ("/charters", false) => members::charters(context),
+        (SURVEY_PATH, true) => match allowed(context, request) {
+            Ok(()) => backup::survey(context).await,
+            Err(refusal) => refusal,
+        },
+        (SURVEY_PATH | CAPTURE_PATH, false) => Response::text(405, "use POST\n"),
         ("/leader/transfer" | "/members" | "/keys/next" | "/feature-level", true) => {
             match allowed(context, request) {
                 Ok(()) => change(context, request).await,
@@ -209,7 +218,7 @@ fn evidence(status: &Status) -> Value {
     json!({ "node": status.facts().node, "evidence": status.proofs().into_iter().map(one).collect::<Vec<_>>() })
 }
 
-fn allowed(context: &Context, request: &Request) -> Result<(), Response> {
+pub(super) fn allowed(context: &Context, request: &Request) -> Result<(), Response> {
     let Some(token) = &context.token else {
         return Err(Response::text(401, "this node has no admin token, so it accepts no changes\n"));
     };

@@ -1,8 +1,10 @@
 //! The HTTP server: connections on glommio, a bounded number of them, each with bounded memory and bounded patience.
 
+use super::backup::Captured;
 use super::context::Context;
 use super::http::{self, HEAD_BYTES_MAX, Malformed, Method, Request, Response};
-use super::routes::answer;
+use super::routes::{allowed, answer};
+use crate::backup::protocol::CAPTURE_PATH;
 use futures_lite::{AsyncReadExt, AsyncWriteExt};
 use glommio::GlommioError;
 use glommio::net::{TcpListener, TcpStream};
@@ -150,7 +152,14 @@ async fn converse(
                 return refuse(&mut stream, &Response::text(why.status(), format!("{why}\n")), limits).await;
             }
         };
-        let response = answer(context, &request).await;
+        let response = if request.method == Method::Post && request.path == CAPTURE_PATH {
+            match allowed(context, &request).and_then(|()| Captured::begin(context, &request)) {
+                Ok(captured) => return captured.stream(&mut stream).await,
+                Err(refusal) => refusal,
+            }
+        } else {
+            answer(context, &request).await
+        };
         counts.requests.fetch_add(1, Ordering::Relaxed);
         let out = response.to_bytes(request.keep_alive, request.method != Method::Head);
         send(&mut stream, &out, limits.transfer_wait).await?;
@@ -230,7 +239,7 @@ async fn read_some(stream: &mut TcpStream, bytes: &mut Vec<u8>, wait: Duration) 
     }
 }
 
-async fn send(stream: &mut TcpStream, bytes: &[u8], wait: Duration) -> io::Result<()> {
+pub(super) async fn send(stream: &mut TcpStream, bytes: &[u8], wait: Duration) -> io::Result<()> {
     let write = async { Ok::<_, GlommioError<()>>(stream.write_all(bytes).await) };
     match timeout(wait, write).await {
         Ok(outcome) => outcome,

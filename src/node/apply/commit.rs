@@ -119,6 +119,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         shared.latency.saturating_record(made.since(at).as_nanos() as u64);
         self.snapshots.count_entry(entry.body.len());
         self.counts.count_entry(admission);
+        self.capture_at_marker(entry.body.bytes(), true);
         shared.totals.entries += 1;
         shared.is_superseded |= is_own && admission == Admission::Stale;
         let has_replies = admission == Admission::Applied && entry.kind == EntryKind::Batch;
@@ -144,6 +145,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
 
     fn read(&mut self, shared: &mut Shared, id: u64, batch: &[u8]) {
         let Replies { bytes, ends, .. } = self.query(shared, batch);
+        self.capture_at_marker(batch, false);
         shared.answer(self.id, Answer::Read { id, replies: bytes.into(), ends });
     }
 

@@ -1,5 +1,6 @@
 //! [`Hosted`]: the state of one group in the agent. It has no rings or histograms, because a shard may have thousands of idle groups.
 
+use super::capture::Exporting;
 use super::commit::Committed;
 use super::digest::Digests;
 use super::idle::Idle;
@@ -37,6 +38,7 @@ pub(super) struct Hosted<M: Observable, S> {
     pub waiting: VecDeque<(Slot, u64, Bytes)>,
     pub snapshots: Snapshots,
     pub restoring: Option<Box<Restoring<M>>>,
+    pub exporting: Option<Box<Exporting>>,
     pub digests: Digests,
     pub replies: Option<GroupReplies>,
     pub idle: Idle,
@@ -66,6 +68,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
             waiting: VecDeque::new(),
             snapshots: Snapshots::new(triggers),
             restoring: None,
+            exporting: None,
             replies,
             idle: Idle::default(),
             is_blocked: false,
@@ -91,6 +94,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
             self.is_blocked |= !is_complete;
         }
         let mut background = self.step_snapshot(shared) + self.step_digest(shared);
+        background += self.step_capture();
         let created = (shared.spent.body_bytes - bytes_before) / OBJECT_BYTES_MIN;
         background += self.applier_mut().machine_mut().reclaim(RECLAIMED_PER_TURN + created);
         shared.spent.background_steps += usize::from(0 < background);

@@ -1,15 +1,15 @@
 //! The Redis store in an [`ApplyAgent`]: the numbers and metrics that are specific to its keyspace.
 
 use super::follow::Factory;
-use super::{ApplyAgent, Observable, Ports, Progress};
+use super::{ApplyAgent, Captures, Observable, Ports, Progress};
 use crate::groups::{Directory, Group};
 use quorate_core::base::bounds::Bounds;
 use quorate_core::base::{NodeId, Number, Origin};
 use quorate_core::catalog::Catalog;
-use quorate_core::machine::StateMachine;
+use quorate_core::machine::{Sessions, StateMachine};
 use quorate_core::wire::hop::{PeerNumbers, SnapshotId};
 use quorate_runtime::meter::Report;
-use quorate_store::{Keyspace, Store};
+use quorate_store::{ExportStep, Keyspace, Store};
 use std::collections::BTreeMap;
 
 /// The agent that applies entries to the Redis store.
@@ -62,6 +62,8 @@ pub struct StoreStatus {
     pub largest_record: Number,
     /// The size bounds of each bucket (`Options::bounds`). If it is empty, none are published.
     pub bounds: Bounds,
+    /// The backups that wait for this store.
+    pub captures: Captures,
 }
 
 impl Observable for Keyspace {
@@ -90,6 +92,18 @@ impl Observable for Keyspace {
     }
     fn catalog(&self) -> Option<&Catalog> {
         Keyspace::catalog(self).map(AsRef::as_ref)
+    }
+    fn captures(status: &StoreStatus) -> Option<&Captures> {
+        Some(&status.captures)
+    }
+    fn begin_export(&mut self, id: SnapshotId, sessions: &Sessions) {
+        Keyspace::begin_export(self, id, sessions);
+    }
+    fn export_step(&mut self, budget: usize) -> ExportStep {
+        Keyspace::export_step(self, budget)
+    }
+    fn end_export(&mut self) {
+        Keyspace::end_export(self);
     }
     fn dispose(&mut self) {
         // A keyspace frees the table that it replaces in steps.

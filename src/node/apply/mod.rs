@@ -10,6 +10,7 @@
 //! - `pace` spreads snapshots and digests over time, and `permits` limits how many snapshots are written at once.
 //! - `status`: published numbers and metrics. `keyspace` adds those of the Redis store, and is the only file that knows of it.
 
+mod capture;
 mod catalog;
 mod commit;
 mod digest;
@@ -31,6 +32,8 @@ mod status;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use capture::{Capture, Piece};
+pub use capture::{Captures, Marker};
 pub use keyspace::{StoreAgent, StoreStatus};
 pub use replies::ReplySender;
 pub use snapshot::Triggers;

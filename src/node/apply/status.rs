@@ -1,13 +1,16 @@
 //! The numbers that the agent publishes for other agents, and its metrics. A machine adds its own through [`Observable`].
 
 use super::ApplyAgent;
+use super::capture::Captures;
 use super::hosted::Hosted;
 use super::shared::Shared;
 use quorate_core::base::{GroupId, Number};
 use quorate_core::catalog::Catalog;
-use quorate_core::machine::{Admission, Applier, Buffered, Digestible, SimpleMachine};
+use quorate_core::machine::{Admission, Applier, Buffered, Digestible, Sessions, SimpleMachine};
+use quorate_core::wire::hop::SnapshotId;
 use quorate_runtime::meter::stages::Stage;
 use quorate_runtime::meter::{Metered, Report};
+use quorate_store::ExportStep;
 use std::borrow::BorrowMut;
 
 /// The numbers that are published for every machine. Those that describe a slot are set before `applied` is.
@@ -55,6 +58,19 @@ pub trait Observable: Digestible {
 
     /// Leaves the whole state to `reclaim`, because the group was dropped. Otherwise the state is freed in one step.
     fn dispose(&mut self) {}
+
+    /// The backups that wait for this state. A machine that returns them also implements the three methods of an export.
+    fn captures(_status: &Self::Status) -> Option<&Captures> {
+        None
+    }
+    /// Begins a full snapshot that is independent of the regular ones, and abandons the previous export.
+    fn begin_export(&mut self, _id: SnapshotId, _sessions: &Sessions) {}
+    /// Returns a chunk of the export that is ready, or else serializes about `budget` more bytes.
+    fn export_step(&mut self, _budget: usize) -> ExportStep {
+        ExportStep::Abandoned
+    }
+    /// Ends the export, complete or not.
+    fn end_export(&mut self) {}
 }
 
 impl<M: SimpleMachine> Observable for Buffered<M> {

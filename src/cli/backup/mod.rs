@@ -1,0 +1,36 @@
+//! The commands that take a backup and make a new cluster from old data.
+//!
+//! - `file`: the format of a backup. `verify`: `inspect backup`.
+//! - `take`: `ctl backup`. `survey` finds the groups and their members, and `round` fetches some groups and has them confirmed.
+//! - `restore` and `force`: `restore` and `force-new-cluster`. Both write through `target`.
+
+mod file;
+pub mod force;
+mod progress;
+pub mod restore;
+mod round;
+mod survey;
+pub mod take;
+mod target;
+pub mod verify;
+
+use crate::output::columns;
+
+/// The most rows of a table in text output. JSON has all.
+const ROWS_MAX: usize = 100;
+
+fn table(head: &[&str], rows: impl ExactSizeIterator<Item = Vec<String>>) -> String {
+    let more = rows.len().saturating_sub(ROWS_MAX);
+    let head = head.iter().map(|title| title.to_string()).collect();
+    let table = columns(&std::iter::once(head).chain(rows.take(ROWS_MAX)).collect::<Vec<_>>());
+    if more == 0 { table } else { format!("{table}and {more} more, which `-o json` lists\n") }
+}
+
+fn warning_lines(warnings: &[String]) -> String {
+    warnings.iter().map(|warning| format!("\nWarning: {warning}.")).collect()
+}
+
+/// Like "1 group" and "2 groups".
+fn count(number: usize, noun: &str) -> String {
+    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
+}

@@ -1,0 +1,261 @@
+//! [`Target`]: the new cluster that `restore` and `force-new-cluster` make.
+//!
+//! It is built in a subdirectory and moved into place when it is complete, so that no node can start with a part of the data.
+
+use super::count;
+use super::progress::Progress;
+use crate::exit::{Exit, Failure};
+use crate::hosts;
+use crate::init::{self, InitArgs, Layout, sync_dir};
+use crate::output::Output;
+use crate::topology::{self, Topology};
+use clap::Args;
+use quorate_core::base::{GroupId, NodeId, NodeSet};
+use quorate_core::catalog::Definition;
+use quorate_core::limits::NODES_MAX;
+use quorate_node::backup::{ClassShape, Manifest, NewCluster};
+use quorate_runtime::config::Layers;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+const PARTIAL: &str = "restore.partial";
+/// The smallest group that tolerates a Byzantine member.
+pub(super) const BYZANTINE_NODES_MIN: usize = 4;
+
+/// Where the new cluster goes, and how it differs from the old one.
+#[derive(Args, Debug)]
+pub(super) struct TargetArgs {
+    /// Directory of the new cluster; created if missing
+    #[arg(long, value_name = "DIR")]
+    dir: PathBuf,
+    /// Number of nodes, 1 to 63 [default: for restore, as many as before; for force-new-cluster, 1, or 4 with PBFT groups]
+    #[arg(long, value_name = "N")]
+    nodes: Option<usize>,
+    /// Node K listens on P+K (clients), P+100+K (peers) and P+200+K (admin endpoint)
+    #[arg(long, value_name = "P", default_value_t = 7000)]
+    base_port: u16,
+    /// One host name or IP address per node, in id order, separated by commas or spaces [default: all on 127.0.0.1]
+    #[arg(long, value_name = "HOST", num_args = 1..)]
+    hosts: Vec<String>,
+    /// PBFT: number of Byzantine nodes to tolerate [default: as before with as many nodes, else (nodes - 1) / 3]
+    #[arg(long = "f", value_name = "F")]
+    faulty: Option<usize>,
+    /// Shards per node, 1 to 64 [default: as before]
+    #[arg(long, value_name = "S", value_parser = topology::shards)]
+    shards: Option<u8>,
+    /// Size of each log segment file
+    #[arg(long, value_name = "SIZE", default_value = "64MiB")]
+    segment_bytes: String,
+}
+
+/// A new cluster that is checked, but not written yet.
+pub(super) struct Target<'a> {
+    manifest: &'a Manifest,
+    init: InitArgs,
+    topology: Topology,
+    warnings: Vec<String>,
+}
+
+/// The new id of each old group.
+pub(super) type GroupIds = BTreeMap<GroupId, GroupId>;
+
+impl TargetArgs {
+    /// Refuses a directory that holds any file of a cluster.
+    pub fn check_unused(&self) -> Result<(), Failure> {
+        let entries = match fs::read_dir(&self.dir) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
+            entries => entries.map_err(|error| Failure::io(&self.dir, "use it as a directory", &error))?,
+        };
+        let is_numbered = |name: &str, prefix| {
+            let rest =
+                name.strip_prefix(prefix).map(|rest| rest.trim_end_matches(".toml").trim_end_matches(".key"));
+            rest.is_some_and(|number| number.parse::<u32>().is_ok())
+        };
+        let is_of_cluster = |name: &String| {
+            [PARTIAL, "admin.token", "operator.key", "client.password", "superblock"].contains(&name.as_str())
+                || is_numbered(name, "node-")
+                || is_numbered(name, "client-")
+        };
+        let names = entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
+        let Some(name) = names.filter(is_of_cluster).min() else { return Ok(()) };
+        let cure = match name.as_str() {
+            PARTIAL => "another command is writing it or was interrupted; remove it if none is running",
+            _ => "keys and data are never overwritten; choose another --dir",
+        };
+        Err(Failure::new(
+            Exit::Usage,
+            format!("{} is in use: it holds {name}, and {cure}", self.dir.display()),
+        ))
+    }
+}
+
+impl<'a> Target<'a> {
+    pub fn new(
+        args: &TargetArgs,
+        manifest: &'a Manifest,
+        default_nodes: usize,
+    ) -> Result<Target<'a>, Failure> {
+        let default_class = &manifest.classes[0];
+        let mut init = InitArgs {
+            dir: args.dir.clone(),
+            nodes: args.nodes.unwrap_or(default_nodes),
+            base_port: args.base_port,
+            hosts: args.hosts.clone(),
+            protocol: default_class.protocol.clone(),
+            faulty: args.faulty,
+            clients: manifest.clients,
+            join: None,
+            member_id: None,
+            id: None,
+            segment_bytes: args.segment_bytes.clone(),
+        };
+        if args.nodes.is_some() {
+            hosts::check_count(&init)?;
+        }
+        let names = hosts::names(&init, 1)?;
+        init.nodes = if names.is_empty() { init.nodes } else { names.len() };
+        if default_class.is_byzantine() && init.nodes == manifest.nodes().len() {
+            init.faulty = init.faulty.or(Some(default_class.faulty.into()));
+        }
+        let definition = |class| definition(class, manifest.nodes(), init.nodes);
+        let topology = Topology {
+            groups: manifest.classes[1..].iter().map(definition).collect::<Result<_, _>>()?,
+            partitions: Some(default_class.partitions),
+            shards: Some(args.shards.unwrap_or(manifest.shards)),
+        };
+        init::check(&init, &topology)?;
+        Ok(Target { manifest, init, topology, warnings: hosts::warnings(&names) })
+    }
+
+    pub fn nodes(&self) -> usize {
+        self.init.nodes
+    }
+
+    /// Writes the cluster. `fill` installs the state of its groups. After a failure, nothing is left.
+    pub fn write(
+        &self,
+        output: Output,
+        fill: impl FnOnce(&mut NewCluster, &GroupIds) -> Result<(), Failure>,
+    ) -> Result<Layout, Failure> {
+        let (dir, partial, is_new) = (&self.init.dir, self.init.dir.join(PARTIAL), !self.init.dir.exists());
+        init::make_dir(dir)?;
+        fs::create_dir(&partial).map_err(|error| Failure::io(&partial, "create it", &error))?;
+        if let Err(failure) = self.build(&partial, output, fill) {
+            let _ = fs::remove_dir_all(&partial);
+            let _ = is_new && fs::remove_dir(dir).is_ok();
+            return Err(failure);
+        }
+        move_entries(&partial, dir).map_err(|error| Failure::io(&partial, "move its files", &error))?;
+        sync_dir(dir)?;
+        init::open(dir)
+    }
+
+    fn build(
+        &self,
+        partial: &Path,
+        output: Output,
+        fill: impl FnOnce(&mut NewCluster, &GroupIds) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        let layout =
+            init::create_with(&InitArgs { dir: partial.to_owned(), ..self.init.clone() }, &self.topology)?;
+        let config = |node: &init::NodeLayout| Layers::from_file(&node.config)?.resolve();
+        let mut cluster = NewCluster::open(layout.nodes.iter().map(config).collect::<Result<_, _>>()?)?;
+        let ids = self.manifest.groups().map(|(old, _)| old).zip(cluster.groups()).collect();
+        fill(&mut cluster, &ids)?;
+        let mut progress = Progress::new("writing the logs of nodes", self.nodes(), output);
+        Ok(cluster.finish(|| progress.step())?)
+    }
+
+    /// Prints the cluster as `init` does, after the line `done`. `fields` are added to the JSON object.
+    pub fn print(&self, layout: &Layout, done: &str, fields: Value, output: Output) -> Result<(), Failure> {
+        let first = layout.first_config()?;
+        let (catalog, shards) = (first.catalog(), first.cluster.shards);
+        output.print(
+            || {
+                format!(
+                    "{done}\n{}\nThe id, the keys and the admin token are new, and all other settings have their defaults.{}",
+                    layout.to_text(&topology::to_text(&catalog, shards)),
+                    super::warning_lines(&self.warnings)
+                )
+            },
+            || {
+                let mut json = layout.to_json();
+                topology::add_to_json(&mut json, &catalog, shards);
+                (json["old_cluster"], json["warnings"]) = (json!(self.manifest.cluster), json!(self.warnings));
+                fields.as_object().into_iter().flatten().for_each(|(name, value)| json[name] = value.clone());
+                json
+            },
+        );
+        Ok(())
+    }
+}
+
+/// A class in a cluster of `nodes` nodes. It keeps the number of its members, and their ranks among the old nodes where those exist.
+fn definition(class: &ClassShape, old_nodes: &[u8], nodes: usize) -> Result<Definition, Failure> {
+    if class.is_byzantine() && nodes < BYZANTINE_NODES_MIN {
+        let (name, protocol, nodes) = (&class.name, &class.protocol, count(nodes, "node"));
+        let message = format!(
+            "the {protocol} group {name} cannot run on {nodes}; pass --nodes {BYZANTINE_NODES_MIN} or more"
+        );
+        return Err(Failure::new(Exit::Usage, message));
+    }
+    let nodes = nodes.clamp(1, NODES_MAX);
+    let mut ranks: Vec<usize> =
+        (0..old_nodes.len()).filter(|rank| class.members.contains(&old_nodes[*rank])).collect();
+    let is_everywhere = ranks.len() == old_nodes.len();
+    if ranks.len() < class.members.len() || ranks.iter().any(|rank| nodes <= *rank) {
+        let first = ranks.first().copied().unwrap_or(0);
+        ranks = (first..first + class.members.len().min(nodes)).map(|rank| rank % nodes).collect();
+    }
+    let members: NodeSet = ranks.iter().map(|rank| NodeId(*rank as u8 + 1)).collect();
+    Ok(Definition {
+        name: class.name.clone(),
+        protocol: class.kind().expect("the manifest is checked"),
+        prefix: class.prefix.clone(),
+        nodes: (!is_everywhere && members.len() < nodes).then_some(members),
+        partitions: class.partitions,
+        memory_max: class.maxmemory,
+    })
+}
+
+/// Moves the configuration files last, because a node cannot start without one.
+fn move_entries(from: &Path, to: &Path) -> std::io::Result<()> {
+    let mut names =
+        fs::read_dir(from)?.map(|entry| Ok(entry?.file_name())).collect::<std::io::Result<Vec<_>>>()?;
+    names.sort_by_key(|name| name.as_encoded_bytes().ends_with(b".toml"));
+    names.iter().try_for_each(|name| fs::rename(from.join(name), to.join(name)))?;
+    fs::remove_dir(from)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_class_keeps_its_size_and_its_ranks_as_far_as_the_new_cluster_allows() {
+        let members = |old: &[u8], nodes| {
+            let (name, protocol, prefix) =
+                ("c".into(), quorate_core::protocol::ProtocolKind::DEFAULT.name().into(), "c".into());
+            let members = old.to_vec();
+            let class = ClassShape {
+                name,
+                protocol,
+                prefix,
+                first_group: 2,
+                partitions: 1,
+                members,
+                faulty: 0,
+                maxmemory: None,
+            };
+            let found = definition(&class, &[2, 4, 5, 7, 9], nodes).unwrap().nodes;
+            found.map(|nodes| nodes.iter().map(|node| node.0).collect::<Vec<_>>())
+        };
+        assert_eq!(members(&[2, 4, 5, 7, 9], 7), None);
+        assert_eq!(members(&[4, 7, 9], 5), Some(vec![2, 4, 5]));
+        assert_eq!(members(&[5, 7, 9], 4), Some(vec![1, 3, 4]));
+        assert_eq!(members(&[5, 7, 9], 1), None);
+    }
+}

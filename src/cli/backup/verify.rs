@@ -1,0 +1,131 @@
+//! `quorate inspect backup`: reads a whole backup, checks it and summarizes it.
+
+use super::file::{Header, Position, Reader};
+use super::progress::Progress;
+use super::{count, table};
+use crate::exit::Failure;
+use crate::output::Output;
+use clap::Args;
+use indicatif::HumanBytes;
+use quorate_core::base::GroupId;
+use quorate_core::base::hex::to_hex;
+use quorate_node::backup::{ClassShape, show_time};
+use quorate_store::inspect::{Inspection, Summary};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+/// The arguments of `inspect backup`.
+#[derive(Args, Debug)]
+pub struct VerifyArgs {
+    /// The file that `ctl backup` wrote
+    file: PathBuf,
+}
+
+/// What an intact backup holds.
+pub(super) struct Contents {
+    pub header: Header,
+    pub end: Position,
+    groups: BTreeMap<GroupId, Summary>,
+}
+
+pub(crate) fn run(args: &VerifyArgs, output: Output) -> Result<(), Failure> {
+    let contents = verify(&args.file, output)?;
+    output.print(|| contents.to_text(&args.file), || contents.to_json(&args.file));
+    Ok(())
+}
+
+/// Checks every checksum, and parses every snapshot.
+pub(super) fn verify(path: &Path, output: Output) -> Result<Contents, Failure> {
+    let mut reader = Reader::open(path)?;
+    let mut progress = Progress::new("verifying groups", reader.header.manifest.groups().count(), output);
+    let mut groups = BTreeMap::new();
+    while let Some(group) = reader.next_group()? {
+        let mut inspection = Inspection::of_any();
+        reader.read_group(|bytes| {
+            progress.add_bytes(bytes.len());
+            inspection.feed(bytes)
+        })?;
+        groups.insert(group, inspection.finish().map_err(|why| reader.invalid_group(group, why))?);
+        progress.step();
+    }
+    Ok(Contents { end: reader.position(), header: reader.header, groups })
+}
+
+fn keys(summary: &Summary) -> u64 {
+    summary.strings + summary.hashes - summary.hidden
+}
+
+impl Contents {
+    fn sum(&self, class: &ClassShape, of: fn(&Summary) -> u64) -> u64 {
+        class.groups().map(|group| of(&self.groups[&group])).sum()
+    }
+
+    fn to_text(&self, path: &Path) -> String {
+        let Header { started_ms, release, manifest } = &self.header;
+        let row = |class: &ClassShape| {
+            let numbers = [class.partitions.into(), self.sum(class, keys), self.sum(class, |s| s.deadlines)];
+            let size = HumanBytes(self.sum(class, |summary| summary.memory)).to_string();
+            let names = [&class.name, &class.protocol, &class.prefix].map(String::clone);
+            names.into_iter().chain(numbers.map(|number| number.to_string())).chain([size]).collect()
+        };
+        format!(
+            "{}: intact, {}, checksum {}\ncluster {} with {} and {}, taken at {} by release {release}\n\n{}",
+            path.display(),
+            HumanBytes(self.end.bytes),
+            to_hex(&self.end.checksum.0),
+            manifest.cluster,
+            count(manifest.nodes().len(), "node"),
+            count(manifest.shards.into(), "shard"),
+            show_time(*started_ms),
+            table(
+                &["group", "protocol", "prefix", "partitions", "keys", "with a TTL", "logical size"],
+                manifest.classes.iter().map(row)
+            )
+        )
+    }
+
+    fn to_json(&self, path: &Path) -> Value {
+        let group = |(id, class): (GroupId, &ClassShape)| {
+            let summary = &self.groups[&id];
+            json!({
+                "id": id.0, "name": class.name, "protocol": class.protocol, "prefix": class.prefix,
+                "partition": id.0 - class.first_group, "slot": summary.header.map(|header| header.id.slot.0),
+                "keys": keys(summary), "deadlines": summary.deadlines, "logical_bytes": summary.memory,
+            })
+        };
+        let Header { started_ms, release, manifest } = &self.header;
+        json!({
+            "file": path.to_string_lossy(), "bytes": self.end.bytes, "checksum": to_hex(&self.end.checksum.0),
+            "cluster": manifest.cluster, "started": show_time(*started_ms), "release": release,
+            "nodes": manifest.nodes().len(), "shards": manifest.shards,
+            "keys": self.groups.values().map(keys).sum::<u64>(),
+            "groups": manifest.groups().map(group).collect::<Vec<_>>(),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::exit::Exit;
+    use quorate_runtime::io::scratch::Scratch;
+
+    #[test]
+    fn the_fixture_is_intact_and_every_change_of_it_is_refused() {
+        let (scratch, fixture) = (Scratch::new("backup-verify"), include_bytes!("backup-1"));
+        let check = |bytes: &[u8]| {
+            std::fs::write(scratch.path().join("b"), bytes).unwrap();
+            let verified = verify(&scratch.path().join("b"), Output::Json);
+            verified.map(|contents| contents.groups.values().map(keys).sum::<u64>()).map_err(|why| why.exit)
+        };
+        assert_eq!(check(fixture), Ok(3));
+        assert_eq!(check(&[&fixture[..], b"\n"].concat()), Err(Exit::CheckFailed));
+        for at in 0..fixture.len() {
+            let mut flipped = *fixture;
+            flipped[at] ^= 1 << (at % 8);
+            assert_eq!(check(&flipped), Err(Exit::CheckFailed), "byte {at} is flipped");
+            assert_eq!(check(&fixture[..at]), Err(Exit::CheckFailed), "it ends at byte {at}");
+        }
+    }
+}

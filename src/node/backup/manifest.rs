@@ -1,0 +1,119 @@
+//! [`Manifest`]: the nodes, shards and classes of a cluster. It is stored in backups as JSON, so fields may be added but never change.
+
+use quorate_core::base::{GROUP_ONE, GroupId};
+use quorate_core::catalog::{Catalog, Class, GROUPS_MAX};
+use quorate_core::protocol::ProtocolKind;
+use quorate_core::wire::members::Membership;
+use quorate_runtime::config::Resolved;
+use serde::{Deserialize, Serialize};
+
+/// What a new cluster needs to be laid out like an old one.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Manifest {
+    /// The cluster's id.
+    pub cluster: String,
+    /// The number of shards of each node.
+    pub shards: u8,
+    /// The number of native clients.
+    pub clients: usize,
+    /// The active classes by rising `first_group`. The first is the default class, whose members are the nodes of the cluster.
+    pub classes: Vec<ClassShape>,
+}
+
+/// One class. The fields are those of [`Class`].
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[allow(missing_docs)]
+pub struct ClassShape {
+    pub name: String,
+    pub protocol: String,
+    pub prefix: String,
+    pub first_group: u32,
+    pub partitions: u32,
+    pub members: Vec<u8>,
+    pub faulty: u8,
+    pub maxmemory: Option<u64>,
+}
+
+impl Manifest {
+    /// The cluster with this catalog, in which group 1 has this membership.
+    pub(crate) fn of(config: &Resolved, catalog: &Catalog, membership: &Membership) -> Manifest {
+        let shape = |class: &Class| {
+            let is_default = class.first_group == GROUP_ONE;
+            let current = &catalog.placement(class).current;
+            let members = if is_default { membership.nodes() } else { current.members };
+            let faulty = if is_default { membership.faulty } else { current.faulty };
+            ClassShape {
+                name: class.name.clone(),
+                protocol: class.protocol.name().into(),
+                prefix: class.prefix.clone(),
+                first_group: class.first_group.0,
+                partitions: class.partitions,
+                members: members.iter().map(|node| node.0).collect(),
+                faulty: if class.protocol.capabilities().is_byzantine() { faulty } else { 0 },
+                maxmemory: class.memory_max,
+            }
+        };
+        Manifest {
+            cluster: config.cluster.id.to_string(),
+            shards: config.cluster.shards,
+            clients: membership.clients.len(),
+            classes: catalog.active().map(shape).collect(),
+        }
+    }
+
+    /// Checks what the other methods rely on. Call it on a manifest from a file or from a node.
+    pub fn check(&self) -> Result<(), String> {
+        if self.classes.first().is_none_or(|class| class.first_group != GROUP_ONE.0) {
+            return Err("it has no default class".into());
+        }
+        let (mut next, mut count) = (0, 0);
+        for class in &self.classes {
+            if class.kind().is_none() {
+                return Err(format!("this release does not know the protocol {:?}", class.protocol));
+            }
+            let end = u64::from(class.first_group) + u64::from(class.partitions);
+            count += u64::from(class.partitions);
+            let has_groups = 0 < class.partitions && count <= GROUPS_MAX.into() && end <= u32::MAX.into();
+            if u64::from(class.first_group) < next || !has_groups || class.members.is_empty() {
+                return Err(format!("the class {:?} has invalid groups or no members", class.name));
+            }
+            next = end;
+        }
+        Ok(())
+    }
+
+    /// The nodes of the cluster, by rising position.
+    pub fn nodes(&self) -> &[u8] {
+        &self.classes[0].members
+    }
+    /// All groups by rising id, each with its class.
+    pub fn groups(&self) -> impl Iterator<Item = (GroupId, &ClassShape)> {
+        self.classes.iter().flat_map(|class| class.groups().map(move |group| (group, class)))
+    }
+    /// Whether any class tolerates Byzantine nodes.
+    pub fn is_byzantine(&self) -> bool {
+        self.classes.iter().any(ClassShape::is_byzantine)
+    }
+}
+
+impl ClassShape {
+    /// Its protocol, if this release knows it.
+    pub fn kind(&self) -> Option<ProtocolKind> {
+        ProtocolKind::named(&self.protocol)
+    }
+    /// Whether its protocol tolerates Byzantine members.
+    pub fn is_byzantine(&self) -> bool {
+        self.kind().is_some_and(|kind| kind.capabilities().is_byzantine())
+    }
+    /// Its groups, in the order of their partitions.
+    pub fn groups(&self) -> impl Iterator<Item = GroupId> + use<> {
+        (self.first_group..self.first_group + self.partitions).map(GroupId)
+    }
+    /// How messages name one of its groups.
+    pub fn title(&self, group: GroupId) -> String {
+        match self.partitions {
+            1 => self.name.clone(),
+            _ => format!("{}/{}", self.name, group.0 - self.first_group),
+        }
+    }
+}

@@ -1,0 +1,330 @@
+//! `ctl backup`, `restore` and `force-new-cluster` on running clusters.
+
+use super::harness::{Client, Cluster, Reply, await_some, http_get, quorate};
+use quorate::io::scratch::Scratch;
+use serde_json::Value;
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::{Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::time::UNIX_EPOCH;
+
+const FIXTURE: &[u8] = include_bytes!("../../src/cli/backup/backup-1");
+const FAR_DEADLINE_MS: i64 = 4_000_000_000_123;
+
+/// Runs `quorate` in `dir`, and returns its exit code and everything it printed.
+fn run(dir: &Path, words: &str) -> (i32, String) {
+    let out = quorate().current_dir(dir).args(words.split(' ')).output().expect("quorate runs");
+    (out.status.code().expect("it exits"), String::from_utf8_lossy(&[out.stdout, out.stderr].concat()).into())
+}
+
+#[track_caller]
+fn json(dir: &Path, words: &str) -> Value {
+    let (code, said) = run(dir, &format!("{words} -o json"));
+    assert_eq!(code, 0, "{words}: {said}");
+    serde_json::from_str(&said).expect("JSON")
+}
+
+#[track_caller]
+fn refused(dir: &Path, words: &str, exit: i32, expected: &str) {
+    let (code, said) = run(dir, words);
+    assert!(code == exit && said.contains(expected), "{words}: exit code {code}: {said}");
+}
+
+fn redis(cluster: &Cluster, node: usize, line: &str) -> Reply {
+    let words: Vec<&str> = line.split(' ').collect();
+    let ask = || cluster.client(node).command(&words).ok().filter(|reply| !reply.is_put_off());
+    await_some(ask, || format!("node {node} answers {line}"))
+}
+
+/// Increments a counter by a named command, so that a repetition has no effect.
+fn increment_once(cluster: &Cluster, prefix: &str) {
+    static CREATED_MS: LazyLock<u128> = LazyLock::new(|| UNIX_EPOCH.elapsed().expect("a clock").as_millis());
+    assert_eq!(
+        redis(cluster, 1, &format!("ONCE {}-test 1 INCR {prefix}count", *CREATED_MS)),
+        Reply::Integer(1)
+    );
+}
+
+/// Writes 43 keys with `prefix`: strings, a hash, a key that expires and a counter.
+fn fill(cluster: &Cluster, prefix: &str) {
+    increment_once(cluster, prefix);
+    for index in 0..40 {
+        assert_eq!(redis(cluster, 1, &format!("SET {prefix}{index} value-{index}")), Reply::ok());
+    }
+    redis(cluster, 1, &format!("HSET {prefix}hash z 1 a 2"));
+    assert_eq!(redis(cluster, 1, &format!("SET {prefix}ttl v PXAT {FAR_DEADLINE_MS}")), Reply::ok());
+}
+
+fn check_filled(cluster: &Cluster, node: usize, prefix: &str) {
+    increment_once(cluster, prefix);
+    for index in 0..40 {
+        assert_eq!(
+            redis(cluster, node, &format!("GET {prefix}{index}")),
+            Reply::bulk(&format!("value-{index}"))
+        );
+    }
+    let fields = Reply::Array(["z", "1", "a", "2"].map(Reply::bulk).to_vec());
+    assert_eq!(redis(cluster, node, &format!("HGETALL {prefix}hash")), fields);
+    assert_eq!(redis(cluster, node, &format!("PEXPIRETIME {prefix}ttl")), Reply::Integer(FAR_DEADLINE_MS));
+    assert_eq!(redis(cluster, node, &format!("SET {prefix}later v")), Reply::ok());
+}
+
+/// Kills the nodes and moves their files to `scratch/old`. Returns the flags that put a new cluster in their place.
+fn retire(cluster: &mut Cluster, scratch: &Path) -> String {
+    cluster.running().into_iter().for_each(|node| cluster.kill(node));
+    fs::rename(&cluster.dir, scratch.join("old")).expect("both are in the temporary directory");
+    let port: u16 = cluster.clients[0].rsplit_once(':').expect("a port").1.parse().expect("a number");
+    format!("--dir {} --base-port {} --segment-bytes 4MiB", cluster.dir.display(), port - 1)
+}
+
+fn serve(mut cluster: Cluster, layout: &Value) -> Cluster {
+    cluster.nodes.truncate(layout["nodes"].as_array().expect("a list").len());
+    cluster.patient().serving()
+}
+
+fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    let one = |entry: std::io::Result<fs::DirEntry>| match entry.expect("an entry").path() {
+        path if path.is_dir() => files(&path),
+        path => BTreeMap::from([(path.clone(), fs::read(path).expect("a file"))]),
+    };
+    fs::read_dir(dir).expect("a directory").flat_map(one).collect()
+}
+
+/// Runs `work` while a client writes one number to two keys at once. Returns the last number that was acknowledged before `work` began.
+fn beside_writes(cluster: &Cluster, work: impl FnOnce()) -> i64 {
+    let (acknowledged, is_done, address) = (AtomicI64::new(0), AtomicBool::new(false), &cluster.clients[1]);
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            let mut client = Client::connect(address).expect("node 2 runs");
+            for number in (1..).take_while(|_| !is_done.load(Ordering::SeqCst)) {
+                let text = number.to_string();
+                if client.command(&["MSET", "left", &text, "right", &text]).expect("a reply") == Reply::ok() {
+                    acknowledged.store(number, Ordering::SeqCst);
+                }
+            }
+        });
+        let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
+            let read = || Some(acknowledged.load(Ordering::SeqCst)).filter(|number| 20 < *number);
+            let before = await_some(read, || "writes succeed".into());
+            work();
+            before
+        }));
+        is_done.store(true, Ordering::SeqCst);
+        outcome.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    })
+}
+
+fn check_writes(cluster: &Cluster, acknowledged: i64) {
+    let Reply::Bulk(Some(left)) = redis(cluster, 1, "GET left") else { panic!("the key is lost") };
+    assert_eq!(redis(cluster, 1, "GET right"), Reply::Bulk(Some(left.clone())));
+    assert!(acknowledged <= String::from_utf8(left).expect("text").parse().expect("a number"));
+}
+
+#[test]
+fn a_raft_cluster_is_backed_up_beside_writes_and_restored_under_a_new_id() {
+    let (scratch, mut cluster) =
+        (Scratch::new("backup-raft"), Cluster::init("backup-raft", 3).patient().serving());
+    let (here, backup) =
+        (scratch.path(), format!("ctl backup --config {} --to b", cluster.config_path(1).display()));
+    fill(&cluster, "k");
+    for index in 0..6 {
+        redis(&cluster, 1, &format!("SETRANGE long{index} 400000 end{index}"));
+    }
+    let acknowledged = beside_writes(&cluster, || assert_eq!(json(here, &backup)["groups"], 1));
+    refused(here, &backup, 2, "pass --force");
+    // The copy has the mode that a token file needs.
+    fs::copy(cluster.dir.join("admin.token"), here.join("wrong")).expect("a file");
+    fs::write(here.join("wrong"), "0".repeat(64)).expect("a file");
+    let before = files(here);
+    refused(here, &format!("{backup} --force --token-file wrong"), 4, "wrong token");
+    assert!(before == files(here), "a failed backup leaves no file and keeps the old one");
+    assert_eq!(http_get(&cluster.admins[0], "/backup/capture").expect("it answers").0, 405);
+    refused(here, &format!("restore --from b --dir {}", cluster.dir.display()), 2, "is in use");
+
+    let flags = retire(&mut cluster, here);
+    let layout = json(here, &format!("restore --from b {flags}"));
+    assert_ne!(layout["cluster"], layout["old_cluster"]);
+    let mut cluster = serve(cluster, &layout);
+    check_filled(&cluster, 3, "k");
+    check_writes(&cluster, acknowledged);
+    assert_eq!(redis(&cluster, 2, "GETRANGE long5 400000 -1"), Reply::bulk("end5"));
+    (1..=3).for_each(|node| cluster.kill(node));
+    assert_eq!(
+        redis(&cluster.serving(), 1, "MGET k7 klater"),
+        Reply::Array(vec![Reply::bulk("value-7"), Reply::bulk("v")])
+    );
+}
+
+/// Relays an admin endpoint, but answers each capture after the first with the first one's bytes: a genuine state that is out of date.
+fn replaying_relay(admin: String) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let address = listener.local_addr().expect("an address").to_string();
+    std::thread::spawn(move || {
+        let mut first_capture: Option<Vec<u8>> = None;
+        for mut client in listener.incoming().flatten() {
+            let (mut request, mut response) = (vec![0; 4096], Vec::new());
+            let length = client.read(&mut request).unwrap_or(0);
+            let is_capture = request.starts_with(b"POST /backup/capture");
+            if let Ok(mut node) = TcpStream::connect(&admin)
+                && (first_capture.is_none() || !String::from_utf8_lossy(&request).contains("verifier"))
+            {
+                let _ = node.write_all(&request[..length]).and_then(|()| node.read_to_end(&mut response));
+            }
+            let _ =
+                client.write_all(if is_capture { first_capture.get_or_insert(response) } else { &response });
+        }
+    });
+    address
+}
+
+#[test]
+fn one_faulty_node_cannot_forge_the_backup_of_a_pbft_cluster() {
+    let (scratch, mut cluster) =
+        (Scratch::new("backup-pbft"), Cluster::init_pbft("backup-pbft", 4, 1).patient().serving());
+    let (here, token) = (scratch.path(), cluster.dir.join("admin.token"));
+    let endpoints =
+        format!("{},{}", replaying_relay(cluster.admins[0].clone()), cluster.admins[1..].join(","));
+    let backup =
+        format!("ctl backup --endpoints {endpoints} --token-file {} --to b --force", token.display());
+    json(here, &backup);
+    fill(&cluster, "k");
+    let acknowledged = beside_writes(&cluster, || {
+        let warnings = json(here, &backup)["warnings"].to_string();
+        assert!(warnings.contains("it may be faulty"), "{warnings}");
+    });
+    let flags = retire(&mut cluster, here);
+    let layout = json(here, &format!("restore --from b {flags}"));
+    assert_eq!((&layout["f"], &layout["clients"][0]["id"]), (&1.into(), &64.into()));
+    let mut cluster = serve(cluster, &layout);
+    check_filled(&cluster, 4, "k");
+    check_writes(&cluster, acknowledged);
+    (1..=4).for_each(|node| cluster.kill(node));
+    (2..=4).for_each(|node| cluster.start_node(node));
+    assert_eq!(
+        redis(&cluster, 2, "MGET k7 klater"),
+        Reply::Array(vec![Reply::bulk("value-7"), Reply::bulk("v")])
+    );
+}
+
+/// Four nodes with two shards, a PBFT class, a class that node 1 is no member of, and the gap in the ids that a dropped class leaves.
+fn with_groups(name: &str) -> Cluster {
+    let cluster = Cluster::init_flags(name, 4, &["--partitions", "3", "--shards", "2"]).patient().serving();
+    for change in [
+        "create --name gone --protocol raft --prefix gone:",
+        "create --name rules --protocol pbft --prefix rules:",
+        "create --name far --protocol raft --prefix far: --nodes 2,3,4 --partitions 2 --maxmemory 8MiB",
+        "drop --name gone",
+    ] {
+        json(&cluster.dir, &format!("ctl --config node-1.toml groups {change}"));
+    }
+    ["k", "rules:", "far:"].into_iter().for_each(|prefix| fill(&cluster, prefix));
+    cluster
+}
+
+#[test]
+fn every_class_partition_and_shard_is_backed_up_through_one_node_while_another_is_down() {
+    let (scratch, mut cluster) = (Scratch::new("backup-groups"), with_groups("backup-groups"));
+    let (here, token) = (scratch.path(), cluster.dir.join("admin.token"));
+    cluster.kill(2);
+    let taken = json(
+        here,
+        &format!("ctl backup --endpoints {} --token-file {} --to b", cluster.admins[0], token.display()),
+    );
+    assert!(taken["warnings"].to_string().contains("could forge"), "{taken}");
+    let inspected = json(here, "inspect backup b");
+    assert_eq!((&inspected["checksum"], &inspected["keys"]), (&taken["checksum"], &(3 * 43 + 1).into()));
+    refused(here, "restore --from b --dir small --nodes 3", 2, "pass --nodes 4");
+
+    let flags = retire(&mut cluster, here);
+    let layout = json(here, &format!("restore --from b {flags}"));
+    assert_eq!((&layout["shards"], &layout["groups"][2]["members"]), (&2.into(), &vec![2, 3, 4].into()));
+    let cluster = serve(cluster, &layout);
+    ["k", "rules:", "far:"].into_iter().for_each(|prefix| check_filled(&cluster, 1, prefix));
+    let far = json(&cluster.dir, "ctl --config node-1.toml groups list")["groups"][4].clone();
+    assert_eq!((&far["name"], &far["maxmemory"]), (&"far".into(), &(4 << 20).into()));
+    json(&cluster.dir, "ctl --config node-1.toml groups create --name new --protocol raft --prefix new:");
+}
+
+#[test]
+fn a_damaged_backup_is_refused_before_anything_is_written_and_the_fixture_is_restored() {
+    let (scratch, mut cluster) = (Scratch::new("backup-fixture"), Cluster::init("backup-fixture", 1));
+    let (here, mut flipped) = (scratch.path(), FIXTURE.to_vec());
+    flipped[FIXTURE.len() - 100] ^= 1;
+    for (bytes, why) in [
+        (&flipped[..], "checksum"),
+        (&FIXTURE[..FIXTURE.len() - 37], "truncated"),
+        (b"[node]", "not a Quorate backup"),
+    ] {
+        fs::write(here.join("b"), bytes).expect("a file");
+        refused(here, "inspect backup b", 7, why);
+        refused(here, "restore --from b --dir new", 7, why);
+        assert!(!here.join("new").exists());
+    }
+    fs::write(here.join("b"), FIXTURE).expect("a file");
+    let flags = retire(&mut cluster, here);
+    let layout = json(here, &format!("restore --from b --nodes 1 {flags}"));
+    let cluster = serve(cluster, &layout);
+    assert_eq!(redis(&cluster, 1, "GET greeting"), Reply::bulk("hello"));
+    assert_eq!(redis(&cluster, 1, "HGET chat:1 from"), Reply::bulk("ada"));
+    assert_eq!(redis(&cluster, 1, "PEXPIRETIME ttl"), Reply::Integer(FAR_DEADLINE_MS));
+}
+
+#[test]
+fn a_cluster_is_forced_from_one_raft_survivor_and_old_members_cannot_rejoin() {
+    let (scratch, cluster) = (Scratch::new("force-raft"), Cluster::init("force-raft", 3).patient());
+    (1..=3).for_each(|node| cluster.set(node, "raft", "snapshot_threshold", 25));
+    let (here, mut cluster) = (scratch.path(), cluster.serving());
+    fill(&cluster, "k");
+    await_some(
+        || run(&cluster.dir, "inspect snapshot node-1").1.contains("intact").then_some(()),
+        || "a snapshot".into(),
+    );
+    assert_eq!(redis(&cluster, 1, "SET last in-the-log"), Reply::ok());
+    refused(
+        here,
+        &format!("force-new-cluster --config {} --dir new --yes", cluster.config_path(1).display()),
+        6,
+        "in use",
+    );
+    [2, 3].into_iter().for_each(|node| cluster.kill(node));
+    let command = format!("force-new-cluster --config old/node-1.toml {}", retire(&mut cluster, here));
+    let before = files(&here.join("old"));
+    refused(here, &command, 2, "writes that failed or timed out may appear");
+    assert!(!cluster.dir.exists());
+    let layout = json(here, &format!("{command} --yes"));
+    assert!(before == files(&here.join("old")), "the survivor's files are unchanged");
+
+    let mut cluster = serve(cluster, &layout);
+    let old = cluster.command(2).current_dir(here.join("old")).spawn().expect("quorate runs");
+    cluster.nodes.push(Some(old));
+    let is_refused =
+        || [1, 2].iter().any(|node| cluster.stderr(*node).contains("belongs to cluster")).then_some(());
+    await_some(is_refused, || format!("the old node is refused: {}{}", cluster.stderr(1), cluster.stderr(2)));
+    check_filled(&cluster, 1, "k");
+    assert_eq!(redis(&cluster, 1, "GET last"), Reply::bulk("in-the-log"));
+}
+
+#[test]
+fn a_cluster_with_several_groups_is_forced_from_survivors() {
+    let (scratch, mut cluster) = (Scratch::new("force-groups"), with_groups("force-groups"));
+    let here = scratch.path();
+    // A read makes node 2 catch up in every group.
+    redis(&cluster, 2, "DBSIZE");
+    let flags = retire(&mut cluster, here);
+    refused(
+        here,
+        &format!("force-new-cluster --config old/node-1.toml {flags}"),
+        2,
+        "All data of 2 groups is lost",
+    );
+    let layout = json(
+        here,
+        &format!("force-new-cluster --config old/node-1.toml --config old/node-2.toml {flags} --yes"),
+    );
+    let cluster = serve(cluster, &layout);
+    ["k", "rules:", "far:"].into_iter().for_each(|prefix| check_filled(&cluster, 3, prefix));
+}
