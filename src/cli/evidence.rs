@@ -120,14 +120,22 @@ fn trusted_catalog(config: &Resolved, lineage: &CertificateChain, nodes: &[Strin
     newest.unwrap_or_else(|| config.catalog())
 }
 
-/// Verifies a proof of a group other than group 1. The keys of such a group never change.
+/// Verifies a proof of a group other than group 1. The catalog has the keys of its first epoch and of its current one.
 fn verify_in(catalog: &Catalog, group: GroupId, config: &Resolved, proof: &[u8]) -> Verdict {
     match catalog.class_of(group) {
         None => Verdict::Unknown,
         Some(class) if !class.protocol.capabilities().is_byzantine() => Verdict::Fails(0),
         Some(class) => {
-            let chain = CertificateChain::new(group, class.membership());
-            registry::verify_evidence(&config.protocol_settings(), &chain, proof)
+            let current = catalog.placement(class).current.membership(class);
+            let verify = |members| {
+                registry::verify_evidence(&config.protocol_settings(), &CertificateChain::new(group, members), proof)
+            };
+            if current.epoch == 0 {
+                return verify(current);
+            }
+            // Without the certificates, a slot does not show its epoch. So a proof that fails may be of one in between.
+            let mut verdicts = [current, class.membership()].into_iter().map(verify);
+            verdicts.find(|verdict| matches!(verdict, Verdict::Convicts(_))).unwrap_or(Verdict::Unknown)
         }
     }
 }

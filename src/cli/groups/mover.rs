@@ -113,10 +113,10 @@ impl Mover<'_> {
             class: class.map(String::from),
             from: from.map(|node| self.nodes.id_at(node)),
             to: to.map(|(node, role)| (self.nodes.id_at(node), role)),
-            must_be_member: false,
             key: key.filter(|(_, key)| *key != VerifyingKey::default()),
             faulty: self.faulty,
             nodes: self.nodes.nodes(),
+            ..Move::default()
         }
     }
 
@@ -127,6 +127,14 @@ impl Mover<'_> {
         if survey.cluster.level < level::GROUPS {
             return Ok(survey.catalog);
         }
+        if let Some(preceding) = request.preceding(&survey.catalog) {
+            self.carry_out(&preceding, survey)?;
+            return self.carry_out(request, Survey::ask(&target, None, self.wait)?);
+        }
+        self.carry_out(request, survey)
+    }
+
+    fn carry_out(&self, request: &Move, survey: Survey) -> Result<Catalog, Failure> {
         let operator = survey.is_signed.then(|| self.operator_key(&survey)).transpose()?;
         let driver = Driver::new(&survey, self.token.clone(), operator, self.wait, self.output);
         let (mut catalog, mut rounds) = (driver.believe(survey.catalog)?, Rounds::new(self, &driver, request.from));

@@ -29,6 +29,8 @@ pub struct Move {
     pub must_be_member: bool,
     /// A node's signing key, which every affected Byzantine-tolerant class is to have.
     pub key: Option<(NodeId, VerifyingKey)>,
+    /// Whether they only forget any other key at that position. See [`Move::preceding`].
+    pub vacates: bool,
     /// The number of Byzantine members that the named class, or else the default class, is to tolerate.
     pub faulty: Option<u8>,
     /// The nodes of the cluster. A class that changes forgets the keys of all others.
@@ -129,6 +131,18 @@ impl Catalog {
 }
 
 impl Move {
+    /// The move that must end before this one, if a class still has the key of an earlier node at the new node's position. A group forgets
+    /// that node's sessions in an epoch without its key. Otherwise a Byzantine node could leave one that blocks its successor's batches.
+    pub fn preceding(&self, catalog: &Catalog) -> Option<Move> {
+        let ((node, _), (position, key)) = self.to.zip(self.key)?;
+        let has_other_key = |class: &Class| {
+            let placement = catalog.placement(class);
+            placement.current.key_of(position).is_some_and(|listed| listed != key) && placement.host(node).is_none()
+        };
+        let is_needed = 0 < node.generation() && self.classes(catalog).ok()?.into_iter().any(has_other_key);
+        is_needed.then(|| Move { class: self.class.clone(), vacates: true, key: self.key, nodes: self.nodes, ..Move::default() })
+    }
+
     /// Whether a moving class must reach its target for this move to be complete.
     pub fn concerns(&self, class: &Class, placement: &Placement) -> bool {
         if let Some(name) = &self.class {
@@ -222,7 +236,11 @@ impl Move {
         }
         if class.protocol.capabilities().is_byzantine() {
             goal.faulty = self.faulty.filter(|_| is_chosen).unwrap_or(goal.faulty);
-            self.key.into_iter().for_each(|(node, key)| goal.set_key(node, key));
+            match self.key {
+                Some((node, key)) if self.vacates => goal.keys.retain(|listed| listed.0 != node || listed.1 == key),
+                Some((node, key)) => goal.set_key(node, key),
+                None => (),
+            }
         }
         if goal == *before.goal() {
             return Ok(before.clone());

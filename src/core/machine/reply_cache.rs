@@ -91,6 +91,10 @@ impl ReplyCache {
         lane.push(sequence, CachedReply { digest, replies: Some(Bytes::copy_from_slice(replies)) });
         lane.shrink();
     }
+    /// Removes the lanes of these clients, whose ids go to others.
+    pub(super) fn forget(&mut self, clients: &[NodeId]) {
+        self.lanes.retain(|(client, _), _| !clients.contains(client));
+    }
     /// The replies to that batch, if they are still cached.
     pub fn find(&self, origin: Origin, sequence: u64) -> Option<&CachedReply> {
         let lane = self.lanes.get(&(origin.node, origin.lane)).filter(|lane| lane.boot == origin.boot)?;

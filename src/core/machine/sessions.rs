@@ -104,7 +104,9 @@ impl Sessions {
     #[inline]
     pub(super) fn forget(&mut self, positions: NodeSet) {
         if !positions.is_empty() {
-            self.lanes.retain(|lane| !positions.contains(lane.origin.node));
+            let origins: Vec<NodeId> = self.members.origins_at(positions).collect();
+            self.lanes.retain(|lane| !origins.contains(&lane.origin.node));
+            self.last_replies.forget(&origins);
         }
     }
 

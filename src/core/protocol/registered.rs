@@ -17,6 +17,8 @@ pub struct Startup<'a> {
     pub group: GroupId,
     /// This replica.
     pub me: NodeId,
+    /// The generation of this replica's id in the group; 0 for an initial member.
+    pub generation: u32,
     /// The group's initial members.
     pub members: NodeSet,
     /// This node's incarnation.

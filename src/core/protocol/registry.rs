@@ -248,6 +248,7 @@ mod tests {
                 cluster: ClusterId::default(),
                 group: GROUP_ONE,
                 me,
+                generation: 0,
                 members: membership.nodes(),
                 boot: 1,
                 now: Instant::ZERO,

@@ -23,6 +23,7 @@ pub use super::roles::MemberRole;
 use super::Batch;
 use super::bft::signed_batch;
 use crate::base::{Body, Digest, GroupId, NodeId, NodeSet, Origin, Slot};
+use crate::catalog::client_position;
 use crate::crypto::{ClusterId, PublicKey, Signature, SigningKey, VerifyingKey};
 use crate::limits::{CLIENTS_MAX, is_client};
 use bytes::BufMut;
@@ -220,6 +221,10 @@ impl Membership {
         let members = self.members.iter().map(|member| (member.id, member.signing_key));
         let clients = self.clients.iter().map(|client| (client.id, client.signing_key));
         members.chain(clients).chain([(OPERATOR, self.operator)])
+    }
+    /// Whether its clients are the cluster's nodes, as in a group other than group 1. Those have no link keys of their own.
+    fn has_nodes_as_clients(&self) -> bool {
+        self.clients.first().is_some_and(|client| client.key.0 == [0; 32])
     }
     /// Stands for all of it.
     pub fn digest(&self) -> Digest {
@@ -428,13 +433,26 @@ impl Members {
     ///
     /// The sessions of the previous holders must be forgotten then, or a Byzantine one could have left an incarnation so high that all
     /// batches of its successor are stale. None of their batches can be ordered again, because their keys were revoked an epoch ago.
+    ///
+    /// Where nodes are clients too, a node can return with the same key, and its old batches must stay duplicates. There these are the
+    /// positions that have no key in the next epoch. Such an epoch lies between any two holders.
     pub fn taken_over_after(&self, slot: Slot) -> NodeSet {
         match (&self.now, &self.next) {
+            (_, Some((boundary, next))) if *boundary == slot && next.has_nodes_as_clients() => {
+                let has_key = |node: &NodeId| next.clients.iter().any(|client| client.id == client_position(*node));
+                (1..IDS).map(NodeId).filter(|node| !has_key(node)).collect::<NodeSet>().without(next.nodes())
+            }
             (Some((_, now)), Some((boundary, next))) if *boundary == slot => {
                 NodeSet(now.retired.0 & next.nodes().0)
             }
             _ => NodeSet::default(),
         }
+    }
+    /// The ids under which the holders of these positions send batches. Call it before `reach`.
+    pub fn origins_at(&self, positions: NodeSet) -> impl Iterator<Item = NodeId> + use<> {
+        let has_clients = self.next.as_ref().is_some_and(|(_, next)| next.has_nodes_as_clients());
+        let clients = if has_clients { positions } else { NodeSet::default() };
+        positions.iter().chain(clients.iter().map(client_position))
     }
     /// Everything up to `slot` has been applied. Whether another epoch begins above it.
     pub fn reach(&mut self, slot: Slot) -> bool {

@@ -38,6 +38,7 @@ POST /groups                  create a group from JSON (bearer token)
 DELETE /groups/NAME           drop a group with its keys (bearer token)
 POST /catalog                 publish the next catalog, for `quorate ctl groups` (bearer token)
 POST /catalog/prepare         fence and scan a prefix, for `quorate ctl groups` (bearer token)
+POST /catalog/move            change the members of other groups, for `quorate ctl members` (bearer token)
 POST /catalog/adopt           adopt a committed catalog, for `quorate ctl groups` (bearer token)
 POST /backup/survey           the cluster's shape, for `quorate ctl backup` (bearer token)
 POST /backup/capture          stream the state of groups, for `quorate ctl backup` (bearer token)
@@ -85,8 +86,8 @@ pub async fn answer(context: &Context, request: &Request) -> Response {
 
 /// What changes something. Whoever asks may.
 async fn change(context: &Context, request: &Request) -> Response {
-    if matches!(request.path.as_str(), "/members" | "/keys/next")
-        && let Err(refusal) = groups::check_one_group(context)
+    if request.path == "/members"
+        && let Err(refusal) = groups::check_members(context, request)
     {
         return refusal;
     }

@@ -3,7 +3,7 @@
 use super::Known;
 use super::snapshot_files::{Loaded, PassedOver, Snapshots, load_newest};
 use crate::RunError;
-use crate::admin::keeper::files::Found;
+use crate::admin::keeper::files::{Found, KEEP_NONE};
 use crate::groups::{Directory, Group, Groups, Replicas};
 use crate::keys::Secrets;
 use crate::replica::agent::Logged;
@@ -88,7 +88,7 @@ pub fn boot_shard(
     if is_last {
         known.superblock.recovered(driver, &config.node.dir)?;
     }
-    let (groups, mut found) = (directory.latest(), files.survey_groups().map_err(unreadable)?);
+    let (groups, mut found) = (directory.recover_shard(&replay.dropped), files.survey_groups().map_err(unreadable)?);
     let (now, replicas) = (driver.now(), Replicas::new(config.cluster.id, known.origin, secrets));
     let mut loader = Loader { known, replicas, now, entropy, files, snapshots: vec![], passed_over: vec![] };
     let (mut recovered, mut keep) = (Vec::new(), BTreeMap::new());
@@ -100,6 +100,10 @@ pub fn boot_shard(
         keep.insert(group.id, loader.snapshots.get(first).map(|(id, _)| id.slot));
     }
     let Loader { snapshots, passed_over, .. } = loader;
+    let is_here = |group: &GroupId| shard_of(*group, config.cluster.shards) == shard;
+    replay.dropped.extend(replay.recoveries.into_keys().chain(found.into_keys().filter(is_here)));
+    let leftovers: Vec<GroupId> = replay.dropped.into_iter().filter(|group| groups.has_left(*group)).collect();
+    keep.extend(leftovers.iter().map(|group| (*group, Some(KEEP_NONE))));
     known.oldest_snapshots.append(&mut keep);
     if is_last {
         files.sweep_groups(&known.oldest_snapshots).map_err(unreadable)?;
@@ -107,9 +111,6 @@ pub fn boot_shard(
     if recovered.iter().any(|replica| replica.engine.capabilities().is_byzantine()) {
         restore_evidence(files, &mut recovered)?;
     }
-    let is_here = |group: &GroupId| shard_of(*group, config.cluster.shards) == shard;
-    replay.dropped.extend(replay.recoveries.into_keys().chain(found.into_keys().filter(is_here)));
-    let leftovers = replay.dropped.into_iter().filter(|group| groups.catalog.has_dropped(*group)).collect();
     let logged = Logged { version: replay.version, leftovers };
     let rest = Rest {
         superblock: known.superblock,
@@ -138,7 +139,7 @@ struct Replay<'a> {
     version: u64,
     /// An error counts only if a later catalog does not drop the group: part of a dropped group's records may be gone.
     recoveries: BTreeMap<GroupId, Result<Recovery, RunError>>,
-    /// Dropped groups whose drop is not in this log.
+    /// Groups that were dropped or have moved away, and whose drop is not in this log.
     dropped: BTreeSet<GroupId>,
 }
 
@@ -192,6 +193,7 @@ impl Replay<'_> {
                 self.dropped.remove(&id);
             }
             record => {
+                let shards = self.directory.config().cluster.shards;
                 match self.groups.all.get(&id).filter(|group| group.is_member && group.shard == self.shard) {
                     Some(group) => {
                         let recovery = self.recoveries.entry(id).or_insert_with(|| Ok(begin_recovery(group)));
@@ -199,7 +201,7 @@ impl Replay<'_> {
                             *recovery = Err(hole.into());
                         }
                     }
-                    None if self.groups.catalog.has_dropped(id) => drop(self.dropped.insert(id)),
+                    None if self.groups.has_left(id) && shard_of(id, shards) == self.shard => drop(self.dropped.insert(id)),
                     None => return Err(RunError::UnknownGroup { shard: self.shard, group: id }),
                 }
             }

@@ -101,6 +101,10 @@ impl Group {
         self.replica.is_some_and(|id| current.members.without(current.witnesses).contains(id.position()))
     }
 
+    /// The generation of this node's id in the group.
+    pub(crate) fn generation(&self) -> u32 {
+        self.replica.unwrap_or(self.config.member_id()).generation()
+    }
     /// The cluster's id.
     pub(crate) fn cluster(&self) -> ClusterId {
         self.config.cluster.id

@@ -47,6 +47,7 @@ impl Replicas {
             cluster: self.cluster,
             group: group.id,
             me: self.origin.node,
+            generation: group.generation(),
             members: group.class.members,
             boot: self.origin.boot,
             now,

@@ -1,1 +1,206 @@
+use super::*;
+use crate::base::hex::{from_hex, to_hex};
+use crate::base::{Slot, level};
+use crate::catalog::change::{Change, ChangeError, Cluster, Finding, Nodes, Request};
+use crate::catalog::{DEFAULT_CLASS, Definition, client_position};
+use crate::crypto::{ClusterId, SigningKey};
+use crate::protocol::ProtocolKind;
+use crate::wire::members::{Amendment, Members};
 
+fn id(id: u32) -> MemberId {
+    MemberId::new(id).unwrap()
+}
+fn set(positions: &[u8]) -> NodeSet {
+    positions.iter().copied().map(NodeId).collect()
+}
+fn key(node: u32) -> (NodeId, VerifyingKey) {
+    (id(node).position(), SigningKey::from_entropy([node as u8; 32]).public())
+}
+fn definition(name: &str, protocol: &str, nodes: Option<&[u8]>) -> Definition {
+    let (protocol, prefix) = (ProtocolKind::named(protocol).unwrap(), format!("{name}:"));
+    Definition { name: name.into(), protocol, prefix, nodes: nodes.map(set), partitions: 1, memory_max: None }
+}
+fn cluster() -> Cluster {
+    let (nodes, keys) = (set(&[1, 2, 3, 4, 5]), (1..=5).map(key).collect());
+    Cluster { nodes, keys, operator: Some(key(99).1), level: level::GROUPS, memory_max: None }
+}
+
+/// Five nodes. `default` has two partitions, `chat` runs on nodes 2 and 3, and `rules` on nodes 1 to 4.
+fn genesis_with(more: &[Definition]) -> Catalog {
+    let Cluster { nodes: members, keys, operator, level, memory_max } = cluster();
+    let (name, prefix, state) = (DEFAULT_CLASS.into(), String::new(), ClassState::Active);
+    let (protocol, first_group) = (ProtocolKind::DEFAULT, GROUP_ONE);
+    let default =
+        Class { name, protocol, prefix, first_group, partitions: 2, members, faulty: 0, memory_max, level, keys, operator, state };
+    let classes = [definition("chat", "raft", Some(&[2, 3])), definition("rules", "pbft", Some(&[1, 2, 3, 4]))];
+    Catalog::genesis(ClusterId([7; 16]), default, &[&classes, more].concat())
+}
+fn genesis() -> Catalog {
+    genesis_with(&[])
+}
+
+fn change(class: Option<&str>, from: Option<u32>, to: Option<u32>) -> Move {
+    let (key, nodes) = (to.map(key), NodeSet(!1));
+    let to = to.map(|to| (id(to), MemberRole::Voter));
+    Move { class: class.map(String::from), from: from.map(id), to, key, nodes, ..Move::default() }
+}
+fn ended(catalog: &Catalog) -> Catalog {
+    let targets: Vec<_> = catalog.moving().map(|(class, placed)| (class.first_group, placed.goal().clone())).collect();
+    catalog.end_moves(&targets)
+}
+fn after(catalog: &Catalog, request: &Move) -> Catalog {
+    let begun = request.begin(catalog).unwrap();
+    assert_eq!(Catalog::decode(&begun.encode()).as_ref(), Some(&begun));
+    ended(&begun)
+}
+fn placement(catalog: &Catalog, name: &str) -> Arc<Placement> {
+    catalog.placement(catalog.named(name).unwrap())
+}
+fn hosts(catalog: &Catalog) -> [Vec<u32>; 3] {
+    ["default", "chat", "rules"].map(|name| placement(catalog, name).hosts.iter().map(|host| host.node.get()).collect())
+}
+
+#[test]
+fn a_replaced_node_hosts_its_classes_until_they_have_moved_and_a_repeat_changes_nothing() {
+    let replace = change(None, Some(3), Some(6));
+    let begun = replace.begin(&genesis()).unwrap();
+    assert_eq!(hosts(&begun), [vec![1, 2, 3, 4, 5, 6], vec![2, 3, 6], vec![1, 2, 3, 4, 6]]);
+    assert_eq!((replace.begin(&begun).unwrap().placements, replace.waits_for(&begun)), (begun.placements.clone(), Ok(vec![])));
+    assert!(begun.moving().all(|(class, placement)| replace.concerns(class, placement)));
+    let done = ended(&begun);
+    assert_eq!(hosts(&done), [vec![1, 2, 4, 5, 6], vec![2, 6], vec![1, 2, 4, 6]]);
+    assert_eq!(replace.begin(&done).unwrap().placements, done.placements);
+    assert!(done.continues(&genesis()) && done.has_departed(id(3)) && !done.has_departed(id(66)));
+}
+
+#[test]
+fn an_added_node_joins_the_default_class_and_becomes_a_client_of_byzantine_classes() {
+    let added = after(&genesis(), &change(None, None, Some(6)));
+    assert_eq!(hosts(&added), [vec![1, 2, 3, 4, 5, 6], vec![2, 3], vec![1, 2, 3, 4]]);
+    let membership = placement(&added, "rules").current.membership(added.named("rules").unwrap());
+    assert!(membership.signing_keys().any(|listed| listed == (client_position(NodeId(6)), key(6).1)));
+    assert_eq!((membership.epoch, placement(&added, "chat").current.epoch), (1, 0));
+}
+
+#[test]
+fn a_signed_target_is_reached_before_it_gets_another() {
+    let begun = change(None, Some(3), Some(6)).begin(&genesis()).unwrap();
+    let rules = begun.named("rules").unwrap().first_group;
+    let again = change(None, Some(6), Some(7));
+    assert_eq!(again.waits_for(&begun), Ok(vec![rules]));
+    let settled = begun.end_moves(&[(rules, placement(&begun, "rules").goal().clone())]);
+    let next = again.begin(&settled).unwrap();
+    assert_eq!(hosts(&next)[1], [2, 3, 6, 7], "some groups may still count on node 3 or 6");
+    assert_eq!((placement(&next, "chat").goal().members, placement(&next, "rules").goal().epoch), (set(&[2, 7]), 2));
+    let chat = begun.named("chat").unwrap().first_group;
+    let late = next.end_moves(&[(chat, placement(&begun, "chat").goal().clone())]);
+    assert_eq!(late.placements, next.placements, "the first command does not end the second one's move");
+}
+
+#[test]
+fn a_move_that_a_class_could_not_survive_is_refused() {
+    let why = |catalog: &Catalog, request: Move| request.begin(catalog).unwrap_err().to_string();
+    let first = genesis();
+    assert!(why(&first, change(None, Some(3), None)).contains("would have 3 members, but needs 4"));
+    assert!(why(&first, change(Some("chat"), Some(1), None)).contains("whose members are 2,3"));
+    assert!(why(&first, change(Some("default"), Some(1), None)).contains("omit --group"));
+    assert!(why(&first, Move { must_be_member: true, ..change(Some("chat"), None, Some(1)) }).contains("not a member"));
+    let in_role = |class, role| Move { to: Some((id(5), role)), ..change(Some(class), None, Some(5)) };
+    assert!(why(&first, in_role("rules", MemberRole::Learner)).contains("has no learners"));
+    assert!(why(&first, Move { key: Some((NodeId(6), key(1).1)), ..change(None, None, Some(6)) }).contains("no other node has"));
+    let leaving = change(Some("chat"), Some(3), None).begin(&first).unwrap();
+    assert!(why(&leaving, change(Some("chat"), None, Some(3))).contains("still leaving"));
+    assert!(why(&leaving, change(Some("chat"), Some(2), None)).contains("no voter"));
+    assert!(why(&leaving, in_role("chat", MemberRole::Witness)).contains("at least 2 voters with data"));
+    let departed = after(&first, &change(None, Some(5), None));
+    assert!(why(&departed, change(Some("chat"), None, Some(5))).contains("leaving the cluster"));
+}
+
+#[test]
+fn joint_steps_add_a_learner_and_then_swap() {
+    let begun = change(None, Some(3), Some(6)).begin(&genesis()).unwrap();
+    let target = placement(&begun, "chat").goal().clone();
+    let learning = target.step_from(&begun.named("chat").unwrap().membership());
+    assert_eq!((learning.voters(), learning.learners), (set(&[2, 3]), set(&[6])));
+    let joint = target.step_from(&learning);
+    assert_eq!((joint.outgoing, joint.voters()), (set(&[2, 3]), set(&[2, 6])));
+    assert_eq!([&learning, &joint, &joint.target()].map(|now| target.is_reached_by(now)), [false, false, true]);
+}
+
+/// Takes a group of `rules` to its current members. Returns whether the group forgets the sessions of position 3 then.
+fn forgets_third(state: &mut Members, catalog: &Catalog) -> bool {
+    let membership = placement(catalog, "rules").current.membership(catalog.named("rules").unwrap());
+    let slot = Slot(membership.epoch);
+    let amendment = Amendment { cluster: catalog.cluster, window: 0, checkpoint_every: 1, membership };
+    assert!(state.amend(slot, &amendment.encode()));
+    let origins: Vec<NodeId> = state.origins_at(state.taken_over_after(slot)).collect();
+    assert!(state.reach(slot));
+    assert_eq!(origins.contains(&NodeId(3)), origins.contains(&client_position(NodeId(3))));
+    origins.contains(&NodeId(3))
+}
+
+#[test]
+fn a_returning_node_keeps_its_sessions_and_a_successor_at_its_position_does_not() {
+    let (mut state, mut catalog) = (Members::default(), genesis());
+    let mut forgets = |catalog: &mut Catalog, request: &Move| {
+        *catalog = after(catalog, request);
+        forgets_third(&mut state, catalog)
+    };
+    assert!(!forgets(&mut catalog, &change(Some("rules"), Some(3), Some(5))));
+    assert!(!forgets(&mut catalog, &change(Some("rules"), Some(5), Some(3))));
+    assert_eq!(placement(&catalog, "rules").host(id(3)).map(|host| host.member.generation()), Some(3));
+    assert!(!forgets(&mut catalog, &change(None, Some(3), Some(6))));
+    let successor = change(None, Some(6), Some(66));
+    let preceding = successor.preceding(&catalog).expect("the class has node 3's key");
+    assert!(forgets(&mut catalog, &preceding));
+    assert_eq!(successor.preceding(&catalog), None);
+    assert!(!forgets(&mut catalog, &successor));
+    assert_eq!(hosts(&catalog), [vec![1, 2, 66, 4, 5], vec![2, 66], vec![1, 2, 66, 4]]);
+    assert_eq!(placement(&genesis(), "chat").host(id(66)), None, "it is no host by an old catalog");
+}
+
+#[test]
+fn a_creation_and_a_change_of_nodes_exclude_each_other() {
+    let create = |nodes: Option<&[u8]>, version, ids: [u32; 5], current: &Catalog| {
+        let among = Nodes { version, ids: ids.map(id).into(), voters: cluster().nodes };
+        let mut change = Change::new(Request::Create(definition("new", "raft", nodes)), cluster())?.among(among)?;
+        change.prepare(current)?;
+        change.next_version(current, Finding::Clear)
+    };
+    let (all, remove) = ([1, 2, 3, 4, 5], change(None, Some(5), None));
+    let creating = create(None, 0, all, &genesis()).unwrap();
+    assert_eq!(remove.begin(&creating), Err(MoveError::Creating("new".into())));
+    let removing = remove.begin(&genesis()).unwrap();
+    assert_eq!(create(None, 0, all, &removing), Err(ChangeError::NodesChanged));
+    assert_eq!(create(None, 1, all, &removing), Err(ChangeError::Leaving(id(5))));
+    assert!(create(Some(&[1, 2]), 1, all, &removing).is_ok());
+    let later = create(None, 1, [1, 2, 3, 4, 68], &removing).unwrap();
+    assert_eq!(placement(&later, "new").host(id(68)), Some(Host { node: id(68), member: id(5) }));
+}
+
+#[test]
+fn thousands_of_classes_move_within_the_size_of_a_catalog() {
+    let many: Vec<Definition> = (0..3000).map(|n| definition(&format!("c{n}"), "raft", None)).collect();
+    let before = genesis_with(&many);
+    let begun = change(None, Some(3), Some(6)).begin(&before).unwrap();
+    assert_eq!(begun.moving().count(), 3003);
+    assert!(begun.encode().len() < before.encode().len() + 5 * 3003);
+}
+
+#[test]
+fn the_stored_form_with_moves_stays_readable_and_no_damage_panics() {
+    let expected = change(None, Some(3), Some(69)).begin(&after(&genesis(), &change(None, Some(5), None))).unwrap();
+    let fixture = include_str!("catalog_with_moves.hex").trim();
+    assert_eq!(to_hex(&expected.encode()), fixture);
+    let bytes = from_hex(fixture).unwrap();
+    assert_eq!(Catalog::decode(&bytes), Some(expected));
+    for at in 0..bytes.len() {
+        assert_eq!(Catalog::decode(&bytes[..at]), None);
+        let mut damaged = bytes.clone();
+        damaged[at] ^= 0x41;
+        if let Some(catalog) = Catalog::decode(&damaged) {
+            assert_eq!(catalog.encode(), damaged);
+            catalog.moving().for_each(|(class, placement)| drop(placement.goal().membership(class)));
+        }
+    }
+}

@@ -297,6 +297,7 @@ impl Group {
         let mut recovery = Recovery::new(self.protocol, self.settings.clone());
         node.disk.iter().for_each(|record| recovery.record(record.clone()).expect("it wrote this log"));
         let startup = Startup {
+            generation: 0,
             cluster: Default::default(),
             group: GROUP,
             me,

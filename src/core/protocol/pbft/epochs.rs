@@ -206,11 +206,10 @@ impl Pbft {
     pub(super) fn heed(&mut self, now: Instant, entry: &Entry) {
         let is_batch = entry.kind == EntryKind::Batch && entry.origin.node == OPERATOR;
         let is_amended = is_batch && self.epochs.state.amend(entry.slot, entry.body.bytes());
-        self.epochs
-            .state
-            .taken_over_after(entry.slot)
-            .iter()
-            .for_each(|position| self.requests.forget_executed(position));
+        let positions = self.epochs.state.taken_over_after(entry.slot);
+        if !positions.is_empty() {
+            self.epochs.state.origins_at(positions).for_each(|origin| self.requests.forget_executed(origin));
+        }
         let is_reached = self.epochs.state.reach(entry.slot);
         let is_checkpoint = entry.slot.0.is_multiple_of(self.options.checkpoint_every);
         if (is_amended || is_checkpoint) && self.boundary().is_some() {

@@ -41,7 +41,7 @@ impl Registered for Raft {
         let Startup { cluster, me, members, now, snapshot, snapshot_members, mut certificates, seed, .. } =
             startup;
         let anchor = certificates.pop().map(|certificate| certificate.membership);
-        let base = Base { cluster, generation: 0, anchor, snapshot: snapshot_members };
+        let base = Base { cluster, generation: startup.generation, anchor, snapshot: snapshot_members };
         let setup = Setup { me, members, options: settings.raft.clone(), seed: seed() };
         let mark = Mark { slot: snapshot.slot, term: snapshot.term, stamp: snapshot.stamp };
         Ok(Raft::recover_from(setup, now, mark, replay, base)?

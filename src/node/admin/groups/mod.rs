@@ -63,20 +63,6 @@ pub(super) async fn answer(context: &Context, request: &Request) -> Response {
     answer.unwrap_or_else(|refusal| refusal)
 }
 
-/// Refuses a change of members or keys while other groups exist. Their members and keys are fixed in the catalog.
-pub(super) fn check_one_group(context: &Context) -> Result<(), Response> {
-    let Some(access) = context.probe.groups() else { return Ok(()) };
-    let count: u32 = access.directory.latest().catalog.classes.iter().map(|class| class.partitions).sum();
-    if count == 1 {
-        return Ok(());
-    }
-    let why = format!(
-        "members and keys can change only while the cluster has one group, but it has {count}; \
-         `quorate ctl groups list` shows them, and `quorate ctl groups drop` removes one with its keys"
-    );
-    Err(error(409, why))
-}
-
 /// Refuses a reconfiguration of group 1 in `request` that would strand other groups. They learn of changes only from the catalog.
 pub(super) fn check_members(context: &Context, request: &Request) -> Result<(), Response> {
     let amendment = Signed::decode(&request.body).and_then(|batch| Amendment::decode(batch.body.bytes()));
@@ -90,6 +76,17 @@ pub(super) fn check_members(context: &Context, request: &Request) -> Result<(), 
              `quorate ctl groups list` shows them, and `quorate ctl groups drop` removes one with its keys"
         );
         return Err(error(409, why));
+    }
+    for member in next.members.iter().filter(|member| now.members.iter().any(|old| old.id == member.id && old.signing_key != member.signing_key)) {
+        let has_old_key = |class: &&Class| {
+            let listed = catalog.placement(class).current.key_of(member.id);
+            !class.placed_ids().is_empty() && listed.is_some_and(|key| key != member.signing_key)
+        };
+        if let Some(class) = catalog.active().find(has_old_key) {
+            let (id, name) = (now.id_at(member.id), &class.name);
+            let why = format!("the group {name:?} still has the old key of node {id}; `quorate ctl keys rotate` changes it there first");
+            return Err(error(409, why));
+        }
     }
     // A Byzantine-tolerant group 1 must replace a dead node before the new one can start, and so before the other groups can move.
     let is_replaced_first = catalog.default_class().is_changed_by_signature() && next.nodes() != next.nodes().and(now.nodes());
