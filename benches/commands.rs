@@ -150,7 +150,7 @@ impl Front {
                     let (replies, ends) = oks(body.bytes());
                     Answer::Write { sequence, replies, ends, made: base::Instant::ZERO, voices: None }
                 }
-                Demand::Read { id, body } => {
+                Demand::Read { id, body } | Demand::ReadAs { id, body, .. } => {
                     hash.update(&body);
                     let (replies, ends) = oks(&body);
                     Answer::Read { id, replies, ends }

@@ -517,6 +517,7 @@ mod tests {
             "bench --shards 65",
             "bench --groups 2 --endpoints a:1",
             "bench --relaxed-order",
+            "bench --read-mode bounded",
         ] {
             assert!(parse(words).is_err(), "{words}");
         }

@@ -4,7 +4,7 @@ use super::etcd::Session;
 use super::reply::{Errors, NotResp, Replies, ReplyReader};
 use super::workload::{Asked, Workload};
 use bytes::{BufMut, Bytes, BytesMut};
-use quorate_core::base::Instant;
+use quorate_core::base::{Instant, ReadMode};
 use quorate_runtime::io::driver::Fd;
 use std::collections::VecDeque;
 
@@ -20,6 +20,8 @@ pub(super) enum State {
     Authenticating,
     /// The request for relaxed order is on its way.
     Relaxing,
+    /// The request for a read mode is on its way.
+    ChoosingReadMode,
     /// The connection accepts commands.
     Ready,
 }
@@ -122,7 +124,7 @@ impl Connection {
     }
 
     /// Takes the next step from `Down` to `Ready`, and writes its command.
-    pub(super) fn prepare(&mut self, password: Option<&str>, relaxed_order: bool) {
+    pub(super) fn prepare(&mut self, password: Option<&str>, relaxed_order: bool, read_mode: ReadMode) {
         self.state = match (self.state, password) {
             (State::Down, Some(password)) => {
                 self.out.put_slice(
@@ -133,6 +135,12 @@ impl Connection {
             (State::Down | State::Authenticating, _) if relaxed_order => {
                 self.out.put_slice(RELAXED_ORDER);
                 State::Relaxing
+            }
+            (State::Down | State::Authenticating | State::Relaxing, _)
+                if read_mode != ReadMode::Linearizable =>
+            {
+                self.out.put_slice(format!("CLIENT READMODE {read_mode}\r\n").as_bytes());
+                State::ChoosingReadMode
             }
             _ => State::Ready,
         };

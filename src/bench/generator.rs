@@ -17,7 +17,7 @@ use super::reply::{Answer, Errors, Replies, ReplyReader};
 use super::report::Preloaded;
 use super::witness::{Testimony, Witness};
 use super::workload::Workload;
-use quorate_core::base::Instant;
+use quorate_core::base::{Instant, ReadMode};
 use quorate_runtime::io::driver::{Completion, Driver, Fd, Op, Outcome, Token};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -153,6 +153,7 @@ pub(super) struct Generator<'a> {
     /// How long to wait for replies after the load ends ([`Setup::timeout`]).
     timeout: Duration,
     relaxed_order: bool,
+    read_mode: ReadMode,
 }
 
 /// What a load does before and after its plan.
@@ -168,11 +169,19 @@ pub(super) struct Setup<'a> {
     pub is_bound: bool,
     /// Send `CLIENT ORDER RELAXED` first.
     pub relaxed_order: bool,
+    /// Send `CLIENT READMODE` first, unless it is the default.
+    pub read_mode: ReadMode,
 }
 
 impl Setup<'_> {
-    pub(super) const PLAIN: Setup<'static> =
-        Setup { preload: false, timeout: DRAIN_WITHIN, infixes: &[], is_bound: false, relaxed_order: false };
+    pub(super) const PLAIN: Setup<'static> = Setup {
+        preload: false,
+        timeout: DRAIN_WITHIN,
+        infixes: &[],
+        is_bound: false,
+        relaxed_order: false,
+        read_mode: ReadMode::Linearizable,
+    };
 }
 
 /// Runs `plan` against `endpoints`, on the calling thread. The driver is this load's own: closed connections leave completions in it.
@@ -246,6 +255,7 @@ impl<'a> Generator<'a> {
             preload: None,
             timeout: setup.timeout,
             relaxed_order: setup.relaxed_order,
+            read_mode: setup.read_mode,
         }
     }
 
@@ -461,14 +471,15 @@ impl<'a> Generator<'a> {
     fn answered(&mut self, index: usize, mut replies: Replies) -> Result<(), GenerateError> {
         let connection = &mut self.connections[index];
         let mut answers = connection.replies.answers();
-        if matches!(connection.state, State::Authenticating | State::Relaxing) && 0 < replies.total() {
+        if !matches!(connection.state, State::Down | State::Ready) && 0 < replies.total() {
             if replies.ok == 0 {
                 let text = self.measured.texts.keys().next().cloned().unwrap_or_default();
                 let endpoint = self.endpoints[connection.endpoint].clone();
                 if connection.state == State::Authenticating {
                     return Err(GenerateError::Password { endpoint, text });
                 }
-                let source = std::io::Error::other(format!("it refuses CLIENT ORDER RELAXED ({text})"));
+                let what = if connection.state == State::Relaxing { "ORDER RELAXED" } else { "READMODE" };
+                let source = std::io::Error::other(format!("it refuses CLIENT {what} ({text})"));
                 return Err(GenerateError::Connect { endpoint, source });
             }
             replies.ok -= 1;
@@ -513,7 +524,7 @@ impl<'a> Generator<'a> {
 
     fn prepare(&mut self, index: usize) {
         let connection = &mut self.connections[index];
-        connection.prepare(self.plan.password.as_deref(), self.relaxed_order);
+        connection.prepare(self.plan.password.as_deref(), self.relaxed_order, self.read_mode);
         self.ready += usize::from(connection.state == State::Ready);
     }
 

@@ -7,6 +7,7 @@ use super::plan::Plan;
 use super::run::{Options, Target};
 use super::workload::KEY_PREFIX;
 use clap::Args;
+use quorate_core::base::ReadMode;
 use quorate_core::catalog::{Definition, GROUPS_MAX, SLOTS, key_slot};
 use quorate_core::protocol::ProtocolKind;
 use quorate_runtime::config::cluster::SHARDS_MAX;
@@ -15,7 +16,7 @@ use quorate_runtime::config::groups;
 /// More busy classes would not fit the catalog of a large cluster.
 const CLASSES_MAX: u32 = 256;
 
-/// The groups and shards of the local cluster.
+/// The groups and shards of the local cluster, and how connections use them.
 #[derive(Args, Clone, Copy, Debug)]
 pub(super) struct Topology {
     /// Spread the load over N groups, each with a key prefix of its own
@@ -35,6 +36,9 @@ pub(super) struct Topology {
     /// Send CLIENT ORDER RELAXED on each connection, for --endpoints with several groups
     #[arg(long, requires = "endpoints")]
     pub relaxed_order: bool,
+    /// How recent the data of --reads must be: linearizable, lease, bounded:MILLISECONDS or local
+    #[arg(long, value_name = "MODE", default_value_t)]
+    pub read_mode: ReadMode,
 }
 
 fn parse_idle(text: &str) -> Result<u32, String> {
@@ -44,8 +48,14 @@ fn parse_idle(text: &str) -> Result<u32, String> {
 
 impl Topology {
     /// One group on one shard.
-    pub const SINGLE: Topology =
-        Topology { groups: 1, partitions: 1, idle_groups: None, shards: 1, relaxed_order: false };
+    pub const SINGLE: Topology = Topology {
+        groups: 1,
+        partitions: 1,
+        idle_groups: None,
+        shards: 1,
+        relaxed_order: false,
+        read_mode: ReadMode::Linearizable,
+    };
 
     /// The number of groups under load. Their ids begin at 1.
     pub fn busy(self) -> u32 {
@@ -72,6 +82,19 @@ impl Topology {
             }
             _ if self.relaxed_order && options.plan.etcd => {
                 "etcd:// has no CLIENT ORDER; omit --relaxed-order".to_owned()
+            }
+            _ if self.read_mode == ReadMode::Linearizable => return Ok(()),
+            _ if options.plan.read_percent == 0 => {
+                "--read-mode has no effect without reads; add --reads 100".to_owned()
+            }
+            Target::Local { native: true, .. } => {
+                "a native client has no read modes; omit --read-mode".to_owned()
+            }
+            _ if options.verify && self.read_mode.allows_stale() => {
+                let mode = self.read_mode.name();
+                format!(
+                    "--verify checks linearizability, which {mode} reads do not have; omit it, or use --read-mode lease"
+                )
             }
             _ => return Ok(()),
         };

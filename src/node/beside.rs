@@ -80,6 +80,9 @@ impl Driver for Beside {
     fn now(&self) -> Instant {
         self.driver.now()
     }
+    fn suspended(&self) -> std::time::Duration {
+        self.driver.suspended()
+    }
     fn fresh(&self) -> Instant {
         self.driver.fresh()
     }

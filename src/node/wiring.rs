@@ -170,7 +170,9 @@ pub fn wire_shard(begun: Begun, secrets: Secrets, booted: BootedShard, around: S
         ReplySender::new(GROUP_ONE, ends.replies, told.leader.clone(), (me, nodes), std::iter::empty());
     let store_ports = StorePorts { vouching: Some(replies), ..ends.store };
     let store = StoreAgent::for_shard(directory.clone(), shard, stores, origin, store_ports, &peers);
-    let replica = ReplicaAgent::new(core, ends.replica, heard, told).monitoring(monitor);
+    let replica = ReplicaAgent::new(core, ends.replica, heard, told)
+        .monitoring(monitor)
+        .with_clock_bounds(config.into());
     let replica = replica.hosting(directory.clone(), shard, rest.logged, replicas);
     let mut agents: Vec<(Role, Box<dyn NodeAgent>)> =
         vec![(Role::Rx, Box::new(rx.checking(continuity))), (Role::Open, Box::new(open))];

@@ -5,6 +5,7 @@
 //!   property.
 //! - [`liars`]: the behaviour of Byzantine replicas.
 //! - [`twins`]: two replicas with one identity, in hundreds of thousands of short scenarios.
+//! - [`reads`]: scenarios for lease reads and bounded staleness, under clock drift.
 //! - [`Script`]: the scenario language, in which every step is explicit.
 //! - [`Swarm`]: the faults and limits that a seed selects.
 //! - [`history`]: checks that what clients saw, here or on a real cluster, is linearizable.
@@ -28,6 +29,7 @@ pub mod network;
 pub mod options;
 pub mod outside;
 pub mod ranges;
+pub mod reads;
 pub mod render;
 pub mod replica;
 pub mod script;

@@ -5,6 +5,7 @@ use super::{disk, rooms};
 use crate::pbft::{collectors, early, fast, members, primary, starts, stories};
 use quorate::base::canary::Canary;
 use quorate::sim::full::Swarm;
+use quorate::sim::reads;
 
 /// A room test and its name.
 macro_rules! room {
@@ -47,6 +48,11 @@ pub const FINDERS: &[(Canary, Finder)] = &[
     (Canary::ReadJoinsRound, Scenario("read_takes_no_earlier_round")),
     (Canary::ReadWithoutRound, Scenario("stale_leader_answers_no_read")),
     (Canary::ReadLocal, Seeds { typical: 2, property: "linearizability" }),
+    (Canary::LeaseIgnoresDrift, room!(reads::a_slow_leader_is_cut_off)),
+    (Canary::LeaseFromAcknowledgement, room!(reads::promises_arrive_late)),
+    (Canary::LeaseSurvivesTransfer, room!(reads::a_transfer_takes_effect_late)),
+    (Canary::LeasePromiseForgotten, room!(reads::a_voter_restarts)),
+    (Canary::StalenessFromReply, room!(reads::a_follower_is_far_behind)),
     (Canary::DuplicateApplied, Seeds { typical: 2, property: "exactly-once" }),
     (Canary::ForwardRenumbered, Seeds { typical: 2, property: "exactly-once" }),
     (Canary::ExpiryByLocalClock, Seeds { typical: 1, property: "state-machine-safety" }),

@@ -127,6 +127,16 @@ canaries! {
     ReadWithoutRound = "read-without-round", "hazard R23; Raft thesis 6.4";
     /// A follower answers reads without a read index.
     ReadLocal = "read-local", "hazard R25; redis-raft";
+    /// A lease or a staleness bound is not shortened by the drift of clocks.
+    LeaseIgnoresDrift = "lease-ignores-drift", "hazard R24; Raft thesis 6.4.1";
+    /// A lease is counted from the acknowledgement instead of the request.
+    LeaseFromAcknowledgement = "lease-from-acknowledgement", "hazard R24; Raft thesis 6.4.1";
+    /// A leader keeps its lease after it has told a follower to campaign.
+    LeaseSurvivesTransfer = "lease-survives-transfer", "Raft thesis 6.4.1";
+    /// A restart forgets the promise on which a lease rests.
+    LeasePromiseForgotten = "lease-promise-forgotten", "Raft thesis 4.2.3, 6.4.1";
+    /// Staleness is counted from the reply to a read-index request instead of the request.
+    StalenessFromReply = "staleness-from-reply", "hazard R24";
 
     // Exactly once, and replicated state.
     /// A duplicate batch is applied again.

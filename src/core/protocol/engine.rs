@@ -4,7 +4,8 @@ use super::bft::{EpochCertificate, Vote};
 use super::registered::Registered;
 use super::registry::with_protocols;
 use super::{
-    Capabilities, FaultKind, FollowerStanding, Input, Lead, Outbox, Protocol, Room, Standing, Unfit,
+    Capabilities, FaultKind, FollowerStanding, Input, Lead, LeaseCounts, Outbox, Protocol, ReadClock, Room,
+    Standing, Unfit,
 };
 use crate::base::{Body, Instant, NodeId, NodeSet, Slot};
 use crate::crypto::{Check, SigningKey};
@@ -169,6 +170,19 @@ impl Lead for Engine {
     }
     fn has_lost_entries(&self) -> bool {
         dispatch!(self, core => Lead::has_lost_entries(core.as_ref()))
+    }
+    fn allow_leases(&mut self, now: Instant) -> bool {
+        dispatch!(self, core => Lead::allow_leases(core.as_mut(), now))
+    }
+    fn read_leased(&mut self, now: Instant, id: u64, out: &mut Outbox) {
+        dispatch!(self, core => Lead::read_leased(core.as_mut(), now, id, out));
+    }
+    #[inline]
+    fn needs_read_clock(&self) -> bool {
+        dispatch!(self, core => Lead::needs_read_clock(core.as_ref()))
+    }
+    fn serve_leased(&mut self, clock: Option<ReadClock>, counts: &mut LeaseCounts, out: &mut Outbox) {
+        dispatch!(self, core => Lead::serve_leased(core.as_mut(), clock, counts, out));
     }
     fn is_drained(&self) -> bool {
         dispatch!(self, core => Lead::is_drained(core.as_ref()))

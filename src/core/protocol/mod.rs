@@ -15,6 +15,7 @@ pub mod bft;
 mod capabilities;
 pub mod engine;
 pub mod hole;
+mod leases;
 pub mod offline;
 pub mod outbox;
 pub mod pbft;
@@ -31,6 +32,7 @@ pub use capabilities::{
 };
 pub use engine::Engine;
 pub use hole::Hole;
+pub use leases::{LeaseCounts, ReadClock};
 pub use outbox::{
     Commit, DigestAt, Fault, FaultKind, Fetch, Install, Outbox, ReadAt, Refusal, RefusalKind, Refused, Send,
     Ship, Target,
@@ -309,6 +311,21 @@ pub trait Lead<M = crate::wire::Message>: Protocol<Message = M> {
     fn has_lost_entries(&self) -> bool {
         false
     }
+    /// Lets the core make the promises on which a leader's lease rests. Call it before the first step, after every start. Returns whether
+    /// the protocol has leases.
+    fn allow_leases(&mut self, _now: Instant) -> bool {
+        false
+    }
+    /// Like [`Input::Read`], but the read index may rest on a lease. Needs feature level 3.
+    fn read_leased(&mut self, now: Instant, id: u64, out: &mut Outbox) {
+        self.step(now, Input::Read { id }, out);
+    }
+    /// Whether to call `serve_leased` before `settle`.
+    fn needs_read_clock(&self) -> bool {
+        false
+    }
+    /// Answers the reads that the lease covers, and renews it. `None` if the host forbids leases now.
+    fn serve_leased(&mut self, _clock: Option<ReadClock>, _counts: &mut LeaseCounts, _out: &mut Outbox) {}
     /// Whether leadership, if it was held, has been handed over after `Input::Drain`.
     fn is_drained(&self) -> bool;
 }

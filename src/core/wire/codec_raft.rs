@@ -2,7 +2,7 @@
 
 use super::codec::{Bodies, CodecError, Heads, OWN_HEAD_MAX, all_zero, body_of, put, take, take_entries};
 use super::raft::{AppendOutcome, Message, Signal};
-use crate::base::{Body, NodeId, Slot, Stamp, Term};
+use crate::base::{Body, Instant, NodeId, Slot, Stamp, Term};
 use rkyv::{Archive, Deserialize, Serialize};
 
 const VOTE: u8 = 1;
@@ -123,11 +123,13 @@ struct HeartbeatReplyHead {
 #[derive(Archive, Serialize, Deserialize, PartialEq)]
 struct SignalHead {
     term: u64,
-    commit: u64,
+    /// A commit index, an instant or a request's id.
+    number: u64,
     kind: u8,
     leader: u8,
     pinned: bool,
-    zero: [u8; 5],
+    zero: u8,
+    millis: u32,
 }
 const _: () = assert!(size_of::<ArchivedPieceHead>() <= OWN_HEAD_MAX);
 const _: () = assert!(size_of::<ArchivedAppendReplyHead>() <= OWN_HEAD_MAX);
@@ -209,20 +211,24 @@ pub(super) fn encode(out: &mut Heads, message: &Message) -> u8 {
 }
 
 fn signal_head(term: Term, signal: Signal) -> SignalHead {
-    let head = |kind| SignalHead { term: term.0, commit: 0, kind, leader: 0, pinned: false, zero: [0; 5] };
+    let head =
+        |kind| SignalHead { term: term.0, number: 0, kind, leader: 0, pinned: false, zero: 0, millis: 0 };
     match signal {
-        Signal::Quiesce { commit, pinned } => SignalHead { commit: commit.0, pinned, ..head(1) },
-        Signal::Quiesced { commit } => SignalHead { commit: commit.0, ..head(2) },
+        Signal::Quiesce { commit, pinned } => SignalHead { number: commit.0, pinned, ..head(1) },
+        Signal::Quiesced { commit } => SignalHead { number: commit.0, ..head(2) },
         Signal::Wake => head(3),
         Signal::LeaderAlive { leader } => SignalHead { leader: leader.0, ..head(4) },
         Signal::Claim => head(5),
         Signal::Appoint => head(6),
+        Signal::Lease { asked } => SignalHead { number: asked.0, ..head(32) },
+        Signal::Promise { asked, millis } => SignalHead { number: asked.0, millis, ..head(33) },
+        Signal::LeaseIndex { id } => SignalHead { number: id, ..head(34) },
         Signal::Holdings { full } => head(7 + u8::from(full)),
     }
 }
 
 fn decode_signal(head: &SignalHead) -> Result<Message, CodecError> {
-    let (term, commit) = (Term(head.term), Slot(head.commit));
+    let (term, commit) = (Term(head.term), Slot(head.number));
     let signal = match head.kind {
         1 => Signal::Quiesce { commit, pinned: head.pinned },
         2 => Signal::Quiesced { commit },
@@ -230,6 +236,9 @@ fn decode_signal(head: &SignalHead) -> Result<Message, CodecError> {
         4 => Signal::LeaderAlive { leader: NodeId(head.leader) },
         5 => Signal::Claim,
         6 => Signal::Appoint,
+        32 => Signal::Lease { asked: Instant(head.number) },
+        33 => Signal::Promise { asked: Instant(head.number), millis: head.millis },
+        34 => Signal::LeaseIndex { id: head.number },
         7 | 8 => Signal::Holdings { full: head.kind == 8 },
         _ => return Err(CodecError::Malformed),
     };

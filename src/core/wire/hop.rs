@@ -10,7 +10,9 @@ use super::frame::Lane;
 use super::members::Voices;
 use super::sealer::Sealed;
 use super::{Entry, Message};
-use crate::base::{Body, Digest, GroupId, Instant, JobId, NodeId, Number, Origin, Slot, Stamp, Term, Ticket};
+use crate::base::{
+    Body, Digest, GroupId, Instant, JobId, NodeId, Number, Origin, ReadMode, Slot, Stamp, Term, Ticket,
+};
 use crate::crypto::DirectionKeys;
 use bytes::Bytes;
 
@@ -235,6 +237,26 @@ pub enum Demand {
         /// The commands, in `resp::batch` form.
         body: Bytes,
     },
+    /// Like `Read`, in another mode than the linearizable one. Both share their numbers.
+    ReadAs {
+        /// See `Read::id`.
+        id: u64,
+        /// The commands, in `resp::batch` form.
+        body: Bytes,
+        /// How recent the state must be.
+        mode: ReadMode,
+    },
+}
+
+impl Demand {
+    /// A batch of reads in any mode.
+    #[inline]
+    pub fn read(id: u64, body: Bytes, mode: ReadMode) -> Demand {
+        match mode {
+            ReadMode::Linearizable => Demand::Read { id, body },
+            mode => Demand::ReadAs { id, body, mode },
+        }
+    }
 }
 
 /// replica -> store: what has been decided, in the order of the group's log.
@@ -379,6 +401,12 @@ pub enum Failure {
     Indeterminate,
     /// A read: what it must see is decided, and did not come to this node within `write_wait`: `-TRYAGAIN`.
     Behind,
+    /// A bounded read: the replica could not confirm within `write_wait` that it is recent enough: `-STALE`.
+    Stale,
+    /// A local read: the replica has just started, and has not learnt within `write_wait` what is committed: `-LOADING`.
+    Recovering,
+    /// A read: the replica's state differs from the others', and is being repaired: `-TRYAGAIN`.
+    Repairing,
     /// Other replicas say, as many as one of which must be correct, that the replies are others than this node's: `-UNVERIFIED`.
     Unverified,
     /// The node is going down and the commands were not appended: `-CLUSTERDOWN`.

@@ -1,7 +1,7 @@
 //! The messages that Raft replicas exchange (thesis 3.3 to 3.5, 5, 6.4, 9.6).
 
 use super::Entry;
-use crate::base::{Body, NodeId, Slot, Stamp, Term};
+use crate::base::{Body, Instant, NodeId, Slot, Stamp, Term};
 
 /// A message of a Raft group.
 #[derive(Clone, Debug, PartialEq)]
@@ -133,7 +133,7 @@ pub enum Message {
         /// The committed membership, as [`Members`](super::members::Members) encodes it.
         members: Body,
     },
-    /// Quiescence and leader placement. Needs feature level 3.
+    /// Quiescence, leader placement and leases. Needs feature level 3.
     Signal {
         /// The sender's term.
         term: Term,
@@ -142,7 +142,7 @@ pub enum Message {
     },
 }
 
-/// The messages of quiescence, leader placement and a witness's limit. None of them affects safety.
+/// The messages of quiescence, leader placement, a witness's limit and leases. Only `Promise` affects safety, that of lease reads.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Signal {
     /// A heartbeat that also tells a follower to stop its election timer.
@@ -168,6 +168,23 @@ pub enum Signal {
     Claim,
     /// `TimeoutNow` on an operator's request. The new leader is pinned for its term.
     Appoint,
+    /// The leader asks for a `Promise`.
+    Lease {
+        /// The leader's monotonic clock. Only the leader interprets it.
+        asked: Instant,
+    },
+    /// The follower will neither vote nor campaign for some time, except in a leadership transfer.
+    Promise {
+        /// Echo of `Lease::asked`.
+        asked: Instant,
+        /// For how long, by the follower's clock.
+        millis: u32,
+    },
+    /// A `ReadIndex` that the leader may answer under its lease.
+    LeaseIndex {
+        /// See `ReadIndex::id`.
+        id: u64,
+    },
     /// A witness's report on the entries that it holds.
     Holdings {
         /// They have reached its limit.

@@ -682,3 +682,20 @@ fn messages_of_quiescence_keep_their_encoding() {
     };
     assert_eq!(signals.iter().chain(&idle).map(line).collect::<String>(), include_str!("quiescence.hex"));
 }
+
+#[test]
+fn messages_of_leases_keep_their_encoding() {
+    use raft::Signal::*;
+    let asked = crate::base::Instant(9);
+    let line = |signal| {
+        let mut heads = codec::Heads::new();
+        codec::encode(
+            &mut heads,
+            GroupId(7),
+            &Message::Raft(raft::Message::Signal { term: Term(5), signal }),
+        );
+        heads.iter().map(|byte| format!("{byte:02x}")).chain(["\n".to_string()]).collect::<String>()
+    };
+    let signals = [Lease { asked }, Promise { asked, millis: 150 }, LeaseIndex { id: 9 }];
+    assert_eq!(signals.map(line).concat(), include_str!("leases.hex"));
+}

@@ -237,6 +237,7 @@ impl Group {
             keys: store.keys.clone(),
             expiring: store.expiring.clone(),
             loaded: told.loaded.clone(),
+            repairing: told.repairing.clone(),
             // Also without a replica, because a move can hand a batch to a local replica before the front end learns of it.
             verification: self.verifies().then(verification),
         };

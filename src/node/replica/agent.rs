@@ -10,6 +10,7 @@ mod moving;
 mod output;
 mod progress;
 mod questions;
+mod read_clock;
 mod requests;
 #[cfg(test)]
 mod tests;
@@ -17,6 +18,7 @@ mod tests;
 pub(crate) use hosting::Logged;
 pub use moving::{MoveReport, MoveRequest};
 
+use super::clock_guard::ClockGuard;
 use super::monitor::Monitor;
 use super::shard::{Effects, Shard};
 use crossbeam::channel::Receiver;
@@ -185,6 +187,8 @@ pub struct Told {
     pub leaderless: Number,
     /// 1 while the group is idle and has stopped its timers.
     pub quiescent: Number,
+    /// 1 while the replica is being repaired, and must serve no reads. Whoever repairs it sets this.
+    pub repairing: Number,
 }
 
 impl Told {
@@ -244,6 +248,7 @@ pub struct ReplicaAgent<E> {
     faults: Vec<(Fault, u64)>,
     /// A replica that runs without a node has none.
     monitor: Option<Monitor>,
+    clock_guard: Option<ClockGuard>,
     failure: Option<String>,
 }
 
@@ -296,6 +301,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             queue: latencies(),
             faults: Vec::new(),
             monitor: None,
+            clock_guard: None,
             failure: None,
         }
     }
@@ -429,9 +435,10 @@ impl<E: Lead + Send> ReplicaAgent<E> {
     }
 
     /// Ends a burst.
-    fn settle(&mut self, now: Instant, clock: Stamp) {
+    fn settle(&mut self, now: Instant, clock: Stamp, driver: &dyn Driver) {
         loop {
-            self.shard.settle(now, clock, &mut self.effects);
+            let mut fresh = || read_clock::read(&mut self.clock_guard, driver);
+            self.shard.settle_with(now, clock, &mut fresh, &mut self.effects);
             self.failure = self.rollback();
             if self.failure.is_some() {
                 return;
@@ -483,8 +490,9 @@ impl<E: Lead + Send> Agent for ReplicaAgent<E> {
     /// Arms the groups' deadlines: a node that hears of nobody, such as the only one of its cluster, must come to an election too.
     fn start(&mut self, _slot: u8, driver: &mut dyn Driver) -> io::Result<()> {
         self.publish_members();
+        self.start_read_modes(driver);
         self.host(driver.now());
-        self.settle(driver.now(), driver.clock());
+        self.settle(driver.now(), driver.clock(), driver);
         Ok(())
     }
     fn work(&mut self, driver: &mut dyn Driver) -> usize {
@@ -506,7 +514,7 @@ impl<E: Lead + Send> Agent for ReplicaAgent<E> {
             return 0;
         }
         self.correct_clock(now, wall);
-        self.settle(now, wall);
+        self.settle(now, wall, driver);
         self.told.drained.set(u64::from(self.draining && self.is_drained()));
         self.publish_members();
         self.end_transfers();

@@ -7,6 +7,7 @@
 
 pub mod agent;
 mod catch_up;
+pub(crate) mod clock_guard;
 pub mod deadlines;
 mod fault_metrics;
 pub mod gate;
@@ -14,12 +15,14 @@ pub mod gate;
 mod leaderless_tests;
 mod log_time;
 pub(crate) mod monitor;
+mod read_modes;
 pub mod reads;
 mod remote;
 mod remotes;
 pub mod route;
 pub mod seat;
 pub mod shard;
+mod stale_reads;
 mod timings;
 mod trips;
 

@@ -114,8 +114,12 @@ impl Reads {
             return None;
         }
         self.begun = Some(now);
+        Some(self.next_round())
+    }
+    /// Begins a round for the caller's own purposes.
+    pub(super) fn next_round(&mut self) -> u64 {
         self.round += 1;
-        Some(self.round)
+        self.round
     }
 
     /// The round's read index is known. What it serves waits until that slot is decided here, in the order in which it was

@@ -177,7 +177,9 @@ impl Forwarder {
     fn submit(&mut self, now: Instant, demand: Demand) {
         let (request, body, growth) = match demand {
             Demand::Write { sequence, body, growth, .. } => (Request::Write(sequence), body, growth),
-            Demand::Read { id, body } => (Request::Read(id), Body::new(body), 0),
+            Demand::Read { id, body } | Demand::ReadAs { id, body, .. } => {
+                (Request::Read(id), Body::new(body), 0)
+            }
             Demand::Group(_) => unreachable!("the caller removes selectors"),
         };
         if self.route.is_empty() {

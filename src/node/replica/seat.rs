@@ -1,6 +1,7 @@
 //! One group's place in a shard: its core, the route of its front, its reads, and the leader's guards.
 
 use super::log_time::LogTime;
+use super::read_modes::ReadModes;
 use super::timings::{self, Timings};
 use super::{reads, reads::Reads, route, route::Route, trips::Trips};
 use hdrhistogram::Histogram;
@@ -83,6 +84,7 @@ pub struct Seat<E> {
     pub(super) last_ticket: Ticket,
     pub(super) route: Route,
     pub(super) reads: Reads,
+    pub(super) modes: ReadModes,
     guards: Guards,
     leader: Option<NodeId>,
     /// The view in which `leader` is one, under `Submission::LeaderThenAll`: a view may end and the next begin within one burst.
@@ -116,6 +118,7 @@ impl<E: Lead> Seat<E> {
     pub fn new(engine: E, route: Route, reads: reads::Options, guards: Guards) -> Seat<E> {
         Seat {
             capabilities: engine.capabilities(),
+            modes: ReadModes::new(reads, engine.last()),
             engine,
             route,
             reads: Reads::new(reads),
@@ -180,6 +183,7 @@ impl<E: Lead> Seat<E> {
         sum.add(&self.quorum, &self.trips.nanos);
         (self.quorum, self.trips, self.output) = (timings::unallocated(), Trips::new(), Output::default());
         self.proposed.shrink_to_fit();
+        self.modes.stale.shrink();
     }
 
     /// How many batches of this node's clients are outstanding, and how many of their reads wait here.
@@ -226,6 +230,7 @@ impl<E: Lead> Seat<E> {
         if self.leader != leader {
             self.leader = leader;
             self.reads.follow();
+            self.modes.follow();
         }
         self.route.follow(self.proposer());
         if self.engine.is_leader() {
@@ -343,7 +348,8 @@ impl<E: Lead> Seat<E> {
         let of_core = self.engine.deadline();
         let of_reads = self.reads.deadline(self.may_read());
         let of_stamp = self.stamp_deadline(now, clock);
-        [of_core, self.route.deadline(), of_reads, of_stamp].into_iter().flatten().min()
+        let of_modes = self.modes.deadline(self.may_read());
+        [of_core, self.route.deadline(), of_reads, of_modes, of_stamp].into_iter().flatten().min()
     }
 
     /// Panics when an invariant does not hold.

@@ -5,6 +5,7 @@
 
 use super::deadlines::Deadlines;
 use super::gate::Gate;
+use super::read_modes::{FreshClock, REFRESH_AFTER, ReadPolicy, allows_stale};
 use super::reads;
 use super::route::{self, Dispatch, Route};
 use super::seat::{Guards, LOG_RESERVE, Output, Seat};
@@ -24,12 +25,15 @@ use quorate_core::wire::hop::{
 };
 use quorate_core::wire::level::Vote;
 use quorate_core::wire::sequence::Verdict;
-use quorate_core::wire::{Batch, Message, Record};
+use quorate_core::wire::{Batch, EntryKind, Message, Record};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The most timeouts in one burst. It is well below the messages of a burst, so that an overloaded shard completes the elections that it
 /// has begun before it begins more.
 const TIMEOUTS_PER_BURST: usize = 32;
+
+/// The most groups that refresh their read index without a read, per call of `refresh_read_indexes`.
+const REFRESHES_MAX: usize = 16;
 
 /// What a shard is made of.
 #[derive(Clone, Debug)]
@@ -90,6 +94,7 @@ pub struct Shard<E> {
     pub(super) past: Timings,
     /// The clock of a majority, while the own one disagrees with it.
     pub(super) corrected: Option<Stamp>,
+    pub(super) read_policy: ReadPolicy,
     deadlines: Deadlines,
     touched: Vec<GroupId>,
     free: Vec<Send>,
@@ -123,6 +128,7 @@ impl<E: Lead> Shard<E> {
             settled: Vec::new(),
             past: Timings::default(),
             corrected: None,
+            read_policy: ReadPolicy::default(),
             deadlines: Deadlines::default(),
             touched: Vec::new(),
             free: Vec::new(),
@@ -146,6 +152,8 @@ impl<E: Lead> Shard<E> {
         let mut seat =
             Seat::new(engine, route, self.options.reads, Guards { memory_max, ..self.options.guards });
         seat.initial_members = members;
+        seat.modes.has_leases =
+            self.read_policy.promises_since.is_some_and(|at| seat.engine.allow_leases(at));
         if self.is_short() {
             seat.engine.set_room(Room::None);
         }
@@ -160,7 +168,7 @@ impl<E: Lead> Shard<E> {
             let write = |(sequence, why)| (group, Answer::WriteFailed { sequence, why });
             self.answers.extend(seat.route.abandon().map(write));
             let read = |id| (group, Answer::ReadFailed { id, why: Failure::NoGroup });
-            self.answers.extend(seat.reads.abandon().map(read));
+            self.answers.extend(seat.reads.abandon().chain(seat.modes.abandon()).map(read));
             seat.fold_timings(&mut self.past);
         }
         self.awake.remove(&group);
@@ -179,6 +187,23 @@ impl<E: Lead> Shard<E> {
             self.step_all(now, |_, _| Some(Input::Links { linked }));
         }
         is_news
+    }
+    /// Allows lease reads, given that the rates of the nodes' clocks differ by at most `drift_percent`. Staleness bounds allow for the
+    /// same drift. Call it before the first input, in every life of a node that has ever called it.
+    pub fn allow_leases(&mut self, now: Instant, drift_percent: u8) {
+        assert!(drift_percent < 100);
+        let policy = &mut self.read_policy;
+        (policy.promises_since, policy.may_lease, policy.drift_percent) = (Some(now), true, drift_percent);
+        self.seats.values_mut().for_each(|seat| seat.modes.has_leases = seat.engine.allow_leases(now));
+    }
+    /// Call it once a second. A group that never quiesces refreshes its read index now, and a few others do with their next write.
+    pub(super) fn refresh_read_indexes(&mut self, now: Instant) {
+        self.read_policy.refreshes = REFRESHES_MAX;
+        if let Some(seat) = self.seats.get_mut(&GROUP_ONE).filter(|_| self.linked.is_none())
+            && seat.refresh_read_index(now, REFRESH_AFTER / 2)
+        {
+            self.touched.push(GROUP_ONE);
+        }
     }
     /// The origin of this shard's batches.
     pub(super) fn origin(&self) -> Origin {
@@ -233,7 +258,7 @@ impl<E: Lead> Shard<E> {
     }
     /// Whether demands of the front may be handed over.
     pub fn has_room(&self, group: GroupId) -> bool {
-        self.seats.get(&group).is_some_and(|s| s.route.has_room() && s.reads.has_room())
+        self.seats.get(&group).is_some_and(|s| s.route.has_room() && s.reads.has_room() && s.modes.has_room())
     }
     /// Whether batches of this node's clients are outstanding.
     pub fn is_quiet(&self) -> bool {
@@ -268,7 +293,7 @@ impl<E: Lead> Shard<E> {
         let Some(seat) = self.seats.get_mut(&group) else {
             return self.refuse(group, demand, Failure::NoGroup);
         };
-        if self.linked.is_some() && seat.needs_wake() {
+        if self.linked.is_some() && !allows_stale(&demand) && seat.needs_wake() {
             self.out.enter(group);
             seat.step(now, Input::Wake, &mut self.out);
         }
@@ -280,6 +305,7 @@ impl<E: Lead> Shard<E> {
             }
             Demand::Write { sequence, body, growth, .. } => seat.route.submit(now, sequence, body, growth),
             Demand::Read { id, body } => seat.reads.submit(now, id, body),
+            Demand::ReadAs { id, body, mode } => seat.submit_read(now, id, body, mode),
         }
         self.touched.push(group);
     }
@@ -290,7 +316,9 @@ impl<E: Lead> Shard<E> {
             Demand::Write { sequence, .. } => {
                 self.answers.push((group, Answer::WriteFailed { sequence, why }))
             }
-            Demand::Read { id, .. } => self.answers.push((group, Answer::ReadFailed { id, why })),
+            Demand::Read { id, .. } | Demand::ReadAs { id, .. } => {
+                self.answers.push((group, Answer::ReadFailed { id, why }))
+            }
             Demand::Group(_) => (),
         }
     }
@@ -434,6 +462,16 @@ impl<E: Lead> Shard<E> {
     }
     /// Ends the burst: time-outs that are due, one settle a touched group, all lanes.
     pub fn settle(&mut self, now: Instant, clock: Stamp, effects: &mut Effects) {
+        self.settle_with(now, clock, &mut || (now, Instant::ZERO), effects);
+    }
+    /// Like `settle`, for a host whose `now` may be older than the burst's inputs.
+    pub(super) fn settle_with(
+        &mut self,
+        now: Instant,
+        clock: Stamp,
+        fresh: FreshClock,
+        effects: &mut Effects,
+    ) {
         for _ in 0..TIMEOUTS_PER_BURST {
             let Some(group) = self.deadlines.pop_due(now) else { break };
             self.time_out(now, clock, group);
@@ -442,7 +480,7 @@ impl<E: Lead> Shard<E> {
         self.touched.dedup();
         let touched = std::mem::take(&mut self.touched);
         for &group in &touched {
-            self.settle_group(now, clock, group, effects);
+            self.settle_group(now, clock, group, fresh, effects);
         }
         self.touched = std::mem::replace(&mut self.settled, touched);
         self.touched.clear();
@@ -612,6 +650,7 @@ impl<E: Lead> Shard<E> {
         self.answers
             .extend(failed.drain(..).map(|(sequence, why)| (group, Answer::WriteFailed { sequence, why })));
         seat.reads.expire(now, &mut failed);
+        seat.modes.expire(now, &mut failed);
         self.answers.extend(failed.drain(..).map(|(id, why)| (group, Answer::ReadFailed { id, why })));
         if seat.wants_stamp(now, seat.clock(clock, self.corrected)) {
             // An empty batch carries the stamp alone. If the core refuses, it no longer leads, and the next leader will.
@@ -619,23 +658,27 @@ impl<E: Lead> Shard<E> {
         }
     }
 
-    fn settle_group(&mut self, now: Instant, clock: Stamp, group: GroupId, effects: &mut Effects) {
+    fn settle_group(
+        &mut self,
+        now: Instant,
+        clock: Stamp,
+        group: GroupId,
+        fresh: FreshClock,
+        effects: &mut Effects,
+    ) {
         self.dispatch(now, clock, group, effects);
         let Some(seat) = self.seats.get_mut(&group) else { return };
         self.out.enter(group);
         if let Some(linked) = self.linked.filter(|_| !std::mem::replace(&mut seat.knows_links, true)) {
             seat.step(now, Input::Links { linked }, &mut self.out);
         }
-        if seat.may_read()
-            && let Some(round) = seat.reads.ask(now)
-        {
-            seat.step(now, Input::Read { id: round }, &mut self.out);
-        }
+        seat.ask_for_reads(now, &mut self.read_policy, fresh, &mut self.out);
         seat.settle(now, &mut self.out);
         seat.time_trips(now);
         let mut output = std::mem::take(&mut seat.output);
         Self::deliver(now, clock, (group, seat), &mut output, effects);
         seat.output = output;
+        seat.serve_reads(now, group, &mut self.read_policy, &mut effects.decided, &mut self.answers);
         // Leadership may have changed in this burst: what waits goes to the new leader in the next, which is due at once.
         seat.follow();
         self.deadlines.set(group, seat.deadline(now, seat.clock(clock, self.corrected)));
@@ -653,7 +696,7 @@ impl<E: Lead> Shard<E> {
         }
     }
 
-    /// Passes a core's commits, digest requests and read indexes on to the store.
+    /// Passes a core's commits and digest requests on to the store, and its read indexes to the waiting reads.
     fn deliver(
         now: Instant,
         clock: Stamp,
@@ -673,6 +716,7 @@ impl<E: Lead> Shard<E> {
                 entry.stamp = clock;
             }
             seat.committed(now, entry.slot);
+            seat.modes.has_written |= entry.kind == EntryKind::Batch;
             seat.time.committed(now, entry.stamp);
             if entry.origin.node == own.node {
                 seat.voted = Vote::of(entry.origin, entry.sequence).or(seat.voted);
@@ -686,14 +730,11 @@ impl<E: Lead> Shard<E> {
         }
         effects.decided.extend(digests.map(|d| Decided::Digest { group, slot: d.slot, keep: d.keep }));
         for read in output.reads.drain(..) {
-            seat.reads.granted(read.id, read.slot);
+            seat.read_granted(now, read.id, read.slot);
         }
-        seat.reads.serve(seat.engine.commit(), |demand, slot| {
-            effects.decided.push(Decided::Read { group, id: demand.id, slot, body: demand.body });
-        });
         for refusal in output.refusals.drain(..) {
             if let Refused::Reads { id } = refusal.what {
-                seat.reads.refused(now, id);
+                seat.read_refused(now, id);
             }
         }
     }

@@ -316,6 +316,18 @@ pub const KNOBS: &[Knob] = &[
         "How far clocks may differ before a node warns. A Raft leader whose clock is further from a majority's uses the majority's time. A PBFT backup rejects timestamps this far ahead of its own clock, and suspects a primary whose timestamps stay this far behind.",
     ),
     knob(
+        "group.clock_drift_percent",
+        integer(1, 50),
+        Value("10"),
+        "By how many percent the rate of a node's monotonic clock may differ from another node's, or from real time. Leases and staleness bounds are shortened by this much. Linearizable reads do not depend on it.",
+    ),
+    knob(
+        "group.lease_reads",
+        Boolean,
+        Value("true"),
+        "Raft: serve `CLIENT READMODE LEASE` under a leader lease. If false, this node treats such reads as linearizable ones. Turn it off where a virtual machine can be paused without its clocks showing it.",
+    ),
+    knob(
         "group.request_timeout",
         duration(10, 60_000),
         Value("400ms"),

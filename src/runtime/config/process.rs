@@ -145,6 +145,10 @@ pub struct Group {
     pub fast_path: bool,
     /// How far ahead of the own wall clock a primary's stamps may be.
     pub clock_skew_max: Duration,
+    /// By how many percent the rates of monotonic clocks may differ.
+    pub clock_drift_percent: u8,
+    /// Whether reads that ask for it may rely on a leader lease.
+    pub lease_reads: bool,
     /// After which wait for a request's execution the primary is suspected.
     pub request_timeout: Duration,
     /// Native clients read without the log, and everybody waits for a strong quorum's replies. Implies `verify`.

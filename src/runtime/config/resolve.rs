@@ -66,6 +66,8 @@ impl Layers {
             collect_from: self.integer("group.collect_from")? as usize,
             fast_path: self.boolean("group.fast_path")?,
             clock_skew_max: self.duration("group.clock_skew_max")?,
+            clock_drift_percent: self.integer("group.clock_drift_percent")? as u8,
+            lease_reads: self.boolean("group.lease_reads")?,
             request_timeout: self.duration("group.request_timeout")?,
         };
         let may_get_groups = level::GROUPS <= cluster.initial_level || cluster.operator.is_some();

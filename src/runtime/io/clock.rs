@@ -15,6 +15,12 @@ pub fn monotonic() -> Instant {
     Instant(time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64)
 }
 
+/// How long the machine has been suspended since it booted. An interruption between the two reads can only make it too low.
+pub(super) fn suspended() -> std::time::Duration {
+    let boot = read(libc::CLOCK_BOOTTIME);
+    Instant(boot.tv_sec as u64 * 1_000_000_000 + boot.tv_nsec as u64).since(monotonic())
+}
+
 /// Milliseconds of the machine's wall clock; it may step in both directions.
 pub fn wall() -> Stamp {
     let time = read(libc::CLOCK_REALTIME);

@@ -229,9 +229,13 @@ pub enum Detached {
 pub trait Driver {
     /// This node's monotonic clock, read once a turn (`reap` and `park` refresh it).
     fn now(&self) -> Instant;
-    /// The monotonic clock, read anew: for timing what happens within a turn. Never for decisions, which all go by `now`.
+    /// The monotonic clock, read anew: for timing what happens within a turn. Only leases and staleness bounds are decided by it.
     fn fresh(&self) -> Instant {
         self.now()
+    }
+    /// How long the machine has been suspended since it booted, which the monotonic clock does not count. Never too high.
+    fn suspended(&self) -> std::time::Duration {
+        std::time::Duration::ZERO
     }
     /// This node's wall clock, refreshed with `now`.
     fn clock(&self) -> Stamp;

@@ -345,6 +345,9 @@ impl Driver for Uring {
     fn fresh(&self) -> Instant {
         clock::monotonic()
     }
+    fn suspended(&self) -> std::time::Duration {
+        clock::suspended()
+    }
     fn clock(&self) -> Stamp {
         self.clock
     }

@@ -24,6 +24,7 @@ pub mod pbft;
 pub mod progress;
 pub mod promises;
 pub mod raft;
+pub(crate) mod staleness;
 pub mod state_digest;
 pub mod state_machine_safety;
 #[cfg(test)]

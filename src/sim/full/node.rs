@@ -632,6 +632,8 @@ pub fn base_config(cluster: Cluster) -> Resolved {
             collect_from: usize::MAX,
             fast_path: true,
             clock_skew_max: Duration::from_secs(10),
+            clock_drift_percent: 10,
+            lease_reads: true,
             request_timeout: Duration::from_millis(400),
         },
         raft: config::Raft {

@@ -60,7 +60,7 @@ impl Trace {
         match demand {
             Demand::Group(_) => unreachable!("a request is not a selector"),
             Demand::Write { sequence, .. } => self.say(format_args!("< write {sequence}")),
-            Demand::Read { id, .. } => self.say(format_args!("< read {id}")),
+            Demand::Read { id, .. } | Demand::ReadAs { id, .. } => self.say(format_args!("< read {id}")),
         }
     }
 

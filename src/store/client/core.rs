@@ -359,7 +359,7 @@ impl Core {
                 let pending = Pending::new(now, Asked::Write(sequence), body, growth);
                 self.writes.open.insert(sequence, pending);
             }
-            Demand::Read { id, body } => {
+            Demand::Read { id, body } | Demand::ReadAs { id, body, .. } => {
                 let (fast, body) = (self.settings.fast_reads, Body::new(body));
                 let lane = if fast { &mut self.fast_reads } else { &mut self.ordered_reads };
                 lane.last += 1;
@@ -460,7 +460,8 @@ impl Core {
 
     /// Holds another key, to sign with in the epochs that list it.
     pub fn hold(&mut self, key: SigningKey) {
-        self.keys = self.keys.clone().with_spare(key).renewed(self.settings.me, self.lineage.latest().signing_keys());
+        self.keys =
+            self.keys.clone().with_spare(key).renewed(self.settings.me, self.lineage.latest().signing_keys());
     }
 
     fn enter_epoch(&mut self, now: Instant) {

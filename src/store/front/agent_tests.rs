@@ -250,7 +250,7 @@ impl Front {
             let body = match &demand {
                 Demand::Group(_) => unreachable!("only group 1 runs here"),
                 Demand::Write { body, .. } => body.bytes().clone(),
-                Demand::Read { body, .. } => body.clone(),
+                Demand::Read { body, .. } | Demand::ReadAs { body, .. } => body.clone(),
             };
             let count = Reader::new(&body).count();
             let replies = Bytes::from(reply.repeat(count));
@@ -260,7 +260,7 @@ impl Front {
                 Demand::Write { sequence, .. } => {
                     Answer::Write { sequence, replies, ends, made: self.driver.now, voices: None }
                 }
-                Demand::Read { id, .. } => Answer::Read { id, replies, ends },
+                Demand::Read { id, .. } | Demand::ReadAs { id, .. } => Answer::Read { id, replies, ends },
             };
             self.answers.push(answer).unwrap();
         }
@@ -437,7 +437,7 @@ fn asked(front: &Front) -> usize {
     let bodies = front.waiting.iter().map(|demand| match demand {
         Demand::Group(_) => unreachable!("only group 1 runs here"),
         Demand::Write { body, .. } => body.bytes().clone(),
-        Demand::Read { body, .. } => body.clone(),
+        Demand::Read { body, .. } | Demand::ReadAs { body, .. } => body.clone(),
     });
     bodies.map(|body| Reader::new(&body).count()).sum()
 }

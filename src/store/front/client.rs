@@ -1,8 +1,10 @@
 //! CLIENT: who is connected, and what this connection is called and sent.
 
 use super::local::{compose, integer, other_subcommand};
+use super::read_mode;
 use super::session::{Args, Desk, Identity, Replies, Session, wrong_number};
 use crate::resp::reply::Version;
+use quorate_core::base::ReadMode;
 use std::fmt::Write;
 
 /// Longest name, library name and library version, in bytes: all connections' are kept.
@@ -83,6 +85,8 @@ pub(super) fn answer(session: &mut Session, desk: &mut Desk, args: Args) {
         list(session, desk, args);
     } else if args.is(1, "REPLY") {
         reply(session, desk, args);
+    } else if args.is(1, "READMODE") {
+        read_mode::answer(session, desk, args);
     } else if args.is(1, "ORDER") {
         if !args.is(2, "RELAXED") && !args.is(2, "STRICT") {
             return session.error(desk, "ERR syntax error; use CLIENT ORDER STRICT or CLIENT ORDER RELAXED");
@@ -174,7 +178,7 @@ fn line(identity: &Identity, desk: &Desk) -> String {
     let written = writeln!(
         line,
         "id={} addr={} laddr={} name={} age={} idle={} flags={} db=0 sub=0 psub=0 multi={} cmd={} user=default redir=-1 \
-         resp={} lib-name={} lib-ver={}{}",
+         resp={} lib-name={} lib-ver={}{}{}",
         identity.id,
         identity.peer,
         identity.local,
@@ -192,6 +196,11 @@ fn line(identity: &Identity, desk: &Desk) -> String {
             // With one group the line stays as Redis clients know it.
             false if desk.groups.is_single() => "",
             false => " order=strict",
+        },
+        // Some client libraries reject a field that they do not know.
+        match identity.read_mode {
+            ReadMode::Linearizable => String::new(),
+            mode => format!(" read-mode={mode}"),
         },
     );
     written.expect("a string takes whatever is written");

@@ -9,7 +9,7 @@
 
 use crate::resp::{Op, batch};
 use bytes::Bytes;
-use quorate_core::base::{Body, Instant};
+use quorate_core::base::{Body, Instant, ReadMode};
 use quorate_core::wire::hop::Demand;
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -231,13 +231,16 @@ pub(super) struct Gather {
     pub lingering: Lingering,
     pub writes: Road,
     pub reads: Road,
+    /// The mode of the gathered reads.
+    pub read_mode: ReadMode,
     /// When the gathered writes were first found waiting; none while there are none.
     lingering_since: Option<Instant>,
 }
 
 impl Gather {
     pub fn new(lingering: Lingering) -> Gather {
-        Gather { lingering, writes: Road::new(), reads: Road::new(), lingering_since: None }
+        let read_mode = ReadMode::default();
+        Gather { lingering, writes: Road::new(), reads: Road::new(), read_mode, lingering_since: None }
     }
     /// Moves the reads that came after `mark` behind the gathered writes. Returns how many they are.
     pub fn demote(&mut self, mark: &Mark) -> u32 {
@@ -277,7 +280,7 @@ impl Gather {
     /// Closes the read batch, if it holds anything.
     pub fn leave_reads(&mut self) -> Option<Demand> {
         let (id, body, _) = self.reads.leave()?;
-        Some(Demand::Read { id, body })
+        Some(Demand::read(id, body, self.read_mode))
     }
     /// Bytes that are gathered, or have left and are not answered.
     #[inline]

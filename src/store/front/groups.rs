@@ -14,7 +14,7 @@ use super::session::Stop;
 use super::{Options, View};
 use crate::resp::Op;
 use crate::resp::command::level_error;
-use quorate_core::base::{GROUP_ONE, GroupId, Instant, Latest, level};
+use quorate_core::base::{GROUP_ONE, GroupId, Instant, Latest, ReadMode, level};
 use quorate_core::limits::REPLIES_MADE_MAX;
 use quorate_core::wire::hop::Demand;
 use std::collections::BTreeMap;
@@ -48,6 +48,7 @@ pub(super) struct Group {
     pub gather: Gather,
     pub largest: Largest,
     pub is_loading: bool,
+    pub is_repairing: bool,
     pub reads_in_log: bool,
     /// The logical size of its store in bytes.
     pub memory: u64,
@@ -94,6 +95,7 @@ impl Group {
             gather: Gather::new(Lingering::LEADER),
             largest: Largest::of(&view.extent),
             is_loading: false,
+            is_repairing: false,
             reads_in_log: view.verification.is_some(),
             memory: 0,
             numbers: [0; 2],
@@ -113,6 +115,7 @@ impl Group {
         let writes = &gather.writes;
         self.largest.hear(&view.extent, writes.settled(), writes.number(), gather.pending_growth());
         self.is_loading = view.loaded.get() == 0;
+        self.is_repairing = view.repairing.get() != 0;
         self.used = turn;
     }
 
@@ -164,6 +167,7 @@ impl Groups {
             keys: facts.keys.clone(),
             expiring: facts.expiring.clone(),
             loaded: facts.loaded.clone(),
+            repairing: Default::default(),
             verification: None,
         };
         Groups::of(Group { reads_in_log: options.reads_in_log, ..Group::new(GROUP_ONE, Arc::new(only)) })
@@ -377,6 +381,23 @@ impl Groups {
         Ok(())
     }
 
+    /// Closes the open read batch, because a batch has one mode, and gives the next one `mode`. Fails if it cannot leave yet.
+    pub fn switch_read_mode(
+        &mut self,
+        handle: Handle,
+        mode: ReadMode,
+        now: Instant,
+        demands: &mut Vec<(GroupId, Demand)>,
+    ) -> Result<(), Stop> {
+        let Group { gather, batches_max, .. } = &self[handle];
+        if 0 < gather.reads.count() && *batches_max <= gather.reads.in_flight() {
+            return Err(Stop::Full);
+        }
+        self.close(handle, Kind::Read, now, demands);
+        self[handle].gather.read_mode = mode;
+        Ok(())
+    }
+
     /// The number of the open batch and the position of its next command. The caller must add that command.
     #[inline]
     fn place(&mut self, handle: Handle, kind: Kind) -> (u64, u32) {
@@ -458,7 +479,7 @@ impl Groups {
         let Some(mut demand) = demand else { return };
         let (kind, number) = match &mut demand {
             Demand::Write { sequence, .. } => (Kind::Write, sequence),
-            Demand::Read { id, .. } => (Kind::Read, id),
+            Demand::Read { id, .. } | Demand::ReadAs { id, .. } => (Kind::Read, id),
             Demand::Group(_) => unreachable!("a road makes only batches"),
         };
         let group = &mut self.states[handle.0];

@@ -19,6 +19,10 @@ const HELPS: [(&str, &[Line]); 8] = [
             ("NO-EVICT ON|OFF", "No effect: a client that reads its replies is never evicted."),
             ("NO-TOUCH ON|OFF", "No effect: keys have no access time."),
             ("ORDER STRICT|RELAXED", "Keep the order of commands across groups, or only within each group."),
+            (
+                "READMODE [LINEARIZABLE|LEASE|BOUNDED <milliseconds>|LOCAL]",
+                "Set or return how recent the data must be that this connection reads.",
+            ),
             ("REPLY ON|OFF|SKIP", "Turn replies on this connection on or off, or skip the next one."),
             (
                 "SETINFO LIB-NAME|LIB-VER <value>",

@@ -1,7 +1,7 @@
 //! Commands that concern the connection or this node alone: answered here and now, in their place among the others.
 
 use super::session::{Args, Desk, Replies, Session, wrong_number};
-use super::{catalogue, client, cluster, help, info};
+use super::{catalogue, client, cluster, help, info, read_mode};
 use crate::resp::command::Local;
 use crate::resp::reply::{Version, Writer};
 
@@ -24,6 +24,7 @@ pub(super) fn answer(what: Local, session: &mut Session, desk: &mut Desk, args: 
             session.reply(desk, |out| out.ok());
             session.closing = true;
         }
+        // Cluster clients send READONLY by themselves, so it must not weaken reads.
         Local::Readonly | Local::Readwrite => session.reply(desk, |out| out.ok()),
         Local::Reset => reset(session, desk),
         Local::Role => info::role(session, desk),
@@ -195,6 +196,7 @@ fn reset(session: &mut Session, desk: &mut Desk) {
     session.version = Version::Resp2;
     session.replies = Replies::On;
     client::set_relaxed(session, desk, false);
+    read_mode::set(session, desk, Default::default());
     session.authenticated = desk.secret.is_none();
     if let Some(identity) = client::identity(session, desk) {
         identity.name.clear();

@@ -37,6 +37,9 @@
 //! the reader could see `ready` without `data`. An error is an answer too: after `-INDETERMINATE` the connection goes on, and the command
 //! may still take effect later. `CLIENT ORDER RELAXED` turns rule 4 off. Each command then stays linearizable, and replies stay in order.
 //!
+//! A connection may ask for weaker reads (`read_mode`). The rules stay, so its commands still take effect in order. A read batch has one
+//! mode, and a change of the mode waits for the connection's earlier commands.
+//!
 //! # Why replies cannot take all memory
 //!
 //! Nine bytes can ask for a megabyte. A command is handed on only when its reply has room, by an upper bound that is known before
@@ -59,6 +62,7 @@ mod merge;
 mod named;
 mod order;
 pub mod plan;
+mod read_mode;
 mod reply;
 mod route;
 pub mod routes;

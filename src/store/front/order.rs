@@ -134,6 +134,14 @@ fn text(why: Failure) -> &'static str {
              read before you send it again\r\n"
         }
         Failure::Behind => "-TRYAGAIN this node is behind the read index; retry here or on another node\r\n",
+        Failure::Stale => {
+            "-STALE this node cannot confirm that its data is within the staleness bound; \
+             use another node, a larger bound, or CLIENT READMODE LOCAL\r\n"
+        }
+        Failure::Recovering => {
+            "-LOADING this replica has not caught up with a leader since it started; read from another node\r\n"
+        }
+        Failure::Repairing => "-TRYAGAIN this replica is being repaired; read from another node\r\n",
         Failure::Unverified => {
             "-UNVERIFIED the command was executed, but other nodes contradict this node's reply; use another node\r\n"
         }

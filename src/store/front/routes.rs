@@ -40,6 +40,8 @@ pub struct GroupView {
     pub expiring: Number,
     /// 0 while the local replica is replaying its log.
     pub loaded: Number,
+    /// 1 while the local replica is being repaired, and serves no reads.
+    pub repairing: Number,
     /// Set if replies wait for confirmation by other replicas. Reads then go through the log.
     pub verification: Option<Verification>,
 }

@@ -53,9 +53,14 @@ impl Sequence {
         }
     }
 
+    /// The newest command for any group.
+    pub fn last(&self) -> u64 {
+        self.before.max(self.newest.last())
+    }
+
     /// Whether a command may begin that involves other groups than the last one.
     pub fn may_leave(&self, answered: u64) -> bool {
-        self.is_relaxed || self.before.max(self.newest.last()) <= answered
+        self.is_relaxed || self.last() <= answered
     }
 
     /// Makes `newest` describe `group`, unless a command for it must wait. The parts of one command do not wait for each other.

@@ -18,7 +18,7 @@ use crate::resp::parse::{Limits, Parsed, Parser};
 use crate::resp::reply::{Version, Writer};
 use crate::resp::{Op, table};
 use bytes::Bytes;
-use quorate_core::base::{GroupId, Instant, Latest, Number, Prng, Stamp};
+use quorate_core::base::{GroupId, Instant, Latest, Number, Prng, ReadMode, Stamp};
 use quorate_core::wire::hop::Demand;
 use std::borrow::Cow;
 use std::collections::VecDeque;
@@ -43,6 +43,7 @@ pub(super) struct Identity {
     pub queued: Option<usize>,
     /// Whether it has asked for `CLIENT ORDER RELAXED`.
     pub is_relaxed: bool,
+    pub read_mode: ReadMode,
 }
 
 /// What take has counted since the start.
@@ -54,6 +55,8 @@ pub(super) struct Counters {
     pub commands: u64,
     pub writes: u64,
     pub reads: u64,
+    /// `reads` by `ReadMode::index`.
+    pub reads_by_mode: [u64; ReadMode::NAMES.len()],
     pub reads_in_log: u64,
     pub batches: u64,
     pub bytes_in: u64,
@@ -139,6 +142,7 @@ impl Desk {
         match op {
             _ if group.is_loading && !command.flags.has(Flags::LOADING) => Some(LOADING.into()),
             _ if self.draining => Some(DRAINING.into()),
+            _ if group.is_repairing && op.is_read() => Some(REPAIRING.into()),
             // `exec` first reports a missing or failed MULTI.
             Op::Exec => None,
             _ => group.level_refusal(command.name, op.level()).map(Cow::Owned),
@@ -277,6 +281,9 @@ pub(super) struct Session {
     /// Their sum, and that of the present run.
     promised: u64,
     pub sequence: Sequence,
+    pub read_mode: ReadMode,
+    /// The last command for a group before `read_mode` was set.
+    pub read_mode_after: u64,
     /// Set while the first command of the input spans groups and is partly submitted.
     pub span: Option<Box<Span>>,
     /// Between MULTI and EXEC.
@@ -339,6 +346,8 @@ impl Session {
             promises: VecDeque::new(),
             promised: 0,
             sequence: Sequence::new(),
+            read_mode: ReadMode::default(),
+            read_mode_after: 0,
             span: None,
             transaction: None,
             watch: 0,
@@ -543,8 +552,7 @@ impl Session {
             return Err(Refusal::Wait(Stop::Waiting));
         }
         self.room_for(desk, handle, reply).map_err(Refusal::Wait)?;
-        // Time passes with the log: where nothing is written, what is left of it would stand still.
-        let is_logged = !is_read || matches!(op, Op::Ttl | Op::Pttl);
+        let (mode, is_logged) = self.choose_way(&desk.groups[handle], op, burst.answered)?;
         if is_logged && burst.answered < self.sequence.newest.read {
             self.demote(desk, handle, burst)?;
         }
@@ -558,12 +566,19 @@ impl Session {
             return Err(Refusal::Error(OUT_OF_MEMORY.into()));
         }
         let road = if !is_logged && newest.write <= burst.answered && !group.reads_in_log {
+            if group.gather.read_mode != mode {
+                desk.groups
+                    .switch_read_mode(handle, mode, desk.now, &mut desk.demands)
+                    .map_err(Refusal::Wait)?;
+            }
             if newest.read <= burst.planned {
-                newest.mark = (newest.read <= burst.answered).then(|| group.gather.reads.mark());
+                newest.mark =
+                    (newest.read <= burst.answered).then(|| desk.groups[handle].gather.reads.mark());
             }
             desk.make_space((handle, Road::Read), bytes, reply)?;
             newest.read = self.planned + 1;
             desk.counters.reads += 1;
+            desk.counters.reads_by_mode[mode.index()] += 1;
             Road::Read
         } else {
             desk.make_space((handle, Road::Write), bytes, reply)?;
@@ -602,6 +617,7 @@ impl Session {
             }
         }
         desk.counters.reads -= u64::from(moved);
+        desk.counters.reads_by_mode[desk.groups[handle].gather.read_mode.index()] -= u64::from(moved);
         desk.counters.reads_in_log += u64::from(moved);
         newest.write = std::mem::take(&mut newest.read);
         Ok(())
@@ -662,6 +678,7 @@ pub(super) const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory
 const WEB: &str = "ERR this port speaks the Redis protocol, not HTTP; closing the connection";
 const NO_AUTH: &str = "NOAUTH Authentication required.";
 const LOADING: &str = "LOADING this node is loading the dataset; the command was not executed";
+const REPAIRING: &str = "TRYAGAIN this replica is being repaired; read from another node";
 const DRAINING: &str = "CLUSTERDOWN this node is shutting down; the command was not executed";
 
 #[inline]

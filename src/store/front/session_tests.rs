@@ -135,7 +135,7 @@ fn ops(demand: &Demand) -> Vec<Op> {
     let bytes = match demand {
         Demand::Group(_) => unreachable!("only group 1 runs here"),
         Demand::Write { body, .. } => body.bytes(),
-        Demand::Read { body, .. } => body,
+        Demand::Read { body, .. } | Demand::ReadAs { body, .. } => body,
     };
     Reader::new(bytes).map(|command| command.op).collect()
 }
@@ -258,7 +258,7 @@ fn offsets_that_a_client_makes_up_overflow_no_sum() {
     let growths = client.demands.iter().map(|demand| match demand {
         Demand::Group(_) => unreachable!("only group 1 runs here"),
         Demand::Write { growth, .. } => *growth,
-        Demand::Read { .. } => 0,
+        Demand::Read { .. } | Demand::ReadAs { .. } => 0,
     });
     assert!(growths.clone().all(|growth| (1..4096).contains(&growth)), "the store refuses them");
     assert_eq!(growths.sum::<u64>(), client.desk.groups[FIRST].gather.pending_growth());

@@ -12,7 +12,7 @@ use super::{Options, View};
 use bytes::Bytes;
 use hdrhistogram::Histogram;
 use quorate_core::base::ring::Producer;
-use quorate_core::base::{Instant, Latest};
+use quorate_core::base::{Instant, Latest, ReadMode};
 use quorate_core::wire::hop::Demand;
 use quorate_runtime::io::driver::listen_for;
 use quorate_runtime::io::port::SharedPort;
@@ -618,7 +618,7 @@ impl Metered for Take {
             ),
             ("quorate_commands_total", "Commands received from clients.", c.commands),
             ("quorate_write_commands_total", "Write commands submitted to the log.", c.writes),
-            ("quorate_read_commands_total", "Read commands served with a read index.", c.reads),
+            ("quorate_read_commands_total", "Read commands served without the log.", c.reads),
             (
                 "quorate_read_commands_in_log_total",
                 "Read commands sent through the log, for example behind a write of the same connection.",
@@ -649,6 +649,10 @@ impl Metered for Take {
         ];
         for (name, help, value) in counters {
             to.counter(name, help, &[], value);
+        }
+        for (mode, count) in ReadMode::NAMES.into_iter().zip(c.reads_by_mode) {
+            let help = "Read commands served without the log, by read mode.";
+            to.counter("quorate_read_mode_commands_total", help, &[("mode", mode)], count);
         }
         Stage::Receive.report(("shard", &self.dispatcher.shard().to_string()), &self.receive, to);
         to.gauge("quorate_client_connections", "Open client connections.", &[], self.open as f64);

@@ -181,7 +181,8 @@ impl Session {
     /// The reply to a local command, to be sent as part of the reply to `EXEC`.
     fn rehearse(&mut self, desk: &mut Desk, what: Local, args: Args) -> Result<Vec<u8>, String> {
         // These change the connection. Only the store knows whether the transaction runs, so they could not be part of it.
-        let sets_client = ["SETNAME", "SETINFO", "REPLY", "ORDER"].iter().any(|name| args.is(1, name));
+        let sets_client = ["SETNAME", "SETINFO", "REPLY", "ORDER"].iter().any(|name| args.is(1, name))
+            || args.is(1, "READMODE") && 2 < args.len();
         if matches!(what, Local::Auth | Local::Hello) || what == Local::Client && sets_client {
             return Err(NOT_ALLOWED.to_string());
         }

@@ -22,7 +22,9 @@ fn batches(client: &mut Client) -> Vec<Vec<Op>> {
     let ops = |demand: Demand| match demand {
         Demand::Group(_) => unreachable!("only group 1 runs here"),
         Demand::Write { body, .. } => Reader::new(body.bytes()).map(|command| command.op).collect(),
-        Demand::Read { body, .. } => Reader::new(&body).map(|command| command.op).collect(),
+        Demand::Read { body, .. } | Demand::ReadAs { body, .. } => {
+            Reader::new(&body).map(|command| command.op).collect()
+        }
     };
     client.demands.drain(..).map(ops).collect()
 }

@@ -30,7 +30,7 @@ impl Raft {
     pub(super) fn is_loyal(&self, now: Instant) -> bool {
         let lease = self.options.election_min * self.pacing.factor(now);
         let hears = self.heard.is_some_and(|heard| now.since(heard) < lease);
-        self.options.check_quorum && (self.role == Role::Leader || hears)
+        (self.options.check_quorum && (self.role == Role::Leader || hears)) || self.is_promised(now)
     }
 
     /// The time-out has passed without a leader.
@@ -132,6 +132,8 @@ impl Raft {
             return;
         }
         let is_free = self.vote.is_none() || self.vote == Some(from) || canary::on(Canary::TwoVotes);
+        // Another message may have raised the term while a lease still relies on this replica.
+        let is_free = is_free && (transfer || !self.is_promised(now));
         let granted = term == self.term && is_free && self.is_up_to_date(last);
         if granted && self.vote.is_none() {
             self.vote = Some(from);

@@ -88,7 +88,7 @@ impl Raft {
             | Message::Heartbeat { .. }
             | Message::Piece { .. }
             | Message::Marker { .. }
-            | Message::Signal { signal: Signal::Quiesce { .. }, .. } => true,
+            | Message::Signal { signal: Signal::Quiesce { .. } | Signal::Lease { .. }, .. } => true,
             Message::Vote { last_term, last_slot, .. } => (last.term, last.slot) < (last_term, last_slot),
             _ => {
                 let is_known = self.leader == Some(from) || self.peer(from).is_some();

@@ -10,7 +10,7 @@
 //! - `commit`: what is decided (3.6.2).
 //! - `snapshot`: for whom the log no longer has what it needs (5).
 //! - `configuration`, `membership`: who votes, and how that changes (4). `witness`: a voter without a state machine.
-//! - `read`: reads without log entries (6.4).
+//! - `read`: reads without log entries (6.4). `lease`: reads without a round of heartbeats (6.4.1).
 //! - `loss`: a follower whose log lacks entries that it acknowledged.
 //! - `quiescence`: an idle group stops its timers. `pacing`: election timeouts when a node hosts many groups.
 //! - `placement`: leadership returns to the preferred member.
@@ -26,6 +26,7 @@ mod append;
 mod commit;
 mod configuration;
 mod election;
+mod lease;
 mod loss;
 mod membership;
 pub mod options;
@@ -476,7 +477,7 @@ impl Raft {
                 self.check_quorum(now, out);
             }
             Role::Follower | Role::PreCandidate | Role::Candidate if self.election_at <= now => {
-                if !self.park(now, out) {
+                if !self.defer_election(now) && !self.park(now, out) {
                     self.stand(now, out);
                 }
             }

@@ -1,6 +1,6 @@
 //! An idle group stops its timers and sends nothing. The host's link monitoring (`Input::Links`) replaces the heartbeats.
 //!
-//! Quiescence never affects safety: there are no leases, and a read still needs a round of heartbeats. For liveness, every stopped
+//! Quiescence never affects safety: an idle leader holds no lease, so a read needs a round of heartbeats. For liveness, every stopped
 //! timer has an event that restarts it, and a replica that wakes without cause only costs a few messages.
 //! `docs/internals/PROTOCOLS.md` lists the rules.
 
@@ -211,6 +211,9 @@ impl Raft {
                 self.peers.iter_mut().filter(|p| p.id == from).for_each(|p| p.is_full = full);
             }
             Signal::Appoint => self.on_appoint(now, from, term, out),
+            Signal::Lease { asked } => self.on_lease(now, from, term, asked, out),
+            Signal::Promise { asked, millis } => self.on_promise(now, from, term, asked, millis),
+            Signal::LeaseIndex { id } => self.on_lease_index(now, from, id, out),
             Signal::LeaderAlive { leader } if self.leader.is_none() => {
                 if self.is_linked(from) && !self.is_linked(leader) && leader != self.me {
                     self.quiescence.proxy = Some(from);

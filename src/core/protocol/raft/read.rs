@@ -2,17 +2,18 @@
 //! heartbeats that it still leads, and lets the read be answered once that index is applied. All reads of a burst share a round.
 //! A follower asks its leader for the index and answers from its own store.
 
+use super::lease::Lease;
 use super::{Raft, Role};
 use crate::base::canary::{self, Canary};
-use crate::base::{NodeId, Slot, Term};
-use crate::protocol::{Outbox, RefusalKind, Refused, Target};
-use crate::wire::raft::Message;
+use crate::base::{Instant, NodeId, Slot, Term};
+use crate::protocol::{Input, Outbox, Protocol, RefusalKind, Refused, Target};
+use crate::wire::raft::{Message, Signal};
 use std::collections::VecDeque;
 use std::hash::{Hash, Hasher};
 
 /// The origin of a read-index request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Asker {
+pub(super) enum Asker {
     /// This node: the id of `Input::Read`.
     Own(u64),
     /// A follower: its question's number.
@@ -43,6 +44,9 @@ pub struct Reads {
     asked: VecDeque<(u64, Vec<u64>)>,
     /// The newest question's number.
     question: u64,
+    /// At a follower: the newest question, asked or still to be asked, that must not be answered under a lease.
+    strict_question: u64,
+    pub(super) lease: Lease,
 }
 
 impl Reads {
@@ -55,6 +59,8 @@ impl Reads {
             fresh: Vec::new(),
             asked: VecDeque::new(),
             question: first,
+            strict_question: first,
+            lease: Lease::default(),
         }
     }
     /// The newest round: every append carries it.
@@ -90,7 +96,7 @@ impl Reads {
         self.asked.shrink_to_fit();
     }
     fn leader_len(&self) -> usize {
-        self.waiting.len() + self.rounds.iter().map(|r| r.askers.len()).sum::<usize>()
+        self.waiting.len() + self.lease.waiting() + self.rounds.iter().map(|r| r.askers.len()).sum::<usize>()
     }
     fn follower_len(&self) -> usize {
         self.fresh.len() + self.asked.iter().map(|(_, ids)| ids.len()).sum::<usize>()
@@ -99,7 +105,7 @@ impl Reads {
 
 /// The leader's side of read-index requests.
 impl Raft {
-    fn await_round(&mut self, asker: Asker, out: &mut Outbox) {
+    pub(super) fn await_round(&mut self, asker: Asker, out: &mut Outbox) {
         assert_eq!(self.role, Role::Leader);
         if self.reads.leader_len() < self.options.reads_max {
             self.reads.waiting.push(asker);
@@ -116,12 +122,32 @@ impl Raft {
         }
     }
 
-    /// Near the end of the burst: one round for all that wait. "If the leader has not yet marked an entry from its current term
-    /// committed, it waits until it has done so" (6.4): until then it may not know the newest commit index.
+    pub(super) fn on_lease_index(&mut self, now: Instant, from: NodeId, id: u64, out: &mut Outbox) {
+        if self.role == Role::Leader {
+            self.note_request(now);
+        }
+        match self.may_await_lease() {
+            true => self.await_lease(now, Asker::Peer(from, id)),
+            false => self.on_read_index(from, id, out),
+        }
+    }
+
+    fn may_await_lease(&self) -> bool {
+        self.role == Role::Leader && self.reads.leader_len() < self.options.reads_max
+    }
+
+    /// "If the leader has not yet marked an entry from its current term committed, it waits until it has done so" (6.4): until then
+    /// it may not know the newest commit index.
+    pub(super) fn knows_commit(&self) -> bool {
+        self.tail.term_at(self.commit) == Some(self.term) || canary::on(Canary::ReadBeforeOwnCommit)
+    }
+
+    /// Near the end of the burst: one round for all that wait.
     pub(super) fn begin_round(&mut self) {
-        let knows_commit =
-            self.tail.term_at(self.commit) == Some(self.term) || canary::on(Canary::ReadBeforeOwnCommit);
+        let knows_commit = self.knows_commit();
         let reads = &mut self.reads;
+        // These are left if the host has not called `serve_leased`.
+        reads.lease.release(&mut reads.waiting);
         if canary::on(Canary::ReadJoinsRound)
             && let Some(running) = reads.rounds.back_mut()
         {
@@ -146,7 +172,7 @@ impl Raft {
         }
     }
 
-    fn grant(&mut self, asker: Asker, slot: Slot, out: &mut Outbox) {
+    pub(super) fn grant(&mut self, asker: Asker, slot: Slot, out: &mut Outbox) {
         assert!(slot <= self.commit);
         match asker {
             Asker::Own(id) => out.read_at(id, slot),
@@ -163,7 +189,9 @@ impl Raft {
 
     /// Ceasing to lead: nobody can say any more what has been acknowledged.
     pub(super) fn refuse_rounds(&mut self, out: &mut Outbox) {
-        let waiting = std::mem::take(&mut self.reads.waiting);
+        let mut waiting = std::mem::take(&mut self.reads.waiting);
+        self.reads.lease.release(&mut waiting);
+        self.reads.lease.resign();
         let rounds = std::mem::take(&mut self.reads.rounds);
         for asker in rounds.into_iter().flat_map(|round| round.askers).chain(waiting) {
             self.refuse_asker(asker, RefusalKind::NotLeader { leader: None }, out);
@@ -184,6 +212,23 @@ impl Raft {
 impl Raft {
     /// Reads of this node's clients.
     pub(super) fn read(&mut self, id: u64, out: &mut Outbox) {
+        self.reads.strict_question = self.reads.question + 1;
+        self.queue_read(id, out);
+    }
+
+    /// Reads of this node's clients that may rely on the leader's lease.
+    pub(super) fn read_under_lease(&mut self, now: Instant, id: u64, out: &mut Outbox) {
+        if self.is_witness() {
+            return self.step(now, Input::Read { id }, out);
+        }
+        self.note_request(now);
+        match self.may_await_lease() {
+            true => self.await_lease(now, Asker::Own(id)),
+            false => self.queue_read(id, out),
+        }
+    }
+
+    fn queue_read(&mut self, id: u64, out: &mut Outbox) {
         match self.role {
             Role::Leader => self.await_round(Asker::Own(id), out),
             _ if canary::on(Canary::ReadLocal) => out.read_at(id, self.commit),
@@ -206,7 +251,12 @@ impl Raft {
         self.reads.question += 1;
         let ids = std::mem::take(&mut self.reads.fresh);
         self.reads.asked.push_back((self.reads.question, ids));
-        let message = Message::ReadIndex { term: self.term, id: self.reads.question };
+        let (term, id) = (self.term, self.reads.question);
+        // An answer also serves the earlier questions, so it may rest on a lease only if all of them may.
+        let message = match self.reads.asked[0].0 <= self.reads.strict_question {
+            true => Message::ReadIndex { term, id },
+            false => Message::Signal { term, signal: Signal::LeaseIndex { id } },
+        };
         out.send(Target::One(leader), message);
     }
 

@@ -2,13 +2,13 @@
 
 use super::status::Follower;
 use super::{Base, Mark, Raft, Replay, Setup};
-use crate::base::{NodeId, NodeSet, Slot};
+use crate::base::{Instant, NodeId, NodeSet, Slot};
 use crate::protocol::bft::Vote;
 use crate::protocol::registered::{Registered, Startup};
 use crate::protocol::registry::Settings;
 use crate::protocol::{
-    Capabilities, Communication, FaultModel, FollowerStanding, Hole, Lead, ReadOrdering, Reconfiguration,
-    Room, Standing, StateTransfer, Submission, Unfit,
+    Capabilities, Communication, FaultModel, FollowerStanding, Hole, Lead, LeaseCounts, Outbox, ReadClock,
+    ReadOrdering, Reconfiguration, Room, Standing, StateTransfer, Submission, Unfit,
 };
 use crate::wire::members::Membership;
 use crate::wire::{Batch, Entry, Message, Record, raft};
@@ -107,6 +107,20 @@ impl Lead<raft::Message> for Raft {
     }
     fn has_lost_entries(&self) -> bool {
         self.has_lost_entries()
+    }
+    fn allow_leases(&mut self, now: Instant) -> bool {
+        self.start_promising(now);
+        true
+    }
+    fn read_leased(&mut self, now: Instant, id: u64, out: &mut Outbox) {
+        self.read_under_lease(now, id, out);
+    }
+    #[inline]
+    fn needs_read_clock(&self) -> bool {
+        self.has_lease_work()
+    }
+    fn serve_leased(&mut self, clock: Option<ReadClock>, counts: &mut LeaseCounts, out: &mut Outbox) {
+        self.use_lease(clock, counts, out);
     }
     fn is_drained(&self) -> bool {
         self.is_drained()

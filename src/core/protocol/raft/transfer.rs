@@ -154,6 +154,7 @@ impl Raft {
         // Who was heard last; who has been told already comes last.
         let target = ready.max_by_key(|p| (told.is_none_or(|(id, _)| id != p.id), p.heard)).map(|p| p.id);
         if let Some(target) = target {
+            self.forfeit_lease();
             self.transfer.told = Some((target, now));
             self.transfer.offers = self.transfer.offers.saturating_sub(1);
             let term = self.term;

@@ -49,6 +49,8 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         if let Some(vote) = vote.filter(|_| self.told.loaded.get() != 0) {
             self.shard.vote(GROUP_ONE, vote);
         }
+        let level = monitor.level();
+        self.review_read_modes(now, wall, members, level);
         self.resend_catalog();
         1
     }

@@ -2,9 +2,11 @@
 
 use super::moving::Path;
 use super::{BURST_MAX, ReplicaAgent};
+use crate::replica::read_modes::allows_stale;
 use quorate_core::base::{GROUP_ONE, GroupId, Instant};
 use quorate_core::protocol::Lead;
 use quorate_core::wire::hop::{Demand, Failure};
+use std::collections::VecDeque;
 
 /// The most batches in one group's backlog. The front ends' budgets bound their bytes.
 const BACKLOG_MAX: usize = 1024;
@@ -14,7 +16,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
     pub(super) fn take_requests(&mut self, now: Instant, fresh: impl Fn() -> Instant) -> usize {
         let (mut count, mut taken) = (self.take_backlogs(now), None);
         for _ in 0..BURST_MAX {
-            if !self.is_shared() && self.shard.seat(GROUP_ONE).is_some() && !self.shard.has_room(GROUP_ONE) {
+            if !self.is_shared() && self.blocks_ring() {
                 break;
             }
             let Some((group, demand)) = self.selections.demands.pop(&mut self.ports.demands) else { break };
@@ -22,18 +24,33 @@ impl<E: Lead + Send> ReplicaAgent<E> {
                 let taken = *taken.get_or_insert_with(&fresh);
                 self.queue.saturating_record(taken.since(*left).as_nanos() as u64);
             }
-            match self.backlogs.get_mut(&group) {
-                Some(backlog) if backlog.len() < BACKLOG_MAX => backlog.push_back(demand),
-                Some(_) => self.shard.refuse(group, demand, Failure::Overloaded),
-                None => {
-                    if let Err(demand) = self.submit(now, group, demand) {
-                        self.backlogs.entry(group).or_default().push_back(demand);
-                    }
-                }
-            }
+            self.take_request(now, group, demand);
             count += 1;
         }
         count
+    }
+
+    fn take_request(&mut self, now: Instant, group: GroupId, demand: Demand) {
+        let is_read = matches!(demand, Demand::Read { .. } | Demand::ReadAs { .. });
+        if is_read && self.progress.get(&group).is_some_and(|progress| progress.told.repairing.get() != 0) {
+            return self.shard.refuse(group, demand, Failure::Repairing);
+        }
+        // A stale read needs no leader, so it overtakes the batches that do.
+        let is_next = |backlog: &VecDeque<_>| allows_stale(&demand) && !backlog.iter().any(allows_stale);
+        let may_go = self.backlogs.get(&group).is_none_or(is_next);
+        if let Err(demand) = if may_go { self.submit(now, group, demand) } else { Err(demand) } {
+            match self.backlogs.entry(group).or_default() {
+                backlog if backlog.len() < BACKLOG_MAX => backlog.push_back(demand),
+                _ => self.shard.refuse(group, demand, Failure::Overloaded),
+            }
+        }
+    }
+
+    /// Whether an only group holds the front end back. Without a leader it fills its backlog first, so that stale reads get through.
+    fn blocks_ring(&self) -> bool {
+        let Some(seat) = self.shard.seat(GROUP_ONE) else { return false };
+        let is_backlog_full = || self.backlogs.get(&GROUP_ONE).is_some_and(|b| BACKLOG_MAX <= b.len());
+        !self.shard.has_room(GROUP_ONE) && (seat.proposer().is_some() || is_backlog_full())
     }
 
     pub(super) fn take_backlogs(&mut self, now: Instant) -> usize {
@@ -63,7 +80,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
                 Path::Wait => return Err(demand),
             }
         }
-        if self.shard.seat(id).is_some() && !self.shard.has_room(id) {
+        if self.shard.seat(id).is_some() && !self.shard.has_room(id) && !allows_stale(&demand) {
             return Err(demand);
         }
         self.shard.demand(now, id, demand);

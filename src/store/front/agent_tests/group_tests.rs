@@ -44,6 +44,7 @@ pub(super) fn catalog(partitions: u32, prefixes: &[&str]) -> Catalog {
 /// The routes of a catalog. They keep the groups of `earlier`.
 pub(super) fn routes(catalog: Catalog, earlier: Option<&Routes>) -> Routes {
     let new = || GroupView {
+        repairing: Default::default(),
         is_member: true,
         leader: Number::new(1),
         replicas: Number::default(),
@@ -150,7 +151,9 @@ impl Node {
         let mut out = Replies::default();
         let answer = match (demand, self.failing.get(&group).copied()) {
             (Demand::Write { sequence, .. }, Some(why)) => Answer::WriteFailed { sequence, why },
-            (Demand::Read { id, .. }, Some(why)) => Answer::ReadFailed { id, why },
+            (Demand::Read { id, .. } | Demand::ReadAs { id, .. }, Some(why)) => {
+                Answer::ReadFailed { id, why }
+            }
             (Demand::Write { sequence, body, .. }, None) => {
                 let origin = Origin { node: NodeId(1), lane: 0, boot: 1 };
                 let entry = Entry {
@@ -172,7 +175,7 @@ impl Node {
                     voices: None,
                 }
             }
-            (Demand::Read { id, body }, None) => {
+            (Demand::Read { id, body } | Demand::ReadAs { id, body, .. }, None) => {
                 store.read(&body, &mut out);
                 Answer::Read { id, replies: out.bytes.into(), ends: out.ends }
             }

@@ -1,7 +1,7 @@
 //! [`Caller`]: submits single batches to any group from outside the data plane.
 
 use bytes::Bytes;
-use quorate_core::base::GroupId;
+use quorate_core::base::{GroupId, ReadMode};
 use quorate_core::catalog::shard_of;
 use quorate_core::wire::hop::Failure;
 use quorate_runtime::io::driver::Doorbell;
@@ -26,6 +26,7 @@ pub(super) struct Call {
     pub group: GroupId,
     pub batch: Bytes,
     pub is_write: bool,
+    pub mode: ReadMode,
     pub callback: Callback,
 }
 
@@ -60,8 +61,23 @@ impl Caller {
         is_write: bool,
         callback: impl FnOnce(Result<Replies, Failure>) + Send + 'static,
     ) {
-        let (calls, doorbell) = &self.shards[usize::from(shard_of(group, self.shards.len() as u8))];
-        match calls.try_send(Call { group, batch, is_write, callback: Box::new(callback) }) {
+        self.send(Call { group, batch, is_write, mode: ReadMode::default(), callback: Box::new(callback) });
+    }
+
+    /// Like [`Caller::call`] for a read, in any mode. The read is linearizable if the group verifies replies or has no replica here.
+    pub fn read(
+        &self,
+        group: GroupId,
+        batch: Bytes,
+        mode: ReadMode,
+        callback: impl FnOnce(Result<Replies, Failure>) + Send + 'static,
+    ) {
+        self.send(Call { group, batch, is_write: false, mode, callback: Box::new(callback) });
+    }
+
+    fn send(&self, call: Call) {
+        let (calls, doorbell) = &self.shards[usize::from(shard_of(call.group, self.shards.len() as u8))];
+        match calls.try_send(call) {
             Ok(()) => doorbell.ring(),
             Err(TrySendError::Full(call)) => (call.callback)(Err(Failure::Overloaded)),
             Err(TrySendError::Disconnected(call)) => (call.callback)(Err(Failure::Draining)),

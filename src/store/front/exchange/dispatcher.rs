@@ -190,12 +190,12 @@ impl Shared {
     }
 
     fn take_call(&mut self, now: Instant) -> Option<(GroupId, Demand, Requester)> {
-        let Call { group, batch, is_write, callback } = self.calls.try_recv().ok()?;
+        let Call { group, batch, is_write, mode, callback } = self.calls.try_recv().ok()?;
         self.follow_routes_for(group);
         let verifies = self.routes.groups.get(&group).is_some_and(|view| view.verification.is_some());
         let demand = match is_write || verifies {
             true => Demand::Write { sequence: 0, body: Body::new(batch), growth: 0, left: now },
-            false => Demand::Read { id: 0, body: batch },
+            false => Demand::read(0, batch, mode),
         };
         Some((group, demand, Requester::Call(callback)))
     }
@@ -215,7 +215,7 @@ impl Shared {
         };
         let (kind, number) = match &mut demand {
             Demand::Write { sequence, .. } => (Kind::Write, sequence),
-            Demand::Read { id, .. } => (Kind::Read, id),
+            Demand::Read { id, .. } | Demand::ReadAs { id, .. } => (Kind::Read, id),
             Demand::Group(_) => unreachable!("front ends name the group beside each batch"),
         };
         let last = &mut self.numbers.entry(group).or_default()[kind as usize];
@@ -230,7 +230,9 @@ impl Shared {
 fn front(shard: u8, demand: &Demand) -> Requester {
     match *demand {
         Demand::Write { sequence, .. } => Requester::Front { shard, kind: Kind::Write, number: sequence },
-        Demand::Read { id, .. } => Requester::Front { shard, kind: Kind::Read, number: id },
+        Demand::Read { id, .. } | Demand::ReadAs { id, .. } => {
+            Requester::Front { shard, kind: Kind::Read, number: id }
+        }
         Demand::Group(_) => unreachable!("front ends name the group beside each batch"),
     }
 }

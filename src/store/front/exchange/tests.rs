@@ -48,6 +48,7 @@ fn routes(shards: u8, groups: u32) -> Routes {
     };
     let first = Voices { epoch: 0, nodes: NodeSet(0b11110), faulty: 1 };
     let view = |group| GroupView {
+        repairing: Default::default(),
         is_member: true,
         leader: Number::default(),
         replicas: Number::default(),
@@ -145,7 +146,9 @@ impl Node {
                 let (replies, made) = (body.bytes().clone(), self.now);
                 (Kind::Write, sequence, Answer::Write { sequence, replies, ends: vec![], made, voices: None })
             }
-            Demand::Read { id, body } => (Kind::Read, id, Answer::Read { id, replies: body, ends: vec![] }),
+            Demand::Read { id, body } | Demand::ReadAs { id, body, .. } => {
+                (Kind::Read, id, Answer::Read { id, replies: body, ends: vec![] })
+            }
             Demand::Group(_) => unreachable!("`Selection` removes selectors"),
         };
         self.answer(shard, group, answer);

@@ -1,0 +1,284 @@
+//! [`StaleReads`]: the bounded and local reads of one group.
+//!
+//! A read index that was requested at time t covers every write that was acknowledged before t. So a replica that has committed up to
+//! that index is at most `now - t` stale, measured on its own monotonic clock alone. This holds for every protocol, and for a group
+//! without writes. Heartbeats prove nothing of the kind: they may have been delayed, or come from a deposed leader.
+//!
+//! Reads with the same mode leave in the order of their arrival, so the reads of a connection never go back in time.
+
+use super::reads::Options;
+use bytes::Bytes;
+use quorate_core::base::canary::{self, Canary};
+use quorate_core::base::{Instant, Slot};
+use quorate_core::protocol::ReadClock;
+use quorate_core::wire::hop::Failure;
+use std::collections::VecDeque;
+use std::time::Duration;
+
+/// The most read-index requests whose time is remembered.
+const REQUESTS_MAX: usize = 8;
+
+/// A batch of reads.
+struct Waiting {
+    id: u64,
+    body: Bytes,
+    submitted: Instant,
+    /// `None` for local reads.
+    bound: Option<Duration>,
+    /// The earliest request whose read index keeps the bound. Set by `note_clock`.
+    since: Instant,
+}
+
+impl Waiting {
+    fn failure(&self) -> (u64, Failure) {
+        (self.id, if self.bound.is_some() { Failure::Stale } else { Failure::Recovering })
+    }
+}
+
+/// A read-index request that is unanswered, or whose index is not yet committed here.
+struct Request {
+    round: u64,
+    asked: Instant,
+    slot: Option<Slot>,
+}
+
+/// The waiting reads, and how recent the replica is known to be.
+pub(super) struct StaleReads {
+    options: Options,
+    waiting: VecDeque<Waiting>,
+    /// How many of the last of `waiting` have not seen the clock yet.
+    unclocked: usize,
+    /// Invariant: rounds rise.
+    requests: VecDeque<Request>,
+    /// The time and the index of the newest request whose index is committed here.
+    confirmed: Option<(Instant, Slot)>,
+    /// The end of the log at the start. A restart forgets the commit index, so the store then lacks entries that it had applied.
+    logged: Slot,
+    /// The least that a local read must see, once the replica has committed it.
+    recovered: Option<Slot>,
+    /// A request should leave in this burst although no read waits for it.
+    wants_refresh: bool,
+    pause_until: Instant,
+}
+
+impl StaleReads {
+    /// For a replica that starts with a log that ends at `logged`.
+    pub fn new(options: Options, logged: Slot) -> StaleReads {
+        StaleReads {
+            options,
+            waiting: VecDeque::new(),
+            unclocked: 0,
+            requests: VecDeque::new(),
+            confirmed: None,
+            logged,
+            recovered: None,
+            wants_refresh: false,
+            pause_until: Instant::ZERO,
+        }
+    }
+
+    pub fn submit(&mut self, now: Instant, id: u64, body: Bytes, bound: Option<Duration>) {
+        self.waiting.push_back(Waiting { id, body, submitted: now, bound, since: Instant::ZERO });
+        self.unclocked += usize::from(bound.is_some() || 0 < self.unclocked);
+    }
+
+    pub fn needs_clock(&self) -> bool {
+        0 < self.unclocked
+    }
+    /// Turns the bounds of the new reads into instants. Past half a bound it refreshes the index, so that steady reads never wait.
+    pub fn note_clock(&mut self, clock: ReadClock) {
+        let unclocked = std::mem::take(&mut self.unclocked);
+        let (confirmed, mut is_aging) = (self.confirmed.map(|(asked, _)| asked), false);
+        for read in self.waiting.iter_mut().rev().take(unclocked) {
+            let Some(bound) = read.bound else { continue };
+            read.since = clock.earliest_within(bound);
+            is_aging |= confirmed < Some(clock.earliest_within(bound / 2));
+        }
+        self.wants_refresh |= is_aging;
+    }
+
+    /// Asks for a new read index unless the newest is younger than `age`. Returns whether it does.
+    pub fn refresh(&mut self, now: Instant, age: Duration) -> bool {
+        let is_old = self.confirmed.is_none_or(|(asked, _)| age <= now.since(asked));
+        self.wants_refresh |= is_old;
+        is_old
+    }
+
+    /// Whether to request a read index now. Call it once in each burst.
+    #[inline]
+    pub fn take_wish(&mut self, now: Instant) -> bool {
+        if !self.wants_refresh && self.waiting.is_empty() {
+            return false;
+        }
+        let refresh_at = std::mem::take(&mut self.wants_refresh).then(|| self.request_at(Instant::ZERO));
+        refresh_at.into_iter().chain(self.next_request_at()).any(|at| at <= now)
+    }
+
+    /// When to request an index that must be requested at `since` or later.
+    fn request_at(&self, since: Instant) -> Instant {
+        match self.requests.back() {
+            Some(newest) if since <= newest.asked => newest.asked.after(self.options.retry_after),
+            _ => since.max(self.pause_until),
+        }
+    }
+    fn next_request_at(&self) -> Option<Instant> {
+        let unserved = self.waiting.iter().filter(|read| self.slot_for(read).is_none());
+        unserved.map(|read| read.since).max().map(|since| self.request_at(since))
+    }
+
+    /// A read index that does not rest on a lease is being requested, for whichever reason.
+    #[inline]
+    pub fn asked(&mut self, now: Instant, round: u64) {
+        // The oldest are the first to be answered.
+        self.requests.truncate(REQUESTS_MAX - 1);
+        self.requests.push_back(Request { round, asked: now, slot: None });
+    }
+    /// The index of a round also covers the earlier ones.
+    pub fn granted(&mut self, now: Instant, round: u64, slot: Slot) {
+        for request in self.requests.iter_mut().filter(|r| r.round <= round && r.slot.is_none()) {
+            request.slot = Some(slot);
+            if canary::on(Canary::StalenessFromReply) {
+                request.asked = now;
+            }
+        }
+    }
+    pub fn refused(&mut self, now: Instant, round: u64) {
+        self.requests.retain(|request| round < request.round || request.slot.is_some());
+        self.pause_until = now.after(self.options.refused_pause);
+    }
+    /// The leader has changed, so the open requests will not be answered.
+    pub fn follow(&mut self) {
+        self.requests.retain(|request| request.slot.is_some());
+        self.pause_until = Instant::ZERO;
+    }
+
+    /// Takes the core's commit index and the end of its log.
+    #[inline]
+    pub fn note_commit(&mut self, commit: Slot, last: impl FnOnce() -> Slot) {
+        while let Some(&Request { asked, slot: Some(slot), .. }) = self.requests.front()
+            && slot <= commit
+        {
+            self.confirmed = Some((asked, slot));
+            self.requests.pop_front();
+        }
+        // A new leader may have cut the log. A replica that has committed nothing may have just joined.
+        if self.recovered.is_none()
+            && (self.confirmed.is_some() || (Slot::ZERO < commit && self.logged.min(last()) <= commit))
+        {
+            self.recovered = Some(commit);
+        }
+    }
+
+    fn slot_for(&self, read: &Waiting) -> Option<Slot> {
+        match read.bound {
+            Some(_) => self.confirmed.filter(|(asked, _)| read.since <= *asked).map(|(_, slot)| slot),
+            None => self.recovered,
+        }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.waiting.is_empty()
+    }
+    /// Hands out the reads that can be answered once the store has applied a slot. Fails those that have waited too long, or exceed the
+    /// limit.
+    pub fn serve(
+        &mut self,
+        now: Instant,
+        mut serve: impl FnMut(u64, Slot, Bytes),
+        failed: &mut Vec<(u64, Failure)>,
+    ) {
+        assert_eq!(self.unclocked, 0, "`note_clock` comes first");
+        let mut kept = 0;
+        for _ in 0..self.waiting.len() {
+            let read = self.waiting.pop_front().expect("it was counted");
+            if let Some(slot) = self.slot_for(&read) {
+                serve(read.id, slot, read.body);
+            } else if self.options.wait <= now.since(read.submitted) || self.options.demands_max <= kept {
+                failed.push(read.failure());
+            } else {
+                kept += 1;
+                self.waiting.push_back(read);
+            }
+        }
+    }
+
+    /// Removes all reads and returns their ids.
+    pub fn abandon(&mut self) -> impl Iterator<Item = u64> {
+        self.unclocked = 0;
+        self.waiting.drain(..).map(|read| read.id)
+    }
+
+    /// When a read fails, or a request is due. Nobody can be asked unless `may_read`.
+    #[inline]
+    pub fn deadline(&self, may_read: bool) -> Option<Instant> {
+        let fails_at = self.waiting.front()?.submitted.after(self.options.wait);
+        Some(self.next_request_at().filter(|_| may_read).map_or(fails_at, |at| at.min(fails_at)))
+    }
+
+    /// Frees what an idle group does not need.
+    pub fn shrink(&mut self) {
+        self.waiting.shrink_to_fit();
+        self.requests.shrink_to_fit();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(ms: u64) -> Instant {
+        Instant::ZERO.after(Duration::from_millis(ms))
+    }
+    fn submit(reads: &mut StaleReads, ms: u64, id: u64, bound_ms: u64) {
+        reads.submit(at(ms), id, Bytes::new(), Some(Duration::from_millis(bound_ms)));
+        reads.note_clock(ReadClock { now: at(ms), trusted_since: Instant::ZERO, drift_percent: 10 });
+    }
+    /// The ids of the reads that are served, and the failures.
+    fn serve(reads: &mut StaleReads, ms: u64, commit: u64) -> (Vec<u64>, Vec<(u64, Failure)>) {
+        let (mut served, mut failed) = (Vec::new(), Vec::new());
+        reads.note_commit(Slot(commit), || Slot(9));
+        reads.serve(at(ms), |id, _, _| served.push(id), &mut failed);
+        (served, failed)
+    }
+
+    #[test]
+    fn a_bound_counts_from_the_request_less_the_drift_and_needs_the_commit() {
+        let mut reads = StaleReads::new(Options::default(), Slot::ZERO);
+        submit(&mut reads, 5_000, 1, 1_000);
+        assert!(reads.take_wish(at(5_000)));
+        reads.asked(at(5_000), 1);
+        assert!(!reads.take_wish(at(5_001)), "a request is under way");
+        reads.granted(at(5_400), 1, Slot(7));
+        assert_eq!(serve(&mut reads, 5_400, 6).0, [0; 0]);
+        assert_eq!(serve(&mut reads, 5_400, 7).0, [1]);
+        submit(&mut reads, 5_440, 2, 1_000);
+        assert!(!reads.take_wish(at(5_440)));
+        submit(&mut reads, 5_900, 3, 1_000);
+        assert!(reads.take_wish(at(5_900)), "past half the bound");
+        submit(&mut reads, 5_901, 4, 1_000);
+        submit(&mut reads, 5_901, 5, 60_000);
+        assert_eq!(serve(&mut reads, 5_901, 7).0, [2, 3, 5], "a tight bound does not hold up a loose one");
+        assert_eq!(reads.deadline(false), Some(at(6_901)));
+        assert_eq!(serve(&mut reads, 6_901, 7), (vec![], vec![(4, Failure::Stale)]));
+    }
+
+    #[test]
+    fn an_index_from_before_a_suspend_keeps_no_bound() {
+        let mut reads = StaleReads::new(Options::default(), Slot::ZERO);
+        reads.asked(at(10), 1);
+        reads.granted(at(11), 1, Slot(1));
+        reads.submit(at(20), 1, Bytes::new(), Some(Duration::from_secs(60)));
+        reads.note_clock(ReadClock { now: at(20), trusted_since: at(20), drift_percent: 10 });
+        assert_eq!(serve(&mut reads, 20, 1).0, [0; 0]);
+        assert!(reads.take_wish(at(20)));
+    }
+
+    #[test]
+    fn local_reads_wait_until_a_restarted_replica_has_committed_its_log() {
+        let mut reads = StaleReads::new(Options { demands_max: 1, ..Options::default() }, Slot(9));
+        [1, 2].into_iter().for_each(|id| reads.submit(at(0), id, Bytes::new(), None));
+        assert!(!reads.needs_clock());
+        assert_eq!(serve(&mut reads, 0, 4), (vec![], vec![(2, Failure::Recovering)]));
+        assert_eq!(serve(&mut reads, 1, 9).0, [1]);
+    }
+}

@@ -1,0 +1,216 @@
+//! Scenarios for the read modes, under clock drift. Every read is checked: linearizable and lease reads for linearizability, and bounded
+//! reads for their staleness bound. Each public scenario finds one canary.
+
+mod cluster;
+
+use cluster::{Cluster, SLOWEST};
+use quorate_core::base::ReadMode;
+use quorate_core::wire::{Message, raft};
+use std::time::Duration;
+
+const LEASE: usize = 1;
+const BOUNDED: usize = 2;
+
+fn bounded(millis: u64) -> ReadMode {
+    ReadMode::Bounded(Duration::from_millis(millis))
+}
+
+/// Three nodes under load, and the leader, which holds a lease. The other two are returned after it.
+fn leased(seed: u64) -> (Cluster, [usize; 3]) {
+    let mut cluster = Cluster::new(3, seed);
+    let leader = cluster.elect();
+    (cluster.modes, cluster.writes) = (vec![ReadMode::Lease], true);
+    cluster.run(60);
+    assert!(0 < cluster.nodes[leader].at_once[LEASE], "the leader serves reads under its lease");
+    (cluster, [leader, (leader + 1) % 3, (leader + 2) % 3])
+}
+
+/// Runs on, and asserts that another node has served reads as the leader.
+fn replace(cluster: &mut Cluster, old: usize) {
+    cluster.run(900);
+    let new = cluster.leaders().find(|leader| *leader != old).expect("another node leads");
+    assert!(0 < cluster.nodes[new].at_once[LEASE]);
+}
+
+/// The leader's clock is as slow as the bound allows when it is cut off.
+pub fn a_slow_leader_is_cut_off() {
+    for seed in 0..3 {
+        let (mut cluster, [leader, ..]) = leased(seed);
+        cluster.nodes[leader].rate = SLOWEST;
+        cluster.run(60);
+        cluster.isolate(leader);
+        replace(&mut cluster, leader);
+    }
+}
+
+/// The last promises reach the leader when most of their time has passed.
+pub fn promises_arrive_late() {
+    for seed in 0..3 {
+        let (mut cluster, [leader, a, b]) = leased(seed);
+        cluster.nodes[leader].rate = SLOWEST;
+        (cluster.delays[a][leader], cluster.delays[b][leader]) = (Some(120), Some(120));
+        cluster.run(200);
+        (cluster.delays[leader][a], cluster.delays[leader][b]) = (None, None);
+        cluster.run(120);
+        cluster.isolate(leader);
+        replace(&mut cluster, leader);
+    }
+}
+
+/// `TimeoutNow` arrives after the leader has given the transfer up, and the leader does not hear of the election.
+pub fn a_transfer_takes_effect_late() {
+    let (mut cluster, [leader, a, b]) = leased(0);
+    cluster.holds = |message| matches!(message, Message::Raft(raft::Message::TimeoutNow { .. }));
+    cluster.transfer(leader, a);
+    cluster.run(400);
+    assert!(cluster.leaders().eq([leader]));
+    cluster.writes = false;
+    cluster.run(10);
+    cluster.holds = |_| false;
+    (cluster.writes, cluster.delays[a][leader]) = (true, None);
+    cluster.cut(leader, b);
+    replace(&mut cluster, leader);
+}
+
+/// The lease rests on one follower, which restarts while the other one campaigns.
+pub fn a_voter_restarts() {
+    for phase in 0..4 {
+        let (mut cluster, [leader, a, b]) = leased(0);
+        cluster.writes = false;
+        cluster.run(10);
+        cluster.cut(leader, b);
+        cluster.run(200 + 45 * phase);
+        cluster.isolate(leader);
+        cluster.restart(a);
+        cluster.writes = true;
+        replace(&mut cluster, leader);
+    }
+}
+
+/// Everything reaches one follower late, the replies to its read-index requests included.
+pub fn a_follower_is_far_behind() {
+    let (mut cluster, [leader, far, _]) = leased(0);
+    cluster.modes = vec![bounded(100)];
+    cluster.nodes[far].rate = SLOWEST;
+    cluster.delays[leader][far] = Some(140);
+    cluster.run(800);
+    assert!(0 < cluster.nodes[far].served[BOUNDED]);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_core::base::Prng;
+
+    const LOCAL: usize = 3;
+
+    #[test]
+    #[cfg(feature = "canaries")]
+    fn each_scenario_finds_its_canary_by_the_right_property() {
+        use quorate_core::base::canary::{self, Canary};
+        let scenarios: [(Canary, fn(), &str); 5] = [
+            (Canary::LeaseIgnoresDrift, a_slow_leader_is_cut_off, "linearizability"),
+            (Canary::LeaseFromAcknowledgement, promises_arrive_late, "linearizability"),
+            (Canary::LeaseSurvivesTransfer, a_transfer_takes_effect_late, "linearizability"),
+            (Canary::LeasePromiseForgotten, a_voter_restarts, "linearizability"),
+            (Canary::StalenessFromReply, a_follower_is_far_behind, "bounded-staleness"),
+        ];
+        for (bug, scenario, property) in scenarios {
+            scenario();
+            let found = crate::violation::catch(|| canary::with(bug, scenario));
+            assert_eq!(found.map_err(|found| found.property), Err(property.to_string()), "{bug:?}");
+        }
+    }
+
+    #[test]
+    fn a_follower_on_the_minority_side_serves_local_reads_and_bounded_ones_within_their_bound() {
+        let (mut cluster, [_, alone, _]) = leased(0);
+        cluster.modes = vec![bounded(500), ReadMode::Local];
+        cluster.nodes[alone].rate = SLOWEST;
+        cluster.run(100);
+        cluster.isolate(alone);
+        let before = cluster.nodes[alone].served;
+        cluster.run(200);
+        assert_eq!(cluster.nodes[alone].served[BOUNDED], before[BOUNDED] + 50);
+        cluster.run(2200);
+        let node = &cluster.nodes[alone];
+        assert!(0 < node.refused_stale && node.served[BOUNDED] <= before[BOUNDED] + 125);
+        assert_eq!(node.served[LOCAL], before[LOCAL] + 600);
+    }
+
+    #[test]
+    fn a_quiescent_group_holds_no_lease_and_only_reads_that_need_the_leader_wake_it() {
+        let (mut cluster, [leader, follower, _]) = leased(0);
+        cluster.allow_quiescence();
+        cluster.read(follower, bounded(60_000));
+        (cluster.modes, cluster.writes) = (Vec::new(), false);
+        for (node, mode, wakes) in [
+            (follower, ReadMode::Local, false),
+            (follower, bounded(60_000), false),
+            (follower, bounded(1000), true),
+            (leader, ReadMode::Lease, true),
+            (follower, ReadMode::Lease, true),
+        ] {
+            cluster.run(2000);
+            let (sent, served) = (cluster.sent, cluster.nodes[node].served[mode.index()]);
+            cluster.run(500);
+            assert_eq!(cluster.sent, sent, "the group is quiescent");
+            cluster.read(node, mode);
+            assert_eq!(cluster.nodes[node].served[mode.index()], served + u64::from(!wakes), "{mode}");
+            cluster.run(10);
+            assert_eq!((cluster.nodes[node].served[mode.index()], sent < cluster.sent), (served + 1, wakes));
+        }
+    }
+
+    #[test]
+    fn a_lease_saves_a_follower_one_of_two_round_trips() {
+        let (mut cluster, [_, follower, _]) = leased(0);
+        (cluster.modes, cluster.writes) = (Vec::new(), false);
+        cluster.delays.iter_mut().for_each(|row| row.fill(Some(10)));
+        cluster.run(100);
+        let before = cluster.nodes[follower].served;
+        cluster.read(follower, ReadMode::Lease);
+        cluster.read(follower, ReadMode::Linearizable);
+        cluster.read(follower, ReadMode::Lease);
+        cluster.run(25);
+        let served = cluster.nodes[follower].served;
+        assert_eq!(served[..2], [before[0], before[1] + 1], "no lease answers the linearizable read");
+        cluster.run(20);
+        assert_eq!(cluster.nodes[follower].served[..2], [before[0] + 1, before[1] + 2]);
+    }
+
+    #[test]
+    fn every_mode_keeps_its_guarantee_under_random_faults() {
+        let seeds = std::env::var("QUORATE_READ_SEEDS").map_or(12, |text| text.parse().expect("a number"));
+        for seed in 0..seeds {
+            let (mut dice, size) = (Prng::from_seed(seed), 3 + 2 * (seed % 2));
+            let mut cluster = Cluster::new(size as usize, seed);
+            cluster.modes = vec![ReadMode::Lease, bounded(20 + dice.below(400)), ReadMode::Local];
+            cluster.modes.extend((seed % 3 == 0).then_some(ReadMode::Linearizable));
+            cluster.writes = true;
+            for _ in 0..20 {
+                let other = dice.below(size) as usize;
+                let leader = cluster.leaders().last().filter(|_| dice.chance(2, 3));
+                let node = leader.unwrap_or(dice.below(size) as usize);
+                match dice.below(9) {
+                    0 => cluster.isolate(node),
+                    1 => cluster.delays[other][node] = dice.chance(2, 3).then(|| 1 + dice.below(150)),
+                    2 => cluster.nodes[node].is_paused = true,
+                    3 => cluster.restart(other),
+                    4 if !cluster.nodes[node].is_paused => cluster.transfer(node, other),
+                    5 => cluster.nodes[node].rate = SLOWEST + dice.below(101 - SLOWEST),
+                    _ => cluster.heal(),
+                }
+                cluster.run(dice.below(300));
+            }
+            cluster.heal();
+            cluster.run(1500);
+            let before: Vec<_> = cluster.nodes.iter().map(|node| node.served).collect();
+            cluster.run(500);
+            let is_served = |node: usize| {
+                (LEASE..=LOCAL).all(|mode| before[node][mode] < cluster.nodes[node].served[mode])
+            };
+            assert!((0..size as usize).all(is_served), "seed {seed}");
+        }
+    }
+}
