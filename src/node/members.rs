@@ -1,11 +1,20 @@
-//! Who is in the group, as a node begins with it: the members that its configuration lists, or the charter with which it was let in.
+//! The members with which a node starts: those that its configuration lists, or those in the charter file of a node that joins later.
+//!
+//! For changes by joint consensus, [`plan`] has the steps, [`approval`] the operator's signature, and [`stored`] the file in which a
+//! node keeps the result.
+
+pub mod approval;
+pub mod plan;
+pub mod stored;
 
 use super::RunError;
 use super::sizes::Sizes;
+use crate::groups::Directory;
 use quorate_core::base::hex::{from_hex, to_hex};
 use quorate_core::base::{GROUP_ONE, NodeId};
 use quorate_core::limits::{CLIENTS_MAX, NODES_MAX};
-use quorate_core::protocol::ProtocolKind;
+use quorate_core::catalog::Catalog;
+use quorate_core::protocol::{ProtocolKind, Reconfiguration};
 use quorate_core::protocol::bft::{CertificateChain, EpochCertificate, Vote};
 use quorate_core::wire::members::{Member, Membership};
 use quorate_core::wire::roster::Roll;
@@ -14,6 +23,8 @@ use std::path::Path;
 
 /// Far above the longest certificate chain of the largest group.
 const CHARTER_FILE_BYTES_MAX: u64 = 64 << 20;
+/// Begins the line of a charter file that holds the signed catalog.
+const CATALOG_LINE: &str = "catalog:";
 
 /// The members with which the group began: epoch 0.
 pub fn genesis(config: &Resolved) -> Membership {
@@ -39,6 +50,45 @@ pub fn joining(config: &Resolved) -> Option<Member> {
     config.cluster.joined.as_ref().map(member)
 }
 
+/// Whether the cluster's nodes change by joint consensus.
+pub fn is_joint(config: &Resolved) -> bool {
+    config.group.protocol.capabilities().reconfiguration == Reconfiguration::Joint
+}
+
+/// This node, if it has not been added to `membership` yet.
+pub(crate) fn waiting_to_join(config: &Resolved, membership: &Membership) -> Option<Member> {
+    joining(config).filter(|_| membership.is_free(config.member_id()))
+}
+
+/// Whether `membership` shows that this node was removed by joint consensus. Such a node stops, and does not start again.
+pub(crate) fn has_removed(config: &Resolved, membership: &Membership) -> bool {
+    is_joint(config) && plan::has_left(config.member_id(), membership)
+}
+
+/// Gives the directory what the log may lack: the signed catalog of the charter file, and the stored membership. Call it before any link
+/// is made, because a node without the signed catalog would accept a forged one.
+pub(crate) fn restore(directory: &Directory) -> Result<(), RunError> {
+    let config = directory.config();
+    if config.cluster.joined.is_some() {
+        let path = &config.node.charter_file;
+        let wrong = |why: String| RunError::Charter { node: config.node.id, path: path.clone(), why };
+        if let Some(catalog) = read_catalog(path).map_err(wrong)? {
+            directory.offer(catalog).map_err(|why| wrong(why.to_string()))?;
+        }
+    }
+    stored::read(&config.node.dir).into_iter().for_each(|membership| start_from(directory, membership));
+    Ok(())
+}
+
+/// Makes a stored membership the roster's, if it is newer. Call it before the node's agents run.
+pub fn start_from(directory: &Directory, membership: Membership) {
+    let roll = directory.roster().latest();
+    if roll.membership.epoch < membership.epoch {
+        let guests = waiting_to_join(directory.config(), &membership).into_iter().collect();
+        directory.roster().put(Roll { membership, guests, ..(*roll).clone() });
+    }
+}
+
 fn member(member: &config::Member) -> Member {
     let config::Member { id, peer, client, admin, key, signing_key } = member.clone();
     // A group whose members do not sign never asks for it.
@@ -59,6 +109,9 @@ pub fn charters(config: &Resolved) -> Result<Vec<EpochCertificate>, RunError> {
     }
     let path = &config.node.charter_file;
     let wrong = |why: String| RunError::Charter { node: config.node.id, path: path.clone(), why };
+    if is_joint(config) {
+        return anchor(config, path).map(|anchor| vec![anchor]).map_err(wrong);
+    }
     let (charters, _) = read(config, path).map_err(wrong)?;
     let begins = charters.last().expect("one at least");
     if !begins.membership.nodes().contains(config.node.id)
@@ -67,6 +120,19 @@ pub fn charters(config: &Resolved) -> Result<Vec<EpochCertificate>, RunError> {
         return Err(wrong(format!("node {} is not a member in its last epoch", config.member_id())));
     }
     Ok(charters)
+}
+
+/// The membership from which a node joins by joint consensus. It need not list the node, which may start before it is added.
+fn anchor(config: &Resolved, path: &Path) -> Result<EpochCertificate, String> {
+    let id = config.member_id();
+    let written = if path.exists() { read_certificates(path)?.pop() } else { None };
+    let anchor = written.unwrap_or_else(|| first(config));
+    // In an older membership, the node would take itself for an earlier holder of its position.
+    let knows_position = id.generation() == 0 || anchor.membership.retired.contains(id.position());
+    match plan::is_member(id, &anchor.membership) || (anchor.membership.is_free(id) && knows_position) {
+        true => Ok(anchor),
+        false => Err(format!("epoch {} neither lists node {id} nor shows that it can join", anchor.membership.epoch)),
+    }
 }
 
 /// How the members came about, as whoever knows the first ones may believe it before anybody has shown anything.
@@ -101,18 +167,43 @@ pub fn beginning_of(config: &Resolved, path: &Path) -> Result<CertificateChain, 
 
 /// Writes charters, rising, a line each.
 pub fn write(charters: &[EpochCertificate], path: &Path) -> std::io::Result<()> {
-    let line = |charter: &EpochCertificate| to_hex(charter.body().bytes()) + "\n";
-    std::fs::write(path, charters.iter().map(line).collect::<String>())
+    std::fs::write(path, lines(charters))
+}
+
+fn lines(charters: &[EpochCertificate]) -> String {
+    charters.iter().map(|charter| to_hex(charter.body().bytes()) + "\n").collect()
+}
+
+/// Writes the charter file of a new node: the certificates, and the catalog if that is signed.
+pub fn write_with(charters: &[EpochCertificate], catalog: Option<&Catalog>, path: &Path) -> std::io::Result<()> {
+    let catalog = catalog.map(|catalog| format!("{CATALOG_LINE}{}\n", to_hex(&catalog.encode())));
+    std::fs::write(path, lines(charters) + &catalog.unwrap_or_default())
+}
+
+fn read_certificates(path: &Path) -> Result<Vec<EpochCertificate>, String> {
+    let text = text_file::read(path, CHARTER_FILE_BYTES_MAX).map_err(|error| error.to_string())?;
+    let lines = text.split_whitespace().filter(|line| !line.starts_with(CATALOG_LINE));
+    let charters: Option<Vec<_>> = lines.map(|line| EpochCertificate::decode(&from_hex(line)?)).collect();
+    charters.ok_or_else(|| "it is not an epoch certificate chain".into())
+}
+
+fn read_catalog(path: &Path) -> Result<Option<Catalog>, String> {
+    if !path.exists() {
+        return Ok(None);
+    }
+    let text = text_file::read(path, CHARTER_FILE_BYTES_MAX).map_err(|error| error.to_string())?;
+    let line = text.split_whitespace().find_map(|line| line.strip_prefix(CATALOG_LINE));
+    let decode = |line| Catalog::decode(&from_hex(line)?);
+    line.map(|line| decode(line).ok_or_else(|| "its catalog is damaged".into())).transpose()
 }
 
 /// Reads them, one at least, and the lineage that they make. What is signed must follow from the first members. What is not is what a
 /// newcomer begins with: whoever wrote it has it from more nodes than may lie.
 fn read(config: &Resolved, path: &Path) -> Result<(Vec<EpochCertificate>, CertificateChain), String> {
-    let text = text_file::read(path, CHARTER_FILE_BYTES_MAX).map_err(|error| error.to_string())?;
-    let read = |line: &str| EpochCertificate::decode(&from_hex(line)?);
-    let charters: Option<Vec<EpochCertificate>> = text.split_whitespace().map(read).collect();
-    let charters =
-        charters.filter(|charters| !charters.is_empty()).ok_or("it is not an epoch certificate chain")?;
+    let charters = read_certificates(path)?;
+    if charters.is_empty() {
+        return Err("it is not an epoch certificate chain".into());
+    }
     let mut lineage = lineage(config);
     lineage.follow_all(charters.iter());
     let foreign = charters.iter().find(|one| !one.signatures.is_empty() && !lineage.charters().contains(one));
@@ -131,5 +222,7 @@ pub fn roll(config: &Resolved, sizes: &Sizes, charter: &EpochCertificate) -> Rol
     // Since release 0.1.0, `/members` reports a schedule even for a protocol without checkpoints.
     let mut protocols = std::iter::once(config.group.protocol).chain(ProtocolKind::ALL);
     let schedule = protocols.find_map(|protocol| protocol.checkpoints(&settings)).unwrap_or_default();
-    Roll::new(charter.membership.clone(), charter.vote, schedule.window, schedule.checkpoint_every)
+    let roll = Roll::new(charter.membership.clone(), charter.vote, schedule.window, schedule.checkpoint_every);
+    let joining = waiting_to_join(config, &roll.membership).filter(|_| is_joint(config));
+    Roll { guests: joining.into_iter().collect(), ..roll }
 }

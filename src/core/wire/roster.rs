@@ -2,7 +2,7 @@
 //! epoch begins, or while a reconfiguration is pending.
 
 use super::bft::{EpochCertificate, Vote};
-use super::members::Membership;
+use super::members::{Member, Membership};
 use crate::base::{Latest, NodeId, Slot};
 use crate::crypto::PublicKey;
 
@@ -24,17 +24,42 @@ pub struct Roll {
     pub window: u64,
     /// The distance of its checkpoints, which an amendment names.
     pub checkpoint_every: u64,
+    /// Nodes that are linked but are not members: those of an uncommitted configuration, those that were just removed, and this node
+    /// while it waits to be added.
+    pub guests: Vec<Member>,
+}
+
+/// A committed membership of group 1, as peers send it and as a node stores it. Later releases may append fields.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Notice(pub Membership);
+
+impl Notice {
+    /// The bytes of a notice of `membership`.
+    pub fn encode(membership: &Membership) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        membership.encode(&mut bytes);
+        bytes
+    }
+    /// `None` unless the bytes begin with a valid membership.
+    pub fn decode(mut bytes: &[u8]) -> Option<Notice> {
+        Membership::take(&mut bytes).map(Notice)
+    }
 }
 
 impl Roll {
     /// Where a group stands in whose amendments nothing is under way, and of which nobody has shown how it came to this epoch.
     pub fn new(membership: Membership, base: Vote, window: u64, checkpoint_every: u64) -> Roll {
-        Roll { membership, base, charters: Vec::new(), boundary: None, window, checkpoint_every }
+        let (charters, guests) = Default::default();
+        Roll { membership, base, charters, boundary: None, window, checkpoint_every, guests }
     }
     /// With whom a node may have links, by which keys, and where it is to dial. Native clients dial themselves.
     pub fn linked(&self) -> impl Iterator<Item = (NodeId, PublicKey, String)> {
-        let members = self.membership.members.iter().map(|m| (m.id, m.key, m.peer.clone()));
+        let members = self.membership.members.iter().chain(&self.guests).map(|m| (m.id, m.key, m.peer.clone()));
         members.chain(self.membership.clients.iter().map(|client| (client.id, client.key, String::new())))
+    }
+    /// Whether `node` is a member or a guest.
+    pub fn is_linked(&self, node: NodeId) -> bool {
+        self.contains(node) || self.guests.iter().any(|guest| guest.id == node)
     }
     /// Whether `node` is a member.
     pub fn contains(&self, node: NodeId) -> bool {

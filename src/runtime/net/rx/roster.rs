@@ -46,7 +46,7 @@ impl Rx {
         let me = self.identity.node;
         let own = roll.membership.members.iter().find(|member| member.id == me).map(|member| member.key);
         // A node that is no member has nobody to talk to but native clients, which may have to hear from it who is.
-        let is_heard = own.is_some() || is_client(me);
+        let is_heard = roll.is_linked(me) || is_client(me);
         let may_link = |id| (is_heard || is_client(id)) && following.numbers.contains_key(&id);
         let others = roll.linked().filter(|(id, ..)| may_link(*id));
         let others: BTreeMap<_, _> = others.map(|(id, key, address)| (id, (key, address))).collect();

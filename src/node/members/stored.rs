@@ -1,0 +1,64 @@
+//! The file `members` in the data directory: the newest membership of group 1 that the node has followed, where members change by
+//! joint consensus.
+//!
+//! The log cannot replace it. The node may have learned the membership from a peer, and it may have rejected an unsigned one that is in
+//! the log. `quorate ctl` also finds the current nodes in it.
+
+use quorate_core::base::Digest;
+use quorate_core::wire::members::Membership;
+use quorate_core::wire::roster::Notice;
+use std::fs::{self, File};
+use std::io::{self, Read, Write};
+use std::path::{Path, PathBuf};
+
+/// Far above the largest membership.
+const BYTES_MAX: u64 = 1 << 20;
+
+/// The file in a data directory. It holds a digest, followed by the [`Notice`] that the digest is of.
+pub fn path(data: &Path) -> PathBuf {
+    data.join("members")
+}
+
+/// `None` if the file is missing or damaged. The node then starts from its log.
+pub fn read(data: &Path) -> Option<Membership> {
+    let mut bytes = Vec::new();
+    File::open(path(data)).ok()?.take(BYTES_MAX).read_to_end(&mut bytes).ok()?;
+    let (digest, notice) = bytes.split_first_chunk()?;
+    Notice::decode(notice).filter(|_| Digest::of(notice).0 == *digest).map(|notice| notice.0)
+}
+
+/// Replaces the file atomically and durably.
+pub(crate) fn write(data: &Path, membership: &Membership) -> io::Result<()> {
+    let (notice, next) = (Notice::encode(membership), path(data).with_extension("next"));
+    let mut file = File::create(&next)?;
+    file.write_all(&[&Digest::of(&notice).0[..], &notice].concat())?;
+    file.sync_all()?;
+    fs::rename(next, path(data))?;
+    File::open(data)?.sync_all()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_core::base::NodeId;
+    use quorate_core::base::hex::{from_hex, to_hex};
+    use quorate_core::wire::members::Member;
+    use quorate_runtime::io::scratch::Scratch;
+
+    #[test]
+    fn the_stored_form_stays_readable_and_a_damaged_file_is_ignored() {
+        let scratch = Scratch::new("stored-members");
+        let (data, fixture) = (scratch.path(), include_str!("stored.hex").trim());
+        let members = (1..=2).map(|id| Member::bare(NodeId(id))).collect();
+        let learners = [NodeId(2)].into_iter().collect();
+        let membership = Membership { epoch: 3, members, learners, ..Membership::default() };
+        assert_eq!(read(data), None);
+        write(data, &membership).unwrap();
+        assert_eq!(to_hex(&fs::read(path(data)).unwrap()), fixture);
+        assert_eq!(read(data), Some(membership));
+        let mut damaged = from_hex(fixture).unwrap();
+        damaged[32] ^= 4;
+        fs::write(path(data), damaged).unwrap();
+        assert_eq!(read(data), None);
+    }
+}
