@@ -7,6 +7,7 @@ use super::exit::{Exit, Failure};
 use super::feature_level::{self, LevelArgs};
 use super::groups::{self, GroupsAsk, Target};
 use super::lineage;
+use super::members::drain::{self, DrainArgs};
 use super::members::{self, KeysAsk, MembersAsk};
 use super::output::{Output, columns};
 use super::settings::read;
@@ -40,7 +41,7 @@ pub struct CtlArgs {
 enum Ask {
     /// Show each node's status; exit 5 unless a majority of the queried nodes agrees on a leader
     Status,
-    /// List the members and their links, or change the membership of a PBFT cluster
+    /// List the members with their roles and links, or add, promote, remove or replace a node
     Members {
         #[command(subcommand)]
         what: Option<MembersAsk>,
@@ -61,6 +62,8 @@ enum Ask {
     FeatureLevel(LevelArgs),
     /// Write a backup of all groups to a file while the cluster serves
     Backup(BackupArgs),
+    /// Make a node hand over every leadership, for example before maintenance
+    Drain(DrainArgs),
     /// Show the leader, or transfer leadership
     Leader {
         #[command(subcommand)]
@@ -103,7 +106,16 @@ pub fn run(args: &CtlArgs, output: Output) -> Result<(), Failure> {
         Ask::Status => status(&nodes.ask()?, nodes.group_id()?, output),
         Ask::Members { what: None | Some(MembersAsk::List) } => nodes.members(output),
         Ask::Members { what: Some(what) } => {
-            members::change(what, &nodes.addresses, nodes.config.as_ref(), args.config.as_deref(), output)
+            let (config, file) = (nodes.config.as_ref(), args.config.as_deref());
+            match &nodes.group {
+                Some(group) => members::change_class(what, &group.first.name, &nodes.addresses, (config, file), output),
+                None => members::change(what, &nodes.addresses, config, file, output),
+            }
+        }
+        Ask::Drain(what) => {
+            let own = nodes.config.as_ref().filter(|_| args.endpoints.is_empty());
+            let id = what.id.or(own.map(|config| config.member_id().get()));
+            drain::run(what, id, &nodes.addresses, nodes.token(what.token_file.as_ref())?, output)
         }
         Ask::Groups { what } => {
             let (addresses, config) = (&nodes.addresses, nodes.config.as_ref());
@@ -219,6 +231,12 @@ impl CtlArgs {
             }
             Ask::Status | Ask::Leader { .. } | Ask::Evidence(_) => return Ok(()),
             Ask::Members { what: None | Some(MembersAsk::List) } => return Ok(()),
+            Ask::Members {
+                what: Some(MembersAsk::Add(_) | MembersAsk::Promote(_) | MembersAsk::Remove(_) | MembersAsk::Replace(_)),
+            } => match self.group.as_ref().is_some_and(|group| group.contains('/') || group.parse::<u32>().is_ok()) {
+                true => "all partitions of a group have the same members; pass its name alone to --group",
+                false => return Ok(()),
+            },
             _ => "this command applies to the whole cluster; leave out --group",
         };
         Err(Failure::new(Exit::Usage, why))
@@ -283,7 +301,7 @@ impl Told {
         let mut group = answer.clone();
         if let Some(group) = group.as_object_mut() {
             group
-                .retain(|name, _| !["node", "boundary", "base_slot", "base_digest"].contains(&name.as_str()));
+                .retain(|name, _| !["node", "id", "boundary", "base_slot", "base_digest"].contains(&name.as_str()));
         }
         Ok(Told { address: address.to_string(), facts, answer, group })
     }
@@ -309,6 +327,10 @@ impl Told {
 fn present(config: &Resolved) -> Vec<String> {
     let named = config.cluster.members.iter().chain(&config.cluster.joined);
     let named: Vec<String> = named.filter_map(|member| member.admin.clone()).collect();
+    if quorate_node::members::is_joint(config) {
+        let found = members::nodes::Nodes::find(config, &[]);
+        return if found.membership.epoch == 0 { named } else { found.addresses() };
+    }
     if config.cluster.operator.is_none() || !config.group.protocol.capabilities().is_reconfigurable() {
         return named;
     }
@@ -492,13 +514,17 @@ fn members(Told { facts, answer, .. }: &Told, failed: &[String], output: Output)
         let position = member["position"].as_u64().unwrap_or(id) as u8;
         let name =
             if u64::from(position) == id { id.to_string() } else { format!("{id} (position {position})") };
-        vec![name, text("peer"), text("client"), text("admin"), link(position)]
+        let role = match (member["role"].as_str().unwrap_or("voter"), member["has_data"] == false) {
+            ("learner", true) => "learner (witness)",
+            (role, _) => role,
+        };
+        vec![name, role.into(), text("peer"), text("client"), text("admin"), link(position)]
     };
     let of_group =
         ["epoch", "f", "operator", "members", "clients", "retired", "next_id", "boundary", "base_slot"];
     output.print(
         || {
-            let head = ["NODE", "PEERS", "CLIENTS", "ADMIN", "LINK"].map(String::from).to_vec();
+            let head = ["NODE", "ROLE", "PEERS", "CLIENTS", "ADMIN", "LINK"].map(String::from).to_vec();
             let rows = answer["members"].as_array().into_iter().flatten().map(row);
             let mut text = columns(&std::iter::once(head).chain(rows).collect::<Vec<_>>());
             if ProtocolKind::named(&facts.protocol)
@@ -508,8 +534,8 @@ fn members(Told { facts, answer, .. }: &Told, failed: &[String], output: Output)
                     (&answer["clients"], answer["operator"].as_str().unwrap_or_default());
                 text += &format!("epoch {}, f = {}\n", answer["epoch"], answer["f"]);
                 text += &format!("native clients {clients}, operator key {operator}\n");
-                text.extend(answer["next_id"].as_u64().map(|id| format!("the next free node id is {id}\n")));
             }
+            text.extend(answer["next_id"].as_u64().map(|id| format!("the next free node id is {id}\n")));
             if let Some(boundary) = answer["boundary"].as_u64() {
                 text += &format!("a reconfiguration is in progress and takes effect after slot {boundary}\n");
             }

@@ -142,10 +142,13 @@ fn same(args: &DemoArgs, found: Layout) -> Result<Layout, Failure> {
     Ok(found)
 }
 
-/// A pbft group's members may have changed since it was made. No file here says so, but those that have stayed do.
+/// The members may have changed since the cluster was made. Those that have stayed know it.
 fn refuse_changed(layout: &Layout, config: &Resolved) -> Result<(), Failure> {
     let admins: Vec<String> = layout.nodes.iter().map(|node| node.admin.clone()).collect();
-    let now = lineage::shown(config, &admins).latest().nodes();
+    let now = match quorate_node::members::is_joint(config) {
+        true => super::members::nodes::Nodes::find(config, &admins).membership.nodes(),
+        false => lineage::shown(config, &admins).latest().nodes(),
+    };
     if now == config.cluster.nodes() {
         return Ok(());
     }

@@ -46,7 +46,7 @@ pub struct InitArgs {
     /// PBFT: number of native clients to create; each gets an id (from 64) and a key file
     #[arg(long, value_name = "N", default_value_t = 0)]
     pub clients: usize,
-    /// Create one new node for a running PBFT cluster; FILE is the configuration of any existing node
+    /// Create one new node for a running cluster; FILE is the configuration of any existing node
     #[arg(long, value_name = "FILE", requires = "id")]
     pub join: Option<PathBuf>,
     /// With --join: the id of the new node, which the cluster must never have used; `ctl members` shows the next free one

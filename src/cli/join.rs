@@ -1,15 +1,18 @@
-//! `quorate init --join`: the files of a node that comes to a PBFT group which has begun. It agrees with the others on what the group began
-//! with, so its configuration lists the same first members; itself it names apart (`[[cluster.joined]]`). Who is in the group when it
-//! starts, its charter says, which `quorate ctl members add` writes when the group has let it in.
+//! `quorate init --join`: the files of a node that joins a running cluster. Its configuration lists the same initial members as the
+//! others', and itself apart (`[[cluster.joined]]`). Its charter file holds the members that it starts from. `quorate ctl members add`
+//! writes that file. Under joint consensus this command writes a first one, so that the node can start before it is added.
 
 use super::exit::{Exit, Failure};
 use super::init::{InitArgs, NodeLayout, make_dir, member_toml, member_toml_with_id, write_new};
+use super::members::joint::write_charter;
+use super::members::nodes::Nodes;
 use super::output::Output;
 use super::topology::Topology;
 use quorate_core::crypto::SecretKey;
 use quorate_core::protocol::Capabilities;
 use quorate_core::wire::members::MemberId;
 use quorate_node::admin::Token;
+use quorate_node::members::{is_joint, plan};
 use quorate_runtime::config::knobs::Knob;
 use quorate_runtime::config::{self, Layers, ProtocolKind, Resolved, groups, units};
 use quorate_runtime::io::entropy::{Entropy, SystemEntropy};
@@ -21,14 +24,14 @@ use std::path::{Path, PathBuf};
 pub fn run(args: &InitArgs, of: &Path, output: Output) -> Result<(), Failure> {
     let node = create(args, of)?;
     let (config, id) = (node.config.display(), args.member_id.unwrap_or(node.id.0.into()));
+    let start = format!("quorate start --config {config}");
+    let add = format!("quorate ctl members add --config {} --member {config}", of.display());
+    let next = match is_joint(&super::settings::read(of)?) {
+        true => format!("Start it, then add it to the cluster (or use `members replace --id OLD`):\n  {start}\n  {add}"),
+        false => format!("Add it to the cluster, then start it:\n  {add}\n  {start}"),
+    };
     output.print(
-        || {
-            format!(
-                "created node {id} with the configuration {config}\n\nAdd it to the cluster, then start it:\n  \
-                 quorate ctl members add --config {} --member {config}\n  quorate start --config {config}",
-                of.display()
-            )
-        },
+        || format!("created node {id} with the configuration {config}\n\n{next}"),
         || json!({"id": id, "position": node.id.0, "config": node.config, "client": node.client, "peer": node.peer, "admin": node.admin}),
     );
     Ok(())
@@ -38,13 +41,7 @@ pub fn run(args: &InitArgs, of: &Path, output: Output) -> Result<(), Failure> {
 pub fn create(args: &InitArgs, of: &Path) -> Result<NodeLayout, Failure> {
     let usage = |message: String| Failure::new(Exit::Usage, message);
     let group = super::settings::read(of)?;
-    if !group.group.protocol.capabilities().is_reconfigurable() || group.cluster.operator.is_none() {
-        return Err(usage(format!(
-            "the cluster of {} has a fixed membership; nodes can join only a {} cluster that was created with an operator key (`cluster.operator`)",
-            of.display(),
-            ProtocolKind::titles_with(Capabilities::is_reconfigurable)
-        )));
-    }
+    check_can_change(&group, of)?;
     let number = args.member_id.or(args.id.map(u32::from));
     let number = number.ok_or_else(|| usage("--join needs the id of the new node; pass --id N".into()))?;
     let is_initial = |id: &MemberId| id.generation() == 0 && group.cluster.nodes().contains(id.position());
@@ -78,9 +75,30 @@ pub fn create(args: &InitArgs, of: &Path) -> Result<NodeLayout, Failure> {
     let node = NodeLayout::new(&dir, id, &InitArgs { hosts: vec![host; id.into()], ..args.clone() });
     let node = NodeLayout { config: dir.join(format!("node-{member_id}.toml")), ..node };
     let group_section = group_section(&super::settings::file_and_environment(of)?);
+    let present = is_joint(&group).then(|| Nodes::find(&group, &[]));
+    present.iter().try_for_each(|nodes| plan::check_free(member_id, &nodes.membership)).map_err(usage)?;
+    let catalog = present.as_ref().and_then(|nodes| nodes.signed_catalog(&group));
     let newcomer =
         Newcomer { id: member_id, group, group_section, node, dir, together: args.hosts.is_empty() };
-    newcomer.write()
+    let (charter, node) = (newcomer.charter_file(), newcomer.write()?);
+    present.iter().try_for_each(|nodes| write_charter(&nodes.membership, catalog.as_ref(), &charter))?;
+    Ok(node)
+}
+
+fn check_can_change(config: &Resolved, file: &Path) -> Result<(), Failure> {
+    let (protocol, file) = (config.group.protocol, file.display());
+    let message = match protocol.capabilities().is_reconfigurable() {
+        false => format!(
+            "the cluster of {file} has a fixed membership; nodes can join only a cluster that runs {}",
+            ProtocolKind::titles_with(Capabilities::is_reconfigurable)
+        ),
+        true if is_joint(config) || config.cluster.operator.is_some() => return Ok(()),
+        true => format!(
+            "the cluster of {file} has a fixed membership; nodes can join a {} cluster only if it was created with an operator key (`cluster.operator`)",
+            protocol.title()
+        ),
+    };
+    Err(Failure::new(Exit::Usage, message))
 }
 
 /// The lines under `[group]`, with the values of an existing node.
@@ -250,8 +268,6 @@ mod tests {
     #[test]
     fn who_cannot_join_is_told_before_anything_is_written() {
         let scratch = Scratch::new("join-refused");
-        let raft = init::create(&InitArgs { clients: 0, ..args(&scratch.path().join("raft"), "raft", None) })
-            .unwrap();
         let pbft = init::create(&args(&scratch.path().join("pbft"), "pbft", None)).unwrap();
         let hosts = ["127.0.0.1", "127.0.0.1", "127.0.0.1", "10.0.0.4"].map(String::from).to_vec();
         let spread = InitArgs { hosts, ..args(&scratch.path().join("spread"), "pbft", None) };
@@ -259,7 +275,6 @@ mod tests {
         let dir = scratch.path().join("new");
         for (of, id, part) in [
             (&spread, Some(5), "node 4 is at 10.0.0.4:7104"),
-            (&raft, Some(5), "fixed membership"),
             (&pbft, None, "--id N"),
             (&pbft, Some(4), "unused"),
             (&pbft, Some(0), "at least 1"),

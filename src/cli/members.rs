@@ -1,23 +1,33 @@
-//! `quorate ctl members` and `quorate ctl keys`: who is in a PBFT group, and how an operator changes it.
+//! `quorate ctl members` and `quorate ctl keys`: the arguments, and the changes of a cluster whose operator signs each one.
 //!
-//! A change is an amendment that is made and signed here, with the operator's key, which no node has. What it changes from is what the
-//! members have signed (`standing`). Every node is handed it; then this waits until enough of them are in the next epoch.
+//! Such a change is signed here with the operator's key, which no node has. It starts from the membership that the members have signed
+//! (`standing`), goes to every node, and is complete when enough of them are in the next epoch. Changes by joint consensus are in `joint`.
+
+mod class;
+pub(crate) mod drain;
+pub(crate) mod joint;
+pub(crate) mod nodes;
+mod steps;
+
+pub(crate) use class::change as change_class;
 
 use super::client;
 use super::exit::{Exit, Failure};
+use super::groups::Mover;
 use super::lineage::{self, CharterArgs};
 use super::output::Output;
 use super::standing::Standing;
-use clap::{Args, Subcommand};
+use clap::{Args, Subcommand, ValueEnum};
 use quorate_core::base::{GROUP_ONE, NodeId, NodeSet};
 use quorate_core::crypto::{PublicKey, SigningKey, VerifyingKey};
-use quorate_core::protocol::Capabilities;
+use quorate_core::protocol::{Capabilities, Reconfiguration};
 use quorate_core::protocol::bft::{EpochCertificate, Quorum};
-use quorate_core::wire::members::{Amendment, Member, MemberId, Membership, Signed};
+use quorate_core::wire::members::{Amendment, Member, MemberId, MemberRole, Membership, Signed};
 use quorate_core::wire::roster::Roll;
 use quorate_node::admin::Token;
 use quorate_node::admin::client::{Client, ClientError, PATIENCE};
 use quorate_node::keys;
+use quorate_node::members::plan::{self, Goal};
 use quorate_node::members::{self, joining};
 use quorate_node::sizes::Sizes;
 use quorate_runtime::config::{NativeClient, ProtocolKind, Resolved, text_file, units};
@@ -29,13 +39,15 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 /// What to show or change of the members.
 #[derive(Subcommand, Debug)]
 pub enum MembersAsk {
-    /// List the members, the epoch and the state of each link
+    /// List the members, their roles and the state of each link
     List,
-    /// Add a node created by `quorate init --join`, and write the epoch certificate chain that it needs to start
+    /// Add a node created by `quorate init --join`; in Raft, it catches up as a learner before it votes
     Add(AddArgs),
+    /// Raft: make a learner a voter, once it has caught up
+    Promote(RemoveArgs),
     /// Remove a node permanently; its id cannot be reused
     Remove(RemoveArgs),
-    /// Remove a node and add another in one step
+    /// Move all of a node's groups to a new node, and remove it; repeat the command after an interruption
     Replace(ReplaceArgs),
     /// Add a native client or replace its key, and write the epoch certificate chain that it needs to start
     AddClient(AddClientArgs),
@@ -63,13 +75,13 @@ pub struct HowArgs {
     /// The admin token [default: admin.token_file of the configuration]
     #[arg(long, env = "QUORATE_TOKEN_FILE", value_name = "FILE")]
     token_file: Option<PathBuf>,
-    /// Number of Byzantine nodes to tolerate after the change [default: unchanged]
+    /// PBFT: number of Byzantine nodes to tolerate after the change [default: unchanged]
     #[arg(long = "f", value_name = "F")]
     faulty: Option<u8>,
-    /// Apply the change even if the reachable members would not form a quorum afterwards
+    /// PBFT: apply the change even if the reachable members would not form a quorum afterwards
     #[arg(long)]
     force: bool,
-    /// How long to wait for the change to take effect: seconds, or a duration like 2m
+    /// How long to wait for each step of the change: seconds, or a duration like 2m
     #[arg(long, value_name = "TIME", default_value_t = 60, value_parser = units::seconds)]
     wait: u64,
 }
@@ -77,17 +89,49 @@ pub struct HowArgs {
 /// The arguments of `quorate ctl members add`.
 #[derive(Args, Debug)]
 pub struct AddArgs {
+    #[command(flatten)]
+    node: NewNodeArgs,
+    /// With --group: id of the node that joins that group
+    #[arg(long, value_name = "N", value_parser = member_id, conflicts_with = "member")]
+    id: Option<MemberId>,
+    /// Raft: what the node does
+    #[arg(long, value_enum, default_value_t = Role::Voter)]
+    role: Role,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
+enum Role {
+    /// Holds the data and votes
+    Voter,
+    /// Holds the data and does not vote
+    Learner,
+    /// Votes, holds no data and serves no clients
+    Witness,
+}
+
+impl From<Role> for MemberRole {
+    fn from(role: Role) -> MemberRole {
+        match role {
+            Role::Voter => MemberRole::Voter,
+            Role::Learner => MemberRole::Learner,
+            Role::Witness => MemberRole::Witness,
+        }
+    }
+}
+
+#[derive(Args, Debug)]
+struct NewNodeArgs {
     /// The new node's configuration file, from `quorate init --join`
     #[arg(long, value_name = "FILE")]
-    member: PathBuf,
-    /// Where to write the epoch certificate chain [default: node.charter_file of the new node]
+    member: Option<PathBuf>,
+    /// Where to write the membership that the new node starts from [default: node.charter_file of the new node]
     #[arg(long, value_name = "FILE")]
     charter: Option<PathBuf>,
     #[command(flatten)]
     how: HowArgs,
 }
 
-/// The arguments of `quorate ctl members remove`.
+/// The arguments of `quorate ctl members remove` and `promote`.
 #[derive(Args, Debug)]
 pub struct RemoveArgs {
     /// Id of the node
@@ -103,8 +147,11 @@ pub struct ReplaceArgs {
     /// Id of the node to remove
     #[arg(long, value_name = "N", value_parser = member_id)]
     id: MemberId,
+    /// With --group: id of the node that takes its place in that group
+    #[arg(long, value_name = "N", value_parser = member_id, conflicts_with = "member")]
+    with: Option<MemberId>,
     #[command(flatten)]
-    add: AddArgs,
+    node: NewNodeArgs,
 }
 
 /// Which native client to let in.
@@ -159,6 +206,29 @@ fn member_id(text: &str) -> Result<MemberId, String> {
     text.parse().ok().and_then(MemberId::new).ok_or_else(|| format!("node ids are 1 to {}", u32::MAX))
 }
 
+impl HowArgs {
+    fn token(&self, config: &Resolved) -> Result<Token, Failure> {
+        let file = self.token_file.as_ref().unwrap_or(&config.admin.token_file);
+        Token::read(file).map_err(|error| Failure::new(Exit::Io, error.to_string()))
+    }
+    /// `config` is the path of the configuration.
+    fn key_file(&self, config: &Path) -> PathBuf {
+        self.operator_key.clone().unwrap_or_else(|| config.with_file_name("operator.key"))
+    }
+    fn wait(&self) -> Duration {
+        Duration::from_secs(self.wait.min(u32::MAX.into()))
+    }
+}
+
+fn usage(message: impl Into<String>) -> Failure {
+    Failure::new(Exit::Usage, message)
+}
+
+/// The configuration and its path, which every change needs.
+fn located<'a>(config: Option<&'a Resolved>, file: Option<&'a Path>) -> Result<(&'a Resolved, &'a Path), Failure> {
+    config.zip(file).ok_or_else(|| usage("this change needs a node's configuration; pass --config FILE"))
+}
+
 /// What is to be different.
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum Change {
@@ -180,20 +250,38 @@ pub fn change(
     output: Output,
 ) -> Result<(), Failure> {
     let group = |how| Group::new(nodes, config, file, how);
+    let is_joint = config.is_some_and(members::is_joint);
+    let reach = |how, goal, newcomer| {
+        let located = located(config, file)?;
+        joint::check_flags(how, located.0)?;
+        joint::change(&joint::driver(nodes, located, how, output)?, goal, newcomer)
+    };
+    let only_voters = || usage("every member of this cluster votes; learners and witnesses need Raft");
+    let newcomer = match ask {
+        MembersAsk::Add(AddArgs { node, .. }) | MembersAsk::Replace(ReplaceArgs { node, .. }) => {
+            Some(Newcomer::read(node, located(config, file)?.0)?)
+        }
+        _ => None,
+    };
+    let new = || newcomer.as_ref().expect("it was read for these two commands");
     match ask {
         MembersAsk::List => unreachable!("the caller lists"),
+        MembersAsk::Charter(_) if is_joint => Err(usage("only a PBFT cluster has an epoch certificate chain")),
         MembersAsk::Charter(args) => lineage::write(args, nodes, config, output),
-        MembersAsk::Add(args) => {
-            let newcomer = Newcomer::read(args)?;
-            group(&args.how)?.admit(Change::Add(newcomer.id, newcomer.member.clone()), &newcomer, output)
+        MembersAsk::Add(AddArgs { node, role, .. }) if is_joint => {
+            let role = (*role).into();
+            reach(&node.how, Goal::Add { id: new().id, member: new().member.clone(), role }, Some(new()))
         }
-        MembersAsk::Replace(ReplaceArgs { id, add }) => {
-            let newcomer = Newcomer::read(add)?;
-            let change = Change::Replace(*id, (newcomer.id, newcomer.member.clone()));
-            group(&add.how)?.admit(change, &newcomer, output)
+        MembersAsk::Add(AddArgs { node, role: Role::Voter, .. }) => group(&node.how)?.admit(None, new(), output),
+        MembersAsk::Promote(args) if is_joint => reach(&args.how, Goal::Promote(args.id), None),
+        MembersAsk::Add(_) | MembersAsk::Promote(_) => located(config, file).and_then(|_| Err(only_voters())),
+        MembersAsk::Replace(ReplaceArgs { id: old, node, .. }) if is_joint => {
+            reach(&node.how, Goal::Replace { old: *old, id: new().id, member: new().member.clone() }, Some(new()))
         }
+        MembersAsk::Replace(ReplaceArgs { id, node, .. }) => group(&node.how)?.admit(Some(*id), new(), output),
+        MembersAsk::Remove(args) if is_joint => reach(&args.how, Goal::Remove(args.id), None),
         MembersAsk::Remove(args) => {
-            let (membership, _) = group(&args.how)?.amend(|_| Ok(Change::Remove(args.id)))?;
+            let membership = group(&args.how)?.remove(args.id, None, output)?;
             tell(&membership, &format!("node {} was removed; stop its process", args.id), output);
             Ok(())
         }
@@ -256,9 +344,8 @@ fn make_secret(path: &Path) -> Result<(), Failure> {
 
 fn rotate(group: &Group, id: MemberId, output: Output) -> Result<(), Failure> {
     let (membership, _) = group.amend(|standing| {
-        let member =
-            standing.membership.members.iter().find(|member| standing.membership.id_at(member.id) == id);
-        let member = member.ok_or_else(|| no_member(id, &standing.membership))?;
+        let position = plan::position_of(id, &standing.membership).map_err(usage)?;
+        let member = standing.membership.members.iter().find(|member| member.id == position).expect("it is a member");
         let address = [&member.admin].into_iter().find(|address| !address.is_empty());
         let address = address.ok_or_else(|| {
             Failure::new(Exit::Usage, format!("node {id} has no admin address in the membership"))
@@ -270,6 +357,7 @@ fn rotate(group: &Group, id: MemberId, output: Output) -> Result<(), Failure> {
         loop {
             let (key, signing_key) = next_keys(&client, address)?;
             if key != member.key {
+                group.mover(&standing.membership, output, |mover| mover.rekey(position, signing_key))?;
                 return Ok(Change::Rekey(id, key, signing_key));
             }
             if until <= Instant::now() {
@@ -317,29 +405,36 @@ struct Newcomer {
     id: MemberId,
     member: Member,
     charter: PathBuf,
+    /// Its configuration.
+    file: PathBuf,
 }
 
 impl Newcomer {
-    fn read(args: &AddArgs) -> Result<Newcomer, Failure> {
-        let config = super::settings::read(&args.member)?;
+    fn read(args: &NewNodeArgs, cluster: &Resolved) -> Result<Newcomer, Failure> {
+        let missing = || usage("pass the new node's configuration with --member FILE; `quorate init --join` creates it");
+        let file = args.member.clone().ok_or_else(missing)?;
+        let config = super::settings::read(&file)?;
         let member = joining(&config).ok_or_else(|| {
-            let message = format!(
+            usage(format!(
                 "{} is the configuration of initial member {}; create one for a new node with `quorate init --join`",
-                args.member.display(),
+                file.display(),
                 config.node.id
-            );
-            Failure::new(Exit::Usage, message)
+            ))
         })?;
-        let charter = args.charter.clone().unwrap_or_else(|| config.node.charter_file.clone());
-        // Told before the group has changed, not after.
-        if charter.exists() {
-            let message = format!(
-                "{} exists, so the node was probably added already; remove the file or choose another --charter",
-                charter.display()
-            );
-            return Err(Failure::new(Exit::Usage, message));
+        if config.cluster.id != cluster.cluster.id {
+            return Err(usage(format!(
+                "{} belongs to cluster {}, not to {}; create the node with `quorate init --join` from this cluster's configuration",
+                file.display(),
+                config.cluster.id,
+                cluster.cluster.id
+            )));
         }
-        Ok(Newcomer { id: config.member_id(), member, charter })
+        let charter = args.charter.clone().unwrap_or_else(|| config.node.charter_file.clone());
+        Ok(Newcomer { id: config.member_id(), member, charter, file })
+    }
+
+    fn how_to_start(&self) -> String {
+        format!("start it with `quorate start --config {}`", self.file.display())
     }
 }
 
@@ -357,17 +452,16 @@ impl<'a> Group<'a> {
     fn new(
         nodes: &[String],
         config: Option<&'a Resolved>,
-        file: Option<&Path>,
+        file: Option<&'a Path>,
         how: &'a HowArgs,
     ) -> Result<Group<'a>, Failure> {
-        let usage = |message: &str| Failure::new(Exit::Usage, message);
-        let missing = || usage("this change needs a node's configuration; pass --config FILE");
-        let (config, file) = (config.ok_or_else(missing)?, file.ok_or_else(missing)?);
-        if !config.group.protocol.capabilities().is_reconfigurable() {
-            return Err(usage(&format!(
-                "the membership of a {} cluster is fixed at `init`; only {} supports reconfiguration",
-                config.group.protocol.title(),
-                ProtocolKind::titles_with(Capabilities::is_reconfigurable)
+        let (config, file) = located(config, file)?;
+        let is_signed = |protocol: Capabilities| protocol.reconfiguration == Reconfiguration::OperatorSigned;
+        if !is_signed(config.group.protocol.capabilities()) {
+            return Err(usage(format!(
+                "this command needs a {} cluster, and this one runs {}; to change a node's key, replace the node",
+                ProtocolKind::titles_with(is_signed),
+                config.group.protocol.title()
             )));
         }
         if config.cluster.operator.is_none() {
@@ -375,33 +469,70 @@ impl<'a> Group<'a> {
                 "`cluster.operator` is not set; only a cluster that was created with an operator key can be reconfigured",
             ));
         }
-        let beside = || file.with_file_name("operator.key");
-        let key_file = how.operator_key.clone().unwrap_or_else(beside);
-        let key = read_key(&key_file)?;
-        let token_file = how.token_file.as_ref().unwrap_or(&config.admin.token_file);
-        let token = Token::read(token_file).map_err(|error| Failure::new(Exit::Io, error.to_string()))?;
+        let key_file = how.key_file(file);
+        let (key, token) = (read_key(&key_file)?, how.token(config)?);
         Ok(Group { config, addresses: nodes.to_vec(), token, key_file, key, how })
     }
 
-    /// Lets a newcomer in, and writes the charter that it starts with.
-    fn admit(&self, change: Change, newcomer: &Newcomer, output: Output) -> Result<(), Failure> {
-        let now = self.standing()?;
-        // It was let in, and whoever asked for that did not hear of it.
-        let is_there = now.membership.members.contains(&newcomer.member);
-        let (membership, charters) =
-            if is_there { (now.membership, now.charters) } else { self.amend(|_| Ok(change))? };
-        members::write(&charters, &newcomer.charter)
-            .map_err(|error| Failure::io(&newcomer.charter, "write it", &error))?;
-        let id = newcomer.id;
-        tell(
-            &membership,
-            &format!(
-                "node {id} is a member; start it with the epoch certificate chain in {}",
-                newcomer.charter.display()
-            ),
-            output,
-        );
+    /// Adds a node, in the place of `old` if there is one, and writes the charter that it starts with.
+    fn admit(&self, old: Option<MemberId>, newcomer: &Newcomer, output: Output) -> Result<(), Failure> {
+        let (now, Newcomer { id, member, charter, .. }) = (self.standing()?, newcomer);
+        // An earlier command has added it, and was interrupted.
+        let is_there = now.membership.members.contains(member);
+        let has_one_group = nodes::ask_all(&self.addresses, "/members", self.config).iter().all(|(_, answer)| answer["one_group"] != false);
+        if charter.exists() && (!is_there || has_one_group) {
+            return Err(usage(format!(
+                "{} exists, so the node was probably added already; remove the file or choose another --charter",
+                charter.display()
+            )));
+        }
+        // A live node stays until its other groups have moved. Beside a dead one, a further member would raise the quorum.
+        let change = match old.filter(|old| has_one_group || !now.answering.contains(old.position())) {
+            Some(old) => Change::Replace(old, (*id, member.clone())),
+            None => Change::Add(*id, member.clone()),
+        };
+        if let Some(old) = old.filter(|old| !is_there || !plan::has_left(*old, &now.membership)) {
+            plan::position_of(old, &now.membership).map_err(usage)?;
+        }
+        let (mut membership, charters) = if is_there { (now.membership, now.charters) } else { self.amend(|_| Ok(change))? };
+        if !charter.exists() {
+            members::write(&charters, charter).map_err(|error| Failure::io(charter, "write it", &error))?;
+        }
+        if !has_one_group && output == Output::Text {
+            eprintln!("node {id} is a member of group 1; if it is not running, {}", newcomer.how_to_start());
+        }
+        match old.filter(|old| plan::is_member(*old, &membership)) {
+            Some(old) => membership = self.remove(old, Some(*id), output)?,
+            None => self.mover(&membership, output, |mover| mover.move_groups(old.map(MemberId::position), Some(member.id)))?,
+        }
+        let what = match has_one_group {
+            true => format!("node {id} is a member; start it with the epoch certificate chain in {}", charter.display()),
+            false => format!("node {id} is a member"),
+        };
+        tell(&membership, &what, output);
         Ok(())
+    }
+
+    /// Moves a node's other groups to `heir`, or shrinks them, and then removes it.
+    fn remove(&self, id: MemberId, heir: Option<MemberId>, output: Output) -> Result<Membership, Failure> {
+        let now = self.standing()?;
+        self.may_sign(&now.membership)?;
+        next(&now.membership, &Change::Remove(id), self.how.faulty)?;
+        // An heir answers only once it has been started, which moving the groups waits for.
+        if heir.is_none() {
+            self.after(&now, &Change::Remove(id))?;
+        }
+        self.mover(&now.membership, output, |mover| mover.move_groups(Some(id.position()), heir.map(MemberId::position)))?;
+        let admins = nodes::admins(&now.membership).collect();
+        let all = Group { addresses: admins, token: self.token.clone(), key_file: self.key_file.clone(), key: self.key.clone(), ..*self };
+        let group = if heir.is_some() { &all } else { self };
+        Ok(group.amend(|_| Ok(Change::Remove(id)))?.0)
+    }
+
+    /// Runs `work` on the groups other than group 1.
+    fn mover(&self, nodes: &Membership, output: Output, work: impl FnOnce(&Mover) -> Result<(), Failure>) -> Result<(), Failure> {
+        let (addresses, token, operator) = (&nodes::admins(nodes).collect::<Vec<_>>(), self.token.clone(), Some(self.key.clone()));
+        work(&Mover { addresses, config: self.config, nodes, token, operator, faulty: self.how.faulty, wait: self.how.wait(), output })
     }
 
     /// Has a change ordered, and waits for it. Gives back who is in the group then, and how that came about.
@@ -509,55 +640,19 @@ impl<'a> Group<'a> {
     }
 }
 
-fn no_member(id: MemberId, membership: &Membership) -> Failure {
-    let ids: Vec<String> =
-        membership.members.iter().map(|member| membership.id_at(member.id).to_string()).collect();
-    let message = format!(
-        "node {id} is not a member; the members of epoch {} are {}",
-        membership.epoch,
-        ids.join(", ")
-    );
-    Failure::new(Exit::Usage, message)
-}
-
-fn why_not_free(id: MemberId, now: &Membership) -> String {
-    let (position, holder) = (id.position(), now.id_at(id.position()));
-    let why = match now.nodes().contains(position) {
-        true if holder == id => return format!("node {id} is already a member"),
-        true => format!("node {id} needs position {position}, which node {holder} holds"),
-        false if holder == id => format!("node {id} is a former member, and ids cannot be reused"),
-        false => format!("node {id} needs position {position}, which the later node {holder} has held"),
-    };
-    match now.next_id() {
-        Some(free) => format!("{why}; run `quorate init --join` with --id {free}"),
-        None => format!("{why}; all 63 positions are taken, so remove a node first"),
-    }
-}
-
 /// The membership after a change. What no group can be is refused here, with its cure.
 fn next(now: &Membership, change: &Change, faulty: Option<u8>) -> Result<Membership, Failure> {
-    let usage = |message: String| Err(Failure::new(Exit::Usage, message));
     let mut next = now.clone();
     next.epoch += 1;
     next.faulty = faulty.unwrap_or(now.faulty);
-    if let Change::Remove(id) | Change::Replace(id, _) | Change::Rekey(id, ..) = change
-        && !(now.nodes().contains(id.position()) && now.id_at(id.position()) == *id)
-    {
-        return Err(no_member(*id, now));
+    if let Change::Remove(id) | Change::Replace(id, _) | Change::Rekey(id, ..) = change {
+        plan::position_of(*id, now).map_err(usage)?;
     }
     if let Change::Remove(id) | Change::Replace(id, _) = change {
-        next.members.retain(|member| member.id != id.position());
-        next.retired.insert(id.position());
+        next.retire(id.position());
     }
     if let Change::Add(id, member) | Change::Replace(_, (id, member)) = change {
-        if !now.is_free(*id) {
-            return usage(why_not_free(*id, now));
-        }
-        if next.members.iter().any(|m| m.key == member.key || m.signing_key == member.signing_key) {
-            return usage(format!(
-                "node {id} has the key of a member; create new keys with `quorate init --join`"
-            ));
-        }
+        plan::check_free(*id, now).and_then(|()| plan::check_new(*id, member, &next)).map_err(usage)?;
         next.admit(*id, member.clone());
     }
     if let Change::Rekey(id, key, signing_key) = change {
@@ -567,7 +662,7 @@ fn next(now: &Membership, change: &Change, faulty: Option<u8>) -> Result<Members
     }
     if let Change::Operator(key) = change {
         if *key == now.operator {
-            return usage("that is already the operator key; pass another file with --to".to_string());
+            return Err(usage("that is already the operator key; pass another file with --to"));
         }
         next.operator = *key;
     }
@@ -579,20 +674,20 @@ fn next(now: &Membership, change: &Change, faulty: Option<u8>) -> Result<Members
         next.clients.sort_by_key(|client| client.id);
     }
     if next.clients == now.clients && matches!(change, Change::AddClient(_) | Change::RemoveClient(_)) {
-        return usage("this would change nothing; `quorate ctl members` lists the native clients, and `quorate ctl members charter` exports the epoch certificate chain".to_string());
+        return Err(usage("this would change nothing; `quorate ctl members` lists the native clients, and `quorate ctl members charter` exports the epoch certificate chain"));
     }
     let (count, f) = (next.members.len(), next.faulty);
     let most = count.saturating_sub(1) / 3;
     if most < f.into() {
-        return usage(format!(
+        return Err(usage(format!(
             "{count} members tolerate at most {most} Byzantine nodes, but f is {f}; add another node first, or pass --f {most}"
-        ));
+        )));
     }
     let stay = next.members.iter().filter(|member| now.nodes().contains(member.id)).count();
     if stay <= f.into() {
-        return usage(format!(
+        return Err(usage(format!(
             "only {stay} current members would remain, but more than f = {f} must, so that a correct one holds the state; change fewer at once"
-        ));
+        )));
     }
     Ok(next)
 }

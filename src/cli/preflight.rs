@@ -54,7 +54,7 @@ fn key(config: &Resolved, notes: &mut Vec<String>) -> Result<(), String> {
         return Err(format!("the key file {file} belongs to node {}, not to node {id}; {cure}", owner.id));
     }
     // A rotated key is listed in the replicated state only. Every rotation leaves a next key beside the node's own.
-    if config.group.protocol.capabilities().is_reconfigurable() && next.is_some() {
+    if config.group.protocol.capabilities().is_reconfigurable() && !members::is_joint(config) && next.is_some() {
         notes.push(format!(
             "the key in {file} has been rotated, so it was not compared with the configuration"
         ));
@@ -70,6 +70,7 @@ fn key(config: &Resolved, notes: &mut Vec<String>) -> Result<(), String> {
 fn data(config: &Resolved, notes: &mut Vec<String>) -> Result<(), String> {
     let (dir, identity) = (&config.node.dir, Identity { cluster: config.cluster.id.0, node: config.node.id });
     quorate_node::safeguards::check_not_rolled_back(dir).map_err(|error| error.to_string())?;
+    members::check_not_removed(config).map_err(|error| error.to_string())?;
     let file = superblock::path(dir);
     let bytes = fs::read(&file).map_err(|error| match error.kind() {
         ErrorKind::NotFound => SuperblockError::Missing { file: file.clone() }.to_string(),

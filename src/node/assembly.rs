@@ -93,7 +93,7 @@ pub(super) fn assemble(
         first.get_or_insert((levels, caller));
     }
     let (levels, caller) = first.expect("a node has a shard");
-    let safeguards = Safeguards::start(&config.node.dir, superblock, (peers, levels), events.clone())?;
+    let safeguards = Safeguards::start(directory, superblock, (peers, levels), events.clone())?;
     let groups = directory.clone();
     let _reclaim =
         reclaim::start(move || groups.latest().all.values().map(|group| group.store.memory.get()).sum())

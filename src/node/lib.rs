@@ -130,6 +130,14 @@ pub enum RunError {
         /// What is wrong with it.
         why: String,
     },
+    /// The node is no longer a member.
+    #[error("node {node} was removed from the cluster in epoch {epoch}, and its id cannot be used again; delete its data directory, or create a new node with `quorate init --join`")]
+    Removed {
+        /// The node's id.
+        node: u32,
+        /// The epoch in which the node learned of it.
+        epoch: u64,
+    },
     /// Snapshots, or proof that replicas lie, cannot be got at.
     #[error("{}: {error}; check that the node's user can read and write it, and that the disk works", path.display())]
     Unreadable {
@@ -199,6 +207,7 @@ pub fn run(mut config: Resolved, lies: Option<Lies>, announce: impl FnOnce(&Read
     config.client.connections_max = config.client.connections_max.min(for_clients);
     let _alone = superblock::lock(&config.node.dir)?;
     safeguards::check_not_rolled_back(&config.node.dir)?;
+    members::check_not_removed(&config)?;
     let format = match config.log_lines.format {
         LineFormat::Text => LogFormat::Text,
         LineFormat::Json => LogFormat::Json,
@@ -266,10 +275,10 @@ fn live(
         admin: ready.admin.to_string(),
         kernel: std::mem::take(&mut threads.ring),
     });
-    let ended = match threads.wait(&signals) {
-        Some(error) => Err(error),
-        None => {
-            events.emit(Event::Stop { why: "a signal".into() });
+    let ended = match threads.wait(&signals, &node.safeguards.removed) {
+        Err(error) => Err(error),
+        Ok(why) => {
+            events.emit(Event::Stop { why: why.into() });
             threads.drain(&endings, config.times.drain_within);
             Ok(())
         }

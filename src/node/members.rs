@@ -65,6 +65,14 @@ pub(crate) fn has_removed(config: &Resolved, membership: &Membership) -> bool {
     is_joint(config) && plan::has_left(config.member_id(), membership)
 }
 
+/// Fails if this node has stopped before because it was removed.
+pub fn check_not_removed(config: &Resolved) -> Result<(), RunError> {
+    match stored::read(&config.node.dir).filter(|membership| has_removed(config, membership)) {
+        Some(Membership { epoch, .. }) => Err(RunError::Removed { node: config.member_id().get(), epoch }),
+        None => Ok(()),
+    }
+}
+
 /// Gives the directory what the log may lack: the signed catalog of the charter file, and the stored membership. Call it before any link
 /// is made, because a node without the signed catalog would accept a forged one.
 pub(crate) fn restore(directory: &Directory) -> Result<(), RunError> {

@@ -53,6 +53,9 @@ impl Probe for DataPlaneProbe {
         };
         self.send(question);
     }
+    fn question(&self, _shard: u8, question: Question) {
+        self.send(question);
+    }
 }
 
 /// Reaches every shard and group of a node.
@@ -77,6 +80,9 @@ impl Probe for NodeProbe {
     }
     fn advance_moves(&self, shard: u8, request: MoveRequest) {
         self.shards[usize::from(shard)].send(Question::Move(request));
+    }
+    fn question(&self, shard: u8, question: Question) {
+        self.shards[usize::from(shard)].send(question);
     }
     fn groups(&self) -> Option<&GroupAccess> {
         Some(&self.groups)

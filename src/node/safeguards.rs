@@ -3,14 +3,17 @@
 //! - `peers` holds the last incarnation and log position seen of each peer (`net::continuity`). It is not synced: an old or torn copy
 //!   only holds less evidence. Each shard has its own log positions, so shard N has `peers-N`.
 //! - `rolled-back` holds the reason for which this node stopped after a rollback. The node does not start while it exists.
+//! - `members` holds the cluster's nodes, where they change by joint consensus (`members::stored`).
 //! - The superblock records the feature level, so that a release that lacks the level refuses the directory.
 
 use super::run::CoreError;
 use super::{MORE_PROCESSES, RunError, machine};
 use crate::admin::{Event, EventSink};
-use crossbeam::channel::{RecvTimeoutError, Sender, bounded};
+use crate::groups::Directory;
+use crate::members;
+use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, bounded};
 use quorate_core::base::level::Levels;
-use quorate_core::base::{Digest, NodeId, incarnation};
+use quorate_core::base::{Digest, NodeId, incarnation, level};
 use quorate_core::limits::is_client;
 use quorate_core::wire::hop::PeerNumbers;
 use quorate_runtime::log::LogError;
@@ -70,23 +73,28 @@ pub(super) fn record_refusal(data: &Path, error: &RunError) -> io::Result<()> {
 pub(super) struct Safeguards {
     stop: Sender<()>,
     thread: JoinHandle<()>,
+    /// Gets a value once this node was removed from the cluster. The node then stops in order.
+    pub removed: Receiver<()>,
 }
 
 impl Safeguards {
     /// Restores what each shard saw of its peers before this start, and keeps it from now on. Call it before any link is made.
     pub fn start(
-        data: &Path,
+        directory: &Directory,
         superblock: Superblock,
         (shards, levels): (Vec<Peers>, Levels),
         events: EventSink,
     ) -> Result<Safeguards, RunError> {
+        members::restore(directory)?;
+        let (data, (removal, removed)) = (&directory.config().node.dir, bounded(1));
         let file = |(shard, peers)| {
             let path = data.join(if shard == 0 { PEERS.into() } else { format!("{PEERS}-{shard}") });
             restore(&path, &peers);
             PeersFile { path, peers, written: Vec::new() }
         };
         let shards = shards.into_iter().enumerate().map(file).collect();
-        let mut files = Files { data: data.to_path_buf(), superblock, shards, levels };
+        let members = MembersFile { directory: directory.clone(), epoch: 0, removal };
+        let mut files = Files { data: data.to_path_buf(), superblock, shards, levels, members };
         let (stop, stopped) = bounded(0);
         let body = move || {
             let (mut is_running, mut has_failed) = (true, false);
@@ -95,7 +103,7 @@ impl Safeguards {
                 let error = files.update().err();
                 if let Some(error) = error.as_ref().filter(|_| !has_failed) {
                     let what = format!(
-                        "cannot record the feature level and the peers' positions in {}: {error}; the node keeps trying",
+                        "cannot record the feature level, the members and the peers' positions in {}: {error}; the node keeps trying",
                         files.data.display()
                     );
                     events.emit(Event::Warning { what });
@@ -106,6 +114,7 @@ impl Safeguards {
         let thread = std::thread::Builder::new().name("safeguards".into()).stack_size(128 * 1024).spawn(body);
         Ok(Safeguards {
             stop,
+            removed,
             thread: thread
                 .map_err(machine("cannot start the thread that records the feature level", MORE_PROCESSES))?,
         })
@@ -124,6 +133,14 @@ struct Files {
     superblock: Superblock,
     shards: Vec<PeersFile>,
     levels: Levels,
+    members: MembersFile,
+}
+
+struct MembersFile {
+    directory: Directory,
+    /// The epoch that this process has written.
+    epoch: u64,
+    removal: Sender<()>,
 }
 
 struct PeersFile {
@@ -135,12 +152,30 @@ struct PeersFile {
 
 impl Files {
     fn update(&mut self) -> io::Result<()> {
-        let level = self.levels.in_force.get().max(self.levels.wanted.get());
+        self.members.update()?;
+        // A change of members needs this level, and a witness has no state that would show it.
+        let implied = if 0 < self.members.epoch { level::GROUPS } else { 0 };
+        let level = self.levels.in_force.get().max(self.levels.wanted.get()).max(implied);
         if self.superblock.level < level {
             self.superblock.raise_level(&self.data, level)?;
             self.levels.stored.set(level);
         }
         self.shards.iter_mut().try_for_each(PeersFile::update)
+    }
+}
+
+impl MembersFile {
+    fn update(&mut self) -> io::Result<()> {
+        let (config, roll) = (self.directory.config(), self.directory.roster().latest());
+        if !members::is_joint(config) || roll.membership.epoch == self.epoch {
+            return Ok(());
+        }
+        let written = members::stored::write(&config.node.dir, &roll.membership);
+        if members::has_removed(config, &roll.membership) {
+            // A full channel has said it already.
+            let _ = self.removal.try_send(());
+        }
+        written.map(|()| self.epoch = roll.membership.epoch)
     }
 }
 

@@ -188,12 +188,15 @@ impl Threads {
         Ok(())
     }
 
-    /// Until a signal comes, or a core ends.
-    pub(super) fn wait(&self, signals: &Receiver<i32>) -> Option<RunError> {
-        match self.word(signals) {
-            Ok(None) => None,
-            Ok(Some(_)) => Some(self.first_error()),
-            Err(error) => Some(error),
+    /// Until a signal comes, the node is removed, or a core ends. Returns the reason for an orderly end.
+    pub(super) fn wait(&self, signals: &Receiver<i32>, removed: &Receiver<()>) -> Result<&'static str, RunError> {
+        select! {
+            recv(signals) -> _ => Ok("a signal"),
+            recv(removed) -> _ => Ok("this node was removed from the cluster"),
+            recv(self.words) -> word => match word {
+                Ok(Word::Ended(Err(error))) => Err(error),
+                _ => Err(self.first_error()),
+            },
         }
     }
 

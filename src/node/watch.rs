@@ -3,7 +3,7 @@
 use super::agent::NodeAgent;
 use super::clock_warning::ClockWarning;
 use super::shard_sight::{CatalogSight, LinksSight, LogSight, disk_error};
-use crate::admin::standing::fill_replica;
+use crate::admin::standing::{fill_replica, fill_role};
 use crate::admin::status::{Facts, PeerFacts};
 use crate::admin::{Event, EventSink, Status};
 use crate::apply::StoreStatus;
@@ -303,6 +303,7 @@ impl ReplicaSight {
             peer.feature_level_supported = supported.filter(|level| *level != 0);
         }
         fill_replica(facts, &self.told);
+        fill_role(facts, &self.roster.latest().membership);
         facts.applied = self.applied.get();
         facts.memory.store_bytes = self.memory.get();
         facts.memory.resident_bytes = quorate_runtime::io::process::resident_bytes();

@@ -277,13 +277,6 @@ fn what_an_operator_may_not_do_and_what_others_may_not_is_refused_with_its_cure(
     assert!(early.contains("`quorate ctl members add` writes"), "{early}");
 }
 
-#[test]
-fn members_of_a_raft_group_stay_as_they_are() {
-    let cluster = Cluster::init("members-raft", 3);
-    let why = refusal(&cluster, &["members", "remove", "--id", "3"]);
-    assert!(why.contains("the membership of a Raft cluster is fixed"), "{why}");
-}
-
 /// The native clients of a cluster, and where they take load.
 pub fn native(cluster: &Cluster, ids: &[u8]) -> (Vec<Outside>, Vec<(usize, String)>) {
     let clients: Vec<Outside> = ids.iter().map(|id| cluster.start_client(*id)).collect();

@@ -7,6 +7,7 @@ use super::poll::{Answers, object, poll};
 use super::survey::{Survey, catalog_in, require_all};
 use super::{AccessArgs, Target};
 use crate::exit::{Exit, Failure};
+use crate::members::joint::sign_present;
 use crate::members::read_key;
 use crate::output::Output;
 use quorate_core::base::NodeSet;
@@ -49,6 +50,9 @@ pub(super) fn run(
     let survey = Survey::ask(target, Some(&request), wait)?;
     let mut change = Change::new(request, survey.cluster.clone())?.among(survey.nodes.clone())?;
     let operator = survey.is_signed.then(|| operator_key(target, access, &survey)).transpose()?;
+    if let Some(key) = &operator {
+        sign_present((target.addresses, target.config), &token, key, wait, output)?;
+    }
     let driver = Driver::new(&survey, token, operator, wait, output);
     let catalog = driver.carry_out(&mut change, driver.believe(survey.catalog)?)?;
     driver.finish(&change, &catalog)

@@ -1,31 +1,43 @@
-//! The paths of the service plane that show and change who is in a group. Nothing here judges an amendment but whether it is one: the
-//! replica does, by the operator's signature. The bearer token only keeps strangers from its door.
+//! The routes that show and change the cluster's nodes. They only decode a request. The replica validates it, including the operator's
+//! signature where one is needed.
 
+use super::bell::{Give, once};
 use super::context::Context;
 use super::http::{Request, Response};
 use super::probe::Ask;
+use crate::members::{self, approval};
+use crate::replica::agent::Question;
+use quorate_core::base::NodeId;
 use quorate_core::base::hex::to_hex;
-use quorate_core::wire::members::{Member, Signed};
+use quorate_core::protocol::FollowerStanding;
+use quorate_core::wire::Batch;
+use quorate_core::wire::members::{Member, MemberRole, Signed};
+use quorate_core::wire::roster::Notice;
 use serde_json::{Value, json};
 
 /// Who is in the group: once for people, and once as the bytes that replicas agree on.
-pub(super) fn show(context: &Context) -> Response {
+/// `?catalog` adds this node's catalog.
+pub(super) fn show(context: &Context, request: &Request) -> Response {
     let (roll, facts) = (context.roster.latest(), context.status.facts());
     let membership = &roll.membership;
-    let mut bytes = Vec::new();
-    membership.encode(&mut bytes);
+    let directory = context.probe.groups().map(|access| &access.directory);
+    let operator = directory.filter(|directory| members::is_joint(directory.config()));
+    let operator = operator.map_or(membership.operator, |directory| directory.config().cluster.operator.unwrap_or_default());
+    let catalog = directory.map(|directory| directory.latest().catalog.clone());
     let member = |m: &Member| -> Value {
         json!({"id": membership.id_at(m.id).get(), "position": m.id.0, "peer": m.peer, "client": m.client, "admin": m.admin,
-               "key": m.key.to_string(), "signing_key": m.signing_key.to_string()})
+               "key": m.key.to_string(), "signing_key": m.signing_key.to_string(),
+               "role": membership.role_of(m.id).map(MemberRole::name), "has_data": !membership.witnesses.contains(m.id)})
     };
-    let answer = json!({
+    let mut answer = json!({
         "node": facts.node,
+        "id": directory.map(|directory| directory.config().member_id().get()),
         "cluster": facts.cluster,
         "protocol": facts.protocol,
         "epoch": membership.epoch,
         "f": membership.faulty,
         "members": membership.members.iter().map(member).collect::<Vec<_>>(),
-        "operator": membership.operator.to_string(),
+        "operator": operator.to_string(),
         "clients": membership.clients.iter().map(|client| client.id.0).collect::<Vec<_>>(),
         "retired": membership.retired.iter().map(|position| membership.id_at(position).get()).collect::<Vec<_>>(),
         "next_id": membership.next_id().map(|id| id.get()),
@@ -34,8 +46,14 @@ pub(super) fn show(context: &Context) -> Response {
         "base_digest": to_hex(&roll.base.digest.0),
         "window": roll.window,
         "checkpoint_every": roll.checkpoint_every,
-        "membership": to_hex(&bytes),
+        "membership": to_hex(&Notice::encode(membership)),
+        "joint": membership.is_joint(),
+        "needs_signature": directory.is_some_and(approval::is_needed),
+        "one_group": catalog.as_ref().is_none_or(|catalog| catalog.classes.iter().map(|class| class.partitions).sum::<u32>() == 1),
     });
+    if let Some(catalog) = catalog.filter(|_| request.parameter("catalog").is_some()) {
+        answer["catalog"] = json!(to_hex(&catalog.encode()));
+    }
     Response::json(200, &answer)
 }
 
@@ -50,15 +68,91 @@ pub(super) fn charters(context: &Context) -> Response {
 /// Hands an operator's amendment to the replica.
 pub(super) async fn amend(context: &Context, request: &Request) -> Response {
     let Some(batch) = Signed::decode(&request.body) else {
-        return Response::json(
-            400,
-            &json!({ "error": "the body is not a valid reconfiguration request; use `quorate ctl members`" }),
-        );
+        return error(400, "the body is not a valid reconfiguration request; use `quorate ctl members`");
     };
+    if context.probe.groups().is_some_and(|access| members::is_joint(access.directory.config())) {
+        return reconfigure(context, batch, request.parameter("dry_run").is_some()).await;
+    }
     match context.ask(Ask::Amend { batch }).await {
         Ok(fact) => Response::json(202, &json!({ "outcome": fact })),
         Err(why) => Response::json(409, &json!({ "error": why })),
     }
+}
+
+/// One step of a change by joint consensus. Status 503 says that it may succeed shortly.
+async fn reconfigure(context: &Context, batch: Batch, is_dry_run: bool) -> Response {
+    let epoch = batch.origin.boot;
+    let question = |give: Give<_>| Question::Reconfigure { batch, is_dry_run, answer: Box::new(|result| give.give(result)) };
+    match query(context, 0, question).await {
+        Ok(Ok(())) if is_dry_run => Response::json(200, &json!({ "outcome": "the request would be accepted" })),
+        Ok(Ok(())) => Response::json(202, &json!({ "outcome": format!("the request for epoch {epoch} was submitted") })),
+        Ok(Err(rejected)) => error(if rejected.is_transient { 503 } else { 409 }, &rejected.why),
+        Err(refusal) => refusal,
+    }
+}
+
+/// `GET /members/progress`: the members according to this node's replica of group 1, and at the leader how far each is.
+pub(super) async fn progress(context: &Context) -> Response {
+    let question = |give: Give<_>| Question::Members(Box::new(|observed| give.give(observed)));
+    let observed = match query(context, 0, question).await {
+        Ok(observed) => observed,
+        Err(refusal) => return refusal,
+    };
+    let facts = context.status.facts();
+    let follower = |f: &FollowerStanding| {
+        let is_linked = facts.peers.iter().any(|peer| peer.node == f.id.0 && peer.up);
+        json!({ "node": f.id.0, "matched": f.matched.0, "state": f.mode, "up": is_linked })
+    };
+    let answer = json!({
+        "node": facts.node,
+        "cluster": facts.cluster,
+        "leader": observed.leader.map(|leader| leader.0),
+        "commit": observed.commit.0,
+        "epoch": observed.membership.epoch,
+        "membership": to_hex(&Notice::encode(&observed.membership)),
+        "changing": observed.is_changing,
+        "followers": observed.followers.iter().map(follower).collect::<Vec<_>>(),
+    });
+    Response::json(200, &answer)
+}
+
+/// `POST /members/leave?id=N`: a learner that is about to be removed answers its clients and closes their connections, while it still
+/// receives the log. It serves no client again until it restarts.
+pub(super) fn leave(context: &Context, request: &Request) -> Response {
+    let facts = context.status.facts();
+    let id = context.probe.groups().map(|access| access.directory.config().member_id().to_string());
+    if id.as_deref() != request.parameter("id") {
+        return error(409, "`id` must be the id of this node");
+    }
+    if context.roster.latest().membership.role_of(NodeId(facts.node)) != Some(MemberRole::Learner) {
+        return error(503, "only a learner can leave; use `quorate ctl members remove`");
+    }
+    (0..facts.shards).for_each(|shard| context.probe.question(shard, Question::Leave));
+    Response::json(202, &json!({ "connections": facts.connections }))
+}
+
+/// `POST /drain`: hands over every leadership and takes none, until `?undo` or a restart.
+pub(super) async fn drain(context: &Context, request: &Request) -> Response {
+    let is_eligible = request.parameter("undo").is_some();
+    for shard in 0..context.status.facts().shards {
+        let question = |give: Give<_>| Question::Eligible { is_eligible, answer: Box::new(|| give.give(())) };
+        if let Err(refusal) = query(context, shard, question).await {
+            return refusal;
+        }
+    }
+    Response::json(202, &json!({ "drained": !is_eligible }))
+}
+
+/// Asks the replica agent of a shard, and waits a bounded time.
+async fn query<T>(context: &Context, shard: u8, question: impl FnOnce(Give<T>) -> Question) -> Result<T, Response> {
+    let (give, take) = once();
+    context.probe.question(shard, question(give));
+    let answer = glommio::timer::timeout(context.probe_wait, async move { Ok(take.await) }).await;
+    answer.ok().flatten().ok_or_else(|| error(503, "the data plane did not answer in time; try again"))
+}
+
+fn error(status: u16, why: &str) -> Response {
+    Response::json(status, &json!({ "error": why }))
 }
 
 /// Makes this node's next keys, and tells their public halves.

@@ -45,6 +45,8 @@ pub trait Probe: Send + Sync {
     fn transfer_in(&self, _group: GroupId, _to: Option<NodeId>, _answer: Give<Answer>) {}
     /// Hands a step of a move to the replica agent of a shard.
     fn advance_moves(&self, _shard: u8, _request: crate::replica::agent::MoveRequest) {}
+    /// Hands a question to the replica agent of a shard.
+    fn question(&self, _shard: u8, _question: crate::replica::agent::Question) {}
     /// The node's groups. Without them the routes under `/groups` and `/catalog` answer 503.
     fn groups(&self) -> Option<&super::GroupAccess> {
         None

@@ -27,11 +27,14 @@ GET  /readyz                  readiness: clients can be served (?verbose lists e
 GET  /statusz                 this node's status (?group=ID for another group than 1)
 GET  /evidence                evidence of Byzantine behaviour
 GET  /members                 current membership and its first slot
+GET  /members/progress        the members according to this node's replica, and at the leader their progress
 GET  /charters                epoch certificate chain
 GET  /groups?group=NAME       the groups, or those with one name or id
 GET  /catalog                 the committed catalog of groups, encoded
 POST /leader/transfer?to=N    transfer leadership (&group=ID for another group than 1; bearer token)
 POST /members                 submit a reconfiguration request (bearer token)
+POST /members/leave?id=N      stop serving clients before a removal, for `quorate ctl members` (bearer token)
+POST /drain                   hand over every leadership (?undo ends that; bearer token)
 POST /feature-level?excuse=N  raise the feature level without dead members (bearer token)
 POST /keys/next               generate this node's next keys (bearer token)
 POST /groups                  create a group from JSON (bearer token)
@@ -58,26 +61,27 @@ pub async fn answer(context: &Context, request: &Request) -> Response {
         ("/metrics", false) => metrics(context),
         ("/metrics.json", false) => Response::json(200, &figures(context).to_json()),
         ("/livez", false) => live(&context.status),
-        ("/readyz", false) => ready(context, request.parameter("verbose").is_some()).await,
+        ("/readyz", false) => ready(context, request).await,
         ("/statusz", false) => status(context, request),
         ("/evidence", false) => Response::json(200, &evidence(&context.status)),
-        ("/members", false) => members::show(context),
+        ("/members", false) => members::show(context, request),
+        ("/members/progress", false) => members::progress(context).await,
         ("/charters", false) => members::charters(context),
         (SURVEY_PATH, true) => match allowed(context, request) {
             Ok(()) => backup::survey(context).await,
             Err(refusal) => refusal,
         },
         (SURVEY_PATH | CAPTURE_PATH, false) => Response::text(405, "use POST\n"),
-        ("/leader/transfer" | "/members" | "/keys/next" | "/feature-level", true) => {
+        ("/leader/transfer" | "/members" | "/members/leave" | "/drain" | "/keys/next" | "/feature-level", true) => {
             match allowed(context, request) {
                 Ok(()) => change(context, request).await,
                 Err(refusal) => refusal,
             }
         }
-        ("/leader/transfer" | "/keys/next" | "/feature-level", false) => Response::text(405, "use POST\n"),
+        ("/leader/transfer" | "/members/leave" | "/drain" | "/keys/next" | "/feature-level", false) => Response::text(405, "use POST\n"),
         (
             "/" | "/metrics" | "/metrics.json" | "/livez" | "/readyz" | "/statusz" | "/evidence"
-            | "/charters",
+            | "/charters" | "/members/progress",
             true,
         ) => Response::text(405, "use GET\n"),
         _ => Response::text(404, format!("no such path; the paths are:\n{INDEX}")),
@@ -93,6 +97,8 @@ async fn change(context: &Context, request: &Request) -> Response {
     }
     match request.path.as_str() {
         "/members" => members::amend(context, request).await,
+        "/members/leave" => members::leave(context, request),
+        "/drain" => members::drain(context, request).await,
         "/keys/next" => members::make_keys(context),
         "/feature-level" => excuse(context, request).await,
         _ => transfer(context, request).await,
@@ -127,15 +133,21 @@ fn live(status: &Status) -> Response {
     Response::text(503, body)
 }
 
-async fn ready(context: &Context, verbose: bool) -> Response {
-    let facts = context.status.facts();
+async fn ready(context: &Context, request: &Request) -> Response {
+    let (facts, verbose) = (context.status.facts(), request.parameter("verbose").is_some());
     let mut checks = vec![leader_known(&facts), applied(&facts, context.applied_lag_max), disk(&facts)];
-    let read = match checks[0].1 {
-        // Without a leader the read would only wait for its time-out.
-        Err(_) => Err("not tried without a leader".to_string()),
-        Ok(_) => context.ask(Ask::LinearizableRead).await,
-    };
-    checks.push(("read", read));
+    if context.roster.latest().membership.witnesses.contains(NodeId(facts.node)) {
+        checks.retain(|(name, _)| *name != "applied");
+        let role = Err("a witness serves no clients; ?exclude=role checks only its health".to_string());
+        checks.extend((request.parameter("exclude") != Some("role")).then_some(("role", role)));
+    } else {
+        let read = match checks[0].1 {
+            // Without a leader the read would only wait for its time-out.
+            Err(_) => Err("not tried without a leader".to_string()),
+            Ok(_) => context.ask(Ask::LinearizableRead).await,
+        };
+        checks.push(("read", read));
+    }
     let groups = context.probe.groups().map(|access| access.directory.latest());
     if let Some(groups) = groups.filter(|groups| 1 < groups.all.len() || 1 < facts.shards) {
         checks.push(("shards", standing::readiness(&context.status, &groups)));

@@ -3,8 +3,9 @@
 use super::status::{Facts, FollowerFacts, GroupCounts, SnapshotFacts, Status};
 use crate::groups::{Group, Groups};
 use crate::replica::agent::Told;
-use quorate_core::base::{GROUP_ONE, NodeId, Reign};
+use quorate_core::base::{GROUP_ONE, NodeId, Reign, level};
 use quorate_core::protocol::FollowerStanding;
+use quorate_core::wire::members::{MemberRole, Membership};
 use std::sync::PoisonError;
 
 /// The role of a node in a group of which it is not a member.
@@ -26,11 +27,23 @@ pub(super) fn facts(status: &Status, groups: &Groups, group: &Group) -> Facts {
     }
     facts.applied = group.store.applied.get();
     (facts.memory.store_bytes, facts.memory.store_bytes_max) = (group.store.memory.get(), group.memory_max());
-    facts.peers.retain(|peer| group.class.members.contains(NodeId(peer.node)));
+    facts.peers.retain(|peer| group.placement.positions().contains(NodeId(peer.node)));
     facts.log = status.log_of(group.shard);
     // Only group 1 publishes these two.
     (facts.log.first, facts.snapshot) = (0, SnapshotFacts::default());
     facts
+}
+
+/// Shows a learner or a witness of group 1 as such, unless it leads.
+pub(crate) fn fill_role(facts: &mut Facts, membership: &Membership) {
+    let role = membership.role_of(NodeId(facts.node)).filter(|role| *role != MemberRole::Voter);
+    if let Some(role) = role.filter(|_| facts.leader != Some(facts.node)) {
+        facts.role = role.name().to_string();
+    }
+    // A witness applies nothing, so it does not see the level rise. Roles exist from this level on.
+    if membership.witnesses.contains(NodeId(facts.node)) {
+        facts.feature_level = facts.feature_level.max(level::GROUPS);
+    }
 }
 
 /// Copies what a replica publishes.

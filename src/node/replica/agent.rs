@@ -4,6 +4,7 @@
 //! taken meanwhile; what is weak by contract (messages to peers) is dropped and counted.
 
 mod hosting;
+mod members;
 mod metrics;
 mod monitoring;
 mod moving;
@@ -21,6 +22,7 @@ pub use moving::{MoveReport, MoveRequest};
 use super::clock_guard::ClockGuard;
 use super::monitor::Monitor;
 use super::shard::{Effects, Shard};
+use crate::members::plan::{Observed, Rejected};
 use crossbeam::channel::Receiver;
 use hdrhistogram::Histogram;
 use hosting::Hosting;
@@ -84,6 +86,26 @@ pub enum Question {
     },
     /// Advance groups of this shard towards the members that the catalog gives them.
     Move(MoveRequest),
+    /// Report group 1's members. Only shard 0 answers.
+    Members(Box<dyn FnOnce(Observed) + std::marker::Send>),
+    /// Take one step of a change of group 1's members by joint consensus (`members::plan`). Only the leader's shard 0 can.
+    Reconfigure {
+        /// The request.
+        batch: Batch,
+        /// Only check it.
+        is_dry_run: bool,
+        /// Told whether it was appended, or would be.
+        answer: Box<dyn FnOnce(Result<(), Rejected>) + std::marker::Send>,
+    },
+    /// Hand over every leadership of this shard and take none, or end that.
+    Eligible {
+        /// Whether this node may lead.
+        is_eligible: bool,
+        /// Called once the replicas know.
+        answer: Probe,
+    },
+    /// Stop serving clients as in an orderly shutdown, and keep replicating.
+    Leave,
     /// Hold another key, to sign with once the members list it.
     Hold(SigningKey),
     /// Vote for a higher feature level without waiting for some members.
@@ -231,6 +253,7 @@ pub struct ReplicaAgent<E> {
     linked: NodeSet,
     /// The epoch and its last slot, as last told.
     epoch: Option<(u64, Option<Slot>)>,
+    following: members::Following,
     durable_seen: u64,
     /// The newest ticket that the shard holds for durable: `durable_seen`, or ahead of it where records count at once.
     counted: u64,
@@ -289,6 +312,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             roster_seen: 0,
             linked: NodeSet::default(),
             epoch: None,
+            following: members::Following::default(),
             durable_seen: 0,
             counted: 0,
             room_seen: u64::MAX,
@@ -336,7 +360,8 @@ impl<E: Lead + Send> ReplicaAgent<E> {
     fn hear_links(&mut self, now: Instant) -> usize {
         if let Some(roll) = self.ports.roster.news(&mut self.roster_seen) {
             let peers = self.heard.peers.iter().enumerate();
-            self.near = peers.filter(|(_, (id, _))| roll.contains(*id)).map(|(place, _)| place).collect();
+            self.near = peers.filter(|(_, (id, _))| roll.is_linked(*id)).map(|(place, _)| place).collect();
+            self.following.is_witness = roll.membership.witnesses.contains(self.shard.origin().node);
         }
         let (mut lost, mut linked) = (NodeSet::default(), NodeSet::default());
         for &place in &self.near {
@@ -346,6 +371,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             linked.extend((numbers.level.get() != 0).then_some(*peer));
         }
         let before = std::mem::replace(&mut self.linked, linked);
+        self.greet_members(linked.without(before), lost);
         let is_news = self.is_shared() && self.shard.links(now, linked);
         if is_news {
             self.send_catalog(NodeSet(linked.0 & !before.0));
@@ -387,6 +413,9 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         match &opened.message {
             Message::Forward(forward::Message::Report { clock, position }) => {
                 return self.note_report(now, opened.from, *clock, *position);
+            }
+            Message::Forward(forward::Message::Members { body }) => {
+                return self.receive_members(opened.from, body);
             }
             Message::Forward(forward::Message::Catalog { body }) => {
                 return self.receive_catalog(opened.from, body);
@@ -489,6 +518,7 @@ impl<E: Lead + Send> Agent for ReplicaAgent<E> {
     }
     /// Arms the groups' deadlines: a node that hears of nobody, such as the only one of its cluster, must come to an election too.
     fn start(&mut self, _slot: u8, driver: &mut dyn Driver) -> io::Result<()> {
+        self.now = driver.now();
         self.publish_members();
         self.start_read_modes(driver);
         self.host(driver.now());

@@ -20,6 +20,8 @@ type Peers = [(NodeId, PeerNumbers)];
 pub(crate) struct Monitor {
     me: NodeId,
     levels: Levels,
+    /// A level that is known to be in force, whatever the store has applied.
+    level_min: u64,
     /// The newest durable batch of the log.
     position: Number,
     /// Clocks that differ by no more than this agree.
@@ -39,6 +41,7 @@ impl Monitor {
         Monitor {
             me,
             levels,
+            level_min: 0,
             serial: 0,
             position,
             skew_max_ms,
@@ -49,7 +52,10 @@ impl Monitor {
     }
 
     pub(super) fn level(&self) -> u64 {
-        self.levels.in_force.get()
+        self.levels.in_force.get().max(self.level_min)
+    }
+    pub(super) fn assume_level(&mut self, level: u64) {
+        self.level_min = level;
     }
     pub(super) fn deadline(&self) -> Instant {
         self.due
@@ -67,7 +73,7 @@ impl Monitor {
     pub(super) fn report(&self, clock: Stamp, is_volatile: bool) -> Option<Message> {
         // The last batch of an idle log is empty, and recovery may cut it without losing anything.
         let position = if is_volatile { 0 } else { self.position.get().saturating_sub(1) };
-        (level::TRANSACTIONS <= self.levels.in_force.get()).then_some(Message::Report { clock, position })
+        (level::TRANSACTIONS <= self.level()).then_some(Message::Report { clock, position })
     }
 
     /// Finds the latest time that the clocks of a majority have reached.
@@ -92,7 +98,7 @@ impl Monitor {
     pub(super) fn vote(&self, members: NodeSet, peers: &Peers) -> Option<Vote> {
         let needed = peers.iter().filter(|(id, _)| members.contains(*id) && !self.excused.contains(*id));
         let supported = needed.map(|(_, peer)| peer.level.get()).fold(level::NEWEST, u64::min);
-        if supported <= self.levels.in_force.get() || !members.contains(self.me) {
+        if supported <= self.level() || !members.contains(self.me) {
             return None;
         }
         self.levels.wanted.set(supported);

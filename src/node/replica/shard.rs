@@ -110,6 +110,8 @@ pub struct Shard<E> {
     unroomed: u64,
     /// Bytes that the log can still take; all there are while its disk is not full.
     room: u64,
+    /// False while an operator has drained this node.
+    is_eligible: bool,
 }
 
 impl<E: Lead> Shard<E> {
@@ -139,6 +141,7 @@ impl<E: Lead> Shard<E> {
             handed: Ticket::ZERO,
             unroomed: 0,
             room: u64::MAX,
+            is_eligible: true,
         }
     }
 
@@ -157,6 +160,7 @@ impl<E: Lead> Shard<E> {
         if self.is_short() {
             seat.engine.set_room(Room::None);
         }
+        seat.engine.set_eligible(self.is_eligible);
         let replaced = self.seats.insert(group, seat);
         assert!(replaced.is_none(), "group {group} is hosted twice");
         self.touched.push(group);
@@ -449,6 +453,16 @@ impl<E: Lead> Shard<E> {
             );
             self.touched.push(group);
         }
+    }
+
+    /// Says whether this node should lead. If not, its leaders hand over.
+    pub(super) fn set_eligible(&mut self, now: Instant, is_eligible: bool) {
+        self.is_eligible = is_eligible;
+        self.seats.values_mut().for_each(|seat| seat.engine.set_eligible(is_eligible));
+        self.touched.extend(self.seats.keys());
+        // Where leadership rotates, the core has no notion of eligibility.
+        let hand_over = |core: &E| if core.heir().is_some() { Input::Transfer { to: None } } else { Input::Wake };
+        self.step_all(now, |_, seat| (!is_eligible && seat.engine.is_leader()).then(|| hand_over(&seat.engine)));
     }
 
     /// An operator wishes that another replica leads the group: `to`, or whoever is furthest.

@@ -21,6 +21,7 @@ mod group_keeper;
 mod groups;
 mod harm;
 pub mod keeper;
+mod members;
 mod mix;
 pub mod node;
 mod operator;
@@ -34,6 +35,7 @@ mod trace;
 mod traffic;
 pub mod world;
 
+pub use members::MemberMix;
 pub use mix::GroupMix;
 pub use pbft::Pbft;
 pub use swarm::Swarm;

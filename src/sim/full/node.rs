@@ -10,7 +10,9 @@ use quorate_core::base::{Instant, NodeId, Number, Prng, Stamp, place};
 use quorate_core::catalog::Catalog;
 use quorate_core::crypto::{ClusterId, SecretKey, SigningKey, VerifyingKey};
 use quorate_core::wire::hop::{LinkEvent, PeerNumbers, SnapshotId};
-use quorate_node::RunError;
+use quorate_core::wire::members::Membership;
+use quorate_node::admin::Probe;
+use quorate_node::{RunError, members};
 use quorate_node::agent::NodeAgent;
 use quorate_node::apply::StoreStatus;
 use quorate_node::boot::{BootedShard, boot_shard, identify_with, snapshots, store_options};
@@ -68,6 +70,7 @@ pub struct Life {
     other_keepers: Vec<SimKeeper>,
     pub(super) directory: Directory,
     pub(super) caller: Caller,
+    pub(super) probe: Arc<dyn Probe>,
     /// The state that the replica publishes.
     pub told: Told,
     /// The state that the store publishes.
@@ -118,6 +121,8 @@ pub struct Common {
     /// What makes some of its nodes lie, and hear what the others say.
     gangs: Vec<Gang>,
     secrets: Vec<SecretKey>,
+    /// The nodes after the initial members.
+    spares: Vec<Member>,
     keeper_delay: Duration,
 }
 
@@ -139,9 +144,10 @@ impl Common {
             client: client_address(index),
             admin: None,
             key: secret.public(),
-            signing_key: pbft.map(|_| secret.signing().public()),
+            signing_key: (pbft.is_some() || swarm.members.is_some()).then(|| secret.signing().public()),
         };
-        let members = secrets.iter().enumerate().map(member).collect();
+        let mut members: Vec<Member> = secrets.iter().enumerate().map(member).collect();
+        let spares = members.split_off(swarm.initial());
         let cluster = Cluster {
             id: ClusterId([7; 16]),
             members,
@@ -163,6 +169,7 @@ impl Common {
             manners: swarm.manners,
             pbft: pbft.cloned(),
             secrets,
+            spares,
             keeper_delay: swarm.keeper_delay,
         }
     }
@@ -171,7 +178,18 @@ impl Common {
         config.node.id = NodeId(index as u8 + 1);
         config.peer.listen = peer_address(index);
         config.client.listen = client_address(index);
+        config.cluster.joined = self.spares.iter().find(|spare| spare.id == config.node.id).cloned();
         config
+    }
+    /// A spare, as a membership lists it.
+    pub(super) fn member(&self, index: usize) -> quorate_core::wire::members::Member {
+        members::joining(&self.of(index)).expect("it is a spare")
+    }
+    pub(super) fn genesis(&self) -> Membership {
+        members::genesis(&self.config)
+    }
+    pub(super) fn cluster(&self) -> ClusterId {
+        self.config.cluster.id
     }
     /// How the stores are made.
     pub fn store_options(&self) -> quorate_store::Options {
@@ -220,6 +238,8 @@ pub struct Node {
     pub wall: u64,
     /// The incarnations and log positions that each shard saw of its peers in earlier starts: the files of `node::safeguards`.
     seen: BTreeMap<(usize, NodeId), (u64, u64)>,
+    /// The file `members`, where they change.
+    pub(super) membership: Option<Membership>,
 }
 
 impl Node {
@@ -245,6 +265,7 @@ impl Node {
             offset,
             wall,
             seen: BTreeMap::new(),
+            membership: None,
         }
     }
     /// The last incarnation and log position that its shard 0 saw of `peer`.
@@ -377,9 +398,10 @@ impl Node {
     ) {
         let incarnation = shards[0].origin.boot;
         let shards = self.wire(common, &directory, shards, entropy);
-        let Wired { sight, store, ending, caller, .. } = &shards[0].0;
+        self.membership.iter().for_each(|stored| members::start_from(&directory, stored.clone()));
+        let Wired { sight, store, ending, caller, probe, .. } = &shards[0].0;
         let (told, position, caller) = (sight.told.clone(), sight.log.position.clone(), caller.clone());
-        let (store, ending) = (store.clone(), ending.clone());
+        let (store, ending, probe) = (store.clone(), ending.clone(), probe.clone());
         let peers: Vec<_> = shards.iter().map(|(wired, _)| wired.peers.clone()).collect();
         for ((shard, id), (incarnation, position)) in &self.seen {
             peers[*shard][id].incarnation.set(*incarnation);
@@ -405,6 +427,7 @@ impl Node {
             other_keepers: keepers,
             directory,
             caller,
+            probe,
             told,
             store,
             ending,
@@ -421,7 +444,11 @@ impl Node {
     pub fn crash(&mut self, power: bool, seed: u64) {
         let Some(life) = self.life.take() else { return };
         self.kept.add(life.snapshot_counts());
-        let Life { driver, peers, .. } = life;
+        let Life { driver, peers, directory, .. } = life;
+        // The file is written a moment after a change, so a crash may lose the newest.
+        if members::is_joint(directory.config()) && !seed.is_multiple_of(4) {
+            self.membership = Some(directory.roster().latest().membership.clone());
+        }
         for (shard, peers) in peers.iter().enumerate() {
             self.seen.extend(peers.iter().map(|(id, peer)| ((shard, *id), peer.seen())));
         }

@@ -1,11 +1,13 @@
 //! Which faults and limits a seed stands for, as at level 1: drawn, not fixed, and tiny limits often.
 
 use super::driver::Manners;
+use super::members::MemberMix;
 use super::mix::GroupMix;
 use super::node::base_config;
 use super::pbft::Pbft;
 use crate::options::{Fault, Options, ProtocolName};
 use quorate_core::base::{NodeId, NodeSet, Prng};
+use quorate_core::limits::NODES_MAX;
 use quorate_node::sizes::Sizes;
 use quorate_runtime::config::{Cluster, Resolved};
 use quorate_runtime::log::record::batch_bytes;
@@ -96,6 +98,8 @@ pub struct Swarm {
     pub pbft: Option<Pbft>,
     /// The other groups and the shards, if there are any.
     pub groups: Option<GroupMix>,
+    /// The changes of members, if there are any. `nodes` then includes the spares.
+    pub members: Option<MemberMix>,
 
     raft: Raft,
     segment: u64,
@@ -140,7 +144,21 @@ impl Swarm {
         if options.groups {
             swarm.add_groups(&mut Prng::from_seed(seed.rotate_left(29) ^ 2), options);
         }
-        swarm.within(options)
+        let mut swarm = swarm.within(options);
+        let mut prng = Prng::from_seed(seed.rotate_left(41) ^ 3);
+        let may_change = options.faults.has(Fault::Reconfigure) && swarm.pbft.is_none() && !options.groups;
+        if may_change && prng.chance(1, 3) {
+            let (mix, spares) = MemberMix::draw(&mut prng, swarm.nodes);
+            // A node that joins has no evidence of a rollback, so nothing could detect it.
+            (swarm.members, swarm.rollback) = (Some(mix), 0);
+            swarm.nodes = NODES_MAX.min(swarm.nodes + spares);
+        }
+        swarm
+    }
+
+    /// The number of initial members.
+    pub fn initial(&self) -> usize {
+        self.members.map_or(self.nodes, |mix| mix.initial)
     }
 
     fn add_groups(&mut self, prng: &mut Prng, options: &Options) {
@@ -236,7 +254,7 @@ impl Swarm {
     /// Nodes whose disks may rot. With those that lie they are so few that a quorum without damage is left.
     pub fn rotting(&self) -> Vec<usize> {
         let few = match &self.pbft {
-            None => (self.nodes - 1) / 2,
+            None => (self.initial() - 1) / 2,
             Some(pbft) => pbft.faulty - pbft.liars.len(),
         };
         let is_correct = |node: &usize| !self.liars().contains(NodeId(*node as u8 + 1));
@@ -370,6 +388,7 @@ impl Swarm {
             lying_disks: 0,
             pbft: None,
             groups: None,
+            members: None,
             raft: Raft::CALM,
             segment: 64 << 10,
         }

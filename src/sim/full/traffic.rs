@@ -323,7 +323,7 @@ impl World {
     pub(super) fn any_trusted(&mut self) -> usize {
         loop {
             let node = self.prng.below(self.nodes.len() as u64) as usize;
-            if !self.is_liar(node) {
+            if !self.is_liar(node) && self.serves(node) {
                 return node;
             }
         }

@@ -7,6 +7,7 @@ use super::client::{Account, Client};
 use super::disk::Harms;
 use super::groups::GroupRun;
 use super::harm::RESTS_AFTER_MS;
+use super::members::MemberRun;
 use super::node::{Common, Down, Node};
 use super::pbft;
 use super::rollback::Backup;
@@ -69,6 +70,8 @@ pub(super) enum Event {
     DiskWell { node: usize },
     /// An operator's pause ends.
     Operator { index: usize },
+    /// The pause of the operator who changes the members ends.
+    Members,
 }
 
 struct Planned {
@@ -198,6 +201,7 @@ pub struct World {
     pub(super) backup: Option<Backup>,
     pub(super) is_healing: bool,
     pub(super) groups: Option<GroupRun>,
+    pub(super) members: Option<MemberRun>,
     pub(super) streams: Streams,
     pub(super) clients: Vec<Client>,
     pub(super) timers: Vec<u64>,
@@ -271,6 +275,7 @@ impl World {
             backup: None,
             is_healing: false,
             groups,
+            members: swarm.members.map(|_| MemberRun::new(common.genesis())),
             streams: Streams::default(),
             clients: (0..swarm.clients).map(Client::new).collect(),
             timers: vec![0; swarm.clients],
@@ -295,19 +300,30 @@ impl World {
             common,
             nodes,
         };
-        for node in 0..world.swarm.lying_disks.min(world.nodes.len()) {
-            world.nodes[node].disk().lies = true;
-        }
-        for node in 0..world.nodes.len() {
-            world.plan_within(10_000, Event::Start { node });
-        }
-        for index in 0..world.clients.len() {
-            world.set_timer(index, 100 * MS);
-        }
-        for index in 0..world.groups.as_ref().map_or(0, |groups| groups.operators.len()) {
-            world.plan_within(500_000, Event::Operator { index });
-        }
+        world.begin();
         world
+    }
+
+    /// Plans the first events.
+    fn begin(&mut self) {
+        for node in 0..self.swarm.lying_disks.min(self.nodes.len()) {
+            self.nodes[node].disk().lies = true;
+        }
+        for node in 0..self.swarm.initial() {
+            self.plan_within(10_000, Event::Start { node });
+        }
+        for index in 0..self.clients.len() {
+            self.set_timer(index, 100 * MS);
+        }
+        for index in 0..self.groups.as_ref().map_or(0, |groups| groups.operators.len()) {
+            self.plan_within(500_000, Event::Operator { index });
+        }
+        for spare in &mut self.nodes[self.swarm.initial()..] {
+            spare.down = Some(Down::Refused("it is a spare".into()));
+        }
+        if self.members.is_some() {
+            self.plan_within(500_000, Event::Members);
+        }
     }
 
     pub(super) fn plan(&mut self, at: u64, event: Event) {
@@ -402,6 +418,7 @@ impl World {
                 }
             }
             Event::Operator { index } => self.operate(index),
+            Event::Members => self.change_members(),
             Event::DiskWell { node } => {
                 self.outside[node].slow = false;
                 self.nodes[node].disk().capacity = None;
@@ -484,6 +501,9 @@ impl World {
             self.crash(node, false);
             return self.keep_down_if_rolled_back(node, why);
         }
+        if self.follow_members(node) {
+            return;
+        }
         self.check_rolled_back(node);
         self.grant(node);
         self.continue_attempts(node);
@@ -555,7 +575,12 @@ impl World {
     fn live(&self) -> Vec<usize> {
         let is_up = |node: &usize| !matches!(self.nodes[*node].down, Some(Down::Refused(_)));
         let live = |node: &usize| is_up(node) && !self.is_liar(*node) && !self.outside[*node].is_rolled_back;
-        (0..self.nodes.len()).filter(live).collect()
+        (0..self.nodes.len()).filter(live).filter(|node| self.serves(*node)).collect()
+    }
+
+    /// Whether a node is a member with data.
+    pub(super) fn serves(&self, node: usize) -> bool {
+        self.members.as_ref().is_none_or(|run| run.serves(self.nodes[node].id()))
     }
 
     /// Whether nothing is demanded of a node.
@@ -573,7 +598,8 @@ impl World {
             self.tick();
             let live = self.live();
             let passed = self.now - begun;
-            if live.len() < self.swarm.quorum() || self.checks.lenient {
+            let has_quorum = self.members.as_ref().map(|run| run.has_quorum(self.lost()));
+            if !has_quorum.unwrap_or_else(|| self.swarm.quorum() <= live.len()) || self.checks.lenient {
                 if WATCHED < passed {
                     return false;
                 }
@@ -584,7 +610,8 @@ impl World {
                 .iter()
                 .find(|node| self.groups.is_none() && self.outside[**node].written == written[**node]);
             self.wanted = behind.copied().filter(|_| self.phase == Phase::Work);
-            let has_worked = self.phase == Phase::Work && behind.is_none() && self.heal_groups(&live);
+            let is_settled = behind.is_none() && self.members.as_ref().is_none_or(|run| run.goal().is_none());
+            let has_worked = self.phase == Phase::Work && is_settled && self.heal_groups(&live);
             // Keys of a group without a quorum cannot be audited.
             if (has_worked || self.phase != Phase::Work)
                 && self.groups.as_ref().is_some_and(|groups| !groups.have_quorums(&live))
@@ -655,6 +682,7 @@ impl World {
         }
         let missing = match (self.phase, behind) {
             (Phase::Work, Some(node)) => format!("a write at node {} takes no effect", node + 1),
+            (Phase::Work, None) => format!("{:?} is not reached", self.members.as_ref().and_then(MemberRun::goal)),
             (Phase::Settle, _) => "clients wait for answers".to_string(),
             (Phase::Audit, _) => format!("{} keys cannot be read", self.account.audit_left()),
             _ => "the nodes differ".to_string(),

@@ -108,7 +108,8 @@ impl View {
     pub fn follow(&mut self) {
         let Some((roster, seen)) = &mut self.roster else { return };
         if let Some(roll) = roster.news(seen) {
-            let members = roll.membership.members.iter();
+            // A witness serves no client.
+            let members = roll.membership.members.iter().filter(|m| !roll.membership.witnesses.contains(m.id));
             self.members = members.map(|member| Member::at(member.id, &member.client)).collect();
         }
     }
@@ -169,6 +170,7 @@ impl View {
     }
     /// How many other nodes have made durable what is acknowledged: a majority, without the one that says so.
     pub fn replicas_of_a_write(&self) -> i64 {
-        (self.members.len() / 2) as i64
+        let voters = self.roster.as_ref().map(|(roster, _)| roster.latest().membership.voters().len());
+        (voters.unwrap_or(self.members.len()) / 2) as i64
     }
 }

@@ -2,7 +2,7 @@
 
 use super::ReplicaAgent;
 use crate::replica::monitor::Monitor;
-use quorate_core::base::{GROUP_ONE, GroupId, Instant, NodeId, NodeSet, Stamp, incarnation};
+use quorate_core::base::{GROUP_ONE, GroupId, Instant, NodeId, NodeSet, Stamp, incarnation, level};
 use quorate_core::protocol::Lead;
 use quorate_core::wire::hop::Outgoing;
 use quorate_runtime::meter::Report;
@@ -29,8 +29,12 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             Some(seat) => seat.members(),
             None => self.ports.roster.latest().membership.nodes(),
         };
-        let peers = &self.heard.peers;
-        monitor.compare_clocks(now, wall, members, peers);
+        let (peers, roll) = (&self.heard.peers, self.ports.roster.latest());
+        if self.following.is_witness {
+            // A witness applies nothing, so it does not see the level rise. Witnesses exist from this level on.
+            monitor.assume_level(level::GROUPS);
+        }
+        monitor.compare_clocks(now, wall, members.without(roll.membership.learners), peers);
         if !is_due {
             return 0;
         }
@@ -52,6 +56,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         let level = monitor.level();
         self.review_read_modes(now, wall, members, level);
         self.resend_catalog();
+        self.tend_members(now, wall);
         1
     }
 

@@ -5,8 +5,7 @@ use quorate_core::base::{GROUP_ONE, GroupId, Instant, NodeId, Reign, Slot, Stamp
 use quorate_core::protocol::Lead;
 use quorate_core::wire::Batch;
 use quorate_core::wire::hop::Demand;
-use quorate_core::wire::members::{Amendment, Membership};
-use quorate_core::wire::roster::Roll;
+use quorate_core::wire::members::{Amendment, MemberRole, Membership};
 
 impl<E: Lead + Send> ReplicaAgent<E> {
     pub(super) fn answer_question(&mut self, now: Instant, clock: Stamp, question: Question) {
@@ -20,12 +19,22 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             Question::Transfer { to, answer } => self.begin_transfer(now, GROUP_ONE, to, answer),
             Question::TransferIn { group, to, answer } => self.begin_transfer(now, group, to, answer),
             Question::Amend { batch, answer } => self.amend(now, clock, batch, answer),
+            Question::Members(answer) => {
+                if let Some(observed) = self.observe() {
+                    answer(observed);
+                }
+            }
+            Question::Reconfigure { batch, is_dry_run, answer } => {
+                answer(self.reconfigure(now, clock, batch, is_dry_run))
+            }
+            Question::Eligible { is_eligible, answer } => {
+                self.shard.set_eligible(now, is_eligible);
+                answer();
+            }
+            Question::Leave => self.heard.drain.set(1),
             Question::Excuse { nodes, answer } => answer(self.excuse(clock, nodes)),
             Question::Move(request) => self.advance_moves(now, clock, request),
-            Question::Hold(key) => {
-                self.hosting.iter_mut().for_each(|hosting| hosting.replicas.hold(key.clone()));
-                self.shard.hold(GROUP_ONE, key);
-            }
+            Question::Hold(key) => self.hold(&key),
         }
     }
 
@@ -41,8 +50,13 @@ impl<E: Lead + Send> ReplicaAgent<E> {
 
     /// Hands an operator's amendment to the core, unless it could not take effect.
     fn amend(&mut self, now: Instant, clock: Stamp, batch: Batch, answer: Verdict) {
-        let Some(seat) = self.shard.seat(GROUP_ONE) else { return };
         let epoch = batch.origin.boot;
+        let submitted = || format!("the reconfiguration request for epoch {epoch} was submitted");
+        if self.is_joint() {
+            let outcome = self.reconfigure(now, clock, batch, false);
+            return answer(outcome.map(|()| submitted()).map_err(|rejected| rejected.why));
+        }
+        let Some(seat) = self.shard.seat(GROUP_ONE) else { return };
         // Who was a moment behind is handed it again, and another node may have had it ordered since.
         let made = Amendment::decode(batch.body.bytes()).map(|amendment| amendment.membership);
         let is_made = |membership: Option<&Membership>| made.is_some() && made.as_ref() == membership;
@@ -63,27 +77,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             return answer(Err(why.to_string()));
         }
         self.shard.amend(now, clock, GROUP_ONE, batch);
-        answer(Ok(format!("the reconfiguration request for epoch {epoch} was submitted")));
-    }
-
-    /// Publishes group 1's members when they change, or are about to.
-    pub(super) fn publish_members(&mut self) {
-        let Some(seat) = self.shard.seat(GROUP_ONE) else { return };
-        let epoch = seat.engine.epoch();
-        if self.epoch == Some(epoch) {
-            return;
-        }
-        self.epoch = Some(epoch);
-        let latest = self.ports.roster.latest();
-        let mut roll = Roll { boundary: epoch.1, ..(*latest).clone() };
-        if let Some((membership, base)) = seat.engine.membership() {
-            (roll.membership, roll.base) = (membership.clone(), base);
-        }
-        roll.charters = seat.engine.charters();
-        self.told.replicas.set(roll.membership.members.len() as u64);
-        if roll != *latest {
-            self.ports.roster.put(roll);
-        }
+        answer(Ok(submitted()));
     }
 
     fn begin_transfer(&mut self, now: Instant, group: GroupId, to: Option<NodeId>, answer: Verdict) {
@@ -93,6 +87,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             )));
         };
         let (members, whole) = (seat.members(), if group == GROUP_ONE { "cluster" } else { "group" });
+        let role_of = |node| seat.engine.membership().and_then(|(now, _)| now.role_of(node));
         let refusal = match (to, seat.engine.standing().leader) {
             _ if seat.capabilities.is_leaderless() => Some("this protocol has no leader".to_string()),
             _ if self.draining => {
@@ -106,6 +101,9 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             (Some(to), Some(leader)) if to == leader => Some(format!("node {to} leads already")),
             (Some(to), _) if !members.contains(to) => {
                 Some(format!("node {to} is not a member of the {whole}"))
+            }
+            (Some(to), _) if role_of(to).is_some_and(|role| role != MemberRole::Voter) => {
+                role_of(to).map(|role| format!("node {to} is a {}, and only a voter with data can lead", role.name()))
             }
             (Some(to), _) if seat.engine.heir().is_some_and(|heir| heir != to) => {
                 seat.engine.heir().map(|heir| format!("only node {heir}, the next primary, can take over"))

@@ -31,6 +31,9 @@ impl<E: Lead + Send> ReplicaAgent<E> {
     }
 
     fn take_request(&mut self, now: Instant, group: GroupId, demand: Demand) {
+        if self.following.is_witness {
+            return self.shard.refuse(group, demand, Failure::Witness);
+        }
         let is_read = matches!(demand, Demand::Read { .. } | Demand::ReadAs { .. });
         if is_read && self.progress.get(&group).is_some_and(|progress| progress.told.repairing.get() != 0) {
             return self.shard.refuse(group, demand, Failure::Repairing);

@@ -1,0 +1,210 @@
+//! Keeps the roster equal to group 1's members, and takes requests to change them by joint consensus.
+//!
+//! Under joint consensus the roster can be ahead of the replica. A node that has missed a change would refuse the link of a leader that
+//! joined since, and so could never catch up. Peers therefore tell each other the newest committed membership.
+
+use super::ReplicaAgent;
+use crate::members::approval;
+use crate::members::plan::{self, Goal, Observed, Rejected, Step};
+use quorate_core::base::{Body, GROUP_ONE, Instant, NodeId, NodeSet, Stamp, level};
+use quorate_core::limits::is_client;
+use quorate_core::protocol::bft::Vote;
+use quorate_core::protocol::{Lead, Reconfiguration, Unfit};
+use quorate_core::wire::hop::Outgoing;
+use quorate_core::wire::members::{Amendment, Member, Membership};
+use quorate_core::wire::roster::{Notice, Roll};
+use quorate_core::wire::{Batch, forward};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// How long the link to a removed node stays up, so that the node learns of its removal.
+const LINGER: Duration = Duration::from_secs(3);
+/// The most newer memberships of one peer that are checked in a period of the monitor. A check can cost signature verifications.
+const NOTICES_PER_PERIOD: u8 = 8;
+
+/// What the agent needs to follow changes by joint consensus.
+#[derive(Default)]
+pub(super) struct Following {
+    /// The members of the newest configuration in the log, until it is committed.
+    appended: Vec<Member>,
+    /// Removed nodes, and when their links end.
+    removed: Vec<(Member, Instant)>,
+    /// The peers that get the membership again in the next period, because delivery is unreliable.
+    resend: NodeSet,
+    received: BTreeMap<NodeId, u8>,
+    /// Whether this node is a witness. Every shard keeps it up to date.
+    pub is_witness: bool,
+}
+
+impl<E: Lead + Send> ReplicaAgent<E> {
+    /// Whether this shard hosts group 1, and its members change by joint consensus.
+    pub(super) fn is_joint(&self) -> bool {
+        let seat = self.shard.seat(GROUP_ONE);
+        seat.is_some_and(|seat| seat.capabilities.reconfiguration == Reconfiguration::Joint)
+    }
+    fn is_trusted(&self, membership: &Membership) -> bool {
+        self.hosting.as_ref().is_none_or(|hosting| approval::is_trusted(membership, &hosting.directory))
+    }
+
+    /// Publishes group 1's members when they change, or are about to.
+    pub(super) fn publish_members(&mut self) {
+        let Some(seat) = self.shard.seat(GROUP_ONE) else { return };
+        let epoch = seat.engine.epoch();
+        if self.epoch == Some(epoch) {
+            return;
+        }
+        self.epoch = Some(epoch);
+        let mut roll = Roll { boundary: epoch.1, ..(*self.ports.roster.latest()).clone() };
+        let committed = seat.engine.membership().map(|(membership, base)| (membership.clone(), base));
+        if self.is_joint() {
+            let appended = seat.engine.coming().filter(|coming| self.is_trusted(coming));
+            let appended = appended.filter(|coming| roll.membership.epoch < coming.epoch);
+            self.following.appended = appended.map(|coming| coming.members.clone()).unwrap_or_default();
+            committed.into_iter().for_each(|(membership, base)| self.adopt(&mut roll, membership, base));
+        } else {
+            roll.charters = seat.engine.charters();
+            (roll.membership, roll.base) = committed.unwrap_or((roll.membership, roll.base));
+        }
+        self.put_roll(roll);
+    }
+
+    /// Moves `roll` to a committed membership, if that is newer and trusted.
+    fn adopt(&mut self, roll: &mut Roll, membership: Membership, base: Vote) {
+        if membership.epoch <= roll.membership.epoch || !self.is_trusted(&membership) {
+            return;
+        }
+        let (stay, until) = (membership.nodes(), self.now.after(LINGER));
+        let before = std::mem::replace(&mut roll.membership, membership);
+        roll.base = base;
+        // Links that never came up are not worth keeping, as after a start from old members.
+        let is_kept = |id: NodeId| !stay.contains(id) && (self.linked.contains(id) || id == self.shard.origin().node);
+        let removed = before.members.into_iter().filter(|member| is_kept(member.id));
+        self.following.removed.extend(removed.map(|member| (member, until)));
+        self.send_notice(&roll.membership, self.linked);
+    }
+
+    fn put_roll(&mut self, mut roll: Roll) {
+        if self.is_joint() {
+            let Following { appended, removed, .. } = &self.following;
+            let joining = self.hosting.as_ref().and_then(|hosting| {
+                crate::members::waiting_to_join(hosting.directory.config(), &roll.membership)
+            });
+            let (mut listed, retired) = (roll.membership.nodes(), roll.membership.retired);
+            let appended = appended.iter().filter(|member| !retired.contains(member.id));
+            let guests = joining.iter().chain(appended).chain(removed.iter().map(|(member, _)| member));
+            roll.guests = guests.filter(|guest| listed.insert(guest.id)).cloned().collect();
+        }
+        self.told.replicas.set(roll.membership.members.len() as u64);
+        if roll != *self.ports.roster.latest() {
+            self.ports.roster.put(roll);
+        }
+    }
+
+    /// Links to `linked` have come up, and messages to `lost` may be gone.
+    pub(super) fn greet_members(&mut self, linked: NodeSet, lost: NodeSet) {
+        self.following.resend.extend(lost.iter());
+        if !linked.is_empty() && self.is_joint() {
+            self.send_notice(&self.ports.roster.latest().membership, linked);
+        }
+    }
+
+    /// Sends a membership to these peers now, and the newest again in the next period. Epoch 0 is in every configuration.
+    fn send_notice(&mut self, membership: &Membership, peers: NodeSet) {
+        if membership.epoch == 0 || peers.is_empty() {
+            return;
+        }
+        self.following.resend.extend(peers.iter());
+        let body = Body::new(Notice::encode(membership).into());
+        let known = self.heard.peers.iter();
+        let can_decode = known.filter(|(id, peer)| peers.contains(*id) && level::GROUPS <= peer.level.get());
+        let message = || forward::Message::Members { body: body.clone() }.into();
+        let outgoing = can_decode.map(|(to, _)| Outgoing { to: *to, group: GROUP_ONE, message: message() });
+        self.effects.outgoing.extend(outgoing);
+    }
+
+    pub(super) fn receive_members(&mut self, from: NodeId, body: &Body) {
+        let Some(Notice(membership)) = Notice::decode(body.bytes()) else { return };
+        let latest = self.ports.roster.latest();
+        if !self.is_joint() || is_client(from) || membership.epoch <= latest.membership.epoch {
+            return;
+        }
+        let received = self.following.received.entry(from).or_default();
+        if *received < NOTICES_PER_PERIOD {
+            *received += 1;
+            let mut roll = (*latest).clone();
+            self.adopt(&mut roll, membership, Vote::default());
+            self.put_roll(roll);
+        }
+    }
+
+    /// Begins a period of the monitor.
+    pub(super) fn tend_members(&mut self, now: Instant, clock: Stamp) {
+        if !self.is_joint() {
+            return;
+        }
+        let roll = self.ports.roster.latest();
+        self.send_notice(&roll.membership, self.following.resend);
+        self.following.resend = NodeSet::default();
+        self.following.received.clear();
+        if self.following.removed.iter().any(|(_, until)| *until <= now) {
+            self.following.removed.retain(|(_, until)| now < *until);
+            self.put_roll((*roll).clone());
+        }
+        // The core refuses unless it leads and the learner has caught up.
+        for node in roll.membership.staged.iter() {
+            let step = plan::next_step(&Goal::Promote(roll.membership.id_at(node)), &roll.membership);
+            if let (Ok(Step::Submit(_, next)), Some(hosting)) = (step, &self.hosting) {
+                let batch = plan::request(hosting.directory.config().cluster.id, *next);
+                let _: Result<(), Rejected> = self.reconfigure(now, clock, batch, false);
+            }
+        }
+    }
+
+    /// `None` on a shard without group 1.
+    pub(super) fn observe(&self) -> Option<Observed> {
+        let engine = &self.shard.seat(GROUP_ONE)?.engine;
+        let initial = || match &self.hosting {
+            Some(hosting) => crate::members::genesis(hosting.directory.config()),
+            None => self.ports.roster.latest().membership.clone(),
+        };
+        Some(Observed {
+            membership: engine.membership().map_or_else(initial, |(membership, _)| membership.clone()),
+            is_changing: engine.coming().is_some(),
+            leader: engine.standing().leader,
+            commit: engine.commit(),
+            followers: engine.followers(),
+        })
+    }
+
+    /// Checks one step of a change, and gives it to the core unless `is_dry_run`.
+    pub(super) fn reconfigure(
+        &mut self,
+        now: Instant,
+        clock: Stamp,
+        batch: Batch,
+        is_dry_run: bool,
+    ) -> Result<(), Rejected> {
+        let seat = self.shard.seat(GROUP_ONE).filter(|_| self.is_joint()).ok_or(Unfit::Fixed)?;
+        let next = Amendment::decode(batch.body.bytes()).ok_or(Unfit::Malformed)?.membership;
+        let level = self.monitor.as_ref().map_or(level::NEWEST, |monitor| monitor.level());
+        if level < level::GROUPS {
+            let why = format!(
+                "members can change from feature level {}, but the cluster is at level {level}; upgrade every node, and see \
+                 `quorate ctl feature-level`, which can also excuse a dead one",
+                level::GROUPS
+            );
+            // While the store replays the log, the level that it shows may be an old one.
+            return Err(Rejected { why, is_transient: self.told.loaded.get() == 0 });
+        }
+        if !self.is_trusted(&next) {
+            let why = "the cluster has had a Byzantine-tolerant group, so this change needs the signature of the key in \
+                       `cluster.operator`; make it with `quorate ctl members`";
+            return Err(Rejected { why: why.into(), is_transient: false });
+        }
+        seat.engine.judge(&batch)?;
+        if !is_dry_run {
+            self.shard.amend(now, clock, GROUP_ONE, batch);
+        }
+        Ok(())
+    }
+}
