@@ -405,6 +405,7 @@ fn warnings(answers: &[Answered]) -> Vec<String> {
     let mut warnings = Vec::new();
     for facts in answers.iter().filter_map(|(_, answer)| answer.as_ref().ok()) {
         warnings.extend(facts.clock_warning.iter().map(|warning| format!("node {}: {warning}", facts.node)));
+        warnings.extend(facts.state_warnings().map(|warning| format!("node {}: {warning}", facts.node)));
         for follower in &facts.followers {
             // Under load, a follower that is being replicated to is always a few entries behind.
             if 0 < follower.behind && ["probe", "snapshot"].contains(&follower.state.as_str()) {

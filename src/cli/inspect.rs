@@ -10,12 +10,12 @@ use indicatif::{ProgressBar, ProgressStyle};
 use quorate_core::base::{GROUP_ONE, GroupId};
 use quorate_core::catalog::{Catalog, DEFAULT_CLASS};
 use quorate_node::admin::keeper::files::{self, Found};
+use quorate_node::admin::keeper::stored::{Part, Reader};
 use quorate_runtime::log::inspect;
 use quorate_runtime::log::{LogError, SuperblockError};
 use quorate_store::inspect::{Inspection, Summary};
 use serde_json::{Value, json};
-use std::fs::File;
-use std::io::{IsTerminal, Read};
+use std::io::{ErrorKind, IsTerminal};
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
@@ -164,8 +164,15 @@ fn snapshots(dir: &Path, selection: &Selection, output: Output) -> Result<(), Fa
     let mut damaged = Vec::new();
     let mut results: Vec<Value> = Vec::new();
     for (index, (group, found)) in groups.iter().enumerate() {
-        for snapshot in found {
-            match snapshot_of(snapshot)? {
+        let mut bases = Vec::new();
+        for (age, snapshot) in found.iter().enumerate() {
+            // A node reads at most the newest two. What they need of their bases is verified with them.
+            if 2 <= age && bases.contains(&snapshot.path) {
+                continue;
+            }
+            let outcome = snapshot_of(snapshot)?;
+            bases.extend(outcome.iter().flat_map(|intact| &intact.parts).map(|part| part.path.clone()));
+            match outcome {
                 Ok(_) if selection.limit <= index => {}
                 Ok(summary) if output == Output::Text => put(&snapshot_text(snapshot, &summary)),
                 Ok(summary) => results.push(snapshot_json(*group, snapshot, &summary)),
@@ -199,31 +206,55 @@ fn snapshots(dir: &Path, selection: &Selection, output: Output) -> Result<(), Fa
     }
 }
 
-/// Reads one whole; the inner error says what is wrong with its bytes.
-fn snapshot_of(found: &Found) -> Result<Result<Summary, String>, Failure> {
-    let io = |e: std::io::Error| Failure::io(&found.path, "read it", &e);
-    let mut file = File::open(&found.path).map_err(io)?;
-    let bar = bar("bytes of snapshot");
-    bar.set_length(found.bytes);
-    let (mut inspection, mut chunk) = (Inspection::of_any(), vec![0; CHUNK_BYTES]);
-    let outcome = loop {
-        let count = file.read(&mut chunk).map_err(io)?;
-        if count == 0 {
-            break inspection.finish();
-        }
-        bar.inc(count as u64);
-        if let Err(damage) = inspection.feed(&chunk[..count]) {
-            break Err(damage);
-        }
-    };
-    bar.finish_and_clear();
-    Ok(outcome.map_err(|damage| damage.to_string()))
+/// A snapshot that has passed its check.
+struct Intact {
+    summary: Summary,
+    /// Its own file, then its bases.
+    parts: Vec<Part>,
+    is_compressed: bool,
 }
 
-fn snapshot_text(found: &Found, s: &Summary) -> String {
+/// Reads one whole; the inner error says what is wrong with its bytes.
+fn snapshot_of(found: &Found) -> Result<Result<Intact, String>, Failure> {
+    let bar = bar("bytes of snapshot");
+    let outcome = verify(&found.path, &bar);
+    bar.finish_and_clear();
+    match outcome {
+        Err(error) if error.kind() != ErrorKind::InvalidData => {
+            Err(Failure::io(&found.path, "read it", &error))
+        }
+        outcome => Ok(outcome.map_err(|damage| damage.to_string())),
+    }
+}
+
+fn verify(path: &Path, bar: &ProgressBar) -> std::io::Result<Intact> {
+    let damage = |damage| std::io::Error::new(ErrorKind::InvalidData, damage);
+    let (mut reader, mut inspection) = (Reader::open(path)?, Inspection::of_any());
+    bar.set_length(reader.size());
+    for offset in (0..reader.size()).step_by(CHUNK_BYTES) {
+        bar.set_position(offset);
+        inspection.feed(&reader.read_at(offset, CHUNK_BYTES)?).map_err(damage)?;
+    }
+    let summary = inspection.finish().map_err(damage)?;
+    Ok(Intact { summary, parts: reader.parts().to_vec(), is_compressed: reader.is_compressed() })
+}
+
+fn snapshot_text(found: &Found, intact: &Intact) -> String {
+    let (s, disk_bytes) = (&intact.summary, intact.parts.iter().map(|part| part.bytes).sum::<u64>());
+    let stored = match &intact.parts[1..] {
+        _ if !intact.is_compressed => String::new(),
+        [] => format!("\nstored in full, compressed to {disk_bytes} bytes"),
+        bases => {
+            let slots: Vec<String> = bases.iter().map(|base| base.slot.to_string()).collect();
+            let (own, slots) = (found.bytes, slots.join(", "));
+            format!(
+                "\nstored as a delta of {own} bytes; with the files of slots {slots}, which it needs, {disk_bytes} bytes"
+            )
+        }
+    };
     format!(
         "{}: slot {}, {} bytes, intact\n{} strings, {} hashes with {} fields, {} keys with a TTL ({} expired), {} logical bytes\n\
-         {} buckets in use, at most {} keys in one; longest value {} bytes",
+         {} buckets in use, at most {} keys in one; longest value {} bytes{stored}",
         found.path.display(),
         found.slot,
         s.bytes,
@@ -239,11 +270,13 @@ fn snapshot_text(found: &Found, s: &Summary) -> String {
     )
 }
 
-fn snapshot_json(group: GroupId, found: &Found, s: &Summary) -> Value {
+fn snapshot_json(group: GroupId, found: &Found, intact: &Intact) -> Value {
+    let (s, bases) = (&intact.summary, intact.parts[1..].iter().map(|base| &base.path).collect::<Vec<_>>());
     json!({
         "file": found.path, "group": group.0, "slot": found.slot.0, "bytes": s.bytes, "strings": s.strings, "hashes": s.hashes, "fields": s.fields,
         "deadlines": s.deadlines, "expired": s.expired, "logical_bytes": s.memory, "buckets": s.buckets,
         "bucket_records_max": s.bucket_records_max, "value_bytes_max": s.value_bytes_max,
+        "file_bytes": found.bytes, "compressed": intact.is_compressed, "bases": bases,
     })
 }
 

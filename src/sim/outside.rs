@@ -352,6 +352,7 @@ impl World {
         let replica = &mut self.replicas[at];
         replica.vouching.heed(replica.store.sessions().members());
         match message {
+            Message::Compare { .. } => unreachable!("a client compares no state"),
             Message::Catalog { .. } => unreachable!("a client sends no catalog"),
             Message::Members { .. } => unreachable!("a client sends no membership"),
             Message::Batch { batch, attempt } => {

@@ -31,6 +31,7 @@ pub fn entry_text(entry: &Entry) -> String {
 /// A message in a few words, its kind first.
 pub fn brief(message: &Message) -> String {
     match message {
+        Message::Forward(Forward::Compare { body }) => format!("comparison of {} B", body.len()),
         Message::Forward(Forward::Catalog { body }) => format!("catalog of {} B", body.len()),
         Message::Forward(Forward::Members { body }) => format!("membership of {} B", body.len()),
         Message::Raft(message) => raft_text(message),

@@ -411,7 +411,9 @@ impl Script {
                 self.say(format_args!("{} convicts {accused} of {kind}", node + 1));
                 false
             }
-            Keep::Begin(_) | Keep::Chunk(_) | Keep::End => unreachable!("a shard says no such thing"),
+            Keep::Begin(_) | Keep::Export(_) | Keep::Report(_) | Keep::Chunk(_) | Keep::End => {
+                unreachable!("a shard says no such thing")
+            }
         }
     }
 

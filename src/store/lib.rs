@@ -6,7 +6,8 @@
 //! - `watches`: the keys that connections watch. `floats`: the arithmetic of `INCRBYFLOAT`. `work`: the work limit of an entry.
 //! - `table`: all records, in buckets. `record`, `fields`: one record. `deadlines`: expiry. `graveyard`: deferred freeing. `warm`: prefetching.
 //! - [`routing`]: the catalog of groups and the fences around the keys of other groups.
-//! - `merkle`: the digest. `format`, `saving`, `load`: snapshots. [`inspect`] checks one offline; [`ranges`] and [`gather`] transfer one.
+//! - `merkle`: the digest. `format`, `saving`, `load`: snapshots. [`inspect`] checks one offline; [`ranges`] and [`gather`] transfer one;
+//!   [`pieces`] cuts one into records.
 
 pub mod client;
 pub mod front;
@@ -34,6 +35,7 @@ mod load;
 mod merkle;
 mod named;
 mod numbers;
+pub mod pieces;
 pub mod ranges;
 mod record;
 mod reply;

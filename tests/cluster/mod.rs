@@ -33,5 +33,6 @@ mod rollback;
 mod root;
 mod shards;
 mod slow_network;
+mod snapshots;
 mod upgrade;
 mod verify;

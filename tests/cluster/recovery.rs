@@ -128,8 +128,7 @@ fn a_damaged_snapshot_is_refused_with_its_place_and_its_cure_where_nothing_else_
     let out = cluster.command(1).output().expect("quorate runs");
     let said = cluster.stderr(1);
     assert_eq!(out.status.code(), Some(6), "{said}");
-    let place = format!("bytes 0 to {}", whole.len());
-    for part in [&name(&snapshot), "is damaged", &place, "Cure:"] {
+    for part in [&name(&snapshot), "is damaged", "the block in bytes 36 to", "Cure:"] {
         assert!(said.contains(part), "{part}: {said}");
     }
     // Something else holds it: a newer one that is damaged costs a warning.
@@ -146,7 +145,7 @@ fn a_damaged_snapshot_is_refused_with_its_place_and_its_cure_where_nothing_else_
 
 /// Starts the node with a pipe in the place of its snapshot, so that it comes no further than the test lets it.
 fn held_at_its_snapshot(cluster: &Cluster, snapshot: &PathBuf) -> (Child, Vec<u8>, Client) {
-    let bytes = std::fs::read(snapshot).expect("it is there");
+    let bytes = super::snapshots::plain(snapshot);
     std::fs::remove_file(snapshot).expect("it is ours");
     assert!(Command::new("mkfifo").arg(snapshot).status().expect("mkfifo runs").success());
     let node = cluster.spawn_node(1);

@@ -31,9 +31,14 @@ pub struct Applier<M> {
 pub struct Restoring<M: StateMachine> {
     id: SnapshotId,
     restore: M::Restore,
+    is_repair: bool,
 }
 
 impl<M: StateMachine> Restoring<M> {
+    /// Whether it was begun by [`Applier::begin_repair`].
+    pub fn is_repair(&self) -> bool {
+        self.is_repair
+    }
     /// Reads the next bytes of the snapshot, in chunks of any size.
     pub fn feed(&mut self, chunk: &[u8]) -> Result<(), M::Error> {
         M::restore_chunk(&mut self.restore, chunk)
@@ -175,14 +180,20 @@ impl<M: StateMachine> Applier<M> {
 
     /// Begins to read the snapshot `id`. The current state stays in use meanwhile.
     pub fn begin_restore(&self, id: SnapshotId) -> Restoring<M> {
-        Restoring { id, restore: self.machine.begin_restore(id) }
+        Restoring { id, restore: self.machine.begin_restore(id), is_repair: false }
+    }
+
+    /// Like `begin_restore`, for a snapshot that replaces a divergent state of the same slot, and no other.
+    pub fn begin_repair(&self, id: SnapshotId) -> Restoring<M> {
+        Restoring { is_repair: true, ..self.begin_restore(id) }
     }
 
     /// Replaces the state with the snapshot if that is newer, and returns whether it was. An error leaves the state unchanged.
     pub fn finish_restore(&mut self, restoring: Restoring<M>) -> Result<bool, M::Error> {
-        let Restoring { id, mut restore } = restoring;
+        let Restoring { id, mut restore, is_repair } = restoring;
         let sessions = self.machine.finish_restore(&mut restore)?;
-        if id.slot <= self.applied && !canary::on(Canary::SnapshotOverNewer) {
+        let is_stale = if is_repair { id.slot != self.applied } else { id.slot <= self.applied };
+        if is_stale && !canary::on(Canary::SnapshotOverNewer) {
             self.machine.discard(restore);
             return Ok(false);
         }

@@ -16,9 +16,10 @@ const READ: u8 = 67;
 const REPORT: u8 = 68;
 const CATALOG: u8 = 69;
 const MEMBERS: u8 = 70;
+const COMPARE: u8 = 71;
 
 /// Kinds of this protocol.
-pub(super) const KINDS: RangeInclusive<u8> = BATCH..=MEMBERS;
+pub(super) const KINDS: RangeInclusive<u8> = BATCH..=COMPARE;
 
 #[derive(Archive, Serialize, Deserialize)]
 pub(super) struct BatchHead {
@@ -199,6 +200,7 @@ pub(super) fn encode(out: &mut Heads, message: &Message) -> u8 {
         }
         Message::Catalog { .. } => CATALOG,
         Message::Members { .. } => MEMBERS,
+        Message::Compare { .. } => COMPARE,
     }
 }
 
@@ -253,6 +255,7 @@ pub(super) fn decode(
         }
         CATALOG => Ok(Message::Catalog { body: body_of(true, bodies)? }),
         MEMBERS => Ok(Message::Members { body: body_of(true, bodies)? }),
+        COMPARE => Ok(Message::Compare { body: body_of(true, bodies)? }),
         other => Err(CodecError::UnknownKind(other)),
     }
 }
@@ -261,7 +264,10 @@ pub(super) fn for_each_body(message: &Message, f: &mut dyn FnMut(&Body)) {
     match message {
         Message::Batch { batch, .. } => f(&batch.body),
         Message::Replied(reply) => f(&reply.body),
-        Message::Read { body, .. } | Message::Catalog { body } | Message::Members { body } => f(body),
+        Message::Read { body, .. }
+        | Message::Catalog { body }
+        | Message::Members { body }
+        | Message::Compare { body } => f(body),
         Message::Refused { .. } | Message::Report { .. } => (),
     }
 }

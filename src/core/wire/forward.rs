@@ -52,6 +52,11 @@ pub enum Message {
         /// The encoded catalog.
         body: Body,
     },
+    /// A message between snapshot managers, which compare and repair replicas from feature level 3 on.
+    Compare {
+        /// The encoded message.
+        body: Body,
+    },
     /// The newest committed members of group 1 that the sender knows, when they change and when a link comes up. Sent only where
     /// members change by joint consensus, so from feature level 3 on.
     Members {

@@ -68,7 +68,9 @@ impl Lane {
             Message::Raft(raft::Message::Append { entries, .. }) if entries.is_empty() => Lane::Urgent,
             Message::Raft(raft::Message::Append { .. } | raft::Message::Piece { .. }) => Lane::Bulk,
             Message::Forward(
-                super::forward::Message::Batch { .. } | super::forward::Message::Read { .. },
+                super::forward::Message::Batch { .. }
+                | super::forward::Message::Read { .. }
+                | super::forward::Message::Compare { .. },
             ) => Lane::Bulk,
             Message::Forward(super::forward::Message::Replied(reply)) if !reply.body.is_empty() => Lane::Bulk,
             Message::Pbft(message) => Lane::of_pbft(message),

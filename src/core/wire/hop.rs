@@ -6,12 +6,14 @@
 //! rx -> seal: SealLink       rx -> tx: SendLink
 //! ```
 
+use super::compare::{Command, Report};
 use super::frame::Lane;
 use super::members::Voices;
 use super::sealer::Sealed;
 use super::{Entry, Message};
 use crate::base::{
-    Body, Digest, GroupId, Instant, JobId, NodeId, Number, Origin, ReadMode, Slot, Stamp, Term, Ticket,
+    Body, Digest, GroupId, Instant, JobId, NodeId, NodeSet, Number, Origin, ReadMode, Slot, Stamp, Term,
+    Ticket,
 };
 use crate::crypto::DirectionKeys;
 use bytes::Bytes;
@@ -541,6 +543,10 @@ pub enum Keep {
     Drop(GroupId),
     /// A snapshot of the own store begins.
     Begin(SnapshotId),
+    /// Like `Begin`, for a temporary snapshot that the protocol does not learn of.
+    Export(SnapshotId),
+    /// Something for the comparison of replicas, or for a requested snapshot.
+    Report(Report),
     /// The next bytes of the snapshot.
     Chunk(Bytes),
     /// It is whole: make it durable, say `Kept::Snapshotted`.
@@ -649,6 +655,17 @@ pub enum Kept {
         /// The state that failed verification.
         id: SnapshotId,
     },
+    /// A message for the snapshot managers of other nodes (`forward::Message::Compare`).
+    Send {
+        /// The group that it is about.
+        group: GroupId,
+        /// The destination nodes.
+        to: NodeSet,
+        /// The encoded message.
+        body: Body,
+    },
+    /// The group's state is about to be repaired, so another replica should lead.
+    StepDown(GroupId),
     /// The piece that was wanted; `None` when that snapshot is no longer there.
     Fetched {
         /// The id of the request that this answers.
@@ -667,6 +684,10 @@ pub enum Load {
     Group(GroupId),
     /// A state begins; the present one stays in force until `End`.
     Begin(SnapshotId),
+    /// Like `Begin`, for a state that replaces a divergent one of the same slot.
+    Repair(SnapshotId),
+    /// Something for the comparison of replicas, or for a requested snapshot.
+    Command(Command),
     /// The next bytes of the snapshot.
     Chunk(Bytes),
     /// It is whole and verified: it becomes the store's state if it is newer.

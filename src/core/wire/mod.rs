@@ -17,6 +17,7 @@ mod codec_forward;
 mod codec_pbft;
 mod codec_raft;
 mod codec_record;
+pub mod compare;
 pub mod entry;
 pub mod forward;
 pub mod frame;

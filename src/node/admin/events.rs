@@ -109,6 +109,32 @@ pub enum Event {
         /// A description of the failure.
         why: String,
     },
+    /// This replica's state differs from a quorum's. It serves no reads until it is repaired.
+    StateDiverged {
+        /// The slot at which the states were compared.
+        slot: u64,
+    },
+    /// Replicas differ, and no quorum decides which is right.
+    StateDisputed {
+        /// The slot at which the states were compared.
+        slot: u64,
+    },
+    /// The differing ranges have arrived and are verified.
+    StateRepaired {
+        /// The slot of the repaired state.
+        slot: u64,
+        /// The node that they came from.
+        source: u8,
+        /// The bytes that it sent.
+        fetched: u64,
+        /// The size of the whole state.
+        bytes: u64,
+    },
+    /// This replica's state equals a quorum's again.
+    StateAgreed {
+        /// The slot at which the states were compared.
+        slot: u64,
+    },
     /// An agent or a core has kept others waiting.
     Stall {
         /// The name of the agent or core.
@@ -244,6 +270,10 @@ impl Event {
             Event::Snapshotted { .. } => "snapshotted",
             Event::SnapshotInstalled { .. } => "snapshot_installed",
             Event::SnapshotFailed { .. } => "snapshot_failed",
+            Event::StateDiverged { .. } => "state_diverged",
+            Event::StateDisputed { .. } => "state_disputed",
+            Event::StateRepaired { .. } => "state_repaired",
+            Event::StateAgreed { .. } => "state_agreed",
             Event::Stall { .. } => "stall",
             Event::DiskError { .. } => "disk_error",
             Event::DiskRoom => "disk_room",
@@ -260,6 +290,7 @@ impl Event {
     pub fn level(&self) -> Level {
         match self {
             Event::SnapshotFailed { .. } | Event::DiskError { .. } | Event::Convicted { .. } => Level::Error,
+            Event::StateDiverged { .. } | Event::StateDisputed { .. } => Level::Error,
             Event::LeaderLost { in_order: true, .. } => Level::Info,
             Event::LeaderLost { .. } | Event::PeerDown { .. } | Event::Stall { .. } => Level::Warn,
             Event::Refused { .. } | Event::Warning { .. } => Level::Warn,
@@ -304,6 +335,14 @@ impl Event {
             }
             Event::SnapshotFailed { slot, why } => {
                 vec![("slot", (*slot).into()), ("why", why.as_str().into())]
+            }
+            Event::StateDiverged { slot } | Event::StateDisputed { slot } | Event::StateAgreed { slot } => {
+                vec![("slot", (*slot).into())]
+            }
+            Event::StateRepaired { slot, source, fetched, bytes } => {
+                let numbers =
+                    [("slot", *slot), ("source", (*source).into()), ("fetched", *fetched), ("bytes", *bytes)];
+                numbers.map(|(name, number)| (name, Field::Number(number))).into()
             }
             Event::Stall { agent, took } => {
                 vec![("agent", agent.as_ref().into()), ("ms", (*took).into())]

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use crossbeam::utils::CachePadded;
 use quorate_core::base::{GROUP_ONE, GroupId, Reign};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -66,6 +66,10 @@ pub struct Facts {
     pub feature_level_supported: u64,
     /// What is wrong with the clock, if anything.
     pub clock_warning: Option<String>,
+    /// The groups whose state on this node differs from a quorum's. They serve no reads until they are repaired.
+    pub diverged_groups: BTreeSet<u32>,
+    /// The groups whose replicas differ while no quorum agrees.
+    pub disputed_groups: BTreeSet<u32>,
     /// The name of the group's class.
     pub class: String,
     /// The shard that hosts the group.
@@ -110,6 +114,18 @@ impl Facts {
     /// Whether the node runs a protocol that has no leader.
     pub fn is_leaderless(&self) -> bool {
         self.role == Facts::LEADERLESS_ROLE
+    }
+    /// What the comparison of replicas has found, in a sentence each.
+    pub fn state_warnings(&self) -> impl Iterator<Item = String> {
+        let diverged = "the state differs from a quorum's, and serves no reads until it is repaired";
+        let disputed = "the replicas differ and no quorum agrees; start any that are down, or replace the one that is wrong";
+        [(&self.diverged_groups, diverged), (&self.disputed_groups, disputed)].into_iter().filter_map(
+            |(groups, what)| {
+                let more =
+                    if 1 < groups.len() { format!(" and {} more", groups.len() - 1) } else { String::new() };
+                Some(format!("in group {}{more}, {what}", groups.first()?))
+            },
+        )
     }
     /// The term and its epoch.
     pub fn reign(&self) -> Reign {
@@ -197,6 +213,8 @@ pub struct MemoryFacts {
 
 /// Shared between the cores, which write, and the service plane, which reads.
 pub struct Status {
+    /// Gets snapshots of this node's groups on request.
+    pub snapshots: super::keeper::Requests,
     facts: Mutex<Facts>,
     /// Of the shards from 1 on.
     shards: Mutex<Vec<ShardFacts>>,
@@ -219,6 +237,7 @@ impl Status {
     pub fn new(cores: usize, stall_after: Duration, facts: Facts) -> Status {
         let started = Instant::now();
         Status {
+            snapshots: Default::default(),
             shards: Mutex::new((1..facts.shards).map(|_| ShardFacts::default()).collect()),
             facts: Mutex::new(facts),
             proofs: Mutex::default(),

@@ -44,6 +44,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
             && shared.may_apply()
             && shared.may_answer(self.id)
             && !self.snapshots.blocks_entries()
+            && !self.comparing.blocks_entries()
             // Beyond its own level this build would diverge, so the node stops (`failure`).
             && self.applier().level() <= level::NEWEST
         {
@@ -60,7 +61,11 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
                     break;
                 }
                 shared.spent.body_bytes += held.entry.body.len();
+                let before = self.applier().stamp();
                 self.commit(shared, held, clock);
+                if self.comparing.next <= self.applier().stamp() {
+                    self.log_time_passed(shared, before);
+                }
                 shared.spent.decided += 1;
                 continue;
             }

@@ -1,4 +1,4 @@
-//! Computes state digests in steps: for the checkpoints that the protocol requests, and for the status when the group is idle.
+//! Computes state digests in steps: for the checkpoints that the protocol requests, for comparisons, and when the group is idle.
 
 use super::Observable;
 use super::hosted::Hosted;
@@ -8,6 +8,7 @@ use quorate_core::base::{Instant, Slot};
 use quorate_core::machine::Applier;
 use quorate_core::wire::hop::Digested;
 use std::borrow::BorrowMut;
+use std::time::Duration;
 
 const HASHED_BYTES_PER_TURN: usize = 16 << 10;
 
@@ -15,15 +16,19 @@ const HASHED_BYTES_PER_TURN: usize = 16 << 10;
 pub(super) struct Digests {
     /// A request that has not begun: its slot, and whether that state needs a snapshot too.
     pub requested: Option<(Slot, bool)>,
-    /// The pace of the digest in progress, if the protocol waits for it.
+    /// The pace of the digest in progress, unless the group is idle.
     pace: Option<Pace>,
+    /// The protocol waits for the digest in progress.
+    is_checkpoint: bool,
+    /// It is compared at once.
+    is_due: bool,
     /// The slot of the previous request, or of the last restored snapshot.
     previous: Slot,
 }
 
 impl Digests {
     pub fn after(previous: Slot) -> Digests {
-        Digests { requested: None, pace: None, previous }
+        Digests { requested: None, pace: None, is_checkpoint: false, is_due: false, previous }
     }
     /// When the digest in progress next needs a turn.
     pub fn deadline(&self, now: Instant) -> Option<Instant> {
@@ -31,7 +36,7 @@ impl Digests {
     }
     /// A restored snapshot has replaced the state and abandoned the digest in progress.
     pub fn restart(&mut self, applied: Slot) {
-        (self.pace, self.previous) = (None, applied);
+        *self = Digests { requested: self.requested, ..Digests::after(applied) };
     }
 }
 
@@ -50,7 +55,8 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         }
         // New members start from the snapshot that begins an epoch, so it cannot be skipped in favour of one in progress.
         let begins_epoch = self.applier().sessions().members().now().is_some_and(|(since, _)| *since == slot);
-        if with_snapshot && slot == applied && begins_epoch && !self.snapshots.is_idle() {
+        let cannot_skip = begins_epoch || self.snapshots.is_export();
+        if with_snapshot && slot == applied && cannot_skip && !self.snapshots.is_idle() {
             return false;
         }
         self.digests.requested = None;
@@ -62,9 +68,17 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
             // The whole group waits for the first digest of an epoch, so that one is not paced.
             let nodes = if begins_epoch { 0 } else { self.applier().machine().digest_remaining() };
             self.digests.pace = Some(Pace::of_digest(shared.now, self.digests.previous, slot, nodes));
-            self.digests.previous = slot;
+            (self.digests.previous, self.digests.is_checkpoint) = (slot, true);
+            self.digests.is_due = std::mem::take(&mut self.comparing.awaits_checkpoint);
         }
         true
+    }
+
+    /// Begins a digest that the other replicas compute too. None is in progress.
+    pub(super) fn begin_due_digest(&mut self, now: Instant, within: Duration) {
+        self.applier_mut().begin_digest();
+        let nodes = self.applier().machine().digest_remaining();
+        (self.digests.pace, self.digests.is_due) = (Some(Pace::of_timed_digest(now, nodes, within)), true);
     }
 
     /// Continues the digest in progress.
@@ -76,7 +90,12 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
             let prefix = digest.0.first_chunk().expect("a digest has 32 bytes");
             self.progress.digest.set(u64::from_be_bytes(*prefix));
             self.progress.digest_slot.set(slot.0);
-            if self.digests.pace.take().is_some() {
+            self.digests.pace = None;
+            let is_due = std::mem::take(&mut self.digests.is_due);
+            if is_due || !self.digests.is_checkpoint {
+                self.report_digest(shared, slot, digest, is_due);
+            }
+            if std::mem::take(&mut self.digests.is_checkpoint) {
                 shared.unsent_digests.push_back(Digested { group: self.id, slot, digest });
                 shared.send_digests();
             }
@@ -87,7 +106,8 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
     /// Whether the digest in progress may pause. It may not once the next one is due, because that blocks all entries.
     fn is_digest_on_schedule(&self, now: Instant) -> bool {
         let (applied, remaining) = (self.applier().applied(), self.applier().machine().digest_remaining());
-        let is_urgent = self.digests.requested.is_some_and(|(slot, _)| slot <= applied);
+        let is_urgent = self.digests.requested.is_some_and(|(slot, _)| slot <= applied)
+            || self.comparing.blocks_entries();
         !is_urgent && self.digests.pace.is_some_and(|pace| pace.may_pause(now, applied.0, remaining as u64))
     }
 }

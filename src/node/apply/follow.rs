@@ -66,6 +66,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> ApplyAgent<M, S> {
     ) -> Self {
         let (mut agent, _) = Self::without_groups(own, ports);
         agent.shared.replies_kept_for = 2 * directory.config().times.answer_within;
+        agent.shared.compare_interval = directory.config().store.compare_interval;
         agent.shared.catalogs = Some(CatalogOffers::new(directory.clone()));
         let nodes = peers.iter().filter(|(node, _)| !is_client(**node));
         let losses = Arc::new(nodes.map(|(node, numbers)| (*node, numbers.lost.clone())).collect());
@@ -133,6 +134,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> ApplyAgent<M, S> {
             let mut group = self.groups.remove(&id).expect("it was just listed");
             self.schedule.disarm(id, &mut group.place);
             group.snapshots.restart(id, &mut self.shared);
+            group.set_paused(&mut self.shared, false);
             self.shared.totals.memory -= group.counts.memory;
             self.dropped.push_back(group);
         }

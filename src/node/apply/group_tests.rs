@@ -248,7 +248,7 @@ fn the_catalog_of_group_one_reaches_the_directory_and_a_rejection_is_reported_on
 
 #[test]
 fn idle_groups_digest_one_by_one_and_then_need_no_turn() {
-    let mut shard = Shard::new(&[("a", "raft", 200)], 64);
+    let mut shard = Shard::new(&[("a", "raft", 200)], 512);
     (2..=201).for_each(|group| shard.write(group, 1, "INCR n"));
     shard.settle();
     let groups = shard.directory.latest();
@@ -257,7 +257,9 @@ fn idle_groups_digest_one_by_one_and_then_need_no_turn() {
     shard.settle();
     assert_eq!(digested(), 1);
     shard.rest();
-    assert_eq!((digested(), shard.kept().len()), (200, 0));
+    let kept = shard.kept();
+    assert_eq!((digested(), kept.len()), (200, 200));
+    assert!(kept.iter().all(|(_, keep)| matches!(keep, Keep::Report(_))), "each is compared once");
     let metrics = shard.metrics();
     assert_eq!(metrics.matches("quorate_store_applied_slot{").count(), 32);
     assert!(metrics.contains("quorate_shard_store_entries_total{shard=\"0\"} 200\n"));

@@ -2,6 +2,7 @@
 
 use super::capture::Exporting;
 use super::commit::Committed;
+use super::compare::Comparing;
 use super::digest::Digests;
 use super::idle::Idle;
 use super::intake::Backlog;
@@ -40,6 +41,7 @@ pub(super) struct Hosted<M: Observable, S> {
     pub restoring: Option<Box<Restoring<M>>>,
     pub exporting: Option<Box<Exporting>>,
     pub digests: Digests,
+    pub comparing: Comparing,
     pub replies: Option<GroupReplies>,
     pub idle: Idle,
     /// The ring to the snapshot manager or to other nodes was full in the group's last turn.
@@ -47,6 +49,8 @@ pub(super) struct Hosted<M: Observable, S> {
     /// The group was dropped, and its machine has been told to free its state.
     pub is_disposed: bool,
     pub last_change: Instant,
+    /// Like `last_change`, but reads do not count.
+    pub last_entry: Instant,
     /// The bytes and commands of the previous replies, to size the next buffers.
     pub replies_hint: (usize, usize),
     pub counts: Counts,
@@ -74,6 +78,8 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
             is_blocked: false,
             is_disposed: false,
             last_change: Instant::ZERO,
+            last_entry: Instant::ZERO,
+            comparing: Comparing::default(),
             replies_hint: (0, 0),
             counts: Counts::default(),
         }
@@ -93,7 +99,8 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
             done += sent;
             self.is_blocked |= !is_complete;
         }
-        let mut background = self.step_snapshot(shared) + self.step_digest(shared);
+        let mut background =
+            self.step_rendezvous(shared) + self.step_snapshot(shared) + self.step_digest(shared);
         background += self.step_capture();
         let created = (shared.spent.body_bytes - bytes_before) / OBJECT_BYTES_MIN;
         background += self.applier_mut().machine_mut().reclaim(RECLAIMED_PER_TURN + created);
@@ -104,6 +111,9 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
 
     pub fn note_change(&mut self, shared: &mut Shared) {
         self.last_change = shared.now;
+        if self.progress.applied.get() != self.applier().applied().0 {
+            self.last_entry = shared.now;
+        }
         self.idle.is_tidy = false;
         self.publish(shared);
     }
@@ -112,7 +122,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
     pub fn deadline(&self, shared: &Shared) -> Option<Instant> {
         let retry = self.is_blocked.then(|| shared.now.after(FULL_PAUSE));
         let paced = self.digests.deadline(shared.now).into_iter().chain(self.snapshots.deadline(shared.now));
-        paced.chain(retry).chain(self.idle_deadline(shared)).min()
+        paced.chain(retry).chain(self.rendezvous_deadline()).chain(self.idle_deadline(shared)).min()
     }
 
     pub fn applier(&self) -> &Applier<M> {

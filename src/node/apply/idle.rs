@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 /// An unrequested digest begins after nothing was applied for this long.
-const IDLE_BEFORE_DIGEST: Duration = Duration::from_secs(1);
+pub(super) const IDLE_BEFORE_DIGEST: Duration = Duration::from_secs(1);
 /// Buffers are freed after this long, or once no origin can be waiting for a reply.
 const IDLE_BEFORE_TIDYING: Duration = Duration::from_secs(10);
 /// The time between the idle jobs of two groups. After a start, all groups become idle at the same moment.
@@ -72,7 +72,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
     fn idle_digest_at(&self) -> Option<Instant> {
         let is_outdated = self.progress.digest_slot.get() < self.applier().applied().0;
         (is_outdated && self.applier().digesting().is_none())
-            .then(|| self.last_change.after(IDLE_BEFORE_DIGEST))
+            .then(|| self.last_entry.after(IDLE_BEFORE_DIGEST))
     }
 
     fn tidy_at(&self, shared: &Shared) -> Option<Instant> {

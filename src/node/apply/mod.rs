@@ -6,13 +6,15 @@
 //! - The agent: `intake` sorts input by group, `schedule` decides which group runs, `follow` starts and frees groups, and `catalog`
 //!   publishes group 1's catalog.
 //! - One group (`hosted`): `commit` has entries and reads, `snapshot` and `restore` have snapshots, `digest` has state digests, and `idle`
-//!   has what a group does when its input stops. `replies` sends replies to other nodes and to native clients.
+//!   has what a group does when its input stops. `replies` sends replies to other nodes and to native clients. `compare` finds the slots
+//!   at which replicas are compared and repaired.
 //! - `pace` spreads snapshots and digests over time, and `permits` limits how many snapshots are written at once.
 //! - `status`: published numbers and metrics. `keyspace` adds those of the Redis store, and is the only file that knows of it.
 
 mod capture;
 mod catalog;
 mod commit;
+mod compare;
 mod digest;
 mod follow;
 #[cfg(test)]
@@ -98,7 +100,8 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> ApplyAgent<M, S> {
     }
 
     fn host(&mut self, mut group: Hosted<M, S>) {
-        group.last_change = self.shared.now;
+        (group.last_change, group.last_entry) = (self.shared.now, self.shared.now);
+        group.comparing.begin_interval(group.applier().stamp(), self.shared.compare_interval);
         group.publish(&mut self.shared);
         self.shared.offer_catalog(group.id, group.applier().machine());
         self.schedule.wake(group.id, &mut group.place);
@@ -129,7 +132,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> ApplyAgent<M, S> {
     fn turn_timed(&mut self, now: Instant, clock: &dyn Fn() -> Instant) -> usize {
         self.shared.begin_turn(now);
         let mut done = self.follow() + self.take_loads() + self.take_decided();
-        done += self.shared.send_digests();
+        done += self.shared.send_digests() + self.shared.send_reports();
         done += match self.shared.sole.and_then(|id| self.groups.get_mut(&id)) {
             Some(group) => group.turn(&mut self.shared, usize::MAX, clock),
             None => self.visit_groups(clock),

@@ -38,6 +38,11 @@ impl Pace {
         let total = if HASHED_AT_ONCE < nodes { nodes as u64 } else { 0 };
         Pace { begun, total, within: DIGEST_WITHIN, from: from.0, within_log }
     }
+    /// The pace of a digest that follows the clock alone.
+    pub fn of_timed_digest(begun: Instant, nodes: usize, within: Duration) -> Pace {
+        let total = if HASHED_AT_ONCE < nodes { nodes as u64 } else { 0 };
+        Pace { begun, total, within, from: u64::MAX, within_log: 1 }
+    }
     /// The pace of a snapshot of `bytes` logical bytes. Its log position is counted in thousandths.
     pub fn of_snapshot(begun: Instant, bytes: u64, within: Duration) -> Pace {
         let total = if SAVED_AT_ONCE < bytes { bytes } else { 0 };

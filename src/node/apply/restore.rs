@@ -40,6 +40,11 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
                 self.abort_restore();
                 self.restoring = Some(Box::new(self.applier().begin_restore(id)));
             }
+            Load::Repair(id) => {
+                self.abort_restore();
+                self.restoring = Some(Box::new(self.applier().begin_repair(id)));
+            }
+            Load::Command(command) => self.command(shared, command),
             Load::Chunk(chunk) => {
                 if let Some(restoring) = &mut self.restoring
                     && restoring.feed(&chunk).is_err()
@@ -54,7 +59,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
 
     fn finish_restore(&mut self, shared: &mut Shared) {
         let Some(restoring) = self.restoring.take() else { return };
-        let settled = self.applier().sessions().last(shared.own);
+        let (settled, is_repair) = (self.applier().sessions().last(shared.own), restoring.is_repair());
         match self.applier_mut().finish_restore(*restoring) {
             Err(_) => self.fail_restore(shared),
             Ok(false) => {}
@@ -63,6 +68,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
                 let applied = self.applier().applied();
                 self.snapshots.restart(self.id, shared);
                 self.digests.restart(applied);
+                self.restart_comparing(shared, is_repair);
                 self.progress.damaged.set(0);
                 self.counts.restores += 1;
                 shared.totals.restores += 1;

@@ -9,6 +9,7 @@ use super::{Observable, Ports};
 use hdrhistogram::Histogram;
 use quorate_core::base::ring::Producer;
 use quorate_core::base::{GROUP_ONE, GroupId, Instant, Origin};
+use quorate_core::wire::compare::Report;
 use quorate_core::wire::grouped::Selection;
 use quorate_core::wire::hop::{Answer, Decided, Digested, Keep, Load, Outgoing};
 use quorate_runtime::meter::latencies;
@@ -23,6 +24,8 @@ const BODY_BYTES_PER_TURN: usize = 256 << 10;
 const REPLY_BYTES_PER_TURN: usize = 2 << 20;
 /// A turn ends after this many groups have done a step of a snapshot, of a digest or of freeing memory.
 const BACKGROUND_STEPS_PER_TURN: usize = 4;
+/// With this many reports waiting for the snapshot manager, further digests are not compared. Other reports answer its commands.
+const UNSENT_REPORTS_MAX: usize = 16 << 10;
 
 /// The work of the current turn, over all groups.
 #[derive(Default)]
@@ -55,6 +58,11 @@ pub(super) struct Shared {
     pub is_blocked: bool,
     /// Finished digests that did not fit into the ring. The replica takes none while one of its own rings is full.
     pub unsent_digests: VecDeque<Digested>,
+    unsent_reports: VecDeque<(GroupId, Report)>,
+    /// Zero if replicas are not compared.
+    pub compare_interval: Duration,
+    /// The groups that apply no entries until they are repaired.
+    pub paused: usize,
     pub permits: Permits,
     pub idle_spacing: Spacing,
     /// How long after its last input a group keeps replies for retries.
@@ -88,6 +96,9 @@ impl Shared {
             spent: Spent::default(),
             is_blocked: false,
             unsent_digests: VecDeque::new(),
+            unsent_reports: VecDeque::new(),
+            compare_interval: Duration::ZERO,
+            paused: 0,
             permits: Permits::default(),
             idle_spacing: Spacing::default(),
             replies_kept_for: Duration::ZERO,
@@ -161,6 +172,27 @@ impl Shared {
             self.ports.keeper.ring();
         }
         is_sent
+    }
+
+    pub fn report(&mut self, group: GroupId, report: Report) {
+        if self.unsent_reports.len() < UNSENT_REPORTS_MAX || !matches!(report, Report::Digest { .. }) {
+            self.unsent_reports.push_back((group, report));
+            self.send_reports();
+        }
+    }
+    /// Sends reports to the snapshot manager, as far as the ring has space.
+    pub fn send_reports(&mut self) -> usize {
+        let mut count = 0;
+        while let Some((group, report)) = self.unsent_reports.front() {
+            if self.keeps_at.push(&mut self.ports.keeps, *group, Keep::Report(report.clone())).is_err() {
+                self.is_blocked = true;
+                break;
+            }
+            self.unsent_reports.pop_front();
+            self.ports.keeper.ring();
+            count += 1;
+        }
+        count
     }
 
     /// Sends finished digests to the replica, as far as the ring has space.

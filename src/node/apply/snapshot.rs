@@ -72,6 +72,9 @@ pub(super) struct Snapshots {
     pace: Pace,
     /// The snapshot manager needs a new snapshot, because it cannot read the last one.
     is_requested: bool,
+    /// It needs an export, and the snapshot in progress is one.
+    is_export_requested: bool,
+    is_export: bool,
     /// The entries and log bytes applied since the last snapshot began.
     entries_since: u64,
     bytes_since: u64,
@@ -90,6 +93,8 @@ impl Snapshots {
             phase: Phase::Idle,
             pace: Pace::of_snapshot(Instant::ZERO, 0, triggers.within),
             is_requested: false,
+            is_export_requested: false,
+            is_export: false,
             entries_since: triggers.head_start(triggers.entries),
             bytes_since: triggers.head_start(triggers.bytes),
             bytes_ahead: triggers.head_start(triggers.bytes),
@@ -100,13 +105,23 @@ impl Snapshots {
     pub fn is_idle(&self) -> bool {
         self.phase == Phase::Idle
     }
+    /// Whether the agent decides when to take snapshots. Otherwise the protocol does.
+    pub fn is_scheduled_here(&self) -> bool {
+        self.triggers.entries < u64::MAX
+    }
+    pub fn is_export(&self) -> bool {
+        self.is_export
+    }
+    pub fn request_export(&mut self) {
+        self.is_export_requested = true;
+    }
     pub fn count_entry(&mut self, body_bytes: usize) {
         self.entries_since += 1;
         self.bytes_since += body_bytes as u64 + ENTRY_OVERHEAD;
     }
     /// Requests a snapshot, unless the protocol schedules them.
     pub fn request(&mut self) {
-        self.is_requested = self.triggers.entries < u64::MAX;
+        self.is_requested = self.is_scheduled_here();
     }
     /// Requests a snapshot of an idle group if that frees much log, unless the protocol schedules them.
     pub fn shorten_log(&mut self, state_bytes: u64) {
@@ -145,6 +160,11 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         let before = self.snapshots.phase;
         let mut done = 0;
         match before {
+            // The state is known to be wrong.
+            Phase::Idle if self.comparing.is_paused => {
+                shared.permits.release(self.id, &mut self.snapshots.claim)
+            }
+            Phase::Idle if self.snapshots.is_export_requested => self.begin_export(shared.now),
             Phase::Idle => {
                 if self.snapshots.is_due(self.applier().machine().size_bytes())
                     && shared.permits.acquire(self.id, &mut self.snapshots.claim)
@@ -154,8 +174,9 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
                 }
             }
             Phase::Begin(id) => {
+                let begin = if self.snapshots.is_export { Keep::Export(id) } else { Keep::Begin(id) };
                 if shared.permits.acquire(self.id, &mut self.snapshots.claim)
-                    && self.send_to_manager(shared, Keep::Begin(id))
+                    && self.send_to_manager(shared, begin)
                 {
                     self.snapshots.phase = Phase::Chunks;
                 }
@@ -173,7 +194,20 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         done + usize::from(before != self.snapshots.phase)
     }
 
+    /// Begins a temporary snapshot, which does not shorten the log.
+    pub(super) fn begin_export(&mut self, now: Instant) {
+        let Snapshots { entries_since, bytes_since, bytes_ahead, .. } = self.snapshots;
+        self.begin_snapshot(now, true);
+        let snapshots = &mut self.snapshots;
+        (snapshots.is_export, snapshots.is_export_requested) = (true, false);
+        if snapshots.is_scheduled_here() {
+            (snapshots.entries_since, snapshots.bytes_since, snapshots.bytes_ahead) =
+                (entries_since, bytes_since, bytes_ahead);
+        }
+    }
+
     pub(super) fn begin_snapshot(&mut self, now: Instant, is_urgent: bool) {
+        self.snapshots.is_export = false;
         let within = self.snapshots.triggers.within / if is_urgent { URGENT_SPEEDUP } else { 1 };
         self.snapshots.phase = Phase::Begin(self.applier_mut().begin_snapshot());
         self.snapshots.reset_counts();
@@ -185,6 +219,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
     fn is_snapshot_on_schedule(&self, shared: &Shared) -> bool {
         let (applied, machine) = (self.applier().applied(), self.applier().machine());
         let is_urgent = self.digests.requested.is_some_and(|(slot, snapshot)| snapshot && slot <= applied)
+            || self.comparing.blocks_entries()
             || READY_BYTES_MAX < machine.snapshot_ready_bytes()
             || shared.permits.is_contended(&self.snapshots.claim);
         let Snapshots { triggers, pace, entries_since, bytes_since, .. } = &self.snapshots;

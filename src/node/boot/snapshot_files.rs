@@ -4,6 +4,7 @@ use super::{evidence, snapshots};
 use crate::RunError;
 use crate::admin::keeper::files::{self, Found};
 use crate::admin::keeper::proofs;
+use crate::admin::keeper::stored::{self, Reader};
 use bytes::Bytes;
 use quorate_core::base::{GROUP_ONE, GroupId, Slot};
 use quorate_core::wire::hop::SnapshotId;
@@ -20,7 +21,7 @@ pub trait Snapshots {
     fn survey(&mut self) -> io::Result<Vec<Found>>;
     /// All proofs that replicas lie.
     fn proofs(&mut self) -> io::Result<Vec<Bytes>>;
-    /// The bytes of one.
+    /// The bytes of one, as the state machine wrote them.
     fn open(&mut self, path: &Path) -> io::Result<Box<dyn Read + '_>>;
     /// Removes unfinished ones, and those before `keep`.
     fn sweep(&mut self, keep: Option<Slot>) -> io::Result<()>;
@@ -65,7 +66,11 @@ impl Snapshots for SnapshotFiles {
         Ok(proofs::survey(&self.evidence)?.into_iter().map(|(_, proof)| proof).collect())
     }
     fn open(&mut self, path: &Path) -> io::Result<Box<dyn Read + '_>> {
-        Ok(Box::new(std::fs::File::open(path)?))
+        Ok(if stored::is_packed(path)? {
+            Box::new(Reader::open(path)?)
+        } else {
+            Box::new(std::fs::File::open(path)?)
+        })
     }
     fn sweep(&mut self, keep: Option<Slot>) -> io::Result<()> {
         files::sweep(&self.directory, GROUP_ONE, keep).map(drop)
@@ -139,7 +144,10 @@ pub(super) fn load_newest(
     let (mut loaded, mut passed_over) = (Vec::new(), Vec::new());
     for candidate in found.by_ref() {
         let path = candidate.path;
-        let came = snapshots.open(&path).map_err(Flaw::Unreadable);
+        let came = snapshots.open(&path).map_err(|error| match error.kind() {
+            io::ErrorKind::InvalidData => Flaw::Damaged(error.to_string()),
+            _ => Flaw::Unreadable(error),
+        });
         match came.and_then(|mut file| load_one(&mut file, store).map_err(Flaw::Damaged)) {
             Ok(id) => {
                 loaded.push((id, path));

@@ -12,6 +12,7 @@ mod output;
 mod progress;
 mod questions;
 mod read_clock;
+mod relay;
 mod requests;
 #[cfg(test)]
 mod tests;
@@ -417,6 +418,9 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             Message::Forward(forward::Message::Members { body }) => {
                 return self.receive_members(opened.from, body);
             }
+            Message::Forward(forward::Message::Compare { body }) => {
+                return self.relay_in(opened.group, opened.from, body.clone());
+            }
             Message::Forward(forward::Message::Catalog { body }) => {
                 return self.receive_catalog(opened.from, body);
             }
@@ -449,6 +453,8 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             Kept::Rewound { id, next } => self.shard.rewound(now, id, next),
             Kept::Wanted { id, ranges } => self.shard.wanted(now, id, ranges),
             Kept::Poisoned { id } => self.shard.poisoned(now, id),
+            Kept::Send { group, to, body } => self.relay_out(group, to, &body),
+            Kept::StepDown(group) => self.step_down(now, group),
             Kept::Fetched { job, group, piece } => {
                 let found = piece.map_or(Fetched::Gone, |(id, total, offset, body)| Fetched::Piece {
                     slot: id.slot,

@@ -448,6 +448,12 @@ pub const KNOBS: &[Knob] = &[
         "Limit on the logical size of keys and values of each class without a quota of its own, shared evenly by its partitions; a write that would exceed it gets `-OOM`. 0 means no limit. Resident memory can be twice as much. PBFT rounds it up to whole MiB, and there it must be equal on all nodes and clients.",
     ),
     knob(
+        "store.compare_interval",
+        duration(0, 86_400_000),
+        Value("60s"),
+        "How often the replicas of a group compare the digests of their states, if it has changed. One that differs from a quorum stops serving reads and is repaired. A comparison hashes what has changed since the last. `0s` turns it off. Use the same value on all nodes.",
+    ),
+    knob(
         "times.write_wait",
         duration(1, 600_000),
         Value("1s"),

@@ -232,6 +232,8 @@ impl Durability {
 pub struct Store {
     /// Most logical bytes of keys and values; what would pass it is refused with `-OOM`. 0 is no bound.
     pub maxmemory: u64,
+    /// How often replicas compare their states; zero for never.
+    pub compare_interval: Duration,
 }
 
 impl Store {

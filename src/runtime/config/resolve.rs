@@ -30,7 +30,10 @@ impl Layers {
             group: self.group(&cluster)?,
             raft: self.raft()?,
             log: self.log()?,
-            store: Store { maxmemory: self.size("store.maxmemory")? },
+            store: Store {
+                maxmemory: self.size("store.maxmemory")?,
+                compare_interval: self.duration("store.compare_interval")?,
+            },
             times: self.times()?,
             placement: self.placement()?,
             io: Io { receive_bundles: self.boolean("io.receive_bundles")? },

@@ -172,7 +172,9 @@ impl SimKeeper {
                 self.counts.failed += u64::from(disk.put_whole(&path, proof.bytes()).is_err());
                 return;
             }
-            Keep::Group(_) | Keep::Begin(_) | Keep::Chunk(_) | Keep::End => {
+            // Simulated nodes do not compare their states; the checkers do.
+            Keep::Report(_) => return,
+            Keep::Group(_) | Keep::Export(_) | Keep::Begin(_) | Keep::Chunk(_) | Keep::End => {
                 unreachable!("a replica says no such thing")
             }
         };

@@ -297,7 +297,13 @@ impl World {
                 self.plan_at(at, place, Event::Fetched { job, found });
             }
             Keep::Proof { proof, .. } => self.replica_mut(place).disk.proofs.push(proof),
-            Keep::Group(_) | Keep::Drop(_) | Keep::Begin(_) | Keep::Chunk(_) | Keep::End => {
+            Keep::Group(_)
+            | Keep::Drop(_)
+            | Keep::Begin(_)
+            | Keep::Export(_)
+            | Keep::Report(_)
+            | Keep::Chunk(_)
+            | Keep::End => {
                 unreachable!("a shard says no such thing")
             }
         }

@@ -379,6 +379,7 @@ impl Core {
             | Message::Read { .. }
             | Message::Report { .. }
             | Message::Members { .. }
+            | Message::Compare { .. }
             | Message::Catalog { .. } => return,
         };
         if reply.boot != self.settings.boot || !self.members.contains(&from) {

@@ -21,11 +21,19 @@ pub(super) struct Tally {
     pub installed: u64,
     pub failed: u64,
     pub taken_bytes: u64,
+    pub written_bytes: u64,
     pub shipped_bytes: u64,
     pub ranges_fetched_bytes: u64,
     pub ranges_had_bytes: u64,
     pub newest_bytes: u64,
     pub newest_slot: u64,
+    pub newest_disk_bytes: u64,
+    pub newest_files: u64,
+    pub comparisons: u64,
+    pub compared_slot: u64,
+    pub repairs: u64,
+    pub diverged: u64,
+    pub disputed: u64,
 }
 
 impl Counts {
@@ -38,7 +46,7 @@ impl Counts {
     /// Adds a dropped group's counters to those of id 0, which no group has.
     pub(super) fn retire(&self, group: GroupId) {
         let Some(tally) = self.lock().remove(&group) else { return };
-        self.of(GroupId(0), |sum| sum.add(&Tally { newest_bytes: 0, ..tally }));
+        self.of(GroupId(0), |sum| sum.add(&Tally { newest_bytes: 0, newest_disk_bytes: 0, ..tally }));
     }
     fn lock(&self) -> MutexGuard<'_, BTreeMap<GroupId, Tally>> {
         self.groups.lock().unwrap_or_else(PoisonError::into_inner)
@@ -65,7 +73,13 @@ impl Tally {
         self.snapshots += other.snapshots;
         self.installed += other.installed;
         self.failed += other.failed;
+        self.comparisons += other.comparisons;
+        self.repairs += other.repairs;
+        self.diverged += other.diverged;
+        self.disputed += other.disputed;
+        self.written_bytes += other.written_bytes;
         self.newest_bytes += other.newest_bytes;
+        self.newest_disk_bytes += other.newest_disk_bytes;
     }
 
     fn report_total(&self, labels: &[(&'static str, &str)], to: &mut dyn Report) {
@@ -75,8 +89,41 @@ impl Tally {
         to.counter("quorate_shard_snapshots_installed_total", help, labels, self.installed);
         let help = "Snapshots of all groups that failed or were abandoned.";
         to.counter("quorate_shard_snapshots_failed_total", help, labels, self.failed);
+        let help = "Bytes written to the snapshot files of all groups.";
+        to.counter("quorate_shard_snapshot_written_bytes_total", help, labels, self.written_bytes);
+        let help = "Size on disk of the newest durable snapshots of all groups.";
+        to.gauge("quorate_shard_snapshot_disk_bytes", help, labels, self.newest_disk_bytes as f64);
         let help = "Size of the newest durable snapshots of all groups.";
         to.gauge("quorate_shard_snapshot_bytes", help, labels, self.newest_bytes as f64);
+        let help = "States of all groups that were compared with other replicas.";
+        to.counter("quorate_shard_state_comparisons_total", help, labels, self.comparisons);
+        let help = "Divergent states of all groups that were repaired.";
+        to.counter("quorate_shard_state_repairs_total", help, labels, self.repairs);
+        let help = "Groups whose state differs from a quorum's.";
+        to.gauge("quorate_shard_states_diverged", help, labels, self.diverged as f64);
+        let help = "Groups whose replicas differ while no quorum agrees.";
+        to.gauge("quorate_shard_states_disputed", help, labels, self.disputed as f64);
+    }
+
+    fn report_comparisons(&self, labels: &[(&'static str, &str)], to: &mut dyn Report) {
+        let help = "States that were compared with other replicas.";
+        to.counter("quorate_state_comparisons_total", help, labels, self.comparisons);
+        to.gauge(
+            "quorate_state_compared_slot",
+            "The newest slot that was compared.",
+            labels,
+            self.compared_slot as f64,
+        );
+        to.counter(
+            "quorate_state_repairs_total",
+            "Divergent states that were repaired.",
+            labels,
+            self.repairs,
+        );
+        let help = "1 while this replica's state differs from a quorum's and it serves no reads.";
+        to.gauge("quorate_state_diverged", help, labels, self.diverged as f64);
+        let help = "1 while replicas differ and no quorum agrees.";
+        to.gauge("quorate_state_disputed", help, labels, self.disputed as f64);
     }
 
     fn report(&self, group: GroupId, to: &mut dyn Report) {
@@ -94,6 +141,11 @@ impl Tally {
                 "quorate_snapshot_taken_bytes_total",
                 "Snapshot bytes received from the local store and from leaders.",
                 self.taken_bytes,
+            ),
+            (
+                "quorate_snapshot_written_bytes_total",
+                "Bytes written to snapshot files, after compression.",
+                self.written_bytes,
             ),
             (
                 "quorate_snapshot_shipped_bytes_total",
@@ -115,7 +167,12 @@ impl Tally {
         }
         let help = "Size of the newest durable snapshot.";
         to.gauge("quorate_snapshot_bytes", help, labels, self.newest_bytes as f64);
+        let help = "Size on disk of the newest durable snapshot, with the files that it is a delta on.";
+        to.gauge("quorate_snapshot_disk_bytes", help, labels, self.newest_disk_bytes as f64);
+        let help = "Files that hold the newest durable snapshot: 1 if it is full.";
+        to.gauge("quorate_snapshot_files", help, labels, self.newest_files as f64);
         let help = "Last slot of the newest durable snapshot.";
         to.gauge("quorate_snapshot_slot", help, labels, self.newest_slot as f64);
+        self.report_comparisons(labels, to);
     }
 }

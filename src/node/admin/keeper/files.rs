@@ -1,7 +1,8 @@
 //! Where snapshots lie: names, and what is found at start. Blocking, for start-up; the running keeper uses glommio's files.
 
+use super::stored::{self, Reader};
 use quorate_core::base::{GROUP_ONE, GroupId, Slot};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -53,7 +54,7 @@ pub struct Found {
     pub bytes: u64,
 }
 
-/// The group's snapshots in `directory`, newest first. More than one means that the node died before it could remove the older;
+/// The group's snapshots in `directory`, newest first. The older ones are bases of a delta, or were not removed yet;
 /// when the newest does not pass its check, the next one may.
 pub fn survey(directory: &Path, group: GroupId) -> io::Result<Vec<Found>> {
     Ok(survey_all(directory)?.remove(&group).unwrap_or_default())
@@ -80,15 +81,15 @@ pub fn newest(directory: &Path, group: GroupId) -> io::Result<Option<Found>> {
     Ok(survey(directory, group)?.into_iter().next())
 }
 
-/// Removes what was being written when the node died, and the group's snapshots before `keep`. Returns how many files went. What had come
-/// of a certified state is left for the next one.
+/// Removes what was being written when the node died, and the group's snapshots before `keep` that no delta needs. Returns how many files
+/// went. What had come of a certified state is left for the next one.
 pub fn sweep(directory: &Path, group: GroupId, keep: Option<Slot>) -> io::Result<usize> {
     sweep_all(directory, &|its| keep.filter(|_| its == group))
 }
 
 /// The same for all groups, from one listing of the directory. No snapshot manager may be running.
 pub fn sweep_all(directory: &Path, keep: &dyn Fn(GroupId) -> Option<Slot>) -> io::Result<usize> {
-    let mut removed = 0;
+    let (mut removed, bases) = (0, needed_bases(directory, keep)?);
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
         let name = entry.file_name();
@@ -105,7 +106,7 @@ pub fn sweep_all(directory: &Path, keep: &dyn Fn(GroupId) -> Option<Slot>) -> io
         }
         let is_unfinished = name.starts_with("snapshot-") && name.ends_with(TEMPORARY);
         let is_older = parse(name).is_some_and(|(group, slot)| keep(group).is_some_and(|keep| slot < keep));
-        if is_unfinished || is_older {
+        if is_unfinished || (is_older && !bases.contains(&entry.path())) {
             fs::remove_file(entry.path())?;
             removed += 1;
         }
@@ -114,6 +115,27 @@ pub fn sweep_all(directory: &Path, keep: &dyn Fn(GroupId) -> Option<Slot>) -> io
         fs::File::open(directory)?.sync_all()?;
     }
     Ok(removed)
+}
+
+/// The files before `keep` that the snapshots from `keep` on need.
+fn needed_bases(directory: &Path, keep: &dyn Fn(GroupId) -> Option<Slot>) -> io::Result<BTreeSet<PathBuf>> {
+    let mut bases = BTreeSet::new();
+    for (group, found) in survey_all(directory)? {
+        let (kept, older) = found.split_at(found.partition_point(|file| keep(group) <= Some(file.slot)));
+        for file in kept.iter().filter(|_| !older.is_empty()) {
+            let opened =
+                stored::is_packed(&file.path).and_then(|is| is.then(|| Reader::open(&file.path)).transpose());
+            match opened {
+                Ok(reader) => {
+                    bases.extend(reader.iter().flat_map(Reader::parts).map(|part| part.path.clone()))
+                }
+                Err(error) if error.kind() == io::ErrorKind::InvalidData => {}
+                // It may be intact, and need any of them.
+                Err(_) => bases.extend(older.iter().map(|file| file.path.clone())),
+            }
+        }
+    }
+    Ok(bases)
 }
 
 /// The group and slot of a snapshot's name, if it is one exactly as `path_of` writes it.

@@ -5,11 +5,12 @@
 //! snapshot. It goes once that has been done, or when a snapshot is durable, or when the disk has refused something.
 
 use super::files::{GATHERED, left_path};
-use super::shelf::{Piece, Volume};
+use super::shelf::Piece;
+use super::volume::{PIECE_BYTES_MAX, Volume};
 use super::writer::Writer;
 use super::{Core, open};
 use bytes::Bytes;
-use quorate_core::base::{Body, GroupId, Slot};
+use quorate_core::base::{Body, Digest, GroupId, Slot};
 use quorate_core::wire::hop::{Certified, Kept, SnapshotId};
 use quorate_store::gather::{Gathering, Next, Then, Took};
 use quorate_store::ranges::Index;
@@ -19,7 +20,7 @@ use std::time::Instant;
 /// A certified state, as far as it has come.
 pub(super) struct Gathered {
     id: SnapshotId,
-    gathering: Gathering,
+    pub gathering: Gathering,
     /// Once there is an outline.
     pub writer: Option<Writer>,
 }
@@ -41,10 +42,7 @@ impl Core {
         }
         if gathered.as_ref().is_none_or(|known| !known.gathering.is_of(id, certified.digest)) {
             self.leave(gathered).await;
-            let options =
-                self.group(id.group).map_or_else(|| self.verify.options(), |group| group.store_options());
-            let gathering = Gathering::new(id, certified.digest, options);
-            *gathered = Some(Gathered { id, gathering, writer: None });
+            *gathered = Some(self.begin_gathering(id, certified.digest));
         }
         let Some(known) = gathered.as_mut() else { return };
         self.counts.of(id.group, |tally| tally.ranges_fetched_bytes += body.len() as u64);
@@ -65,6 +63,12 @@ impl Core {
                 }
             }
         }
+    }
+
+    pub(super) fn begin_gathering(&self, id: SnapshotId, digest: Digest) -> Gathered {
+        let options =
+            self.group(id.group).map_or_else(|| self.verify.options(), |group| group.store_options());
+        Gathered { id, gathering: Gathering::new(id, digest, options), writer: None }
     }
 
     async fn poisoned(&self, id: SnapshotId, why: &str) {
@@ -98,8 +102,14 @@ impl Core {
         Ok(())
     }
 
-    async fn copy_had(&self, known: &mut Gathered, volume: &Volume, index: &Index) -> Result<(), String> {
+    pub(super) async fn copy_had(
+        &self,
+        known: &mut Gathered,
+        volume: &Volume,
+        index: &Index,
+    ) -> Result<(), String> {
         for number in known.gathering.had(index) {
+            glommio::yield_if_needed().await;
             let Ok(range) = volume.range(index, number).await else { continue };
             self.read_pace.spend(range.len()).await;
             if known.gathering.adopt(number, &range) {
@@ -110,7 +120,7 @@ impl Core {
         Ok(())
     }
 
-    async fn write_ranges(&self, known: &mut Gathered, bytes: &[u8]) -> Result<(), String> {
+    pub(super) async fn write_ranges(&self, known: &mut Gathered, bytes: &[u8]) -> Result<(), String> {
         let Some(writer) = &mut known.writer else { return Ok(()) };
         if self.options.received_bytes_max < writer.len() + bytes.len() as u64 {
             return Err(format!("the transferred state exceeds {} bytes", self.options.received_bytes_max));
@@ -185,7 +195,7 @@ impl Core {
         bytes: usize,
     ) -> Piece {
         let volume = self.shelves.borrow_mut().get_mut(&group)?.ask(Some(slot), Instant::now())?;
-        self.read_pace.spend(bytes.min(super::shelf::PIECE_BYTES_MAX)).await;
+        self.read_pace.spend(bytes.min(PIECE_BYTES_MAX)).await;
         match volume.answer(&self.read_pace, ranges, offset, bytes).await {
             Ok(answer) => {
                 let (total, piece) = answer?;

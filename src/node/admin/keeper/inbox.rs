@@ -10,6 +10,7 @@ use crate::admin::bell::Bell;
 use glommio::sync::Semaphore;
 use quorate_core::base::GroupId;
 use quorate_core::base::ring::Consumer;
+use quorate_core::wire::compare::Report;
 use quorate_core::wire::grouped::Selection;
 use quorate_core::wire::hop::{Keep, Kept};
 use std::cell::{Cell, RefCell};
@@ -51,7 +52,12 @@ pub(super) struct Inboxes {
 }
 
 fn chunk_bytes(request: &Keep) -> usize {
-    if let Keep::Piece { body, .. } | Keep::Range { body, .. } = request { body.len() } else { 0 }
+    match request {
+        Keep::Piece { body, .. } | Keep::Range { body, .. } | Keep::Report(Report::Received { body, .. }) => {
+            body.len()
+        }
+        _ => 0,
+    }
 }
 
 impl Inboxes {
@@ -127,7 +133,7 @@ impl Core {
         };
         if self.inboxes.is_full(group, chunk_bytes(&request)) {
             match request {
-                Keep::Piece { .. } | Keep::Range { .. } => return,
+                Keep::Piece { .. } | Keep::Range { .. } | Keep::Report(_) => return,
                 Keep::Fetch { job, .. } | Keep::FetchRange { job, .. } => {
                     return self.tell(Kept::Fetched { job, group, piece: None }).await;
                 }
@@ -161,7 +167,7 @@ impl Core {
 
     async fn take(self: &Rc<Self>, group: GroupId, request: Keep, transfers: &mut Transfers) {
         match request {
-            Keep::Group(_) | Keep::Begin(_) | Keep::Chunk(_) | Keep::End => {
+            Keep::Group(_) | Keep::Begin(_) | Keep::Export(_) | Keep::Chunk(_) | Keep::End => {
                 unreachable!("only the store sends snapshots")
             }
             Keep::Piece { .. } | Keep::Range { .. } if self.is_dropped(group) => {}
@@ -180,6 +186,7 @@ impl Core {
                 self.tell(Kept::Fetched { job, group, piece }).await;
             }
             Keep::Proof { accused, kind, proof } => self.proof(group, accused, kind, proof.bytes()).await,
+            Keep::Report(report) => self.report(group, report).await,
             Keep::Drop(_) => {
                 if let Some(staged) = transfers.staged.take() {
                     staged.writer.discard().await;

@@ -3,7 +3,7 @@
 //! The replica acknowledges a piece when it hands it over, so a piece that does not come to the disk is asked for again
 //! (`Kept::Rewound`), and so is a whole snapshot that fails its check.
 
-use super::shelf::Volume;
+use super::volume::Volume;
 use super::writer::Writer;
 use super::{Check, Core, FULL_PAUSE};
 use crate::admin::events::Event;
@@ -233,6 +233,16 @@ impl Core {
         .detach();
     }
 
+    /// Runs `work` while no other snapshot of the group is brought to the store.
+    pub(super) async fn exclusively<T>(&self, id: SnapshotId, work: impl Future<Output = T>) -> T {
+        let group_turn = self.installs.add(id);
+        let turn = (group_turn.acquire_permit(1).await, self.installs.turns.acquire_permit(1).await);
+        let outcome = work.await;
+        drop(turn);
+        self.installs.remove(id);
+        outcome
+    }
+
     /// Begins to stage a snapshot, in place of whatever was being staged.
     async fn stage(&self, id: SnapshotId, total: u64, staged: &mut Option<Staged>) -> bool {
         if let Some(before) = staged.take() {
@@ -271,7 +281,7 @@ impl Core {
     /// Brings a durable snapshot to the store, and tells the replica. When it fails the store keeps its present state, for a load
     /// counts only with its end.
     async fn bring(&self, volume: &Volume) -> std::io::Result<()> {
-        let head = self.load(volume).await?;
+        let head = self.load(Load::Begin(volume.id), volume).await?;
         let (id, bytes) = (volume.id, volume.bytes);
         self.counts.of(id.group, |tally| tally.installed += 1);
         self.succeeded(id.group, Event::SnapshotInstalled { slot: id.slot.0, bytes });
@@ -293,9 +303,9 @@ impl Core {
         check.finish()
     }
 
-    /// Streams a durable snapshot to the store. Gives back what the core must know of it.
-    async fn load(&self, volume: &Volume) -> io::Result<StateHead> {
-        self.hand_over(volume.id.group, Load::Begin(volume.id)).await;
+    /// Streams a snapshot to the store, after the message `begin`. Gives back what the core must know of it.
+    pub(super) async fn load(&self, begin: Load, volume: &Volume) -> io::Result<StateHead> {
+        self.hand_over(volume.id.group, begin).await;
         // Only what stands before the buckets is looked at; the store judges the whole.
         let (mut offset, mut begun, mut head) = (0, Some(Inspection::of_any()), StateHead::default());
         while offset < volume.bytes {

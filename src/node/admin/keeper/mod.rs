@@ -9,8 +9,10 @@
 //! is asked for again. Nothing was promised, because only `Kept` promises.
 //!
 //! One manager serves all groups of a shard. `own` writes their snapshots, `inbox` gives each group's transfers a fair share, and `shelf`
-//! keeps no file open for an idle group.
+//! keeps no file open for an idle group. `stored` compresses snapshots and makes them incremental, `volume` reads them back, and
+//! `requests` serves callers that want a snapshot now. `compare` checks the state against other replicas.
 
+mod compare;
 mod counts;
 pub mod files;
 mod gather;
@@ -23,19 +25,24 @@ mod install;
 mod own;
 mod pace;
 pub mod proofs;
+mod requests;
 mod shelf;
+pub mod stored;
 #[cfg(test)]
 mod tests;
+mod volume;
 mod writer;
 
 pub use counts::Counts;
 pub use pace::Limits;
+pub use requests::{Callback, Requests};
 
 use super::bell::Bell;
 use super::events::{Event, EventSink};
 use super::status::{Convicted, Status};
 use crate::groups::{Directory, Group};
 use bytes::Bytes;
+use compare::Comparisons;
 use glommio::io::BufferedFile;
 use glommio::sync::Semaphore;
 use inbox::Inboxes;
@@ -47,7 +54,8 @@ use quorate_core::wire::grouped::Selection;
 use quorate_core::wire::hop::{Keep, Kept, Load, SnapshotId};
 use quorate_runtime::io::driver::Doorbell;
 use quorate_store as store;
-use shelf::{Piece, Shelf, Volume};
+use requests::Waiters;
+use shelf::{Piece, Replaced, Shelf};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -55,6 +63,7 @@ use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use volume::{PIECE_BYTES_MAX, Readers, Volume};
 use writer::Writer;
 
 /// How long to wait before a full ring is tried again. Only while there is something to hand over.
@@ -141,6 +150,7 @@ pub struct Keeper {
     retry_pause: Duration,
     limits: Limits,
     directory: Option<Directory>,
+    shard: u8,
 }
 
 impl Keeper {
@@ -170,6 +180,7 @@ impl Keeper {
             retry_pause,
             limits,
             directory,
+            shard: 0,
         }
     }
 
@@ -178,7 +189,8 @@ impl Keeper {
     #[must_use]
     pub fn for_shard(self, directory: Directory, shard: u8, limits: Limits) -> Keeper {
         let counts = Arc::new(Counts::of_shard(directory.clone(), shard));
-        Keeper { counts, limits, directory: Some(directory), ..self }
+        self.status.snapshots.register(shard, self.bell.clone());
+        Keeper { counts, limits, directory: Some(directory), shard, ..self }
     }
 
     /// Changes how long after a failure a leader's snapshot is asked for again.
@@ -211,6 +223,7 @@ impl Keeper {
             retry_pause,
             limits,
             directory,
+            shard,
         } = self;
         let Ports { from_store, from_replica, to_replica, to_store, data_plane } = ports;
         let core = Rc::new(Core {
@@ -218,6 +231,10 @@ impl Keeper {
             read_pace: limits.read,
             options,
             directory,
+            shard,
+            readers: Rc::default(),
+            waiters: Waiters::default(),
+            comparisons: Comparisons::default(),
             shelves: RefCell::default(),
             shipping: RefCell::default(),
             inboxes: Inboxes::new(),
@@ -247,6 +264,10 @@ impl Keeper {
 struct Core {
     options: Options,
     directory: Option<Directory>,
+    shard: u8,
+    readers: Rc<Readers>,
+    waiters: Waiters,
+    comparisons: Comparisons,
     write_pace: Arc<Pace>,
     read_pace: Arc<Pace>,
     shelves: RefCell<BTreeMap<GroupId, Shelf>>,
@@ -271,8 +292,8 @@ impl Core {
     /// Opens the snapshots that the node has started from.
     async fn open(&self, newest: Vec<(SnapshotId, PathBuf)>) {
         for (id, path) in newest {
-            match open(&path).await {
-                Ok((file, bytes)) => drop(self.place(Volume::new(id, bytes, path, file)).await),
+            match Volume::load(id, path, &self.readers).await {
+                Ok(volume) => drop(self.place(volume).await),
                 Err(error) => self.disk_error(id.group, "opening a snapshot", &error),
             }
         }
@@ -281,9 +302,9 @@ impl Core {
     fn group(&self, id: GroupId) -> Option<Arc<Group>> {
         self.directory.as_ref()?.latest().all.get(&id).cloned()
     }
-    /// Whether the group has left the directory. Messages for it may still be in the rings.
+    /// Whether the group was dropped or has moved away. Messages for it may still be in the rings.
     fn is_dropped(&self, group: GroupId) -> bool {
-        self.directory.is_some() && self.group(group).is_none()
+        self.directory.is_some() && self.group(group).is_none_or(|group| !group.is_member)
     }
 
     /// Stores and reports proof that a replica is faulty. It is reported even if the disk refuses it.
@@ -305,10 +326,13 @@ impl Core {
         let (_turn, directory) = (self.publishing.acquire_permit(1).await, &self.options.directory);
         let shelf = self.shelves.borrow_mut().remove(&group);
         self.installs.forget(group);
+        self.forget_comparisons(group);
         self.counts.retire(group);
         self.clear_failure(group);
+        self.fail_waiters(group, "the group was dropped");
+        self.delete_export(group).await;
         let extras = [files::spare_path(directory, group), files::left_path(directory, group)];
-        for path in shelf.into_iter().flat_map(Shelf::into_paths).chain(extras) {
+        for path in shelf.iter().flat_map(Shelf::paths).chain(extras) {
             let removed = glommio::io::remove(path).await.map_err(io::Error::from);
             if let Some(error) = removed.err().filter(|error| error.kind() != io::ErrorKind::NotFound) {
                 self.disk_error(group, "removing a snapshot of a dropped group", &error);
@@ -324,16 +348,31 @@ impl Core {
             writer.discard().await;
             return Ok(None);
         }
+        let (group, written) = (writer.id.group, writer.len());
+        if writer.has_lost_base(self.newest(group).as_ref()) {
+            writer.discard().await;
+            self.hand_over(group, Load::Wanted).await;
+            return Err(io::Error::other(
+                "the snapshot that it is a delta on was replaced or cannot be read",
+            ));
+        }
         let volume = writer.publish(&self.options.directory).await?;
-        self.remove_left(volume.id.group).await;
-        Ok(Some(self.place(volume).await))
+        self.counts.of(group, |tally| tally.written_bytes += written);
+        self.remove_left(group).await;
+        let volume = self.place(volume).await;
+        self.answer_waiters(&volume).await;
+        Ok(Some(volume))
     }
 
     /// A piece for a follower. No piece when the snapshot is gone or cannot be read: the leader then begins with the newest. When that is
     /// the one that cannot be read, the store is asked for another, for the next may not be due for long.
     async fn fetch(&self, group: GroupId, slot: Option<Slot>, offset: u64, bytes: usize) -> Piece {
+        // A follower would take the divergence over, and the two could outvote a sound replica.
+        if self.is_diverged(group) {
+            return None;
+        }
         let volume = self.shelves.borrow_mut().get_mut(&group)?.ask(slot, Instant::now())?;
-        self.read_pace.spend(bytes.min(shelf::PIECE_BYTES_MAX)).await;
+        self.read_pace.spend(bytes.min(PIECE_BYTES_MAX)).await;
         match volume.piece(offset, bytes).await {
             Ok(piece) => {
                 self.counts.of(group, |tally| tally.shipped_bytes += piece.len() as u64);
@@ -359,6 +398,15 @@ impl Core {
         shelves.get_mut(&id.group).is_some_and(|shelf| shelf.lose(id.slot))
     }
 
+    /// Whether the store decides when the group takes snapshots. Otherwise its protocol does.
+    fn schedules_snapshots(&self, group: GroupId) -> bool {
+        self.group(group).is_some_and(|group| group.triggers().entries < u64::MAX)
+    }
+
+    fn newest(&self, group: GroupId) -> Option<Rc<Volume>> {
+        self.shelves.borrow().get(&group)?.newest()
+    }
+
     fn newest_slot(&self, group: GroupId) -> Slot {
         self.shelves.borrow().get(&group).map(Shelf::newest_slot).unwrap_or_default()
     }
@@ -376,7 +424,7 @@ impl Core {
         }
         let keep_previous =
             self.group(id.group).map_or(self.options.keep_previous, |group| group.keeps_previous_snapshot());
-        let replaced = {
+        let Replaced { in_use, files, reusable } = {
             let (mut shelves, mut shipping) = (self.shelves.borrow_mut(), self.shipping.borrow_mut());
             let may_ship =
                 shipping.len() < SHIPPING_GROUPS_MAX || shipping.contains(&id.group) || id.group == GROUP_ONE;
@@ -385,13 +433,21 @@ impl Core {
             shipping.extend(shelf.has_older().then_some(id.group));
             replaced
         };
-        self.counts.of(id.group, |tally| (tally.newest_bytes, tally.newest_slot) = (bytes, id.slot.0));
+        self.counts.of(id.group, |tally| {
+            (tally.newest_bytes, tally.newest_slot) = (bytes, id.slot.0);
+            (tally.newest_disk_bytes, tally.newest_files) = (volume.disk_bytes(), volume.parts.len() as u64);
+        });
         if id.group == GROUP_ONE {
             self.status.update(|facts| (facts.snapshot.slot, facts.snapshot.bytes) = (id.slot.0, bytes));
         }
         self.clear_failure(id.group);
-        for file in replaced {
-            if let Err(error) = writer::retire(&self.options.directory, id.group, file).await {
+        if let Some(replaced) = in_use {
+            // If this fails, so do the reads, and the follower starts again.
+            let _ = replaced.keep_open().await;
+        }
+        for path in files {
+            let is_reusable = reusable.as_ref() == Some(&path);
+            if let Err(error) = writer::retire(&self.options.directory, id.group, path, is_reusable).await {
                 // It goes at the next start.
                 self.disk_error(id.group, "removing an older snapshot", &error);
             }
@@ -402,6 +458,7 @@ impl Core {
     /// Closes the replaced snapshots that no follower reads any more.
     fn close_idle(&self) {
         let (now, mut shelves) = (Instant::now(), self.shelves.borrow_mut());
+        self.readers.close_idle(now);
         self.shipping.borrow_mut().retain(|group| {
             shelves.get_mut(group).is_some_and(|shelf| {
                 shelf.forget_idle(now);

@@ -4,73 +4,114 @@ use super::Core;
 use super::writer::Writer;
 use crate::admin::bell::Bell;
 use crate::admin::events::Event;
-use quorate_core::base::GroupId;
 use quorate_core::base::ring::Consumer;
+use quorate_core::base::{GroupId, level};
 use quorate_core::wire::grouped::Selection;
 use quorate_core::wire::hop::{Keep, Kept, SnapshotId};
 use std::collections::BTreeMap;
+use std::io;
+use std::rc::Rc;
 
-/// The snapshots being written. The chunks of a group that has none here are ignored: its snapshot failed or is obsolete.
-type Writers = BTreeMap<GroupId, Writer>;
+/// A snapshot that is being written.
+struct Own {
+    writer: Writer,
+    is_export: bool,
+}
+
+/// The chunks of a group that has no snapshot here are ignored: its snapshot failed or is obsolete.
+type Writers = BTreeMap<GroupId, Own>;
 
 impl Core {
     /// Processes the store's ring, for ever.
-    pub(super) async fn serve_store(&self, mut ring: Consumer<Keep>, bell: Bell) {
+    pub(super) async fn serve_store(self: &Rc<Self>, mut ring: Consumer<Keep>, bell: Bell) {
         let (mut writers, mut selection) = (Writers::new(), Selection::default());
         loop {
+            self.take_requests().await;
+            self.delete_idle_exports().await;
+            self.tend_comparisons().await;
             match selection.pop(&mut ring) {
-                Some((_, Keep::Begin(id))) => self.begin(id, &mut writers).await,
+                Some((_, Keep::Begin(id))) => self.begin(id, false, &mut writers).await,
+                Some((_, Keep::Export(id))) => self.begin(id, true, &mut writers).await,
                 Some((group, Keep::Chunk(bytes))) => self.chunk(group, &bytes, &mut writers).await,
                 Some((group, Keep::End)) => self.end(group, &mut writers).await,
-                Some(_) => unreachable!("the store sends only its snapshots"),
+                Some((group, Keep::Report(report))) => self.report(group, report).await,
+                Some(_) => unreachable!("the store sends only its snapshots and reports"),
                 None => {
                     self.discard_obsolete(&mut writers).await;
                     bell.rung().await;
                 }
             }
+            // A delta writes so little that nothing else may have waited.
+            glommio::yield_if_needed().await;
+        }
+    }
+
+    fn is_unwanted(&self, id: SnapshotId, is_export: bool) -> bool {
+        if is_export {
+            id.slot < self.newest_slot(id.group) || self.is_dropped(id.group)
+        } else {
+            self.is_obsolete(id)
         }
     }
 
     /// The store abandons a snapshot without notice when it restores a newer one, or when the group is dropped.
     async fn discard_obsolete(&self, writers: &mut Writers) {
-        while let Some(group) =
-            writers.values().find(|writer| self.is_obsolete(writer.id)).map(|writer| writer.id.group)
-        {
-            discard(group, writers).await;
+        while let Some(own) = writers.values().find(|own| self.is_unwanted(own.writer.id, own.is_export)) {
+            discard(own.writer.id.group, writers).await;
         }
     }
 
-    async fn begin(&self, id: SnapshotId, writers: &mut Writers) {
+    async fn begin(&self, id: SnapshotId, is_export: bool, writers: &mut Writers) {
         discard(id.group, writers).await;
         self.discard_obsolete(writers).await;
-        if self.is_obsolete(id) {
+        if self.is_unwanted(id, is_export) {
             return;
         }
-        match Writer::recycle(&self.options.directory, id).await {
-            Ok(writer) => drop(writers.insert(id.group, writer)),
-            Err(error) => self.failed(id, &error.to_string()),
+        match self.create(id, is_export).await {
+            Ok(writer) => drop(writers.insert(id.group, Own { writer, is_export })),
+            Err(error) => self.own_failed(id, &error),
         }
+    }
+
+    async fn create(&self, id: SnapshotId, is_export: bool) -> io::Result<Writer> {
+        let directory = &self.options.directory;
+        if is_export {
+            self.delete_export(id.group).await;
+            return Writer::export(directory, id, &self.readers).await;
+        }
+        if self.group(id.group).is_none_or(|group| group.store.level.get() < level::GROUPS) {
+            return Writer::recycle(directory, id).await;
+        }
+        let mut base = self.newest(id.group).filter(|newest| newest.baseline.borrow().is_some());
+        if let Some(newest) = &base
+            && !newest.is_whole().await
+        {
+            base = None;
+        }
+        Writer::pack(directory, id, base.as_ref(), &self.readers).await
     }
 
     async fn chunk(&self, group: GroupId, bytes: &[u8], writers: &mut Writers) {
-        let Some(writer) = writers.get_mut(&group) else { return };
+        let Some(Own { writer, .. }) = writers.get_mut(&group) else { return };
         self.counts.of(group, |tally| tally.taken_bytes += bytes.len() as u64);
         if let Err(error) = writer.append(bytes, &self.write_pace).await {
-            self.failed(writer.id, &error.to_string());
+            self.own_failed(writer.id, &error);
             discard(group, writers).await;
         }
     }
 
     async fn end(&self, group: GroupId, writers: &mut Writers) {
-        let Some(mut writer) = writers.remove(&group) else { return };
+        let Some(Own { mut writer, is_export }) = writers.remove(&group) else { return };
         let (id, began) = (writer.id, writer.began);
         if let Err(error) = writer.complete(&self.write_pace).await {
-            self.failed(id, &error.to_string());
-            writer.discard().await;
-            return;
+            self.own_failed(id, &error);
+            return writer.discard().await;
+        }
+        if is_export {
+            return self.keep_export(writer.into_volume().await).await;
         }
         match self.publish(writer).await {
-            Err(error) => self.failed(id, &error.to_string()),
+            Err(error) => self.own_failed(id, &error),
             // A leader's newer one has come in the meantime.
             Ok(None) => {}
             Ok(Some(volume)) => {
@@ -84,10 +125,15 @@ impl Core {
             }
         }
     }
+
+    fn own_failed(&self, id: SnapshotId, error: &io::Error) {
+        self.failed(id, &error.to_string());
+        self.fail_waiters(id.group, &format!("cannot write the snapshot: {error}"));
+    }
 }
 
 async fn discard(group: GroupId, writers: &mut Writers) {
-    if let Some(writer) = writers.remove(&group) {
-        writer.discard().await;
+    if let Some(own) = writers.remove(&group) {
+        own.writer.discard().await;
     }
 }

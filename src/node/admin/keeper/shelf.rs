@@ -1,15 +1,10 @@
 //! The durable snapshots of one group: the newest, the one before it where that is asked for, and older ones while
 //! somebody still ships them.
 
-use super::pace::Pace;
-use bytes::{Bytes, BytesMut};
-use glommio::io::BufferedFile;
+use super::volume::Volume;
 use quorate_core::base::{Body, Slot};
 use quorate_core::wire::hop::SnapshotId;
-use quorate_store::Damage;
-use quorate_store::ranges::{Index, Indexing, Segment};
-use std::cell::RefCell;
-use std::io;
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -18,157 +13,6 @@ use std::time::{Duration, Instant};
 const SHIP_PAUSE_MAX: Duration = Duration::from_secs(30);
 /// Most older snapshots that stay open, each with its space on the disk.
 const OLDER_MAX: usize = 2;
-/// What is read at a time to find out where ranges lie.
-const INDEXED_BYTES: usize = 256 << 10;
-/// The maximum size of a snapshot chunk, in bytes.
-pub(super) const PIECE_BYTES_MAX: usize = 1 << 20;
-
-/// A snapshot's file. After [`Volume::close`] it is open only during a read.
-pub(super) struct Volume {
-    pub(super) id: SnapshotId,
-    pub(super) bytes: u64,
-    path: PathBuf,
-    file: RefCell<Option<Rc<BufferedFile>>>,
-    /// Where its ranges lie, once somebody has asked.
-    index: RefCell<Option<Rc<Index>>>,
-}
-
-impl Volume {
-    pub(super) fn new(id: SnapshotId, bytes: u64, path: PathBuf, file: BufferedFile) -> Volume {
-        Volume { id, bytes, path, file: RefCell::new(Some(Rc::new(file))), index: RefCell::new(None) }
-    }
-
-    pub(super) async fn close(&self) {
-        if let Some(file) = self.file.take() {
-            release(file).await;
-        }
-    }
-
-    /// Keeps the bytes readable after the file has lost its name.
-    pub(super) async fn keep_open(&self) -> io::Result<()> {
-        let file = self.open().await?;
-        self.file.replace(Some(file));
-        Ok(())
-    }
-
-    async fn open(&self) -> io::Result<Rc<BufferedFile>> {
-        let kept = || self.file.borrow().clone();
-        if let Some(file) = kept() {
-            return Ok(file);
-        }
-        match BufferedFile::open(&self.path).await {
-            Ok(file) => Ok(Rc::new(file)),
-            // It may have been replaced during the call.
-            Err(error) => kept().ok_or(error.into()),
-        }
-    }
-
-    async fn read_at(&self, offset: u64, bytes: usize) -> io::Result<Bytes> {
-        let file = self.open().await?;
-        let read = read_exactly(&file, offset, bytes).await;
-        release(file).await;
-        read
-    }
-
-    /// Where its ranges lie. Reads the whole file once, at `pace`.
-    pub(super) async fn index(&self, pace: &Pace) -> io::Result<Rc<Index>> {
-        if let Some(index) = &*self.index.borrow() {
-            return Ok(index.clone());
-        }
-        let (indexing, read) = self.read(pace).await?;
-        let index = Rc::new(read.and_then(|()| indexing.finish()).map_err(bad)?);
-        *self.index.borrow_mut() = Some(index.clone());
-        Ok(index)
-    }
-
-    /// The same of a file that was left unfinished, as far as it is a snapshot's.
-    pub(super) async fn index_of_part(&self, pace: &Pace) -> io::Result<Index> {
-        let (indexing, _) = self.read(pace).await?;
-        indexing.finish_part().map_err(bad)
-    }
-
-    /// Reads the file up to its end or the first damage.
-    async fn read(&self, pace: &Pace) -> io::Result<(Indexing, Result<(), Damage>)> {
-        let (mut indexing, mut offset, mut read) = (Indexing::begin(), 0, Ok(()));
-        while offset < self.bytes && read.is_ok() {
-            pace.spend(INDEXED_BYTES).await;
-            let bytes = self.piece(offset, INDEXED_BYTES).await?;
-            offset += bytes.len() as u64;
-            read = indexing.feed(&bytes);
-        }
-        Ok((indexing, read))
-    }
-
-    /// Bytes of an answer, and how long the whole is.
-    pub(super) async fn answer(
-        &self,
-        pace: &Pace,
-        ranges: &[u8],
-        offset: u64,
-        most: usize,
-    ) -> io::Result<Option<(u64, Bytes)>> {
-        let index = self.index(pace).await?;
-        let Some((total, segments)) = index.answer(ranges, offset, most.min(PIECE_BYTES_MAX)) else {
-            return Ok(None);
-        };
-        let mut body = BytesMut::with_capacity(most.min(PIECE_BYTES_MAX));
-        let file = self.open().await?;
-        for segment in segments {
-            match segment {
-                Segment::Bytes(bytes) => body.extend_from_slice(&bytes),
-                Segment::File { at, length } => {
-                    body.extend_from_slice(&read_exactly(&file, at, length as usize).await?);
-                }
-            }
-        }
-        release(file).await;
-        Ok(Some((total, body.freeze())))
-    }
-
-    /// A range, if there is one.
-    pub(super) async fn range(&self, index: &Index, number: u32) -> io::Result<Bytes> {
-        let (at, length) = index.place(number).unwrap_or_default();
-        self.read_at(at, length as usize).await
-    }
-
-    /// At most `bytes` bytes from `offset`; none at and behind the end.
-    pub(super) async fn piece(&self, offset: u64, bytes: usize) -> io::Result<Bytes> {
-        let bytes = bytes.min(PIECE_BYTES_MAX) as u64;
-        let want = self.bytes.saturating_sub(offset).min(bytes) as usize;
-        if want == 0 {
-            return Ok(Bytes::new());
-        }
-        self.read_at(offset, want).await
-    }
-}
-
-async fn release(file: Rc<BufferedFile>) {
-    if let Some(file) = Rc::into_inner(file) {
-        let _ = file.close().await;
-    }
-}
-
-fn bad(damage: Damage) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, damage.to_string())
-}
-
-/// Reads `want` bytes; fewer are an error, because the file is known to hold them.
-pub(super) async fn read_exactly(file: &BufferedFile, offset: u64, want: usize) -> io::Result<Bytes> {
-    let mut bytes = Vec::with_capacity(want);
-    while bytes.len() < want {
-        let read = file.read_at(offset + bytes.len() as u64, want - bytes.len()).await?;
-        if read.is_empty() {
-            let text = format!(
-                "the file ends at {} instead of {}",
-                offset + bytes.len() as u64,
-                offset + want as u64
-            );
-            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, text));
-        }
-        bytes.extend_from_slice(&read);
-    }
-    Ok(bytes.into())
-}
 
 /// What is on the shelf of one group.
 #[derive(Default)]
@@ -182,13 +26,15 @@ pub(super) struct Shelf {
     lost: Vec<PathBuf>,
 }
 
-/// The file of a snapshot that is to lose its name.
+/// What a new snapshot leaves behind.
+#[derive(Default)]
 pub(super) struct Replaced {
-    pub(super) path: PathBuf,
-    /// It is sound, and nobody reads it any more.
-    pub(super) is_reusable: bool,
-    /// The snapshot, if it is still being read.
+    /// The snapshot that has left the shelf, if it is still being read.
     pub(super) in_use: Option<Rc<Volume>>,
+    /// The files that no snapshot on the shelf needs any more.
+    pub(super) files: BTreeSet<PathBuf>,
+    /// The one of them that is full, sound and not being read.
+    pub(super) reusable: Option<PathBuf>,
 }
 
 struct Placed {
@@ -214,30 +60,30 @@ impl Shelf {
         keep_previous: bool,
         may_ship: bool,
         now: Instant,
-    ) -> Vec<Replaced> {
+    ) -> Replaced {
         assert!(self.newest_slot() < volume.id.slot, "snapshots only become newer");
-        let own = volume.path.clone();
-        let mut replaced: Vec<_> =
-            self.lost.drain(..).map(|path| Replaced { path, is_reusable: false, in_use: None }).collect();
+        let mut replaced = Replaced { files: self.paths(), ..Replaced::default() };
+        self.lost.clear();
         let mut retired = self.newest.replace(Placed { volume, asked_at: None });
+        retired.iter().for_each(|retired| drop(retired.volume.baseline.take()));
         if keep_previous && retired.is_some() {
             retired = std::mem::replace(&mut self.previous, retired);
         }
         if let Some(retired) = retired {
             let is_shipped = may_ship && !retired.is_idle(now);
-            let in_use =
+            replaced.in_use =
                 (is_shipped || 1 < Rc::strong_count(&retired.volume)).then(|| retired.volume.clone());
-            replaced.push(Replaced {
-                path: retired.volume.path.clone(),
-                is_reusable: in_use.is_none(),
-                in_use,
-            });
+            let full = retired.volume.parts.last().filter(|_| replaced.in_use.is_none());
+            replaced.reusable = full.map(|part| part.path.clone());
             self.older.extend(is_shipped.then_some(retired));
         }
         self.forget_idle(now);
-        // One of the same slot lies under the same name.
-        replaced.retain(|file| file.path != own);
+        replaced.files = &replaced.files - &self.paths();
         replaced
+    }
+
+    pub(super) fn newest(&self) -> Option<Rc<Volume>> {
+        self.newest.as_ref().map(|placed| placed.volume.clone())
     }
 
     /// A snapshot cannot be read. True when it was the newest: then there is none, and another of the same slot may come.
@@ -246,7 +92,8 @@ impl Shelf {
         let is_it = |placed: &mut Placed| placed.volume.id.slot == slot;
         let (previous, newest) = (self.previous.take_if(is_it), self.newest.take_if(is_it));
         let named = previous.iter().chain(&newest);
-        self.lost.extend(named.map(|placed| placed.volume.path.clone()));
+        self.lost.extend(named.flat_map(|placed| &placed.volume.parts).map(|part| part.path.clone()));
+        newest.iter().for_each(|newest| drop(newest.volume.baseline.take()));
         newest.is_some()
     }
 
@@ -263,8 +110,9 @@ impl Shelf {
     }
 
     /// All files that have a name.
-    pub(super) fn into_paths(self) -> impl Iterator<Item = PathBuf> {
-        self.newest.into_iter().chain(self.previous).map(|placed| placed.volume.path.clone()).chain(self.lost)
+    pub(super) fn paths(&self) -> BTreeSet<PathBuf> {
+        let parts = self.newest.iter().chain(&self.previous).flat_map(|placed| &placed.volume.parts);
+        parts.map(|part| &part.path).chain(&self.lost).cloned().collect()
     }
 
     /// Closes older snapshots that nobody asks for any more, and those above the limit.

@@ -180,7 +180,7 @@ impl Plane {
                 Load::Begin(id) => began = Some(id),
                 Load::Chunk(bytes) => content.extend_from_slice(&bytes),
                 Load::End => {}
-                Load::Wanted => panic!("none is lost"),
+                Load::Wanted | Load::Repair(_) | Load::Command(_) => panic!("none is lost"),
             }
         }
         began.map(|id| (id, content))
@@ -246,7 +246,7 @@ impl Plane {
                 Some(Load::Begin(id)) => began = Some(id),
                 Some(Load::Chunk(bytes)) => content.extend_from_slice(&bytes),
                 Some(Load::End) => return (began.unwrap(), content),
-                Some(Load::Wanted) => panic!("none is lost"),
+                Some(Load::Wanted | Load::Repair(_) | Load::Command(_)) => panic!("none is lost"),
                 None => self.knocks.recv().unwrap(),
             }
         }

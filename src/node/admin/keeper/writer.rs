@@ -9,17 +9,19 @@
 
 use super::files::{path_of, spare_path, temporary_path_of};
 use super::pace::Pace;
-use super::shelf::{Replaced, Volume, read_exactly};
+use super::stored::{Baseline, Encoder, Part};
+use super::volume::{Readers, Volume, read_exactly};
 use bytes::Bytes;
 use glommio::io::{BufferedFile, Directory, OpenOptions};
 use quorate_core::base::{GROUP_ONE, GroupId};
 use quorate_core::wire::hop::SnapshotId;
 use quorate_runtime::io::page_cache;
-use std::fs::Metadata;
+use std::fs::{self, File, Metadata};
 use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::rc::{Rc, Weak};
 use std::time::Instant;
 
 /// What goes to the kernel in one write.
@@ -42,12 +44,53 @@ pub(super) struct Writer {
     written: u64,
     /// Of these, how many were there at the last sync.
     synced: u64,
+    /// `None` for a plain file.
+    packing: Option<Box<Packing>>,
+}
+
+/// The state of a packed file.
+struct Packing {
+    /// `None` once the snapshot is complete. `bytes` and `baseline` are set then.
+    encoder: Option<Encoder>,
+    bytes: u64,
+    baseline: Option<Baseline>,
+    /// The snapshot that this one may be a delta on, and its files.
+    base: Option<(Weak<Volume>, Vec<Part>)>,
+    /// The spare file, until the form is chosen. Only a full snapshot takes it, because a delta would free most of its blocks.
+    spare: Option<PathBuf>,
+    readers: Rc<Readers>,
 }
 
 impl Writer {
     /// Begins a snapshot of the own store, in the spare file if there is one.
     pub(super) async fn recycle(directory: &Path, id: SnapshotId) -> io::Result<Writer> {
-        Writer::open(directory, id, "own", OpenOptions::new().truncate(false)).await
+        Writer::open(directory, id, "own", true, OpenOptions::new().truncate(false)).await
+    }
+
+    /// Begins a compressed snapshot of the own store, which may become a delta on `base`.
+    pub(super) async fn pack(
+        directory: &Path,
+        id: SnapshotId,
+        base: Option<&Rc<Volume>>,
+        readers: &Rc<Readers>,
+    ) -> io::Result<Writer> {
+        let baseline = base.and_then(|base| base.baseline.borrow().clone());
+        let base = base.filter(|_| baseline.is_some()).map(|base| (Rc::downgrade(base), base.parts.clone()));
+        let writer =
+            Writer::open(directory, id, "own", base.is_none(), OpenOptions::new().truncate(false)).await?;
+        let spare = base.is_some().then(|| spare_path(directory, id.group));
+        let packing = Packing { base, spare, ..Packing::new(id, baseline, readers) };
+        Ok(Writer { packing: Some(Box::new(packing)), ..writer })
+    }
+
+    /// Begins a compressed snapshot that keeps its temporary name.
+    pub(super) async fn export(
+        directory: &Path,
+        id: SnapshotId,
+        readers: &Rc<Readers>,
+    ) -> io::Result<Writer> {
+        let writer = Writer::open(directory, id, "export", false, OpenOptions::new().truncate(true)).await?;
+        Ok(Writer { packing: Some(Box::new(Packing::new(id, None, readers))), ..writer })
     }
 
     /// Begins an empty file, which the spare one makes room for. `total` bytes are set aside when it is known, so that a full disk shows at once.
@@ -57,7 +100,7 @@ impl Writer {
         what: &str,
         total: Option<u64>,
     ) -> io::Result<Writer> {
-        let mut writer = Writer::open(directory, id, what, OpenOptions::new().truncate(true)).await?;
+        let mut writer = Writer::open(directory, id, what, true, OpenOptions::new().truncate(true)).await?;
         if let Some(total) = total.filter(|total| 0 < *total)
             && let Err(error) = writer.file().await?.pre_allocate(total, true).await
         {
@@ -71,16 +114,33 @@ impl Writer {
         Ok(writer)
     }
 
-    async fn open(directory: &Path, id: SnapshotId, what: &str, how: &mut OpenOptions) -> io::Result<Writer> {
+    async fn open(
+        directory: &Path,
+        id: SnapshotId,
+        what: &str,
+        takes_spare: bool,
+        how: &mut OpenOptions,
+    ) -> io::Result<Writer> {
         let path = temporary_path_of(directory, id.group, id.slot, what);
-        // Without a spare file a new one is made.
-        let _ = glommio::io::rename(spare_path(directory, id.group), &path).await;
+        if takes_spare {
+            // Without a spare file a new one is made.
+            let _ = glommio::io::rename(spare_path(directory, id.group), &path).await;
+        }
         let opened = how.read(true).write(true).create(true).buffered_open(&path).await;
         if opened.is_err() {
             let _ = glommio::io::remove(&path).await;
         }
         let file = Some(opened?);
-        Ok(Writer { id, began: Instant::now(), file, path, buffer: Vec::new(), written: 0, synced: 0 })
+        Ok(Writer {
+            id,
+            began: Instant::now(),
+            file,
+            path,
+            buffer: Vec::new(),
+            written: 0,
+            synced: 0,
+            packing: None,
+        })
     }
 
     /// The file, which is opened again if the writer is parked.
@@ -105,13 +165,56 @@ impl Writer {
         Ok(file.close().await?)
     }
 
-    /// How many bytes it has taken.
+    /// The length of the file so far.
     pub(super) fn len(&self) -> u64 {
         self.written + self.buffer.len() as u64
     }
 
     /// Takes the next bytes.
-    pub(super) async fn append(&mut self, mut bytes: &[u8], pace: &Pace) -> io::Result<()> {
+    pub(super) async fn append(&mut self, bytes: &[u8], pace: &Pace) -> io::Result<()> {
+        let Some(encoder) = self.packing.as_mut().and_then(|packing| packing.encoder.as_mut()) else {
+            return self.store(bytes, pace).await;
+        };
+        encoder.feed(bytes);
+        let output = encoder.output();
+        self.follow_form().await;
+        self.store(&output, pace).await
+    }
+
+    /// Moves to the spare file if the encoder has just chosen a full snapshot. Only the header precedes that, and it is still buffered.
+    async fn follow_form(&mut self) {
+        let Some(packing) = &mut self.packing else { return };
+        let Some(is_delta) = packing.encoder.as_ref().and_then(Encoder::is_delta) else { return };
+        let Some(spare) = packing.spare.take().filter(|_| !is_delta) else { return };
+        packing.base = None;
+        if glommio::io::rename(spare, &self.path).await.is_ok()
+            && let Some(file) = self.file.take()
+        {
+            let _ = file.close().await;
+        }
+    }
+
+    /// Appends the end of a packed file.
+    async fn finish_packing(&mut self, pace: &Pace) -> io::Result<()> {
+        self.packing
+            .iter_mut()
+            .flat_map(|packing| &mut packing.encoder)
+            .for_each(|encoder| encoder.choose(true));
+        self.follow_form().await;
+        let Some(packing) = &mut self.packing else { return Ok(()) };
+        let Some(encoder) = packing.encoder.take() else { return Ok(()) };
+        let output;
+        (output, packing.bytes, packing.baseline) = encoder.finish();
+        self.store(&output, pace).await
+    }
+
+    /// Whether it is a delta on another snapshot than `newest`. That base may have been deleted.
+    pub(super) fn has_lost_base(&self, newest: Option<&Rc<Volume>>) -> bool {
+        let base = self.packing.as_ref().and_then(|packing| packing.base.as_ref());
+        base.is_some_and(|(base, _)| newest.is_none_or(|newest| !Rc::downgrade(newest).ptr_eq(base)))
+    }
+
+    async fn store(&mut self, mut bytes: &[u8], pace: &Pace) -> io::Result<()> {
         while !bytes.is_empty() {
             let room = WRITE_BYTES - self.buffer.len();
             let (now, later) = bytes.split_at(room.min(bytes.len()));
@@ -153,6 +256,7 @@ impl Writer {
 
     /// Writes and syncs what is left. The file is whole and durable, but not yet named.
     pub(super) async fn complete(&mut self, pace: &Pace) -> io::Result<()> {
+        self.finish_packing(pace).await?;
         if !self.buffer.is_empty() {
             self.flush(pace).await?;
         }
@@ -172,24 +276,34 @@ impl Writer {
     }
 
     /// Gives the complete file its name, durably, and goes on with it for reading.
-    pub(super) async fn publish(self, directory: &Path) -> io::Result<Volume> {
-        assert!(self.buffer.is_empty(), "a file is complete before it is published");
-        let Writer { id, file, path, written, .. } = self;
-        let (mut file, name) =
-            (file.expect("a complete file is open"), path_of(directory, id.group, id.slot));
+    pub(super) async fn publish(mut self, directory: &Path) -> io::Result<Volume> {
+        let name = path_of(directory, self.id.group, self.id.slot);
         let named = async {
-            file.rename(&name).await?;
+            self.file().await?.rename(&name).await?;
             let entries = Directory::open(directory).await?;
             entries.sync().await?;
-            entries.close().await
+            io::Result::Ok(entries.close().await?)
         };
-        match named.await {
-            Ok(()) => Ok(Volume::new(id, written, name, file)),
-            Err(error) => {
-                discard(Some(file), &path).await;
-                Err(error.into())
-            }
+        if let Err(error) = named.await {
+            self.discard().await;
+            return Err(error);
         }
+        self.path = name;
+        Ok(self.into_volume().await)
+    }
+
+    /// Continues with the complete file for reading, under the name that it has.
+    pub(super) async fn into_volume(self) -> Volume {
+        assert!(self.buffer.is_empty(), "a file is complete before it is read");
+        let Writer { id, file, path, written, packing, .. } = self;
+        let file = file.expect("a complete file is open");
+        let Some(packing) = packing else { return Volume::new(id, written, path, file) };
+        let _ = file.close().await;
+        let mut parts = vec![Part { path, slot: id.slot, bytes: written }];
+        parts.extend(packing.base.into_iter().flat_map(|(_, parts)| parts));
+        let volume = Volume::packed(id, packing.bytes, parts, packing.readers);
+        volume.baseline.replace(packing.baseline.map(Rc::new));
+        volume
     }
 
     /// Ends before the file is whole, and leaves it at `path`.
@@ -213,21 +327,33 @@ impl Writer {
     }
 }
 
-/// Takes the name from a snapshot that was replaced. Its file becomes the spare one, unless its bytes are still wanted: by the keeper, or by
-/// an operator who has given it another name, or protected it.
-pub(super) async fn retire(directory: &Path, group: GroupId, replaced: Replaced) -> io::Result<()> {
-    let Replaced { path, is_reusable, in_use } = replaced;
-    if let Some(volume) = in_use {
-        // If this fails, so do the reads, and the follower starts again.
-        let _ = volume.keep_open().await;
+impl Packing {
+    fn new(id: SnapshotId, baseline: Option<Rc<Baseline>>, readers: &Rc<Readers>) -> Packing {
+        let (encoder, readers) = (Some(Encoder::new(id, baseline)), readers.clone());
+        Packing { encoder, bytes: 0, baseline: None, base: None, spare: None, readers }
     }
+}
+
+/// Takes the name from the file of a replaced snapshot. A reusable one becomes the spare file, unless its bytes are still wanted: by a
+/// `Reader`, or by an operator who has given it another name, or protected it.
+pub(super) async fn retire(
+    directory: &Path,
+    group: GroupId,
+    path: PathBuf,
+    is_reusable: bool,
+) -> io::Result<()> {
+    let spare = spare_path(directory, group);
     let is_ours = |file: Metadata| file.is_file() && file.nlink() == 1 && !file.permissions().readonly();
-    let is_large = |file: &Metadata| group == GROUP_ONE || SPARE_BYTES_MIN <= file.len();
-    let is_spare = is_reusable && path.symlink_metadata().is_ok_and(|file| is_large(&file) && is_ours(file));
-    if is_spare && glommio::io::rename(&path, spare_path(directory, group)).await.is_ok() {
-        return Ok(());
-    }
-    Ok(glommio::io::remove(&path).await?)
+    let is_large = move |file: &Metadata| group == GROUP_ONE || SPARE_BYTES_MIN <= file.len();
+    // One blocking call, because a reader that waits for the lock occupies the same thread.
+    let retire = move || {
+        let is_spare =
+            is_reusable && path.symlink_metadata().is_ok_and(|file| is_large(&file) && is_ours(file));
+        let locked =
+            is_spare.then(|| File::open(&path).ok()).flatten().filter(|file| file.try_lock().is_ok());
+        if locked.is_some() && fs::rename(&path, spare).is_ok() { Ok(()) } else { fs::remove_file(&path) }
+    };
+    glommio::executor().spawn_blocking(retire).await
 }
 
 /// What cannot be removed now goes at the next start (`files::sweep`).

@@ -29,6 +29,9 @@ pub(super) struct Waiting {
 impl<E: Lead + Send> ReplicaAgent<E> {
     /// Values that must not be lost wait when their ring is full.
     pub(super) fn hand_over(&mut self) {
+        if !self.effects.faults.is_empty() {
+            self.relay_divergence();
+        }
         let ReplicaAgent { effects, waiting, ports, selections, probes, .. } = self;
         let records = effects.records.drain(..).map(|(ticket, record)| record.store(ticket));
         pass(records, &mut waiting.records, |record| ports.records.push(record));
@@ -58,6 +61,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
                 // The snapshot manager asks for a dropped chunk again, so a slow disk does not stop this replica.
                 match selections.keeps.push(&mut ports.keeps, group, keep) {
                     Err(Keep::Piece { .. } | Keep::Range { .. }) => self.counts.pieces_dropped += 1,
+                    Err(Keep::Report(_)) => self.counts.messages_dropped += 1,
                     Err(keep) => waiting.keeps.push_back((group, keep)),
                     Ok(()) => {}
                 }

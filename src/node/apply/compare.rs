@@ -1,0 +1,185 @@
+//! The store's part in comparing and repairing replicas (`keeper::compare`): it finds the slots at which all of them compute a digest.
+//!
+//! Under load that is the first slot of each `store.compare_interval` of log time, or the checkpoint after it if the protocol requests
+//! digests anyway. An idle group has its last slot (`idle`). A repair names its own rendezvous.
+
+use super::Observable;
+use super::hosted::Hosted;
+use super::idle::IDLE_BEFORE_DIGEST;
+use super::shared::Shared;
+use quorate_core::base::{Digest, Instant, NodeId, Slot, Stamp, level};
+use quorate_core::machine::Applier;
+use quorate_core::wire::compare::{Command, Report, StateHolders};
+use std::borrow::BorrowMut;
+use std::time::Duration;
+
+/// The digest of a comparison is spread over this time, or over half the interval. That of a rendezvous gets less.
+const DIGEST_WITHIN: Duration = Duration::from_secs(5);
+const RENDEZVOUS_DIGEST_WITHIN: Duration = Duration::from_secs(1);
+const NEVER: Stamp = Stamp(u64::MAX);
+
+/// What is done at a rendezvous besides the digest.
+#[derive(Clone, Copy, Default)]
+struct Duties {
+    exports: bool,
+    pauses: bool,
+}
+
+pub(super) struct Comparing {
+    /// Invariant: the earliest of `interval_end` and the times of `rendezvous`.
+    pub next: Stamp,
+    interval_end: Stamp,
+    /// At most one for each replica that is being repaired; `None` stands for this one.
+    rendezvous: Vec<(Option<NodeId>, Stamp, Duties)>,
+    /// The applied slot is a rendezvous, whose digest or export must wait for the one in progress.
+    reached: Option<Duties>,
+    /// The state waits for its repair.
+    pub is_paused: bool,
+    /// The next digest that the protocol requests is compared.
+    pub awaits_checkpoint: bool,
+}
+
+impl Default for Comparing {
+    fn default() -> Comparing {
+        let (next, interval_end, rendezvous) = (NEVER, NEVER, Vec::new());
+        Comparing {
+            next,
+            interval_end,
+            rendezvous,
+            reached: None,
+            is_paused: false,
+            awaits_checkpoint: false,
+        }
+    }
+}
+
+impl Comparing {
+    pub fn blocks_entries(&self) -> bool {
+        self.is_paused || self.reached.is_some()
+    }
+    /// Begins the interval that contains the log time `now`.
+    pub fn begin_interval(&mut self, now: Stamp, interval: Duration) {
+        let interval = interval.as_millis() as u64;
+        self.interval_end =
+            now.0.checked_div(interval).map_or(NEVER, |past| Stamp((past + 1).saturating_mul(interval)));
+        self.update_next();
+    }
+    fn update_next(&mut self) {
+        self.next = self.rendezvous.iter().map(|(_, at, _)| *at).fold(self.interval_end, Stamp::min);
+    }
+    fn arm(&mut self, peer: Option<NodeId>, rendezvous: Option<(Stamp, Duties)>) {
+        self.rendezvous.retain(|(other, ..)| *other != peer);
+        self.rendezvous.extend(rendezvous.map(|(at, duties)| (peer, at, duties)));
+        self.update_next();
+    }
+    /// The applied slot is every rendezvous up to this log time.
+    fn reach(&mut self, until: Stamp) {
+        for (.., duties) in self.rendezvous.extract_if(.., |(_, at, _)| *at <= until) {
+            let reached = self.reached.get_or_insert_default();
+            *reached = Duties {
+                exports: reached.exports || duties.exports,
+                pauses: reached.pauses || duties.pauses,
+            };
+        }
+        self.update_next();
+    }
+}
+
+impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
+    /// The entry that was just applied has reached `Comparing::next`. `before` is the log time before it.
+    #[cold]
+    pub(super) fn log_time_passed(&mut self, shared: &Shared, before: Stamp) {
+        let now = self.applier().stamp();
+        self.comparing.reach(now);
+        if now < self.comparing.interval_end {
+            return;
+        }
+        self.comparing.begin_interval(now, shared.compare_interval);
+        if before == Stamp::ZERO || self.applier().level() < level::GROUPS {
+            return;
+        }
+        if !self.snapshots.is_scheduled_here() {
+            self.comparing.awaits_checkpoint = true;
+        } else if self.applier().digesting().is_none() && self.comparing.reached.is_none() {
+            self.begin_due_digest(shared.now, DIGEST_WITHIN.min(shared.compare_interval / 2));
+        }
+    }
+
+    pub(super) fn command(&mut self, shared: &mut Shared, command: Command) {
+        let (slot, now) = (self.applier().applied(), self.applier().stamp());
+        match command {
+            Command::Position(ticket) => shared.report(self.id, Report::Position { ticket, slot }),
+            Command::Export => self.snapshots.request_export(),
+            Command::Repair(lead) => {
+                let at = Stamp(now.0.saturating_add(lead.as_millis() as u64));
+                self.comparing.arm(None, Some((at, Duties { exports: true, pauses: true })));
+                shared.report(self.id, Report::Armed { at, holders: self.holders() });
+            }
+            Command::Resume => {
+                self.comparing.arm(None, None);
+                self.comparing.reached.iter_mut().for_each(|duties| duties.pauses = false);
+                self.set_paused(shared, false);
+            }
+            // Having passed the rendezvous, this replica cannot help. The next attempt is further ahead.
+            Command::Assist { peer, at, is_source } => {
+                let is_member =
+                    self.holders().is_none_or(|all| all.voters.contains(peer) || all.learners.contains(peer));
+                let rendezvous = (at, Duties { exports: is_source, pauses: false });
+                self.comparing.arm(Some(peer), (is_member && now < at).then_some(rendezvous));
+            }
+        }
+    }
+
+    /// When an idle group takes its last slot as the rendezvous.
+    pub(super) fn rendezvous_deadline(&self) -> Option<Instant> {
+        (!self.comparing.rendezvous.is_empty()).then(|| self.last_entry.after(IDLE_BEFORE_DIGEST))
+    }
+
+    /// Begins the digest and the export of a rendezvous, once those in progress have ended.
+    pub(super) fn step_rendezvous(&mut self, shared: &mut Shared) -> usize {
+        if self.rendezvous_deadline().is_some_and(|at| at <= shared.now) {
+            self.comparing.reach(NEVER);
+        }
+        let Some(Duties { exports, pauses }) = self.comparing.reached else { return 0 };
+        if self.applier().digesting().is_some() || (exports && !self.snapshots.is_idle()) {
+            return 0;
+        }
+        self.comparing.reached = None;
+        self.begin_due_digest(shared.now, if pauses { Duration::ZERO } else { RENDEZVOUS_DIGEST_WITHIN });
+        if exports {
+            self.begin_export(shared.now);
+        }
+        if pauses {
+            self.set_paused(shared, true);
+            shared.report(self.id, Report::Paused(self.applier().applied()));
+        }
+        1
+    }
+
+    /// A snapshot has replaced the state. A repaired one is compared at once.
+    pub(super) fn restart_comparing(&mut self, shared: &mut Shared, is_repair: bool) {
+        let now = self.applier().stamp();
+        self.set_paused(shared, false);
+        self.comparing.rendezvous.retain(|(_, at, _)| now < *at);
+        self.comparing.reached = is_repair.then(Duties::default);
+        self.comparing.begin_interval(now, shared.compare_interval);
+    }
+
+    pub(super) fn set_paused(&mut self, shared: &mut Shared, is_paused: bool) {
+        let was_paused = std::mem::replace(&mut self.comparing.is_paused, is_paused);
+        shared.paused = shared.paused + usize::from(is_paused) - usize::from(was_paused);
+    }
+
+    pub(super) fn report_digest(&self, shared: &mut Shared, slot: Slot, digest: Digest, is_due: bool) {
+        if !shared.compare_interval.is_zero() && level::GROUPS <= self.applier().level() {
+            shared.report(self.id, Report::Digest { slot, digest, holders: self.holders(), is_due });
+        }
+    }
+
+    fn holders(&self) -> Option<StateHolders> {
+        let (_, members) = self.applier().sessions().members().now()?;
+        let all = members.nodes().without(members.witnesses);
+        let learners = all.and(members.learners);
+        Some(StateHolders { voters: all.without(learners), learners, faulty: members.faulty })
+    }
+}

@@ -1,0 +1,257 @@
+//! Chains of compressed snapshots, and replicas whose state differs from the others'.
+
+use super::harness::{Client, Cluster, Reply, await_some, http_get, quorate};
+use quorate_core::base::GROUP_ONE;
+use quorate_node::admin::keeper::files;
+use quorate_node::admin::keeper::stored::Reader;
+use std::io::Read;
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+const KEYS: usize = 1000;
+
+fn value(key: usize) -> String {
+    format!("value of {key:04};").repeat(40)
+}
+
+fn metric(cluster: &Cluster, node: usize, name: &str) -> f64 {
+    let (_, page) = http_get(&cluster.admins[node - 1], "/metrics").unwrap_or_default();
+    let of_name = page.lines().filter(|line| line.starts_with(&format!("quorate_{name}{{")));
+    of_name.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).sum()
+}
+
+/// Repeats `work` until the metric is at least `least`.
+fn await_metric(cluster: &Cluster, node: usize, name: &str, least: f64, mut work: impl FnMut()) {
+    let reached = || {
+        work();
+        (least <= metric(cluster, node, name)).then_some(())
+    };
+    await_some(reached, || format!("{name} of node {node} reaches {least}: {}", cluster.stderr(node)));
+}
+
+fn command(client: &mut Client, words: &[&str]) -> Reply {
+    await_some(|| client.command(words).ok().filter(|reply| !reply.is_put_off()), || words[0].to_string())
+}
+
+fn fill(client: &mut Client) {
+    for first in (0..KEYS).step_by(100) {
+        let pairs: Vec<String> =
+            (first..first + 100).flat_map(|key| [format!("key:{key}"), value(key)]).collect();
+        let words: Vec<&str> = ["MSET"].into_iter().chain(pairs.iter().map(String::as_str)).collect();
+        assert_eq!(command(client, &words), Reply::ok());
+    }
+}
+
+fn start(mut cluster: Cluster, interval: &str) -> Cluster {
+    for node in 1..=cluster.nodes.len() {
+        cluster.set(node, "raft", "snapshot_threshold", 50);
+        cluster.set(node, "raft", "snapshot_keep", 0);
+        cluster.set(node, "store", "compare_interval", interval);
+        cluster.start_node(node);
+    }
+    cluster.await_leader();
+    cluster
+}
+
+/// Writes until every running node has taken another snapshot, and changes only one small key.
+fn take_snapshots(cluster: &Cluster) {
+    let mut client = cluster.client(cluster.await_leader());
+    let (padding, applied) =
+        ("p".repeat(4 << 10), metric(cluster, cluster.await_leader(), "store_applied_slot"));
+    for node in cluster.running() {
+        await_metric(cluster, node, "snapshot_slot", applied + 20.0, || {
+            for _ in 0..10 {
+                command(&mut client, &["SET", "padding", &padding]);
+            }
+        });
+    }
+}
+
+/// The bytes that the state machine wrote for a snapshot file.
+pub fn plain(path: &Path) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    Reader::open(path).and_then(|mut reader| reader.read_to_end(&mut bytes)).expect("the snapshot is intact");
+    bytes
+}
+
+/// Restarts a node from a snapshot with a valid checksum, in which key 7 has another value.
+fn corrupt(cluster: &mut Cluster, node: usize) {
+    cluster.kill(node);
+    let newest = files::newest(&cluster.data_dir(node).join("snapshots"), GROUP_ONE);
+    let path = newest.expect("a directory").expect("a snapshot").path;
+    let mut bytes = plain(&path);
+    let at = bytes.windows(13).position(|window| window == b"value of 0007").expect("the key is there");
+    bytes[at] = b'V';
+    let (content, checksum) = bytes.split_last_chunk_mut::<32>().expect("it is longer");
+    *checksum = *blake3::hash(content).as_bytes();
+    std::fs::write(path, bytes).expect("it is ours");
+    cluster.start_node(node);
+}
+
+/// Waits for the repair, and checks that it fetched little and gave the right state.
+fn await_repair(cluster: &Cluster, node: usize) {
+    await_metric(cluster, node, "state_repairs_total", 1.0, || ());
+    let (fetched, had) = (
+        metric(cluster, node, "ranges_fetched_bytes_total"),
+        metric(cluster, node, "ranges_had_bytes_total"),
+    );
+    assert!(0.0 < fetched && fetched < had / 4.0, "{fetched} fetched, {had} reused");
+    assert_eq!(command(&mut cluster.client(node), &["GET", "key:7"]), Reply::bulk(&value(7)));
+    let said = cluster.stderr(node);
+    assert!(
+        ["state_diverged", "state_repaired", "state_agreed"].iter().all(|event| said.contains(event)),
+        "{said}"
+    );
+    assert!(cluster.others(node).into_iter().all(|other| !cluster.stderr(other).contains("state_diverged")));
+}
+
+/// Increments a counter at `node` during `meanwhile`. Returns the acknowledged increments and those with an unknown outcome.
+fn under_load(mut client: Client, meanwhile: impl FnOnce()) -> (i64, i64) {
+    struct Stop<'a>(&'a AtomicBool);
+    impl Drop for Stop<'_> {
+        fn drop(&mut self) {
+            self.0.store(true, Ordering::Relaxed);
+        }
+    }
+    let is_done = AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        let load = scope.spawn(|| {
+            let (mut acknowledged, mut unknown) = (0, 0);
+            while !is_done.load(Ordering::Relaxed) {
+                let reply = client.command(&["INCR", "counter"]).expect("the node lives");
+                *(if reply.is_put_off() { &mut unknown } else { &mut acknowledged }) += 1;
+                std::thread::sleep(std::time::Duration::from_millis(5));
+            }
+            (acknowledged, unknown)
+        });
+        let stop = Stop(&is_done);
+        meanwhile();
+        drop(stop);
+        load.join().expect("the load ends")
+    })
+}
+
+#[test]
+fn a_chain_of_deltas_is_inspected_loaded_at_a_start_and_sent_to_a_follower() {
+    let mut cluster = start(Cluster::init("chain", 3), "60s");
+    let behind = cluster.others(cluster.await_leader())[0];
+    cluster.kill(behind);
+    let leader = cluster.await_leader();
+    fill(&mut cluster.client(leader));
+    take_snapshots(&cluster);
+    let (full, written) = (
+        metric(&cluster, leader, "snapshot_disk_bytes"),
+        metric(&cluster, leader, "snapshot_written_bytes_total"),
+    );
+    assert!(0.0 < full && full <= written && full < metric(&cluster, leader, "snapshot_bytes") / 4.0);
+    take_snapshots(&cluster);
+    await_metric(&cluster, leader, "snapshot_files", 2.0, || take_snapshots(&cluster));
+    cluster.start_node(behind);
+    await_metric(&cluster, behind, "snapshots_installed_total", 1.0, || ());
+    assert_eq!(command(&mut cluster.client(behind), &["GET", "key:999"]), Reply::bulk(&value(999)));
+
+    cluster.kill(leader);
+    let out = quorate()
+        .args(["inspect", "snapshot", "-o", "json"])
+        .arg(cluster.data_dir(leader))
+        .output()
+        .expect("it runs");
+    let listed: serde_json::Value = serde_json::from_slice(&out.stdout).expect("JSON");
+    assert!(
+        out.status.success()
+            && listed[0]["compressed"] == true
+            && KEYS as u64 <= listed[0]["strings"].as_u64().unwrap()
+    );
+    assert!(
+        listed[0]["bases"][0].is_string() && listed[0]["file_bytes"].as_f64() < Some(full / 10.0),
+        "{listed}"
+    );
+    for _ in 0..2 {
+        cluster.start_node(leader);
+        assert_eq!(command(&mut cluster.client(leader), &["GET", "key:999"]), Reply::bulk(&value(999)));
+        cluster.kill(leader);
+    }
+    assert!(!cluster.stderr(leader).contains("damaged"), "{}", cluster.stderr(leader));
+}
+
+#[test]
+fn a_raft_replica_that_differs_is_repaired_while_idle_and_under_load() {
+    let mut cluster = start(Cluster::init("repair", 3), "1s");
+    let leader = cluster.await_leader();
+    fill(&mut cluster.client(leader));
+    take_snapshots(&cluster);
+    let node = cluster.others(leader)[0];
+    corrupt(&mut cluster, node);
+    await_repair(&cluster, node);
+    cluster.kill(node);
+    cluster.start_node(node);
+    assert_eq!(
+        command(&mut cluster.client(node), &["GET", "key:7"]),
+        Reply::bulk(&value(7)),
+        "the repair is durable"
+    );
+
+    let (acknowledged, unknown) = under_load(cluster.client(leader), || {
+        corrupt(&mut cluster, node);
+        await_repair(&cluster, node);
+    });
+    let Reply::Bulk(Some(count)) = command(&mut cluster.client(node), &["GET", "counter"]) else {
+        panic!("no counter")
+    };
+    let count: i64 = String::from_utf8_lossy(&count).parse().expect("a number");
+    assert!(
+        (acknowledged..=acknowledged + unknown).contains(&count),
+        "{count} after {acknowledged} and {unknown}"
+    );
+}
+
+#[test]
+fn a_replica_that_differs_refuses_reads_and_two_alone_only_alert() {
+    let mut cluster = start(Cluster::init("dispute", 3), "1s");
+    fill(&mut cluster.client(1));
+    take_snapshots(&cluster);
+    cluster.kill(3);
+    corrupt(&mut cluster, 2);
+    for node in [1, 2] {
+        await_metric(&cluster, node, "state_disputed", 1.0, || ());
+        let (_, status) = http_get(&cluster.admins[node - 1], "/statusz").expect("it lives");
+        let facts: serde_json::Value = serde_json::from_str(&status).expect("JSON");
+        assert_eq!((&facts["disputed_groups"][0], facts["diverged_groups"].get(0)), (&1.into(), None));
+        assert!(cluster.stderr(node).contains("state_disputed"));
+    }
+    assert_ne!(
+        command(&mut cluster.client(2), &["GET", "key:7"]),
+        Reply::bulk(&value(7)),
+        "the divergence is real"
+    );
+
+    // The rate limit stretches the repair, during which reads are refused.
+    cluster.kill(2);
+    cluster.set(2, "raft", "snapshot_bytes_per_s", "1MiB");
+    cluster.start_node(2);
+    cluster.start_node(3);
+    let mut client = cluster.client(2);
+    let is_refused = |reply: &Reply| reply.is_error("TRYAGAIN this replica is being repaired");
+    await_some(|| client.command(&["GET", "key:7"]).ok().filter(is_refused), || cluster.stderr(2));
+    await_repair(&cluster, 2);
+    await_some(|| cluster.stderr(1).contains("state_agreed").then_some(()), || cluster.stderr(1));
+}
+
+#[test]
+fn a_pbft_replica_that_differs_is_repaired() {
+    let cluster = Cluster::init_pbft("repair-pbft", 4, 0);
+    let mut cluster = start(cluster, "1s");
+    let primary = cluster.await_leader();
+    let mut client = cluster.client(primary);
+    fill(&mut client);
+    // PBFT takes few snapshots, but one at the start of each epoch.
+    super::members::change(&cluster, &["keys", "rotate", "--id", "4"]);
+    let node = cluster.others(primary)[0];
+    await_metric(&cluster, node, "snapshot_slot", 1.0, || ());
+    corrupt(&mut cluster, node);
+    await_repair(&cluster, node);
+    under_load(client, || {
+        corrupt(&mut cluster, node);
+        await_repair(&cluster, node);
+    });
+}
