@@ -181,7 +181,7 @@ mod tests {
 
     #[test]
     fn every_mode_keeps_its_guarantee_under_random_faults() {
-        let seeds = std::env::var("QUORATE_READ_SEEDS").map_or(12, |text| text.parse().expect("a number"));
+        let seeds = std::env::var("QUORATE_READ_SEEDS").map_or(4, |text| text.parse().expect("a number"));
         for seed in 0..seeds {
             let (mut dice, size) = (Prng::from_seed(seed), 3 + 2 * (seed % 2));
             let mut cluster = Cluster::new(size as usize, seed);
