@@ -85,6 +85,29 @@ fn no_property_is_violated_with_several_groups() {
     }
 }
 
+#[test]
+fn no_property_is_violated_while_members_change() {
+    let first = setting("QUORATE_SEED", 1);
+    let (goes_on, done) = (|| true, |_: &Tally| ());
+    let (options, mut coverage) = (Options { members: true, ..Options::of(10_000) }, Coverage::default());
+    for (groups, count) in [(false, 200), (true, 20)] {
+        let tally = sweep(&Sweep {
+            seeds: first..first.saturating_add(count),
+            options: Options { groups, ..options },
+            run: &sim::run,
+            jobs: 2,
+            findings_max: 10,
+            goes_on: &goes_on,
+            done: &done,
+        });
+        assert!(tally.findings.is_empty(), "{}", describe(&tally.findings));
+        coverage.add(&tally.coverage);
+    }
+    for what in Reached::of_members(&options) {
+        assert!(0 < coverage.count(*what), "the sweep no longer reaches {:?}", what.name());
+    }
+}
+
 /// A line of `seeds.txt` is the command that the finding named.
 #[derive(Parser)]
 struct Line {

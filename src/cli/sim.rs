@@ -55,6 +55,9 @@ pub struct SimArgs {
     /// group 1
     #[arg(long, conflicts_with = "twins")]
     groups: bool,
+    /// Add, promote and remove voters, learners and witnesses of a Raft group under faults
+    #[arg(long, conflicts_with = "twins")]
+    members: bool,
     /// Number of seeds to run in parallel [default: one per core]
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=1024))]
     jobs: Option<u64>,
@@ -98,6 +101,7 @@ impl SimArgs {
             nodes: self.nodes.map(|nodes| nodes as usize),
             twins: self.twins,
             groups: self.groups,
+            members: self.members,
             canary: self.canary,
         }
     }
@@ -116,6 +120,10 @@ pub fn run(args: &SimArgs, output: Output) -> Result<(), Failure> {
     may_run(args.canary, cfg!(feature = "canaries"))?;
     if args.twins && (args.protocol != ProtocolName::Pbft || args.level != Level::One || args.trace) {
         let why = "--twins needs --protocol pbft and --level 1, and cannot be combined with --trace";
+        return Err(Failure::new(Exit::Usage, why));
+    }
+    if args.members && (args.protocol != ProtocolName::Raft || args.level != Level::One) {
+        let why = "--members needs --protocol raft and --level 1; PBFT runs change members without it";
         return Err(Failure::new(Exit::Usage, why));
     }
     happens(args)?;
@@ -292,7 +300,7 @@ fn to_json(tally: &Tally, options: &Options, jobs: usize, seconds: f64, smallest
     let reached = |what: Reached| (what.name().to_owned(), json!(tally.coverage.count(what)));
     json!({
         "protocol": options.protocol.name(), "twins": options.twins, "level": options.level.name(), "faults": options.faults.to_string(),
-        "groups": options.groups, "seeds": tally.seeds, "events": tally.events, "events_per_s": tally.events as f64 / seconds,
+        "groups": options.groups, "members": options.members, "seeds": tally.seeds, "events": tally.events, "events_per_s": tally.events as f64 / seconds,
         "simulated_s": tally.simulated.as_secs_f64(), "seconds": seconds, "jobs": jobs,
         "violations": tally.findings.len(), "failures": tally.findings.iter().map(failure).collect::<Vec<_>>(),
         "smallest": smallest.map(failure),
@@ -325,6 +333,7 @@ mod tests {
             Options::of(300),
             Options { faults, nodes: Some(4), ..Options::of(5) },
             Options { groups: true, level: Level::Two, ..Options::of(300) },
+            Options { members: true, ..Options::of(300) },
             Options { canary, ..Options::of(20_000) },
             Options { protocol: ProtocolName::Pbft, twins: true, ..Options::of(20_000) },
         ] {

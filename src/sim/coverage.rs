@@ -133,6 +133,20 @@ reached! {
     Judged = "signature checked ahead";
     /// A node's disks went back to an older copy.
     RolledBack = "disks rolled back";
+    /// A joint configuration was committed. This and the next six need `Options::members`.
+    JointCommitted = "joint configuration committed";
+    /// A leader refused a change of members.
+    ChangeRefused = "change of members refused";
+    /// A leader accepted a change after which it does not vote.
+    LeaderRemoved = "leader removed";
+    /// A member with a generation granted a vote.
+    GenerationVotes = "later holder of a position voted";
+    /// A witness stored an entry.
+    WitnessFed = "witness held entries";
+    /// A witness reported that it is at its limit.
+    WitnessFull = "witness at its limit";
+    /// A witness led, and handed over.
+    WitnessLed = "witness handed over";
     /// A group was created. This and all that follow need `Options::groups`.
     GroupCreated = "group created";
     /// A group was dropped.
@@ -162,7 +176,16 @@ impl Reached {
     }
     /// What a sweep with these options reports.
     pub fn with(options: &Options) -> impl Iterator<Item = Reached> + use<> {
-        Reached::of(options.level).iter().chain(Reached::of_groups(options)).copied()
+        Reached::of(options.level)
+            .iter()
+            .chain(Reached::of_members(options))
+            .chain(Reached::of_groups(options))
+            .copied()
+    }
+    /// What only a sweep with changes of Raft members can reach.
+    pub fn of_members(options: &Options) -> &'static [Reached] {
+        let all = &Reached::ALL[Reached::JointCommitted as usize..=Reached::WitnessLed as usize];
+        if options.members { all } else { &[] }
     }
     fn of_groups(options: &Options) -> &'static [Reached] {
         match options.level {
@@ -285,7 +308,8 @@ impl Coverage {
     pub fn missing_with(&self, options: &Options) -> Vec<Reached> {
         let mut missing = self.missing(options.level, options.protocol);
         missing.retain(|what| !options.groups || !matches!(what, Reached::Amended | Reached::Joined));
-        missing.extend(Reached::of_groups(options).iter().filter(|what| self.count(**what) == 0));
+        let more = Reached::of_members(options).iter().chain(Reached::of_groups(options));
+        missing.extend(more.filter(|what| self.count(**what) == 0));
         missing
     }
 }

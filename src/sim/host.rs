@@ -208,6 +208,11 @@ pub fn members(nodes: usize) -> NodeSet {
     (1..=nodes as u8).map(NodeId).collect()
 }
 
+/// The initial membership of a Raft group of `nodes` voters.
+pub(crate) fn bare_membership(nodes: usize) -> Membership {
+    Membership { members: members(nodes).iter().map(Member::bare).collect(), ..Membership::default() }
+}
+
 /// A shard that hosts no group yet.
 pub(crate) fn empty_shard(index: usize, lane: u8, boot: u64, common: &Common) -> Shard<Engine> {
     Shard::new(shard::Options {

@@ -70,7 +70,7 @@ faults! {
     Drain = "drain";
     /// As many nodes lie as the protocol endures. PBFT only.
     Liars = "liars";
-    /// The operator changes members and keys. PBFT at level 1 only.
+    /// The operator changes members and keys. Level 1 only, and for Raft only with `Options::members`.
     Reconfigure = "reconfigure";
     /// A client vouches for its batches by tags that hold for some nodes only. PBFT at level 1 only.
     BigMac = "big-mac";
@@ -207,6 +207,8 @@ pub struct Options {
     pub twins: bool,
     /// The nodes host several groups of mixed protocols on several shards, and `protocol` is that of group 1.
     pub groups: bool,
+    /// Group 1, which is Raft at level 1, changes its members. It has three spare nodes besides `nodes`.
+    pub members: bool,
     /// A bug that is put in on purpose. Only builds with the feature `canaries` can.
     pub canary: Option<Canary>,
 }
@@ -245,13 +247,14 @@ impl Options {
             nodes: None,
             twins: false,
             groups: false,
+            members: false,
             canary: None,
         }
     }
 
     /// The command that runs this seed.
     pub fn command(&self, seed: u64) -> String {
-        let Options { protocol, level, events, faults, nodes, twins, groups, canary } = *self;
+        let Options { protocol, level, events, faults, nodes, twins, groups, members, canary } = *self;
         let mut text = format!("quorate sim --seed {seed} --events {events}");
         if protocol != ProtocolName::default() {
             text += &format!(" --protocol {}", protocol.name());
@@ -261,6 +264,9 @@ impl Options {
         }
         if groups {
             text += " --groups";
+        }
+        if members {
+            text += " --members";
         }
         if faults != Faults::ALL {
             text += &format!(" --faults {}", faults.at(level));

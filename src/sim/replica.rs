@@ -38,7 +38,9 @@ pub struct Replica {
     pub(crate) leader_offset: Option<usize>,
     shard: u8,
     /// The group's initial members.
-    members: NodeSet,
+    pub(crate) members: NodeSet,
+    /// The generation of its member id in a Raft group.
+    pub(crate) generation: u32,
     /// Reads that wait for a slot: the demand's id and the slot.
     reads: Vec<(u64, Slot)>,
     /// A leader's snapshot, as far as it has come.
@@ -68,6 +70,7 @@ impl Replica {
             leader_offset: None,
             shard,
             members,
+            generation: 0,
             reads: Vec::new(),
             staging: None,
             gathered: Gathered::default(),
@@ -86,7 +89,12 @@ impl Replica {
                 let mut replay = Replay::new(&setup.options);
                 let replayed = self.disk.records().into_iter().try_for_each(|record| replay.record(record));
                 let anchor = self.joined.as_ref().map(|(_, membership)| membership.clone());
-                let base = Base { anchor, snapshot: self.machine.members.clone(), ..Base::default() };
+                let base = Base {
+                    anchor,
+                    generation: self.generation,
+                    snapshot: self.machine.members.clone(),
+                    ..Base::default()
+                };
                 let raft =
                     replayed.and_then(|()| Raft::recover_from(setup, now, self.disk.mark(), replay, base));
                 let raft = raft.expect("a simulated disk loses nothing that was acknowledged");

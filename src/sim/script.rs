@@ -2,7 +2,8 @@
 //! the command that made it happen, so a scenario is its own transcript: [`Script::run`] gives the text as it should be.
 //!
 //! ```text
-//! nodes N [KEY=VALUE ...]    first line; keys: append, window, cache, trailing, piece, pre_vote, check_quorum
+//! nodes N [KEY=VALUE ...]    first line; keys: append, window, cache, trailing, piece, pre_vote, check_quorum, witness_bytes,
+//!                            voters (the other nodes can join)
 //! time MS                    all clocks move, nothing else happens
 //! timeout A                  A's clock moves to its next election or heartbeat, which happens
 //! propose A TEXT             a client of A writes
@@ -16,14 +17,15 @@
 //! snapshot A                 A's store makes a snapshot, which is durable at once
 //! drain A                    A is shut down in order
 //! transfer A [B]             an operator wishes that B, or anybody, leads instead of A
+//! change A EDIT=B ...        an operator asks A for other members; edits: learner, witness, promote, remove
 //! lost A B                   the link from A to B came up anew, as A sees it
 //! log A                      prints A's place and log
-//! expect A KEY VALUE ...     role, term, commit, last, leader, applied, reads (answered), writes (answered)
+//! expect A KEY VALUE ...     role, term, commit, last, leader, applied, epoch, reads (answered), writes (answered)
 //! ```
 
 use super::check::Checks;
 use super::disk::Snapshot;
-use super::host::{Common, Effect, Host};
+use super::host::{Common, Effect, Host, bare_membership};
 use super::options::ProtocolName;
 use super::ranges::Brought;
 use super::render::{brief, entry_text, role_name};
@@ -33,6 +35,7 @@ use quorate_core::protocol::raft::{Options, Role};
 use quorate_core::protocol::{Engine, Protocol, pbft};
 use quorate_core::wire::Message;
 use quorate_core::wire::hop::{Demand, Keep, Opened, Outgoing};
+use quorate_core::wire::members::{Member, MemberId};
 use quorate_node::replica::{Effects, reads, route, seat};
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -92,7 +95,7 @@ impl Script {
     fn new(words: &[&str], text: String) -> Script {
         assert_eq!(words[0], "nodes", "a scenario begins with `nodes N`");
         let nodes: usize = number(words[1]) as usize;
-        let mut raft = Options::default();
+        let (mut raft, mut voters) = (Options::default(), nodes);
         for setting in &words[2..] {
             let (key, value) = setting.split_once('=').expect("KEY=VALUE");
             let value = number(value);
@@ -104,6 +107,8 @@ impl Script {
                 "piece" => raft.piece_bytes_max = value as usize,
                 "pre_vote" => raft.pre_vote = value == 1,
                 "check_quorum" => raft.check_quorum = value == 1,
+                "witness_bytes" => raft.witness_bytes_max = value,
+                "voters" => voters = value as usize,
                 _ => panic!("unknown setting {key}"),
             }
         }
@@ -118,7 +123,7 @@ impl Script {
         let reads = reads::Options { wait: patient, retry_after: patient, ..reads::Options::default() };
         let common = Common {
             pbft: pbft::Options::default(),
-            nodes,
+            nodes: voters,
             protocol: ProtocolName::Raft,
             raft,
             route,
@@ -167,6 +172,7 @@ impl Script {
                 let to = words.get(2).map(|to| NodeId(number(to) as u8));
                 self.touch(node(1), |host, now| host.shard.transfer(now, GROUP_ONE, to));
             }
+            "change" => self.change(node(1), &words[2..]),
             "drain" => self.touch(node(1), |host, now| host.shard.drain(now)),
             "lost" => {
                 let peer = NodeId(number(words[2]) as u8);
@@ -211,6 +217,32 @@ impl Script {
         let demand =
             Demand::Write { sequence: self.sequence[node], body, growth: 0, left: self.clocks[node] };
         self.touch(node, |host, now| host.shard.demand(now, GROUP_ONE, demand));
+    }
+
+    fn change(&mut self, node: usize, edits: &[&str]) {
+        let committed = self.hosts[node].raft().membership().map(|(_, now)| now.clone());
+        let now = committed.unwrap_or_else(|| bare_membership(self.common.nodes));
+        let mut target = now.clone();
+        for edit in edits {
+            let (edit, id) = edit.split_once('=').expect("EDIT=NODE");
+            let id = MemberId::new(number(id) as u32).expect("ids begin at 1");
+            let other = id.position();
+            match edit {
+                "learner" | "witness" => {
+                    target.admit(id, Member::bare(other));
+                    target.learners.insert(other);
+                    target.witnesses.extend((edit == "witness").then_some(other));
+                }
+                "promote" => target.learners.remove(other),
+                "remove" => target.retire(other),
+                _ => panic!("unknown edit {edit}"),
+            }
+        }
+        let (batch, stamp) = (self.checks.reconfiguration(now.change_to(target)), self.stamp(node));
+        if let Err(why) = self.hosts[node].raft().judge(&batch) {
+            self.say(format_args!("{} refuses: {why}", node + 1));
+        }
+        self.touch(node, |host, now| host.shard.amend(now, stamp, GROUP_ONE, batch));
     }
 
     fn read(&mut self, node: usize) {
@@ -491,6 +523,7 @@ impl Script {
                 "last" => raft.last().to_string(),
                 "leader" => raft.leader().map_or("none".to_string(), |leader| leader.to_string()),
                 "applied" => host.machine.applied.to_string(),
+                "epoch" => raft.membership().map_or(0, |(_, now)| now.epoch).to_string(),
                 "writes" => self.answered[node].0.to_string(),
                 "reads" => self.answered[node].1.to_string(),
                 other => panic!("unknown key {other}"),

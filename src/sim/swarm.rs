@@ -69,6 +69,8 @@ pub struct Swarm {
     pub amend: u64,
     /// That happens in this run.
     pub amends: bool,
+    /// The same for a Raft group.
+    pub changes_members: bool,
     /// A client says something that only some nodes can believe.
     pub big_mac: u64,
 }
@@ -109,6 +111,7 @@ impl Swarm {
             drift_per_mille: often(&[0, 0, 50]),
             amend: 0,
             amends: false,
+            changes_members: options.members && options.protocol == ProtocolName::Raft,
             big_mac: 0,
             common: Swarm::common(nodes, prng, options),
         };
@@ -118,8 +121,13 @@ impl Swarm {
             swarm.amend = self::often(&mut aside, &[0, 0, 60, 200]);
             swarm.big_mac = self::often(&mut aside, &[0, 0, 300, 2_000]);
         }
+        if swarm.changes_members {
+            let mut aside = prng.clone();
+            swarm.amend = self::often(&mut aside, &[200, 600, 3_000]);
+            swarm.common.raft.witness_bytes_max = self::often(&mut aside, &[1, 1_000, 1 << 30, 1 << 30]);
+        }
         swarm.forbid(options);
-        swarm.amends = swarm.amend != 0;
+        swarm.amends = swarm.amend != 0 && !swarm.changes_members;
         swarm.common.pbft.client_tags = swarm.big_mac != 0;
         swarm
     }
@@ -240,8 +248,8 @@ impl Swarm {
         zero(Fault::Drift, &mut self.drift_per_mille);
         zero(Fault::Reconfigure, &mut self.amend);
         zero(Fault::BigMac, &mut self.big_mac);
-        if options.groups {
-            // A cluster with several groups refuses to change its members.
+        if options.groups && !self.changes_members {
+            // PBFT's operator knows only one group.
             self.amend = 0;
         }
         self.keeps_order |= !options.faults.has(Fault::Reorder);

@@ -28,6 +28,8 @@ const PATIENCE: u64 = 20;
 enum Finder {
     /// By random faults in the simulated world: about one seed in `typical` finds it, and the checker of the property says so.
     Seeds { typical: u64, property: &'static str },
+    /// The same in a Raft group that changes its members.
+    Members { typical: u64, property: &'static str },
     /// The same in a group of PBFT replicas, some of which may lie.
     Liars { typical: u64, property: &'static str },
     /// Likewise, by whole nodes (level 2); where a seed's mixture of faults is too mild, a harsher one.
@@ -44,6 +46,9 @@ fn find(canary: Canary, finder: &Finder) -> Result<String, String> {
         Finder::Seeds { typical, property } => {
             search(canary, seeds(*typical), property, |seed| sim::run(seed, &Options::of(EVENTS)).map(|_| ()))
         }
+        Finder::Members { typical, property } => search(canary, seeds(*typical), property, |seed| {
+            sim::run(seed, &Options { members: true, ..Options::of(EVENTS) }).map(|_| ())
+        }),
         Finder::Nodes { typical, property, harsher } => search(canary, seeds(*typical), property, |seed| {
             let mut swarm = Swarm::draw(&mut Prng::from_seed(seed));
             harsher(&mut swarm);
@@ -143,6 +148,9 @@ fn found_by(finder: &Finder) -> String {
     match finder {
         Finder::Seeds { typical: 1, property } => format!("nearly every seed: {property}"),
         Finder::Seeds { typical, property } => format!("one seed in {typical}: {property}"),
+        Finder::Members { typical, property } => {
+            format!("one seed in {typical} with `--members`: {property}")
+        }
         Finder::Nodes { typical, property, .. } => {
             format!("one seed in {typical} of whole nodes: {property}")
         }

@@ -1,6 +1,6 @@
 //! Which canary is found how. How many seeds it typically takes was counted over 100 to 2,000 seeds.
 
-use super::Finder::{self, Liars, Nodes, Room, Scenario, Seeds};
+use super::Finder::{self, Liars, Members, Nodes, Room, Scenario, Seeds};
 use super::{disk, rooms};
 use crate::pbft::{collectors, early, fast, members, primary, starts, stories};
 use quorate::base::canary::Canary;
@@ -44,6 +44,15 @@ pub const FINDERS: &[(Canary, Finder)] = &[
     (Canary::CompactionForgetsFollower, Seeds { typical: 8, property: "assertion" }),
     (Canary::FloorForgetsShipped, Scenario("log_waits_for_a_snapshot_on_its_way")),
     (Canary::SnapshotOverNewer, room!(rooms::an_older_snapshot_changes_nothing)),
+    (Canary::ChangeBeforeOwnCommit, Scenario("change_waits_for_a_commit_of_the_term")),
+    (Canary::TwoPendingChanges, Members { typical: 10, property: "durability" }),
+    (Canary::ConfigurationAtCommit, Members { typical: 10, property: "durability" }),
+    (Canary::JointCountsUnion, Members { typical: 10, property: "durability" }),
+    (Canary::RemovedLeaderStopsEarly, Scenario("removed_leader_hands_over")),
+    (Canary::RemovedMemberDisrupts, Scenario("removed_member_does_not_disrupt")),
+    (Canary::LearnerInQuorum, Members { typical: 10, property: "durability" }),
+    (Canary::PromotedBehind, Scenario("joint_consensus_replaces_a_voter")),
+    (Canary::MarkerAtCommit, Scenario("witness_holds_what_a_data_voter_lacks")),
     (Canary::ReadBeforeOwnCommit, Seeds { typical: 6, property: "linearizability" }),
     (Canary::ReadJoinsRound, Scenario("read_takes_no_earlier_round")),
     (Canary::ReadWithoutRound, Scenario("stale_leader_answers_no_read")),

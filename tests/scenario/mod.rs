@@ -65,4 +65,9 @@ scenarios! {
     leader_that_hears_nobody_steps_down,
     snapshot_on_its_way_vouches_for_nothing,
     log_waits_for_a_snapshot_on_its_way,
+    joint_consensus_replaces_a_voter,
+    removed_leader_hands_over,
+    removed_member_does_not_disrupt,
+    change_waits_for_a_commit_of_the_term,
+    witness_holds_what_a_data_voter_lacks,
 }

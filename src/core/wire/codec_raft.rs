@@ -223,6 +223,7 @@ fn signal_head(term: Term, signal: Signal) -> SignalHead {
         Signal::Lease { asked } => SignalHead { number: asked.0, ..head(32) },
         Signal::Promise { asked, millis } => SignalHead { number: asked.0, millis, ..head(33) },
         Signal::LeaseIndex { id } => SignalHead { number: id, ..head(34) },
+        Signal::Welcome { generation } => SignalHead { number: generation.into(), ..head(9) },
         Signal::Holdings { full } => head(7 + u8::from(full)),
     }
 }
@@ -239,6 +240,7 @@ fn decode_signal(head: &SignalHead) -> Result<Message, CodecError> {
         32 => Signal::Lease { asked: Instant(head.number) },
         33 => Signal::Promise { asked: Instant(head.number), millis: head.millis },
         34 => Signal::LeaseIndex { id: head.number },
+        9 => Signal::Welcome { generation: head.number as u32 },
         7 | 8 => Signal::Holdings { full: head.kind == 8 },
         _ => return Err(CodecError::Malformed),
     };

@@ -142,7 +142,7 @@ pub enum Message {
     },
 }
 
-/// The messages of quiescence, leader placement, a witness's limit and leases. Only `Promise` affects safety, that of lease reads.
+/// The messages of quiescence, leader placement, membership and leases. Losing one never affects safety.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Signal {
     /// A heartbeat that also tells a follower to stop its election timer.
@@ -184,6 +184,11 @@ pub enum Signal {
     LeaseIndex {
         /// See `ReadIndex::id`.
         id: u64,
+    },
+    /// The leader lists the receiver with this generation. A replica with a generation ignores all else until it has a term.
+    Welcome {
+        /// The generation of the receiver's member id.
+        generation: u32,
     },
     /// A witness's report on the entries that it holds.
     Holdings {

@@ -17,6 +17,7 @@ pub mod leader_completeness;
 pub(crate) mod leader_spread;
 pub mod linearizability;
 pub mod log_matching;
+pub(crate) mod membership;
 pub mod monotonic;
 pub mod monotonic_commit;
 pub mod one_vote;
@@ -35,9 +36,12 @@ use super::coverage::{Coverage, Reached};
 use super::host::{Common, Host};
 use super::replica::Replica;
 use quorate_core::base::{NodeSet, Slot};
+use quorate_core::crypto::ClusterId;
 use quorate_core::protocol::{Engine, Lead};
 use quorate_core::wire::hop::Decided;
+use quorate_core::wire::members::{Amendment, Membership, OPERATOR};
 use quorate_core::wire::sequence::Verdict;
+use quorate_core::wire::{Batch, Entry, Record};
 use quorate_node::replica::Effects;
 use quorate_node::replica::seat::Seat;
 
@@ -90,6 +94,14 @@ impl Checks {
         self.pbft.convicted()
     }
 
+    /// The operator's request for a Raft configuration. The leader may append its target too.
+    pub(crate) fn reconfiguration(&mut self, next: Membership) -> Batch {
+        let [target, next] =
+            [next.target(), next].map(|it| Amendment::immediate(ClusterId::default(), it).batch(1));
+        [&target, &next].into_iter().for_each(|batch| self.validity.asked(batch.origin, batch.body.digest()));
+        next
+    }
+
     /// A burst of node `at` has ended with `effects`, none of which has left yet.
     pub fn burst(&mut self, hosts: &[Host], at: usize, effects: &Effects) {
         let host = &hosts[at];
@@ -117,6 +129,22 @@ impl Checks {
             Engine::Pbft(core) => self.pbft.burst(hosts, host, core, effects, &mut self.coverage),
         }
         self.commits(hosts, &seat.engine, effects);
+        if let Some((_, now)) = self.state_machine_safety.reference().members.now() {
+            for (_, record) in &effects.records {
+                if let Record::Marker { slot, term, .. } = record {
+                    membership::check_marker(hosts, now, host, *slot, *term);
+                }
+            }
+        }
+    }
+
+    /// The newest entry of a Raft group's history must be on a quorum of disks.
+    fn check_durable(&mut self, hosts: &[impl AsRef<Replica>], entry: &Entry) {
+        let now = self.state_machine_safety.reference().members.now();
+        membership::check_durable(hosts, now, entry.slot, entry.term);
+        if now.is_some_and(|(since, now)| *since == entry.slot && now.is_joint()) {
+            self.coverage.saw(Reached::JointCommitted);
+        }
     }
 
     fn commits(&mut self, hosts: &[impl AsRef<Replica>], engine: &Engine, effects: &Effects) {
@@ -133,11 +161,15 @@ impl Checks {
                     Engine::Pbft(_) => (),
                 }
                 newest = Some(entry);
+                if matches!(engine, Engine::Raft(_)) && entry.origin.node == OPERATOR {
+                    self.check_durable(hosts, entry);
+                    newest = None;
+                }
             }
         }
         if let Some(entry) = newest {
             match engine {
-                Engine::Raft(_) => durability::check(hosts, entry.slot, entry.term),
+                Engine::Raft(_) => self.check_durable(hosts, entry),
                 Engine::Pbft(_) => self.pbft.is_held(hosts, entry),
             }
         }

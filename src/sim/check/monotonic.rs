@@ -15,8 +15,8 @@ struct Seen {
     term: Term,
     leads: bool,
     floor: Slot,
-    /// The followers of a leader, in their order.
-    matched: Vec<Slot>,
+    /// The followers of a leader.
+    matched: Vec<(NodeId, Slot)>,
 }
 
 /// Each node as it was seen last.
@@ -39,21 +39,12 @@ impl Monotonic {
         if !goes_on {
             seen.matched.clear();
         }
-        if core.is_leader() {
-            for (place, (peer, matched)) in core.holdings().enumerate() {
-                match seen.matched.get_mut(place) {
-                    Some(before) => {
-                        hold!(
-                            PROPERTY,
-                            *before <= matched,
-                            "leader {id}: match index of {peer} falls to {matched}"
-                        );
-                        *before = matched;
-                    }
-                    None => seen.matched.push(matched),
-                }
-            }
+        for (peer, matched) in core.holdings() {
+            let has_fallen = seen.matched.iter().any(|before| before.0 == peer && matched < before.1);
+            hold!(PROPERTY, !has_fallen, "leader {id}: match index of {peer} falls to {matched}");
         }
+        seen.matched.clear();
+        seen.matched.extend(core.holdings());
         (seen.boot, seen.term, seen.leads, seen.floor) = (host.boot, term, core.is_leader(), floor);
     }
 }

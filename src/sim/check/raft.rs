@@ -5,11 +5,15 @@ use super::{
 };
 use crate::coverage::{Coverage, Reached};
 use crate::replica::Replica;
+use crate::violation::hold;
 use quorate_core::base::{NodeId, Slot};
 use quorate_core::protocol::raft::Raft;
+use quorate_core::wire::hop::Decided;
 use quorate_core::wire::{Entry, Message, Record, raft};
 use quorate_node::replica::Effects;
 use std::collections::BTreeMap;
+
+const WITNESS: &str = "witness-has-no-state";
 
 /// The checkers that know Raft's words.
 #[derive(Default)]
@@ -37,9 +41,20 @@ impl RaftChecks {
                 self.log_matching.observe(core, entry);
                 self.leader_append_only.appended(host, core, entry);
                 self.cuts(host, entry, coverage);
+                coverage.saw_times(Reached::WitnessFed, core.is_witness().into());
+                let is_written_by_witness =
+                    core.is_witness() && core.is_leader() && entry.term == core.term();
+                hold!(
+                    WITNESS,
+                    !is_written_by_witness || entry.body.is_empty(),
+                    "witness {} proposes",
+                    host.id()
+                );
             }
         }
         self.leader_append_only.observe(host, core);
+        let has_state = effects.decided.iter().any(|it| matches!(it, Decided::Commit { .. }));
+        hold!(WITNESS, !(core.is_witness() && has_state), "witness {} feeds a state machine", host.id());
         for sent in &effects.outgoing {
             assert_eq!(sent.group, host.group);
             let Message::Raft(message) = &sent.message else { continue };
@@ -47,11 +62,18 @@ impl RaftChecks {
             match message {
                 raft::Message::VoteReply { term, granted: true, pre: false } => {
                     self.one_vote.granted(*term, host.id(), sent.to);
+                    coverage.saw_times(Reached::GenerationVotes, (0 < host.generation).into());
                 }
                 raft::Message::AppendReply { outcome: raft::AppendOutcome::Conflict { .. }, .. } => {
                     coverage.saw(Reached::Conflict);
                 }
-                raft::Message::TimeoutNow { .. } => coverage.saw(Reached::Transferred),
+                raft::Message::TimeoutNow { .. } => {
+                    coverage.saw(Reached::Transferred);
+                    coverage.saw_times(Reached::WitnessLed, core.is_witness().into());
+                }
+                raft::Message::Signal { signal: raft::Signal::Holdings { full: true }, .. } => {
+                    coverage.saw(Reached::WitnessFull);
+                }
                 _ => (),
             }
         }

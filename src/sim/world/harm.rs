@@ -52,7 +52,7 @@ impl World {
         } else if falls_on(jump) {
             self.jump();
         } else if falls_on(amend) {
-            self.amend();
+            if self.swarm.changes_members { self.change_members() } else { self.amend() }
         } else if falls_on(big_mac) {
             self.say_big_mac();
         }

@@ -76,7 +76,8 @@ impl World {
 
     /// These members of a group hear each other and nobody else.
     pub(super) fn heal_part(&mut self, group: usize, part: u64) {
-        match progress::right_of(part, self.quorum(group)) {
+        let quorum = if self.has_quorum(group, part) { 1 } else { usize::MAX };
+        match progress::right_of(self.with_data(group, part), quorum) {
             Right::Nobody => (),
             Right::ToWait => {
                 self.until_quiet(group, part);
@@ -93,6 +94,8 @@ impl World {
 
     /// Everything that clients of these nodes wait for ends, with an answer or an error.
     pub(super) fn until_quiet(&mut self, group: usize, part: u64) {
+        // A real node routes no request to a witness.
+        let part = self.with_data(group, part);
         self.until(group, part, "what clients asked for does not end", |world| {
             let mut places = world.places(group, part);
             places.all(|place| world.nodes[place.node].is_up && world.store(place).front.is_quiet())
@@ -101,6 +104,7 @@ impl World {
 
     /// These nodes have applied the same, and it is all that was ever committed.
     pub(super) fn until_equal(&mut self, group: usize, part: u64) {
+        let part = self.with_data(group, part);
         self.until(group, part, "nodes do not become equal", |world| {
             let reference = world.groups[group].checks.state_machine_safety.reference();
             world.places(group, part).all(|place| progress::is_equal(world.replica(place), reference))
@@ -109,6 +113,7 @@ impl World {
 
     /// A write of each of these nodes takes effect, one after another.
     fn until_each_writes(&mut self, group: usize, part: u64) {
+        let part = self.with_data(group, part);
         self.places(group, part).for_each(|place| self.until_writes(place, part));
     }
 

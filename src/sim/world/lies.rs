@@ -36,7 +36,7 @@ impl World {
         let is_liar = self.groups[place.group].corrupted.contains(*peer);
         // Who is in another epoch signs with another key, or is no member yet: that is no lie.
         let is_of_epochs = matches!(kind, FaultKind::BadSignature | FaultKind::NotMember);
-        if self.is_amended() && is_of_epochs && !is_liar {
+        if (self.is_amended() || self.is_joint_group(place.group)) && is_of_epochs && !is_liar {
             return;
         }
         hold!(ACCUSATION, is_liar, "node {} accuses {peer} of {kind:?}", place.node + 1);

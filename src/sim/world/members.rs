@@ -56,6 +56,9 @@ impl World {
     /// A group's members as bits by node.
     pub(super) fn members(&self, group: usize) -> u64 {
         let all = self.groups[group].members.0 >> 1;
+        if self.is_joint_group(group) {
+            return self.configuration().nodes().0 >> 1;
+        }
         if self.is_amended() { self.membership().nodes().0 >> 1 & all } else { all }
     }
 
@@ -183,7 +186,9 @@ impl World {
 
     /// What is under way with members comes to its end.
     pub(super) fn until_settled(&mut self) {
-        if self.is_amended() {
+        if self.swarm.changes_members {
+            self.until_configured();
+        } else if self.is_amended() {
             self.until(FIRST, self.correct_members(FIRST), "members do not come to one epoch", |world| {
                 if world.is_settled() {
                     world.amend_again();

@@ -6,6 +6,7 @@
 //! - `burst`: the effects of a shard's output.
 //! - `catalog`, `links`: what only a run with several groups has.
 //! - `members`: the operator, who changes members and keys.
+//! - `joint`: the same for a Raft group.
 //! - `harm`: fault injection.
 //! - `lies`: the behaviour of Byzantine nodes.
 //! - `big_mac`: the behaviour of a Byzantine client.
@@ -21,6 +22,7 @@ mod clock;
 mod group;
 mod harm;
 mod healing;
+mod joint;
 mod lies;
 mod links;
 mod members;
@@ -250,6 +252,7 @@ impl World {
         };
         let layout = options.groups.then(|| Layout::draw(stream(8), options));
         let (count, shards) = (swarm.common.nodes, layout.as_ref().map_or(1, |layout| layout.shards));
+        let count = count + if swarm.changes_members { joint::SPARES } else { 0 };
         let mut nodes = Vec::new();
         for index in 0..count {
             let rate = 1000 - swarm.drift_per_mille + prng.below(2 * swarm.drift_per_mille + 1);
@@ -279,6 +282,9 @@ impl World {
             big_macs: 0,
             trace: None,
         };
+        if world.swarm.changes_members {
+            world.prepare_spares();
+        }
         world.draw_groups();
         (0..count).for_each(|node| world.boot(node, prng.next_u64()));
         if let Some(adversary) = liars.map(|liars| Box::new(liars) as Box<dyn Adversary>).or(hunter) {
@@ -387,7 +393,7 @@ impl World {
         }
         let host = &self.nodes[node];
         let is_meant = match event {
-            Event::Restart => !host.is_up && !host.stays_down,
+            Event::Restart => !host.is_up && !host.stays_down && host.down_until <= self.now,
             Event::Deliver { .. } => host.is_up,
             Event::Flap { .. } | Event::Tick => true,
             _ => host.is_up && host.boot == boot,

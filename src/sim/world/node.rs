@@ -18,6 +18,8 @@ pub struct Node {
     pub is_paused: bool,
     /// It does not restart after a crash.
     pub stays_down: bool,
+    /// It does not restart before this time.
+    pub down_until: Instant,
     /// Times that it will crash again as soon as it is back.
     pub storm: u64,
     pub shards: Vec<NodeShard>,
@@ -68,7 +70,16 @@ impl Node {
     pub fn new(index: usize, clock: Clock, shards: usize, common: &Common) -> Node {
         let shard = |shard| NodeShard::new(empty_shard(index, shard as u8, 0, common), Wal::default());
         let shards = (0..shards).map(shard).collect();
-        Node { clock, boot: 0, is_up: false, is_paused: false, stays_down: false, storm: 0, shards }
+        Node {
+            clock,
+            boot: 0,
+            is_up: false,
+            is_paused: false,
+            stays_down: false,
+            down_until: Instant::ZERO,
+            storm: 0,
+            shards,
+        }
     }
 }
 
@@ -84,11 +95,13 @@ pub fn index_of(id: NodeId) -> usize {
 impl World {
     /// Starts a node from its disks. All its shards follow the newest catalog that any of them has logged.
     pub(super) fn boot(&mut self, index: usize, seed: u64) {
-        let node = &mut self.nodes[index];
+        // A shard takes other senders in a group that it does not host for native clients, and spare nodes are none.
+        let nodes = if self.swarm.changes_members { self.nodes.len() } else { self.swarm.common.nodes };
+        let (node, common) = (&mut self.nodes[index], Common { nodes, ..self.swarm.common.clone() });
         assert!(!node.is_up);
         (node.boot, node.is_up, node.is_paused) = (node.boot + 1, true, false);
         for (number, hosted) in node.shards.iter_mut().enumerate() {
-            let shard = empty_shard(index, number as u8, node.boot, &self.swarm.common);
+            let shard = empty_shard(index, number as u8, node.boot, &common);
             *hosted = NodeShard::new(shard, std::mem::take(&mut hosted.wal));
         }
         self.groups.iter_mut().for_each(|group| group.reboot(index, node.boot));

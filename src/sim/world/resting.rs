@@ -32,6 +32,9 @@ impl World {
 
     /// Runs the steps above.
     pub(super) fn rest(&mut self) {
+        if self.swarm.changes_members {
+            self.wipe_removed();
+        }
         self.pass(FAULTS_END);
         for group in 0..self.groups.len() {
             match self.groups[group].dropped {
@@ -69,7 +72,7 @@ impl World {
     }
 
     fn until_wal_is_bounded(&mut self, group: usize) {
-        let correct = self.correct_members(group);
+        let correct = self.with_data(group, self.correct_members(group));
         let slots_max = bounded_wal::slots_max(&self.groups[group].common, self.groups[group].snapshot_every);
         for place in self.places(group, correct) {
             let mut writes = 0;
@@ -112,7 +115,9 @@ impl World {
 
     fn check_leader(&self, index: usize) {
         let group = &self.groups[index];
-        for place in self.places(index, u64::MAX) {
+        let now = self.is_joint_group(index).then(|| self.configuration());
+        let candidates = now.map_or(group.members, |now| now.voters().without(now.witnesses));
+        for place in self.places(index, self.members(index)) {
             let engine = self.engine(place).expect("every member hosts the group");
             let offset = self.replica(place).leader_offset;
             // PBFT starts with the preferred primary, and moves on by one member with each view. A replica may wait alone for a view.
@@ -123,7 +128,7 @@ impl World {
                 Engine::Pbft(_) => continue,
             };
             let offset = offset.unwrap_or(0) + views as usize;
-            leader_spread::check(id_of(place.node), group.id, engine.leader(), group.members, offset);
+            leader_spread::check(id_of(place.node), group.id, engine.leader(), candidates, offset);
         }
     }
 
@@ -156,9 +161,8 @@ impl World {
             .into_iter()
             .map(|group| (group, self.correct_members(group) & !down))
             .collect();
-        let has_quorum = |world: &World, group, part: u64| world.quorum(group) <= part.count_ones() as usize;
         let (serving, stalled): (Vec<_>, Vec<_>) =
-            parts.into_iter().partition(|&(group, part)| has_quorum(self, group, part));
+            parts.into_iter().partition(|&(group, part)| self.has_quorum(group, part));
         for &(group, part) in &serving {
             stalled.iter().for_each(|&(group, part)| self.ask(group, part));
             if self.dice.harm.chance(1, 2) {
@@ -182,6 +186,7 @@ impl World {
 
     /// A read at one of these members is answered.
     fn until_reads(&mut self, group: usize, part: u64) {
+        let part = self.with_data(group, part);
         let chosen = self.dice.harm.below(part.count_ones().into()) as usize;
         let place = self.places(group, part).nth(chosen).expect("they are members");
         let before = self.store(place).front.answered;

@@ -4,7 +4,7 @@ use super::configuration::Configuration;
 use super::progress::{Mode, Progress};
 use super::{Raft, Role};
 use crate::base::canary::{self, Canary};
-use crate::base::{Instant, NodeId, NodeSet, Slot};
+use crate::base::{Instant, NodeId, NodeSet, Slot, Term};
 use crate::limits::NODES_MAX;
 use crate::protocol::{Outbox, Unfit};
 use crate::wire::members::{Amendment, Membership, OPERATOR};
@@ -13,6 +13,17 @@ use crate::wire::{Batch, Entry, EntryKind};
 
 /// A leader serves a removed member for this many times `election_max`, so that it learns of its removal and of its last writes.
 const DEPARTURE_LASTS: u32 = 4;
+
+/// A request that changes the voters. A leader notices a failure only after a timeout, and a joint configuration without a live quorum
+/// could never be left. So the request waits until a quorum of it has answered anew.
+#[derive(Clone, Debug)]
+pub(super) struct Request {
+    batch: Batch,
+    configuration: Configuration,
+    /// The members that have sent a message since it arrived.
+    pub heard: NodeSet,
+    expires: Instant,
+}
 
 /// Quorums and roles.
 impl Raft {
@@ -88,7 +99,10 @@ impl Raft {
             | Message::Heartbeat { .. }
             | Message::Piece { .. }
             | Message::Marker { .. }
-            | Message::Signal { signal: Signal::Quiesce { .. } | Signal::Lease { .. }, .. } => true,
+            | Message::Signal {
+                signal: Signal::Quiesce { .. } | Signal::Lease { .. } | Signal::Welcome { .. },
+                ..
+            } => true,
             Message::Vote { last_term, last_slot, .. } => (last.term, last.slot) < (last_term, last_slot),
             _ => {
                 let is_known = self.leader == Some(from) || self.peer(from).is_some();
@@ -96,6 +110,23 @@ impl Raft {
             }
         };
         is_position && is_heard
+    }
+    /// Whether to ignore a message because this replica has no term yet. A deposed leader may still list an earlier holder of its
+    /// position as a voter, and would count its answers. The term of a leader that knows of this holder rules that out.
+    #[inline]
+    pub(super) fn awaits_welcome(&self, message: &Message) -> bool {
+        let welcome = Signal::Welcome { generation: self.generation };
+        0 < self.generation
+            && self.term == Term::ZERO
+            && !matches!(message, Message::Signal { signal, .. } if *signal == welcome)
+    }
+    /// Lets a follower that has acknowledged nothing, and may wait for it, enter the term.
+    pub(super) fn welcome(&mut self, id: NodeId, out: &mut Outbox) {
+        let latest = self.configurations.latest();
+        let listed = latest.membership.as_ref().filter(|_| latest.nodes.contains(id));
+        if let Some(generation @ 1..) = listed.map(|membership| membership.id_at(id).generation()) {
+            self.signal(id, Signal::Welcome { generation }, out);
+        }
     }
     pub(super) fn is_retired(&self, node: NodeId) -> bool {
         self.membership().is_some_and(|(_, membership)| membership.retired.contains(node))
@@ -119,6 +150,9 @@ impl Raft {
         let is_changing = self.configurations.pending().is_some() || !now.outgoing.is_empty();
         if is_changing && !canary::on(Canary::TwoPendingChanges) {
             return Err(Unfit::UnderWay { boundary: now.slot });
+        }
+        if self.request.is_some() {
+            return Err(Unfit::UnderWay { boundary: self.tail.last() });
         }
         let has_committed = self.tail.term_at(self.commit) == Some(self.term);
         if self.transfer.is_under_way() || !(has_committed || canary::on(Canary::ChangeBeforeOwnCommit)) {
@@ -197,19 +231,33 @@ fn check_succession(now: &Configuration, next: &Membership) -> Result<(), Unfit>
 
 /// The course of a change.
 impl Raft {
-    /// Appends an operator's request if it is fit.
-    pub(super) fn reconfigure(&mut self, request: Batch, out: &mut Outbox) {
-        if self.judge(&request).is_err() {
-            return;
-        }
-        if canary::on(Canary::ChangeBeforeOwnCommit)
-            && let Some(Amendment { membership, .. }) = Amendment::decode(request.body.bytes())
-            && (membership.voters().0 ^ membership.outgoing.0).is_power_of_two()
+    /// Takes an operator's request if it is fit.
+    pub(super) fn reconfigure(&mut self, batch: Batch, out: &mut Outbox) {
+        let amendment = Amendment::decode(batch.body.bytes()).filter(|_| self.judge(&batch).is_ok());
+        let Some(Amendment { membership: next, .. }) = amendment else { return };
+        if !next.is_joint() {
+            self.append_request(batch, out);
+        } else if canary::on(Canary::ChangeBeforeOwnCommit)
+            && (next.voters().0 ^ next.outgoing.0).is_power_of_two()
         {
-            return self
-                .append_configuration(Membership { epoch: membership.epoch, ..membership.target() }, out);
+            self.append_configuration(Membership { epoch: next.epoch, ..next.target() }, out);
+        } else {
+            let (configuration, heard) =
+                (Configuration::new(Slot::ZERO, next), NodeSet::from_iter([self.me]));
+            let expires = self.now.after(self.quorum_timeout(self.now));
+            self.request = Some(Box::new(Request { batch, configuration, heard, expires }));
+            self.beat = true;
         }
-        self.append_request(request, out);
+    }
+
+    /// Appends the waiting request once its quorum has answered, if it is still fit. The host repeats one that is dropped.
+    fn review_request(&mut self, now: Instant, out: &mut Outbox) {
+        self.request.take_if(|request| request.expires <= now);
+        if let Some(request) = self.request.take_if(|request| request.configuration.is_quorum(request.heard))
+            && self.judge(&request.batch).is_ok()
+        {
+            self.append_request(request.batch, out);
+        }
     }
 
     fn append_configuration(&mut self, membership: Membership, out: &mut Outbox) {
@@ -259,6 +307,7 @@ impl Raft {
         if self.departure_ends.is_some_and(|end| end <= now) {
             self.drop_departed();
         }
+        self.review_request(now, out);
         let (committed, latest) = (self.configurations.committed(), self.configurations.latest());
         // "A leader that is removed from the configuration steps down once the new configuration is committed" (4.2.2).
         let deciding = if canary::on(Canary::RemovedLeaderStopsEarly) { latest } else { committed };

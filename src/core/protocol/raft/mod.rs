@@ -149,6 +149,8 @@ pub struct Raft {
 
     /// Followers, while leader; empty otherwise. In rising order of their ids.
     peers: Vec<Progress>,
+    /// At the leader: a change of the voters that is not in the log yet.
+    request: Option<Box<membership::Request>>,
     /// Running while `peers` includes removed members.
     departure_ends: Option<Instant>,
     witnessing: Witnessing,
@@ -292,6 +294,9 @@ impl Protocol for Raft {
 impl Raft {
     /// Takes a peer's message: terms first (3.3), then by kind.
     fn receive(&mut self, now: Instant, from: NodeId, message: Message, out: &mut Outbox) {
+        if self.awaits_welcome(&message) {
+            return;
+        }
         if from == self.me || !(self.members().contains(from) || self.hears_non_member(from, &message)) {
             // A removed member may not know that it is.
             if !self.is_retired(from) {
@@ -313,6 +318,7 @@ impl Raft {
             self.back_off(now);
             self.enter_term(now, term, None, out);
         }
+        self.request.iter_mut().for_each(|request| request.heard.extend([from]));
         self.dispatch(now, from, message, out);
     }
 
@@ -391,7 +397,7 @@ impl Raft {
             self.arm_election(now);
             self.refuse_rounds(out);
             self.peers.clear();
-            self.departure_ends = None;
+            (self.request, self.departure_ends) = (None, None);
             self.transfer.cease();
             self.beat = false;
         }

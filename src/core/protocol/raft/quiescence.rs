@@ -210,6 +210,8 @@ impl Raft {
             Signal::Holdings { full } if leads => {
                 self.peers.iter_mut().filter(|p| p.id == from).for_each(|p| p.is_full = full);
             }
+            // It has had its effect on the term.
+            Signal::Welcome { .. } => (),
             Signal::Appoint => self.on_appoint(now, from, term, out),
             Signal::Lease { asked } => self.on_lease(now, from, term, asked, out),
             Signal::Promise { asked, millis } => self.on_promise(now, from, term, asked, millis),
@@ -242,6 +244,7 @@ impl Raft {
         let is_idle = !self.quiescence.is_busy(now)
             && self.has_linked_majority()
             && self.commit == self.tail.last()
+            && self.request.is_none()
             && self.departure_ends.is_none()
             && self.reads.is_empty()
             && !self.transfer.is_wanted();

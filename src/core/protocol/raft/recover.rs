@@ -235,6 +235,7 @@ impl Raft {
             heard: None,
             heartbeat_at: now,
             peers: Vec::new(),
+            request: None,
             departure_ends: None,
             witnessing: Default::default(),
             holdings: is_witness.then(|| Box::new(holdings)),

@@ -29,7 +29,11 @@ impl Raft {
             {
                 continue;
             }
-            let gets_entries = !p.is_witness || self.mark_witness(now, peer, beat, out);
+            let is_witness = p.is_witness;
+            if beat && p.matched == Slot::ZERO {
+                self.welcome(p.id, out);
+            }
+            let gets_entries = !is_witness || self.mark_witness(now, peer, beat, out);
             if beat {
                 self.rewind_stalled(now, peer);
             }

@@ -1,5 +1,7 @@
 //! One core alone, its outbox compared with what the rules say. Whole clusters are in `sim`.
 
+mod membership;
+
 use super::*;
 #[cfg(feature = "canaries")]
 use crate::base::canary::{self, Canary};

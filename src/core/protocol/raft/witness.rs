@@ -9,7 +9,7 @@ use super::progress::Progress;
 use super::tail::{ENTRY_OVERHEAD, Mark};
 use super::{Raft, Role};
 use crate::base::canary::{self, Canary};
-use crate::base::{Body, Instant, NodeId, NodeSet, Slot, Term};
+use crate::base::{Body, Instant, NodeId, Slot, Term};
 use crate::protocol::{FaultKind, Outbox, Target, Unfit};
 use crate::wire::members::Members;
 use crate::wire::raft::{AppendOutcome, Message, Signal};
@@ -140,12 +140,12 @@ impl Raft {
     /// Every quorum of `next` must include a voter that has the entries which a witness may have discarded.
     pub(super) fn check_witnessed_entries(&self, next: &Configuration) -> Result<(), Unfit> {
         let (needed, witnesses) = (self.witnessing.marked, next.incoming.and(next.witnesses));
-        let lacks = |p: &&Progress| next.data_voters().contains(p.id) && p.matched < needed;
-        let lacking: NodeSet = self.peers.iter().filter(lacks).map(|p| p.id).collect();
-        let is_quorum = next.incoming.len() < 2 * lacking.or(witnesses).len();
-        match self.peers.iter().filter(lacks).max_by_key(|p| p.matched) {
-            Some(p) if is_quorum && !witnesses.is_empty() => {
-                Err(Unfit::Behind { node: p.id, matched: p.matched, needed })
+        let held = || self.holdings().chain([(self.me, self.writes.slot())]);
+        let lacking = || held().filter(|(id, slot)| next.data_voters().contains(*id) && *slot < needed);
+        let is_quorum = next.incoming.len() < 2 * (lacking().count() + witnesses.len());
+        match lacking().max_by_key(|(_, slot)| *slot) {
+            Some((node, matched)) if is_quorum && !witnesses.is_empty() => {
+                Err(Unfit::Behind { node, matched, needed })
             }
             _ => Ok(()),
         }

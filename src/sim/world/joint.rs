@@ -1,0 +1,182 @@
+//! The operator of a simulated Raft group (`Options::members`): learners and witnesses are added, promoted, demoted and removed, several
+//! at once and whatever the state of the group. A removed node is wiped, and can join again in its next generation.
+
+use super::World;
+use super::group::{FIRST, Place};
+use super::node::{id_of, index_of};
+use crate::check::membership::is_quorum;
+use crate::coverage::Reached;
+use crate::disk::Disk;
+use crate::host;
+use quorate_core::base::{GROUP_ONE, Instant, NodeId, NodeSet};
+use quorate_core::protocol::{Engine, Lead};
+use quorate_core::wire::members::{Member, MemberId, Membership};
+use std::time::Duration;
+
+/// Nodes that are not members at first.
+pub(crate) const SPARES: usize = 3;
+/// A wiped node stays down until no message from or to its predecessor is in flight. A real link delivers in order.
+const WIPED_FOR: Duration = Duration::from_secs(7);
+
+impl World {
+    /// Makes the replicas beyond the initial members joiners. One of them has a generation, as in a group that moves.
+    pub(super) fn prepare_spares(&mut self) {
+        let initial = self.swarm.common.nodes;
+        for replica in &mut self.groups[FIRST].replicas {
+            replica.members = host::members(initial);
+            replica.generation = (replica.index == initial + 1).into();
+        }
+    }
+
+    /// The configuration at the end of the committed history.
+    pub(super) fn configuration(&self) -> Membership {
+        let state = &self.groups[FIRST].checks.state_machine_safety.reference().members;
+        state.now().map_or_else(|| host::bare_membership(self.swarm.common.nodes), |(_, now)| now.clone())
+    }
+
+    /// Whether the members of this group change by joint consensus.
+    pub(super) fn is_joint_group(&self, group: usize) -> bool {
+        group == FIRST && self.swarm.changes_members
+    }
+
+    /// The nodes of `part`, as bits by index, that have a state machine.
+    pub(super) fn with_data(&self, group: usize, part: u64) -> u64 {
+        let witnesses = self.groups[group].checks.state_machine_safety.reference().members.now();
+        part & !witnesses.map_or(0, |(_, now)| now.witnesses.0 >> 1)
+    }
+
+    /// Whether these members of a group must make progress by themselves.
+    pub(super) fn has_quorum(&self, group: usize, part: u64) -> bool {
+        if !self.is_joint_group(group) {
+            return self.quorum(group) <= part.count_ones() as usize;
+        }
+        // A witness with a tiny limit may be full.
+        let is_limited = self.swarm.common.raft.witness_bytes_max < 1 << 30;
+        let part = if is_limited { self.with_data(group, part) } else { part };
+        is_quorum(&self.configuration(), NodeSet(part << 1))
+    }
+
+    fn running(&self) -> impl Iterator<Item = (Place, &Engine)> {
+        let places = self.places(FIRST, u64::MAX).filter(|place| self.replica(*place).is_up);
+        places.filter_map(|place| Some((place, self.engine(place)?)))
+    }
+
+    /// The operator sends a request to a node that claims to lead. The core must refuse what is unfit.
+    pub(super) fn change_members(&mut self) {
+        self.recycle();
+        let leads =
+            |(place, engine): &(Place, &Engine)| engine.is_leader() && !self.nodes[place.node].is_paused;
+        let leaders: Vec<Place> = self.running().filter(leads).map(|(place, _)| place).collect();
+        if leaders.is_empty() {
+            return;
+        }
+        let place = leaders[self.dice.harm.below(leaders.len() as u64) as usize];
+        let engine = self.engine(place).expect("it leads");
+        let known = engine.coming().or(engine.membership().map(|(now, _)| now)).cloned();
+        let now = known.unwrap_or_else(|| host::bare_membership(self.swarm.common.nodes));
+        let mut target = now.target();
+        for _ in 0..=self.dice.harm.below(3) {
+            self.draw_edit(&now, &mut target, id_of(place.node));
+        }
+        let removes_leader = !target.voters().contains(id_of(place.node));
+        let batch = self.groups[FIRST].checks.reconfiguration(now.change_to(target));
+        let is_fit = self.engine(place).expect("it leads").judge(&batch).is_ok();
+        let coverage = &mut self.groups[FIRST].checks.coverage;
+        coverage.saw_times(Reached::ChangeRefused, (!is_fit).into());
+        coverage.saw_times(Reached::LeaderRemoved, (is_fit && removes_leader).into());
+        let (local, clock) = (self.local(place.node), self.nodes[place.node].clock.stamp(self.now));
+        self.shard_mut(place).amend(local, clock, GROUP_ONE, batch);
+        self.touch(place.node, place.shard);
+    }
+
+    fn draw_edit(&mut self, now: &Membership, target: &mut Membership, leader: NodeId) {
+        let kind = self.dice.harm.below(10);
+        let id_now = |node: NodeId| {
+            MemberId::at(node, self.groups[FIRST].replicas[index_of(node)].generation).expect("a position")
+        };
+        let is_back = |node: NodeId| self.nodes[index_of(node)].down_until <= self.now;
+        let is_spare =
+            |node: &NodeId| is_back(*node) && now.is_free(id_now(*node)) && target.is_free(id_now(*node));
+        let candidates: NodeSet = match kind {
+            0..=2 => self.groups[FIRST].members.iter().filter(is_spare).collect(),
+            3..=6 => target.learners.and(now.nodes()),
+            7 => NodeSet::from_iter([leader]),
+            8 => target.voters(),
+            _ => target.nodes().and(now.nodes()),
+        };
+        let ids: Vec<MemberId> = candidates.iter().map(id_now).collect();
+        let Some(&id) = ids.get(self.dice.harm.below(ids.len().max(1) as u64) as usize) else { return };
+        let node = id.position();
+        match kind {
+            0..=2 => {
+                target.admit(id, Member::bare(node));
+                target.learners.insert(node);
+                // An id keeps its kind, also when its first addition is rolled back.
+                let is_witness = (u32::from(node.0) + id.generation()) % 3 == 0;
+                target.witnesses.extend(is_witness.then_some(node));
+            }
+            3..=6 => target.learners.remove(node),
+            8 => target.learners.extend([node]),
+            _ => target.retire(node),
+        }
+    }
+
+    /// The nodes whose removal is committed, and that still have their disks.
+    fn removed(&self) -> Vec<usize> {
+        let now = self.configuration();
+        let generation = |node: NodeId| self.groups[FIRST].replicas[index_of(node)].generation;
+        now.retired
+            .iter()
+            .filter(|node| now.id_at(*node).generation() == generation(*node))
+            .map(index_of)
+            .collect()
+    }
+
+    /// Sometimes wipes a removed node. Until then it runs on, and must not disrupt.
+    fn recycle(&mut self) {
+        if let Some(&node) = self.removed().first().filter(|_| self.dice.harm.chance(1, 4)) {
+            self.wipe(node);
+        }
+    }
+
+    fn wipe(&mut self, node: usize) {
+        self.crash(node);
+        let until = self.now.after(WIPED_FOR);
+        self.nodes[node].down_until = until;
+        self.plan(until, node, super::Event::Restart);
+        let replica = &mut self.groups[FIRST].replicas[node];
+        (replica.disk, replica.generation) = (Disk::default(), replica.generation + 1);
+    }
+
+    /// Wipes all removed nodes, as their hosts would. One that has missed its removal keeps asking for votes.
+    pub(super) fn wipe_removed(&mut self) {
+        self.removed().into_iter().for_each(|node| self.wipe(node));
+        self.until_restarted();
+    }
+
+    fn until_restarted(&mut self) {
+        let end = self.nodes.iter().map(|node| node.down_until).max().unwrap_or(Instant::ZERO);
+        while self.now <= end {
+            self.tick();
+        }
+    }
+
+    /// The last change ends: a leader has committed its whole log, and all members know the final configuration.
+    pub(super) fn until_configured(&mut self) {
+        self.until_restarted();
+        let all = self.groups[FIRST].members.0 >> 1;
+        self.until(FIRST, all, "members do not come to one configuration", |world| {
+            let (now, history) =
+                (world.configuration(), world.groups[FIRST].checks.state_machine_safety.reference());
+            let members = || world.running().filter(|(place, _)| now.nodes().contains(id_of(place.node)));
+            let term = members().map(|(_, engine)| engine.standing().term).max();
+            let is_done = |engine: &Engine| {
+                engine.is_leader() && Some(engine.standing().term) == term && engine.last() == history.applied
+            };
+            !now.is_joint()
+                && members().filter(|(_, engine)| engine.epoch() == (now.epoch, None)).count()
+                    == now.members.len()
+                && members().any(|(_, engine)| is_done(engine))
+        });
+    }
+}
