@@ -108,7 +108,9 @@ pub fn run(args: &CtlArgs, output: Output) -> Result<(), Failure> {
         Ask::Members { what: Some(what) } => {
             let (config, file) = (nodes.config.as_ref(), args.config.as_deref());
             match &nodes.group {
-                Some(group) => members::change_class(what, &group.first.name, &nodes.addresses, (config, file), output),
+                Some(group) => {
+                    members::change_class(what, &group.first.name, &nodes.addresses, (config, file), output)
+                }
                 None => members::change(what, &nodes.addresses, config, file, output),
             }
         }
@@ -232,8 +234,18 @@ impl CtlArgs {
             Ask::Status | Ask::Leader { .. } | Ask::Evidence(_) => return Ok(()),
             Ask::Members { what: None | Some(MembersAsk::List) } => return Ok(()),
             Ask::Members {
-                what: Some(MembersAsk::Add(_) | MembersAsk::Promote(_) | MembersAsk::Remove(_) | MembersAsk::Replace(_)),
-            } => match self.group.as_ref().is_some_and(|group| group.contains('/') || group.parse::<u32>().is_ok()) {
+                what:
+                    Some(
+                        MembersAsk::Add(_)
+                        | MembersAsk::Promote(_)
+                        | MembersAsk::Remove(_)
+                        | MembersAsk::Replace(_),
+                    ),
+            } => match self
+                .group
+                .as_ref()
+                .is_some_and(|group| group.contains('/') || group.parse::<u32>().is_ok())
+            {
                 true => "all partitions of a group have the same members; pass its name alone to --group",
                 false => return Ok(()),
             },
@@ -300,8 +312,9 @@ impl Told {
         let answer: Value = serde_json::from_str(&reply.body).unwrap_or_default();
         let mut group = answer.clone();
         if let Some(group) = group.as_object_mut() {
-            group
-                .retain(|name, _| !["node", "id", "boundary", "base_slot", "base_digest"].contains(&name.as_str()));
+            group.retain(|name, _| {
+                !["node", "id", "boundary", "base_slot", "base_digest"].contains(&name.as_str())
+            });
         }
         Ok(Told { address: address.to_string(), facts, answer, group })
     }

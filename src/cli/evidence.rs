@@ -128,7 +128,11 @@ fn verify_in(catalog: &Catalog, group: GroupId, config: &Resolved, proof: &[u8])
         Some(class) => {
             let current = catalog.placement(class).current.membership(class);
             let verify = |members| {
-                registry::verify_evidence(&config.protocol_settings(), &CertificateChain::new(group, members), proof)
+                registry::verify_evidence(
+                    &config.protocol_settings(),
+                    &CertificateChain::new(group, members),
+                    proof,
+                )
             };
             if current.epoch == 0 {
                 return verify(current);

@@ -27,7 +27,9 @@ pub fn run(args: &InitArgs, of: &Path, output: Output) -> Result<(), Failure> {
     let start = format!("quorate start --config {config}");
     let add = format!("quorate ctl members add --config {} --member {config}", of.display());
     let next = match is_joint(&super::settings::read(of)?) {
-        true => format!("Start it, then add it to the cluster (or use `members replace --id OLD`):\n  {start}\n  {add}"),
+        true => format!(
+            "Start it, then add it to the cluster (or use `members replace --id OLD`):\n  {start}\n  {add}"
+        ),
         false => format!("Add it to the cluster, then start it:\n  {add}\n  {start}"),
     };
     output.print(

@@ -20,8 +20,8 @@ use super::standing::Standing;
 use clap::{Args, Subcommand, ValueEnum};
 use quorate_core::base::{GROUP_ONE, NodeId, NodeSet};
 use quorate_core::crypto::{PublicKey, SigningKey, VerifyingKey};
-use quorate_core::protocol::{Capabilities, Reconfiguration};
 use quorate_core::protocol::bft::{EpochCertificate, Quorum};
+use quorate_core::protocol::{Capabilities, Reconfiguration};
 use quorate_core::wire::members::{Amendment, Member, MemberId, MemberRole, Membership, Signed};
 use quorate_core::wire::roster::Roll;
 use quorate_node::admin::Token;
@@ -225,7 +225,10 @@ fn usage(message: impl Into<String>) -> Failure {
 }
 
 /// The configuration and its path, which every change needs.
-fn located<'a>(config: Option<&'a Resolved>, file: Option<&'a Path>) -> Result<(&'a Resolved, &'a Path), Failure> {
+fn located<'a>(
+    config: Option<&'a Resolved>,
+    file: Option<&'a Path>,
+) -> Result<(&'a Resolved, &'a Path), Failure> {
     config.zip(file).ok_or_else(|| usage("this change needs a node's configuration; pass --config FILE"))
 }
 
@@ -266,19 +269,27 @@ pub fn change(
     let new = || newcomer.as_ref().expect("it was read for these two commands");
     match ask {
         MembersAsk::List => unreachable!("the caller lists"),
-        MembersAsk::Charter(_) if is_joint => Err(usage("only a PBFT cluster has an epoch certificate chain")),
+        MembersAsk::Charter(_) if is_joint => {
+            Err(usage("only a PBFT cluster has an epoch certificate chain"))
+        }
         MembersAsk::Charter(args) => lineage::write(args, nodes, config, output),
         MembersAsk::Add(AddArgs { node, role, .. }) if is_joint => {
             let role = (*role).into();
             reach(&node.how, Goal::Add { id: new().id, member: new().member.clone(), role }, Some(new()))
         }
-        MembersAsk::Add(AddArgs { node, role: Role::Voter, .. }) => group(&node.how)?.admit(None, new(), output),
+        MembersAsk::Add(AddArgs { node, role: Role::Voter, .. }) => {
+            group(&node.how)?.admit(None, new(), output)
+        }
         MembersAsk::Promote(args) if is_joint => reach(&args.how, Goal::Promote(args.id), None),
         MembersAsk::Add(_) | MembersAsk::Promote(_) => located(config, file).and_then(|_| Err(only_voters())),
-        MembersAsk::Replace(ReplaceArgs { id: old, node, .. }) if is_joint => {
-            reach(&node.how, Goal::Replace { old: *old, id: new().id, member: new().member.clone() }, Some(new()))
+        MembersAsk::Replace(ReplaceArgs { id: old, node, .. }) if is_joint => reach(
+            &node.how,
+            Goal::Replace { old: *old, id: new().id, member: new().member.clone() },
+            Some(new()),
+        ),
+        MembersAsk::Replace(ReplaceArgs { id, node, .. }) => {
+            group(&node.how)?.admit(Some(*id), new(), output)
         }
-        MembersAsk::Replace(ReplaceArgs { id, node, .. }) => group(&node.how)?.admit(Some(*id), new(), output),
         MembersAsk::Remove(args) if is_joint => reach(&args.how, Goal::Remove(args.id), None),
         MembersAsk::Remove(args) => {
             let membership = group(&args.how)?.remove(args.id, None, output)?;
@@ -345,7 +356,8 @@ fn make_secret(path: &Path) -> Result<(), Failure> {
 fn rotate(group: &Group, id: MemberId, output: Output) -> Result<(), Failure> {
     let (membership, _) = group.amend(|standing| {
         let position = plan::position_of(id, &standing.membership).map_err(usage)?;
-        let member = standing.membership.members.iter().find(|member| member.id == position).expect("it is a member");
+        let member =
+            standing.membership.members.iter().find(|member| member.id == position).expect("it is a member");
         let address = [&member.admin].into_iter().find(|address| !address.is_empty());
         let address = address.ok_or_else(|| {
             Failure::new(Exit::Usage, format!("node {id} has no admin address in the membership"))
@@ -411,7 +423,9 @@ struct Newcomer {
 
 impl Newcomer {
     fn read(args: &NewNodeArgs, cluster: &Resolved) -> Result<Newcomer, Failure> {
-        let missing = || usage("pass the new node's configuration with --member FILE; `quorate init --join` creates it");
+        let missing = || {
+            usage("pass the new node's configuration with --member FILE; `quorate init --join` creates it")
+        };
         let file = args.member.clone().ok_or_else(missing)?;
         let config = super::settings::read(&file)?;
         let member = joining(&config).ok_or_else(|| {
@@ -479,7 +493,9 @@ impl<'a> Group<'a> {
         let (now, Newcomer { id, member, charter, .. }) = (self.standing()?, newcomer);
         // An earlier command has added it, and was interrupted.
         let is_there = now.membership.members.contains(member);
-        let has_one_group = nodes::ask_all(&self.addresses, "/members", self.config).iter().all(|(_, answer)| answer["one_group"] != false);
+        let has_one_group = nodes::ask_all(&self.addresses, "/members", self.config)
+            .iter()
+            .all(|(_, answer)| answer["one_group"] != false);
         if charter.exists() && (!is_there || has_one_group) {
             return Err(usage(format!(
                 "{} exists, so the node was probably added already; remove the file or choose another --charter",
@@ -494,7 +510,8 @@ impl<'a> Group<'a> {
         if let Some(old) = old.filter(|old| !is_there || !plan::has_left(*old, &now.membership)) {
             plan::position_of(old, &now.membership).map_err(usage)?;
         }
-        let (mut membership, charters) = if is_there { (now.membership, now.charters) } else { self.amend(|_| Ok(change))? };
+        let (mut membership, charters) =
+            if is_there { (now.membership, now.charters) } else { self.amend(|_| Ok(change))? };
         if !charter.exists() {
             members::write(&charters, charter).map_err(|error| Failure::io(charter, "write it", &error))?;
         }
@@ -503,10 +520,15 @@ impl<'a> Group<'a> {
         }
         match old.filter(|old| plan::is_member(*old, &membership)) {
             Some(old) => membership = self.remove(old, Some(*id), output)?,
-            None => self.mover(&membership, output, |mover| mover.move_groups(old.map(MemberId::position), Some(member.id)))?,
+            None => self.mover(&membership, output, |mover| {
+                mover.move_groups(old.map(MemberId::position), Some(member.id))
+            })?,
         }
         let what = match has_one_group {
-            true => format!("node {id} is a member; start it with the epoch certificate chain in {}", charter.display()),
+            true => format!(
+                "node {id} is a member; start it with the epoch certificate chain in {}",
+                charter.display()
+            ),
             false => format!("node {id} is a member"),
         };
         tell(&membership, &what, output);
@@ -522,17 +544,40 @@ impl<'a> Group<'a> {
         if heir.is_none() {
             self.after(&now, &Change::Remove(id))?;
         }
-        self.mover(&now.membership, output, |mover| mover.move_groups(Some(id.position()), heir.map(MemberId::position)))?;
+        self.mover(&now.membership, output, |mover| {
+            mover.move_groups(Some(id.position()), heir.map(MemberId::position))
+        })?;
         let admins = nodes::admins(&now.membership).collect();
-        let all = Group { addresses: admins, token: self.token.clone(), key_file: self.key_file.clone(), key: self.key.clone(), ..*self };
+        let all = Group {
+            addresses: admins,
+            token: self.token.clone(),
+            key_file: self.key_file.clone(),
+            key: self.key.clone(),
+            ..*self
+        };
         let group = if heir.is_some() { &all } else { self };
         Ok(group.amend(|_| Ok(Change::Remove(id)))?.0)
     }
 
     /// Runs `work` on the groups other than group 1.
-    fn mover(&self, nodes: &Membership, output: Output, work: impl FnOnce(&Mover) -> Result<(), Failure>) -> Result<(), Failure> {
-        let (addresses, token, operator) = (&nodes::admins(nodes).collect::<Vec<_>>(), self.token.clone(), Some(self.key.clone()));
-        work(&Mover { addresses, config: self.config, nodes, token, operator, faulty: self.how.faulty, wait: self.how.wait(), output })
+    fn mover(
+        &self,
+        nodes: &Membership,
+        output: Output,
+        work: impl FnOnce(&Mover) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        let (addresses, token, operator) =
+            (&nodes::admins(nodes).collect::<Vec<_>>(), self.token.clone(), Some(self.key.clone()));
+        work(&Mover {
+            addresses,
+            config: self.config,
+            nodes,
+            token,
+            operator,
+            faulty: self.how.faulty,
+            wait: self.how.wait(),
+            output,
+        })
     }
 
     /// Has a change ordered, and waits for it. Gives back who is in the group then, and how that came about.
@@ -674,7 +719,9 @@ fn next(now: &Membership, change: &Change, faulty: Option<u8>) -> Result<Members
         next.clients.sort_by_key(|client| client.id);
     }
     if next.clients == now.clients && matches!(change, Change::AddClient(_) | Change::RemoveClient(_)) {
-        return Err(usage("this would change nothing; `quorate ctl members` lists the native clients, and `quorate ctl members charter` exports the epoch certificate chain"));
+        return Err(usage(
+            "this would change nothing; `quorate ctl members` lists the native clients, and `quorate ctl members charter` exports the epoch certificate chain",
+        ));
     }
     let (count, f) = (next.members.len(), next.faulty);
     let most = count.saturating_sub(1) / 3;

@@ -54,7 +54,10 @@ fn key(config: &Resolved, notes: &mut Vec<String>) -> Result<(), String> {
         return Err(format!("the key file {file} belongs to node {}, not to node {id}; {cure}", owner.id));
     }
     // A rotated key is listed in the replicated state only. Every rotation leaves a next key beside the node's own.
-    if config.group.protocol.capabilities().is_reconfigurable() && !members::is_joint(config) && next.is_some() {
+    if config.group.protocol.capabilities().is_reconfigurable()
+        && !members::is_joint(config)
+        && next.is_some()
+    {
         notes.push(format!(
             "the key in {file} has been rotated, so it was not compared with the configuration"
         ));

@@ -6,18 +6,19 @@ use crate::admin::status::{Convicted, Facts, PeerFacts};
 use crate::admin::{Context, Event, EventSink, GroupAccess, Keeper, Service, ServiceOptions, Status, Token};
 use crate::agent::NodeAgent;
 use crate::boot::BootedShard;
+use crate::engine::Embedding;
 use crate::groups::Directory;
 use crate::keys::{Maker, Secrets};
 use crate::liar::{self, Gang, Lies};
-use crate::probe::NodeProbe;
+use crate::probe::{DataPlaneProbe, NodeProbe};
 use crate::run::Core;
 use crate::safeguards::Safeguards;
 use crate::shard_sight::{CatalogSight, LinksSight, LogSight};
 use crate::threads::Threads;
 use crate::watch::{MembersSight, Sights, Watch};
-use crate::wiring::{Begun, Surroundings, Wired, wire_shard};
+use crate::wiring::{Begun, Surroundings, Wired, wire_embedded};
 use crate::{MORE_PROCESSES, RunError, STALL_AFTER, keeping, machine, reclaim};
-use crossbeam::channel::Sender;
+use crossbeam::channel::{Receiver, Sender};
 use quorate_core::base::{GROUP_ONE, Number};
 use quorate_core::protocol::Lead;
 use quorate_runtime::config::cores::Role;
@@ -37,9 +38,22 @@ pub(super) struct Node {
     /// In the order of the threads.
     pub cores: Vec<Core>,
     pub service: Service,
-    pub safeguards: Safeguards,
-    /// The thread that returns free memory runs until this is dropped.
-    _reclaim: Sender<()>,
+    pub status: Arc<Status>,
+    /// Reaches shard 0.
+    pub probe: Arc<DataPlaneProbe>,
+    /// Gets a value once this node was removed from the cluster.
+    pub removed: Receiver<()>,
+    safeguards: Option<Safeguards>,
+    /// The thread that returns free memory runs until this is dropped. An embedded node leaves the heap to its host program.
+    _reclaim: Option<Sender<()>>,
+}
+
+/// Ends the threads. Those of the data plane must have ended before.
+impl Drop for Node {
+    fn drop(&mut self) {
+        self.safeguards.take().into_iter().for_each(Safeguards::stop);
+        self.service.end();
+    }
 }
 
 /// What all shards are built with.
@@ -51,6 +65,8 @@ struct Common<'a> {
     board: Arc<Board>,
     events: &'a EventSink,
     snapshot_limits: SnapshotLimits,
+    /// The node runs inside another program, so it has no admin endpoint and takes no signals.
+    is_embedded: bool,
 }
 
 pub(super) fn assemble(
@@ -59,6 +75,7 @@ pub(super) fn assemble(
     threads: &Threads,
     (begun, booted): (Vec<Begun>, Vec<BootedShard>),
     events: &EventSink,
+    mut embedding: Option<Embedding>,
 ) -> Result<Node, RunError> {
     let config = directory.config();
     let common = Common {
@@ -69,8 +86,9 @@ pub(super) fn assemble(
         board: Arc::new(Board::new(threads.count())),
         events,
         snapshot_limits: keeping::limits(config),
+        is_embedded: embedding.is_some(),
     };
-    let mut liars = lies.map(|lies| lying(config, &common.secrets, &lies)).transpose()?;
+    let mut liars = lies.map(|lies| common.lying(&lies)).transpose()?;
     // Only the last shard's copy says that the logs exist.
     let superblock = booted.last().expect("a node has a shard").rest.superblock;
     let (mut cores, mut keepers, mut probes, mut peers) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
@@ -79,7 +97,7 @@ pub(super) fn assemble(
         let (bell, snapshots, is_direct) =
             (KeeperBell::default(), booted.snapshots.clone(), !booted.log.is_buffered());
         // The attacks concern group 1, so they run on shard 0.
-        let mut wired = common.wire(shard, begun, booted, &bell, liars.take());
+        let mut wired = common.wire(shard, (begun, booted), &bell, liars.take(), embedding.take());
         let sights = sights(&wired, shard, is_direct);
         let agents = std::mem::take(&mut wired.agents);
         let Wired { keeper, probe, keys: maker, sight, links, peers: numbers, levels, caller, .. } = wired;
@@ -95,22 +113,26 @@ pub(super) fn assemble(
     let (levels, caller) = first.expect("a node has a shard");
     let safeguards = Safeguards::start(directory, superblock, (peers, levels), events.clone())?;
     let groups = directory.clone();
+    let store_bytes = move || groups.latest().all.values().map(|group| group.store.memory.get()).sum();
+    let _reclaim = (!common.is_embedded).then(|| reclaim::start(store_bytes)).transpose();
     let _reclaim =
-        reclaim::start(move || groups.latest().all.values().map(|group| group.store.memory.get()).sum())
-            .map_err(machine("cannot start the thread that returns free memory", MORE_PROCESSES))?;
-    let probe = NodeProbe::new(probes, GroupAccess { directory: directory.clone(), caller });
+        _reclaim.map_err(machine("cannot start the thread that returns free memory", MORE_PROCESSES))?;
+    let (status, probe) = (common.status.clone(), probes[0].clone());
+    let all_shards = NodeProbe::new(probes, GroupAccess { directory: directory.clone(), caller });
     let keys = keys.into_iter().reduce(Maker::merge).expect("a node has a shard");
-    Ok(Node { cores, service: common.serve(probe, keys, keepers)?, safeguards, _reclaim })
+    let service = common.serve(all_shards, keys, keepers)?;
+    let (removed, safeguards) = (safeguards.removed.clone(), Some(safeguards));
+    Ok(Node { cores, service, status, probe, removed, safeguards, _reclaim })
 }
 
 impl Common<'_> {
     fn wire(
         &self,
         shard: u8,
-        begun: Begun,
-        booted: BootedShard,
+        (begun, booted): (Begun, BootedShard),
         bell: &KeeperBell,
         liars: Option<(Vec<Gang>, Number)>,
+        embedding: Option<Embedding>,
     ) -> Wired {
         for (group, engine) in booted.engines() {
             for (node, kind, proof) in engine.evidence() {
@@ -125,7 +147,7 @@ impl Common<'_> {
             liars,
             judges: self.threads.placement.judges(),
         };
-        wire_shard(begun, self.secrets.clone(), booted, around)
+        wire_embedded(begun, self.secrets.clone(), booted, around, embedding)
     }
 
     /// Distributes one shard's agents over its threads. Each sight goes to the thread of the agent that it watches.
@@ -134,6 +156,9 @@ impl Common<'_> {
         let (node, number) = (config.node.id.to_string(), shard.to_string());
         let labels = [("node", &*node), ("shard", &*number)];
         let labels = if config.cluster.shards == 1 { &labels[..1] } else { &labels };
+        // An embedded node lacks some roles.
+        let is_absent = |role: &Role| self.is_embedded && agents.iter().all(|(of, _)| of != role);
+        let absent: Vec<Role> = self.threads.placement.cores.concat().into_iter().filter(is_absent).collect();
         let core = |(core, roles): (usize, &Vec<Role>)| {
             let take = |role: &Role| {
                 let at = agents.iter().position(|(of, _)| of == role)?;
@@ -149,7 +174,8 @@ impl Common<'_> {
                 catalog: sights.catalog.take_if(|_| has_replica),
                 shard_log: sights.shard_log.take_if(|_| has_replica),
             };
-            let names: Vec<&'static str> = roles.iter().map(|role| role.agent()).collect();
+            let names: Vec<&'static str> =
+                roles.iter().filter(|role| !absent.contains(role)).map(|role| role.agent()).collect();
             let (index, status, board) =
                 (self.threads.index(shard, core), self.status.clone(), self.board.clone());
             Core {
@@ -165,28 +191,39 @@ impl Common<'_> {
     }
 
     fn serve(self, probe: NodeProbe, keys: Maker, keepers: Vec<Keeper>) -> Result<Service, RunError> {
+        let (options, token) = (!self.is_embedded).then(|| self.endpoint()).transpose()?.unzip();
         let Common { directory, status, board, events, .. } = self;
-        let admin = &directory.config().admin;
-        let cure = "set admin.listen to a host:port of this machine";
-        let address = listener::resolve(&admin.listen)
-            .map_err(machine(format!("cannot resolve the admin address {}", admin.listen), cure))?[0];
-        // Without a readable token nothing can be changed over HTTP; that is no reason not to serve.
-        let token = Token::read(&admin.token_file)
-            .inspect_err(|error| events.emit(Event::Warning { what: error.to_string() }))
-            .ok();
         let context = Context {
             status,
             board,
             probe: Arc::new(probe),
             roster: directory.roster().clone(),
             keys: Arc::new(keys),
-            token,
+            token: token.flatten(),
             applied_lag_max: APPLIED_LAG_MAX,
             probe_wait: PROBE_WAIT,
             own: Vec::new(),
         };
-        let options = ServiceOptions { address, limits: HttpLimits::default() };
         Ok(Service::start_for_shards(options, context, keepers, events.clone())?)
+    }
+
+    fn endpoint(&self) -> Result<(ServiceOptions, Option<Token>), RunError> {
+        let admin = &self.directory.config().admin;
+        let cure = "set admin.listen to a host:port of this machine";
+        let address = listener::resolve(&admin.listen)
+            .map_err(machine(format!("cannot resolve the admin address {}", admin.listen), cure))?[0];
+        // Without a readable token nothing can be changed over HTTP; that is no reason not to serve.
+        let token = Token::read(&admin.token_file)
+            .inspect_err(|error| self.events.emit(Event::Warning { what: error.to_string() }))
+            .ok();
+        Ok((ServiceOptions { address, limits: HttpLimits::default() }, token))
+    }
+
+    /// The attacks of a node that was started with `--byzantine`, and the number of the current one.
+    fn lying(&self, lies: &Lies) -> Result<(Vec<Gang>, Number), RunError> {
+        let turn = if self.is_embedded { Ok(Number::new(1)) } else { liar::watch(lies) };
+        let turn = turn.map_err(machine("cannot start the thread for --byzantine", MORE_PROCESSES))?;
+        Ok((lies.liars(self.directory.config(), &self.secrets.own), turn))
     }
 }
 
@@ -205,13 +242,6 @@ fn sights(wired: &Wired, shard: u8, is_direct: bool) -> Sights {
             ..Sights::default()
         },
     }
-}
-
-/// The attacks of a node that was started with `--byzantine`, and the number of the current one.
-fn lying(config: &Resolved, secrets: &Secrets, lies: &Lies) -> Result<(Vec<Gang>, Number), RunError> {
-    let turn =
-        liar::watch(lies).map_err(machine("cannot start the thread for --byzantine", MORE_PROCESSES))?;
-    Ok((lies.liars(config, &secrets.own), turn))
 }
 
 /// The facts that are known before the threads run. `first` is shard 0.

@@ -16,6 +16,7 @@ use crate::groups::Directory;
 use quorate_core::base::{GROUP_ONE, GroupId, Instant, Origin, Slot};
 use quorate_core::protocol::bft::EpochCertificate;
 use quorate_core::protocol::{Engine, Lead};
+use quorate_core::wire::Record;
 use quorate_core::wire::hop::SnapshotId;
 use quorate_runtime::config::Resolved;
 use quorate_runtime::io::{Driver, Entropy, SystemEntropy};
@@ -71,6 +72,9 @@ impl From<Booted> for BootedShard {
     }
 }
 
+/// Sees each record that is read back from a log.
+pub(crate) type RecordObserver = Box<dyn FnMut(&Record) + Send>;
+
 /// Who this node is, before anything else of it is known.
 pub struct Known {
     superblock: Superblock,
@@ -82,6 +86,7 @@ pub struct Known {
     begun: Instant,
     /// The oldest snapshot to keep, for each group of the shards that were recovered so far.
     oldest_snapshots: BTreeMap<GroupId, Option<Slot>>,
+    pub(crate) observer: Option<RecordObserver>,
 }
 
 impl Known {
@@ -109,6 +114,7 @@ pub fn identify_with(config: &Resolved, driver: &mut dyn Driver, random: u64) ->
         charters: members::charters(config)?,
         begun,
         oldest_snapshots: BTreeMap::new(),
+        observer: None,
     })
 }
 

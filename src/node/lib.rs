@@ -7,6 +7,7 @@
 pub mod admin;
 pub mod apply;
 pub mod backup;
+pub mod engine;
 pub mod groups;
 pub mod replica;
 
@@ -131,7 +132,9 @@ pub enum RunError {
         why: String,
     },
     /// The node is no longer a member.
-    #[error("node {node} was removed from the cluster in epoch {epoch}, and its id cannot be used again; delete its data directory, or create a new node with `quorate init --join`")]
+    #[error(
+        "node {node} was removed from the cluster in epoch {epoch}, and its id cannot be used again; delete its data directory, or create a new node with `quorate init --join`"
+    )]
     Removed {
         /// The node's id.
         node: u32,
@@ -236,7 +239,7 @@ fn live(
     announce: impl FnOnce(&Ready),
 ) -> Result<(), RunError> {
     let signals = signals(events, lies.is_some())?;
-    let mut threads = Threads::start(config)?;
+    let mut threads = Threads::start(config, None)?;
     for what in threads.remarks.drain(..) {
         events.emit(Event::Warning { what });
     }
@@ -255,12 +258,11 @@ fn live(
         // There is no replica that could have anything left to do.
         endings.iter().for_each(|ending| ending.replica.set(1));
         threads.drain(&endings, config.times.drain_within);
-        threads.stop();
         return Ok(());
     };
     log_recovery(&booted, events);
-    let node = assembly::assemble(&directory, lies, &threads, (begun, booted), events)?;
-    threads.hand_out(node.cores)?;
+    let mut node = assembly::assemble(&directory, lies, &threads, (begun, booted), events, None)?;
+    threads.hand_out(std::mem::take(&mut node.cores))?;
     let ready = Ready {
         node: config.node.id,
         clients: config.client.listen.clone(),
@@ -275,7 +277,7 @@ fn live(
         admin: ready.admin.to_string(),
         kernel: std::mem::take(&mut threads.ring),
     });
-    let ended = match threads.wait(&signals, &node.safeguards.removed) {
+    let ended = match threads.wait(&signals, &node.removed) {
         Err(error) => Err(error),
         Ok(why) => {
             events.emit(Event::Stop { why: why.into() });
@@ -283,9 +285,8 @@ fn live(
             Ok(())
         }
     };
-    threads.stop();
-    node.safeguards.stop();
-    node.service.stop();
+    drop(threads);
+    drop(node);
     ended
 }
 

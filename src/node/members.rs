@@ -12,10 +12,10 @@ use super::sizes::Sizes;
 use crate::groups::Directory;
 use quorate_core::base::hex::{from_hex, to_hex};
 use quorate_core::base::{GROUP_ONE, NodeId};
-use quorate_core::limits::{CLIENTS_MAX, NODES_MAX};
 use quorate_core::catalog::Catalog;
-use quorate_core::protocol::{ProtocolKind, Reconfiguration};
+use quorate_core::limits::{CLIENTS_MAX, NODES_MAX};
 use quorate_core::protocol::bft::{CertificateChain, EpochCertificate, Vote};
+use quorate_core::protocol::{ProtocolKind, Reconfiguration};
 use quorate_core::wire::members::{Member, Membership};
 use quorate_core::wire::roster::Roll;
 use quorate_runtime::config::{self, Resolved, text_file};
@@ -139,7 +139,10 @@ fn anchor(config: &Resolved, path: &Path) -> Result<EpochCertificate, String> {
     let knows_position = id.generation() == 0 || anchor.membership.retired.contains(id.position());
     match plan::is_member(id, &anchor.membership) || (anchor.membership.is_free(id) && knows_position) {
         true => Ok(anchor),
-        false => Err(format!("epoch {} neither lists node {id} nor shows that it can join", anchor.membership.epoch)),
+        false => Err(format!(
+            "epoch {} neither lists node {id} nor shows that it can join",
+            anchor.membership.epoch
+        )),
     }
 }
 
@@ -183,7 +186,11 @@ fn lines(charters: &[EpochCertificate]) -> String {
 }
 
 /// Writes the charter file of a new node: the certificates, and the catalog if that is signed.
-pub fn write_with(charters: &[EpochCertificate], catalog: Option<&Catalog>, path: &Path) -> std::io::Result<()> {
+pub fn write_with(
+    charters: &[EpochCertificate],
+    catalog: Option<&Catalog>,
+    path: &Path,
+) -> std::io::Result<()> {
     let catalog = catalog.map(|catalog| format!("{CATALOG_LINE}{}\n", to_hex(&catalog.encode())));
     std::fs::write(path, lines(charters) + &catalog.unwrap_or_default())
 }
@@ -230,7 +237,8 @@ pub fn roll(config: &Resolved, sizes: &Sizes, charter: &EpochCertificate) -> Rol
     // Since release 0.1.0, `/members` reports a schedule even for a protocol without checkpoints.
     let mut protocols = std::iter::once(config.group.protocol).chain(ProtocolKind::ALL);
     let schedule = protocols.find_map(|protocol| protocol.checkpoints(&settings)).unwrap_or_default();
-    let roll = Roll::new(charter.membership.clone(), charter.vote, schedule.window, schedule.checkpoint_every);
+    let roll =
+        Roll::new(charter.membership.clone(), charter.vote, schedule.window, schedule.checkpoint_every);
     let joining = waiting_to_join(config, &roll.membership).filter(|_| is_joint(config));
     Roll { guests: joining.into_iter().collect(), ..roll }
 }

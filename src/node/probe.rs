@@ -27,7 +27,7 @@ impl DataPlaneProbe {
         self.send(Question::Hold(key.signing()));
     }
     /// A full channel drops the question, which tells the asker.
-    fn send(&self, question: Question) {
+    pub(crate) fn send(&self, question: Question) {
         if self.ask.try_send(question).is_ok() {
             self.doorbell.ring();
         }

@@ -4,20 +4,23 @@
 use super::admin::service::{MEMLOCK_BYTES_MIN, memlock};
 use super::agent::NodeAgent;
 use super::ahead::{self, Ahead};
-use super::boot::{self, BootedShard, SnapshotFiles};
+use super::boot::{self, BootedShard, RecordObserver, SnapshotFiles};
 use super::groups::Directory;
 use super::keys::Secrets;
 use super::placement::Placement;
-use super::run::{self, Core};
+use super::run::{self, Core, CoreError};
 use super::sizes::Sizes;
 use super::wiring::Ending;
 use super::{MORE_PROCESSES, RunError, machine};
 use crossbeam::channel::{Receiver, Sender, bounded, select, unbounded};
+use quorate_core::base::place::Place as Work;
 use quorate_core::base::{Number, Origin};
 use quorate_runtime::config::Resolved;
 use quorate_runtime::config::cores::Role;
 use quorate_runtime::io::driver::Doorbell;
 use quorate_runtime::io::{Driver, SystemEntropy, Uring, UringOptions, affinity, process};
+use std::any::Any;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -71,8 +74,8 @@ struct Awake {
 }
 
 impl Threads {
-    /// Starts them. Each core's makes its driver and waits for its agents; the other one begins to read.
-    pub(super) fn start(config: &Resolved) -> Result<Threads, RunError> {
+    /// Starts them. Each core's makes its driver and waits for its agents; the other one begins to read, and shows `observer` the log.
+    pub(super) fn start(config: &Resolved, observer: Option<RecordObserver>) -> Result<Threads, RunError> {
         let placement = Placement::of(&config.placement.cores);
         let (tell, words) = unbounded();
         let (tell_bell, bells) = unbounded();
@@ -94,7 +97,7 @@ impl Threads {
         let reading = {
             let (config, tell) = (config.clone(), tell.clone());
             move || {
-                if let Err(error) = read_back(&config, &tell) {
+                if let Err(error) = guarded(|| read_back(&config, observer, &tell)) {
                     // Nobody listens any more once the node has ended; so below.
                     let _ = tell.send(Word::Ended(Err(error)));
                 }
@@ -110,7 +113,7 @@ impl Threads {
             let body = move || {
                 let is_placed = pin.is_none_or(affinity::pin);
                 let bell = |doorbell, ring| Awake { index, doorbell, ring, is_placed };
-                let ended = core_thread(options, &tell, tell_bell, bell, &aheads, &whole);
+                let ended = guarded(|| core_thread(options, &tell, tell_bell, bell, &aheads, &whole));
                 let _ = tell.send(Word::Ended(ended));
             };
             threads.handles.push(spawn(&format!("core-{index}"), body)?);
@@ -189,7 +192,11 @@ impl Threads {
     }
 
     /// Until a signal comes, the node is removed, or a core ends. Returns the reason for an orderly end.
-    pub(super) fn wait(&self, signals: &Receiver<i32>, removed: &Receiver<()>) -> Result<&'static str, RunError> {
+    pub(super) fn wait(
+        &self,
+        signals: &Receiver<i32>,
+        removed: &Receiver<()>,
+    ) -> Result<&'static str, RunError> {
         select! {
             recv(signals) -> _ => Ok("a signal"),
             recv(removed) -> _ => Ok("this node was removed from the cluster"),
@@ -209,17 +216,6 @@ impl Threads {
         {
             self.doorbells.iter().for_each(|doorbell| doorbell.ring());
             std::thread::sleep(DRAIN_PAUSE);
-        }
-    }
-
-    /// Ends all cores.
-    pub(super) fn stop(self) {
-        self.stop.set(1);
-        drop((self.aheads, self.cores));
-        self.doorbells.iter().for_each(|doorbell| doorbell.ring());
-        for handle in self.handles {
-            // A thread that panicked has said so, and the process ends anyway.
-            let _ = handle.join();
         }
     }
 
@@ -250,19 +246,48 @@ impl Threads {
         others.map(|other| self.doorbells[self.index(shard, other)].clone()).collect()
     }
 
-    /// Why a thread ended, if one has said so.
-    fn first_error(&self) -> RunError {
-        let errors = self.words.try_iter().find_map(|word| match word {
+    /// The error with which a thread has ended, if one has.
+    pub(super) fn failure(&self) -> Option<RunError> {
+        self.words.try_iter().find_map(|word| match word {
             Word::Ended(Err(error)) => Some(error),
             _ => None,
-        });
+        })
+    }
+
+    /// Why a thread ended, if one has said so.
+    fn first_error(&self) -> RunError {
         let silent = || {
             machine("a data plane thread has ended", "see the log lines above")(
                 std::io::ErrorKind::Other.into(),
             )
         };
-        errors.unwrap_or_else(silent)
+        self.failure().unwrap_or_else(silent)
     }
+}
+
+/// Ends all cores, and waits for them.
+impl Drop for Threads {
+    fn drop(&mut self) {
+        self.stop.set(1);
+        self.aheads.clear();
+        self.cores.clear();
+        self.doorbells.iter().for_each(|doorbell| doorbell.ring());
+        // A thread reports its own panic.
+        self.handles.drain(..).for_each(|handle| drop(handle.join()));
+    }
+}
+
+/// Turns a panic into the node's failure, for a program that embeds the node. `quorate start` aborts before the panic gets here.
+fn guarded(body: impl FnOnce() -> Result<(), RunError>) -> Result<(), RunError> {
+    catch_unwind(AssertUnwindSafe(body)).unwrap_or_else(|panic| {
+        let agent = Some(Work::here().agent).filter(|agent| !agent.is_empty()).unwrap_or("recovery");
+        Err(CoreError::Failed { agent, why: panic_message(&*panic) }.into())
+    })
+}
+
+pub(crate) fn panic_message(panic: &(dyn Any + Send)) -> String {
+    let text = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref::<&str>().copied());
+    format!("panicked: {}", text.unwrap_or("no message"))
 }
 
 /// Describes the threads, cores and locked memory that the configuration asks for and will not get.
@@ -311,9 +336,14 @@ fn spawn(name: &str, body: impl FnOnce() + Send + 'static) -> Result<std::thread
 }
 
 /// Reads back what was stored, with a ring of its own. The shards take turns, because each log may hold a newer catalog.
-fn read_back(config: &Resolved, tell: &Sender<Word>) -> Result<(), RunError> {
+fn read_back(
+    config: &Resolved,
+    observer: Option<RecordObserver>,
+    tell: &Sender<Word>,
+) -> Result<(), RunError> {
     let mut driver = Uring::new(READING)?;
     let mut known = boot::identify(config, &mut driver)?;
+    known.observer = observer;
     let directory = Directory::new(config, &Sizes::NODE, known.charter());
     let _ = tell.send(Word::Known(known.origin, directory.clone()));
     let (secrets, entropy) = (Secrets::read(config)?, &mut SystemEntropy);

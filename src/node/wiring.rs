@@ -8,26 +8,30 @@
 //!                \-> reply <- store <-> keeper (service plane)
 //! ```
 
+mod agents;
 mod front;
 mod ports;
 mod rings;
 
-pub(super) use front::client_options;
+pub(crate) use agents::Application;
 pub use front::{Begun, begin, begin_shards};
+pub(super) use front::{ClientEnds, client_options};
 
 use super::agent::NodeAgent;
 use super::boot::{Booted, BootedShard, Recovered};
 use super::keys::{Maker, Secrets};
-use super::liar::{Gang, behind};
+use super::liar::Gang;
 use super::probe::DataPlaneProbe;
 use super::sizes::Sizes;
 use super::watch::ReplicaSight;
 use crate::admin::keeper;
 use crate::apply::{Ports as StorePorts, ReplySender, StoreAgent, StoreStatus};
+use crate::engine::Embedding;
 use crate::groups::{Directory, Group, Replicas};
 use crate::replica::agent::Heard;
 use crate::replica::monitor::Monitor;
 use crate::replica::{ReplicaAgent, Shard, seat, shard};
+use agents::Agents;
 use quorate_core::base::incarnation::History;
 use quorate_core::base::level::Levels;
 use quorate_core::base::ring::{Consumer, Producer};
@@ -140,6 +144,17 @@ pub fn wire(
 
 /// Makes the other agents of one shard, and connects them all.
 pub fn wire_shard(begun: Begun, secrets: Secrets, booted: BootedShard, around: Surroundings) -> Wired {
+    wire_embedded(begun, secrets, booted, around, None)
+}
+
+/// Like `wire_shard`. An `embedding` replaces the Redis store and the client port.
+pub(crate) fn wire_embedded(
+    begun: Begun,
+    secrets: Secrets,
+    booted: BootedShard,
+    around: Surroundings,
+    embedding: Option<Embedding>,
+) -> Wired {
     let Begun { clients, ending, directory, caller, shard, front, view, numbers, told, .. } = begun;
     let (peer_port, store_told) = (begun.peer_port, begun.store_told);
     let Surroundings { doorbells, keeper: bell, entropy, liars, judges } = around;
@@ -169,22 +184,18 @@ pub fn wire_shard(begun: Begun, secrets: Secrets, booted: BootedShard, around: S
     let replies =
         ReplySender::new(GROUP_ONE, ends.replies, told.leader.clone(), (me, nodes), std::iter::empty());
     let store_ports = StorePorts { vouching: Some(replies), ..ends.store };
-    let store = StoreAgent::for_shard(directory.clone(), shard, stores, origin, store_ports, &peers);
-    let replica = ReplicaAgent::new(core, ends.replica, heard, told)
-        .monitoring(monitor)
-        .with_clock_bounds(config.into());
+    let replica = ReplicaAgent::new(core, ends.replica, heard, told).monitoring(monitor);
+    let replica = replica.with_clock_bounds(config.into());
     let replica = replica.hosting(directory.clone(), shard, rest.logged, replicas);
-    let mut agents: Vec<(Role, Box<dyn NodeAgent>)> =
-        vec![(Role::Rx, Box::new(rx.checking(continuity))), (Role::Open, Box::new(open))];
-    let (take, reply) = clients.map(|[take, reply]| ((Role::Take, take), (Role::Reply, reply))).unzip();
-    agents.extend(take);
-    agents.push((Role::Replica, behind(mouth, replica)));
-    agents.push((Role::Log, Box::new(make_log(log, ends.log, directory.clone()))));
-    agents.push((Role::Store, Box::new(store)));
-    agents.push((Role::Seal, Box::new(seal)));
-    agents.push((Role::Tx, Box::new(tx)));
-    agents.extend(reply);
-    assert!(agents.iter().all(|(role, agent)| role.agent() == agent.name()));
+    let application = match embedding {
+        Some(embedding) => embedding.into_application(directory.clone(), origin, store_ports, &peers),
+        None => {
+            let store = StoreAgent::for_shard(directory.clone(), shard, stores, origin, store_ports, &peers);
+            Application::redis(store, clients)
+        }
+    };
+    let (rx, log) = (rx.checking(continuity), make_log(log, ends.log, directory.clone()));
+    let agents = Agents { rx, open, replica, mouth, log, seal, tx }.around(application);
     let (links, store) = (ends.links, store_told);
     Wired {
         agents,

@@ -5,6 +5,7 @@ mod bench;
 mod clients;
 mod clocks;
 mod demo;
+mod engine;
 mod faults;
 mod flood;
 mod full_disk;

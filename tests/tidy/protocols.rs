@@ -15,6 +15,8 @@ const MAY_NAME: &[&str] = &[
     "src/node/sizes.rs",
     // The attacks of `start --byzantine`.
     "src/node/liar.rs",
+    // The engine's public names of the protocols.
+    "src/node/engine/protocol.rs",
     // The simulator's command line.
     "src/cli/sim.rs",
 ];

@@ -79,7 +79,13 @@ fn operator_key(target: &Target<'_>, access: &AccessArgs, survey: &Survey) -> Re
 }
 
 impl Driver {
-    pub fn new(survey: &Survey, token: Token, operator: Option<SigningKey>, wait: Duration, output: Output) -> Driver {
+    pub fn new(
+        survey: &Survey,
+        token: Token,
+        operator: Option<SigningKey>,
+        wait: Duration,
+        output: Output,
+    ) -> Driver {
         let (addresses, nodes, needed) = (survey.addresses.clone(), survey.cluster.nodes, survey.needed);
         Driver { addresses, nodes, needed, token, operator, wait, output }
     }
@@ -285,9 +291,13 @@ impl From<ChangeError> for Failure {
     fn from(error: ChangeError) -> Failure {
         use ChangeError::*;
         let exit = match error {
-            KeysExist { .. } | Level { .. } | Overlaps { .. } | DroppedMeanwhile(_) | Contended | Leaving(_) | NodesChanged => {
-                Exit::ServerError
-            }
+            KeysExist { .. }
+            | Level { .. }
+            | Overlaps { .. }
+            | DroppedMeanwhile(_)
+            | Contended
+            | Leaving(_)
+            | NodesChanged => Exit::ServerError,
             _ => Exit::Usage,
         };
         Failure::new(exit, error.to_string())

@@ -72,14 +72,21 @@ impl Mover<'_> {
         if let Some((node, _)) = to {
             self.check_joiner(node, from)?;
         }
-        let request = Move { must_be_member: matches!(change, ClassChange::Promote(_)), ..self.request(Some(name), from, to) };
+        let request = Move {
+            must_be_member: matches!(change, ClassChange::Promote(_)),
+            ..self.request(Some(name), from, to)
+        };
         let catalog = self.run(&request)?;
         let class = catalog.active().find(|class| class.name == name);
         let placement = catalog.placement(class.ok_or_else(|| MoveError::NoSuchClass(name.into()))?);
         let Placement { hosts, current, .. } = &*placement;
-        let members = || hosts.iter().filter_map(|host| Some((host.node, current.role_of(host.node.position())?)));
+        let members =
+            || hosts.iter().filter_map(|host| Some((host.node, current.role_of(host.node.position())?)));
         let ids = |wanted: Option<MemberRole>| -> Vec<u32> {
-            members().filter(|(_, role)| wanted.is_none_or(|wanted| wanted == *role)).map(|(id, _)| id.get()).collect()
+            members()
+                .filter(|(_, role)| wanted.is_none_or(|wanted| wanted == *role))
+                .map(|(id, _)| id.get())
+                .collect()
         };
         let show = |(id, role): (MemberId, MemberRole)| match role {
             MemberRole::Voter => id.to_string(),
@@ -137,12 +144,14 @@ impl Mover<'_> {
     fn carry_out(&self, request: &Move, survey: Survey) -> Result<Catalog, Failure> {
         let operator = survey.is_signed.then(|| self.operator_key(&survey)).transpose()?;
         let driver = Driver::new(&survey, self.token.clone(), operator, self.wait, self.output);
-        let (mut catalog, mut rounds) = (driver.believe(survey.catalog)?, Rounds::new(self, &driver, request.from));
+        let (mut catalog, mut rounds) =
+            (driver.believe(survey.catalog)?, Rounds::new(self, &driver, request.from));
         for _ in 0..ATTEMPTS_MAX {
             let earlier = request.waits_for(&catalog)?;
             if !earlier.is_empty() {
                 driver.progress("finishing an earlier change of members first");
-                catalog = complete(&driver, &mut rounds, catalog, |class, _| earlier.contains(&class.first_group))?;
+                catalog =
+                    complete(&driver, &mut rounds, catalog, |class, _| earlier.contains(&class.first_group))?;
                 continue;
             }
             let next = request.begin(&catalog)?;
@@ -150,7 +159,9 @@ impl Mover<'_> {
             let has_won;
             (catalog, has_won) = driver.publish(&catalog, next)?;
             if has_won {
-                return complete(&driver, &mut rounds, catalog, |class, placement| request.concerns(class, placement));
+                return complete(&driver, &mut rounds, catalog, |class, placement| {
+                    request.concerns(class, placement)
+                });
             }
         }
         Err(contended())
@@ -185,7 +196,8 @@ fn complete(
         if classes.is_empty() {
             return Ok(catalog);
         }
-        let target = |(class, placement): &(&Class, &Placement)| (class.first_group, placement.goal().clone());
+        let target =
+            |(class, placement): &(&Class, &Placement)| (class.first_group, placement.goal().clone());
         let targets: Vec<(GroupId, Configuration)> = classes.iter().map(target).collect();
         catalog = match rounds.run(&catalog, &classes)? {
             Ended::Reached => driver.publish(&catalog, catalog.end_moves(&targets))?.0,
@@ -196,23 +208,33 @@ fn complete(
 }
 
 /// Waits for a node that is to host groups, and refuses a move that some class could not complete with the nodes that answer.
-fn check_quorums(rounds: &mut Rounds<'_>, request: &Move, before: &Catalog, next: &Catalog) -> Result<(), Failure> {
+fn check_quorums(
+    rounds: &mut Rounds<'_>,
+    request: &Move,
+    before: &Catalog,
+    next: &Catalog,
+) -> Result<(), Failure> {
     let classes = || next.moving().filter(|(class, placement)| request.concerns(class, placement));
     if classes().next().is_none() {
         return Ok(());
     }
     let joiner = request.to.map(|(node, _)| node);
-    let answering = rounds.answering(joiner.filter(|node| classes().any(|(_, placed)| placed.host(*node).is_some())))?;
+    let answering =
+        rounds.answering(joiner.filter(|node| classes().any(|(_, placed)| placed.host(*node).is_some())))?;
     for (class, placement) in classes() {
         let name = &class.name;
         let short = |configuration| shortage(class, configuration, answering);
         // Some groups of an interrupted move may have left the current members behind.
         if let Some(why) = short(&placement.current).filter(|_| before.placement(class).target.is_none()) {
-            let why = format!("the group {name:?} has no quorum: {why}; start its members, or drop it with its keys");
+            let why = format!(
+                "the group {name:?} has no quorum: {why}; start its members, or drop it with its keys"
+            );
             return Err(Failure::new(Exit::Unhealthy, why));
         }
         if let Some(why) = short(placement.goal()) {
-            let why = format!("the group {name:?} would lose its quorum: {why}; start or replace the other members first");
+            let why = format!(
+                "the group {name:?} would lose its quorum: {why}; start or replace the other members first"
+            );
             return Err(Failure::new(Exit::Unhealthy, why));
         }
     }
@@ -226,17 +248,20 @@ fn shortage(class: &Class, configuration: &Configuration, answering: NodeSet) ->
         true => Quorum::new(voters, configuration.faulty.into())?.strong(),
         false => voters / 2 + 1,
     };
-    (reachable < needed).then(|| format!("{reachable} of {voters} voters are reachable, and {needed} are needed"))
+    (reachable < needed)
+        .then(|| format!("{reachable} of {voters} voters are reachable, and {needed} are needed"))
 }
 
 fn contended() -> Failure {
-    let message = format!("other commands changed the catalog {ATTEMPTS_MAX} times during this one; repeat it");
+    let message =
+        format!("other commands changed the catalog {ATTEMPTS_MAX} times during this one; repeat it");
     Failure::new(Exit::ServerError, message)
 }
 
 impl From<MoveError> for Failure {
     fn from(error: MoveError) -> Failure {
-        let is_state = matches!(error, MoveError::Creating(_) | MoveError::StillHost { .. } | MoveError::TooLarge(_));
+        let is_state =
+            matches!(error, MoveError::Creating(_) | MoveError::StillHost { .. } | MoveError::TooLarge(_));
         Failure::new(if is_state { Exit::ServerError } else { Exit::Usage }, error.to_string())
     }
 }

@@ -38,10 +38,18 @@ pub(crate) fn change(
 fn wanted(ask: &MembersAsk, nodes: &Membership) -> Result<ClassChange, Failure> {
     let position = |id: &MemberId| plan::position_of(*id, nodes).map_err(usage);
     Ok(match ask {
-        MembersAsk::Add(AddArgs { id: Some(id), role, .. }) => ClassChange::Add(position(id)?, (*role).into()),
+        MembersAsk::Add(AddArgs { id: Some(id), role, .. }) => {
+            ClassChange::Add(position(id)?, (*role).into())
+        }
         MembersAsk::Promote(args) => ClassChange::Promote(position(&args.id)?),
         MembersAsk::Remove(args) => ClassChange::Remove(position(&args.id)?),
-        MembersAsk::Replace(ReplaceArgs { id, with: Some(with), .. }) => ClassChange::Replace(position(id)?, position(with)?),
-        _ => return Err(usage("with --group, name a node of the cluster: `add --id N`, or `replace --id N --with N`")),
+        MembersAsk::Replace(ReplaceArgs { id, with: Some(with), .. }) => {
+            ClassChange::Replace(position(id)?, position(with)?)
+        }
+        _ => {
+            return Err(usage(
+                "with --group, name a node of the cluster: `add --id N`, or `replace --id N --with N`",
+            ));
+        }
     })
 }

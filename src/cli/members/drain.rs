@@ -33,7 +33,13 @@ pub(crate) struct DrainArgs {
 }
 
 /// Runs the command on the node with this id, or else on the only one of `addresses`.
-pub(crate) fn run(args: &DrainArgs, id: Option<u32>, addresses: &[String], token: Token, output: Output) -> Result<(), Failure> {
+pub(crate) fn run(
+    args: &DrainArgs,
+    id: Option<u32>,
+    addresses: &[String],
+    token: Token,
+    output: Output,
+) -> Result<(), Failure> {
     let (id, address) = find(id, addresses)?;
     let client = Client::new(&address, PATIENCE, Some(token));
     if args.undo {
@@ -81,8 +87,13 @@ fn find(id: Option<u32>, addresses: &[String]) -> Result<(u32, String), Failure>
         (None, _) => Err(Failure::new(Exit::Usage, "name the node to drain with --id N")),
         (Some(id), _) => {
             let found = addresses.iter().find(|address| id_at(address).is_ok_and(|found| found == id));
-            let message = format!("node {id} does not answer at any of {}; `quorate ctl members` lists the nodes", addresses.join(", "));
-            found.map(|address| (id, address.clone())).ok_or_else(|| Failure::new(Exit::NoConnection, message))
+            let message = format!(
+                "node {id} does not answer at any of {}; `quorate ctl members` lists the nodes",
+                addresses.join(", ")
+            );
+            found
+                .map(|address| (id, address.clone()))
+                .ok_or_else(|| Failure::new(Exit::NoConnection, message))
         }
     }
 }

@@ -37,8 +37,12 @@ struct Change<'a> {
 pub(super) fn check_flags(how: &HowArgs, config: &Resolved) -> Result<(), Failure> {
     let title = config.group.protocol.title();
     let message = match (how.faulty, how.force) {
-        (Some(_), _) => format!("--f does not apply to the nodes of a {title} cluster; leave it out, or pass --group"),
-        (_, true) => format!("a {title} cluster never takes a change that would lose its quorum; leave out --force"),
+        (Some(_), _) => {
+            format!("--f does not apply to the nodes of a {title} cluster; leave it out, or pass --group")
+        }
+        (_, true) => {
+            format!("a {title} cluster never takes a change that would lose its quorum; leave out --force")
+        }
         _ => return Ok(()),
     };
     Err(Failure::new(Exit::Usage, message))
@@ -74,7 +78,8 @@ fn operator_key(config: &Resolved, file: &Path) -> Result<SigningKey, Failure> {
 
 /// Reaches the goal, and prints the result.
 pub(super) fn change(driver: &Driver, goal: Goal, newcomer: Option<&Newcomer>) -> Result<(), Failure> {
-    let is_running = newcomer.is_some_and(|new| nodes::ask(&new.member.admin, "/members", driver.config).is_some());
+    let is_running =
+        newcomer.is_some_and(|new| nodes::ask(&new.member.admin, "/members", driver.config).is_some());
     let will_vote = matches!(goal, Goal::Add { role: MemberRole::Voter | MemberRole::Witness, .. });
     // The leader can neither sign a promotion nor move other groups.
     let is_staged = will_vote && !is_running && driver.key.is_none() && driver.nodes.has_one_group();
@@ -87,14 +92,19 @@ pub(super) fn change(driver: &Driver, goal: Goal, newcomer: Option<&Newcomer>) -
             let role = now.role_of(id.position()).map_or("member", MemberRole::name);
             match newcomer.filter(|_| !is_running && now.learners.contains(id.position())) {
                 Some(new) if is_staged => {
-                    format!("node {id} is a learner, and is promoted when it has caught up; {}", new.how_to_start())
+                    format!(
+                        "node {id} is a learner, and is promoted when it has caught up; {}",
+                        new.how_to_start()
+                    )
                 }
                 Some(new) => format!("node {id} is a learner; {}", new.how_to_start()),
                 None => format!("node {id} is a {role}"),
             }
         }
         Goal::Remove(id) => format!("node {id} was removed; if it is running, it stops by itself"),
-        Goal::Replace { old, id, .. } => format!("node {id} has replaced node {old}, which stops by itself if it is running"),
+        Goal::Replace { old, id, .. } => {
+            format!("node {id} has replaced node {old}, which stops by itself if it is running")
+        }
     };
     print(&now, &outcome, driver.output);
     Ok(())
@@ -106,8 +116,18 @@ pub(super) fn mover(
     nodes: &Membership,
     work: impl FnOnce(&Mover) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
-    let (addresses, token, operator) = (&nodes::admins(nodes).collect::<Vec<_>>(), driver.token.clone(), driver.key.clone());
-    work(&Mover { addresses, config: driver.config, nodes, token, operator, faulty: None, wait: driver.wait, output: driver.output })
+    let (addresses, token, operator) =
+        (&nodes::admins(nodes).collect::<Vec<_>>(), driver.token.clone(), driver.key.clone());
+    work(&Mover {
+        addresses,
+        config: driver.config,
+        nodes,
+        token,
+        operator,
+        faulty: None,
+        wait: driver.wait,
+        output: driver.output,
+    })
 }
 
 impl Change<'_> {
@@ -126,14 +146,23 @@ impl Change<'_> {
         loop {
             match driver.client(&new.member.admin).post_body("/catalog/adopt?durable", &catalog.encode()) {
                 Ok(_) => return Ok(()),
-                Err(ClientError::Connect { .. } | ClientError::Refused { status: 503, .. }) if begun.elapsed() < driver.wait => (),
+                Err(ClientError::Connect { .. } | ClientError::Refused { status: 503, .. })
+                    if begun.elapsed() < driver.wait =>
+                {
+                    ()
+                }
                 Err(error) => {
-                    let message = format!("node {} must store the signed catalog before it is added: {error}", new.id);
+                    let message =
+                        format!("node {} must store the signed catalog before it is added: {error}", new.id);
                     return Err(Failure::new(Failure::from(error).exit, message));
                 }
             }
             if !std::mem::replace(&mut has_reported, true) {
-                driver.report(&format!("waiting until node {} has stored the signed catalog; {}", new.id, new.how_to_start()));
+                driver.report(&format!(
+                    "waiting until node {} has stored the signed catalog; {}",
+                    new.id,
+                    new.how_to_start()
+                ));
             }
             std::thread::sleep(PAUSE);
         }
@@ -175,7 +204,9 @@ impl Plan for Change<'_> {
 
     fn observe(&self, now: &Membership) -> Result<(), Failure> {
         // Only for a learner: a node does not vote until its log has reached the membership in this file.
-        let is_learner = |new: &&Newcomer| plan::has_joined(new.id, &new.member, now) && now.learners.contains(new.member.id);
+        let is_learner = |new: &&Newcomer| {
+            plan::has_joined(new.id, &new.member, now) && now.learners.contains(new.member.id)
+        };
         match self.newcomer.filter(is_learner) {
             Some(new) => write_charter(now, self.catalog.as_ref(), &new.charter),
             None => Ok(()),
@@ -189,8 +220,13 @@ impl Plan for Change<'_> {
 }
 
 /// Writes the file from which a new node starts. Epoch 0 is in its configuration.
-pub(crate) fn write_charter(membership: &Membership, catalog: Option<&Catalog>, path: &Path) -> Result<(), Failure> {
-    let charter = EpochCertificate { vote: Vote::default(), membership: membership.clone(), signatures: Vec::new() };
+pub(crate) fn write_charter(
+    membership: &Membership,
+    catalog: Option<&Catalog>,
+    path: &Path,
+) -> Result<(), Failure> {
+    let charter =
+        EpochCertificate { vote: Vote::default(), membership: membership.clone(), signatures: Vec::new() };
     let charters = Vec::from_iter((0 < membership.epoch).then_some(charter));
     if charters.is_empty() && catalog.is_none() {
         return Ok(());
@@ -204,7 +240,12 @@ fn ask_to_leave(driver: &Driver, id: MemberId, now: &Membership) {
     let (client, begun) = (driver.client(&member.admin), Instant::now());
     while begun.elapsed() < LEAVE_WITHIN {
         match client.post(&format!("/members/leave?id={id}")) {
-            Ok(reply) if serde_json::from_str(&reply.body).is_ok_and(|answer: Value| answer["connections"] != 0) => (),
+            Ok(reply)
+                if serde_json::from_str(&reply.body)
+                    .is_ok_and(|answer: Value| answer["connections"] != 0) =>
+            {
+                ()
+            }
             // It has not heard of its demotion yet.
             Err(ClientError::Refused { status: 503, .. }) => (),
             _ => return,
@@ -214,13 +255,21 @@ fn ask_to_leave(driver: &Driver, id: MemberId, now: &Membership) {
 }
 
 fn print(now: &Membership, outcome: &str, output: Output) {
-    let ids = |nodes: quorate_core::base::NodeSet| nodes.iter().map(|node| now.id_at(node).get()).collect::<Vec<_>>();
+    let ids = |nodes: quorate_core::base::NodeSet| {
+        nodes.iter().map(|node| now.id_at(node).get()).collect::<Vec<_>>()
+    };
     let name = |node| match now.role_of(node).filter(|role| *role != MemberRole::Voter) {
         Some(role) => format!("{} ({})", now.id_at(node), role.name()),
         None => now.id_at(node).to_string(),
     };
     output.print(
-        || format!("epoch {}: nodes {}\n{outcome}", now.epoch, now.nodes().iter().map(name).collect::<Vec<_>>().join(", ")),
+        || {
+            format!(
+                "epoch {}: nodes {}\n{outcome}",
+                now.epoch,
+                now.nodes().iter().map(name).collect::<Vec<_>>().join(", ")
+            )
+        },
         || {
             json!({"epoch": now.epoch, "f": 0, "members": ids(now.nodes()), "learners": ids(now.learners),
                    "witnesses": ids(now.witnesses), "retired": ids(now.retired), "outcome": outcome})
@@ -239,7 +288,10 @@ impl Plan for Countersign<'_> {
             _ if now.is_joint() => Step::Wait,
             _ if nodes::is_signed(now, self.config) => Step::Done,
             // The leader could not sign a promotion, so nothing stays staged.
-            _ => Step::Submit(Action::Admit, Box::new(now.change_to(Membership { staged: Default::default(), ..now.clone() }))),
+            _ => Step::Submit(
+                Action::Admit,
+                Box::new(now.change_to(Membership { staged: Default::default(), ..now.clone() })),
+            ),
         })
     }
     fn prepare(&self, _: &Driver, _: Action, now: &Membership) -> Result<String, Failure> {
@@ -258,17 +310,25 @@ pub(crate) fn sign_present(
     let Some(config) = config else {
         let is_unsigned = |address: &String| {
             let reply = Client::new(address, nodes::ANSWER_WITHIN, None).get("/members");
-            let answer: Value = reply.ok().and_then(|reply| serde_json::from_str(&reply.body).ok()).unwrap_or_default();
+            let answer: Value =
+                reply.ok().and_then(|reply| serde_json::from_str(&reply.body).ok()).unwrap_or_default();
             answer["needs_signature"] == false && answer["epoch"] != 0
         };
         let message = "the cluster's nodes have changed, and this change must sign them; pass --config FILE";
-        return if addresses.iter().any(is_unsigned) { Err(Failure::new(Exit::Usage, message)) } else { Ok(()) };
+        return if addresses.iter().any(is_unsigned) {
+            Err(Failure::new(Exit::Usage, message))
+        } else {
+            Ok(())
+        };
     };
     if !members::is_joint(config) {
         return Ok(());
     }
     let nodes = Nodes::find(config, addresses);
-    if nodes.needs_signature || nodes.membership.epoch == 0 || approval::is_signed(&nodes.membership, config.cluster.id, key.public()) {
+    if nodes.needs_signature
+        || nodes.membership.epoch == 0
+        || approval::is_signed(&nodes.membership, config.cluster.id, key.public())
+    {
         return Ok(());
     }
     let driver = Driver { config, nodes, token: token.clone(), key: Some(key.clone()), wait, output };

@@ -34,7 +34,8 @@ impl Nodes {
     /// Asks `seeds`, the members in the files of the node that `config` describes, and the members that they report.
     pub fn find(config: &Resolved, seeds: &[String]) -> Nodes {
         let charter = members::charters(config).ok().and_then(|mut charters| charters.pop());
-        let known = charter.map(|charter| charter.membership).into_iter().chain(stored::read(&config.node.dir));
+        let known =
+            charter.map(|charter| charter.membership).into_iter().chain(stored::read(&config.node.dir));
         let own = known.max_by_key(|known| known.epoch).unwrap_or_else(|| members::genesis(config));
         let mut nodes = Nodes { membership: own.clone(), needs_signature: false, answers: Vec::new(), own };
         let (mut asked, mut next) = (Vec::new(), seeds.to_vec());
@@ -97,7 +98,8 @@ impl Nodes {
         let addresses: Vec<String> = self.answers.iter().map(|(address, _)| address.clone()).collect();
         let decode = |(_, answer): (String, Value)| Catalog::decode(&from_hex(answer["catalog"].as_str()?)?);
         let catalogs = ask_all(&addresses, "/members?catalog", config).into_iter().filter_map(decode);
-        let is_valid = |catalog: &Catalog| catalog.cluster == config.cluster.id && catalog.is_signed_by(operator);
+        let is_valid =
+            |catalog: &Catalog| catalog.cluster == config.cluster.id && catalog.is_signed_by(operator);
         catalogs.filter(is_valid).max_by_key(|catalog| catalog.version)
     }
 }
@@ -109,7 +111,8 @@ pub(super) fn admins(membership: &Membership) -> impl Iterator<Item = String> {
 /// Whether the membership is the configured one, or the operator has signed it.
 pub(super) fn is_signed(membership: &Membership, config: &Resolved) -> bool {
     let cluster = &config.cluster;
-    membership.epoch == 0 || cluster.operator.is_some_and(|key| approval::is_signed(membership, cluster.id, key))
+    membership.epoch == 0
+        || cluster.operator.is_some_and(|key| approval::is_signed(membership, cluster.id, key))
 }
 
 pub(super) fn membership_in(answer: &Value, config: &Resolved) -> Option<Membership> {
@@ -132,6 +135,11 @@ pub(super) fn ask_all(addresses: &[String], path: &str, config: &Resolved) -> Ve
         let spawn = |address| scope.spawn(move || ask(address, path, config));
         let threads: Vec<_> = addresses.iter().map(String::as_str).map(spawn).collect();
         let answers = threads.into_iter().map(|thread| thread.join().ok().flatten());
-        addresses.iter().cloned().zip(answers).filter_map(|(address, answer)| Some((address, answer?))).collect()
+        addresses
+            .iter()
+            .cloned()
+            .zip(answers)
+            .filter_map(|(address, answer)| Some((address, answer?)))
+            .collect()
     })
 }

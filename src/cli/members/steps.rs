@@ -84,14 +84,17 @@ impl Driver<'_> {
                 Ok(membership) => return Ok(membership),
                 Err(pending) => pending,
             };
-            let is_restoring = Driver::newcomer(plan, &run).is_some_and(|f| f["state"] == "snapshot" && f["up"] == true);
+            let is_restoring =
+                Driver::newcomer(plan, &run).is_some_and(|f| f["state"] == "snapshot" && f["up"] == true);
             if before != (run.progress, run.prepared) || is_restoring {
                 progressed = Instant::now();
             }
             let since = refused.take().unwrap_or_else(Instant::now);
             let why = match pending {
                 Pending::Submitted => "the leader has not committed the step".into(),
-                Pending::Refused(why) if REFUSAL_AFTER <= since.elapsed() => return Err(Failure::new(Exit::Unhealthy, why)),
+                Pending::Refused(why) if REFUSAL_AFTER <= since.elapsed() => {
+                    return Err(Failure::new(Exit::Unhealthy, why));
+                }
                 Pending::Refused(why) => {
                     refused = Some(since);
                     why
@@ -163,10 +166,16 @@ impl Driver<'_> {
     fn find_leader(&self, previous: Option<Leader>) -> Option<Leader> {
         const PATH: &str = "/members/progress";
         let as_leader = |(address, answer): (String, Value)| {
-            let membership = membership_in(&answer, self.config).filter(|_| answer["leader"] == answer["node"])?;
-            (self.nodes.membership.epoch <= membership.epoch).then_some(Leader { address, membership, answer })
+            let membership =
+                membership_in(&answer, self.config).filter(|_| answer["leader"] == answer["node"])?;
+            (self.nodes.membership.epoch <= membership.epoch).then_some(Leader {
+                address,
+                membership,
+                answer,
+            })
         };
-        let mut addresses: Vec<String> = self.nodes.answers.iter().map(|(address, _)| address.clone()).collect();
+        let mut addresses: Vec<String> =
+            self.nodes.answers.iter().map(|(address, _)| address.clone()).collect();
         if let Some(Leader { address, membership, .. }) = previous {
             let answer = ask(&address, PATH, self.config);
             if let Some(leader) = answer.and_then(|answer| as_leader((address, answer))) {
@@ -178,9 +187,14 @@ impl Driver<'_> {
         // The leader may have started or joined since the search.
         let named = |(_, answer): &(String, Value)| {
             let (membership, leader) = (membership_in(answer, self.config)?, answer["leader"].as_u64()?);
-            membership.members.into_iter().find(|member| u64::from(member.id.0) == leader).map(|member| member.admin)
+            membership
+                .members
+                .into_iter()
+                .find(|member| u64::from(member.id.0) == leader)
+                .map(|member| member.admin)
         };
-        let others: Vec<String> = answers.iter().filter_map(named).filter(|admin| !addresses.contains(admin)).take(1).collect();
+        let others: Vec<String> =
+            answers.iter().filter_map(named).filter(|admin| !addresses.contains(admin)).take(1).collect();
         answers.extend(ask_all(&others, PATH, self.config));
         answers.into_iter().filter_map(as_leader).max_by_key(|leader| leader.answer["commit"].as_u64())
     }
@@ -199,11 +213,15 @@ impl Driver<'_> {
     /// The leader's view of the node that has to catch up.
     fn newcomer<'r>(plan: &dyn Plan, run: &'r Run) -> Option<&'r Value> {
         let (node, _) = plan.newcomer()?;
-        run.leader.as_ref()?.answer["followers"].as_array()?.iter().find(|follower| follower["node"] == node.0)
+        run.leader.as_ref()?.answer["followers"]
+            .as_array()?
+            .iter()
+            .find(|follower| follower["node"] == node.0)
     }
 
     fn catching_up(plan: &dyn Plan, run: &Run) -> Option<String> {
-        let (leader, (node, hint), follower) = (run.leader.as_ref()?, plan.newcomer()?, Driver::newcomer(plan, run)?);
+        let (leader, (node, hint), follower) =
+            (run.leader.as_ref()?, plan.newcomer()?, Driver::newcomer(plan, run)?);
         let (id, commit) = (leader.membership.id_at(node), &leader.answer["commit"]);
         leader.membership.learners.contains(node).then(|| match follower["state"].as_str() {
             _ if follower["up"] != true => format!("node {id} is not connected to the leader; {hint}"),

@@ -430,7 +430,9 @@ impl Change {
         };
         match class.state {
             ClassState::Dropping => Ok(Some((&class.prefix, true, false))),
-            _ if !self.defines(definition, class, &current.placement(class)) => Err(ChangeError::NameTaken(name.clone())),
+            _ if !self.defines(definition, class, &current.placement(class)) => {
+                Err(ChangeError::NameTaken(name.clone()))
+            }
             ClassState::Creating => Ok(Some((prefix, true, true))),
             ClassState::Active => Ok(None),
         }
@@ -439,7 +441,8 @@ impl Change {
     fn check_new(&self, current: &Catalog, definition: &Definition) -> Result<(), ChangeError> {
         check(current, definition, &self.cluster)?;
         if let Some(Nodes { version, ids, .. }) = &self.nodes {
-            let is_member = |id: &MemberId| definition.nodes.is_none_or(|nodes| nodes.contains(id.position()));
+            let is_member =
+                |id: &MemberId| definition.nodes.is_none_or(|nodes| nodes.contains(id.position()));
             if *version < current.nodes_changed {
                 return Err(ChangeError::NodesChanged);
             }

@@ -12,7 +12,9 @@
 //! text      length u8 · UTF-8                 optional   0 u8, or 1 u8 and the value
 //! ```
 
-use super::{CATALOG_BYTES_MAX, Catalog, Class, ClassState, Configuration, GROUPS_MAX, Host, Placement, SLOTS};
+use super::{
+    CATALOG_BYTES_MAX, Catalog, Class, ClassState, Configuration, GROUPS_MAX, Host, Placement, SLOTS,
+};
 use crate::base::{Digest, GROUP_ONE, GroupId, NodeId, NodeSet};
 use crate::crypto::{ClusterId, Keyring, Signature, SigningKey, VerifyingKey};
 use crate::protocol::ProtocolKind;
@@ -45,8 +47,16 @@ impl Catalog {
         let count = u16::from_le_bytes(array(bytes)?);
         let classes = (0..count).map(|_| Class::take(bytes)).collect::<Option<Vec<Class>>>()?;
         let (placements, departed, signature) = Default::default();
-        let mut catalog =
-            Catalog { cluster, version, next_group, classes, placements, departed, nodes_changed: 0, signature };
+        let mut catalog = Catalog {
+            cluster,
+            version,
+            next_group,
+            classes,
+            placements,
+            departed,
+            nodes_changed: 0,
+            signature,
+        };
         if magic == MAGIC_WITH_MOVES {
             catalog.take_moves(bytes)?;
         }
@@ -212,7 +222,9 @@ impl Configuration {
     fn put(&self, out: &mut Vec<u8>) {
         out.put_u64_le(self.epoch);
         out.put_u8(self.faulty);
-        [self.members, self.learners, self.witnesses, self.retired].iter().for_each(|set| out.put_u64_le(set.0));
+        [self.members, self.learners, self.witnesses, self.retired]
+            .iter()
+            .for_each(|set| out.put_u64_le(set.0));
         put_ids(out, &self.wide_ids);
         put_keys(out, &self.keys);
     }
@@ -223,8 +235,16 @@ impl Configuration {
         let (members, learners, witnesses, retired) = (set()?, set()?, set()?, set()?);
         let (wide_ids, keys) = (take_ids(bytes)?, take_keys(bytes)?);
         // An epoch shares a word with the view number, and the next epoch must exist.
-        (epoch < u32::MAX.into())
-            .then_some(Configuration { epoch, faulty, members, learners, witnesses, retired, wide_ids, keys })
+        (epoch < u32::MAX.into()).then_some(Configuration {
+            epoch,
+            faulty,
+            members,
+            learners,
+            witnesses,
+            retired,
+            wide_ids,
+            keys,
+        })
     }
 }
 

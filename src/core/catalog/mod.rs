@@ -162,8 +162,16 @@ impl Catalog {
     pub fn genesis(cluster: ClusterId, default: Class, definitions: &[Definition]) -> Catalog {
         let next_group = GroupId(GROUP_ONE.0 + default.partitions);
         let (classes, placements, departed, signature) = Default::default();
-        let mut catalog =
-            Catalog { cluster, version: 0, next_group, classes, placements, departed, nodes_changed: 0, signature };
+        let mut catalog = Catalog {
+            cluster,
+            version: 0,
+            next_group,
+            classes,
+            placements,
+            departed,
+            nodes_changed: 0,
+            signature,
+        };
         catalog.classes.push(Class { keys: keys_for(default.protocol, &default.keys), ..default.clone() });
         for definition in definitions {
             catalog.push(definition, &default, ClassState::Active);

@@ -53,7 +53,9 @@ pub enum MoveError {
     Fixed { class: String, protocol: &'static str },
     #[error("node {node} is not a member of the group {class:?}, whose members are {}; name one of them", list(*.members))]
     NotMember { class: String, node: MemberId, members: NodeSet },
-    #[error("node {node} is a {role} of the group {class:?}; remove it from the group before it gets another role")]
+    #[error(
+        "node {node} is a {role} of the group {class:?}; remove it from the group before it gets another role"
+    )]
     OtherRole { class: String, node: MemberId, role: &'static str },
     #[error("node {0} is leaving the cluster, so it cannot join a group; choose another node")]
     Departed(MemberId),
@@ -85,7 +87,9 @@ pub enum MoveError {
     Key { class: String, node: NodeId },
     #[error("the catalog would have {0} bytes, above the limit of {CATALOG_BYTES_MAX}; drop a group first")]
     TooLarge(usize),
-    #[error("version {0} of the catalog is too high to give a new member an id; restore the data into a new cluster")]
+    #[error(
+        "version {0} of the catalog is too high to give a new member an id; restore the data into a new cluster"
+    )]
     Exhausted(u64),
 }
 
@@ -137,10 +141,17 @@ impl Move {
         let ((node, _), (position, key)) = self.to.zip(self.key)?;
         let has_other_key = |class: &Class| {
             let placement = catalog.placement(class);
-            placement.current.key_of(position).is_some_and(|listed| listed != key) && placement.host(node).is_none()
+            placement.current.key_of(position).is_some_and(|listed| listed != key)
+                && placement.host(node).is_none()
         };
         let is_needed = 0 < node.generation() && self.classes(catalog).ok()?.into_iter().any(has_other_key);
-        is_needed.then(|| Move { class: self.class.clone(), vacates: true, key: self.key, nodes: self.nodes, ..Move::default() })
+        is_needed.then(|| Move {
+            class: self.class.clone(),
+            vacates: true,
+            key: self.key,
+            nodes: self.nodes,
+            ..Move::default()
+        })
     }
 
     /// Whether a moving class must reach its target for this move to be complete.
@@ -212,16 +223,21 @@ impl Move {
             goal.remove(position);
         }
         let joins = match (self.to, replaced) {
-            (Some((node, _)), Some((_, role))) if role_of(node) != Some(MemberRole::Voter) => Some((node, role)),
+            (Some((node, _)), Some((_, role))) if role_of(node) != Some(MemberRole::Voter) => {
+                Some((node, role))
+            }
             (Some(joins), None) if is_chosen && self.from.is_none() => Some(joins),
             _ => None,
         };
-        let not_member = |node| MoveError::NotMember { class: class.name.clone(), node, members: before.goal().members };
+        let not_member =
+            |node| MoveError::NotMember { class: class.name.clone(), node, members: before.goal().members };
         if let Some((node, role)) = joins {
             match role_of(node) {
                 None if self.must_be_member => return Err(not_member(node)),
                 None => hosts.push(goal.add(class, before, (node, role), version)?),
-                Some(MemberRole::Learner) if role == MemberRole::Voter => goal.learners.remove(node.position()),
+                Some(MemberRole::Learner) if role == MemberRole::Voter => {
+                    goal.learners.remove(node.position())
+                }
                 Some(held) if held == role => (),
                 Some(held) => {
                     return Err(MoveError::OtherRole { class: class.name.clone(), node, role: held.name() });
@@ -230,14 +246,17 @@ impl Move {
         }
         // A repeated command finds the node gone, and its successor there.
         if let Some(node) = self.from.filter(|_| self.class.is_some() && replaced.is_none())
-            && !(goal.retired.contains(node.position()) && self.to.is_none_or(|(to, _)| role_of(to).is_some()))
+            && !(goal.retired.contains(node.position())
+                && self.to.is_none_or(|(to, _)| role_of(to).is_some()))
         {
             return Err(not_member(node));
         }
         if class.protocol.capabilities().is_byzantine() {
             goal.faulty = self.faulty.filter(|_| is_chosen).unwrap_or(goal.faulty);
             match self.key {
-                Some((node, key)) if self.vacates => goal.keys.retain(|listed| listed.0 != node || listed.1 == key),
+                Some((node, key)) if self.vacates => {
+                    goal.keys.retain(|listed| listed.0 != node || listed.1 == key)
+                }
                 Some((node, key)) => goal.set_key(node, key),
                 None => (),
             }
@@ -274,7 +293,11 @@ impl Configuration {
             return Err(MoveError::StillHost { class: name(), node: host.node });
         }
         if role != MemberRole::Voter && class.is_changed_by_signature() {
-            return Err(MoveError::Role { class: name(), protocol: class.protocol.name(), role: role.name() });
+            return Err(MoveError::Role {
+                class: name(),
+                protocol: class.protocol.name(),
+                role: role.name(),
+            });
         }
         let member = u32::try_from(version).ok().and_then(|generation| MemberId::at(position, generation));
         let member = member.ok_or(MoveError::Exhausted(version))?;
@@ -311,7 +334,9 @@ impl Configuration {
             Err(MoveError::Witnesses { class: name, data, witnesses })
         } else if self.members.len() <= 3 * usize::from(self.faulty) {
             Err(MoveError::TooFewMembers { class: name, count: self.members.len(), faulty: self.faulty })
-        } else if let Some(node) = signers.iter().find(|node| capabilities.is_byzantine() && !has_own_key(node)) {
+        } else if let Some(node) =
+            signers.iter().find(|node| capabilities.is_byzantine() && !has_own_key(node))
+        {
             Err(MoveError::Key { class: name, node })
         } else {
             Ok(())

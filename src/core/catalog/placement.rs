@@ -65,7 +65,10 @@ impl Placement {
     pub(super) fn initial(class: &Class, nodes: &[MemberId]) -> Placement {
         let host = |position| {
             let member = MemberId::at(position, 0).expect("members have valid positions");
-            Host { node: nodes.iter().copied().find(|id| id.position() == position).unwrap_or(member), member }
+            Host {
+                node: nodes.iter().copied().find(|id| id.position() == position).unwrap_or(member),
+                member,
+            }
         };
         let hosts = class.members.iter().map(host).collect();
         Placement { hosts, current: Configuration::initial(class), target: None }
@@ -86,7 +89,8 @@ impl Placement {
 
     pub(super) fn is_valid(&self, class: &Class) -> bool {
         let is_hosted = |configuration: &Configuration| {
-            let is_host = |position| self.hosts.iter().any(|host| host.member == configuration.id_at(position));
+            let is_host =
+                |position| self.hosts.iter().any(|host| host.member == configuration.id_at(position));
             configuration.is_valid(class) && configuration.members.iter().all(is_host)
         };
         self.hosts.is_sorted_by(|a, b| a.node.position() < b.node.position())

@@ -70,6 +70,12 @@ impl<M: StateMachine> Applier<M> {
         self
     }
 
+    /// Puts another machine in the place of this one. It must have the same replicated state.
+    pub fn map_machine<N>(self, map: impl FnOnce(M) -> N) -> Applier<N> {
+        let Applier { group, machine, sessions, genesis, level, applied, term, now, digesting } = self;
+        Applier { group, machine: map(machine), sessions, genesis, level, applied, term, now, digesting }
+    }
+
     /// The group whose entries are applied.
     pub fn group(&self) -> GroupId {
         self.group

@@ -439,7 +439,8 @@ impl Members {
     pub fn taken_over_after(&self, slot: Slot) -> NodeSet {
         match (&self.now, &self.next) {
             (_, Some((boundary, next))) if *boundary == slot && next.has_nodes_as_clients() => {
-                let has_key = |node: &NodeId| next.clients.iter().any(|client| client.id == client_position(*node));
+                let has_key =
+                    |node: &NodeId| next.clients.iter().any(|client| client.id == client_position(*node));
                 (1..IDS).map(NodeId).filter(|node| !has_key(node)).collect::<NodeSet>().without(next.nodes())
             }
             (Some((_, now)), Some((boundary, next))) if *boundary == slot => {

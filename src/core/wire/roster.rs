@@ -54,7 +54,8 @@ impl Roll {
     }
     /// With whom a node may have links, by which keys, and where it is to dial. Native clients dial themselves.
     pub fn linked(&self) -> impl Iterator<Item = (NodeId, PublicKey, String)> {
-        let members = self.membership.members.iter().chain(&self.guests).map(|m| (m.id, m.key, m.peer.clone()));
+        let members =
+            self.membership.members.iter().chain(&self.guests).map(|m| (m.id, m.key, m.peer.clone()));
         members.chain(self.membership.clients.iter().map(|client| (client.id, client.key, String::new())))
     }
     /// Whether `node` is a member or a guest.

@@ -22,7 +22,8 @@ pub(super) fn show(context: &Context, request: &Request) -> Response {
     let membership = &roll.membership;
     let directory = context.probe.groups().map(|access| &access.directory);
     let operator = directory.filter(|directory| members::is_joint(directory.config()));
-    let operator = operator.map_or(membership.operator, |directory| directory.config().cluster.operator.unwrap_or_default());
+    let operator = operator
+        .map_or(membership.operator, |directory| directory.config().cluster.operator.unwrap_or_default());
     let catalog = directory.map(|directory| directory.latest().catalog.clone());
     let member = |m: &Member| -> Value {
         json!({"id": membership.id_at(m.id).get(), "position": m.id.0, "peer": m.peer, "client": m.client, "admin": m.admin,
@@ -82,10 +83,18 @@ pub(super) async fn amend(context: &Context, request: &Request) -> Response {
 /// One step of a change by joint consensus. Status 503 says that it may succeed shortly.
 async fn reconfigure(context: &Context, batch: Batch, is_dry_run: bool) -> Response {
     let epoch = batch.origin.boot;
-    let question = |give: Give<_>| Question::Reconfigure { batch, is_dry_run, answer: Box::new(|result| give.give(result)) };
+    let question = |give: Give<_>| Question::Reconfigure {
+        batch,
+        is_dry_run,
+        answer: Box::new(|result| give.give(result)),
+    };
     match query(context, 0, question).await {
-        Ok(Ok(())) if is_dry_run => Response::json(200, &json!({ "outcome": "the request would be accepted" })),
-        Ok(Ok(())) => Response::json(202, &json!({ "outcome": format!("the request for epoch {epoch} was submitted") })),
+        Ok(Ok(())) if is_dry_run => {
+            Response::json(200, &json!({ "outcome": "the request would be accepted" }))
+        }
+        Ok(Ok(())) => {
+            Response::json(202, &json!({ "outcome": format!("the request for epoch {epoch} was submitted") }))
+        }
         Ok(Err(rejected)) => error(if rejected.is_transient { 503 } else { 409 }, &rejected.why),
         Err(refusal) => refusal,
     }
@@ -144,7 +153,11 @@ pub(super) async fn drain(context: &Context, request: &Request) -> Response {
 }
 
 /// Asks the replica agent of a shard, and waits a bounded time.
-async fn query<T>(context: &Context, shard: u8, question: impl FnOnce(Give<T>) -> Question) -> Result<T, Response> {
+async fn query<T>(
+    context: &Context,
+    shard: u8,
+    question: impl FnOnce(Give<T>) -> Question,
+) -> Result<T, Response> {
     let (give, take) = once();
     context.probe.question(shard, question(give));
     let answer = glommio::timer::timeout(context.probe_wait, async move { Ok(take.await) }).await;

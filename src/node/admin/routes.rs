@@ -72,13 +72,16 @@ pub async fn answer(context: &Context, request: &Request) -> Response {
             Err(refusal) => refusal,
         },
         (SURVEY_PATH | CAPTURE_PATH, false) => Response::text(405, "use POST\n"),
-        ("/leader/transfer" | "/members" | "/members/leave" | "/drain" | "/keys/next" | "/feature-level", true) => {
-            match allowed(context, request) {
-                Ok(()) => change(context, request).await,
-                Err(refusal) => refusal,
-            }
+        (
+            "/leader/transfer" | "/members" | "/members/leave" | "/drain" | "/keys/next" | "/feature-level",
+            true,
+        ) => match allowed(context, request) {
+            Ok(()) => change(context, request).await,
+            Err(refusal) => refusal,
+        },
+        ("/leader/transfer" | "/members/leave" | "/drain" | "/keys/next" | "/feature-level", false) => {
+            Response::text(405, "use POST\n")
         }
-        ("/leader/transfer" | "/members/leave" | "/drain" | "/keys/next" | "/feature-level", false) => Response::text(405, "use POST\n"),
         (
             "/" | "/metrics" | "/metrics.json" | "/livez" | "/readyz" | "/statusz" | "/evidence"
             | "/charters" | "/members/progress",

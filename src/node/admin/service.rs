@@ -122,7 +122,7 @@ fn explain(error: GlommioError<()>) -> ServiceError {
 pub struct Service {
     address: SocketAddr,
     stop: Arc<Stop>,
-    thread: JoinHandle<()>,
+    thread: Option<JoinHandle<()>>,
 }
 
 #[derive(Default)]
@@ -139,12 +139,12 @@ impl Service {
         keeper: Option<Keeper>,
         events: EventSink,
     ) -> Result<Service, ServiceError> {
-        Service::start_for_shards(options, context, keeper.into_iter().collect(), events)
+        Service::start_for_shards(Some(options), context, keeper.into_iter().collect(), events)
     }
 
-    /// Like `start`, with one snapshot manager for each shard.
+    /// Like `start`, with one snapshot manager for each shard. Without `options` it does not listen, and its port is 0.
     pub(crate) fn start_for_shards(
-        options: ServiceOptions,
+        options: Option<ServiceOptions>,
         context: Context,
         keepers: Vec<Keeper>,
         events: EventSink,
@@ -157,7 +157,7 @@ impl Service {
             .spawn(move || run(options, context, keepers, events, &of_thread, &started))
             .map_err(|error| ServiceError::Other(error.to_string()))?;
         match listening.recv() {
-            Ok(Ok(address)) => Ok(Service { address, stop, thread }),
+            Ok(Ok(address)) => Ok(Service { address, stop, thread: Some(thread) }),
             Ok(Err(error)) => Err(error),
             Err(_) => Err(ServiceError::Other("its thread exited".to_string())),
         }
@@ -169,16 +169,25 @@ impl Service {
     }
 
     /// Ends it. What the keeper was writing is swept at the next start.
-    pub fn stop(self) {
+    pub fn stop(mut self) {
+        self.end();
+    }
+
+    /// Whether the thread has ended by itself, which only a panic makes it do.
+    pub(crate) fn has_ended(&self) -> bool {
+        self.thread.as_ref().is_none_or(JoinHandle::is_finished)
+    }
+
+    pub(crate) fn end(&mut self) {
         self.stop.wanted.store(true, Ordering::SeqCst);
         self.stop.bell.ring();
         // The node goes down anyway; a panic of the thread has been told by the panic hook.
-        let _ = self.thread.join();
+        let _ = self.thread.take().map(JoinHandle::join);
     }
 }
 
 fn run(
-    options: ServiceOptions,
+    options: Option<ServiceOptions>,
     mut context: Context,
     keepers: Vec<Keeper>,
     events: EventSink,
@@ -195,14 +204,15 @@ fn run(
         Err(error) => return drop(started.send(Err(error))),
     };
     executor.run(async move {
-        let bound = listen(options.address).and_then(|listener| Ok((listener.local_addr()?, listener)));
-        let (address, listener) = match bound {
-            Ok(bound) => bound,
-            Err(error) => {
-                let error = ServiceError::Bind { address: options.address, error };
-                return drop(started.send(Err(error)));
-            }
+        let bind = |ServiceOptions { address, limits }| {
+            let bound = listen(address).and_then(|listener| Ok((listener.local_addr()?, (listener, limits))));
+            bound.map_err(|error| ServiceError::Bind { address, error })
         };
+        let (address, endpoint) = match options.map(bind).transpose() {
+            Ok(bound) => bound.unzip(),
+            Err(error) => return drop(started.send(Err(error))),
+        };
+        let address = address.unwrap_or(SocketAddr::from(([127, 0, 0, 1], 0)));
         let counts = Arc::new(Counts::default());
         context.own.push(counts.clone());
         context.own.push(Arc::new(EventCounts(events.clone())));
@@ -213,7 +223,9 @@ fn run(
         }
         let context = Rc::new(context);
         glommio::spawn_local(watch(context.clone(), bells, events)).detach();
-        glommio::spawn_local(serve(listener, context, counts, options.limits)).detach();
+        if let Some((listener, limits)) = endpoint {
+            glommio::spawn_local(serve(listener, context, counts, limits)).detach();
+        }
         // Whoever waits for the start may be gone; then so is the wish for a service.
         if started.send(Ok(address)).is_err() {
             return;

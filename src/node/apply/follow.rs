@@ -5,7 +5,7 @@ use super::hosted::{Hosted, RECLAIMED_PER_TURN};
 use super::intake::refusal;
 use super::replies::{GroupReplies, Losses};
 use super::shared::Shared;
-use super::{ApplyAgent, Observable, Ports};
+use super::{ApplyAgent, Observable, Ports, StoreStatus};
 use crate::groups::{Directory, Group, Groups};
 use quorate_core::base::{GROUP_ONE, GroupId, NodeId, Origin};
 use quorate_core::limits::is_client;
@@ -53,6 +53,21 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Follower<M, S> {
         let Some(seen) = &mut self.losses_seen else { return false };
         let sum = self.losses.values().map(|lost| lost.get()).sum();
         std::mem::replace(seen, sum) != sum
+    }
+}
+
+impl<M: Observable<Status = StoreStatus>> ApplyAgent<M> {
+    /// The agent of a node with one shard. A group without a state in `states` starts from `empty`.
+    pub(crate) fn with_states(
+        directory: Directory,
+        states: Vec<Applier<M>>,
+        empty: fn(&Group) -> Applier<M>,
+        own: Origin,
+        ports: Ports,
+        peers: &BTreeMap<NodeId, PeerNumbers>,
+    ) -> Self {
+        let factory = Factory { state: empty, status: |group| group.store.clone() };
+        Self::following((directory, 0), (states, factory), own, ports, peers)
     }
 }
 

@@ -88,7 +88,8 @@ pub fn boot_shard(
     if is_last {
         known.superblock.recovered(driver, &config.node.dir)?;
     }
-    let (groups, mut found) = (directory.recover_shard(&replay.dropped), files.survey_groups().map_err(unreadable)?);
+    let (groups, mut found) =
+        (directory.recover_shard(&replay.dropped), files.survey_groups().map_err(unreadable)?);
     let (now, replicas) = (driver.now(), Replicas::new(config.cluster.id, known.origin, secrets));
     let mut loader = Loader { known, replicas, now, entropy, files, snapshots: vec![], passed_over: vec![] };
     let (mut recovered, mut keep) = (Vec::new(), BTreeMap::new());
@@ -102,7 +103,8 @@ pub fn boot_shard(
     let Loader { snapshots, passed_over, .. } = loader;
     let is_here = |group: &GroupId| shard_of(*group, config.cluster.shards) == shard;
     replay.dropped.extend(replay.recoveries.into_keys().chain(found.into_keys().filter(is_here)));
-    let leftovers: Vec<GroupId> = replay.dropped.into_iter().filter(|group| groups.has_left(*group)).collect();
+    let leftovers: Vec<GroupId> =
+        replay.dropped.into_iter().filter(|group| groups.has_left(*group)).collect();
     keep.extend(leftovers.iter().map(|group| (*group, Some(KEEP_NONE))));
     known.oldest_snapshots.append(&mut keep);
     if is_last {
@@ -165,6 +167,9 @@ fn replay_log<'a>(
     let mut replay = Replay { directory, shard, groups: directory.latest(), version: 0, recoveries, dropped };
     let (mut outcome, mut history) = (Ok(()), superblock.history_of(shard));
     let log = Log::recover_after(driver, options, Some(&mut history), &mut |stored| {
+        if let Some(observer) = &mut known.observer {
+            Record::load(&stored).iter().for_each(observer);
+        }
         if outcome.is_ok() {
             outcome = replay.record(&stored);
         }
@@ -201,7 +206,9 @@ impl Replay<'_> {
                             *recovery = Err(hole.into());
                         }
                     }
-                    None if self.groups.has_left(id) && shard_of(id, shards) == self.shard => drop(self.dropped.insert(id)),
+                    None if self.groups.has_left(id) && shard_of(id, shards) == self.shard => {
+                        drop(self.dropped.insert(id))
+                    }
                     None => return Err(RunError::UnknownGroup { shard: self.shard, group: id }),
                 }
             }

@@ -222,15 +222,24 @@ fn build(
         for id in class.groups() {
             let known = previous.and_then(|(groups, routes)| groups.all.get(&id).zip(routes.groups.get(&id)));
             let before = known.map(|(group, _)| &**group);
-            if before.is_some_and(|group| group.replica.is_some() && group.replica != wanted && group.shard < recovered) {
+            if before.is_some_and(|group| {
+                group.replica.is_some() && group.replica != wanted && group.shard < recovered
+            }) {
                 retiring.insert(id);
             }
             let replica = wanted.filter(|_| id != GROUP_ONE && !retiring.contains(&id));
-            let is_same = |group: &Group| id == GROUP_ONE || (group.replica == replica && group.placement == placement);
+            let is_same =
+                |group: &Group| id == GROUP_ONE || (group.replica == replica && group.placement == placement);
             let (group, view) = match known.filter(|(group, _)| is_same(group)) {
                 Some((group, view)) => (group.clone(), view.clone()),
                 None => {
-                    let group = Group::new(id, (class.clone(), placement.clone()), replica, before, (config.clone(), sizes));
+                    let group = Group::new(
+                        id,
+                        (class.clone(), placement.clone()),
+                        replica,
+                        before,
+                        (config.clone(), sizes),
+                    );
                     let view = group.view();
                     (Arc::new(group), Arc::new(view))
                 }

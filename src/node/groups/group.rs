@@ -76,7 +76,9 @@ impl Group {
         let kept = previous.filter(|group| group.replica == replica);
         let told = match kept {
             Some(group) => group.told.clone(),
-            None if id == GROUP_ONE => Told::of(members::possible_peers(&config).filter(|peer| !is_client(*peer))),
+            None if id == GROUP_ONE => {
+                Told::of(members::possible_peers(&config).filter(|peer| !is_client(*peer)))
+            }
             None if is_member => Told::default(),
             None => Told { leader: forwarded.leader.clone(), ..Told::default() },
         };
@@ -246,7 +248,14 @@ impl Group {
         }
         let Forwarded { longest_string, largest_record, is_ready: loaded, .. } = self.forwarded.clone();
         let extent = Extent { longest_string, largest_record, ..Extent::default() };
-        GroupView { is_member: false, extent, keys: Number::default(), expiring: Number::default(), loaded, ..view }
+        GroupView {
+            is_member: false,
+            extent,
+            keys: Number::default(),
+            expiring: Number::default(),
+            loaded,
+            ..view
+        }
     }
 }
 

@@ -55,7 +55,9 @@ mod tests {
             now.change_to(Membership { learners: [NodeId(3)].into_iter().collect(), ..now.clone() });
         assert!(!is_signed(&joint, cluster, key.public()));
         sign(&mut joint, cluster, &key);
-        assert!(is_signed(&joint, cluster, key.public()) && is_signed(&joint.target(), cluster, key.public()));
+        assert!(
+            is_signed(&joint, cluster, key.public()) && is_signed(&joint.target(), cluster, key.public())
+        );
         assert!(!is_signed(&joint, ClusterId([3; 16]), key.public()));
         assert!(!is_signed(&joint, cluster, SigningKey::from_entropy([9; 32]).public()));
         let changes: [fn(&mut Membership); 4] = [

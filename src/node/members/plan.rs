@@ -117,7 +117,12 @@ pub fn next_step(goal: &Goal, now: &Membership) -> Result<Step, String> {
     Ok(action.map_or(Step::Done, |action| Step::Submit(action, Box::new(now.change_to(next)))))
 }
 
-fn add(next: &mut Membership, id: MemberId, member: &Member, role: MemberRole) -> Result<Option<Action>, String> {
+fn add(
+    next: &mut Membership,
+    id: MemberId,
+    member: &Member,
+    role: MemberRole,
+) -> Result<Option<Action>, String> {
     let (node, is_witness) = (id.position(), role == MemberRole::Witness);
     if !has_joined(id, member, next) {
         let (witnesses, data) = (next.witnesses.len(), next.voters().without(next.witnesses).len());
@@ -159,7 +164,12 @@ fn remove(next: &mut Membership, node: NodeId) -> Action {
     Action::Retire
 }
 
-fn replace(next: &mut Membership, old: MemberId, id: MemberId, member: &Member) -> Result<Option<Action>, String> {
+fn replace(
+    next: &mut Membership,
+    old: MemberId,
+    id: MemberId,
+    member: &Member,
+) -> Result<Option<Action>, String> {
     if old == id {
         return Err(format!("node {id} cannot replace itself; run `quorate init --join` with an unused id"));
     }
@@ -284,7 +294,10 @@ mod tests {
             assert_eq!((&reach(&goal, &mut now)[..], &*roles(&now)), (actions, after), "{goal:?}");
             assert_eq!(next_step(&goal, &now), Ok(Step::Done));
         }
-        assert_eq!([1, 3, 64, 7, 66].map(|number| has_left(id(number), &now)), [true, true, false, false, false]);
+        assert_eq!(
+            [1, 3, 64, 7, 66].map(|number| has_left(id(number), &now)),
+            [true, true, false, false, false]
+        );
     }
 
     #[test]
@@ -292,7 +305,8 @@ mod tests {
         let mut now = cluster(3);
         reach(&Goal::Remove(id(3)), &mut now);
         reach(&add(4, MemberRole::Witness), &mut now);
-        let other_key = Goal::Add { id: id(2), member: Member { id: NodeId(2), ..member(9) }, role: MemberRole::Voter };
+        let other_key =
+            Goal::Add { id: id(2), member: Member { id: NodeId(2), ..member(9) }, role: MemberRole::Voter };
         for (goal, part) in [
             (add(3, MemberRole::Voter), "ids cannot be reused; run `quorate init --join` with --id 5"),
             (other_key, "node 2 is already a member"),

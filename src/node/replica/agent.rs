@@ -123,6 +123,14 @@ pub type Probe = Box<dyn FnOnce() + std::marker::Send>;
 /// Hears what became of a transfer, or of an amendment.
 pub type Verdict = Box<dyn FnOnce(Result<String, String>) + std::marker::Send>;
 
+/// Lets a program that embeds the node observe the replica and deliver messages to it.
+pub(crate) trait Tap: std::marker::Send {
+    /// Sees the effects of each burst before other agents do.
+    fn observe(&mut self, effects: &Effects);
+    /// The next message to take as a peer's.
+    fn next_message(&mut self, now: Instant) -> Option<Opened>;
+}
+
 /// The ends of the rings and channels that meet in this agent.
 pub struct Ports {
     /// Verified messages from `auth::open`.
@@ -273,6 +281,7 @@ pub struct ReplicaAgent<E> {
     /// A replica that runs without a node has none.
     monitor: Option<Monitor>,
     clock_guard: Option<ClockGuard>,
+    tap: Option<Box<dyn Tap>>,
     failure: Option<String>,
 }
 
@@ -327,8 +336,13 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             faults: Vec::new(),
             monitor: None,
             clock_guard: None,
+            tap: None,
             failure: None,
         }
+    }
+
+    pub(crate) fn tapped(self, tap: Option<Box<dyn Tap>>) -> ReplicaAgent<E> {
+        ReplicaAgent { tap, ..self }
     }
 
     /// Takes in the numbers that have moved. Returns how many.
@@ -388,7 +402,8 @@ impl<E: Lead + Send> ReplicaAgent<E> {
     fn take(&mut self, now: Instant, wall: Stamp, fresh: impl Fn() -> Instant) -> usize {
         let mut count = 0;
         for _ in 0..BURST_MAX {
-            let Some(opened) = self.ports.opened.pop() else { break };
+            let opened = self.ports.opened.pop().or_else(|| self.tap.as_mut()?.next_message(now));
+            let Some(opened) = opened else { break };
             self.receive(now, wall, opened);
             self.counts.messages_in += 1;
             count += 1;
@@ -481,6 +496,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             if let Some(hosting) = &mut self.hosting {
                 hosting.remotes.settle(now, self.linked, &self.shard, &mut self.effects);
             }
+            self.tap.iter_mut().for_each(|tap| tap.observe(&self.effects));
             self.hand_over();
             self.publish(now);
             // Whoever ends in order waits for the log after all.

@@ -103,7 +103,13 @@ impl Remotes {
         }
     }
 
-    pub fn settle<E: Lead>(&mut self, now: Instant, linked: NodeSet, shard: &Shard<E>, effects: &mut Effects) {
+    pub fn settle<E: Lead>(
+        &mut self,
+        now: Instant,
+        linked: NodeSet,
+        shard: &Shard<E>,
+        effects: &mut Effects,
+    ) {
         self.touched.extend(std::iter::from_fn(|| self.deadlines.pop_due(now)));
         self.touched.sort_unstable();
         self.touched.dedup();
@@ -147,12 +153,7 @@ impl Remotes {
     }
 }
 
-fn connect(
-    group: &Group,
-    origin: Origin,
-    options: route::Options,
-    keys: &[SigningKey],
-) -> Remote {
+fn connect(group: &Group, origin: Origin, options: route::Options, keys: &[SigningKey]) -> Remote {
     let (class, hosts) = (&group.class, group.placement.positions());
     let first = group.preferred_leader().or(hosts.iter().next()).expect("a class has hosts");
     if !class.protocol.capabilities().is_byzantine() {

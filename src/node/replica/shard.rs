@@ -461,8 +461,11 @@ impl<E: Lead> Shard<E> {
         self.seats.values_mut().for_each(|seat| seat.engine.set_eligible(is_eligible));
         self.touched.extend(self.seats.keys());
         // Where leadership rotates, the core has no notion of eligibility.
-        let hand_over = |core: &E| if core.heir().is_some() { Input::Transfer { to: None } } else { Input::Wake };
-        self.step_all(now, |_, seat| (!is_eligible && seat.engine.is_leader()).then(|| hand_over(&seat.engine)));
+        let hand_over =
+            |core: &E| if core.heir().is_some() { Input::Transfer { to: None } } else { Input::Wake };
+        self.step_all(now, |_, seat| {
+            (!is_eligible && seat.engine.is_leader()).then(|| hand_over(&seat.engine))
+        });
     }
 
     /// An operator wishes that another replica leads the group: `to`, or whoever is furthest.

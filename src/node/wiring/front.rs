@@ -47,6 +47,24 @@ pub(super) struct FrontEnds {
     pub refusals: Producer<Answer>,
 }
 
+/// The ends of the rings that the agents of the client port hold.
+pub(crate) struct ClientEnds {
+    pub demands: Producer<Demand>,
+    pub answers: Consumer<Answer>,
+    pub refusals: Consumer<Answer>,
+}
+
+impl Begun {
+    /// Drops the client port, for a caller that submits batches itself.
+    pub(crate) fn replace_clients(&mut self) -> ClientEnds {
+        let capacity = self.directory.sizes().ring_values;
+        let (demands, answers, refusals) = (ring(capacity), ring(capacity), ring(capacity));
+        self.clients = None;
+        self.front = FrontEnds { demands: demands.1, answers: answers.0, refusals: refusals.0 };
+        ClientEnds { demands: demands.0, answers: answers.1, refusals: refusals.1 }
+    }
+}
+
 struct NoDoorbell;
 
 impl Doorbell for NoDoorbell {

@@ -119,6 +119,8 @@ pub struct Rx {
     continuity: Option<Continuity>,
     /// Whether a group of the node tolerates Byzantine members now, although group 1 may not.
     has_byzantine_group: Box<dyn Fn() -> bool + Send>,
+    /// The address to dial in place of a peer's own.
+    redirects: BTreeMap<String, String>,
     /// The feature level that all links were checked against.
     level_checked: u64,
     /// Peers that have shown that this node has lost durable state.
@@ -249,6 +251,7 @@ impl Rx {
             following: None,
             continuity: None,
             has_byzantine_group: Box::new(|| false),
+            redirects: BTreeMap::new(),
             level_checked: 0,
             contradicted_by: NodeSet::default(),
             failure: None,
@@ -264,6 +267,11 @@ impl Rx {
     #[must_use]
     pub fn distrusting(self, has_byzantine_group: impl Fn() -> bool + Send + 'static) -> Rx {
         Rx { has_byzantine_group: Box::new(has_byzantine_group), ..self }
+    }
+    /// Dials the value in place of each address that is a key.
+    #[must_use]
+    pub fn redirecting(self, redirects: BTreeMap<String, String>) -> Rx {
+        Rx { redirects, ..self }
     }
     /// What has been done so far.
     pub fn counters(&self) -> Counters {

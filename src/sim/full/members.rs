@@ -62,7 +62,15 @@ pub(super) struct MemberRun {
 impl MemberRun {
     pub fn new(genesis: Membership) -> MemberRun {
         let (spare, epochs) = (genesis.members.len(), [(0, genesis)].into());
-        MemberRun { epochs, submitted: Vec::new(), spare, witnesses: NodeSet::default(), goal: None, chosen_in: 0, replies: channel() }
+        MemberRun {
+            epochs,
+            submitted: Vec::new(),
+            spare,
+            witnesses: NodeSet::default(),
+            goal: None,
+            chosen_in: 0,
+            replies: channel(),
+        }
     }
     fn newest(&self) -> &Membership {
         self.epochs.values().next_back().expect("epoch 0 is there")
@@ -89,7 +97,12 @@ impl MemberRun {
     fn follow(&mut self, node: usize, membership: &Membership, is_lenient: bool) -> bool {
         let (epoch, is_new) = (membership.epoch, self.newest().epoch < membership.epoch);
         let known = self.epochs.entry(epoch).or_insert_with(|| membership.clone());
-        hold!(ONE_MEMBERSHIP, known == membership || is_lenient, "node {} follows {membership:?}, others {known:?}", node + 1);
+        hold!(
+            ONE_MEMBERSHIP,
+            known == membership || is_lenient,
+            "node {} follows {membership:?}, others {known:?}",
+            node + 1
+        );
         self.submitted.retain(|later| epoch < later.epoch);
         is_new
     }
@@ -102,13 +115,19 @@ fn id(node: NodeId) -> MemberId {
 impl World {
     /// After a turn of `node`. Returns whether the node has stopped, because it was removed.
     pub(super) fn follow_members(&mut self, node: usize) -> bool {
-        let Some((run, life)) = self.members.as_mut().zip(self.nodes[node].life.as_ref()) else { return false };
+        let Some((run, life)) = self.members.as_mut().zip(self.nodes[node].life.as_ref()) else {
+            return false;
+        };
         let (roll, me) = (life.directory.roster().latest(), self.nodes[node].id());
         if run.follow(node, &roll.membership, self.checks.lenient) {
             self.coverage.saw(Reached::Amended);
         }
         let applied = life.store.applied.get();
-        hold!(WITNESS_IS_EMPTY, !run.witnesses.contains(me) || applied == 0, "node {me} has applied slot {applied}");
+        hold!(
+            WITNESS_IS_EMPTY,
+            !run.witnesses.contains(me) || applied == 0,
+            "node {me} has applied slot {applied}"
+        );
         // A real node notices it within a quarter of a second.
         let stops = plan::has_left(id(me), &roll.membership) && self.prng.chance(1, 8);
         if stops {
@@ -120,7 +139,11 @@ impl World {
 
     /// The nodes that have lost their data.
     pub(super) fn lost(&self) -> NodeSet {
-        self.nodes.iter().filter(|node| matches!(node.down, Some(Down::Refused(_)))).map(|node| node.id()).collect()
+        self.nodes
+            .iter()
+            .filter(|node| matches!(node.down, Some(Down::Refused(_))))
+            .map(|node| node.id())
+            .collect()
     }
 
     /// The operator's pause has ended.
@@ -154,7 +177,9 @@ impl World {
     }
     fn newcomer_is_lost(&self) -> bool {
         match self.members.as_ref().and_then(MemberRun::goal) {
-            Some(Goal::Add { id, .. } | Goal::Promote(id) | Goal::Replace { id, .. }) => self.lost().contains(id.position()),
+            Some(Goal::Add { id, .. } | Goal::Promote(id) | Goal::Replace { id, .. }) => {
+                self.lost().contains(id.position())
+            }
             _ => false,
         }
     }
@@ -194,11 +219,19 @@ impl World {
     }
 
     fn observe_leader(&mut self) {
-        let leads = |node: &usize| self.nodes[*node].life.as_ref().is_some_and(|life| life.told.leader.get() == *node as u64 + 1);
+        let leads = |node: &usize| {
+            self.nodes[*node].life.as_ref().is_some_and(|life| life.told.leader.get() == *node as u64 + 1)
+        };
         let leaders: Vec<usize> = (0..self.nodes.len()).filter(leads).collect();
-        let Some(run) = self.members.as_ref().filter(|run| run.goal.is_some() && !leaders.is_empty()) else { return };
-        let (node, replies) = (leaders[self.prng.below(leaders.len() as u64) as usize], run.replies.0.clone());
-        self.ask_replica(node, Question::Members(Box::new(move |seen| drop(replies.send(Reply::Observed(node, seen))))));
+        let Some(run) = self.members.as_ref().filter(|run| run.goal.is_some() && !leaders.is_empty()) else {
+            return;
+        };
+        let (node, replies) =
+            (leaders[self.prng.below(leaders.len() as u64) as usize], run.replies.0.clone());
+        self.ask_replica(
+            node,
+            Question::Members(Box::new(move |seen| drop(replies.send(Reply::Observed(node, seen))))),
+        );
     }
 
     fn take_step(&mut self, node: usize, observed: &Observed) {
@@ -236,7 +269,10 @@ impl World {
         let running = now.nodes().without(self.lost());
         for me in running.iter() {
             let node = usize::from(me.0) - 1;
-            let Some(roll) = self.nodes[node].life.as_ref().map(|life| life.directory.roster().latest()) else { continue };
+            let Some(roll) = self.nodes[node].life.as_ref().map(|life| life.directory.roster().latest())
+            else {
+                continue;
+            };
             let knows_member = running.iter().any(|other| other != me && roll.is_linked(other));
             if roll.membership.epoch < now.epoch && !knows_member {
                 self.crash(node, false);
@@ -266,9 +302,13 @@ mod tests {
     /// `QUORATE_FULL_SEED` and `QUORATE_FULL_SEEDS` choose another sample.
     #[test]
     fn members_change_under_random_faults() {
-        let setting = |name, default| std::env::var(name).map_or(default, |text| text.parse().expect("a number"));
-        let (options, first) = (Options { level: Level::Two, ..Options::of(0) }, setting("QUORATE_FULL_SEED", 1));
-        let swarms = (first..).map(|seed| (seed, Swarm::of(seed, &options))).filter(|(_, swarm)| swarm.members.is_some());
+        let setting =
+            |name, default| std::env::var(name).map_or(default, |text| text.parse().expect("a number"));
+        let (options, first) =
+            (Options { level: Level::Two, ..Options::of(0) }, setting("QUORATE_FULL_SEED", 1));
+        let swarms = (first..)
+            .map(|seed| (seed, Swarm::of(seed, &options)))
+            .filter(|(_, swarm)| swarm.members.is_some());
         let (mut joined, mut found) = (0, Vec::new());
         for (seed, swarm) in swarms.take(setting("QUORATE_FULL_SEEDS", 12) as usize) {
             match catch(|| World::run_swarm(seed, swarm, 20_000)) {

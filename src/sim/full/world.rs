@@ -682,7 +682,9 @@ impl World {
         }
         let missing = match (self.phase, behind) {
             (Phase::Work, Some(node)) => format!("a write at node {} takes no effect", node + 1),
-            (Phase::Work, None) => format!("{:?} is not reached", self.members.as_ref().and_then(MemberRun::goal)),
+            (Phase::Work, None) => {
+                format!("{:?} is not reached", self.members.as_ref().and_then(MemberRun::goal))
+            }
             (Phase::Settle, _) => "clients wait for answers".to_string(),
             (Phase::Audit, _) => format!("{} keys cannot be read", self.account.audit_left()),
             _ => "the nodes differ".to_string(),

@@ -109,7 +109,8 @@ impl View {
         let Some((roster, seen)) = &mut self.roster else { return };
         if let Some(roll) = roster.news(seen) {
             // A witness serves no client.
-            let members = roll.membership.members.iter().filter(|m| !roll.membership.witnesses.contains(m.id));
+            let members =
+                roll.membership.members.iter().filter(|m| !roll.membership.witnesses.contains(m.id));
             self.members = members.map(|member| Member::at(member.id, &member.client)).collect();
         }
     }

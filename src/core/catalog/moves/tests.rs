@@ -30,9 +30,22 @@ fn genesis_with(more: &[Definition]) -> Catalog {
     let Cluster { nodes: members, keys, operator, level, memory_max } = cluster();
     let (name, prefix, state) = (DEFAULT_CLASS.into(), String::new(), ClassState::Active);
     let (protocol, first_group) = (ProtocolKind::DEFAULT, GROUP_ONE);
-    let default =
-        Class { name, protocol, prefix, first_group, partitions: 2, members, faulty: 0, memory_max, level, keys, operator, state };
-    let classes = [definition("chat", "raft", Some(&[2, 3])), definition("rules", "pbft", Some(&[1, 2, 3, 4]))];
+    let default = Class {
+        name,
+        protocol,
+        prefix,
+        first_group,
+        partitions: 2,
+        members,
+        faulty: 0,
+        memory_max,
+        level,
+        keys,
+        operator,
+        state,
+    };
+    let classes =
+        [definition("chat", "raft", Some(&[2, 3])), definition("rules", "pbft", Some(&[1, 2, 3, 4]))];
     Catalog::genesis(ClusterId([7; 16]), default, &[&classes, more].concat())
 }
 fn genesis() -> Catalog {
@@ -45,7 +58,8 @@ fn change(class: Option<&str>, from: Option<u32>, to: Option<u32>) -> Move {
     Move { class: class.map(String::from), from: from.map(id), to, key, nodes, ..Move::default() }
 }
 fn ended(catalog: &Catalog) -> Catalog {
-    let targets: Vec<_> = catalog.moving().map(|(class, placed)| (class.first_group, placed.goal().clone())).collect();
+    let targets: Vec<_> =
+        catalog.moving().map(|(class, placed)| (class.first_group, placed.goal().clone())).collect();
     catalog.end_moves(&targets)
 }
 fn after(catalog: &Catalog, request: &Move) -> Catalog {
@@ -57,7 +71,8 @@ fn placement(catalog: &Catalog, name: &str) -> Arc<Placement> {
     catalog.placement(catalog.named(name).unwrap())
 }
 fn hosts(catalog: &Catalog) -> [Vec<u32>; 3] {
-    ["default", "chat", "rules"].map(|name| placement(catalog, name).hosts.iter().map(|host| host.node.get()).collect())
+    ["default", "chat", "rules"]
+        .map(|name| placement(catalog, name).hosts.iter().map(|host| host.node.get()).collect())
 }
 
 #[test]
@@ -65,7 +80,10 @@ fn a_replaced_node_hosts_its_classes_until_they_have_moved_and_a_repeat_changes_
     let replace = change(None, Some(3), Some(6));
     let begun = replace.begin(&genesis()).unwrap();
     assert_eq!(hosts(&begun), [vec![1, 2, 3, 4, 5, 6], vec![2, 3, 6], vec![1, 2, 3, 4, 6]]);
-    assert_eq!((replace.begin(&begun).unwrap().placements, replace.waits_for(&begun)), (begun.placements.clone(), Ok(vec![])));
+    assert_eq!(
+        (replace.begin(&begun).unwrap().placements, replace.waits_for(&begun)),
+        (begun.placements.clone(), Ok(vec![]))
+    );
     assert!(begun.moving().all(|(class, placement)| replace.concerns(class, placement)));
     let done = ended(&begun);
     assert_eq!(hosts(&done), [vec![1, 2, 4, 5, 6], vec![2, 6], vec![1, 2, 4, 6]]);
@@ -91,7 +109,10 @@ fn a_signed_target_is_reached_before_it_gets_another() {
     let settled = begun.end_moves(&[(rules, placement(&begun, "rules").goal().clone())]);
     let next = again.begin(&settled).unwrap();
     assert_eq!(hosts(&next)[1], [2, 3, 6, 7], "some groups may still count on node 3 or 6");
-    assert_eq!((placement(&next, "chat").goal().members, placement(&next, "rules").goal().epoch), (set(&[2, 7]), 2));
+    assert_eq!(
+        (placement(&next, "chat").goal().members, placement(&next, "rules").goal().epoch),
+        (set(&[2, 7]), 2)
+    );
     let chat = begun.named("chat").unwrap().first_group;
     let late = next.end_moves(&[(chat, placement(&begun, "chat").goal().clone())]);
     assert_eq!(late.placements, next.placements, "the first command does not end the second one's move");
@@ -104,10 +125,16 @@ fn a_move_that_a_class_could_not_survive_is_refused() {
     assert!(why(&first, change(None, Some(3), None)).contains("would have 3 members, but needs 4"));
     assert!(why(&first, change(Some("chat"), Some(1), None)).contains("whose members are 2,3"));
     assert!(why(&first, change(Some("default"), Some(1), None)).contains("omit --group"));
-    assert!(why(&first, Move { must_be_member: true, ..change(Some("chat"), None, Some(1)) }).contains("not a member"));
+    assert!(
+        why(&first, Move { must_be_member: true, ..change(Some("chat"), None, Some(1)) })
+            .contains("not a member")
+    );
     let in_role = |class, role| Move { to: Some((id(5), role)), ..change(Some(class), None, Some(5)) };
     assert!(why(&first, in_role("rules", MemberRole::Learner)).contains("has no learners"));
-    assert!(why(&first, Move { key: Some((NodeId(6), key(1).1)), ..change(None, None, Some(6)) }).contains("no other node has"));
+    assert!(
+        why(&first, Move { key: Some((NodeId(6), key(1).1)), ..change(None, None, Some(6)) })
+            .contains("no other node has")
+    );
     let leaving = change(Some("chat"), Some(3), None).begin(&first).unwrap();
     assert!(why(&leaving, change(Some("chat"), None, Some(3))).contains("still leaving"));
     assert!(why(&leaving, change(Some("chat"), Some(2), None)).contains("no voter"));
@@ -124,7 +151,10 @@ fn joint_steps_add_a_learner_and_then_swap() {
     assert_eq!((learning.voters(), learning.learners), (set(&[2, 3]), set(&[6])));
     let joint = target.step_from(&learning);
     assert_eq!((joint.outgoing, joint.voters()), (set(&[2, 3]), set(&[2, 6])));
-    assert_eq!([&learning, &joint, &joint.target()].map(|now| target.is_reached_by(now)), [false, false, true]);
+    assert_eq!(
+        [&learning, &joint, &joint.target()].map(|now| target.is_reached_by(now)),
+        [false, false, true]
+    );
 }
 
 /// Takes a group of `rules` to its current members. Returns whether the group forgets the sessions of position 3 then.
@@ -163,7 +193,8 @@ fn a_returning_node_keeps_its_sessions_and_a_successor_at_its_position_does_not(
 fn a_creation_and_a_change_of_nodes_exclude_each_other() {
     let create = |nodes: Option<&[u8]>, version, ids: [u32; 5], current: &Catalog| {
         let among = Nodes { version, ids: ids.map(id).into(), voters: cluster().nodes };
-        let mut change = Change::new(Request::Create(definition("new", "raft", nodes)), cluster())?.among(among)?;
+        let mut change =
+            Change::new(Request::Create(definition("new", "raft", nodes)), cluster())?.among(among)?;
         change.prepare(current)?;
         change.next_version(current, Finding::Clear)
     };
@@ -189,7 +220,8 @@ fn thousands_of_classes_move_within_the_size_of_a_catalog() {
 
 #[test]
 fn the_stored_form_with_moves_stays_readable_and_no_damage_panics() {
-    let expected = change(None, Some(3), Some(69)).begin(&after(&genesis(), &change(None, Some(5), None))).unwrap();
+    let expected =
+        change(None, Some(3), Some(69)).begin(&after(&genesis(), &change(None, Some(5), None))).unwrap();
     let fixture = include_str!("catalog_with_moves.hex").trim();
     assert_eq!(to_hex(&expected.encode()), fixture);
     let bytes = from_hex(fixture).unwrap();

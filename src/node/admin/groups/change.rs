@@ -60,7 +60,8 @@ async fn carry_out(access: &GroupAccess, request: Request) -> Result<Outcome, Re
     if known.needs_signature(&known) {
         return Err(refusal(&ProcedureError::Unsigned));
     }
-    let change = Change::new(request, access.cluster()).and_then(|change| change.among(access.nodes(known.version)));
+    let change =
+        Change::new(request, access.cluster()).and_then(|change| change.among(access.nodes(known.version)));
     let change = change.map_err(|why| refusal(&why.into()))?;
     access.run(Procedure::change(change, access.genesis())).await
 }

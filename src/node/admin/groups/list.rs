@@ -99,7 +99,11 @@ fn row<'a>(directory: &Directory, groups: &Groups, class: &'a Class, id: GroupId
         members: positions(members),
         learners: positions(learners),
         witnesses: positions(witnesses),
-        moving_to: placement.target.as_ref().filter(|_| id != GROUP_ONE).map(|target| positions(target.members)),
+        moving_to: placement
+            .target
+            .as_ref()
+            .filter(|_| id != GROUP_ONE)
+            .map(|target| positions(target.members)),
         leader: group.map(|group| group.told.leader.get()).filter(|leader| *leader != 0),
         partition: id.0 - class.first_group.0,
         partitions: class.partitions,

@@ -16,12 +16,12 @@ use super::context::Context;
 use super::http::{Method, Request, Response};
 use crate::groups::Directory;
 use quorate_core::base::{GROUP_ONE, level};
-use quorate_core::catalog::{Catalog, Class};
 use quorate_core::catalog::change::{ChangeError, Cluster, Nodes};
+use quorate_core::catalog::{Catalog, Class};
 use quorate_core::crypto::VerifyingKey;
+use quorate_core::wire::members::{Amendment, Signed};
 use quorate_store::front::exchange::Caller;
 use quorate_store::routing::ProcedureError;
-use quorate_core::wire::members::{Amendment, Signed};
 use serde_json::json;
 use std::sync::Arc;
 
@@ -77,22 +77,28 @@ pub(super) fn check_members(context: &Context, request: &Request) -> Result<(), 
         );
         return Err(error(409, why));
     }
-    for member in next.members.iter().filter(|member| now.members.iter().any(|old| old.id == member.id && old.signing_key != member.signing_key)) {
+    for member in next.members.iter().filter(|member| {
+        now.members.iter().any(|old| old.id == member.id && old.signing_key != member.signing_key)
+    }) {
         let has_old_key = |class: &&Class| {
             let listed = catalog.placement(class).current.key_of(member.id);
             !class.placed_ids().is_empty() && listed.is_some_and(|key| key != member.signing_key)
         };
         if let Some(class) = catalog.active().find(has_old_key) {
             let (id, name) = (now.id_at(member.id), &class.name);
-            let why = format!("the group {name:?} still has the old key of node {id}; `quorate ctl keys rotate` changes it there first");
+            let why = format!(
+                "the group {name:?} still has the old key of node {id}; `quorate ctl keys rotate` changes it there first"
+            );
             return Err(error(409, why));
         }
     }
     // A Byzantine-tolerant group 1 must replace a dead node before the new one can start, and so before the other groups can move.
-    let is_replaced_first = catalog.default_class().is_changed_by_signature() && next.nodes() != next.nodes().and(now.nodes());
+    let is_replaced_first =
+        catalog.default_class().is_changed_by_signature() && next.nodes() != next.nodes().and(now.nodes());
     for node in now.nodes().without(next.nodes()).iter().filter(|_| !is_replaced_first) {
         let id = now.id_at(node);
-        let is_hosted = |class: &&Class| !class.placed_ids().is_empty() && catalog.placement(class).host(id).is_some();
+        let is_hosted =
+            |class: &&Class| !class.placed_ids().is_empty() && catalog.placement(class).host(id).is_some();
         if let Some(class) = catalog.active().find(is_hosted) {
             let why = format!(
                 "node {id} still hosts the group {:?}; `quorate ctl members remove` and `replace` move its groups first",

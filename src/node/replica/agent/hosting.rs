@@ -284,7 +284,8 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         if *received < CATALOGS_PER_PERIOD {
             *received += 1;
             let is_valid = Catalog::decode(body.bytes()).is_some_and(|catalog| {
-                (catalog.signature.is_some() || hosting.directory.is_witness()) && hosting.directory.offer(catalog).is_ok()
+                (catalog.signature.is_some() || hosting.directory.is_witness())
+                    && hosting.directory.offer(catalog).is_ok()
             });
             self.counts.catalogs_rejected += u64::from(!is_valid);
         }

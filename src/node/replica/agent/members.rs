@@ -77,7 +77,8 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         let before = std::mem::replace(&mut roll.membership, membership);
         roll.base = base;
         // Links that never came up are not worth keeping, as after a start from old members.
-        let is_kept = |id: NodeId| !stay.contains(id) && (self.linked.contains(id) || id == self.shard.origin().node);
+        let is_kept =
+            |id: NodeId| !stay.contains(id) && (self.linked.contains(id) || id == self.shard.origin().node);
         let removed = before.members.into_iter().filter(|member| is_kept(member.id));
         self.following.removed.extend(removed.map(|member| (member, until)));
         self.send_notice(&roll.membership, self.linked);

@@ -75,10 +75,16 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             return Path::Replica;
         }
         // The shard refuses the batches of a group that does not exist.
-        let Some((group, hosting)) = self.find(now, id).zip(self.hosting.as_mut()) else { return Path::Replica };
+        let Some((group, hosting)) = self.find(now, id).zip(self.hosting.as_mut()) else {
+            return Path::Replica;
+        };
         match self.shard.seat(id) {
             Some(seat) if can_serve(&group, seat) => {
-                if hosting.remotes.is_busy(id) { Path::Wait } else { Path::Replica }
+                if hosting.remotes.is_busy(id) {
+                    Path::Wait
+                } else {
+                    Path::Replica
+                }
             }
             Some(seat) if seat.waiting() != (0, 0) => Path::Wait,
             _ => match hosting.remotes.client(&group, hosting.replicas.keys()) {
@@ -92,7 +98,9 @@ impl<E: Lead + Send> ReplicaAgent<E> {
     pub(super) fn show_client(&mut self, now: Instant, opened: &Opened) -> bool {
         let Some(hosting) = &mut self.hosting else { return false };
         let protocol = hosting.groups.all.get(&opened.group).map(|group| group.class.protocol);
-        let Some((remote, protocol)) = hosting.remotes.existing(opened.group).zip(protocol) else { return false };
+        let Some((remote, protocol)) = hosting.remotes.existing(opened.group).zip(protocol) else {
+            return false;
+        };
         match &opened.message {
             Message::Forward(message @ (forward::Message::Replied(_) | forward::Message::Refused { .. })) => {
                 // The replica may still wait for other members to confirm its replies.

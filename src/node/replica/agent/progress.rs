@@ -60,8 +60,11 @@ impl<E: Lead + Send> ReplicaAgent<E> {
                 shard.installed(now, id, bytes, head, progress.settled.get());
                 count += 1;
             }
-            let is_behind =
-                || shard.seat(group).is_some_and(|seat| applied < seat.engine.commit() && !seat.engine.is_witness());
+            let is_behind = || {
+                shard
+                    .seat(group)
+                    .is_some_and(|seat| applied < seat.engine.commit() && !seat.engine.is_witness())
+            };
             group == GROUP_ONE || progress.installing.is_some() || is_behind()
         });
         count
@@ -109,7 +112,8 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         let can_serve = standing.leader.is_some() || seat.capabilities.is_leaderless();
         // A witness has nothing to apply.
         let is_witness = seat.engine.is_witness();
-        let applied = if is_witness { standing.last.max(standing.commit) } else { Slot(progress.applied.get()) };
+        let applied =
+            if is_witness { standing.last.max(standing.commit) } else { Slot(progress.applied.get()) };
         let is_loading = progress.catch_up.is_loading(can_serve, standing.commit, standing.last, applied);
         told.loaded.set(u64::from(!is_loading));
         if progress.applied_seen < seat.engine.commit() && !is_witness {

@@ -102,9 +102,8 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             (Some(to), _) if !members.contains(to) => {
                 Some(format!("node {to} is not a member of the {whole}"))
             }
-            (Some(to), _) if role_of(to).is_some_and(|role| role != MemberRole::Voter) => {
-                role_of(to).map(|role| format!("node {to} is a {}, and only a voter with data can lead", role.name()))
-            }
+            (Some(to), _) if role_of(to).is_some_and(|role| role != MemberRole::Voter) => role_of(to)
+                .map(|role| format!("node {to} is a {}, and only a voter with data can lead", role.name())),
             (Some(to), _) if seat.engine.heir().is_some_and(|heir| heir != to) => {
                 seat.engine.heir().map(|heir| format!("only node {heir}, the next primary, can take over"))
             }

@@ -84,7 +84,8 @@ impl Rx {
             if peer.dial_at.is_some_and(|at| at <= now) {
                 (peer.dial_at, peer.dialling) = (None, true);
                 let token = Token { agent: slot, value: (Kind::Connect as u64) << 56 | u64::from(id.0) };
-                driver.submit(Op::Connect { address: peer.address.clone() }, token);
+                let address = self.redirects.get(&peer.address).unwrap_or(&peer.address).clone();
+                driver.submit(Op::Connect { address }, token);
                 self.counters.dialled += 1;
                 done += 1;
             }

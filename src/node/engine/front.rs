@@ -1,0 +1,185 @@
+//! [`Front`]: the agent that takes the place of the client port. It moves batches from the [`Queue`] to the replica, and completes them.
+//!
+//! It paces write batches as the client port does: a lone command leaves at once, and while a batch is in flight the next one gathers.
+
+use super::queue::{Gathered, Kind, Outcome, Queue, Replies};
+use super::{Error, error};
+use crate::wiring::{ClientEnds, Ending};
+use quorate_core::base::{Body, Instant, ReadMode};
+use quorate_core::wire::hop::{Answer, Demand};
+use quorate_runtime::io::{Agent, Driver};
+use quorate_runtime::meter::{Metered, Report};
+use quorate_store::front::Lingering;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// The most write batches in flight, and the most read batches. The ring to the replica holds more than both together.
+const IN_FLIGHT_MAX: usize = 64;
+
+pub(super) struct Front {
+    queue: Arc<Queue>,
+    ends: ClientEnds,
+    ending: Ending,
+    lingering: Lingering,
+    /// By sequence number.
+    writes: BTreeMap<u64, InFlight>,
+    /// By id.
+    reads: BTreeMap<u64, InFlight>,
+    last_write: u64,
+    last_read: u64,
+    /// When the write batch that is gathering was first seen, and when it is looked at next.
+    gathering: Option<(Instant, Instant)>,
+}
+
+struct InFlight {
+    outcome: Arc<Outcome>,
+    count: u64,
+    left: Instant,
+}
+
+impl Front {
+    pub fn new(queue: Arc<Queue>, ends: ClientEnds, ending: Ending, lingering: Lingering) -> Front {
+        let (writes, reads) = Default::default();
+        Front { queue, ends, ending, lingering, writes, reads, last_write: 0, last_read: 0, gathering: None }
+    }
+
+    fn answer(&mut self, now: Instant, answer: Answer) {
+        match answer {
+            Answer::Write { sequence, replies, ends, .. } => {
+                self.end_write(now, sequence, Ok(Replies { bytes: replies, ends }));
+            }
+            Answer::WriteFailed { sequence, why } => {
+                self.end_write(now, sequence, Err(error::of_failure(why)))
+            }
+            Answer::Superseded { sequence } => {
+                while let Some(oldest) =
+                    self.writes.keys().next().copied().filter(|oldest| *oldest <= sequence)
+                {
+                    let why = "this replica caught up by a snapshot, so the command's result is unknown";
+                    self.end_write(now, oldest, Err(Error::Indeterminate(why.into())));
+                }
+            }
+            Answer::Read { id, replies, ends } => self.end_read(id, Ok(Replies { bytes: replies, ends })),
+            Answer::ReadFailed { id, why } => self.end_read(id, Err(error::of_failure(why))),
+            // An engine has one group, and its caller trusts its own replica.
+            _ => {}
+        }
+    }
+
+    /// A batch that was given up may still get its replies; they are ignored.
+    fn end_write(&mut self, now: Instant, sequence: u64, result: Result<Replies, Error>) {
+        let Some(InFlight { outcome, count, left }) = self.writes.remove(&sequence) else { return };
+        let (counters, result) = (&self.queue.counters, result.and_then(|replies| complete(replies, count)));
+        if result.is_ok() {
+            counters.proposals.add(count);
+            counters.batches_applied.add(1);
+            counters.commit_nanos.add(now.since(left).as_nanos() as u64);
+        } else {
+            counters.proposals_failed.add(count);
+        }
+        outcome.complete(result);
+    }
+
+    fn end_read(&mut self, id: u64, result: Result<Replies, Error>) {
+        let Some(InFlight { outcome, count, .. }) = self.reads.remove(&id) else { return };
+        let result = result.and_then(|replies| complete(replies, count));
+        self.queue.counters.reads.add(if result.is_ok() { count } else { 0 });
+        outcome.complete(result.map_err(|error| match error {
+            Error::Indeterminate(_) => Error::Unavailable("the read got no result; retry".into()),
+            other => other,
+        }));
+    }
+
+    /// Whether the oldest write batch leaves now.
+    fn is_write_due(&mut self, now: Instant) -> bool {
+        let (waiting, in_flight) = (self.queue.waiting(Kind::Write), self.writes.len());
+        if waiting == 0 || self.lingering.open_max.min(IN_FLIGHT_MAX) <= in_flight {
+            self.gathering = None;
+            return false;
+        }
+        if in_flight == 0 || 1 < waiting {
+            return true;
+        }
+        let Lingering { linger, few, linger_few, .. } = self.lingering;
+        let (since, look_at) = self.gathering.get_or_insert((now, now.after(linger)));
+        if now < *look_at {
+            return false;
+        }
+        *look_at = now.after(linger);
+        linger_few <= now.since(*since) || few <= self.queue.gathered(Kind::Write)
+    }
+
+    fn submit(&mut self, now: Instant, kind: Kind) -> bool {
+        let Some(Gathered { commands, outcome }) = self.queue.pop(kind) else { return false };
+        let (batch, body) =
+            (InFlight { outcome, count: commands.count().into(), left: now }, commands.finish());
+        let demand = if kind == Kind::Write {
+            (self.last_write, self.gathering) = (self.last_write + 1, None);
+            self.writes.insert(self.last_write, batch);
+            self.queue.counters.batches.add(1);
+            Demand::Write { sequence: self.last_write, body: Body::new(body), growth: 0, left: now }
+        } else {
+            self.last_read += 1;
+            self.reads.insert(self.last_read, batch);
+            let mode = if kind == Kind::Read { ReadMode::Linearizable } else { ReadMode::Local };
+            Demand::read(self.last_read, body, mode)
+        };
+        assert!(self.ends.demands.push(demand).is_ok(), "the ring holds all batches in flight");
+        true
+    }
+}
+
+/// Replies are missing if the state machine has failed, or their offsets have overflowed.
+fn complete(replies: Replies, count: u64) -> Result<Replies, Error> {
+    match replies.ends.len() as u64 == count && u32::try_from(replies.bytes.len()).is_ok() {
+        true => Ok(replies),
+        false => Err(Error::Indeterminate(
+            "the command is committed, but the state machine gave no usable reply".into(),
+        )),
+    }
+}
+
+impl Agent for Front {
+    fn name(&self) -> &'static str {
+        "take"
+    }
+    fn work(&mut self, driver: &mut dyn Driver) -> usize {
+        let (now, mut done) = (driver.now(), 0);
+        while let Some(answer) = self.ends.answers.pop().or_else(|| self.ends.refusals.pop()) {
+            self.answer(now, answer);
+            done += 1;
+        }
+        while self.is_write_due(now) && self.submit(now, Kind::Write) {
+            done += 1;
+        }
+        for kind in [Kind::Read, Kind::LocalRead] {
+            while 0 < self.queue.waiting(kind) && self.reads.len() < IN_FLIGHT_MAX && self.submit(now, kind) {
+                done += 1;
+            }
+        }
+        if self.ending.drain.get() != 0 {
+            self.ending.clients.set((self.writes.is_empty() && self.reads.is_empty()).into());
+        }
+        done
+    }
+    fn deadline(&self) -> Option<Instant> {
+        self.gathering.map(|(_, look_at)| look_at)
+    }
+}
+
+impl Metered for Front {
+    fn report(&self, _: &mut dyn Report) {}
+}
+
+/// However the node ends, no caller waits for ever.
+impl Drop for Front {
+    fn drop(&mut self) {
+        self.queue.close();
+        for batch in self.writes.values() {
+            let why = "the node stopped before the command had a result; it may still take effect";
+            self.queue.counters.proposals_failed.add(batch.count);
+            batch.outcome.complete(Err(Error::Indeterminate(why.into())));
+        }
+        self.reads.values().for_each(|batch| batch.outcome.complete(Err(Error::NotRunning)));
+    }
+}

@@ -1,0 +1,215 @@
+//! [`EmbeddedNode`]: the threads of an engine's node, and [`Access`], through which the engine's methods reach them.
+//!
+//! It is the node that `quorate start` runs, without the client port, the admin endpoint, the log lines and the signal handlers.
+
+use super::embedding::{Embedding, Parts};
+use super::guest::Guest;
+use super::identity::Identity;
+use super::keys::Keys;
+use super::queue::Queue;
+use super::run::{POLL, Run};
+use super::transport::Request;
+use super::{Error, NodeState};
+use crate::admin::events::Stamped;
+use crate::admin::{EventSink, Status};
+use crate::assembly::{self, Node};
+use crate::groups::{Directory, Group};
+use crate::probe::DataPlaneProbe;
+use crate::run::CoreError;
+use crate::threads::Threads;
+use crate::wiring::{Ending, begin_shards};
+use crate::{RunError, members, safeguards};
+use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, never, unbounded};
+use quorate_core::base::{GROUP_ONE, NodeId, incarnation};
+use quorate_core::protocol::{Cause, StateTransfer};
+use quorate_core::wire::Record;
+use quorate_runtime::config::Resolved;
+use quorate_runtime::config::cores::Role;
+use quorate_runtime::io::driver::Doorbell;
+use quorate_runtime::log::superblock;
+use std::fs::File;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// How often the supervisor looks at the node.
+const TICK: Duration = Duration::from_millis(100);
+
+/// The handles of a running node. They stay readable after it has ended.
+pub(super) struct Access {
+    pub identity: Identity,
+    pub directory: Directory,
+    pub group: Arc<Group>,
+    pub queue: Arc<Queue>,
+    pub status: Arc<Status>,
+    pub probe: Arc<DataPlaneProbe>,
+    /// For the calls of a trusted transport, with what wakes the replica.
+    pub transport: Option<(Sender<Request>, Arc<dyn Doorbell>)>,
+}
+
+impl Access {
+    pub fn is_leader(&self) -> bool {
+        self.group.told.leader.get() == u64::from(self.directory.config().node.id.0)
+    }
+    /// The node id of the member at a position.
+    pub fn node_id(&self, position: NodeId) -> Option<String> {
+        let roll = self.directory.roster().latest();
+        roll.linked().find(|(id, ..)| *id == position).map(|(.., address)| address)
+    }
+    /// The position of a member.
+    pub fn position(&self, node_id: &str) -> Option<NodeId> {
+        let roll = self.directory.roster().latest();
+        roll.membership.members.iter().find(|member| member.peer == node_id).map(|member| member.id)
+    }
+    pub fn leader(&self) -> Option<String> {
+        self.node_id(NodeId(self.group.told.leader.get() as u8))
+    }
+    pub fn state(&self) -> NodeState {
+        let told = &self.group.told;
+        let has_timed_out =
+            [Cause::Silence, Cause::ViewChange].iter().any(|cause| *cause as u64 == told.cause.get());
+        // Without links, a node's requests for votes reach nobody.
+        let may_campaign = || {
+            let voters = self.directory.roster().latest().membership.voters();
+            self.transport.is_none() && voters.contains(self.directory.config().node.id)
+        };
+        match told.leader.get() {
+            _ if self.is_leader() => NodeState::Leader,
+            0 if has_timed_out && may_campaign() => NodeState::Candidate,
+            _ => NodeState::Follower,
+        }
+    }
+    /// Whether the node may take snapshots when it likes. Otherwise its protocol schedules them.
+    pub fn schedules_snapshots(&self) -> bool {
+        self.group.class.protocol.capabilities().state_transfer == StateTransfer::Trusted
+    }
+}
+
+/// The fields are dropped in order, which ends the node's threads before the directory is unlocked.
+pub(super) struct EmbeddedNode {
+    threads: Threads,
+    node: Node,
+    ending: Ending,
+    events: Receiver<Stamped>,
+    /// The applied index at the last tick, and at the last request for a snapshot.
+    applied: u64,
+    requested: u64,
+    _lock: File,
+}
+
+impl EmbeddedNode {
+    /// Recovers and starts the node, and sets `run.access`.
+    pub fn start(
+        run: &Run,
+        identity: Identity,
+        config: &Resolved,
+        guest: Box<dyn Guest>,
+    ) -> Result<Self, Error> {
+        let _lock = superblock::lock(&config.node.dir).map_err(RunError::from)?;
+        let explain = |error| explain(config, error);
+        safeguards::check_not_rolled_back(&config.node.dir).map_err(explain)?;
+        members::check_not_removed(config).map_err(|_| {
+            let directory = config.node.dir.display();
+            Error::Config(format!("the node of data_dir {directory} was removed from its cluster; to add it again, start it with an empty directory"))
+        })?;
+        let journal = run.journal.clone();
+        let observer = Box::new(move |record: &Record| journal.lock().record(record));
+        let mut threads = Threads::start(config, Some(observer)).map_err(explain)?;
+        threads.remarks.drain(..).for_each(|what| run.warn(what));
+        let no_signal = "an engine takes no signals";
+        let (origin, directory) = threads.known(&never()).map_err(explain)?.expect(no_signal);
+        let doorbell = threads.doorbell(0, Role::Take);
+        let mut begun = begin_shards(&directory, origin, std::slice::from_ref(&doorbell));
+        threads.run_ahead(Vec::new());
+        let mut booted = threads.booted(&never()).map_err(explain)?.expect(no_signal);
+        let (sink, events) = EventSink::new();
+        crate::log_recovery(&booted, &sink);
+        let (transport, requests) = run.config.trusted_transport.then(unbounded).unzip();
+        // The calls of a trusted transport name entries by their slots, so each command needs a slot of its own.
+        let queue = Arc::new(Queue::new(doorbell, transport.is_none()));
+        let (journal, addresses_to_dial) = (run.journal.clone(), run.config.addresses_to_dial()?);
+        let parts = Parts { guest, journal, queue: queue.clone(), requests, addresses_to_dial };
+        let embedding = Embedding::new(parts, &directory, (&mut begun[0], &mut booted[0]))?;
+        let (ending, lies) = (begun[0].ending.clone(), run.config.attacks()?);
+        let mut node =
+            assembly::assemble(&directory, lies, &threads, (begun, booted), &sink, Some(embedding))?;
+        for (.., address) in directory.roster().latest().linked().filter(|(.., address)| !address.is_empty())
+        {
+            Keys(&run.config).check_address(&address)?;
+        }
+        threads.hand_out(std::mem::take(&mut node.cores)).map_err(explain)?;
+        let transport = transport.map(|sender| (sender, threads.doorbell(0, Role::Replica)));
+        let (group, status, probe) =
+            (directory.latest().first().clone(), node.status.clone(), node.probe.clone());
+        run.access.get_or_init(|| Access { identity, directory, group, queue, status, probe, transport });
+        Ok(EmbeddedNode { threads, node, ending, events, applied: 0, requested: 0, _lock })
+    }
+
+    /// A node that is alone needs nobody's vote, so its caller may expect a leader after `start_node`.
+    pub fn await_own_election(&self, run: &Run, stop: &Receiver<()>) {
+        let access = run.access.get().expect("the node has started");
+        let until = Instant::now() + run.config.request_timeout();
+        let is_alone = access.directory.roster().latest().membership.members.len() == 1;
+        let has_leader = !run.config.protocol.capabilities().is_leaderless();
+        while is_alone && has_leader && !access.is_leader() && Instant::now() < until {
+            if stop.recv_timeout(POLL) != Err(RecvTimeoutError::Timeout) {
+                return;
+            }
+        }
+    }
+
+    /// Runs until the engine is stopped, the node is removed from its cluster, or it fails.
+    pub fn supervise(mut self, run: &Run, stop: &Receiver<()>) -> Result<(), Error> {
+        let access = run.access.get().expect("the node has started");
+        let config = access.directory.config();
+        while stop.recv_timeout(TICK) == Err(RecvTimeoutError::Timeout) {
+            self.events.try_iter().for_each(|stamped| run.note(&stamped.event));
+            if let Some(error) = self.threads.failure() {
+                return Err(explain(config, error));
+            }
+            if self.node.service.has_ended() {
+                return Err(Error::Failed("the thread that writes snapshots has ended".into()));
+            }
+            if self.node.removed.try_recv().is_ok() {
+                run.warn("this node was removed from its cluster, and has stopped".into());
+                break;
+            }
+            self.compact(run, access);
+        }
+        access.queue.close();
+        self.threads.drain(std::slice::from_ref(&self.ending), config.times.drain_within);
+        Ok(())
+    }
+
+    /// The node counts batches towards `snapshot_threshold`, which bounds the cost of snapshots under load. In a pause, commands count.
+    fn compact(&mut self, run: &Run, access: &Access) {
+        let (applied, snapshot) = {
+            let journal = run.compacted_journal();
+            (journal.applied.index, journal.snapshot.index)
+        };
+        let is_idle = std::mem::replace(&mut self.applied, applied) == applied;
+        let is_due = snapshot.max(self.requested) + run.config.snapshot_threshold <= applied;
+        if is_idle && is_due && access.schedules_snapshots() {
+            self.requested = applied;
+            // A failure shows in the warnings.
+            access.status.snapshots.request(GROUP_ONE, Box::new(drop));
+        }
+    }
+}
+
+/// Makes a refusal after a rollback permanent, as `quorate start` does, and gives the engine's cure for it.
+fn explain(config: &Resolved, error: RunError) -> Error {
+    let text = error.to_string();
+    let unrecorded = safeguards::record_refusal(&config.node.dir, &error).err();
+    let is_rollback = match &error {
+        RunError::Core(CoreError::Failed { why, .. }) => incarnation::is_refusal(why),
+        other => matches!(other, RunError::RolledBack { .. }),
+    };
+    let cure = "Cure: start it with its current data_dir. If that is gone, call remove_node on the leader, start this node with an empty data_dir, and call add_node";
+    match text.split_once("Cure: ").filter(|_| is_rollback) {
+        Some((evidence, _)) => {
+            let note = unrecorded.map(|error| format!(". The refusal could not be recorded: {error}"));
+            Error::Failed(format!("{evidence}{cure}{}", note.unwrap_or_default()))
+        }
+        None => Error::Failed(text),
+    }
+}

@@ -1,0 +1,203 @@
+//! [`Queue`]: where the caller's threads gather commands into batches for the node's thread.
+//!
+//! A command is copied once, here, under a lock that is held for that copy. All commands of a batch share one [`Outcome`], so a call
+//! needs no channel of its own.
+
+use super::Error;
+use super::batch::{self, Writer};
+use bytes::Bytes;
+use quorate_core::base::Number;
+use quorate_runtime::io::driver::Doorbell;
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::task::{Context, Poll, Waker};
+
+/// The most bytes that wait in the queue. Further calls fail.
+const QUEUED_BYTES_MAX: usize = 64 << 20;
+/// What a waiting command costs beside its bytes, about.
+const COMMAND_OVERHEAD: usize = 32;
+/// A batch takes no command that would bring it above this size, unless it is empty.
+const BATCH_BYTES_AIM: usize = 160 << 10;
+const BATCH_COMMANDS_MAX: u32 = 4096;
+
+/// What a batch asks for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Kind {
+    Write,
+    Read,
+    LocalRead,
+}
+
+pub(super) struct Queue {
+    state: Mutex<State>,
+    /// The number of batches of each kind, which the node's thread reads without the lock.
+    waiting: [AtomicUsize; 3],
+    commands_max: u32,
+    doorbell: Arc<dyn Doorbell>,
+    pub counters: Counters,
+}
+
+#[derive(Default)]
+struct State {
+    /// Only the last batch of a kind takes more commands.
+    batches: [VecDeque<Gathered>; 3],
+    /// The size of the last batch of each kind. The next will be about as large.
+    expected_bytes: [usize; 3],
+    bytes: usize,
+    is_closed: bool,
+}
+
+/// The numbers of [`Metrics`](super::Metrics) that the front agent keeps.
+#[derive(Default)]
+pub(super) struct Counters {
+    pub proposals: Number,
+    pub proposals_failed: Number,
+    pub batches: Number,
+    pub batches_applied: Number,
+    pub commit_nanos: Number,
+    pub reads: Number,
+}
+
+pub(super) struct Gathered {
+    pub commands: Writer,
+    pub outcome: Arc<Outcome>,
+}
+
+/// The replies to a batch.
+pub(super) struct Replies {
+    pub bytes: Bytes,
+    /// Where the reply to each command ends.
+    pub ends: Vec<u32>,
+}
+
+impl Replies {
+    pub fn reply(&self, position: u32) -> Bytes {
+        let end = |position: u32| self.ends[position as usize] as usize;
+        self.bytes.slice(position.checked_sub(1).map_or(0, end)..end(position))
+    }
+}
+
+/// The result of a batch, and the tasks that wait for it.
+#[derive(Default)]
+pub(super) struct Outcome {
+    result: OnceLock<Result<Replies, Error>>,
+    wakers: Mutex<Vec<Waker>>,
+}
+
+impl Outcome {
+    pub fn complete(&self, result: Result<Replies, Error>) {
+        if self.result.set(result).is_ok() {
+            let wakers = std::mem::take(&mut *lock(&self.wakers));
+            wakers.into_iter().for_each(Waker::wake);
+        }
+    }
+}
+
+/// One command's claim on the outcome of its batch.
+pub(super) struct Ticket {
+    outcome: Arc<Outcome>,
+    pub position: u32,
+    /// Where this ticket's waker is among those of the outcome.
+    waker: Option<usize>,
+}
+
+impl Ticket {
+    pub fn poll(&mut self, context: &Context<'_>) -> Poll<&Result<Replies, Error>> {
+        if let Some(result) = self.outcome.result.get() {
+            return Poll::Ready(result);
+        }
+        let mut wakers = lock(&self.outcome.wakers);
+        // `complete` sets the result before it takes the lock. So either the result is seen here, or the waker there.
+        if let Some(result) = self.outcome.result.get() {
+            return Poll::Ready(result);
+        }
+        match self.waker {
+            Some(at) => wakers[at].clone_from(context.waker()),
+            None => {
+                self.waker = Some(wakers.len());
+                wakers.push(context.waker().clone());
+            }
+        }
+        Poll::Pending
+    }
+}
+
+impl Queue {
+    /// `doorbell` wakes the thread of the front agent. Without `is_batching`, every command is a batch of its own.
+    pub fn new(doorbell: Arc<dyn Doorbell>, is_batching: bool) -> Queue {
+        let commands_max = if is_batching { BATCH_COMMANDS_MAX } else { 1 };
+        let (state, waiting, counters) = Default::default();
+        Queue { state, waiting, commands_max, doorbell, counters }
+    }
+
+    pub fn push(&self, kind: Kind, client_id: &str, command: &[u8]) -> Result<Ticket, Error> {
+        batch::check(client_id, command)?;
+        let bytes = client_id.len() + command.len();
+        let mut guard = lock(&self.state);
+        let state = &mut *guard;
+        if state.is_closed {
+            return Err(Error::NotRunning);
+        }
+        if QUEUED_BYTES_MAX < state.bytes {
+            return Err(Error::Unavailable(format!(
+                "more than {} MiB of requests are waiting; await some of them, then retry",
+                QUEUED_BYTES_MAX >> 20
+            )));
+        }
+        let batches = &mut state.batches[kind as usize];
+        let has_space = |last: &Gathered| {
+            last.commands.count() < self.commands_max && last.commands.size() + bytes <= BATCH_BYTES_AIM
+        };
+        let is_new = !batches.back().is_some_and(has_space);
+        if is_new {
+            let commands = Writer::with_capacity(state.expected_bytes[kind as usize]);
+            state.bytes += commands.size();
+            batches.push_back(Gathered { commands, outcome: Arc::default() });
+            self.waiting[kind as usize].store(batches.len(), Ordering::Release);
+        }
+        let Gathered { commands, outcome } = batches.back_mut().expect("a batch is open");
+        let before = commands.size();
+        let ticket =
+            Ticket { position: commands.push(client_id, command), outcome: outcome.clone(), waker: None };
+        state.bytes += commands.size() - before + COMMAND_OVERHEAD;
+        drop(guard);
+        if is_new {
+            self.doorbell.ring();
+        }
+        Ok(ticket)
+    }
+
+    /// The number of batches that wait. All but the last are full.
+    pub fn waiting(&self, kind: Kind) -> usize {
+        self.waiting[kind as usize].load(Ordering::Acquire)
+    }
+
+    /// The number of commands in the oldest batch.
+    pub fn gathered(&self, kind: Kind) -> u32 {
+        lock(&self.state).batches[kind as usize].front().map_or(0, |batch| batch.commands.count())
+    }
+
+    pub fn pop(&self, kind: Kind) -> Option<Gathered> {
+        let mut state = lock(&self.state);
+        let batch = state.batches[kind as usize].pop_front()?;
+        self.waiting[kind as usize].store(state.batches[kind as usize].len(), Ordering::Release);
+        state.bytes -= batch.commands.size() + batch.commands.count() as usize * COMMAND_OVERHEAD;
+        state.expected_bytes[kind as usize] = batch.commands.size().min(BATCH_BYTES_AIM);
+        Some(batch)
+    }
+
+    /// Refuses further commands, and fails those that wait.
+    pub fn close(&self) {
+        lock(&self.state).is_closed = true;
+        for kind in [Kind::Write, Kind::Read, Kind::LocalRead] {
+            while let Some(batch) = self.pop(kind) {
+                batch.outcome.complete(Err(Error::NotRunning));
+            }
+        }
+    }
+}
+
+pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,76 @@
+//! Reads a node's state for the caller: its metrics and its snapshot.
+
+use super::run::Run;
+use super::{ByzantineNode, Error, Metrics, queue};
+use crossbeam::channel::{bounded, select};
+use quorate_core::base::{GROUP_ONE, NodeId, NodeSet, Slot};
+use std::io::Read;
+
+impl Run {
+    pub fn term(&self) -> u64 {
+        self.access.get().map_or(0, |access| access.group.told.term.get())
+    }
+    pub fn commit(&self) -> Slot {
+        Slot(self.access.get().map_or(0, |access| access.group.told.commit.get()))
+    }
+}
+
+pub(super) fn metrics(run: &Run) -> Metrics {
+    let (running, journal) = (run.running().ok(), run.compacted_journal());
+    let mut metrics = Metrics {
+        node_id: Some(run.node_id.clone()),
+        running: run.end.get().is_none(),
+        joining: run.end.get().is_none() && run.access.get().is_none() && run.joining.get().is_some(),
+        failure: run.end.get().cloned().flatten(),
+        current_term: run.term(),
+        commit_index: journal.commit_index(run.commit()),
+        last_applied: journal.applied.index,
+        log_length: journal.commands(),
+        snapshot_index: journal.snapshot.index,
+        snapshots: journal.snapshots,
+        ..Metrics::default()
+    };
+    drop(journal);
+    metrics.warnings = queue::lock(&run.warnings).iter().cloned().collect();
+    let Some(access) = run.access.get() else { return metrics };
+    let (counters, facts, roll) =
+        (&access.queue.counters, access.status.facts(), access.directory.roster().latest());
+    let ids = |nodes: NodeSet| nodes.iter().filter_map(|node| access.node_id(node)).collect();
+    let linked = facts.peers.iter().filter(|peer| peer.up && running.is_some());
+    let byzantine = facts.convicted.iter().filter_map(|convicted| {
+        Some(ByzantineNode { node_id: access.node_id(NodeId(convicted.node))?, kind: convicted.kind.clone() })
+    });
+    Metrics {
+        state: running.map(|access| access.state()).unwrap_or_default(),
+        leader: running.and_then(|access| access.leader()),
+        elections: access.group.told.elections.get(),
+        proposals: counters.proposals.get(),
+        proposals_failed: counters.proposals_failed.get(),
+        batches: counters.batches.get(),
+        reads: counters.reads.get(),
+        commit_latency_ms: counters.commit_nanos.get() as f64
+            / 1e6
+            / counters.batches_applied.get().max(1) as f64,
+        epoch: roll.membership.epoch,
+        members: ids(roll.membership.nodes().without(roll.membership.learners)),
+        learners: ids(roll.membership.learners),
+        joint: roll.membership.is_joint(),
+        connected_peers: ids(linked.map(|peer| NodeId(peer.node)).collect()),
+        byzantine_nodes: byzantine.collect(),
+        ..metrics
+    }
+}
+
+/// Blocks until a snapshot of the applied state is written, and reads it.
+pub(super) fn snapshot(run: &Run) -> Result<Vec<u8>, Error> {
+    let (give, result) = bounded(1);
+    run.running()?.status.snapshots.request(GROUP_ONE, Box::new(move |reader| drop(give.send(reader))));
+    let reader = select! {
+        recv(result) -> reader => reader.ok(),
+        recv(run.ended) -> _ => None,
+    };
+    let failed = |why: String| Error::Unavailable(format!("cannot create a snapshot: {why}"));
+    let (mut reader, mut bytes) = (reader.ok_or(Error::NotRunning)?.map_err(failed)?, Vec::new());
+    reader.read_to_end(&mut bytes).map_err(|error| failed(error.to_string()))?;
+    Ok(bytes)
+}
