@@ -120,9 +120,9 @@ fn with_snapshot(name: &str) -> (Cluster, PathBuf) {
 fn a_damaged_snapshot_is_refused_with_its_place_and_its_cure_where_nothing_else_holds_its_state() {
     let (mut cluster, snapshot) = with_snapshot("damaged-snapshot");
     let whole = std::fs::read(&snapshot).expect("it is there");
-    let at = whole.windows(5).position(|window| window == b"hello").expect("its only value");
     let mut damaged = whole.clone();
-    damaged[at] ^= 1;
+    // The first block follows a header of 36 bytes.
+    damaged[50] ^= 1;
     std::fs::write(&snapshot, damaged).expect("it is ours");
     let name = |path: &PathBuf| path.file_name().expect("a file").to_string_lossy().into_owned();
     let out = cluster.command(1).output().expect("quorate runs");

@@ -43,14 +43,17 @@ fn fill(client: &mut Client) {
 }
 
 fn start(mut cluster: Cluster, interval: &str) -> Cluster {
-    for node in 1..=cluster.nodes.len() {
-        cluster.set(node, "raft", "snapshot_threshold", 50);
-        cluster.set(node, "raft", "snapshot_keep", 0);
-        cluster.set(node, "store", "compare_interval", interval);
-        cluster.start_node(node);
-    }
+    (1..=cluster.nodes.len()).for_each(|node| start_node(&mut cluster, node, interval));
     cluster.await_leader();
     cluster
+}
+
+fn start_node(cluster: &mut Cluster, node: usize, interval: &str) {
+    cluster.set(node, "raft", "snapshot_threshold", 50);
+    // The tests of comparisons keep the log, because a leader's snapshot would replace the state that they have altered.
+    cluster.set(node, "raft", "snapshot_keep", if interval == "0s" { 0 } else { 100_000 });
+    cluster.set(node, "store", "compare_interval", interval);
+    cluster.start_node(node);
 }
 
 /// Writes until every running node has taken another snapshot, and changes only one small key.
@@ -133,7 +136,7 @@ fn under_load(mut client: Client, meanwhile: impl FnOnce()) -> (i64, i64) {
 
 #[test]
 fn a_chain_of_deltas_is_inspected_loaded_at_a_start_and_sent_to_a_follower() {
-    let mut cluster = start(Cluster::init("chain", 3), "60s");
+    let mut cluster = start(Cluster::init("chain", 3), "0s");
     let behind = cluster.others(cluster.await_leader())[0];
     cluster.kill(behind);
     let leader = cluster.await_leader();
@@ -235,6 +238,27 @@ fn a_replica_that_differs_refuses_reads_and_two_alone_only_alert() {
     await_some(|| client.command(&["GET", "key:7"]).ok().filter(is_refused), || cluster.stderr(2));
     await_repair(&cluster, 2);
     await_some(|| cluster.stderr(1).contains("state_agreed").then_some(()), || cluster.stderr(1));
+}
+
+#[test]
+fn a_learner_is_repaired_from_two_data_nodes_and_their_witness_takes_no_part() {
+    let mut cluster = start(Cluster::init("repair-learner", 2), "1s");
+    let add = |cluster: &mut Cluster, node: usize, role: &str| {
+        cluster.join(node);
+        start_node(cluster, node, "1s");
+        let file = cluster.config_path(node).display().to_string();
+        let (code, _, why) =
+            super::members::ctl(cluster, &["members", "add", "--role", role, "--member", &file]);
+        assert_eq!(code, Some(0), "{why}");
+    };
+    add(&mut cluster, 3, "learner");
+    fill(&mut cluster.client(1));
+    take_snapshots(&cluster);
+    add(&mut cluster, 4, "witness");
+    corrupt(&mut cluster, 3);
+    await_repair(&cluster, 3);
+    assert!(0.0 < metric(&cluster, 1, "state_comparisons_total"));
+    assert_eq!(metric(&cluster, 4, "state_comparisons_total"), 0.0);
 }
 
 #[test]
