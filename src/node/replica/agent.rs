@@ -20,6 +20,7 @@ mod tests;
 pub(crate) use hosting::Logged;
 pub use moving::{MoveReport, MoveRequest};
 
+use super::applying::Applying;
 use super::clock_guard::ClockGuard;
 use super::monitor::Monitor;
 use super::shard::{Effects, Shard};
@@ -45,7 +46,7 @@ use quorate_runtime::io::agent::FULL_PAUSE;
 use quorate_runtime::io::driver::Doorbell;
 use quorate_runtime::io::{Agent, Driver};
 use quorate_runtime::meter::latencies;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::sync::{Arc, Mutex};
 
@@ -241,7 +242,7 @@ pub struct ReplicaAgent<E> {
     /// The numbers of each hosted group.
     progress: BTreeMap<GroupId, Progress>,
     /// The groups whose store is behind their core, and group 1. Only their stores' numbers are polled.
-    applying: BTreeSet<GroupId>,
+    applying: Applying,
     /// A replica that runs without a node has only the groups that it was given.
     hosting: Option<Hosting<E>>,
     backlogs: BTreeMap<GroupId, VecDeque<Demand>>,
@@ -308,7 +309,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             selections: Selections::default(),
             heard,
             told,
-            applying: progress.keys().copied().collect(),
+            applying: Applying::new(progress.keys().copied()),
             progress,
             hosting: None,
             backlogs: BTreeMap::new(),
@@ -579,7 +580,9 @@ impl<E: Lead + Send> Agent for ReplicaAgent<E> {
             return Some(at.after(FULL_PAUSE));
         }
         let has_backlog = |hosting: &Hosting<E>| hosting.has_backlog(self.durable_seen);
-        let must_retry = !self.waiting.outgoing.is_empty() || self.hosting.as_ref().is_some_and(has_backlog);
+        let must_retry = !self.waiting.outgoing.is_empty()
+            || self.applying.has_backlog()
+            || self.hosting.as_ref().is_some_and(has_backlog);
         let retry = must_retry.then(|| self.now.after(FULL_PAUSE));
         [self.groups_deadline(), self.monitor.as_ref().map(Monitor::deadline), retry]
             .into_iter()

@@ -6,6 +6,7 @@
 //! - [`deadlines`]: the next time-out over all groups.
 
 pub mod agent;
+mod applying;
 mod catch_up;
 pub(crate) mod clock_guard;
 pub mod deadlines;

@@ -45,7 +45,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
     /// Tells the cores how far their stores have come. Returns how many have moved.
     pub(super) fn hear_stores(&mut self, now: Instant) -> usize {
         let (mut count, shard, all) = (0, &mut self.shard, &mut self.progress);
-        self.applying.retain(|&group| {
+        self.applying.poll(|group| {
             let Some(progress) = all.get_mut(&group) else { return false };
             let applied = Slot(progress.applied.get());
             if progress.applied_seen < applied {
