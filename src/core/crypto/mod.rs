@@ -11,6 +11,7 @@ pub mod noise;
 pub mod pair;
 pub mod sign;
 pub mod tag;
+pub mod threshold;
 
 pub use check::Check;
 pub use identity::{ClusterId, Fingerprint};

@@ -15,6 +15,7 @@ pub mod bft;
 mod capabilities;
 pub mod engine;
 pub mod hole;
+pub mod honeybadger;
 mod leases;
 pub mod offline;
 pub mod outbox;

@@ -1,0 +1,174 @@
+//! Threshold signatures (Boldyreva 2003) and threshold encryption (Baek and Zheng 2003) on BLS12-381.
+//!
+//! A trusted dealer splits a secret `x` with Shamir's scheme. Both uses compute `x * P` for a [`Base`] point `P` from any `needed`
+//! [`Share`]s: for a signature, `P` is the hash of the message; for decryption, it is part of the ciphertext. The result is unique, so it
+//! does not depend on which members contributed. Deal separate keys for signing and for decryption.
+
+mod combine;
+mod encryption;
+#[cfg(test)]
+mod tests;
+
+pub use combine::{Combined, Combiner};
+pub use encryption::{CIPHERTEXT_OVERHEAD_BYTES, Ciphertext};
+
+use crate::base::{NodeId, NodeSet};
+use blstrs::{Bls12, G1Affine, G1Projective, G2Affine, G2Prepared, Scalar};
+use group::ff::Field;
+use group::{Curve, CurveAffine, Group};
+use pairing::{MillerLoopResult, MultiMillerLoop};
+use zeroize::Zeroizing;
+
+const G1_BYTES: usize = 48;
+const G2_BYTES: usize = 96;
+const MESSAGE_DOMAIN: &[u8] = b"QUORATE-V01-CS01-with-BLS12381G1_XMD:SHA-256_SSWU_RO_";
+
+/// The public part of a dealt key. It is equal on all members.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct PublicKeys {
+    /// The number of shares that determine the result. From 1 to the number of members.
+    needed: usize,
+    /// `x * g1`, to encrypt.
+    encryption: G1Affine,
+    /// `x * g2`, to verify a combined result.
+    combined: G2Affine,
+    /// `x_i * g2` by rising id, to verify one share.
+    members: Vec<(NodeId, G2Affine)>,
+}
+
+/// One member's part of the secret.
+#[derive(Clone)]
+pub struct SecretShare(Zeroizing<Scalar>);
+
+/// The point that members multiply by their secrets. It is in the prime-order subgroup.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Base(G1Affine);
+
+/// A member's contribution to a signature or a decryption, not verified.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Share(pub [u8; G1_BYTES]);
+
+/// Deals a key from 32 random bytes. Panics unless `needed` is from 1 to the number of members, none of which has id 0.
+pub fn deal(members: NodeSet, needed: usize, seed: &[u8; 32]) -> (PublicKeys, Vec<(NodeId, SecretShare)>) {
+    assert!((1..=members.len()).contains(&needed));
+    assert!(!members.contains(NodeId(0)), "the share at 0 would be the secret");
+    let mut stream = blake3::Hasher::new_derive_key("quorate threshold dealer").update(seed).finalize_xof();
+    let polynomial: Zeroizing<Vec<Scalar>> = Zeroizing::new((0..needed).map(|_| draw(&mut stream)).collect());
+    let at = |id| polynomial.iter().rev().fold(Scalar::ZERO, |sum, factor| sum * abscissa(id) + factor);
+    let secrets: Vec<_> = members.iter().map(|id| (id, SecretShare(Zeroizing::new(at(id))))).collect();
+    let keys = PublicKeys {
+        needed,
+        encryption: (G1Affine::generator() * polynomial[0]).to_affine(),
+        combined: (G2Affine::generator() * polynomial[0]).to_affine(),
+        members: secrets.iter().map(|(id, secret)| (*id, secret.public())).collect(),
+    };
+    (keys, secrets)
+}
+
+impl PublicKeys {
+    /// Whether `secret` is the share that was dealt to `member`.
+    pub fn matches(&self, member: NodeId, secret: &SecretShare) -> bool {
+        self.of(member) == Some(&secret.public())
+    }
+
+    /// Whether `share` is the contribution of `member` for `base`. It costs two pairings.
+    pub fn verifies(&self, member: NodeId, base: &Base, share: &Share) -> bool {
+        self.of(member).zip(share.point()).is_some_and(|(key, point)| base.yields(&point, key))
+    }
+
+    /// Encodes the keys: `needed u8 · encryption 48 · combined 96 · (id u8 · key 96)...`.
+    pub fn encode(&self) -> Vec<u8> {
+        let mut out = vec![self.needed as u8];
+        out.extend(self.encryption.to_compressed());
+        out.extend(self.combined.to_compressed());
+        for (id, key) in &self.members {
+            out.push(id.0);
+            out.extend(key.to_compressed());
+        }
+        out
+    }
+
+    /// Decodes the keys and checks each point. It trusts the dealer that they belong together.
+    pub fn decode(bytes: &[u8]) -> Option<PublicKeys> {
+        let (needed, bytes) = bytes.split_first()?;
+        let (encryption, bytes) = bytes.split_first_chunk::<G1_BYTES>()?;
+        let (combined, bytes) = bytes.split_first_chunk::<G2_BYTES>()?;
+        let member = |row: &[u8]| Some((NodeId(row[0]), read_g2(row[1..].try_into().ok()?)?));
+        let members: Vec<_> = bytes.chunks(1 + G2_BYTES).map(member).collect::<Option<_>>()?;
+        let needed = usize::from(*needed);
+        let is_valid = (1..=members.len()).contains(&needed)
+            && members.iter().all(|(id, _)| (1..u64::BITS as u8).contains(&id.0))
+            && members.is_sorted_by(|a, b| a.0 < b.0);
+        is_valid.then_some(PublicKeys {
+            needed,
+            encryption: read_g1(encryption)?,
+            combined: read_g2(combined)?,
+            members,
+        })
+    }
+
+    fn of(&self, member: NodeId) -> Option<&G2Affine> {
+        self.members.iter().find(|(id, _)| *id == member).map(|(_, key)| key)
+    }
+}
+
+impl SecretShare {
+    /// This member's contribution for `base`.
+    pub fn share(&self, base: &Base) -> Share {
+        Share((base.0 * *self.0).to_compressed())
+    }
+    /// The secret, for a key file.
+    pub fn to_bytes(&self) -> Zeroizing<[u8; 32]> {
+        Zeroizing::new(self.0.to_bytes_le())
+    }
+    /// The inverse of [`SecretShare::to_bytes`].
+    pub fn from_bytes(bytes: &[u8; 32]) -> Option<SecretShare> {
+        Scalar::from_bytes_le(bytes).into_option().map(|secret| SecretShare(Zeroizing::new(secret)))
+    }
+    fn public(&self) -> G2Affine {
+        (G2Affine::generator() * *self.0).to_affine()
+    }
+}
+
+impl Base {
+    /// The base of a signature over `message`.
+    pub fn of_message(message: &[u8]) -> Base {
+        Base(G1Projective::hash_to_curve(message, MESSAGE_DOMAIN, &[]).to_affine())
+    }
+    /// Whether `point` is this base times the secret of `key`.
+    fn yields(&self, point: &G1Affine, key: &G2Affine) -> bool {
+        point.is_torsion_free().into() && pair_equally((point, &G2Affine::generator()), (&self.0, key))
+    }
+}
+
+impl Share {
+    /// The point is on the curve, but perhaps outside the subgroup. That check is paid once, for the combined result.
+    fn point(&self) -> Option<G1Affine> {
+        G1Affine::from_compressed_unchecked(&self.0).into_option()
+    }
+}
+
+/// Whether two pairings are equal, with one final exponentiation for both.
+fn pair_equally(left: (&G1Affine, &G2Affine), right: (&G1Affine, &G2Affine)) -> bool {
+    let terms = [(left.0, &G2Prepared::from(*left.1)), (&-right.0, &G2Prepared::from(*right.1))];
+    Bls12::multi_miller_loop(&terms).final_exponentiation().is_identity().into()
+}
+
+fn abscissa(member: NodeId) -> Scalar {
+    Scalar::from(u64::from(member.0))
+}
+
+/// Reduces twice as many bytes as a scalar has, so that the bias is negligible.
+fn draw(stream: &mut blake3::OutputReader) -> Scalar {
+    let mut wide = Zeroizing::new([0; 64]);
+    stream.fill(&mut *wide);
+    Scalar::from_be_bytes_mod_order(&*wide)
+}
+
+// The identity is refused, because every pairing with it is equal.
+fn read_g1(bytes: &[u8; G1_BYTES]) -> Option<G1Affine> {
+    G1Affine::from_compressed(bytes).into_option().filter(|point| (!point.is_identity()).into())
+}
+fn read_g2(bytes: &[u8; G2_BYTES]) -> Option<G2Affine> {
+    G2Affine::from_compressed(bytes).into_option().filter(|point| (!point.is_identity()).into())
+}

@@ -1,0 +1,101 @@
+//! Reliable broadcast with erasure coding (figure 2 of the paper). If one correct member delivers a value, all deliver that value.
+//!
+//! The encoding is checked at delivery and not before `Ready`, so a member decodes once. An invalid encoding is invalid for all members,
+//! whichever shards they have, so they all deliver `None`.
+
+use super::{Content, Message, Output, Setup, Shard, Violation, erasure};
+use crate::base::{Digest, NodeId};
+use crate::crypto::threshold::CIPHERTEXT_OVERHEAD_BYTES;
+use bytes::Bytes;
+use std::collections::BTreeMap;
+
+pub(super) struct Broadcast {
+    proposer: NodeId,
+    /// The root of the shard that this member has echoed.
+    echoed: Option<Digest>,
+    is_ready: bool,
+    /// The first valid echo from each position. The bytes are freed at delivery.
+    echoes: BTreeMap<usize, (Digest, Bytes)>,
+    readies: BTreeMap<NodeId, Digest>,
+    delivered: Option<Option<Bytes>>,
+}
+
+/// Begins the broadcast of this member's value.
+pub(super) fn send(setup: &Setup, value: &[u8], out: &mut Output) {
+    for (member, shard) in setup.members.iter().zip(erasure::encode(setup.quorum, value)) {
+        out.sends.push((Some(member), Message { proposer: setup.me, content: Content::Value(shard) }));
+    }
+}
+
+impl Broadcast {
+    pub fn new(proposer: NodeId) -> Broadcast {
+        let (echoes, readies) = Default::default();
+        Broadcast { proposer, echoed: None, is_ready: false, echoes, readies, delivered: None }
+    }
+
+    /// Once it is delivered, the value, or `None` for an invalid encoding.
+    pub fn delivered(&self) -> Option<&Option<Bytes>> {
+        self.delivered.as_ref()
+    }
+
+    pub fn on_value(&mut self, setup: &Setup, from: NodeId, shard: Shard, out: &mut Output) {
+        if from != self.proposer {
+            return out.faults.push((from, Violation::WrongSender));
+        }
+        if valid_position(setup, setup.me, &shard).is_none() {
+            return out.faults.push((from, Violation::InvalidShard));
+        }
+        match self.echoed {
+            Some(root) if root != shard.root => out.faults.push((from, Violation::Equivocation)),
+            Some(_) => (),
+            None => {
+                self.echoed = Some(shard.root);
+                out.send_all(self.proposer, Content::Echo(shard));
+            }
+        }
+    }
+
+    pub fn on_echo(&mut self, setup: &Setup, from: NodeId, shard: Shard, out: &mut Output) {
+        if self.delivered.is_some() {
+            return;
+        }
+        let Some(position) = valid_position(setup, from, &shard) else {
+            return out.faults.push((from, Violation::InvalidShard));
+        };
+        if self.echoes.entry(position).or_insert((shard.root, shard.bytes)).0 != shard.root {
+            return out.faults.push((from, Violation::Equivocation));
+        }
+        self.advance(setup, shard.root, out);
+    }
+
+    pub fn on_ready(&mut self, setup: &Setup, from: NodeId, root: Digest, out: &mut Output) {
+        if *self.readies.entry(from).or_insert(root) != root {
+            return out.faults.push((from, Violation::Equivocation));
+        }
+        self.advance(setup, root, out);
+    }
+
+    fn advance(&mut self, setup: &Setup, root: Digest, out: &mut Output) {
+        let echoes = || self.echoes.iter().filter(|(_, (other, _))| *other == root);
+        let readies = self.readies.values().filter(|other| **other == root).count();
+        if !self.is_ready && (setup.live() <= echoes().count() || setup.quorum.weak() <= readies) {
+            self.is_ready = true;
+            out.send_all(self.proposer, Content::Ready(root));
+        }
+        if setup.amplifying() <= readies && erasure::shards_needed(setup.quorum) <= echoes().count() {
+            let shards: Vec<_> = echoes().map(|(position, (_, bytes))| (*position, bytes.clone())).collect();
+            let value = erasure::decode(setup.quorum, root, &shards);
+            out.faults.extend(value.is_none().then_some((self.proposer, Violation::InvalidEncoding)));
+            self.delivered = Some(value);
+            self.echoes.clear();
+        }
+    }
+}
+
+/// The position of `owner`, if the shard is valid there.
+fn valid_position(setup: &Setup, owner: NodeId, shard: &Shard) -> Option<usize> {
+    let bytes_max = erasure::shard_bytes(setup.quorum, setup.proposal_bytes_max + CIPHERTEXT_OVERHEAD_BYTES);
+    let is_valid =
+        |position: &usize| shard.bytes.len() <= bytes_max && erasure::verify(setup.quorum, *position, shard);
+    setup.position(owner).filter(is_valid)
+}

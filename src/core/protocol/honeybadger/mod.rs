@@ -1,0 +1,90 @@
+//! The sub-protocols of HoneyBadgerBFT (Miller et al., CCS 2016). An [`Epoch`] agrees on a set of proposals without a leader or a timer.
+//!
+//! | module | role |
+//! |---|---|
+//! | `erasure` | splits a value into shards with Merkle proofs |
+//! | `broadcast` | reliable broadcast of one proposal |
+//! | `agreement` | binary agreement on whether a proposal is included |
+//! | `subset` | one broadcast and one agreement per member |
+//! | `epoch` | encrypts the proposals, and decrypts them once the subset is fixed |
+//!
+//! The caller must deliver every message eventually, in any order and possibly more than once. That includes the messages that a member
+//! sends to itself. These types keep nothing on disk and are not in the registry, so no group runs them.
+
+mod agreement;
+mod broadcast;
+mod epoch;
+mod erasure;
+mod message;
+mod subset;
+#[cfg(test)]
+mod tests;
+
+pub use epoch::Epoch;
+pub use message::{Bits, Content, Message, Shard, Vote};
+
+use super::bft::Quorum;
+use crate::base::{NodeId, NodeSet};
+use crate::crypto::threshold::{PublicKeys, SecretShare, Share};
+
+/// What a member knows of its group. Both keys must be dealt for `f + 1` shares.
+pub struct Setup {
+    /// This member.
+    pub me: NodeId,
+    /// All members.
+    pub members: NodeSet,
+    /// Their number, and how many may be Byzantine.
+    pub quorum: Quorum,
+    /// The key of the common coin.
+    pub coin: (PublicKeys, SecretShare),
+    /// The key for proposals.
+    pub encryption: (PublicKeys, SecretShare),
+    /// The size of the largest proposal, which bounds an epoch's memory.
+    pub proposal_bytes_max: usize,
+}
+
+/// The effects of a step.
+#[derive(Clone, Debug, Default)]
+pub struct Output {
+    /// Messages for one member, or with `None` for all, including this one.
+    pub sends: Vec<(Option<NodeId>, Message)>,
+    /// Members that have broken the protocol.
+    pub faults: Vec<(NodeId, Violation)>,
+}
+
+/// What a correct member never does.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Violation {
+    /// The sender or the proposer that it names is not a member, or it sends the first shards of another member's proposal.
+    WrongSender,
+    /// A shard is too long, or its proof does not match its position.
+    InvalidShard,
+    /// The shards of a proposal are not the encoding of any value.
+    InvalidEncoding,
+    /// A proposal is not a valid ciphertext for its epoch and proposer.
+    InvalidCiphertext,
+    /// A share of a coin or of a decryption does not verify.
+    InvalidShare(Share),
+    /// It sends two different messages where one is allowed.
+    Equivocation,
+}
+
+impl Setup {
+    /// The number of members that one can wait for.
+    fn live(&self) -> usize {
+        self.quorum.n() - self.quorum.f()
+    }
+    /// Any set of this many holds `f + 1` correct members.
+    fn amplifying(&self) -> usize {
+        2 * self.quorum.f() + 1
+    }
+    fn position(&self, member: NodeId) -> Option<usize> {
+        self.members.iter().position(|id| id == member)
+    }
+}
+
+impl Output {
+    fn send_all(&mut self, proposer: NodeId, content: Content) {
+        self.sends.push((None, Message { proposer, content }));
+    }
+}

@@ -1,0 +1,157 @@
+//! Byzantine-robust aggregation of vectors: [`aggregate`] in one call, or [`Aggregation`] in bounded steps.
+//!
+//! The vectors pass through up to three stages: clipping of their norms, nearest-neighbour mixing (Allouah et al. 2023), and a [`Rule`].
+//! Sums have a fixed order and use no fused multiply-add, so the result depends neither on the instruction set nor on the size of the steps.
+
+mod job;
+mod kernels;
+mod select;
+mod simd;
+#[cfg(test)]
+mod tests;
+
+pub use job::Aggregation;
+
+/// The most vectors of one aggregation. Most rules cost the square of their number per coordinate.
+pub const VECTORS_MAX: usize = 256;
+
+/// How `n` vectors, of which `f` may be arbitrary, become one.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Rule {
+    /// The average. It tolerates no faulty vector.
+    Mean,
+    /// The median of each coordinate (Yin et al. 2018).
+    Median,
+    /// The average of each coordinate without its `f` lowest and `f` highest values (Yin et al. 2018).
+    TrimmedMean,
+    /// The vector with the lowest score: the sum of squared distances to its `n - f - 2` nearest neighbours (Blanchard et al. 2017).
+    Krum,
+    /// The average of the `n - f` vectors with the lowest Krum scores.
+    MultiKrum,
+    /// The point with the lowest sum of distances, by Weiszfeld's method.
+    GeometricMedian,
+    /// One step from the previous aggregate, to which each vector contributes at most the radius (Karimireddy et al. 2021).
+    CenteredClip,
+    /// Chooses `n - 2f` vectors by Krum, then averages the `n - 4f` values nearest to each coordinate's median (El Mhamdi et al. 2018).
+    Bulyan,
+}
+
+/// A rule with its parameters.
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub struct Method {
+    /// The final stage.
+    pub rule: Rule,
+    /// `f`: how many vectors may be arbitrary.
+    pub faulty: usize,
+    /// Whether each vector is first replaced by the average of its `n - f` nearest vectors, itself included.
+    pub nnm: bool,
+    /// The radius of [`Rule::CenteredClip`]. Under other rules, longer vectors are first scaled down to this norm.
+    pub clip: Option<f64>,
+}
+
+/// The aggregate, and how each input relates to it.
+#[derive(Clone, PartialEq, Debug)]
+pub struct Outcome {
+    /// The aggregate. All its values are finite.
+    pub vector: Vec<f32>,
+    /// The Euclidean distance of each input from the aggregate.
+    pub distances: Vec<f64>,
+    /// Each input's factor in the aggregate. Under a rule that works by coordinate, it is the input's share of the values that were kept.
+    pub weights: Vec<f64>,
+}
+
+/// Why vectors cannot be aggregated.
+#[derive(Clone, PartialEq, Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages explain the variants and their fields")]
+pub enum Error {
+    #[error(
+        "{what} needs n >= {bound}, which is {needed} for f = {faulty}, but n is {count}; add workers or lower f"
+    )]
+    TooFew { what: &'static str, bound: &'static str, needed: usize, faulty: usize, count: usize },
+    #[error("n is {0}, but the limit is {VECTORS_MAX} vectors; aggregate them in groups")]
+    TooMany(usize),
+    #[error("centered-clip needs a radius; give one with the clip option")]
+    NoRadius,
+    #[error("the clip option is {0}, but it must be a positive finite number")]
+    Radius(f64),
+    #[error("a vector has {found} values, but {expected} are expected")]
+    Length { expected: usize, found: usize },
+    #[error("value {index} of a vector is {value}; all values must be finite")]
+    NotFinite { index: usize, value: f32 },
+}
+
+impl Rule {
+    /// Every rule.
+    pub const ALL: [Rule; 8] = {
+        use Rule::*;
+        [Mean, Median, TrimmedMean, Krum, MultiKrum, GeometricMedian, CenteredClip, Bulyan]
+    };
+
+    /// The name in commands.
+    pub fn name(self) -> &'static str {
+        match self {
+            Rule::Mean => "mean",
+            Rule::Median => "median",
+            Rule::TrimmedMean => "trimmed-mean",
+            Rule::Krum => "krum",
+            Rule::MultiKrum => "multi-krum",
+            Rule::GeometricMedian => "geometric-median",
+            Rule::CenteredClip => "centered-clip",
+            Rule::Bulyan => "bulyan",
+        }
+    }
+
+    /// The rule with this name, in either case.
+    pub fn named(name: &str) -> Option<Rule> {
+        Rule::ALL.into_iter().find(|rule| rule.name().eq_ignore_ascii_case(name))
+    }
+}
+
+impl Method {
+    /// Checks the parameters, and the rule's bound for `count` vectors.
+    pub fn check(&self, count: usize) -> Result<(), Error> {
+        let name = self.rule.name();
+        let (what, bound, factor, more) = match self.rule {
+            Rule::Mean if self.nnm => ("nearest-neighbour mixing", "2f + 1", 2, 1),
+            Rule::Mean => (name, "f + 1", 1, 1),
+            Rule::Median | Rule::TrimmedMean | Rule::GeometricMedian | Rule::CenteredClip => {
+                (name, "2f + 1", 2, 1)
+            }
+            Rule::Krum | Rule::MultiKrum => (name, "2f + 3", 2, 3),
+            Rule::Bulyan => (name, "4f + 3", 4, 3),
+        };
+        let needed = self.faulty.saturating_mul(factor).saturating_add(more);
+        match self.clip {
+            _ if count < needed => Err(Error::TooFew { what, bound, needed, faulty: self.faulty, count }),
+            _ if VECTORS_MAX < count => Err(Error::TooMany(count)),
+            None if self.rule == Rule::CenteredClip => Err(Error::NoRadius),
+            Some(radius) if !(radius.is_finite() && 0.0 < radius) => Err(Error::Radius(radius)),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Checks that a vector has `dimension` values, all finite.
+pub fn check_vector(vector: &[f32], dimension: usize) -> Result<(), Error> {
+    if vector.len() != dimension {
+        return Err(Error::Length { expected: dimension, found: vector.len() });
+    }
+    // The first scan has no early exit, so that it is vectorised.
+    let has_fault = vector.iter().fold(false, |has_fault, value| has_fault | !value.is_finite());
+    match has_fault.then(|| vector.iter().position(|value| !value.is_finite())).flatten() {
+        Some(index) => Err(Error::NotFinite { index, value: vector[index] }),
+        None => Ok(()),
+    }
+}
+
+/// Checks and aggregates vectors. Only [`Rule::CenteredClip`] uses the `previous` aggregate; without one it starts from zero.
+pub fn aggregate(method: Method, vectors: &[&[f32]], previous: Option<&[f32]>) -> Result<Outcome, Error> {
+    let dimension = vectors.first().map_or(0, |first| first.len());
+    let mut job = Aggregation::new(method, vectors.len(), dimension)?;
+    vectors.iter().copied().chain(previous).try_for_each(|vector| check_vector(vector, dimension))?;
+    loop {
+        if let Some(outcome) = job.step(vectors, previous, usize::MAX) {
+            return Ok(outcome);
+        }
+    }
+}

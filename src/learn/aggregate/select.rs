@@ -1,0 +1,83 @@
+//! The decisions that need only the Gram matrix: neighbours, Krum scores, and the weights of the geometric median. Ties go to the lower index.
+
+const WEISZFELD_STEPS_MAX: usize = 200;
+/// Weiszfeld's method divides by distances, so it counts none as less than this fraction of the median one.
+const SMOOTHING: f64 = 1e-7;
+
+/// The products of all pairs of vectors, relative to a common center.
+pub(super) struct Gram<'a> {
+    /// `count` rows of `count` values, of which the lower triangle is filled.
+    pub products: &'a [f64],
+    pub count: usize,
+}
+
+impl Gram<'_> {
+    /// For each vector, the `wanted` nearest vectors by rising index. They include the vector itself, or an equal one.
+    pub fn neighbours(&self, wanted: usize) -> Vec<Vec<usize>> {
+        let all: Vec<usize> = (0..self.count).collect();
+        all.iter().map(|i| lowest(&all, wanted, |j| self.squared_distance(*i, j))).collect()
+    }
+
+    /// The `wanted` vectors among `candidates` with the lowest Krum scores, by rising index.
+    pub fn krum(&self, candidates: &[usize], faulty: usize, wanted: usize) -> Vec<usize> {
+        // Bulyan's last choices are among so few vectors that the paper's formula would leave no neighbour.
+        let neighbours = candidates.len().saturating_sub(faulty + 2).max(1);
+        let score = |i: usize| {
+            let others = candidates.iter().filter(|j| **j != i);
+            let mut distances: Vec<f64> = others.map(|j| self.squared_distance(i, *j)).collect();
+            distances.sort_by(f64::total_cmp);
+            distances.iter().take(neighbours).sum()
+        };
+        lowest(candidates, wanted, score)
+    }
+
+    /// Runs Krum `n - 2f` times, each time without the earlier winners.
+    pub fn bulyan(&self, faulty: usize) -> Vec<usize> {
+        let mut rest: Vec<usize> = (0..self.count).collect();
+        while 2 * faulty < rest.len() {
+            let winner = self.krum(&rest, faulty, 1)[0];
+            rest.retain(|other| *other != winner);
+        }
+        (0..self.count).filter(|i| !rest.contains(i)).collect()
+    }
+
+    /// The weights whose sum of vectors is the geometric median. The search starts at the center, which no outlier can move far.
+    pub fn geometric_median(&self) -> Vec<f64> {
+        let all = || 0..self.count;
+        let mut weights = vec![0.0; self.count];
+        for _ in 0..WEISZFELD_STEPS_MAX {
+            let with_point: Vec<f64> =
+                all().map(|i| all().map(|j| self.product(i, j) * weights[j]).sum()).collect();
+            let of_point: f64 = all().map(|i| with_point[i] * weights[i]).sum();
+            let distance = |i: usize| (self.product(i, i) - 2.0 * with_point[i] + of_point).max(0.0).sqrt();
+            let mut distances: Vec<f64> = all().map(distance).collect();
+            let median = *distances.select_nth_unstable_by(self.count / 2, f64::total_cmp).1;
+            let least = (SMOOTHING * median).max(f64::from(f32::MIN_POSITIVE));
+            let inverses: Vec<f64> = all().map(|i| 1.0 / distance(i).max(least)).collect();
+            let total: f64 = inverses.iter().sum();
+            let next: Vec<f64> = inverses.iter().map(|inverse| inverse / total).collect();
+            let change: f64 = all().map(|i| (next[i] - weights[i]).abs()).sum();
+            weights = next;
+            if change < 1e-12 {
+                break;
+            }
+        }
+        weights
+    }
+
+    fn product(&self, i: usize, j: usize) -> f64 {
+        self.products[i.max(j) * self.count + i.min(j)]
+    }
+
+    fn squared_distance(&self, i: usize, j: usize) -> f64 {
+        (self.product(i, i) + self.product(j, j) - 2.0 * self.product(i, j)).max(0.0)
+    }
+}
+
+fn lowest(candidates: &[usize], wanted: usize, key: impl Fn(usize) -> f64) -> Vec<usize> {
+    let mut keyed: Vec<(f64, usize)> = candidates.iter().map(|i| (key(*i), *i)).collect();
+    keyed.sort_by(|a, b| a.0.total_cmp(&b.0));
+    let mut chosen: Vec<usize> = keyed.iter().take(wanted).map(|(_, i)| *i).collect();
+    chosen.sort_unstable();
+    chosen
+}

@@ -1,0 +1,37 @@
+//! Runs one piece of portable code, compiled once for each instruction set.
+
+/// The instruction sets that the kernels are compiled for.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum InstructionSet {
+    Portable,
+    #[cfg(target_arch = "x86_64")]
+    Avx2(pulp::x86::V3),
+    #[cfg(target_arch = "x86_64")]
+    Avx512(pulp::x86::V4),
+}
+
+impl InstructionSet {
+    /// Those that this processor has, with the fastest last.
+    pub fn available() -> impl Iterator<Item = InstructionSet> {
+        let all = [
+            Some(InstructionSet::Portable),
+            #[cfg(target_arch = "x86_64")]
+            pulp::x86::V3::try_new().map(InstructionSet::Avx2),
+            #[cfg(target_arch = "x86_64")]
+            pulp::x86::V4::try_new().map(InstructionSet::Avx512),
+        ];
+        all.into_iter().flatten()
+    }
+
+    /// Only code that is inlined into `kernel` uses the instruction set.
+    #[inline(always)]
+    pub fn run(self, kernel: impl FnOnce()) {
+        match self {
+            InstructionSet::Portable => kernel(),
+            #[cfg(target_arch = "x86_64")]
+            InstructionSet::Avx2(simd) => simd.vectorize(kernel),
+            #[cfg(target_arch = "x86_64")]
+            InstructionSet::Avx512(simd) => simd.vectorize(kernel),
+        }
+    }
+}
