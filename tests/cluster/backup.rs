@@ -274,7 +274,7 @@ fn a_damaged_backup_is_refused_before_anything_is_written_and_the_fixture_is_res
 }
 
 #[test]
-fn a_cluster_is_forced_from_one_raft_survivor_and_old_members_cannot_rejoin() {
+fn a_cluster_is_forced_from_one_raft_survivor_refuses_old_members_and_grows() {
     let (scratch, cluster) = (Scratch::new("force-raft"), Cluster::init("force-raft", 3).patient());
     (1..=3).for_each(|node| cluster.set(node, "raft", "snapshot_threshold", 25));
     let (here, mut cluster) = (scratch.path(), cluster.serving());
@@ -305,7 +305,41 @@ fn a_cluster_is_forced_from_one_raft_survivor_and_old_members_cannot_rejoin() {
         || [1, 2].iter().any(|node| cluster.stderr(*node).contains("belongs to cluster")).then_some(());
     await_some(is_refused, || format!("the old node is refused: {}{}", cluster.stderr(1), cluster.stderr(2)));
     check_filled(&cluster, 1, "k");
-    assert_eq!(redis(&cluster, 1, "GET last"), Reply::bulk("in-the-log"));
+
+    cluster.kill(2);
+    add(&mut cluster, 2, "voter");
+    assert_eq!(redis(&cluster, 2, "GET last"), Reply::bulk("in-the-log"));
+}
+
+fn add(cluster: &mut Cluster, node: usize, role: &str) {
+    cluster.join(node);
+    cluster.start_node(node);
+    let (code, said) = run(
+        &cluster.dir,
+        &format!("ctl --config node-1.toml members add --member node-{node}.toml --role {role}"),
+    );
+    assert_eq!(code, 0, "{said}");
+}
+
+#[test]
+fn a_cluster_whose_members_changed_is_backed_up_through_its_witness_and_forced_from_a_later_node() {
+    let scratch = Scratch::new("backup-witness");
+    let mut cluster = Cluster::init_flags("backup-witness", 1, &["--partitions", "2"]).patient().serving();
+    add(&mut cluster, 2, "voter");
+    add(&mut cluster, 3, "witness");
+    fill(&cluster, "k");
+    let (here, token) = (scratch.path(), cluster.dir.join("admin.token"));
+    json(
+        here,
+        &format!("ctl backup --endpoints {} --token-file {} --to b", cluster.admins[2], token.display()),
+    );
+    assert_eq!(json(here, "inspect backup b")["keys"], 43 + 1);
+    assert_eq!(redis(&cluster, 2, "DBSIZE"), Reply::Integer(43 + 1));
+
+    let flags = retire(&mut cluster, here);
+    refused(here, &format!("force-new-cluster --config old/node-3.toml {flags} --yes"), 2, "not a witness");
+    let layout = json(here, &format!("force-new-cluster --config old/node-2.toml {flags} --yes"));
+    check_filled(&serve(cluster, &layout), 1, "k");
 }
 
 #[test]

@@ -40,7 +40,7 @@ pub(super) fn survey(given: &[String], config: Option<&Resolved>, token: &Token)
     let is_byzantine = config.is_some_and(|config| config.catalog().needs_signature(&config.catalog()))
         || answers.surveys.iter().any(|(_, survey)| survey.manifest.is_byzantine());
     let needed = if is_byzantine { answers.weak_quorum() } else { 1 };
-    let first = answers.agreed(needed.min(answers.asked))?.clone();
+    let first = answers.agreed(needed.min(answers.asked), true)?.clone();
     if let Some(config) = config.filter(|config| config.cluster.id.to_string() != first.manifest.cluster) {
         let (ours, theirs) = (config.cluster.id, &first.manifest.cluster);
         let message = format!(
@@ -63,7 +63,7 @@ pub(super) fn survey(given: &[String], config: Option<&Resolved>, token: &Token)
             answers = others;
         }
     }
-    let manifest = answers.agreed(needed)?.manifest.clone();
+    let manifest = answers.agreed(needed, false)?.manifest.clone();
     warnings.extend(answers.errors.iter().map(explain));
     let (mut nodes, mut sizes) = (Vec::new(), BTreeMap::new());
     for (address, survey) in
@@ -107,10 +107,14 @@ impl Answers {
         sizes.get(sizes.len() / 2).copied().unwrap_or(0).max(self.asked).saturating_sub(1) / 3 + 1
     }
 
-    /// The newest of the up-to-date answers that `needed` nodes give.
-    fn agreed(&self, needed: usize) -> Result<&Survey, Failure> {
-        let current =
-            || self.surveys.iter().map(|(_, survey)| survey).filter(|survey| survey.stale.is_none());
+    /// The newest answer that `needed` nodes give. A stale one, such as a witness's, is good enough to find the other nodes.
+    fn agreed(&self, needed: usize, allows_stale: bool) -> Result<&Survey, Failure> {
+        let current = || {
+            self.surveys
+                .iter()
+                .map(|(_, survey)| survey)
+                .filter(|survey| allows_stale || survey.stale.is_none())
+        };
         let votes = |one: &Survey| {
             let is_same = |other: &&Survey| {
                 (one.version, &one.manifest, &one.endpoints)

@@ -204,6 +204,7 @@ async fn submit(
         let why = match timeout(left, async move { Ok(take.await) }).await {
             Ok(Some(Ok(_))) => return Ok(()),
             Ok(None | Some(Err(Failure::Draining))) => return Err("is shutting down on this node"),
+            Ok(Some(Err(Failure::Witness))) => return Err("has only a witness on this node"),
             Ok(Some(Err(Failure::NoGroup))) => "does not exist on this node",
             Ok(Some(Err(Failure::DiskFull))) => "has a full disk",
             Ok(Some(Err(Failure::Overloaded))) => "is overloaded",

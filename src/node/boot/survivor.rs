@@ -60,6 +60,7 @@ impl Survivor {
         };
         let certificates = members::charters(config)?;
         let directory = Directory::new(config, &Sizes::NODE, certificates.last().expect("one at least"));
+        members::restore(&directory)?;
         let mut survivor = Survivor { directory, logs: BTreeMap::new(), snapshots, _lock };
         for shard in 0..config.cluster.shards {
             let mut outcome = Ok(());
@@ -99,7 +100,14 @@ impl Survivor {
     pub fn recover(&self, id: GroupId) -> Result<Option<Recovered>, RunError> {
         let groups = self.directory.latest();
         let Some(group) = groups.all.get(&id).filter(|group| group.is_member) else { return Ok(None) };
-        if self.logs.get(&id).is_some_and(LogTail::is_witness) {
+        // A new witness has no marker in its log yet.
+        let witnesses = if id == GROUP_ONE {
+            self.directory.roster().latest().membership.witnesses
+        } else {
+            group.placement.goal().witnesses
+        };
+        let is_witness = witnesses.contains(self.directory.config().node.id);
+        if is_witness || self.logs.get(&id).is_some_and(LogTail::is_witness) {
             return Ok(None);
         }
         let (mut store, mut files) =
