@@ -32,7 +32,6 @@ pub fn read(config: &Bound<'_, PyAny>) -> PyResult<ConsensusConfig> {
         listen: field(config, "listen", "a str or None")?,
         peer_addresses: field(config, "peer_addresses", "a dict from node id to address")?,
         key_dir: field(config, "key_dir", PATH)?,
-        attack: field(config, "attack", "a str or None")?,
         ..ConsensusConfig::default()
     })
 }

@@ -1,0 +1,187 @@
+"""`quorate.redis.Redis` against processes of the `quorate` binary, which QUORATE names."""
+
+import contextlib
+import os
+import shutil
+import socket
+import subprocess
+import threading
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any
+
+import pytest
+import redis
+from support import free_ports
+
+from quorate.redis import _TRANSACTION, _UNNAMED, IndeterminateCommandError, Redis
+
+BINARY = os.environ.get("QUORATE") or shutil.which("quorate") or ""
+pytestmark = pytest.mark.skipif(not BINARY, reason="set QUORATE to the path of the quorate binary")
+
+
+@contextlib.contextmanager
+def processes(directory: Path, *flags: str) -> Iterator[dict[str, "subprocess.Popen[bytes]"]]:
+    """Three nodes by their client addresses."""
+    base = free_ports(offsets=(0, 100, 200))
+    init = ["init", "--nodes", "3", "--base-port", str(base), "--segment-bytes", "4MiB", "--dir", str(directory)]
+    subprocess.run([BINARY, *init, *flags], check=True, capture_output=True)
+    nodes = {}
+    try:
+        for number, config in enumerate(sorted(directory.glob("node*.toml")), 1):
+            command = [BINARY, "start", "--config", str(config)]
+            nodes[f"127.0.0.1:{base + number}"] = subprocess.Popen(command, stdout=subprocess.DEVNULL)
+        for node in nodes:
+            with Redis(nodes=[node], retry_timeout=60) as client:
+                client.dbsize()
+        yield nodes
+    finally:
+        for process in nodes.values():
+            process.kill()
+            process.wait()
+
+
+@pytest.fixture(scope="module")
+def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[str]]:
+    with processes(tmp_path_factory.mktemp("redis"), "--group", "other:raft:other:") as running:
+        yield list(running)
+
+
+class Lossy:
+    """A proxy to one node. It closes the connection at each ONCE: after the node has answered it, or before it is sent."""
+
+    def __init__(self, node: str, *, delivers: bool) -> None:
+        self._target, self._delivers = ("127.0.0.1", int(node.rpartition(":")[2])), delivers
+        self._listener = socket.create_server(("127.0.0.1", 0))
+        self.address = f"127.0.0.1:{self._listener.getsockname()[1]}"
+        self.losses = 0
+        threading.Thread(target=self._accept, daemon=True).start()
+
+    def close(self) -> None:
+        self._listener.shutdown(socket.SHUT_RDWR)
+        self._listener.close()
+
+    def _accept(self) -> None:
+        with contextlib.suppress(OSError):
+            while True:
+                threading.Thread(target=self._serve, args=(self._listener.accept()[0],), daemon=True).start()
+
+    def _serve(self, client: socket.socket) -> None:
+        with contextlib.suppress(OSError), client, socket.create_connection(self._target) as node:
+            while request := client.recv(1 << 20):
+                is_lost = b"ONCE" in request
+                self.losses += is_lost
+                if is_lost and not self._delivers:
+                    return
+                # The echo follows the last reply.
+                node.sendall(request + b"ECHO end\r\n")
+                replies, end = b"", b"$3\r\nend\r\n"
+                while not replies.endswith(end) and (received := node.recv(1 << 20)):
+                    replies += received
+                if is_lost:
+                    return
+                client.sendall(replies.removesuffix(end))
+
+
+def increment(client: Redis, key: str) -> Any:
+    return client.incr(key)
+
+
+def transaction(client: Redis, key: str) -> Any:
+    return client.pipeline().incr(key).get(key).execute()[0]
+
+
+def pipeline(client: Redis, key: str) -> Any:
+    return client.pipeline(transaction=False).incr(key).get(key).execute()[0]
+
+
+def watched(client: Redis, key: str) -> Any:
+    def add_one(pipe: Any) -> int:
+        value = int(pipe.get(key) or 0) + 1
+        pipe.multi()
+        pipe.set(key, value)
+        return value
+
+    return client.transaction(add_one, key, value_from_callable=True)  # type: ignore[arg-type]
+
+
+WRITES = [increment, transaction, pipeline, watched]
+
+
+@pytest.mark.parametrize("write", WRITES)
+@pytest.mark.parametrize("delivers", [True, False])
+@pytest.mark.parametrize("protocol", [2, 3])
+def test_a_write_whose_connection_breaks_runs_once(
+    nodes: list[str], write: Callable[[Redis, str], Any], delivers: bool, protocol: int
+) -> None:
+    key = f"other:{write.__name__}:{delivers}:{protocol}"
+    with (
+        contextlib.closing(Lossy(nodes[0], delivers=delivers)) as proxy,
+        Redis(nodes=[proxy.address, nodes[1]], protocol=protocol) as client,
+    ):
+        assert write(client, key) == 1
+        assert (client.get(key), proxy.losses) == (b"1", 1)
+
+
+def test_the_client_says_whether_a_failed_command_may_have_run(nodes: list[str]) -> None:
+    with contextlib.closing(Lossy(nodes[0], delivers=True)) as proxy:
+        with Redis(nodes=[proxy.address], retry_timeout=2) as client, pytest.raises(IndeterminateCommandError):
+            client.incr("unknown")
+        assert proxy.losses > 1
+    assert Redis(nodes=nodes).get("unknown") == b"1"
+    with pytest.raises(redis.ConnectionError):
+        Redis(nodes=[f"127.0.0.1:{free_ports()}"], retry_timeout=0.1).incr("unknown")
+
+
+def test_a_client_with_an_expired_id_takes_a_new_one(nodes: list[str]) -> None:
+    with Redis(nodes=nodes) as client:
+        client.set("expired", 1)
+        client._identities[0].id = "1-forgotten"
+        assert client.incr("expired") == 2
+
+
+def test_replies_and_errors_are_those_of_redis_py(nodes: list[str]) -> None:
+    with Redis.from_url(f"redis://{nodes[0]}?decode_responses=True") as client:
+        assert isinstance(client, Redis)
+        assert client.flushall() is True
+        assert client.pipeline().hset("h", "f", "v").hgetall("h").mget([]).execute() == [1, {"f": "v"}, []]
+        with pytest.raises(redis.ResponseError, match="WRONGTYPE"):
+            client.incr("h")
+        with pytest.raises(redis.ResponseError, match="wrong number"):
+            client.pipeline().set("a", 1).execute_command("INCR").execute()
+
+        # These do not fit one transaction, and still run in order.
+        pipe = client.pipeline(transaction=False).set("a", 1).set("other:a", 1).incr("h").incr("a")
+        *done, error, last = pipe.execute(raise_on_error=False)
+        assert (done, type(error), last) == ([True, True], redis.ResponseError, 2)
+        assert client.pipeline(transaction=False).get("a").get("other:a").execute() == ["2", "1"]
+
+        with client.pipeline() as pipe:
+            pipe.watch("a")
+            client.set("a", 5)
+            pipe.multi()
+            with pytest.raises(redis.WatchError):
+                pipe.set("a", 6).execute()
+        assert sorted(client.keys()) == ["a", "h", "other:a"]
+
+
+def test_exactly_the_writes_are_named(nodes: list[str]) -> None:
+    commands: Any = Redis(nodes=nodes).command()
+    writes = {name.upper() for name, command in commands.items() if "write" in command["flags"]} - {"ONCE"}
+    assert {name.upper() for name in commands} - _UNNAMED - _TRANSACTION == writes
+
+
+def test_threads_count_exactly_while_the_leader_is_killed(tmp_path: Path) -> None:
+    with processes(tmp_path) as running:
+        roles: dict[str, Any] = {node: Redis(nodes=[node]).role() for node in running}
+        addresses = sorted(running, key=lambda node: roles[node][0] != b"master")
+        with Redis(nodes=addresses, retry_timeout=60) as client, ThreadPoolExecutor(8) as pool:
+
+            def count(number: int) -> Any:
+                if number == 150:
+                    running[addresses[0]].kill()
+                return WRITES[number % 3](client, "counter")
+
+            assert sorted(pool.map(count, range(400))) == list(range(1, 401))
+            assert client.get("counter") == b"400"
