@@ -128,6 +128,8 @@ impl Core {
 
     fn own_failed(&self, id: SnapshotId, error: &io::Error) {
         self.failed(id, &error.to_string());
+        // A full snapshot is next. It overwrites the spare file, so it may fit on a disk that has no space for a delta.
+        self.newest(id.group).into_iter().for_each(|newest| drop(newest.baseline.take()));
         self.fail_waiters(id.group, &format!("cannot write the snapshot: {error}"));
     }
 }

@@ -5,6 +5,7 @@ use super::{CHAIN_FILES_MAX, ID_BYTES, id_of};
 use crate::admin::keeper::files::path_of;
 use quorate_core::base::Slot;
 use quorate_core::wire::hop::SnapshotId;
+use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
 use std::fs::File;
 use std::io::{self, Read};
@@ -222,13 +223,13 @@ impl Walk<'_> {
 
     fn block(&mut self, layer: usize, number: usize) -> io::Result<&[u8]> {
         let (Cache { blocks, order }, key) = (&mut *self.cache, (layer, number));
-        if !blocks.contains_key(&key) {
+        if let Entry::Vacant(vacant) = blocks.entry(key) {
             if !self.may_block {
                 return Err(io::ErrorKind::WouldBlock.into());
             }
             let (file, layout) = &self.layers[layer];
             let place = |error| if layer == 0 { error } else { in_base(&self.parts[layer].path, error) };
-            blocks.insert(key, layout.read_block(file, number).map_err(place)?);
+            vacant.insert(layout.read_block(file, number).map_err(place)?);
             order.push_back(key);
             if CACHED_BLOCKS_MAX < order.len() {
                 order.pop_front().and_then(|oldest| blocks.remove(&oldest));
