@@ -139,15 +139,8 @@ pub(super) fn run_preloaded(
     let mut under = Under::start(options, topology, observer)?;
     let groups = under.prepare_groups(options, topology, observer)?;
     let is_bound = 1 < infixes.len() && groups.is_some_and(|groups| groups.direct_to_leaders);
-    let relaxed_order = 1 < infixes.len() || topology.relaxed_order;
-    let setup = Setup {
-        preload,
-        infixes: &infixes,
-        is_bound,
-        relaxed_order,
-        read_mode: topology.read_mode,
-        ..Setup::PLAIN
-    };
+    let (relaxed_order, read_mode) = (1 < infixes.len() || topology.relaxed_order, topology.read_mode);
+    let setup = Setup { preload, infixes: &infixes, is_bound, relaxed_order, read_mode, ..Setup::PLAIN };
     let mut watch = Watch::new(&under.processes, observer);
     let killed_at = KilledAt::default();
     let killer = Killer { armed: options.kill_leader_at, leader: under.leader, killed_at: killed_at.clone() };

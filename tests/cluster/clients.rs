@@ -1,5 +1,6 @@
 //! Stock clients against leader and follower, RESP2 and RESP3, whatever the group's protocol.
 
+mod read_modes;
 mod transactions;
 
 use super::harness::{Cluster, has};

@@ -48,6 +48,6 @@ mod tests {
         let invoked = |bound| check.invoked(Instant(30), Duration::from_nanos(bound));
         assert_eq!([20, 19, 10, 9].map(invoked), [0, 3, 3, 5].map(Slot));
         check.read(Slot(3), Slot(3));
-        violates(PROPERTY, || check.read(Slot(3), Slot(2)));
+        violates("bounded-staleness", || check.read(Slot(3), Slot(2)));
     }
 }
