@@ -79,12 +79,13 @@ impl World {
         if !node.is_up || node.is_paused || !has_room || self.is_full(place.node, place.shard) {
             return false;
         }
+        let read = is_read.then(|| self.draw_read(place));
         let Group { replicas, stores, checks, .. } = &mut self.groups[place.group];
         let (front, invoked) = (&mut stores[place.at].front, checks.linearizability.invoked());
-        let demand = if is_read {
+        let demand = if let Some((mode, invoked)) = read {
             front.read += 1;
             front.reads.insert(front.read, invoked);
-            Demand::Read { id: front.read, body: Bytes::new() }
+            Demand::read(front.read, Bytes::new(), mode)
         } else {
             front.sequence += 1;
             front.writes.insert(front.sequence, invoked);
@@ -145,6 +146,7 @@ impl World {
                 }
             }
         }
+        self.note_shown(place);
         self.store_mut(place).is_applying = false;
         self.fail_abandoned_reads(place);
         let (now, replica) = (self.local(place.node), self.replica(place));

@@ -27,6 +27,7 @@ mod lies;
 mod links;
 mod members;
 mod node;
+mod read_modes;
 mod resting;
 mod trace;
 mod wal;
@@ -193,6 +194,8 @@ pub struct World {
     operator: members::Operator,
     /// Batches of the client that lies.
     big_macs: u64,
+    /// `None` if all reads are linearizable.
+    read_modes: Option<read_modes::ReadModes>,
     trace: Option<Trace>,
 }
 
@@ -280,6 +283,7 @@ impl World {
             accused: NodeSet::default(),
             operator: members::Operator::default(),
             big_macs: 0,
+            read_modes: None,
             trace: None,
         };
         if world.swarm.changes_members {

@@ -106,6 +106,7 @@ impl World {
         }
         self.groups.iter_mut().for_each(|group| group.reboot(index, node.boot));
         let catalog = node.shards.iter().map(|hosted| hosted.catalog).max().unwrap_or(0);
+        self.allow_leases(index);
         for shard in self.shards() {
             self.follow(index, shard, catalog, seed);
         }
