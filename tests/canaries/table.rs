@@ -1,4 +1,4 @@
-//! Which canary is found how. How many seeds it typically takes was counted over 100 to 2,000 seeds.
+//! Which canary is found how. How many seeds it typically takes was counted over 100 to 2,000 seeds, and over 16 to 33 for `Members`.
 
 use super::Finder::{self, Liars, Members, Nodes, Room, Scenario, Seeds};
 use super::{disk, rooms};
@@ -45,12 +45,12 @@ pub const FINDERS: &[(Canary, Finder)] = &[
     (Canary::FloorForgetsShipped, Scenario("log_waits_for_a_snapshot_on_its_way")),
     (Canary::SnapshotOverNewer, room!(rooms::an_older_snapshot_changes_nothing)),
     (Canary::ChangeBeforeOwnCommit, Scenario("change_waits_for_a_commit_of_the_term")),
-    (Canary::TwoPendingChanges, Members { typical: 10, property: "durability" }),
-    (Canary::ConfigurationAtCommit, Members { typical: 10, property: "durability" }),
-    (Canary::JointCountsUnion, Members { typical: 10, property: "durability" }),
+    (Canary::TwoPendingChanges, Members { typical: 6, property: "durability" }),
+    (Canary::ConfigurationAtCommit, Members { typical: 2, property: "durability" }),
+    (Canary::JointCountsUnion, Members { typical: 2, property: "durability" }),
     (Canary::RemovedLeaderStopsEarly, Scenario("removed_leader_hands_over")),
     (Canary::RemovedMemberDisrupts, Scenario("removed_member_does_not_disrupt")),
-    (Canary::LearnerInQuorum, Members { typical: 10, property: "durability" }),
+    (Canary::LearnerInQuorum, Members { typical: 4, property: "durability" }),
     (Canary::PromotedBehind, Scenario("joint_consensus_replaces_a_voter")),
     (Canary::MarkerAtCommit, Scenario("witness_holds_what_a_data_voter_lacks")),
     (Canary::ReadBeforeOwnCommit, Seeds { typical: 6, property: "linearizability" }),

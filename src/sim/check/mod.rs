@@ -129,9 +129,13 @@ impl Checks {
             Engine::Pbft(core) => self.pbft.burst(hosts, host, core, effects, &mut self.coverage),
         }
         self.commits(hosts, &seat.engine, effects);
-        if let Some((_, now)) = self.state_machine_safety.reference().members.now() {
+        let history = self.state_machine_safety.reference();
+        if let Some((_, now)) = history.members.now() {
             for (_, record) in &effects.records {
-                if let Record::Marker { slot, term, .. } = record {
+                // The history learns of a commit from a core that hands it to its store, which can be later.
+                if let Record::Marker { slot, term, .. } = record
+                    && *slot <= history.applied
+                {
                     membership::check_marker(hosts, now, host, *slot, *term);
                 }
             }
