@@ -27,7 +27,7 @@ impl Bell {
 
     /// Waits for a ring, and takes it back.
     pub fn rung(&self) -> Rung<'_> {
-        Rung { bell: self }
+        Rung { bell: self, waker: None }
     }
 }
 
@@ -47,11 +47,22 @@ impl Doorbell for Bell {
 /// Waits for a ring.
 pub struct Rung<'b> {
     bell: &'b Bell,
+    /// What this wait has left with the bell.
+    waker: Option<Waker>,
+}
+
+/// A waker that stayed with the bell would keep its task, and with that a descriptor of the executor, after the executor has ended.
+impl Drop for Rung<'_> {
+    fn drop(&mut self) {
+        if let Some(own) = &self.waker {
+            lock(&self.bell.shared.waiting).take_if(|waker| waker.will_wake(own));
+        }
+    }
 }
 
 impl Future for Rung<'_> {
     type Output = ();
-    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
         let shared = &self.bell.shared;
         // The waker is laid down before the flag is read: a ring between the two finds it and wakes.
         *lock(&shared.waiting) = Some(context.waker().clone());
@@ -59,6 +70,7 @@ impl Future for Rung<'_> {
             lock(&shared.waiting).take();
             return Poll::Ready(());
         }
+        self.waker = Some(context.waker().clone());
         Poll::Pending
     }
 }

@@ -22,6 +22,7 @@ pub mod server;
 pub mod service;
 pub(crate) mod standing;
 pub mod status;
+mod tasks;
 pub mod token;
 
 pub use bell::Bell;

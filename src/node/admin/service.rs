@@ -5,6 +5,7 @@ use super::context::Context;
 use super::events::{Event, EventSink};
 use super::keeper::{Keeper, KeeperBell};
 use super::server::{Counts, Limits, serve};
+use super::tasks;
 use glommio::{GlommioError, LocalExecutorBuilder, Placement, PoolPlacement};
 use quorate_runtime::io::driver::Doorbell;
 use quorate_runtime::io::listener::listen;
@@ -219,10 +220,11 @@ fn run(
         let bells = keepers.iter().map(Keeper::bell).collect();
         for keeper in keepers {
             context.own.push(keeper.counts());
-            glommio::spawn_local(keeper.run()).detach();
+            tasks::detach(keeper.run());
         }
         let context = Rc::new(context);
-        glommio::spawn_local(watch(context.clone(), bells, events)).detach();
+        tasks::detach(watch(context.clone(), bells, events));
+        let is_embedded = endpoint.is_none();
         if let Some((listener, limits)) = endpoint {
             glommio::spawn_local(serve(listener, context, counts, limits)).detach();
         }
@@ -232,6 +234,10 @@ fn run(
         }
         while !stop.wanted.load(Ordering::SeqCst) {
             stop.bell.rung().await;
+        }
+        // Otherwise the process is about to end.
+        if is_embedded {
+            tasks::cancel_all().await;
         }
     });
 }

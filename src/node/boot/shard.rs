@@ -207,7 +207,7 @@ impl Replay<'_> {
                         }
                     }
                     None if self.groups.has_left(id) && shard_of(id, shards) == self.shard => {
-                        drop(self.dropped.insert(id))
+                        self.dropped.insert(id);
                     }
                     None => return Err(RunError::UnknownGroup { shard: self.shard, group: id }),
                 }

@@ -70,6 +70,10 @@ pub(super) fn of_failure(failure: Failure) -> Error {
         Failure::Overloaded => "the leader has too many commands in progress",
         Failure::DiskFull => "the disk of the log is full",
         Failure::Behind => "this replica did not reach the read index within request_timeout_ms",
+        Failure::Recovering => {
+            "this replica has restarted, and has not learnt from a leader what is committed"
+        }
+        Failure::Repairing => "this replica's state differs from the others', and is being repaired",
         Failure::Draining => "the node is stopping",
         other => {
             return Error::Unavailable(format!(

@@ -154,20 +154,3 @@ impl Identity {
         layers.resolve().map_err(|error| error.to_string())
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_stored_format_and_what_members_derive_are_stable() {
-        let config = ConsensusConfig { cluster_size: 2, ..ConsensusConfig::default() };
-        let members = ["127.0.0.1:7001", "127.0.0.1:7002"].map(String::from);
-        let mut derived = Identity::initial(&config, &members[1], &members).unwrap();
-        derived.level = level::GROUPS;
-        let stored = Identity::decode(include_bytes!("identity-1.json")).unwrap();
-        assert_eq!(stored, derived, "{}", serde_json::to_string_pretty(&derived).unwrap());
-        assert_eq!(stored.resolve(&config, Path::new("/data")).unwrap().node.id, NodeId(2));
-        assert!(Identity::decode(br#"{"format": 2}"#).unwrap_err().contains("format 2"));
-    }
-}

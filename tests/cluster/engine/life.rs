@@ -58,6 +58,25 @@ fn a_single_node_leads_after_its_start_and_resumes_from_its_directory() {
     assert!(second.term < third.term && second.index < third.index);
 }
 
+/// Members of different releases must derive the same cluster and keys.
+#[test]
+fn the_stored_identity_is_stable_and_a_later_format_is_refused() {
+    let scratch = Scratch::new("engine-identity");
+    let (file, fixture) = (scratch.path().join("engine.json"), "tests/cluster/engine/identity-1.json");
+    let config =
+        ConsensusConfig { trusted_transport: true, data_dir: Some(scratch.path().into()), ..config(2) };
+    let engine = started(ConsensusEngine::new(config), "127.0.0.1:7002", &["127.0.0.1:7001"]);
+    block_on(engine.stop()).unwrap();
+    let (written, fixture) =
+        (std::fs::read_to_string(&file).unwrap(), std::fs::read_to_string(fixture).unwrap());
+    let level = format!("\"level\": {}", quorate::base::level::NEWEST);
+    assert!(written == fixture.replace("\"level\": 3", &level), "{written}");
+    std::fs::write(&file, fixture.replace("\"format\": 1", "\"format\": 2")).unwrap();
+    fails(block_on(engine.start_node("127.0.0.1:7002", NO_PEERS)), "it has format 2");
+    std::fs::remove_file(&file).unwrap();
+    fails(block_on(engine.start_node("127.0.0.1:7002", NO_PEERS)), "holds a node's data but no engine.json");
+}
+
 #[test]
 fn a_node_whose_peers_are_down_starts_and_serves_when_they_come() {
     let ids = ids(3);

@@ -7,6 +7,7 @@ use super::Core;
 use super::gather::Gathered;
 use super::install::Staged;
 use crate::admin::bell::Bell;
+use crate::admin::tasks;
 use glommio::sync::Semaphore;
 use quorate_core::base::GroupId;
 use quorate_core::base::ring::Consumer;
@@ -148,7 +149,7 @@ impl Core {
         if self.directory.as_ref().is_none_or(|directory| directory.latest().all.len() == 1) {
             task.await;
         } else {
-            glommio::spawn_local(task).detach();
+            tasks::detach(task);
         }
     }
 

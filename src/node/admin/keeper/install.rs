@@ -7,6 +7,7 @@ use super::volume::Volume;
 use super::writer::Writer;
 use super::{Check, Core, FULL_PAUSE};
 use crate::admin::events::Event;
+use crate::admin::tasks;
 use glommio::sync::Semaphore;
 use quorate_core::base::{Body, GroupId};
 use quorate_core::wire::hop::{Kept, Load, SnapshotId, StateHead};
@@ -179,14 +180,13 @@ impl Core {
     fn retry_later(self: &Rc<Self>, id: SnapshotId) {
         self.installs.retrying.borrow_mut().insert(id.group, id);
         let core = self.clone();
-        glommio::spawn_local(async move {
+        tasks::detach(async move {
             glommio::timer::sleep(core.retry_pause).await;
             if core.installs.is_retrying(id) {
                 core.installs.retrying.borrow_mut().remove(&id.group);
             }
             core.tell(Kept::Rewound { id, next: 0 }).await;
-        })
-        .detach();
+        });
     }
 
     /// The leader sends what is durable here already, so the store has not come there: reading it must have failed. The newest is
@@ -219,7 +219,7 @@ impl Core {
     {
         let group_turn = self.installs.add(id);
         let core = self.clone();
-        glommio::spawn_local(async move {
+        tasks::detach(async move {
             let turn = (group_turn.acquire_permit(1).await, core.installs.turns.acquire_permit(1).await);
             let outcome = Box::pin(work(core.clone())).await;
             drop(turn);
@@ -229,8 +229,7 @@ impl Core {
                 core.failed(id, &why);
                 core.retry_later(id);
             }
-        })
-        .detach();
+        });
     }
 
     /// Runs `work` while no other snapshot of the group is brought to the store.

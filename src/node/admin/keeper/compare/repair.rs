@@ -15,6 +15,7 @@ use crate::admin::keeper::Core;
 use crate::admin::keeper::gather::Gathered;
 use crate::admin::keeper::volume::Volume;
 use crate::admin::keeper::writer::Writer;
+use crate::admin::tasks;
 use bytes::Bytes;
 use glommio::sync::Semaphore;
 use quorate_core::base::{Body, Digest, GroupId, NodeId, NodeSet, Slot, Stamp};
@@ -113,7 +114,7 @@ impl Core {
         if !running.contains_key(&group) {
             let inputs = running.entry(group).or_default().clone();
             drop(running);
-            glommio::spawn_local(self.clone().repair(group, inputs)).detach();
+            tasks::detach(self.clone().repair(group, inputs));
         }
     }
 
@@ -207,7 +208,7 @@ impl Core {
         }
         let (core, directory) = (self.clone(), self.directory.as_ref().expect("only groups are compared"));
         let most = directory.config().raft.snapshot_piece_bytes;
-        glommio::spawn_local(async move {
+        tasks::detach(async move {
             core.read_pace.spend(most).await;
             let answer = export.answer(&core.read_pace, &ranges, offset, most).await;
             core.comparisons.repairs.serving.borrow_mut().remove(&(group, to));
@@ -219,8 +220,7 @@ impl Core {
                 Ok(None) => {}
                 Err(error) => core.disk_error(group, "reading a snapshot", &error),
             }
-        })
-        .detach();
+        });
     }
 }
 
