@@ -51,7 +51,7 @@ pub struct Rung<'b> {
     waker: Option<Waker>,
 }
 
-/// A waker that stayed with the bell would keep its task, and with that a descriptor of the executor, after the executor has ended.
+/// A waker that stayed with the bell would keep its task's memory after the executor has ended.
 impl Drop for Rung<'_> {
     fn drop(&mut self) {
         if let Some(own) = &self.waker {

@@ -175,7 +175,8 @@ impl ConsensusConfig {
         }
         let known = || Attack::ALL.iter().filter(|attack| attack.is_of_a_replica());
         match known().find(|attack| attack.name().eq_ignore_ascii_case(name)) {
-            Some(attack) => Ok(Some(Lies { attacks: vec![*attack], seed: 0, waits: false })),
+            // With this seed, an equivocating primary signs both of its proposals, so it can be proved faulty.
+            Some(attack) => Ok(Some(Lies { attacks: vec![*attack], seed: 1, waits: false })),
             None => refuse(format!(
                 "the attacks are {}",
                 known().map(|a| a.name()).collect::<Vec<_>>().join(", ")

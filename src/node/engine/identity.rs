@@ -20,7 +20,8 @@ pub(super) struct Identity {
     /// The node's number in the cluster ([`MemberId`]). The initial members have those from 1, in the order of their list.
     number: u32,
     cluster: String,
-    protocol: String,
+    #[serde(rename = "protocol")]
+    protocol_name: String,
     faulty: usize,
     level: u64,
     operator: Option<String>,
@@ -52,7 +53,7 @@ impl Identity {
             node_id: node_id.into(),
             number: 1 + members.iter().position(|id| id == node_id).expect("the node is a member") as u32,
             cluster: ClusterId(*digest.0.first_chunk().expect("a digest is longer")).to_string(),
-            protocol: protocol.into(),
+            protocol_name: protocol.into(),
             faulty: config.faulty(),
             level: level::NEWEST,
             operator: keys.operator()?.map(|key| key.to_string()),
@@ -87,8 +88,8 @@ impl Identity {
             _ if self.node_id != node_id => {
                 Some(format!("it belongs to node {}, not {node_id}", self.node_id))
             }
-            _ if self.protocol != protocol => {
-                Some(format!("its cluster runs {}, not {protocol}", self.protocol))
+            _ if self.protocol_name != protocol => {
+                Some(format!("its cluster runs {}, not {protocol}", self.protocol_name))
             }
             _ if self.faulty != faulty => {
                 Some(format!("its cluster has max_byzantine_nodes = {}, not {faulty}", self.faulty))

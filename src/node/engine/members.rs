@@ -26,6 +26,8 @@ pub(super) struct Change<'a> {
     node_id: &'a str,
     /// Whether the leader changes members by joint consensus. Otherwise any member submits a request that the operator has signed.
     is_joint: bool,
+    /// The number of a signed request. Of two for one epoch, the later has the higher one.
+    number: u64,
 }
 
 impl<'a> Change<'a> {
@@ -39,7 +41,8 @@ impl<'a> Change<'a> {
             let why = "members change only over the engine's own links; turn trusted_transport off";
             return Err(Error::Unsupported(why.into()));
         }
-        let change = Change { run, access, node_id, is_joint };
+        let number = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
+        let change = Change { run, access, node_id, is_joint, number };
         change.check_leader().map(|()| change)
     }
 
@@ -126,7 +129,6 @@ impl<'a> Change<'a> {
             if !edit(&mut target)? && !roll.membership.is_joint() {
                 return Ok(is_submitted);
             }
-            // A learner may take as long as it needs to catch up.
             if std::mem::replace(&mut progress, self.progress()) != progress {
                 until = self.deadline();
             }
@@ -141,7 +143,10 @@ impl<'a> Change<'a> {
                 self.check_leader()?;
             }
             // A leader drops a change if a voter does not confirm it, so the change is submitted until it is committed or refused.
-            if !is_submitted || (self.is_joint && self.access.is_leader()) {
+            if is_submitted && !self.is_joint {
+                // A view change may have lost it. A refusal proves nothing now, because another replica may hold the request.
+                let _ = self.submit(&roll, target);
+            } else if !is_submitted || self.access.is_leader() {
                 match self.submit(&roll, target)? {
                     Ok(()) if is_submitted => {}
                     Ok(()) => (is_submitted, until) = (true, self.deadline()),
@@ -174,10 +179,8 @@ impl<'a> Change<'a> {
             self.check_quorum(&target)?;
             let (window, checkpoint_every) = (roll.window, roll.checkpoint_every);
             let amendment = Amendment { cluster, window, checkpoint_every, membership: target };
-            // Of two requests for one epoch, the later has the higher number.
-            let number = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
             let key = Keys(&self.run.config).authority(&self.run.node_id)?;
-            let batch = Signed::decode(&Signed::new(&amendment, number, GROUP_ONE, &key).bytes())
+            let batch = Signed::decode(&Signed::new(&amendment, self.number, GROUP_ONE, &key).bytes())
                 .ok_or_else(|| {
                     Error::Membership(format!("{} has the key of another member", self.node_id))
                 })?;
@@ -288,8 +291,12 @@ impl<'a> Change<'a> {
         }
     }
 
-    /// A value that changes while the node catches up: its matched slot, or the time of its last reply during a snapshot transfer.
+    /// A value that changes as long as the change makes progress, which extends its deadline: the commit slot on the way to a signed
+    /// change's boundary, a learner's matched slot, or the time of its last reply during a snapshot transfer.
     fn progress(&self) -> Option<u64> {
+        if !self.is_joint {
+            return self.roll().boundary.map(|_| self.run.commit().0);
+        }
         let node = self.position_in(&self.roll().membership)?;
         let (_, numbers) = self.access.group.told.members.iter().find(|(id, _)| *id == node)?;
         let is_learner = self.roll().membership.learners.contains(node);

@@ -139,8 +139,9 @@ fn other_addresses_than_loopback_need_key_files() {
 
 /// Runs in a process of its own, because other tests have threads, files and signal handlers too.
 #[test]
-fn an_engine_leaves_nothing_in_its_process() {
-    const NAME: &str = "cluster::engine::life::an_engine_leaves_nothing_in_its_process";
+fn an_engine_leaves_no_thread_file_handler_or_output() {
+    const STARTS: usize = 4;
+    const NAME: &str = "cluster::engine::life::an_engine_leaves_no_thread_file_handler_or_output";
     if std::env::var_os("QUORATE_TEST_ALONE").is_none() {
         let scratch = Scratch::new("engine-alone");
         let mut command = std::process::Command::new(std::env::current_exe().unwrap());
@@ -161,14 +162,14 @@ fn an_engine_leaves_nothing_in_its_process() {
     let held = || ["/proc/self/fd", "/proc/self/task"].map(|list| std::fs::read_dir(list).unwrap().count());
     let (id, handlers_before, held_before) =
         (std::env::var("QUORATE_TEST_ALONE").unwrap(), handlers(), held());
-    for _ in 0..4 {
+    for _ in 0..STARTS {
         let engine = started(ConsensusEngine::new(config(1)), &id, NO_PEERS);
         block_on(engine.propose("x", "c")).unwrap();
         block_on(engine.create_snapshot()).unwrap();
         assert_eq!(handlers(), handlers_before);
     }
-    // A library may keep a descriptor for the whole process.
-    let is_freed = || (held()[0] <= held_before[0] + 2 && held()[1] <= held_before[1]).then_some(());
+    // glommio 0.9 never closes the eventfd of an executor.
+    let is_freed = || (held()[0] <= held_before[0] + STARTS && held()[1] <= held_before[1]).then_some(());
     let open =
         || std::fs::read_dir("/proc/self/fd").unwrap().map(|fd| std::fs::read_link(fd.unwrap().path()));
     await_some(is_freed, || format!("{held_before:?}, then {:?}: {:?}", held(), open().collect::<Vec<_>>()));

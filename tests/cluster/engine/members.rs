@@ -59,7 +59,8 @@ fn a_byzantine_tolerant_cluster_replaces_a_node() {
     eventually(&engines[1], |engine| engine.get_metrics().connected_peers.len() == 3);
     assert_eq!(block_on(engines[1].add_node(&ids[4])), Ok(true));
     eventually(&engines[1], |engine| engine.get_metrics().connected_peers.len() == 4);
-    assert_eq!(block_on(engines[1].remove_node(&ids[3])), Ok(true));
+    let metrics = || engines.iter().map(ConsensusEngine::get_metrics).collect::<Vec<_>>();
+    assert_eq!(block_on(engines[1].remove_node(&ids[3])), Ok(true), "{:?}", metrics());
     block_on(engines[3].stop()).unwrap();
     let entry = block_on(engines[1].propose("after", "c")).unwrap();
     eventually(&engines[4], |added| entry.index <= added.last_applied());

@@ -100,9 +100,11 @@ fn peer_addresses_and_listen_move_a_link() {
 #[test]
 fn a_primary_that_equivocates_is_proved_faulty() {
     let ids = ids(4);
+    // A busy machine must not replace the primary before it has equivocated.
+    let config = ConsensusConfig { forward_proposals: true, election_timeout_ms: (2000, 4000), ..pbft() };
     let start = |id: &String| {
         let attack = (*id == ids[0]).then(|| "equivocating".to_string());
-        started(ConsensusEngine::new(ConsensusConfig { attack, forward_proposals: true, ..pbft() }), id, &ids)
+        started(ConsensusEngine::new(ConsensusConfig { attack, ..config.clone() }), id, &ids)
     };
     let engines: Vec<_> = ids.iter().map(start).collect();
     eventually(&engines[1], |_| {
