@@ -8,7 +8,7 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 
 /// The exit code and the output of `ctl`.
-fn ctl(cluster: &Cluster, words: &str) -> (i32, String) {
+pub(super) fn ctl(cluster: &Cluster, words: &str) -> (i32, String) {
     let mut command = quorate();
     command.current_dir(&cluster.dir).args(["ctl", "--config"]).arg(cluster.config_path(1));
     let out = command.args(words.split(' ')).output().expect("quorate runs");
@@ -16,14 +16,14 @@ fn ctl(cluster: &Cluster, words: &str) -> (i32, String) {
 }
 
 #[track_caller]
-fn ctl_json(cluster: &Cluster, words: &str) -> Value {
+pub(super) fn ctl_json(cluster: &Cluster, words: &str) -> Value {
     let (code, said) = ctl(cluster, &format!("{words} -o json"));
     assert_eq!(code, 0, "{words}: {said}");
     serde_json::from_str(&said).expect("JSON")
 }
 
 #[track_caller]
-fn refused(cluster: &Cluster, words: &str, expected: &str) {
+pub(super) fn refused(cluster: &Cluster, words: &str, expected: &str) {
     let (code, said) = ctl(cluster, words);
     assert!(code != 0 && said.contains(expected), "{words}: exit code {code}: {said}");
 }
@@ -39,12 +39,12 @@ fn http_with(cluster: &Cluster, token: &str, request: &str, body: &[u8]) -> (u16
 }
 
 /// A request to node 1 with the admin token.
-fn http(cluster: &Cluster, request: &str, body: impl AsRef<[u8]>) -> (u16, String) {
+pub(super) fn http(cluster: &Cluster, request: &str, body: impl AsRef<[u8]>) -> (u16, String) {
     let token = std::fs::read_to_string(cluster.dir.join("admin.token")).expect("init wrote it");
     http_with(cluster, token.trim(), request, body.as_ref())
 }
 
-fn redis(cluster: &Cluster, node: usize, line: &str) -> Reply {
+pub(super) fn redis(cluster: &Cluster, node: usize, line: &str) -> Reply {
     let words: Vec<&str> = line.split(' ').collect();
     let ask = || cluster.client(node).command(&words).ok().filter(|reply| !reply.is_put_off());
     await_some(ask, || format!("node {node} answers {line}"))
@@ -230,12 +230,11 @@ fn only_the_operator_changes_a_cluster_with_a_pbft_group() {
 }
 
 #[test]
-fn members_and_keys_change_only_while_there_is_one_group() {
+fn the_operator_key_changes_only_while_there_is_one_group() {
     let cluster = Cluster::start_pbft("groups-members", 4);
     let create = "groups create --name a --protocol pbft --prefix a:";
     ctl_json(&cluster, create);
     refused(&cluster, "keys rotate-operator --to next.key", "only while the cluster has one group");
-    refused(&cluster, "keys rotate --id 2", "only while the cluster has one group");
     ctl_json(&cluster, "groups drop --name a");
     ctl_json(&cluster, "keys rotate-operator --to next.key");
     let with_next = format!("{create} --operator-key next.key");

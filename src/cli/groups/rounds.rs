@@ -64,19 +64,14 @@ impl<'a> Rounds<'a> {
     pub fn answering(&mut self, awaited: Option<MemberId>) -> Result<NodeSet, Failure> {
         let (begun, mut has_said) = (Instant::now(), false);
         loop {
-            let answering: NodeSet = self.ask(0, &[]).into_keys().collect();
-            let Some(id) = awaited.filter(|id| !answering.contains(id.position())) else {
-                return Ok(answering);
-            };
+            let answering: NodeSet = self.ask("", &[]).into_keys().collect();
+            let Some(id) = awaited.filter(|id| !answering.contains(id.position())) else { return Ok(answering) };
             if self.mover.wait <= begun.elapsed() {
-                let why = format!(
-                    "node {id} is to host groups, but does not answer; start it, and repeat the command"
-                );
+                let why = format!("node {id} is to host groups, but does not answer; start it, and repeat the command");
                 return Err(Failure::new(Exit::Unhealthy, why));
             }
             if !std::mem::replace(&mut has_said, true) {
-                self.driver
-                    .progress(&format!("waiting for node {id}, which is to host groups; start it now"));
+                self.driver.progress(&format!("waiting for node {id}, which is to host groups; start it now"));
             }
             std::thread::sleep(5 * ROUND_PAUSE);
         }
@@ -86,16 +81,15 @@ impl<'a> Rounds<'a> {
     pub fn run(&mut self, catalog: &Catalog, classes: &[(&Class, &Placement)]) -> Result<Ended, Failure> {
         let total: usize = classes.iter().map(|(class, _)| class.placed_ids().len()).sum();
         let mut waiting = classes.iter().flat_map(|&(class, placement)| {
-            let open =
-                move || Open { class, placement, done: NodeSet::default(), submitted: None, note: None };
+            let open = move || Open { class, placement, done: NodeSet::default(), submitted: None, note: None };
             class.placed_ids().map(move |id| (GroupId(id), open()))
         });
-        let (mut open, mut moved) = (BTreeMap::new(), 0);
+        let (mut open, mut moved, digest) = (BTreeMap::new(), 0, to_hex(&catalog.digest().0));
         let (mut moved_at, mut shown_at) = (Instant::now(), Instant::now());
         self.driver.progress(&format!("moved 0 of {total} groups"));
         while moved < total {
             open.extend(waiting.by_ref().take(OPEN_MAX - open.len()));
-            if !self.round(catalog, &mut open) {
+            if !self.round((catalog, &digest), &mut open) {
                 return Ok(Ended::Outdated);
             }
             let before = open.len();
@@ -112,8 +106,7 @@ impl<'a> Rounds<'a> {
                 return Err(Failure::new(Exit::Unknown, why));
             }
             if moved == total || PROGRESS_EVERY <= shown_at.elapsed() {
-                let obstacle =
-                    if PROGRESS_EVERY <= moved_at.elapsed() { self.obstacle(&open) } else { String::new() };
+                let obstacle = if PROGRESS_EVERY <= moved_at.elapsed() { self.obstacle(&open) } else { String::new() };
                 self.driver.progress(&format!("moved {moved} of {total} groups{obstacle}"));
                 shown_at = Instant::now();
             }
@@ -125,10 +118,9 @@ impl<'a> Rounds<'a> {
     }
 
     /// Returns false if the catalog is outdated.
-    fn round(&mut self, catalog: &Catalog, open: &mut BTreeMap<GroupId, Open<'_>>) -> bool {
-        let groups: Vec<_> =
-            open.iter_mut().map(|(id, group)| (id.0, self.sign(catalog, *id, group))).collect();
-        let answers = self.ask(catalog.version, &groups);
+    fn round(&mut self, (catalog, digest): (&Catalog, &str), open: &mut BTreeMap<GroupId, Open<'_>>) -> bool {
+        let groups: Vec<_> = open.iter_mut().map(|(id, group)| (id.0, self.sign(catalog, *id, group))).collect();
+        let answers = self.ask(digest, &groups);
         let newer = answers.values().filter(|answer| Some(catalog.version) < answer["version"].as_u64());
         if self.driver.needed <= newer.count() {
             return false;
@@ -150,8 +142,7 @@ impl<'a> Rounds<'a> {
     /// The operator's signature for a group, if it needs one in this round.
     fn sign(&self, catalog: &Catalog, id: GroupId, group: &mut Open<'_>) -> Option<String> {
         let is_due = group.submitted.is_none_or(|at| RESUBMIT_AFTER <= at.elapsed());
-        let operator =
-            self.driver.operator.as_ref().filter(|_| is_due && group.class.is_changed_by_signature())?;
+        let operator = self.driver.operator.as_ref().filter(|_| is_due && group.class.is_changed_by_signature())?;
         group.submitted = Some(Instant::now());
         let request = amendment(self.mover.config, &Sizes::NODE, group.class, group.placement.goal());
         Some(to_hex(&operator.sign(&signed_batch(id, &request.batch(catalog.version))).0))
@@ -162,11 +153,7 @@ impl<'a> Rounds<'a> {
         let (current, target) = (&group.placement.current, group.placement.goal());
         let silent = target.members.without(group.done);
         if !group.class.protocol.capabilities().is_byzantine() {
-            return if group.done.and(group.placement.positions()).is_empty() {
-                silent
-            } else {
-                NodeSet::default()
-            };
+            return if group.done.and(group.placement.positions()).is_empty() { silent } else { NodeSet::default() };
         }
         // A quorum includes f + 1 correct replicas with the state, so the nodes that leave may delete theirs.
         let quorum = Quorum::new(target.members.len(), target.faulty.into()).expect("a target is validated");
@@ -180,27 +167,17 @@ impl<'a> Rounds<'a> {
     /// What the first open group waits for, as the end of a sentence.
     fn obstacle(&self, open: &BTreeMap<GroupId, Open<'_>>) -> String {
         let Some((id, group)) = open.first_key_value() else { return String::new() };
-        let nodes: Vec<String> =
-            self.missing(group).iter().map(|node| self.mover.nodes.id_at(node).to_string()).collect();
-        let why = group
-            .note
-            .clone()
-            .unwrap_or_else(|| format!("nodes {} have not confirmed the change", nodes.join(",")));
+        let nodes: Vec<String> = self.missing(group).iter().map(|node| self.mover.nodes.id_at(node).to_string()).collect();
+        let why = group.note.clone().unwrap_or_else(|| format!("nodes {} have not confirmed the change", nodes.join(",")));
         format!(" (group {id} of {:?}: {why})", group.class.name)
     }
 
     /// Posts one round to every node, and returns one answer for each that gave one.
-    fn ask(&mut self, version: u64, groups: &[(u32, Option<String>)]) -> BTreeMap<NodeId, Value> {
+    fn ask(&mut self, digest: &str, groups: &[(u32, Option<String>)]) -> BTreeMap<NodeId, Value> {
         self.slow.retain(|_, at| at.elapsed() < ANSWER_WITHIN);
-        let addresses: Vec<String> = self
-            .mover
-            .addresses
-            .iter()
-            .filter(|address| !self.slow.contains_key(*address))
-            .cloned()
-            .collect();
-        let (body, token) =
-            (json!({ "version": version, "groups": groups }).to_string(), self.mover.token.clone());
+        let addresses: Vec<String> =
+            self.mover.addresses.iter().filter(|address| !self.slow.contains_key(*address)).cloned().collect();
+        let (body, token) = (json!({ "catalog": digest, "groups": groups }).to_string(), self.mover.token.clone());
         let ask = move |address: &str| {
             let client = Client::new(address, ANSWER_WITHIN, Some(token.clone()));
             object(address, &client.post_body("/catalog/move", body.as_bytes())?)
@@ -213,18 +190,9 @@ impl<'a> Rounds<'a> {
                 answers.values.iter().any(|(other, _)| other == address)
                     || answers.errors.iter().any(|(other, error)| other == address && is_refusal(error))
             };
-            self.slow.extend(
-                addresses
-                    .into_iter()
-                    .filter(|address| !is_quick(address))
-                    .map(|address| (address, Instant::now())),
-            );
+            self.slow.extend(addresses.into_iter().filter(|address| !is_quick(address)).map(|address| (address, Instant::now())));
         }
-        answers
-            .values
-            .into_iter()
-            .filter_map(|(address, answer)| Some((self.node_at(&address, &answer)?, answer)))
-            .collect()
+        answers.values.into_iter().filter_map(|(address, answer)| Some((self.node_at(&address, &answer)?, answer))).collect()
     }
 
     /// The node that has answered. A node cannot speak for another whose listed address is among those that are asked.

@@ -113,6 +113,11 @@ impl Catalog {
         })
     }
 
+    /// Whether a class whose changes the operator signs is moving.
+    pub fn has_signed_move(&self) -> bool {
+        self.moving().any(|(class, _)| class.is_changed_by_signature())
+    }
+
     /// Whether the removal of this node from the cluster has begun or ended.
     pub fn has_departed(&self, node: MemberId) -> bool {
         self.departed.iter().any(|last| last.position() == node.position() && node <= *last)

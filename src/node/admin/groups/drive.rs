@@ -35,6 +35,18 @@ impl GroupAccess {
         Ok(outcome)
     }
 
+    /// Commits this node's catalog if it begins a signed move and group 1 lacks it. The operator's command may have died in between.
+    pub(super) async fn commit_signed_move(&self) -> Result<(), Response> {
+        let known = self.directory.latest().catalog.clone();
+        if known.has_signed_move() {
+            let committed = self.drive(Procedure::read(self.genesis())).await?.catalog;
+            if committed.version.checked_add(1) == Some(known.version) {
+                self.drive(Procedure::publish(Catalog::clone(&known), self.genesis())).await?;
+            }
+        }
+        Ok(())
+    }
+
     /// Succeeds once every group of an active class answers a read through this node.
     pub(super) async fn probe(&self, class: &Class, catalog: Arc<Catalog>) -> Result<(), Response> {
         self.drive(Procedure::probe(class, catalog)).await.map(drop)
@@ -48,7 +60,9 @@ impl GroupAccess {
         let hides_a_class = known.signature.is_some()
             && reported.version <= known.version
             && known.active().any(|class| reported.class_of(class.first_group).is_none());
-        let is_stale = is_far_behind || hides_a_class;
+        // Or to sign a second membership for an epoch that some groups have entered.
+        let hides_a_move = reported.version < known.version && known.has_signed_move();
+        let is_stale = is_far_behind || hides_a_class || hides_a_move;
         let is_forged = 0 < reported.version
             && reported != known
             && !matches!(self.directory.check(known, reported), Ok(()) | Err(Rejection::Conflict(_)));

@@ -29,6 +29,7 @@ pub(super) async fn read(access: &GroupAccess) -> Answer {
         level::FIRST..level::GROUPS => access.genesis(),
         _ => {
             access.check_level()?;
+            access.commit_signed_move().await?;
             access.run(Procedure::read(access.genesis())).await?.catalog
         }
     };

@@ -13,7 +13,7 @@ use quorate_core::catalog::Configuration;
 use quorate_core::crypto::{Signature, SigningKey};
 use quorate_core::protocol::{Lead, Unfit};
 use quorate_core::wire::hop::{Opened, Outgoing};
-use quorate_core::wire::members::{Amendment, MemberRole};
+use quorate_core::wire::members::{Amendment, MemberRole, Membership};
 use quorate_core::wire::{Batch, Message, forward};
 use std::collections::BTreeSet;
 
@@ -216,7 +216,9 @@ fn signed_step<E: Lead>(
 ) -> (bool, Step) {
     let engine = &seat.engine;
     if target.epoch <= engine.epoch().0 {
-        return (engine.membership().is_some_and(|(_, base)| base.slot <= seat.applied), Step::default());
+        let is_target = |membership: &Membership| *membership == target.membership(&group.class);
+        let is_done = engine.membership().is_some_and(|(now, base)| is_target(now) && base.slot <= seat.applied);
+        return (is_done, Step::default());
     }
     let is_member = group.replica.is_some_and(|me| seat.members().contains(me.position()));
     let Some(signature) = signature.filter(|_| is_member && engine.coming().is_none()) else {
