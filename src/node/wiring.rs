@@ -285,7 +285,7 @@ fn make_judge(directory: &Directory) -> Judge {
             groups = newer;
         }
         let group = groups.all.get(&id).filter(|group| is_signed(group))?;
-        Some((group.class.clone(), NodeId(group.told.leader.get() as u8)))
+        Some(((group.class.clone(), group.placement.clone()), NodeId(group.told.leader.get() as u8)))
     }))
 }
 

@@ -5,7 +5,7 @@
 //! otherwise: its verdicts are the same with a judge and without. What does not hold is noted nowhere, and the replica finds the fault.
 
 use quorate_core::base::{GROUP_ONE, GroupId, NodeId, Number};
-use quorate_core::catalog::Class;
+use quorate_core::catalog::{Class, Placement};
 use quorate_core::crypto::Keyring;
 use quorate_core::protocol::registry;
 use quorate_core::wire::Opened;
@@ -19,8 +19,10 @@ const UNSEEN: u32 = 256;
 /// The number of classes whose keys are kept. The cache starts anew when it is full, which also forgets dropped classes.
 const CLASSES_MAX: usize = 256;
 
-/// Finds the class and the leader of a group, if its messages have signatures.
-pub type FindGroup = Box<dyn FnMut(GroupId) -> Option<(Arc<Class>, NodeId)> + Send>;
+/// Finds the class of a group with its placement, and its leader, if its messages have signatures.
+pub type FindGroup = Box<dyn FnMut(GroupId) -> Option<(Placed, NodeId)> + Send>;
+/// A class and its placement.
+pub type Placed = (Arc<Class>, Arc<Placement>);
 
 /// Checks by the keys of the present epoch.
 pub struct Judge {
@@ -34,8 +36,8 @@ pub struct Judge {
     unseen: BTreeMap<NodeId, u32>,
     /// Without it there is only group 1.
     find_group: Option<FindGroup>,
-    /// The keys of classes, by their first group.
-    classes: BTreeMap<GroupId, Keyring>,
+    /// The keys of classes, by their first group and their epoch.
+    classes: BTreeMap<(GroupId, u64), Keyring>,
 }
 
 impl Judge {
@@ -65,7 +67,7 @@ impl Judge {
         if signed.is_empty() || self.is_unseen(opened.from) {
             return 0;
         }
-        opened.checks = self.keys_of(class.as_deref()).check(&signed);
+        opened.checks = self.keys_of(class.as_ref()).check(&signed);
         if opened.checks.len() < signed.len() {
             self.unseen.insert(opened.from, UNSEEN);
         }
@@ -76,8 +78,8 @@ impl Judge {
     }
 
     /// The keys of a class, or of group 1.
-    fn keys_of(&mut self, class: Option<&Class>) -> &mut Keyring {
-        let Some(class) = class else {
+    fn keys_of(&mut self, class: Option<&Placed>) -> &mut Keyring {
+        let Some((class, placement)) = class else {
             if let Some(roll) = self.roster.news(&mut self.seen) {
                 self.keys = Keyring::checking(roll.membership.signing_keys());
             }
@@ -86,8 +88,8 @@ impl Judge {
         if CLASSES_MAX < self.classes.len() {
             self.classes.clear();
         }
-        let keys = || Keyring::checking(class.membership().signing_keys());
-        self.classes.entry(class.first_group).or_insert_with(keys)
+        let keys = || Keyring::checking(placement.goal().membership(class).signing_keys());
+        self.classes.entry((class.first_group, placement.goal().epoch)).or_insert_with(keys)
     }
 }
 
