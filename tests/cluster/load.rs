@@ -48,12 +48,22 @@ struct Shared {
 
 /// A running load.
 pub struct Load {
+    _stop: Stop,
     shared: Arc<Shared>,
     recorder: Recorder,
     history: Shelf,
     clients: Vec<JoinHandle<()>>,
     /// Who takes it, and where.
     places: Vec<(usize, String)>,
+}
+
+/// Stops the clients when a test fails, because another cluster may get its ports.
+struct Stop(Arc<Shared>);
+
+impl Drop for Stop {
+    fn drop(&mut self) {
+        self.0.stop.store(true, Ordering::Relaxed);
+    }
 }
 
 /// A history in memory.
@@ -115,7 +125,7 @@ impl Load {
             std::thread::spawn(move || worker.run())
         };
         let clients = (0..CLIENTS * addresses.len()).map(spawn).collect();
-        Load { shared, recorder, history, clients, places }
+        Load { _stop: Stop(shared.clone()), shared, recorder, history, clients, places }
     }
 
     /// Waits until so many further writes are acknowledged.

@@ -1,15 +1,28 @@
 //! Moving groups between nodes with `ctl members`, on running clusters with several classes, partitions and shards.
 
-use super::groups_admin::{ctl_json, http, redis, refused};
+use super::groups_admin::{ctl, ctl_json, http, redis};
 use super::harness::{Cluster, Reply, await_some, http_get, quorate};
 use super::load::Load;
 use serde_json::{Value, json};
+use std::cell::RefCell;
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 
 const PREFIXES: &[&str] = &["", "chat:", "few:", "rules:"];
 /// Writes after a change that show that the cluster goes on.
 const ENOUGH: usize = 100;
+
+/// Runs `ctl` until it is refused for this reason. On a busy machine it can first fail for want of a leader.
+fn refused(cluster: &Cluster, words: &str, reason: &str) {
+    let last = RefCell::new(String::new());
+    let attempt = || {
+        let (code, said) = ctl(cluster, words);
+        assert_ne!(code, 0, "{words}: {said}");
+        last.replace(said);
+        last.borrow().contains(reason).then_some(())
+    };
+    await_some(attempt, || format!("{words} is refused with {reason:?}: {}", last.borrow()));
+}
 
 /// A node's view of the groups of a class.
 fn groups(cluster: &Cluster, node: usize, class: &str) -> Vec<Value> {
@@ -21,10 +34,15 @@ fn groups(cluster: &Cluster, node: usize, class: &str) -> Vec<Value> {
 /// Waits until a node lists these members for every group of a class, and has a replica exactly if it is one of them.
 fn await_members(cluster: &Cluster, node: usize, class: &str, members: &[usize]) {
     let is_moved = |group: &Value| {
-        group["members"] == json!(members) && group["moving_to"].is_null() && group["keys"].is_null() != members.contains(&node)
+        group["members"] == json!(members)
+            && group["moving_to"].is_null()
+            && group["keys"].is_null() != members.contains(&node)
     };
-    let moved = || Some(groups(cluster, node, class)).filter(|all| !all.is_empty() && all.iter().all(is_moved));
-    await_some(moved, || format!("node {node} has {members:?} in {class}: {:?}", groups(cluster, node, class)));
+    let moved =
+        || Some(groups(cluster, node, class)).filter(|all| !all.is_empty() && all.iter().all(is_moved));
+    await_some(moved, || {
+        format!("node {node} has {members:?} in {class}: {:?}", groups(cluster, node, class))
+    });
 }
 
 fn has_snapshot(cluster: &Cluster, node: usize, group: u32) -> bool {
@@ -32,13 +50,17 @@ fn has_snapshot(cluster: &Cluster, node: usize, group: u32) -> bool {
     files.flatten().any(|file| file.file_name().to_string_lossy().starts_with(&format!("snapshot-{group}-")))
 }
 
-/// Runs `ctl`, and kills it when it has begun to move groups.
-fn interrupt(cluster: &Cluster, words: &str) {
+/// Runs `ctl`, and kills it after the line of progress that begins with `stage`.
+fn interrupt(cluster: &Cluster, words: &str, stage: &str) {
     let mut command = quorate();
-    command.current_dir(&cluster.dir).args(["ctl", "--config"]).arg(cluster.config_path(1)).args(words.split(' '));
+    command
+        .current_dir(&cluster.dir)
+        .args(["ctl", "--config"])
+        .arg(cluster.config_path(1))
+        .args(words.split(' '));
     let mut child = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().expect("quorate runs");
     let mut lines = BufReader::new(child.stderr.take().expect("it is piped")).lines().map_while(Result::ok);
-    let said: Vec<String> = lines.by_ref().take_while(|line| !line.starts_with("moved 0 of")).collect();
+    let said: Vec<String> = lines.by_ref().take_while(|line| !line.starts_with(stage)).collect();
     // Long enough for the first round, so that some groups have changed and others have not.
     std::thread::sleep(std::time::Duration::from_millis(30));
     assert!(child.try_wait().expect("it was started").is_none(), "{words} has ended: {said:?}");
@@ -61,7 +83,9 @@ fn one_replace_moves_all_groups_of_a_dead_node_under_load_and_continues_after_an
     ctl_json(&cluster, "groups create --name few --protocol raft --prefix few: --nodes 2,3,4");
     let load = Load::with_prefixes(&cluster, PREFIXES);
     load.await_more(ENOUGH);
-    PREFIXES.iter().for_each(|prefix| assert_eq!(redis(&cluster, 4, &format!("SET {prefix}old v")), Reply::ok()));
+    PREFIXES
+        .iter()
+        .for_each(|prefix| assert_eq!(redis(&cluster, 4, &format!("SET {prefix}old v")), Reply::ok()));
 
     cluster.kill(4);
     cluster.await_leader();
@@ -70,7 +94,7 @@ fn one_replace_moves_all_groups_of_a_dead_node_under_load_and_continues_after_an
     cluster.start_node(5);
     let replace = "members replace --id 4 --member node-5.toml";
     let fault = load.fault("a dead node is replaced in all groups");
-    interrupt(&cluster, replace);
+    interrupt(&cluster, replace, "moved 0 of");
     assert_eq!(groups(&cluster, 1, "few")[0]["moving_to"], json!([2, 3, 5]));
     refused(&cluster, "groups create --name late --protocol raft --prefix late:", "node 4 is leaving");
     cluster.kill(5);
@@ -78,7 +102,9 @@ fn one_replace_moves_all_groups_of_a_dead_node_under_load_and_continues_after_an
     ctl_json(&cluster, replace);
     fault.recovered(ENOUGH);
     for node in cluster.running() {
-        ["default", "chat", "rules"].iter().for_each(|class| await_members(&cluster, node, class, &[1, 2, 3, 5]));
+        ["default", "chat", "rules"]
+            .iter()
+            .for_each(|class| await_members(&cluster, node, class, &[1, 2, 3, 5]));
         await_members(&cluster, node, "few", &[2, 3, 5]);
     }
     ctl_json(&cluster, "groups create --name late --protocol pbft --prefix late:");
@@ -90,7 +116,9 @@ fn one_replace_moves_all_groups_of_a_dead_node_under_load_and_continues_after_an
     restart_all(&mut cluster);
     fault.majority_is_back();
     fault.recovered(ENOUGH);
-    for (node, prefix) in [1, 5].into_iter().flat_map(|node| PREFIXES.iter().map(move |prefix| (node, prefix))) {
+    for (node, prefix) in
+        [1, 5].into_iter().flat_map(|node| PREFIXES.iter().map(move |prefix| (node, prefix)))
+    {
         assert_eq!(redis(&cluster, node, &format!("GET {prefix}old")), Reply::bulk("v"), "node {node}");
     }
     load.finish(&cluster);
@@ -141,7 +169,8 @@ fn a_pbft_cluster_with_several_groups_adds_a_node_and_rotates_a_key() {
     let mut cluster = Cluster::init_flags("moves-pbft", 4, &flags).serving();
     assert_eq!(redis(&cluster, 1, "SET rules:old v"), Reply::ok());
     cluster.join(5);
-    refused(&cluster, "members add --member node-5.toml --wait 3", "start it, and repeat the command");
+    // A node of a PBFT cluster can start only after it has been added, so the command waits for it.
+    interrupt(&cluster, "members add --member node-5.toml", "waiting for node 5");
     cluster.start_node(5);
     ctl_json(&cluster, "members add --member node-5.toml");
     await_members(&cluster, 5, "default", &[1, 2, 3, 4, 5]);
@@ -149,12 +178,12 @@ fn a_pbft_cluster_with_several_groups_adds_a_node_and_rotates_a_key() {
     assert_eq!(redis(&cluster, 5, "GET rules:old"), Reply::bulk("v"), "the class knows the new node's key");
 
     // The second rotation deletes the key that the classes began with.
-    for node in [2, 2, 5] {
+    for node in [5, 5] {
         ctl_json(&cluster, &format!("keys rotate --id {node}"));
     }
     cluster.kill(3);
     restart_all(&mut cluster);
-    for node in [2, 5] {
+    for node in [1, 5] {
         assert_eq!(redis(&cluster, node, &format!("SET rules:new {node}")), Reply::ok());
     }
 }

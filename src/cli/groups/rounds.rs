@@ -21,12 +21,16 @@ use std::time::{Duration, Instant};
 
 /// The groups that change at one time. Each may be sending a snapshot.
 const OPEN_MAX: usize = 128;
+/// A group whose change is signed counts as this many, because it fills a whole window of slots and takes a snapshot on every member.
+const SIGNED_WEIGHT: usize = 8;
 const ROUND_PAUSE: Duration = Duration::from_millis(40);
 /// How long a node may take for a round. One that does not answer in time is left out of the rounds for as long.
 const ANSWER_WITHIN: Duration = Duration::from_secs(4);
 /// A signed request is submitted again after this time, in case it was lost in a view change.
 const RESUBMIT_AFTER: Duration = Duration::from_secs(2);
+/// How often progress is shown, and how often while there is none.
 const PROGRESS_EVERY: Duration = Duration::from_secs(1);
+const OBSTACLE_EVERY: Duration = Duration::from_secs(5);
 
 /// How the rounds have ended.
 pub(super) enum Ended {
@@ -55,6 +59,12 @@ struct Open<'a> {
     note: Option<String>,
 }
 
+impl Open<'_> {
+    fn weight(&self) -> usize {
+        if self.class.is_changed_by_signature() { SIGNED_WEIGHT } else { 1 }
+    }
+}
+
 impl<'a> Rounds<'a> {
     pub fn new(mover: &'a Mover<'a>, driver: &'a Driver, leaving: Option<MemberId>) -> Rounds<'a> {
         Rounds { mover, driver, leaving, slow: BTreeMap::new() }
@@ -65,13 +75,18 @@ impl<'a> Rounds<'a> {
         let (begun, mut has_said) = (Instant::now(), false);
         loop {
             let answering: NodeSet = self.ask("", &[]).into_keys().collect();
-            let Some(id) = awaited.filter(|id| !answering.contains(id.position())) else { return Ok(answering) };
+            let Some(id) = awaited.filter(|id| !answering.contains(id.position())) else {
+                return Ok(answering);
+            };
             if self.mover.wait <= begun.elapsed() {
-                let why = format!("node {id} is to host groups, but does not answer; start it, and repeat the command");
+                let why = format!(
+                    "node {id} is to host groups, but does not answer; start it, and repeat the command"
+                );
                 return Err(Failure::new(Exit::Unhealthy, why));
             }
             if !std::mem::replace(&mut has_said, true) {
-                self.driver.progress(&format!("waiting for node {id}, which is to host groups; start it now"));
+                self.driver
+                    .progress(&format!("waiting for node {id}, which is to host groups; start it now"));
             }
             std::thread::sleep(5 * ROUND_PAUSE);
         }
@@ -81,14 +96,21 @@ impl<'a> Rounds<'a> {
     pub fn run(&mut self, catalog: &Catalog, classes: &[(&Class, &Placement)]) -> Result<Ended, Failure> {
         let total: usize = classes.iter().map(|(class, _)| class.placed_ids().len()).sum();
         let mut waiting = classes.iter().flat_map(|&(class, placement)| {
-            let open = move || Open { class, placement, done: NodeSet::default(), submitted: None, note: None };
+            let open =
+                move || Open { class, placement, done: NodeSet::default(), submitted: None, note: None };
             class.placed_ids().map(move |id| (GroupId(id), open()))
         });
         let (mut open, mut moved, digest) = (BTreeMap::new(), 0, to_hex(&catalog.digest().0));
-        let (mut moved_at, mut shown_at) = (Instant::now(), Instant::now());
+        let [mut moved_at, mut shown_at] = [Instant::now(); 2];
         self.driver.progress(&format!("moved 0 of {total} groups"));
         while moved < total {
-            open.extend(waiting.by_ref().take(OPEN_MAX - open.len()));
+            let mut weight: usize = open.values().map(Open::weight).sum();
+            while weight < OPEN_MAX
+                && let Some((id, group)) = waiting.next()
+            {
+                weight += group.weight();
+                open.insert(id, group);
+            }
             if !self.round((catalog, &digest), &mut open) {
                 return Ok(Ended::Outdated);
             }
@@ -105,8 +127,11 @@ impl<'a> Rounds<'a> {
                 );
                 return Err(Failure::new(Exit::Unknown, why));
             }
-            if moved == total || PROGRESS_EVERY <= shown_at.elapsed() {
-                let obstacle = if PROGRESS_EVERY <= moved_at.elapsed() { self.obstacle(&open) } else { String::new() };
+            let has_news = shown_at < moved_at;
+            if moved == total
+                || (if has_news { PROGRESS_EVERY } else { OBSTACLE_EVERY }) <= shown_at.elapsed()
+            {
+                let obstacle = if has_news { String::new() } else { self.obstacle(&open) };
                 self.driver.progress(&format!("moved {moved} of {total} groups{obstacle}"));
                 shown_at = Instant::now();
             }
@@ -119,7 +144,8 @@ impl<'a> Rounds<'a> {
 
     /// Returns false if the catalog is outdated.
     fn round(&mut self, (catalog, digest): (&Catalog, &str), open: &mut BTreeMap<GroupId, Open<'_>>) -> bool {
-        let groups: Vec<_> = open.iter_mut().map(|(id, group)| (id.0, self.sign(catalog, *id, group))).collect();
+        let groups: Vec<_> =
+            open.iter_mut().map(|(id, group)| (id.0, self.sign(catalog, *id, group))).collect();
         let answers = self.ask(digest, &groups);
         let newer = answers.values().filter(|answer| Some(catalog.version) < answer["version"].as_u64());
         if self.driver.needed <= newer.count() {
@@ -142,7 +168,8 @@ impl<'a> Rounds<'a> {
     /// The operator's signature for a group, if it needs one in this round.
     fn sign(&self, catalog: &Catalog, id: GroupId, group: &mut Open<'_>) -> Option<String> {
         let is_due = group.submitted.is_none_or(|at| RESUBMIT_AFTER <= at.elapsed());
-        let operator = self.driver.operator.as_ref().filter(|_| is_due && group.class.is_changed_by_signature())?;
+        let operator =
+            self.driver.operator.as_ref().filter(|_| is_due && group.class.is_changed_by_signature())?;
         group.submitted = Some(Instant::now());
         let request = amendment(self.mover.config, &Sizes::NODE, group.class, group.placement.goal());
         Some(to_hex(&operator.sign(&signed_batch(id, &request.batch(catalog.version))).0))
@@ -153,7 +180,11 @@ impl<'a> Rounds<'a> {
         let (current, target) = (&group.placement.current, group.placement.goal());
         let silent = target.members.without(group.done);
         if !group.class.protocol.capabilities().is_byzantine() {
-            return if group.done.and(group.placement.positions()).is_empty() { silent } else { NodeSet::default() };
+            return if group.done.and(group.placement.positions()).is_empty() {
+                silent
+            } else {
+                NodeSet::default()
+            };
         }
         // A quorum includes f + 1 correct replicas with the state, so the nodes that leave may delete theirs.
         let quorum = Quorum::new(target.members.len(), target.faulty.into()).expect("a target is validated");
@@ -167,17 +198,25 @@ impl<'a> Rounds<'a> {
     /// What the first open group waits for, as the end of a sentence.
     fn obstacle(&self, open: &BTreeMap<GroupId, Open<'_>>) -> String {
         let Some((id, group)) = open.first_key_value() else { return String::new() };
-        let nodes: Vec<String> = self.missing(group).iter().map(|node| self.mover.nodes.id_at(node).to_string()).collect();
-        let why = group.note.clone().unwrap_or_else(|| format!("nodes {} have not confirmed the change", nodes.join(",")));
+        let nodes: Vec<String> =
+            self.missing(group).iter().map(|node| self.mover.nodes.id_at(node).to_string()).collect();
+        let why =
+            group.note.clone().unwrap_or_else(|| format!("not yet confirmed by node {}", nodes.join(", ")));
         format!(" (group {id} of {:?}: {why})", group.class.name)
     }
 
     /// Posts one round to every node, and returns one answer for each that gave one.
     fn ask(&mut self, digest: &str, groups: &[(u32, Option<String>)]) -> BTreeMap<NodeId, Value> {
         self.slow.retain(|_, at| at.elapsed() < ANSWER_WITHIN);
-        let addresses: Vec<String> =
-            self.mover.addresses.iter().filter(|address| !self.slow.contains_key(*address)).cloned().collect();
-        let (body, token) = (json!({ "catalog": digest, "groups": groups }).to_string(), self.mover.token.clone());
+        let addresses: Vec<String> = self
+            .mover
+            .addresses
+            .iter()
+            .filter(|address| !self.slow.contains_key(*address))
+            .cloned()
+            .collect();
+        let (body, token) =
+            (json!({ "catalog": digest, "groups": groups }).to_string(), self.mover.token.clone());
         let ask = move |address: &str| {
             let client = Client::new(address, ANSWER_WITHIN, Some(token.clone()));
             object(address, &client.post_body("/catalog/move", body.as_bytes())?)
@@ -190,9 +229,18 @@ impl<'a> Rounds<'a> {
                 answers.values.iter().any(|(other, _)| other == address)
                     || answers.errors.iter().any(|(other, error)| other == address && is_refusal(error))
             };
-            self.slow.extend(addresses.into_iter().filter(|address| !is_quick(address)).map(|address| (address, Instant::now())));
+            self.slow.extend(
+                addresses
+                    .into_iter()
+                    .filter(|address| !is_quick(address))
+                    .map(|address| (address, Instant::now())),
+            );
         }
-        answers.values.into_iter().filter_map(|(address, answer)| Some((self.node_at(&address, &answer)?, answer))).collect()
+        answers
+            .values
+            .into_iter()
+            .filter_map(|(address, answer)| Some((self.node_at(&address, &answer)?, answer)))
+            .collect()
     }
 
     /// The node that has answered. A node cannot speak for another whose listed address is among those that are asked.

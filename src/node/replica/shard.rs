@@ -455,6 +455,14 @@ impl<E: Lead> Shard<E> {
         }
     }
 
+    /// Makes the replica of one group, which is about to be removed from it, hand over leadership and not seek it again.
+    pub(super) fn withdraw(&mut self, now: Instant, group: GroupId) {
+        let Some(seat) = self.seats.get_mut(&group) else { return };
+        seat.engine.set_eligible(false);
+        let is_rotating = seat.engine.is_leader() && seat.engine.heir().is_some();
+        self.step(now, group, |_| if is_rotating { Input::Transfer { to: None } } else { Input::Wake });
+    }
+
     /// Says whether this node should lead. If not, its leaders hand over.
     pub(super) fn set_eligible(&mut self, now: Instant, is_eligible: bool) {
         self.is_eligible = is_eligible;

@@ -29,7 +29,8 @@ struct Body {
 /// Answers with the groups that have reached their target here (`done`), and what others wait for (`notes`).
 pub(super) async fn advance(context: &Context, access: &GroupAccess, body: &[u8]) -> Answer {
     let invalid = |why: String| error(400, format!("the body is invalid: {why}; use `quorate ctl members`"));
-    let Body { catalog, mut groups } = serde_json::from_slice(body).map_err(|why| invalid(why.to_string()))?;
+    let Body { catalog, mut groups } =
+        serde_json::from_slice(body).map_err(|why| invalid(why.to_string()))?;
     if GROUPS_MAX < groups.len() {
         return Err(invalid(format!("it names {} groups, above the limit of {GROUPS_MAX}", groups.len())));
     }
@@ -43,7 +44,10 @@ pub(super) async fn advance(context: &Context, access: &GroupAccess, body: &[u8]
         let decode = |text: String| from_hex(&text).and_then(|bytes| bytes.try_into().ok()).map(Signature);
         let malformed = || invalid(format!("the signature for group {id} is malformed"));
         let signature = signature.map(|text| decode(text).ok_or_else(malformed)).transpose()?;
-        by_shard.entry(shard_of(GroupId(id), config.cluster.shards)).or_default().push((GroupId(id), signature));
+        by_shard
+            .entry(shard_of(GroupId(id), config.cluster.shards))
+            .or_default()
+            .push((GroupId(id), signature));
     }
     let ask = |(shard, groups)| {
         let (give, take) = once();
@@ -54,9 +58,16 @@ pub(super) async fn advance(context: &Context, access: &GroupAccess, body: &[u8]
     let mut reports: Vec<MoveReport> = Vec::new();
     for take in by_shard.into_iter().map(ask).collect::<Vec<_>>() {
         // A shard that does not answer reports nothing, and the next round asks it again.
-        reports.extend(timeout(context.probe_wait, async { Ok(take.await) }).await.ok().flatten().unwrap_or_default());
+        reports.extend(
+            timeout(context.probe_wait, async { Ok(take.await) }).await.ok().flatten().unwrap_or_default(),
+        );
     }
-    let done: Vec<u32> = reports.iter().filter(|report| report.is_done).map(|report| report.group.0).collect();
-    let notes: Vec<_> = reports.iter().filter_map(|report| Some((report.group.0, report.note.as_ref()?))).collect();
-    Ok(Response::json(200, &json!({ "node": config.node.id.0, "version": version, "done": done, "notes": notes })))
+    let done: Vec<u32> =
+        reports.iter().filter(|report| report.is_done).map(|report| report.group.0).collect();
+    let notes: Vec<_> =
+        reports.iter().filter_map(|report| Some((report.group.0, report.note.as_ref()?))).collect();
+    Ok(Response::json(
+        200,
+        &json!({ "node": config.node.id.0, "version": version, "done": done, "notes": notes }),
+    ))
 }

@@ -11,7 +11,7 @@ use crate::replica::seat::Seat;
 use quorate_core::base::{GROUP_ONE, GroupId, Instant, NodeId, Stamp};
 use quorate_core::catalog::Configuration;
 use quorate_core::crypto::{Signature, SigningKey};
-use quorate_core::protocol::{Lead, Unfit};
+use quorate_core::protocol::Lead;
 use quorate_core::wire::hop::{Opened, Outgoing};
 use quorate_core::wire::members::{Amendment, MemberRole, Membership};
 use quorate_core::wire::{Batch, Message, forward};
@@ -52,6 +52,8 @@ pub(super) struct Transitions {
     pub groups: BTreeSet<GroupId>,
     /// The peers that a joining replica has asked for epoch certificates in this period of the monitor.
     pub asked: BTreeSet<(GroupId, NodeId)>,
+    /// The groups that this node is leaving, and has stopped leading.
+    withdrawn: BTreeSet<GroupId>,
     /// The groups of which this process has deleted a replica.
     deleted: BTreeSet<GroupId>,
 }
@@ -61,6 +63,7 @@ impl Transitions {
         let is_changing = |group: &Group| group.placement.target.is_some() || !group.is_settled_member();
         let hosted = groups.hosted(shard).filter(|group| group.id != GROUP_ONE);
         self.groups = hosted.filter(|group| is_changing(group)).map(|group| group.id).collect();
+        self.withdrawn.retain(|id| self.groups.contains(id));
         self.deleted.extend(&groups.retiring);
         self.deleted.retain(|id| groups.all.contains_key(id));
     }
@@ -152,22 +155,35 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         if self.hosting.as_ref().is_none_or(|hosting| hosting.groups.catalog.version != version) {
             return answer(Vec::new());
         }
-        let report = |(id, signature)| {
-            let group = self.find(now, id).filter(|_| id != GROUP_ONE)?;
-            let (target, seat) = (group.placement.target.as_ref()?, self.shard.seat(id)?);
-            let (is_done, step) = match group.class.is_changed_by_signature() {
-                true => signed_step(&group, target, seat, (version, signature)),
-                false => joint_step(&group, target, seat),
-            };
-            if let Some(to) = step.successor {
-                self.shard.transfer(now, id, Some(to));
-            }
-            if let Some(batch) = step.request {
-                self.shard.amend(now, clock, id, batch);
-            }
-            Some(MoveReport { group: id, is_done, note: step.refusal.map(|why| why.to_string()) })
-        };
+        let report = |(id, signature)| self.advance_move(now, clock, id, (version, signature));
         answer(groups.into_iter().filter_map(report).collect());
+    }
+
+    fn advance_move(
+        &mut self,
+        now: Instant,
+        clock: Stamp,
+        id: GroupId,
+        signed: (u64, Option<Signature>),
+    ) -> Option<MoveReport> {
+        let group = self.find(now, id).filter(|_| id != GROUP_ONE)?;
+        let (target, me) = group.placement.target.as_ref().zip(group.replica)?;
+        // A leader that is to leave hands over first, so that its own batches are answered before it is removed.
+        if !target.members.contains(me.position()) && self.hosting.as_mut()?.transitions.withdrawn.insert(id)
+        {
+            self.shard.withdraw(now, id);
+            return None;
+        }
+        let seat = self.shard.seat(id)?;
+        let (is_done, request) = match group.class.is_changed_by_signature() {
+            true => signed_step(&group, target, seat, signed),
+            false => joint_step(&group, target, seat),
+        };
+        let refusal = request.as_ref().and_then(|batch| seat.engine.judge(batch).err());
+        if let Some(batch) = request.filter(|_| refusal.is_none()) {
+            self.shard.amend(now, clock, id, batch);
+        }
+        Some(MoveReport { group: id, is_done, note: refusal.map(|why| why.to_string()) })
     }
 }
 
@@ -189,66 +205,31 @@ fn can_serve<E: Lead>(group: &Group, seat: &Seat<E>) -> bool {
     }
 }
 
-/// What one replica does in a round.
-#[derive(Default)]
-struct Step {
-    /// A leader that is to leave hands over first, so that its own batches are answered before it is removed.
-    successor: Option<NodeId>,
-    request: Option<Batch>,
-    refusal: Option<Unfit>,
-}
-
-impl Step {
-    fn submit<E: Lead>(seat: &Seat<E>, batch: Batch) -> Step {
-        match seat.engine.judge(&batch) {
-            Ok(()) => Step { request: Some(batch), ..Step::default() },
-            Err(why) => Step { refusal: Some(why), ..Step::default() },
-        }
-    }
-}
-
-/// Whether the target is reached, and the next step, where every member submits the operator's signed request.
+/// Whether the target is reached, and else the request to submit, where every member submits the operator's signed request.
 fn signed_step<E: Lead>(
     group: &Group,
     target: &Configuration,
     seat: &Seat<E>,
     (number, signature): (u64, Option<Signature>),
-) -> (bool, Step) {
+) -> (bool, Option<Batch>) {
     let engine = &seat.engine;
     if target.epoch <= engine.epoch().0 {
         let is_target = |membership: &Membership| *membership == target.membership(&group.class);
-        let is_done = engine.membership().is_some_and(|(now, base)| is_target(now) && base.slot <= seat.applied);
-        return (is_done, Step::default());
+        return (
+            engine.membership().is_some_and(|(now, base)| is_target(now) && base.slot <= seat.applied),
+            None,
+        );
     }
     let is_member = group.replica.is_some_and(|me| seat.members().contains(me.position()));
-    let Some(signature) = signature.filter(|_| is_member && engine.coming().is_none()) else {
-        return (false, Step::default());
-    };
-    let batch = Batch { signature, ..group.amendment(target).batch(number) };
-    let is_leaving = group.replica.is_some_and(|me| !target.members.contains(me.position()));
-    let successor = engine.heir().filter(|_| is_leaving && engine.is_leader());
-    (false, Step { successor, ..Step::submit(seat, batch) })
+    let signature = signature.filter(|_| is_member && engine.coming().is_none());
+    (false, signature.map(|signature| Batch { signature, ..group.amendment(target).batch(number) }))
 }
 
 /// The same under joint consensus, where only the leader acts.
-fn joint_step<E: Lead>(group: &Group, target: &Configuration, seat: &Seat<E>) -> (bool, Step) {
+fn joint_step<E: Lead>(group: &Group, target: &Configuration, seat: &Seat<E>) -> (bool, Option<Batch>) {
     let (engine, initial) = (&seat.engine, group.class.membership());
     let now = engine.membership().map_or(&initial, |(now, _)| now);
-    if target.is_reached_by(now) {
-        return (true, Step::default());
-    }
-    if !engine.is_leader() || engine.is_transferring() || engine.coming().is_some() || now.is_joint() {
-        return (false, Step::default());
-    }
-    let next = target.step_from(now);
-    let is_leaving = group.replica.is_some_and(|me| next.leaving.contains(me.position()));
-    let step = Step::submit(seat, Amendment::immediate(group.cluster(), next).batch(1));
-    let staying = now.voters().and(target.voters()).without(target.witnesses);
-    let successor = engine.followers().into_iter().filter(|follower| staying.contains(follower.id));
-    match successor.max_by_key(|follower| (follower.heard, follower.matched)) {
-        Some(to) if is_leaving && step.request.is_some() && engine.commit() <= to.matched => {
-            (false, Step { successor: Some(to.id), ..Step::default() })
-        }
-        _ => (false, step),
-    }
+    let is_done = target.is_reached_by(now);
+    let may_change = !is_done && engine.is_leader() && engine.coming().is_none() && !now.is_joint();
+    (is_done, may_change.then(|| Amendment::immediate(group.cluster(), target.step_from(now)).batch(1)))
 }
