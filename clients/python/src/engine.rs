@@ -20,13 +20,16 @@ fn from_tuple((term, index, command, timestamp, client_id): Entry) -> LogEntry {
     LogEntry { term, index, command: command.into(), timestamp, client_id }
 }
 
-/// Holds `None` only while it is dropped.
 #[pyclass(frozen, module = "quorate._native")]
-pub struct Engine(Option<ConsensusEngine>);
+pub struct Engine {
+    /// `None` only while this is dropped.
+    engine: Option<ConsensusEngine>,
+    process: u32,
+}
 
 impl Engine {
     fn with<T: Send>(&self, py: Python<'_>, action: impl FnOnce(&ConsensusEngine) -> T + Send) -> T {
-        py.detach(|| action(self.0.as_ref().expect("the engine is not being dropped")))
+        py.detach(|| action(self.engine.as_ref().expect("the engine is not being dropped")))
     }
     fn call<T, F>(&self, py: Python<'_>, start: impl FnOnce(ConsensusEngine) -> F + Send) -> Call
     where
@@ -39,7 +42,11 @@ impl Engine {
 
 impl Drop for Engine {
     fn drop(&mut self) {
-        let engine = self.0.take();
+        let engine = self.engine.take();
+        if self.process != std::process::id() {
+            // A forked child has none of the node's threads, and must not remove its parent's temporary directory.
+            return std::mem::forget(engine);
+        }
         Python::attach(|py| py.detach(|| drop(engine)));
     }
 }
@@ -57,7 +64,7 @@ impl Engine {
             }
             None => ConsensusEngine::new(config),
         });
-        Ok(Engine(Some(engine.map_err(error::to_python)?)))
+        Ok(Engine { engine: Some(engine.map_err(error::to_python)?), process: std::process::id() })
     }
 
     fn start_node(&self, py: Python<'_>, node_id: String, peers: Vec<String>) -> Call {

@@ -49,4 +49,4 @@ class ConsensusConfig:
         if isinstance(self.election_timeout_ms, list):
             object.__setattr__(self, "election_timeout_ms", tuple(self.election_timeout_ms))
         _native.validate(self)
-        object.__setattr__(self, "protocol", ConsensusProtocol(self.protocol.lower().replace("-", "_")))
+        object.__setattr__(self, "protocol", ConsensusProtocol(self.protocol.strip().lower().replace("-", "_")))
