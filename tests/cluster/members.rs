@@ -1,5 +1,7 @@
 //! A PBFT group whose members and keys an operator changes while clients write, by the commands that an operator has.
 
+mod raft;
+
 use super::harness::{Cluster, Outside, Reply, await_some, http_get, quorate};
 use super::load::Load;
 use quorate::admin::Token;

@@ -1,8 +1,8 @@
 //! A Raft cluster whose nodes an operator adds, promotes, removes, replaces and drains while clients write.
 
-use super::harness::{Cluster, Reply, await_some, http_get};
-use super::load::Load;
-use super::members::ctl;
+use crate::cluster::harness::{Cluster, Reply, await_some, http_get};
+use crate::cluster::load::Load;
+use super::ctl;
 use serde_json::{Value, json};
 
 /// Writes after a change that show that the cluster goes on.
