@@ -22,6 +22,10 @@ pub(super) struct Listed {
     pub name: String,
     pub protocol: String,
     pub members: Vec<u8>,
+    #[serde(default)]
+    pub learners: Vec<u8>,
+    #[serde(default)]
+    pub witnesses: Vec<u8>,
     id: u32,
     partitions: u32,
 }

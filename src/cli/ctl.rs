@@ -319,11 +319,25 @@ impl Told {
         Ok(Told { address: address.to_string(), facts, answer, group })
     }
 
-    /// The same for a group other than group 1. Its members never change, and it has no native clients.
+    /// The same for a group other than group 1, which has no native clients.
     fn within(&self, group: &Listed) -> Told {
-        let is_member = |member: &&Value| group.members.iter().any(|id| member["id"] == *id);
-        let members: Vec<&Value> =
-            self.answer["members"].as_array().into_iter().flatten().filter(is_member).collect();
+        let with_role = |member: &Value| {
+            let position = member["position"].as_u64().or(member["id"].as_u64())? as u8;
+            let (is_learner, is_witness) =
+                (group.learners.contains(&position), group.witnesses.contains(&position));
+            let mut member = member.clone();
+            member["role"] = json!(if is_learner {
+                "learner"
+            } else if is_witness {
+                "witness"
+            } else {
+                "voter"
+            });
+            member["has_data"] = json!(!is_witness);
+            group.members.contains(&position).then_some(member)
+        };
+        let members: Vec<Value> =
+            self.answer["members"].as_array().into_iter().flatten().filter_map(with_role).collect();
         let is_byzantine =
             ProtocolKind::named(&group.protocol).is_some_and(|kind| kind.capabilities().is_byzantine());
         let faulty = if is_byzantine { group.members.len().saturating_sub(1) / 3 } else { 0 };

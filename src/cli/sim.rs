@@ -122,8 +122,8 @@ pub fn run(args: &SimArgs, output: Output) -> Result<(), Failure> {
         let why = "--twins needs --protocol pbft and --level 1, and cannot be combined with --trace";
         return Err(Failure::new(Exit::Usage, why));
     }
-    if args.members && (args.protocol != ProtocolName::Raft || args.level != Level::One) {
-        let why = "--members needs --protocol raft and --level 1; PBFT runs change members without it";
+    if args.members && (args.protocol != ProtocolName::Raft || (args.groups && args.level != Level::One)) {
+        let why = "--members needs --protocol raft, and with --groups also --level 1; PBFT runs change members without it";
         return Err(Failure::new(Exit::Usage, why));
     }
     happens(args)?;

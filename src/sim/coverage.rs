@@ -185,7 +185,7 @@ impl Reached {
     /// What only a sweep with changes of Raft members can reach.
     pub fn of_members(options: &Options) -> &'static [Reached] {
         let all = &Reached::ALL[Reached::JointCommitted as usize..=Reached::WitnessLed as usize];
-        if options.members { all } else { &[] }
+        if options.members && options.level == Level::One { all } else { &[] }
     }
     fn of_groups(options: &Options) -> &'static [Reached] {
         match options.level {

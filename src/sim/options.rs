@@ -23,7 +23,7 @@ macro_rules! faults {
                 match level {
                     Level::One => self < WriteError,
                     Level::Two => {
-                        !matches!(self, Drop | Duplicate | Reorder | Hunt | Flap | Queue | Reconfigure | BigMac)
+                        !matches!(self, Drop | Duplicate | Reorder | Hunt | Flap | Queue | BigMac)
                     }
                 }
             }
@@ -70,7 +70,7 @@ faults! {
     Drain = "drain";
     /// As many nodes lie as the protocol endures. PBFT only.
     Liars = "liars";
-    /// The operator changes members and keys. Level 1 only, and for Raft only with `Options::members`.
+    /// The operator changes members and keys. PBFT at level 1 only, and Raft only with `Options::members`.
     Reconfigure = "reconfigure";
     /// A client vouches for its batches by tags that hold for some nodes only. PBFT at level 1 only.
     BigMac = "big-mac";
@@ -207,7 +207,7 @@ pub struct Options {
     pub twins: bool,
     /// The nodes host several groups of mixed protocols on several shards, and `protocol` is that of group 1.
     pub groups: bool,
-    /// Group 1, which is Raft at level 1, changes its members. It has three spare nodes besides `nodes`.
+    /// Group 1, which is Raft, changes its members. It has spare nodes besides `nodes`: three at level 1, and up to four at level 2.
     pub members: bool,
     /// A bug that is put in on purpose. Only builds with the feature `canaries` can.
     pub canary: Option<Canary>,

@@ -20,6 +20,8 @@ use serde_json::{Value, json};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+/// A node that was started just before the command gets this long to answer.
+const STARTS_WITHIN: Duration = Duration::from_secs(2);
 /// How long a node that is being removed gets to answer its last clients.
 const LEAVE_WITHIN: Duration = Duration::from_secs(5);
 
@@ -78,11 +80,23 @@ fn operator_key(config: &Resolved, file: &Path) -> Result<SigningKey, Failure> {
 
 /// Reaches the goal, and prints the result.
 pub(super) fn change(driver: &Driver, goal: Goal, newcomer: Option<&Newcomer>) -> Result<(), Failure> {
-    let is_running =
-        newcomer.is_some_and(|new| nodes::ask(&new.member.admin, "/members", driver.config).is_some());
+    let answers = |new: &Newcomer| nodes::ask(&new.member.admin, "/members", driver.config).is_some();
+    let has_started = |new: &Newcomer| {
+        let begun = Instant::now();
+        while !answers(new) {
+            if STARTS_WITHIN <= begun.elapsed() {
+                return false;
+            }
+            std::thread::sleep(PAUSE);
+        }
+        true
+    };
     let will_vote = matches!(goal, Goal::Add { role: MemberRole::Voter | MemberRole::Witness, .. });
     // The leader can neither sign a promotion nor move other groups.
-    let is_staged = will_vote && !is_running && driver.key.is_none() && driver.nodes.has_one_group();
+    let is_staged = will_vote
+        && driver.key.is_none()
+        && driver.nodes.has_one_group()
+        && !newcomer.is_some_and(has_started);
     let catalog = newcomer.and_then(|_| driver.nodes.signed_catalog(driver.config));
     let change = Change { goal, newcomer, catalog, is_staged };
     let now = driver.reach(&change)?;
@@ -90,7 +104,8 @@ pub(super) fn change(driver: &Driver, goal: Goal, newcomer: Option<&Newcomer>) -
         Goal::Add { id, .. } | Goal::Promote(id) => {
             mover(driver, &now, |mover| mover.move_groups(None, Some(id.position())))?;
             let role = now.role_of(id.position()).map_or("member", MemberRole::name);
-            match newcomer.filter(|_| !is_running && now.learners.contains(id.position())) {
+            match newcomer.filter(|new| now.learners.contains(id.position()) && (is_staged || !answers(new)))
+            {
                 Some(new) if is_staged => {
                     format!(
                         "node {id} is a learner, and is promoted when it has caught up; {}",

@@ -89,6 +89,9 @@ impl Driver<'_> {
             if before != (run.progress, run.prepared) || is_restoring {
                 progressed = Instant::now();
             }
+            if before.1 != run.prepared {
+                reported = Instant::now();
+            }
             let since = refused.take().unwrap_or_else(Instant::now);
             let why = match pending {
                 Pending::Submitted => "the leader has not committed the step".into(),

@@ -218,7 +218,8 @@ pub fn position_of(id: MemberId, now: &Membership) -> Result<NodeId, String> {
 /// Fails unless a node can join with this id and these keys.
 pub fn check_new(id: MemberId, member: &Member, now: &Membership) -> Result<(), String> {
     check_free(id, now)?;
-    if now.members.iter().any(|m| m.key == member.key || m.signing_key == member.signing_key) {
+    let signs_as = |m: &Member| m.signing_key == member.signing_key && m.signing_key != Default::default();
+    if now.members.iter().any(|m| m.key == member.key || signs_as(m)) {
         return Err(format!("node {id} has the key of a member; create new keys with `quorate init --join`"));
     }
     Ok(())

@@ -304,20 +304,32 @@ mod tests {
     fn members_change_under_random_faults() {
         let setting =
             |name, default| std::env::var(name).map_or(default, |text| text.parse().expect("a number"));
-        let (options, first) =
-            (Options { level: Level::Two, ..Options::of(0) }, setting("QUORATE_FULL_SEED", 1));
-        let swarms = (first..)
-            .map(|seed| (seed, Swarm::of(seed, &options)))
-            .filter(|(_, swarm)| swarm.members.is_some());
+        let options = Options { level: Level::Two, members: true, ..Options::of(0) };
         let (mut joined, mut found) = (0, Vec::new());
-        for (seed, swarm) in swarms.take(setting("QUORATE_FULL_SEEDS", 12) as usize) {
-            match catch(|| World::run_swarm(seed, swarm, 20_000)) {
+        for seed in (setting("QUORATE_FULL_SEED", 1)..).take(setting("QUORATE_FULL_SEEDS", 12) as usize) {
+            match catch(|| World::run_swarm(seed, Swarm::of(seed, &options), 20_000)) {
                 Ok(outcome) => joined += outcome.coverage.count(Reached::Joined),
                 Err(violation) => found.push(format!("seed {seed}: {violation}")),
             }
         }
         assert!(found.is_empty(), "{}", found.join("\n"));
         assert_ne!(joined, 0, "no node joined");
+    }
+
+    fn calm_with(change: impl FnOnce(&mut MemberRun)) -> World {
+        let mut swarm = Swarm::calm(4);
+        swarm.members = Some(MemberMix { initial: 3, pause_us: u64::MAX >> 20 });
+        let mut world = World::new(1, swarm);
+        change(world.members.as_mut().expect("it changes members"));
+        world
+    }
+
+    #[test]
+    fn a_witness_with_state_and_an_invalid_goal_are_violations() {
+        let mut world = calm_with(|run| run.witnesses = NodeSet(0b10));
+        violates("witnesses apply nothing", || (0..20_000).for_each(|_| world.tick()));
+        let mut world = calm_with(|run| run.goal = Some(Goal::Promote(id(NodeId(9)))));
+        violates("changes of members complete", || (0..20_000).for_each(|_| world.tick()));
     }
 
     #[test]

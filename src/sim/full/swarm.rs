@@ -145,9 +145,12 @@ impl Swarm {
             swarm.add_groups(&mut Prng::from_seed(seed.rotate_left(29) ^ 2), options);
         }
         let mut swarm = swarm.within(options);
-        let mut prng = Prng::from_seed(seed.rotate_left(41) ^ 3);
-        let may_change = options.faults.has(Fault::Reconfigure) && swarm.pbft.is_none() && !options.groups;
-        if may_change && prng.chance(1, 3) {
+        if options.members
+            && options.faults.has(Fault::Reconfigure)
+            && swarm.pbft.is_none()
+            && !options.groups
+        {
+            let mut prng = Prng::from_seed(seed.rotate_left(41) ^ 3);
             let (mix, spares) = MemberMix::draw(&mut prng, swarm.nodes);
             // A node that joins has no evidence of a rollback, so nothing could detect it.
             (swarm.members, swarm.rollback) = (Some(mix), 0);

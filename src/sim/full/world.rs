@@ -350,7 +350,7 @@ impl World {
     }
 
     /// Lets the next event happen.
-    fn tick(&mut self) {
+    pub(super) fn tick(&mut self) {
         let Reverse(Planned { at, event, .. }) = self.queue.pop().expect("clients never rest before the end");
         assert!(self.now <= at);
         self.now = at;

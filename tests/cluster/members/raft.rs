@@ -1,8 +1,8 @@
 //! A Raft cluster whose nodes an operator adds, promotes, removes, replaces and drains while clients write.
 
+use super::ctl;
 use crate::cluster::harness::{Cluster, Reply, await_some, http_get};
 use crate::cluster::load::Load;
-use super::ctl;
 use serde_json::{Value, json};
 
 /// Writes after a change that show that the cluster goes on.
@@ -11,7 +11,8 @@ const ENOUGH: usize = 50;
 /// Runs `ctl` with these words, which may name the file `node-N.toml` as `@N`.
 fn run(cluster: &Cluster, line: &str) -> (Option<i32>, Value, String) {
     let file = |id: &str| cluster.config_path(id.parse().expect("an id")).display().to_string();
-    let words: Vec<String> = line.split(' ').map(|word| word.strip_prefix('@').map_or(word.into(), file)).collect();
+    let words: Vec<String> =
+        line.split(' ').map(|word| word.strip_prefix('@').map_or(word.into(), file)).collect();
     ctl(cluster, &words.iter().map(String::as_str).collect::<Vec<_>>())
 }
 
@@ -38,11 +39,15 @@ fn await_roles(cluster: &Cluster, expected: &str) {
     let roles = |node| {
         let answer = get(cluster, node, "/members");
         let members = answer["members"].as_array().into_iter().flatten();
-        let roles: Vec<String> = members.map(|m| format!("{} {}", m["id"], m["role"].as_str().unwrap_or("?"))).collect();
+        let roles: Vec<String> =
+            members.map(|m| format!("{} {}", m["id"], m["role"].as_str().unwrap_or("?"))).collect();
         roles.join(", ") + if answer["joint"] == true { " (joint)" } else { "" }
     };
     for node in cluster.running() {
-        await_some(|| (roles(node) == expected).then_some(()), || format!("node {node} lists {expected}, not {}", roles(node)));
+        await_some(
+            || (roles(node) == expected).then_some(()),
+            || format!("node {node} lists {expected}, not {}", roles(node)),
+        );
     }
 }
 
@@ -62,7 +67,10 @@ fn start_new(cluster: &mut Cluster, id: usize) {
 /// Repeats an idempotent command until its reply is not a request to retry.
 fn ask(cluster: &Cluster, node: usize, words: &[&str]) -> Reply {
     let ask = || cluster.client(node).command(words).ok();
-    await_some(|| ask().filter(|reply| !reply.is_put_off() && !reply.is_error("LOADING")), || format!("{words:?}: {:?}", ask()))
+    await_some(
+        || ask().filter(|reply| !reply.is_put_off() && !reply.is_error("LOADING")),
+        || format!("{words:?}: {:?}", ask()),
+    )
 }
 
 /// The load of the nodes 1 to `count`, also of those that do not exist yet.
@@ -122,7 +130,10 @@ fn two_data_nodes_and_a_witness_lose_no_acknowledged_write() {
     let Reply::Bulk(Some(listed)) = ask(&cluster, 1, &["CLUSTER", "NODES"]) else { panic!("no list") };
     assert_eq!(String::from_utf8_lossy(&listed).lines().count(), 2);
     let ready = |path| http_get(&cluster.admins[2], path).map(|(status, _)| status);
-    await_some(|| ready("/readyz?exclude=role").filter(|status| *status == 200), || "the witness is healthy".into());
+    await_some(
+        || ready("/readyz?exclude=role").filter(|status| *status == 200),
+        || "the witness is healthy".into(),
+    );
     assert_eq!(ready("/readyz"), Some(503));
     refused(&cluster, "leader transfer --to 3", "node 3 is a witness");
 
@@ -193,7 +204,9 @@ fn a_cluster_without_an_operator_key_changes_its_members_from_feature_level_3() 
     std::fs::remove_file(cluster.dir.join("operator.key")).expect("init wrote it");
     for node in 1..=3 {
         let text = std::fs::read_to_string(cluster.config_path(node)).expect("init wrote it");
-        let is_new = |line: &&str| ["operator", "signing_key", "initial_level"].iter().any(|key| line.starts_with(key));
+        let is_new = |line: &&str| {
+            ["operator", "signing_key", "initial_level"].iter().any(|key| line.starts_with(key))
+        };
         let old: Vec<&str> = text.lines().filter(|line| !is_new(line)).collect();
         std::fs::write(cluster.config_path(node), old.join("\n")).expect("the file is ours");
     }
@@ -256,8 +269,13 @@ fn a_drained_node_leads_no_group_on_any_shard_until_that_is_undone() {
     assert_eq!(done(&cluster, "drain --id 1")["drained"], true);
     load.await_more(4 * ENOUGH);
     let leaders = || done(&cluster, "groups list")["groups"].as_array().cloned().unwrap_or_default();
-    let raft_leaders = || leaders().into_iter().filter(|group| group["protocol"] == "raft").map(|group| group["leader"].clone());
-    await_some(|| raft_leaders().all(|leader| leader.is_u64() && leader != 1).then_some(()), || format!("others lead: {:?}", leaders()));
+    let raft_leaders = || {
+        leaders().into_iter().filter(|group| group["protocol"] == "raft").map(|group| group["leader"].clone())
+    };
+    await_some(
+        || raft_leaders().all(|leader| leader.is_u64() && leader != 1).then_some(()),
+        || format!("others lead: {:?}", leaders()),
+    );
     refused(&cluster, "drain --id 9", "node 9 does not answer");
     done(&cluster, "drain --undo");
     await_some(|| (2 <= led(1)).then_some(()), || "node 1 leads its share again".into());
