@@ -58,6 +58,25 @@ fn a_single_node_leads_after_its_start_and_resumes_from_its_directory() {
     assert!(second.term < third.term && second.index < third.index);
 }
 
+/// Members of different releases must derive the same cluster and keys.
+#[test]
+fn the_stored_identity_is_stable_and_a_later_format_is_refused() {
+    let scratch = Scratch::new("engine-identity");
+    let (file, fixture) = (scratch.path().join("engine.json"), "tests/cluster/engine/identity-1.json");
+    let config =
+        ConsensusConfig { trusted_transport: true, data_dir: Some(scratch.path().into()), ..config(2) };
+    let engine = started(ConsensusEngine::new(config), "127.0.0.1:7002", &["127.0.0.1:7001"]);
+    block_on(engine.stop()).unwrap();
+    let (written, fixture) =
+        (std::fs::read_to_string(&file).unwrap(), std::fs::read_to_string(fixture).unwrap());
+    let level = format!("\"level\": {}", quorate::base::level::NEWEST);
+    assert!(written == fixture.replace("\"level\": 3", &level), "{written}");
+    std::fs::write(&file, fixture.replace("\"format\": 1", "\"format\": 2")).unwrap();
+    fails(block_on(engine.start_node("127.0.0.1:7002", NO_PEERS)), "it has format 2");
+    std::fs::remove_file(&file).unwrap();
+    fails(block_on(engine.start_node("127.0.0.1:7002", NO_PEERS)), "holds a node's data but no engine.json");
+}
+
 #[test]
 fn a_node_whose_peers_are_down_starts_and_serves_when_they_come() {
     let ids = ids(3);
@@ -120,8 +139,9 @@ fn other_addresses_than_loopback_need_key_files() {
 
 /// Runs in a process of its own, because other tests have threads, files and signal handlers too.
 #[test]
-fn an_engine_leaves_nothing_in_its_process() {
-    const NAME: &str = "cluster::engine::life::an_engine_leaves_nothing_in_its_process";
+fn an_engine_leaves_no_thread_file_handler_or_output() {
+    const STARTS: usize = 4;
+    const NAME: &str = "cluster::engine::life::an_engine_leaves_no_thread_file_handler_or_output";
     if std::env::var_os("QUORATE_TEST_ALONE").is_none() {
         let scratch = Scratch::new("engine-alone");
         let mut command = std::process::Command::new(std::env::current_exe().unwrap());
@@ -142,14 +162,14 @@ fn an_engine_leaves_nothing_in_its_process() {
     let held = || ["/proc/self/fd", "/proc/self/task"].map(|list| std::fs::read_dir(list).unwrap().count());
     let (id, handlers_before, held_before) =
         (std::env::var("QUORATE_TEST_ALONE").unwrap(), handlers(), held());
-    for _ in 0..4 {
+    for _ in 0..STARTS {
         let engine = started(ConsensusEngine::new(config(1)), &id, NO_PEERS);
         block_on(engine.propose("x", "c")).unwrap();
         block_on(engine.create_snapshot()).unwrap();
         assert_eq!(handlers(), handlers_before);
     }
-    // A library may keep a descriptor for the whole process.
-    let is_freed = || (held()[0] <= held_before[0] + 2 && held()[1] <= held_before[1]).then_some(());
+    // glommio 0.9 never closes the eventfd of an executor.
+    let is_freed = || (held()[0] <= held_before[0] + STARTS && held()[1] <= held_before[1]).then_some(());
     let open =
         || std::fs::read_dir("/proc/self/fd").unwrap().map(|fd| std::fs::read_link(fd.unwrap().path()));
     await_some(is_freed, || format!("{held_before:?}, then {:?}: {:?}", held(), open().collect::<Vec<_>>()));
