@@ -35,7 +35,7 @@ use quorate_core::protocol::raft::{Options, Role};
 use quorate_core::protocol::{Engine, Protocol, pbft};
 use quorate_core::wire::Message;
 use quorate_core::wire::hop::{Demand, Keep, Opened, Outgoing};
-use quorate_core::wire::members::{Member, MemberId};
+use quorate_core::wire::members::{Member, MemberId, Membership};
 use quorate_node::replica::{Effects, reads, route, seat};
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -238,7 +238,10 @@ impl Script {
                 _ => panic!("unknown edit {edit}"),
             }
         }
-        let (batch, stamp) = (self.checks.reconfiguration(now.change_to(target)), self.stamp(node));
+        let next = now.change_to(target);
+        // A canary skips the joint configuration. It must be caught by the harm that it does.
+        self.checks.reconfiguration(Membership { epoch: next.epoch, ..next.target() });
+        let (batch, stamp) = (self.checks.reconfiguration(next), self.stamp(node));
         if let Err(why) = self.hosts[node].raft().judge(&batch) {
             self.say(format_args!("{} refuses: {why}", node + 1));
         }

@@ -164,17 +164,9 @@ pub(super) fn encode(out: &mut Heads, message: &Message) -> u8 {
             HEARTBEAT_REPLY
         }
         Message::Piece { term, slot, slot_term, stamp, offset, total, body } => {
-            let head = PieceHead {
-                term: term.0,
-                slot: slot.0,
-                slot_term: slot_term.0,
-                stamp: stamp.0,
-                offset: *offset,
-                total: *total,
-                has_body: !body.is_empty(),
-                zero: [0; 7],
-            };
-            put(out, &head);
+            let (term, slot, slot_term, stamp) = (term.0, slot.0, slot_term.0, stamp.0);
+            let (offset, total, has_body) = (*offset, *total, !body.is_empty());
+            put(out, &PieceHead { term, slot, slot_term, stamp, offset, total, has_body, zero: [0; 7] });
             PIECE
         }
         Message::PieceReply { term, slot, next, installed } => {

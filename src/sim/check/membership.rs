@@ -3,10 +3,14 @@
 use super::durability;
 use crate::replica::Replica;
 use crate::violation::hold;
-use quorate_core::base::{NodeSet, Slot, Term};
+use quorate_core::base::{NodeId, NodeSet, Slot, Term};
+use quorate_core::wire::Record;
+use quorate_core::wire::hop::Decided;
 use quorate_core::wire::members::Membership;
+use quorate_node::replica::Effects;
 
 const PROPERTY: &str = "witness-keeps-what-is-needed";
+const STATELESS: &str = "witness-has-no-state";
 
 /// Whether `nodes` hold a majority of the new voters, and of the old ones in a joint configuration.
 pub fn is_quorum(membership: &Membership, nodes: NodeSet) -> bool {
@@ -45,4 +49,49 @@ pub fn check_marker(
     let lacking: NodeSet = hosts.iter().map(AsRef::as_ref).filter(lacks).map(Replica::id).collect();
     let id = witness.id();
     hold!(PROPERTY, !is_quorum(now, lacking), "witness {id} discards slot {slot}, which a quorum then lacks");
+}
+
+/// A burst of a witness has ended. It may lead a term.
+pub fn check_stateless(id: NodeId, leads: Option<Term>, effects: &Effects) {
+    let commits = effects.decided.iter().any(|decided| matches!(decided, Decided::Commit { .. }));
+    hold!(STATELESS, !commits, "witness {id} feeds a state machine");
+    for (_, record) in &effects.records {
+        if let Record::Entry { entry, .. } = record {
+            hold!(STATELESS, Some(entry.term) != leads || entry.body.is_empty(), "witness {id} proposes");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::check::testing::{entry, hosts};
+    use crate::host::bare_membership;
+    use crate::options::ProtocolName;
+    use crate::violation::violates;
+    use quorate_core::base::{GROUP_ONE, Ticket};
+
+    fn written() -> Vec<(Ticket, Record)> {
+        vec![(Ticket(1), Record::Entry { group: GROUP_ONE, entry: entry(1, 1, b"x") })]
+    }
+
+    #[test]
+    fn a_marker_needs_the_entry_on_both_voters_with_data() {
+        let (mut hosts, now) = (hosts(ProtocolName::Raft, 3), bare_membership(3));
+        for holder in 0..2 {
+            violates("witness-keeps-what-is-needed", || {
+                check_marker(&hosts, &now, &hosts[2], Slot(1), Term(1))
+            });
+            hosts[holder].disk.write(written());
+            hosts[holder].disk.finish_all();
+        }
+        check_marker(&hosts, &now, &hosts[2], Slot(1), Term(1));
+    }
+
+    #[test]
+    fn a_witness_that_proposes_is_reported() {
+        let effects = Effects { records: written(), ..Effects::default() };
+        check_stateless(NodeId(3), Some(Term(2)), &effects);
+        violates("witness-has-no-state", || check_stateless(NodeId(3), Some(Term(1)), &effects));
+    }
 }

@@ -1,19 +1,16 @@
 //! What Raft promises (thesis, figure 3.2), looked at after every burst of every node.
 
 use super::{
-    election_safety, leader_append_only, leader_completeness, log_matching, monotonic, one_vote, promises,
+    election_safety, leader_append_only, leader_completeness, log_matching, membership, monotonic, one_vote,
+    promises,
 };
 use crate::coverage::{Coverage, Reached};
 use crate::replica::Replica;
-use crate::violation::hold;
 use quorate_core::base::{NodeId, Slot};
 use quorate_core::protocol::raft::Raft;
-use quorate_core::wire::hop::Decided;
 use quorate_core::wire::{Entry, Message, Record, raft};
 use quorate_node::replica::Effects;
 use std::collections::BTreeMap;
-
-const WITNESS: &str = "witness-has-no-state";
 
 /// The checkers that know Raft's words.
 #[derive(Default)]
@@ -42,19 +39,12 @@ impl RaftChecks {
                 self.leader_append_only.appended(host, core, entry);
                 self.cuts(host, entry, coverage);
                 coverage.saw_times(Reached::WitnessFed, core.is_witness().into());
-                let is_written_by_witness =
-                    core.is_witness() && core.is_leader() && entry.term == core.term();
-                hold!(
-                    WITNESS,
-                    !is_written_by_witness || entry.body.is_empty(),
-                    "witness {} proposes",
-                    host.id()
-                );
             }
         }
         self.leader_append_only.observe(host, core);
-        let has_state = effects.decided.iter().any(|it| matches!(it, Decided::Commit { .. }));
-        hold!(WITNESS, !(core.is_witness() && has_state), "witness {} feeds a state machine", host.id());
+        if core.is_witness() {
+            membership::check_stateless(host.id(), core.is_leader().then_some(core.term()), effects);
+        }
         for sent in &effects.outgoing {
             assert_eq!(sent.group, host.group);
             let Message::Raft(message) = &sent.message else { continue };
