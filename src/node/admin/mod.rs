@@ -6,7 +6,7 @@
 //!
 //! Nothing here is on the way of a command. The data plane hands over values and rings a [`Bell`]; it never waits for this room.
 
-mod backup;
+pub(crate) mod backup;
 pub mod bell;
 pub mod client;
 mod context;

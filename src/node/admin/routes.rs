@@ -1,6 +1,7 @@
 //! What each path answers. Facts come from the status, the board and the probe; nothing here knows of sockets.
 
 use super::backup;
+use super::backup::protocol::{CAPTURE_PATH, SURVEY_PATH};
 use super::context::Context;
 use super::groups;
 use super::http::{Method, Request, Response};
@@ -8,7 +9,6 @@ use super::members;
 use super::probe::{Answer, Ask};
 use super::standing;
 use super::status::{Convicted, Facts, Status};
-use crate::backup::protocol::{CAPTURE_PATH, SURVEY_PATH};
 use crate::groups::{Group, Groups};
 use bytes::Bytes;
 use quorate_core::base::hex::to_hex;

@@ -1,10 +1,10 @@
 //! The HTTP server: connections on glommio, a bounded number of them, each with bounded memory and bounded patience.
 
 use super::backup::Captured;
+use super::backup::protocol::CAPTURE_PATH;
 use super::context::Context;
 use super::http::{self, HEAD_BYTES_MAX, Malformed, Method, Request, Response};
 use super::routes::{allowed, answer};
-use crate::backup::protocol::CAPTURE_PATH;
 use futures_lite::{AsyncReadExt, AsyncWriteExt};
 use glommio::GlommioError;
 use glommio::net::{TcpListener, TcpStream};

@@ -1,17 +1,16 @@
 //! What `ctl backup`, `restore` and `force-new-cluster` need from a node. `docs/BACKUP.md` describes the commands.
 //!
-//! - `manifest`: the shape of a cluster, without its keys and addresses.
+//! - [`Manifest`]: the shape of a cluster, without its keys and addresses.
 //! - [`protocol`]: the messages of the routes under `/backup`, which `admin::backup` serves.
 //! - `seed`: writes the first snapshots and logs of a new cluster.
 //! - [`Survivor`] reads a stopped node's data directory.
 
-mod manifest;
-pub mod protocol;
 mod seed;
 
+pub use crate::admin::backup::manifest::{ClassShape, Manifest};
+pub use crate::admin::backup::protocol;
 pub use crate::apply::Marker;
 pub use crate::boot::survivor::{Recovered, Survivor};
-pub use manifest::{ClassShape, Manifest};
 pub use seed::NewCluster;
 
 /// Formats a time in milliseconds since the Unix epoch like the node's log lines.

@@ -7,7 +7,7 @@
 //! frame    kind u8 · group u32 · length u32 · payload        (little endian)
 //! ```
 
-use super::Manifest;
+use super::manifest::Manifest;
 use bytes::Bytes;
 use quorate_core::base::{Digest, GroupId};
 use quorate_store::Damage;

@@ -1,4 +1,7 @@
-//! The routes under `/backup`, which `ctl backup` calls. `backup::protocol` has their messages. The caller has checked the token.
+//! The routes under `/backup`, which `ctl backup` calls. `protocol` has their messages. The caller has checked the token.
+
+pub mod manifest;
+pub mod protocol;
 
 use super::GroupAccess;
 use super::bell::once;
@@ -6,16 +9,18 @@ use super::context::Context;
 use super::http::{Request, Response};
 use super::server::send;
 use crate::apply::{Capture, Captures, Marker, Piece};
-use crate::backup::Manifest;
-use crate::backup::protocol::{
-    CaptureRequest, Fingerprinting, Frame, GROUPS_PER_REQUEST_MAX, PAYLOAD_BYTES_MAX, Role, Survey,
-};
+use crate::groups::Group;
 use glommio::net::TcpStream;
 use glommio::timer::{sleep, timeout};
+use manifest::Manifest;
+use protocol::{
+    CaptureRequest, Fingerprinting, Frame, GROUPS_PER_REQUEST_MAX, PAYLOAD_BYTES_MAX, Role, Survey,
+};
 use quorate_core::base::{Digest, GROUP_ONE, GroupId};
 use quorate_core::wire::hop::Failure;
 use quorate_store::front::exchange::Caller;
 use std::io;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 const RESPONSE_HEAD: &[u8] =
@@ -62,7 +67,7 @@ pub(super) async fn survey(context: &Context) -> Response {
 /// The captures of one `POST /backup/capture`. Dropping it cancels them.
 pub(super) struct Captured {
     captures: Vec<(GroupId, Capture)>,
-    /// The requested groups of which this node has no replica.
+    /// The requested groups of which this node has no replica, or one that is known to differ from the others.
     missing: Vec<GroupId>,
     is_source: bool,
     _submissions: Vec<glommio::Task<()>>,
@@ -90,7 +95,8 @@ impl Captured {
         let (known, mut captures, mut missing, mut submissions) =
             (directory.latest(), vec![], vec![], vec![]);
         for id in groups.into_iter().map(GroupId) {
-            let Some(group) = known.all.get(&id).filter(|group| group.is_member) else {
+            let is_usable = |group: &&Arc<Group>| group.is_member && group.told.repairing.get() == 0;
+            let Some(group) = known.all.get(&id).filter(is_usable) else {
                 missing.push(id);
                 continue;
             };
@@ -110,7 +116,11 @@ impl Captured {
         let mut out = Output { stream, last_sent: Instant::now() };
         out.send(Frame::Alive).await?;
         for group in std::mem::take(&mut self.missing) {
-            out.send(Frame::Failed(group, "this node has no replica of the group".into())).await?;
+            out.send(Frame::Failed(
+                group,
+                "this node has no replica of the group, or is repairing it".into(),
+            ))
+            .await?;
         }
         let mut waiting_since = Instant::now();
         while !self.captures.is_empty() && waiting_since.elapsed() < STALL_MAX {
