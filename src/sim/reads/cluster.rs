@@ -113,11 +113,13 @@ impl Cluster {
     pub fn isolate(&mut self, node: usize) {
         (0..self.nodes.len()).for_each(|other| self.cut(node, other));
     }
+    #[cfg(test)]
     pub fn heal(&mut self) {
         self.delays.iter_mut().for_each(|row| row.fill(Some(1)));
         self.nodes.iter_mut().for_each(|node| node.is_paused = false);
     }
     /// Tells every node that its links are up, which lets the group quiesce.
+    #[cfg(test)]
     pub fn allow_quiescence(&mut self) {
         for node in 0..self.nodes.len() {
             self.hosts[node].shard.links(self.nodes[node].clock, crate::host::members(self.common.nodes));
