@@ -69,6 +69,12 @@ pub(super) fn survey(given: &[String], config: Option<&Resolved>, token: &Token)
     for (address, survey) in
         answers.surveys.into_iter().filter(|(_, one)| one.manifest.cluster == manifest.cluster)
     {
+        warnings.extend(survey.disputed.first().map(|group| {
+            format!(
+                "{address} reports that the replicas of group {group} differ and no quorum agrees, so the backup may hold a wrong \
+                 state; check `quorate ctl status`"
+            )
+        }));
         nodes.push(Node { id: survey.node, address });
         for (group, bytes) in survey.sizes {
             sizes.insert(group, bytes.max(sizes.get(&group).copied().unwrap_or(0)));

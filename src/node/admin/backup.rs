@@ -12,7 +12,7 @@ use crate::backup::protocol::{
 };
 use glommio::net::TcpStream;
 use glommio::timer::{sleep, timeout};
-use quorate_core::base::{Digest, GROUP_ONE, GroupId};
+use quorate_core::base::{Digest, GROUP_ONE, GroupId, Number};
 use quorate_core::wire::hop::Failure;
 use quorate_store::front::exchange::Caller;
 use std::io;
@@ -28,6 +28,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 const STALL_MAX: Duration = Duration::from_secs(60);
 const ALIVE_EVERY: Duration = Duration::from_secs(1);
 const POLL_PAUSE: Duration = Duration::from_millis(1);
+const REPAIRING: &str = "is being repaired on this node";
 
 fn access(context: &Context) -> Result<&GroupAccess, Response> {
     context.probe.groups().ok_or_else(|| Response::text(503, "this node does not serve groups\n"))
@@ -51,6 +52,7 @@ pub(super) async fn survey(context: &Context) -> Response {
         manifest: Manifest::of(directory.config(), &groups.catalog, &roll.membership),
         endpoints: members.map(|member| (member.id.0, member.admin.clone())).collect(),
         sizes: sizes.filter(|(_, bytes)| 0 < *bytes).collect(),
+        disputed: context.status.facts().disputed_groups.iter().copied().collect(),
     };
     Response {
         status: 200,
@@ -61,7 +63,8 @@ pub(super) async fn survey(context: &Context) -> Response {
 
 /// The captures of one `POST /backup/capture`. Dropping it cancels them.
 pub(super) struct Captured {
-    captures: Vec<(GroupId, Capture)>,
+    /// Each with the number that is set while its replica differs from a quorum.
+    captures: Vec<(GroupId, Capture, Number)>,
     /// The requested groups of which this node has no replica.
     missing: Vec<GroupId>,
     is_source: bool,
@@ -95,7 +98,7 @@ impl Captured {
                 continue;
             };
             let is_ordered = group.class.protocol.capabilities().is_byzantine();
-            captures.push((id, group.store.captures.arm(hash, is_ordered)));
+            captures.push((id, group.store.captures.arm(hash, is_ordered), group.told.repairing.clone()));
             if let Some(marker) = marker {
                 let task = trigger(caller.clone(), group.store.captures.clone(), id, marker, is_ordered);
                 submissions.push(glommio::spawn_local(task));
@@ -114,14 +117,17 @@ impl Captured {
         }
         let mut waiting_since = Instant::now();
         while !self.captures.is_empty() && waiting_since.elapsed() < STALL_MAX {
-            let begun =
-                self.captures.iter().enumerate().find_map(|(at, (_, capture))| Some((at, capture.next()?)));
+            let begun = self
+                .captures
+                .iter()
+                .enumerate()
+                .find_map(|(at, (_, capture, _))| Some((at, capture.next()?)));
             let Some((at, first)) = begun else {
                 out.pause().await?;
                 continue;
             };
-            let (group, capture) = self.captures.remove(at);
-            out.group(group, first, &capture, self.is_source).await?;
+            let (group, capture, repairing) = self.captures.remove(at);
+            out.group(group, first, &capture, &repairing, self.is_source).await?;
             waiting_since = Instant::now();
         }
         Ok(())
@@ -140,6 +146,7 @@ impl Output<'_> {
         group: GroupId,
         first: Piece,
         capture: &Capture,
+        repairing: &Number,
         is_source: bool,
     ) -> io::Result<()> {
         let (mut next, mut fingerprinting) = (Some(first), Fingerprinting::default());
@@ -147,6 +154,10 @@ impl Output<'_> {
             match next.take().or_else(|| capture.next()) {
                 None => self.pause().await?,
                 Some(Piece::Failed(why)) => break Frame::Failed(group, why),
+                // The comparison may have found the difference after the marker.
+                Some(Piece::End) if is_source && repairing.get() != 0 => {
+                    break Frame::Failed(group, format!("the group {REPAIRING}"));
+                }
                 Some(Piece::End) if is_source => break Frame::End(group),
                 Some(Piece::End) => match fingerprinting.finish(group) {
                     Ok(fingerprint) => break Frame::Fingerprint(group, fingerprint),
@@ -205,6 +216,7 @@ async fn submit(
             Ok(Some(Ok(_))) => return Ok(()),
             Ok(None | Some(Err(Failure::Draining))) => return Err("is shutting down on this node"),
             Ok(Some(Err(Failure::Witness))) => return Err("has only a witness on this node"),
+            Ok(Some(Err(Failure::Repairing))) => return Err(REPAIRING),
             Ok(Some(Err(Failure::NoGroup))) => "does not exist on this node",
             Ok(Some(Err(Failure::DiskFull))) => "has a full disk",
             Ok(Some(Err(Failure::Overloaded))) => "is overloaded",

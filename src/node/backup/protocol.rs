@@ -39,6 +39,9 @@ pub struct Survey {
     pub endpoints: Vec<(u8, String)>,
     /// The id and logical size of each group of which this node holds data.
     pub sizes: Vec<(u32, u64)>,
+    /// The groups in which this node's state differs from another's, and no quorum decides.
+    #[serde(default)]
+    pub disputed: Vec<u32>,
 }
 
 /// Asks a node for the state of some groups at a marker.
