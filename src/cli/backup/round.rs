@@ -24,6 +24,8 @@ use std::time::{Duration, Instant};
 const SILENCE_MAX: Duration = Duration::from_secs(15);
 /// How long the source may send no data, and how long verifiers may take beyond ten times the source's time.
 const STALL_MAX: Duration = Duration::from_secs(30);
+/// After twice that time, the source of a Byzantine-tolerant group must have kept this rate. A faulty one could otherwise send for ever.
+const BYTES_PER_SECOND_MIN: u64 = 32 << 10;
 /// The frames of verifiers that wait to be read.
 const FRAMES_MAX: usize = 1024;
 
@@ -115,11 +117,8 @@ impl<'a> Fetcher<'a> {
                 Frame::Chunk(_, chunk) => {
                     let bytes =
                         fingerprinting.feed(&chunk).map_err(|why| AttemptError::Source(blame(&why)))?;
-                    if verifiers.bytes_max(group, needed) < bytes {
-                        return Err(AttemptError::Source(blame(
-                            &"its state is larger than that of the other members",
-                        )));
-                    }
+                    let checked = verifiers.check_transfer(group, needed, bytes, begun.elapsed());
+                    checked.map_err(|why| AttemptError::Source(blame(&why)))?;
                     self.writer.write(group, &chunk)?;
                     self.progress.add_bytes(chunk.len());
                     current = Some((group, fingerprinting));
@@ -243,6 +242,31 @@ impl Verifiers {
         self.all.iter().filter_map(move |one| Some((&one.node, (*one.reports.get(&group)?)?)))
     }
 
+    /// Fails if a source that has sent `bytes` in `elapsed` should not go on.
+    fn check_transfer(
+        &self,
+        group: GroupId,
+        needed: usize,
+        bytes: u64,
+        elapsed: Duration,
+    ) -> Result<(), String> {
+        // A source that withholds the marker gets no reports that would bound it, but the verifiers give up.
+        let may_confirm = |one: &&Verifier| one.reports.get(&group).map_or(!one.has_ended, Option::is_some);
+        let votes = 1 + self.all.iter().filter(may_confirm).count();
+        if votes < needed {
+            return Err(format!(
+                "{needed} members (f + 1) must have the same state, but its state has at most {votes}"
+            ));
+        }
+        if self.bytes_max(group, needed) < bytes {
+            return Err("its state is larger than that of the other members".into());
+        }
+        if 1 < needed && 2 * STALL_MAX + Duration::from_secs(bytes / BYTES_PER_SECOND_MIN) < elapsed {
+            return Err(format!("it sent less than {} KiB a second", BYTES_PER_SECOND_MIN >> 10));
+        }
+        Ok(())
+    }
+
     /// A bound on the snapshot's length once a correct verifier has reported, so that a faulty source cannot fill the disk.
     fn bytes_max(&self, group: GroupId, needed: usize) -> u64 {
         let largest = self.reports(group).map(|(_, fingerprint)| fingerprint.bytes).max();
@@ -281,5 +305,23 @@ impl Verifiers {
                 ));
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_source_is_given_up_if_it_trickles_or_nobody_can_confirm_it() {
+        let (group, node) = (GroupId(1), Node { id: 2, address: String::new() });
+        let all = vec![Verifier { node, is_ready: true, has_ended: false, reports: BTreeMap::new() }];
+        let mut verifiers = Verifiers { all, frames: sync_channel(1).1, groups: BTreeSet::from([group]) };
+        assert!(verifiers.check_transfer(group, 2, 0, STALL_MAX).is_ok());
+        assert!(verifiers.check_transfer(group, 2, 0, 3 * STALL_MAX).is_err());
+        assert!(verifiers.check_transfer(group, 2, 1 << 30, 3 * STALL_MAX).is_ok());
+        verifiers.take((0, None));
+        assert!(verifiers.check_transfer(group, 2, 1 << 30, STALL_MAX).is_err());
+        assert!(verifiers.check_transfer(group, 1, 0, 3 * STALL_MAX).is_ok());
     }
 }
