@@ -63,12 +63,23 @@ pub(super) fn survey(given: &[String], config: Option<&Resolved>, token: &Token)
             answers = others;
         }
     }
-    let manifest = answers.agreed(needed, false)?.manifest.clone();
+    let Survey { manifest, endpoints, .. } = answers.agreed(needed, false)?.clone();
+    // A faulty node could otherwise pose as a member of a class that it does not belong to.
+    let is_impostor = |address: &String, id: u8| {
+        let ids = || endpoints.iter().filter(|(_, listed)| listed == address).map(|(id, _)| *id);
+        is_byzantine && ids().next().is_some() && ids().all(|listed| listed != id)
+    };
     warnings.extend(answers.errors.iter().map(explain));
     let (mut nodes, mut sizes) = (Vec::new(), BTreeMap::new());
     for (address, survey) in
         answers.surveys.into_iter().filter(|(_, one)| one.manifest.cluster == manifest.cluster)
     {
+        if is_impostor(&address, survey.node) {
+            warnings.push(format!(
+                "{address} answered as another node than the cluster lists there; it was not used"
+            ));
+            continue;
+        }
         warnings.extend(survey.disputed.first().map(|group| {
             format!(
                 "{address} reports that the replicas of group {group} differ and no quorum agrees, so the backup may hold a wrong \
