@@ -43,7 +43,7 @@ _CODES: dict[type[Exception], str] = {
     exceptions.TimeoutError: "DISCONNECTED",
 }
 _UNKNOWN = frozenset({"DISCONNECTED", "INDETERMINATE", "UNVERIFIED"})
-_TRANSIENT = frozenset({"CLUSTERDOWN", "LOADING", "OVERLOADED", "TRYAGAIN"})
+_TRANSIENT = frozenset({"CLUSTERDOWN", "LOADING", "OVERLOADED", "TRYAGAIN", "WITNESS"})
 # These say that one attempt did not run, and nothing about earlier attempts.
 _REFUSED = frozenset({"CROSSSLOT", "EXECABORT", "EXPIRED", "NOAUTH", "OOM"})
 
@@ -62,6 +62,8 @@ def _code(error: Exception) -> str:
         if isinstance(error, kind):
             return code
     text = str(error)
+    if "this node is a witness" in text:
+        return "WITNESS"
     if isinstance(error, exceptions.ExecAbortError):
         cause = text.partition("because of: ")[2].partition(" ")[0]
         return cause if cause in _TRANSIENT else "EXECABORT"
@@ -182,6 +184,8 @@ class Redis(redis.Redis):
                 is_transient = code in _UNKNOWN or code in _TRANSIENT
                 if code == "EXPIRED" and named and not may_have_run:
                     identity, is_transient = None, True
+                if code == "WITNESS" and len(self._pools) == 1:
+                    is_transient = False
                 if is_transient and time.monotonic() + pause < deadline and (repeatable or not may_have_run):
                     self._current = (node + 1) % len(self._pools)
                     time.sleep(pause)
