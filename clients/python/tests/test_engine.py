@@ -58,6 +58,9 @@ async def test_the_default_machine_is_a_map(cluster: Cluster) -> None:
     await node.propose({"op": "set", "key": "k", "value": [1]})
     assert (await node.execute({"op": "cas", "key": "k", "expected": [1], "value": 2}))[1] is True
     assert [await node.read(key) for key in ("k", b"k", {"key": "k"}, "absent")] == [2, 2, 2, None]
+    floats = [number / 997 for number in range(1000)]
+    await node.propose({"op": "set", "key": "floats", "value": floats})
+    assert await node.read("floats") == floats
 
 
 class Divider(Journal):
