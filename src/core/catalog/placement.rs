@@ -152,12 +152,14 @@ impl Configuration {
         }
     }
 
-    /// Whether a group with this membership has these members in these roles.
+    /// Whether a group with this membership has these members in these roles, and has removed those that have left. Without the second
+    /// condition, a replica that has missed a node's addition would report its removal as complete.
     pub fn is_reached_by(&self, membership: &Membership) -> bool {
         (membership.nodes(), membership.learners, membership.witnesses)
             == (self.members, self.learners, self.witnesses)
             && !membership.is_joint()
             && self.members.iter().all(|position| membership.id_at(position) == self.id_at(position))
+            && self.retired.iter().all(|position| !membership.is_free(self.id_at(position)))
     }
 
     /// Under joint consensus, the configuration that takes a group from `now` one step towards these members. New members first become
@@ -165,7 +167,8 @@ impl Configuration {
     pub fn step_from(&self, now: &Membership) -> Membership {
         let mut next = now.clone();
         let is_missing = |position: &NodeId| now.is_free(self.id_at(*position));
-        let missing: NodeSet = self.members.iter().filter(is_missing).collect();
+        // A group can record a removal only for a member, so it also admits a node whose addition was abandoned.
+        let missing: NodeSet = self.members.or(self.retired).iter().filter(is_missing).collect();
         for position in missing.iter() {
             next.admit(self.id_at(position), Member::bare(position));
         }

@@ -157,6 +157,18 @@ fn joint_steps_add_a_learner_and_then_swap() {
     );
 }
 
+#[test]
+fn the_members_before_an_addition_do_not_count_as_its_reversal() {
+    let added = change(Some("chat"), None, Some(1)).begin(&genesis()).unwrap();
+    let reversed = change(Some("chat"), Some(1), None).begin(&added).unwrap();
+    let target = placement(&reversed, "chat").goal().clone();
+    let initial = reversed.named("chat").unwrap().membership();
+    let learning = target.step_from(&initial);
+    let last = target.step_from(&learning);
+    assert_eq!((learning.voters(), last.voters()), (set(&[2, 3]), set(&[2, 3])));
+    assert_eq!([&initial, &learning, &last].map(|now| target.is_reached_by(now)), [false, false, true]);
+}
+
 /// Takes a group of `rules` to its current members. Returns whether the group forgets the sessions of position 3 then.
 fn forgets_third(state: &mut Members, catalog: &Catalog) -> bool {
     let membership = placement(catalog, "rules").current.membership(catalog.named("rules").unwrap());
