@@ -16,12 +16,14 @@ use quorate_core::crypto::{SigningKey, VerifyingKey};
 use quorate_core::protocol::bft::Quorum;
 use quorate_core::wire::members::{MemberId, MemberRole, Membership};
 use quorate_node::admin::Token;
+use quorate_node::members::is_joint;
 use quorate_runtime::config::Resolved;
 use serde_json::json;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// How often a step is planned again because another command has changed the catalog.
 const ATTEMPTS_MAX: usize = 32;
+const SURVEY_PAUSE: Duration = Duration::from_millis(200);
 
 /// A cluster whose groups are to move.
 pub(crate) struct Mover<'a> {
@@ -129,16 +131,33 @@ impl Mover<'_> {
 
     /// Returns the catalog after the move.
     fn run(&self, request: &Move) -> Result<Catalog, Failure> {
-        let target = Target { addresses: self.addresses, config: Some(self.config), config_file: None };
-        let survey = Survey::ask(&target, None, self.wait)?;
+        let survey = self.survey()?;
         if survey.cluster.level < level::GROUPS {
             return Ok(survey.catalog);
         }
         if let Some(preceding) = request.preceding(&survey.catalog) {
             self.carry_out(&preceding, survey)?;
-            return self.carry_out(request, Survey::ask(&target, None, self.wait)?);
+            return self.carry_out(request, self.survey()?);
         }
         self.carry_out(request, survey)
+    }
+
+    /// A witness, and a node that replays its log, report an old feature level and version 0 of the catalog. A change by joint
+    /// consensus proves that the level has risen, so this then waits for an answer from another node.
+    fn survey(&self) -> Result<Survey, Failure> {
+        let target = Target { addresses: self.addresses, config: Some(self.config), config_file: None };
+        let (has_risen, begun) = (is_joint(self.config) && 0 < self.nodes.epoch, Instant::now());
+        loop {
+            let survey = Survey::ask(&target, None, self.wait)?;
+            if !has_risen || level::GROUPS <= survey.cluster.level {
+                return Ok(survey);
+            }
+            if self.wait <= begun.elapsed() {
+                let why = "no node with data could read the catalog of groups; start a majority of the voters, and repeat the command";
+                return Err(Failure::new(Exit::Unhealthy, why));
+            }
+            std::thread::sleep(SURVEY_PAUSE);
+        }
     }
 
     fn carry_out(&self, request: &Move, survey: Survey) -> Result<Catalog, Failure> {
