@@ -369,7 +369,9 @@ fn rotate(group: &Group, id: MemberId, output: Output) -> Result<(), Failure> {
         loop {
             let (key, signing_key) = next_keys(&client, address)?;
             if key != member.key {
-                group.mover(&standing.membership, output, |mover| mover.rekey(position, signing_key))?;
+                group.update_groups(&standing.membership, output, |mover| {
+                    mover.rekey(position, signing_key)
+                })?;
                 return Ok(Change::Rekey(id, key, signing_key));
             }
             if until <= Instant::now() {
@@ -493,9 +495,7 @@ impl<'a> Group<'a> {
         let (now, Newcomer { id, member, charter, .. }) = (self.standing()?, newcomer);
         // An earlier command has added it, and was interrupted.
         let is_there = now.membership.members.contains(member);
-        let has_one_group = nodes::ask_all(&self.addresses, "/members", self.config)
-            .iter()
-            .all(|(_, answer)| answer["one_group"] != false);
+        let has_one_group = self.has_one_group();
         if charter.exists() && (!is_there || has_one_group) {
             return Err(usage(format!(
                 "{} exists, so the node was probably added already; remove the file or choose another --charter",
@@ -520,7 +520,7 @@ impl<'a> Group<'a> {
         }
         match old.filter(|old| plan::is_member(*old, &membership)) {
             Some(old) => membership = self.remove(old, Some(*id), output)?,
-            None => self.mover(&membership, output, |mover| {
+            None => self.update_groups(&membership, output, |mover| {
                 mover.move_groups(old.map(MemberId::position), Some(member.id))
             })?,
         }
@@ -544,7 +544,7 @@ impl<'a> Group<'a> {
         if heir.is_none() {
             self.after(&now, &Change::Remove(id))?;
         }
-        self.mover(&now.membership, output, |mover| {
+        self.update_groups(&now.membership, output, |mover| {
             mover.move_groups(Some(id.position()), heir.map(MemberId::position))
         })?;
         let admins = nodes::admins(&now.membership).collect();
@@ -557,6 +557,27 @@ impl<'a> Group<'a> {
         };
         let group = if heir.is_some() { &all } else { self };
         Ok(group.amend(|_| Ok(Change::Remove(id)))?.0)
+    }
+
+    /// Whether group 1 is the only group. A node of release 0.1.0 does not report the field.
+    fn has_one_group(&self) -> bool {
+        let answers = nodes::ask_all(&self.addresses, "/members", self.config);
+        !answers.is_empty() && answers.iter().all(|(_, answer)| answer["one_group"] != false)
+    }
+
+    /// Applies a change of nodes to the other groups. If there are none, `work` only guards against a concurrent creation, and the
+    /// change must not depend on it: nodes of release 0.1.0 have no catalog, and a forced change may leave no quorum to write one.
+    fn update_groups(
+        &self,
+        nodes: &Membership,
+        output: Output,
+        work: impl FnOnce(&Mover) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        if self.how.force && self.has_one_group() {
+            return Ok(());
+        }
+        self.mover(nodes, output, work)
+            .or_else(|failure| if self.has_one_group() { Ok(()) } else { Err(failure) })
     }
 
     /// Runs `work` on the groups other than group 1.
