@@ -546,13 +546,13 @@ fn members(Told { facts, answer, .. }: &Told, failed: &[String], output: Output)
             ("learner", true) => "learner (witness)",
             (role, _) => role,
         };
-        vec![name, role.into(), text("peer"), text("client"), text("admin"), link(position)]
+        vec![name, text("peer"), text("client"), text("admin"), link(position), role.into()]
     };
     let of_group =
         ["epoch", "f", "operator", "members", "clients", "retired", "next_id", "boundary", "base_slot"];
     output.print(
         || {
-            let head = ["NODE", "ROLE", "PEERS", "CLIENTS", "ADMIN", "LINK"].map(String::from).to_vec();
+            let head = ["NODE", "PEERS", "CLIENTS", "ADMIN", "LINK", "ROLE"].map(String::from).to_vec();
             let rows = answer["members"].as_array().into_iter().flatten().map(row);
             let mut text = columns(&std::iter::once(head).chain(rows).collect::<Vec<_>>());
             if ProtocolKind::named(&facts.protocol)
