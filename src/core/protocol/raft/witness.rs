@@ -110,10 +110,13 @@ impl Raft {
     pub(super) fn mark_witness(&mut self, now: Instant, peer: usize, beat: bool, out: &mut Outbox) -> bool {
         let (p, floor) = (&self.peers[peer], self.tail.floor());
         let (is_fed, committed) = (self.gets_entries(p), self.configurations.committed());
-        // What was committed without the only witness is on a quorum of the voters with data.
-        let lacks = p.next <= self.commit;
-        let is_passed = lacks || canary::on(Canary::MarkerAtCommit);
+        // What was committed without the only witness is on a quorum of the voters with data, but maybe not of the new ones.
+        let is_joint = !self.configurations.latest().outgoing.is_empty();
+        let is_passed = (p.next <= self.commit && !is_joint) || canary::on(Canary::MarkerAtCommit);
         let slot = if is_passed { self.commit } else { self.held_with_data().min(self.commit) };
+        // Entries that have left the log cannot be sent.
+        let slot = if p.next <= floor.slot { slot.max(floor.slot) } else { slot };
+        let lacks = p.next <= slot;
         let is_awaited = is_fed || p.next <= floor.slot.max(committed.slot) || self.quiescence.is_idle();
         let interval = self.options.heartbeat * MARKER_HEARTBEATS;
         let is_due = beat && p.marked.0 < slot && (p.is_full || interval <= now.since(p.marked.1));

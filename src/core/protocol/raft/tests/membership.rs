@@ -143,6 +143,38 @@ fn an_ineligible_leader_asks_each_member_once_and_then_serves() {
 }
 
 #[test]
+fn a_witness_gets_the_committed_entries_that_a_new_voter_lacks() {
+    let mut now = changed(&initial(), |m| add_learner(m, D, 0));
+    now.witnesses.insert(C);
+    let mut bed = Bed::follower();
+    bed.hear(B, append(2, (0, 0), 2, vec![entry(2, 1), configuration(2, 2, &now)]));
+    bed.hear(B, Message::TimeoutNow { term: Term(2) });
+    bed.durable();
+    bed.hear(B, Message::VoteReply { term: Term(3), granted: true, pre: false });
+    bed.durable();
+    [B, C, D].into_iter().for_each(|node| bed.acknowledge(node, 3, 0));
+    bed.propose(1);
+    bed.durable();
+    bed.acknowledge(B, 4, 0);
+    // D replaces B, and stalls without slot 4.
+    let joint = changed(&now, |m| {
+        m.learners.remove(D);
+        m.retire(B);
+    });
+    bed.input(Input::Heard { from: A, batch: request(&joint) });
+    bed.acknowledge(B, 4, 0);
+    bed.acknowledge(D, 3, 0);
+    assert_eq!((bed.raft.commit(), epochs(&bed.raft)), (Slot(4), [Some(1), Some(2)]));
+    bed.durable();
+    bed.clear();
+    bed.now = bed.now.after(Options::default().heartbeat * 2);
+    bed.input(Input::Timeout);
+    let sent: Vec<Message> = bed.sent().into_iter().filter(|it| it.1 == C).map(|it| it.2).collect();
+    assert!(!sent.iter().any(|it| matches!(it, Message::Marker { .. })), "{sent:?}");
+    assert_eq!(sent.iter().flat_map(entries_of).collect::<Vec<_>>(), [4, 5]);
+}
+
+#[test]
 fn the_stored_form_of_a_marker_stays_readable() {
     let mut now =
         changed(&initial(), |m| [D, NodeId(5)].into_iter().for_each(|node| add_learner(m, node, 1)));
