@@ -151,10 +151,11 @@ fn horizon(state: &State) -> Option<Stamp> {
 /// Fails if the group cannot tell whether the command has been executed.
 pub(super) fn look_up<'s>(state: &'s State, name: &Name<'_>) -> Result<Lookup<'s>, CommandError> {
     let (now, created, sequence) = (state.now.0, name.client.created, name.sequence);
+    // Even if it has a record: below feature level 3 a client could write one, and its deadline would overflow.
+    if now.saturating_add(AHEAD_MS_MAX) < created.0 {
+        return Err(CommandError::ClientAhead { created: created.0, now, limit: AHEAD_MS_MAX });
+    }
     let Some(fields) = state.look_fields(key_of(name.client, &mut [0; _]))? else {
-        if now.saturating_add(AHEAD_MS_MAX) < created.0 {
-            return Err(CommandError::ClientAhead { created: created.0, now, limit: AHEAD_MS_MAX });
-        }
         let is_old = created.0 + RETENTION_MS <= now || Some(created) <= horizon(state);
         return if is_old { Err(CommandError::ClientExpired { now }) } else { Ok(Lookup::New) };
     };

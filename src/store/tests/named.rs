@@ -75,6 +75,17 @@ fn a_retry_returns_the_first_reply_and_another_command_under_the_name_is_refused
 }
 
 #[test]
+fn a_record_that_a_client_wrote_below_level_3_cannot_overflow_a_deadline() {
+    let mut old = Store::new(OPTIONS).starting_at(level::TRANSACTIONS, NodeSet::default());
+    let client = format!("{}-a", u64::MAX);
+    let key: String = PREFIX.iter().chain(client.as_bytes()).map(|byte| format!("\\x{byte:02x}")).collect();
+    assert_eq!(plain(&mut old, &format!(r#"HSET "{key}" f v"#)), ":1");
+    let mut store = restore(&snapshot(&mut old));
+    assert!(once(&mut store, name(&client, 1), "INCR n").contains("ahead of the cluster's time"));
+    assert_eq!(plain(&mut store, "GET n"), "nil");
+}
+
+#[test]
 fn a_retry_gets_the_bytes_of_its_own_protocol_version() {
     let mut store = Store::new(OPTIONS);
     raw(&mut store, batch_of(&[r#"HSET h f "_\x0d\x0a%1\x0d\x0a""#]));
