@@ -58,6 +58,9 @@ impl ReadModes {
     pub fn has_room(&self) -> bool {
         self.leased.as_ref().is_none_or(|leased| leased.has_room())
     }
+    pub fn is_empty(&self) -> bool {
+        self.leased.as_ref().is_none_or(|leased| leased.is_empty()) && self.stale.is_empty()
+    }
     /// The leader has changed.
     pub fn follow(&mut self) {
         self.leased.iter_mut().for_each(|leased| leased.follow());

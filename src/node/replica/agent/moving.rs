@@ -89,7 +89,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
                     Path::Replica
                 }
             }
-            Some(seat) if seat.waiting() != (0, 0) => Path::Wait,
+            Some(seat) if seat.waiting() != (0, 0) || !seat.modes.is_empty() => Path::Wait,
             _ => match hosting.remotes.client(&group, hosting.replicas.keys()) {
                 remote if remote.has_room() => Path::Client(remote),
                 _ => Path::Wait,
