@@ -4,8 +4,9 @@
 //! node keeps the result.
 
 pub mod approval;
-pub mod plan;
 pub mod stored;
+
+pub use crate::groups::plan;
 
 use super::RunError;
 use super::sizes::Sizes;

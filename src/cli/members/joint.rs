@@ -162,10 +162,7 @@ impl Change<'_> {
             match driver.client(&new.member.admin).post_body("/catalog/adopt?durable", &catalog.encode()) {
                 Ok(_) => return Ok(()),
                 Err(ClientError::Connect { .. } | ClientError::Refused { status: 503, .. })
-                    if begun.elapsed() < driver.wait =>
-                {
-                    ()
-                }
+                    if begun.elapsed() < driver.wait => {}
                 Err(error) => {
                     let message =
                         format!("node {} must store the signed catalog before it is added: {error}", new.id);
@@ -257,10 +254,7 @@ fn ask_to_leave(driver: &Driver, id: MemberId, now: &Membership) {
         match client.post(&format!("/members/leave?id={id}")) {
             Ok(reply)
                 if serde_json::from_str(&reply.body)
-                    .is_ok_and(|answer: Value| answer["connections"] != 0) =>
-            {
-                ()
-            }
+                    .is_ok_and(|answer: Value| answer["connections"] != 0) => {}
             // It has not heard of its demotion yet.
             Err(ClientError::Refused { status: 503, .. }) => (),
             _ => return,

@@ -5,7 +5,7 @@ use super::bell::{Give, once};
 use super::context::Context;
 use super::http::{Request, Response};
 use super::probe::Ask;
-use crate::members::{self, approval};
+use crate::groups::Directory;
 use crate::replica::agent::Question;
 use quorate_core::base::NodeId;
 use quorate_core::base::hex::to_hex;
@@ -21,7 +21,7 @@ pub(super) fn show(context: &Context, request: &Request) -> Response {
     let (roll, facts) = (context.roster.latest(), context.status.facts());
     let membership = &roll.membership;
     let directory = context.probe.groups().map(|access| &access.directory);
-    let operator = directory.filter(|directory| members::is_joint(directory.config()));
+    let operator = directory.filter(|directory| directory.has_joint_consensus());
     let operator = operator
         .map_or(membership.operator, |directory| directory.config().cluster.operator.unwrap_or_default());
     let catalog = directory.map(|directory| directory.latest().catalog.clone());
@@ -49,7 +49,7 @@ pub(super) fn show(context: &Context, request: &Request) -> Response {
         "checkpoint_every": roll.checkpoint_every,
         "membership": to_hex(&Notice::encode(membership)),
         "joint": membership.is_joint(),
-        "needs_signature": directory.is_some_and(approval::is_needed),
+        "needs_signature": directory.is_some_and(Directory::needs_signed_nodes),
         "one_group": catalog.as_ref().is_none_or(|catalog| catalog.classes.iter().map(|class| class.partitions).sum::<u32>() == 1),
     });
     if let Some(catalog) = catalog.filter(|_| request.parameter("catalog").is_some()) {
@@ -71,7 +71,7 @@ pub(super) async fn amend(context: &Context, request: &Request) -> Response {
     let Some(batch) = Signed::decode(&request.body) else {
         return error(400, "the body is not a valid reconfiguration request; use `quorate ctl members`");
     };
-    if context.probe.groups().is_some_and(|access| members::is_joint(access.directory.config())) {
+    if context.probe.groups().is_some_and(|access| access.directory.has_joint_consensus()) {
         return reconfigure(context, batch, request.parameter("dry_run").is_some()).await;
     }
     match context.ask(Ask::Amend { batch }).await {

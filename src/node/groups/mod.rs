@@ -4,6 +4,8 @@
 
 mod directory;
 mod group;
+mod nodes;
+pub mod plan;
 mod replicas;
 
 pub use directory::{Directory, Groups, Rejection};

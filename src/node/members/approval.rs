@@ -3,7 +3,6 @@
 //! Group 1's members decide a node's links, and Byzantine-tolerant groups use those links too. So once the catalog needs signatures, a
 //! node follows only the memberships that the operator has signed, whatever group 1's leader has committed.
 
-use crate::groups::Directory;
 use quorate_core::base::Digest;
 use quorate_core::crypto::{ClusterId, Keyring, Signature, SigningKey, VerifyingKey};
 use quorate_core::wire::members::{Membership, OPERATOR};
@@ -20,18 +19,6 @@ pub fn is_signed(membership: &Membership, cluster: ClusterId, operator: Verifyin
     let (keys, digest) = (Keyring::checking([(OPERATOR, operator)]), digest(membership, cluster));
     let (signatures, _) = membership.approval.as_chunks();
     signatures.iter().any(|signature| keys.verify(OPERATOR, &digest.0, &Signature(*signature)))
-}
-
-/// Whether this node follows only signed memberships.
-pub(crate) fn is_needed(directory: &Directory) -> bool {
-    let catalog = &directory.latest().catalog;
-    catalog.needs_signature(catalog)
-}
-
-/// Whether this node may follow a membership.
-pub(crate) fn is_trusted(membership: &Membership, directory: &Directory) -> bool {
-    let cluster = &directory.config().cluster;
-    !is_needed(directory) || cluster.operator.is_some_and(|key| is_signed(membership, cluster.id, key))
 }
 
 fn digest(membership: &Membership, cluster: ClusterId) -> Digest {

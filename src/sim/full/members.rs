@@ -39,7 +39,7 @@ impl MemberMix {
 }
 
 enum Reply {
-    Observed(usize, Observed),
+    Observed(usize, Box<Observed>),
     Judged(Result<(), Rejected>),
 }
 
@@ -230,7 +230,9 @@ impl World {
             (leaders[self.prng.below(leaders.len() as u64) as usize], run.replies.0.clone());
         self.ask_replica(
             node,
-            Question::Members(Box::new(move |seen| drop(replies.send(Reply::Observed(node, seen))))),
+            Question::Members(Box::new(move |seen| {
+                drop(replies.send(Reply::Observed(node, Box::new(seen))))
+            })),
         );
     }
 

@@ -4,8 +4,7 @@
 //! joined since, and so could never catch up. Peers therefore tell each other the newest committed membership.
 
 use super::ReplicaAgent;
-use crate::members::approval;
-use crate::members::plan::{self, Goal, Observed, Rejected, Step};
+use crate::groups::plan::{self, Goal, Observed, Rejected, Step};
 use quorate_core::base::{Body, GROUP_ONE, Instant, NodeId, NodeSet, Stamp, level};
 use quorate_core::limits::is_client;
 use quorate_core::protocol::bft::Vote;
@@ -43,7 +42,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         seat.is_some_and(|seat| seat.capabilities.reconfiguration == Reconfiguration::Joint)
     }
     fn is_trusted(&self, membership: &Membership) -> bool {
-        self.hosting.as_ref().is_none_or(|hosting| approval::is_trusted(membership, &hosting.directory))
+        self.hosting.as_ref().is_none_or(|hosting| hosting.directory.trusts(membership))
     }
 
     /// Publishes group 1's members when they change, or are about to.
@@ -87,9 +86,8 @@ impl<E: Lead + Send> ReplicaAgent<E> {
     fn put_roll(&mut self, mut roll: Roll) {
         if self.is_joint() {
             let Following { appended, removed, .. } = &self.following;
-            let joining = self.hosting.as_ref().and_then(|hosting| {
-                crate::members::waiting_to_join(hosting.directory.config(), &roll.membership)
-            });
+            let joining =
+                self.hosting.as_ref().and_then(|hosting| hosting.directory.waiting_to_join(&roll.membership));
             let (mut listed, retired) = (roll.membership.nodes(), roll.membership.retired);
             let appended = appended.iter().filter(|member| !retired.contains(member.id));
             let guests = joining.iter().chain(appended).chain(removed.iter().map(|(member, _)| member));
@@ -165,7 +163,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
     pub(super) fn observe(&self) -> Option<Observed> {
         let engine = &self.shard.seat(GROUP_ONE)?.engine;
         let initial = || match &self.hosting {
-            Some(hosting) => crate::members::genesis(hosting.directory.config()),
+            Some(hosting) => hosting.directory.initial_nodes(),
             None => self.ports.roster.latest().membership.clone(),
         };
         Some(Observed {

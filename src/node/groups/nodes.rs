@@ -1,0 +1,31 @@
+//! What the agents ask the [`Directory`] about the cluster's nodes, which are the members of group 1.
+
+use super::Directory;
+use crate::members::{self, approval};
+use quorate_core::wire::members::{Member, Membership};
+
+impl Directory {
+    /// Whether the nodes change by joint consensus.
+    pub(crate) fn has_joint_consensus(&self) -> bool {
+        members::is_joint(self.config())
+    }
+    /// The nodes of epoch 0.
+    pub(crate) fn initial_nodes(&self) -> Membership {
+        members::genesis(self.config())
+    }
+    /// This node, if it has not been added to `membership` yet.
+    pub(crate) fn waiting_to_join(&self, membership: &Membership) -> Option<Member> {
+        members::waiting_to_join(self.config(), membership)
+    }
+    /// Whether this node follows only memberships that the operator has signed.
+    pub(crate) fn needs_signed_nodes(&self) -> bool {
+        let catalog = &self.latest().catalog;
+        catalog.needs_signature(catalog)
+    }
+    /// Whether this node may follow a membership.
+    pub(crate) fn trusts(&self, membership: &Membership) -> bool {
+        let cluster = &self.config().cluster;
+        !self.needs_signed_nodes()
+            || cluster.operator.is_some_and(|key| approval::is_signed(membership, cluster.id, key))
+    }
+}
