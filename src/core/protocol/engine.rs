@@ -181,8 +181,14 @@ impl Lead for Engine {
     fn needs_read_clock(&self) -> bool {
         dispatch!(self, core => Lead::needs_read_clock(core.as_ref()))
     }
-    fn serve_leased(&mut self, clock: Option<ReadClock>, counts: &mut LeaseCounts, out: &mut Outbox) {
-        dispatch!(self, core => Lead::serve_leased(core.as_mut(), clock, counts, out));
+    fn serve_leased(
+        &mut self,
+        clock: ReadClock,
+        may_lease: bool,
+        counts: &mut LeaseCounts,
+        out: &mut Outbox,
+    ) {
+        dispatch!(self, core => Lead::serve_leased(core.as_mut(), clock, may_lease, counts, out));
     }
     fn is_drained(&self) -> bool {
         dispatch!(self, core => Lead::is_drained(core.as_ref()))

@@ -7,7 +7,7 @@ use std::time::Duration;
 /// A reading of the monotonic clock on which a read may rely.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ReadClock {
-    /// Read after the reads that it decides have arrived, so that it includes any pause of the process before then.
+    /// Read after the reads and messages of the burst have arrived, so that it includes any pause of the process before then.
     pub now: Instant,
     /// The clock may have stood still before this instant, for example in a suspend. An interval that begins earlier proves nothing.
     pub trusted_since: Instant,

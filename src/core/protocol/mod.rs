@@ -324,8 +324,8 @@ pub trait Lead<M = crate::wire::Message>: Protocol<Message = M> {
     fn needs_read_clock(&self) -> bool {
         false
     }
-    /// Answers the reads that the lease covers, and renews it. `None` if the host forbids leases now.
-    fn serve_leased(&mut self, _clock: Option<ReadClock>, _counts: &mut LeaseCounts, _out: &mut Outbox) {}
+    /// Makes the promise that the leader has asked for. If `may_lease`, also answers the reads that the own lease covers, and renews it.
+    fn serve_leased(&mut self, _: ReadClock, _may_lease: bool, _: &mut LeaseCounts, _: &mut Outbox) {}
     /// Whether leadership, if it was held, has been handed over after `Input::Drain`.
     fn is_drained(&self) -> bool;
 }

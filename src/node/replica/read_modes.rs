@@ -140,7 +140,7 @@ impl<E: Lead> Seat<E> {
             self.step(now, Input::Wake, out);
         }
         if self.engine.needs_read_clock() {
-            self.engine.serve_leased(policy.may_lease.then(clock), &mut policy.leases, out);
+            self.engine.serve_leased(clock(), policy.may_lease, &mut policy.leases, out);
         }
     }
 

@@ -33,6 +33,9 @@ pub(super) struct Lease {
     is_allowed: bool,
     /// Before this instant the replica neither votes nor campaigns, except in a leadership transfer.
     promised_until: Instant,
+    /// The term and the `asked` of a request of this burst. The burst's time may be older than the request, so the promise waits for
+    /// the host's clock.
+    requested: Option<(Term, Instant)>,
     /// Only at the leader, from the first lease read of its term.
     held: Option<Box<Held>>,
     /// The last term in which this replica told a follower to campaign.
@@ -103,10 +106,18 @@ impl Raft {
         out: &mut Outbox,
     ) {
         if self.reads.lease.is_allowed && self.accept_leader(now, from, term, out) {
+            self.reads.lease.requested = Some((term, asked));
+        }
+    }
+
+    /// Answers the request of this burst. `now` was read after it arrived.
+    pub(super) fn promise(&mut self, now: Instant, out: &mut Outbox) {
+        let requested = self.reads.lease.requested.take().filter(|(term, _)| *term == self.term);
+        if let Some(((_, asked), leader)) = requested.zip(self.leader) {
             let duration = self.options.election_min;
             self.reads.lease.promised_until = now.after(duration);
             let millis = u32::try_from(duration.as_millis()).unwrap_or(u32::MAX);
-            self.signal(from, Signal::Promise { asked, millis }, out);
+            self.signal(leader, Signal::Promise { asked, millis }, out);
         }
     }
 }
@@ -144,7 +155,7 @@ impl Raft {
     /// See [`Lead::needs_read_clock`](crate::protocol::Lead::needs_read_clock).
     #[inline]
     pub(super) fn has_lease_work(&self) -> bool {
-        self.reads.lease.held.is_some()
+        self.reads.lease.held.is_some() || self.reads.lease.requested.is_some()
     }
 
     /// See [`Lead::serve_leased`](crate::protocol::Lead::serve_leased).

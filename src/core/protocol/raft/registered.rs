@@ -119,8 +119,15 @@ impl Lead<raft::Message> for Raft {
     fn needs_read_clock(&self) -> bool {
         self.has_lease_work()
     }
-    fn serve_leased(&mut self, clock: Option<ReadClock>, counts: &mut LeaseCounts, out: &mut Outbox) {
-        self.use_lease(clock, counts, out);
+    fn serve_leased(
+        &mut self,
+        clock: ReadClock,
+        may_lease: bool,
+        counts: &mut LeaseCounts,
+        out: &mut Outbox,
+    ) {
+        self.promise(clock.now, out);
+        self.use_lease(may_lease.then_some(clock), counts, out);
     }
     fn is_drained(&self) -> bool {
         self.is_drained()
