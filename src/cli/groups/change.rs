@@ -35,7 +35,7 @@ pub(super) struct Driver {
     pub needed: usize,
     token: Token,
     pub operator: Option<SigningKey>,
-    wait: Duration,
+    pub wait: Duration,
     output: Output,
 }
 

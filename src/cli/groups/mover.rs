@@ -18,10 +18,11 @@ use quorate_core::wire::members::{MemberId, MemberRole, Membership};
 use quorate_node::admin::Token;
 use quorate_runtime::config::Resolved;
 use serde_json::json;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// How often a step is planned again because another command has changed the catalog.
 const ATTEMPTS_MAX: usize = 32;
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// A cluster whose groups are to move.
 pub(crate) struct Mover<'a> {
@@ -130,13 +131,13 @@ impl Mover<'_> {
     /// Returns the catalog after the move.
     fn run(&self, request: &Move) -> Result<Catalog, Failure> {
         let target = Target { addresses: self.addresses, config: Some(self.config), config_file: None };
-        let survey = Survey::ask(&target, None, self.wait)?;
+        let survey = patiently(self.wait, || Survey::ask(&target, None, self.wait))?;
         if survey.cluster.level < level::GROUPS {
             return Ok(survey.catalog);
         }
         if let Some(preceding) = request.preceding(&survey.catalog) {
             self.carry_out(&preceding, survey)?;
-            return self.carry_out(request, Survey::ask(&target, None, self.wait)?);
+            return self.carry_out(request, patiently(self.wait, || Survey::ask(&target, None, self.wait))?);
         }
         self.carry_out(request, survey)
     }
@@ -157,7 +158,7 @@ impl Mover<'_> {
             let next = request.begin(&catalog)?;
             check_quorums(&mut rounds, request, &catalog, &next)?;
             let has_won;
-            (catalog, has_won) = driver.publish(&catalog, next)?;
+            (catalog, has_won) = patiently(self.wait, || driver.publish(&catalog, next.clone()))?;
             if has_won {
                 return complete(&driver, &mut rounds, catalog, |class, placement| {
                     request.concerns(class, placement)
@@ -200,8 +201,10 @@ fn complete(
             |(class, placement): &(&Class, &Placement)| (class.first_group, placement.goal().clone());
         let targets: Vec<(GroupId, Configuration)> = classes.iter().map(target).collect();
         catalog = match rounds.run(&catalog, &classes)? {
-            Ended::Reached => driver.publish(&catalog, catalog.end_moves(&targets))?.0,
-            Ended::Outdated => driver.reread(&catalog)?,
+            Ended::Reached => {
+                patiently(driver.wait, || driver.publish(&catalog, catalog.end_moves(&targets)))?.0
+            }
+            Ended::Outdated => patiently(driver.wait, || driver.reread(&catalog))?,
         };
     }
     Err(contended())
@@ -250,6 +253,19 @@ fn shortage(class: &Class, configuration: &Configuration, answering: NodeSet) ->
     };
     (reachable < needed)
         .then(|| format!("{reachable} of {voters} voters are reachable, and {needed} are needed"))
+}
+
+/// Repeats a step while group 1 does not serve. It is often between two leaders when a node has just joined or died.
+fn patiently<T>(wait: Duration, step: impl Fn() -> Result<T, Failure>) -> Result<T, Failure> {
+    let begun = Instant::now();
+    loop {
+        match step() {
+            Err(why) if matches!(why.exit, Exit::Unhealthy | Exit::Unknown) && begun.elapsed() < wait => {
+                std::thread::sleep(RETRY_PAUSE);
+            }
+            result => return result,
+        }
+    }
 }
 
 fn contended() -> Failure {
