@@ -1,3 +1,5 @@
+//! Tests of the versions of the catalog that a move decides.
+
 use super::*;
 use crate::base::hex::{from_hex, to_hex};
 use crate::base::{Slot, level};
