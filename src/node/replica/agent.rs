@@ -24,7 +24,7 @@ use super::applying::Applying;
 use super::clock_guard::ClockGuard;
 use super::monitor::Monitor;
 use super::shard::{Effects, Shard};
-use crate::members::plan::{Observed, Rejected};
+use crate::groups::plan::{Observed, Rejected};
 use crossbeam::channel::Receiver;
 use hdrhistogram::Histogram;
 use hosting::Hosting;

@@ -219,7 +219,10 @@ fn command_describes_keys_and_filters_names() {
         ("COMMAND GETKEYS PING a", "-ERR The command has no key arguments"),
         ("COMMAND GETKEYS nosuch a", "-ERR Invalid command specified"),
         ("COMMAND LIST FILTERBY PATTERN HGET*", "*2 $4 hget $7 hgetall"),
-        ("COMMAND LIST FILTERBY ACLCAT transaction", "*6 $5 multi $4 exec $7 discard $5 watch $7 unwatch $4 once"),
+        (
+            "COMMAND LIST FILTERBY ACLCAT transaction",
+            "*6 $5 multi $4 exec $7 discard $5 watch $7 unwatch $4 once",
+        ),
         ("COMMAND LIST FILTERBY MODULE json", "*0"),
         ("COMMAND LIST x", "-ERR syntax error"),
         ("COMMAND INFO nosuch", "*1 $-1"),
