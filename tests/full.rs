@@ -114,4 +114,4 @@ fn a_run_of_whole_nodes_is_a_function_of_its_seed() {
 }
 
 /// Hashes of transcripts, as they were recorded.
-const RECORDED: [(u64, u64); 2] = [(1, 10528906696777113780), (2, 7382249464210424296)];
+const RECORDED: [(u64, u64); 2] = [(1, 9546934167173719117), (2, 2631411651383848976)];

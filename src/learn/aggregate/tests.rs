@@ -1,3 +1,5 @@
+//! The rules against their definitions, across instruction sets, and under extreme inputs.
+
 use super::simd::InstructionSet;
 use super::*;
 

@@ -1,3 +1,5 @@
+//! Signatures, coins and ciphertexts from dealt keys, with valid and invalid shares.
+
 use super::*;
 use bytes::Bytes;
 
