@@ -331,7 +331,8 @@ mod tests {
             assert_eq!(missing.len(), of_raft - 1);
             assert!(!missing.contains(&Reached::Torn));
         }
-        let with_groups = |level| Reached::with(&Options { level, groups: true, ..Options::of(1) });
+        let with_groups =
+            |level| Reached::with(&Options { level, groups: true, members: true, ..Options::of(1) });
         let reported: Vec<Reached> = with_groups(Level::One).chain(with_groups(Level::Two)).collect();
         let of_any = Reached::ALL.iter().filter(|what| reported.contains(what));
         assert_eq!(of_any.count(), Reached::ALL.len(), "what no level should meet with is never missed");

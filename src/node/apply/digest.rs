@@ -22,13 +22,22 @@ pub(super) struct Digests {
     is_checkpoint: bool,
     /// It is compared at once.
     is_due: bool,
+    /// The newest digest was not compared. If the group stays idle at that checkpoint, it needs another.
+    pub is_uncompared: bool,
     /// The slot of the previous request, or of the last restored snapshot.
     previous: Slot,
 }
 
 impl Digests {
     pub fn after(previous: Slot) -> Digests {
-        Digests { requested: None, pace: None, is_checkpoint: false, is_due: false, previous }
+        Digests {
+            requested: None,
+            pace: None,
+            is_checkpoint: false,
+            is_due: false,
+            is_uncompared: false,
+            previous,
+        }
     }
     /// When the digest in progress next needs a turn.
     pub fn deadline(&self, now: Instant) -> Option<Instant> {
@@ -92,7 +101,9 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
             self.progress.digest_slot.set(slot.0);
             self.digests.pace = None;
             let is_due = std::mem::take(&mut self.digests.is_due);
-            if is_due || !self.digests.is_checkpoint {
+            let is_compared = is_due || !self.digests.is_checkpoint;
+            self.digests.is_uncompared = !is_compared && !shared.compare_interval.is_zero();
+            if is_compared {
                 self.report_digest(shared, slot, digest, is_due);
             }
             if std::mem::take(&mut self.digests.is_checkpoint) {

@@ -70,7 +70,8 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
     }
 
     fn idle_digest_at(&self) -> Option<Instant> {
-        let is_outdated = self.progress.digest_slot.get() < self.applier().applied().0;
+        let is_outdated =
+            self.digests.is_uncompared || self.progress.digest_slot.get() < self.applier().applied().0;
         (is_outdated && self.applier().digesting().is_none())
             .then(|| self.last_entry.after(IDLE_BEFORE_DIGEST))
     }
