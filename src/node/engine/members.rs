@@ -277,7 +277,7 @@ impl<'a> Change<'a> {
         })
     }
 
-    /// The signed chain from the first epoch if this replica has it. Otherwise the invitation's own signature vouches for the members.
+    /// The signed chain from the first epoch if this replica has it. Otherwise the invitation's own signature attests to the members.
     fn certificates(&self, roll: &Roll) -> Vec<EpochCertificate> {
         let mut chain = members::lineage(self.access.directory.config());
         chain.follow_all(roll.charters.iter());
