@@ -80,6 +80,10 @@ pub fn plain(path: &Path) -> Vec<u8> {
 /// Restarts a node from a snapshot with a valid checksum, in which key 7 has another value.
 fn corrupt(cluster: &mut Cluster, node: usize) {
     cluster.kill(node);
+    start_corrupted(cluster, node);
+}
+
+fn start_corrupted(cluster: &mut Cluster, node: usize) {
     let newest = files::newest(&cluster.data_dir(node).join("snapshots"), GROUP_ONE);
     let path = newest.expect("a directory").expect("a snapshot").path;
     let mut bytes = plain(&path);
@@ -213,8 +217,12 @@ fn a_replica_that_differs_refuses_reads_and_two_alone_only_alert() {
     let mut cluster = start(Cluster::init("dispute", 3), "1s");
     fill(&mut cluster.client(1));
     take_snapshots(&cluster);
+    // Node 2's only snapshot stays older than node 3's. Otherwise node 2 could lead, and send its altered state to node 3.
+    cluster.kill(2);
+    cluster.set(2, "raft", "snapshot_threshold", 1_000_000);
+    take_snapshots(&cluster);
     cluster.kill(3);
-    corrupt(&mut cluster, 2);
+    start_corrupted(&mut cluster, 2);
     for node in [1, 2] {
         await_metric(&cluster, node, "state_disputed", 1.0, || ());
         let (_, status) = http_get(&cluster.admins[node - 1], "/statusz").expect("it lives");
