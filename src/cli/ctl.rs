@@ -354,7 +354,7 @@ impl Told {
 fn present(config: &Resolved) -> Vec<String> {
     let named = config.cluster.members.iter().chain(&config.cluster.joined);
     let named: Vec<String> = named.filter_map(|member| member.admin.clone()).collect();
-    if quorate_node::members::is_joint(config) {
+    if quorate_node::members::has_learners(config) {
         let found = members::nodes::Nodes::find(config, &[]);
         return if found.membership.epoch == 0 { named } else { found.addresses() };
     }

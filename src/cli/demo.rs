@@ -145,7 +145,7 @@ fn same(args: &DemoArgs, found: Layout) -> Result<Layout, Failure> {
 /// The members may have changed since the cluster was made. Those that have stayed know it.
 fn refuse_changed(layout: &Layout, config: &Resolved) -> Result<(), Failure> {
     let admins: Vec<String> = layout.nodes.iter().map(|node| node.admin.clone()).collect();
-    let now = match quorate_node::members::is_joint(config) {
+    let now = match quorate_node::members::has_learners(config) {
         true => super::members::nodes::Nodes::find(config, &admins).membership.nodes(),
         false => lineage::shown(config, &admins).latest().nodes(),
     };

@@ -12,7 +12,7 @@ use quorate_core::crypto::SecretKey;
 use quorate_core::protocol::Capabilities;
 use quorate_core::wire::members::MemberId;
 use quorate_node::admin::Token;
-use quorate_node::members::{is_joint, plan};
+use quorate_node::members::{has_learners, plan};
 use quorate_runtime::config::knobs::Knob;
 use quorate_runtime::config::{self, Layers, ProtocolKind, Resolved, groups, units};
 use quorate_runtime::io::entropy::{Entropy, SystemEntropy};
@@ -26,7 +26,7 @@ pub fn run(args: &InitArgs, of: &Path, output: Output) -> Result<(), Failure> {
     let (config, id) = (node.config.display(), args.member_id.unwrap_or(node.id.0.into()));
     let start = format!("quorate start --config {config}");
     let add = format!("quorate ctl members add --config {} --member {config}", of.display());
-    let next = match is_joint(&super::settings::read(of)?) {
+    let next = match has_learners(&super::settings::read(of)?) {
         true => format!(
             "Start it, then add it to the cluster (or use `members replace --id OLD`):\n  {start}\n  {add}"
         ),
@@ -77,7 +77,7 @@ pub fn create(args: &InitArgs, of: &Path) -> Result<NodeLayout, Failure> {
     let node = NodeLayout::new(&dir, id, &InitArgs { hosts: vec![host; id.into()], ..args.clone() });
     let node = NodeLayout { config: dir.join(format!("node-{member_id}.toml")), ..node };
     let group_section = group_section(&super::settings::file_and_environment(of)?);
-    let present = is_joint(&group).then(|| Nodes::find(&group, &[]));
+    let present = has_learners(&group).then(|| Nodes::find(&group, &[]));
     present.iter().try_for_each(|nodes| plan::check_free(member_id, &nodes.membership)).map_err(usage)?;
     let catalog = present.as_ref().and_then(|nodes| nodes.signed_catalog(&group));
     let newcomer =
@@ -94,7 +94,7 @@ fn check_can_change(config: &Resolved, file: &Path) -> Result<(), Failure> {
             "the cluster of {file} has a fixed membership; nodes can join only a cluster that runs {}",
             ProtocolKind::titles_with(Capabilities::is_reconfigurable)
         ),
-        true if is_joint(config) || config.cluster.operator.is_some() => return Ok(()),
+        true if has_learners(config) || config.cluster.operator.is_some() => return Ok(()),
         true => format!(
             "the cluster of {file} has a fixed membership; nodes can join a {} cluster only if it was created with an operator key (`cluster.operator`)",
             protocol.title()

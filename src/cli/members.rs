@@ -253,13 +253,21 @@ pub fn change(
     output: Output,
 ) -> Result<(), Failure> {
     let group = |how| Group::new(nodes, config, file, how);
-    let is_joint = config.is_some_and(members::is_joint);
+    let has_learners = config.is_some_and(members::has_learners);
     let reach = |how, goal, newcomer| {
         let located = located(config, file)?;
         joint::check_flags(how, located.0)?;
         joint::change(&joint::driver(nodes, located, how, output)?, goal, newcomer)
     };
-    let only_voters = || usage("every member of this cluster votes; learners and witnesses need Raft");
+    let only_voters = || {
+        let titles = ProtocolKind::titles_with(Capabilities::has_learners);
+        usage(format!("every member of this cluster votes; learners need {titles}"))
+    };
+    let has_witnesses = config.is_none_or(|config| config.group.protocol.capabilities().has_witnesses());
+    if matches!(ask, MembersAsk::Add(AddArgs { role: Role::Witness, .. })) && !has_witnesses {
+        let titles = ProtocolKind::titles_with(Capabilities::has_witnesses);
+        return Err(usage(format!("witnesses need {titles}; add the node as a voter")));
+    }
     let newcomer = match ask {
         MembersAsk::Add(AddArgs { node, .. }) | MembersAsk::Replace(ReplaceArgs { node, .. }) => {
             Some(Newcomer::read(node, located(config, file)?.0)?)
@@ -269,20 +277,20 @@ pub fn change(
     let new = || newcomer.as_ref().expect("it was read for these two commands");
     match ask {
         MembersAsk::List => unreachable!("the caller lists"),
-        MembersAsk::Charter(_) if is_joint => {
-            Err(usage("only a PBFT cluster has an epoch certificate chain"))
+        MembersAsk::Charter(_) if has_learners => {
+            Err(usage("only a Byzantine-tolerant cluster has an epoch certificate chain"))
         }
         MembersAsk::Charter(args) => lineage::write(args, nodes, config, output),
-        MembersAsk::Add(AddArgs { node, role, .. }) if is_joint => {
+        MembersAsk::Add(AddArgs { node, role, .. }) if has_learners => {
             let role = (*role).into();
             reach(&node.how, Goal::Add { id: new().id, member: new().member.clone(), role }, Some(new()))
         }
         MembersAsk::Add(AddArgs { node, role: Role::Voter, .. }) => {
             group(&node.how)?.admit(None, new(), output)
         }
-        MembersAsk::Promote(args) if is_joint => reach(&args.how, Goal::Promote(args.id), None),
+        MembersAsk::Promote(args) if has_learners => reach(&args.how, Goal::Promote(args.id), None),
         MembersAsk::Add(_) | MembersAsk::Promote(_) => located(config, file).and_then(|_| Err(only_voters())),
-        MembersAsk::Replace(ReplaceArgs { id: old, node, .. }) if is_joint => reach(
+        MembersAsk::Replace(ReplaceArgs { id: old, node, .. }) if has_learners => reach(
             &node.how,
             Goal::Replace { old: *old, id: new().id, member: new().member.clone() },
             Some(new()),
@@ -290,7 +298,7 @@ pub fn change(
         MembersAsk::Replace(ReplaceArgs { id, node, .. }) => {
             group(&node.how)?.admit(Some(*id), new(), output)
         }
-        MembersAsk::Remove(args) if is_joint => reach(&args.how, Goal::Remove(args.id), None),
+        MembersAsk::Remove(args) if has_learners => reach(&args.how, Goal::Remove(args.id), None),
         MembersAsk::Remove(args) => {
             let membership = group(&args.how)?.remove(args.id, None, output)?;
             tell(&membership, &format!("node {} was removed; stop its process", args.id), output);

@@ -55,7 +55,7 @@ fn key(config: &Resolved, notes: &mut Vec<String>) -> Result<(), String> {
     }
     // A rotated key is listed in the replicated state only. Every rotation leaves a next key beside the node's own.
     if config.group.protocol.capabilities().is_reconfigurable()
-        && !members::is_joint(config)
+        && !members::has_learners(config)
         && next.is_some()
     {
         notes.push(format!(

@@ -193,6 +193,8 @@ impl Common<'_> {
     fn serve(self, probe: NodeProbe, keys: Maker, keepers: Vec<Keeper>) -> Result<Service, RunError> {
         let (options, token) = (!self.is_embedded).then(|| self.endpoint()).transpose()?.unzip();
         let Common { directory, status, board, events, .. } = self;
+        let (times, capabilities) =
+            (&directory.config().times, directory.config().group.protocol.capabilities());
         let context = Context {
             status,
             board,
@@ -201,7 +203,11 @@ impl Common<'_> {
             keys: Arc::new(keys),
             token: token.flatten(),
             applied_lag_max: APPLIED_LAG_MAX,
-            probe_wait: PROBE_WAIT,
+            probe_wait: if capabilities.is_asynchronous() {
+                PROBE_WAIT.max(times.waits(capabilities).0)
+            } else {
+                PROBE_WAIT
+            },
             own: Vec::new(),
         };
         Ok(Service::start_for_shards(options, context, keepers, events.clone())?)

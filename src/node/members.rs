@@ -15,8 +15,8 @@ use quorate_core::base::hex::{from_hex, to_hex};
 use quorate_core::base::{GROUP_ONE, NodeId};
 use quorate_core::catalog::Catalog;
 use quorate_core::limits::{CLIENTS_MAX, NODES_MAX};
+use quorate_core::protocol::ProtocolKind;
 use quorate_core::protocol::bft::{CertificateChain, EpochCertificate, Vote};
-use quorate_core::protocol::{ProtocolKind, Reconfiguration};
 use quorate_core::wire::members::{Member, Membership};
 use quorate_core::wire::roster::Roll;
 use quorate_runtime::config::{self, Resolved, text_file};
@@ -51,9 +51,9 @@ pub fn joining(config: &Resolved) -> Option<Member> {
     config.cluster.joined.as_ref().map(member)
 }
 
-/// Whether the cluster's nodes change by joint consensus.
-pub fn is_joint(config: &Resolved) -> bool {
-    config.group.protocol.capabilities().reconfiguration == Reconfiguration::Joint
+/// Whether the cluster's nodes join and leave as learners.
+pub fn has_learners(config: &Resolved) -> bool {
+    config.group.protocol.capabilities().has_learners()
 }
 
 /// This node, if it has not been added to `membership` yet.
@@ -63,7 +63,7 @@ pub(crate) fn waiting_to_join(config: &Resolved, membership: &Membership) -> Opt
 
 /// Whether `membership` shows that this node was removed by joint consensus. Such a node stops, and does not start again.
 pub(crate) fn has_removed(config: &Resolved, membership: &Membership) -> bool {
-    is_joint(config) && plan::has_left(config.member_id(), membership)
+    has_learners(config) && plan::has_left(config.member_id(), membership)
 }
 
 /// Fails if this node has stopped before because it was removed.
@@ -118,7 +118,7 @@ pub fn charters(config: &Resolved) -> Result<Vec<EpochCertificate>, RunError> {
     }
     let path = &config.node.charter_file;
     let wrong = |why: String| RunError::Charter { node: config.node.id, path: path.clone(), why };
-    if is_joint(config) {
+    if has_learners(config) {
         return anchor(config, path).map(|anchor| vec![anchor]).map_err(wrong);
     }
     let (charters, _) = read(config, path).map_err(wrong)?;
@@ -240,6 +240,6 @@ pub fn roll(config: &Resolved, sizes: &Sizes, charter: &EpochCertificate) -> Rol
     let schedule = protocols.find_map(|protocol| protocol.checkpoints(&settings)).unwrap_or_default();
     let roll =
         Roll::new(charter.membership.clone(), charter.vote, schedule.window, schedule.checkpoint_every);
-    let joining = waiting_to_join(config, &roll.membership).filter(|_| is_joint(config));
+    let joining = waiting_to_join(config, &roll.membership).filter(|_| has_learners(config));
     Roll { guests: joining.into_iter().collect(), ..roll }
 }

@@ -210,7 +210,7 @@ impl Outside {
     }
 
     fn settings(&self, me: NodeId, boot: u64) -> Settings {
-        let answer_within = self.config.times.answer_within;
+        let (_, answer_within) = self.config.times.waits(self.config.group.protocol.capabilities());
         Settings {
             group: GROUP_ONE,
             me,

@@ -167,7 +167,7 @@ impl Files {
 impl MembersFile {
     fn update(&mut self) -> io::Result<()> {
         let (config, roll) = (self.directory.config(), self.directory.roster().latest());
-        if !members::is_joint(config) || roll.membership.epoch == self.epoch {
+        if !members::has_learners(config) || roll.membership.epoch == self.epoch {
             return Ok(());
         }
         let written = members::stored::write(&config.node.dir, &roll.membership);

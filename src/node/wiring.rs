@@ -242,6 +242,7 @@ fn make_shard(
         reads,
         guards,
     });
+    shard.set_times(config.times.clone());
     let mut stores = Vec::new();
     for Recovered { group: id, engine, store } in replicas {
         match groups.all.get(&id) {

@@ -16,7 +16,7 @@ use quorate_core::crypto::{SigningKey, VerifyingKey};
 use quorate_core::protocol::bft::Quorum;
 use quorate_core::wire::members::{MemberId, MemberRole, Membership};
 use quorate_node::admin::Token;
-use quorate_node::members::is_joint;
+use quorate_node::members::has_learners;
 use quorate_runtime::config::Resolved;
 use serde_json::json;
 use std::time::{Duration, Instant};
@@ -146,7 +146,7 @@ impl Mover<'_> {
     /// consensus proves that the level has risen, so this then waits for an answer from another node.
     fn survey(&self) -> Result<Survey, Failure> {
         let target = Target { addresses: self.addresses, config: Some(self.config), config_file: None };
-        let (has_risen, begun) = (is_joint(self.config) && 0 < self.nodes.epoch, Instant::now());
+        let (has_risen, begun) = (has_learners(self.config) && 0 < self.nodes.epoch, Instant::now());
         loop {
             let survey = patiently(self.wait, || Survey::ask(&target, None, self.wait))?;
             if !has_risen || level::GROUPS <= survey.cluster.level {

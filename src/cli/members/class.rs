@@ -25,7 +25,7 @@ pub(crate) fn change(
         let (token, operator) = (mover.token.clone(), mover.operator.clone());
         Mover { faulty: how.faulty, token, operator, ..*mover }.change_class(name, wanted(ask, mover.nodes)?)
     };
-    if config.is_some_and(members::is_joint) {
+    if config.is_some_and(members::has_learners) {
         let driver = joint::driver(endpoints, located(config, file)?, how, output)?;
         return joint::mover(&driver, &driver.nodes.membership, work);
     }

@@ -1,4 +1,4 @@
-//! `quorate ctl members add`, `promote`, `remove` and `replace` where group 1 changes its members by joint consensus.
+//! `quorate ctl members add`, `promote`, `remove` and `replace` where group 1 has learners.
 
 use super::nodes::{self, Nodes};
 use super::steps::{Driver, PAUSE, Plan};
@@ -330,7 +330,7 @@ pub(crate) fn sign_present(
             Ok(())
         };
     };
-    if !members::is_joint(config) {
+    if !members::has_learners(config) {
         return Ok(());
     }
     let nodes = Nodes::find(config, addresses);

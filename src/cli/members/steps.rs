@@ -1,4 +1,5 @@
 //! [`Driver`]: submits the steps of `members::plan` to group 1's leader, one after another, and shows the progress.
+//! If the protocol has no leader, the voter that has committed most stands in for it.
 
 use super::nodes::{self, Nodes, ask, ask_all, membership_in};
 use crate::exit::{Exit, Failure};
@@ -94,7 +95,7 @@ impl Driver<'_> {
             }
             let since = refused.take().unwrap_or_else(Instant::now);
             let why = match pending {
-                Pending::Submitted => "the leader has not committed the step".into(),
+                Pending::Submitted => "the step is not committed".into(),
                 Pending::Refused(why) if REFUSAL_AFTER <= since.elapsed() => {
                     return Err(Failure::new(Exit::Unhealthy, why));
                 }
@@ -122,7 +123,9 @@ impl Driver<'_> {
     fn attempt(&self, plan: &dyn Plan, run: &mut Run) -> Result<Result<Membership, Pending>, Failure> {
         run.leader = self.find_leader(run.leader.take());
         let Some(Leader { address, membership: now, answer }) = &run.leader else {
-            return Ok(Err(Pending::Waiting("no node leads group 1; start a majority of the voters".into())));
+            return Ok(Err(Pending::Waiting(
+                "no node of group 1 takes the request; start a majority of the voters".into(),
+            )));
         };
         self.check_signed(now, address)?;
         if run.progress.is_none_or(|(epoch, _)| epoch != now.epoch) {
@@ -134,7 +137,9 @@ impl Driver<'_> {
             _ if answer["changing"] == true => return Ok(Err(Pending::Submitted)),
             Step::Wait => return Ok(Err(Pending::Submitted)),
             Step::Done => return Ok(Ok(now.clone())),
-            Step::Submit(action, next) => (action, *next),
+            Step::Submit(action, next) => {
+                (action, self.config.group.protocol.capabilities().reconfiguration.request_for(*next))
+            }
         };
         // A cluster of release 0.1.0 may have got its operator key after an earlier change.
         next.operator = self.config.cluster.operator.unwrap_or(next.operator);
@@ -169,8 +174,8 @@ impl Driver<'_> {
     fn find_leader(&self, previous: Option<Leader>) -> Option<Leader> {
         const PATH: &str = "/members/progress";
         let as_leader = |(address, answer): (String, Value)| {
-            let membership =
-                membership_in(&answer, self.config).filter(|_| answer["leader"] == answer["node"])?;
+            let takes_changes = answer["leader"] == answer["node"] || answer["takes_changes"] == true;
+            let membership = membership_in(&answer, self.config).filter(|_| takes_changes)?;
             (self.nodes.membership.epoch <= membership.epoch).then_some(Leader {
                 address,
                 membership,
@@ -227,7 +232,7 @@ impl Driver<'_> {
             (run.leader.as_ref()?, plan.newcomer()?, Driver::newcomer(plan, run)?);
         let (id, commit) = (leader.membership.id_at(node), &leader.answer["commit"]);
         leader.membership.learners.contains(node).then(|| match follower["state"].as_str() {
-            _ if follower["up"] != true => format!("node {id} is not connected to the leader; {hint}"),
+            _ if follower["up"] != true => format!("node {id} is not connected; {hint}"),
             Some("snapshot") => format!("node {id} is receiving a snapshot"),
             _ => format!("node {id} has {} of {commit} log entries", follower["matched"]),
         })

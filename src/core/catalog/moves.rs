@@ -297,7 +297,10 @@ impl Configuration {
         if let Some(host) = placement.hosts.iter().find(|host| host.node.position() == position) {
             return Err(MoveError::StillHost { class: name(), node: host.node });
         }
-        if role != MemberRole::Voter && class.is_changed_by_signature() {
+        let capabilities = class.protocol.capabilities();
+        if (role == MemberRole::Learner && !capabilities.has_learners())
+            || (role == MemberRole::Witness && !capabilities.has_witnesses())
+        {
             return Err(MoveError::Role {
                 class: name(),
                 protocol: class.protocol.name(),

@@ -1,5 +1,7 @@
 //! [`Capabilities`]: what a protocol declares about itself. A node decides by these, never by a protocol's name.
 
+use crate::wire::members::Membership;
+
 /// What a node must know of a protocol to host it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Capabilities {
@@ -27,6 +29,19 @@ impl Capabilities {
     /// Whether the group serves writes and reads without any leader.
     pub const fn is_leaderless(self) -> bool {
         matches!((self.submission, self.reads), (Submission::Local, ReadOrdering::Local))
+    }
+    /// Whether it tolerates Byzantine replicas without a leader. Such a protocol decides by randomized agreement, which takes many
+    /// round trips, so clients wait longer for it.
+    pub const fn is_asynchronous(self) -> bool {
+        self.is_byzantine() && self.is_leaderless()
+    }
+    /// Whether members join and leave as learners, in steps that the log orders like writes.
+    pub const fn has_learners(self) -> bool {
+        matches!(self.reconfiguration, Reconfiguration::Joint | Reconfiguration::Windowed)
+    }
+    /// Whether a voter can be without data.
+    pub const fn has_witnesses(self) -> bool {
+        matches!(self.reconfiguration, Reconfiguration::Joint)
     }
     /// Whether the operator can add and remove members and rotate keys.
     pub const fn is_reconfigurable(self) -> bool {
@@ -84,6 +99,19 @@ pub enum Reconfiguration {
     OperatorSigned,
     /// The leader appends the request, and voters change by joint consensus. Members can be learners and witnesses. Needs feature level 3.
     Joint,
+    /// The request is chosen like a write, and governs from a fixed number of slots later, without a joint phase. Members can be learners.
+    /// Without a leader, any voter takes the request. Needs feature level 3.
+    Windowed,
+}
+
+impl Reconfiguration {
+    /// The membership to request, given the result of [`Membership::change_to`].
+    pub fn request_for(self, next: Membership) -> Membership {
+        match self {
+            Reconfiguration::Windowed => Membership { epoch: next.epoch, ..next.target() },
+            _ => next,
+        }
+    }
 }
 
 /// Who exchanges messages for each batch.

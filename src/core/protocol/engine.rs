@@ -3,6 +3,7 @@
 use super::bft::{EpochCertificate, Vote};
 use super::registered::Registered;
 use super::registry::with_protocols;
+use super::task::Tasks;
 use super::{
     Capabilities, FaultKind, FollowerStanding, Input, Lead, LeaseCounts, Outbox, Protocol, ReadClock, Room,
     Standing, Unfit,
@@ -131,6 +132,9 @@ impl Lead for Engine {
     }
     fn checked(&mut self, checks: Vec<Check>) {
         dispatch!(self, core => Lead::checked(core.as_mut(), checks));
+    }
+    fn tasks(&mut self) -> Option<&mut Tasks> {
+        dispatch!(self, core => Lead::tasks(core.as_mut()))
     }
     fn vouch(&self, batch: &mut Batch) {
         dispatch!(self, core => Lead::vouch(core.as_ref(), batch));

@@ -23,6 +23,7 @@ pub mod pbft;
 pub mod raft;
 mod registered;
 pub mod registry;
+pub mod task;
 
 #[cfg(test)]
 mod idle_tests;
@@ -274,6 +275,10 @@ pub trait Lead<M = crate::wire::Message>: Protocol<Message = M> {
     }
     /// What was found to hold of the signatures in the message that comes next.
     fn checked(&mut self, _checks: Vec<Check>) {}
+    /// The queue of the core's expensive computations, if it has any.
+    fn tasks(&mut self) -> Option<&mut task::Tasks> {
+        None
+    }
     /// Signs a batch of this node's clients, where replicas ask for that.
     fn vouch(&self, _batch: &mut Batch) {}
     /// The newest entry's slot.

@@ -1,4 +1,4 @@
-//! Learners, witnesses and joint configurations: the part of a [`Membership`] that only `Reconfiguration::Joint` uses.
+//! Learners, witnesses and joint configurations: the part of a [`Membership`] that `Reconfiguration::Joint` and `Windowed` use.
 //!
 //! To change a group, edit a copy of its membership and pass it to [`Membership::change_to`]. If the voters differ, the result is a
 //! *joint* configuration (Raft thesis 4.3), and the leader appends its [`Membership::target`] once it is committed.
@@ -119,7 +119,7 @@ impl Membership {
 }
 
 impl Amendment {
-    /// A request for `Reconfiguration::Joint`. The state machine records it at its own slot.
+    /// A request for `Reconfiguration::Joint` or `Windowed`. The state machine records it at its own slot.
     pub fn immediate(cluster: ClusterId, membership: Membership) -> Amendment {
         Amendment { cluster, window: 0, checkpoint_every: 1, membership }
     }

@@ -51,7 +51,7 @@ impl Call {
     pub fn into_message(self, protocol: ProtocolKind) -> Option<Message> {
         match protocol {
             ProtocolKind::Raft => Some(self.into_raft().into()),
-            ProtocolKind::Pbft => None,
+            _ => None,
         }
     }
 

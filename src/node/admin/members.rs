@@ -21,7 +21,7 @@ pub(super) fn show(context: &Context, request: &Request) -> Response {
     let (roll, facts) = (context.roster.latest(), context.status.facts());
     let membership = &roll.membership;
     let directory = context.probe.groups().map(|access| &access.directory);
-    let operator = directory.filter(|directory| directory.has_joint_consensus());
+    let operator = directory.filter(|directory| directory.has_learners());
     let operator = operator
         .map_or(membership.operator, |directory| directory.config().cluster.operator.unwrap_or_default());
     let catalog = directory.map(|directory| directory.latest().catalog.clone());
@@ -71,7 +71,7 @@ pub(super) async fn amend(context: &Context, request: &Request) -> Response {
     let Some(batch) = Signed::decode(&request.body) else {
         return error(400, "the body is not a valid reconfiguration request; use `quorate ctl members`");
     };
-    if context.probe.groups().is_some_and(|access| access.directory.has_joint_consensus()) {
+    if context.probe.groups().is_some_and(|access| access.directory.has_learners()) {
         return reconfigure(context, batch, request.parameter("dry_run").is_some()).await;
     }
     match context.ask(Ask::Amend { batch }).await {
@@ -108,6 +108,7 @@ pub(super) async fn progress(context: &Context) -> Response {
         Err(refusal) => return refusal,
     };
     let facts = context.status.facts();
+    let me = NodeId(facts.node);
     let follower = |f: &FollowerStanding| {
         let is_linked = facts.peers.iter().any(|peer| peer.node == f.id.0 && peer.up);
         json!({ "node": f.id.0, "matched": f.matched.0, "state": f.mode, "up": is_linked })
@@ -116,6 +117,7 @@ pub(super) async fn progress(context: &Context) -> Response {
         "node": facts.node,
         "cluster": facts.cluster,
         "leader": observed.leader.map(|leader| leader.0),
+        "takes_changes": observed.leader == Some(me) || (facts.is_leaderless() && observed.membership.voters().contains(me)),
         "commit": observed.commit.0,
         "epoch": observed.membership.epoch,
         "membership": to_hex(&Notice::encode(&observed.membership)),

@@ -80,7 +80,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> ApplyAgent<M, S> {
         peers: &BTreeMap<NodeId, PeerNumbers>,
     ) -> Self {
         let (mut agent, _) = Self::without_groups(own, ports);
-        agent.shared.replies_kept_for = 2 * directory.config().times.answer_within;
+        agent.shared.replies_kept_for = 2 * directory.config().times.answer_within_max();
         agent.shared.compare_interval = directory.config().store.compare_interval;
         agent.shared.catalogs = Some(CatalogOffers::new(directory.clone()));
         let nodes = peers.iter().filter(|(node, _)| !is_client(**node));

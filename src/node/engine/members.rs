@@ -11,7 +11,6 @@ use crate::replica::agent::Question;
 use crossbeam::channel::bounded;
 use quorate_core::base::hex::to_hex;
 use quorate_core::base::{GROUP_ONE, NodeId};
-use quorate_core::protocol::Reconfiguration;
 use quorate_core::protocol::bft::{EpochCertificate, Quorum};
 use quorate_core::wire::members::{Amendment, Member, Membership, Signed};
 use quorate_core::wire::roster::Roll;
@@ -24,8 +23,8 @@ pub(super) struct Change<'a> {
     access: &'a Access,
     /// The node that is added or removed.
     node_id: &'a str,
-    /// Whether the leader changes members by joint consensus. Otherwise any member submits a request that the operator has signed.
-    is_joint: bool,
+    /// Whether members join as learners. Otherwise any member submits a request that the operator has signed.
+    has_learners: bool,
     /// The number of a signed request. Of two for one epoch, the later has the higher one.
     number: u64,
 }
@@ -33,7 +32,7 @@ pub(super) struct Change<'a> {
 impl<'a> Change<'a> {
     pub fn new(run: &'a Run, node_id: &'a str) -> Result<Change<'a>, Error> {
         let (access, protocol) = (run.running()?, run.config.protocol);
-        let is_joint = protocol.capabilities().reconfiguration == Reconfiguration::Joint;
+        let has_learners = protocol.capabilities().has_learners();
         if !protocol.capabilities().is_reconfigurable() {
             return Err(Error::Unsupported(format!("the members of a {protocol} cluster cannot change")));
         }
@@ -42,7 +41,7 @@ impl<'a> Change<'a> {
             return Err(Error::Unsupported(why.into()));
         }
         let number = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
-        let change = Change { run, access, node_id, is_joint, number };
+        let change = Change { run, access, node_id, has_learners, number };
         change.check_leader().map(|()| change)
     }
 
@@ -58,13 +57,14 @@ impl<'a> Change<'a> {
             // An earlier call may have ended before the invitation. A node that has voted must not start again without its data.
             Some(node)
                 if !is_voter
-                    || !(self.is_joint || self.access.identity.is_initial(roll.membership.id_at(node))) =>
+                    || !(self.has_learners
+                        || self.access.identity.is_initial(roll.membership.id_at(node))) =>
             {
                 self.connect()?.ok().map(|candidate| self.invite(candidate)).transpose()?;
             }
             Some(_) => {}
         }
-        if !is_voter && self.is_joint {
+        if !is_voter && self.has_learners {
             self.promote()?;
         }
         Ok(!is_voter)
@@ -78,7 +78,7 @@ impl<'a> Change<'a> {
         })
     }
 
-    /// Makes the node a member: a learner under joint consensus, and a voter otherwise.
+    /// Makes the node a member: a learner if the protocol has them, and a voter otherwise.
     fn admit(&self) -> Result<(), Error> {
         let keys = Keys(&self.run.config);
         keys.check_address(self.node_id)?;
@@ -97,7 +97,7 @@ impl<'a> Change<'a> {
                 id,
                 Member { key, signing_key, peer: self.node_id.into(), ..Member::bare(id.position()) },
             );
-            next.learners.extend(self.is_joint.then_some(id.position()));
+            next.learners.extend(self.has_learners.then_some(id.position()));
             Ok(true)
         };
         self.change(admit).map(drop)
@@ -143,10 +143,10 @@ impl<'a> Change<'a> {
                 self.check_leader()?;
             }
             // A leader drops a change if a voter does not confirm it, so the change is submitted until it is committed or refused.
-            if is_submitted && !self.is_joint {
+            if is_submitted && !self.has_learners {
                 // A view change may have lost it. A refusal proves nothing now, because another replica may hold the request.
                 let _ = self.submit(&roll, target);
-            } else if !is_submitted || self.access.is_leader() {
+            } else if !is_submitted || self.takes_changes() {
                 match self.submit(&roll, target)? {
                     Ok(()) if is_submitted => {}
                     Ok(()) => (is_submitted, until) = (true, self.deadline()),
@@ -161,14 +161,16 @@ impl<'a> Change<'a> {
     /// Gives the change to the replica. The inner error is its refusal.
     fn submit(&self, roll: &Roll, mut target: Membership) -> Result<Result<(), Rejected>, Error> {
         let (cluster, (give, answer)) = (self.access.directory.config().cluster.id, bounded(1));
-        if roll.membership.is_joint() || (!self.is_joint && roll.boundary.is_some()) {
+        if roll.membership.is_joint() || (!self.has_learners && roll.boundary.is_some()) {
             return Ok(Err(Rejected {
                 why: "another membership change is in progress".into(),
                 is_transient: true,
             }));
         }
-        let question = if self.is_joint {
-            let batch = plan::request(cluster, roll.membership.change_to(target));
+        let question = if self.has_learners {
+            let reconfiguration = self.run.config.protocol.capabilities().reconfiguration;
+            let batch =
+                plan::request(cluster, reconfiguration.request_for(roll.membership.change_to(target)));
             Question::Reconfigure {
                 batch,
                 is_dry_run: false,
@@ -294,7 +296,7 @@ impl<'a> Change<'a> {
     /// A value that changes as long as the change makes progress, which extends its deadline: the commit slot on the way to a signed
     /// change's boundary, a learner's matched slot, or the time of its last reply during a snapshot transfer.
     fn progress(&self) -> Option<u64> {
-        if !self.is_joint {
+        if !self.has_learners {
             return self.roll().boundary.map(|_| self.run.commit().0);
         }
         let node = self.position_in(&self.roll().membership)?;
@@ -312,8 +314,14 @@ impl<'a> Change<'a> {
         self.roll().membership.members.iter().fold(why.into(), named)
     }
 
+    fn takes_changes(&self) -> bool {
+        self.access.is_leader()
+            || !self.has_learners
+            || self.run.config.protocol.capabilities().is_leaderless()
+    }
     fn check_leader(&self) -> Result<(), Error> {
-        match self.run.running()?.is_leader() || !self.is_joint {
+        self.run.running()?;
+        match self.takes_changes() {
             true => Ok(()),
             false => Err(Error::NotLeader { leader: self.access.leader() }),
         }

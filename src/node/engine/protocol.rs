@@ -22,7 +22,7 @@ impl ConsensusProtocol {
     /// [`ConsensusProtocol::Pbft`], as Python spells it.
     pub const PBFT: ConsensusProtocol = ConsensusProtocol::Pbft;
     /// Every protocol, in the order of the registry.
-    pub const ALL: [ConsensusProtocol; ProtocolKind::ALL.len()] = [Self::RAFT, Self::PBFT];
+    pub const ALL: [ConsensusProtocol; 2] = [Self::RAFT, Self::PBFT];
 
     /// The lower-case name.
     pub const fn value(self) -> &'static str {

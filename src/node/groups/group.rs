@@ -129,6 +129,10 @@ impl Group {
     pub fn memory_max(&self) -> u64 {
         self.class.group_memory_max(self.config.store.maxmemory)
     }
+    /// Its `times.write_wait` and `times.answer_within`.
+    pub(crate) fn waits(&self) -> (Duration, Duration) {
+        self.config.times.waits(self.class.protocol.capabilities())
+    }
     /// Whether replies wait for confirmation by other replicas.
     pub fn verifies(&self) -> bool {
         self.config.group.verify && self.class.protocol.capabilities().is_byzantine()
@@ -214,7 +218,7 @@ impl Group {
             me: config.node.id,
             first: self.class.membership().voices(),
             fast_reads: self.protocol_settings().fast_reads,
-            within: config.times.answer_within,
+            within: self.waits().1,
         };
         let view = GroupView {
             is_member: true,

@@ -6,8 +6,8 @@ use quorate_core::wire::members::{Member, Membership};
 
 impl Directory {
     /// Whether the nodes change by joint consensus.
-    pub(crate) fn has_joint_consensus(&self) -> bool {
-        members::is_joint(self.config())
+    pub(crate) fn has_learners(&self) -> bool {
+        members::has_learners(self.config())
     }
     /// The nodes of epoch 0.
     pub(crate) fn initial_nodes(&self) -> Membership {

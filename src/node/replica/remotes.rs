@@ -2,7 +2,7 @@
 
 use super::deadlines::Deadlines;
 use super::remote::{Forwarder, Remote};
-use super::route;
+use super::seat;
 use super::shard::{Effects, Shard};
 use crate::groups::{Group, Groups};
 use quorate_core::base::{GroupId, Instant, NodeId, NodeSet, Origin};
@@ -20,7 +20,6 @@ use std::sync::Arc;
 /// A client is created on first use, and kept while its group exists, because its sequence numbers must keep rising.
 pub(super) struct Remotes {
     origin: Origin,
-    options: route::Options,
     clients: BTreeMap<GroupId, (Arc<Group>, Remote)>,
     /// The clients with outstanding batches.
     busy: BTreeSet<GroupId>,
@@ -32,10 +31,9 @@ pub(super) struct Remotes {
 
 impl Remotes {
     /// `node` is this node's own origin.
-    pub fn new(node: Origin, options: route::Options) -> Remotes {
+    pub fn new(node: Origin) -> Remotes {
         Remotes {
             origin: Origin { node: client_position(node.node), ..node },
-            options,
             clients: BTreeMap::new(),
             busy: BTreeSet::new(),
             touched: Vec::new(),
@@ -48,8 +46,8 @@ impl Remotes {
     /// The client of `group`, which the next `settle` covers. `keys` are this node's signing keys.
     pub fn client(&mut self, group: &Arc<Group>, keys: &[SigningKey]) -> &mut Remote {
         self.touched.push(group.id);
-        let (origin, options) = (self.origin, self.options);
-        let create = || (group.clone(), connect(group, origin, options, keys));
+        let origin = self.origin;
+        let create = || (group.clone(), connect(group, origin, keys));
         &mut self.clients.entry(group.id).or_insert_with(create).1
     }
     /// The same, if it exists.
@@ -153,8 +151,10 @@ impl Remotes {
     }
 }
 
-fn connect(group: &Group, origin: Origin, options: route::Options, keys: &[SigningKey]) -> Remote {
+fn connect(group: &Group, origin: Origin, keys: &[SigningKey]) -> Remote {
     let (class, hosts) = (&group.class, group.placement.positions());
+    let (write_wait, answer_within) = group.waits();
+    let (options, _) = seat::waits(write_wait, answer_within);
     let first = group.preferred_leader().or(hosts.iter().next()).expect("a class has hosts");
     if !class.protocol.capabilities().is_byzantine() {
         return Remote::Trusting(Box::new(Forwarder::new(group.id, origin, hosts, first, options)));

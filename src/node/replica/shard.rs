@@ -8,7 +8,7 @@ use super::gate::Gate;
 use super::read_modes::{FreshClock, REFRESH_AFTER, ReadPolicy, allows_stale};
 use super::reads;
 use super::route::{self, Dispatch, Route};
-use super::seat::{Guards, LOG_RESERVE, Output, Seat};
+use super::seat::{self, Guards, LOG_RESERVE, Output, Seat};
 use super::timings::Timings;
 use quorate_core::base::canary::{self, Canary};
 use quorate_core::base::{
@@ -26,6 +26,7 @@ use quorate_core::wire::hop::{
 use quorate_core::wire::level::Vote;
 use quorate_core::wire::sequence::Verdict;
 use quorate_core::wire::{Batch, EntryKind, Message, Record};
+use quorate_runtime::config::Times;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The most timeouts in one burst. It is well below the messages of a burst, so that an overloaded shard completes the elections that it
@@ -76,6 +77,8 @@ pub struct Effects {
 /// Many groups that share a core, a log stream and a gate.
 pub struct Shard<E> {
     options: Options,
+    /// If set, each group's time limits follow from these and its protocol, instead of from `options`.
+    times: Option<Times>,
     seats: BTreeMap<GroupId, Seat<E>>,
     out: Outbox,
     gate: Gate,
@@ -119,6 +122,7 @@ impl<E: Lead> Shard<E> {
     pub fn new(options: Options) -> Shard<E> {
         Shard {
             options,
+            times: None,
             seats: BTreeMap::new(),
             out: Outbox::default(),
             gate: Gate::default(),
@@ -145,15 +149,23 @@ impl<E: Lead> Shard<E> {
         }
     }
 
+    /// Sets the time limits of the groups that are added later.
+    pub(crate) fn set_times(&mut self, times: Times) {
+        self.times = Some(times);
+    }
+
     /// Hosts a group. Its core has been recovered.
     pub fn add(&mut self, group: GroupId, engine: E) {
         self.add_with(group, engine, self.options.members, self.options.guards.memory_max);
     }
     /// Like `add`, for a group with its own initial members and memory quota.
     pub fn add_with(&mut self, group: GroupId, engine: E, members: NodeSet, memory_max: u64) {
-        let route = Route::new(self.origin(), self.options.route);
-        let mut seat =
-            Seat::new(engine, route, self.options.reads, Guards { memory_max, ..self.options.guards });
+        let (route, reads) = match self.times.as_ref().map(|times| times.waits(engine.capabilities())) {
+            Some((write_wait, answer_within)) => seat::waits(write_wait, answer_within),
+            None => (self.options.route, self.options.reads),
+        };
+        let route = Route::new(self.origin(), route);
+        let mut seat = Seat::new(engine, route, reads, Guards { memory_max, ..self.options.guards });
         seat.initial_members = members;
         seat.modes.has_leases =
             self.read_policy.promises_since.is_some_and(|at| seat.engine.allow_leases(at));
@@ -212,9 +224,6 @@ impl<E: Lead> Shard<E> {
     /// The origin of this shard's batches.
     pub(super) fn origin(&self) -> Origin {
         Origin { node: self.options.me, lane: self.options.lane, boot: self.options.boot }
-    }
-    pub(super) fn route_options(&self) -> route::Options {
-        self.options.route
     }
     /// The groups that are not quiescent.
     pub fn awake(&self) -> impl ExactSizeIterator<Item = GroupId> {

@@ -457,13 +457,13 @@ pub const KNOBS: &[Knob] = &[
         "times.write_wait",
         duration(1, 600_000),
         Value("1s"),
-        "How long a command that is not yet in the log waits for a leader before it gets `-CLUSTERDOWN`.",
+        "How long a command that is not yet in the log waits for a leader before it gets `-CLUSTERDOWN`, and a read for its turn. Unless it is set, HoneyBadger groups use 10s.",
     ),
     knob(
         "times.answer_within",
         duration(1, 600_000),
         Value("2s"),
-        "How long a command that may be in the log waits for its result before it gets `-INDETERMINATE`.",
+        "How long a command that may be in the log waits for its result before it gets `-INDETERMINATE`. Unless it is set, HoneyBadger groups use 10s.",
     ),
     knob("times.drain_within", duration(1, 600_000), Value("5s"), "Time limit for a graceful shutdown."),
     knob(

@@ -252,6 +252,21 @@ pub struct Times {
     pub answer_within: Duration,
     /// How long an orderly shutdown may take before the rest is answered with errors.
     pub drain_within: Duration,
+    /// What replaces `write_wait` and `answer_within` for an asynchronous protocol; `None` for one that is set explicitly.
+    pub asynchronous: [Option<Duration>; 2],
+}
+
+impl Times {
+    /// `write_wait` and `answer_within` for a protocol with these capabilities.
+    pub fn waits(&self, capabilities: quorate_core::protocol::Capabilities) -> (Duration, Duration) {
+        let [write_wait, answer_within] =
+            self.asynchronous.map(|wait| wait.filter(|_| capabilities.is_asynchronous()));
+        (write_wait.unwrap_or(self.write_wait), answer_within.unwrap_or(self.answer_within))
+    }
+    /// The longest `answer_within` of any protocol.
+    pub fn answer_within_max(&self) -> Duration {
+        self.answer_within.max(self.asynchronous[1].unwrap_or_default())
+    }
 }
 
 /// `[placement]`: which cores the node uses, and how.

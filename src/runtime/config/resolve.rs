@@ -279,7 +279,10 @@ impl Layers {
     }
 
     fn times(&self) -> Result<Times, ConfigError> {
+        // An epoch takes a second or more on a WAN, and a command may have to wait for several.
+        let unless_set = |key| (self.origin(key) == Origin::Default).then_some(Duration::from_secs(10));
         Ok(Times {
+            asynchronous: ["times.write_wait", "times.answer_within"].map(unless_set),
             write_wait: self.duration("times.write_wait")?,
             answer_within: self.duration("times.answer_within")?,
             drain_within: self.duration("times.drain_within")?,

@@ -681,7 +681,12 @@ pub fn base_config(cluster: Cluster) -> Resolved {
         },
         log: config::Log { segment_bytes: 64 << 10, durability: config::Durability::QuorumSync },
         store: config::Store { maxmemory: 64 << 20, compare_interval: Duration::ZERO },
-        times: config::Times { write_wait: ms(1000), answer_within: ms(2000), drain_within: ms(2000) },
+        times: config::Times {
+            write_wait: ms(1000),
+            answer_within: ms(2000),
+            drain_within: ms(2000),
+            asynchronous: [Some(ms(10_000)); 2],
+        },
         placement: config::Placement { cores: Cores::Number(1), first_core: 0, pin: false, spin: false },
         io: config::process::Io { receive_bundles: true },
         log_lines: config::LogLines { format: config::LineFormat::Text },

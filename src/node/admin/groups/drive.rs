@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 /// A failed call is sent again for this long, which covers an election and the start of a new group.
 const RETRY_FOR: Duration = Duration::from_secs(3);
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
-/// The data plane fails a call after `write_wait`. This is added to it in case that answer never comes.
+/// The data plane fails a call at its time limit. This is added to it in case that answer never comes.
 const CALL_GRACE: Duration = Duration::from_secs(10);
 
 impl GroupAccess {
@@ -77,7 +77,8 @@ impl GroupAccess {
     }
 
     async fn drive(&self, mut procedure: Procedure) -> Result<Outcome, Response> {
-        let wait = self.directory.config().times.write_wait + CALL_GRACE;
+        let times = &self.directory.config().times;
+        let wait = times.write_wait.max(times.answer_within_max()) + CALL_GRACE;
         let mut open = VecDeque::new();
         loop {
             while let Some(call) = procedure.next_call() {

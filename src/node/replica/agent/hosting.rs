@@ -87,7 +87,7 @@ impl ReplicaAgent<Engine> {
         let groups = directory.latest();
         directory.set_durable(logged.version);
         self.hosting = Some(Hosting {
-            remotes: Remotes::new(self.shard.origin(), self.shard.route_options()),
+            remotes: Remotes::new(self.shard.origin()),
             directory,
             seen: 0,
             groups,

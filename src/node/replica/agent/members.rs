@@ -8,7 +8,7 @@ use crate::groups::plan::{self, Goal, Observed, Rejected, Step};
 use quorate_core::base::{Body, GROUP_ONE, Instant, NodeId, NodeSet, Stamp, level};
 use quorate_core::limits::is_client;
 use quorate_core::protocol::bft::Vote;
-use quorate_core::protocol::{Lead, Reconfiguration, Unfit};
+use quorate_core::protocol::{Lead, Unfit};
 use quorate_core::wire::hop::Outgoing;
 use quorate_core::wire::members::{Amendment, Member, Membership};
 use quorate_core::wire::roster::{Notice, Roll};
@@ -36,10 +36,10 @@ pub(super) struct Following {
 }
 
 impl<E: Lead + Send> ReplicaAgent<E> {
-    /// Whether this shard hosts group 1, and its members change by joint consensus.
-    pub(super) fn is_joint(&self) -> bool {
+    /// Whether this shard hosts group 1, and its members join and leave as learners.
+    pub(super) fn has_learners(&self) -> bool {
         let seat = self.shard.seat(GROUP_ONE);
-        seat.is_some_and(|seat| seat.capabilities.reconfiguration == Reconfiguration::Joint)
+        seat.is_some_and(|seat| seat.capabilities.has_learners())
     }
     fn is_trusted(&self, membership: &Membership) -> bool {
         self.hosting.as_ref().is_none_or(|hosting| hosting.directory.trusts(membership))
@@ -55,7 +55,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         self.epoch = Some(epoch);
         let mut roll = Roll { boundary: epoch.1, ..(*self.ports.roster.latest()).clone() };
         let committed = seat.engine.membership().map(|(membership, base)| (membership.clone(), base));
-        if self.is_joint() {
+        if self.has_learners() {
             let appended = seat.engine.coming().filter(|coming| self.is_trusted(coming));
             let appended = appended.filter(|coming| roll.membership.epoch < coming.epoch);
             self.following.appended = appended.map(|coming| coming.members.clone()).unwrap_or_default();
@@ -84,7 +84,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
     }
 
     fn put_roll(&mut self, mut roll: Roll) {
-        if self.is_joint() {
+        if self.has_learners() {
             let Following { appended, removed, .. } = &self.following;
             let joining =
                 self.hosting.as_ref().and_then(|hosting| hosting.directory.waiting_to_join(&roll.membership));
@@ -102,7 +102,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
     /// Links to `linked` have come up, and messages to `lost` may be gone.
     pub(super) fn greet_members(&mut self, linked: NodeSet, lost: NodeSet) {
         self.following.resend.extend(lost.iter());
-        if !linked.is_empty() && self.is_joint() {
+        if !linked.is_empty() && self.has_learners() {
             self.send_notice(&self.ports.roster.latest().membership, linked);
         }
     }
@@ -124,7 +124,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
     pub(super) fn receive_members(&mut self, from: NodeId, body: &Body) {
         let Some(Notice(membership)) = Notice::decode(body.bytes()) else { return };
         let latest = self.ports.roster.latest();
-        if !self.is_joint() || is_client(from) || membership.epoch <= latest.membership.epoch {
+        if !self.has_learners() || is_client(from) || membership.epoch <= latest.membership.epoch {
             return;
         }
         let received = self.following.received.entry(from).or_default();
@@ -138,7 +138,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
 
     /// Begins a period of the monitor.
     pub(super) fn tend_members(&mut self, now: Instant, clock: Stamp) {
-        if !self.is_joint() {
+        if !self.has_learners() {
             return;
         }
         let roll = self.ports.roster.latest();
@@ -149,11 +149,13 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             self.following.removed.retain(|(_, until)| now < *until);
             self.put_roll((*roll).clone());
         }
-        // The core refuses unless it leads and the learner has caught up.
+        // The core refuses unless it takes changes and the learner has caught up.
         for node in roll.membership.staged.iter() {
             let step = plan::next_step(&Goal::Promote(roll.membership.id_at(node)), &roll.membership);
             if let (Ok(Step::Submit(_, next)), Some(hosting)) = (step, &self.hosting) {
-                let batch = plan::request(hosting.directory.config().cluster.id, *next);
+                let config = hosting.directory.config();
+                let next = config.group.protocol.capabilities().reconfiguration.request_for(*next);
+                let batch = plan::request(config.cluster.id, next);
                 let _: Result<(), Rejected> = self.reconfigure(now, clock, batch, false);
             }
         }
@@ -183,7 +185,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         batch: Batch,
         is_dry_run: bool,
     ) -> Result<(), Rejected> {
-        let seat = self.shard.seat(GROUP_ONE).filter(|_| self.is_joint()).ok_or(Unfit::Fixed)?;
+        let seat = self.shard.seat(GROUP_ONE).filter(|_| self.has_learners()).ok_or(Unfit::Fixed)?;
         let next = Amendment::decode(batch.body.bytes()).ok_or(Unfit::Malformed)?.membership;
         let level = self.monitor.as_ref().map_or(level::NEWEST, |monitor| monitor.level());
         if level < level::GROUPS {

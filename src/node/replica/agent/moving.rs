@@ -177,7 +177,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         let seat = self.shard.seat(id)?;
         let (is_done, request) = match group.class.is_changed_by_signature() {
             true => signed_step(&group, target, seat, signed),
-            false => joint_step(&group, target, seat),
+            false => learner_step(&group, target, seat),
         };
         let refusal = request.as_ref().and_then(|batch| seat.engine.judge(batch).err());
         if let Some(batch) = request.filter(|_| refusal.is_none()) {
@@ -225,11 +225,14 @@ fn signed_step<E: Lead>(
     (false, signature.map(|signature| Batch { signature, ..group.amendment(target).batch(number) }))
 }
 
-/// The same under joint consensus, where only the leader acts.
-fn joint_step<E: Lead>(group: &Group, target: &Configuration, seat: &Seat<E>) -> (bool, Option<Batch>) {
+/// The same where members join as learners. Only the leader acts, or without one every voter.
+fn learner_step<E: Lead>(group: &Group, target: &Configuration, seat: &Seat<E>) -> (bool, Option<Batch>) {
     let (engine, initial) = (&seat.engine, group.class.membership());
     let now = engine.membership().map_or(&initial, |(now, _)| now);
     let is_done = target.is_reached_by(now);
-    let may_change = !is_done && engine.is_leader() && engine.coming().is_none() && !now.is_joint();
-    (is_done, may_change.then(|| Amendment::immediate(group.cluster(), target.step_from(now)).batch(1)))
+    let is_voter = group.replica.is_some_and(|me| now.voters().contains(me.position()));
+    let takes_changes = engine.is_leader() || (seat.capabilities.is_leaderless() && is_voter);
+    let may_change = !is_done && takes_changes && engine.coming().is_none() && !now.is_joint();
+    let next = may_change.then(|| seat.capabilities.reconfiguration.request_for(target.step_from(now)));
+    (is_done, next.map(|next| Amendment::immediate(group.cluster(), next).batch(1)))
 }

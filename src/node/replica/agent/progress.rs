@@ -84,7 +84,10 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         for index in 0..self.shard.settled().len() {
             self.publish_group(self.shard.settled()[index]);
         }
-        let Some(seat) = self.shard.seat(GROUP_ONE).filter(|seat| seat.engine.is_leader()) else { return };
+        let Some(seat) = self.shard.seat(GROUP_ONE) else { return };
+        if !seat.engine.is_leader() && !seat.capabilities.is_leaderless() {
+            return;
+        }
         if self.followers_at.is_none_or(|at| FOLLOWERS_PERIOD <= now.since(at)) {
             self.followers_at = Some(now);
             for follower in seat.engine.followers() {

@@ -52,7 +52,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
     fn amend(&mut self, now: Instant, clock: Stamp, batch: Batch, answer: Verdict) {
         let epoch = batch.origin.boot;
         let submitted = || format!("the reconfiguration request for epoch {epoch} was submitted");
-        if self.is_joint() {
+        if self.has_learners() {
             let outcome = self.reconfigure(now, clock, batch, false);
             return answer(outcome.map(|()| submitted()).map_err(|rejected| rejected.why));
         }
