@@ -252,9 +252,13 @@ fn snapshot_text(found: &Found, intact: &Intact) -> String {
             )
         }
     };
+    let objects = match (s.models, s.histories) {
+        (0, 0) => String::new(),
+        (models, histories) => format!("\n{models} models, {histories} version histories"),
+    };
     format!(
         "{}: slot {}, {} bytes, intact\n{} strings, {} hashes with {} fields, {} keys with a TTL ({} expired), {} logical bytes\n\
-         {} buckets in use, at most {} keys in one; longest value {} bytes{stored}",
+         {} buckets in use, at most {} keys in one; longest value {} bytes{objects}{stored}",
         found.path.display(),
         found.slot,
         s.bytes,
@@ -274,6 +278,7 @@ fn snapshot_json(group: GroupId, found: &Found, intact: &Intact) -> Value {
     let (s, bases) = (&intact.summary, intact.parts[1..].iter().map(|base| &base.path).collect::<Vec<_>>());
     json!({
         "file": found.path, "group": group.0, "slot": found.slot.0, "bytes": s.bytes, "strings": s.strings, "hashes": s.hashes, "fields": s.fields,
+        "models": s.models, "histories": s.histories,
         "deadlines": s.deadlines, "expired": s.expired, "logical_bytes": s.memory, "buckets": s.buckets,
         "bucket_records_max": s.bucket_records_max, "value_bytes_max": s.value_bytes_max,
         "file_bytes": found.bytes, "compressed": intact.is_compressed, "bases": bases,

@@ -14,6 +14,7 @@
 //! bucket    1 u8 · number u32 · records u32                                                 (any order, no empty ones)
 //! string    0 u8 · deadline u64 · key length u32 · key · value length u32 · value           (records strictly rising by key)
 //! hash      1 u8 · deadline u64 · key length u32 · key · fields u32
+//! object    kind u8 (`record::Kind`), then as a hash                                        (feature level 3)
 //! field     name length u32 · value length u32 · name · value                               (in the hash's order)
 //! trailer   2 u8 · records u64 · logical bytes u64 · BLAKE3 of everything before it
 //! ```
@@ -21,7 +22,7 @@
 //! BLAKE3 of all bytes before them, so whoever keeps it can check it without knowing the rest.
 
 use super::load::Damage;
-use super::record::View;
+use super::record::{Kind, View};
 use super::routing::Routing;
 use super::table::Bucket;
 use super::watches::Watches;
@@ -47,8 +48,6 @@ pub(super) const BUCKET: u8 = 1;
 pub(super) const TRAILER: u8 = 2;
 /// A record that is a string.
 pub(super) const STRING: u8 = 0;
-/// A record that is a hash.
-pub(super) const HASH: u8 = 1;
 /// Longest key, value or name that a snapshot may have, in bytes; more is damage.
 pub(super) const LENGTH_MAX: usize = 64 << 20;
 
@@ -142,8 +141,11 @@ pub(super) fn bucket(out: &mut impl BufMut, number: u32, bucket: &Bucket) {
     out.put_u32_le(number);
     out.put_u32_le(records.len() as u32);
     for record in records {
-        let kind = if matches!(record.view(), View::String(_)) { STRING } else { HASH };
-        out.put_u8(kind);
+        out.put_u8(match record.view() {
+            View::String(_) => STRING,
+            View::Hash(_) => Kind::Hash as u8,
+            View::Object(kind, _) => kind as u8,
+        });
         out.put_u64_le(record.deadline.0);
         out.put_u32_le(record.key().len() as u32);
         out.put_slice(record.key());
@@ -152,7 +154,7 @@ pub(super) fn bucket(out: &mut impl BufMut, number: u32, bucket: &Bucket) {
                 out.put_u32_le(value.len() as u32);
                 out.put_slice(value);
             }
-            View::Hash(fields) => {
+            View::Hash(fields) | View::Object(_, fields) => {
                 out.put_u32_le(fields.len() as u32);
                 for field in fields.items() {
                     out.put_u32_le(field.name().len() as u32);

@@ -11,7 +11,7 @@ use super::inspect::Counter;
 use super::keyspace::{head_digest, state_digest};
 use super::load::{Damage, Parser, Sink};
 use super::named::records::is_hidden;
-use super::record::Record;
+use super::record::{Kind, Record};
 use super::routing::Routing;
 use super::table::{Place, Table};
 use bytes::Bytes;
@@ -42,7 +42,7 @@ struct Builder<'a> {
     /// Counts the skipped records too, as the snapshot's trailer does.
     counter: Counter,
     /// The hash whose fields are being read, unless it is skipped.
-    hash: Option<(Place, Box<[u8]>, Stamp, Fields)>,
+    hash: Option<(Place, Box<[u8]>, Kind, Stamp, Fields)>,
 }
 
 impl<'a> Import<'a> {
@@ -127,16 +127,16 @@ impl Sink for Builder<'_> {
         }
         self.counter.string(key, value, deadline)
     }
-    fn hash(&mut self, key: &[u8], fields: u32, deadline: Stamp) -> Result<(), Damage> {
-        self.hash = self.place(key)?.map(|place| (place, key.into(), deadline, Fields::default()));
-        self.counter.hash(key, fields, deadline)
+    fn hash(&mut self, key: &[u8], kind: Kind, deadline: Stamp) -> Result<(), Damage> {
+        self.hash = self.place(key)?.map(|place| (place, key.into(), kind, deadline, Fields::default()));
+        self.counter.hash(key, kind, deadline)
     }
     fn field(&mut self, name: &[u8], value: &[u8], last: bool) -> bool {
         if let Some((.., fields)) = &mut self.hash {
             fields.set(self.state.table.field_mark(name), name, value);
         }
-        if let Some((place, key, deadline, fields)) = self.hash.take_if(|_| last) {
-            self.state.table.insert(place, Record::hash(place.mark, &key, fields, deadline));
+        if let Some((place, key, kind, deadline, fields)) = self.hash.take_if(|_| last) {
+            self.state.table.insert(place, Record::with_fields(kind, place.mark, &key, fields, deadline));
         }
         self.counter.field(name, value, last)
     }

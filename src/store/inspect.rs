@@ -5,7 +5,7 @@ use super::fields::FIELD_OVERHEAD;
 use super::format::Header;
 use super::load::{Damage, Parser, Sink};
 use super::named::records::is_hidden;
-use super::record::RECORD_OVERHEAD;
+use super::record::{Kind, RECORD_OVERHEAD};
 use super::table::key_check;
 use quorate_core::base::{Body, Stamp};
 use quorate_core::machine::Sessions;
@@ -23,9 +23,13 @@ pub struct Summary {
     pub strings: u64,
     /// Keys with a hash.
     pub hashes: u64,
+    /// Keys with a model.
+    pub models: u64,
+    /// Keys with a version history.
+    pub histories: u64,
     /// Those of the keys that are records of named commands, which clients do not see.
     pub hidden: u64,
-    /// Fields of all hashes.
+    /// Fields of all hashes, models and version histories.
     pub fields: u64,
     /// Keys with a deadline.
     pub deadlines: u64,
@@ -39,6 +43,13 @@ pub struct Summary {
     pub bucket_records_max: u64,
     /// Bytes of the longest string or field value.
     pub value_bytes_max: u64,
+}
+
+impl Summary {
+    /// The records of all types, including the hidden ones.
+    pub fn records(&self) -> u64 {
+        self.strings + self.hashes + self.models + self.histories
+    }
 }
 
 /// A snapshot that is being checked, in chunks of any size.
@@ -144,8 +155,12 @@ impl Sink for Counter {
         self.value(value);
         Ok(())
     }
-    fn hash(&mut self, key: &[u8], _fields: u32, deadline: Stamp) -> Result<(), Damage> {
-        self.summary.hashes += 1;
+    fn hash(&mut self, key: &[u8], kind: Kind, deadline: Stamp) -> Result<(), Damage> {
+        *match kind {
+            Kind::Hash => &mut self.summary.hashes,
+            Kind::Model => &mut self.summary.models,
+            Kind::Versions => &mut self.summary.histories,
+        } += 1;
         self.names.clear();
         self.record(key, deadline);
         Ok(())
@@ -157,6 +172,6 @@ impl Sink for Counter {
         self.names.insert(name.to_vec())
     }
     fn totals(&self) -> (u64, u64) {
-        (self.summary.strings + self.summary.hashes, self.summary.memory)
+        (self.summary.records(), self.summary.memory)
     }
 }

@@ -65,7 +65,7 @@ pub(super) fn copy(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>)
     if let Some(record) = copy {
         // Deleted hashes are freed at a pace that follows the bytes of commands, and a short COPY can create many fields. Without this,
         // repeated copies would allocate faster than that pace frees.
-        if let View::Hash(fields) = record.view() {
+        if let View::Hash(fields) | View::Object(_, fields) = record.view() {
             state.table.drop_step(2 * fields.len());
         }
         state.put_record(to, record);
@@ -85,6 +85,7 @@ pub(super) fn kind_name(view: View<'_>) -> &'static str {
     match view {
         View::String(_) => "string",
         View::Hash(_) => "hash",
+        View::Object(kind, _) => kind.name(),
     }
 }
 

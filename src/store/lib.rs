@@ -4,7 +4,8 @@
 //! - `execute` dispatches a command to `strings`, `keys`, `expiry`, `hashes`, `scan` or `transaction`.
 //! - `named`: commands that run at most once, and their records.
 //! - `watches`: the keys that connections watch. `floats`: the arithmetic of `INCRBYFLOAT`. `work`: the work limit of an entry.
-//! - `table`: all records, in buckets. `record`, `fields`: one record. `deadlines`: expiry. `graveyard`: deferred freeing. `warm`: prefetching.
+//! - `table`: all records, in buckets. `record`, `fields`: one record. `deadlines`: expiry. `timers`: the models that have work due.
+//!   `graveyard`: deferred freeing. `warm`: prefetching.
 //! - [`routing`]: the catalog of groups and the fences around the keys of other groups.
 //! - `merkle`: the digest. `format`, `saving`, `load`: snapshots. [`inspect`] checks one offline; [`ranges`] and [`gather`] transfer one;
 //!   [`pieces`] cuts one into records.
@@ -48,6 +49,7 @@ mod strings;
 mod table;
 #[cfg(test)]
 mod tests;
+mod timers;
 mod transaction;
 #[cfg(test)]
 mod transcript;

@@ -2,7 +2,7 @@
 
 use super::fields::Fields;
 use super::format::{self, Header};
-use super::record::Record;
+use super::record::{Kind, Record};
 use super::routing::{self, Routing};
 use super::table::{HashKey, Place, Table};
 use super::watches::{self, Watches};
@@ -47,7 +47,8 @@ pub(super) trait Sink {
     fn routing(&mut self, _routing: Routing) {}
     fn bucket(&mut self, number: u32);
     fn string(&mut self, key: &[u8], value: &[u8], deadline: Stamp) -> Result<(), Damage>;
-    fn hash(&mut self, key: &[u8], fields: u32, deadline: Stamp) -> Result<(), Damage>;
+    /// A record of any kind that has fields.
+    fn hash(&mut self, key: &[u8], kind: Kind, deadline: Stamp) -> Result<(), Damage>;
     /// A field of the last hash; `last` for its last. False if the hash has it already.
     fn field(&mut self, name: &[u8], value: &[u8], last: bool) -> bool;
     /// No more buckets come.
@@ -270,15 +271,15 @@ impl Parser {
                 sink.string(key, value, deadline)?;
                 self.expect = after;
             }
-            format::HASH => {
+            _ => {
+                let Some(kind) = Kind::from_u8(kind) else { return self.malformed("unknown record type") };
                 let fields = need!(unit.u32());
                 if fields == 0 {
                     return self.malformed("a hash without fields");
                 }
-                sink.hash(key, fields, deadline)?;
+                sink.hash(key, kind, deadline)?;
                 self.expect = Expect::Field { left: fields, records: left - 1 };
             }
-            _ => return self.malformed("unknown record type"),
         }
         let last_key = self.last_key.get_or_insert_default();
         last_key.clear();
@@ -383,7 +384,7 @@ struct Builder {
     table: Table,
     bucket: u32,
     /// The hash whose fields are coming.
-    hash: Option<(Place, Box<[u8]>, Stamp, Fields)>,
+    hash: Option<(Place, Box<[u8]>, Kind, Stamp, Fields)>,
 }
 
 impl Builder {
@@ -416,18 +417,18 @@ impl Sink for Builder {
         self.table.insert(place, Record::string(place.mark, key, value, deadline));
         Ok(())
     }
-    fn hash(&mut self, key: &[u8], _fields: u32, deadline: Stamp) -> Result<(), Damage> {
-        self.hash = Some((self.place(key)?, key.into(), deadline, Fields::default()));
+    fn hash(&mut self, key: &[u8], kind: Kind, deadline: Stamp) -> Result<(), Damage> {
+        self.hash = Some((self.place(key)?, key.into(), kind, deadline, Fields::default()));
         Ok(())
     }
     fn field(&mut self, name: &[u8], value: &[u8], last: bool) -> bool {
         let mark = self.table.field_mark(name);
-        let Some((_, _, _, fields)) = &mut self.hash else { return false };
+        let Some((.., fields)) = &mut self.hash else { return false };
         if !fields.set(mark, name, value) {
             return false;
         }
-        if last && let Some((place, key, deadline, fields)) = self.hash.take() {
-            self.table.insert(place, Record::hash(place.mark, &key, fields, deadline));
+        if last && let Some((place, key, kind, deadline, fields)) = self.hash.take() {
+            self.table.insert(place, Record::with_fields(kind, place.mark, &key, fields, deadline));
         }
         true
     }

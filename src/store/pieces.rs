@@ -2,7 +2,8 @@
 //!
 //! A [`Splitter`] verifies nothing. Bytes that it does not understand come out as they are, so the pieces always add up to the input.
 
-use super::format::{self, BUCKET, HASH, HEADER_BYTES, LENGTH_MAX, STRING};
+use super::format::{self, BUCKET, HEADER_BYTES, LENGTH_MAX, STRING};
+use super::record::Kind;
 
 /// The bytes of a bucket's header: its tag, its number and its count of records.
 const BUCKET_HEADER_BYTES: usize = 9;
@@ -72,7 +73,7 @@ fn measure(expect: Expect, bytes: &[u8]) -> Option<(usize, Option<u32>, Expect)>
             match bytes[0] {
                 _ if 2 * LENGTH_MAX < key_end => return opaque,
                 STRING => (key_end + 4 + number(key_end)? as usize, bucket, records - 1, 0),
-                HASH => (key_end + 4, bucket, records - 1, number(key_end)?),
+                kind if Kind::from_u8(kind).is_some() => (key_end + 4, bucket, records - 1, number(key_end)?),
                 _ => return opaque,
             }
         }

@@ -11,6 +11,7 @@ use super::inspect::Counter;
 use super::keyspace::{head_digest, state_digest};
 use super::load::{Damage, Parser, Sink};
 use super::merkle::{Tree, leaf_bytes, leaf_digest};
+use super::record::Kind;
 use super::routing::Routing;
 use super::table::key_check;
 use super::watches::Watches;
@@ -164,7 +165,7 @@ impl Sink for Reader {
     fn string(&mut self, _key: &[u8], _value: &[u8], _deadline: Stamp) -> Result<(), Damage> {
         Ok(())
     }
-    fn hash(&mut self, _key: &[u8], _fields: u32, _deadline: Stamp) -> Result<(), Damage> {
+    fn hash(&mut self, _key: &[u8], _kind: Kind, _deadline: Stamp) -> Result<(), Damage> {
         Ok(())
     }
     fn field(&mut self, _name: &[u8], _value: &[u8], _last: bool) -> bool {
@@ -330,8 +331,8 @@ impl Sink for Scan {
     fn string(&mut self, key: &[u8], value: &[u8], deadline: Stamp) -> Result<(), Damage> {
         self.counter.string(key, value, deadline)
     }
-    fn hash(&mut self, key: &[u8], fields: u32, deadline: Stamp) -> Result<(), Damage> {
-        self.counter.hash(key, fields, deadline)
+    fn hash(&mut self, key: &[u8], kind: Kind, deadline: Stamp) -> Result<(), Damage> {
+        self.counter.hash(key, kind, deadline)
     }
     fn field(&mut self, name: &[u8], value: &[u8], last: bool) -> bool {
         self.counter.field(name, value, last)

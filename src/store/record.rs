@@ -28,13 +28,40 @@ enum Value {
 #[derive(Clone)]
 struct Hash {
     key: Box<[u8]>,
+    kind: Kind,
     fields: Fields,
+}
+
+/// The type of a record that consists of fields. The number is the record's first byte in snapshots: never reuse one.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[repr(u8)]
+pub(super) enum Kind {
+    Hash = 1,
+    // Feature level 3
+    Model = 16,
+    Versions = 17,
+}
+
+impl Kind {
+    pub fn from_u8(number: u8) -> Option<Kind> {
+        [Kind::Hash, Kind::Model, Kind::Versions].into_iter().find(|kind| *kind as u8 == number)
+    }
+    /// The reply of `TYPE`.
+    pub fn name(self) -> &'static str {
+        match self {
+            Kind::Hash => "hash",
+            Kind::Model => "model",
+            Kind::Versions => "versions",
+        }
+    }
 }
 
 /// What a record holds, to be read.
 pub(super) enum View<'a> {
     String(&'a [u8]),
     Hash(&'a Fields),
+    /// Fields that only the commands of this kind may touch. The kind is never `Kind::Hash`.
+    Object(Kind, &'a Fields),
 }
 
 impl Record {
@@ -45,7 +72,11 @@ impl Record {
         Record { mark, key_len: key.len() as u32, deadline, value: Value::String(bytes) }
     }
     pub fn hash(mark: u32, key: &[u8], fields: Fields, deadline: Stamp) -> Record {
-        let hash = Hash { key: key.into(), fields };
+        Record::with_fields(Kind::Hash, mark, key, fields, deadline)
+    }
+    /// A stored record has at least one field.
+    pub fn with_fields(kind: Kind, mark: u32, key: &[u8], fields: Fields, deadline: Stamp) -> Record {
+        let hash = Hash { key: key.into(), kind, fields };
         Record { mark, key_len: key.len() as u32, deadline, value: Value::Hash(Box::new(hash)) }
     }
 
@@ -82,7 +113,8 @@ impl Record {
     pub fn view(&self) -> View<'_> {
         match &self.value {
             Value::String(bytes) => View::String(&bytes[self.key_len as usize..]),
-            Value::Hash(hash) => View::Hash(&hash.fields),
+            Value::Hash(hash) if hash.kind == Kind::Hash => View::Hash(&hash.fields),
+            Value::Hash(hash) => View::Object(hash.kind, &hash.fields),
         }
     }
     /// Whether it cannot be seen at `now`.
@@ -137,7 +169,7 @@ impl Record {
             Value::Hash(hash) => Some(&mut hash.fields),
         }
     }
-    /// The fields, if it is a hash.
+    /// The fields, unless it is a string.
     pub fn into_fields(self) -> Option<Fields> {
         match self.value {
             Value::String(_) => None,

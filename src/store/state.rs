@@ -2,7 +2,7 @@
 
 use super::error::CommandError;
 use super::fields::Fields;
-use super::record::{Record, View};
+use super::record::{Kind, Record, View};
 use super::routing::Routing;
 use super::table::{Place, Table};
 use crate::resp::Op;
@@ -64,6 +64,29 @@ impl State {
     pub fn look_fields(&self, key: &[u8]) -> Result<Option<&Fields>, CommandError> {
         self.look(key).map(as_fields).transpose()
     }
+    /// The fields of `key`, which must be an object of this kind.
+    pub fn look_object(&self, key: &[u8], kind: Kind) -> Result<Option<&Fields>, CommandError> {
+        match self.look(key).map(Record::view) {
+            None => Ok(None),
+            Some(View::Object(found, fields)) if found == kind => Ok(Some(fields)),
+            Some(_) => Err(CommandError::WrongType),
+        }
+    }
+    /// Sets a field of the object that `look_object` found at `key`, or creates the object if it found none.
+    pub fn put_object_field(&mut self, key: &[u8], kind: Kind, name: &[u8], value: &[u8]) {
+        let (place, mark) = (self.settle(key).0, self.table.field_mark(name));
+        let set = |record: &mut Record| record.fields_mut().map(|fields| fields.set(mark, name, value));
+        if self.table.update(place, key, set).is_none() {
+            let mut fields = Fields::default();
+            fields.set(mark, name, value);
+            self.table.insert(place, Record::with_fields(kind, place.mark, key, fields, Stamp::ZERO));
+        }
+    }
+    /// Removes a field of the object at `key`. It must not be the only one.
+    pub fn remove_object_field(&mut self, key: &[u8], name: &[u8]) {
+        let (place, mark) = (self.table.place(key), self.table.field_mark(name));
+        self.table.update(place, key, |record| record.fields_mut().map(|fields| fields.remove(mark, name)));
+    }
 
     /// Where `key` belongs, and its record if it can be seen. One that is expired is gone afterwards, so that what a command makes in
     /// its place inherits nothing.
@@ -107,7 +130,7 @@ impl State {
 pub(super) fn as_string(record: &Record) -> Result<&[u8], CommandError> {
     match record.view() {
         View::String(value) => Ok(value),
-        View::Hash(_) => Err(CommandError::WrongType),
+        View::Hash(_) | View::Object(..) => Err(CommandError::WrongType),
     }
 }
 
@@ -115,6 +138,6 @@ pub(super) fn as_string(record: &Record) -> Result<&[u8], CommandError> {
 pub(super) fn as_fields(record: &Record) -> Result<&Fields, CommandError> {
     match record.view() {
         View::Hash(fields) => Ok(fields),
-        View::String(_) => Err(CommandError::WrongType),
+        View::String(_) | View::Object(..) => Err(CommandError::WrongType),
     }
 }

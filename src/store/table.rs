@@ -13,6 +13,7 @@ use super::graveyard::Graveyard;
 use super::named::records::Hidden;
 use super::record::Record;
 use super::saving::Saving;
+use super::timers::Timers;
 use super::watches::Watches;
 use hashbrown::HashTable;
 use quorate_core::base::bounds::Bounds;
@@ -97,6 +98,8 @@ pub(super) struct Table {
     watches: Watches,
     /// Invariant: lists exactly the records with reserved keys.
     hidden: Hidden,
+    /// Invariant: lists exactly the records that have a timer.
+    timers: Timers,
 }
 
 impl Table {
@@ -118,6 +121,7 @@ impl Table {
             used: Bits::new(1 << bits),
             watches: Watches::default(),
             hidden: Hidden::default(),
+            timers: Timers::default(),
         }
     }
 
@@ -170,6 +174,9 @@ impl Table {
     pub fn hidden(&self) -> &Hidden {
         &self.hidden
     }
+    pub fn timers(&self) -> &Timers {
+        &self.timers
+    }
     pub fn watches(&self) -> &Watches {
         &self.watches
     }
@@ -209,7 +216,9 @@ impl Table {
         let record = bucket.find_mut(spread(place.mark), |r| r.is(place.mark, key))?;
         let (before, deadline) = (lengths(record), record.deadline);
         self.hidden.remove(record);
+        self.timers.remove(record);
         let result = change(record);
+        self.timers.add(record);
         self.hidden.add(record);
         self.watches.changed(place);
         let after = lengths(record);
@@ -229,6 +238,7 @@ impl Table {
         let lengths = lengths(&record);
         self.watches.changed(place);
         self.hidden.add(&record);
+        self.timers.add(&record);
         self.len += 1;
         self.memory += lengths.1;
         self.extents.key(record.key().len());
@@ -293,6 +303,7 @@ impl Table {
         self.extents.clear();
         self.watches.flushed();
         self.hidden = Hidden::default();
+        self.timers = Timers::default();
         (self.len, self.memory) = (0, 0);
     }
     fn clear_each(&mut self) {
@@ -408,6 +419,9 @@ impl Table {
         let mut hidden = Hidden::default();
         records().for_each(|(_, record)| hidden.add(record));
         assert_eq!(self.hidden, hidden);
+        let mut timers = Timers::default();
+        records().for_each(|(_, record)| timers.add(record));
+        assert_eq!(self.timers, timers);
         let mut expected: Vec<_> = records()
             .filter(|(_, r)| r.deadline != Stamp::ZERO)
             .map(|(at, r)| (r.deadline, Place { bucket: at as u32, mark: r.mark() }))
@@ -449,6 +463,7 @@ impl Table {
         }
         let lengths = lengths(&record);
         self.hidden.remove(&record);
+        self.timers.remove(&record);
         self.len -= 1;
         self.memory -= lengths.1;
         self.extents.change(place.bucket, lengths, (0, 0), bucket);

@@ -92,7 +92,7 @@ fn adds_slow_float(state: &State, command: &Command<'_>) -> bool {
         Some(View::Hash(fields)) => {
             args.clone().next().and_then(|name| fields.get(state.table.field_mark(name), name))
         }
-        None => None,
+        Some(View::Object(..)) | None => None,
     };
     stored.is_some_and(is_slow) || args.last().is_some_and(is_slow)
 }

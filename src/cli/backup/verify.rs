@@ -53,7 +53,7 @@ pub(super) fn verify(path: &Path, output: Output) -> Result<Contents, Failure> {
 }
 
 fn keys(summary: &Summary) -> u64 {
-    summary.strings + summary.hashes - summary.hidden
+    summary.records() - summary.hidden
 }
 
 impl Contents {

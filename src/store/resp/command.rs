@@ -189,6 +189,8 @@ pub enum Group {
     Cluster,
     /// Transaction commands.
     Transactions,
+    /// Commands on models and their version histories.
+    Model,
 }
 
 impl Group {
@@ -202,6 +204,7 @@ impl Group {
             Group::Server => "server",
             Group::Cluster => "cluster",
             Group::Transactions => "transactions",
+            Group::Model => "module",
         }
     }
 }

@@ -19,7 +19,7 @@ pub fn is_unsupported(name: &[u8]) -> bool {
 }
 
 /// A name as two words that differ for different names of the same length. All letters are made capital by clearing a bit; that maps
-/// other bytes too, but never to a letter, and the table's names are letters only.
+/// other bytes too, but never to a letter, and `find` checks the dot, the only other byte in the table's names.
 #[inline]
 const fn words(name: &[u8]) -> (u64, u64) {
     const CAPITALS: u64 = 0xDFDF_DFDF_DFDF_DFDF;
@@ -50,6 +50,8 @@ const fn place((first, last): (u64, u64), len: usize) -> usize {
 struct Place {
     words: (u64, u64),
     len: u8,
+    /// The position of the name's dot, or 0.
+    dot: u8,
     /// Into `COMMANDS`, plus one; 0 for an empty place.
     command: u8,
 }
@@ -57,7 +59,7 @@ struct Place {
 /// An open table with linear probing, made by the compiler. A fifth full.
 static INDEX: [Place; PLACES] = {
     assert!(COMMANDS.len() < u8::MAX as usize && PLACES == 1 << (64 - 55));
-    let mut index = [Place { words: (0, 0), len: 0, command: 0 }; PLACES];
+    let mut index = [Place { words: (0, 0), len: 0, dot: 0, command: 0 }; PLACES];
     let mut i = 0;
     while i < COMMANDS.len() {
         let name = COMMANDS[i].name.as_bytes();
@@ -67,7 +69,11 @@ static INDEX: [Place; PLACES] = {
         while index[at].command != 0 {
             at = (at + 1) % PLACES;
         }
-        index[at] = Place { words, len: name.len() as u8, command: i as u8 + 1 };
+        let mut dot = name.len() - 1;
+        while 0 < dot && name[dot] != b'.' {
+            dot -= 1;
+        }
+        index[at] = Place { words, len: name.len() as u8, dot: dot as u8, command: i as u8 + 1 };
         i += 1;
     }
     index
@@ -87,7 +93,8 @@ pub fn find(name: &[u8]) -> Option<&'static Command> {
             return None;
         }
         if found.words == words && found.len as usize == name.len() {
-            return Some(&COMMANDS[found.command as usize - 1]);
+            let has_dot = found.dot == 0 || name[usize::from(found.dot)] == b'.';
+            return has_dot.then(|| &COMMANDS[found.command as usize - 1]);
         }
         at = (at + 1) % PLACES;
     }
@@ -121,9 +128,13 @@ mod tests {
     #[test]
     fn names_are_letters_and_are_found_in_either_case() {
         for command in COMMANDS {
-            assert!(command.name.bytes().all(|b| b.is_ascii_lowercase()));
-            let mixed: Vec<u8> =
-                command.name.bytes().enumerate().map(|(i, b)| if i % 2 == 0 { b - 32 } else { b }).collect();
+            assert!(command.name.replacen('.', "", 1).bytes().all(|b| b.is_ascii_lowercase()));
+            let mixed: Vec<u8> = command
+                .name
+                .bytes()
+                .enumerate()
+                .map(|(i, b)| if i % 2 == 0 { b.to_ascii_uppercase() } else { b })
+                .collect();
             for name in [command.name.as_bytes(), command.name.to_ascii_uppercase().as_bytes(), &mixed] {
                 assert_eq!(find(name).map(|c| c.name), Some(command.name));
             }
