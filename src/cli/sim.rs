@@ -55,7 +55,7 @@ pub struct SimArgs {
     /// group 1
     #[arg(long, conflicts_with = "twins")]
     groups: bool,
-    /// Add, promote and remove voters, learners and witnesses of a Raft group under faults
+    /// Add, promote and remove the members of a Raft or Paxos group under faults
     #[arg(long, conflicts_with = "twins")]
     members: bool,
     /// Number of seeds to run in parallel [default: one per core]
@@ -122,8 +122,10 @@ pub fn run(args: &SimArgs, output: Output) -> Result<(), Failure> {
         let why = "--twins needs --protocol pbft and --level 1, and cannot be combined with --trace";
         return Err(Failure::new(Exit::Usage, why));
     }
-    if args.members && (args.protocol != ProtocolName::Raft || (args.groups && args.level != Level::One)) {
-        let why = "--members needs --protocol raft, and with --groups also --level 1; PBFT runs change members without it";
+    if args.members
+        && (!args.protocol.capabilities().has_learners() || (args.groups && args.level != Level::One))
+    {
+        let why = "--members needs --protocol raft, paxos or multi-paxos, and with --groups also --level 1; the other protocols change members without it";
         return Err(Failure::new(Exit::Usage, why));
     }
     happens(args)?;

@@ -182,9 +182,22 @@ impl Reached {
             .chain(Reached::of_groups(options))
             .copied()
     }
-    /// What only a sweep with changes of Raft members can reach.
+    /// Whether a protocol can reach this.
+    fn occurs_in(self, protocol: ProtocolName) -> bool {
+        let capabilities = protocol.capabilities();
+        match self {
+            _ if OF_RAFT.contains(&self) => protocol == ProtocolName::Raft,
+            _ if OF_BYZANTINE.contains(&self) => capabilities.is_byzantine(),
+            Reached::Elected | Reached::Deposed => !capabilities.is_leaderless(),
+            _ => true,
+        }
+    }
+    /// What only a sweep with `Options::members` can reach.
     pub fn of_members(options: &Options) -> &'static [Reached] {
-        let all = &Reached::ALL[Reached::JointCommitted as usize..=Reached::WitnessLed as usize];
+        let all = match options.protocol.capabilities().has_witnesses() {
+            true => &Reached::ALL[Reached::JointCommitted as usize..=Reached::WitnessLed as usize],
+            false => &[Reached::ChangeRefused],
+        };
         if options.members && options.level == Level::One { all } else { &[] }
     }
     fn of_groups(options: &Options) -> &'static [Reached] {
@@ -253,8 +266,8 @@ const OF_LEVEL_TWO: &[Reached] = {
 };
 /// What only Raft can meet with.
 const OF_RAFT: &[Reached] = &[Reached::Transferred, Reached::Cut, Reached::OlderTerm, Reached::Conflict];
-/// What only PBFT can meet with.
-const OF_PBFT: &[Reached] = &[
+/// What only a Byzantine-tolerant protocol can meet with.
+const OF_BYZANTINE: &[Reached] = &[
     Reached::Lied,
     Reached::Accused,
     Reached::Convicted,
@@ -297,11 +310,7 @@ impl Coverage {
     }
     /// What has never happened, and should in a sweep of this level and protocol.
     pub fn missing(&self, level: Level, protocol: ProtocolName) -> Vec<Reached> {
-        let of_another = match protocol {
-            ProtocolName::Raft => OF_PBFT,
-            ProtocolName::Pbft => OF_RAFT,
-        };
-        let is_missing = |what: &Reached| self.count(*what) == 0 && !of_another.contains(what);
+        let is_missing = |what: &Reached| self.count(*what) == 0 && what.occurs_in(protocol);
         Reached::of(level).iter().copied().filter(is_missing).collect()
     }
     /// Like `missing`, for a sweep that may have several groups. Those never change their members.
@@ -327,7 +336,7 @@ mod tests {
         assert_eq!(all.count(Reached::Torn), 2);
         for level in [Level::One, Level::Two] {
             let missing = all.missing(level, ProtocolName::Raft);
-            let of_raft = Reached::of(level).iter().filter(|what| !OF_PBFT.contains(what)).count();
+            let of_raft = Reached::of(level).iter().filter(|what| !OF_BYZANTINE.contains(what)).count();
             assert_eq!(missing.len(), of_raft - 1);
             assert!(!missing.contains(&Reached::Torn));
         }

@@ -3,9 +3,9 @@
 use super::ranges;
 use bytes::Bytes;
 use quorate_core::base::{Body, Digest, NodeId, Slot, Term, Ticket, View};
-use quorate_core::protocol::Fetched;
 use quorate_core::protocol::raft::Mark;
-use quorate_core::wire::hop::SnapshotId;
+use quorate_core::protocol::{Fetched, registry};
+use quorate_core::wire::hop::{RecordKind, SnapshotId};
 use quorate_core::wire::pbft::{Note, Vote, digest};
 use quorate_core::wire::{Entry, Record};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -27,9 +27,21 @@ pub struct Snapshot {
 }
 
 /// A value can be read back, the newest of each slot.
-fn see_note(seen: &mut BTreeMap<Slot, Entry>, note: &Note) {
-    if let Note::PrePrepared { entry, .. } | Note::Learned { entry } = note {
+fn see_value(seen: &mut BTreeMap<Slot, Entry>, record: &Record) {
+    if let Some(entry) = registry::logged_entry(record) {
         seen.insert(entry.slot, entry.clone());
+    }
+}
+
+/// All that the real log knows of a record. The common records avoid the cost of their encoding.
+fn kind_and_place(record: &Record) -> (RecordKind, Slot) {
+    match record {
+        Record::Entry { entry, .. } => (RecordKind::Entry, entry.slot),
+        Record::Pbft { note, .. } if !matches!(note, Note::View { .. }) => (RecordKind::Note, note.place()),
+        _ => {
+            let stored = record.clone().store(Ticket::ZERO);
+            (stored.kind, stored.place)
+        }
     }
 }
 
@@ -84,7 +96,6 @@ impl Disk {
             match record {
                 Record::Catalog { .. } | Record::Drop { .. } => unreachable!("it belongs to the shard"),
                 Record::Vote { .. } => (),
-                Record::Pbft { note, .. } => see_note(&mut self.seen, note),
                 Record::Entry { entry, .. } => {
                     self.seen.split_off(&entry.slot);
                     self.seen.insert(entry.slot, entry.clone());
@@ -92,6 +103,7 @@ impl Disk {
                 Record::Floor { slot, reset, .. } | Record::Marker { slot, reset, .. } => {
                     raise(&mut self.seen, *slot, *reset)
                 }
+                _ => see_value(&mut self.seen, record),
             }
         }
         self.writes.push_back(Write { last, records, is_done: false });
@@ -141,15 +153,10 @@ impl Disk {
         records.into_iter().for_each(|record| self.keep(record));
         let mut seen = BTreeMap::new();
         for record in &self.stored {
-            if let Record::Entry { entry, .. } = record
-                && self.held.get(&entry.slot) == Some(&entry.term)
-            {
-                seen.insert(entry.slot, entry.clone());
-            }
             match record {
-                Record::Pbft { note, .. } => see_note(&mut seen, note),
-                Record::Floor { slot, reset: false, .. } => seen = seen.split_off(&slot.next()),
-                _ => (),
+                Record::Entry { entry, .. } if self.held.get(&entry.slot) != Some(&entry.term) => (),
+                Record::Floor { slot, reset, .. } => raise(&mut seen, *slot, *reset),
+                _ => see_value(&mut seen, record),
             }
         }
         self.seen = seen;
@@ -163,25 +170,18 @@ impl Disk {
     /// Drops what the newest floor and vote have made superfluous.
     pub fn compact(&mut self) {
         let floor = self.stored.iter().rposition(|r| floor_of(r).is_some());
-        let vote = self.stored.iter().rposition(|r| matches!(r, Record::Vote { .. }));
-        let is_view = |r: &Record| matches!(r, Record::Pbft { note: Note::View { .. }, .. });
-        let view = self.stored.iter().rposition(is_view);
         let Some((floor, (slot, _))) = floor.and_then(|at| Some((at, floor_of(&self.stored[at])?))) else {
             return;
         };
         let reset = self.stored.iter().rposition(|r| floor_of(r).is_some_and(|(_, reset)| reset));
-        let mut at = 0;
-        self.stored.retain(|record| {
-            at += 1;
-            match record {
-                Record::Catalog { .. } | Record::Drop { .. } => unreachable!("it belongs to the shard"),
-                Record::Vote { .. } => Some(at - 1) == vote,
-                Record::Pbft { note: Note::View { .. }, .. } => Some(at - 1) == view,
-                Record::Pbft { note, .. } => slot < note.place(),
-                Record::Floor { .. } | Record::Marker { .. } => at - 1 == floor,
-                Record::Entry { entry, .. } => slot < entry.slot && reset.is_none_or(|reset| reset < at - 1),
-            }
+        let placed: Vec<_> = self.stored.iter().map(kind_and_place).collect();
+        let vote = placed.iter().rposition(|(kind, _)| matches!(kind, RecordKind::Vote | RecordKind::View));
+        let mut is_live = placed.iter().enumerate().map(|(at, (kind, place))| match kind {
+            RecordKind::Vote | RecordKind::View => Some(at) == vote,
+            RecordKind::Floor | RecordKind::Reset => at == floor,
+            _ => slot < *place && reset.is_none_or(|reset| reset < at),
         });
+        self.stored.retain(|_| is_live.next().expect("one for each record"));
     }
 
     /// Whether a restart would have the entry `(slot, term)`, in the log or in a snapshot, or a marker for it.
@@ -324,6 +324,11 @@ impl Disk {
             Record::Marker { slot, reset, .. } => {
                 self.marker = *slot;
                 raise(&mut self.held, *slot, *reset);
+            }
+            _ => {
+                if let Some(entry) = registry::logged_entry(&record) {
+                    self.values.entry(entry.slot).or_default().push(entry.body.digest());
+                }
             }
         }
         self.stored.push(record);

@@ -6,15 +6,17 @@ use super::replica::Replica;
 use quorate_core::base::{Digest, GROUP_ONE, Instant, NodeId, NodeSet, Slot};
 use quorate_core::crypto::sign::modelled_key;
 use quorate_core::crypto::{ClusterId, Keyring, PublicKey, VerifyingKey};
-use quorate_core::protocol::Engine;
+use quorate_core::protocol::bft::Quorum;
 use quorate_core::protocol::pbft::{self, Pbft};
 use quorate_core::protocol::raft::{Options, Raft};
+use quorate_core::protocol::{Engine, FaultModel, registry};
 use quorate_core::wire::Batch;
 use quorate_core::wire::members::{Amendment, Member, Membership, OPERATOR};
 use quorate_core::wire::pbft::{Vote, signed_batch};
 use quorate_node::replica::{Shard, reads, route, seat, shard};
 use quorate_runtime::config::NativeClient;
 use std::ops::{Deref, DerefMut};
+use std::time::Duration;
 
 /// What all nodes of a simulated cluster have in common.
 #[derive(Clone, Debug)]
@@ -23,9 +25,9 @@ pub struct Common {
     pub nodes: usize,
     /// The consensus protocol of the group.
     pub protocol: ProtocolName,
-    /// Of the core, where it is Raft.
+    /// The limits of a crash-tolerant core.
     pub raft: Options,
-    /// Of the core, where it is PBFT.
+    /// The limits of a Byzantine-tolerant core.
     pub pbft: pbft::Options,
     /// The shard's options for routing batches.
     pub route: route::Options,
@@ -38,9 +40,65 @@ pub struct Common {
 impl Common {
     /// How many messages a peer sends before it waits for an answer.
     pub(crate) fn window(&self) -> usize {
-        match self.protocol {
-            ProtocolName::Raft => self.raft.window_appends_max,
-            ProtocolName::Pbft => self.pbft.window as usize,
+        match self.protocol.capabilities().fault_model {
+            FaultModel::Crash => self.raft.window_appends_max,
+            FaultModel::Byzantine => self.pbft.window as usize,
+        }
+    }
+
+    /// The quorum sizes of the initial members, if the group is Byzantine-tolerant.
+    pub(crate) fn quorum(&self) -> Quorum {
+        let faulty = self.pbft.faulty_max.unwrap_or(Quorum::most(self.nodes).f());
+        Quorum::new(self.nodes, faulty).expect("the group tolerates so many faults")
+    }
+
+    /// The settings from which the registry builds a core.
+    pub(crate) fn settings(&self, leader_offset: Option<usize>) -> registry::Settings {
+        let pbft = &self.pbft;
+        let sizes = pbft::Sizes {
+            window: pbft.window,
+            checkpoint_every: pbft.checkpoint_every,
+            snapshot_every: pbft.snapshot_every,
+            snapshot_bytes: pbft.snapshot_bytes,
+            proposals_max: pbft.proposals_max,
+            message_bytes_max: pbft.message_bytes_max,
+            origin_batches_max: pbft.origin_batches_max,
+            cache_entries_max: pbft.cache_entries_max,
+        };
+        let is_byzantine = self.protocol.capabilities().is_byzantine();
+        registry::Settings {
+            quorum: self.quorum(),
+            is_durable: true,
+            memory_mib_max: pbft.memory_mib_max,
+            clock_skew_max: Duration::from_millis(pbft.clock_skew_max_ms),
+            snapshot_chunk_bytes: if is_byzantine { pbft.piece_bytes_max } else { self.raft.piece_bytes_max },
+            verify: false,
+            fast_reads: false,
+            client_macs: pbft.client_tags,
+            leader_offset,
+            raft: self.raft.clone(),
+            pbft: pbft::Settings {
+                sign_pre_prepares: pbft.sign_pre_prepares,
+                collect_from: pbft.collect_from,
+                fast_path: pbft.fast_path,
+                request_timeout: pbft.request_timeout,
+                new_view_bytes_max: pbft.new_view_bytes_max,
+                sizes: Some(sizes),
+            },
+        }
+    }
+
+    /// The membership of epoch 0 of a group with these members.
+    pub(crate) fn genesis(&self, nodes: NodeSet) -> Membership {
+        if !self.protocol.capabilities().is_byzantine() {
+            return Membership { members: nodes.iter().map(Member::bare).collect(), ..Membership::default() };
+        }
+        Membership {
+            faulty: self.quorum().f() as u8,
+            operator: modelled_key(OPERATOR, 0),
+            members: nodes.iter().map(|id| member(id, 0)).collect(),
+            clients: vec![client(0)],
+            ..Membership::default()
         }
     }
 }
@@ -135,15 +193,12 @@ impl Host {
     pub fn raft(&self) -> &Raft {
         match self.engine() {
             Engine::Raft(raft) => raft,
-            Engine::Pbft(_) => panic!("the caller knows that it is Raft"),
+            _ => panic!("the caller knows that it is Raft"),
         }
     }
     /// The protocol core, where it is PBFT.
     pub fn pbft(&self) -> Option<&Pbft> {
-        match self.engine() {
-            Engine::Raft(_) => None,
-            Engine::Pbft(pbft) => Some(pbft),
-        }
+        if let Engine::Pbft(pbft) = self.engine() { Some(pbft) } else { None }
     }
     /// Where it stands, for people.
     pub fn describe(&self) -> String {

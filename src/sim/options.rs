@@ -1,6 +1,7 @@
 //! What a run is asked to be, beside its seed: how long, of what, with which faults. Whatever is not said, the seed decides.
 
 use quorate_core::base::canary::Canary;
+use quorate_core::protocol::{Capabilities, ProtocolKind};
 use std::fmt;
 
 /// Makes the enum and its names from one list.
@@ -68,9 +69,9 @@ faults! {
     Pause = "pause";
     /// A node is told to go down in order.
     Drain = "drain";
-    /// As many nodes lie as the protocol endures. PBFT only.
+    /// As many nodes lie as the protocol endures. Byzantine protocols only.
     Liars = "liars";
-    /// The operator changes members and keys. PBFT at level 1 only, and Raft only with `Options::members`.
+    /// The operator changes members and keys. Byzantine protocols at level 1 only, and the others only with `Options::members`.
     Reconfigure = "reconfigure";
     /// A client vouches for its batches by tags that hold for some nodes only. PBFT at level 1 only.
     BigMac = "big-mac";
@@ -176,6 +177,12 @@ pub enum ProtocolName {
     Raft,
     /// Byzantine faults, up to f of 3f+1 replicas.
     Pbft,
+    /// Crash faults, no leader.
+    Paxos,
+    /// Crash faults, a stable leader.
+    MultiPaxos,
+    /// Byzantine faults, no leader and no timeouts.
+    Honeybadger,
 }
 
 /// How much of a node is real.
@@ -207,7 +214,7 @@ pub struct Options {
     pub twins: bool,
     /// The nodes host several groups of mixed protocols on several shards, and `protocol` is that of group 1.
     pub groups: bool,
-    /// Group 1, which is Raft, changes its members. It has spare nodes besides `nodes`: three at level 1, and up to four at level 2.
+    /// Group 1, which is crash-tolerant, changes its members. It has spare nodes besides `nodes`: three at level 1, and up to four at level 2.
     pub members: bool,
     /// A bug that is put in on purpose. Only builds with the feature `canaries` can.
     pub canary: Option<Canary>,
@@ -219,7 +226,22 @@ impl ProtocolName {
         match self {
             ProtocolName::Raft => "raft",
             ProtocolName::Pbft => "pbft",
+            ProtocolName::Paxos => "paxos",
+            ProtocolName::MultiPaxos => "multi-paxos",
+            ProtocolName::Honeybadger => "honeybadger",
         }
+    }
+    /// Its entry in the registry.
+    pub fn kind(self) -> ProtocolKind {
+        ProtocolKind::named(self.name()).expect("every simulated protocol is registered")
+    }
+    /// What the protocol declares about itself.
+    pub fn capabilities(self) -> Capabilities {
+        self.kind().capabilities()
+    }
+    /// Whether this is one of the two protocols that every run with several groups mixes.
+    pub(crate) fn is_always_mixed(self) -> bool {
+        matches!(self, ProtocolName::Raft | ProtocolName::Pbft)
     }
 }
 

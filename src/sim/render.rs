@@ -47,6 +47,7 @@ pub fn brief(message: &Message) -> String {
         Message::Forward(Forward::Replied(reply)) => {
             format!("Replied boot {} {} with {:?}", reply.boot, reply.sequence, reply.digest)
         }
+        _ => format!("{message:?}"),
     }
 }
 
@@ -213,6 +214,7 @@ pub fn record_text(record: &Record) -> String {
         Record::Entry { entry, .. } => format!("{}={}", entry.slot, entry_text(entry)),
         Record::Marker { slot, reset, .. } => format!("marker {slot}{}", if *reset { " reset" } else { "" }),
         Record::Floor { slot, reset, .. } => format!("floor {slot}{}", if *reset { " reset" } else { "" }),
+        _ => format!("{record:?}"),
     }
 }
 

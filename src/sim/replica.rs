@@ -7,10 +7,11 @@ use super::options::ProtocolName;
 use super::ranges::{self, Brought, Gathered};
 use bytes::Bytes;
 use quorate_core::base::{GroupId, Instant, NodeId, NodeSet, Origin, Slot};
-use quorate_core::crypto::Keyring;
-use quorate_core::protocol::Engine;
+use quorate_core::crypto::{ClusterId, Keyring};
+use quorate_core::protocol::bft::EpochCertificate;
 use quorate_core::protocol::pbft::{self, Pbft};
-use quorate_core::protocol::raft::{Base, Raft, Replay, Setup};
+use quorate_core::protocol::registry::Recovery;
+use quorate_core::protocol::{Engine, Hole, Lead, Startup};
 use quorate_core::wire::hop::{Certified, Decided, SnapshotId};
 use quorate_core::wire::members::{Membership, OPERATOR};
 use quorate_core::wire::pbft::Vote;
@@ -82,42 +83,54 @@ impl Replica {
         assert!(!self.is_up);
         self.is_up = true;
         self.machine = self.disk.snapshot().map_or_else(Machine::default, |s| Machine::load(&s.bytes));
-        match common.protocol {
-            ProtocolName::Raft => {
-                let setup =
-                    Setup { me: self.id(), members: self.members, options: common.raft.clone(), seed };
-                let mut replay = Replay::new(&setup.options);
-                let replayed = self.disk.records().into_iter().try_for_each(|record| replay.record(record));
-                let anchor = self.joined.as_ref().map(|(_, membership)| membership.clone());
-                let base = Base {
-                    anchor,
-                    generation: self.generation,
-                    snapshot: self.machine.members.clone(),
-                    ..Base::default()
-                };
-                let raft =
-                    replayed.and_then(|()| Raft::recover_from(setup, now, self.disk.mark(), replay, base));
-                let raft = raft.expect("a simulated disk loses nothing that was acknowledged");
-                Engine::Raft(Box::new(raft.with_leader_offset(self.leader_offset, now)))
-            }
-            ProtocolName::Pbft => {
-                let setup = self.pbft_setup(common);
-                let mut replay = pbft::Replay::new(&setup.options).with_leader_offset(self.leader_offset);
-                let replayed = self.disk.records().into_iter().try_for_each(|record| replay.record(record));
-                let mark = self.disk.mark();
-                let pbft = replayed.and_then(|()| Pbft::recover(setup, now, (mark.slot, mark.stamp), replay));
-                let mut pbft = pbft.expect("a simulated disk loses nothing that was acknowledged");
-                self.disk.proofs.iter().for_each(|proof| pbft.recall(proof));
-                let settled = self.machine.head().settled;
-                settled.into_iter().for_each(|(origin, last)| pbft.recall_settled(origin, last));
-                Engine::Pbft(Box::new(pbft))
-            }
-        }
+        // The simulator shrinks limits of PBFT that the registry's settings do not reach.
+        let core = match common.protocol {
+            ProtocolName::Pbft => self.recover_pbft(common, now),
+            _ => self.recover_registered(common, now, seed),
+        };
+        let mut engine = core.expect("a simulated disk loses nothing that was acknowledged");
+        self.disk.proofs.iter().for_each(|proof| engine.restore_evidence(proof));
+        engine
+    }
+
+    fn recover_registered(&self, common: &Common, now: Instant, seed: u64) -> Result<Engine, Hole> {
+        let mut recovery = Recovery::new(common.protocol.kind(), common.settings(self.leader_offset));
+        self.disk.records().into_iter().try_for_each(|record| recovery.record(record))?;
+        let (vote, membership) =
+            self.joined.clone().unwrap_or_else(|| (Vote::default(), common.genesis(self.members)));
+        recovery.finish(Startup {
+            cluster: ClusterId::default(),
+            group: self.group,
+            me: self.id(),
+            generation: self.generation,
+            members: self.members,
+            boot: self.boot,
+            now,
+            snapshot: self.machine.id(self.group),
+            snapshot_members: self.machine.members.clone(),
+            snapshot_sessions: self.machine.head().settled,
+            certificates: vec![EpochCertificate { vote, membership, signatures: Vec::new() }],
+            keys: self.keys(),
+            seed: &mut || seed,
+        })
+    }
+
+    fn recover_pbft(&self, common: &Common, now: Instant) -> Result<Engine, Hole> {
+        let setup = self.pbft_setup(common);
+        let mut replay = pbft::Replay::new(&setup.options).with_leader_offset(self.leader_offset);
+        self.disk.records().into_iter().try_for_each(|record| replay.record(record))?;
+        let mark = self.disk.mark();
+        let mut pbft = Pbft::recover(setup, now, (mark.slot, mark.stamp), replay)?;
+        self.machine.head().settled.into_iter().for_each(|(origin, last)| pbft.recall_settled(origin, last));
+        Ok(Engine::Pbft(Box::new(pbft)))
+    }
+
+    fn keys(&self) -> Keyring {
+        Keyring::modelled(self.id(), self.members).with_modelled(OPERATOR).with_modelled(CLIENT)
     }
 
     fn pbft_setup(&self, common: &Common) -> pbft::Setup {
-        let keys = Keyring::modelled(self.id(), self.members).with_modelled(OPERATOR).with_modelled(CLIENT);
-        let (group, members) = (self.group, self.members);
+        let (group, members, keys) = (self.group, self.members, self.keys());
         let mut setup = pbft::Setup { group, members, keys, ..pbft_setup(self.id(), self.boot, common) };
         if let Some((base, membership)) = &self.joined {
             setup.anchor = pbft::Anchor { epoch: membership.epoch, base: *base };
@@ -160,6 +173,12 @@ impl Replica {
                 pbft.stable().slot,
                 pbft.held(),
                 pbft.followers()
+            ),
+            _ => format!(
+                "node {id} applied {applied} {:?} epoch {:?} {:?}",
+                engine.standing(),
+                engine.epoch(),
+                engine.followers()
             ),
         }
     }

@@ -69,7 +69,7 @@ pub struct Swarm {
     pub amend: u64,
     /// That happens in this run.
     pub amends: bool,
-    /// The same for a Raft group.
+    /// The same for a crash-tolerant group.
     pub changes_members: bool,
     /// A client says something that only some nodes can believe.
     pub big_mac: u64,
@@ -111,15 +111,17 @@ impl Swarm {
             drift_per_mille: often(&[0, 0, 50]),
             amend: 0,
             amends: false,
-            changes_members: options.members && options.protocol == ProtocolName::Raft,
+            changes_members: options.members && options.protocol.capabilities().has_learners(),
             big_mac: 0,
             common: Swarm::common(nodes, prng, options),
         };
-        if options.protocol == ProtocolName::Pbft {
+        if options.protocol.capabilities().is_byzantine() {
             // Aside, so that the rest stays as it was.
             let mut aside = prng.clone();
             swarm.amend = self::often(&mut aside, &[0, 0, 60, 200]);
-            swarm.big_mac = self::often(&mut aside, &[0, 0, 300, 2_000]);
+            if options.protocol == ProtocolName::Pbft {
+                swarm.big_mac = self::often(&mut aside, &[0, 0, 300, 2_000]);
+            }
         }
         if swarm.changes_members {
             let mut aside = prng.clone();
@@ -174,7 +176,7 @@ impl Swarm {
             reads,
             guards,
         };
-        if options.protocol == ProtocolName::Pbft {
+        if options.protocol.capabilities().is_byzantine() {
             Swarm::of_pbft(&mut common, prng, options);
         }
         common

@@ -2,18 +2,18 @@
 //! dropped group keeps none. Level 2 checks that the real log frees the rest.
 
 use crate::host::Common;
-use crate::options::ProtocolName;
 use crate::replica::Replica;
 use crate::violation::hold;
 use quorate_core::base::{GroupId, NodeId};
+use quorate_core::protocol::StateTransfer;
 
 const PROPERTY: &str = "bounded-wal";
 
 /// The most slots above the floor, for a group whose store takes a snapshot every so many slots unless the core decides.
 pub fn slots_max(common: &Common, snapshot_every: u64) -> usize {
-    let slots = match common.protocol {
-        ProtocolName::Raft => snapshot_every + common.raft.trailing_entries,
-        ProtocolName::Pbft => common.pbft.snapshot_every + common.pbft.window,
+    let slots = match common.protocol.capabilities().state_transfer {
+        StateTransfer::Trusted => snapshot_every + common.raft.trailing_entries,
+        StateTransfer::Certified => common.pbft.snapshot_every + common.pbft.window,
     };
     slots as usize
 }
@@ -40,6 +40,7 @@ pub fn dropped(node: NodeId, group: GroupId, has_records: bool) {
 mod tests {
     use super::*;
     use crate::check::testing::{entry, hosts};
+    use crate::options::ProtocolName;
     use crate::violation::violates;
     use quorate_core::base::{GROUP_ONE, Slot, Stamp, Term, Ticket};
     use quorate_core::wire::Record;

@@ -22,6 +22,7 @@ pub fn message(node: NodeId, sent: &Outgoing, protocol: ProtocolName, members: N
         Message::Raft(_) => protocol == ProtocolName::Raft,
         Message::Pbft(_) => protocol == ProtocolName::Pbft,
         Message::Forward(_) => true,
+        _ => !protocol.is_always_mixed(),
     };
     hold!(PROPERTY, is_own, "node {node} sends a message of another protocol in group {group}");
     let is_member = members.contains(*to) || *to == CLIENT;
@@ -31,9 +32,12 @@ pub fn message(node: NodeId, sent: &Outgoing, protocol: ProtocolName, members: N
 /// A record is logged for a group with this protocol.
 pub fn record(node: NodeId, record: &Record, protocol: ProtocolName) {
     let is_own = match record {
-        Record::Vote { .. } | Record::Entry { .. } | Record::Marker { .. } => protocol == ProtocolName::Raft,
+        Record::Vote { .. } | Record::Entry { .. } | Record::Marker { .. } => {
+            !protocol.capabilities().is_byzantine()
+        }
         Record::Pbft { .. } => protocol == ProtocolName::Pbft,
         Record::Floor { .. } | Record::Catalog { .. } | Record::Drop { .. } => true,
+        _ => !protocol.is_always_mixed(),
     };
     hold!(PROPERTY, is_own, "node {node} logs a record of another protocol: {record:?}");
 }

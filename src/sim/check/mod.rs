@@ -127,6 +127,7 @@ impl Checks {
                 self.raft.burst(host, core, effects, &mut self.coverage);
             }
             Engine::Pbft(core) => self.pbft.burst(hosts, host, core, effects, &mut self.coverage),
+            _ => (),
         }
         self.commits(hosts, &seat.engine, effects);
         let history = self.state_machine_safety.reference();
@@ -160,9 +161,8 @@ impl Checks {
                 self.exactly_once.committed(entry, verdict);
                 self.validity.committed(entry, self.corrupted);
                 self.reached(verdict);
-                match engine {
-                    Engine::Raft(core) => self.raft.committed(core, entry, &mut self.coverage),
-                    Engine::Pbft(_) => (),
+                if let Engine::Raft(core) = engine {
+                    self.raft.committed(core, entry, &mut self.coverage);
                 }
                 newest = Some(entry);
                 if matches!(engine, Engine::Raft(_)) && entry.origin.node == OPERATOR {
@@ -175,6 +175,7 @@ impl Checks {
             match engine {
                 Engine::Raft(_) => self.check_durable(hosts, entry),
                 Engine::Pbft(_) => self.pbft.is_held(hosts, entry),
+                _ => (),
             }
         }
     }

@@ -326,6 +326,7 @@ pub(super) mod tests {
             partitions: 1,
             classes,
             pbft: None,
+            protocol: crate::ProtocolName::Raft,
             operators: 1,
             pause_us: 100_000,
             relaxed: false,

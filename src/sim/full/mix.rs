@@ -1,11 +1,10 @@
 //! [`GroupMix`]: the groups and shards that a seed selects.
 
 use super::pbft::Pbft;
-use crate::options::{Faults, Options};
+use crate::options::{Faults, Options, ProtocolName};
 use quorate_core::base::{NodeId, NodeSet, Prng};
 use quorate_core::catalog::Definition;
 use quorate_core::catalog::change::BYZANTINE_MEMBERS_MIN;
-use quorate_core::protocol::ProtocolKind;
 
 /// The groups and shards of a run, and how its operators change them.
 #[derive(Clone, Debug)]
@@ -18,6 +17,8 @@ pub struct GroupMix {
     pub classes: Vec<Definition>,
     /// The settings of Byzantine-tolerant classes. Without them all classes are crash-tolerant.
     pub pbft: Option<Pbft>,
+    /// The protocol of group 1, which most classes with its fault model then use too.
+    pub protocol: ProtocolName,
     /// The operators, each of whom creates and drops one class after another.
     pub operators: usize,
     /// An operator waits up to this long between two changes.
@@ -40,6 +41,7 @@ impl GroupMix {
             partitions: often(&[1, 1, 1, 2]) as u32,
             classes: Vec::new(),
             pbft,
+            protocol: options.protocol,
             operators: often(&[0, 1, 1, 2]) as usize,
             pause_us: often(&[20_000, 200_000, 1_000_000]),
             relaxed: false,
@@ -63,9 +65,13 @@ impl GroupMix {
         while is_subset && count_min < members.len() && (members.len() == nodes || prng.chance(1, 2)) {
             members.remove(prng.below(members.len() as u64) as usize);
         }
+        let usual = if is_byzantine { ProtocolName::Pbft } else { ProtocolName::Raft };
+        let may_be_like_first =
+            self.protocol != usual && self.protocol.capabilities().is_byzantine() == is_byzantine;
+        let protocol = if may_be_like_first && prng.chance(2, 3) { self.protocol } else { usual };
         Definition {
             name: prefix.replace(':', "-"),
-            protocol: if is_byzantine { ProtocolKind::Pbft } else { ProtocolKind::Raft },
+            protocol: protocol.kind(),
             prefix: prefix.into(),
             nodes: is_subset.then(|| members.into_iter().collect::<NodeSet>()),
             partitions: [1, 1, 1, 2, 3][prng.below(5) as usize],

@@ -446,7 +446,7 @@ impl Node {
         self.kept.add(life.snapshot_counts());
         let Life { driver, peers, directory, .. } = life;
         // The file is written a moment after a change, so a crash may lose the newest.
-        if members::is_joint(directory.config()) && !seed.is_multiple_of(4) {
+        if members::has_learners(directory.config()) && !seed.is_multiple_of(4) {
             self.membership = Some(directory.roster().latest().membership.clone());
         }
         for (shard, peers) in peers.iter().enumerate() {

@@ -2,7 +2,7 @@
 //! that others run; between its replica and store and the rings to its peers stand the attacks ([`quorate_node::liar`]). All liars of a group
 //! are of one mind, with the keys of each, and know, as at level 1, what correct nodes tell each other.
 
-use crate::options::{Fault, Options};
+use crate::options::{Fault, Options, ProtocolName};
 use quorate_core::base::{NodeId, NodeSet, Number, Prng};
 use quorate_core::crypto::SecretKey;
 use quorate_core::protocol::bft::Quorum;
@@ -94,7 +94,7 @@ impl Pbft {
     /// Draws who lies, and how.
     fn corrupt(&mut self, prng: &mut Prng, nodes: usize, options: &Options) {
         let is_drawn = prng.chance(2, 3) && options.faults.has(Fault::Liars);
-        if !is_drawn || self.faulty == 0 {
+        if !is_drawn || self.faulty == 0 || options.protocol != ProtocolName::Pbft {
             return;
         }
         let count = if prng.chance(2, 3) { self.faulty } else { 1 + prng.below(self.faulty as u64) as usize };

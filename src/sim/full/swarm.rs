@@ -94,7 +94,9 @@ pub struct Swarm {
     pub rollback: u64,
     /// Devices of this many nodes acknowledge syncs and do not do them.
     pub lying_disks: usize,
-    /// Of a PBFT group; one of Raft otherwise.
+    /// The protocol of group 1.
+    pub(super) protocol: ProtocolName,
+    /// The settings of group 1, if it is Byzantine-tolerant.
     pub pbft: Option<Pbft>,
     /// The other groups and the shards, if there are any.
     pub groups: Option<GroupMix>,
@@ -138,7 +140,8 @@ impl Swarm {
     /// What a seed stands for, as far as the options allow.
     pub fn of(seed: u64, options: &Options) -> Swarm {
         let mut swarm = Swarm::draw(&mut Prng::from_seed(seed));
-        if options.protocol == ProtocolName::Pbft {
+        swarm.protocol = options.protocol;
+        if options.protocol.capabilities().is_byzantine() {
             swarm.become_pbft(&mut Prng::from_seed(seed.rotate_left(17) ^ 1), options);
         }
         if options.groups {
@@ -252,7 +255,12 @@ impl Swarm {
     }
     /// How many nodes make progress.
     pub fn quorum(&self) -> usize {
-        self.pbft.as_ref().map_or(self.nodes / 2 + 1, |pbft| pbft.quorum(self.nodes).exact())
+        match &self.pbft {
+            None => self.nodes / 2 + 1,
+            // An asynchronous protocol waits for all but f.
+            Some(pbft) if self.protocol.capabilities().is_asynchronous() => self.nodes - pbft.faulty,
+            Some(pbft) => pbft.quorum(self.nodes).exact(),
+        }
     }
     /// Nodes whose disks may rot. With those that lie they are so few that a quorum without damage is left.
     pub fn rotting(&self) -> Vec<usize> {
@@ -389,6 +397,7 @@ impl Swarm {
             replay: 0,
             rollback: 0,
             lying_disks: 0,
+            protocol: ProtocolName::Raft,
             pbft: None,
             groups: None,
             members: None,
@@ -448,6 +457,9 @@ impl Swarm {
             let (protocol, faulty) = (config.group.protocol, config.group.faulty);
             pbft.configure(&mut config.group);
             (config.group.protocol, config.group.faulty) = (protocol, faulty);
+        }
+        if !self.protocol.is_always_mixed() {
+            config.group.protocol = self.protocol.kind();
         }
         config
     }

@@ -83,6 +83,7 @@ impl World {
                 | Record::Floor { group, .. }
                 | Record::Marker { group, .. }
                 | Record::Pbft { group, .. } => *group,
+                _ => record.clone().store(ticket).group,
             };
             dropped::record(id_of(node), id, self.nodes[node].shards[shard].dropped.contains(&id));
             let group = self.owner(node, shard, id);

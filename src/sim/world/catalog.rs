@@ -99,6 +99,8 @@ impl World {
         let Some(Layout { prng, options, shards, catalog, .. }) = &mut self.layout else { return };
         let (id, nodes) = (GroupId(self.groups.len() as u32 + 1), self.nodes.len());
         let protocol = if prng.chance(1, 2) { ProtocolName::Raft } else { ProtocolName::Pbft };
+        let is_like_first = !options.protocol.is_always_mixed() && prng.chance(2, 3);
+        let protocol = if is_like_first { options.protocol } else { protocol };
         let size = nodes.min(often(prng, &[1, 2, 3, 3, 4, 4, 5, 7]) as usize);
         let mut members = NodeSet::default();
         while members.len() < size {

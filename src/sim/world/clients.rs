@@ -9,7 +9,7 @@ use crate::disk::Snapshot;
 use crate::host::Effect;
 use bytes::Bytes;
 use quorate_core::base::{Body, Digest, Instant, NodeId, Slot};
-use quorate_core::protocol::Lead;
+use quorate_core::protocol::{Lead, StateTransfer};
 use quorate_core::wire::hop::{Answer, Demand, Digested, Failure};
 use std::collections::BTreeMap;
 
@@ -153,7 +153,10 @@ impl World {
         let (group, applied) = (replica.group, replica.machine.applied);
         self.shard_mut(place).applied(now, group, applied, 0, None);
         self.digested(place, digests);
-        if self.engine(place).is_some_and(|engine| !engine.is_watched()) {
+        if self
+            .engine(place)
+            .is_some_and(|engine| engine.capabilities().state_transfer == StateTransfer::Trusted)
+        {
             self.snapshot(place);
         }
     }

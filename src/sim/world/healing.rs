@@ -10,7 +10,7 @@ use super::World;
 use super::group::Place;
 use crate::check::progress::{self, Right};
 use crate::coverage::Reached;
-use quorate_core::protocol::Engine;
+use quorate_core::protocol::{Engine, Lead};
 use std::time::Duration;
 
 /// A node that applies nothing more for so long, and has not what is awaited, is stuck.
@@ -69,8 +69,13 @@ impl World {
         let mut engines =
             self.places(group, self.correct_members(group)).filter_map(|place| self.engine(place));
         match engines.next().expect("every member hosts the group") {
-            Engine::Raft(_) => self.groups[group].members.len() / 2 + 1,
             Engine::Pbft(pbft) => pbft.quorum().strong(),
+            // An asynchronous protocol waits for all but f.
+            engine if engine.capabilities().is_asynchronous() => {
+                let now = self.membership(group);
+                now.members.len() - usize::from(now.faulty)
+            }
+            _ => self.groups[group].members.len() / 2 + 1,
         }
     }
 

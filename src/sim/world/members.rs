@@ -1,17 +1,17 @@
-//! The operator of a simulated PBFT group: members come, go and are given other keys, one amendment at a time.
+//! The operator of a simulated Byzantine-tolerant group: members come, go and are given other keys, one amendment at a time.
 
 use super::World;
-use super::group::{FIRST, Place, Store};
-use super::node::{Node, index_of};
+use super::group::{FIRST, Group, Place, Store};
+use super::node::{Node, id_of, index_of};
 use crate::coverage::Reached;
 use crate::host;
 use crate::replica::Replica;
 use quorate_core::base::{GROUP_ONE, NodeId};
 use quorate_core::crypto::sign::modelled_key;
-use quorate_core::protocol::Engine;
-use quorate_core::protocol::pbft::Pbft;
+use quorate_core::protocol::bft::Vote;
+use quorate_core::protocol::{Engine, Lead};
 use quorate_core::wire::Batch;
-use quorate_core::wire::members::{Member, Membership, OPERATOR};
+use quorate_core::wire::members::{Membership, OPERATOR};
 
 /// Nodes that may come to a group beside those that it began with.
 pub(super) const NEWCOMERS_MAX: usize = 3;
@@ -27,30 +27,28 @@ pub(super) struct Operator {
     seen: u64,
 }
 
+/// What a replica knows of its epoch.
+struct Epoch {
+    number: u64,
+    /// The state above which it began.
+    base: Vote,
+    is_member: bool,
+    has_state: bool,
+    /// A change of members is under way.
+    is_amended: bool,
+}
+
 impl World {
     /// Whether members may change in this run.
     pub(super) fn is_amended(&self) -> bool {
         self.swarm.amends
     }
 
-    /// Who is in the group after everything that was ever decided.
-    fn membership(&self) -> Membership {
-        let reference = self.groups[FIRST].checks.state_machine_safety.reference();
-        let first = || {
-            let members: Vec<Member> =
-                host::members(self.swarm.common.nodes).iter().map(|id| host::member(id, 0)).collect();
-            let most = (members.len() - 1) / 3;
-            let faulty = self.swarm.common.pbft.faulty_max.unwrap_or(most) as u8;
-            Membership {
-                epoch: 0,
-                faulty,
-                operator: modelled_key(OPERATOR, 0),
-                members,
-                clients: vec![host::client(0)],
-                ..Membership::default()
-            }
-        };
-        reference.members.now().map_or_else(first, |(_, membership)| membership.clone())
+    /// Who is in a group after everything that was ever decided.
+    pub(super) fn membership(&self, group: usize) -> Membership {
+        let Group { checks, common, replicas, .. } = &self.groups[group];
+        let now = checks.state_machine_safety.reference().members.now();
+        now.map_or_else(|| common.genesis(replicas[0].members), |(_, membership)| membership.clone())
     }
 
     /// A group's members as bits by node.
@@ -59,35 +57,39 @@ impl World {
         if self.is_joint_group(group) {
             return self.configuration().nodes().0 >> 1;
         }
-        if self.is_amended() { self.membership().nodes().0 >> 1 & all } else { all }
+        if self.is_amended() { self.membership(FIRST).nodes().0 >> 1 & all } else { all }
     }
 
-    /// The core of a running PBFT replica.
-    fn pbft(&self, place: Place) -> Option<&Pbft> {
-        match self.engine(place).filter(|_| self.replica(place).is_up)? {
-            Engine::Raft(_) => None,
-            Engine::Pbft(pbft) => Some(pbft),
-        }
+    /// The epoch of a running replica.
+    fn epoch_at(&self, place: Place) -> Option<Epoch> {
+        let engine = self.engine(place).filter(|_| self.replica(place).is_up)?;
+        let (number, boundary) = engine.epoch();
+        let (base, is_amended) = match engine {
+            Engine::Pbft(pbft) => (pbft.epoch_base(), pbft.is_amended()),
+            _ => {
+                let joined = self.replica(place).joined.as_ref().map(|(base, _)| *base);
+                (engine.membership().map(|(_, base)| base).or(joined).unwrap_or_default(), boundary.is_some())
+            }
+        };
+        let is_member = engine.members().is_some_and(|members| members.contains(id_of(place.node)));
+        Some(Epoch { number, base, is_member, has_state: base.slot <= engine.commit(), is_amended })
     }
 
-    /// A correct replica that is in this epoch, and one of its members.
-    fn one_in(&self, epoch: u64) -> Option<&Pbft> {
-        let mut cores = self.correct().filter_map(|place| self.pbft(place));
-        cores.find(|core| core.epoch() == epoch && core.is_member())
+    /// The view of a correct replica that is in this epoch, and one of its members.
+    fn one_in(&self, number: u64) -> Option<Epoch> {
+        let mut epochs = self.correct().filter_map(|place| self.epoch_at(place));
+        epochs.find(|epoch| epoch.number == number && epoch.is_member)
     }
 
     /// Whether no amendment is under way, and all correct members are in one epoch and have the state that it begins with. Before that a
     /// newcomer is one that is missing: a quorum with it may know less than the group has decided.
     pub(super) fn is_settled(&self) -> bool {
         let reference = self.groups[FIRST].checks.state_machine_safety.reference();
-        let (epoch, members) = (reference.members.epoch(), self.membership());
+        let (epoch, members) = (reference.members.epoch(), self.membership(FIRST));
         let is_in = |id: NodeId| {
-            let core = self.place(FIRST, index_of(id)).and_then(|place| self.pbft(place));
+            let core = self.place(FIRST, index_of(id)).and_then(|place| self.epoch_at(place));
             self.groups[FIRST].corrupted.contains(id)
-                || core.is_some_and(|core| {
-                    let has_state = core.epoch_base().slot <= core.executed();
-                    core.epoch() == epoch && has_state && !core.is_amended()
-                })
+                || core.is_some_and(|core| core.number == epoch && core.has_state && !core.is_amended)
         };
         reference.members.next().is_none() && members.nodes().iter().all(is_in)
     }
@@ -100,7 +102,7 @@ impl World {
         self.operator.number += 1;
         let epoch = membership.epoch;
         let batch = host::amendment(&self.swarm.common.pbft, membership, self.operator.number);
-        let batch = host::signed_by(self.membership().operator, batch);
+        let batch = host::signed_by(self.membership(FIRST).operator, batch);
         self.operator.newest = Some((epoch, batch.clone()));
         self.groups[FIRST].checks.validity.asked(batch.origin, batch.body.digest());
         // To some of the nodes; whoever hears of it watches that it is ordered.
@@ -130,7 +132,7 @@ impl World {
     /// The next membership: one with other keys, one replaced, one more or one fewer, and every other time another key of the operator's.
     /// None where the group could not bear its liars.
     fn draw_membership(&mut self) -> Option<Membership> {
-        let mut next = self.membership();
+        let mut next = self.membership(FIRST);
         let dice = &mut self.dice.harm;
         let (how, at) = (dice.below(4), dice.below(next.members.len() as u64) as usize);
         let generation = 1 + dice.below(200) as u8;
@@ -164,10 +166,10 @@ impl World {
         if !self.is_amended() || self.operator.seen == epoch {
             return;
         }
-        let Some(base) = self.one_in(epoch).map(Pbft::epoch_base) else { return };
+        let Some(base) = self.one_in(epoch).map(|epoch| epoch.base) else { return };
         self.operator.seen = epoch;
         self.saw(Reached::Amended);
-        let membership = self.membership();
+        let membership = self.membership(FIRST);
         let newcomers = membership.nodes().iter().filter(|id| self.nodes.len() < usize::from(id.0)).count();
         for _ in 0..newcomers {
             let node = self.nodes.len();

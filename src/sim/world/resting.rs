@@ -122,10 +122,10 @@ impl World {
             let offset = self.replica(place).leader_offset;
             // PBFT starts with the preferred primary, and moves on by one member with each view. A replica may wait alone for a view.
             let views = match engine {
-                Engine::Raft(_) if offset.is_none() => continue,
-                Engine::Raft(_) => 0,
                 Engine::Pbft(core) if core.is_active() => core.view().number(),
                 Engine::Pbft(_) => continue,
+                _ if offset.is_none() || engine.capabilities().is_leaderless() => continue,
+                _ => 0,
             };
             let offset = offset.unwrap_or(0) + views as usize;
             leader_spread::check(id_of(place.node), group.id, engine.leader(), candidates, offset);

@@ -54,9 +54,7 @@ impl Disk {
                     self.entries.truncate(entry.slot.0 as usize - 1);
                     self.entries.push(entry);
                 }
-                Record::Floor { .. } | Record::Marker { .. } | Record::Pbft { .. } => {
-                    panic!("no snapshots, and no other protocol")
-                }
+                _ => panic!("no snapshots, and no other protocol"),
             }
         }
     }
