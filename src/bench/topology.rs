@@ -198,6 +198,7 @@ mod tests {
             level: 3,
             keys: Vec::new(),
             operator: None,
+            dealing: None,
             state: ClassState::Active,
         };
         Catalog::genesis(Default::default(), default, &topology.definitions(ProtocolKind::DEFAULT))

@@ -3,12 +3,13 @@
 //! It never overwrites: what is there may be the only copy of a key or of data.
 
 use super::exit::{Exit, Failure};
-use super::hosts;
 use super::output::{Output, columns};
 use super::topology::{self, Topology};
+use super::{dealer, hosts};
 use clap::Args;
 use quorate_core::base::NodeId;
 use quorate_core::base::hex::to_hex;
+use quorate_core::crypto::threshold::Dealing;
 use quorate_core::crypto::{ClusterId, SecretKey, SigningKey};
 use quorate_core::limits::{CLIENTS_MAX, NODES_MAX};
 use quorate_core::protocol::Capabilities;
@@ -227,6 +228,7 @@ struct Plan {
     topology: Topology,
     /// Every cluster gets one, because any cluster may get a Byzantine-tolerant group later.
     operator: SigningKey,
+    dealings: Vec<Dealing>,
     segment_bytes: u64,
     /// All nodes are on this machine.
     together: bool,
@@ -295,7 +297,19 @@ impl Plan {
         let keys = (0..count).map(|_| key()).collect();
         let client_keys = (0..args.clients).map(|_| key()).collect();
         let together = args.hosts.is_empty();
-        let plan = Plan { protocol, topology, keys, client_keys, operator, segment_bytes, together, layout };
+        let dealings = Vec::new();
+        let mut plan = Plan {
+            protocol,
+            topology,
+            keys,
+            client_keys,
+            operator,
+            dealings,
+            segment_bytes,
+            together,
+            layout,
+        };
+        plan.dealings = plan.layers(0)?.deal(&dealer::seed()).map_err(Topology::blame)?;
         plan.check()?;
         Ok(plan)
     }
@@ -303,14 +317,18 @@ impl Plan {
     /// What a node will be told when it starts, the operator is told now.
     fn check(&self) -> Result<(), Failure> {
         for place in 0..self.layout.nodes.len() {
-            let mut layers = config::Layers::from_text(&self.toml(place), &self.layout.nodes[place].config)?;
-            if !self.together {
-                layers.add_flag("(a password will be there)", "client.insecure", "true")?;
-                layers.settings.remove("client.password_file");
-            }
-            layers.resolve().map_err(Topology::blame)?;
+            self.layers(place)?.resolve().map_err(Topology::blame)?;
         }
         Ok(())
+    }
+
+    fn layers(&self, place: usize) -> Result<config::Layers, Failure> {
+        let mut layers = config::Layers::from_text(&self.toml(place), &self.layout.nodes[place].config)?;
+        if !self.together {
+            layers.add_flag("(a password will be there)", "client.insecure", "true")?;
+            layers.settings.remove("client.password_file");
+        }
+        Ok(layers)
     }
 
     fn refuse_to_overwrite(&self) -> Result<(), Failure> {
@@ -391,6 +409,7 @@ impl Plan {
         text += &format!("[cluster]\nid = \"{}\"\n", self.layout.cluster);
         text += &format!("initial_level = {}\n", quorate_core::base::level::NEWEST);
         text += &format!("operator = \"{}\"\n", self.operator.public());
+        text += &config::dealings::to_toml(&self.dealings);
         text += &self.topology.to_toml();
         for (member, key) in self.layout.nodes.iter().zip(&self.keys) {
             text += &member_toml("members", &member.as_member(key));

@@ -197,6 +197,7 @@ impl Newcomer {
         if let Some(operator) = &cluster.operator {
             text += &format!("operator = \"{operator}\"\n");
         }
+        text += &config::dealings::to_toml(&cluster.dealings);
         text += &Topology::of(cluster).to_toml();
         for member in &cluster.members {
             text += &member_toml("members", member);

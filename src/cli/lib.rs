@@ -13,6 +13,7 @@ pub mod cluster;
 pub mod completions;
 pub mod configure;
 pub mod ctl;
+mod dealer;
 pub mod demo;
 pub mod evidence;
 pub mod exit;

@@ -617,7 +617,8 @@ impl<'a> Group<'a> {
         let now = self.standing()?;
         self.may_sign(&now.membership)?;
         let change = change(&now)?;
-        let membership = self.after(&now, &change)?;
+        let membership =
+            super::dealer::deal_membership(self.config.group.protocol, self.after(&now, &change)?)?;
         // All nodes of a release count alike.
         let Roll { window, checkpoint_every, .. } =
             members::roll(self.config, &Sizes::NODE, &members::first(self.config));

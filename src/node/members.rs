@@ -32,7 +32,11 @@ pub fn genesis(config: &Resolved) -> Membership {
     let members = config.cluster.members.iter().map(member).collect();
     let (faulty, operator) = (config.group.faulty as u8, config.cluster.operator.unwrap_or_default());
     let clients = config.cluster.clients.clone();
-    Membership { epoch: 0, faulty, operator, members, clients, ..Membership::default() }
+    let first = Membership { epoch: 0, faulty, operator, members, clients, ..Membership::default() };
+    let needs_keys = config.group.protocol.capabilities().dealt_keys;
+    let dealing =
+        config.cluster.dealings.iter().find(|dealing| needs_keys && dealing.is_for(&first)).cloned();
+    Membership { dealing, ..first }
 }
 
 /// Every id that may ever be at the other end of a link: other nodes, and native clients.

@@ -6,6 +6,7 @@
 use super::poll::{Answers, object, poll};
 use super::survey::{Survey, catalog_in, require_all};
 use super::{AccessArgs, Target};
+use crate::dealer::deal_catalog;
 use crate::exit::{Exit, Failure};
 use crate::members::joint::sign_present;
 use crate::members::read_key;
@@ -115,7 +116,7 @@ impl Driver {
                 current = newest;
                 continue;
             };
-            let next = change.next_version(&current, finding)?;
+            let next = deal_catalog(change.next_version(&current, finding)?)?;
             if next.has_byzantine_group() && !current.has_byzantine_group() {
                 self.store_everywhere(&current)?;
             }

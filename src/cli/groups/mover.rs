@@ -7,6 +7,7 @@ use super::Target;
 use super::change::Driver;
 use super::rounds::{Ended, Rounds};
 use super::survey::Survey;
+use crate::dealer::deal_catalog;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use quorate_core::base::{GroupId, NodeId, NodeSet, level};
@@ -173,7 +174,7 @@ impl Mover<'_> {
                     complete(&driver, &mut rounds, catalog, |class, _| earlier.contains(&class.first_group))?;
                 continue;
             }
-            let next = request.begin(&catalog)?;
+            let next = deal_catalog(request.begin(&catalog)?)?;
             check_quorums(&mut rounds, request, &catalog, &next)?;
             let has_won;
             (catalog, has_won) = patiently(self.wait, || driver.publish(&catalog, next.clone()))?;

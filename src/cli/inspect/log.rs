@@ -212,6 +212,7 @@ mod tests {
             level: 3,
             keys: Vec::new(),
             operator: None,
+            dealing: None,
             state: ClassState::Active,
         };
         let (name, prefix, partitions) = ("chat".into(), "chat:".into(), GROUPS - 1);

@@ -5,10 +5,11 @@
 //!           "QUOCAT02" has `moves` before the signature. It is written only if `moves` holds anything
 //! moves     nodes changed u64 · ids (departed) · placements u16 · (placement · classes u16 · first group u32...)...
 //! placement hosts u8 · (node id u32 · member id u32)... · members (current) · 0 u8, or 1 u8 and members (target)
-//! members   epoch u64 · faulty u8 · members u64 · learners u64 · witnesses u64 · retired u64 · ids (wide) · keys
+//! members   epoch u64 · faulty u8 · members u64 · learners u64 · witnesses u64 · retired u64 · ids (wide) · keys · dealing
 //! ids       count u8 · id u32...              keys       count u8 · (node u8 · key 32)...
 //! class     name · protocol · prefix · first group u32 · partitions u32 · members u64 · faulty u8 · optional quota u64 · level u64
-//!           · keys · optional operator 32 · state u8
+//!           · keys · optional operator 32 · state u8 · dealing
+//! dealing   if bit 6 of `faulty` is set: length u16 · bytes
 //! text      length u8 · UTF-8                 optional   0 u8, or 1 u8 and the value
 //! ```
 
@@ -18,6 +19,7 @@ use super::{
 use crate::base::{Digest, GROUP_ONE, GroupId, NodeId, NodeSet};
 use crate::crypto::{ClusterId, Keyring, Signature, SigningKey, VerifyingKey};
 use crate::protocol::ProtocolKind;
+use crate::wire::member_dealing;
 use crate::wire::members::{MemberId, OPERATOR, array, text};
 use bytes::BufMut;
 use std::collections::{BTreeMap, BTreeSet};
@@ -153,12 +155,13 @@ impl Class {
         out.put_u32_le(self.first_group.0);
         out.put_u32_le(self.partitions);
         out.put_u64_le(self.members.0);
-        out.put_u8(self.faulty);
+        out.put_u8(member_dealing::flagged(self.faulty, self.dealing.as_ref()));
         put_optional(out, self.memory_max.map(u64::to_le_bytes));
         out.put_u64_le(self.level);
         put_keys(out, &self.keys);
         put_optional(out, self.operator.map(|key| key.0));
         out.put_u8(self.state as u8);
+        member_dealing::put(out, self.dealing.as_ref());
     }
 
     fn take(bytes: &mut &[u8]) -> Option<Class> {
@@ -170,6 +173,7 @@ impl Class {
         let (level, keys) = (u64::from_le_bytes(array(bytes)?), take_keys(bytes)?);
         let operator = take_optional(bytes)?.map(VerifyingKey);
         let state = *STATES.get(usize::from(array::<1>(bytes)?[0]))?;
+        let (faulty, dealing) = member_dealing::take(bytes, faulty)?;
         let class = Class {
             name,
             protocol,
@@ -182,6 +186,7 @@ impl Class {
             level,
             keys,
             operator,
+            dealing,
             state,
         };
         class.is_valid().then_some(class)
@@ -221,12 +226,13 @@ impl Placement {
 impl Configuration {
     fn put(&self, out: &mut Vec<u8>) {
         out.put_u64_le(self.epoch);
-        out.put_u8(self.faulty);
+        out.put_u8(member_dealing::flagged(self.faulty, self.dealing.as_ref()));
         [self.members, self.learners, self.witnesses, self.retired]
             .iter()
             .for_each(|set| out.put_u64_le(set.0));
         put_ids(out, &self.wide_ids);
         put_keys(out, &self.keys);
+        member_dealing::put(out, self.dealing.as_ref());
     }
 
     fn take(bytes: &mut &[u8]) -> Option<Configuration> {
@@ -234,6 +240,7 @@ impl Configuration {
         let mut set = || array(bytes).map(|bits| NodeSet(u64::from_le_bytes(bits)));
         let (members, learners, witnesses, retired) = (set()?, set()?, set()?, set()?);
         let (wide_ids, keys) = (take_ids(bytes)?, take_keys(bytes)?);
+        let (faulty, dealing) = member_dealing::take(bytes, faulty)?;
         // An epoch shares a word with the view number, and the next epoch must exist.
         (epoch < u32::MAX.into()).then_some(Configuration {
             epoch,
@@ -244,6 +251,7 @@ impl Configuration {
             retired,
             wide_ids,
             keys,
+            dealing,
         })
     }
 }

@@ -5,6 +5,7 @@
 
 pub mod change;
 mod codec;
+mod dealings;
 pub mod moves;
 mod placement;
 mod router;
@@ -15,6 +16,7 @@ pub use router::Router;
 pub use slot::{SLOTS, key_slot};
 
 use crate::base::{GROUP_ONE, GroupId, NodeId, NodeSet};
+use crate::crypto::threshold::Dealing;
 use crate::crypto::{ClusterId, Signature, VerifyingKey};
 use crate::limits::NODES_MAX;
 use crate::protocol::ProtocolKind;
@@ -88,6 +90,8 @@ pub struct Class {
     pub keys: Vec<(NodeId, VerifyingKey)>,
     /// The operator's key when the class was created.
     pub operator: Option<VerifyingKey>,
+    /// The threshold keys of the initial members, if the protocol needs them.
+    pub dealing: Option<Dealing>,
     /// Whether it serves keys.
     pub state: ClassState,
 }
@@ -196,6 +200,7 @@ impl Catalog {
             level: cluster.level,
             keys: keys_for(protocol, &cluster.keys),
             operator: cluster.operator,
+            dealing: None,
             state,
         });
         self.next_group.0 += partitions;

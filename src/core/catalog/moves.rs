@@ -178,7 +178,8 @@ impl Move {
         Ok(catalog.moving().filter(is_changed).map(|(class, _)| class.first_group).collect())
     }
 
-    /// The next version, unsigned, with the targets of this move. Publish it only if [`Move::waits_for`] returns no class.
+    /// The next version, unsigned, with the targets of this move. Complete it with [`Catalog::deal`], and publish it only if
+    /// [`Move::waits_for`] returns no class.
     pub fn begin(&self, catalog: &Catalog) -> Result<Catalog, MoveError> {
         let mut next = catalog.successor();
         if let Some((node, _)) = self.to.filter(|(node, _)| catalog.has_departed(*node)) {
@@ -271,6 +272,7 @@ impl Move {
         }
         goal.keys.retain(|(node, _)| self.nodes.or(goal.members).contains(*node));
         goal.epoch = before.current.epoch + 1;
+        goal.dealing = None;
         goal.check(class)?;
         hosts.sort_by_key(|host| host.node.position());
         Ok(Placement { hosts, current: before.current.clone(), target: Some(goal) })

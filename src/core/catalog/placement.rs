@@ -7,6 +7,7 @@
 
 use super::{Catalog, Class, client_position};
 use crate::base::{NodeId, NodeSet};
+use crate::crypto::threshold::Dealing;
 use crate::crypto::{PublicKey, VerifyingKey};
 use crate::wire::members::{Member, MemberId, MemberRole, Membership, NativeClient};
 use std::sync::Arc;
@@ -50,6 +51,8 @@ pub struct Configuration {
     pub wide_ids: Vec<MemberId>,
     /// The signing keys of all nodes, by rising position. Empty under a crash-tolerant protocol.
     pub keys: Vec<(NodeId, VerifyingKey)>,
+    /// The threshold keys of the members, if the protocol needs them.
+    pub dealing: Option<Dealing>,
 }
 
 impl Catalog {
@@ -103,7 +106,7 @@ impl Placement {
 impl Configuration {
     pub(super) fn initial(class: &Class) -> Configuration {
         let (members, faulty, keys) = (class.members, class.faulty, class.keys.clone());
-        Configuration { members, faulty, keys, ..Configuration::default() }
+        Configuration { members, faulty, keys, dealing: class.dealing.clone(), ..Configuration::default() }
     }
 
     /// The members that vote, including witnesses.
@@ -148,6 +151,7 @@ impl Configuration {
             clients: self.keys.iter().map(client).collect(),
             learners: self.learners,
             witnesses: self.witnesses,
+            dealing: self.dealing.clone(),
             ..Membership::default()
         }
     }
@@ -185,7 +189,12 @@ impl Configuration {
     pub(super) fn is_valid(&self, class: &Class) -> bool {
         let is_position = |node: NodeId| MemberId::at(node, 0).is_some();
         let is_byzantine = class.protocol.capabilities().is_byzantine();
-        !self.members.or(self.retired).contains(NodeId(0))
+        let is_dealt = match &self.dealing {
+            Some(dealing) => class.protocol.capabilities().dealt_keys && dealing.is_for(self.recipients()),
+            None => !class.protocol.capabilities().dealt_keys,
+        };
+        is_dealt
+            && !self.members.or(self.retired).contains(NodeId(0))
             && 3 * usize::from(self.faulty) < self.members.len()
             && self.learners.or(self.witnesses).without(self.members).is_empty()
             && self.keys.is_sorted_by(|a, b| a.0 < b.0)

@@ -208,6 +208,23 @@ impl Keyring {
             }
         }
     }
+    /// A secret that only this node and the holder of `other` can compute: their Diffie-Hellman product, hashed with both public keys.
+    /// `None` if `other` is not a valid key.
+    pub(super) fn shared_secret(&self, other: &VerifyingKey) -> Option<Zeroizing<[u8; 32]>> {
+        let mut hasher = blake3::Hasher::new_derive_key("quorate v1 shared secret");
+        let own = match &self.0 {
+            Keys::Real { own, .. } => {
+                let point =
+                    ed25519_dalek::VerifyingKey::from_bytes(&other.0).ok().filter(|key| !key.is_weak())?;
+                let scalar = Zeroizing::new(own.0.to_scalar_bytes());
+                hasher.update(&*Zeroizing::new(point.to_montgomery().mul_clamped(*scalar).to_bytes()));
+                own.public()
+            }
+            Keys::Modelled { own, .. } => *own,
+        };
+        hasher.update(&own.min(*other).0).update(&own.max(*other).0);
+        Some(Zeroizing::new(*hasher.finalize().as_bytes()))
+    }
     /// The public key by which `node` is believed.
     pub fn listed(&self, node: NodeId) -> Option<VerifyingKey> {
         match &self.0 {

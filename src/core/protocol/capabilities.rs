@@ -19,6 +19,9 @@ pub struct Capabilities {
     pub communication: Communication,
     /// Whether native clients, which vote on the replicas' replies, can connect. Requires [`FaultModel::Byzantine`].
     pub native_clients: bool,
+    /// Whether every membership carries threshold keys (`Membership::dealing`), which the operator's commands deal. Requires
+    /// [`FaultModel::Byzantine`].
+    pub dealt_keys: bool,
 }
 
 impl Capabilities {

@@ -11,6 +11,7 @@
 //! membership  epoch u64 · faulty u8 · retired u64 · operator's signing key 32 · members u8 · member... · clients u8 · client...
 //!             · if bit 0 of `retired` is set: count u8 · member id u32...      (positions rise; from feature level 3 on)
 //!             · if bit 7 of `faulty` is set: roles      (from feature level 3 on)
+//!             · if bit 6 of `faulty` is set: length u16 · dealing      (from feature level 3 on)
 //! roles       learners u64 · witnesses u64 · outgoing u64 · leaving u64 · staged u64 · length u8 · approval
 //! member      id u8 · key 32 · signing key 32 · (length u8 · address) for peers, clients and the admin endpoint     (ids rise)
 //! client      id u8 · key 32 · signing key 32      (ids rise)
@@ -20,10 +21,11 @@
 pub use super::member_id::MemberId;
 pub use super::roles::MemberRole;
 
-use super::Batch;
 use super::bft::signed_batch;
+use super::{Batch, member_dealing};
 use crate::base::{Body, Digest, GroupId, NodeId, NodeSet, Origin, Slot};
 use crate::catalog::client_position;
+use crate::crypto::threshold::{DEALING_BYTES_MAX, Dealing};
 use crate::crypto::{ClusterId, PublicKey, Signature, SigningKey, VerifyingKey};
 use crate::limits::{CLIENTS_MAX, is_client};
 use bytes::BufMut;
@@ -46,7 +48,9 @@ pub const STATE_BYTES_MAX: usize = 2
         + CLIENTS_MAX * 65
         + 1
         + IDS as usize * 4
-        + super::roles::ROLES_BYTES_MAX);
+        + super::roles::ROLES_BYTES_MAX
+        + 2
+        + DEALING_BYTES_MAX);
 /// The bit of the encoded `retired` set, which no node has, that announces wide ids.
 const HAS_WIDE_IDS: u64 = 1;
 /// The bit of the encoded `faulty` that announces roles.
@@ -109,6 +113,8 @@ pub struct Membership {
     pub staged: NodeSet,
     /// The operator's approval of the members, at most 255 bytes. The node defines and checks it.
     pub approval: Vec<u8>,
+    /// The threshold keys of the members, if the protocol needs them (`Capabilities::dealt_keys`).
+    pub dealing: Option<Dealing>,
 }
 
 impl Member {
@@ -235,7 +241,8 @@ impl Membership {
     /// Appends its bytes.
     pub fn encode(&self, out: &mut Vec<u8>) {
         out.put_u64_le(self.epoch);
-        out.put_u8(self.faulty | if self.has_roles() { HAS_ROLES } else { 0 });
+        let faulty = member_dealing::flagged(self.faulty, self.dealing.as_ref());
+        out.put_u8(faulty | if self.has_roles() { HAS_ROLES } else { 0 });
         out.put_u64_le(self.retired.0 | if self.wide_ids.is_empty() { 0 } else { HAS_WIDE_IDS });
         out.put_slice(&self.operator.0);
         out.put_u8(self.members.len() as u8);
@@ -261,6 +268,7 @@ impl Membership {
         if self.has_roles() {
             self.encode_roles(out);
         }
+        member_dealing::put(out, self.dealing.as_ref());
     }
     /// Reads one off the front. `None` where no encoding could be so, or no group could be: too few members for the liars that it is
     /// to bear, ids that do not rise, an id or a key for two.
@@ -282,19 +290,12 @@ impl Membership {
         let wide_ids =
             (0..count).map(|_| MemberId::new(u32::from_le_bytes(array(bytes)?))).collect::<Option<_>>()?;
         let (has_roles, faulty) = (faulty & HAS_ROLES != 0, faulty & !HAS_ROLES);
-        let mut read = Membership {
-            epoch,
-            faulty,
-            retired,
-            wide_ids,
-            operator,
-            members,
-            clients,
-            ..Membership::default()
-        };
+        let mut read =
+            Membership { epoch, retired, wide_ids, operator, members, clients, ..Membership::default() };
         if has_roles {
             read.take_roles(bytes)?;
         }
+        (read.faulty, read.dealing) = member_dealing::take(bytes, faulty)?;
         read.is_sound().then_some(read)
     }
     fn is_sound(&self) -> bool {

@@ -25,6 +25,7 @@ pub mod grouped;
 pub mod hello;
 pub mod hop;
 pub mod level;
+pub(crate) mod member_dealing;
 mod member_id;
 pub mod members;
 pub mod opened;

@@ -82,6 +82,7 @@ impl Lead for Epochs {
             reconfiguration: Reconfiguration::Fixed,
             communication: Communication::AllToAll,
             native_clients: false,
+            dealt_keys: false,
         }
     }
     fn leader(&self) -> Option<NodeId> {

@@ -28,6 +28,7 @@ impl Resolved {
             settings.extend_from_slice(&self.cluster.initial_level.to_le_bytes());
         }
         self.put_topology(&mut settings);
+        self.cluster.dealings.iter().for_each(|dealing| settings.extend_from_slice(dealing.bytes()));
         Fingerprint::of(&settings)
     }
 

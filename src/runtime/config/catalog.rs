@@ -7,6 +7,13 @@ use quorate_core::catalog::{Catalog, Class, ClassState, DEFAULT_CLASS};
 impl Resolved {
     /// Version 0 of the catalog. It is equal on all nodes.
     pub fn catalog(&self) -> Catalog {
+        let mut catalog = self.undealt_catalog();
+        // `Layers::resolve` has checked that none is missing.
+        let _ = self.supply_dealings(&mut catalog);
+        catalog
+    }
+
+    pub(super) fn undealt_catalog(&self) -> Catalog {
         Catalog::genesis(self.cluster.id, self.default_class(), &self.cluster.groups)
     }
 
@@ -33,6 +40,7 @@ impl Resolved {
                 .filter_map(|member| Some((member.id, member.signing_key?)))
                 .collect(),
             operator: cluster.operator,
+            dealing: None,
             state: ClassState::Active,
         }
     }

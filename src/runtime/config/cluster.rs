@@ -2,6 +2,7 @@
 
 use quorate_core::base::{NodeId, NodeSet};
 use quorate_core::catalog::Definition;
+use quorate_core::crypto::threshold::Dealing;
 use quorate_core::crypto::{ClusterId, PublicKey, VerifyingKey};
 pub use quorate_core::wire::members::NativeClient;
 
@@ -51,6 +52,8 @@ pub struct Cluster {
     pub partitions: u32,
     /// The other classes with which the cluster began.
     pub groups: Vec<Definition>,
+    /// The threshold keys of the initial members of all classes that need them.
+    pub dealings: Vec<Dealing>,
 }
 
 impl Cluster {

@@ -123,6 +123,12 @@ pub const KNOBS: &[Knob] = &[
         "The initial operator public key, which authorizes changes of members, keys and groups wherever PBFT is used. A Raft cluster can get one later (`quorate keygen`). Do not edit it after a rotation. Must be equal on all nodes.",
     ),
     knob(
+        "cluster.dealings",
+        Text,
+        Derived("none"),
+        "The threshold keys that `quorate init` dealt to the initial members of HoneyBadgerBFT groups. Each secret share is encrypted to its member, so the value is public. Do not edit it after a change of members. Must be equal on all nodes.",
+    ),
+    knob(
         "cluster.initial_level",
         integer(level::FIRST as usize, level::NEWEST as usize),
         Value("1"),

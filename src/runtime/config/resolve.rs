@@ -20,6 +20,13 @@ use std::time::Duration;
 impl Layers {
     /// Checks every value and every relation, and fills in what nobody set. Reads `client.password_file`.
     pub fn resolve(&self) -> Result<Resolved, ConfigError> {
+        let config = self.resolve_undealt()?;
+        self.check_dealings(&config)?;
+        Ok(config)
+    }
+
+    /// The same, but threshold keys may be missing.
+    pub(super) fn resolve_undealt(&self) -> Result<Resolved, ConfigError> {
         let cluster = self.cluster()?;
         let node = self.node(&cluster)?;
         let own = cluster.member(node.id).expect("checked by `node`");
@@ -353,6 +360,7 @@ impl Layers {
             shards: self.integer("cluster.shards")? as u8,
             partitions: self.integer("cluster.partitions")? as u32,
             groups: self.definitions()?,
+            dealings: self.dealings()?,
         })
     }
 

@@ -159,6 +159,7 @@ impl Common {
             shards: mix.map_or(1, |mix| mix.shards),
             partitions: mix.map_or(1, |mix| mix.partitions),
             groups: mix.map(|mix| mix.classes.clone()).unwrap_or_default(),
+            dealings: Vec::new(),
         };
         let (config, seed) = (swarm.config(cluster), prng.clone().next_u64());
         let gangs = |pbft| pbft::gangs(pbft, &config, &swarm.sizes, &secrets, seed);

@@ -49,6 +49,7 @@ pub(super) fn default_class(protocol: &str, partitions: u32) -> Class {
         level: level::GROUPS,
         keys: (1..=4).map(|id| (NodeId(id), key(id).public())).collect(),
         operator: Some(operator().public()),
+        dealing: None,
         state: ClassState::Active,
     }
 }

@@ -44,6 +44,7 @@ fn genesis_with(more: &[Definition]) -> Catalog {
         level,
         keys,
         operator,
+        dealing: None,
         state,
     };
     let classes =

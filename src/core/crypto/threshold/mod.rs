@@ -5,11 +5,13 @@
 //! does not depend on which members contributed. Deal separate keys for signing and for decryption.
 
 mod combine;
+mod dealing;
 mod encryption;
 #[cfg(test)]
 mod tests;
 
 pub use combine::{Combined, Combiner};
+pub use dealing::{DEALING_BYTES_MAX, Dealing, DealtKeys, Recipients};
 pub use encryption::{CIPHERTEXT_OVERHEAD_BYTES, Ciphertext};
 
 use crate::base::{NodeId, NodeSet};

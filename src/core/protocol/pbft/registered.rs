@@ -35,6 +35,7 @@ impl Registered for Pbft {
         reconfiguration: Reconfiguration::OperatorSigned,
         communication: Communication::AllToAll,
         native_clients: true,
+        dealt_keys: false,
     };
     type Replay = Replay;
 

@@ -24,6 +24,7 @@ impl Registered for Raft {
         reconfiguration: Reconfiguration::Joint,
         communication: Communication::Star,
         native_clients: false,
+        dealt_keys: false,
     };
     type Replay = Replay;
 

@@ -28,6 +28,7 @@ pub(super) fn catalog(partitions: u32, prefixes: &[&str]) -> Catalog {
         level: level::NEWEST,
         keys: Vec::new(),
         operator: None,
+        dealing: None,
         state: ClassState::Active,
     };
     let define = |prefix: &&str| Definition {

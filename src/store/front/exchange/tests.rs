@@ -44,6 +44,7 @@ fn routes(shards: u8, groups: u32) -> Routes {
         level: 3,
         keys: Vec::new(),
         operator: None,
+        dealing: None,
         state: ClassState::Active,
     };
     let first = Voices { epoch: 0, nodes: NodeSet(0b11110), faulty: 1 };
