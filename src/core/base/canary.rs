@@ -265,6 +265,38 @@ canaries! {
     QuiescesOnOneReport = "pbft-quiesces-on-one-report", "TOCS 2002, 5.2: status messages repair what was lost";
     /// A restarted replica forgets the values that it accepted.
     ForgetWhatWasSaid = "pbft-forget-what-was-said", "Bessani and others, USENIX ATC 2013";
+
+    // HoneyBadgerBFT.
+    /// H1: binary agreement has no CONF step.
+    NoConf = "hb-no-conf", "MacBrough, amiller/HoneyBadgerBFT#59";
+    /// H2: the next estimate is the coin, also after a round with a single value.
+    EstimateIsCoin = "hb-estimate-is-coin", "initc3/HoneyBadgerBFT-Python#8";
+    /// H3: CONF carries all accepted values instead of those in the AUX votes.
+    ConfOfAccepted = "hb-conf-of-accepted", "initc3/HoneyBadgerBFT-Python#57";
+    /// H4: neither the combined result nor its shares are verified.
+    SharesUnverified = "hb-shares-unverified", "Miller and others, CCS 2016";
+    /// H5: a share of the coin is released before the CONF step is complete.
+    CoinEarly = "hb-coin-early", "MacBrough, amiller/HoneyBadgerBFT#59";
+    /// H6: the coin's nonce does not name the epoch.
+    CoinReused = "hb-coin-reused", "Miller and others, CCS 2016";
+    /// H7: a decoded value is not encoded again and compared with the root.
+    EncodingUnchecked = "hb-encoding-unchecked", "Miller and others, CCS 2016";
+    /// H8: an echo may carry the shard of any position.
+    ShardOfAnyPosition = "hb-shard-of-any-position", "Miller and others, CCS 2016";
+    /// H9: `f + 1` READY messages do not make a member send its own.
+    ReadyNotAmplified = "hb-ready-not-amplified", "Bracha 1987";
+    /// H9: `f + 1` READY messages deliver a value.
+    DeliverOnWeakQuorum = "hb-deliver-on-weak-quorum", "Bracha 1987";
+    /// H10: a member votes against the missing proposals once a single one is included.
+    ExcludeEarly = "hb-exclude-early", "Miller and others, CCS 2016";
+    /// H11: decryption shares are released before the subset is fixed.
+    DecryptEarly = "hb-decrypt-early", "Miller and others, CCS 2016";
+    /// H12: a batch that several members proposed is committed once for each of them.
+    ProposalsNotDeduplicated = "hb-proposals-not-deduplicated", "Miller and others, CCS 2016";
+    /// H13: a member stops voting as soon as it has decided.
+    HaltAtDecision = "hb-halt-at-decision", "poanetwork/hbbft, the TERM message";
+    /// H14: messages of future epochs are buffered without a limit.
+    KeepFutureEpochs = "hb-keep-future-epochs", "hazard H14";
 }
 
 impl Canary {

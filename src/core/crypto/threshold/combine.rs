@@ -1,9 +1,9 @@
 //! [`Combiner`]: collects shares, combines them, and verifies the result once. It verifies single shares only when that fails.
 
-use super::{Base, G1_BYTES, PublicKeys, Share, abscissa};
+use super::{Base, G1, G1_BYTES, PublicKeys, Share, abscissa};
+use crate::base::canary::{self, Canary};
 use crate::base::{NodeId, NodeSet};
-use blstrs::{G1Affine, G1Projective, Scalar};
-use group::Curve;
+use blstrs::Scalar;
 use group::ff::Field;
 
 /// The verified product of a base and the dealt secret: a signature, or the key to a ciphertext.
@@ -47,7 +47,8 @@ impl Combiner {
     ) -> Option<Combined> {
         while self.result.is_none() {
             let chosen = self.shares.get(..keys.needed)?;
-            let point = interpolate(chosen).filter(|point| base.yields(point, &keys.combined));
+            let point = interpolate(chosen)
+                .filter(|point| canary::on(Canary::SharesUnverified) || base.yields(point, &keys.combined));
             self.result = point.map(|point| Combined(point.to_compressed()));
             if self.result.is_none() && !self.remove_invalid(keys, base, &mut report) {
                 // Valid shares give an invalid result only if the dealer's keys do not belong together.
@@ -74,12 +75,12 @@ impl Combiner {
 }
 
 /// Lagrange interpolation at zero. `None` if a share is not a point of the curve.
-fn interpolate(shares: &[(NodeId, Share)]) -> Option<G1Affine> {
+fn interpolate(shares: &[(NodeId, Share)]) -> Option<G1> {
     let term = |(member, share): &(NodeId, Share)| {
         let others = || shares.iter().filter(|(other, _)| other != member).map(|(other, _)| abscissa(*other));
         let denominator: Scalar = others().map(|other| other - abscissa(*member)).product();
         let weight = others().product::<Scalar>() * denominator.invert().expect("the members differ");
-        Some(share.point()? * weight)
+        Some((share.point()?, weight))
     };
-    shares.iter().map(term).sum::<Option<G1Projective>>().map(|sum| sum.to_affine())
+    G1::weighted_sum(shares.iter().map(term))
 }

@@ -7,10 +7,8 @@
 //! `W` proves that the sender knew `r`, and binds the label. Without it, a Byzantine member could present another member's `U` as its own,
 //! and have the group decrypt that message early.
 
-use super::{Base, Combined, G1_BYTES, G2_BYTES, PublicKeys, draw, pair_equally, read_g1, read_g2};
-use blstrs::{G1Affine, G2Affine, G2Projective};
+use super::{Base, Combined, G1, G1_BYTES, G2, G2_BYTES, PublicKeys, draw, pair_equally};
 use bytes::Bytes;
-use group::{Curve, CurveAffine};
 use zeroize::Zeroizing;
 
 /// A ciphertext is this much longer than its message.
@@ -30,11 +28,11 @@ impl PublicKeys {
         let mut hasher = blake3::Hasher::new_derive_key("quorate threshold encryption nonce");
         hasher.update(seed).update(blake3::hash(label).as_bytes()).update(message);
         let nonce = Zeroizing::new(draw(&mut hasher.finalize_xof()));
-        let base = (G1Affine::generator() * *nonce).to_compressed();
+        let base = G1::generator().times(&nonce).to_compressed();
         let mut out = [&base[..], &[0; G2_BYTES], message].concat();
         let (head, masked) = out.split_at_mut(CIPHERTEXT_OVERHEAD_BYTES);
-        mask(&(self.encryption * *nonce).to_compressed(), masked);
-        head[G1_BYTES..].copy_from_slice(&(challenge(label, &base, masked) * *nonce).to_compressed());
+        mask(&self.encryption.times(&nonce).to_compressed(), masked);
+        head[G1_BYTES..].copy_from_slice(&challenge(label, &base, masked).times(&nonce).to_compressed());
         out
     }
 }
@@ -44,9 +42,8 @@ impl Ciphertext {
     pub fn verify(label: &[u8], bytes: &Bytes) -> Option<Ciphertext> {
         let (base, rest) = bytes.split_first_chunk::<G1_BYTES>()?;
         let (proof, masked) = rest.split_first_chunk::<G2_BYTES>()?;
-        let (point, proof) = (read_g1(base)?, read_g2(proof)?);
-        let is_valid =
-            pair_equally((&G1Affine::generator(), &proof), (&point, &challenge(label, base, masked)));
+        let (point, proof) = (G1::decode(base)?, G2::decode(proof)?);
+        let is_valid = pair_equally((&G1::generator(), &proof), (&point, &challenge(label, base, masked)));
         is_valid.then(|| Ciphertext { base: Base(point), masked: bytes.slice(CIPHERTEXT_OVERHEAD_BYTES..) })
     }
 
@@ -63,10 +60,10 @@ impl Ciphertext {
     }
 }
 
-fn challenge(label: &[u8], base: &[u8; G1_BYTES], masked: &[u8]) -> G2Affine {
+fn challenge(label: &[u8], base: &[u8; G1_BYTES], masked: &[u8]) -> G2 {
     let mut hasher = blake3::Hasher::new_derive_key("quorate threshold encryption proof");
     hasher.update(blake3::hash(label).as_bytes()).update(base).update(masked);
-    G2Projective::hash_to_curve(hasher.finalize().as_bytes(), PROOF_DOMAIN, &[]).to_affine()
+    G2::hash(hasher.finalize().as_bytes(), PROOF_DOMAIN)
 }
 
 fn mask(key: &[u8; G1_BYTES], bytes: &mut [u8]) {

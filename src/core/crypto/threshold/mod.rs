@@ -5,24 +5,23 @@
 //! does not depend on which members contributed. Deal separate keys for signing and for decryption.
 
 mod combine;
+mod curve;
 mod dealing;
 mod encryption;
 #[cfg(test)]
 mod tests;
 
 pub use combine::{Combined, Combiner};
+pub use curve::with_stand_in;
 pub use dealing::{DEALING_BYTES_MAX, Dealing, DealtKeys, Recipients};
 pub use encryption::{CIPHERTEXT_OVERHEAD_BYTES, Ciphertext};
 
 use crate::base::{NodeId, NodeSet};
-use blstrs::{Bls12, G1Affine, G1Projective, G2Affine, G2Prepared, Scalar};
+use blstrs::Scalar;
+use curve::{G1, G1_BYTES, G2, G2_BYTES, SIGN_FLAG, pair_equally};
 use group::ff::Field;
-use group::{Curve, CurveAffine, Group};
-use pairing::{MillerLoopResult, MultiMillerLoop};
 use zeroize::Zeroizing;
 
-const G1_BYTES: usize = 48;
-const G2_BYTES: usize = 96;
 const MESSAGE_DOMAIN: &[u8] = b"QUORATE-V01-CS01-with-BLS12381G1_XMD:SHA-256_SSWU_RO_";
 
 /// The public part of a dealt key. It is equal on all members.
@@ -31,11 +30,11 @@ pub struct PublicKeys {
     /// The number of shares that determine the result. From 1 to the number of members.
     needed: usize,
     /// `x * g1`, to encrypt.
-    encryption: G1Affine,
+    encryption: G1,
     /// `x * g2`, to verify a combined result.
-    combined: G2Affine,
+    combined: G2,
     /// `x_i * g2` by rising id, to verify one share.
-    members: Vec<(NodeId, G2Affine)>,
+    members: Vec<(NodeId, G2)>,
 }
 
 /// One member's part of the secret.
@@ -44,7 +43,7 @@ pub struct SecretShare(Zeroizing<Scalar>);
 
 /// The point that members multiply by their secrets. It is in the prime-order subgroup.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Base(G1Affine);
+pub struct Base(G1);
 
 /// A member's contribution to a signature or a decryption, not verified.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -60,8 +59,8 @@ pub fn deal(members: NodeSet, needed: usize, seed: &[u8; 32]) -> (PublicKeys, Ve
     let secrets: Vec<_> = members.iter().map(|id| (id, SecretShare(Zeroizing::new(at(id))))).collect();
     let keys = PublicKeys {
         needed,
-        encryption: (G1Affine::generator() * polynomial[0]).to_affine(),
-        combined: (G2Affine::generator() * polynomial[0]).to_affine(),
+        encryption: G1::generator().times(&polynomial[0]),
+        combined: G2::generator().times(&polynomial[0]),
         members: secrets.iter().map(|(id, secret)| (*id, secret.public())).collect(),
     };
     (keys, secrets)
@@ -95,7 +94,7 @@ impl PublicKeys {
         let (needed, bytes) = bytes.split_first()?;
         let (encryption, bytes) = bytes.split_first_chunk::<G1_BYTES>()?;
         let (combined, bytes) = bytes.split_first_chunk::<G2_BYTES>()?;
-        let member = |row: &[u8]| Some((NodeId(row[0]), read_g2(row[1..].try_into().ok()?)?));
+        let member = |row: &[u8]| Some((NodeId(row[0]), G2::decode(row[1..].try_into().ok()?)?));
         let members: Vec<_> = bytes.chunks(1 + G2_BYTES).map(member).collect::<Option<_>>()?;
         let needed = usize::from(*needed);
         let is_valid = (1..=members.len()).contains(&needed)
@@ -103,13 +102,13 @@ impl PublicKeys {
             && members.is_sorted_by(|a, b| a.0 < b.0);
         is_valid.then_some(PublicKeys {
             needed,
-            encryption: read_g1(encryption)?,
-            combined: read_g2(combined)?,
+            encryption: G1::decode(encryption)?,
+            combined: G2::decode(combined)?,
             members,
         })
     }
 
-    fn of(&self, member: NodeId) -> Option<&G2Affine> {
+    fn of(&self, member: NodeId) -> Option<&G2> {
         self.members.iter().find(|(id, _)| *id == member).map(|(_, key)| key)
     }
 }
@@ -117,7 +116,7 @@ impl PublicKeys {
 impl SecretShare {
     /// This member's contribution for `base`.
     pub fn share(&self, base: &Base) -> Share {
-        Share((base.0 * *self.0).to_compressed())
+        Share(base.0.times(&self.0).to_compressed())
     }
     /// The secret, for a key file.
     pub fn to_bytes(&self) -> Zeroizing<[u8; 32]> {
@@ -127,33 +126,32 @@ impl SecretShare {
     pub fn from_bytes(bytes: &[u8; 32]) -> Option<SecretShare> {
         Scalar::from_bytes_le(bytes).into_option().map(|secret| SecretShare(Zeroizing::new(secret)))
     }
-    fn public(&self) -> G2Affine {
-        (G2Affine::generator() * *self.0).to_affine()
+    fn public(&self) -> G2 {
+        G2::generator().times(&self.0)
     }
 }
 
 impl Base {
     /// The base of a signature over `message`.
     pub fn of_message(message: &[u8]) -> Base {
-        Base(G1Projective::hash_to_curve(message, MESSAGE_DOMAIN, &[]).to_affine())
+        Base(G1::hash(message, MESSAGE_DOMAIN))
     }
     /// Whether `point` is this base times the secret of `key`.
-    fn yields(&self, point: &G1Affine, key: &G2Affine) -> bool {
-        point.is_torsion_free().into() && pair_equally((point, &G2Affine::generator()), (&self.0, key))
+    fn yields(&self, point: &G1, key: &G2) -> bool {
+        point.is_in_subgroup() && pair_equally((point, &G2::generator()), (&self.0, key))
     }
 }
 
 impl Share {
-    /// The point is on the curve, but perhaps outside the subgroup. That check is paid once, for the combined result.
-    fn point(&self) -> Option<G1Affine> {
-        G1Affine::from_compressed_unchecked(&self.0).into_option()
+    /// The negative point, which decodes but does not verify. Fault injection sends it.
+    pub fn negated(mut self) -> Share {
+        self.0[0] ^= SIGN_FLAG;
+        self
     }
-}
-
-/// Whether two pairings are equal, with one final exponentiation for both.
-fn pair_equally(left: (&G1Affine, &G2Affine), right: (&G1Affine, &G2Affine)) -> bool {
-    let terms = [(left.0, &G2Prepared::from(*left.1)), (&-right.0, &G2Prepared::from(*right.1))];
-    Bls12::multi_miller_loop(&terms).final_exponentiation().is_identity().into()
+    /// The point is on the curve, but perhaps outside the subgroup. That check is paid once, for the combined result.
+    fn point(&self) -> Option<G1> {
+        G1::decode_unchecked(&self.0)
+    }
 }
 
 fn abscissa(member: NodeId) -> Scalar {
@@ -165,12 +163,4 @@ fn draw(stream: &mut blake3::OutputReader) -> Scalar {
     let mut wide = Zeroizing::new([0; 64]);
     stream.fill(&mut *wide);
     Scalar::from_be_bytes_mod_order(&*wide)
-}
-
-// The identity is refused, because every pairing with it is equal.
-fn read_g1(bytes: &[u8; G1_BYTES]) -> Option<G1Affine> {
-    G1Affine::from_compressed(bytes).into_option().filter(|point| (!point.is_identity()).into())
-}
-fn read_g2(bytes: &[u8; G2_BYTES]) -> Option<G2Affine> {
-    G2Affine::from_compressed(bytes).into_option().filter(|point| (!point.is_identity()).into())
 }

@@ -1,7 +1,9 @@
 //! Signatures, coins and ciphertexts from dealt keys, with valid and invalid shares.
 
 use super::*;
+use blstrs::{G1Affine, G2Affine};
 use bytes::Bytes;
+use group::CurveAffine;
 
 /// Three of five, with gaps in the ids.
 fn dealt(seed: u8) -> (PublicKeys, Vec<(NodeId, SecretShare)>) {
@@ -41,7 +43,8 @@ fn invalid_shares_are_reported_once_and_do_not_change_the_result() {
     let ((keys, secrets), base) = (dealt(1), Base::of_message(b"m"));
     let with_x =
         |x: u8| Share(std::array::from_fn(|at| [0x80, 0, x][usize::from(0 < at) + usize::from(at == 47)]));
-    let outside_subgroup = (1..).map(with_x).find(|share| share.point().is_some()).unwrap();
+    // The stand-in has no such point.
+    let outside_subgroup = (1..=255).map(with_x).find(|share| share.point().is_some()).unwrap_or(with_x(0));
     let identity = Share(G1Affine::identity().to_compressed());
     for bad in [
         secrets[1].1.share(&base),
@@ -49,6 +52,7 @@ fn invalid_shares_are_reported_once_and_do_not_change_the_result() {
         Share([0xff; 48]),
         outside_subgroup,
         identity,
+        secrets[0].1.share(&base).negated(),
     ] {
         let (mut combiner, mut reported, mut results) = (Combiner::default(), Vec::new(), Vec::new());
         combiner.add(secrets[0].0, bad);
@@ -109,4 +113,28 @@ fn keys_survive_encoding_and_a_foreign_secret_is_noticed() {
     let (id, secret) = &secrets[0];
     assert!(keys.matches(*id, &SecretShare::from_bytes(&secret.to_bytes()).unwrap()));
     assert!(!keys.matches(*id, &dealt(2).1[0].1));
+}
+
+#[test]
+fn the_stand_in_behaves_like_the_curve() {
+    with_stand_in(|| {
+        any_three_shares_give_the_same_signature_and_two_give_none();
+        invalid_shares_are_reported_once_and_do_not_change_the_result();
+        the_coin_takes_both_values();
+        enough_shares_decrypt_a_message();
+        an_altered_or_relabelled_ciphertext_is_refused();
+        keys_survive_encoding_and_a_foreign_secret_is_noticed();
+    });
+}
+
+#[test]
+fn nothing_of_the_stand_in_is_accepted_outside_it() {
+    let ((keys, secrets), base) = (dealt(1), Base::of_message(b"m"));
+    let (encoded, ciphertext, share) = with_stand_in(|| {
+        let (keys, secrets) = dealt(1);
+        (keys.encode(), keys.encrypt(b"label", b"m", &[2; 32]), secrets[0].1.share(&Base::of_message(b"m")))
+    });
+    assert_eq!(PublicKeys::decode(&encoded), None);
+    assert!(Ciphertext::verify(b"label", &ciphertext.into()).is_none());
+    assert!(!keys.verifies(secrets[0].0, &base, &share));
 }

@@ -4,6 +4,7 @@
 //! therefore decided without cryptography. A member takes part until `2f + 1` have decided, because a slower one may still need its votes.
 
 use super::{Bits, Content, Output, Setup, Violation, Vote};
+use crate::base::canary::{self, Canary};
 use crate::base::{Digest, NodeId, NodeSet};
 use crate::crypto::threshold::{Base, Combiner};
 use std::collections::BTreeMap;
@@ -56,7 +57,9 @@ impl Agreement {
 
     /// Whether all correct members will decide without further messages from this one.
     pub fn has_halted(&self, setup: &Setup) -> bool {
-        self.decision.is_some_and(|value| setup.amplifying() <= self.decided.count(value))
+        self.decision.is_some_and(|value| {
+            canary::on(Canary::HaltAtDecision) || setup.amplifying() <= self.decided.count(value)
+        })
     }
 
     /// Only the first input counts.
@@ -118,7 +121,11 @@ impl Agreement {
                 self.decide(coin, out);
             }
             let Some(next) = number.checked_add(1) else { return };
-            self.current = Some((next, if let Bits::Only(value) = values { value } else { coin }));
+            let estimate = match values {
+                Bits::Only(value) if !canary::on(Canary::EstimateIsCoin) => value,
+                _ => coin,
+            };
+            self.current = Some((next, estimate));
         }
     }
 
@@ -141,12 +148,21 @@ impl Agreement {
             return Some((round.accepted_votes.values(setup, &round.accepted)?, number.is_multiple_of(3)));
         }
         if round.values.is_none() {
-            send(Vote::Confirmed(*round.values.insert(round.accepted_votes.values(setup, &round.accepted)?)));
+            let values = *round.values.insert(round.accepted_votes.values(setup, &round.accepted)?);
+            let is_widened = canary::on(Canary::ConfOfAccepted) && round.accepted.len() == 2;
+            if !canary::on(Canary::NoConf) {
+                send(Vote::Confirmed(if is_widened { Bits::Both } else { values }));
+            }
         }
         // The coin stays secret until here. Otherwise the scheduler could learn it and still steer members to the opposite value.
         if round.confirmed.is_none() {
-            let values = round.confirmed_votes.values(setup, &round.accepted)?;
-            let base = Base::of_message(&[&self.epoch.0[..], &[proposer.0, number]].concat());
+            let skips_wait = canary::on(Canary::NoConf) || canary::on(Canary::CoinEarly);
+            let values = if skips_wait {
+                round.values?
+            } else {
+                round.confirmed_votes.values(setup, &round.accepted)?
+            };
+            let base = coin_base(self.epoch, proposer, number);
             send(Vote::Coin(setup.coin.1.share(&base)));
             round.confirmed = Some((values, base));
         }
@@ -154,6 +170,12 @@ impl Agreement {
         let report = |member, share| out.faults.push((member, Violation::InvalidShare(share)));
         Some((values, round.coin.combine(&setup.coin.0, &base, report)?.coin()))
     }
+}
+
+/// The base of the coin's shares in one round of the agreement on `proposer`'s proposal.
+pub fn coin_base(epoch: Digest, proposer: NodeId, round: u8) -> Base {
+    let epoch = if canary::on(Canary::CoinReused) { Digest::default() } else { epoch };
+    Base::of_message(&[&epoch.0[..], &[proposer.0, round]].concat())
 }
 
 impl Round {

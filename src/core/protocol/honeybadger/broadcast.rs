@@ -4,6 +4,7 @@
 //! whichever shards they have, so they all deliver `None`.
 
 use super::{Content, Message, Output, Setup, Shard, Violation, erasure};
+use crate::base::canary::{self, Canary};
 use crate::base::{Digest, NodeId};
 use crate::crypto::threshold::CIPHERTEXT_OVERHEAD_BYTES;
 use bytes::Bytes;
@@ -78,11 +79,14 @@ impl Broadcast {
     fn advance(&mut self, setup: &Setup, root: Digest, out: &mut Output) {
         let echoes = || self.echoes.iter().filter(|(_, (other, _))| *other == root);
         let readies = self.readies.values().filter(|other| **other == root).count();
-        if !self.is_ready && (setup.live() <= echoes().count() || setup.quorum.weak() <= readies) {
+        let amplifies = setup.quorum.weak() <= readies && !canary::on(Canary::ReadyNotAmplified);
+        if !self.is_ready && (setup.live() <= echoes().count() || amplifies) {
             self.is_ready = true;
             out.send_all(self.proposer, Content::Ready(root));
         }
-        if setup.amplifying() <= readies && erasure::shards_needed(setup.quorum) <= echoes().count() {
+        let needed =
+            if canary::on(Canary::DeliverOnWeakQuorum) { setup.quorum.weak() } else { setup.amplifying() };
+        if needed <= readies && erasure::shards_needed(setup.quorum) <= echoes().count() {
             let shards: Vec<_> = echoes().map(|(position, (_, bytes))| (*position, bytes.clone())).collect();
             let value = erasure::decode(setup.quorum, root, &shards);
             out.faults.extend(value.is_none().then_some((self.proposer, Violation::InvalidEncoding)));
@@ -95,7 +99,9 @@ impl Broadcast {
 /// The position of `owner`, if the shard is valid there.
 fn valid_position(setup: &Setup, owner: NodeId, shard: &Shard) -> Option<usize> {
     let bytes_max = erasure::shard_bytes(setup.quorum, setup.proposal_bytes_max + CIPHERTEXT_OVERHEAD_BYTES);
-    let is_valid =
-        |position: &usize| shard.bytes.len() <= bytes_max && erasure::verify(setup.quorum, *position, shard);
+    let fits = |position| shard.bytes.len() <= bytes_max && erasure::verify(setup.quorum, position, shard);
+    let is_valid = |position: &usize| {
+        fits(*position) || canary::on(Canary::ShardOfAnyPosition) && (0..setup.quorum.n()).any(fits)
+    };
     setup.position(owner).filter(is_valid)
 }

@@ -2,6 +2,7 @@
 
 use super::Shard;
 use crate::base::Digest;
+use crate::base::canary::{self, Canary};
 use crate::protocol::bft::Quorum;
 use bytes::Bytes;
 
@@ -50,7 +51,8 @@ pub(super) fn decode(quorum: Quorum, root: Digest, shards: &[(usize, Bytes)]) ->
     let padded = Bytes::from(pieces.into_values().collect::<Vec<_>>().concat());
     let (length, rest) = padded.split_first_chunk::<LENGTH_BYTES>()?;
     let value = rest.get(..u32::from_le_bytes(*length) as usize)?;
-    (encode(quorum, value)[0].root == root).then(|| padded.slice_ref(value))
+    (canary::on(Canary::EncodingUnchecked) || encode(quorum, value)[0].root == root)
+        .then(|| padded.slice_ref(value))
 }
 
 /// Whether the shard is the leaf at `position` under its root.

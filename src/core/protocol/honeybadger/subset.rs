@@ -3,6 +3,7 @@
 use super::agreement::Agreement;
 use super::broadcast::Broadcast;
 use super::{Content, Message, Output, Setup};
+use crate::base::canary::{self, Canary};
 use crate::base::{Digest, NodeId};
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -29,7 +30,8 @@ impl Subset {
             agreement.input(setup, true, out);
         }
         // Voting against a proposal any earlier could leave the subset empty.
-        if setup.live() <= self.included().count() {
+        let needed = if canary::on(Canary::ExcludeEarly) { 1 } else { setup.live() };
+        if needed <= self.included().count() {
             self.0.values_mut().for_each(|(_, agreement)| agreement.input(setup, false, out));
         }
     }
