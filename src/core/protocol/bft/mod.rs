@@ -5,7 +5,9 @@
 //! - [`CertificateChain`]: proves the current membership to someone who knows only the initial one.
 //! - [`Conviction`], [`Claim`] and [`Verdict`]: evidence. Each protocol defines its own proofs; everyone else handles them as bytes.
 //! - [`CheckpointSchedule`] and [`Certified`]: certified state transfer.
+//! - [`Attack`]: fault injection for tests.
 
+mod attack;
 mod chain;
 mod evidence;
 mod quorum;
@@ -13,6 +15,7 @@ mod replies;
 mod transfer;
 
 pub use crate::wire::bft::{EpochCertificate, NULL, Vote, signed_batch, signed_by_origins};
+pub use attack::{Attack, Fate, Word};
 pub(super) use chain::is_signed;
 pub use chain::{CertificateChain, quorum_of};
 pub use evidence::{Claim, Conviction, Verdict};

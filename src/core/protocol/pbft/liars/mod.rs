@@ -26,6 +26,7 @@ mod spoiling;
 mod two_faced;
 mod unfair;
 
+pub use crate::protocol::bft::{Attack, Fate, Word};
 pub use mutate::mutate;
 
 use super::{NUMBER_MAX, Options, Quorum};
@@ -38,115 +39,31 @@ use crate::wire::pbft::{
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-/// Makes the list of attacks.
-macro_rules! attacks {
-    ($($(#[doc = $text:literal])+ $variant:ident = $name:literal => $make:expr;)+) => {
-        /// The attacks that a Byzantine replica can run.
-        #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-        pub enum Attack { $($(#[doc = $text])+ $variant),+ }
-
-        impl Attack {
-            /// All, in the order of the list.
-            pub const ALL: &'static [Attack] = &[$(Attack::$variant),+];
-            /// Returns the attack's name.
-            pub fn name(self) -> &'static str {
-                match self { $(Attack::$variant => $name),+ }
-            }
-            fn make(self, scene: &mut Scene) -> Box<dyn Lie> {
-                match self { $(Attack::$variant => Box::new($make(scene))),+ }
-            }
-        }
-    };
-}
-
-attacks! {
-    /// Says nothing at all.
-    Silent = "silent" => |_: &mut Scene| silent::Mute;
-    /// Says nothing to as many others as may be faulty, nor to native clients; or nothing of one kind.
-    Omitting = "omitting" => silent::Silent::to_some;
-    /// A primary assigns different values to a slot, and its accomplices vote for each with whoever was told it.
-    Equivocating = "equivocating" => equivocate::Equivocating::new;
-    /// Votes differ from receiver to receiver, come twice, or as if from a backup.
-    TwoFaced = "two-faced" => two_faced::TwoFaced::new;
-    /// Votes that a collector passes on convince some, and not others.
-    Spoiling = "spoiling" => spoiling::Spoiling::new;
-    /// A primary assigns as late as it may.
-    Slow = "slow" => slow::Slow::new;
-    /// One node's, or native client's, requests are heard of never, or as late as may be.
-    Unfair = "unfair" => unfair::Unfair::new;
-    /// A new-view leaves out, or forges, the view-changes that would bind it.
-    OmitsPrepared = "omits-prepared" => omit_prepared::OmitsPrepared::new;
-    /// View-changes claim what never prepared, forget what did, or ask for views without a reason.
-    FalseChanges = "false-changes" => changes::FalseChanges::new;
-    /// Checkpoints and standings are lies.
-    FalseCheckpoints = "false-checkpoints" => checkpoints::FalseCheckpoints::new;
-    /// Transferred states are not the certified ones.
-    PoisonedState = "poisoned-state" => poison::PoisonedState::new;
-    /// Slots are called decided that are not, with values of its own.
-    FalseDecisions = "false-decisions" => decisions::FalseDecisions::new;
-    /// Requests and messages of the past come again.
-    Replaying = "replaying" => replay::Replaying::new;
-    /// Requests that some can check and some cannot, or that their client never made.
-    ForgedRequests = "forged-requests" => requests::ForgedRequests::new;
-    /// Votes for far slots and views, without end.
-    Flooding = "flooding" => flood::Flooding::new;
-    /// Fields of messages are off by a little, or by much.
-    Mutating = "mutating" => mutate::Mutating::new;
-    /// The network keeps correct nodes apart at the worst moments.
-    Parting = "parting" => parting::Parting::new;
-    /// What a store replied, or in which epoch, is not what others are told.
-    FalseReplies = "false-replies" => |_: &mut Scene| replies::FalseReplies;
-    /// Its own clients want more than all others together.
-    Greedy = "greedy" => greedy::Greedy::new;
-    /// A primary assigns each value in a message of its own.
-    SmallBatches = "small-batches" => |_: &mut Scene| small_batches::SmallBatches;
-}
-
-impl Attack {
-    /// Whether a replica does it; else it is the network that does.
-    pub fn is_of_a_replica(self) -> bool {
-        self != Attack::Parting
-    }
-    /// Whether it is a lie about views to come: as long as nobody leaves a view it says nothing.
-    pub fn is_of_a_new_view(self) -> bool {
-        matches!(self, Attack::OmitsPrepared | Attack::FalseChanges)
-    }
-    /// Whether it is a lie of those who vote: a primary that counts them itself has nobody to tell it to.
-    pub fn is_of_a_voter(self) -> bool {
-        self == Attack::Spoiling
-    }
-    /// Whether it is a lie of a store, about replies: it is told to who compares them, so to native clients and where `verify` is set.
-    pub fn is_of_a_store(self) -> bool {
-        self == Attack::FalseReplies
-    }
-    /// Whether it is a lie about states: as long as nobody is far behind it says nothing.
-    pub fn is_of_a_state(self) -> bool {
-        self == Attack::PoisonedState
-    }
-}
-
-/// What the network makes of a message.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Fate {
-    /// The message is delivered normally.
-    Pass,
-    /// The message is dropped.
-    Lose,
-    /// It is late by so much.
-    Hold(Duration),
-}
-
-/// Something that a corrupted node says.
-#[derive(Clone, PartialEq, Debug)]
-pub struct Word {
-    /// Who says it: a corrupted node, since links are authentic.
-    pub from: NodeId,
-    /// The destination node.
-    pub to: NodeId,
-    /// The message to send.
-    pub message: Any,
-    /// It is held back for so long first.
-    pub after: Duration,
+/// `None` for an attack on another protocol.
+fn make(attack: Attack, scene: &mut Scene) -> Option<Box<dyn Lie>> {
+    Some(match attack {
+        Attack::Silent => Box::new(silent::Mute),
+        Attack::Omitting => Box::new(silent::Silent::to_some(scene)),
+        Attack::Equivocating => Box::new(equivocate::Equivocating::new(scene)),
+        Attack::TwoFaced => Box::new(two_faced::TwoFaced::new(scene)),
+        Attack::Spoiling => Box::new(spoiling::Spoiling::new(scene)),
+        Attack::Slow => Box::new(slow::Slow::new(scene)),
+        Attack::Unfair => Box::new(unfair::Unfair::new(scene)),
+        Attack::OmitsPrepared => Box::new(omit_prepared::OmitsPrepared::new(scene)),
+        Attack::FalseChanges => Box::new(changes::FalseChanges::new(scene)),
+        Attack::FalseCheckpoints => Box::new(checkpoints::FalseCheckpoints::new(scene)),
+        Attack::PoisonedState => Box::new(poison::PoisonedState::new(scene)),
+        Attack::FalseDecisions => Box::new(decisions::FalseDecisions::new(scene)),
+        Attack::Replaying => Box::new(replay::Replaying::new(scene)),
+        Attack::ForgedRequests => Box::new(requests::ForgedRequests::new(scene)),
+        Attack::Flooding => Box::new(flood::Flooding::new(scene)),
+        Attack::Mutating => Box::new(mutate::Mutating::new(scene)),
+        Attack::Parting => Box::new(parting::Parting::new(scene)),
+        Attack::FalseReplies => Box::new(replies::FalseReplies),
+        Attack::Greedy => Box::new(greedy::Greedy::new(scene)),
+        Attack::SmallBatches => Box::new(small_batches::SmallBatches),
+        Attack::BadShares | Attack::BadShards | Attack::BadCiphertexts | Attack::FalseClocks => return None,
+    })
 }
 
 /// What attacks know and may use.
@@ -282,7 +199,7 @@ impl Liars {
         assert!(!corrupted.is_empty() && corrupted.len() <= quorum.f());
         let (now, view) = (Instant::ZERO, View::ZERO);
         let mut scene = Scene { prng, now, nodes, corrupted, options, quorum, view, keys, leader_offset: 0 };
-        let attacks = attacks.iter().map(|attack| attack.make(&mut scene)).collect();
+        let attacks = attacks.iter().filter_map(|attack| make(*attack, &mut scene)).collect();
         let (waiting, requests_left) = (VecDeque::new(), usize::MAX);
         Liars { scene, attacks, waiting, requests_left, is_calm: false }
     }
