@@ -15,16 +15,21 @@ impl<T: Read + Write> Stream for T {}
 
 /// A connection that waits at most `PATIENCE` for an answer.
 pub(super) fn connect(endpoint: &str) -> io::Result<Box<dyn Stream>> {
+    connect_with(endpoint, PATIENCE)
+}
+
+/// A connection that waits at most `timeout` for an answer.
+pub(super) fn connect_with(endpoint: &str, timeout: Duration) -> io::Result<Box<dyn Stream>> {
     if endpoint.contains('/') {
         let stream = UnixStream::connect(endpoint)?;
-        stream.set_read_timeout(Some(PATIENCE))?;
+        stream.set_read_timeout(Some(timeout))?;
         return Ok(Box::new(stream));
     }
     let mut last = io::ErrorKind::NotFound.into();
     for address in endpoint.to_socket_addrs()? {
         match TcpStream::connect_timeout(&address, PATIENCE) {
             Ok(stream) => {
-                stream.set_read_timeout(Some(PATIENCE))?;
+                stream.set_read_timeout(Some(timeout))?;
                 return Ok(Box::new(stream));
             }
             Err(error) => last = error,

@@ -2,6 +2,7 @@
 
 use super::error::LoadError;
 use super::etcd;
+use super::faults::Faults;
 use super::generator::{Observer, Phase};
 use super::limit::node::{self, NodeOptions};
 use super::page::page;
@@ -16,6 +17,7 @@ use clap::Args;
 use clap::builder::PossibleValuesParser;
 use indicatif::{ProgressBar, ProgressStyle};
 use quorate_core::protocol::pbft::liars::Attack;
+use quorate_core::protocol::{Capabilities, ProtocolKind};
 use quorate_runtime::config::units;
 use quorate_runtime::io::entropy::{Entropy, SystemEntropy};
 use signal_hook::consts::{SIGINT, SIGTERM};
@@ -40,7 +42,7 @@ pub struct BenchArgs {
     #[arg(long, env = "QUORATE_PASSWORD", hide_env_values = true, requires = "endpoints")]
     pub password: Option<String>,
     /// Protocol of the local cluster [default: raft; pbft with --native or --attack]
-    #[arg(long, value_name = "NAME", value_parser = ["raft", "pbft"])]
+    #[arg(long, value_name = "NAME", value_parser = ProtocolKind::NAMES)]
     pub protocol: Option<String>,
     /// Number of nodes in the local cluster
     #[arg(long, default_value_t = 5)]
@@ -56,10 +58,10 @@ pub struct BenchArgs {
     /// Make the local nodes busy-poll instead of sleeping
     #[arg(long)]
     pub spin: bool,
-    /// Send load to all nodes, not only to the leaders
+    /// Send load to all nodes, not only to the leaders. A protocol without a leader always does
     #[arg(long)]
     pub spread: bool,
-    /// Use the native PBFT client, which accepts a result once f+1 nodes return it
+    /// Use the native client of a Byzantine-tolerant protocol, which accepts a result once f+1 nodes return it
     #[arg(long, conflicts_with_all = ["endpoints", "wan", "spread"])]
     pub native: bool,
     /// Override a setting of the local nodes (repeatable)
@@ -107,9 +109,11 @@ pub struct BenchArgs {
     /// Also measure a baseline: the same number of processes doing only the protocol's disk and network I/O (Raft's, with --endpoints)
     #[arg(long)]
     pub limit: bool,
-    /// Kill the leader of group 1 this long after measuring starts, and report when writes resume
+    /// Kill the leader of group 1, or without one node 1, this long after measuring starts, and report when writes resume
     #[arg(long, value_parser = units::duration_or_seconds, value_name = "TIME")]
     pub kill_leader_at: Option<Duration>,
+    #[command(flatten)]
+    faults: Faults,
     /// Make f PBFT nodes Byzantine during the middle third of the run, while the load goes through the others. With several names or `all`,
     /// each attack gets a new cluster. Needs a binary built with the cargo feature `byzantine`
     #[arg(long, value_name = "NAME,...|all", value_parser = attack_parser(), value_delimiter = ',')]
@@ -172,18 +176,21 @@ impl BenchArgs {
     }
     /// What the group of its own cluster obeys.
     fn protocol(&self) -> &str {
-        let needed = if self.needs_pbft() { "pbft" } else { "raft" };
+        let needed = if self.needs_byzantine() { "pbft" } else { "raft" };
         self.protocol.as_deref().unwrap_or(needed)
     }
-    /// Only pbft has native clients, and bears liars.
-    fn needs_pbft(&self) -> bool {
+    /// Only a Byzantine-tolerant protocol has native clients and attacks.
+    fn needs_byzantine(&self) -> bool {
         self.native || !self.attack.is_empty()
     }
     fn check(&self) -> Result<(), LoadError> {
-        if self.needs_pbft() && self.protocol() != "pbft" {
+        let is_byzantine =
+            ProtocolKind::named(self.protocol()).is_some_and(|kind| kind.capabilities().is_byzantine());
+        if self.needs_byzantine() && !is_byzantine {
             let what = if self.native { "--native" } else { "--attack" };
             return Err(LoadError::Usage(format!(
-                "{what} needs a pbft group; omit --protocol {}",
+                "{what} needs a {} group; omit --protocol {}",
+                ProtocolKind::names_with(Capabilities::is_byzantine),
                 self.protocol()
             )));
         }
@@ -214,7 +221,8 @@ impl BenchArgs {
                 spin: self.spin,
                 spread: self.spread,
                 set: self.settings(),
-                wan: self.wan,
+                // The proxy holds the leader's messages back, so it is needed on a plain network too.
+                wan: self.wan.or(self.faults.delay_leader.then(Shape::default)),
                 native: self.native,
                 attack: self.attack.first().cloned(),
             }
@@ -294,7 +302,14 @@ pub fn run(
 ) -> Result<Outcome, LoadError> {
     args.check()?;
     let mut progress = Progress::new(&args.turn);
-    run::run_preloaded(&args.options(), args.preload, args.topology, &mut progress, witness, as_native)
+    run::run_preloaded(
+        &args.options(),
+        args.preload,
+        (args.topology, args.faults),
+        &mut progress,
+        witness,
+        as_native,
+    )
 }
 
 /// Writes the result in all its forms into `dir`.
@@ -517,6 +532,9 @@ mod tests {
             "bench --shards 65",
             "bench --groups 2 --endpoints a:1",
             "bench --relaxed-order",
+            "bench --protocol zab",
+            "bench --delay-leader --silent-nodes 1",
+            "bench --silent-nodes 1 --endpoints a:1",
             "bench --read-mode bounded",
         ] {
             assert!(parse(words).is_err(), "{words}");
@@ -525,7 +543,9 @@ mod tests {
             [("--protocol raft --native", "--native"), ("--protocol raft --attack all", "--attack")]
         {
             let error = parse(&format!("bench {words}")).unwrap().check().unwrap_err().to_string();
-            assert_eq!(error, format!("{what} needs a pbft group; omit --protocol raft"));
+            assert!(
+                error.starts_with(&format!("{what} needs a pbft")) && error.ends_with("omit --protocol raft")
+            );
         }
     }
 }

@@ -19,7 +19,7 @@ use std::time::Duration;
 /// All groups must serve within this time, after the start and after a kill.
 const SERVE_WITHIN: Duration = Duration::from_secs(60);
 /// Longer than a node makes a command wait by default.
-const REPLY_WITHIN: Duration = Duration::from_secs(5);
+const REPLY_WITHIN: Duration = Duration::from_secs(15);
 /// Leadership moves to the preferred nodes within this time, or the load goes to the leaders as they are.
 const SETTLE_WITHIN: Duration = Duration::from_secs(5);
 const RETRY_AFTER: Duration = Duration::from_millis(10);
@@ -28,18 +28,19 @@ const PIPELINE: usize = 4096;
 /// The longest measurement of nodes at rest.
 const REST_MAX: Duration = Duration::from_secs(5);
 
-/// Waits until every group serves, and returns the index of the node that leads group 1.
+/// Waits until every group serves, and returns the index of the node that leads group 1, or 0 if the protocol has no leader.
 pub(super) fn await_all(
     cluster: &Cluster,
     topology: Topology,
+    is_leaderless: bool,
     observer: &dyn Observer,
 ) -> Result<usize, LoadError> {
-    if topology.busy() + topology.idle() == 1 {
+    if topology.busy() + topology.idle() == 1 && !is_leaderless {
         return cluster.wait_leader(Duration::ZERO);
     }
     let probes = [topology.busy_probes(), topology.idle_probes()].concat();
     await_serving(&cluster.endpoints()[0], probes, &|| observer.is_interrupted())?;
-    Ok(leaders(&cluster.admins(), 1)?[0])
+    Ok(if is_leaderless { 0 } else { leaders(&cluster.admins(), 1)?[0] })
 }
 
 /// Waits until the group of each key has committed a write. The write deletes that key, so it leaves nothing behind.

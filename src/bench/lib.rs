@@ -37,6 +37,7 @@ pub mod error;
 
 mod connection;
 mod deal;
+mod faults;
 mod groups;
 mod lines;
 #[cfg(test)]

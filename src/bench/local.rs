@@ -50,7 +50,7 @@ pub struct ClusterOptions {
     pub set: Vec<String>,
     /// Every link goes through a proxy that behaves so.
     pub wan: Option<Shape>,
-    /// Their group is PBFT, and knows a native client.
+    /// Their group is Byzantine-tolerant, and knows a native client.
     pub native: bool,
     /// Every node is ready to play this attack, and waits.
     pub attack: Option<String>,
@@ -192,6 +192,8 @@ impl Drop for Cluster {
         for node in &mut self.nodes {
             drop(node.child.stdin.take());
             process::terminate(node.child.id());
+            // It may be a silent node.
+            process::resume(node.child.id());
         }
         for node in &mut self.nodes {
             let limit = clock::monotonic().after(READY_WITHIN);
@@ -242,6 +244,11 @@ fn setting(set: &[String], key: &str) -> Option<String> {
     layers.all().find(|(knob, ..)| knob.key == key)?.1
 }
 
+fn protocol(set: &[String]) -> ProtocolKind {
+    let named = setting(set, "group.protocol").and_then(|name| groups::protocol(&name).ok());
+    named.unwrap_or(ProtocolKind::DEFAULT)
+}
+
 /// How many cores a node with these settings wants.
 fn cores(set: &[String]) -> usize {
     let cores = setting(set, "placement.cores").and_then(|cores| Cores::parse(&cores).ok());
@@ -260,8 +267,15 @@ fn init(options: &ClusterOptions, topology: Topology) -> Result<Layout, LoadErro
     command.arg("--nodes").arg(options.nodes.to_string());
     command.arg("--base-port").arg(free_ports(options.nodes)?.to_string());
     command.args(topology.init_flags());
+    let protocol = protocol(&options.set);
+    // Only `init` deals threshold keys. The other protocols are a setting of `start`, which also allows fewer than four PBFT nodes.
+    if protocol.capabilities().is_asynchronous() {
+        command.args(["--protocol", protocol.name()]);
+    } else if options.native {
+        command.args(["--protocol", "pbft"]);
+    }
     if options.native {
-        command.args(["--protocol", "pbft", "--clients", "1"]);
+        command.args(["--clients", "1"]);
     }
     let output = command.output().map_err(|source| LoadError::file(&options.program, "run it", source))?;
     let cure = String::from_utf8_lossy(&output.stderr).trim().to_string();
@@ -274,8 +288,7 @@ fn init(options: &ClusterOptions, topology: Topology) -> Result<Layout, LoadErro
 
 /// Appends the classes to a configuration. `init --group` cannot give them partitions.
 fn add_groups(config: &Path, options: &ClusterOptions, topology: Topology) -> Result<(), LoadError> {
-    let protocol = setting(&options.set, "group.protocol").and_then(|name| groups::protocol(&name).ok());
-    let definitions = topology.definitions(protocol.unwrap_or(ProtocolKind::DEFAULT));
+    let definitions = topology.definitions(protocol(&options.set));
     let tables: String = definitions.iter().map(groups::to_toml).collect();
     if tables.is_empty() {
         return Ok(());

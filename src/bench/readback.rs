@@ -13,9 +13,11 @@ use quorate_runtime::io::clock;
 use std::io::{Read, Write};
 use std::time::Duration;
 
-/// Reads that are sent together.
-const PIPELINE: usize = 256;
-/// Errors are asked again for so long: a leader may still be missing.
+/// The fewest and the most reads that are sent together. Many are needed where a read takes a second.
+const PIPELINE: (usize, usize) = (256, 4096);
+/// Between those two, a pipeline reads about this many bytes.
+const PIPELINE_BYTES: usize = 1 << 20;
+/// A pipeline's errors are asked again for so long: a leader may still be missing.
 const WITHIN: Duration = Duration::from_secs(30);
 /// Between two tries.
 const PAUSE: Duration = Duration::from_millis(50);
@@ -41,13 +43,14 @@ pub(super) fn read_back_with(
     let mut reader = Reader {
         workload: Workload::over_groups(plan, 0, setup.infixes),
         relaxed_order: setup.relaxed_order,
+        timeout: setup.timeout,
         // A client of its own: none of the load's connections.
         testimony: Testimony::new(witness, plan.connections + 1),
         client: plan.connections,
     };
-    let limit = clock::monotonic().after(WITHIN);
     let mut endpoint = 0;
-    for chunk in keys.chunks(PIPELINE) {
+    for chunk in keys.chunks((PIPELINE_BYTES / plan.value_bytes.max(1)).clamp(PIPELINE.0, PIPELINE.1)) {
+        let limit = clock::monotonic().after(WITHIN);
         let mut left = chunk.to_vec();
         let mut last = String::new();
         while !left.is_empty() {
@@ -72,6 +75,7 @@ pub(super) fn read_back_with(
 struct Reader<'a> {
     workload: Workload,
     relaxed_order: bool,
+    timeout: Duration,
     testimony: Testimony<'a>,
     client: usize,
 }
@@ -79,7 +83,7 @@ struct Reader<'a> {
 impl Reader<'_> {
     /// Reads these keys; those that were refused.
     fn read(&mut self, endpoint: &str, password: Option<&str>, keys: &[u64]) -> std::io::Result<Vec<u64>> {
-        let mut stream = ask::connect(endpoint)?;
+        let mut stream = ask::connect_with(endpoint, self.timeout)?;
         let mut out = BytesMut::new();
         if let Some(password) = password {
             out.extend_from_slice(

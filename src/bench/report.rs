@@ -26,6 +26,9 @@ pub struct Report {
     /// How every link between nodes behaves, where a proxy stands between them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub links: Option<String>,
+    /// The fault that lasted for the whole run, if there was one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub fault: Option<String>,
     /// The size of a value, in bytes.
     pub value_bytes: usize,
     /// The number of client connections.
@@ -301,6 +304,7 @@ impl Report {
         if let Some(links) = &self.links {
             rows.push(("links", links.clone()));
         }
+        rows.extend(self.fault.clone().map(|fault| ("fault", fault)));
         if let Some(preload) = &self.preload {
             rows.push(("preload", preload.to_text()));
         }
@@ -443,6 +447,7 @@ pub(super) fn sample() -> Report {
         durability: "quorum-sync".into(),
         workload: "write".into(),
         links: None,
+        fault: None,
         value_bytes: 256,
         connections: 64,
         in_flight: 16,

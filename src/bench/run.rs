@@ -3,6 +3,7 @@
 use super::attack::{Attack, Group, liars_max};
 use super::error::LoadError;
 use super::etcd;
+use super::faults::{Faults, LeaderDelay, RunningDelay};
 use super::generator::{self, KilledAt, Measured, Observer, Phase, Setup};
 use super::groups::{self, Recovery};
 use super::limit::{self, Bare, BareOptions};
@@ -17,6 +18,7 @@ use super::standstills::Lookout;
 use super::topology::Topology;
 use super::witness::Witness;
 use super::workload::{FRESH_BYTES, Workload};
+use quorate_core::protocol::{Capabilities, ProtocolKind};
 use quorate_runtime::io::{Driver, Uring, UringOptions, clock, pipe, process};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -118,26 +120,27 @@ pub fn run(
     witness: Option<&mut dyn Witness>,
     as_native: AsNative,
 ) -> Result<Outcome, LoadError> {
-    run_preloaded(options, Preload::Auto, Topology::SINGLE, observer, witness, as_native)
+    run_preloaded(options, Preload::Auto, (Topology::SINGLE, Faults::default()), observer, witness, as_native)
 }
 
 pub(super) fn run_preloaded(
     options: &Options,
     preload: Preload,
-    topology: Topology,
+    (topology, faults): (Topology, Faults),
     observer: &mut dyn Observer,
     witness: Option<&mut dyn Witness>,
     as_native: AsNative,
 ) -> Result<Outcome, LoadError> {
     options.plan.check().map_err(LoadError::Usage)?;
     options.check()?;
-    topology.check(options)?;
+    topology.check(options).and_then(|()| faults.check(options))?;
     let (preload, infixes) = (options.preloads(preload)?, topology.infixes());
     process::sharpen_timers();
     let before = machine::core_round_trip_ns();
     let bare = if options.limit { Some(measure_limit(options, observer)?) } else { None };
     let mut under = Under::start(options, topology, observer)?;
-    let groups = under.prepare_groups(options, topology, observer)?;
+    let groups = under.prepare_groups(options, topology, faults, observer)?;
+    under.silence(faults.silent_nodes);
     let is_bound = 1 < infixes.len() && groups.is_some_and(|groups| groups.direct_to_leaders);
     let (relaxed_order, read_mode) = (1 < infixes.len() || topology.relaxed_order, topology.read_mode);
     let setup = Setup { preload, infixes: &infixes, is_bound, relaxed_order, read_mode, ..Setup::PLAIN };
@@ -146,24 +149,14 @@ pub(super) fn run_preloaded(
     let killer = Killer { armed: options.kill_leader_at, leader: under.leader, killed_at: killed_at.clone() };
     watch.killer = Some(killer);
     let recoveries = under.watch_recoveries(options, topology, &killed_at);
-    watch.attack = under.attack.clone();
+    (watch.attack, watch.delay) = (under.attack.clone(), under.leader_delay(options, faults));
     let plan = &options.plan;
-    let mut driver = match under.cluster.as_ref().and_then(Cluster::native) {
-        Some(native) => as_native(native)?,
-        None => own_driver()?,
-    };
+    let mut driver = under.cluster.as_ref().and_then(Cluster::native).map_or_else(own_driver, as_native)?;
     let disk = under.place.as_ref().and_then(|place| Lookout::of_disk(place.path()));
     let cores = Lookout::of_cores();
     let mut load = |witness| {
-        generator::generate_with(
-            setup,
-            driver.as_mut(),
-            plan,
-            &under.endpoints,
-            killed_at.clone(),
-            &mut watch,
-            witness,
-        )
+        let (driver, killed_at) = (driver.as_mut(), killed_at.clone());
+        generator::generate_with(setup, driver, plan, &under.endpoints, killed_at, &mut watch, witness)
     };
     let mut measured = match witness {
         Some(witness) => {
@@ -181,13 +174,14 @@ pub(super) fn run_preloaded(
     measured.recovery = busy_recovery?.or(measured.recovery);
     let idle_recovery_ms = idle_recovery?.map(|time| time.as_secs_f64() * 1e3);
     let topology = groups.map(|groups| TopologyReport { idle_recovery_ms, ..groups });
-    let usage = watch.usage();
+    watch.running_delay.take().map(RunningDelay::finish).transpose()?;
+    let (usage, fault) = (watch.usage(), faults.describe(options.is_leaderless()));
     let endured = under.attack.as_ref().map(|attack| attack.judge(measured.recorder.ticks()));
     let host = Host::look(under.place.as_ref().map(Place::path));
     drop(under);
     let round_trip = RoundTrip { before, after: machine::core_round_trip_ns() };
     let report = options.report(&measured, &usage, bare, round_trip, host);
-    let report = Report { topology, disk_standstills, core_standstills, endured, ..report };
+    let report = Report { topology, disk_standstills, core_standstills, endured, fault, ..report };
     Ok(Outcome { report, measured, started: usage.started })
 }
 
@@ -283,14 +277,14 @@ impl Under {
                     variant: options.plan.seed,
                 };
                 let cluster = Cluster::start_with(&settings, topology)?;
-                let leader = groups::await_all(&cluster, topology, observer)?;
+                let leader = groups::await_all(&cluster, topology, options.is_leaderless(), observer)?;
                 let mut endpoints = cluster.endpoints();
                 let processes = cluster.processes();
                 let leader_process = processes[leader];
                 let mut all = endpoints.clone();
                 // All are known, for when the leader is gone; the first is where everybody goes at first.
                 endpoints.swap(0, leader);
-                if !spread && options.kill_leader_at.is_none() {
+                if !spread && options.kill_leader_at.is_none() && !options.is_leaderless() {
                     endpoints.truncate(1);
                 }
                 let attack = attack.as_ref().map(|name| {
@@ -322,6 +316,7 @@ impl Under {
         &mut self,
         options: &Options,
         topology: Topology,
+        faults: Faults,
         observer: &dyn Observer,
     ) -> Result<Option<TopologyReport>, LoadError> {
         let (Target::Local { spread, native, attack, .. }, Some(cluster)) = (&options.target, &self.cluster)
@@ -331,10 +326,11 @@ impl Under {
         let (plan, busy_groups) = (&options.plan, topology.busy());
         let measure = |_| groups::at_rest(&self.processes, plan.warm_up, plan.duration, observer);
         let at_rest = topology.idle_groups.map(measure).transpose()?;
-        let is_aimed = !spread && !native && attack.is_none();
+        let has_steady_leaders = !options.is_leaderless() && !faults.delay_leader;
+        let is_aimed = !spread && !native && attack.is_none() && has_steady_leaders;
         let direct_to_leaders = match busy_groups {
             1 => is_aimed && options.kill_leader_at.is_none(),
-            _ => is_aimed && topology.fits(plan),
+            _ => is_aimed && topology.fits(plan) && faults.silent_nodes == 0,
         };
         if 1 < busy_groups && direct_to_leaders {
             let leaders = groups::leaders(&cluster.admins(), busy_groups)?;
@@ -342,7 +338,7 @@ impl Under {
             // Connection `c` starts at endpoint `c`, and moves to the next when it breaks.
             let first_choices = leaders.iter().cycle().take(plan.connections).map(|node| &self.all[*node]);
             self.endpoints = first_choices.chain(&self.all).cloned().collect();
-        } else if 1 < busy_groups && attack.is_none() {
+        } else if (1 < busy_groups && attack.is_none()) || faults.delay_leader {
             self.endpoints.clone_from(&self.all);
         }
         let Topology { groups, partitions, shards, .. } = topology;
@@ -359,6 +355,23 @@ impl Under {
         }))
     }
 
+    /// Freezes the last `count` nodes that do not lead, and keeps the load away from them.
+    fn silence(&mut self, count: usize) {
+        let Some(cluster) = &self.cluster else { return };
+        let nodes = self.processes.iter().zip(cluster.endpoints()).rev();
+        for (id, silent) in nodes.filter(|(id, _)| Some(**id) != self.leader).take(count) {
+            process::pause(*id);
+            self.endpoints.retain(|endpoint| *endpoint != silent);
+            self.all.retain(|endpoint| *endpoint != silent);
+        }
+    }
+
+    fn leader_delay(&self, options: &Options, faults: Faults) -> Option<LeaderDelay> {
+        let Target::Local { wan: Some(shape), .. } = options.target else { return None };
+        let cluster = self.cluster.as_ref().filter(|_| faults.delay_leader)?;
+        Some(LeaderDelay::new(cluster, shape, options.capabilities()?))
+    }
+
     /// Watches the recovery of the busy groups, if there are several, and that of the idle groups.
     fn watch_recoveries(
         &self,
@@ -369,9 +382,9 @@ impl Under {
         let watch = |keys: Vec<String>| {
             let victim = options.kill_leader_at.and(self.leader).filter(|_| !keys.is_empty())?;
             // With fewer nodes, nothing recovers.
-            let survivor =
-                self.processes.iter().position(|id| *id != victim).filter(|_| 3 <= self.all.len())?;
-            Some(Recovery::watch(self.all[survivor].clone(), keys, victim, killed_at.clone()))
+            let mut nodes = self.processes.iter().zip(self.cluster.as_ref()?.endpoints());
+            let (_, survivor) = nodes.find(|(id, endpoint)| **id != victim && self.all.contains(endpoint))?;
+            (3 <= self.all.len()).then(|| Recovery::watch(survivor, keys, victim, killed_at.clone()))
         };
         [if 1 < topology.busy() { topology.busy_probes() } else { Vec::new() }, topology.idle_probes()]
             .map(watch)
@@ -379,12 +392,25 @@ impl Under {
 }
 
 impl Options {
+    /// Those of the local cluster's protocol.
+    pub(super) fn capabilities(&self) -> Option<Capabilities> {
+        let Target::Local { protocol, .. } = &self.target else { return None };
+        ProtocolKind::named(protocol).map(ProtocolKind::capabilities)
+    }
+
+    fn is_leaderless(&self) -> bool {
+        self.capabilities().is_some_and(Capabilities::is_leaderless)
+    }
+
     fn check(&self) -> Result<(), LoadError> {
         let usage = |text: &str| Err(LoadError::Usage(text.to_string()));
         match &self.target {
             Target::Endpoints { endpoints, .. } if endpoints.is_empty() => usage("--endpoints is empty"),
             Target::Endpoints { .. } if self.kill_leader_at.is_some() => {
                 usage("--kill-leader-at needs a local cluster; omit --endpoints")
+            }
+            _ if self.limit && self.is_leaderless() => {
+                usage("--limit has no baseline for a protocol without a leader; omit it")
             }
             Target::Local { nodes: 0, .. } => usage("--nodes is 0; it must be at least 1"),
             Target::Local { native: true, .. } if pipe::CONNECTIONS_MAX < self.plan.connections => {
@@ -507,6 +533,7 @@ impl Options {
             core_standstills: None,
             verified: None,
             endured: None,
+            fault: None,
             recovery_ms: measured.recovery.map(|time| time.as_secs_f64() * 1e3),
             error_texts: measured.texts.clone().into_iter().collect(),
             timeline: measured.recorder.ticks().iter().map(Moment::of).collect(),
@@ -563,6 +590,8 @@ struct Watch<'a> {
     started: SystemTime,
     killer: Option<Killer>,
     attack: Option<Attack>,
+    delay: Option<LeaderDelay>,
+    running_delay: Option<RunningDelay>,
     next: &'a mut dyn Observer,
 }
 
@@ -577,6 +606,8 @@ impl<'a> Watch<'a> {
             started: SystemTime::now(),
             killer: None,
             attack: None,
+            delay: None,
+            running_delay: None,
             next,
         }
     }
@@ -610,8 +641,10 @@ impl Observer for Watch<'_> {
                 if let Some(attack) = self.attack.take() {
                     attack.play();
                 }
+                self.running_delay = self.delay.take().map(LeaderDelay::start);
             }
             Phase::Drain => {
+                self.running_delay.iter_mut().for_each(RunningDelay::stop);
                 (self.ended, self.load.1) = (times(&self.processes), own);
                 let memory: Vec<u64> =
                     self.processes.iter().filter_map(|id| machine::resident_bytes(*id)).collect();

@@ -30,11 +30,12 @@ use crate::engine::Embedding;
 use crate::groups::{Directory, Group, Replicas};
 use crate::replica::agent::Heard;
 use crate::replica::monitor::Monitor;
+use crate::replica::offload::Offload;
 use crate::replica::{ReplicaAgent, Shard, seat, shard};
 use agents::Agents;
 use quorate_core::base::incarnation::History;
 use quorate_core::base::level::Levels;
-use quorate_core::base::ring::{Consumer, Producer};
+use quorate_core::base::ring::{Consumer, Producer, ring};
 use quorate_core::base::{GROUP_ONE, NodeId, Number, Origin};
 use quorate_core::catalog::{Catalog, Class};
 use quorate_core::limits::NODES_MAX;
@@ -173,13 +174,12 @@ pub(crate) fn wire_embedded(
     let first = directory.latest().first().clone();
     let (continuity, monitor) = own_state(config, &rest.superblock, rest.history, &log_told, &first.store);
     let (levels, peers) = (continuity.levels.clone(), numbers.clone());
-    let open =
-        Open::new(ends.open.0, ends.open.1, numbers.clone()).judging(judges.then(|| make_judge(&directory)));
+    let (open, offload) = make_open(Open::new(ends.open.0, ends.open.1, numbers.clone()), &directory, judges);
     let seal = make_seal(config, config.node.id, ends.seal.0, ends.seal.1, ends.seal.2, &numbers);
     let tx = Tx::new(SEND_STALL_MAX, ends.tx.0, ends.tx.1, numbers);
     let mut sight = ReplicaSight::new(config.node.id, (&told, &store_told), &view, roster.clone(), log_told);
     sight.peers = peers.clone();
-    let (core, stores) = make_shard(&directory, origin, rest.replicas);
+    let (core, stores) = make_shard(&directory, origin, rest.replicas, offload);
     let (me, nodes) = (config.node.id, config.cluster.nodes());
     let replies =
         ReplySender::new(GROUP_ONE, ends.replies, told.leader.clone(), (me, nodes), std::iter::empty());
@@ -227,6 +227,7 @@ fn make_shard(
     directory: &Directory,
     origin: Origin,
     replicas: Vec<Recovered>,
+    offload: Option<Offload>,
 ) -> (Shard<Engine>, Vec<Store>) {
     let (config, groups) = (directory.config(), directory.latest());
     let (route, reads) = seat::waits(config.times.write_wait, config.times.answer_within);
@@ -243,6 +244,7 @@ fn make_shard(
         guards,
     });
     shard.set_times(config.times.clone());
+    shard.set_offload(offload);
     let mut stores = Vec::new();
     for Recovered { group: id, engine, store } in replicas {
         match groups.all.get(&id) {
@@ -274,6 +276,16 @@ fn own_state(
         is_byzantine: config.group.protocol.capabilities().is_byzantine(),
     };
     (continuity, Monitor::new(config.node.id, levels, log.position.clone(), config.group.clock_skew_max))
+}
+
+/// If `open` is not on the replica's thread, it also verifies signatures and runs the cores' expensive computations.
+fn make_open(open: Open, directory: &Directory, has_own_thread: bool) -> (Open, Option<Offload>) {
+    if !has_own_thread {
+        return (open, None);
+    }
+    let (tasks, results) = (ring(directory.sizes().errands_max), ring(directory.sizes().errands_max));
+    let open = open.judging(Some(make_judge(directory))).computing(tasks.1, results.0);
+    (open, Some(Offload::new(tasks.0, results.1)))
 }
 
 /// Checks the signatures of all Byzantine-tolerant groups that this node hosts.

@@ -418,7 +418,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             self.shard.digested(now, digested);
             count += 1;
         }
-        count += self.take_kept(now);
+        count += self.take_kept(now) + self.shard.take_results();
         while let Ok(question) = self.ports.questions.try_recv() {
             self.answer_question(now, wall, question);
             count += 1;

@@ -16,6 +16,7 @@ pub mod gate;
 mod leaderless_tests;
 mod log_time;
 pub(crate) mod monitor;
+pub(crate) mod offload;
 mod read_modes;
 pub mod reads;
 mod remote;

@@ -37,7 +37,7 @@ impl Remote {
     pub fn leader(&self) -> Option<NodeId> {
         match self {
             Remote::Trusting(forwarder) => forwarder.is_confirmed.then_some(forwarder.target),
-            Remote::Voting(core) => Some(core.primary()),
+            Remote::Voting(core) => core.leader(),
         }
     }
     pub fn submit(&mut self, now: Instant, demand: Demand) {

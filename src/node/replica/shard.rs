@@ -5,6 +5,7 @@
 
 use super::deadlines::Deadlines;
 use super::gate::Gate;
+use super::offload::Offload;
 use super::read_modes::{FreshClock, REFRESH_AFTER, ReadPolicy, allows_stale};
 use super::reads;
 use super::route::{self, Dispatch, Route};
@@ -81,6 +82,8 @@ pub struct Shard<E> {
     times: Option<Times>,
     seats: BTreeMap<GroupId, Seat<E>>,
     out: Outbox,
+    /// Without it, each core runs its own tasks.
+    offload: Option<Offload>,
     gate: Gate,
     /// Links that came up anew while the gate was full.
     unheard: NodeSet,
@@ -125,6 +128,7 @@ impl<E: Lead> Shard<E> {
             times: None,
             seats: BTreeMap::new(),
             out: Outbox::default(),
+            offload: None,
             gate: Gate::default(),
             unheard: NodeSet::default(),
             linked: None,
@@ -154,6 +158,22 @@ impl<E: Lead> Shard<E> {
         self.times = Some(times);
     }
 
+    /// Makes the groups that are added later run their expensive computations on another thread.
+    pub(crate) fn set_offload(&mut self, offload: Option<Offload>) {
+        self.offload = offload;
+    }
+    /// Returns completed computations to their cores, and says how many.
+    pub(super) fn take_results(&mut self) -> usize {
+        let mut count = 0;
+        while let Some((group, task)) = self.offload.as_mut().and_then(Offload::next_result) {
+            let tasks = self.seats.get_mut(&group).and_then(|seat| seat.engine.tasks());
+            tasks.expect("this core queued the task").complete(task);
+            self.touched.push(group);
+            count += 1;
+        }
+        count
+    }
+
     /// Hosts a group. Its core has been recovered.
     pub fn add(&mut self, group: GroupId, engine: E) {
         self.add_with(group, engine, self.options.members, self.options.guards.memory_max);
@@ -173,6 +193,9 @@ impl<E: Lead> Shard<E> {
             seat.engine.set_room(Room::None);
         }
         seat.engine.set_eligible(self.is_eligible);
+        if let Some(tasks) = seat.engine.tasks().filter(|_| self.offload.is_some()) {
+            tasks.offload();
+        }
         let replaced = self.seats.insert(group, seat);
         assert!(replaced.is_none(), "group {group} is hosted twice");
         self.touched.push(group);
@@ -187,6 +210,7 @@ impl<E: Lead> Shard<E> {
             self.answers.extend(seat.reads.abandon().chain(seat.modes.abandon()).map(read));
             seat.fold_timings(&mut self.past);
         }
+        self.offload.iter_mut().for_each(|offload| offload.forget(group));
         self.awake.remove(&group);
         self.writing.remove(&group);
         self.deadlines.set(group, None);
@@ -709,6 +733,11 @@ impl<E: Lead> Shard<E> {
         }
         seat.ask_for_reads(now, &mut self.read_policy, fresh, &mut self.out);
         seat.settle(now, &mut self.out);
+        if let Some(offload) = &mut self.offload
+            && let Some(tasks) = seat.engine.tasks()
+        {
+            offload.submit(group, tasks);
+        }
         seat.time_trips(now);
         let mut output = std::mem::take(&mut seat.output);
         Self::deliver(now, clock, (group, seat), &mut output, effects);

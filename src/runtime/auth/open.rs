@@ -8,6 +8,7 @@ use bytes::Bytes;
 use quorate_core::base::ring::{Consumer, Load, Producer};
 use quorate_core::base::{Instant, NodeId};
 use quorate_core::limits::INCOMING_BYTES_MAX;
+use quorate_core::protocol::task::Task;
 use quorate_core::wire::Opened;
 use quorate_core::wire::frame::FrameError;
 use quorate_core::wire::hop::{Incoming, LinkId, PeerNumbers};
@@ -31,6 +32,10 @@ pub struct Open {
     links: [Option<Link>; PEERS_MAX],
     /// Checks signatures, where this is not the replica's core.
     judge: Option<Judge>,
+    /// The cores' expensive computations and the ring for their results, where this is not the replica's core.
+    tasks: Option<(Consumer<Task>, Producer<Task>)>,
+    /// The number of them that have run.
+    computed: u64,
     /// Messages of one frame that found no room, or no time. While there are any, no frame is taken: the receiver stops reading in turn.
     waiting: Vec<Opened>,
     /// Of that frame. Its bodies share its memory.
@@ -79,6 +84,8 @@ impl Open {
             numbers,
             links: [const { None }; PEERS_MAX],
             judge: None,
+            tasks: None,
+            computed: 0,
             waiting: Vec::new(),
             frame_bytes: 0,
             again_at: None,
@@ -89,6 +96,12 @@ impl Open {
     #[must_use]
     pub fn judging(mut self, judge: Option<Judge>) -> Open {
         self.judge = judge;
+        self
+    }
+    /// Also runs the tasks of the replica's cores, in order.
+    #[must_use]
+    pub fn computing(mut self, tasks: Consumer<Task>, results: Producer<Task>) -> Open {
+        self.tasks = Some((tasks, results));
         self
     }
     /// What has been done so far.
@@ -118,7 +131,17 @@ impl Open {
                 }
             }
         }
-        done
+        done + self.compute()
+    }
+
+    /// Runs at most one task, because a task can take milliseconds and frames wait meanwhile.
+    fn compute(&mut self) -> usize {
+        let Some((tasks, results)) = &mut self.tasks else { return 0 };
+        let Some(mut task) = (results.room() != 0).then(|| tasks.pop()).flatten() else { return 0 };
+        task.run();
+        assert!(results.push(task).is_ok(), "the ring had space");
+        self.computed += 1;
+        1
     }
 
     fn open(&mut self, peer: NodeId, link: LinkId, frame: Bytes) {
@@ -201,6 +224,8 @@ impl Metered for Open {
         to.counter("quorate_peer_messages_opened_total", "Messages handed to the replica.", &[], messages);
         let help = "Signatures verified on a separate core before they reached the replica.";
         to.counter("quorate_signatures_checked_ahead_total", help, &[], signatures);
+        let help = "Threshold cryptography tasks that ran on a separate core instead of the replica's.";
+        to.counter("quorate_tasks_offloaded_total", help, &[], self.computed);
         for (why, count) in [("tag", forged), ("counter", disordered), ("malformed", malformed)] {
             let help = "Invalid frames that closed their link.";
             to.counter("quorate_peer_frames_refused_total", help, &[("why", why)], count);

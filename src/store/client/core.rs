@@ -6,6 +6,8 @@
 //! (`wire::sequence`), and each replica keeps the replies to the last [`WINDOW`] of them. How long "in time" is follows from how long the
 //! group takes to answer (`latency`).
 //!
+//! Without a leader, `primary` is the replica that proposes this client's batches. The client moves to the next one after each timeout.
+//!
 //! # Whose replies are waited for
 //! A write that has nothing beside it names as many replicas as answer it, and only these reply at once (`pbft::leisure`): on a small machine the
 //! others' messages would stand in its way. Who of them is late or says something else is named last from then on, so a liar delays one
@@ -298,7 +300,12 @@ impl Core {
     }
     /// Sets the group's protocol. The default is the first registered one that has native clients.
     #[must_use]
-    pub fn with_protocol(self, protocol: ProtocolKind) -> Core {
+    pub fn with_protocol(mut self, protocol: ProtocolKind) -> Core {
+        if protocol.capabilities().is_leaderless() {
+            // A proposal must convince every replica, which a MAC cannot. Clients spread over the replicas by their ids.
+            self.settings.auth = Auth::Sign;
+            self.primary = self.members[usize::from(self.settings.me.0) % self.members.len()];
+        }
         Core { protocol, ..self }
     }
     /// Sets the replica that gets the first batch. The default is the member with the lowest id.
@@ -324,6 +331,10 @@ impl Core {
     pub fn primary(&self) -> NodeId {
         self.primary
     }
+    /// The same, or `None` if the protocol has no leader.
+    pub fn leader(&self) -> Option<NodeId> {
+        (!self.is_leaderless()).then_some(self.primary)
+    }
     /// How many batches and reads are not answered.
     pub fn len(&self) -> usize {
         self.writes.open.len() + self.ordered_reads.open.len() + self.fast_reads.open.len()
@@ -336,6 +347,9 @@ impl Core {
     pub fn has_room(&self) -> bool {
         let reads = self.ordered_reads.open.len() + self.fast_reads.open.len();
         self.writes.open.len() < WINDOW && reads < WINDOW
+    }
+    fn is_leaderless(&self) -> bool {
+        self.protocol.capabilities().is_leaderless()
     }
     /// Equal replies that answer a write, or a read that is ordered.
     fn enough(&self) -> usize {
@@ -438,7 +452,7 @@ impl Core {
     }
     /// Whose replies a batch waits for that has nothing beside it: so many as answer it. With fast reads everybody, for these ask all.
     fn awaited(&self) -> NodeSet {
-        match self.len() == 1 && !self.settings.fast_reads {
+        match self.len() == 1 && !self.settings.fast_reads && !self.is_leaderless() {
             true => self.ranked.iter().take(self.enough()).copied().collect(),
             false => NodeSet::default(),
         }
@@ -613,6 +627,10 @@ impl Core {
         let is_silent = |lane: &Lane| lane.open.values().any(|pending| pending.is_silent(now, settings));
         if is_silent(&self.writes) || is_silent(&self.ordered_reads) {
             self.ordered.back_off();
+            if self.is_leaderless() {
+                let next = self.members.iter().find(|member| self.primary < **member);
+                self.primary = *next.unwrap_or(&self.members[0]);
+            }
         }
         if is_silent(&self.fast_reads) {
             self.unordered.back_off();
@@ -628,6 +646,8 @@ impl Core {
     fn flush(&mut self, now: Instant) {
         let Settings { group, me, boot, auth, .. } = self.settings;
         let (patience, awaited) = (self.ordered.silence(), self.awaited());
+        // Without a primary to monitor, a batch that goes to all could only overtake its predecessors.
+        let has_primary = !self.is_leaderless();
         for (number, lane) in [(WRITES, &mut self.writes), (ORDERED_READS, &mut self.ordered_reads)] {
             let Some(floor) = lane.open.keys().next().copied() else { continue };
             for (&sequence, pending) in lane.open.iter_mut().filter(|(_, pending)| pending.sent.is_none()) {
@@ -636,7 +656,7 @@ impl Core {
                 self.counters.again += u64::from(1 < attempt);
                 let origin = Origin { node: me, lane: number, boot };
                 let mut batch = Batch { origin, sequence, floor, growth, body, ..Batch::default() };
-                let is_shown = 1 < attempt || self.show_at <= now;
+                let is_shown = 1 < attempt || (has_primary && self.show_at <= now);
                 if is_shown {
                     let more = self.dice.below(SHOW_EVERY.as_nanos() as u64);
                     self.show_at = now.after(SHOW_EVERY / 2 + Duration::from_nanos(more));
