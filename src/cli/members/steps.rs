@@ -137,9 +137,7 @@ impl Driver<'_> {
             _ if answer["changing"] == true => return Ok(Err(Pending::Submitted)),
             Step::Wait => return Ok(Err(Pending::Submitted)),
             Step::Done => return Ok(Ok(now.clone())),
-            Step::Submit(action, next) => {
-                (action, self.config.group.protocol.capabilities().reconfiguration.request_for(*next))
-            }
+            Step::Submit(action, next) => (action, *next),
         };
         // A cluster of release 0.1.0 may have got its operator key after an earlier change.
         next.operator = self.config.cluster.operator.unwrap_or(next.operator);

@@ -1,7 +1,5 @@
 //! [`Capabilities`]: what a protocol declares about itself. A node decides by these, never by a protocol's name.
 
-use crate::wire::members::Membership;
-
 /// What a node must know of a protocol to host it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Capabilities {
@@ -102,19 +100,9 @@ pub enum Reconfiguration {
     OperatorSigned,
     /// The leader appends the request, and voters change by joint consensus. Members can be learners and witnesses. Needs feature level 3.
     Joint,
-    /// The request is chosen like a write, and governs from a fixed number of slots later, without a joint phase. Members can be learners.
+    /// The request is chosen like a write, and governs from a fixed number of slots later. Members can be learners, but not witnesses.
     /// Without a leader, any voter takes the request. Needs feature level 3.
     Windowed,
-}
-
-impl Reconfiguration {
-    /// The membership to request, given the result of [`Membership::change_to`].
-    pub fn request_for(self, next: Membership) -> Membership {
-        match self {
-            Reconfiguration::Windowed => Membership { epoch: next.epoch, ..next.target() },
-            _ => next,
-        }
-    }
 }
 
 /// Who exchanges messages for each batch.

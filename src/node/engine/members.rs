@@ -168,9 +168,7 @@ impl<'a> Change<'a> {
             }));
         }
         let question = if self.has_learners {
-            let reconfiguration = self.run.config.protocol.capabilities().reconfiguration;
-            let batch =
-                plan::request(cluster, reconfiguration.request_for(roll.membership.change_to(target)));
+            let batch = plan::request(cluster, roll.membership.change_to(target));
             Question::Reconfigure {
                 batch,
                 is_dry_run: false,

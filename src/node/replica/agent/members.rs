@@ -153,9 +153,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         for node in roll.membership.staged.iter() {
             let step = plan::next_step(&Goal::Promote(roll.membership.id_at(node)), &roll.membership);
             if let (Ok(Step::Submit(_, next)), Some(hosting)) = (step, &self.hosting) {
-                let config = hosting.directory.config();
-                let next = config.group.protocol.capabilities().reconfiguration.request_for(*next);
-                let batch = plan::request(config.cluster.id, next);
+                let batch = plan::request(hosting.directory.config().cluster.id, *next);
                 let _: Result<(), Rejected> = self.reconfigure(now, clock, batch, false);
             }
         }

@@ -233,6 +233,5 @@ fn learner_step<E: Lead>(group: &Group, target: &Configuration, seat: &Seat<E>) 
     let is_voter = group.replica.is_some_and(|me| now.voters().contains(me.position()));
     let takes_changes = engine.is_leader() || (seat.capabilities.is_leaderless() && is_voter);
     let may_change = !is_done && takes_changes && engine.coming().is_none() && !now.is_joint();
-    let next = may_change.then(|| seat.capabilities.reconfiguration.request_for(target.step_from(now)));
-    (is_done, next.map(|next| Amendment::immediate(group.cluster(), next).batch(1)))
+    (is_done, may_change.then(|| Amendment::immediate(group.cluster(), target.step_from(now)).batch(1)))
 }
