@@ -30,6 +30,14 @@ pub trait Adversary {
     fn unasked(&mut self, _now: Instant, _out: &mut Vec<Word>) {}
     /// A message of a correct node is leaving.
     fn fate(&mut self, now: Instant, from: NodeId, to: NodeId, message: &Message) -> Fate;
+    /// Whether it takes a leaving message of any node out of the network, to return it through [`Adversary::release`].
+    fn keeps(&mut self, _now: Instant, _from: NodeId, _to: NodeId, _message: &Message) -> bool {
+        false
+    }
+    /// Returns the kept messages that may go on now. It is asked after each message that leaves, and at the time that it returns.
+    fn release(&mut self, _now: Instant, _out: &mut Vec<Word>) -> Option<Instant> {
+        None
+    }
     /// From now on the network obeys nobody. Lies go on; work that has no end does not.
     fn calm(&mut self) {}
 }

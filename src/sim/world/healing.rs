@@ -22,11 +22,13 @@ impl World {
     /// Everything works again, part by part.
     pub(super) fn heal(&mut self) {
         self.swarm.calm();
+        self.groups
+            .iter_mut()
+            .filter_map(|group| group.adversary.as_mut())
+            .for_each(|adversary| adversary.calm());
+        self.release();
         for group in &mut self.groups {
             group.adversary = group.adversary.take().filter(|_| !group.corrupted.is_empty());
-            if let Some(adversary) = &mut group.adversary {
-                adversary.calm();
-            }
         }
         self.mend();
         for node in 0..self.nodes.len() {

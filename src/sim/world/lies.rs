@@ -1,8 +1,8 @@
 //! What an adversary makes of a run: which words leave, and whose.
 
-use super::World;
 use super::group::{FIRST, Place};
 use super::node::{id_of, index_of};
+use super::{Event, World};
 use crate::adversary::{Adversary, Fate, Word};
 use crate::coverage::Reached;
 use crate::violation::hold;
@@ -69,6 +69,7 @@ impl World {
             match fate {
                 Fate::Lose if corrupted.contains(to) => (),
                 Fate::Lose => self.drop_message(place, to),
+                Fate::Pass if adversary.keeps(self.now, from, to, &message) => self.saw(Reached::Held),
                 Fate::Pass => self.transmit(place, to, message, None),
                 Fate::Hold(time) => {
                     self.saw(Reached::Held);
@@ -79,8 +80,25 @@ impl World {
         let answers = words.len();
         adversary.unasked(self.now, &mut words);
         self.groups[place.group].checks.coverage.saw_times(Reached::Lied, (words.len() - answers) as u64);
+        words.retain(|word| !adversary.keeps(self.now, word.from, word.to, &word.message));
         self.groups[place.group].adversary = Some(adversary);
         words.into_iter().for_each(|word| self.say(place.group, word));
+        self.release();
+    }
+
+    /// Sends the messages that the adversary no longer keeps.
+    pub(super) fn release(&mut self) {
+        let Some(adversary) = &mut self.groups[FIRST].adversary else { return };
+        let mut words = Vec::new();
+        if let Some(at) = adversary.release(self.now, &mut words).filter(|_| self.release_at <= self.now) {
+            self.release_at = at;
+            self.plan(at, 0, Event::Release);
+        }
+        for Word { from, to, message, .. } in words {
+            if let Some(place) = self.place(FIRST, index_of(from)) {
+                self.transmit(place, to, message, None);
+            }
+        }
     }
 
     /// A corrupted node says something. Among themselves they need no network.

@@ -103,6 +103,8 @@ enum Event {
     },
     /// Time passes although all groups are idle.
     Tick,
+    /// The adversary must let go of a message.
+    Release,
     Wake,
     /// The replica's turn ends.
     Turn,
@@ -191,6 +193,8 @@ pub struct World {
     events: u64,
     transcript: u64,
     accused: NodeSet,
+    /// The time of the last planned `Event::Release`.
+    release_at: Instant,
     operator: members::Operator,
     /// Batches of the client that lies.
     big_macs: u64,
@@ -281,6 +285,7 @@ impl World {
             events: 0,
             transcript: seed,
             accused: NodeSet::default(),
+            release_at: Instant::ZERO,
             operator: members::Operator::default(),
             big_macs: 0,
             read_modes: None,
@@ -359,8 +364,10 @@ impl World {
     /// Something comes to a shard, which may have no room for it now.
     fn take(&mut self, planned: Planned) {
         let Planned { node, shard, group, ref event, .. } = planned;
-        let is_outside =
-            matches!(event, Event::Restart | Event::Crash | Event::Resume | Event::Flap { .. } | Event::Tick);
+        let is_outside = matches!(
+            event,
+            Event::Restart | Event::Crash | Event::Resume | Event::Flap { .. } | Event::Tick | Event::Release
+        );
         // There is room again when the store goes on.
         let is_awaited = matches!(event, Event::Snapshotted { .. })
             && group
@@ -399,7 +406,7 @@ impl World {
         let is_meant = match event {
             Event::Restart => !host.is_up && !host.stays_down && host.down_until <= self.now,
             Event::Deliver { .. } => host.is_up,
-            Event::Flap { .. } | Event::Tick => true,
+            Event::Flap { .. } | Event::Tick | Event::Release => true,
             _ => host.is_up && host.boot == boot,
         };
         if !is_meant {
@@ -413,6 +420,7 @@ impl World {
             (Event::Crash, _) => self.crash(node),
             (Event::Resume, _) => self.resume(node),
             (Event::Flap { left }, _) => self.flap(left),
+            (Event::Release, _) => self.release(),
             (Event::Turn, _) => self.settle(node, shard),
             (Event::Tick, _) => {
                 let at = self.after_us(TICK_US_MAX);

@@ -101,6 +101,7 @@ impl Trace {
             | Event::Turn
             | Event::Flap { .. }
             | Event::Link { .. }
+            | Event::Release
             | Event::Tick => (),
         }
     }
