@@ -424,7 +424,26 @@ fn status(answers: &[Answered], group: Option<GroupId>, output: Output) -> Resul
         || warnings.iter().fold(text, |text, warning| format!("{text}warning: {warning}\n")),
         || json!({"group": group.unwrap_or(GROUP_ONE).0, "leader": agreed(answers), "nodes": nodes, "warnings": warnings}),
     );
-    if is_leaderless(answers) || agreed(answers).is_some() { Ok(()) } else { Err(no_leader(answers)) }
+    match answers.iter().find_map(|(_, facts)| facts.as_ref().ok().filter(|facts| facts.is_leaderless())) {
+        Some(facts) => check_quorum(answers, &facts.protocol),
+        None => agreed(answers).map(drop).ok_or_else(|| no_leader(answers)),
+    }
+}
+
+/// A protocol without a leader is healthy while a quorum of the queried voters runs.
+fn check_quorum(answers: &[Answered], protocol: &str) -> Result<(), Failure> {
+    let with_role = |role: &str| {
+        answers.iter().filter(|(_, facts)| facts.as_ref().is_ok_and(|facts| facts.role == role)).count()
+    };
+    let (running, voters) = (with_role(Facts::LEADERLESS_ROLE), answers.len() - with_role("learner"));
+    let is_byzantine = ProtocolKind::named(protocol).is_some_and(|kind| kind.capabilities().is_byzantine());
+    let needed = voters - voters.saturating_sub(1) / if is_byzantine { 3 } else { 2 };
+    if needed <= running {
+        return Ok(());
+    }
+    let message =
+        format!("{running} of {voters} voters are running, and {needed} are needed; start the missing nodes");
+    Err(Failure::new(Exit::Unhealthy, message))
 }
 
 /// What is wrong although a leader may be known.
@@ -631,6 +650,9 @@ mod tests {
         let recovering = || answer(3, None);
         assert!(is_leaderless(&[replica(), replica(), recovering()]));
         assert!(!is_leaderless(&[replica(), recovering(), recovering()]));
+        let three_of_five = [replica(), replica(), replica(), recovering(), recovering()];
+        assert!(check_quorum(&three_of_five, "paxos").is_ok());
+        assert!(check_quorum(&three_of_five, "honeybadger").unwrap_err().message.contains("4 are needed"));
         assert_eq!(no_leader(&[replica()]).exit, Exit::Usage);
     }
 

@@ -38,7 +38,7 @@ pub struct InitArgs {
     /// One host name or IP address per node, in id order, separated by commas or spaces [default: all on 127.0.0.1]
     #[arg(long, value_name = "HOST", num_args = 1..)]
     pub hosts: Vec<String>,
-    /// Consensus protocol: raft tolerates crashes, pbft tolerates f Byzantine nodes out of 3f+1
+    /// Consensus protocol: raft, paxos and multi-paxos tolerate crashes; pbft and honeybadger tolerate f Byzantine nodes out of 3f+1
     #[arg(long, value_name = "NAME", default_value = ProtocolKind::DEFAULT.name(), value_parser = ProtocolKind::NAMES)]
     pub protocol: String,
     /// PBFT: number of Byzantine nodes to tolerate [default: (nodes - 1) / 3, which must be at least 1]

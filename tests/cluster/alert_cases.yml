@@ -16,10 +16,12 @@ tests:
         exp_samples:
           - { labels: '{alertname="QuorateClusterDown"}', value: 1 }
           - { labels: '{alertname="QuorateNodeDown"}', value: 2 }
-  # The leader is lost, and a peer violates the protocol once.
+  # The leader is lost, and a peer violates the protocol once. Group 2 needs no leader.
   - interval: 15s
     input_series:
       - { series: 'quorate_is_leader{job="quorate",node="1",group="1"}', values: 1x4 0x20 }
+      - { series: 'quorate_is_leader{job="quorate",node="1",group="2"}', values: 0x24 }
+      - { series: 'quorate_leaderless{job="quorate",node="1",group="2"}', values: 1x24 }
       - { series: 'quorate_faults_total{job="quorate",node="1",peer="2",kind="Floods"}', values: 0x4 1x20 }
     promql_expr_test:
       - { expr: ALERTS, eval_time: 1m, exp_samples: [] }

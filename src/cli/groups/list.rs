@@ -108,7 +108,10 @@ fn table(groups: &[Value]) -> String {
         let mut row: Vec<String> =
             ["id", "name", "protocol", "prefix"].map(|field| cell(&group[field])).into();
         row.extend([joined(&group["slots"], "-"), cell(&group["shard"]), members(group)]);
-        row.push(group["leader"].as_u64().map_or("none".into(), |leader| leader.to_string()));
+        let protocol = group["protocol"].as_str().and_then(quorate_core::protocol::ProtocolKind::named);
+        let absent =
+            if protocol.is_some_and(|kind| kind.capabilities().is_leaderless()) { "-" } else { "none" };
+        row.push(group["leader"].as_u64().map_or(absent.into(), |leader| leader.to_string()));
         row.extend([cell(&group["state"]), cell(&group["keys"])]);
         row.push(
             group["memory"]

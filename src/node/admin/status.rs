@@ -109,11 +109,14 @@ pub(crate) struct ShardFacts {
 
 impl Facts {
     /// The role of every running node in a protocol without a leader.
-    pub(crate) const LEADERLESS_ROLE: &str = "replica";
+    pub const LEADERLESS_ROLE: &str = "replica";
 
     /// Whether the node runs a protocol that has no leader.
     pub fn is_leaderless(&self) -> bool {
+        let protocol = quorate_core::protocol::ProtocolKind::named(&self.protocol);
+        // A learner has a role of its own.
         self.role == Facts::LEADERLESS_ROLE
+            || (!self.role.is_empty() && protocol.is_some_and(|kind| kind.capabilities().is_leaderless()))
     }
     /// What the comparison of replicas has found, in a sentence each.
     pub fn state_warnings(&self) -> impl Iterator<Item = String> {

@@ -106,7 +106,7 @@ class ConsensusEngine:
     ) -> tuple[int, bool]:
         """Delivers a RequestVote, and returns the durable answer `(term, granted)`.
 
-        Without `trusted_transport` it returns `(current_term, False)`. Byzantine protocols raise `UnsupportedError`.
+        Without `trusted_transport` it returns `(current_term, False)`. Protocols other than Raft raise `UnsupportedError`.
         """
         _check_unsigned(term=term, last_log_index=last_log_index, last_log_term=last_log_term)
         return await wait(self._native.request_vote(candidate_id, term, (last_log_index, last_log_term)))
@@ -122,7 +122,7 @@ class ConsensusEngine:
     ) -> tuple[int, bool]:
         """Delivers an AppendEntries, and returns the durable answer `(term, success)`.
 
-        Without `trusted_transport` it returns `(current_term, False)`. Byzantine protocols raise `UnsupportedError`.
+        Without `trusted_transport` it returns `(current_term, False)`. Protocols other than Raft raise `UnsupportedError`.
         """
         _check_unsigned(
             term=term, prev_log_index=prev_log_index, prev_log_term=prev_log_term, leader_commit=leader_commit

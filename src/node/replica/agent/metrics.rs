@@ -116,6 +116,9 @@ fn report_group<E: Lead>(to: &mut dyn Report, group: GroupId, seat: &Seat<E>) {
     let labels: &[(&str, &str)] = &[("group", &group)];
     let leads = f64::from(u8::from(seat.engine.is_leader()));
     to.gauge("quorate_is_leader", "1 when this replica leads the group.", labels, leads);
+    if seat.capabilities.is_leaderless() {
+        to.gauge("quorate_leaderless", "1 for a group whose protocol has no leader.", labels, 1.0);
+    }
     let Reign { epoch, term } = Reign::of(standing.term);
     to.gauge("quorate_epoch", "The current membership epoch.", labels, epoch as f64);
     to.gauge("quorate_term", "The group's term, or its view within the epoch.", labels, term as f64);
