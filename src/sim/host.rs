@@ -5,6 +5,7 @@ use super::options::ProtocolName;
 use super::replica::Replica;
 use quorate_core::base::{Digest, GROUP_ONE, Instant, NodeId, NodeSet, Slot};
 use quorate_core::crypto::sign::modelled_key;
+use quorate_core::crypto::threshold::Dealing;
 use quorate_core::crypto::{ClusterId, Keyring, PublicKey, VerifyingKey};
 use quorate_core::protocol::bft::Quorum;
 use quorate_core::protocol::pbft::{self, Pbft};
@@ -90,6 +91,20 @@ impl Common {
 
     /// The membership of epoch 0 of a group with these members.
     pub(crate) fn genesis(&self, nodes: NodeSet) -> Membership {
+        self.dealt(self.undealt_genesis(nodes))
+    }
+
+    /// Adds threshold keys, if the protocol needs them.
+    pub(crate) fn dealt(&self, membership: Membership) -> Membership {
+        // The drawn limits make the coins differ between runs.
+        let seed = || Digest::of(format!("{} {:?}", membership.epoch, self.pbft).as_bytes()).0;
+        let dealing =
+            self.protocol.capabilities().dealt_keys.then(|| Dealing::modelled(&membership, &seed()));
+        Membership { dealing, ..membership }
+    }
+
+    /// Like `genesis`, without the cost of dealing.
+    pub(crate) fn undealt_genesis(&self, nodes: NodeSet) -> Membership {
         if !self.protocol.capabilities().is_byzantine() {
             return Membership { members: nodes.iter().map(Member::bare).collect(), ..Membership::default() };
         }

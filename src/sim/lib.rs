@@ -52,6 +52,7 @@ pub use world::{Outcome, Siege, World};
 #[cfg(feature = "canaries")]
 use quorate_core::base::canary;
 use quorate_core::base::canary::Canary;
+use quorate_core::crypto::threshold;
 use std::time::Duration;
 
 /// One run: what `seed` and `options` stand for, and nothing else.
@@ -59,11 +60,16 @@ use std::time::Duration;
 /// # Panics
 /// When a canary is asked for in a build without the feature `canaries`.
 pub fn run(seed: u64, options: &Options) -> Result<Outcome, Violation> {
-    catch(options, || match options.level {
+    catch(seed, options, || match options.level {
         Level::One if options.twins => a_story_of_twins(seed, options),
         Level::One => World::run(seed, options),
         Level::Two => whole_nodes(seed, options),
     })
+}
+
+/// Whether a seed runs the real threshold arithmetic, which is too slow for every seed.
+pub fn uses_real_pairings(seed: u64) -> bool {
+    seed % 500 == 499
 }
 
 /// The scenario of this number.
@@ -102,7 +108,7 @@ pub fn run_traced(
     options: &Options,
     line: impl FnMut(&str) + 'static,
 ) -> Result<Outcome, Violation> {
-    catch(options, || match options.level {
+    catch(seed, options, || match options.level {
         Level::One => World::run_traced(seed, options, line),
         Level::Two => {
             let swarm = full::Swarm::of(seed, options);
@@ -111,7 +117,8 @@ pub fn run_traced(
     })
 }
 
-fn catch(options: &Options, play: impl FnOnce() -> Outcome) -> Result<Outcome, Violation> {
+fn catch(seed: u64, options: &Options, play: impl FnOnce() -> Outcome) -> Result<Outcome, Violation> {
+    let play = || if uses_real_pairings(seed) { play() } else { threshold::with_stand_in(play) };
     violation::catch(|| match options.canary {
         None => play(),
         Some(bug) => with(bug, play),

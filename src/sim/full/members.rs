@@ -1,4 +1,4 @@
-//! An operator adds, promotes, removes and replaces the nodes of a Raft cluster with the production steps (`members::plan`), while all
+//! An operator adds, promotes, removes and replaces the nodes of a Raft or Paxos cluster with the production steps (`members::plan`), while all
 //! other faults go on. Nodes after the initial ones are spares, which start when the operator needs them.
 
 use super::node::Down;
@@ -192,7 +192,9 @@ impl World {
         let old = any(now.nodes().and(lost)).or_else(|| any(now.nodes())).expect("there are members");
         let (learner, spare) = (any(now.learners), Some(run.spare).filter(|spare| *spare < self.nodes.len()));
         let new = spare.map(|spare| self.common.member(spare)).map(|member| (id(member.id), member));
-        let can_have_witness = run.witnesses.and(now.nodes()).is_empty() && 2 <= now.voters().len();
+        let can_have_witness = self.swarm.protocol.capabilities().has_witnesses()
+            && run.witnesses.and(now.nodes()).is_empty()
+            && 2 <= now.voters().len();
         let goal = match (self.prng.below(8), new, learner) {
             _ if now.is_joint() => return,
             (0..=2, Some((new, member)), _) => {
@@ -218,9 +220,15 @@ impl World {
         self.members.iter_mut().for_each(|run| run.goal = Some(goal.clone()));
     }
 
+    /// Asks the leader for the members, or any voter if the protocol has no leader.
     fn observe_leader(&mut self) {
+        let is_leaderless = self.swarm.protocol.capabilities().is_leaderless();
         let leads = |node: &usize| {
-            self.nodes[*node].life.as_ref().is_some_and(|life| life.told.leader.get() == *node as u64 + 1)
+            let me = self.nodes[*node].id();
+            self.nodes[*node].life.as_ref().is_some_and(|life| match is_leaderless {
+                true => life.directory.roster().latest().membership.voters().contains(me),
+                false => life.told.leader.get() == u64::from(me.0),
+            })
         };
         let leaders: Vec<usize> = (0..self.nodes.len()).filter(leads).collect();
         let Some(run) = self.members.as_ref().filter(|run| run.goal.is_some() && !leaders.is_empty()) else {

@@ -136,6 +136,8 @@ impl Common {
             SecretKey::from_entropy(bytes)
         };
         let secrets: Vec<SecretKey> = (0..swarm.nodes).map(|_| secret()).collect();
+        let mut dealing_seed = [0; 32];
+        entropy.fill(&mut dealing_seed);
         let mix = swarm.groups.as_ref();
         let pbft = swarm.pbft.as_ref().or_else(|| mix?.pbft.as_ref());
         let member = |(index, secret): (usize, &SecretKey)| Member {
@@ -161,7 +163,10 @@ impl Common {
             groups: mix.map(|mix| mix.classes.clone()).unwrap_or_default(),
             dealings: Vec::new(),
         };
-        let (config, seed) = (swarm.config(cluster), prng.clone().next_u64());
+        let (mut config, seed) = (swarm.config(cluster), prng.clone().next_u64());
+        let mut catalog = config.catalog();
+        catalog.deal(&dealing_seed).expect("the signing keys are valid");
+        config.cluster.dealings = catalog.classes.into_iter().filter_map(|class| class.dealing).collect();
         let gangs = |pbft| pbft::gangs(pbft, &config, &swarm.sizes, &secrets, seed);
         Common {
             gangs: swarm.pbft.as_ref().map(gangs).unwrap_or_default(),

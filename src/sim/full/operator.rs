@@ -63,7 +63,8 @@ impl World {
         let (genesis, keys, operator) = self.common.authority();
         let cluster = Cluster { keys, ..Cluster::of(genesis.default_class()) };
         let change = Change::new(request, cluster).expect("a drawn request is valid");
-        let procedure = Procedure::change(change, Arc::new(genesis)).signed_by(operator);
+        let procedure =
+            Procedure::change(change, Arc::new(genesis)).signed_by(operator).dealing_from([5; 32]);
         let life = self.nodes[node].lives;
         self.operator(index).attempt = Some(Attempt { node, life, procedure, results: channel() });
         self.continue_attempt(index);

@@ -1,4 +1,4 @@
-//! The operator of a simulated Raft group (`Options::members`): learners and witnesses are added, promoted, demoted and removed, several
+//! The operator of a simulated Raft or Paxos group (`Options::members`): learners and witnesses are added, promoted, demoted and removed, several
 //! at once and whatever the state of the group. A removed node is wiped, and can join again in its next generation.
 
 use super::World;
@@ -61,11 +61,12 @@ impl World {
         places.filter_map(|place| Some((place, self.engine(place)?)))
     }
 
-    /// The operator sends a request to a node that claims to lead. The core must refuse what is unfit.
+    /// The operator sends a request to a node that claims to lead, or to any node if nobody leads. The core must refuse what is unfit.
     pub(super) fn change_members(&mut self) {
         self.recycle();
-        let leads =
-            |(place, engine): &(Place, &Engine)| engine.is_leader() && !self.nodes[place.node].is_paused;
+        let leads = |(place, engine): &(Place, &Engine)| {
+            (engine.is_leader() || engine.capabilities().is_leaderless()) && !self.nodes[place.node].is_paused
+        };
         let leaders: Vec<Place> = self.running().filter(leads).map(|(place, _)| place).collect();
         if leaders.is_empty() {
             return;
@@ -112,7 +113,8 @@ impl World {
                 target.admit(id, Member::bare(node));
                 target.learners.insert(node);
                 // An id keeps its kind, also when its first addition is rolled back.
-                let is_witness = (u32::from(node.0) + id.generation()) % 3 == 0;
+                let is_witness = (u32::from(node.0) + id.generation()) % 3 == 0
+                    && self.swarm.common.protocol.capabilities().has_witnesses();
                 target.witnesses.extend(is_witness.then_some(node));
             }
             3..=6 => target.learners.remove(node),

@@ -7,11 +7,12 @@ use crate::coverage::Reached;
 use crate::host;
 use crate::replica::Replica;
 use quorate_core::base::{GROUP_ONE, NodeId};
+use quorate_core::crypto::ClusterId;
 use quorate_core::crypto::sign::modelled_key;
-use quorate_core::protocol::bft::Vote;
+use quorate_core::protocol::bft::{CheckpointSchedule, Vote};
 use quorate_core::protocol::{Engine, Lead};
 use quorate_core::wire::Batch;
-use quorate_core::wire::members::{Membership, OPERATOR};
+use quorate_core::wire::members::{Amendment, Membership, OPERATOR};
 
 /// Nodes that may come to a group beside those that it began with.
 pub(super) const NEWCOMERS_MAX: usize = 3;
@@ -48,7 +49,7 @@ impl World {
     pub(super) fn membership(&self, group: usize) -> Membership {
         let Group { checks, common, replicas, .. } = &self.groups[group];
         let now = checks.state_machine_safety.reference().members.now();
-        now.map_or_else(|| common.genesis(replicas[0].members), |(_, membership)| membership.clone())
+        now.map_or_else(|| common.undealt_genesis(replicas[0].members), |(_, membership)| membership.clone())
     }
 
     /// A group's members as bits by node.
@@ -100,8 +101,11 @@ impl World {
         let is_free = reference.members.next().is_none() && self.one_in(reference.members.epoch()).is_some();
         let Some(membership) = self.draw_membership().filter(|_| is_free) else { return };
         self.operator.number += 1;
-        let epoch = membership.epoch;
-        let batch = host::amendment(&self.swarm.common.pbft, membership, self.operator.number);
+        let (epoch, common) = (membership.epoch, &self.swarm.common);
+        let schedule = common.protocol.kind().checkpoints(&common.settings(None));
+        let CheckpointSchedule { window, checkpoint_every, .. } = schedule.expect("its states are certified");
+        let (cluster, membership) = (ClusterId::default(), common.dealt(membership));
+        let batch = Amendment { cluster, window, checkpoint_every, membership }.batch(self.operator.number);
         let batch = host::signed_by(self.membership(FIRST).operator, batch);
         self.operator.newest = Some((epoch, batch.clone()));
         self.groups[FIRST].checks.validity.asked(batch.origin, batch.body.digest());

@@ -73,6 +73,7 @@ pub struct Procedure {
     /// The newest committed catalog that it has seen; at first, version 0.
     current: Arc<Catalog>,
     operator: Option<SigningKey>,
+    dealing_seed: Option<[u8; 32]>,
     phase: Phase,
     /// Calls that are not yet taken.
     ready: VecDeque<Call>,
@@ -124,6 +125,12 @@ impl Procedure {
         Procedure { operator: Some(operator), ..self }
     }
 
+    /// Makes a change deal the threshold keys of a new class from 32 secret random bytes. Only an operator may do that, never a node.
+    #[must_use]
+    pub fn dealing_from(self, seed: [u8; 32]) -> Procedure {
+        Procedure { dealing_seed: Some(seed), ..self }
+    }
+
     /// Reads the newest committed catalog.
     pub fn read(genesis: Arc<Catalog>) -> Procedure {
         Procedure::new(Goal::Single, genesis).reading()
@@ -147,7 +154,17 @@ impl Procedure {
 
     fn new(goal: Goal, current: Arc<Catalog>) -> Procedure {
         let (phase, ready, open) = (Phase::Reading { disputed: None }, VecDeque::new(), BTreeMap::new());
-        Procedure { goal, current, operator: None, phase, ready, open, error: None, outcome: None }
+        Procedure {
+            goal,
+            current,
+            operator: None,
+            dealing_seed: None,
+            phase,
+            ready,
+            open,
+            error: None,
+            outcome: None,
+        }
     }
     fn reading(mut self) -> Procedure {
         self.begin_reading(None);
@@ -255,6 +272,10 @@ impl Procedure {
             return Ok(());
         };
         let mut next = change.next_version(&self.current, finding)?;
+        if let Some(seed) = &self.dealing_seed {
+            // With an invalid signing key the dealing is missing, and the nodes refuse this version.
+            let _ = next.deal(seed);
+        }
         if self.current.needs_signature(&next) {
             next.sign(self.operator.as_ref().ok_or(ProcedureError::Unsigned)?);
         }
