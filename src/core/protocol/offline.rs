@@ -8,7 +8,7 @@ use super::{Hole, ProtocolKind};
 use crate::base::{Digest, Slot, Term};
 use crate::wire::hop::SnapshotId;
 use crate::wire::pbft::{self, NULL, Note, Vote};
-use crate::wire::{Entry, Record};
+use crate::wire::{Entry, Record, honeybadger};
 use std::collections::BTreeMap;
 
 /// The slot and term of a snapshot from which all members of a new group start.
@@ -81,6 +81,10 @@ impl LogTail {
                 self.choose(vote, false);
             }
             Record::Pbft { note: Note::Committed { vote }, .. } => self.choose(vote, true),
+            Record::HoneyBadger { note: honeybadger::Note::Decided { entry }, .. } => {
+                self.accept(entry, Digest::default(), true);
+            }
+            Record::HoneyBadger { .. } => {}
             Record::Marker { .. } => self.is_witness = true,
             Record::Pbft { .. } | Record::Vote { .. } | Record::Catalog { .. } | Record::Drop { .. } => {}
         }

@@ -2,6 +2,7 @@
 
 use super::Record;
 use super::codec::{self, CodecError, EntryHead, Heads};
+use super::codec_honeybadger;
 use super::hop::{META_MAX, Meta, RecordKind, Stored};
 use super::pbft::{Note, Vote};
 use crate::base::{Body, Digest, NodeId, Slot, Stamp, Term, Ticket, View};
@@ -108,6 +109,11 @@ impl Record {
                 let kind = kind_of(&note);
                 (group, kind, note.place(), put_note(&mut head, note))
             }
+            Record::HoneyBadger { group, note } => {
+                let place = note.place();
+                let (kind, body) = codec_honeybadger::put_note(&mut head, note);
+                (group, kind, place, body)
+            }
             // As a vote, so that the log keeps the newest and repeats it in every segment.
             Record::Catalog { body } => (CATALOG_RECORDS, RecordKind::Vote, Slot::ZERO, body),
             Record::Drop { group } => (group, RecordKind::Drop, Slot::ZERO, Body::EMPTY),
@@ -126,6 +132,7 @@ impl Record {
         let slot = match &record {
             Record::Entry { entry, .. } => entry.slot,
             Record::Pbft { note, .. } => note.place(),
+            Record::HoneyBadger { note, .. } => note.place(),
             Record::Vote { .. }
             | Record::Floor { .. }
             | Record::Marker { .. }
@@ -167,6 +174,9 @@ fn load(stored: &Stored, mut head: &[u8]) -> Result<Record, CodecError> {
                 true => Record::Floor { group, slot, term, stamp, reset },
                 false => Record::Marker { group, slot, term, stamp, reset, members: stored.body.clone() },
             }
+        }
+        RecordKind::Note | RecordKind::Value if codec_honeybadger::is_note(head) => {
+            Record::HoneyBadger { group, note: codec_honeybadger::take_note(&mut head, stored)? }
         }
         RecordKind::Note | RecordKind::View | RecordKind::Value => {
             let note = take_note(&mut head, stored)?;

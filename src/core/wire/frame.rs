@@ -74,7 +74,8 @@ impl Lane {
             ) => Lane::Bulk,
             Message::Forward(super::forward::Message::Replied(reply)) if !reply.body.is_empty() => Lane::Bulk,
             Message::Pbft(message) => Lane::of_pbft(message),
-            Message::Raft(_) | Message::Forward(_) => Lane::Urgent,
+            Message::HoneyBadger(message) if message.is_bulk() => Lane::Bulk,
+            Message::Raft(_) | Message::HoneyBadger(_) | Message::Forward(_) => Lane::Urgent,
         }
     }
     fn of_pbft(message: &pbft::Message) -> Lane {

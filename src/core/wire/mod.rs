@@ -14,6 +14,7 @@
 pub mod bft;
 pub mod codec;
 mod codec_forward;
+mod codec_honeybadger;
 mod codec_pbft;
 mod codec_raft;
 mod codec_record;
@@ -23,6 +24,7 @@ pub mod forward;
 pub mod frame;
 pub mod grouped;
 pub mod hello;
+pub mod honeybadger;
 pub mod hop;
 pub mod level;
 pub(crate) mod member_dealing;
@@ -59,6 +61,8 @@ pub enum Message {
     Raft(raft::Message),
     /// A message between the replicas of a PBFT group.
     Pbft(pbft::Message),
+    /// A message between the replicas of a HoneyBadgerBFT group.
+    HoneyBadger(honeybadger::Message),
     /// Between fronts and leaders, whatever the protocol.
     Forward(forward::Message),
 }
@@ -72,6 +76,7 @@ impl Message {
                 pbft::Message::Decided { entries, .. } => !entries.is_empty(),
                 _ => false,
             },
+            Message::HoneyBadger(message) => message.takes_room(),
             Message::Raft(_) | Message::Forward(_) => false,
         }
     }

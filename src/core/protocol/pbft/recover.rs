@@ -115,6 +115,7 @@ impl Replay {
             Record::Vote { .. }
             | Record::Entry { .. }
             | Record::Marker { .. }
+            | Record::HoneyBadger { .. }
             | Record::Catalog { .. }
             | Record::Drop { .. } => {
                 return Err(Hole::OtherProtocol);

@@ -92,7 +92,10 @@ impl Replay {
                 Configuration::of_state(&state).into_iter().for_each(|it| self.configurations.adopt(it));
                 self.is_witness = true;
             }
-            Record::Pbft { .. } | Record::Catalog { .. } | Record::Drop { .. } => {
+            Record::Pbft { .. }
+            | Record::HoneyBadger { .. }
+            | Record::Catalog { .. }
+            | Record::Drop { .. } => {
                 return Err(Hole::OtherProtocol);
             }
         }
