@@ -26,9 +26,9 @@ pub const CORES_MAX: usize = 64;
 
 // ---- what travels -------------------------------------------------------------------------------------------
 
-/// Bytes of one argument of a command, so of a value, whatever `client.bulk_bytes_max` says.
+/// Bytes of the longest argument that fits a batch. From feature level 3 on, longer values are staged in chunks.
 pub const BULK_BYTES_MAX: usize = MIB;
-/// Bytes of one batch of commands: the body of one entry. A command is never cut, so a whole command must fit too.
+/// Bytes of one batch of commands: the body of one entry. A command that does not fit is staged.
 pub const BATCH_BYTES_MAX: usize =
     // the largest argument
     BULK_BYTES_MAX
@@ -91,9 +91,15 @@ pub const SEGMENT_BYTES_MAX: usize = 1024 * MIB;
 
 /// Connections of clients to a node, whatever `client.connections_max` says.
 pub const CONNECTIONS_MAX: usize = 65_536;
-/// Longest value that APPEND and SETRANGE may make, in bytes: no shorter than what clients can send whole.
+/// Longest value that is stored in one piece, in bytes. Below feature level 3, APPEND and SETRANGE can make no longer one.
 pub const VALUE_BYTES_MAX: usize = 2 * MIB;
-/// Bytes of the reply to one command; longer ones are errors that say so.
+/// Longest value, in bytes, whatever `client.bulk_bytes_max` says.
+pub const LARGE_VALUE_BYTES_MAX: usize = 256 * MIB;
+/// Bytes of a staged command without its large values. Every replica copies them in one step.
+pub const STAGED_COMMAND_BYTES_MAX: usize = 64 * MIB;
+/// Arguments of a staged command, whatever `client.arguments_max` says.
+pub const STAGED_ARGUMENTS_MAX: usize = 1 << 20;
+/// Bytes of the reply to one command, without its large values; longer ones are errors that say so.
 pub const REPLY_BYTES_MAX: usize = 32 * MIB;
 /// Bytes of the replies that are being made at a time, for all connections: commands wait for their turn beyond it. The longest reply
 /// need not wait until there is no other.
@@ -103,7 +109,7 @@ pub const REPLIES_MADE_MAX: usize = 2 * REPLY_BYTES_MAX;
 pub const BATCH_REPLIES_MAX: usize = REPLIES_MADE_MAX + REPLY_BYTES_MAX;
 /// Largest frame to a native client: the replies to one batch are one message.
 pub const REPLY_FRAME_BYTES_MAX: usize = BATCH_REPLIES_MAX + FRAME_BYTES_MAX;
-/// Arguments of one command: counted in 16 bits in a batch.
+/// Arguments of a command that is not staged: counted in 16 bits in a batch.
 pub const ARGUMENTS_MAX: usize = 65_535;
 
 // ---- registered memory --------------------------------------------------------------------------------------

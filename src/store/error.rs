@@ -92,7 +92,9 @@ pub enum CommandError {
     Fenced { prefix: String },
     #[error("ERR the catalog is refused: {0}")]
     Catalog(&'static str),
-    #[error("ERR keys with this prefix are reserved for the records of ONCE; choose another key")]
+    #[error(
+        "ERR keys with this prefix are reserved for the records of ONCE and of large values; choose another key"
+    )]
     ReservedKey,
     #[error(
         "ERR sequence {sequence} of this client id has named a different command; use a new sequence for each command"
@@ -113,6 +115,25 @@ pub enum CommandError {
     SequenceExpired { sequence: u64, newer: u64 },
     #[error("EXECUTED the command ran in an earlier attempt, but its reply was too long to keep")]
     ReplyNotKept,
+    #[error(
+        "ERR string exceeds maximum allowed size (proto-max-bulk-len): {len} bytes are above the limit of {limit}, \
+         the largest client.bulk_bytes_max"
+    )]
+    ValueTooLong { len: u64, limit: usize },
+    #[error(
+        "ERR a value must not begin with the 16 bytes that mark a large value; encode it, or put a byte before it"
+    )]
+    ReservedValue,
+    #[error("ERR the command ran, but its large value was replaced or flushed before it could be sent")]
+    ValueGone,
+    #[error(
+        "TRYAGAIN a part of this large command was lost, or has expired or been flushed; the command was not executed"
+    )]
+    UploadLost,
+    #[error(
+        "OVERLOADED the unfinished large commands of this group exceed {limit} bytes; the command was not executed, try again later"
+    )]
+    TooMuchStaged { limit: u64 },
 }
 
 /// A command either writes its reply or says why not.

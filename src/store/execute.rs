@@ -3,16 +3,18 @@
 use super::error::{CommandError, Outcome};
 use super::reply::Reply;
 use super::state::State;
-use super::{expiry, hashes, keys, named, scan, strings, transaction, work};
+use super::{blob, expiry, hashes, keys, named, scan, strings, transaction, upload, work};
 use crate::resp::Op;
 use crate::resp::batch::Command;
 use crate::resp::reply::{Version, Writer};
+use quorate_core::base::level;
 use quorate_core::limits::{BATCH_REPLIES_MAX, REPLY_BYTES_MAX};
 use quorate_core::machine::Replies;
 
 /// Carries a command out. With `replies` its own is appended there.
 pub(super) fn execute(state: &mut State, command: &Command<'_>, mut replies: Option<&mut Replies>) {
     match command.op {
+        Op::Staged => return upload::run(state, command, replies),
         Op::Exec => transaction::exec(state, command, replies.as_deref_mut()),
         Op::Once => named::once(state, command, replies.as_deref_mut()),
         op if work::is_counted(op) => match (work::charge(state, command), replies.as_deref_mut()) {
@@ -38,6 +40,7 @@ pub(super) fn answer(state: &mut State, command: &Command<'_>, replies: Option<&
         return write_error(replies, &CommandError::RepliesTooLong { limit: BATCH_REPLIES_MAX });
     }
     let mut reply = Reply::to(&mut replies.bytes, replies.spent, limit, Version::of_flags(command.flags));
+    reply.group = (level::GROUPS <= state.level).then_some(state.group);
     let outcome = run(state, command, &mut reply).and_then(|()| reply.whole(is_read));
     replies.spent += reply.spent;
     if let Err(error) = outcome {
@@ -61,11 +64,12 @@ pub(super) fn write_error(replies: &mut Replies, error: &CommandError) {
 fn run(state: &mut State, command: &Command<'_>, reply: &mut Reply<'_>) -> Outcome {
     use Op::*;
     let (op, args) = (command.op, command.args());
-    if !arity_holds(op, usize::from(command.count)) {
+    if !arity_holds(op, command.argument_count()) {
         return Err(CommandError::Arity(op.name().to_ascii_lowercase()));
     }
     state.routing.admit(command)?;
     named::records::admit(state, command)?;
+    blob::admit(state, command)?;
     if state.is_full_for(command) {
         return Err(CommandError::OutOfMemory);
     }
@@ -112,8 +116,11 @@ fn run(state: &mut State, command: &Command<'_>, reply: &mut Reply<'_>) -> Outco
         Hstrlen => hashes::hstrlen(state, args, reply),
         Hincrbyfloat => hashes::hincrbyfloat(state, args, reply),
         Watch => transaction::watch(state, args, reply),
+        Stage => upload::stage(state, args, reply),
+        Fetch => blob::fetch(state, args, reply),
+        Hold => blob::collect::hold(state, args, reply),
         // `execute` handles these, and a transaction cannot contain them.
-        Exec | Once => Err(CommandError::Syntax),
+        Exec | Once | Staged => Err(CommandError::Syntax),
     }
 }
 
@@ -127,6 +134,8 @@ fn arity_holds(op: Op, count: usize) -> bool {
         Append | Incrby | Decrby | Hget | Hexists | Setnx | Getset | Incrbyfloat | Rename | Renamenx
         | Hstrlen | Exec => count == 2,
         Getrange | Setrange | Hsetnx | Hincrby | Setex | Psetex | Hincrbyfloat => count == 3,
+        Fetch | Hold => count == 1,
+        Stage | Staged => count == 3,
         Flushall | Flushdb => true,
         Getex | Mget | Del | Unlink | Exists | Scan | Touch | Once => 1 <= count,
         Set | Expire | Pexpire | Expireat | Hmget | Hdel | Hscan | Pexpireat | Copy | Watch => 2 <= count,

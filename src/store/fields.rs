@@ -4,6 +4,7 @@
 //! [`ORDERED_MAX`] fields are found by their marks one after another, and removal keeps the order, as Redis does for small hashes.
 //! Above it an index finds them, and removal puts the last field into the hole.
 
+use crate::resp::blob::{Reference, is_reference};
 use hashbrown::HashTable;
 
 /// Most fields that are kept without an index.
@@ -45,6 +46,10 @@ pub(super) struct Fields {
     weight: u64,
     /// At least the length of the longest name and value.
     longest: usize,
+    /// Invariant: the number of values that are references to large values.
+    references: usize,
+    /// The references that were set (1) and removed (-1) since `take_changes`, for the table's count.
+    changes: Vec<(Vec<u8>, i64)>,
 }
 
 impl Fields {
@@ -64,6 +69,19 @@ impl Fields {
         self.longest
     }
 
+    /// The values that are references.
+    pub fn references(&self) -> impl Iterator<Item = Reference<'_>> {
+        self.items.iter().filter_map(|field| Reference::parse(field.value())).take(self.references)
+    }
+    pub fn take_changes(&mut self) -> Vec<(Vec<u8>, i64)> {
+        std::mem::take(&mut self.changes)
+    }
+    #[cold]
+    fn note_reference(&mut self, reference: Vec<u8>, change: i64) {
+        self.references = self.references.wrapping_add_signed(change as isize);
+        self.changes.push((reference, change));
+    }
+
     /// The value of `name`, whose mark is `mark`.
     pub fn get(&self, mark: u32, name: &[u8]) -> Option<&[u8]> {
         self.position(mark, name).map(|at| self.items[at].value())
@@ -72,7 +90,13 @@ impl Fields {
     /// Sets a field; true if it is new.
     pub fn set(&mut self, mark: u32, name: &[u8], value: &[u8]) -> bool {
         self.longest = self.longest.max(name.len()).max(value.len());
+        if is_reference(value) {
+            self.note_reference(value.to_vec(), 1);
+        }
         if let Some(at) = self.position(mark, name) {
+            if is_reference(self.items[at].value()) {
+                self.note_reference(self.items[at].value().to_vec(), -1);
+            }
             let field = &mut self.items[at];
             self.weight -= field.weight();
             replace_tail(&mut field.bytes, name.len(), value);
@@ -114,6 +138,9 @@ impl Fields {
             }
         };
         self.weight -= gone.weight();
+        if is_reference(gone.value()) {
+            self.note_reference(gone.value().to_vec(), -1);
+        }
         if last <= ORDERED_MAX {
             self.index = None;
         }

@@ -1,5 +1,6 @@
 //! Commands on hashes.
 
+use super::blob::Value;
 use super::error::{CommandError, Outcome};
 use super::fields::{Field, Fields};
 use super::floats::Float;
@@ -76,7 +77,7 @@ pub(super) fn hincrbyfloat(state: &mut State, mut args: Args<'_>, reply: &mut Re
 /// HSTRLEN key field.
 pub(super) fn hstrlen(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let (key, name) = (next(&mut args)?, next(&mut args)?);
-    reply.count(field(state, key, name)?.map_or(0, <[u8]>::len));
+    reply.count(field(state, key, name)?.map_or(0, |value| Value::of(value, state.level).len()));
     Ok(())
 }
 
@@ -108,7 +109,7 @@ pub(super) fn hdel(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>)
 /// HGET key field.
 pub(super) fn hget(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let (key, name) = (next(&mut args)?, next(&mut args)?);
-    reply.bulk_or_null(field(state, key, name)?);
+    reply.value_or_null(field(state, key, name)?);
     Ok(())
 }
 
@@ -117,7 +118,7 @@ pub(super) fn hmget(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) ->
     let fields = state.look_fields(next(&mut args)?)?;
     reply.array(args.clone().count());
     for name in args {
-        reply.bulk_or_null(fields.and_then(|f| f.get(state.table.field_mark(name), name)));
+        reply.value_or_null(fields.and_then(|f| f.get(state.table.field_mark(name), name)));
     }
     Ok(())
 }
@@ -150,7 +151,7 @@ pub(super) fn all(state: &State, op: Op, mut args: Args<'_>, reply: &mut Reply<'
             reply.bulk(Field::name(item));
         }
         if op != Op::Hkeys {
-            reply.bulk(item.value());
+            reply.value(item.value());
         }
     }
     Ok(())

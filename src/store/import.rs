@@ -1,7 +1,7 @@
 //! Converts a snapshot for a new cluster. [`Import`] reads it, and [`Imported`] writes the new one.
 //!
 //! A key's bucket depends on the cluster's id, so every record is placed anew. Sessions, cached replies, the membership, level votes,
-//! watches, fences and the catalog belong to the old cluster and are left out. The records of named commands are keys, and stay.
+//! watches, fences and the catalog belong to the old cluster and are left out. Hidden records are keys, and stay.
 
 use super::Options;
 use super::export::{self, ExportStep};
@@ -76,7 +76,7 @@ impl<'a> Import<'a> {
 impl Imported {
     /// The number of keys, including expired ones that are not yet purged.
     pub fn keys(&self) -> usize {
-        self.table.len() - self.table.hidden().len()
+        self.table.keys()
     }
     /// Whether a group that starts without a snapshot has the same data.
     pub fn is_empty(&self) -> bool {

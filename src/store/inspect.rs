@@ -27,7 +27,7 @@ pub struct Summary {
     pub models: u64,
     /// Keys with a version history.
     pub histories: u64,
-    /// Those of the keys that are records of named commands, which clients do not see.
+    /// Those of the keys that are records of named commands or of large values, which clients do not see.
     pub hidden: u64,
     /// Fields of all hashes, models and version histories.
     pub fields: u64,
@@ -157,7 +157,7 @@ impl Sink for Counter {
     }
     fn hash(&mut self, key: &[u8], kind: Kind, deadline: Stamp) -> Result<(), Damage> {
         *match kind {
-            Kind::Hash => &mut self.summary.hashes,
+            Kind::Hash | Kind::Counter => &mut self.summary.hashes,
             Kind::Model => &mut self.summary.models,
             Kind::Versions => &mut self.summary.histories,
         } += 1;

@@ -1,5 +1,6 @@
 //! The Redis keyspace as a state machine: [`Keyspace`] executes commands, and saves, restores and hashes its records and watches.
 
+use super::blob::collect;
 use super::error::CommandError;
 use super::execute::{execute, refuse};
 use super::extents::Extent;
@@ -43,6 +44,7 @@ impl Keyspace {
     /// An empty keyspace.
     pub fn new(options: Options) -> Keyspace {
         let state = State {
+            group: options.group,
             table: Table::new(options.key, options.bucket_bits),
             routing: Routing::default(),
             now: Stamp::ZERO,
@@ -52,6 +54,7 @@ impl Keyspace {
             origin: Origin::default(),
             work: 0,
             named_reply_bytes: 0,
+            staged: None,
         };
         Keyspace { options, state, authority: None, head_digest: Digest::default() }
     }
@@ -75,7 +78,8 @@ impl Keyspace {
     }
     /// The number of keys that expire. Keys with the same deadline and the same hash count once.
     pub fn expiring(&self) -> usize {
-        self.state.table.deadlines().len().saturating_sub(self.state.table.hidden().len())
+        let table = &self.state.table;
+        table.deadlines().len().saturating_sub(table.hidden().len() + table.blobs().expiring())
     }
     /// The sizes of the largest key, string and record, which bound the length of replies.
     pub fn extent(&self) -> Extent {
@@ -134,6 +138,7 @@ impl StateMachine for Keyspace {
                 execute(&mut self.state, &command, replies.as_deref_mut());
             }
         }
+        collect::step(&mut self.state);
     }
     fn query(&mut self, batch: &[u8], level: u64, replies: &mut Replies) {
         self.state.level = level;
@@ -158,13 +163,17 @@ impl StateMachine for Keyspace {
             bytes => PURGED_PER_ENTRY + bytes / EXPIRING_BYTES_MIN,
         };
         self.state.table.purge(now, count);
+        collect::step(&mut self.state);
         self.state.table.watches_mut().expire(now);
     }
     fn next_deadline(&self) -> Option<Stamp> {
+        if self.state.table.blobs().first_unused().is_some() {
+            return Some(self.state.now);
+        }
         self.state.table.deadlines().first().map(|(deadline, _)| deadline)
     }
     fn size_bytes(&self) -> u64 {
-        self.state.table.memory()
+        self.state.table.used_memory()
     }
     fn reclaim(&mut self, budget: usize) -> usize {
         self.state.table.drop_step(budget)

@@ -3,6 +3,7 @@
 //! - [`Keyspace`] implements `quorate_core::machine::StateMachine`. [`Store`] is an applier with that machine.
 //! - `execute` dispatches a command to `strings`, `keys`, `expiry`, `hashes`, `scan` or `transaction`.
 //! - `named`: commands that run at most once, and their records.
+//! - `blob`: large values, in chunks. `upload`: commands that do not fit a log entry.
 //! - `watches`: the keys that connections watch. `floats`: the arithmetic of `INCRBYFLOAT`. `work`: the work limit of an entry.
 //! - `table`: all records, in buckets. `record`, `fields`: one record. `deadlines`: expiry. `timers`: the models that have work due.
 //!   `graveyard`: deferred freeing. `warm`: prefetching.
@@ -15,6 +16,7 @@ pub mod front;
 pub mod resp;
 
 mod bits;
+mod blob;
 mod deadlines;
 mod digesting;
 mod error;
@@ -53,6 +55,7 @@ mod timers;
 mod transaction;
 #[cfg(test)]
 mod transcript;
+mod upload;
 mod warm;
 mod watches;
 mod work;

@@ -38,18 +38,22 @@ struct Hash {
 pub(super) enum Kind {
     Hash = 1,
     // Feature level 3
+    /// The hidden record that numbers the chunks of large values.
+    Counter = 2,
     Model = 16,
     Versions = 17,
 }
 
 impl Kind {
     pub fn from_u8(number: u8) -> Option<Kind> {
-        [Kind::Hash, Kind::Model, Kind::Versions].into_iter().find(|kind| *kind as u8 == number)
+        [Kind::Hash, Kind::Counter, Kind::Model, Kind::Versions]
+            .into_iter()
+            .find(|kind| *kind as u8 == number)
     }
     /// The reply of `TYPE`.
     pub fn name(self) -> &'static str {
         match self {
-            Kind::Hash => "hash",
+            Kind::Hash | Kind::Counter => "hash",
             Kind::Model => "model",
             Kind::Versions => "versions",
         }

@@ -1,7 +1,9 @@
 //! Where a command's reply goes: to a client, or nowhere on replicas that owe none.
 
 use super::error::{CommandError, Outcome};
+use crate::resp::blob::{Reference, Window};
 use crate::resp::reply::{Version, Writer};
+use quorate_core::base::GroupId;
 use quorate_core::limits::{BATCH_REPLIES_MAX, REPLY_BYTES_MAX};
 
 /// A reply in the making. On a replica that is not the origin of the batch every method returns at once.
@@ -14,6 +16,8 @@ pub(super) struct Reply<'a> {
     /// Without the batch's other replies there would be more.
     crowded: bool,
     too_long: bool,
+    /// The group that has the chunks of large values. `None` below feature level 3, which has no such values.
+    pub group: Option<GroupId>,
 }
 
 /// A reply of so few bytes (a number, `OK`, nil) is always made: only what is read can be long.
@@ -27,11 +31,18 @@ impl<'a> Reply<'a> {
         let left = BATCH_REPLIES_MAX.saturating_sub(spent).max(SMALL_BYTES);
         let limit = limit.max(SMALL_BYTES);
         let (room, crowded) = (left.min(limit), left < limit);
-        Reply { writer: Some(Writer::new(out, version)), room, spent: 0, crowded, too_long: false }
+        Reply {
+            writer: Some(Writer::new(out, version)),
+            room,
+            spent: 0,
+            crowded,
+            too_long: false,
+            group: None,
+        }
     }
     /// Writes nothing.
     pub fn nowhere() -> Reply<'a> {
-        Reply { writer: None, room: REPLY_BYTES_MAX, spent: 0, crowded: false, too_long: false }
+        Reply { writer: None, room: REPLY_BYTES_MAX, spent: 0, crowded: false, too_long: false, group: None }
     }
     /// An error where the reply is incomplete and must be taken back: it was too long for itself, or for its batch. A command that has
     /// changed something is never told that it has not.
@@ -67,9 +78,34 @@ impl<'a> Reply<'a> {
     pub fn null(&mut self) {
         self.write(8, |w| w.null());
     }
-    pub fn bulk_or_null(&mut self, bytes: Option<&[u8]>) {
-        match bytes {
-            Some(bytes) => self.bulk(bytes),
+    /// One bulk string of these pieces.
+    pub fn bulk_of(&mut self, pieces: &[&[u8]]) {
+        let len: usize = pieces.iter().map(|piece| piece.len()).sum();
+        self.write(len + 24, |w| {
+            w.raw(format!("${len}\r\n").as_bytes());
+            pieces.iter().for_each(|piece| w.raw(piece));
+            w.raw(b"\r\n");
+        });
+    }
+    /// A stored string or field value. The client gets a bulk string; the front end fetches the bytes of a large one.
+    #[inline]
+    pub fn value(&mut self, stored: &[u8]) {
+        match Reference::parse(stored).filter(|_| self.group.is_some()) {
+            Some(reference) => self.large(reference.whole()),
+            None => self.bulk(stored),
+        }
+    }
+    /// A part of a large value.
+    #[cold]
+    pub fn large(&mut self, window: Window<'_>) {
+        if let Some(group) = self.group {
+            let reply = window.reply(group);
+            self.write(reply.len(), |w| w.raw(&reply));
+        }
+    }
+    pub fn value_or_null(&mut self, stored: Option<&[u8]>) {
+        match stored {
+            Some(stored) => self.value(stored),
             None => self.null(),
         }
     }

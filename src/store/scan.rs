@@ -137,7 +137,7 @@ pub(super) fn hscan(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) ->
     for field in found {
         reply.bulk(field.name());
         if options.values {
-            reply.bulk(field.value());
+            reply.value(field.value());
         }
     }
     Ok(())

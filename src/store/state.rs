@@ -7,10 +7,11 @@ use super::routing::Routing;
 use super::table::{Place, Table};
 use crate::resp::Op;
 use crate::resp::batch::Command;
-use quorate_core::base::{Origin, Prng, Stamp};
+use quorate_core::base::{GroupId, Origin, Prng, Stamp};
 
 /// The records at a moment of the log.
 pub(super) struct State {
+    pub group: GroupId,
     pub table: Table,
     pub routing: Routing,
     /// The stamp of the last applied entry: a record whose deadline it has reached cannot be seen.
@@ -29,12 +30,14 @@ pub(super) struct State {
     pub work: u64,
     /// The cost of the replies to that entry's named commands, which every replica produces. No part of the state.
     pub named_reply_bytes: usize,
+    /// While a staged command runs: the fingerprint of its large values. No part of the state.
+    pub staged: Option<u64>,
 }
 
 impl State {
     /// The number of keys that clients have stored, including expired ones that are not yet purged.
     pub fn keys(&self) -> usize {
-        self.table.len() - self.table.hidden().len()
+        self.table.keys()
     }
     /// Whether the command could take the records past their bound: the same at every replica, for it follows from state and entry alone.
     pub fn is_full_for(&self, command: &Command<'_>) -> bool {
@@ -46,7 +49,7 @@ impl State {
     }
     /// Whether this many more logical bytes would pass a bound that is not 0.
     pub fn is_full_by(&self, growth: u64) -> bool {
-        0 < growth && self.memory_max < self.table.memory().saturating_add(growth)
+        0 < growth && self.memory_max < self.table.used_memory().saturating_add(growth)
     }
     /// Logical bytes of the record that the command's first argument names.
     pub fn source_weight(&self, command: &Command<'_>) -> u64 {

@@ -1,5 +1,6 @@
 //! Commands on strings.
 
+use super::blob::{self, Builder, Value};
 use super::error::{CommandError, Outcome};
 use super::expiry::Unit;
 use super::floats::Float;
@@ -9,8 +10,10 @@ use super::reply::Reply;
 use super::state::{State, as_string};
 use crate::resp::Op;
 use crate::resp::batch::Args;
+use crate::resp::blob::{MAGIC_BYTES, is_reference};
 use quorate_core::base::{Stamp, level};
-use quorate_core::limits::VALUE_BYTES_MAX;
+use quorate_core::limits::{LARGE_VALUE_BYTES_MAX, VALUE_BYTES_MAX};
+use std::ops::Range;
 
 /// The next argument. Arity is checked before, so that only damage makes it fail.
 pub(super) fn next<'a>(args: &mut Args<'a>) -> Result<&'a [u8], CommandError> {
@@ -19,7 +22,7 @@ pub(super) fn next<'a>(args: &mut Args<'a>) -> Result<&'a [u8], CommandError> {
 
 /// GET key.
 pub(super) fn get(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    reply.bulk_or_null(state.look_string(next(&mut args)?)?);
+    reply.value_or_null(state.look_string(next(&mut args)?)?);
     Ok(())
 }
 
@@ -66,10 +69,12 @@ impl<'a> SetOptions<'a> {
         }
         Ok(options)
     }
-    fn allow(&self, current: Option<&[u8]>) -> bool {
+    fn allow(&self, state: &State, current: Option<&[u8]>) -> bool {
+        let equals =
+            |wanted| current.is_some_and(|value| Value::of(value, state.level).equals(&state.table, wanted));
         !(self.only_if_absent && current.is_some()
             || self.only_if_present && current.is_none()
-            || self.only_if_equal.is_some_and(|wanted| current != Some(wanted)))
+            || self.only_if_equal.is_some_and(|wanted| !equals(wanted)))
     }
 }
 
@@ -88,7 +93,8 @@ pub(super) fn set(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) 
         Some((unit, number)) => unit.deadline(number, state.now, state.level, "set")?,
         None => Stamp::ZERO,
     };
-    let (place, found) = state.settle(key);
+    let place = state.settle(key).0;
+    let found = state.table.find(place, key);
     // NX and XX ask for any type; GET and IFEQ for a string.
     let current = match found.map(as_string).transpose() {
         Ok(current) => current,
@@ -96,9 +102,9 @@ pub(super) fn set(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) 
         Err(wrong_type) => return Err(wrong_type),
     };
     let kept = found.filter(|_| options.keep_deadline).map_or(Stamp::ZERO, |r| r.deadline);
-    let allowed = options.allow(current);
+    let allowed = options.allow(state, current);
     if options.get {
-        reply.bulk_or_null(current);
+        reply.value_or_null(current);
     } else if allowed {
         reply.ok();
     } else {
@@ -124,7 +130,7 @@ pub(super) fn setex(state: &mut State, op: Op, mut args: Args<'_>, reply: &mut R
 pub(super) fn getset(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let (key, value) = (next(&mut args)?, next(&mut args)?);
     let (place, found) = state.settle(key);
-    reply.bulk_or_null(found.map(as_string).transpose()?);
+    reply.value_or_null(found.map(as_string).transpose()?);
     state.put_string(place, key, value, Stamp::ZERO);
     Ok(())
 }
@@ -134,7 +140,7 @@ pub(super) fn getdel(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_
     let key = next(&mut args)?;
     let (place, found) = state.settle(key);
     let value = found.map(as_string).transpose()?;
-    reply.bulk_or_null(value);
+    reply.value_or_null(value);
     if value.is_some() {
         state.table.remove(place, key);
     }
@@ -162,7 +168,7 @@ pub(super) fn getex(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>
         return Ok(());
     };
     let deadline = unit.map(|(unit, number)| unit.deadline(number, now, level, "getex")).transpose()?;
-    reply.bulk(value);
+    reply.value(value);
     match deadline {
         Some(deadline) if deadline <= now => {
             state.table.remove(place, key);
@@ -176,80 +182,119 @@ pub(super) fn getex(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>
 
 /// STRLEN key.
 pub(super) fn strlen(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    reply.count(state.look_string(next(&mut args)?)?.map_or(0, <[u8]>::len));
+    reply.count(state.look_string(next(&mut args)?)?.map_or(0, |value| Value::of(value, state.level).len()));
     Ok(())
 }
 
 /// APPEND key value.
 pub(super) fn append(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let (key, tail) = (next(&mut args)?, next(&mut args)?);
-    let (place, found) = state.settle(key);
-    let Some(len) = found.map(as_string).transpose()?.map(<[u8]>::len) else {
-        state.table.insert(place, Record::string(place.mark, key, tail, Stamp::ZERO));
-        reply.count(tail.len());
-        return Ok(());
-    };
-    if VALUE_BYTES_MAX < len + tail.len() {
-        return Err(CommandError::TooLong);
-    }
-    state.table.update(place, key, |record| {
-        if let Some((bytes, _)) = record.string_mut() {
-            bytes.extend_from_slice(tail);
-        }
-    });
-    reply.count(len + tail.len());
+    reply.count(overwrite(state, key, None, tail)?);
     Ok(())
 }
 
 /// GETRANGE key start end: both ends are in it, and count from the end when negative.
 pub(super) fn getrange(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    /// A range of a large value up to this length is copied into the reply, which saves the front end a fetch.
+    const COPIED_BYTES_MAX: usize = 4 << 10;
     let key = next(&mut args)?;
     let (start, end) = (integer(next(&mut args)?)?, integer(next(&mut args)?)?);
-    let value = state.look_string(key)?.unwrap_or_default();
-    reply.bulk(range(value, start, end));
+    let value = Value::of(state.look_string(key)?.unwrap_or_default(), state.level);
+    let range = range(value.len(), start, end);
+    match value {
+        Value::Inline(bytes) => reply.bulk(&bytes[range]),
+        Value::Large(reference) => match reference.whole().slice(range.start, range.len()) {
+            window if COPIED_BYTES_MAX < window.len => reply.large(window),
+            window => reply.bulk_of(&blob::pieces(&state.table, window).ok_or(CommandError::ValueGone)?),
+        },
+    }
     Ok(())
 }
 
-fn range(value: &[u8], start: i64, end: i64) -> &[u8] {
+fn range(len: usize, start: i64, end: i64) -> Range<usize> {
     if start < 0 && end < 0 && end < start {
-        return &[];
+        return 0..0;
     }
-    let len = value.len() as i64;
+    let len = len as i64;
     let from_start = |place: i64| if place < 0 { place.saturating_add(len).max(0) } else { place };
     let (start, end) = (from_start(start), from_start(end).min(len - 1));
-    if len == 0 || end < start { &[] } else { &value[start as usize..=end as usize] }
+    if len == 0 || end < start { 0..0 } else { start as usize..end as usize + 1 }
 }
 
 /// SETRANGE key offset value: what lies between the old end and the offset becomes zero bytes.
 pub(super) fn setrange(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let (key, offset, patch) = (next(&mut args)?, integer(next(&mut args)?)?, next(&mut args)?);
     let offset = usize::try_from(offset).map_err(|_| CommandError::Offset)?;
-    let (place, found) = state.settle(key);
-    let len = found.map(as_string).transpose()?.map(<[u8]>::len);
-    if patch.is_empty() {
-        reply.count(len.unwrap_or(0));
-        return Ok(());
-    }
-    let end =
-        offset.checked_add(patch.len()).filter(|end| *end <= VALUE_BYTES_MAX).ok_or(CommandError::TooLong)?;
-    if len.is_none() {
-        state.table.insert(place, Record::string(place.mark, key, &[], Stamp::ZERO));
-    }
-    state.table.update(place, key, |record| {
-        if let Some((bytes, head)) = record.string_mut() {
-            bytes.resize(bytes.len().max(head + end), 0);
-            bytes[head + offset..head + end].copy_from_slice(patch);
-        }
-    });
-    reply.count(len.unwrap_or(0).max(end));
+    reply.count(overwrite(state, key, Some(offset), patch)?);
     Ok(())
+}
+
+/// Writes `patch` into a string at `offset`, or else at its end. Returns the new length.
+fn overwrite(
+    state: &mut State,
+    key: &[u8],
+    offset: Option<usize>,
+    patch: &[u8],
+) -> Result<usize, CommandError> {
+    let level = state.level;
+    let (place, found) = state.settle(key);
+    let (stored, deadline) = (found.map(as_string).transpose()?, found.map_or(Stamp::ZERO, |r| r.deadline));
+    let (old, new) = (Value::of(stored.unwrap_or_default(), level), Value::of(patch, level));
+    let len = old.len();
+    if patch.is_empty() && offset.is_some() {
+        return Ok(len);
+    }
+    let start = offset.unwrap_or(len);
+    let end = start.saturating_add(new.len());
+    if level < level::GROUPS && VALUE_BYTES_MAX < end {
+        return Err(CommandError::TooLong);
+    } else if LARGE_VALUE_BYTES_MAX < end {
+        return Err(CommandError::ValueTooLong { len: end as u64, limit: LARGE_VALUE_BYTES_MAX });
+    }
+    if let (Value::Inline(bytes), Value::Inline(_)) = (old, new)
+        && end <= VALUE_BYTES_MAX
+        && (level < level::GROUPS || !becomes_reference(bytes, start, patch))
+    {
+        if stored.is_none() {
+            state.table.insert(place, Record::string(place.mark, key, &[], Stamp::ZERO));
+        }
+        state.table.update(place, key, |record| {
+            if let Some((bytes, head)) = record.string_mut() {
+                bytes.resize(bytes.len().max(head + start), 0);
+                let (over, beyond) = patch.split_at(patch.len().min(bytes.len() - head - start));
+                bytes[head + start..][..over.len()].copy_from_slice(over);
+                bytes.extend_from_slice(beyond);
+            }
+        });
+        return Ok(len.max(end));
+    }
+    let stored = stored.unwrap_or_default().to_vec();
+    let (old, mut value) = (Value::of(&stored, level), Builder::default());
+    value.push_range(state, old, 0, start.min(len));
+    value.push_zeros(state, start.saturating_sub(len));
+    value.push_range(state, new, 0, end - start);
+    value.push_range(state, old, end, len);
+    let value = value.finish(state);
+    state.put_string(place, key, &value, deadline);
+    Ok(len.max(end))
+}
+
+/// Whether a string would begin like a reference after `patch` is written at `start`. It is then stored in a chunk.
+fn becomes_reference(old: &[u8], start: usize, patch: &[u8]) -> bool {
+    let mut head = [0; MAGIC_BYTES];
+    if head.len() <= start {
+        return false;
+    }
+    head.iter_mut().zip(old).for_each(|(to, from)| *to = *from);
+    head[start..].iter_mut().zip(patch).for_each(|(to, from)| *to = *from);
+    is_reference(&head)
 }
 
 /// MGET key...: null for what is no string.
 pub(super) fn mget(state: &State, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     reply.array(args.clone().count());
     for key in args {
-        reply.bulk_or_null(state.look_string(key).unwrap_or(None));
+        reply.value_or_null(state.look_string(key).unwrap_or(None));
     }
     Ok(())
 }

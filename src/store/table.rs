@@ -5,6 +5,7 @@
 //! counts, deadlines, watches, and the digest and the snapshot in the making, which take in a bucket before its first change.
 
 use super::bits::Bits;
+use super::blob::index::Index;
 use super::deadlines::Deadlines;
 use super::digesting::Digesting;
 use super::extents::{Extent, Extents, lengths};
@@ -96,8 +97,10 @@ pub(super) struct Table {
     used: Bits,
     /// Invariant: no key of a watch has changed since it was added.
     watches: Watches,
-    /// Invariant: lists exactly the records with reserved keys.
+    /// Invariant: lists exactly the records of named commands.
     hidden: Hidden,
+    /// Invariant: counts exactly the references in the records.
+    blobs: Index,
     /// Invariant: lists exactly the records that have a timer.
     timers: Timers,
 }
@@ -121,6 +124,7 @@ impl Table {
             used: Bits::new(1 << bits),
             watches: Watches::default(),
             hidden: Hidden::default(),
+            blobs: Index::default(),
             timers: Timers::default(),
         }
     }
@@ -177,6 +181,20 @@ impl Table {
     pub fn timers(&self) -> &Timers {
         &self.timers
     }
+    pub fn blobs(&self) -> &Index {
+        &self.blobs
+    }
+    pub fn blobs_mut(&mut self) -> &mut Index {
+        &mut self.blobs
+    }
+    /// The number of records that clients have stored.
+    pub fn keys(&self) -> usize {
+        self.len - self.hidden.len() - self.blobs.records()
+    }
+    /// The logical bytes that count against the memory limit.
+    pub fn used_memory(&self) -> u64 {
+        self.memory - self.blobs.retired_bytes()
+    }
     pub fn watches(&self) -> &Watches {
         &self.watches
     }
@@ -217,7 +235,9 @@ impl Table {
         let (before, deadline) = (lengths(record), record.deadline);
         self.hidden.remove(record);
         self.timers.remove(record);
+        let references = self.blobs.before_change(record);
         let result = change(record);
+        self.blobs.after_change(references, record);
         self.timers.add(record);
         self.hidden.add(record);
         self.watches.changed(place);
@@ -229,7 +249,7 @@ impl Table {
     }
 
     /// Puts a record where there is none of its key.
-    pub fn insert(&mut self, place: Place, record: Record) {
+    pub fn insert(&mut self, place: Place, mut record: Record) {
         debug_assert!(self.find(place, record.key()).is_none());
         if self.buckets.is_empty() {
             self.allocate();
@@ -238,6 +258,8 @@ impl Table {
         let lengths = lengths(&record);
         self.watches.changed(place);
         self.hidden.add(&record);
+        record.fields_mut().map(Fields::take_changes);
+        self.blobs.add(&record);
         self.timers.add(&record);
         self.len += 1;
         self.memory += lengths.1;
@@ -303,6 +325,7 @@ impl Table {
         self.extents.clear();
         self.watches.flushed();
         self.hidden = Hidden::default();
+        self.blobs = Index::default();
         self.timers = Timers::default();
         (self.len, self.memory) = (0, 0);
     }
@@ -329,6 +352,7 @@ impl Table {
 
     /// Drops fields that a string has replaced, in later steps.
     pub fn bury(&mut self, fields: Fields) {
+        self.blobs.remove_fields(&fields);
         self.graveyard.bury_fields(fields);
     }
     /// Takes over what an abandoned table still has to drop, and its records.
@@ -419,6 +443,7 @@ impl Table {
         let mut hidden = Hidden::default();
         records().for_each(|(_, record)| hidden.add(record));
         assert_eq!(self.hidden, hidden);
+        self.blobs.check(records().map(|(_, record)| record));
         let mut timers = Timers::default();
         records().for_each(|(_, record)| timers.add(record));
         assert_eq!(self.timers, timers);
@@ -463,6 +488,7 @@ impl Table {
         }
         let lengths = lengths(&record);
         self.hidden.remove(&record);
+        self.blobs.remove(&record);
         self.timers.remove(&record);
         self.len -= 1;
         self.memory -= lengths.1;

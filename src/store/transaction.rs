@@ -46,7 +46,7 @@ pub(super) fn exec(state: &mut State, command: &Command<'_>, mut replies: Option
     let memory_max = std::mem::take(&mut state.memory_max);
     for step in steps {
         let used = replies.as_ref().map_or(0, |replies| replies.bytes.len() - start);
-        match (step.command(), replies.as_deref_mut()) {
+        match (step.command_at(state.level), replies.as_deref_mut()) {
             (Some(command), None) if command.op.is_read() => {}
             (Some(command), replies) => {
                 answer(state, &command, replies, REPLY_BYTES_MAX.saturating_sub(used))
@@ -68,6 +68,7 @@ fn admit<'a>(state: &mut State, mut args: Args<'a>) -> Result<Option<Frames<'a>>
         match step.command_at(state.level) {
             None => return Err(CommandError::UnknownOpcode { opcode: step.opcode, level: state.level }),
             Some(Command { op: Op::Watch | Op::Exec | Op::Once, .. }) => return Err(CommandError::Syntax),
+            Some(command) if command.op.is_internal() => return Err(CommandError::Syntax),
             Some(command) => state.routing.admit(&command)?,
         }
     }

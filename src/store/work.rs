@@ -1,8 +1,9 @@
-//! Limits the work of one log entry. A few bytes of `COPY`, `RENAME` or `INCRBYFLOAT` can cost a millisecond or more on every replica.
+//! Limits the work of one log entry. A few bytes of `COPY`, `RENAME`, `SETRANGE` or `INCRBYFLOAT` can cost a millisecond or more on every replica.
 //!
 //! Work is counted in bytes copied. It is estimated before anything runs, from the records and the commands alone, so every replica refuses
 //! the same commands and a transaction is refused whole.
 
+use super::blob::{CHUNK_BYTES, Value};
 use super::error::{CommandError, Outcome};
 use super::floats::is_slow;
 use super::named::records::flush_work;
@@ -20,6 +21,9 @@ const FREE_BYTES_MAX: u64 = 2 << 10;
 /// The work of one addition with a number that is slow to convert.
 pub(super) const SLOW_FLOAT_WORK: u64 = 256 << 10;
 
+/// The work of counting one more or one fewer reference to a chunk.
+const CHUNK_REFERENCE_WORK: u64 = 256;
+
 /// Whether a command can count as work. At feature level 1 none does any.
 #[inline]
 pub(super) fn is_counted(op: Op) -> bool {
@@ -30,6 +34,7 @@ pub(super) fn is_counted(op: Op) -> bool {
             | Op::Renamenx
             | Op::Incrbyfloat
             | Op::Hincrbyfloat
+            | Op::Setrange
             | Op::Flushall
             | Op::Flushdb
     )
@@ -77,6 +82,8 @@ fn work_of(state: &State, command: &Command<'_>, first: Estimate) -> u64 {
             SLOW_FLOAT_WORK
         }
         Op::Flushall | Op::Flushdb => flush_work(state),
+        // It copies the chunks at both ends of the range.
+        Op::Setrange if first.is_large => 2 * CHUNK_BYTES as u64,
         _ if first.weight <= FREE_BYTES_MAX => 0,
         Op::Copy => first.weight,
         // Only a string is copied. The fields of a hash stay in place.
@@ -103,11 +110,22 @@ struct Estimate {
     weight: u64,
     /// An earlier step may have stored a number that is slow to convert.
     has_slow_float: bool,
+    /// It was a large string before the command or the transaction.
+    is_large: bool,
 }
 
 impl Estimate {
     fn stored(state: &State, key: &[u8]) -> Estimate {
-        Estimate { weight: state.look(key).map_or(0, Record::weight), has_slow_float: false }
+        let Some(record) = state.look(key) else { return Estimate::default() };
+        let chunks = match record.view() {
+            View::String(bytes) => match Value::of(bytes, state.level) {
+                Value::Large(reference) => reference.count(),
+                Value::Inline(_) => 0,
+            },
+            _ => 0,
+        };
+        let weight = record.weight() + CHUNK_REFERENCE_WORK * chunks as u64;
+        Estimate { weight, has_slow_float: false, is_large: 0 < chunks }
     }
     /// The key keeps its value or gets this one.
     fn include(&mut self, weight: u64, has_slow_float: bool) {

@@ -176,6 +176,7 @@ fn key_flags(command: &Command) -> &'static [&'static str] {
     let Kind::Data(op) = command.kind else { return &[] };
     match op {
         Scan | Randomkey | Dbsize | Flushall | Flushdb | Keys | Exec | Once => &[],
+        Stage | Staged | Fetch | Hold => &[],
         Strlen | Exists | Type | Hexists | Hlen | Hstrlen | Touch | Watch => &["RO"],
         Get | Getrange | Mget | Ttl | Pttl | Expiretime | Pexpiretime | Hget | Hmget | Hgetall | Hkeys
         | Hvals | Hscan => &["RO access"],

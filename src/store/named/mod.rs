@@ -18,6 +18,7 @@ use super::execute::{execute, write_error};
 use super::state::State;
 use crate::resp::Op;
 use crate::resp::batch::{Command, FLAG_RESP3, Frames, write_frame};
+use crate::resp::blob::is_reference;
 use crate::resp::named::Name;
 use crate::resp::reply::Version;
 use crate::resp::transaction::LITERAL;
@@ -47,7 +48,7 @@ fn run(
 ) -> Result<(), CommandError> {
     let name = command.args().next().and_then(Name::decode).ok_or(CommandError::Syntax)?;
     let inner = command.without_first_argument().as_op(name.op, FLAG_RESP3);
-    let fingerprint = fingerprint(&inner);
+    let fingerprint = fingerprint(&inner) ^ state.staged.unwrap_or(0);
     match records::look_up(state, &name)? {
         Lookup::Found(first) if first.fingerprint != fingerprint => {
             return Err(CommandError::SequenceReused { sequence: name.sequence });
@@ -92,23 +93,20 @@ fn with_resp3_steps(command: &Command<'_>) -> Option<Vec<u8>> {
     let (ticket, mut steps) = (args.next()?, Frames::new(args.next()?));
     let (mut rewritten, mut frame) = (Vec::new(), Vec::new());
     for step in steps.by_ref() {
-        // `write_frame` counts the arguments in 16 bits.
-        if step.args().nth(usize::from(u16::MAX)).is_some() {
-            return None;
-        }
         write_frame(&mut rewritten, step.opcode, FLAG_RESP3, step.args());
     }
     write_frame(&mut frame, Op::Exec as u8, FLAG_RESP3, [ticket, &rewritten].into_iter());
     steps.is_clean().then_some(frame)
 }
 
-/// Detects the reuse of a sequence for another command. It omits what differs between connections: the protocol version, the watch, and
-/// the replies that a front end has made for local commands.
+/// Detects the reuse of a sequence for another command. It omits what differs between connections: the protocol version, the watch,
+/// the replies that a front end has made for local commands, and the chunks of large values. The front end hashes those values.
 fn fingerprint(command: &Command<'_>) -> u64 {
     let mut hasher = blake3::Hasher::new();
     let mut add = |opcode: u8, args: &mut dyn Iterator<Item = &[u8]>| {
         hasher.update(&[0, opcode]);
         for arg in args {
+            let arg = if is_reference(arg) { &[] } else { arg };
             hasher.update(&[1]).update(&(arg.len() as u32).to_le_bytes()).update(arg);
         }
     };

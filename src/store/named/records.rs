@@ -7,6 +7,7 @@
 //! ```
 //! Changing a limit of this module needs a new feature level.
 
+use crate::blob;
 use crate::error::{CommandError, Outcome};
 use crate::fields::Fields;
 use crate::record::{Record, View};
@@ -38,13 +39,18 @@ const SHORT_REPLY_BYTES: usize = 64;
 /// The work of carrying one record across a `FLUSHALL`, in the unit of `work`.
 const FLUSH_WORK: u64 = 512;
 
-/// Whether the key is reserved for these records.
+/// Whether the key is reserved, for these records or for those of large values.
 #[inline]
 pub(crate) fn is_hidden(key: &[u8]) -> bool {
+    key.first_chunk().is_some_and(|head| head == PREFIX || head == blob::PREFIX)
+}
+
+#[inline]
+fn is_named(key: &[u8]) -> bool {
     key.first_chunk() == Some(PREFIX)
 }
 
-/// The hidden records of a table, by deadline. It is a function of the records, and is not stored.
+/// These records in a table, by deadline. It is a function of the records, and is not stored.
 #[derive(Default, PartialEq, Eq, Debug)]
 pub(crate) struct Hidden {
     keys: BTreeSet<(Stamp, Box<[u8]>)>,
@@ -59,7 +65,7 @@ impl Hidden {
     /// The table has gained this record.
     #[inline]
     pub fn add(&mut self, record: &Record) {
-        if is_hidden(record.key()) {
+        if is_named(record.key()) {
             self.keys.insert((record.deadline, record.key().into()));
             self.bytes += record.weight();
         }
@@ -67,7 +73,7 @@ impl Hidden {
     /// The table has lost this record.
     #[inline]
     pub fn remove(&mut self, record: &Record) {
-        if !self.keys.is_empty() && is_hidden(record.key()) {
+        if !self.keys.is_empty() && is_named(record.key()) {
             self.keys.remove(&(record.deadline, record.key().into()));
             self.bytes -= record.weight();
         }
@@ -82,6 +88,7 @@ pub(crate) fn admit(state: &State, command: &Command<'_>) -> Outcome {
     let is_reserved = match command.op {
         Mget | Del | Unlink | Exists | Touch | Watch | Rename | Renamenx | Copy => args.any(is_hidden),
         Mset | Msetnx => args.step_by(2).any(is_hidden),
+        Stage | Staged | Fetch | Hold => false,
         _ => args.next().is_some_and(is_hidden),
     };
     if is_reserved && level::GROUPS <= state.level { Err(CommandError::ReservedKey) } else { Ok(()) }
@@ -101,7 +108,10 @@ pub(crate) fn flush_others(state: &mut State) {
         let place = state.table.place(&key);
         kept.push((place, state.table.take(place, &key).expect("the index lists only existing records")));
     }
+    let next_chunk = blob::next_id(state);
     state.table.clear();
+    // A reader may still hold a reference, so no id may be used again.
+    next_chunk.into_iter().for_each(|id| blob::set_next_id(state, id));
     kept.into_iter().for_each(|(place, record)| state.table.insert(place, record));
 }
 

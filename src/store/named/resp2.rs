@@ -32,6 +32,11 @@ fn convert_first<'a>(reply: &'a [u8], out: &mut Writer<'_>) -> Option<&'a [u8]> 
             rest = rest.get(len + 2..)?;
             out.bulk(text);
         }
+        (b'!', Some(len)) => {
+            let whole = reply.get(..line.len() + len + 2)?;
+            rest = &reply[whole.len()..];
+            out.raw(whole);
+        }
         _ => out.raw(line),
     }
     Some(rest)

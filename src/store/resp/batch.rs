@@ -3,12 +3,16 @@
 //!
 //! Layout of a command, little endian, no padding: op `u8`, flags `u8`, number of arguments `u16`, length of
 //! what follows `u32`, then for each argument its length `u32` and its bytes. The arguments do not include
-//! the command's name.
+//! the command's name. A command with more than 65,535 arguments has [`FLAG_WIDE`], and its reader counts them.
 
 use super::Op;
+use quorate_core::base::level;
 
 /// The client speaks RESP3: the reply is to be written so.
 pub const FLAG_RESP3: u8 = 1;
+
+/// The command has more arguments than its count can say. It is ignored below feature level 3.
+pub const FLAG_WIDE: u8 = 2;
 
 const HEAD: usize = 8;
 
@@ -48,13 +52,17 @@ pub(crate) fn write_frame<'a>(
 ) {
     let start = out.len();
     out.extend_from_slice(&[opcode, flags, 0, 0, 0, 0, 0, 0]);
-    let mut count = 0u16;
+    let mut count = 0usize;
     for arg in args {
         out.extend_from_slice(&(arg.len() as u32).to_le_bytes());
         out.extend_from_slice(arg);
         count += 1;
     }
     let length = (out.len() - start - HEAD) as u32;
+    let count = u16::try_from(count).unwrap_or_else(|_| {
+        out[start + 1] |= FLAG_WIDE;
+        u16::MAX
+    });
     out[start + 2..start + 4].copy_from_slice(&count.to_le_bytes());
     out[start + 4..start + 8].copy_from_slice(&length.to_le_bytes());
 }
@@ -66,7 +74,7 @@ pub struct Command<'a> {
     pub op: Op,
     /// A combination of the `FLAG_*` bits.
     pub flags: u8,
-    /// Number of arguments.
+    /// Number of arguments, unless it has `FLAG_WIDE`.
     pub count: u16,
     args: &'a [u8],
 }
@@ -76,6 +84,11 @@ impl<'a> Command<'a> {
     pub fn args(&self) -> Args<'a> {
         Args { rest: self.args }
     }
+    /// The number of arguments.
+    #[inline]
+    pub fn argument_count(&self) -> usize {
+        if self.flags & FLAG_WIDE == 0 { usize::from(self.count) } else { self.args().count() }
+    }
     /// The same command without its first argument.
     pub(crate) fn without_first_argument(&self) -> Command<'a> {
         let mut args = self.args();
@@ -84,7 +97,7 @@ impl<'a> Command<'a> {
     }
     /// The same command with another opcode and other flags.
     pub(crate) fn as_op(&self, op: Op, flags: u8) -> Command<'a> {
-        Command { op, flags, ..*self }
+        Command { op, flags: flags | self.flags & FLAG_WIDE, ..*self }
     }
     /// Upper bound of the logical bytes by which it can make a store grow, without the record that COPY copies and the steps of EXEC.
     pub fn growth(&self) -> u64 {
@@ -92,7 +105,7 @@ impl<'a> Command<'a> {
             return 0;
         }
         let offset = if self.op == Op::Setrange { self.args().nth(1) } else { None };
-        let growth = growth_max(HEAD + self.args.len(), 1 + usize::from(self.count), offset);
+        let growth = growth_max(HEAD + self.args.len(), 1 + self.argument_count(), offset);
         match self.op {
             Op::Rename | Op::Renamenx => rename_growth(self.args()),
             Op::Incrbyfloat | Op::Hincrbyfloat => growth + FLOAT_BYTES_MAX as u64,
@@ -163,7 +176,8 @@ impl<'a> Frame<'a> {
     /// `None` also for an opcode above the feature level: an older replica of the same group may not know it.
     #[inline]
     pub fn command_at(&self, level: u64) -> Option<Command<'a>> {
-        self.command().filter(|command| command.op.level() <= level)
+        let flags = if level < level::GROUPS { self.flags & !FLAG_WIDE } else { self.flags };
+        Frame { flags, ..*self }.command().filter(|command| command.op.level() <= level)
     }
 }
 

@@ -48,6 +48,7 @@ ops! {
     Hmset = 80 "HMSET", Hstrlen = 81 "HSTRLEN", Hincrbyfloat = 82 "HINCRBYFLOAT",
     // Feature level 3
     Once = 83 "ONCE",
+    Stage = 84 "STAGE", Staged = 85 "STAGED", Fetch = 86 "FETCH", Hold = 87 "HOLD",
     // 240 to 243 are taken by `routing::commands`, and 254 and 255 by `transaction`.
 }
 
@@ -101,6 +102,7 @@ impl Op {
                 | Pexpiretime
                 | Touch
                 | Hstrlen
+                | Fetch
         )
     }
     /// Whether it can make the store grow.

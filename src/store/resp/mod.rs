@@ -4,9 +4,11 @@
 //!   all commands.
 //! - [`batch`]: the encoding of commands from a front end through the log to every store.
 //! - [`parse`]: the command parser. [`reply`]: the reply writer.
-//! - `transaction`: `WATCH` and `EXEC` in a batch. `named`: `ONCE` in a batch. `glob`: the patterns of `KEYS` and `SCAN`.
+//! - `transaction`: `WATCH` and `EXEC` in a batch. `named`: `ONCE` in a batch. `blob`: large values.
+//!   `glob`: the patterns of `KEYS` and `SCAN`.
 
 pub mod batch;
+pub(crate) mod blob;
 pub mod command;
 pub(crate) mod glob;
 pub(crate) mod named;

@@ -59,7 +59,8 @@ impl<'a> Name<'a> {
     }
     pub fn decode(bytes: &'a [u8]) -> Option<Name<'a>> {
         let (mut fixed, client) = bytes.split_at_checked(FIXED_BYTES)?;
-        let op = Op::from_u8(fixed.get_u8()).filter(|op| !matches!(op, Op::Once | Op::Watch))?;
+        let op = Op::from_u8(fixed.get_u8())
+            .filter(|op| !matches!(op, Op::Once | Op::Watch) && !op.is_internal())?;
         let (is_full, sequence, quota) = (fixed.get_u8() != 0, fixed.get_u64_le(), fixed.get_u64_le());
         Some(Name { op, is_full, sequence, quota, client: ClientId::parse(client)? })
     }

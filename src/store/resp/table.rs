@@ -112,7 +112,7 @@ mod tests {
 
     #[test]
     fn every_op_has_one_row_that_agrees_with_it() {
-        for &op in Op::ALL {
+        for &op in Op::ALL.iter().filter(|op| !op.is_internal()) {
             let rows: Vec<_> = COMMANDS.iter().filter(|c| c.kind == Kind::Data(op)).collect();
             assert_eq!(rows.len(), 1, "{op:?}");
             assert_eq!(rows[0].name.to_ascii_uppercase(), op.name());

@@ -59,6 +59,7 @@ impl Routing {
         use Op::*;
         let (skipped, count, step) = match command.op {
             Scan | Keys | Randomkey | Dbsize | Flushall | Flushdb | Exec => return Ok(()),
+            Stage | Staged | Fetch | Hold => return Ok(()),
             Mget | Del | Unlink | Exists | Touch => (0, usize::MAX, 1),
             Mset | Msetnx => (0, usize::MAX, 2),
             Rename | Renamenx | Copy => (0, 2, 1),

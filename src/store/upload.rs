@@ -1,0 +1,155 @@
+//! Commands that do not fit a log entry. `STAGE` stores their bytes in chunks, and `STAGED` runs them in one step (`resp::blob`).
+//!
+//! Each large value has chunks of its own, which the command then stores by reference. The rest of the command is joined from its chunks.
+//! An upload is a hidden record that expires [`LEASE_MS`] after its last chunk, so a front end that fails leaves nothing behind.
+
+use super::blob::{self, CHUNK_BYTES, PREFIX, UPLOAD};
+use super::error::{CommandError, Outcome};
+use super::execute::{execute, refuse};
+use super::reply::Reply;
+use super::state::State;
+use super::strings::next;
+use crate::resp::Op;
+use crate::resp::batch::{Args, Command, Frames};
+use crate::resp::blob::{Reference, UploadId, mark_values};
+use crate::resp::named::Name;
+use quorate_core::base::Stamp;
+use quorate_core::limits::{LARGE_VALUE_BYTES_MAX, STAGED_COMMAND_BYTES_MAX};
+use quorate_core::machine::Replies;
+
+/// Changing these numbers needs a new feature level.
+pub(super) const LEASE_MS: u64 = 10_000;
+/// The bytes of all unfinished uploads of a group.
+const STAGED_BYTES_MAX: u64 = 1 << 30;
+/// The chunks of one upload. A value of just over a chunk takes two.
+const CHUNKS_MAX: usize = 2 * (LARGE_VALUE_BYTES_MAX + STAGED_COMMAND_BYTES_MAX) / CHUNK_BYTES + 1;
+/// What a chunk adds to the store beside its bytes, at most.
+const CHUNK_OVERHEAD: u64 = 256;
+
+/// The origin is part of the key, so that no node can add to the upload of another.
+fn key_of(state: &State, id: &[u8]) -> Result<Vec<u8>, CommandError> {
+    let id: &UploadId = id.try_into().map_err(|_| CommandError::Syntax)?;
+    Ok([&PREFIX[..], &[UPLOAD, state.origin.node.0], id].concat())
+}
+
+/// STAGE upload index bytes. A chunk that is refused ends the upload.
+pub(super) fn stage(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let key = key_of(state, next(&mut args)?)?;
+    let index = next(&mut args)?.try_into().map(u32::from_le_bytes).map_err(|_| CommandError::Syntax)?;
+    let outcome = add_chunk(state, &key, index as usize, next(&mut args)?);
+    match outcome {
+        Ok(()) => reply.ok(),
+        Err(_) => _ = state.remove(&key),
+    }
+    outcome
+}
+
+fn add_chunk(state: &mut State, key: &[u8], index: usize, bytes: &[u8]) -> Outcome {
+    if bytes.is_empty() || CHUNK_BYTES < bytes.len() || CHUNKS_MAX <= index {
+        return Err(CommandError::Syntax);
+    }
+    let mut chunks = match state.look_string(key)? {
+        Some(chunks) if 0 < index => chunks.to_vec(),
+        _ => Reference::encode([]),
+    };
+    if Reference::parse(&chunks).map(Reference::count) != Some(index) {
+        return Err(CommandError::UploadLost);
+    }
+    if state.memory_max != 0 && state.is_full_by(bytes.len() as u64 + CHUNK_OVERHEAD) {
+        return Err(CommandError::OutOfMemory);
+    }
+    if STAGED_BYTES_MAX < state.table.blobs().staged_bytes() + bytes.len() as u64 {
+        return Err(CommandError::TooMuchStaged { limit: STAGED_BYTES_MAX });
+    }
+    Reference::push(&mut chunks, blob::put_chunk(state, bytes));
+    let deadline = Stamp(state.now.0.saturating_add(LEASE_MS).min(i64::MAX as u64));
+    state.put_string(state.table.place(key), key, &chunks, deadline);
+    Ok(())
+}
+
+/// STAGED upload body fingerprint: runs the command and appends its reply, like `execute`.
+#[inline(never)]
+pub(super) fn run(state: &mut State, staged: &Command<'_>, replies: Option<&mut Replies>) {
+    let outcome = take(state, staged.args()).and_then(|(body, fingerprint)| {
+        let mut frames = Frames::new(&body);
+        let command = frames.next().and_then(|frame| frame.command_at(state.level));
+        command
+            .filter(|command| frames.is_clean() && !command.op.is_internal())
+            .ok_or(CommandError::Syntax)?;
+        Ok((body, fingerprint))
+    });
+    match (outcome, replies) {
+        (Ok((body, fingerprint)), mut replies) => {
+            state.staged = Some(fingerprint);
+            for command in Frames::new(&body).filter_map(|frame| frame.command()) {
+                if replies.is_some() || !command.op.is_read() {
+                    execute(state, &command, replies.as_deref_mut());
+                }
+            }
+            state.staged = None;
+        }
+        (Err(error), Some(replies)) => refuse(replies, &error),
+        (Err(_), None) => {}
+    }
+    // Only now: until the command has run, its values must count against the memory limit.
+    if let Some(Ok(key)) = staged.args().next().map(|id| key_of(state, id)) {
+        state.remove(&key);
+    }
+}
+
+/// The encoded command with real references in it, and the fingerprint of its large values.
+fn take(state: &State, mut args: Args<'_>) -> Result<(Vec<u8>, u64), CommandError> {
+    let key = key_of(state, next(&mut args)?)?;
+    let upload = state.look_string(&key)?.and_then(Reference::parse).ok_or(CommandError::UploadLost)?;
+    let parts = resolve(upload, next(&mut args)?, STAGED_COMMAND_BYTES_MAX)?;
+    let fingerprint =
+        next(&mut args)?.try_into().map(u64::from_le_bytes).map_err(|_| CommandError::Syntax)?;
+    let whole = Reference::parse(&parts).unwrap_or_default().whole();
+    let mut body = blob::pieces(&state.table, whole).ok_or(CommandError::UploadLost)?.concat();
+    let mut values = Vec::new();
+    for command in Frames::new(&body).filter_map(|frame| frame.command()) {
+        find_references(&command, true, &mut values);
+    }
+    let start = body.as_ptr().addr();
+    let values: Vec<_> = values.iter().map(|value| (value.as_ptr().addr() - start, value.len())).collect();
+    for (at, len) in values {
+        let resolved = resolve(upload, &body[at..at + len], LARGE_VALUE_BYTES_MAX)?;
+        body[at..at + len].copy_from_slice(&resolved);
+    }
+    Ok((body, fingerprint))
+}
+
+/// Collects the values that are references, also in a named command and in the steps of a transaction.
+fn find_references<'a>(command: &Command<'a>, is_outer: bool, found: &mut Vec<&'a [u8]>) {
+    match command.op {
+        Op::Once if is_outer => {
+            if let Some(name) = command.args().next().and_then(Name::decode) {
+                find_references(&command.without_first_argument().as_op(name.op, 0), true, found);
+            }
+        }
+        Op::Exec if is_outer => {
+            for step in Frames::new(command.args().nth(1).unwrap_or_default()).filter_map(|s| s.command()) {
+                find_references(&step, false, found);
+            }
+        }
+        op => {
+            let values = mark_values(op, command.args()).filter(|(_, is_value)| *is_value);
+            found.extend(values.map(|(arg, _)| arg).filter(|arg| Reference::parse(arg).is_some()));
+        }
+    }
+}
+
+/// Replaces the indices in a reference with the upload's chunk ids. Every part must be a whole chunk, and all but the last a full one.
+fn resolve(upload: Reference<'_>, encoded: &[u8], bytes_max: usize) -> Result<Vec<u8>, CommandError> {
+    let indices = Reference::parse(encoded).ok_or(CommandError::Syntax)?;
+    let mut resolved = Reference::encode([]);
+    for (position, index) in indices.parts().enumerate() {
+        let part = upload.part(index.chunk as usize).ok_or(CommandError::UploadLost)?;
+        if part.len != index.len || part.len < CHUNK_BYTES && position + 1 < indices.count() {
+            return Err(CommandError::Syntax);
+        }
+        Reference::push(&mut resolved, part);
+    }
+    let is_valid = resolved.len() == encoded.len() && indices.len() <= bytes_max;
+    if is_valid { Ok(resolved) } else { Err(CommandError::Syntax) }
+}
