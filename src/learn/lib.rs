@@ -1,3 +1,12 @@
 //! Numerical computation for replicated models. It does no I/O, and equal inputs give equal bits on every processor.
 
 pub mod aggregate;
+pub mod descent;
+
+const _: () =
+    assert!(cfg!(target_endian = "little"), "values in memory are read as their little-endian bytes");
+
+/// The values as little-endian bytes, without a copy.
+pub fn bytes_of(values: &[f32]) -> &[u8] {
+    pulp::bytemuck::cast_slice(values)
+}

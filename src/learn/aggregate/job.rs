@@ -1,9 +1,11 @@
 //! [`Aggregation`]: the passes over the vectors. Each pass applies the earlier stages block by block, so no stage stores whole vectors.
 
-use super::kernels::{self, BLOCK, Row, Sum};
+use super::gram::{FLUSH_EVERY, Products};
+use super::kernels::{self, BLOCK, Row, Rows, Value};
 use super::select::Gram;
 use super::simd::InstructionSet;
 use super::{Error, Method, Outcome, Rule};
+use crate::bytes_of;
 
 /// An aggregation in progress.
 pub struct Aggregation {
@@ -26,9 +28,27 @@ pub struct Aggregation {
     network: Vec<(usize, usize)>,
     /// The factor of each chosen vector, or under a rule by coordinate, the number of its values that were kept.
     weights: Vec<f64>,
+    /// The distances from the aggregate, if they are known before the last pass. That pass then reads only the chosen vectors.
+    distances: Option<Vec<f64>>,
     vector: Vec<f32>,
-    rows: Vec<Row>,
+    /// A sum was not finite, which finite inputs cannot cause.
+    pub(super) has_invalid_input: bool,
+    products: Option<Products>,
+    /// How many vectors give the center of the Gram matrix, and the network that sorts them.
+    center: (usize, Vec<(usize, usize)>),
+    stages: Stages,
+    /// The current block of the previous aggregate, and of the new one.
+    start: Row,
+    output: Row,
     scratch: Vec<Row>,
+}
+
+/// The current block of all vectors after each stage. A stage that does not apply is empty.
+#[derive(Default)]
+struct Stages {
+    padded: Vec<Row>,
+    clipped: Vec<Row>,
+    mixed: Vec<Row>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -59,6 +79,8 @@ impl Aggregation {
             (Pass::Neighbours, method.nnm),
             (Pass::Norms, method.clip.is_some() && !is_centered),
         ];
+        // The geometric median resists outliers whatever f is, so f = 0 must not make the first vector the center.
+        let centering = if method.faulty == 0 { count } else { count.min(2 * method.faulty + 1) };
         let mut job = Aggregation {
             method,
             dimension,
@@ -72,14 +94,25 @@ impl Aggregation {
             network: Vec::new(),
             weights: Vec::new(),
             vector: Vec::with_capacity(dimension),
-            rows: vec![Row::ZERO; count],
+            distances: None,
+            has_invalid_input: false,
+            products: (selects || method.nnm).then(|| Products::new(count)),
+            center: (centering, kernels::sorting_network(centering)),
+            stages: Stages::default(),
+            start: Row::ZERO,
+            output: Row::ZERO,
             scratch: vec![Row::ZERO; count],
         };
         job.choose((0..count).collect());
         Ok(job)
     }
 
-    /// Processes about `coordinates` of each vector, in one of up to four passes. Returns the outcome after the last step.
+    /// The first coordinate of the next step. It returns to 0 with each of up to four passes over the vectors.
+    pub fn position(&self) -> usize {
+        self.position
+    }
+
+    /// Processes about `coordinates` of each vector. Returns the outcome after the last step.
     ///
     /// Every call must pass the same vectors, which [`check_vector`](super::check_vector) has accepted. Panics if it is called again after that.
     pub fn step(
@@ -88,81 +121,131 @@ impl Aggregation {
         previous: Option<&[f32]>,
         coordinates: usize,
     ) -> Option<Outcome> {
-        assert_eq!(vectors.len(), self.rows.len());
-        let pass = *self.passes.last().expect("the aggregation has not ended");
-        let previous = previous.filter(|_| self.method.rule == Rule::CenteredClip);
-        let end = self.position.saturating_add(coordinates.max(1)).min(self.dimension);
+        let length = coordinates.clamp(1, self.dimension.max(1)).next_multiple_of(BLOCK);
+        let range = self.position..self.dimension.min(self.position + length);
+        let windows: Vec<&[u8]> = vectors.iter().map(|vector| bytes_of(&vector[range.clone()])).collect();
+        self.step_window(&windows, previous.map(|previous| bytes_of(&previous[range])))
+    }
+
+    /// Like [`step`](Self::step), for vectors that are stored in pieces as little-endian bytes.
+    ///
+    /// Each window holds the same coordinates from [`position`](Self::position) on: a multiple of [`BLOCK`], or all that remain.
+    pub fn step_window(&mut self, windows: &[&[u8]], previous: Option<&[u8]>) -> Option<Outcome> {
+        let inputs: Vec<&[Value]> = windows.iter().map(|window| window.as_chunks().0).collect();
+        let previous =
+            previous.filter(|_| self.method.rule == Rule::CenteredClip).map(|bytes| bytes.as_chunks().0);
+        let (pass, length) = (*self.passes.last().expect("the aggregation has not ended"), inputs[0].len());
+        assert_eq!(inputs.len(), self.scales.len());
+        assert!(length.is_multiple_of(BLOCK) || self.position + length == self.dimension);
+        let mut stages = std::mem::take(&mut self.stages);
         self.instructions.run(
             #[inline(always)]
             || {
-                while self.position < end {
-                    self.run_block(pass, vectors, previous);
-                    self.position += BLOCK;
+                for at in (0..length).step_by(BLOCK) {
+                    self.run_block(pass, &mut stages, (&inputs, previous), at);
                 }
             },
         );
+        self.stages = stages;
         if self.position < self.dimension {
             return None;
         }
         self.passes.pop();
+        self.has_invalid_input |= self.sums.iter().any(|sum| !sum.is_finite());
         self.end_pass(pass)
     }
 
+    /// Processes the block that begins `at` coordinates into the windows.
     #[inline(always)]
-    fn run_block(&mut self, pass: Pass, vectors: &[&[f32]], previous: Option<&[f32]>) {
-        for ((row, vector), scale) in self.rows.iter_mut().zip(vectors).zip(&self.scales) {
-            row.load(vector, self.position);
-            if *scale < 1.0 {
-                row.scale(*scale);
+    fn run_block(
+        &mut self,
+        pass: Pass,
+        Stages { padded, clipped, mixed }: &mut Stages,
+        (windows, previous): (&[&[Value]], Option<&[Value]>),
+        at: usize,
+    ) {
+        let length = BLOCK.min(windows[0].len() - at);
+        self.position += length;
+        if length < BLOCK {
+            *padded = windows.iter().map(|window| Row::padded(&window[at..])).collect();
+        }
+        let inputs = if length < BLOCK { Rows::Staged(padded) } else { Rows::Inputs(windows, at) };
+        let mut rows = inputs;
+        if !clipped.is_empty() {
+            for (index, (row, scale)) in clipped.iter_mut().zip(&self.scales).enumerate() {
+                row.map(rows.get(index), |value| (f64::from(value) * scale) as f32);
             }
+            rows = Rows::Staged(clipped);
         }
-        if !self.neighbours.is_empty() {
-            kernels::mix(&mut self.rows, &self.neighbours, &mut self.scratch);
+        if !mixed.is_empty() {
+            kernels::mix(mixed, rows, &self.neighbours, &mut self.scratch);
+            rows = Rows::Staged(mixed);
         }
-        let mut center = Row::ZERO;
         if let Some(previous) = previous {
-            center.load(previous, self.position);
+            self.start = Row::padded(&previous[at..at + length]);
         }
-        match pass {
-            Pass::Norms | Pass::Offsets => (),
-            Pass::Neighbours | Pass::Selection => {
-                self.scratch.copy_from_slice(&self.rows);
-                kernels::sort(&mut self.scratch, &self.network);
-                let median = kernels::middle(&self.scratch)[0];
-                return kernels::add_gram(&mut self.sums, &self.rows, &median, &mut self.scratch);
+        let instructions = self.instructions;
+        let prefetch = |index: usize| {
+            if let Some(next) = windows.get(index).and_then(|window| window.get(at + BLOCK..)?.first_chunk())
+            {
+                instructions.prefetch(next);
             }
+        };
+        let (measured, center) = match pass {
+            Pass::Norms | Pass::Offsets => (rows, &self.start),
+            Pass::Neighbours | Pass::Selection => return self.add_products(rows, prefetch),
             Pass::Output => {
-                let length = BLOCK.min(self.dimension - self.position);
-                center =
-                    if self.is_by_coordinate() { self.by_coordinate(length) } else { self.weighted(&center) };
-                self.vector.extend_from_slice(&center.0[..length]);
-                for (row, vector) in self.rows.iter_mut().zip(vectors) {
-                    row.load(vector, self.position);
+                if self.is_by_coordinate() {
+                    self.by_coordinate(rows, length)
+                } else {
+                    self.weighted(rows)
                 }
+                self.vector.extend_from_slice(&self.output.0[..length]);
+                if self.distances.is_some() {
+                    return self.chosen.iter().for_each(|index| prefetch(*index));
+                }
+                (inputs, &self.output)
             }
-        }
-        for (sum, row) in self.sums.iter_mut().zip(&self.rows) {
-            *sum += kernels::squared_distance(row, &center);
+        };
+        for (index, sum) in self.sums[..windows.len()].iter_mut().enumerate() {
+            prefetch(index);
+            *sum += kernels::squared_distance(measured.get(index), center);
         }
     }
 
-    /// The weight that the vectors leave goes to `center`. That is only rounding, except under centered clipping.
+    /// The center is the median of 2f + 1 rows, which lies among the values of correct vectors.
     #[inline(always)]
-    fn weighted(&self, center: &Row) -> Row {
-        let mut sum = Sum::ZERO;
-        sum.add(center, 1.0 - self.weights.iter().sum::<f64>());
-        for (index, weight) in self.chosen.iter().zip(&self.weights) {
-            sum.add(&self.rows[*index], *weight);
+    fn add_products(&mut self, rows: Rows<'_>, prefetch: impl Fn(usize)) {
+        let Some(products) = &mut self.products else { return };
+        let (count, network) = &self.center;
+        for (index, row) in self.scratch[..*count].iter_mut().enumerate() {
+            row.load(rows.get(index));
         }
-        sum.finish()
+        kernels::sort(&mut self.scratch, network);
+        products.add(&mut self.sums, rows, &self.scratch[(count - 1) / 2], prefetch);
+        if self.position.is_multiple_of(FLUSH_EVERY) || self.position == self.dimension {
+            products.flush(&mut self.sums);
+        }
+    }
+
+    /// The weight that the vectors leave goes to `start`. That is only rounding, except under centered clipping.
+    #[inline(always)]
+    fn weighted(&mut self, rows: Rows<'_>) {
+        let (count, rest) = (self.chosen.len(), 1.0 - self.weights.iter().sum::<f64>());
+        let term = |at: usize| match self.chosen.get(at) {
+            Some(index) => (rows.get(*index), self.weights[at]),
+            None => (self.start.block(), rest),
+        };
+        let terms = count + usize::from(self.method.rule == Rule::CenteredClip);
+        kernels::weighted_sum(&mut self.output, (0..terms).map(term));
     }
 
     #[inline(always)]
-    fn by_coordinate(&mut self, length: usize) -> Row {
+    fn by_coordinate(&mut self, rows: Rows<'_>, length: usize) {
         let (count, faulty) = (self.chosen.len(), self.method.faulty);
         let sorted = &mut self.scratch[..count];
         for (row, index) in sorted.iter_mut().zip(&self.chosen) {
-            *row = self.rows[*index];
+            row.load(rows.get(*index));
         }
         kernels::sort(sorted, &self.network);
         let kept = match self.method.rule {
@@ -170,30 +253,43 @@ impl Aggregation {
             Rule::Bulyan => kernels::nearest_to_median(sorted, count - 2 * faulty),
             _ => &sorted[faulty..count - faulty],
         };
-        let bounds = kernels::bounds(kept);
+        let unsorted = (self.method.rule == Rule::Bulyan).then(|| kernels::bounds(kept));
+        let (low, high) =
+            unsorted.as_ref().map_or((&kept[0], &kept[kept.len() - 1]), |(low, high)| (low, high));
         for (weight, index) in self.weights.iter_mut().zip(&self.chosen) {
-            *weight += f64::from(kernels::count_within(&self.rows[*index], &bounds, length));
+            // The padding is always within the bounds.
+            *weight +=
+                f64::from(kernels::count_within(rows.get(*index), low, high)) - (BLOCK - length) as f64;
         }
-        kernels::mean(kept)
+        let share = 1.0 / kept.len() as f64;
+        kernels::weighted_sum(&mut self.output, kept.iter().map(|row| (row.block(), share)));
     }
 
     fn end_pass(&mut self, pass: Pass) -> Option<Outcome> {
-        let (count, Method { rule, faulty, clip, .. }) = (self.rows.len(), self.method);
+        let (count, Method { rule, faulty, clip, nnm }) = (self.scales.len(), self.method);
         let gram = Gram { products: &self.sums, count };
         let distances = || self.sums[..count].iter().map(|square| square.sqrt());
         let clipping = || distances().map(|norm| clip.map_or(1.0, |radius| (radius / norm).min(1.0)));
         match (pass, rule) {
-            (Pass::Norms, _) => self.scales = clipping().collect(),
-            (Pass::Neighbours, _) => self.neighbours = gram.neighbours(count - faulty),
+            (Pass::Norms, _) => {
+                self.scales = clipping().collect();
+                self.stages.clipped = vec![Row::ZERO; count];
+            }
+            (Pass::Neighbours, _) => {
+                self.neighbours = gram.neighbours(count - faulty);
+                self.stages.mixed = vec![Row::ZERO; count];
+            }
             (Pass::Offsets, _) => self.weights = clipping().map(|scale| scale / count as f64).collect(),
-            (Pass::Selection, Rule::Krum) => self.choose(gram.krum(&self.chosen, faulty, 1)),
-            (Pass::Selection, Rule::MultiKrum) => {
-                self.choose(gram.krum(&self.chosen, faulty, count - faulty))
+            (Pass::Selection, Rule::Krum | Rule::MultiKrum) => {
+                let chosen = gram.krum(faulty, if rule == Rule::Krum { 1 } else { count - faulty });
+                self.distances = (clip.is_none() && !nnm).then(|| gram.distances_from_mean(&chosen));
+                self.choose(chosen);
             }
             (Pass::Selection, Rule::Bulyan) => self.choose(gram.bulyan(faulty)),
             (Pass::Selection, _) => self.weights = gram.geometric_median(),
             (Pass::Output, _) => {
-                let (distances, weights) = (distances().collect(), self.input_weights());
+                let distances = self.distances.take().unwrap_or_else(|| distances().collect());
+                let weights = self.input_weights();
                 return Some(Outcome { vector: std::mem::take(&mut self.vector), distances, weights });
             }
         }
@@ -212,7 +308,7 @@ impl Aggregation {
     /// Traces the rule's weights back through mixing and clipping.
     fn input_weights(&self) -> Vec<f64> {
         let total = if self.is_by_coordinate() { self.weights.iter().sum::<f64>().max(1.0) } else { 1.0 };
-        let mut weights = vec![0.0; self.rows.len()];
+        let mut weights = vec![0.0; self.scales.len()];
         for (index, weight) in self.chosen.iter().zip(&self.weights) {
             let sources = self.neighbours.get(*index).map_or(std::slice::from_ref(index), Vec::as_slice);
             for source in sources {

@@ -1,9 +1,20 @@
 //! Loops over one block of coordinates. They are inlined into `InstructionSet::run`, where the compiler vectorises them.
 
-/// The coordinates of a block. The rows of 20 vectors fit the first-level cache.
-pub(super) const BLOCK: usize = 256;
+/// The coordinates that are processed together. The rows of 20 vectors fit the first-level cache.
+pub const BLOCK: usize = 256;
 /// Sums are kept in this many independent parts, whatever the width of the registers.
-const LANES: usize = 16;
+pub(super) const LANES: usize = 16;
+/// Sums over rows are made for this many coordinates at a time, which stay in registers.
+const STRIP: usize = 64;
+
+/// A float32 at any address, so that inputs are read where they lie.
+pub(super) type Value = [u8; 4];
+pub(super) type Block = [Value; BLOCK];
+
+#[inline(always)]
+pub(super) fn read(value: Value) -> f32 {
+    f32::from_le_bytes(value)
+}
 
 /// One vector's values in a block. Beyond the vector's end they are zero.
 #[derive(Clone, Copy)]
@@ -13,79 +24,81 @@ pub(super) struct Row(pub [f32; BLOCK]);
 impl Row {
     pub const ZERO: Row = Row([0.0; BLOCK]);
 
-    #[inline(always)]
-    pub fn load(&mut self, vector: &[f32], start: usize) {
-        match vector[start..].first_chunk() {
-            Some(whole) => self.0 = *whole,
-            None => {
-                *self = Row::ZERO;
-                self.0[..vector.len() - start].copy_from_slice(&vector[start..]);
-            }
-        }
-    }
-
-    #[inline(always)]
-    pub fn scale(&mut self, factor: f64) {
-        for value in &mut self.0 {
-            *value = (f64::from(*value) * factor) as f32;
-        }
-    }
-
-    /// Replaces each value by a function of it and the other row's value.
-    #[inline(always)]
-    pub fn update(&mut self, other: &Row, combine: impl Fn(f32, f32) -> f32) {
-        for (value, other) in self.0.iter_mut().zip(&other.0) {
-            *value = combine(*value, *other);
-        }
-    }
-}
-
-/// A weighted sum of rows, in double precision so that it cannot overflow.
-pub(super) struct Sum([f64; BLOCK]);
-
-impl Sum {
-    pub const ZERO: Sum = Sum([0.0; BLOCK]);
-
-    #[inline(always)]
-    pub fn add(&mut self, row: &Row, weight: f64) {
-        for (sum, value) in self.0.iter_mut().zip(&row.0) {
-            *sum += f64::from(*value) * weight;
-        }
-    }
-
-    #[inline(always)]
-    pub fn finish(&self) -> Row {
+    /// Up to a block of values.
+    pub fn padded(values: &[Value]) -> Row {
         let mut row = Row::ZERO;
-        for (value, sum) in row.0.iter_mut().zip(&self.0) {
-            *value = (*sum as f32).clamp(f32::MIN, f32::MAX);
-        }
+        row.0.iter_mut().zip(values).for_each(|(to, value)| *to = read(*value));
         row
     }
-}
 
-#[inline(always)]
-pub(super) fn mean(rows: &[Row]) -> Row {
-    let mut sum = Sum::ZERO;
-    for row in rows {
-        sum.add(row, 1.0 / rows.len() as f64);
+    #[inline(always)]
+    pub fn block(&self) -> &Block {
+        pulp::bytemuck::cast_slice(&self.0).first_chunk().expect("a row is a block")
     }
-    sum.finish()
+
+    /// Sets each value to a function of the block's value.
+    #[inline(always)]
+    pub fn map(&mut self, block: &Block, map: impl Fn(f32) -> f32) {
+        for (to, value) in self.0.iter_mut().zip(block) {
+            *to = map(read(*value));
+        }
+    }
+
+    /// Adding zero keeps the loop from becoming a call of `memcpy`, and turns -0 into 0.
+    #[inline(always)]
+    pub fn load(&mut self, block: &Block) {
+        self.map(block, |value| value + 0.0);
+    }
 }
 
-/// Replaces each row by the average of its `neighbours`. `scratch` has as many rows.
+/// The current block of every vector.
+#[derive(Clone, Copy)]
+pub(super) enum Rows<'a> {
+    /// In the inputs, from this coordinate on.
+    Inputs(&'a [&'a [Value]], usize),
+    /// After padding, clipping or mixing.
+    Staged(&'a [Row]),
+}
+
+impl<'a> Rows<'a> {
+    #[inline(always)]
+    pub fn get(self, index: usize) -> &'a Block {
+        match self {
+            Rows::Inputs(inputs, at) => inputs[index][at..].first_chunk().expect("a partial block is staged"),
+            Rows::Staged(rows) => rows[index].block(),
+        }
+    }
+}
+
+/// The sum of the blocks times their weights. It is made in double precision, so that tiny weights and huge values do no harm.
 #[inline(always)]
-pub(super) fn mix(rows: &mut [Row], neighbours: &[Vec<usize>], scratch: &mut [Row]) {
+pub(super) fn weighted_sum<'a>(out: &mut Row, terms: impl Iterator<Item = (&'a Block, f64)> + Clone) {
+    for (strip, values) in out.0.as_chunks_mut::<STRIP>().0.iter_mut().enumerate() {
+        let mut sums = [0.0; STRIP];
+        for (block, weight) in terms.clone() {
+            for (sum, value) in sums.iter_mut().zip(&block.as_chunks::<STRIP>().0[strip]) {
+                *sum = f64::from(read(*value)).mul_add(weight, *sum);
+            }
+        }
+        for (value, sum) in values.iter_mut().zip(sums) {
+            *value = (sum as f32).clamp(f32::MIN, f32::MAX);
+        }
+    }
+}
+
+/// Sets each row of `mixed` to the average of its `neighbours` among `rows`. `scratch` has as many rows.
+#[inline(always)]
+pub(super) fn mix(mixed: &mut [Row], rows: Rows<'_>, neighbours: &[Vec<usize>], scratch: &mut [Row]) {
     let share = 1.0 / neighbours[0].len() as f32;
-    for (part, row) in scratch.iter_mut().zip(&*rows) {
-        part.update(row, |_, value| value * share);
+    for (index, part) in scratch.iter_mut().enumerate() {
+        part.map(rows.get(index), |value| value * share);
     }
-    for (row, neighbours) in rows.iter_mut().zip(neighbours) {
-        // A quarter of a row stays in registers.
-        for (quarter, values) in row.0.as_chunks_mut::<{ BLOCK / 4 }>().0.iter_mut().enumerate() {
-            let mut sums = [0.0; BLOCK / 4];
+    for (row, neighbours) in mixed.iter_mut().zip(neighbours) {
+        for (strip, values) in row.0.as_chunks_mut::<STRIP>().0.iter_mut().enumerate() {
+            let mut sums = [0.0; STRIP];
             for neighbour in neighbours {
-                let part = &scratch[*neighbour].0.as_chunks::<{ BLOCK / 4 }>().0[quarter];
-                for (sum, value) in sums.iter_mut().zip(part) {
+                for (sum, value) in sums.iter_mut().zip(&scratch[*neighbour].0.as_chunks::<STRIP>().0[strip])
+                {
                     *sum += value;
                 }
             }
@@ -153,64 +166,70 @@ pub(super) fn nearest_to_median(sorted: &mut [Row], count: usize) -> &[Row] {
 pub(super) fn bounds(rows: &[Row]) -> (Row, Row) {
     let (mut low, mut high) = (rows[0], rows[0]);
     for row in rows {
-        low.update(row, |low, value| if value < low { value } else { low });
-        high.update(row, |high, value| if high < value { value } else { high });
+        for ((low, high), value) in low.0.iter_mut().zip(&mut high.0).zip(row.0) {
+            (*low, *high) =
+                (if value < *low { value } else { *low }, if *high < value { value } else { *high });
+        }
     }
     (low, high)
 }
 
-/// How many of the first `length` values are within the bounds.
+/// How many values are within the bounds.
 #[inline(always)]
-pub(super) fn count_within(row: &Row, (low, high): &(Row, Row), length: usize) -> u32 {
+pub(super) fn count_within(block: &Block, low: &Row, high: &Row) -> u32 {
     let mut count = 0;
-    for at in 0..length.min(BLOCK) {
-        count += u32::from((low.0[at] <= row.0[at]) & (row.0[at] <= high.0[at]));
+    for ((value, low), high) in block.iter().zip(&low.0).zip(&high.0) {
+        count += u32::from((*low <= read(*value)) & (read(*value) <= *high));
     }
     count
 }
 
 #[inline(always)]
-pub(super) fn squared_distance(row: &Row, center: &Row) -> f64 {
-    let mut centered = *row;
-    centered.update(center, |value, center| value - center);
-    dot(&centered, &centered).unwrap_or_else(|| wide_dot(row, row, center))
-}
-
-/// Adds the products of all pairs of rows, relative to `center`, to the lower triangle of `gram`.
-///
-/// Without a center, an offset that all vectors share would swamp their differences.
-#[inline(always)]
-pub(super) fn add_gram(gram: &mut [f64], rows: &[Row], center: &Row, scratch: &mut [Row]) {
-    for (centered, row) in scratch.iter_mut().zip(rows) {
-        *centered = *row;
-        centered.update(center, |value, center| value - center);
-    }
-    for (i, sums) in gram.chunks_mut(rows.len()).enumerate() {
-        for (j, sum) in sums[..=i].iter_mut().enumerate() {
-            *sum += dot(&scratch[i], &scratch[j]).unwrap_or_else(|| wide_dot(&rows[i], &rows[j], center));
+pub(super) fn squared_distance(block: &Block, center: &Row) -> f64 {
+    // Two chains of additions hide their latency.
+    let mut sums = [0.0f32; 2 * LANES];
+    for (values, center) in
+        block.as_chunks::<{ 2 * LANES }>().0.iter().zip(center.0.as_chunks::<{ 2 * LANES }>().0)
+    {
+        for lane in 0..2 * LANES {
+            let difference = read(values[lane]) - center[lane];
+            sums[lane] = difference.mul_add(difference, sums[lane]);
         }
     }
+    let sum = total(&std::array::from_fn(|lane| sums[lane] + sums[lane + LANES]));
+    if sum.is_finite() { sum } else { wide_dot(block, block, center) }
 }
 
-/// `None` if single precision overflows.
+/// `left * right + sums`, rounded once.
 #[inline(always)]
-fn dot(left: &Row, right: &Row) -> Option<f64> {
-    let mut sums = [0.0; LANES];
-    for (left, right) in left.0.as_chunks::<LANES>().0.iter().zip(right.0.as_chunks::<LANES>().0) {
-        for lane in 0..LANES {
-            sums[lane] += left[lane] * right[lane];
+pub(super) fn fused(left: [f32; LANES], right: [f32; LANES], mut sums: [f32; LANES]) -> [f32; LANES] {
+    for lane in 0..LANES {
+        sums[lane] = left[lane].mul_add(right[lane], sums[lane]);
+    }
+    sums
+}
+
+#[inline(always)]
+pub(super) fn total(lanes: &[f32; LANES]) -> f64 {
+    // The barrier keeps the compiler from splitting the lanes of the caller's loop to suit the additions below.
+    let lanes = std::hint::black_box(lanes);
+    let mut sums = [0.0; 4];
+    for (lane, sum) in sums.iter_mut().enumerate() {
+        *sum = f64::from((lanes[lane] + lanes[lane + 8]) + (lanes[lane + 4] + lanes[lane + 12]));
+    }
+    (sums[0] + sums[2]) + (sums[1] + sums[3])
+}
+
+/// The product of two blocks relative to `center`. No finite input overflows it.
+#[inline(always)]
+pub(super) fn wide_dot(left: &Block, right: &Block, center: &Row) -> f64 {
+    let mut sums = [0.0f64; LANES];
+    for start in (0..BLOCK).step_by(LANES) {
+        for (lane, sum) in sums.iter_mut().enumerate() {
+            let centered =
+                |block: &Block| f64::from(read(block[start + lane])) - f64::from(center.0[start + lane]);
+            *sum = centered(left).mul_add(centered(right), *sum);
         }
     }
-    // The barrier keeps the compiler from splitting the lanes above to suit the additions below.
-    let sums = std::hint::black_box(sums);
-    let quarter = |lane: usize| (sums[lane] + sums[lane + 8]) + (sums[lane + 4] + sums[lane + 12]);
-    let sum = (quarter(0) + quarter(2)) + (quarter(1) + quarter(3));
-    sum.is_finite().then_some(f64::from(sum))
-}
-
-/// The product of two rows relative to `center`. No finite input overflows it.
-#[cold]
-fn wide_dot(left: &Row, right: &Row, center: &Row) -> f64 {
-    let centered = |row: &Row, at: usize| f64::from(row.0[at]) - f64::from(center.0[at]);
-    (0..BLOCK).map(|at| centered(left, at) * centered(right, at)).sum()
+    std::hint::black_box(&sums).iter().sum()
 }

@@ -1,8 +1,10 @@
 //! Byzantine-robust aggregation of vectors: [`aggregate`] in one call, or [`Aggregation`] in bounded steps.
 //!
 //! The vectors pass through up to three stages: clipping of their norms, nearest-neighbour mixing (Allouah et al. 2023), and a [`Rule`].
-//! Sums have a fixed order and use no fused multiply-add, so the result depends neither on the instruction set nor on the size of the steps.
+//! Sums have a fixed order, and a multiply-add is fused on all processors or on none. So the result depends neither on the instruction set
+//! nor on the size of the steps.
 
+mod gram;
 mod job;
 mod kernels;
 mod select;
@@ -11,11 +13,12 @@ mod simd;
 mod tests;
 
 pub use job::Aggregation;
+pub use kernels::BLOCK;
 
 /// The most vectors of one aggregation. Most rules cost the square of their number per coordinate.
 pub const VECTORS_MAX: usize = 256;
 
-/// How `n` vectors, of which `f` may be arbitrary, become one.
+/// How `n` vectors, of which `f` may be arbitrary, become one. Stored models name a rule by its position here.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Rule {
     /// The average. It tolerates no faulty vector.
@@ -50,7 +53,7 @@ pub struct Method {
 }
 
 /// The aggregate, and how each input relates to it.
-#[derive(Clone, PartialEq, Debug)]
+#[derive(Clone, PartialEq, Debug, Default)]
 pub struct Outcome {
     /// The aggregate. All its values are finite.
     pub vector: Vec<f32>,
@@ -136,10 +139,16 @@ pub fn check_vector(vector: &[f32], dimension: usize) -> Result<(), Error> {
     if vector.len() != dimension {
         return Err(Error::Length { expected: dimension, found: vector.len() });
     }
+    check_bytes(crate::bytes_of(vector), 0)
+}
+
+/// Checks that little-endian values are finite. `start` is the index of the first within its vector.
+pub fn check_bytes(bytes: &[u8], start: usize) -> Result<(), Error> {
+    let values = || bytes.as_chunks().0.iter().map(|value| f32::from_le_bytes(*value));
     // The first scan has no early exit, so that it is vectorised.
-    let has_fault = vector.iter().fold(false, |has_fault, value| has_fault | !value.is_finite());
-    match has_fault.then(|| vector.iter().position(|value| !value.is_finite())).flatten() {
-        Some(index) => Err(Error::NotFinite { index, value: vector[index] }),
+    let has_fault = values().fold(false, |has_fault, value| has_fault | !value.is_finite());
+    match has_fault.then(|| values().enumerate().find(|(_, value)| !value.is_finite())).flatten() {
+        Some((index, value)) => Err(Error::NotFinite { index: start + index, value }),
         None => Ok(()),
     }
 }
@@ -148,9 +157,15 @@ pub fn check_vector(vector: &[f32], dimension: usize) -> Result<(), Error> {
 pub fn aggregate(method: Method, vectors: &[&[f32]], previous: Option<&[f32]>) -> Result<Outcome, Error> {
     let dimension = vectors.first().map_or(0, |first| first.len());
     let mut job = Aggregation::new(method, vectors.len(), dimension)?;
-    vectors.iter().copied().chain(previous).try_for_each(|vector| check_vector(vector, dimension))?;
+    let other_length = vectors.iter().copied().find(|vector| vector.len() != dimension);
+    other_length.into_iter().chain(previous).try_for_each(|vector| check_vector(vector, dimension))?;
     loop {
-        if let Some(outcome) = job.step(vectors, previous, usize::MAX) {
+        let outcome = job.step(vectors, previous, usize::MAX);
+        // The first pass reads every value anyway, which saves a pass for the check.
+        if job.has_invalid_input {
+            vectors.iter().try_for_each(|vector| check_vector(vector, dimension))?;
+        }
+        if let Some(outcome) = outcome {
             return Ok(outcome);
         }
     }

@@ -18,27 +18,41 @@ impl Gram<'_> {
         all.iter().map(|i| lowest(&all, wanted, |j| self.squared_distance(*i, j))).collect()
     }
 
-    /// The `wanted` vectors among `candidates` with the lowest Krum scores, by rising index.
-    pub fn krum(&self, candidates: &[usize], faulty: usize, wanted: usize) -> Vec<usize> {
-        // Bulyan's last choices are among so few vectors that the paper's formula would leave no neighbour.
-        let neighbours = candidates.len().saturating_sub(faulty + 2).max(1);
-        let score = |i: usize| {
-            let others = candidates.iter().filter(|j| **j != i);
-            let mut distances: Vec<f64> = others.map(|j| self.squared_distance(i, *j)).collect();
-            distances.sort_by(f64::total_cmp);
-            distances.iter().take(neighbours).sum()
-        };
-        lowest(candidates, wanted, score)
+    /// The `wanted` vectors with the lowest Krum scores, by rising index.
+    pub fn krum(&self, faulty: usize, wanted: usize) -> Vec<usize> {
+        let (all, rankings): (Vec<usize>, _) = ((0..self.count).collect(), self.rankings());
+        lowest(&all, wanted, |i| score(&rankings[i], faulty))
     }
 
     /// Runs Krum `n - 2f` times, each time without the earlier winners.
     pub fn bulyan(&self, faulty: usize) -> Vec<usize> {
-        let mut rest: Vec<usize> = (0..self.count).collect();
+        let (mut rest, mut rankings): (Vec<usize>, _) = ((0..self.count).collect(), self.rankings());
         while 2 * faulty < rest.len() {
-            let winner = self.krum(&rest, faulty, 1)[0];
+            let winner = lowest(&rest, 1, |i| score(&rankings[i], faulty))[0];
             rest.retain(|other| *other != winner);
+            rest.iter().for_each(|i| rankings[*i].retain(|(_, other)| *other != winner));
         }
         (0..self.count).filter(|i| !rest.contains(i)).collect()
+    }
+
+    /// For each vector, its squared distances from the others and their indices, nearest first.
+    fn rankings(&self) -> Vec<Vec<(f64, usize)>> {
+        let ranking = |i: usize| {
+            let others = (0..self.count).filter(|j| *j != i);
+            let mut ranking: Vec<_> = others.map(|j| (self.squared_distance(i, j), j)).collect();
+            ranking.sort_by(|a, b| a.0.total_cmp(&b.0));
+            ranking
+        };
+        (0..self.count).map(ranking).collect()
+    }
+
+    /// The distance of each vector from the average of the `chosen` ones.
+    pub fn distances_from_mean(&self, chosen: &[usize]) -> Vec<f64> {
+        let average =
+            |of: &dyn Fn(usize) -> f64| chosen.iter().map(|j| of(*j)).sum::<f64>() / chosen.len() as f64;
+        let with_mean: Vec<f64> = (0..self.count).map(|i| average(&|j| self.product(i, j))).collect();
+        let of_mean = average(&|j| with_mean[j]);
+        (0..self.count).map(|i| (self.product(i, i) - 2.0 * with_mean[i] + of_mean).max(0.0).sqrt()).collect()
     }
 
     /// The weights whose sum of vectors is the geometric median. The search starts at the center, which no outlier can move far.
@@ -72,6 +86,12 @@ impl Gram<'_> {
     fn squared_distance(&self, i: usize, j: usize) -> f64 {
         (self.product(i, i) + self.product(j, j) - 2.0 * self.product(i, j)).max(0.0)
     }
+}
+
+/// The sum of the squared distances to the `n - f - 2` nearest of the `n - 1` others.
+fn score(ranking: &[(f64, usize)], faulty: usize) -> f64 {
+    // Bulyan's last choices are among so few vectors that the paper's formula would leave no neighbour.
+    ranking.iter().take(ranking.len().saturating_sub(faulty + 1).max(1)).map(|(square, _)| square).sum()
 }
 
 fn lowest(candidates: &[usize], wanted: usize, key: impl Fn(usize) -> f64) -> Vec<usize> {

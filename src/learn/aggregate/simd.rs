@@ -23,6 +23,24 @@ impl InstructionSet {
         all.into_iter().flatten()
     }
 
+    /// Starts loading a block into the cache. The processor does not follow as many streams as there are vectors by itself.
+    #[inline(always)]
+    pub fn prefetch(self, block: &super::kernels::Block) {
+        #[cfg(target_arch = "x86_64")]
+        {
+            let sse = match self {
+                InstructionSet::Portable => return,
+                InstructionSet::Avx2(simd) => simd.sse,
+                InstructionSet::Avx512(simd) => simd.sse,
+            };
+            for line in block.as_chunks::<16>().0 {
+                sse._mm_prefetch::<{ std::arch::x86_64::_MM_HINT_T1 }>(line.as_ptr().cast());
+            }
+        }
+        #[cfg(not(target_arch = "x86_64"))]
+        let _ = block;
+    }
+
     /// Only code that is inlined into `kernel` uses the instruction set.
     #[inline(always)]
     pub fn run(self, kernel: impl FnOnce()) {

@@ -115,7 +115,9 @@ fn reference(
 
 #[test]
 fn every_rule_agrees_with_its_definition() {
-    for (count, faulty, dimension, offset) in [(12, 2, 300, 0.0), (11, 2, 40, 100.0), (3, 0, 256, 0.0)] {
+    for (count, faulty, dimension, offset) in
+        [(12, 2, 300, 0.0), (11, 2, 40, 100.0), (3, 0, 256, 0.0), (7, 1, 2400, 0.0)]
+    {
         let all = vectors(count + 1, dimension, offset);
         let (previous, inputs) = all.split_first().unwrap();
         for method in methods(faulty) {
@@ -135,7 +137,7 @@ fn every_rule_agrees_with_its_definition() {
 
 #[test]
 fn the_bits_depend_neither_on_the_instruction_set_nor_on_the_steps() {
-    let mut inputs = vectors(11, 600, 0.5);
+    let mut inputs = vectors(11, 2500, 0.5);
     inputs[3][..300].fill(f32::MAX);
     inputs
         .iter_mut()
@@ -143,7 +145,7 @@ fn the_bits_depend_neither_on_the_instruction_set_nor_on_the_steps() {
         .for_each(|(at, input)| input[400..402].copy_from_slice(&[[0.0, -0.0][at % 2], 1e-42]));
     for method in methods(2) {
         let run = |instructions, coordinates| {
-            let mut job = Aggregation::new(method, 11, 600).unwrap();
+            let mut job = Aggregation::new(method, 11, 2500).unwrap();
             job.instructions = instructions;
             let outcome = (0..).find_map(|_| job.step(&slices(&inputs), None, coordinates)).unwrap();
             let values = widen(&outcome.vector).into_iter().chain(outcome.distances).chain(outcome.weights);
@@ -178,6 +180,20 @@ fn equal_vectors_give_that_vector_and_the_weights_add_up() {
         let outcome = aggregate(method, &slices(&inputs), None).unwrap();
         assert!(distance(&widen(&outcome.vector), &widen(&inputs[0])) < 1e-6, "{method:?}");
         assert!((outcome.weights.iter().sum::<f64>() - 1.0).abs() < 1e-9, "{method:?}");
+    }
+}
+
+#[test]
+fn every_rule_finds_a_value_that_is_not_finite() {
+    for (vector, index, value) in
+        [(0, 0, f32::NAN), (3, 299, f32::INFINITY), (10, 255, f32::NEG_INFINITY), (9, 7, f32::NAN)]
+    {
+        let mut inputs = vectors(11, 300, 0.0);
+        inputs[vector][index] = value;
+        for method in methods(2) {
+            let error = aggregate(method, &slices(&inputs), None).unwrap_err();
+            assert!(matches!(error, Error::NotFinite { index: found, .. } if found == index), "{method:?}");
+        }
     }
 }
 

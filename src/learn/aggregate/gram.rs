@@ -1,0 +1,99 @@
+//! [`Products`]: accumulates the Gram matrix of the vectors, block by block.
+//!
+//! Products are summed in single precision for a few blocks, in [`LANES`] independent parts, and then added in double precision.
+
+use super::kernels::{self, BLOCK, LANES, Row, Rows, read};
+
+/// The products of this many rows by this many are computed together, so that each loaded value is used several times.
+const TALL: usize = 4;
+const WIDE: usize = 2;
+/// The coordinates that are summed in single precision.
+pub(super) const FLUSH_EVERY: usize = 8 * BLOCK;
+/// Products of smaller values cannot overflow such a sum.
+const MAGNITUDE_MAX: f32 = 1e17;
+
+#[derive(Clone, Copy)]
+#[repr(align(64))]
+struct Tile([[[f32; LANES]; WIDE]; TALL]);
+
+impl Tile {
+    const ZERO: Tile = Tile([[[0.0; LANES]; WIDE]; TALL]);
+}
+
+pub(super) struct Products {
+    count: usize,
+    /// The rows minus the center, and rows of zeros up to a multiple of `TALL`.
+    centered: Vec<Row>,
+    /// The tiles that cover the lower triangle: the first row and column of each, and its sums since the last flush.
+    corners: Vec<(usize, usize)>,
+    tiles: Vec<Tile>,
+    /// The rows of this block with a value beyond `MAGNITUDE_MAX`.
+    huge: Vec<usize>,
+}
+
+impl Products {
+    pub fn new(count: usize) -> Products {
+        let corners_of = |top: usize| (0..count.min(top + TALL)).step_by(WIDE).map(move |left| (top, left));
+        let corners: Vec<_> = (0..count).step_by(TALL).flat_map(corners_of).collect();
+        let (centered, tiles) =
+            (vec![Row::ZERO; count.next_multiple_of(TALL)], vec![Tile::ZERO; corners.len()]);
+        Products { count, centered, corners, tiles, huge: Vec::new() }
+    }
+
+    /// Adds the products of all pairs of rows, relative to `center`. Those with a huge row go straight to the lower triangle of `gram`.
+    ///
+    /// Without a center, an offset that all vectors share would swamp their differences.
+    #[inline(always)]
+    pub fn add(&mut self, gram: &mut [f64], rows: Rows<'_>, center: &Row, prefetch: impl Fn(usize)) {
+        self.huge.clear();
+        for (index, centered) in self.centered[..self.count].iter_mut().enumerate() {
+            let (row, mut largest) = (rows.get(index), 0);
+            for ((centered, value), center) in centered.0.iter_mut().zip(row).zip(&center.0) {
+                *centered = read(*value) - center;
+                largest = largest.max(centered.abs().to_bits());
+            }
+            if MAGNITUDE_MAX.to_bits() < largest {
+                *centered = Row::ZERO;
+                self.huge.push(index);
+            }
+        }
+        for (index, (tile, (top, left))) in self.tiles.iter_mut().zip(&self.corners).enumerate() {
+            prefetch(index);
+            let rows = self.centered[*top..].first_chunk().expect("the rows are padded");
+            multiply(tile, rows, self.centered[*left..].first_chunk().expect("the rows are padded"));
+        }
+        for (rank, &i) in self.huge.iter().enumerate() {
+            for j in (0..self.count).filter(|j| !self.huge[..rank].contains(j)) {
+                gram[i.max(j) * self.count + i.min(j)] += kernels::wide_dot(rows.get(i), rows.get(j), center);
+            }
+        }
+    }
+
+    /// Moves the sums in single precision to the lower triangle of `gram`.
+    #[inline(always)]
+    pub fn flush(&mut self, gram: &mut [f64]) {
+        for (tile, (top, left)) in self.tiles.iter_mut().zip(&self.corners) {
+            for (i, sums) in (*top..self.count).zip(&tile.0) {
+                for (j, lanes) in (*left..=i).zip(sums) {
+                    gram[i * self.count + j] += kernels::total(lanes);
+                }
+            }
+            *tile = Tile::ZERO;
+        }
+    }
+}
+
+#[inline(always)]
+fn multiply(tile: &mut Tile, rows: &[Row; TALL], columns: &[Row; WIDE]) {
+    let [[mut a0, mut a1], [mut b0, mut b1], [mut c0, mut c1], [mut d0, mut d1]] = tile.0;
+    for at in 0..BLOCK / LANES {
+        let lanes = |row: &Row| row.0.as_chunks::<LANES>().0[at];
+        let (left, right) = (lanes(&columns[0]), lanes(&columns[1]));
+        let (a, b, c, d) = (lanes(&rows[0]), lanes(&rows[1]), lanes(&rows[2]), lanes(&rows[3]));
+        (a0, a1) = (kernels::fused(a, left, a0), kernels::fused(a, right, a1));
+        (b0, b1) = (kernels::fused(b, left, b0), kernels::fused(b, right, b1));
+        (c0, c1) = (kernels::fused(c, left, c0), kernels::fused(c, right, c1));
+        (d0, d1) = (kernels::fused(d, left, d0), kernels::fused(d, right, d1));
+    }
+    tile.0 = [[a0, a1], [b0, b1], [c0, c1], [d0, d1]];
+}
