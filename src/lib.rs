@@ -5,6 +5,7 @@
 
 pub use quorate_bench as load;
 pub use quorate_core::{base, catalog, crypto, machine};
+pub use quorate_learn as learn;
 pub use quorate_node::{admin, engine, replica};
 pub use quorate_runtime::{auth, io, log, meter, net};
 pub use quorate_sim as sim;

@@ -134,6 +134,9 @@ pub enum CommandError {
         "OVERLOADED the unfinished large commands of this group exceed {limit} bytes; the command was not executed, try again later"
     )]
     TooMuchStaged { limit: u64 },
+    /// The whole text, from `model::error`.
+    #[error("{0}")]
+    Model(String),
 }
 
 /// A command either writes its reply or says why not.

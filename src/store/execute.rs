@@ -3,7 +3,7 @@
 use super::error::{CommandError, Outcome};
 use super::reply::Reply;
 use super::state::State;
-use super::{blob, expiry, hashes, keys, named, scan, strings, transaction, upload, work};
+use super::{blob, expiry, hashes, keys, model, named, scan, strings, transaction, upload, work};
 use crate::resp::Op;
 use crate::resp::batch::Command;
 use crate::resp::reply::{Version, Writer};
@@ -119,6 +119,9 @@ fn run(state: &mut State, command: &Command<'_>, reply: &mut Reply<'_>) -> Outco
         Stage => upload::stage(state, args, reply),
         Fetch => blob::fetch(state, args, reply),
         Hold => blob::collect::hold(state, args, reply),
+        ModelCreate | ModelPush | ModelAggregate | ModelParams | ModelInfo => {
+            model::run(state, op, args, reply)
+        }
         // `execute` handles these, and a transaction cannot contain them.
         Exec | Once | Staged => Err(CommandError::Syntax),
     }
@@ -139,6 +142,9 @@ fn arity_holds(op: Op, count: usize) -> bool {
         Flushall | Flushdb => true,
         Getex | Mget | Del | Unlink | Exists | Scan | Touch | Once => 1 <= count,
         Set | Expire | Pexpire | Expireat | Hmget | Hdel | Hscan | Pexpireat | Copy | Watch => 2 <= count,
+        ModelCreate | ModelParams | ModelInfo => 1 <= count,
+        ModelAggregate => 2 <= count,
+        ModelPush => count == 4,
         Mset | Msetnx => 2 <= count && count.is_multiple_of(2),
         Hset | Hmset => 3 <= count && !count.is_multiple_of(2),
     }

@@ -6,6 +6,7 @@ use super::execute::{execute, refuse};
 use super::extents::Extent;
 use super::format::{self, Header};
 use super::load::{Damage, Loader};
+use super::model;
 use super::routing::Routing;
 use super::routing::commands::{self, Authority, Internal};
 use super::saving::Saving;
@@ -55,6 +56,7 @@ impl Keyspace {
             work: 0,
             named_reply_bytes: 0,
             staged: None,
+            models: Default::default(),
         };
         Keyspace { options, state, authority: None, head_digest: Digest::default() }
     }
@@ -88,6 +90,10 @@ impl Keyspace {
     /// Publishes the size bounds of each bucket in `to` from now on (`Options::bounds`).
     pub fn publish_bounds(&mut self, to: Bounds) {
         self.state.table.extents().publish(to);
+    }
+    /// A number above 0 that changes whenever a model may have aggregated a round.
+    pub fn rounds(&self) -> u64 {
+        1 + self.state.models.rounds()
     }
     /// Panics when an invariant does not hold.
     pub(crate) fn check(&self) {
@@ -170,7 +176,17 @@ impl StateMachine for Keyspace {
         if self.state.table.blobs().first_unused().is_some() {
             return Some(self.state.now);
         }
-        self.state.table.deadlines().first().map(|(deadline, _)| deadline)
+        let table = &self.state.table;
+        // A timer that is due needs no further entry.
+        let timer = table.timers().first().map(|(due, _)| due).filter(|due| self.state.now < *due);
+        table.deadlines().first().map(|(deadline, _)| deadline).into_iter().chain(timer).min()
+    }
+    #[inline]
+    fn has_work(&self) -> bool {
+        model::has_work(&self.state)
+    }
+    fn work_step(&mut self) {
+        model::work_step(&mut self.state);
     }
     fn size_bytes(&self) -> u64 {
         self.state.table.used_memory()
@@ -214,6 +230,7 @@ impl StateMachine for Keyspace {
     }
     fn install(&mut self, mut loader: Loader) {
         self.state.now = loader.id().stamp;
+        self.state.models.restart();
         self.state.routing = loader.take_routing();
         let mut old = std::mem::replace(&mut self.state.table, loader.into_table());
         self.state.table.extents().succeed(old.extents());

@@ -4,6 +4,7 @@
 //! - `execute` dispatches a command to `strings`, `keys`, `expiry`, `hashes`, `scan` or `transaction`.
 //! - `named`: commands that run at most once, and their records.
 //! - `blob`: large values, in chunks. `upload`: commands that do not fit a log entry.
+//! - `model`: rounds of vectors, their robust aggregation, and parameters.
 //! - `watches`: the keys that connections watch. `floats`: the arithmetic of `INCRBYFLOAT`. `work`: the work limit of an entry.
 //! - `table`: all records, in buckets. `record`, `fields`: one record. `deadlines`: expiry. `timers`: the models that have work due.
 //!   `graveyard`: deferred freeing. `warm`: prefetching.
@@ -36,6 +37,7 @@ mod keys;
 mod keyspace;
 mod load;
 mod merkle;
+mod model;
 mod named;
 mod numbers;
 pub mod pieces;

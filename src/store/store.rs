@@ -121,7 +121,9 @@ impl Store {
 
     /// Applies the next entry and appends its replies to `replies`. Without `replies`, reads in the entry are skipped.
     pub fn apply(&mut self, entry: &Entry, replies: Option<&mut Replies>) -> Admission {
-        self.0.apply(entry, replies)
+        let admission = self.0.apply(entry, replies);
+        self.0.finish_work();
+        admission
     }
     /// Executes read-only commands.
     pub fn read(&mut self, commands: &[u8], replies: &mut Replies) {

@@ -108,6 +108,7 @@ impl<M: StateMachine> Applier<M> {
     /// Applies the next entry of the log. If its batch takes effect, the replies are appended to `replies`.
     pub fn apply(&mut self, entry: &Entry, replies: Option<&mut Replies>) -> Admission {
         assert_eq!(entry.slot, self.applied.next(), "entries come in the order of the log");
+        self.finish_work();
         (self.applied, self.term, self.now) = (entry.slot, entry.term, self.now.max(entry.stamp));
         self.machine.advance(self.now, entry.body.len());
         let admission = if entry.kind == EntryKind::Empty {
@@ -125,6 +126,15 @@ impl<M: StateMachine> Applier<M> {
             self.level = self.genesis.level(&self.sessions);
         }
         admission
+    }
+
+    /// Does all [work](StateMachine::has_work) that the last entry has left. The methods that need it call this themselves, so a caller
+    /// that must not pause runs [`StateMachine::work_step`] first.
+    #[inline]
+    pub fn finish_work(&mut self) {
+        while self.machine.has_work() {
+            self.machine.work_step();
+        }
     }
 
     fn reconfigure(&mut self, entry: &Entry) -> Admission {
@@ -160,11 +170,13 @@ impl<M: StateMachine> Applier<M> {
 
     /// Executes a read-only batch on the current state.
     pub fn query(&mut self, batch: &[u8], replies: &mut Replies) {
+        self.finish_work();
         self.machine.query(batch, self.level, replies);
     }
 
     /// Begins a snapshot of the current state. Entries may be applied while it is written.
     pub fn begin_snapshot(&mut self) -> SnapshotId {
+        self.finish_work();
         let id = SnapshotId { group: self.group, slot: self.applied, term: self.term, stamp: self.now };
         let none = Sessions::default();
         let sessions = if canary::on(Canary::SnapshotWithoutSessions) { &none } else { &self.sessions };
@@ -224,6 +236,7 @@ impl<M: Digestible> Applier<M> {
     /// Begins a digest of the current state. Entries may be applied while it is computed. The previous digest must have finished.
     pub fn begin_digest(&mut self) {
         assert!(self.digesting.is_none(), "one digest at a time");
+        self.finish_work();
         self.digesting = Some(self.applied);
         self.machine.begin_digest(self.sessions.digest(self.now));
     }

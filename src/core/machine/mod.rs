@@ -96,6 +96,17 @@ pub trait StateMachine {
         None
     }
 
+    /// Whether the last entry has left work that is too long for one call, such as a large computation.
+    ///
+    /// The work belongs to that entry: it is finished before the next entry, query, snapshot or digest begins. It may change the state,
+    /// but not depending on how it is cut into steps. `install` abandons it.
+    fn has_work(&self) -> bool {
+        false
+    }
+
+    /// Does a part of that work, of well under a millisecond.
+    fn work_step(&mut self) {}
+
     /// The logical size of the state, equal on all replicas. It schedules snapshots and is compared with the memory limit.
     fn size_bytes(&self) -> u64;
 

@@ -134,6 +134,8 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
             let _ = capture.sender.try_send(Piece::Failed("another backup is reading the group".into()));
             return;
         }
+        // The reply must not leave before the export has begun, so a round that closes with this entry is aggregated at once.
+        self.applier_mut().finish_work();
         let applier = self.applier();
         let id =
             SnapshotId { group: self.id, slot: applier.applied(), term: Term::ZERO, stamp: applier.stamp() };

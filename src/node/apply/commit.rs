@@ -4,7 +4,7 @@ use super::Observable;
 use super::hosted::Hosted;
 use super::replies::GroupReplies;
 use super::shared::Shared;
-use quorate_core::base::{Instant, Origin, level, place};
+use quorate_core::base::{Instant, Origin, Stamp, level, place};
 use quorate_core::limits::is_client;
 use quorate_core::machine::{Admission, Applier, Replies};
 use quorate_core::wire::hop::{Answer, Decided};
@@ -43,6 +43,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         while shared.spent.decided - before < quantum
             && shared.may_apply()
             && shared.may_answer(self.id)
+            && self.working.is_none()
             && !self.snapshots.blocks_entries()
             && !self.comparing.blocks_entries()
             // Beyond its own level this build would diverge, so the node stops (`failure`).
@@ -63,8 +64,10 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
                 shared.spent.body_bytes += held.entry.body.len();
                 let before = self.applier().stamp();
                 self.commit(shared, held, clock);
-                if self.comparing.next <= self.applier().stamp() {
-                    self.log_time_passed(shared, before);
+                if self.applier().machine().has_work() {
+                    self.working = Some(before);
+                } else {
+                    self.end_entry(shared, before);
                 }
                 shared.spent.decided += 1;
                 continue;
@@ -97,6 +100,14 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
             }
         }
         shared.spent.decided - before
+    }
+
+    /// The applied entry and its work are complete. `before` is the log time before it.
+    #[inline]
+    pub(super) fn end_entry(&mut self, shared: &Shared, before: Stamp) {
+        if self.comparing.next <= self.applier().stamp() {
+            self.log_time_passed(shared, before);
+        }
     }
 
     /// Applies an entry, unless a restored snapshot already covers it.
@@ -169,7 +180,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
     /// Answers the waiting reads whose slot is applied.
     pub(super) fn answer_waiting(&mut self, shared: &mut Shared) -> usize {
         let (mut count, applied) = (0, self.applier().applied());
-        while !self.waiting.is_empty() && shared.may_answer(self.id) {
+        while !self.waiting.is_empty() && self.working.is_none() && shared.may_answer(self.id) {
             let is_ready = self.waiting.front().is_some_and(|(slot, ..)| *slot <= applied);
             let Some((_, id, body)) = is_ready.then(|| self.waiting.pop_front()).flatten() else { break };
             self.read(shared, id, &body);

@@ -13,7 +13,7 @@ use super::snapshot::Snapshots;
 use super::status::Counts;
 use super::{Observable, Progress, Triggers};
 use bytes::Bytes;
-use quorate_core::base::{GroupId, Instant, Slot};
+use quorate_core::base::{GroupId, Instant, Slot, Stamp};
 use quorate_core::machine::{Applier, Restoring};
 use quorate_runtime::io::agent::FULL_PAUSE;
 use std::borrow::BorrowMut;
@@ -34,6 +34,8 @@ pub(super) struct Hosted<M: Observable, S> {
     pub backlog: Backlog,
     /// A committed entry that does not follow the last applied one. A restored snapshot will fill the gap.
     pub held: Option<Committed>,
+    /// Set while the machine does the work that its last entry has left: the log time before that entry.
+    pub working: Option<Stamp>,
     /// Reads whose slot is not yet applied, and all reads behind them. They are answered in order, so that a read never sees an older
     /// state than an earlier read of its connection.
     pub waiting: VecDeque<(Slot, u64, Bytes)>,
@@ -69,6 +71,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
             place: Place::default(),
             backlog: Backlog::default(),
             held: None,
+            working: None,
             waiting: VecDeque::new(),
             snapshots: Snapshots::new(triggers),
             restoring: None,
@@ -98,6 +101,9 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
             let (sent, is_complete) = replies.send(outgoing);
             done += sent;
             self.is_blocked |= !is_complete;
+        }
+        if self.working.is_some() {
+            return done + self.step_work(shared);
         }
         let mut background =
             self.step_rendezvous(shared) + self.step_snapshot(shared) + self.step_digest(shared);

@@ -106,8 +106,9 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> ApplyAgent<M, S> {
     pub(super) fn take_decided(&mut self) -> usize {
         for count in 0..TAKEN_PER_TURN {
             let shared = &mut self.shared;
-            // A full ring would stop the replica, which carries the repair's messages.
-            let is_sorted = shared.sole.is_none() || 0 < shared.paused;
+            // A full ring would stop the replica, which carries heartbeats and the repair's messages.
+            let is_working = |id| self.groups.get(&id).is_some_and(|group| group.working.is_some());
+            let is_sorted = shared.sole.is_none_or(is_working) || 0 < shared.paused;
             let next = shared.held.take().or_else(|| is_sorted.then(|| shared.ports.decided.pop())?);
             let Some(value) = next else { return count };
             self.shared.held = self.sort(value);

@@ -62,6 +62,8 @@ pub struct StoreStatus {
     pub largest_record: Number,
     /// The size bounds of each bucket (`Options::bounds`). If it is empty, none are published.
     pub bounds: Bounds,
+    /// Changes when a model has aggregated a round.
+    pub rounds: Number,
     /// The backups that wait for this store.
     pub captures: Captures,
 }
@@ -82,6 +84,7 @@ impl Observable for Keyspace {
     fn publish(&self, status: &StoreStatus) {
         status.keys.set(self.keys() as u64);
         status.expiring.set(self.expiring() as u64);
+        status.rounds.set(self.rounds());
         let extent = self.extent();
         status.longest_key.set(extent.key);
         status.longest_string.set(extent.string);

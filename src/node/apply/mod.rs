@@ -7,7 +7,7 @@
 //!   publishes group 1's catalog.
 //! - One group (`hosted`): `commit` has entries and reads, `snapshot` and `restore` have snapshots, `digest` has state digests, and `idle`
 //!   has what a group does when its input stops. `replies` sends replies to other nodes and to native clients. `compare` finds the slots
-//!   at which replicas are compared and repaired.
+//!   at which replicas are compared and repaired. `work` runs the long computation that an entry has left.
 //! - `pace` spreads snapshots and digests over time, and `permits` limits how many snapshots are written at once.
 //! - `status`: published numbers and metrics. `keyspace` adds those of the Redis store, and is the only file that knows of it.
 
@@ -33,6 +33,7 @@ mod snapshot;
 mod status;
 #[cfg(test)]
 mod tests;
+mod work;
 
 pub(crate) use capture::{Capture, Piece};
 pub use capture::{Captures, Marker};

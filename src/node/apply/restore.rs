@@ -66,6 +66,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
             Ok(true) => {
                 shared.offer_catalog(self.id, self.applier().machine());
                 let applied = self.applier().applied();
+                self.working = None;
                 self.snapshots.restart(self.id, shared);
                 self.digests.restart(applied);
                 self.restart_comparing(shared, is_repair);

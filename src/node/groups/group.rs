@@ -235,6 +235,7 @@ impl Group {
                 longest_key: store.longest_key.clone(),
                 longest_string: store.longest_string.clone(),
                 largest_record: store.largest_record.clone(),
+                rounds: store.rounds.clone(),
                 bounds: store.bounds.clone(),
                 memory: store.memory.clone(),
             },

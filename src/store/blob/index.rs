@@ -92,6 +92,10 @@ impl Index {
     pub fn is_active(&self) -> bool {
         self.is_active
     }
+    /// The last `count` chunks that were released have no readers, so they need no hold.
+    pub fn forget_released(&mut self, count: usize) {
+        self.recent.released.truncate(self.recent.released.len().saturating_sub(count));
+    }
     pub fn take_recent(&mut self) -> Recent {
         std::mem::take(&mut self.recent)
     }

@@ -23,6 +23,8 @@ pub struct Extent {
     pub memory: Number,
     /// The longest string and the largest record by the hash of the key.
     pub bounds: Bounds,
+    /// Changes when a model has aggregated a round. It is 0 where the node has no replica of the store.
+    pub rounds: Number,
 }
 
 /// The numbers of [`Extent`] in one turn, and what may become of them by the writes that are on their way.
@@ -173,6 +175,8 @@ impl Largest {
             Hmget => string() * (1 + args.clone().count()) as u64,
             Mget => args.map(|key| self.string(key) + SMALL_BYTES).sum(),
             Hgetall | Hkeys | Hvals | Hscan => self.record(key()) + SMALL_BYTES,
+            ModelAggregate | ModelParams => string() + 8 * SMALL_BYTES,
+            ModelInfo => string() + crate::model::INFO_BYTES_MAX,
             Incrbyfloat | Hincrbyfloat => FLOAT_BYTES_MAX as u64 + SMALL_BYTES,
             Randomkey => self.key + SMALL_BYTES,
             Scan => self.scan(args),

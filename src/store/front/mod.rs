@@ -47,6 +47,7 @@
 //! Otherwise it waits where it is, and what follows it is buffered only up to a limit (`seat::backlog`). A batch is closed when the replies to it can be long, so that
 //! the store makes them in turns of bounded length.
 
+mod blocking;
 mod bound;
 mod catalogue;
 mod client;

@@ -93,6 +93,12 @@ impl Outcome {
     fn is_uncertain(&self) -> bool {
         matches!(self, Outcome::Failed(Failure::Indeterminate | Failure::Unverified))
     }
+    /// Whether the reply to the first command of a range is nil.
+    fn is_nil(&self, range: &Range) -> bool {
+        let Outcome::Replies(replies, ends) = self else { return false };
+        let start = range.first.checked_sub(1).map_or(0, |previous| ends[previous as usize] as usize);
+        replies[start..].starts_with(b"_\r\n") || replies[start..].starts_with(b"$-1\r\n")
+    }
     fn write(&self, range: &Range, outbox: &mut Outbox) {
         let (first, count) = (range.first as usize, range.count as usize);
         match self {
@@ -238,6 +244,8 @@ pub(super) struct Line {
     waiting: VecDeque<Plan>,
     /// Set while the ranges at the front of `waiting` are the parts of one command.
     merge: Option<Box<Merge>>,
+    /// The range at the front of `waiting` is a probe.
+    is_probing: bool,
     pub outbox: Outbox,
     answered: u64,
     /// Handed to the kernel and not yet sent.
@@ -380,6 +388,7 @@ impl Order {
             life: self.lives,
             waiting: VecDeque::new(),
             merge: None,
+            is_probing: false,
             outbox: Outbox::default(),
             answered: 0,
             under_way: 0,
@@ -479,6 +488,9 @@ impl Order {
                             if merge.is_decided() {
                                 line.flow.set_last_decisive(answered);
                             }
+                        } else if std::mem::take(&mut line.is_probing) && outcome.is_nil(range) {
+                            line.flow.set_last_nil(answered);
+                            parts += 1;
                         } else if let Some(outbox) = outbox.filter(|_| !range.silent) {
                             outcome.write(range, outbox);
                         }
@@ -487,10 +499,6 @@ impl Order {
                         break;
                     }
                     range.count
-                }
-                Plan::Span(SpanPlan(Boundary::Begin(op))) => {
-                    line.merge = Some(Box::new(Merge::new(*op)));
-                    0
                 }
                 Plan::Span(SpanPlan(Boundary::End(end))) => {
                     let merge = line.merge.take().expect("a span begins before it ends");
@@ -501,9 +509,15 @@ impl Order {
                     }
                     1
                 }
-                Plan::Open { .. } => unreachable!("a connection opens once"),
-                Plan::Close | Plan::Abandon => {
-                    line.ending = true;
+                marker => {
+                    match marker {
+                        Plan::Span(SpanPlan(Boundary::Begin(op))) => {
+                            line.merge = Some(Box::new(Merge::new(*op)))
+                        }
+                        Plan::Span(SpanPlan(Boundary::Probe)) => line.is_probing = true,
+                        Plan::Close | Plan::Abandon => line.ending = true,
+                        _ => unreachable!("a connection opens once"),
+                    }
                     0
                 }
             };

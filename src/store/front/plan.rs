@@ -55,6 +55,8 @@ pub struct SpanPlan(pub(super) Boundary);
 pub(super) enum Boundary {
     Begin(Op),
     End(Box<End>),
+    /// The next range is one command, whose reply is dropped if it is nil (`blocking`).
+    Probe,
 }
 
 impl SpanPlan {
@@ -85,6 +87,7 @@ pub struct Flow {
     answered: AtomicU64,
     last_uncertain: AtomicU64,
     last_decisive: AtomicU64,
+    last_nil: AtomicU64,
     unsent: AtomicU64,
     sent: AtomicU64,
     broken: AtomicBool,
@@ -126,6 +129,13 @@ impl Flow {
     }
     pub(super) fn set_last_decisive(&self, count: u64) {
         self.last_decisive.store(count, Ordering::Relaxed);
+    }
+    /// `answered` after the last probe whose reply was nil; 0 if there was none.
+    pub(super) fn last_nil(&self) -> u64 {
+        self.last_nil.load(Ordering::Relaxed)
+    }
+    pub(super) fn set_last_nil(&self, count: u64) {
+        self.last_nil.store(count, Ordering::Relaxed);
     }
     pub(super) fn set_answered(&self, count: u64) {
         self.answered.store(count, Ordering::Release);

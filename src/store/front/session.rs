@@ -2,6 +2,7 @@
 //!
 //! No socket and no ring is named here: [`Session::run`] is given bytes and the [`Desk`], on which it leaves what is to be handed on.
 
+use super::blocking::Blocked;
 use super::bound::batch_bytes;
 use super::exchange::Kind as Road;
 use super::gather::Cost;
@@ -286,6 +287,8 @@ pub(super) struct Session {
     pub read_mode_after: u64,
     /// Set while the first command of the input spans groups and is partly submitted.
     pub span: Option<Box<Span>>,
+    /// Set while the first command of the input waits because of its `BLOCK` option.
+    pub blocked: Option<Box<Blocked>>,
     /// Between MULTI and EXEC.
     pub transaction: Option<Transaction>,
     /// The token of the last WATCH; 0 if nothing is watched.
@@ -349,6 +352,7 @@ impl Session {
             read_mode: ReadMode::default(),
             read_mode_after: 0,
             span: None,
+            blocked: None,
             transaction: None,
             watch: 0,
             watched: None,
@@ -391,6 +395,7 @@ impl Session {
                     if let Taken::Not(stop) = self.take(desk, args, &burst) {
                         break stop;
                     }
+                    self.blocked = None;
                     used += length;
                     commands += 1;
                 }
@@ -456,6 +461,11 @@ impl Session {
         {
             return self.continue_span(desk, span, args, burst);
         }
+        match self.probe_outcome(burst.answered) {
+            None => return Taken::Not(Stop::Waiting),
+            Some(true) => return Taken::Yes,
+            Some(false) => {}
+        }
         if args.len() == 0 {
             return Taken::Yes;
         }
@@ -509,6 +519,9 @@ impl Session {
             Op::Exec => return self.exec(desk, handle, None, burst),
             _ if self.transaction.is_some() => self.queue(desk, command, handle, args),
             Op::Watch => return self.watch(desk, handle, args, burst),
+            Op::ModelAggregate | Op::ModelParams | Op::ModelInfo => {
+                return self.read_model(desk, (handle, op), args, burst);
+            }
             _ => {
                 let (arguments, largest) = (args.from(1), &desk.groups[handle].largest);
                 let bytes = batch_bytes(arguments.clone());

@@ -303,8 +303,9 @@ impl Take {
             let token = self.token(index, token_life);
             driver.submit(Op::StopReceive { fd }, token);
         }
+        let live = self.seats[place].as_ref().filter(|seat| !seat.finished);
         if let Some(until) =
-            self.seats[place].as_ref().and_then(|seat| seat.linger.filter(|_| !seat.finished))
+            live.and_then(|seat| seat.linger.or(seat.session.blocked_deadline(self.desk.now)))
         {
             self.wake_by(until);
         }
@@ -394,7 +395,7 @@ impl Take {
                 freed += 1;
                 continue;
             }
-            if !seat.finished && seat.can_go_on() {
+            if !seat.finished && (seat.session.is_unblocked(self.desk.now, seat.ended) || seat.can_go_on()) {
                 self.run(index, &[]);
             }
             // Stays in the list unless `follow_up` finds nothing to wait for: it stands in line already.

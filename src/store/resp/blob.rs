@@ -37,13 +37,15 @@ impl Op {
 
 /// Whether the argument at `index` is a value, which may be large. `previous` is the argument before it.
 #[inline]
-pub fn is_value(op: Op, index: usize, _previous: &[u8]) -> bool {
+pub fn is_value(op: Op, index: usize, previous: &[u8]) -> bool {
     use Op::*;
     match op {
         Set | Setnx | Getset | Append => index == 1,
         Setex | Psetex | Setrange | Hsetnx => index == 2,
         Mset | Msetnx => index % 2 == 1,
         Hset | Hmset => 0 < index && index.is_multiple_of(2),
+        ModelPush => index == 3,
+        ModelCreate => previous.eq_ignore_ascii_case(b"INIT"),
         _ => false,
     }
 }

@@ -49,6 +49,8 @@ ops! {
     // Feature level 3
     Once = 83 "ONCE",
     Stage = 84 "STAGE", Staged = 85 "STAGED", Fetch = 86 "FETCH", Hold = 87 "HOLD",
+    ModelCreate = 100 "MODEL.CREATE", ModelPush = 101 "MODEL.PUSH", ModelAggregate = 102 "MODEL.AGGREGATE",
+    ModelParams = 103 "MODEL.PARAMS", ModelInfo = 104 "MODEL.INFO",
     // 240 to 243 are taken by `routing::commands`, and 254 and 255 by `transaction`.
 }
 
@@ -103,6 +105,9 @@ impl Op {
                 | Touch
                 | Hstrlen
                 | Fetch
+                | ModelAggregate
+                | ModelParams
+                | ModelInfo
         )
     }
     /// Whether it can make the store grow.
@@ -131,6 +136,8 @@ impl Op {
                 | Copy
                 | Hmset
                 | Hincrbyfloat
+                | ModelCreate
+                | ModelPush
         )
     }
 }

@@ -8,6 +8,22 @@ const TWO: Keys = Keys { first: 1, last: 2, step: 1 };
 const ALL: Keys = Keys { first: 1, last: -1, step: 1 };
 const PAIRS: Keys = Keys { first: 1, last: -1, step: 2 };
 
+const GROWS: Flags = Flags::WRITE.and(Flags::DENYOOM);
+
+/// A command on one model or version history.
+const fn model(name: &'static str, op: Op, arity: i8, flags: Flags, summary: &'static str) -> Command {
+    Command {
+        name,
+        kind: Kind::Data(op),
+        arity,
+        flags,
+        keys: ONE,
+        group: Group::Model,
+        since: "1.0.0",
+        summary,
+    }
+}
+
 /// All commands, in no order that counts.
 pub static COMMANDS: &[Command] = &[
     Command {
@@ -860,4 +876,9 @@ pub static COMMANDS: &[Command] = &[
         since: "3.0.0",
         summary: "Returns how many other nodes have made the connection's earlier writes durable.",
     },
+    model("model.create", Op::ModelCreate, -2, GROWS, "Creates a model that aggregates vectors."),
+    model("model.push", Op::ModelPush, 5, GROWS, "Adds a worker's vector to a round."),
+    model("model.aggregate", Op::ModelAggregate, -3, Flags::READONLY, "Returns a round's aggregate."),
+    model("model.params", Op::ModelParams, -2, Flags::READONLY, "Returns a version of the parameters."),
+    model("model.info", Op::ModelInfo, -2, Flags::READONLY, "Describes a model or one of its rounds."),
 ];

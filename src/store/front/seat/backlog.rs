@@ -180,12 +180,19 @@ impl Seat {
         if self.session.span.is_some() && !desk.has_room() {
             return Stop::Full;
         }
+        let Some(mut has_reply) = self.session.probe_outcome(self.session.flow.answered()) else {
+            return Stop::Waiting;
+        };
+        self.session.blocked = None;
         // The first command is partly executed, so it cannot be discarded with the others.
         if let Some(span) = self.session.span.take() {
             self.session.end_span(desk, *span, Some("OVERLOADED pipeline too long".into()));
-            if let Ok(Parsed::Command { used }) = self.parser.parse(self.rest.bytes(), &desk.options.limits) {
-                self.rest.consume(used);
-            }
+            has_reply = true;
+        }
+        if has_reply
+            && let Ok(Parsed::Command { used }) = self.parser.parse(self.rest.bytes(), &desk.options.limits)
+        {
+            self.rest.consume(used);
         }
         let has_more = self.discard(desk, is_crowded);
         let (session, rejection) = (&mut self.session, self.rejection.as_mut().expect("the caller checked"));

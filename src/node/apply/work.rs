@@ -1,0 +1,24 @@
+//! Runs the work that an entry has left (`StateMachine::has_work`), one step per turn.
+//!
+//! The group's entries, reads, snapshots and digests wait meanwhile. Other groups and the other agents of the thread go on.
+
+use super::Observable;
+use super::hosted::Hosted;
+use super::shared::Shared;
+use quorate_core::machine::Applier;
+use std::borrow::BorrowMut;
+
+impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
+    #[cold]
+    pub(super) fn step_work(&mut self, shared: &mut Shared) -> usize {
+        self.applier_mut().machine_mut().work_step();
+        shared.spent.background_steps += 1;
+        if !self.applier().machine().has_work()
+            && let Some(before) = self.working.take()
+        {
+            self.end_entry(shared, before);
+            self.note_change(shared);
+        }
+        1
+    }
+}
