@@ -6,11 +6,16 @@
 //! - [`Conviction`], [`Claim`] and [`Verdict`]: evidence. Each protocol defines its own proofs; everyone else handles them as bytes.
 //! - [`CheckpointSchedule`] and [`Certified`]: certified state transfer.
 //! - [`Attack`]: fault injection for tests.
+//!
+//! The cores also share `Download` and `Uploads`, the two sides of a state transfer, and `reconfiguration`, which checks an operator's
+//! request and turns the members' signatures into an epoch certificate.
 
 mod attack;
 mod chain;
+mod download;
 mod evidence;
 mod quorum;
+mod reconfiguration;
 mod replies;
 mod transfer;
 
@@ -18,7 +23,10 @@ pub use crate::wire::bft::{EpochCertificate, NULL, Vote, signed_batch, signed_by
 pub use attack::{Attack, Fate, Word};
 pub(super) use chain::is_signed;
 pub use chain::{CertificateChain, quorum_of};
+pub(super) use download::{Download, Offer, Piece, PieceRequest, TransferMessages, Uploads, sort_offers};
 pub use evidence::{Claim, Conviction, Verdict};
 pub use quorum::Quorum;
+pub(super) use reconfiguration::{Certificates, Succeeded, Successions, check_ids, check_next};
 pub use replies::{DEFERRAL_MAX, Tally, replies_needed};
 pub use transfer::{Certified, CheckpointSchedule};
+pub(super) use transfer::{SNAPSHOT_BYTES_MIN, SNAPSHOT_EVERY, snapshot_bytes};

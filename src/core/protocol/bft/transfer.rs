@@ -7,6 +7,19 @@
 
 pub use crate::wire::hop::Certified;
 
+/// Slots between snapshots.
+pub(crate) const SNAPSHOT_EVERY: u64 = 8192;
+/// The fewest bytes of batches that cause a snapshot before that many slots.
+pub(crate) const SNAPSHOT_BYTES_MIN: u64 = 256 << 20;
+
+/// The bytes of batches that cause a snapshot. Without a memory limit the state may be of any size, so only slots count.
+pub(crate) fn snapshot_bytes(memory_mib_max: u32) -> u64 {
+    match memory_mib_max {
+        0 => u64::MAX,
+        mib => SNAPSHOT_BYTES_MIN.max((u64::from(mib) << 20) / 4),
+    }
+}
+
 /// When a core requests digests and snapshots. Equal on all replicas.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct CheckpointSchedule {

@@ -15,20 +15,13 @@
 use super::{NUMBER_MAX, Pbft, set};
 use crate::base::canary::{self, Canary};
 use crate::base::{Body, Instant, NodeId, NodeSet, Slot, View};
-use crate::crypto::{Signature, SigningKey};
-use crate::protocol::bft::{self, Quorum};
+use crate::crypto::SigningKey;
+use crate::protocol::bft::{self, Certificates, Quorum, Succeeded, Successions};
 use crate::protocol::{FaultKind, Outbox, Target, Unfit};
 use crate::wire::members::{Amendment, Members, Membership, OPERATOR};
 use crate::wire::pbft::{EpochCertificate, Message, Note, Proof, Succession, Vote};
 use crate::wire::{Batch, Entry, EntryKind};
-use std::collections::BTreeMap;
 
-/// Charters that are kept for those who come late. Each stays in memory and is written again above every floor: some hundred bytes a
-/// member. Whoever has slept through more epochs, or begins now with the first members, needs a file that was written before (`ctl members
-/// charter`).
-const CHARTERS_MAX: usize = 64;
-/// Most charters in one answer: who has slept for longer asks again from where they lead.
-const SHOWN_MAX: usize = 8;
 /// In so many steps a primary fills the way from one checkpoint to the next. Each may take as long as a request.
 const PAD_STEPS: u32 = 4;
 
@@ -56,12 +49,12 @@ pub(super) struct Epochs {
     /// Since when an amendment waits for the next checkpoint on the way to its boundary.
     pub waits_since: Option<Instant>,
     /// Words that this epoch ends: the first of each of its members.
-    words: BTreeMap<NodeId, Succession>,
+    words: Successions,
     /// The own word that the last epoch ended, of who came out of it by a state: others may lack it for a quorum, and there may be no
     /// charter yet to show them.
     parting: Option<Succession>,
     /// How the epochs that this replica knows of began, the newest few.
-    charters: BTreeMap<u64, EpochCertificate>,
+    charters: Certificates,
 }
 
 impl Epochs {
@@ -73,19 +66,14 @@ impl Epochs {
             membership: None,
             state,
             waits_since: None,
-            words: BTreeMap::new(),
+            words: Successions::default(),
             parting: None,
-            charters: BTreeMap::new(),
+            charters: Certificates::default(),
         }
     }
     /// Keeps a charter for those who come later.
     pub fn keep(&mut self, charter: EpochCertificate) {
-        if !charter.signatures.is_empty() {
-            self.charters.insert(charter.membership.epoch, charter);
-        }
-        if CHARTERS_MAX < self.charters.len() {
-            self.charters.pop_first();
-        }
+        self.charters.keep(charter);
     }
     /// The membership that this replica has yet to enter, and the last slot before it.
     fn pending(&self) -> Option<&(Slot, Membership)> {
@@ -129,7 +117,7 @@ impl Pbft {
     }
     /// How the epochs began of which this replica can show it; rising.
     pub fn charters(&self) -> impl Iterator<Item = &EpochCertificate> {
-        self.epochs.charters.values()
+        self.epochs.charters.iter()
     }
     /// What the executed log says of members.
     pub fn members_state(&self) -> &Members {
@@ -144,26 +132,10 @@ impl Pbft {
     }
     fn fits(&self, amendment: &Amendment) -> Result<(), Unfit> {
         let super::Options { window, checkpoint_every, .. } = self.options;
-        let (found, known) = ((amendment.window, amendment.checkpoint_every), (window, checkpoint_every));
-        let next = &amendment.membership;
-        let (members, faulty) = (next.members.len(), usize::from(next.faulty));
-        let stay = next.nodes().iter().filter(|node| self.members.contains(node)).count();
-        let quorum = Quorum::new(members, faulty).ok_or(Unfit::Malformed)?;
-        if amendment.cluster != self.cluster && !canary::on(Canary::AmendmentOfAnyCluster) {
-            return Err(Unfit::Cluster { found: amendment.cluster, known: self.cluster });
-        }
-        if next.epoch != self.epochs.number + 1 {
-            return Err(Unfit::Epoch { found: next.epoch, known: self.epochs.number });
-        }
-        if found != known {
-            return Err(Unfit::Pace { found, known });
-        }
-        // Somebody honest must be there who has the state.
-        if stay <= faulty {
-            return Err(Unfit::Strangers { stay, faulty });
-        }
+        let current = (self.epochs.number, self.member_set());
+        let quorum = bft::check_next(amendment, self.cluster, current, (window, checkpoint_every))?;
         if self.options.new_view_bytes_max < self.options.new_view_bytes(quorum) {
-            return Err(Unfit::Many { members, window });
+            return Err(Unfit::Many { members: quorum.n(), window });
         }
         Ok(())
     }
@@ -181,17 +153,8 @@ impl Pbft {
         if let Some(boundary) = self.boundary() {
             return Err(Unfit::UnderWay { boundary });
         }
-        let next = &amendment.membership;
-        // The members of epoch 0 are not in the state. Their ids equal their positions.
-        let is_lost = |node: &NodeId| {
-            let is_known = next.nodes().contains(*node) || next.retired.contains(*node);
-            !is_known || (self.epochs.number == 0 && next.id_at(*node).generation() != 0)
-        };
-        let reused = self.epochs.state.now().and_then(|(_, now)| now.reused_by(next));
-        match self.members.iter().copied().find(is_lost).or(reused) {
-            Some(node) => Err(Unfit::Returns { node }),
-            None => Ok(()),
-        }
+        let stored = self.epochs.state.now().map(|(_, now)| now);
+        bft::check_ids(&amendment.membership, (self.epochs.number, self.member_set()), stored)
     }
     /// Who is in the group in this epoch; `None` in the one that this replica was set up with.
     pub fn membership(&self) -> Option<&Membership> {
@@ -248,23 +211,21 @@ impl Pbft {
     /// The own state at a checkpoint is on the disk. At the boundary that is the time to say who is next.
     pub(super) fn succeed(&mut self, vote: Vote, out: &mut Outbox) {
         let Some((boundary, next)) = self.epochs.pending() else { return };
-        if vote.slot != *boundary || self.epochs.words.contains_key(&self.me) || !self.is_member() {
+        if vote.slot != *boundary || self.epochs.words.of(self.me).is_some() || !self.is_member() {
             return;
         }
         let word = self.succession(vote, next);
-        self.epochs.words.insert(self.me, word);
+        self.epochs.words.add_own(self.me, word);
         self.say(Target::Others, Message::Succession(word), out);
     }
 
     fn succession(&self, vote: Vote, next: &Membership) -> Succession {
-        let (epoch, members) = (next.epoch, next.digest());
-        let word = Succession { epoch, vote, members, signature: Signature::NONE };
-        Succession { signature: self.keys.sign(&word.signed(self.group)), ..word }
+        Successions::sign(self.group, &self.keys, vote, next)
     }
 
     /// The own word may have been lost on its way to this one, who is in that epoch.
     pub(super) fn succeed_again(&self, to: NodeId, epoch: u64, out: &mut Outbox) {
-        let mut own = self.epochs.words.get(&self.me).into_iter().chain(&self.epochs.parting);
+        let mut own = self.epochs.words.of(self.me).into_iter().chain(&self.epochs.parting);
         if let Some(word) = own.find(|word| word.epoch == epoch + 1) {
             self.say(Target::One(to), Message::Succession(*word), out);
         }
@@ -274,27 +235,19 @@ impl Pbft {
         if word.epoch != self.epochs.number + 1 {
             return;
         }
-        if !self.keys.verify(from, &word.signed(self.group), &word.signature) {
-            out.fault(from, FaultKind::BadSignature);
-            return;
-        }
-        let first = *self.epochs.words.entry(from).or_insert(word);
-        if (first.vote, first.members) != (word.vote, word.members) {
-            out.fault(from, FaultKind::Contradicts { slot: word.vote.slot });
-            self.convict(from, Proof::Successions(first, word), out);
+        match self.epochs.words.add(self.group, &self.keys, from, word) {
+            Succeeded::Counted => (),
+            Succeeded::BadSignature => out.fault(from, FaultKind::BadSignature),
+            Succeeded::Contradicts(first) => {
+                out.fault(from, FaultKind::Contradicts { slot: word.vote.slot });
+                self.convict(from, Proof::Successions(first, word), out);
+            }
         }
     }
 
     /// Enters the next epoch once a quorum says what this replica says.
     pub(super) fn cross(&mut self, now: Instant, out: &mut Outbox) {
-        let Some(own) = self.epochs.words.get(&self.me) else { return };
-        let same = |word: &Succession| (word.vote, word.members) == (own.vote, own.members);
-        let agreed = self.epochs.words.iter().filter(|(_, word)| same(word));
-        let signatures: Vec<_> = agreed.map(|(node, word)| (*node, word.signature)).collect();
-        if signatures.len() < self.quorum.strong() {
-            return;
-        }
-        let vote = own.vote;
+        let Some((vote, signatures)) = self.epochs.words.certified(self.me, self.quorum) else { return };
         let (_, membership) = self.epochs.pending().expect("a word is said about what is pending");
         let membership = membership.clone();
         self.enter(now, EpochCertificate { vote, membership, signatures }, out);
@@ -340,9 +293,9 @@ impl Pbft {
         let membership = self.epochs.membership.clone().filter(|_| !canary::on(Canary::EpochLeavesTheLog));
         let Some(membership) = membership else { return };
         let (vote, epoch) = (self.epochs.base, membership.epoch);
-        let kept = self.epochs.charters.get(&epoch).cloned();
+        let kept = self.epochs.charters.get(epoch).cloned();
         let present = kept.unwrap_or(EpochCertificate { vote, membership, signatures: Vec::new() });
-        let earlier = self.epochs.charters.range(..epoch).map(|(_, charter)| charter);
+        let earlier = self.epochs.charters.iter().filter(|charter| charter.membership.epoch < epoch);
         let bodies: Vec<Body> = earlier.chain([&present]).map(EpochCertificate::body).collect();
         for charter in bodies {
             self.note(Note::Epoch { since: floor, charter }, out);
@@ -359,7 +312,7 @@ impl Pbft {
         let left = self.take_on(&membership);
         self.epochs.number = membership.epoch;
         self.epochs.base = vote;
-        self.epochs.words.clear();
+        self.epochs.words = Successions::default();
         self.epochs.waits_since = self.boundary().map(|_| now);
         self.epochs.keep(charter);
         self.fence();
@@ -424,8 +377,8 @@ impl Pbft {
         if !self.peers.charters.may_tell(now, to, epoch + 1, self.options.status_every) {
             return;
         }
-        for (number, charter) in self.epochs.charters.range(epoch + 1..).take(SHOWN_MAX) {
-            self.peers.charters.told(now, to, *number);
+        for charter in self.epochs.charters.after(epoch) {
+            self.peers.charters.told(now, to, charter.membership.epoch);
             self.say(Target::One(to), Message::Charter(charter.clone()), out);
         }
     }

@@ -240,8 +240,8 @@ impl Protocol for Pbft {
             Input::Installed { slot, stamp, head, .. } => {
                 self.installed(now, (slot, stamp), &head, out);
             }
-            Input::Rewound { slot, next } => self.rewound(now, slot, next, out),
-            Input::Wanted { slot, ranges } => self.wanted(now, slot, ranges, out),
+            Input::Rewound { slot, next } => self.transfer.download.rewound(now, slot, next, out),
+            Input::Wanted { slot, ranges } => self.transfer.download.wanted(now, slot, ranges, out),
             Input::Poisoned { slot } => self.poisoned(now, slot, out),
             Input::Lost { peer } => self.lost(now, peer, out),
             Input::Links { linked } => self.quiescence.set_links(linked),
@@ -357,10 +357,10 @@ impl Pbft {
             Message::Have { entries } => self.on_have(now, from, entries, out),
             Message::Request { batch } => self.heard(now, from, batch, out),
             Message::PieceWant { slot, offset, round, ranges } => {
-                self.on_piece_want(from, (slot, offset, round), ranges, out);
+                self.on_piece_want(from, super::bft::PieceRequest { slot, offset, round, ranges }, out);
             }
             Message::Piece { round, slot, stamp, offset, total, body } => {
-                let piece = transfer::Piece { round, slot, stamp, offset, total, body };
+                let piece = super::bft::Piece { round, slot, stamp, offset, total, body };
                 self.on_piece(now, from, piece, out);
             }
         }

@@ -3,7 +3,7 @@
 use super::normal::PROPOSALS_MAX;
 use super::slots::VALUES_MAX;
 use crate::limits::NEW_VIEW_BYTES_MAX;
-use crate::protocol::bft::Quorum;
+use crate::protocol::bft::{Quorum, SNAPSHOT_BYTES_MIN, SNAPSHOT_EVERY};
 use crate::wire::pbft::{Change, NewView};
 use std::time::Duration;
 
@@ -84,8 +84,8 @@ impl Default for Options {
             faulty_max: None,
             window: 2048,
             checkpoint_every: 512,
-            snapshot_every: 8192,
-            snapshot_bytes: 256 << 20,
+            snapshot_every: SNAPSHOT_EVERY,
+            snapshot_bytes: SNAPSHOT_BYTES_MIN,
             request_timeout: Duration::from_millis(400),
             request_timeout_max: Duration::from_secs(8),
             status_every: Duration::from_millis(250),

@@ -1,7 +1,7 @@
 //! Derives PBFT's [`Options`] from a group's settings.
 
 use super::Options;
-use crate::protocol::registry;
+use crate::protocol::{bft, registry};
 use std::time::Duration;
 
 /// See `Options::note_pause`. A busy group writes some other record sooner than this.
@@ -80,10 +80,7 @@ impl Options {
 /// Without a memory limit its size is unknown, so only the number of slots triggers it.
 fn sized(sizes: Option<Sizes>, memory_mib_max: u32) -> Options {
     let default = Options::default();
-    let snapshot_bytes = match memory_mib_max {
-        0 => u64::MAX,
-        mib => default.snapshot_bytes.max((u64::from(mib) << 20) / 4),
-    };
+    let snapshot_bytes = bft::snapshot_bytes(memory_mib_max);
     let default = Options { snapshot_bytes, ..default };
     sizes.map_or(default.clone(), |sizes| Options {
         window: sizes.window,

@@ -1,0 +1,264 @@
+//! The two sides of a certified state transfer (Castro and Liskov, TOCS 2002, 6.2): [`Download`] chooses a source and requests pieces,
+//! and [`Uploads`] answers the requests of others.
+//!
+//! A download first fetches the manifest, the digests of the state's ranges, which hash to the certified digest. It then fetches the
+//! ranges in which the local snapshot differs. The node verifies and writes them. Verified ranges are kept, so a transfer continues with
+//! another source where it stopped.
+
+use super::{Certified, Vote};
+use crate::base::{Body, Instant, JobId, NodeId, NodeSet, Slot, Stamp, Term};
+use crate::limits::RANGES_MAX;
+use crate::protocol::{FaultKind, Fetch, Fetched, Install, Outbox, Target};
+use crate::wire::Message;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::marker::PhantomData;
+use std::time::Duration;
+
+/// A source is too slow if one response takes this many times the patience, plus a microsecond per byte. Otherwise a Byzantine source
+/// could keep a transfer for ever by sending one byte at a time.
+const RESPONSE_FACTOR: u32 = 8;
+/// That time doubles after every `f + 1` slow sources, because on slow links nobody is faster. This limits the doublings.
+const DOUBLINGS_MAX: u32 = 5;
+/// Offsets and sizes are below this, so that their sums cannot overflow.
+const BYTES_MAX: u64 = 1 << 62;
+
+/// How a protocol sends the two messages of a transfer.
+pub(crate) trait TransferMessages {
+    fn request(request: PieceRequest) -> Message;
+    fn piece(piece: Piece) -> Message;
+}
+
+/// A request for the next piece of a response.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct PieceRequest {
+    pub slot: Slot,
+    pub offset: u64,
+    /// Identifies the response. Pieces of other rounds are late.
+    pub round: u64,
+    /// The ranges; none for the manifest.
+    pub ranges: Body,
+}
+
+/// A piece of a response. With an empty body, the source lacks that state, and `slot` is the one that it has.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Piece {
+    pub round: u64,
+    pub slot: Slot,
+    pub stamp: Stamp,
+    pub offset: u64,
+    pub total: u64,
+    pub body: Body,
+}
+
+/// A certified state, and a replica that may have it.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) struct Offer {
+    pub state: Vote,
+    /// The term that the installed snapshot is to record.
+    pub term: Term,
+    pub source: NodeId,
+}
+
+/// Puts the newest state first. Each replica begins with another source.
+pub(crate) fn sort_offers(offers: &mut [Offer], me: NodeId) {
+    offers.sort_unstable_by_key(|offer| (Reverse(offer.state.slot), offer.source.0.wrapping_sub(me.0)));
+}
+
+/// The receiving side. Methods that may change the source take the current offers, sorted by [`sort_offers`].
+#[derive(Clone, Debug)]
+pub(crate) struct Download<M> {
+    current: Option<Current>,
+    round: u64,
+    /// The sources that lacked a state, sent a false one or were too slow. All others are asked before them.
+    failed: BTreeSet<(Slot, NodeId)>,
+    /// The sources that were too slow since the last installed state, and how often that happened.
+    slow: NodeSet,
+    slow_times: u32,
+    messages: PhantomData<M>,
+}
+
+/// The response that is being received.
+#[derive(Clone, Debug)]
+struct Current {
+    offer: Offer,
+    round: u64,
+    ranges: Body,
+    /// The offset of the next piece.
+    next: u64,
+    /// The response's size and the state's timestamp, as the first piece has claimed them.
+    whole: Option<(u64, Stamp)>,
+    /// When data last arrived.
+    moved_at: Instant,
+    /// When the first piece was requested.
+    asked_at: Instant,
+}
+
+impl Current {
+    fn is_complete(&self) -> bool {
+        self.whole.is_some_and(|(total, _)| self.next == total)
+    }
+    fn request<M: TransferMessages>(&self, out: &mut Outbox) {
+        let (slot, offset, round, ranges) = (self.offer.state.slot, self.next, self.round, self.ranges.clone());
+        out.send(Target::One(self.offer.source), M::request(PieceRequest { slot, offset, round, ranges }));
+    }
+}
+
+impl<M> Default for Download<M> {
+    fn default() -> Download<M> {
+        let (current, round, failed, slow, slow_times, messages) = Default::default();
+        Download { current, round, failed, slow, slow_times, messages }
+    }
+}
+
+impl<M: TransferMessages> Download<M> {
+    /// The state that is being received.
+    pub fn target(&self) -> Option<Vote> {
+        self.current.as_ref().map(|current| current.offer.state)
+    }
+    /// Whether a piece belongs to the current response.
+    pub fn expects(&self, from: NodeId, piece: &Piece) -> bool {
+        self.current.as_ref().is_some_and(|current| (current.offer.source, current.round) == (from, piece.round))
+    }
+    /// Stops, because the replica has reached the state by itself.
+    pub fn cancel(&mut self) {
+        self.current = None;
+    }
+    /// A state has been installed.
+    pub fn finish(&mut self) {
+        *self = Download { round: self.round, ..Download::default() };
+    }
+
+    /// Repeats a request, or leaves a source that is silent for `patience` or too slow. `weak` is `f + 1`.
+    pub fn retry(&mut self, now: Instant, (patience, weak): (Duration, usize), offers: &[Offer], out: &mut Outbox) {
+        let Some(current) = &self.current else { return };
+        let first_byte = patience * RESPONSE_FACTOR * (1 << (self.slow_times / weak as u32).min(DOUBLINGS_MAX));
+        let is_slow = first_byte + Duration::from_micros(current.next) <= now.since(current.asked_at);
+        match (patience <= now.since(current.moved_at), current.is_complete()) {
+            // The node has much to copy, or has lost a piece. The source is not at fault, and keeps the state while it is requested.
+            (true, true) => self.begin(now, current.offer, out),
+            (true, false) => self.choose_source(now, None, offers, out),
+            (false, true) => (),
+            (false, false) if is_slow => {
+                self.slow.insert(current.offer.source);
+                self.slow_times += 1;
+                self.choose_source(now, None, offers, out);
+            }
+            (false, false) => current.request::<M>(out),
+        }
+    }
+
+    /// Continues the current state with its next source, or begins the newest one. The last source claims to have the state at `has`
+    /// instead. That may be false, so other sources are tried before another state is.
+    pub fn choose_source(&mut self, now: Instant, has: Option<Slot>, offers: &[Offer], out: &mut Outbox) {
+        let (begun, key) = (self.target(), |offer: &Offer| (offer.state.slot, offer.source));
+        if let Some(Current { offer: last, .. }) = self.current.take() {
+            let is_denied = |offer: &&Offer| offer.source == last.source && Some(offer.state.slot) != has;
+            self.failed.insert(key(&last));
+            self.failed.extend(offers.iter().filter(is_denied).map(key));
+        }
+        self.failed.retain(|failed| offers.iter().any(|offer| key(offer) == *failed));
+        let open = offers.iter().filter(|offer| !self.failed.contains(&key(offer)));
+        // A source that was slow with one state comes last with the next too.
+        match open.min_by_key(|offer| (self.slow.contains(offer.source), Some(offer.state) != begun)) {
+            Some(offer) => self.begin(now, *offer, out),
+            None => self.failed.clear(),
+        }
+    }
+
+    /// Always begins with the manifest. The node knows which ranges it has verified, and asks for the rest.
+    fn begin(&mut self, now: Instant, offer: Offer, out: &mut Outbox) {
+        self.request_ranges(now, offer, Body::EMPTY, out);
+    }
+
+    fn request_ranges(&mut self, now: Instant, offer: Offer, ranges: Body, out: &mut Outbox) {
+        self.round += 1;
+        let current = Current { offer, round: self.round, ranges, next: 0, whole: None, moved_at: now, asked_at: now };
+        self.current.insert(current).request::<M>(out);
+    }
+
+    fn offer_at(&self, slot: Slot) -> Option<Offer> {
+        self.current.as_ref().map(|current| current.offer).filter(|offer| offer.state.slot == slot)
+    }
+
+    /// Handles `Input::Wanted`.
+    pub fn wanted(&mut self, now: Instant, slot: Slot, ranges: Body, out: &mut Outbox) {
+        match self.offer_at(slot) {
+            Some(offer) => self.request_ranges(now, offer, ranges, out),
+            None => self.round += 1,
+        }
+    }
+
+    /// Handles `Input::Poisoned`.
+    pub fn poisoned(&mut self, now: Instant, slot: Slot, offers: &[Offer], out: &mut Outbox) {
+        if let Some(offer) = self.offer_at(slot) {
+            out.fault(offer.source, FaultKind::PoisonedState { slot });
+            self.choose_source(now, None, offers, out);
+        }
+    }
+
+    /// Handles `Input::Rewound`.
+    pub fn rewound(&mut self, now: Instant, slot: Slot, next: u64, out: &mut Outbox) {
+        if let Some(current) = self.current.as_mut().filter(|current| current.offer.state.slot == slot) {
+            (current.next, current.moved_at) = (next, now);
+            current.request::<M>(out);
+        }
+    }
+
+    /// Passes a piece that it [`expects`](Self::expects) to the node, and requests the next.
+    pub fn receive(&mut self, now: Instant, piece: Piece, offers: &[Offer], out: &mut Outbox) {
+        let Piece { slot, stamp, offset, total, body, .. } = piece;
+        if body.is_empty() {
+            return self.choose_source(now, Some(slot), offers, out);
+        }
+        let Some(current) = &mut self.current else { return };
+        let fits = slot == current.offer.state.slot
+            && offset == current.next
+            && current.whole.is_none_or(|known| known == (total, stamp))
+            && total < BYTES_MAX
+            && body.len() as u64 <= total.saturating_sub(offset);
+        if !fits {
+            // A piece that was requested twice arrives twice.
+            return;
+        }
+        (current.whole, current.moved_at) = (Some((total, stamp)), now);
+        current.next = offset + body.len() as u64;
+        let certified = Some(Certified { digest: current.offer.state.digest, ranges: current.ranges.clone() });
+        let (group, term) = (out.group(), current.offer.term);
+        out.installs.push(Install { group, slot, term, stamp, offset, total, body, certified });
+        if current.next < total {
+            current.request::<M>(out);
+        }
+    }
+}
+
+/// The sending side: the pieces that are being read for other replicas, at most one for each.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Uploads(BTreeMap<JobId, (NodeId, u64)>);
+
+impl Uploads {
+    /// Whether a request is well formed, and its sender has none in progress.
+    pub fn admits(&self, from: NodeId, PieceRequest { offset, ranges, .. }: &PieceRequest) -> bool {
+        let is_busy = self.0.values().any(|(node, _)| *node == from);
+        !is_busy && *offset < BYTES_MAX && ranges.len() / 4 <= RANGES_MAX && ranges.len().is_multiple_of(4)
+    }
+
+    /// Reads a piece of at most `bytes` for a request that it admits.
+    pub fn read(&mut self, job: JobId, from: NodeId, request: PieceRequest, bytes: usize, out: &mut Outbox) {
+        let PieceRequest { slot, offset, round, ranges } = request;
+        self.0.insert(job, (from, round));
+        out.ship(job, Fetch::Ranges { slot, ranges, offset, bytes });
+    }
+
+    /// Sends the result of a job, if it is one of these. `newest` is the slot of the newest state that this replica can send.
+    pub fn send<M: TransferMessages>(&mut self, job: JobId, found: Fetched, newest: Slot, out: &mut Outbox) {
+        let Some((to, round)) = self.0.remove(&job) else { return };
+        let piece = match found {
+            Fetched::Piece { slot, stamp, offset, total, body, .. } => Piece { round, slot, stamp, offset, total, body },
+            Fetched::Entries(_) | Fetched::Gone => {
+                Piece { round, slot: newest, stamp: Stamp::ZERO, offset: 0, total: 0, body: Body::EMPTY }
+            }
+        };
+        out.send(Target::One(to), M::piece(piece));
+    }
+}

@@ -1,0 +1,133 @@
+//! The parts of an operator-signed reconfiguration that do not depend on the protocol.
+//!
+//! 1. [`check_next`] and [`check_ids`] judge the operator's request.
+//! 2. At the last slot of the epoch, each member signs its state and the next membership. [`Successions`] collects those signatures.
+//! 3. A quorum of them is the next epoch's certificate. [`Certificates`] keeps the newest ones for replicas and clients that lag.
+
+use super::{EpochCertificate, Quorum, Vote};
+use crate::base::canary::{self, Canary};
+use crate::base::{GroupId, NodeId, NodeSet};
+use crate::crypto::{ClusterId, Keyring, Signature};
+use crate::protocol::Unfit;
+use crate::wire::bft::Succession;
+use crate::wire::members::{Amendment, Membership};
+use std::collections::BTreeMap;
+
+/// Each kept certificate stays in memory and is logged again after every compaction. A replica or client that has missed more epochs needs
+/// an exported chain (`ctl members charter`).
+const CERTIFICATES_MAX: usize = 64;
+/// The most certificates in one answer. The receiver asks again for later ones.
+const ANSWER_CERTIFICATES_MAX: usize = 8;
+
+/// Checks that a request can follow `epoch` with its `members`. `pace` is the group's window and checkpoint interval.
+pub(crate) fn check_next(
+    amendment: &Amendment,
+    cluster: ClusterId,
+    (epoch, members): (u64, NodeSet),
+    pace: (u64, u64),
+) -> Result<Quorum, Unfit> {
+    let (next, found) = (&amendment.membership, (amendment.window, amendment.checkpoint_every));
+    let (stay, faulty) = (next.nodes().and(members).len(), usize::from(next.faulty));
+    let quorum = Quorum::new(next.members.len(), faulty).ok_or(Unfit::Malformed)?;
+    if amendment.cluster != cluster && !canary::on(Canary::AmendmentOfAnyCluster) {
+        return Err(Unfit::Cluster { found: amendment.cluster, known: cluster });
+    }
+    if next.epoch != epoch + 1 {
+        return Err(Unfit::Epoch { found: next.epoch, known: epoch });
+    }
+    if found != pace {
+        return Err(Unfit::Pace { found, known: pace });
+    }
+    // A correct member that holds the state must remain.
+    if stay <= faulty {
+        return Err(Unfit::Strangers { stay, faulty });
+    }
+    Ok(quorum)
+}
+
+/// Checks that `next` uses no id twice. `stored` is the membership in the replicated state, which has none in epoch 0.
+pub(crate) fn check_ids(
+    next: &Membership,
+    (epoch, members): (u64, NodeSet),
+    stored: Option<&Membership>,
+) -> Result<(), Unfit> {
+    // The ids of the members of epoch 0 equal their positions.
+    let is_lost = |node: &NodeId| {
+        let is_known = next.nodes().contains(*node) || next.retired.contains(*node);
+        !is_known || (epoch == 0 && next.id_at(*node).generation() != 0)
+    };
+    let reused = members.iter().find(is_lost).or(stored.and_then(|now| now.reused_by(next)));
+    reused.map_or(Ok(()), |node| Err(Unfit::Returns { node }))
+}
+
+/// The first succession of each member of the current epoch.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Successions(BTreeMap<NodeId, Succession>);
+
+/// What [`Successions::add`] has found.
+pub(crate) enum Succeeded {
+    Counted,
+    BadSignature,
+    /// The member has signed this other one before.
+    Contradicts(Succession),
+}
+
+impl Successions {
+    /// Signs that the epoch ends with the state `vote`, and that `next` follows.
+    pub fn sign(group: GroupId, keys: &Keyring, vote: Vote, next: &Membership) -> Succession {
+        let unsigned = Succession { epoch: next.epoch, vote, members: next.digest(), signature: Signature::NONE };
+        Succession { signature: keys.sign(&unsigned.signed(group)), ..unsigned }
+    }
+    pub fn of(&self, member: NodeId) -> Option<&Succession> {
+        self.0.get(&member)
+    }
+    pub fn add_own(&mut self, me: NodeId, own: Succession) {
+        self.0.insert(me, own);
+    }
+    /// Verifies and records the succession of another member.
+    pub fn add(&mut self, group: GroupId, keys: &Keyring, from: NodeId, succession: Succession) -> Succeeded {
+        if !keys.verify(from, &succession.signed(group), &succession.signature) {
+            return Succeeded::BadSignature;
+        }
+        let first = *self.0.entry(from).or_insert(succession);
+        if agree(&first, &succession) { Succeeded::Counted } else { Succeeded::Contradicts(first) }
+    }
+    /// The state and the signatures of a certificate, once a quorum agrees with the succession of `me`.
+    pub fn certified(&self, me: NodeId, quorum: Quorum) -> Option<(Vote, Vec<(NodeId, Signature)>)> {
+        let own = self.0.get(&me)?;
+        let agreeing = self.0.iter().filter(|(_, other)| agree(own, other));
+        let signatures: Vec<_> = agreeing.map(|(node, succession)| (*node, succession.signature)).collect();
+        (quorum.strong() <= signatures.len()).then_some((own.vote, signatures))
+    }
+}
+
+fn agree(one: &Succession, other: &Succession) -> bool {
+    (one.vote, one.members) == (other.vote, other.members)
+}
+
+/// The certificates of the newest epochs.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Certificates(BTreeMap<u64, EpochCertificate>);
+
+impl Certificates {
+    /// Keeps a certificate, unless it is unsigned.
+    pub fn keep(&mut self, certificate: EpochCertificate) {
+        if !certificate.signatures.is_empty() {
+            self.0.insert(certificate.membership.epoch, certificate);
+        }
+        if CERTIFICATES_MAX < self.0.len() {
+            self.0.pop_first();
+        }
+    }
+    pub fn get(&self, epoch: u64) -> Option<&EpochCertificate> {
+        self.0.get(&epoch)
+    }
+    /// All of them, oldest first.
+    pub fn iter(&self) -> impl Iterator<Item = &EpochCertificate> {
+        self.0.values()
+    }
+    /// The answer to a replica or client that knows `epoch`.
+    pub fn after(&self, epoch: u64) -> impl Iterator<Item = &EpochCertificate> {
+        self.0.range(epoch.saturating_add(1)..).map(|(_, certificate)| certificate).take(ANSWER_CERTIFICATES_MAX)
+    }
+}
