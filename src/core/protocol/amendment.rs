@@ -86,6 +86,11 @@ pub enum Unfit {
         /// The current epoch.
         epoch: u64,
     },
+    /// The protocol needs threshold keys for the next members.
+    #[error(
+        "the request has no threshold keys for its members; use `quorate ctl` from the same release as the nodes"
+    )]
+    Undealt,
     /// Only the leader changes the members.
     #[error("this node is not the leader; {}", leader.map_or("retry when one is elected".into(), |leader| format!("send the request to node {leader}")))]
     NotLeader {

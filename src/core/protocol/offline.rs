@@ -28,6 +28,9 @@ pub fn seed_records(protocol: ProtocolKind, id: SnapshotId, digest: Digest) -> V
             group,
             note: Note::Checkpoint { vote: Vote { slot, digest }, stable: true, kept: true },
         },
+        ProtocolKind::HoneyBadger => {
+            Record::HoneyBadger { group, note: honeybadger::Note::Retired { place: slot.next(), epoch: 1 } }
+        }
     };
     vec![first, Record::Floor { group, slot, term, stamp, reset: false }]
 }

@@ -148,6 +148,18 @@ pub enum FaultKind {
         /// The offset that was expected.
         expected: u64,
     },
+    /// A step or a proposal that cannot be decoded, or that names the wrong member.
+    Malformed,
+    /// A shard that is too long, or whose Merkle proof does not match its position.
+    InvalidShard,
+    /// The shards of a proposal are not the encoding of any value.
+    InvalidEncoding,
+    /// A proposal that is not a valid ciphertext for its epoch and proposer.
+    InvalidCiphertext,
+    /// A share of a coin or of a decryption that does not verify.
+    InvalidShare,
+    /// Two different steps of a broadcast or an agreement, where one is allowed.
+    ConflictingSteps,
 }
 
 /// Reads whose slot is known: answer them from the store once it has applied `slot`.

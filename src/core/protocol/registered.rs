@@ -89,7 +89,7 @@ pub(super) trait Registered: Protocol + Sized {
         None
     }
     /// The epoch certificate in a replica's answer to that request.
-    fn certificate_in(_message: &Message) -> Option<&EpochCertificate> {
+    fn certificate_in(_message: &Message) -> Option<EpochCertificate> {
         None
     }
 }

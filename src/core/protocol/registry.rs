@@ -17,6 +17,8 @@ macro_rules! with_protocols {
             Raft(crate::protocol::raft::Raft),
             /// PBFT: Byzantine faults, a primary that the backups monitor.
             Pbft(crate::protocol::pbft::Pbft),
+            /// HoneyBadgerBFT: Byzantine faults, no leader and no time-outs.
+            HoneyBadger(crate::protocol::honeybadger::HoneyBadger),
         }
     };
 }
@@ -90,7 +92,7 @@ macro_rules! declare {
                 match self { $(Self::$name => <$core>::certificate_request(epoch),)+ }
             }
             /// The epoch certificate in a replica's answer to that request.
-            pub fn certificate_in(self, message: &Message) -> Option<&EpochCertificate> {
+            pub fn certificate_in(self, message: &Message) -> Option<EpochCertificate> {
                 match self { $(Self::$name => <$core>::certificate_in(message),)+ }
             }
         }
@@ -187,14 +189,14 @@ impl ProtocolKind {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
     use crate::base::{GROUP_ONE, Instant, NodeId};
     use crate::crypto::{ClusterId, Keyring, SigningKey};
     use crate::protocol::{Lead, Protocol, StateTransfer};
     use crate::wire::members::{Member, Membership};
 
-    fn settings() -> Settings {
+    pub fn settings() -> Settings {
         Settings {
             quorum: Quorum::most(1),
             is_durable: true,

@@ -14,6 +14,8 @@ pub enum ConsensusProtocol {
     Raft,
     /// PBFT: tolerates f Byzantine nodes out of 3f + 1.
     Pbft,
+    /// HoneyBadgerBFT: tolerates f Byzantine nodes out of 3f + 1, without a leader or time-outs.
+    HoneyBadger,
 }
 
 impl ConsensusProtocol {
@@ -21,14 +23,17 @@ impl ConsensusProtocol {
     pub const RAFT: ConsensusProtocol = ConsensusProtocol::Raft;
     /// [`ConsensusProtocol::Pbft`], as Python spells it.
     pub const PBFT: ConsensusProtocol = ConsensusProtocol::Pbft;
+    /// [`ConsensusProtocol::HoneyBadger`], as Python spells it.
+    pub const HONEYBADGER: ConsensusProtocol = ConsensusProtocol::HoneyBadger;
     /// Every protocol, in the order of the registry.
-    pub const ALL: [ConsensusProtocol; 2] = [Self::RAFT, Self::PBFT];
+    pub const ALL: [ConsensusProtocol; 3] = [Self::RAFT, Self::PBFT, Self::HONEYBADGER];
 
     /// The lower-case name.
     pub const fn value(self) -> &'static str {
         match self {
             ConsensusProtocol::Raft => "raft",
             ConsensusProtocol::Pbft => "pbft",
+            ConsensusProtocol::HoneyBadger => "honeybadger",
         }
     }
 

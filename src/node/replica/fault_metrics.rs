@@ -23,6 +23,7 @@ macro_rules! fault_kinds {
 fault_kinds! {
     OtherProtocol NotMember SecondLeader RewritesCommitted AcknowledgesUnsent Disordered NotPrimary BadSignature StampAhead StampFalls
     OtherBound Floods Contradicts Equivocates BadViewChange BadNewView Slanders PoisonedState StateDiverges BadPiece
+    Malformed InvalidShard InvalidEncoding InvalidCiphertext InvalidShare ConflictingSteps
 }
 
 /// The values of `Proof::name`.

@@ -77,7 +77,7 @@ impl ClientAgent {
             match opened.message {
                 Message::Forward(message) => self.core.receive(now, opened.from, message),
                 message => {
-                    if let Some(certificate) = self.core.protocol.certificate_in(&message) {
+                    if let Some(certificate) = &self.core.protocol.certificate_in(&message) {
                         self.core.chartered(now, certificate);
                     }
                 }

@@ -8,7 +8,7 @@
 use super::{Certified, Vote};
 use crate::base::{Body, Instant, JobId, NodeId, NodeSet, Slot, Stamp, Term};
 use crate::limits::RANGES_MAX;
-use crate::protocol::{FaultKind, Fetch, Fetched, Install, Outbox, Target};
+use crate::protocol::{FaultKind, Fetch, Fetched, Outbox, Target};
 use crate::wire::Message;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -99,7 +99,8 @@ impl Current {
         self.whole.is_some_and(|(total, _)| self.next == total)
     }
     fn request<M: TransferMessages>(&self, out: &mut Outbox) {
-        let (slot, offset, round, ranges) = (self.offer.state.slot, self.next, self.round, self.ranges.clone());
+        let (slot, offset, round, ranges) =
+            (self.offer.state.slot, self.next, self.round, self.ranges.clone());
         out.send(Target::One(self.offer.source), M::request(PieceRequest { slot, offset, round, ranges }));
     }
 }
@@ -118,7 +119,9 @@ impl<M: TransferMessages> Download<M> {
     }
     /// Whether a piece belongs to the current response.
     pub fn expects(&self, from: NodeId, piece: &Piece) -> bool {
-        self.current.as_ref().is_some_and(|current| (current.offer.source, current.round) == (from, piece.round))
+        self.current
+            .as_ref()
+            .is_some_and(|current| (current.offer.source, current.round) == (from, piece.round))
     }
     /// Stops, because the replica has reached the state by itself.
     pub fn cancel(&mut self) {
@@ -130,9 +133,16 @@ impl<M: TransferMessages> Download<M> {
     }
 
     /// Repeats a request, or leaves a source that is silent for `patience` or too slow. `weak` is `f + 1`.
-    pub fn retry(&mut self, now: Instant, (patience, weak): (Duration, usize), offers: &[Offer], out: &mut Outbox) {
+    pub fn retry(
+        &mut self,
+        now: Instant,
+        (patience, weak): (Duration, usize),
+        offers: &[Offer],
+        out: &mut Outbox,
+    ) {
         let Some(current) = &self.current else { return };
-        let first_byte = patience * RESPONSE_FACTOR * (1 << (self.slow_times / weak as u32).min(DOUBLINGS_MAX));
+        let first_byte =
+            patience * RESPONSE_FACTOR * (1 << (self.slow_times / weak as u32).min(DOUBLINGS_MAX));
         let is_slow = first_byte + Duration::from_micros(current.next) <= now.since(current.asked_at);
         match (patience <= now.since(current.moved_at), current.is_complete()) {
             // The node has much to copy, or has lost a piece. The source is not at fault, and keeps the state while it is requested.
@@ -173,7 +183,8 @@ impl<M: TransferMessages> Download<M> {
 
     fn request_ranges(&mut self, now: Instant, offer: Offer, ranges: Body, out: &mut Outbox) {
         self.round += 1;
-        let current = Current { offer, round: self.round, ranges, next: 0, whole: None, moved_at: now, asked_at: now };
+        let current =
+            Current { offer, round: self.round, ranges, next: 0, whole: None, moved_at: now, asked_at: now };
         self.current.insert(current).request::<M>(out);
     }
 
@@ -223,9 +234,9 @@ impl<M: TransferMessages> Download<M> {
         }
         (current.whole, current.moved_at) = (Some((total, stamp)), now);
         current.next = offset + body.len() as u64;
-        let certified = Some(Certified { digest: current.offer.state.digest, ranges: current.ranges.clone() });
-        let (group, term) = (out.group(), current.offer.term);
-        out.installs.push(Install { group, slot, term, stamp, offset, total, body, certified });
+        let certified = Certified { digest: current.offer.state.digest, ranges: current.ranges.clone() };
+        out.install_certified(slot, stamp, offset, total, body, certified);
+        out.installs.last_mut().expect("it was just added").term = current.offer.term;
         if current.next < total {
             current.request::<M>(out);
         }
@@ -254,7 +265,9 @@ impl Uploads {
     pub fn send<M: TransferMessages>(&mut self, job: JobId, found: Fetched, newest: Slot, out: &mut Outbox) {
         let Some((to, round)) = self.0.remove(&job) else { return };
         let piece = match found {
-            Fetched::Piece { slot, stamp, offset, total, body, .. } => Piece { round, slot, stamp, offset, total, body },
+            Fetched::Piece { slot, stamp, offset, total, body, .. } => {
+                Piece { round, slot, stamp, offset, total, body }
+            }
             Fetched::Entries(_) | Fetched::Gone => {
                 Piece { round, slot: newest, stamp: Stamp::ZERO, offset: 0, total: 0, body: Body::EMPTY }
             }

@@ -75,7 +75,8 @@ pub(crate) enum Succeeded {
 impl Successions {
     /// Signs that the epoch ends with the state `vote`, and that `next` follows.
     pub fn sign(group: GroupId, keys: &Keyring, vote: Vote, next: &Membership) -> Succession {
-        let unsigned = Succession { epoch: next.epoch, vote, members: next.digest(), signature: Signature::NONE };
+        let unsigned =
+            Succession { epoch: next.epoch, vote, members: next.digest(), signature: Signature::NONE };
         Succession { signature: keys.sign(&unsigned.signed(group)), ..unsigned }
     }
     pub fn of(&self, member: NodeId) -> Option<&Succession> {
@@ -128,6 +129,9 @@ impl Certificates {
     }
     /// The answer to a replica or client that knows `epoch`.
     pub fn after(&self, epoch: u64) -> impl Iterator<Item = &EpochCertificate> {
-        self.0.range(epoch.saturating_add(1)..).map(|(_, certificate)| certificate).take(ANSWER_CERTIFICATES_MAX)
+        self.0
+            .range(epoch.saturating_add(1)..)
+            .map(|(_, certificate)| certificate)
+            .take(ANSWER_CERTIFICATES_MAX)
     }
 }

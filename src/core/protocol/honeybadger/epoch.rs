@@ -2,36 +2,73 @@
 //!
 //! No correct member releases a decryption share before the subset is fixed, so nobody can exclude a proposal for its content.
 
+use super::job::{Job, Outcome};
 use super::subset::Subset;
 use super::{Content, Message, Output, Setup, Violation, broadcast};
-use crate::base::{Digest, NodeId};
-use crate::crypto::threshold::{Ciphertext, Combiner};
+use crate::base::canary::{self, Canary};
+use crate::base::{Digest, NodeId, NodeSet};
+use crate::crypto::threshold::{Ciphertext, Combiner, Share};
 use bytes::Bytes;
 use std::collections::BTreeMap;
+
+/// Precedes a proposal that is not encrypted. No ciphertext begins with a zero byte.
+const PLAIN: &[u8] = b"\0plain";
 
 /// One member's state in one epoch. It must go on receiving after it has its result, because other members may need its messages.
 pub struct Epoch {
     id: Digest,
     has_proposed: bool,
     subset: Subset,
-    shares: BTreeMap<NodeId, Combiner>,
-    /// Once the subset is fixed, its valid proposals that are not decrypted yet.
-    encrypted: Option<BTreeMap<NodeId, Ciphertext>>,
+    /// Once the subset is fixed, its proposals that are neither decrypted nor found invalid.
+    undecrypted: Option<NodeSet>,
+    decryptions: BTreeMap<NodeId, Decryption>,
     decrypted: BTreeMap<NodeId, Bytes>,
+    /// The jobs that the caller has yet to take; `None` if they run in place.
+    jobs: Option<Vec<Job>>,
+}
+
+#[derive(Default)]
+struct Decryption {
+    senders: NodeSet,
+    /// The shares that the combiner has not seen.
+    fresh: Vec<(NodeId, Share)>,
+    /// The verified ciphertext and its shares, except while a job has them.
+    waiting: Option<(Ciphertext, Combiner)>,
 }
 
 impl Epoch {
     /// `id` must be equal on all members, and differ from that of every other epoch with these keys.
     pub fn new(setup: &Setup, id: Digest) -> Epoch {
-        let (shares, decrypted) = Default::default();
-        Epoch { id, has_proposed: false, subset: Subset::new(setup, id), shares, encrypted: None, decrypted }
+        let (subset, (decryptions, decrypted)) = (Subset::new(setup, id), Default::default());
+        Epoch { id, has_proposed: false, subset, undecrypted: None, decryptions, decrypted, jobs: None }
+    }
+
+    /// An epoch that leaves its cryptography to the caller, through `take_jobs` and `complete`.
+    pub(super) fn with_jobs(setup: &Setup, id: Digest) -> Epoch {
+        Epoch { jobs: Some(Vec::new()), ..Epoch::new(setup, id) }
     }
 
     /// Proposes a value of at most `proposal_bytes_max`, once. `seed` is secret randomness. An epoch ends only if all correct members propose.
     pub fn propose(&mut self, setup: &Setup, value: &[u8], seed: &[u8; 32], out: &mut Output) {
+        self.propose_encrypted(setup, Bytes::copy_from_slice(value), seed, out);
+    }
+
+    pub(super) fn propose_encrypted(
+        &mut self,
+        setup: &Setup,
+        value: Bytes,
+        seed: &[u8; 32],
+        out: &mut Output,
+    ) {
         assert!(value.len() <= setup.proposal_bytes_max);
         assert!(!std::mem::replace(&mut self.has_proposed, true));
-        broadcast::send(setup, &setup.encryption.0.encrypt(&self.label(setup.me), value, seed), out);
+        self.start(setup, Job::Encrypt { label: self.label(setup.me), value, seed: (*seed).into() }, out);
+    }
+
+    /// Proposes a value that has nothing to hide, which saves every member two pairing checks.
+    pub(super) fn propose_plain(&mut self, setup: &Setup, value: &[u8], out: &mut Output) {
+        assert!(!std::mem::replace(&mut self.has_proposed, true));
+        broadcast::send(setup, &[PLAIN, value].concat(), out);
     }
 
     /// Takes a message from an authenticated sender.
@@ -41,11 +78,21 @@ impl Epoch {
             return out.faults.push((from, Violation::WrongSender));
         }
         if let Content::Decrypt(share) = message.content {
-            self.shares.entry(proposer).or_default().add(from, share);
-            return self.decrypt(setup, proposer, out);
+            let decryption = self.decryptions.entry(proposer).or_default();
+            if decryption.senders.insert(from) {
+                decryption.fresh.push((from, share));
+            }
+            return self.combine(setup, proposer, out);
         }
+        let is_watched = canary::on(Canary::DecryptEarly) && self.subset.delivered(proposer).is_none();
         self.subset.receive(setup, from, message, out);
-        if self.encrypted.is_none()
+        if is_watched
+            && let Some(Some(bytes)) = self.subset.delivered(proposer)
+            && let Some(ciphertext) = Ciphertext::verify(&self.label(proposer), bytes)
+        {
+            out.send_all(proposer, Content::Decrypt(setup.encryption.1.share(ciphertext.base())));
+        }
+        if self.undecrypted.is_none()
             && let Some(values) = self.subset.output()
         {
             self.release_shares(setup, values, out);
@@ -54,33 +101,85 @@ impl Epoch {
 
     /// The agreed proposals by proposer, once all are decrypted. At least `n - 2f` come from correct members.
     pub fn result(&self) -> Option<&BTreeMap<NodeId, Bytes>> {
-        self.encrypted.as_ref()?.is_empty().then_some(&self.decrypted)
+        self.undecrypted?.is_empty().then_some(&self.decrypted)
+    }
+
+    /// Whether only the decryption remains.
+    pub(super) fn is_fixed(&self) -> bool {
+        self.undecrypted.is_some()
+    }
+
+    /// The proposers whose broadcasts this member has delivered.
+    pub(super) fn delivered(&self, setup: &Setup) -> NodeSet {
+        setup.members.iter().filter(|proposer| self.subset.delivered(*proposer).is_some()).collect()
+    }
+
+    pub(super) fn take_jobs(&mut self) -> Vec<Job> {
+        self.jobs.as_mut().map(std::mem::take).unwrap_or_default()
+    }
+
+    /// Takes the result of a job.
+    pub(super) fn complete(&mut self, setup: &Setup, outcome: Outcome, out: &mut Output) {
+        match outcome {
+            Outcome::Encrypted(values) => out.sends.extend(values.sends),
+            Outcome::Verified { proposer, valid: None } => {
+                out.faults.push((proposer, Violation::InvalidCiphertext));
+                self.finish(proposer, None);
+            }
+            Outcome::Verified { proposer, valid: Some((ciphertext, share)) } => {
+                out.send_all(proposer, Content::Decrypt(share));
+                self.decryptions.entry(proposer).or_default().waiting =
+                    Some((ciphertext, Combiner::default()));
+                self.combine(setup, proposer, out);
+            }
+            Outcome::Combined { proposer, invalid, value } => {
+                out.faults
+                    .extend(invalid.into_iter().map(|(id, share)| (id, Violation::InvalidShare(share))));
+                match value {
+                    Ok(value) => self.finish(proposer, Some(value)),
+                    Err(waiting) => {
+                        self.decryptions.entry(proposer).or_default().waiting = Some(waiting);
+                        self.combine(setup, proposer, out);
+                    }
+                }
+            }
+        }
+    }
+
+    fn start(&mut self, setup: &Setup, job: Job, out: &mut Output) {
+        match &mut self.jobs {
+            Some(jobs) => jobs.push(job),
+            None => self.complete(setup, job.run(setup), out),
+        }
     }
 
     fn release_shares(&mut self, setup: &Setup, values: Vec<(NodeId, Option<Bytes>)>, out: &mut Output) {
-        let mut encrypted = BTreeMap::new();
-        for (proposer, bytes) in values.into_iter().filter_map(|(id, bytes)| Some((id, bytes?))) {
-            let Some(ciphertext) = Ciphertext::verify(&self.label(proposer), &bytes) else {
-                out.faults.push((proposer, Violation::InvalidCiphertext));
-                continue;
-            };
-            // This member's own share comes back as a message, which starts the decryption if the others have arrived before.
-            out.send_all(proposer, Content::Decrypt(setup.encryption.1.share(ciphertext.base())));
-            encrypted.insert(proposer, ciphertext);
+        self.undecrypted = Some(values.iter().map(|(proposer, _)| *proposer).collect());
+        for (proposer, value) in values {
+            match value {
+                None => self.finish(proposer, None),
+                Some(bytes) if bytes.starts_with(PLAIN) => {
+                    self.finish(proposer, Some(bytes.slice(PLAIN.len()..)))
+                }
+                Some(bytes) => {
+                    self.start(setup, Job::Verify { proposer, label: self.label(proposer), bytes }, out)
+                }
+            }
         }
-        self.encrypted = Some(encrypted);
     }
 
-    fn decrypt(&mut self, setup: &Setup, proposer: NodeId, out: &mut Output) {
-        let Some(encrypted) = &mut self.encrypted else { return };
-        let Some((ciphertext, shares)) = encrypted.get(&proposer).zip(self.shares.get_mut(&proposer)) else {
-            return;
-        };
-        let report = |member, share| out.faults.push((member, Violation::InvalidShare(share)));
-        if let Some(key) = shares.combine(&setup.encryption.0, ciphertext.base(), report) {
-            self.decrypted.insert(proposer, ciphertext.decrypt(&key).into());
-            encrypted.remove(&proposer);
+    fn combine(&mut self, setup: &Setup, proposer: NodeId, out: &mut Output) {
+        let decryption = self.decryptions.entry(proposer).or_default();
+        let may_succeed = setup.quorum.weak() <= decryption.senders.len() && !decryption.fresh.is_empty();
+        if let Some((ciphertext, mut shares)) = decryption.waiting.take_if(|_| may_succeed) {
+            decryption.fresh.drain(..).for_each(|(member, share)| shares.add(member, share));
+            self.start(setup, Job::Combine { proposer, ciphertext, shares }, out);
         }
+    }
+
+    fn finish(&mut self, proposer: NodeId, value: Option<Bytes>) {
+        self.undecrypted.as_mut().expect("the subset is fixed").remove(proposer);
+        self.decrypted.extend(value.map(|value| (proposer, value)));
     }
 
     fn label(&self, proposer: NodeId) -> Vec<u8> {

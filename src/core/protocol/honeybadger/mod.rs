@@ -1,4 +1,5 @@
-//! The sub-protocols of HoneyBadgerBFT (Miller et al., CCS 2016). An [`Epoch`] agrees on a set of proposals without a leader or a timer.
+//! HoneyBadgerBFT (Miller et al., CCS 2016): Byzantine agreement without a leader, and without a time-out on which safety or progress
+//! depends. [`HoneyBadger`] is one replica; `docs/internals/HONEYBADGER.md` explains its design.
 //!
 //! | module | role |
 //! |---|---|
@@ -6,22 +7,48 @@
 //! | `broadcast` | reliable broadcast of one proposal |
 //! | `agreement` | binary agreement on whether a proposal is included |
 //! | `subset` | one broadcast and one agreement per member |
-//! | `epoch` | encrypts the proposals, and decrypts them once the subset is fixed |
+//! | `epoch`, `job` | one [`Epoch`]: encrypts the proposals, and decrypts them once the subset is fixed |
+//! | `replica`, `registered`, `recover` | the core's inputs, its entry in the registry, and its start from the log |
+//! | `queue`, `proposal` | the waiting batches, and what a member proposes |
+//! | `epochs` | the window of open epochs, whose steps are logged before they are sent |
+//! | `ledger` | turns results into entries |
+//! | `peers`, `catch_up` | retransmission, and fetching decided entries |
+//! | `reads` | the read index |
+//! | `checkpoint` | checkpoints, state transfer and changes of members |
 //!
-//! The caller must deliver every message eventually, in any order and possibly more than once. That includes the messages that a member
-//! sends to itself. These types keep nothing on disk and are not in the registry, so no group runs them.
+//! An [`Epoch`] keeps nothing on disk. Its caller must deliver every message eventually, in any order and possibly more than once. That
+//! includes the messages that a member sends to itself.
 
 mod agreement;
 mod broadcast;
+mod catch_up;
+mod checkpoint;
 mod epoch;
+mod epochs;
 mod erasure;
+#[cfg(test)]
+mod group_tests;
+mod job;
+mod ledger;
 mod message;
+mod options;
+mod peers;
+mod proposal;
+mod queue;
+mod reads;
+mod recover;
+mod registered;
+mod replica;
 mod subset;
 #[cfg(test)]
 mod tests;
 
 pub use epoch::Epoch;
+pub use epochs::epoch_id;
 pub use message::{Bits, Content, Message, Shard, Vote};
+pub use options::WINDOW;
+pub use proposal::Proposal;
+pub use replica::HoneyBadger;
 
 use super::bft::Quorum;
 use crate::base::{NodeId, NodeSet};

@@ -43,6 +43,11 @@ impl Subset {
         is_fixed.then(|| self.included().map(value).collect())?
     }
 
+    /// What the broadcast of a member has delivered.
+    pub fn delivered(&self, proposer: NodeId) -> Option<&Option<Bytes>> {
+        self.0.get(&proposer)?.0.delivered()
+    }
+
     fn included(&self) -> impl Iterator<Item = (NodeId, &Broadcast)> {
         let included = self.0.iter().filter(|(_, (_, agreement))| agreement.decision() == Some(true));
         included.map(|(id, (broadcast, _))| (*id, broadcast))

@@ -138,9 +138,9 @@ impl Registered for Pbft {
     fn certificate_request(epoch: u64) -> Option<Message> {
         Some(pbft::Message::Status(Status::at(View::first_of(epoch), Slot::ZERO)).into())
     }
-    fn certificate_in(message: &Message) -> Option<&EpochCertificate> {
+    fn certificate_in(message: &Message) -> Option<EpochCertificate> {
         if let Message::Pbft(pbft::Message::Charter(certificate)) = message {
-            Some(certificate)
+            Some(certificate.clone())
         } else {
             None
         }

@@ -112,7 +112,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
                 is_own
             }
             message => {
-                protocol.certificate_in(message).into_iter().for_each(|shown| remote.certified(now, shown));
+                protocol.certificate_in(message).iter().for_each(|shown| remote.certified(now, shown));
                 false
             }
         }

@@ -1,0 +1,192 @@
+//! [`CatchUp`]: a lagging replica fetches decided entries from the logs of its peers.
+//!
+//! One peer, the source, sends the entries, and the others send their digests. The replica appends an entry when `f + 1` peers agree on
+//! it. Each round has another source, so a faulty one can waste only its own turns.
+
+use super::ledger::READ_ENTRIES_MAX;
+use super::{HoneyBadger, Setup};
+use crate::base::{Body, Digest, JobId, NodeId, Slot};
+use crate::limits::BATCH_BYTES_MAX;
+use crate::protocol::{Fetch, Fetched, Outbox, Target};
+use crate::wire::Entry;
+use crate::wire::honeybadger::Message;
+use std::collections::BTreeMap;
+
+/// The most entries in the answer to one `Fetch`.
+const ROUND_ENTRIES_MAX: u64 = 4096;
+/// An answer ends with the message that brings it to this many bytes of bodies.
+const ROUND_BYTES: usize = 16 << 20;
+
+#[derive(Default)]
+pub(super) struct CatchUp {
+    round: Option<Round>,
+    last_source: NodeId,
+    /// The answers that this replica is reading from its log, at most one for each peer.
+    answers: BTreeMap<NodeId, Answer>,
+}
+
+struct Round {
+    source: NodeId,
+    first: Slot,
+    /// The last slot of the source's answer, once it is known.
+    last: Option<Slot>,
+    /// The bytes of the bodies that the source has sent.
+    bytes: usize,
+    entries: BTreeMap<Slot, Entry>,
+    digests: BTreeMap<Slot, BTreeMap<NodeId, Digest>>,
+    /// Whether `f + 1` peers have contradicted the source.
+    is_refuted: bool,
+}
+
+struct Answer {
+    job: JobId,
+    next: Slot,
+    last: Slot,
+    bytes: usize,
+    wants_bodies: bool,
+}
+
+fn digest(entry: &Entry) -> Digest {
+    let Entry { term, slot, stamp, kind, origin, sequence, floor, memory_mib_max, body } = entry;
+    let mut hasher = blake3::Hasher::new_derive_key("quorate v1 honeybadger entry");
+    for number in [term.0, slot.0, stamp.0, origin.boot, *sequence, *floor, u64::from(*memory_mib_max)] {
+        hasher.update(&number.to_le_bytes());
+    }
+    Digest(
+        hasher.update(&[*kind as u8, origin.node.0, origin.lane]).update(&body.digest().0).finalize().into(),
+    )
+}
+
+impl Round {
+    /// Returns whether the slot belongs to this round.
+    fn claim(&mut self, peer: NodeId, slot: Slot, digest: Digest) -> bool {
+        let is_within = (self.first.0..self.first.0 + ROUND_ENTRIES_MAX).contains(&slot.0);
+        if is_within {
+            self.digests.entry(slot).or_default().insert(peer, digest);
+        }
+        is_within
+    }
+}
+
+impl CatchUp {
+    pub fn cancel(&mut self) {
+        self.round = None;
+    }
+    pub fn is_reading(&self, job: JobId) -> bool {
+        self.answers.values().any(|answer| answer.job == job)
+    }
+
+    pub fn on_entries(&mut self, from: NodeId, entries: Vec<Entry>, is_last: bool) {
+        let Some(round) = &mut self.round else { return };
+        let last = entries.last().map(|entry| entry.slot).filter(|slot| round.first <= *slot);
+        for entry in entries {
+            let has_room = round.bytes <= ROUND_BYTES + 2 * BATCH_BYTES_MAX;
+            if round.claim(from, entry.slot, digest(&entry)) && from == round.source && has_room {
+                round.bytes += entry.body.len();
+                round.entries.insert(entry.slot, entry);
+            }
+        }
+        if is_last && from == round.source {
+            round.last = last.or(round.last);
+        }
+    }
+
+    pub fn on_digests(&mut self, from: NodeId, first: Slot, digests: &Body) {
+        let Some(round) = &mut self.round else { return };
+        for (slot, digest) in (first.0..u64::MAX).zip(digests.bytes().as_chunks().0).take(READ_ENTRIES_MAX) {
+            round.claim(from, Slot(slot), Digest(*digest));
+        }
+    }
+
+    /// The entry at `slot`, if `needed` peers agree on it.
+    pub fn take(&mut self, slot: Slot, needed: usize) -> Option<Entry> {
+        let round = self.round.as_mut()?;
+        let (offered, claims) = (digest(round.entries.get(&slot)?), round.digests.get(&slot)?);
+        let is_agreed = |digest: &Digest| needed <= claims.values().filter(|claim| *claim == digest).count();
+        if is_agreed(&offered) {
+            return round.entries.remove(&slot);
+        }
+        round.is_refuted |= claims.values().any(is_agreed);
+        None
+    }
+}
+
+impl HoneyBadger {
+    /// A replica that is only a little slower finishes its epochs by itself. It waits for the timer unless it has missed messages.
+    pub(super) fn catch_up_if_far_behind(&mut self, out: &mut Outbox) {
+        let is_over =
+            |round: &mut Round| round.is_refuted || round.last.is_some_and(|last| last <= self.ledger.last);
+        self.catch_up.round.take_if(is_over);
+        let Some(setup) = self.active().filter(|_| self.catch_up.round.is_none()) else { return };
+        if self.ledger.next_epoch <= self.peers.missed_from(setup.quorum.weak()) {
+            self.fetch(&setup, out);
+        }
+    }
+
+    /// Begins a round with the next source, if `f + 1` peers are ahead.
+    pub(super) fn fetch(&mut self, setup: &Setup, out: &mut Outbox) {
+        let (ahead, first) = (self.peers.ahead_of(self.ledger.next_epoch), self.ledger.last.next());
+        self.catch_up.cancel();
+        if ahead.len() < setup.quorum.weak() || self.is_reconfiguring() {
+            return;
+        }
+        let later = ahead.iter().filter(|peer| self.catch_up.last_source < *peer);
+        let source = later.chain(ahead.iter()).next().expect("some peers are ahead");
+        for peer in ahead.iter() {
+            out.send(Target::One(peer), Message::Fetch { from: first, wants_bodies: peer == source });
+        }
+        let (entries, digests) = Default::default();
+        self.catch_up.last_source = source;
+        self.catch_up.round =
+            Some(Round { source, first, last: None, bytes: 0, entries, digests, is_refuted: false });
+    }
+
+    /// A new request replaces the peer's earlier one.
+    pub(super) fn on_fetch(&mut self, peer: NodeId, next: Slot, wants_bodies: bool, out: &mut Outbox) {
+        if !(Slot(1)..=self.ledger.durable_slot()).contains(&next) {
+            return;
+        }
+        let last = self.ledger.durable_slot().min(Slot(next.0 + ROUND_ENTRIES_MAX - 1));
+        let running = self.catch_up.answers.get(&peer).map(|answer| answer.job);
+        let answer = Answer { job: running.unwrap_or_default(), next, last, bytes: 0, wants_bodies };
+        match running {
+            Some(_) => _ = self.catch_up.answers.insert(peer, answer),
+            None => self.read_answer(peer, answer, out),
+        }
+    }
+
+    fn read_answer(&mut self, peer: NodeId, answer: Answer, out: &mut Outbox) {
+        let (job, count) =
+            (self.next_job(), READ_ENTRIES_MAX.min((answer.last.0 + 1 - answer.next.0) as usize));
+        out.ship(job, Fetch::Entries { from: answer.next, count, bytes: self.options.read_bytes });
+        self.catch_up.answers.insert(peer, Answer { job, ..answer });
+    }
+
+    /// Sends what the log has returned, and reads on.
+    pub(super) fn serve(&mut self, job: JobId, found: Fetched, out: &mut Outbox) {
+        let Some((peer, mut answer)) = self.catch_up.answers.extract_if(.., |_, it| it.job == job).next()
+        else {
+            return;
+        };
+        let Fetched::Entries(entries) = found else {
+            // The log is compacted, so the peer needs a snapshot.
+            return self.checkpointer.help(peer);
+        };
+        if entries.first().is_some_and(|entry| entry.slot == answer.next) {
+            let from = answer.next;
+            answer.next.0 += entries.len() as u64;
+            answer.bytes += entries.iter().map(|entry| entry.body.len()).sum::<usize>();
+            let is_last = answer.last < answer.next || ROUND_BYTES <= answer.bytes;
+            if answer.wants_bodies {
+                out.send(Target::One(peer), Message::Entries { entries, is_last });
+            } else {
+                let digests: Vec<u8> = entries.iter().flat_map(|entry| digest(entry).0).collect();
+                out.send(Target::One(peer), Message::Digests { from, digests: Body::new(digests.into()) });
+            }
+            if is_last {
+                return;
+            }
+        }
+        self.read_answer(peer, answer, out);
+    }
+}

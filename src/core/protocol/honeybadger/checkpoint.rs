@@ -1,0 +1,242 @@
+//! [`Checkpointer`]: the part of a replica that follows the committed entries. It certifies checkpoints, decides when the log is
+//! compacted, brings a lagging replica up by state transfer, and changes the membership.
+//!
+//! | module | role |
+//! |---|---|
+//! | `message` | the messages and records, and their encoding |
+//! | `stable` | collects signatures on checkpoints |
+//! | `transfer` | exchanges positions with peers, and downloads a certified state |
+//! | `members` | judges the operator's requests, and enters the next membership |
+//! | `recovery` | restores all of this from the log |
+//!
+//! A checkpoint lies at the end of an epoch, and the entries alone determine which. The term of its last entry names that epoch, so a
+//! snapshot tells a replica where to resume. The core passes every decided entry to [`Checkpointer::commit`], and reacts to [`Event`]s.
+//! Timers only repeat requests, and none runs while the replica is up to date.
+
+mod members;
+mod message;
+mod recovery;
+mod stable;
+#[cfg(test)]
+mod tests;
+mod transfer;
+
+pub(super) use message::{certificate_in, certificate_request};
+pub(super) use recovery::Replay;
+
+use crate::base::{Body, GroupId, Instant, NodeId, Origin, Slot, Stamp, Term};
+use crate::crypto::ClusterId;
+use crate::protocol::bft::{self, CheckpointSchedule};
+use crate::protocol::registry::Settings;
+use crate::protocol::{FaultKind, Input, Outbox, Target};
+use crate::wire::honeybadger::{ends_epoch, membership_epoch};
+use crate::wire::members::OPERATOR;
+use crate::wire::{Entry, EntryKind, Record};
+use members::Reconfiguration;
+use message::{Message, Note};
+use stable::Checkpoints;
+use std::collections::VecDeque;
+use transfer::Transfer;
+
+/// Slots between checkpoints.
+const CHECKPOINT_EVERY: u64 = 512;
+
+/// How far the committed entries reach.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct Position {
+    /// The last committed slot.
+    pub slot: Slot,
+    /// The timestamp of its entry.
+    pub stamp: Stamp,
+    /// The epoch that the next entry belongs to.
+    pub next_epoch: u64,
+}
+
+/// What the core must react to.
+#[derive(Clone, PartialEq, Debug)]
+pub(super) enum Event {
+    /// A transferred state has replaced the store's. `settled` has the last sequence number of each origin in it.
+    Installed { position: Position, settled: Vec<(Origin, u64)> },
+    /// The membership has changed, or the committed entries have reached a later one. The core can take part in epochs again if
+    /// `position.next_epoch` belongs to the current membership.
+    Reconfigured { position: Position },
+    /// A certified snapshot at `slot` is durable. The core logs again what it needs above it, and calls [`Checkpointer::write_floor`].
+    Compact { slot: Slot, next_epoch: u64 },
+}
+
+/// Checkpoints, state transfer and membership of one replica.
+#[derive(Clone)]
+pub(super) struct Checkpointer {
+    cluster: ClusterId,
+    group: GroupId,
+    me: NodeId,
+    options: Options,
+    position: Position,
+    /// The last slot of the previous epoch.
+    epoch_end: Slot,
+    /// The bytes of the entries since the last slot at which a snapshot was due.
+    bytes: u64,
+    checkpoints: Checkpoints,
+    members: Reconfiguration,
+    transfer: Transfer,
+    /// The core empties it in every `settle`.
+    events: VecDeque<Event>,
+}
+
+/// The intervals are equal on all replicas.
+#[derive(Clone, Copy)]
+struct Options {
+    checkpoint_every: u64,
+    snapshot_every: u64,
+    snapshot_bytes: u64,
+    piece_bytes_max: usize,
+}
+
+impl Options {
+    fn new(settings: &Settings) -> Options {
+        let usual = (CHECKPOINT_EVERY, bft::SNAPSHOT_EVERY, bft::snapshot_bytes(settings.memory_mib_max));
+        let (checkpoint_every, snapshot_every, snapshot_bytes) = (settings.pbft.sizes)
+            .map_or(usual, |sizes| (sizes.checkpoint_every, sizes.snapshot_every, sizes.snapshot_bytes));
+        Options {
+            checkpoint_every,
+            snapshot_every,
+            snapshot_bytes,
+            piece_bytes_max: settings.snapshot_chunk_bytes,
+        }
+    }
+}
+
+/// The schedule that the node sees. Any slot can be a checkpoint, and a reconfiguration request takes effect at its own slot.
+pub(super) fn schedule(settings: &Settings) -> CheckpointSchedule {
+    let (Options { snapshot_every, snapshot_bytes, .. }, (window, checkpoint_every)) =
+        (Options::new(settings), members::PACE);
+    CheckpointSchedule {
+        window,
+        checkpoint_every,
+        snapshot_every,
+        bytes_during_snapshot_max: snapshot_bytes.saturating_mul(4),
+    }
+}
+
+impl Checkpointer {
+    pub fn position(&self) -> Position {
+        self.position
+    }
+    /// The slot up to which the log is compacted.
+    pub fn floor(&self) -> Slot {
+        self.checkpoints.floor
+    }
+    pub fn next_event(&mut self) -> Option<Event> {
+        self.events.pop_front()
+    }
+
+    /// Gives the store the next entry, which is durable. At the end of an epoch it may request a digest and a snapshot too.
+    pub fn commit(&mut self, mut entry: Entry, out: &mut Outbox) {
+        assert_eq!(entry.slot, self.position.slot.next());
+        self.digest_restored(out);
+        let is_request = entry.kind == EntryKind::Batch && entry.origin.node == OPERATOR;
+        let is_boundary = is_request && self.members.apply(&entry);
+        if is_boundary {
+            entry.term = members::boundary_term(self.members.state.epoch());
+        }
+        let (slot, term, is_last) = (entry.slot, entry.term, ends_epoch(&entry));
+        let stamp = self.position.stamp.max(entry.stamp);
+        self.position = Position { slot, stamp, next_epoch: term.0 + u64::from(is_last) };
+        self.bytes += entry.body.len() as u64;
+        out.commit(entry);
+        if is_last {
+            self.end_epoch(term, is_boundary, out);
+        }
+    }
+
+    fn end_epoch(&mut self, term: Term, is_boundary: bool, out: &mut Outbox) {
+        let slot = self.position.slot;
+        let previous = std::mem::replace(&mut self.epoch_end, slot);
+        let passes = |every: u64| previous.0 / every < slot.0 / every;
+        let wants_snapshot = passes(self.options.snapshot_every) || self.options.snapshot_bytes <= self.bytes;
+        if wants_snapshot || is_boundary {
+            self.bytes = 0;
+        }
+        // After a restart, the log may begin in a membership that has ended. Nobody counts signatures on its checkpoints.
+        let is_current = membership_epoch(term.0) == self.membership().epoch;
+        if is_boundary {
+            self.checkpoints.request(slot, term, true, out);
+            self.announce_if_entered();
+        } else if is_current && (wants_snapshot || passes(self.options.checkpoint_every)) {
+            let keep = wants_snapshot && self.checkpoints.may_snapshot();
+            self.checkpoints.request(slot, term, keep, out);
+        }
+    }
+
+    /// Takes the body of a `Checkpointing` message, from any node or native client.
+    pub fn receive(&mut self, now: Instant, from: NodeId, body: &Body, out: &mut Outbox) {
+        let is_peer = from != self.me && self.is_member() && self.members.nodes.contains(from);
+        match Message::decode(body.bytes()) {
+            None => out.fault(from, FaultKind::Disordered { slot: self.position.slot }),
+            Some(Message::Status(status)) => self.transfer.note_status(from, status),
+            Some(Message::Certificate(certificate)) => self.on_certificate(from, certificate, out),
+            Some(_) if !is_peer => (),
+            Some(Message::Checkpoint(checkpoint, signature)) => {
+                self.on_checkpoint(from, checkpoint, signature, out)
+            }
+            Some(Message::Stable(stable)) => self.on_stable(from, stable, out),
+            Some(Message::Succession(succession)) => self.on_succession(from, succession, out),
+            Some(Message::PieceRequest(request)) => self.on_piece_request(from, request, out),
+            Some(Message::Piece(piece)) => self.on_piece(now, from, piece, out),
+        }
+    }
+
+    /// Takes any input of the core, and ignores those that do not concern it.
+    pub fn input<M>(&mut self, now: Instant, input: Input<M>, out: &mut Outbox) {
+        match input {
+            Input::Digested { slot, digest } => self.digested(slot, digest, out),
+            Input::Snapshotted { slot, .. } => self.checkpoints.snapshotted(slot),
+            Input::Installed { slot, term, stamp, head, .. } => self.installed((slot, term, stamp), head),
+            Input::Wanted { slot, ranges } => self.transfer.download.wanted(now, slot, ranges, out),
+            Input::Rewound { slot, next } => self.transfer.download.rewound(now, slot, next, out),
+            Input::Poisoned { slot } => self.poisoned(now, slot, out),
+            Input::Fetched { job, found } => self.fetched(job, found, out),
+            Input::Lost { peer } => self.help(peer),
+            _ => (),
+        }
+    }
+
+    /// Ends a burst of inputs. The core then takes all events.
+    pub fn settle(&mut self, now: Instant, out: &mut Outbox) {
+        self.digest_restored(out);
+        self.succeed(out);
+        self.answer(now, out);
+        self.catch_up(now, out);
+        if let Some((slot, term)) = self.checkpoints.next_floor() {
+            self.events.push_back(Event::Compact { slot, next_epoch: term.0 + 1 });
+        }
+    }
+
+    /// Compacts the log up to the slot of the last [`Event::Compact`].
+    pub fn write_floor(&mut self, out: &mut Outbox) {
+        let Some((slot, term)) = self.checkpoints.raise_floor() else { return };
+        let certificates = self.certificates().cloned().map(Note::Certificate);
+        for note in certificates.chain(self.checkpoints.proof.clone().map(Note::Stable)) {
+            self.log(&note, out);
+        }
+        out.append(Record::Floor { group: self.group, slot, term, stamp: Stamp::ZERO, reset: false });
+    }
+
+    /// The record stays until the next `write_floor`, which repeats it.
+    fn log(&self, note: &Note, out: &mut Outbox) {
+        out.append(note.record(self.group, self.floor().next()));
+    }
+
+    fn send_all(&self, message: Message, out: &mut Outbox) {
+        if 1 < self.members.nodes.len() {
+            out.send(Target::Others, message);
+        }
+    }
+
+    /// Panics when an invariant does not hold.
+    pub fn check(&self) {
+        assert!(self.floor() <= self.checkpoints.snapshot);
+        assert!(self.epoch_end <= self.position.slot);
+        assert_eq!(membership_epoch(self.position.next_epoch), self.members.state.epoch());
+    }
+}

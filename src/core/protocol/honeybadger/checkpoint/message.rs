@@ -1,0 +1,206 @@
+//! The bodies of `Checkpointing` messages and records. All integers are little endian.
+//!
+//! ```text
+//! message     1 · membership epoch u64 · slot u64
+//!           | 2 · checkpoint · signature 64
+//!           | 3 · stable
+//!           | 4 · succession
+//!           | 5 · epoch certificate
+//!           | 6 · slot u64 · offset u64 · round u64 · ranges
+//!           | 7 · round u64 · slot u64 · stamp u64 · offset u64 · total u64 · bytes
+//! record      3 · stable  |  5 · epoch certificate
+//! checkpoint  term u64 · slot u64 · digest 32
+//! stable      checkpoint · (node u8 · signature 64)...      (nodes rise)
+//! ```
+
+use crate::base::{Body, Digest, GroupId, NodeId, Slot, Stamp, Term};
+use crate::crypto::Signature;
+use crate::protocol::bft::{EpochCertificate, Piece, PieceRequest, TransferMessages, Vote};
+use crate::wire::bft::Succession;
+use crate::wire::members::array;
+use crate::wire::{self, Record, honeybadger};
+use bytes::{BufMut, Bytes};
+
+const STATUS: u8 = 1;
+const CHECKPOINT: u8 = 2;
+const STABLE: u8 = 3;
+const SUCCESSION: u8 = 4;
+const CERTIFICATE: u8 = 5;
+const PIECE_REQUEST: u8 = 6;
+const PIECE: u8 = 7;
+
+#[derive(Clone, Debug, PartialEq)]
+pub(super) enum Message {
+    Status(Status),
+    Checkpoint(Checkpoint, Signature),
+    /// The sender has this snapshot, and has compacted its log up to it.
+    Stable(Stable),
+    Succession(Succession),
+    Certificate(EpochCertificate),
+    PieceRequest(PieceRequest),
+    Piece(Piece),
+}
+
+pub(super) enum Note {
+    Stable(Stable),
+    Certificate(EpochCertificate),
+}
+
+/// How far the sender is. The receiver answers with what the sender lacks.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) struct Status {
+    /// The epoch of the membership that it has entered.
+    pub membership: u64,
+    /// Its last committed slot.
+    pub slot: Slot,
+}
+
+/// The state at the end of the epoch `term`.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) struct Checkpoint {
+    pub term: Term,
+    pub state: Vote,
+}
+
+/// A checkpoint with the signatures of `f + 1` members, so that a correct one has computed that state.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct Stable {
+    pub checkpoint: Checkpoint,
+    pub signatures: Vec<(NodeId, Signature)>,
+}
+
+/// The message with which a native client asks for the certificates after a membership.
+pub(crate) fn certificate_request(membership: u64) -> wire::Message {
+    Message::Status(Status { membership, slot: Slot::ZERO }).into()
+}
+
+/// The certificate in a replica's answer to that request.
+pub(crate) fn certificate_in(message: &wire::Message) -> Option<EpochCertificate> {
+    let wire::Message::HoneyBadger(honeybadger::Message::Checkpointing { body }) = message else {
+        return None;
+    };
+    EpochCertificate::decode(body.bytes().strip_prefix(&[CERTIFICATE])?)
+}
+
+impl Message {
+    pub fn encode(&self) -> Body {
+        let numbers = |kind: u8, numbers: &[u64], rest: &[u8]| {
+            let mut out = Vec::with_capacity(1 + 8 * numbers.len() + rest.len());
+            out.put_u8(kind);
+            numbers.iter().for_each(|number| out.put_u64_le(*number));
+            out.put_slice(rest);
+            Body::new(out.into())
+        };
+        match self {
+            Message::Status(Status { membership, slot }) => numbers(STATUS, &[*membership, slot.0], &[]),
+            Message::Checkpoint(checkpoint, signature) => {
+                numbers(CHECKPOINT, &[], &[&checkpoint.encode()[..], &signature.0].concat())
+            }
+            Message::Stable(Stable { checkpoint, signatures }) => {
+                let mut rest = checkpoint.encode();
+                for (node, signature) in signatures {
+                    rest.put_u8(node.0);
+                    rest.put_slice(&signature.0);
+                }
+                numbers(STABLE, &[], &rest)
+            }
+            Message::Succession(succession) => numbers(SUCCESSION, &[], succession.body().bytes()),
+            Message::Certificate(certificate) => numbers(CERTIFICATE, &[], certificate.body().bytes()),
+            Message::PieceRequest(PieceRequest { slot, offset, round, ranges }) => {
+                numbers(PIECE_REQUEST, &[slot.0, *offset, *round], ranges.bytes())
+            }
+            Message::Piece(Piece { round, slot, stamp, offset, total, body }) => {
+                numbers(PIECE, &[*round, slot.0, stamp.0, *offset, *total], body.bytes())
+            }
+        }
+    }
+
+    pub fn decode(whole: &Bytes) -> Option<Message> {
+        let (kind, mut bytes) = whole.split_first()?;
+        let bytes = &mut bytes;
+        let rest = |bytes: &mut &[u8]| Body::new(whole.slice_ref(std::mem::take(bytes)));
+        let message = match *kind {
+            STATUS => Message::Status(Status { membership: number(bytes)?, slot: Slot(number(bytes)?) }),
+            CHECKPOINT => Message::Checkpoint(Checkpoint::take(bytes)?, Signature(array(bytes)?)),
+            STABLE => Message::Stable(Stable::take(bytes)?),
+            SUCCESSION => Message::Succession(Succession::decode(std::mem::take(bytes))?),
+            CERTIFICATE => Message::Certificate(EpochCertificate::decode(std::mem::take(bytes))?),
+            PIECE_REQUEST => {
+                let (slot, offset, round) = (Slot(number(bytes)?), number(bytes)?, number(bytes)?);
+                Message::PieceRequest(PieceRequest { slot, offset, round, ranges: rest(bytes) })
+            }
+            PIECE => {
+                let (round, slot, stamp) = (number(bytes)?, Slot(number(bytes)?), Stamp(number(bytes)?));
+                let (offset, total) = (number(bytes)?, number(bytes)?);
+                Message::Piece(Piece { round, slot, stamp, offset, total, body: rest(bytes) })
+            }
+            _ => return None,
+        };
+        bytes.is_empty().then_some(message)
+    }
+}
+
+impl Note {
+    pub fn record(&self, group: GroupId, slot: Slot) -> Record {
+        let message = match self {
+            Note::Stable(stable) => Message::Stable(stable.clone()),
+            Note::Certificate(certificate) => Message::Certificate(certificate.clone()),
+        };
+        Record::HoneyBadger { group, note: honeybadger::Note::Checkpointing { slot, body: message.encode() } }
+    }
+
+    pub fn decode(body: &Body) -> Option<Note> {
+        match Message::decode(body.bytes())? {
+            Message::Stable(stable) => Some(Note::Stable(stable)),
+            Message::Certificate(certificate) => Some(Note::Certificate(certificate)),
+            _ => None,
+        }
+    }
+}
+
+impl Checkpoint {
+    /// What a member signs.
+    pub fn signed(&self, group: GroupId) -> [u8; 32] {
+        let mut hasher = blake3::Hasher::new_derive_key("quorate v1 honeybadger checkpoint");
+        *hasher.update(&group.0.to_le_bytes()).update(&self.encode()).finalize().as_bytes()
+    }
+    fn encode(&self) -> Vec<u8> {
+        [&self.term.0.to_le_bytes()[..], &self.state.slot.0.to_le_bytes(), &self.state.digest.0].concat()
+    }
+    fn take(bytes: &mut &[u8]) -> Option<Checkpoint> {
+        let (term, slot) = (Term(number(bytes)?), Slot(number(bytes)?));
+        Some(Checkpoint { term, state: Vote { slot, digest: Digest(array(bytes)?) } })
+    }
+}
+
+impl Stable {
+    fn take(bytes: &mut &[u8]) -> Option<Stable> {
+        let (checkpoint, mut signatures) = (Checkpoint::take(bytes)?, Vec::new());
+        while let Some([node]) = array(bytes) {
+            if signatures.last().is_some_and(|(last, _)| NodeId(node) <= *last) {
+                return None;
+            }
+            signatures.push((NodeId(node), Signature(array(bytes)?)));
+        }
+        Some(Stable { checkpoint, signatures })
+    }
+}
+
+fn number(bytes: &mut &[u8]) -> Option<u64> {
+    array(bytes).map(u64::from_le_bytes)
+}
+
+impl From<Message> for wire::Message {
+    fn from(message: Message) -> wire::Message {
+        honeybadger::Message::Checkpointing { body: message.encode() }.into()
+    }
+}
+
+impl TransferMessages for Message {
+    fn request(request: PieceRequest) -> wire::Message {
+        Message::PieceRequest(request).into()
+    }
+    fn piece(piece: Piece) -> wire::Message {
+        Message::Piece(piece).into()
+    }
+}

@@ -1,0 +1,79 @@
+//! Restores a [`Checkpointer`] from the log and the newest snapshot.
+
+use super::members::Reconfiguration;
+use super::message::{Note, Stable};
+use super::stable::Checkpoints;
+use super::{Checkpointer, Options, Position};
+use crate::base::Slot;
+use crate::protocol::bft::Certificates;
+use crate::protocol::registry::Settings;
+use crate::protocol::{Hole, Startup};
+use crate::wire::{Record, honeybadger};
+
+/// What the log says about checkpoints and memberships.
+#[derive(Default)]
+pub(crate) struct Replay {
+    floor: Slot,
+    /// The last two proofs. A crash can come between a proof and the floor that it belongs to.
+    proofs: [Option<Stable>; 2],
+    certificates: Certificates,
+    is_unreadable: bool,
+}
+
+impl Replay {
+    /// Takes any record of the group, in the order of writing.
+    pub fn record(&mut self, record: &Record) {
+        match record {
+            Record::Floor { slot, .. } => self.floor = self.floor.max(*slot),
+            Record::HoneyBadger { note: honeybadger::Note::Checkpointing { body, .. }, .. } => {
+                match Note::decode(body) {
+                    Some(Note::Stable(stable)) => self.proofs = [self.proofs[1].take(), Some(stable)],
+                    Some(Note::Certificate(certificate)) => self.certificates.keep(certificate),
+                    None => self.is_unreadable = true,
+                }
+            }
+            _ => (),
+        }
+    }
+}
+
+impl Checkpointer {
+    /// Resumes at the snapshot of `startup`, in the newest membership that the replica has entered.
+    pub fn restore(replay: Replay, settings: &Settings, startup: Startup) -> Result<Checkpointer, Hole> {
+        let Startup { cluster, group, me, snapshot, snapshot_members, keys, .. } = startup;
+        let Replay { floor, proofs, mut certificates, is_unreadable } = replay;
+        if is_unreadable {
+            return Err(Hole::OtherProtocol);
+        }
+        if snapshot.slot < floor {
+            return Err(Hole::Snapshot { floor, snapshot: snapshot.slot });
+        }
+        let initial = startup.certificates.last().expect("it is never empty");
+        let logged =
+            certificates.iter().last().filter(|last| initial.membership.epoch < last.membership.epoch);
+        let entered = logged.unwrap_or(initial).clone();
+        let mut members = Reconfiguration::new(me, entered, logged.is_none(), &keys, snapshot_members);
+        startup.certificates.into_iter().for_each(|certificate| certificates.keep(certificate));
+        members.certificates = certificates;
+        let proof = proofs.into_iter().flatten().find(|stable| stable.checkpoint.state.slot == floor);
+        let mut restored = Checkpointer {
+            cluster,
+            group,
+            me,
+            options: Options::new(settings),
+            position: Position {
+                slot: snapshot.slot,
+                stamp: snapshot.stamp,
+                next_epoch: snapshot.term.0 + 1,
+            },
+            epoch_end: snapshot.slot,
+            bytes: 0,
+            checkpoints: Checkpoints::new((snapshot.slot, snapshot.term), floor, proof),
+            members,
+            transfer: Default::default(),
+            events: Default::default(),
+        };
+        restored.ask();
+        Ok(restored)
+    }
+}

@@ -1,0 +1,70 @@
+//! [`Job`]: the expensive cryptography of an epoch, as pure computations that may run on another thread.
+
+use super::{Output, Setup, broadcast};
+use crate::base::NodeId;
+use crate::crypto::threshold::{Ciphertext, Combiner, Share};
+use crate::protocol::task::Work;
+use bytes::Bytes;
+use std::sync::Arc;
+use zeroize::Zeroizing;
+
+pub(super) enum Job {
+    /// Encrypts the own proposal and splits it into shards.
+    Encrypt { label: Vec<u8>, value: Bytes, seed: Zeroizing<[u8; 32]> },
+    /// Verifies a ciphertext and computes the own share of its key.
+    Verify { proposer: NodeId, label: Vec<u8>, bytes: Bytes },
+    /// Combines the shares and decrypts.
+    Combine { proposer: NodeId, ciphertext: Ciphertext, shares: Combiner },
+}
+
+pub(super) enum Outcome {
+    Encrypted(Output),
+    Verified {
+        proposer: NodeId,
+        valid: Option<(Ciphertext, Share)>,
+    },
+    Combined {
+        proposer: NodeId,
+        invalid: Vec<(NodeId, Share)>,
+        /// The proposal, or the job's inputs if too few shares were valid.
+        value: Result<Bytes, (Ciphertext, Combiner)>,
+    },
+}
+
+/// A job of one epoch, in the core's queue of tasks.
+pub(super) struct EpochJob {
+    pub epoch: u64,
+    pub setup: Arc<Setup>,
+    pub job: Option<Job>,
+    pub outcome: Option<Outcome>,
+}
+
+impl Job {
+    pub fn run(self, setup: &Setup) -> Outcome {
+        let (public, secret) = &setup.encryption;
+        match self {
+            Job::Encrypt { label, value, seed } => {
+                let mut values = Output::default();
+                broadcast::send(setup, &public.encrypt(&label, &value, &seed), &mut values);
+                Outcome::Encrypted(values)
+            }
+            Job::Verify { proposer, label, bytes } => {
+                let ciphertext = Ciphertext::verify(&label, &bytes);
+                let share = ciphertext.as_ref().map(|ciphertext| secret.share(ciphertext.base()));
+                Outcome::Verified { proposer, valid: ciphertext.zip(share) }
+            }
+            Job::Combine { proposer, ciphertext, mut shares } => {
+                let mut invalid = Vec::new();
+                let key = shares.combine(public, ciphertext.base(), |id, share| invalid.push((id, share)));
+                let value = key.map(|key| ciphertext.decrypt(&key).into()).ok_or((ciphertext, shares));
+                Outcome::Combined { proposer, invalid, value }
+            }
+        }
+    }
+}
+
+impl Work for EpochJob {
+    fn run(&mut self) {
+        self.outcome = self.job.take().map(|job| job.run(&self.setup));
+    }
+}

@@ -1,0 +1,33 @@
+//! The limits of a replica.
+
+use super::proposal::PROPOSAL_BATCHES_MAX;
+use crate::limits::{APPEND_BYTES_MAX, MIB};
+use crate::protocol::registry::Settings;
+
+/// A replica takes part in this many epochs from its first unfinished one on, and drops the messages of later ones. Equal on all replicas.
+pub const WINDOW: u64 = 8;
+/// A replica begins at most this many epochs from its first unfinished one on. The rest of the window lets slower replicas keep up.
+pub(super) const PIPELINE: u64 = 4;
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Options {
+    /// The size up to which a proposal is filled. A single batch may be larger.
+    pub proposal_bytes: usize,
+    pub proposal_batches_max: usize,
+    /// The bytes of bodies in one read from the log, and so in one message of a catch-up. A single entry may be larger.
+    pub read_bytes: usize,
+    pub memory_mib_max: u32,
+}
+
+impl Options {
+    pub fn from_settings(settings: &Settings) -> Options {
+        let sizes = settings.pbft.sizes;
+        Options {
+            // An epoch holds up to 8 MiB, whatever the number of members.
+            proposal_bytes: sizes.map_or(8 * MIB / settings.quorum.n(), |s| s.message_bytes_max).min(MIB),
+            proposal_batches_max: sizes.map_or(usize::MAX, |s| s.proposals_max).min(PROPOSAL_BATCHES_MAX),
+            read_bytes: sizes.map_or(usize::MAX, |s| s.message_bytes_max).min(APPEND_BYTES_MAX),
+            memory_mib_max: settings.memory_mib_max,
+        }
+    }
+}

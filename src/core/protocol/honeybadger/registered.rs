@@ -1,0 +1,150 @@
+//! HoneyBadgerBFT's entry in the registry, and its answers to the node's questions.
+
+use super::proposal::PROPOSAL_BYTES_MAX;
+use super::recover::Replay;
+use super::{HoneyBadger, checkpoint};
+use crate::base::{GroupId, NodeId, NodeSet, Slot, View};
+use crate::crypto::{Check, Signed, SigningKey};
+use crate::limits::{FRAME_BYTES_MAX, KIB};
+use crate::protocol::bft::{CheckpointSchedule, EpochCertificate, Vote, signed_by_origins};
+use crate::protocol::registered::{Registered, Startup};
+use crate::protocol::registry::Settings;
+use crate::protocol::task::Tasks;
+use crate::protocol::{
+    Capabilities, Communication, FaultModel, FollowerStanding, Hole, Lead, Protocol, ReadOrdering,
+    Reconfiguration, Standing, StateTransfer, Submission, Unfit,
+};
+use crate::wire::honeybadger::{self as wire, Note};
+use crate::wire::members::Membership;
+use crate::wire::{Batch, Entry, Message, Record};
+
+/// Increase this whenever replicas of two builds would derive different shards or entries from the same input, or use another window.
+const FORMAT: u8 = 1;
+
+/// The size of the largest step: a shard that holds a whole encrypted proposal, as where `f` is 0, with its Merkle branch.
+const STEP_BYTES_MAX: usize = PROPOSAL_BYTES_MAX + KIB;
+const _: () = assert!(STEP_BYTES_MAX + KIB <= FRAME_BYTES_MAX, "any step fits a frame of its own");
+
+impl Registered for HoneyBadger {
+    const NAME: &'static str = "honeybadger";
+    const TITLE: &'static str = "HoneyBadgerBFT";
+    const CAPABILITIES: Capabilities = Capabilities {
+        fault_model: FaultModel::Byzantine,
+        submission: Submission::Local,
+        reads: ReadOrdering::Local,
+        state_transfer: StateTransfer::Certified,
+        reconfiguration: Reconfiguration::OperatorSigned,
+        communication: Communication::AllToAll,
+        native_clients: true,
+        dealt_keys: true,
+    };
+    type Replay = Replay;
+
+    fn own_message(message: Message) -> Option<wire::Message> {
+        if let Message::HoneyBadger(message) = message { Some(message) } else { None }
+    }
+    fn begin_replay(_settings: &Settings) -> Replay {
+        Replay::default()
+    }
+    fn replay(replay: &mut Replay, record: Record) -> Result<(), Hole> {
+        replay.record(record)
+    }
+    fn restore(replay: Replay, settings: &Settings, startup: Startup) -> Result<HoneyBadger, Hole> {
+        replay.restore(settings, startup)
+    }
+    fn logged_entry(record: &Record) -> Option<&Entry> {
+        if let Record::HoneyBadger { note: Note::Decided { entry }, .. } = record {
+            Some(entry)
+        } else {
+            None
+        }
+    }
+
+    fn fingerprint(settings: &Settings, out: &mut Vec<u8>) {
+        out.push(FORMAT);
+        out.extend_from_slice(&(settings.quorum.f() as u64).to_le_bytes());
+        // These decide how many replies a node sends and waits for, and at which slots snapshots are due.
+        out.extend([u8::from(settings.verify), u8::from(settings.fast_reads)]);
+        out.extend_from_slice(&settings.memory_mib_max.to_le_bytes());
+    }
+    fn record_bytes_max(_settings: &Settings) -> usize {
+        STEP_BYTES_MAX
+    }
+    fn checkpoints(settings: &Settings) -> Option<CheckpointSchedule> {
+        Some(checkpoint::schedule(settings))
+    }
+    fn signatures(group: GroupId, message: &Message, _is_from_leader: bool) -> Option<Vec<Signed>> {
+        let Message::HoneyBadger(wire::Message::Request { batch }) = message else { return None };
+        Some(signed_by_origins(group, std::iter::once(batch.clone())))
+    }
+    fn certificate_request(epoch: u64) -> Option<Message> {
+        Some(checkpoint::certificate_request(epoch))
+    }
+    fn certificate_in(message: &Message) -> Option<EpochCertificate> {
+        checkpoint::certificate_in(message)
+    }
+}
+
+impl Lead<wire::Message> for HoneyBadger {
+    fn leader(&self) -> Option<NodeId> {
+        None
+    }
+    fn is_leader(&self) -> bool {
+        false
+    }
+    fn members(&self) -> Option<NodeSet> {
+        Some(self.checkpointer.membership().nodes())
+    }
+    fn epoch(&self) -> (u64, Option<Slot>) {
+        (self.membership, self.checkpointer.coming().map(|(boundary, _)| *boundary))
+    }
+    fn membership(&self) -> Option<(&Membership, Vote)> {
+        self.checkpointer.entered()
+    }
+    fn coming(&self) -> Option<&Membership> {
+        self.checkpointer.coming().map(|(_, next)| next)
+    }
+    fn charters(&self) -> Vec<EpochCertificate> {
+        self.checkpointer.certificates().cloned().collect()
+    }
+    fn judge(&self, request: &Batch) -> Result<(), Unfit> {
+        self.checkpointer.judge(request)
+    }
+    fn hold(&mut self, key: SigningKey) {
+        self.checkpointer.hold(key);
+    }
+    fn checked(&mut self, checks: Vec<Check>) {
+        self.checks = checks;
+    }
+    fn tasks(&mut self) -> Option<&mut Tasks> {
+        Some(&mut self.tasks)
+    }
+    fn vouch(&self, batch: &mut Batch) {
+        self.sign(batch);
+    }
+    fn last(&self) -> Slot {
+        self.ledger.last
+    }
+    fn commit(&self) -> Slot {
+        self.ledger.delivered
+    }
+    fn standing(&self) -> Standing {
+        let term = View::first_of(self.membership).0;
+        Standing { term, commit: self.ledger.delivered, last: self.ledger.last, ..Standing::default() }
+    }
+    fn followers(&self) -> Vec<FollowerStanding> {
+        Vec::new()
+    }
+    fn is_transferring(&self) -> bool {
+        false
+    }
+    fn is_quiescent(&self) -> bool {
+        self.peers.linked.is_some()
+            && self.deadline().is_none()
+            && self.tasks.is_empty()
+            && self.ledger.is_idle()
+    }
+    fn is_drained(&self) -> bool {
+        true
+    }
+}
