@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 /// The most entries in the answer to one `Fetch`.
 const ROUND_ENTRIES_MAX: u64 = 4096;
 /// An answer ends with the message that brings it to this many bytes of bodies.
-const ROUND_BYTES: usize = 16 << 20;
+const ROUND_BYTES: usize = 8 << 20;
 
 #[derive(Default)]
 pub(super) struct CatchUp {

@@ -27,6 +27,8 @@ mod epoch;
 mod epochs;
 mod erasure;
 #[cfg(test)]
+mod format_tests;
+#[cfg(test)]
 mod group_tests;
 mod job;
 mod ledger;

@@ -157,7 +157,11 @@ impl HoneyBadger {
         let Some(setup) = self.active() else { return };
         // This includes finished epochs, in which slower replicas may need votes that this one has yet to cast.
         for epoch in self.epochs.retired..=self.epochs.begun.max(self.ledger.next_epoch - 1) {
-            let delivered = self.epochs.get(epoch).map(|open| open.delivered(&setup)).unwrap_or_default();
+            let delivered = match self.peers.retries {
+                // Most first timeouts come from a slow network, which repeated shards would slow down further.
+                1 => setup.members,
+                _ => self.epochs.get(epoch).map(|open| open.delivered(&setup)).unwrap_or_default(),
+            };
             out.send(Target::Others, Message::Resend { epoch, delivered });
         }
         self.fetch(&setup, out);
