@@ -1,4 +1,4 @@
-//! `bench --attack`: what a PBFT group still does while as many of its nodes lie as it endures, its primary among them. The load goes
+//! `bench --attack`: the throughput of a group while `f` of its nodes are Byzantine, its primary among them if it has one. The load goes
 //! through the others. In the first third of the measured time all are honest, in the second the liars play their attack, in the third
 //! they are honest again.
 

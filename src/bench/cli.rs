@@ -16,8 +16,8 @@ use super::workload::KEY_PREFIX;
 use clap::Args;
 use clap::builder::PossibleValuesParser;
 use indicatif::{ProgressBar, ProgressStyle};
-use quorate_core::protocol::pbft::liars::Attack;
 use quorate_core::protocol::{Capabilities, ProtocolKind};
+use quorate_node::liar::{all_attacks, attack_named, attacks_on};
 use quorate_runtime::config::units;
 use quorate_runtime::io::entropy::{Entropy, SystemEntropy};
 use signal_hook::consts::{SIGINT, SIGTERM};
@@ -114,7 +114,7 @@ pub struct BenchArgs {
     pub kill_leader_at: Option<Duration>,
     #[command(flatten)]
     faults: Faults,
-    /// Make f PBFT nodes Byzantine during the middle third of the run, while the load goes through the others. With several names or `all`,
+    /// Make f nodes Byzantine during the middle third of the run, while the load goes through the others. With several names or `all`,
     /// each attack gets a new cluster. Needs a binary built with the cargo feature `byzantine`
     #[arg(long, value_name = "NAME,...|all", value_parser = attack_parser(), value_delimiter = ',')]
     #[arg(conflicts_with_all = ["endpoints", "kill_leader_at"])]
@@ -157,12 +157,8 @@ fn parse_rate(text: &str) -> Result<Rate, String> {
 /// The attack name that selects every attack in turn.
 const ALL_ATTACKS: &str = "all";
 
-fn attacks() -> impl Iterator<Item = &'static Attack> {
-    Attack::ALL.iter().filter(|attack| attack.is_of_a_replica())
-}
-
 fn attack_parser() -> PossibleValuesParser {
-    PossibleValuesParser::new(attacks().map(|attack| attack.name()).chain([ALL_ATTACKS]))
+    PossibleValuesParser::new(all_attacks().into_iter().map(|attack| attack.name()).chain([ALL_ATTACKS]))
 }
 
 impl BenchArgs {
@@ -194,12 +190,17 @@ impl BenchArgs {
                 self.protocol()
             )));
         }
-        Ok(())
+        let check = |name: &String| attack_named(self.protocol_kind(), name).map(drop);
+        let mut named = self.attack.iter().filter(|name| *name != ALL_ATTACKS);
+        named.try_for_each(check).map_err(|why| LoadError::Usage(format!("--attack: {why}")))
+    }
+    fn protocol_kind(&self) -> ProtocolKind {
+        ProtocolKind::named(self.protocol()).unwrap_or(ProtocolKind::DEFAULT)
     }
     /// Each bench of one attack, if several are meant.
     pub fn of_each_attack(&self) -> Option<Vec<BenchArgs>> {
         // Only a native client is told what stores reply.
-        let played = attacks().filter(|attack| self.native || !attack.is_of_a_store());
+        let played = attacks_on(self.protocol_kind()).filter(|attack| self.native || !attack.is_of_a_store());
         let named = match self.attack.iter().any(|name| name == ALL_ATTACKS) {
             true => played.map(|attack| attack.name().to_string()).collect(),
             false => self.attack.clone(),
@@ -489,6 +490,12 @@ mod tests {
         assert!(each.iter().all(|one| one.protocol() == "pbft" && one.of_each_attack().is_none()));
         let named = parse("bench --attack silent,slow").unwrap().of_each_attack().expect("one after another");
         assert_eq!(named.into_iter().flat_map(|one| one.attack).collect::<Vec<_>>(), ["silent", "slow"]);
+        let each = parse("bench --protocol honeybadger --attack all").unwrap().of_each_attack().unwrap();
+        assert!(
+            each.iter().any(|one| one.attack == ["bad-shares"]) && each.iter().all(|one| one.check().is_ok())
+        );
+        let error = parse("bench --attack bad-shares").unwrap().check().unwrap_err().to_string();
+        assert!(error.contains("pbft has no attack \"bad-shares\"; the attacks are silent"), "{error}");
     }
 
     #[test]

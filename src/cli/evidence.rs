@@ -24,7 +24,7 @@ use std::path::{Path, PathBuf};
 /// What to show, and how far to trust it.
 #[derive(Args, Debug)]
 pub struct EvidenceArgs {
-    /// Verify each proof, starting from the keys in --config; exit 7 if one is invalid, 8 if a needed key is unknown
+    /// Verify each proof, starting from the keys in --config; exit 7 if one is invalid, 8 if a needed key is unknown or a report is unsigned
     #[arg(long)]
     verify: bool,
     /// Read the epoch certificate chain from this file (see `ctl members charter`) instead of asking nodes
@@ -139,7 +139,9 @@ fn verify_in(catalog: &Catalog, group: GroupId, config: &Resolved, proof: &[u8])
             }
             // Without the certificates, a slot does not show its epoch. So a proof that fails may be of one in between.
             let mut verdicts = [current, class.membership()].into_iter().map(verify);
-            verdicts.find(|verdict| matches!(verdict, Verdict::Convicts(_))).unwrap_or(Verdict::Unknown)
+            verdicts
+                .find(|verdict| matches!(verdict, Verdict::Convicts(_) | Verdict::Unsigned(_)))
+                .unwrap_or(Verdict::Unknown)
         }
     }
 }
@@ -177,6 +179,14 @@ fn sum_up(exhibits: &[Exhibit], known: u64) -> Result<(), Failure> {
             "{} of {all} proofs cannot be verified: the keys of {} are not known, because no epoch certificate beyond epoch {known} was found; ask more nodes with --endpoints, or pass the output of `ctl members charter` with --charter",
             whose.len(),
             whose.join(", ")
+        );
+        return Err(Failure::new(Exit::Unknown, message));
+    }
+    let unsigned = exhibits.iter().filter(|one| matches!(one.verdict, Some(Verdict::Unsigned(_)))).count();
+    if 0 < unsigned {
+        let message = format!(
+            "{unsigned} of {all} reports hold a share that is invalid, but shares are not signed, so they do not prove who sent it; \
+             a node is faulty if more than f nodes report it"
         );
         return Err(Failure::new(Exit::Unknown, message));
     }
@@ -228,6 +238,7 @@ fn verdict(exhibit: &Exhibit) -> String {
         Some(Verdict::Convicts(0)) => "valid".into(),
         Some(Verdict::Convicts(epoch)) => format!("valid in epoch {epoch}"),
         Some(Verdict::Fails(epoch)) => format!("invalid for the keys of epoch {epoch}"),
+        Some(Verdict::Unsigned(_)) => "share is invalid; sender not provable".into(),
         Some(Verdict::Unknown) => "key unknown".into(),
         None => "not verified: pass --config FILE".into(),
     }
@@ -262,6 +273,7 @@ fn as_json(exhibit: &Exhibit) -> Value {
     let (holds, epoch) = match exhibit.verdict {
         Some(Verdict::Convicts(epoch)) => (Some(true), Some(epoch)),
         Some(Verdict::Fails(epoch)) => (Some(false), Some(epoch)),
+        Some(Verdict::Unsigned(epoch)) => (None, Some(epoch)),
         Some(Verdict::Unknown) | None => (None, None),
     };
     json!({
@@ -316,6 +328,9 @@ mod tests {
         );
         let why = sum_up(&[exhibit(Verdict::Unknown), fails], 2).unwrap_err();
         assert_eq!(why.exit, Exit::CheckFailed);
+        let unsigned = exhibit(Verdict::Unsigned(2));
+        assert_eq!(as_json(&unsigned)["convicts"], Value::Null);
+        assert_eq!(sum_up(&[unsigned], 2).unwrap_err().exit, Exit::Unknown);
     }
 
     /// A group of four, of which one has had another key since slot 64.

@@ -5,8 +5,7 @@ use super::output::Output;
 use super::settings::Settings;
 use clap::Args;
 use quorate_core::protocol::Capabilities;
-use quorate_node::liar::Attack;
-use quorate_node::liar::Lies;
+use quorate_node::liar::{Attack, Lies, all_attacks, attack_named};
 use quorate_node::{self as node, Ready};
 use quorate_runtime::config::{ProtocolKind, Resolved, units};
 use quorate_runtime::io::{clock, process};
@@ -24,7 +23,7 @@ pub struct StartArgs {
     /// For tests: shift this node's wall clock forward (5min) or back (-5min)
     #[arg(long, hide_short_help = true, value_name = "TIME", default_value = "0s", value_parser = parse_skew, allow_hyphen_values = true)]
     clock_skew: i64,
-    /// For PBFT tests (needs the cargo feature `byzantine`): run these comma-separated attacks. SIGUSR1 switches to the next one, and
+    /// For tests of Byzantine protocols (needs the cargo feature `byzantine`): run these comma-separated attacks. SIGUSR1 switches to the next one, and
     /// SIGUSR2 stops attacking
     #[arg(long, hide_short_help = true, value_name = "ATTACK", value_delimiter = ',', value_parser = parse_attack)]
     byzantine: Vec<Attack>,
@@ -38,12 +37,10 @@ pub struct StartArgs {
 
 /// The attack of that name, if a replica can play it.
 fn parse_attack(name: &str) -> Result<Attack, String> {
-    let attacks = || Attack::ALL.iter().filter(|attack| attack.is_of_a_replica());
+    let attacks = || all_attacks().into_iter();
     let known = || attacks().map(|attack| attack.name()).collect::<Vec<_>>().join(", ");
     let found = attacks().find(|attack| attack.name().eq_ignore_ascii_case(name));
-    found
-        .copied()
-        .ok_or_else(|| format!("{name:?} is not an attack that a replica can run; choose from {}", known()))
+    found.ok_or_else(|| format!("{name:?} is not an attack that a replica can run; choose from {}", known()))
 }
 
 /// Whether this node lies, and may: in a group that endures it, and a binary that is made for it.
@@ -61,11 +58,14 @@ fn lies(args: &StartArgs, config: &Resolved) -> Result<Option<Lies>, Failure> {
         group if group.faulty == 0 => refuse(
             "this group tolerates no Byzantine replica (group.f is 0); 4 nodes tolerate one, 7 nodes two",
         ),
-        _ => Ok(Some(Lies {
-            attacks: args.byzantine.clone(),
-            seed: args.byzantine_seed,
-            waits: args.byzantine_waits,
-        })),
+        group => {
+            match args.byzantine.iter().map(|attack| attack_named(group.protocol, attack.name())).collect() {
+                Ok(attacks) => {
+                    Ok(Some(Lies { attacks, seed: args.byzantine_seed, waits: args.byzantine_waits }))
+                }
+                Err(why) => refuse(&why),
+            }
+        }
     }
 }
 

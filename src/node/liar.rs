@@ -2,6 +2,8 @@
 //! they do in the simulated world. Everything else of the node is what it always is: links, tags, log. A simulated node that is correct has
 //! such a [`Mouth`] too where others lie, and says all as it is: so they see what correct nodes tell each other.
 //!
+//! A HoneyBadger group gets the attacks of [`quorate_core::protocol::honeybadger::attacks`] in the same way.
+//!
 //! `quorate start` makes one only where the cargo feature `byzantine` is built in.
 
 pub use quorate_core::protocol::pbft::liars::Attack;
@@ -10,10 +12,11 @@ use super::agent::NodeAgent;
 use super::members::genesis;
 use super::sizes::Sizes;
 use quorate_core::base::ring::{Consumer, Producer, ring};
-use quorate_core::base::{GROUP_ONE, Instant, NodeId, Number, Prng};
+use quorate_core::base::{GROUP_ONE, Instant, NodeId, NodeSet, Number, Prng};
 use quorate_core::crypto::{Keyring, SecretKey};
-use quorate_core::protocol::pbft;
+use quorate_core::protocol::honeybadger::attacks::{ATTACKS, Attackers, Target};
 use quorate_core::protocol::pbft::liars::{Fate, Liars, Word};
+use quorate_core::protocol::{ProtocolKind, pbft};
 use quorate_core::wire::Opened;
 use quorate_core::wire::hop::Outgoing;
 use quorate_runtime::config::Resolved;
@@ -21,7 +24,7 @@ use quorate_runtime::io::{Agent, Completion, Driver};
 use quorate_runtime::meter::{Metered, Report};
 use signal_hook::consts::{SIGUSR1, SIGUSR2};
 use signal_hook::iterator::Signals;
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -40,9 +43,35 @@ impl Lies {
     /// Each attack as one node plays it.
     pub fn liars(&self, config: &Resolved, secret: &SecretKey) -> Vec<Gang> {
         let alone = [(config.node.id, secret)];
-        let liars = |attack: &Attack| liars(config, &Sizes::NODE, &alone, self.seed, &[*attack]);
-        self.attacks.iter().map(liars).map(Gang::new).collect()
+        self.attacks
+            .iter()
+            .map(|attack| Gang::playing(config, &Sizes::NODE, &alone, self.seed, &[*attack]))
+            .collect()
     }
+}
+
+/// The attacks that a replica of this protocol can run.
+pub fn attacks_on(protocol: ProtocolKind) -> impl Iterator<Item = Attack> + Clone {
+    let all = match protocol {
+        ProtocolKind::Pbft => Attack::ALL,
+        ProtocolKind::HoneyBadger => ATTACKS,
+        _ => &[],
+    };
+    all.iter().copied().filter(|attack| attack.is_of_a_replica())
+}
+
+/// The attacks on any protocol, each once.
+pub fn all_attacks() -> Vec<Attack> {
+    let all: BTreeSet<Attack> = ProtocolKind::ALL.iter().flat_map(|protocol| attacks_on(*protocol)).collect();
+    all.into_iter().collect()
+}
+
+/// The attack of that name on this protocol. The error lists the valid names.
+pub fn attack_named(protocol: ProtocolKind, name: &str) -> Result<Attack, String> {
+    attacks_on(protocol).find(|attack| attack.name().eq_ignore_ascii_case(name)).ok_or_else(|| {
+        let names: Vec<_> = attacks_on(protocol).map(Attack::name).collect();
+        format!("{} has no attack {name:?}; the attacks are {}", protocol.name(), names.join(", "))
+    })
 }
 
 /// What these nodes say when they play these attacks together, with their own keys and nobody else's.
@@ -66,14 +95,64 @@ pub fn liars(
 pub struct Gang(Arc<Mutex<Mind>>);
 
 struct Mind {
-    liars: Liars,
+    liars: Faulty,
     /// Words of others than whoever thought of them.
     errands: Vec<Word>,
+}
+
+/// The fault injection of a group's protocol.
+enum Faulty {
+    Pbft(Box<Liars>),
+    HoneyBadger(Box<Attackers>),
+}
+
+impl Faulty {
+    fn corrupted(&self) -> NodeSet {
+        match self {
+            Faulty::Pbft(liars) => liars.corrupted(),
+            Faulty::HoneyBadger(attackers) => attackers.corrupted(),
+        }
+    }
+    fn instead(&mut self, now: Instant, word: Word, out: &mut Vec<Word>) {
+        match self {
+            Faulty::Pbft(liars) => liars.instead(now, word, out),
+            Faulty::HoneyBadger(attackers) => attackers.instead(word, out),
+        }
+    }
+    /// Only the attacks on PBFT react to what other nodes send.
+    fn reacting(&mut self) -> Option<&mut Liars> {
+        if let Faulty::Pbft(liars) = self { Some(liars) } else { None }
+    }
 }
 
 impl Gang {
     /// Those nodes whose keys `liars` have.
     pub fn new(liars: Liars) -> Gang {
+        Gang::of(Faulty::Pbft(Box::new(liars)))
+    }
+    /// These nodes play these attacks together on group 1, whichever Byzantine protocol it runs.
+    pub fn playing(
+        config: &Resolved,
+        sizes: &Sizes,
+        secrets: &[(NodeId, &SecretKey)],
+        seed: u64,
+        attacks: &[Attack],
+    ) -> Gang {
+        // Only HoneyBadger has threshold keys.
+        let Some(target) = Target::new(config.cluster.id, GROUP_ONE, &genesis(config)) else {
+            return Gang::new(liars(config, sizes, secrets, seed, attacks));
+        };
+        let corrupted = secrets.iter().map(|(id, _)| *id).collect();
+        Gang::of(Faulty::HoneyBadger(Box::new(Attackers::new(seed, target, corrupted, attacks))))
+    }
+    /// Ends the attacks that give correct nodes work without end.
+    pub fn calm(&self) {
+        match &mut self.mind().liars {
+            Faulty::Pbft(liars) => liars.calm(),
+            Faulty::HoneyBadger(attackers) => attackers.calm(),
+        }
+    }
+    fn of(liars: Faulty) -> Gang {
         Gang(Arc::new(Mutex::new(Mind { liars, errands: Vec::new() })))
     }
     fn mind(&self) -> MutexGuard<'_, Mind> {
@@ -84,16 +163,17 @@ impl Gang {
 impl Mind {
     /// A peer has said something to `me`. What that one's replica hears of it.
     fn hears(&mut self, now: Instant, me: NodeId, Opened { from, message, .. }: &Opened) -> Fate {
-        let heard = self.liars.hears(now, *from, message);
-        if heard == Fate::Pass && !self.liars.corrupted().contains(*from) {
-            self.liars.fate(now, *from, me, message);
+        let Some(liars) = self.liars.reacting() else { return Fate::Pass };
+        let heard = liars.hears(now, *from, message);
+        if heard == Fate::Pass && !liars.corrupted().contains(*from) {
+            liars.fate(now, *from, me, message);
         }
         heard
     }
     /// A correct node says something. If it is to one of the liars, that one will hear it.
     fn overhears(&mut self, now: Instant, from: NodeId, Outgoing { to, message, .. }: &Outgoing) {
-        if !self.liars.corrupted().contains(*to) {
-            self.liars.fate(now, from, *to, message);
+        if let Some(liars) = self.liars.reacting().filter(|liars| !liars.corrupted().contains(*to)) {
+            liars.fate(now, from, *to, message);
         }
     }
 }
@@ -258,7 +338,9 @@ impl Mouth {
         let mut words = std::mem::take(&mut self.words);
         if let Some(gang) = self.gang() {
             let mut mind = gang.mind();
-            mind.liars.unasked(&mut words);
+            if let Some(liars) = mind.liars.reacting() {
+                liars.unasked(&mut words);
+            }
             words.extend(mind.errands.extract_if(.., |word| word.from == self.me));
         }
         self.lies += words.len() as u64;

@@ -4,6 +4,7 @@
 //! - [`World`]: many nodes under random faults, then healed. Its checkers are in [`check`], one file per
 //!   property.
 //! - [`liars`]: the behaviour of Byzantine replicas.
+//! - [`asynchronous`]: the adversarial scheduler and the Byzantine replicas of HoneyBadgerBFT.
 //! - [`twins`]: two replicas with one identity, in hundreds of thousands of short scenarios.
 //! - [`reads`]: scenarios for lease reads and bounded staleness, under clock drift.
 //! - [`Script`]: the scenario language, in which every step is explicit.
@@ -17,6 +18,7 @@
 mod shard_tests;
 
 pub mod adversary;
+pub mod asynchronous;
 pub mod check;
 pub mod coverage;
 pub mod disk;

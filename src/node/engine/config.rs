@@ -1,7 +1,7 @@
 //! [`ConsensusConfig`]: the engine's settings and their checks.
 
 use super::{ConsensusProtocol, Error};
-use crate::liar::{Attack, Lies};
+use crate::liar::{Lies, attack_named};
 use quorate_core::limits::{FRAME_BODIES_MAX, NODES_MAX};
 use quorate_core::protocol::{Capabilities, ProtocolKind};
 use quorate_core::wire::members::ADDRESS_BYTES_MAX;
@@ -173,14 +173,10 @@ impl ConsensusConfig {
                 "this cluster tolerates no Byzantine node; change protocol or max_byzantine_nodes".into(),
             );
         }
-        let known = || Attack::ALL.iter().filter(|attack| attack.is_of_a_replica());
-        match known().find(|attack| attack.name().eq_ignore_ascii_case(name)) {
+        match attack_named(self.protocol.kind(), name) {
             // With this seed, an equivocating primary signs both of its proposals, so it can be proved faulty.
-            Some(attack) => Ok(Some(Lies { attacks: vec![*attack], seed: 1, waits: false })),
-            None => refuse(format!(
-                "the attacks are {}",
-                known().map(|a| a.name()).collect::<Vec<_>>().join(", ")
-            )),
+            Ok(attack) => Ok(Some(Lies { attacks: vec![attack], seed: 1, waits: false })),
+            Err(why) => refuse(why),
         }
     }
 

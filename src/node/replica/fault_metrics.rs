@@ -26,7 +26,7 @@ fault_kinds! {
     Malformed InvalidShard InvalidEncoding InvalidCiphertext InvalidShare ConflictingSteps
 }
 
-/// The values of `Proof::name`.
+/// The values of `Conviction::kind`.
 const EVIDENCE_KINDS: &[&str] = &[
     "two-proposals",
     "two-checkpoints",
@@ -35,6 +35,8 @@ const EVIDENCE_KINDS: &[&str] = &[
     "wrong-checkpoint",
     "two-new-views",
     "two-successions",
+    "bad-coin-share",
+    "bad-decryption-share",
 ];
 
 /// `members` includes this node, which reports itself when its state diverges.

@@ -33,6 +33,7 @@ mod trace;
 mod wal;
 
 use super::adversary::{Adversary, Hunter};
+use super::asynchronous::{self, Asynchronous, Strategy};
 use super::check::Checks;
 use super::coverage::{Coverage, Reached};
 use super::disk::Snapshot;
@@ -232,6 +233,19 @@ impl World {
         world.play(options)
     }
 
+    /// A run of HoneyBadger in which these nodes play these attacks, and the scheduler delays messages by up to `delay_max`.
+    pub fn run_scheduled(
+        seed: u64,
+        options: &Options,
+        (corrupted, attacks): (NodeSet, &[Attack]),
+        (strategy, delay_max): (Strategy, Duration),
+    ) -> Siege {
+        let mut world = World::new(seed, options);
+        let adversary = Asynchronous::new(seed, &world.swarm.common, corrupted, attacks);
+        world.face(Box::new(adversary.scheduling(strategy, delay_max)));
+        world.play(options)
+    }
+
     fn play(mut self, options: &Options) -> Siege {
         (0..self.nodes.len()).for_each(|node| self.settle_node(node));
         while self.events < options.events {
@@ -296,7 +310,8 @@ impl World {
         }
         world.draw_groups();
         (0..count).for_each(|node| world.boot(node, prng.next_u64()));
-        if let Some(adversary) = liars.map(|liars| Box::new(liars) as Box<dyn Adversary>).or(hunter) {
+        let asynchronous = asynchronous::draw(stream(7), &world.swarm.common, options);
+        if let Some(adversary) = liars.map(|liars| Box::new(liars) as _).or(asynchronous).or(hunter) {
             world.face(adversary);
         }
         if options.groups {

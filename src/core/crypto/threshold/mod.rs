@@ -136,6 +136,14 @@ impl Base {
     pub fn of_message(message: &[u8]) -> Base {
         Base(G1::hash(message, MESSAGE_DOMAIN))
     }
+    /// The compressed point.
+    pub fn to_bytes(&self) -> [u8; G1_BYTES] {
+        self.0.to_compressed()
+    }
+    /// The inverse of [`Base::to_bytes`].
+    pub fn from_bytes(bytes: &[u8; G1_BYTES]) -> Option<Base> {
+        G1::decode(bytes).map(Base)
+    }
     /// Whether `point` is this base times the secret of `key`.
     fn yields(&self, point: &G1, key: &G2) -> bool {
         point.is_in_subgroup() && pair_equally((point, &G2::generator()), (&self.0, key))

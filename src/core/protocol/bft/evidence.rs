@@ -37,6 +37,8 @@ pub enum Verdict {
     Convicts(u64),
     /// The proof is invalid for the keys of this epoch.
     Fails(u64),
+    /// The report holds a message that is invalid for the keys of this epoch, but no signature shows who sent it.
+    Unsigned(u64),
     /// The proof may belong to an epoch whose keys are not known.
     Unknown,
 }

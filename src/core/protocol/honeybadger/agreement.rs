@@ -3,7 +3,7 @@
 //! Safety holds for any coin, so only every third round pays for a real one; the two before it use `true` and `false`. Unanimous inputs are
 //! therefore decided without cryptography. A member takes part until `2f + 1` have decided, because a slower one may still need its votes.
 
-use super::{Bits, Content, Output, Setup, Violation, Vote};
+use super::{Bits, Content, InvalidShare, Output, Setup, Violation, Vote};
 use crate::base::canary::{self, Canary};
 use crate::base::{Digest, NodeId, NodeSet};
 use crate::crypto::threshold::{Base, Combiner};
@@ -167,7 +167,8 @@ impl Agreement {
             round.confirmed = Some((values, base));
         }
         let (values, base) = round.confirmed?;
-        let report = |member, share| out.faults.push((member, Violation::InvalidShare(share)));
+        let invalid = |share| InvalidShare { proposer, round: Some(number), base: base.to_bytes(), share };
+        let report = |member, share| out.faults.push((member, Violation::InvalidShare(invalid(share))));
         Some((values, round.coin.combine(&setup.coin.0, &base, report)?.coin()))
     }
 }

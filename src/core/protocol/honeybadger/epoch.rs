@@ -183,6 +183,11 @@ impl Epoch {
     }
 
     fn label(&self, proposer: NodeId) -> Vec<u8> {
-        [&self.id.0[..], &[proposer.0]].concat()
+        label(self.id, proposer)
     }
+}
+
+/// Binds a ciphertext to its epoch and proposer.
+pub(super) fn label(epoch: Digest, proposer: NodeId) -> Vec<u8> {
+    [&epoch.0[..], &[proposer.0]].concat()
 }

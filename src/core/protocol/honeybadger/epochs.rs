@@ -3,6 +3,7 @@
 //! After a restart an epoch begins anew with the logged steps as its first input. A step whose key is taken is never sent again in
 //! another form, so a replica that has forgotten what it received is slow, but does not equivocate.
 
+use super::evidence::ShareReport;
 use super::job::EpochJob;
 use super::message::StepKey;
 use super::options::{PIPELINE, WINDOW};
@@ -230,6 +231,10 @@ impl HoneyBadger {
         }
         for (peer, violation) in output.faults {
             out.fault(peer, fault_of(violation));
+            if let Violation::InvalidShare(invalid) = violation {
+                let report = ShareReport { group: self.group, accused: peer, epoch: number, invalid };
+                out.convictions.extend(self.evidence.keep(&report));
+            }
         }
         for job in epoch.take_jobs() {
             self.tasks.push(EpochJob { epoch: number, setup: setup.clone(), job: Some(job), outcome: None });

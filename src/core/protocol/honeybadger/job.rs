@@ -1,6 +1,6 @@
 //! [`Job`]: the expensive cryptography of an epoch, as pure computations that may run on another thread.
 
-use super::{Output, Setup, broadcast};
+use super::{InvalidShare, Output, Setup, broadcast};
 use crate::base::NodeId;
 use crate::crypto::threshold::{Ciphertext, Combiner, Share};
 use crate::protocol::task::Work;
@@ -25,7 +25,7 @@ pub(super) enum Outcome {
     },
     Combined {
         proposer: NodeId,
-        invalid: Vec<(NodeId, Share)>,
+        invalid: Vec<(NodeId, InvalidShare)>,
         /// The proposal, or the job's inputs if too few shares were valid.
         value: Result<Bytes, (Ciphertext, Combiner)>,
     },
@@ -55,7 +55,10 @@ impl Job {
             }
             Job::Combine { proposer, ciphertext, mut shares } => {
                 let mut invalid = Vec::new();
-                let key = shares.combine(public, ciphertext.base(), |id, share| invalid.push((id, share)));
+                let base = ciphertext.base();
+                let key = shares.combine(public, base, |id, share| {
+                    invalid.push((id, InvalidShare { proposer, round: None, base: base.to_bytes(), share }));
+                });
                 let value = key.map(|key| ciphertext.decrypt(&key).into()).ok_or((ciphertext, shares));
                 Outcome::Combined { proposer, invalid, value }
             }

@@ -15,17 +15,21 @@
 //! | `peers`, `catch_up` | retransmission, and fetching decided entries |
 //! | `reads` | the read index |
 //! | `checkpoint` | checkpoints, state transfer and changes of members |
+//! | `evidence` | what a replica keeps of an invalid share |
+//! | `attacks` | fault injection for tests |
 //!
 //! An [`Epoch`] keeps nothing on disk. Its caller must deliver every message eventually, in any order and possibly more than once. That
 //! includes the messages that a member sends to itself.
 
 mod agreement;
+pub mod attacks;
 mod broadcast;
 mod catch_up;
 mod checkpoint;
 mod epoch;
 mod epochs;
 mod erasure;
+mod evidence;
 #[cfg(test)]
 mod format_tests;
 #[cfg(test)]
@@ -47,6 +51,7 @@ mod tests;
 
 pub use epoch::Epoch;
 pub use epochs::epoch_id;
+pub use evidence::InvalidShare;
 pub use message::{Bits, Content, Message, Shard, Vote};
 pub use options::WINDOW;
 pub use proposal::Proposal;
@@ -54,7 +59,7 @@ pub use replica::HoneyBadger;
 
 use super::bft::Quorum;
 use crate::base::{NodeId, NodeSet};
-use crate::crypto::threshold::{PublicKeys, SecretShare, Share};
+use crate::crypto::threshold::{PublicKeys, SecretShare};
 
 /// What a member knows of its group. Both keys must be dealt for `f + 1` shares.
 pub struct Setup {
@@ -93,7 +98,7 @@ pub enum Violation {
     /// A proposal is not a valid ciphertext for its epoch and proposer.
     InvalidCiphertext,
     /// A share of a coin or of a decryption does not verify.
-    InvalidShare(Share),
+    InvalidShare(InvalidShare),
     /// It sends two different messages where one is allowed.
     Equivocation,
 }

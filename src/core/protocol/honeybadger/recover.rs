@@ -82,6 +82,7 @@ impl Replay {
             peers: Default::default(),
             catch_up: Default::default(),
             reads: Default::default(),
+            evidence: Default::default(),
             tasks: Default::default(),
             checks: Vec::new(),
             clock: (snapshot.stamp, now),

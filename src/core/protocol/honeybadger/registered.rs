@@ -1,12 +1,15 @@
 //! HoneyBadgerBFT's entry in the registry, and its answers to the node's questions.
 
+use super::evidence::ShareReport;
 use super::proposal::PROPOSAL_BYTES_MAX;
 use super::recover::Replay;
 use super::{HoneyBadger, checkpoint};
-use crate::base::{GroupId, NodeId, NodeSet, Slot, View};
+use crate::base::{Body, GroupId, NodeId, NodeSet, Slot, View};
 use crate::crypto::{Check, Signed, SigningKey};
 use crate::limits::{FRAME_BYTES_MAX, KIB};
-use crate::protocol::bft::{CheckpointSchedule, EpochCertificate, Vote, signed_by_origins};
+use crate::protocol::bft::{
+    CertificateChain, CheckpointSchedule, Claim, EpochCertificate, Verdict, Vote, signed_by_origins,
+};
 use crate::protocol::registered::{Registered, Startup};
 use crate::protocol::registry::Settings;
 use crate::protocol::task::Tasks;
@@ -77,6 +80,12 @@ impl Registered for HoneyBadger {
         let Message::HoneyBadger(wire::Message::Request { batch }) = message else { return None };
         Some(signed_by_origins(group, std::iter::once(batch.clone())))
     }
+    fn read_evidence(proof: &[u8]) -> Option<Claim> {
+        Some(ShareReport::decode(proof)?.claim())
+    }
+    fn verify_evidence(_settings: &Settings, chain: &CertificateChain, proof: &[u8]) -> Option<Verdict> {
+        Some(ShareReport::decode(proof)?.verify(chain))
+    }
     fn certificate_request(epoch: u64) -> Option<Message> {
         Some(checkpoint::certificate_request(epoch))
     }
@@ -134,6 +143,14 @@ impl Lead<wire::Message> for HoneyBadger {
     }
     fn followers(&self) -> Vec<FollowerStanding> {
         Vec::new()
+    }
+    fn evidence(&self) -> Vec<(NodeId, &'static str, Body)> {
+        self.evidence.list()
+    }
+    fn restore_evidence(&mut self, proof: &Body) {
+        if let Some(report) = ShareReport::decode(proof.bytes()).filter(|report| report.group == self.group) {
+            self.evidence.keep(&report);
+        }
     }
     fn is_transferring(&self) -> bool {
         false

@@ -4,6 +4,7 @@ use super::Setup;
 use super::catch_up::CatchUp;
 use super::checkpoint::{Checkpointer, Event};
 use super::epochs::Epochs;
+use super::evidence::Evidence;
 use super::job::EpochJob;
 use super::ledger::Ledger;
 use super::options::{Options, WINDOW};
@@ -39,6 +40,7 @@ pub struct HoneyBadger {
     pub(super) peers: Peers,
     pub(super) catch_up: CatchUp,
     pub(super) reads: Reads,
+    pub(super) evidence: Evidence,
     pub(super) tasks: Tasks,
     /// The signatures of the next message that another thread has verified.
     pub(super) checks: Vec<Check>,

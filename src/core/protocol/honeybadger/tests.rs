@@ -83,11 +83,11 @@ impl Network {
                     Vote::Estimate(_) => Vote::Estimate(bit),
                     Vote::Accepted(_) => Vote::Accepted(bit),
                     Vote::Confirmed(_) => Vote::Confirmed(Bits::Only(bit)),
-                    Vote::Coin(share) => Vote::Coin(negated(share)),
+                    Vote::Coin(share) => Vote::Coin(share.negated()),
                 },
             ),
             (Attack::Noise, Content::Decided(_)) => Content::Decided(bit),
-            (Attack::Noise, Content::Decrypt(share)) => Content::Decrypt(negated(share)),
+            (Attack::Noise, Content::Decrypt(share)) => Content::Decrypt(share.negated()),
             (Attack::Noise, Content::Ready(_)) if bit => Content::Ready(Digest::default()),
             (Attack::Equivocation, Content::Value(_)) if position == 2 => encoded(b"another value"),
             (Attack::InvalidCiphertext, Content::Value(_)) => encoded(b"no ciphertext"),
@@ -116,12 +116,6 @@ impl Network {
         }
         None
     }
-}
-
-/// Another valid point.
-fn negated(mut share: Share) -> Share {
-    share.0[0] ^= 0x20;
-    share
 }
 
 /// Runs an epoch, checks agreement and validity, and returns the violations that were reported.

@@ -1,0 +1,122 @@
+//! [`Conformance`]: checks each message of a correct member against the messages that it had received. It reads no state of the member.
+
+use crate::violation::hold;
+use quorate_core::base::{NodeId, NodeSet};
+use quorate_core::crypto::threshold::Combiner;
+use quorate_core::protocol::honeybadger::attacks::{Packet, Target};
+use quorate_core::protocol::honeybadger::{Bits, Content, Vote};
+use std::collections::BTreeMap;
+
+const JUSTIFIED: &str = "hb-justified-votes";
+const COIN_SECRECY: &str = "hb-coin-secrecy";
+const FRESH_COIN: &str = "hb-fresh-coin";
+const PROPOSAL_SECRECY: &str = "hb-proposal-secrecy";
+
+/// An epoch, a proposer and a round.
+type RoundId = (u64, NodeId, u8);
+
+pub(super) struct Conformance<'a> {
+    target: &'a Target,
+    /// By receiver.
+    received: BTreeMap<(NodeId, RoundId), Votes>,
+    /// The shares that correct members have sent.
+    coins: BTreeMap<RoundId, Combiner>,
+    shares: BTreeMap<Vec<u8>, RoundId>,
+    /// By member and epoch, the proposers on whose proposals it has decided.
+    decided: BTreeMap<(NodeId, u64), NodeSet>,
+}
+
+/// The senders of each vote, by its value.
+#[derive(Clone, Copy, Default)]
+struct Votes {
+    estimates: [NodeSet; 2],
+    accepted: [NodeSet; 2],
+    confirmed_only: [NodeSet; 2],
+    confirmed: NodeSet,
+}
+
+impl Conformance<'_> {
+    pub fn new(target: &Target) -> Conformance<'_> {
+        let (received, coins, shares, decided) = Default::default();
+        Conformance { target, received, coins, shares, decided }
+    }
+
+    pub fn received(&mut self, Packet { from, to, epoch, message }: &Packet) {
+        let Content::Vote(round, vote) = message.content else { return };
+        let votes = self.received.entry((*to, (*epoch, message.proposer, round))).or_default();
+        match vote {
+            Vote::Estimate(value) => votes.estimates[usize::from(value)].insert(*from),
+            Vote::Accepted(value) => votes.accepted[usize::from(value)].insert(*from),
+            Vote::Confirmed(Bits::Only(value)) => {
+                votes.confirmed.insert(*from) | votes.confirmed_only[usize::from(value)].insert(*from)
+            }
+            Vote::Confirmed(Bits::Both) => votes.confirmed.insert(*from),
+            Vote::Coin(_) => false,
+        };
+    }
+
+    /// A correct member sends a message.
+    pub fn sent(&mut self, Packet { from, epoch, message, .. }: &Packet) {
+        let decided = self.decided.entry((*from, *epoch)).or_default();
+        match message.content {
+            Content::Vote(round, vote) => self.voted(*from, (*epoch, message.proposer, round), vote),
+            Content::Decided(_) => _ = decided.insert(message.proposer),
+            Content::Decrypt(_) => hold!(
+                PROPOSAL_SECRECY,
+                *decided == self.target.members,
+                "node {from} releases a decryption share of epoch {epoch} after {} decisions",
+                decided.len()
+            ),
+            _ => (),
+        }
+    }
+
+    fn voted(&mut self, member: NodeId, id: RoundId, vote: Vote) {
+        let (quorum, votes) = (self.target.quorum, self.votes(member, id));
+        let live = quorum.n() - quorum.f();
+        let is_justified = match vote {
+            Vote::Estimate(value) => {
+                quorum.weak() <= votes.estimates[usize::from(value)].len()
+                    || self.may_begin(member, id, value)
+            }
+            Vote::Accepted(value) => 2 * quorum.f() < votes.estimates[usize::from(value)].len(),
+            Vote::Confirmed(Bits::Only(value)) => live <= votes.accepted[usize::from(value)].len(),
+            Vote::Confirmed(Bits::Both) => votes.accepted.iter().all(|senders| !senders.is_empty()),
+            Vote::Coin(share) => {
+                let count = votes.confirmed.len();
+                hold!(
+                    COIN_SECRECY,
+                    live <= count,
+                    "node {member} releases its share in {id:?} after {count} CONF votes"
+                );
+                let first = *self.shares.entry(share.0.to_vec()).or_insert(id);
+                hold!(
+                    FRESH_COIN,
+                    first == id,
+                    "node {member} sends the same share in {first:?} and in {id:?}"
+                );
+                self.coins.entry(id).or_default().add(member, share);
+                true
+            }
+        };
+        hold!(
+            JUSTIFIED,
+            is_justified,
+            "node {member} sends {vote:?} in {id:?}, which its received votes do not allow"
+        );
+    }
+
+    /// Whether the previous round can have ended with this estimate: as its single value, or as its coin.
+    fn may_begin(&mut self, member: NodeId, (epoch, proposer, round): RoundId, value: bool) -> bool {
+        let Some(before) = round.checked_sub(1).map(|round| (epoch, proposer, round)) else { return true };
+        let (quorum, votes) = (self.target.quorum, self.votes(member, before));
+        let senders = if before.2 % 3 == 2 { votes.confirmed_only } else { votes.accepted };
+        let coin = self.target.coin(epoch, proposer, before.2, self.coins.entry(before).or_default());
+        // The member may have used a Byzantine member's valid share, so the coin may be unknown here.
+        quorum.n() - quorum.f() <= senders[usize::from(value)].len() || coin != Some(!value)
+    }
+
+    fn votes(&self, member: NodeId, id: RoundId) -> Votes {
+        self.received.get(&(member, id)).copied().unwrap_or_default()
+    }
+}

@@ -1,0 +1,82 @@
+//! [`ReplicaChecks`]: the properties of whole HoneyBadger replicas, across epochs and restarts.
+
+use crate::violation::hold;
+use quorate_core::base::{NodeId, Origin, Stamp};
+use quorate_core::protocol::honeybadger::{Proposal, WINDOW};
+use quorate_core::wire::honeybadger::Note;
+use quorate_core::wire::{Entry, EntryKind};
+use std::collections::{BTreeMap, BTreeSet};
+
+const BOUNDED_EPOCHS: &str = "hb-bounded-epochs";
+const ONCE_PER_EPOCH: &str = "hb-once-per-epoch";
+const AGREED_TIME: &str = "hb-agreed-time";
+
+#[derive(Default)]
+pub(crate) struct ReplicaChecks {
+    /// By epoch, the lowest and the highest clock that a correct replica has proposed.
+    clocks: BTreeMap<u64, (Stamp, Stamp)>,
+    /// The epoch and the timestamp of the newest entry.
+    last: (u64, Stamp),
+    /// The batches of that epoch.
+    batches: BTreeSet<(Origin, u64)>,
+}
+
+impl ReplicaChecks {
+    pub fn open_epochs(node: NodeId, count: usize) {
+        hold!(BOUNDED_EPOCHS, count as u64 <= 2 * WINDOW, "node {node} holds the messages of {count} epochs");
+    }
+
+    /// A correct replica logs a record.
+    pub fn logged(&mut self, note: &Note) {
+        if let Note::Proposed { epoch, proposal, .. } = note {
+            let clock = Proposal::decode(proposal.bytes().clone()).expect("a correct proposal decodes").clock;
+            let (low, high) = self.clocks.entry(*epoch).or_insert((clock, clock));
+            (*low, *high) = (clock.min(*low), clock.max(*high));
+        }
+    }
+
+    /// The history grows by an entry.
+    pub fn committed(&mut self, entry: &Entry) {
+        let (epoch, Entry { slot, stamp, origin, sequence, .. }) = (entry.term.0, entry);
+        if self.last.0 != epoch {
+            self.batches.clear();
+            let is_between = |(low, high): &(Stamp, Stamp)| low <= stamp && *stamp <= self.last.1.max(*high);
+            let clocks = self.clocks.get(&epoch);
+            hold!(
+                AGREED_TIME,
+                clocks.is_some_and(is_between),
+                "slot {slot} has {stamp:?}, and the correct clocks are {clocks:?}"
+            );
+        }
+        self.last = (epoch, *stamp);
+        let is_new = entry.kind == EntryKind::Empty || self.batches.insert((*origin, *sequence));
+        hold!(
+            ONCE_PER_EPOCH,
+            is_new,
+            "epoch {epoch} commits batch {sequence} of {origin:?} again at slot {slot}"
+        );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::violation::violates;
+    use quorate_core::base::{Slot, Term};
+
+    #[test]
+    fn a_timestamp_lies_between_the_clocks_of_correct_proposers() {
+        let commit = |stamp| {
+            let mut checks = ReplicaChecks::default();
+            for clock in [Stamp(20), Stamp(10)] {
+                let proposal =
+                    quorate_core::base::Body::new(Proposal { clock, ..Proposal::default() }.encode());
+                checks.logged(&Note::Proposed { place: Slot(1), epoch: 1, proposal });
+            }
+            checks.committed(&Entry { term: Term(1), stamp: Stamp(stamp), ..Entry::default() });
+        };
+        [10, 20].into_iter().for_each(commit);
+        violates("hb-agreed-time", || commit(9));
+        violates("hb-agreed-time", || commit(21));
+    }
+}
