@@ -2,9 +2,10 @@
 
 use crate::violation::hold;
 use quorate_core::base::{NodeId, Origin, Stamp};
-use quorate_core::protocol::honeybadger::{Proposal, WINDOW};
+use quorate_core::protocol::honeybadger::{HoneyBadger, Proposal, WINDOW};
 use quorate_core::wire::honeybadger::Note;
-use quorate_core::wire::{Entry, EntryKind};
+use quorate_core::wire::{Entry, EntryKind, Record};
+use quorate_node::replica::Effects;
 use std::collections::{BTreeMap, BTreeSet};
 
 const BOUNDED_EPOCHS: &str = "hb-bounded-epochs";
@@ -22,12 +23,18 @@ pub(crate) struct ReplicaChecks {
 }
 
 impl ReplicaChecks {
-    pub fn open_epochs(node: NodeId, count: usize) {
+    /// A burst of a correct replica has ended with `effects`.
+    pub fn burst(&mut self, node: NodeId, core: &HoneyBadger, effects: &Effects) {
+        for (_, record) in &effects.records {
+            if let Record::HoneyBadger { note, .. } = record {
+                self.logged(note);
+            }
+        }
+        let count = core.open_epochs();
         hold!(BOUNDED_EPOCHS, count as u64 <= 2 * WINDOW, "node {node} holds the messages of {count} epochs");
     }
 
-    /// A correct replica logs a record.
-    pub fn logged(&mut self, note: &Note) {
+    fn logged(&mut self, note: &Note) {
         if let Note::Proposed { epoch, proposal, .. } = note {
             let clock = Proposal::decode(proposal.bytes().clone()).expect("a correct proposal decodes").clock;
             let (low, high) = self.clocks.entry(*epoch).or_insert((clock, clock));
@@ -62,15 +69,14 @@ impl ReplicaChecks {
 mod tests {
     use super::*;
     use crate::violation::violates;
-    use quorate_core::base::{Slot, Term};
+    use quorate_core::base::{Body, Slot, Term};
 
     #[test]
     fn a_timestamp_lies_between_the_clocks_of_correct_proposers() {
         let commit = |stamp| {
             let mut checks = ReplicaChecks::default();
             for clock in [Stamp(20), Stamp(10)] {
-                let proposal =
-                    quorate_core::base::Body::new(Proposal { clock, ..Proposal::default() }.encode());
+                let proposal = Body::new(Proposal { clock, ..Proposal::default() }.encode());
                 checks.logged(&Note::Proposed { place: Slot(1), epoch: 1, proposal });
             }
             checks.committed(&Entry { term: Term(1), stamp: Stamp(stamp), ..Entry::default() });
