@@ -76,6 +76,7 @@ impl Common {
             verify: false,
             fast_reads: false,
             client_macs: pbft.client_tags,
+            paxos_alpha: None,
             leader_offset,
             raft: self.raft.clone(),
             pbft: pbft::Settings {

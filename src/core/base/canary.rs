@@ -138,6 +138,34 @@ canaries! {
     /// Staleness is counted from the reply to a read-index request instead of the request.
     StalenessFromReply = "staleness-from-reply", "hazard R24";
 
+    // Paxos and Multi-Paxos.
+    /// A promise is answered before it is durable.
+    PaxosPromiseBeforeDurable = "paxos-promise-before-durable", "hazard M1; Paxos Made Simple, 2.5";
+    /// An acceptance is reported before it is durable.
+    PaxosAcceptBeforeDurable = "paxos-accept-before-durable", "hazard M2; Paxos Made Simple, 2.5";
+    /// Phase 2 proposes the first reported value instead of the one with the highest ballot.
+    PaxosAnyAcceptedValue = "paxos-any-accepted-value", "hazard M3; Paxos Made Simple, 2.2";
+    /// Different proposers use the same ballots.
+    PaxosSharedBallots = "paxos-shared-ballots", "hazard M4; Paxos Made Simple, 2.5";
+    /// A proposer uses its last ballot again, for other values.
+    PaxosBallotReused = "paxos-ballot-reused", "hazard M5; Paxos Made Simple, 2.5";
+    /// A proposer counts acceptances of another ballot.
+    PaxosMixedBallots = "paxos-mixed-ballots", "hazard M6; Paxos Made Simple, 2.2";
+    /// A repeated acceptance counts twice.
+    PaxosCountedTwice = "paxos-counted-twice", "hazard M7; Paxos Made Simple, 2.2";
+    /// A new leader does not fill the gaps between reported values with no-ops.
+    PaxosGapsStayEmpty = "paxos-gaps-stay-empty", "hazard M8; Paxos Made Simple, 3";
+    /// A leader commits a slot because a later one is chosen.
+    PaxosSkipsGap = "paxos-skips-gap", "hazard M8; Paxos Made Simple, 3";
+    /// An acceptor discards the values of other ballots above a slot that it accepts.
+    PaxosTruncatesAccepted = "paxos-truncates-accepted", "hazard M9";
+    /// New voters decide from the slot after the change, instead of alpha slots later.
+    PaxosChangeAtOnce = "paxos-change-at-once", "hazard M11; Paxos Made Simple, 3";
+    /// The answers of a node with an empty disk count as those of the earlier holder of its position.
+    PaxosAmnesiacVotes = "paxos-amnesiac-votes", "hazard M12; Chandra et al., PODC 2007, 5.1";
+    /// A read index is taken without asking a majority.
+    PaxosReadWithoutQuorum = "paxos-read-without-quorum", "hazard R23";
+
     // Exactly once, and replicated state.
     /// A duplicate batch is applied again.
     DuplicateApplied = "duplicate-applied", "Raft thesis 6.3";

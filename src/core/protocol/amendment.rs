@@ -149,6 +149,12 @@ pub enum Unfit {
         /// The voting witnesses.
         witnesses: usize,
     },
+    /// The protocol has no witnesses.
+    #[error("node {node} would be a witness, but this protocol has none; add it as a member with data")]
+    NoWitnesses {
+        /// The witness.
+        node: NodeId,
+    },
     /// A member would gain or lose its state machine.
     #[error(
         "node {node} cannot change between a witness and a member with data; remove it and add a new node"

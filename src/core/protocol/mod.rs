@@ -13,12 +13,15 @@
 pub mod amendment;
 pub mod bft;
 mod capabilities;
+mod configuration;
 pub mod engine;
 pub mod hole;
 pub mod honeybadger;
+mod leadership;
 mod leases;
 pub mod offline;
 pub mod outbox;
+pub mod paxos;
 pub mod pbft;
 pub mod raft;
 mod registered;

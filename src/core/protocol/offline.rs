@@ -8,7 +8,7 @@ use super::{Hole, ProtocolKind};
 use crate::base::{Digest, Slot, Term};
 use crate::wire::hop::SnapshotId;
 use crate::wire::pbft::{self, NULL, Note, Vote};
-use crate::wire::{Entry, Record, honeybadger};
+use crate::wire::{Entry, Record, honeybadger, paxos};
 use std::collections::BTreeMap;
 
 /// The slot and term of a snapshot from which all members of a new group start.
@@ -28,6 +28,9 @@ pub fn seed_records(protocol: ProtocolKind, id: SnapshotId, digest: Digest) -> V
             group,
             note: Note::Checkpoint { vote: Vote { slot, digest }, stable: true, kept: true },
         },
+        ProtocolKind::Paxos | ProtocolKind::MultiPaxos => {
+            Record::Paxos { group, note: paxos::Note::Promised { ballot: paxos::Ballot::ZERO } }
+        }
         ProtocolKind::HoneyBadger => {
             Record::HoneyBadger { group, note: honeybadger::Note::Retired { place: slot.next(), epoch: 1 } }
         }
@@ -40,6 +43,8 @@ pub fn seed_records(protocol: ProtocolKind, id: SnapshotId, digest: Digest) -> V
 pub struct LogTail {
     floor: Slot,
     is_witness: bool,
+    /// The commit index, in a log that records one and decides each slot by itself.
+    recorded: Option<Slot>,
     slots: BTreeMap<Slot, Candidates>,
 }
 
@@ -87,7 +92,15 @@ impl LogTail {
             Record::HoneyBadger { note: honeybadger::Note::Decided { entry }, .. } => {
                 self.accept(entry, Digest::default(), true);
             }
-            Record::HoneyBadger { .. } => {}
+            Record::Paxos { note: paxos::Note::Accepted { commit, entry, .. }, .. } => {
+                self.recorded = self.recorded.max(Some(commit));
+                self.slots.remove(&entry.slot);
+                self.accept(entry, Digest::default(), false);
+            }
+            Record::Paxos { note: paxos::Note::Chosen { commit }, .. } => {
+                self.recorded = self.recorded.max(Some(commit));
+            }
+            Record::Paxos { .. } | Record::HoneyBadger { .. } => {}
             Record::Marker { .. } => self.is_witness = true,
             Record::Pbft { .. } | Record::Vote { .. } | Record::Catalog { .. } | Record::Drop { .. } => {}
         }
@@ -118,10 +131,13 @@ impl LogTail {
         let entry_at = |slot| self.slots.get(&slot).and_then(|found| found.entry(protocol, slot));
         let mut found = Continuation::default();
         // A crash can come between the installation of a snapshot and the record that voids a conflicting log.
-        if entry_at(snapshot.slot).is_none_or(|entry| entry.term == snapshot.term) {
+        if self.recorded.is_some() || entry_at(snapshot.slot).is_none_or(|entry| entry.term == snapshot.term)
+        {
             found.entries = (snapshot.slot.0 + 1..).map_while(|slot| entry_at(Slot(slot))).collect();
             let later = || self.slots.range(snapshot.slot.next()..).map(|(_, candidates)| candidates);
             found.committed = later().take(found.entries.len()).take_while(|one| one.is_committed).count();
+            let is_recorded = |entry: &&Entry| Some(entry.slot) <= self.recorded;
+            found.committed = found.committed.max(found.entries.iter().take_while(is_recorded).count());
             found.unusable = later().count() - found.entries.len();
         }
         Ok(found)
@@ -167,6 +183,20 @@ mod tests {
         assert_eq!(tail.after(raft, snapshot(2, 1)).unwrap().entries, [entry(3, 2, 0), entry(4, 2, 0)]);
         assert_eq!(tail.after(raft, snapshot(3, 3)).unwrap(), Continuation::default());
         assert!(tail.after(raft, snapshot(0, 0)).is_err());
+    }
+
+    #[test]
+    fn a_paxos_tail_keeps_later_slots_and_counts_the_recorded_ones_as_committed() {
+        let mut tail = LogTail::default();
+        for (slot, term, commit) in [(1, 65, 0), (2, 65, 0), (3, 65, 0), (5, 65, 0), (2, 130, 1), (6, 130, 2)]
+        {
+            let (ballot, commit) = (paxos::Ballot(term), Slot(commit));
+            let note = paxos::Note::Accepted { ballot, commit, entry: entry(slot, term, 0) };
+            tail.record(Record::Paxos { group: GROUP_ONE, note });
+        }
+        let entries = vec![entry(2, 130, 0), entry(3, 65, 0)];
+        let found = tail.after(ProtocolKind::MultiPaxos, snapshot(1, 130)).unwrap();
+        assert_eq!(found, Continuation { entries, committed: 1, unusable: 2 });
     }
 
     #[test]

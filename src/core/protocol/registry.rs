@@ -17,6 +17,10 @@ macro_rules! with_protocols {
             Raft(crate::protocol::raft::Raft),
             /// PBFT: Byzantine faults, a primary that the backups monitor.
             Pbft(crate::protocol::pbft::Pbft),
+            /// Paxos: crash faults, no leader.
+            Paxos(crate::protocol::paxos::Paxos),
+            /// Multi-Paxos: crash faults, one leader.
+            MultiPaxos(crate::protocol::paxos::MultiPaxos),
             /// HoneyBadgerBFT: Byzantine faults, no leader and no time-outs.
             HoneyBadger(crate::protocol::honeybadger::HoneyBadger),
         }
@@ -45,7 +49,9 @@ pub struct Settings {
     pub client_macs: bool,
     /// The member that should lead, counted from the lowest id, so that the leaders of many groups are spread over the nodes.
     pub leader_offset: Option<usize>,
-    /// The settings that only Raft has.
+    /// Replaces the window of both Paxos protocols, for tests. It must be equal on all nodes.
+    pub paxos_alpha: Option<u64>,
+    /// The timeouts and limits of Raft, which both Paxos protocols use too.
     pub raft: raft::Options,
     /// The settings that only PBFT has.
     pub pbft: pbft::Settings,
@@ -206,6 +212,7 @@ pub(super) mod tests {
             verify: false,
             fast_reads: false,
             client_macs: false,
+            paxos_alpha: None,
             leader_offset: None,
             raft: raft::Options::default(),
             pbft: pbft::Settings {

@@ -7,7 +7,7 @@
 //! the same bytes again.
 
 use super::entry::{Entry, EntryKind};
-use super::{Message, codec_forward, codec_honeybadger, codec_pbft, codec_raft};
+use super::{Message, codec_forward, codec_honeybadger, codec_paxos, codec_pbft, codec_raft};
 use crate::base::{Body, GroupId, NodeId, Origin, Slot, Stamp, Term};
 use crate::limits::BATCH_BYTES_MAX;
 use rkyv::api::low::{LowDeserializer, LowSerializer, LowValidator, access, deserialize};
@@ -201,7 +201,7 @@ pub fn heads_bound(message: &Message) -> usize {
         Message::Pbft(message) => codec_pbft::bound(message),
         Message::HoneyBadger(message) => codec_honeybadger::bound(message),
         Message::Forward(message) => codec_forward::bound(message),
-        Message::Raft(_) => 0,
+        Message::Raft(_) | Message::Paxos(_) => 0,
     };
     PREFIX
         + own
@@ -226,6 +226,7 @@ pub fn encode(out: &mut Heads, group: GroupId, message: &Message) {
     prefix.kind = match message {
         Message::Raft(message) => codec_raft::encode(out, message),
         Message::Pbft(message) => codec_pbft::encode(out, message),
+        Message::Paxos(message) => codec_paxos::encode(out, message),
         Message::HoneyBadger(message) => codec_honeybadger::encode(out, message),
         Message::Forward(message) => codec_forward::encode(out, message),
     };
@@ -253,6 +254,8 @@ pub fn decode(bytes: &mut &[u8], bodies: &mut dyn Bodies) -> Result<(GroupId, Me
     let group = GroupId(prefix.group);
     let message = if codec_forward::KINDS.contains(&prefix.kind) {
         Message::Forward(codec_forward::decode(prefix.kind, prefix.entries, &mut own, bodies)?)
+    } else if codec_paxos::KINDS.contains(&prefix.kind) {
+        Message::Paxos(codec_paxos::decode(prefix.kind, prefix.entries, &mut own, bodies)?)
     } else if codec_honeybadger::KINDS.contains(&prefix.kind) {
         Message::HoneyBadger(codec_honeybadger::decode(prefix.kind, prefix.entries, &mut own, bodies)?)
     } else if codec_pbft::KINDS.contains(&prefix.kind) {
@@ -273,6 +276,7 @@ pub fn for_each_body(message: &Message, mut f: impl FnMut(&Body)) {
     match message {
         Message::Raft(message) => codec_raft::for_each_body(message, &mut each),
         Message::Pbft(message) => codec_pbft::for_each_body(message, &mut each),
+        Message::Paxos(message) => codec_paxos::for_each_body(message, &mut each),
         Message::HoneyBadger(message) => codec_honeybadger::for_each_body(message, &mut each),
         Message::Forward(message) => codec_forward::for_each_body(message, &mut each),
     }
@@ -287,6 +291,7 @@ pub(super) fn all_zero(bytes: &[u8]) -> Result<(), CodecError> {
 fn entries(message: &Message) -> &[Entry] {
     match message {
         Message::Raft(super::raft::Message::Append { entries, .. }) => entries,
+        Message::Paxos(message) => message.kind.entries(),
         Message::HoneyBadger(super::honeybadger::Message::Entries { entries, .. }) => entries,
         _ => &[],
     }

@@ -2,9 +2,9 @@
 
 use super::Record;
 use super::codec::{self, CodecError, EntryHead, Heads};
-use super::codec_honeybadger;
 use super::hop::{META_MAX, Meta, RecordKind, Stored};
 use super::pbft::{Note, Vote};
+use super::{codec_honeybadger, codec_paxos};
 use crate::base::{Body, Digest, NodeId, Slot, Stamp, Term, Ticket, View};
 use crate::catalog::CATALOG_RECORDS;
 use rkyv::{Archive, Deserialize, Serialize};
@@ -109,6 +109,10 @@ impl Record {
                 let kind = kind_of(&note);
                 (group, kind, note.place(), put_note(&mut head, note))
             }
+            Record::Paxos { group, note } => {
+                let (kind, place, body) = codec_paxos::put_note(&mut head, note);
+                (group, kind, place, body)
+            }
             Record::HoneyBadger { group, note } => {
                 let place = note.place();
                 let (kind, body) = codec_honeybadger::put_note(&mut head, note);
@@ -132,6 +136,7 @@ impl Record {
         let slot = match &record {
             Record::Entry { entry, .. } => entry.slot,
             Record::Pbft { note, .. } => note.place(),
+            Record::Paxos { note, .. } => note.place(),
             Record::HoneyBadger { note, .. } => note.place(),
             Record::Vote { .. }
             | Record::Floor { .. }
@@ -174,6 +179,9 @@ fn load(stored: &Stored, mut head: &[u8]) -> Result<Record, CodecError> {
                 true => Record::Floor { group, slot, term, stamp, reset },
                 false => Record::Marker { group, slot, term, stamp, reset, members: stored.body.clone() },
             }
+        }
+        RecordKind::Note | RecordKind::View | RecordKind::Value if codec_paxos::is_note(head) => {
+            Record::Paxos { group, note: codec_paxos::take_note(&mut head, stored)? }
         }
         RecordKind::Note | RecordKind::Value if codec_honeybadger::is_note(head) => {
             Record::HoneyBadger { group, note: codec_honeybadger::take_note(&mut head, stored)? }

@@ -75,7 +75,10 @@ impl Lane {
             Message::Forward(super::forward::Message::Replied(reply)) if !reply.body.is_empty() => Lane::Bulk,
             Message::Pbft(message) => Lane::of_pbft(message),
             Message::HoneyBadger(message) if message.is_bulk() => Lane::Bulk,
-            Message::Raft(_) | Message::HoneyBadger(_) | Message::Forward(_) => Lane::Urgent,
+            Message::Paxos(message) if message.kind.is_bulk() => Lane::Bulk,
+            Message::Raft(_) | Message::Paxos(_) | Message::HoneyBadger(_) | Message::Forward(_) => {
+                Lane::Urgent
+            }
         }
     }
     fn of_pbft(message: &pbft::Message) -> Lane {
@@ -109,6 +112,7 @@ impl Lane {
     /// each of them says as well that the leader lives.
     pub fn keeps_its_place(message: &Message) -> bool {
         matches!(message, Message::Raft(raft::Message::Append { .. }))
+            || matches!(message, Message::Paxos(message) if message.kind.follows_accepts())
     }
 }
 

@@ -15,6 +15,7 @@ pub mod bft;
 pub mod codec;
 mod codec_forward;
 mod codec_honeybadger;
+mod codec_paxos;
 mod codec_pbft;
 mod codec_raft;
 mod codec_record;
@@ -32,6 +33,7 @@ mod member_id;
 pub mod members;
 pub mod opened;
 pub mod opener;
+pub mod paxos;
 pub mod pbft;
 mod pbft_ballot;
 mod pbft_change;
@@ -61,6 +63,8 @@ pub enum Message {
     Raft(raft::Message),
     /// A message between the replicas of a PBFT group.
     Pbft(pbft::Message),
+    /// A message between the replicas of a Paxos or Multi-Paxos group.
+    Paxos(paxos::Message),
     /// A message between the replicas of a HoneyBadgerBFT group.
     HoneyBadger(honeybadger::Message),
     /// Between fronts and leaders, whatever the protocol.
@@ -76,6 +80,7 @@ impl Message {
                 pbft::Message::Decided { entries, .. } => !entries.is_empty(),
                 _ => false,
             },
+            Message::Paxos(message) => message.kind.takes_room(),
             Message::HoneyBadger(message) => message.takes_room(),
             Message::Raft(_) | Message::Forward(_) => false,
         }
@@ -84,6 +89,11 @@ impl Message {
 impl From<forward::Message> for Message {
     fn from(m: forward::Message) -> Message {
         Message::Forward(m)
+    }
+}
+impl From<paxos::Message> for Message {
+    fn from(m: paxos::Message) -> Message {
+        Message::Paxos(m)
     }
 }
 impl From<pbft::Message> for Message {

@@ -1,6 +1,6 @@
 //! The records that a protocol core asks to persist. `log` sees only a group, a kind, a slot and bytes.
 
-use super::{Entry, honeybadger, pbft};
+use super::{Entry, honeybadger, paxos, pbft};
 use crate::base::{Body, GroupId, NodeId, Slot, Stamp, Term};
 
 /// What a core wants stored, in the one stream of its shard.
@@ -57,6 +57,13 @@ pub enum Record {
         group: GroupId,
         /// The PBFT state to persist.
         note: pbft::Note,
+    },
+    /// What a Paxos or Multi-Paxos replica must not forget.
+    Paxos {
+        /// The group that this belongs to.
+        group: GroupId,
+        /// The state to persist.
+        note: paxos::Note,
     },
     /// What a HoneyBadgerBFT replica must not forget.
     HoneyBadger {

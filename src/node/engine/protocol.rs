@@ -14,6 +14,10 @@ pub enum ConsensusProtocol {
     Raft,
     /// PBFT: tolerates f Byzantine nodes out of 3f + 1.
     Pbft,
+    /// Paxos: tolerates the crash of a minority, without a leader.
+    Paxos,
+    /// Multi-Paxos: tolerates the crash of a minority.
+    MultiPaxos,
     /// HoneyBadgerBFT: tolerates f Byzantine nodes out of 3f + 1, without a leader or time-outs.
     HoneyBadger,
 }
@@ -23,16 +27,23 @@ impl ConsensusProtocol {
     pub const RAFT: ConsensusProtocol = ConsensusProtocol::Raft;
     /// [`ConsensusProtocol::Pbft`], as Python spells it.
     pub const PBFT: ConsensusProtocol = ConsensusProtocol::Pbft;
+    /// [`ConsensusProtocol::Paxos`], as Python spells it.
+    pub const PAXOS: ConsensusProtocol = ConsensusProtocol::Paxos;
+    /// [`ConsensusProtocol::MultiPaxos`], as Python spells it.
+    pub const MULTI_PAXOS: ConsensusProtocol = ConsensusProtocol::MultiPaxos;
     /// [`ConsensusProtocol::HoneyBadger`], as Python spells it.
     pub const HONEYBADGER: ConsensusProtocol = ConsensusProtocol::HoneyBadger;
     /// Every protocol, in the order of the registry.
-    pub const ALL: [ConsensusProtocol; 3] = [Self::RAFT, Self::PBFT, Self::HONEYBADGER];
+    pub const ALL: [ConsensusProtocol; 5] =
+        [Self::RAFT, Self::PBFT, Self::PAXOS, Self::MULTI_PAXOS, Self::HONEYBADGER];
 
     /// The lower-case name.
     pub const fn value(self) -> &'static str {
         match self {
             ConsensusProtocol::Raft => "raft",
             ConsensusProtocol::Pbft => "pbft",
+            ConsensusProtocol::Paxos => "paxos",
+            ConsensusProtocol::MultiPaxos => "multi_paxos",
             ConsensusProtocol::HoneyBadger => "honeybadger",
         }
     }

@@ -70,6 +70,7 @@ impl Group {
             verify: false,
             fast_reads: false,
             client_macs: false,
+            paxos_alpha: None,
             leader_offset,
             raft: raft::Options::default(),
             pbft,

@@ -115,6 +115,7 @@ impl Replay {
             Record::Vote { .. }
             | Record::Entry { .. }
             | Record::Marker { .. }
+            | Record::Paxos { .. }
             | Record::HoneyBadger { .. }
             | Record::Catalog { .. }
             | Record::Drop { .. } => {

@@ -1,13 +1,13 @@
 //! Membership changes (thesis 4): which requests a leader accepts, how it leaves a joint configuration, and how members depart.
 
-use super::configuration::Configuration;
 use super::progress::{Mode, Progress};
 use super::{Raft, Role};
 use crate::base::canary::{self, Canary};
 use crate::base::{Instant, NodeId, NodeSet, Slot, Term};
 use crate::limits::NODES_MAX;
+use crate::protocol::configuration::Configuration;
 use crate::protocol::{Outbox, Unfit};
-use crate::wire::members::{Amendment, Membership, OPERATOR};
+use crate::wire::members::{Amendment, Membership};
 use crate::wire::raft::{Message, Signal};
 use crate::wire::{Batch, Entry, EntryKind};
 
@@ -137,12 +137,7 @@ impl Raft {
 impl Raft {
     /// Why this replica would not append an operator's request now.
     pub fn judge(&self, request: &Batch) -> Result<(), Unfit> {
-        let amendment = Amendment::decode(request.body.bytes());
-        let amendment = amendment.filter(|it| it.is_immediate() && request.origin.node == OPERATOR);
-        let Amendment { cluster, membership, .. } = amendment.ok_or(Unfit::Malformed)?;
-        if cluster != self.cluster {
-            return Err(Unfit::Cluster { found: cluster, known: self.cluster });
-        }
+        let membership = Configuration::requested(self.cluster, request)?;
         if self.role != Role::Leader {
             return Err(Unfit::NotLeader { leader: self.leader });
         }
@@ -158,7 +153,7 @@ impl Raft {
         if self.transfer.is_under_way() || !(has_committed || canary::on(Canary::ChangeBeforeOwnCommit)) {
             return Err(Unfit::LeaderChanging);
         }
-        check_succession(now, &membership)?;
+        now.check_succession(&membership)?;
         self.check_progress(now, &Configuration::new(Slot::ZERO, membership))
     }
 
@@ -196,37 +191,6 @@ impl Raft {
     pub(super) fn is_reachable(&self, p: &Progress) -> bool {
         self.answers(p) && p.matched != Slot::ZERO
     }
-}
-
-/// Whether `next` may follow `now`, whatever the state of the members.
-fn check_succession(now: &Configuration, next: &Membership) -> Result<(), Unfit> {
-    if next.epoch != now.epoch + 1 {
-        return Err(Unfit::Epoch { found: next.epoch, known: now.epoch });
-    }
-    let voters = next.voters();
-    if voters.is_empty() {
-        return Err(Unfit::NoVoter);
-    }
-    let outgoing = if voters == now.incoming { NodeSet::default() } else { now.incoming };
-    if next.outgoing != outgoing && !canary::on(Canary::LearnerInQuorum) {
-        return Err(Unfit::Malformed);
-    }
-    let forgotten = now.nodes.without(next.nodes()).without(next.retired).iter().next();
-    if let Some(node) = forgotten.or(now.membership.as_ref().and_then(|now| now.reused_by(next))) {
-        return Err(Unfit::Returns { node });
-    }
-    if let Some(node) = voters.without(now.nodes).iter().next() {
-        return Err(Unfit::NotLearner { node });
-    }
-    let changes = |node: &NodeId| now.witnesses.contains(*node) != next.witnesses.contains(*node);
-    if let Some(node) = now.nodes.and(next.nodes()).iter().find(changes) {
-        return Err(Unfit::WitnessChanges { node });
-    }
-    let (data, witnesses) = (voters.without(next.witnesses).len(), voters.and(next.witnesses).len());
-    if 1 < witnesses || data <= witnesses {
-        return Err(Unfit::Witnesses { data, witnesses });
-    }
-    Ok(())
 }
 
 /// The course of a change.

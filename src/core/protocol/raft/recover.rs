@@ -1,7 +1,7 @@
 //! A start from what was stored (thesis 3.8): the newest durable snapshot, and the records of the log in the order of their writing.
 
 use super::commit::CatchUp;
-use super::configuration::{Configuration, Configurations};
+use super::configuration::Configurations;
 use super::options::Options;
 use super::read::Reads;
 use super::tail::{Mark, Tail};
@@ -12,6 +12,7 @@ use super::{Raft, Role};
 use crate::base::canary::{self, Canary};
 use crate::base::{Instant, JobId, NodeId, NodeSet, Prng, Slot, Term};
 use crate::crypto::ClusterId;
+use crate::protocol::configuration::Configuration;
 use crate::protocol::{Cause, Hole};
 use crate::wire::members::{Members, Membership};
 use crate::wire::{Entry, Record};
@@ -93,6 +94,7 @@ impl Replay {
                 self.is_witness = true;
             }
             Record::Pbft { .. }
+            | Record::Paxos { .. }
             | Record::HoneyBadger { .. }
             | Record::Catalog { .. }
             | Record::Drop { .. } => {

@@ -1,12 +1,12 @@
 //! For whom the log no longer has what it needs: snapshots in pieces, and what leaves the log when one is taken (thesis 5).
 
-use super::configuration::Configuration;
 use super::progress::{Kept, Mode, Progress};
 use super::shipping::Staging;
 use super::tail::Mark;
 use super::{Raft, Role};
 use crate::base::canary::{self, Canary};
 use crate::base::{Body, Instant, NodeId, Slot, Term};
+use crate::protocol::configuration::Configuration;
 use crate::protocol::{FaultKind, Fetch, Outbox, Target};
 use crate::wire::Record;
 use crate::wire::members::Members;

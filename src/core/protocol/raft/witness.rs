@@ -4,12 +4,12 @@
 //! holds. It installs a marker like a snapshot without content. When they stall, it gets whole entries, and keeps them until a marker
 //! passes them. If it wins an election with such entries, it replicates them and transfers leadership.
 
-use super::configuration::Configuration;
 use super::progress::Progress;
 use super::tail::{ENTRY_OVERHEAD, Mark};
 use super::{Raft, Role};
 use crate::base::canary::{self, Canary};
 use crate::base::{Body, Instant, NodeId, Slot, Term};
+use crate::protocol::configuration::Configuration;
 use crate::protocol::{FaultKind, Outbox, Target, Unfit};
 use crate::wire::members::Members;
 use crate::wire::raft::{AppendOutcome, Message, Signal};

@@ -1,0 +1,160 @@
+//! A start from the newest snapshot and the log's records.
+
+use super::acceptor::{Acceptance, Acceptor};
+use super::learner::Learner;
+use super::members::{Roles, is_change};
+use super::replica::Replica;
+use crate::base::{Instant, NodeId, NodeSet, Prng, Slot, Ticket};
+use crate::protocol::raft::{Base, Mark, Options};
+use crate::protocol::{Hole, Room};
+use crate::wire::paxos::Note;
+use crate::wire::{Entry, Record};
+
+/// What a replica is made of.
+#[derive(Clone, Debug)]
+pub struct Setup {
+    /// This replica's position.
+    pub me: NodeId,
+    /// The group's initial members. A replica that joins later is not among them.
+    pub members: NodeSet,
+    /// Timeouts and limits, which mean what they mean in Raft.
+    pub options: Options,
+    /// Must differ between replicas and between incarnations.
+    pub seed: u64,
+    /// How many slots above its commit index a proposer may use. At least 1, and equal on all replicas for ever.
+    pub alpha: u64,
+    /// The limit that `Paxos` puts into its entries; 0 for none.
+    pub memory_mib_max: u32,
+    /// The voter that should lead in `MultiPaxos`, counted from the lowest id.
+    pub leader_offset: Option<usize>,
+    /// What the replica knows of the members apart from the log.
+    pub base: Base,
+}
+
+/// The state that a log's records add up to. It keeps no more values in memory than a running replica.
+#[derive(Clone, Debug)]
+pub struct Replay {
+    options: Options,
+    acceptor: Acceptor,
+    learner: Learner,
+    /// The newest floor record.
+    floor: Slot,
+    /// The chosen changes of members.
+    changes: Vec<Entry>,
+}
+
+impl Replay {
+    /// The state of an empty log.
+    pub fn new(options: &Options) -> Replay {
+        let (acceptor, learner, floor, changes) = Default::default();
+        Replay { options: options.clone(), acceptor, learner, floor, changes }
+    }
+
+    /// Takes the next record, in the order of writing.
+    pub fn record(&mut self, record: Record) -> Result<(), Hole> {
+        match record {
+            Record::Paxos { note: Note::Promised { ballot }, .. } => {
+                self.acceptor.promise_all(ballot);
+            }
+            Record::Paxos { note: Note::PromisedSlot { slot, ballot }, .. } => {
+                if self.learner.commit() < slot {
+                    self.acceptor.promise(slot, ballot);
+                }
+            }
+            Record::Paxos { note: Note::Accepted { ballot, commit, entry }, .. } => {
+                self.commit_through(commit);
+                if self.learner.commit() < entry.slot {
+                    self.acceptor.accept(Acceptance { ballot, entry, ticket: Ticket::ZERO });
+                }
+            }
+            Record::Paxos { note: Note::Chosen { commit }, .. } => self.commit_through(commit),
+            Record::Floor { slot, reset: false, .. } => {
+                self.floor = self.floor.max(slot);
+                self.skip_through(slot);
+            }
+            _ => return Err(Hole::OtherProtocol),
+        }
+        Ok(())
+    }
+
+    /// A missing value has left the log for a floor whose record may come later.
+    fn commit_through(&mut self, commit: Slot) {
+        while self.learner.commit() < commit {
+            let slot = self.learner.commit().next();
+            match self.acceptor.take(slot) {
+                Some(Acceptance { entry, ticket, .. }) => {
+                    self.changes.extend(is_change(&entry).then(|| entry.clone()));
+                    self.learner.learn(entry, ticket);
+                }
+                None => {
+                    let next = self.acceptor.accepted_from(slot).next().map(|(_, entry)| entry.slot.prev());
+                    self.skip_through(next.map_or(commit, |next| next.min(commit)));
+                }
+            }
+        }
+        self.learner.evict(&self.options, Ticket::ZERO);
+    }
+
+    fn skip_through(&mut self, slot: Slot) {
+        if self.learner.commit() < slot {
+            self.acceptor.forget_through(slot);
+            self.learner.skip_through(slot);
+        }
+        self.learner.raise_floor(slot);
+    }
+}
+
+impl Replica {
+    pub(super) fn recover(
+        setup: Setup,
+        now: Instant,
+        snapshot: Mark,
+        mut replay: Replay,
+    ) -> Result<Replica, Hole> {
+        let Setup { me, members, options, seed, alpha, base, .. } = setup;
+        options.check();
+        assert!(1 <= alpha);
+        if snapshot.slot < replay.floor {
+            return Err(Hole::Snapshot { floor: replay.floor, snapshot: snapshot.slot });
+        }
+        if snapshot.slot < replay.learner.floor() {
+            return Err(Hole::Entries {
+                expected: snapshot.slot.next(),
+                found: replay.learner.floor().next(),
+            });
+        }
+        // The log's values below a newer snapshot may not be the chosen ones, and a later commit index would make them look so.
+        if replay.learner.commit() < snapshot.slot {
+            replay.skip_through(snapshot.slot);
+        }
+        let Replay { acceptor, mut learner, floor, changes, .. } = replay;
+        learner.restart_at(snapshot.slot, snapshot.stamp);
+        let mut roles = Roles::new(members, base.anchor, base.snapshot, alpha);
+        changes.iter().filter(|entry| snapshot.slot < entry.slot).for_each(|entry| roles.apply(entry));
+        Ok(Replica {
+            options,
+            me,
+            generation: base.generation,
+            cluster: base.cluster,
+            prng: Prng::from_seed(seed),
+            now,
+            recorded: learner.commit(),
+            owes_floor: floor < learner.floor(),
+            acceptor,
+            learner,
+            roles,
+            change: None,
+            written: Ticket::ZERO,
+            durable: Ticket::ZERO,
+            recording: None,
+            loopback: Default::default(),
+            peers: Vec::new(),
+            linked: None,
+            catch_up: Default::default(),
+            next_job: Default::default(),
+            room: Room::Enough,
+            is_draining: false,
+            busy_until: Instant::ZERO,
+        })
+    }
+}

@@ -1,0 +1,208 @@
+//! The entries of both cores in the registry, and their answers to the node's questions.
+
+use super::{MultiPaxos, Paxos, Replay, Replica, Setup};
+use crate::base::{NodeId, NodeSet, Slot};
+use crate::protocol::bft::Vote;
+use crate::protocol::raft::{Base, Mark};
+use crate::protocol::registered::{Registered, Startup};
+use crate::protocol::registry::Settings;
+use crate::protocol::{
+    Capabilities, Communication, FaultModel, FollowerStanding, Hole, Lead, ReadOrdering, Reconfiguration,
+    Room, Standing, StateTransfer, Submission, Unfit,
+};
+use crate::wire::members::Membership;
+use crate::wire::paxos::{self, Note};
+use crate::wire::{Batch, Entry, Message, Record};
+
+// Alpha bounds the pipeline, and is also the number of no-ops that a change of the voters costs. Logs depend on it, so it never changes.
+const ALPHA: u64 = 256;
+const MULTI_ALPHA: u64 = 1024;
+
+/// The methods of `Registered` in which the cores do not differ.
+macro_rules! shared_registration {
+    ($alpha:expr) => {
+        type Replay = Replay;
+
+        #[inline]
+        fn own_message(message: Message) -> Option<paxos::Message> {
+            if let Message::Paxos(message) = message { Some(message) } else { None }
+        }
+        fn begin_replay(settings: &Settings) -> Replay {
+            Replay::new(&settings.raft)
+        }
+        fn replay(replay: &mut Replay, record: Record) -> Result<(), Hole> {
+            replay.record(record)
+        }
+        fn restore(replay: Replay, settings: &Settings, startup: Startup) -> Result<Self, Hole> {
+            let (now, id) = (startup.now, startup.snapshot);
+            let snapshot = Mark { slot: id.slot, term: id.term, stamp: id.stamp };
+            Self::recover(setup(settings, startup, $alpha), now, snapshot, replay)
+        }
+        fn logged_entry(record: &Record) -> Option<&Entry> {
+            if let Record::Paxos { note: Note::Accepted { entry, .. }, .. } = record {
+                Some(entry)
+            } else {
+                None
+            }
+        }
+    };
+}
+
+/// The methods of `Lead` in which the cores do not differ.
+macro_rules! shared_answers {
+    () => {
+        fn members(&self) -> Option<NodeSet> {
+            Some(self.replica.members())
+        }
+        fn epoch(&self) -> (u64, Option<Slot>) {
+            let roles = &self.replica.roles;
+            // A proposed change has no slot yet, so the slot of the current configuration stands in for it.
+            (roles.current().epoch, self.replica.coming().map(|_| roles.current().slot))
+        }
+        fn membership(&self) -> Option<(&Membership, Vote)> {
+            let current = self.replica.roles.current();
+            current.membership.as_deref().map(|it| (it, Vote { slot: current.slot, ..Vote::default() }))
+        }
+        fn coming(&self) -> Option<&Membership> {
+            self.replica.coming()
+        }
+        fn judge(&self, request: &Batch) -> Result<(), Unfit> {
+            self.replica.judge(request, self.refusal_of_change()).map(drop)
+        }
+        fn commit(&self) -> Slot {
+            self.replica.commit()
+        }
+        fn is_quiescent(&self) -> bool {
+            self.has_stopped()
+        }
+    };
+}
+
+fn setup(settings: &Settings, startup: Startup, alpha: u64) -> Setup {
+    let Startup { cluster, me, generation, members, snapshot_members, mut certificates, seed, .. } = startup;
+    let anchor = certificates.pop().map(|certificate| certificate.membership);
+    Setup {
+        me,
+        members,
+        options: settings.raft.clone(),
+        seed: seed(),
+        alpha: settings.paxos_alpha.unwrap_or(alpha),
+        memory_mib_max: settings.memory_mib_max,
+        leader_offset: settings.leader_offset,
+        base: Base { cluster, generation, anchor, snapshot: snapshot_members },
+    }
+}
+
+impl Replica {
+    /// How a peer is being served, for operators.
+    pub(super) fn mode_of(&self, id: NodeId) -> &'static str {
+        let peer = self.peer(id).and_then(|peer| peer.serving.as_deref().zip(peer.commit));
+        if peer.is_some_and(|(serving, commit)| serving.is_snapshot(commit)) {
+            "snapshot"
+        } else {
+            "replicate"
+        }
+    }
+}
+
+impl Registered for Paxos {
+    const NAME: &'static str = "paxos";
+    const TITLE: &'static str = "Paxos";
+    const CAPABILITIES: Capabilities = Capabilities {
+        submission: Submission::Local,
+        reads: ReadOrdering::Local,
+        communication: Communication::AllToAll,
+        ..MultiPaxos::CAPABILITIES
+    };
+    shared_registration!(ALPHA);
+}
+
+impl Registered for MultiPaxos {
+    const NAME: &'static str = "multi-paxos";
+    const TITLE: &'static str = "Multi-Paxos";
+    const CAPABILITIES: Capabilities = Capabilities {
+        fault_model: FaultModel::Crash,
+        submission: Submission::Leader,
+        reads: ReadOrdering::Leader,
+        state_transfer: StateTransfer::Trusted,
+        reconfiguration: Reconfiguration::Windowed,
+        communication: Communication::Star,
+        native_clients: false,
+        dealt_keys: false,
+    };
+    shared_registration!(MULTI_ALPHA);
+}
+
+impl Lead<paxos::Message> for Paxos {
+    shared_answers!();
+
+    fn capabilities(&self) -> Capabilities {
+        Self::CAPABILITIES
+    }
+    fn leader(&self) -> Option<NodeId> {
+        None
+    }
+    fn is_leader(&self) -> bool {
+        false
+    }
+    fn last(&self) -> Slot {
+        self.replica.acceptor.last_accepted().max(self.replica.commit())
+    }
+    fn standing(&self) -> Standing {
+        Standing { commit: self.replica.commit(), last: self.last(), ..Standing::default() }
+    }
+    fn followers(&self) -> Vec<FollowerStanding> {
+        let standing = |id| {
+            let peer = self.replica.peer(id);
+            let matched = peer.and_then(|peer| peer.commit).unwrap_or_default();
+            let mode = if self.has_stopped() { "quiescent" } else { self.replica.mode_of(id) };
+            FollowerStanding { id, matched, heard: peer.map(|peer| peer.heard).unwrap_or_default(), mode }
+        };
+        self.replica.others().iter().map(standing).collect()
+    }
+    fn is_transferring(&self) -> bool {
+        false
+    }
+    fn set_room(&mut self, room: Room) {
+        self.replica.room = room;
+    }
+    /// A slot that it leaves undecided would block the others for a back-off.
+    fn is_drained(&self) -> bool {
+        self.replica.is_draining && (self.proposers().next().is_none() || !self.is_connected())
+    }
+}
+
+impl Lead<paxos::Message> for MultiPaxos {
+    shared_answers!();
+
+    fn capabilities(&self) -> Capabilities {
+        Self::CAPABILITIES
+    }
+    fn leader(&self) -> Option<NodeId> {
+        self.serving_leader()
+    }
+    fn is_leader(&self) -> bool {
+        self.leads()
+    }
+    fn last(&self) -> Slot {
+        self.last_slot()
+    }
+    fn standing(&self) -> Standing {
+        self.report()
+    }
+    fn followers(&self) -> Vec<FollowerStanding> {
+        self.follower_standings()
+    }
+    fn is_transferring(&self) -> bool {
+        self.has_transfer()
+    }
+    fn set_room(&mut self, room: Room) {
+        self.set_fitness(None, room);
+    }
+    fn set_eligible(&mut self, is_eligible: bool) {
+        self.set_fitness(Some(is_eligible), self.replica.room);
+    }
+    fn is_drained(&self) -> bool {
+        self.has_handed_over()
+    }
+}
