@@ -40,7 +40,7 @@ impl Redis {
         let socket = directory.join("socket");
         let mut command = Command::new("redis-server");
         command
-            .args(["--port", "0", "--save", "", "--proto-max-bulk-len", "2mb", "--unixsocket"])
+            .args(["--port", "0", "--save", "", "--proto-max-bulk-len", "256mb", "--unixsocket"])
             .arg(&socket);
         command.arg("--dir").arg(&directory).stdout(Stdio::piped());
         let Ok(mut process) = command.spawn() else {
@@ -216,6 +216,8 @@ fn comparable(words: &[Vec<u8>], reply: String) -> String {
             keys.sort_unstable();
             keys.join(" ")
         }
+        // Here the limit follows Redis's text.
+        (b"SETRANGE", [b'-', ..]) => reply.split(':').next().unwrap_or_default().trim_end().to_string(),
         // Redis drops a line end at the end of an argument that it quotes; here it becomes spaces.
         (_, [b'-', ..]) => reply.trim_end().to_string(),
         _ => reply,

@@ -10,7 +10,7 @@ use crate::replica::agent::Told;
 use crate::sizes::Sizes;
 use quorate_core::base::ring::{Consumer, Producer, ring};
 use quorate_core::base::{GROUP_ONE, NodeId, Number, Origin};
-use quorate_core::limits::BATCH_BYTES_MAX;
+use quorate_core::limits::STAGED_COMMAND_BYTES_MAX;
 use quorate_core::protocol::bft::EpochCertificate;
 use quorate_core::wire::hop::{Answer, Demand, PeerNumbers};
 use quorate_runtime::config::Resolved;
@@ -118,14 +118,15 @@ pub fn begin_shards(directory: &Directory, origin: Origin, doorbells: &[Arc<dyn 
 /// What the client port may use.
 pub(crate) fn client_options(config: &Resolved) -> front::Options {
     let client = &config.client;
+    let command_bytes_max = client.bulk_bytes_max + STAGED_COMMAND_BYTES_MAX;
     front::Options {
         password: client.password.as_ref().map(|password| password.0.clone()),
         limits: Limits {
             args_max: client.arguments_max,
             bulk_bytes_max: client.bulk_bytes_max,
-            // In a batch a command is no longer than it was received (inline ones are, but short).
-            command_bytes_max: BATCH_BYTES_MAX,
+            command_bytes_max,
         },
+        partial_bytes_max: 2 * command_bytes_max,
         connections_max: client.connections_max,
         pipeline_max: client.pipeline_max as u64,
         pending_bytes_max: client.pending_bytes_max as u64,

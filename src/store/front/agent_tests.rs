@@ -2,6 +2,7 @@
 
 mod backlog;
 mod group_tests;
+mod large_tests;
 mod span_tests;
 
 use super::gather::Lingering;
@@ -35,6 +36,8 @@ struct Socket {
     output: Vec<u8>,
     /// The client takes nothing.
     stalled: bool,
+    /// It is received from in large pieces.
+    is_fast: bool,
     /// Length of the send queue.
     queued: u64,
     /// The client has closed its side.
@@ -80,7 +83,7 @@ impl Sockets {
                 socket.receive = None;
                 out.push(Completion { token, outcome: Outcome::Closed { stopped: true }, last: true });
             } else if !socket.input.is_empty() {
-                let len = socket.input.len().min(1000);
+                let len = socket.input.len().min(if socket.is_fast { 256 << 10 } else { 1000 });
                 self.buffers.push(socket.input.drain(..len).collect());
                 self.lent += 1;
                 let buffer = BufferId(self.buffers.len() as u16 - 1);

@@ -6,9 +6,10 @@
 
 use crate::resp::Op;
 use crate::resp::batch::{FLOAT_BYTES_MAX, growth_max, rename_growth};
+use crate::resp::blob::CHUNK_BYTES;
 use quorate_core::base::Number;
 use quorate_core::base::bounds::{Bounds, SMALL_MAX};
-use quorate_core::limits::{REPLY_BYTES_MAX, VALUE_BYTES_MAX};
+use quorate_core::limits::{BATCH_BYTES_MAX, LARGE_VALUE_BYTES_MAX, REPLY_BYTES_MAX};
 
 /// What the store publishes of the size of what it holds.
 #[derive(Clone, Debug, Default)]
@@ -76,7 +77,7 @@ pub(super) fn batch_bytes<'a>(args: impl Iterator<Item = &'a [u8]>) -> usize {
 #[cold]
 fn can_be_reached(offset: &[u8]) -> bool {
     let offset = std::str::from_utf8(offset).ok().and_then(|text| text.parse::<usize>().ok());
-    offset.is_some_and(|offset| offset <= VALUE_BYTES_MAX)
+    offset.is_some_and(|offset| offset <= LARGE_VALUE_BYTES_MAX)
 }
 
 impl Sent {
@@ -124,13 +125,15 @@ impl Largest {
         let known = self.string.min(SMALL_MAX).max(self.sent[0].all);
         if matches!(op, Op::Copy | Op::Rename | Op::Renamenx) {
             self.note_moved(args);
-        } else if known < bytes as u64 && !matches!(op, Op::Watch | Op::Exec | Op::Once) {
+        } else if known < bytes as u64 && !matches!(op, Op::Watch | Op::Exec | Op::Once | Op::Staged) {
             self.note_long(op, args);
         }
     }
     #[cold]
     fn note_long<'a>(&mut self, op: Op, mut args: impl Iterator<Item = &'a [u8]> + Clone) {
-        let longest = args.clone().map(<[u8]>::len).max().unwrap_or(0) as u64;
+        // A value that does not fit a batch is stored, and returned, as a reference. That is shorter than a chunk.
+        let stored = |arg: &[u8]| if BATCH_BYTES_MAX < arg.len() { CHUNK_BYTES } else { arg.len() };
+        let longest = args.clone().map(stored).max().unwrap_or(0) as u64;
         let has_one_key = !matches!(op, Op::Mset | Op::Msetnx);
         let key = args.next().filter(|_| has_one_key && SMALL_MAX < longest);
         let hash = key.and_then(|key| self.bounds.hash(key));

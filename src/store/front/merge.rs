@@ -27,7 +27,7 @@ pub(super) struct End {
 pub(super) enum Layout {
     Plain,
     /// For each key, in the order of the parts, its position in the command.
-    Positions(Vec<u16>),
+    Positions(Vec<u32>),
     Scan {
         step: Step,
         has_new_routes: bool,
@@ -197,18 +197,20 @@ fn header(bytes: &mut &[u8], marker: u8) -> Option<u64> {
 }
 
 /// Splits `bytes` into strings and nulls, and puts each at its position.
-fn reorder<'a>(mut bytes: &'a [u8], positions: &[u16]) -> Option<Vec<&'a [u8]>> {
+fn reorder<'a>(mut bytes: &'a [u8], positions: &[u32]) -> Option<Vec<&'a [u8]>> {
     let mut values = vec![&[][..]; positions.len()];
     for position in positions {
         let mut rest = bytes;
         rest = match rest.strip_prefix(b"$-1\r\n").or_else(|| rest.strip_prefix(b"_\r\n")) {
             Some(rest) => rest,
             None => {
-                let length = usize::try_from(header(&mut rest, b'$')?).ok()?;
+                // `!` is a reference to a large value.
+                let marker = if rest.starts_with(b"!") { b'!' } else { b'$' };
+                let length = usize::try_from(header(&mut rest, marker)?).ok()?;
                 rest.get(length..)?.strip_prefix(b"\r\n")?
             }
         };
-        (values[usize::from(*position)], bytes) = bytes.split_at(bytes.len() - rest.len());
+        (values[*position as usize], bytes) = bytes.split_at(bytes.len() - rest.len());
     }
     bytes.is_empty().then_some(values)
 }

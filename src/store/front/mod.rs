@@ -4,6 +4,7 @@
 //!   (`transaction`), finds the group of each other command (`route`), and gathers it into that group's batches (`groups`, `gather`). It
 //!   splits a command that spans groups (`span`), whose replies `Reply` joins (`merge`). A `seat` is what it holds of one connection.
 //! - [`Reply`] puts what the store, the replica and `Take` answer into the order of each connection (`order`) and sends it.
+//! - A command that does not fit a batch goes through the log in chunks (`upload`), and a large value comes back in pieces (`stream`).
 //!
 //! What flows down is a ring of [`plan::Planned`]: for each connection, in its order, where its next replies will come from. What flows
 //! back is numbers: how much of a connection is answered and unsent ([`plan::Flow`]), which batches are settled ([`plan::Settled`]).
@@ -62,6 +63,7 @@ mod local;
 mod merge;
 mod named;
 mod order;
+mod outbox;
 pub mod plan;
 mod read_mode;
 mod reply;
@@ -72,8 +74,10 @@ mod seat;
 mod sequence;
 mod session;
 mod span;
+mod stream;
 mod take;
 mod transaction;
+mod upload;
 mod verify;
 mod view;
 
@@ -86,6 +90,7 @@ pub use verify::Verification;
 pub use view::{Facts, Member, View};
 
 use crate::resp::parse::Limits;
+use quorate_core::limits::BATCH_BYTES_MAX;
 use std::time::Duration;
 
 /// What the client port may use. Each limit has its own error, or holds the client back by not reading from it.
@@ -151,9 +156,8 @@ impl Options {
     /// Reduces the node-wide memory limits to the share of one shard. A share still holds what a single connection may use.
     fn divide(&mut self, shards: usize) {
         let share = |whole: usize, min: usize| (whole / shards).max(min.min(whole));
-        let commands = 2 * self.limits.command_bytes_max;
-        self.pending_bytes_max = share(self.pending_bytes_max as usize, commands) as u64;
-        self.partial_bytes_max = share(self.partial_bytes_max, commands);
+        self.pending_bytes_max = share(self.pending_bytes_max as usize, 2 * BATCH_BYTES_MAX) as u64;
+        self.partial_bytes_max = share(self.partial_bytes_max, 2 * self.limits.command_bytes_max);
         self.unsent_bytes_total_max =
             share(self.unsent_bytes_total_max as usize, self.unsent_bytes_max as usize) as u64;
         self.backlog_bytes_total_max = share(self.backlog_bytes_total_max, self.backlog_bytes_max);

@@ -9,7 +9,6 @@ use crate::resp::command::{Command, Kind, Local};
 use crate::resp::named::{CLIENT_ID_BYTES_MAX, ClientId, NAME_BYTES_MAX, Name, decimal};
 use crate::resp::{Op, table};
 use quorate_core::base::GROUP_ONE;
-use quorate_core::limits::BATCH_BYTES_MAX;
 use std::borrow::Cow;
 use std::iter::once;
 
@@ -145,12 +144,6 @@ impl Session {
         burst: &Burst,
     ) -> Result<(), Refusal> {
         let bytes = inner.bytes + 4 + name.encoded_len();
-        if BATCH_BYTES_MAX < bytes {
-            let error = format!(
-                "ERR the command and its name take {bytes} bytes, above the limit of {BATCH_BYTES_MAX}; split it"
-            );
-            return Err(Refusal::Error(error.into()));
-        }
         // A full group must still answer the retry of a command that it has executed.
         let is_full = desk.groups[inner.handle].is_full_by(inner.cost.growth);
         let cost = Cost { growth: if is_full { 0 } else { inner.cost.growth }, ..inner.cost };

@@ -5,7 +5,10 @@
 
 use super::exchange::Kind;
 use super::merge::Merge;
-use super::plan::{Boundary, Flow, Plan, Range, Settled, SpanPlan};
+use super::outbox::Outbox;
+use super::plan::{Boundary, Flow, InternalPlan, Plan, Purpose, Range, Settled, SpanPlan};
+use super::stream;
+use crate::error::CommandError;
 use bytes::Bytes;
 use quorate_core::wire::hop::Failure;
 use quorate_runtime::io::Fd;
@@ -99,12 +102,37 @@ impl Outcome {
         let start = range.first.checked_sub(1).map_or(0, |previous| ends[previous as usize] as usize);
         replies[start..].starts_with(b"_\r\n") || replies[start..].starts_with(b"$-1\r\n")
     }
-    fn write(&self, range: &Range, outbox: &mut Outbox) {
+    /// The reply to the first command of a range.
+    fn first(&self, range: &Range) -> Bytes {
+        match self {
+            Outcome::Replies(replies, ends) => {
+                let start = range.first.checked_sub(1).map_or(0, |previous| ends[previous as usize]);
+                replies.slice(start as usize..ends[range.first as usize] as usize)
+            }
+            Outcome::Failed(why) => Bytes::from_static(text(*why).as_bytes()),
+        }
+    }
+    /// Why a chunk of an upload was not stored. Its command has certainly not run.
+    fn chunk_error(&self, range: &Range) -> Option<String> {
+        if self.is_uncertain() {
+            return Some(CommandError::UploadLost.to_string());
+        }
+        Some(String::from_utf8_lossy(self.first(range).strip_prefix(b"-")?).trim_end().to_string())
+    }
+    fn write(&self, range: &Range, outbox: &mut Outbox, flow: &Flow) {
         let (first, count) = (range.first as usize, range.count as usize);
         match self {
             Outcome::Replies(replies, ends) => {
                 let start = if first == 0 { 0 } else { ends[first - 1] as usize };
-                outbox.push(replies, start, ends[first + count - 1] as usize);
+                let (ends, mut at) = (&ends[first..first + count], start);
+                let may_have_large = |end: &u32| {
+                    stream::may_have_large(&replies[std::mem::replace(&mut at, *end as usize)..*end as usize])
+                };
+                if ends.iter().any(may_have_large) {
+                    stream::push_replies(outbox, flow, replies, start..ends[count - 1] as usize);
+                } else {
+                    outbox.push(replies, start, ends[count - 1] as usize);
+                }
             }
             Outcome::Failed(why) => (0..count).for_each(|_| outbox.push_small(text(*why).as_bytes())),
         }
@@ -161,78 +189,6 @@ fn text(why: Failure) -> &'static str {
     }
 }
 
-/// Replies of fewer bytes are copied together, longer ones are sent from where they are.
-const COPIED_BYTES_MAX: usize = 16 << 10;
-/// Parts of a batch's replies that are smaller than this share of them are copied too.
-const KEPT_SHARE: usize = 8;
-/// Parts of one send: the kernel takes 1,024.
-const PARTS_MAX: usize = 512;
-/// Bytes of one send, which is done when all of them are taken: the measure by which a slow reader is told from one that does not read.
-const SEND_BYTES_MAX: usize = 1 << 20;
-
-/// Replies that are made and not handed to the kernel.
-#[derive(Debug, Default)]
-pub(super) struct Outbox {
-    parts: VecDeque<Bytes>,
-    /// Of the last send, for its capacity.
-    spare: Vec<Bytes>,
-    /// Bytes that are sent after `parts`.
-    small: Vec<u8>,
-    bytes: u64,
-}
-
-impl Outbox {
-    fn push(&mut self, whole: &Bytes, start: usize, end: usize) {
-        // A part keeps the whole in memory: that must not be much more than what counts as unsent.
-        if end - start < COPIED_BYTES_MAX || (end - start) * KEPT_SHARE < whole.len() {
-            return self.push_small(&whole[start..end]);
-        }
-        self.close_small();
-        self.parts.push_back(whole.slice(start..end));
-        self.bytes += (end - start) as u64;
-    }
-    #[inline]
-    fn push_small(&mut self, bytes: &[u8]) {
-        self.small.extend_from_slice(bytes);
-        self.bytes += bytes.len() as u64;
-    }
-    fn close_small(&mut self) {
-        if !self.small.is_empty() {
-            self.parts.push_back(Bytes::from(std::mem::take(&mut self.small)));
-        }
-    }
-    pub fn is_empty(&self) -> bool {
-        self.bytes == 0
-    }
-    fn clear(&mut self) {
-        *self = Outbox::default();
-    }
-    /// What one send may carry.
-    pub fn take(&mut self) -> Vec<Bytes> {
-        self.close_small();
-        let mut parts = std::mem::take(&mut self.spare);
-        let mut room = SEND_BYTES_MAX;
-        while 0 < room
-            && parts.len() < PARTS_MAX
-            && let Some(first) = self.parts.front_mut()
-        {
-            let part = first.split_to(room.min(first.len()));
-            if first.is_empty() {
-                self.parts.pop_front();
-            }
-            room -= part.len();
-            parts.push(part);
-        }
-        self.bytes -= (SEND_BYTES_MAX - room) as u64;
-        parts
-    }
-    /// Gives a vector back for its capacity.
-    pub fn give_back(&mut self, parts: Vec<Bytes>) {
-        assert!(parts.is_empty());
-        self.spare = parts;
-    }
-}
-
 /// One connection's replies.
 #[derive(Debug)]
 pub(super) struct Line {
@@ -246,6 +202,8 @@ pub(super) struct Line {
     merge: Option<Box<Merge>>,
     /// The range at the front of `waiting` is a probe.
     is_probing: bool,
+    /// The fetches and holds in flight. They are served as their answers come.
+    internal: Vec<InternalPlan>,
     pub outbox: Outbox,
     answered: u64,
     /// Handed to the kernel and not yet sent.
@@ -264,7 +222,8 @@ pub(super) struct Line {
 impl Line {
     /// Whether the socket can be closed: all is answered, and sent or given up.
     pub fn is_over(&self) -> bool {
-        self.ending && (self.broken || (!self.sending && self.outbox.is_empty()))
+        let is_sent = !self.sending && self.outbox.is_empty() && !self.outbox.has_gaps();
+        self.ending && self.internal.is_empty() && (self.broken || is_sent)
     }
     /// So many bytes were handed to the kernel.
     pub fn handed(&mut self, bytes: u64) {
@@ -297,11 +256,24 @@ impl Line {
     pub fn gone(&self) {
         self.flow.set_gone();
     }
+    /// Removes the first plan, and follows it if it only changes the state of the line.
+    #[inline]
+    fn pop_plan(&mut self) {
+        match self.waiting.pop_front() {
+            Some(Plan::Span(SpanPlan(Boundary::Begin(op)))) => self.merge = Some(Box::new(Merge::new(op))),
+            Some(Plan::Span(SpanPlan(Boundary::Probe))) => self.is_probing = true,
+            Some(Plan::Close | Plan::Abandon) => self.ending = true,
+            _ => {}
+        }
+    }
     fn unsent(&self) -> u64 {
         self.outbox.bytes + self.under_way
     }
     fn publish(&self) {
         self.flow.set_bytes(self.unsent(), self.sent);
+        if self.outbox.has_gaps() {
+            self.flow.streams().ready_bytes = self.outbox.ready_bytes() + self.under_way;
+        }
     }
 }
 
@@ -323,6 +295,10 @@ pub(super) struct Order {
     merging: usize,
     /// Batches that were answered out of order since the last `publish`.
     early: Vec<(Kind, u64)>,
+    /// Seats whose outbox has got its first gap since then.
+    streaming: Vec<u32>,
+    /// How many fetches have been answered since then.
+    fetched: usize,
 }
 
 impl Order {
@@ -338,15 +314,18 @@ impl Order {
             answered: 0,
             merging: 0,
             early: Vec::new(),
+            streaming: Vec::new(),
+            fetched: 0,
         }
     }
 
     /// Tells `take` how far things are. Returns how much has changed: `take`, which works before `reply`, must look again.
     pub fn publish(&mut self, settled: &Settled) -> usize {
-        let Settled { writes, reads, unsent, broken, early } = settled;
-        let mut changed = self.early.len();
+        let Settled { writes, reads, unsent, broken, early, streaming } = settled;
+        let mut changed = self.early.len() + self.streaming.len() + std::mem::take(&mut self.fetched);
         if 0 < changed {
             early.append(&mut self.early);
+            streaming.append(&mut self.streaming);
         }
         let values = [self.writes.settled(), self.reads.settled(), self.unsent, self.broken];
         for (number, value) in [writes, reads, unsent, broken].into_iter().zip(values) {
@@ -364,6 +343,13 @@ impl Order {
             Plan::Open { fd, flow } => return self.open(seat, *fd, flow.clone()),
             Plan::Write(range) => self.writes.expect(seat, range.batch),
             Plan::Read(range) => self.reads.expect(seat, range.batch),
+            Plan::Internal(internal) => {
+                let road = if internal.kind == Kind::Write { &mut self.writes } else { &mut self.reads };
+                road.expect(seat, internal.range.batch);
+                if internal.purpose != Purpose::Chunk {
+                    return self.line(seat).expect("plans are of open connections").internal.push(*internal);
+                }
+            }
             Plan::Abandon => self.break_off(seat),
             Plan::Local { .. } | Plan::Close | Plan::Span(_) => {}
         }
@@ -389,6 +375,7 @@ impl Order {
             waiting: VecDeque::new(),
             merge: None,
             is_probing: false,
+            internal: Vec::new(),
             outbox: Outbox::default(),
             answered: 0,
             under_way: 0,
@@ -429,7 +416,15 @@ impl Order {
     /// The next seat for which something may be done, served: its outbox is to be sent, or it is over.
     pub fn next_ready(&mut self) -> Option<u32> {
         let seat = self.ready.pop()?;
+        let had_gaps = self.line(seat).is_some_and(|line| line.outbox.has_gaps());
         self.serve(seat);
+        if let Some(line) = self.line(seat).filter(|line| line.outbox.has_gaps() || !line.internal.is_empty())
+        {
+            if !had_gaps && line.outbox.has_gaps() {
+                self.streaming.push(seat);
+            }
+            self.serve_internal(seat);
+        }
         Some(seat)
     }
     pub fn line(&mut self, seat: u32) -> Option<&mut Line> {
@@ -457,6 +452,29 @@ impl Order {
             self.unsent -= line.unsent();
             self.broken += u64::from(line.break_off());
             self.list(seat);
+        }
+    }
+
+    /// Takes the answers to a line's fetches and holds.
+    #[cold]
+    fn serve_internal(&mut self, seat: u32) {
+        let Some(line) = self.lines[seat as usize].as_mut() else { return };
+        let (before, mut is_whole) = (line.outbox.bytes, true);
+        line.internal.retain(|InternalPlan { kind, range, purpose }| {
+            let road = if *kind == Kind::Write { &mut self.writes } else { &mut self.reads };
+            !road.serve(range, |outcome| {
+                if *purpose == Purpose::Fetch && !line.broken {
+                    let may_retry = matches!(outcome, Outcome::Failed(_));
+                    is_whole = line.flow.streams().fetched(&mut line.outbox, outcome.first(range), may_retry);
+                    self.fetched += 1;
+                }
+            })
+        });
+        self.unsent += line.outbox.bytes - before;
+        line.publish();
+        // A part of the value has left, so no error can take its place.
+        if !is_whole {
+            self.break_off(seat);
         }
     }
 
@@ -492,7 +510,7 @@ impl Order {
                             line.flow.set_last_nil(answered);
                             parts += 1;
                         } else if let Some(outbox) = outbox.filter(|_| !range.silent) {
-                            outcome.write(range, outbox);
+                            outcome.write(range, outbox, &line.flow);
                         }
                     });
                     if !is_served {
@@ -500,29 +518,28 @@ impl Order {
                     }
                     range.count
                 }
+                Plan::Internal(InternalPlan { range, .. }) => {
+                    let note =
+                        |outcome: &Outcome| line.flow.note_chunk(line.answered, outcome.chunk_error(range));
+                    if !self.writes.serve(range, note) {
+                        break;
+                    }
+                    parts += 1;
+                    1
+                }
                 Plan::Span(SpanPlan(Boundary::End(end))) => {
                     let merge = line.merge.take().expect("a span begins before it ends");
                     self.merging -= merge.len();
                     if let Some(outbox) = outbox.filter(|_| !end.is_silent) {
                         let reply = Bytes::from(merge.finish(end));
-                        outbox.push(&reply, 0, reply.len());
+                        stream::push_replies(outbox, &line.flow, &reply, 0..reply.len());
                     }
                     1
                 }
-                marker => {
-                    match marker {
-                        Plan::Span(SpanPlan(Boundary::Begin(op))) => {
-                            line.merge = Some(Box::new(Merge::new(*op)))
-                        }
-                        Plan::Span(SpanPlan(Boundary::Probe)) => line.is_probing = true,
-                        Plan::Close | Plan::Abandon => line.ending = true,
-                        _ => unreachable!("a connection opens once"),
-                    }
-                    0
-                }
+                _ => 0,
             };
             line.answered += u64::from(count);
-            line.waiting.pop_front();
+            line.pop_plan();
         }
         self.unsent += line.outbox.bytes - before.0;
         self.answered += line.answered - before.1 - parts;

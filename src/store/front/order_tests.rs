@@ -1,6 +1,7 @@
 //! Directed lives of connections, and one drawn at random against a simple model.
 
 use super::*;
+use crate::front::outbox::{COPIED_BYTES_MAX, SEND_BYTES_MAX};
 use quorate_core::base::Prng;
 
 const FIRST: u32 = 0;

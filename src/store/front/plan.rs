@@ -2,12 +2,13 @@
 
 use super::exchange::Kind;
 use super::merge::End;
+use super::stream::Streams;
 use crate::resp::Op;
 use bytes::Bytes;
 use quorate_core::base::Number;
 use quorate_runtime::io::Fd;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// The next thing that one connection is to be sent, or that happens to it. Plans of a connection are in its order.
 #[derive(Debug)]
@@ -45,6 +46,25 @@ pub enum Plan {
     Abandon,
     /// A command that spans groups begins or ends. The ranges in between are its parts.
     Span(SpanPlan),
+    /// A command that the front end has made itself, for a large command or reply. The client does not see its reply.
+    Internal(InternalPlan),
+}
+
+/// Where such a command is, and what it is for.
+#[derive(Clone, Copy, Debug)]
+pub struct InternalPlan {
+    pub(super) kind: Kind,
+    pub(super) range: Range,
+    pub(super) purpose: Purpose,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Purpose {
+    /// A chunk of an upload. It counts as a command of the connection.
+    Chunk,
+    /// These two belong to `stream`, and do not count.
+    Fetch,
+    Hold,
 }
 
 /// The beginning or the end of a command that spans groups.
@@ -92,6 +112,10 @@ pub struct Flow {
     sent: AtomicU64,
     broken: AtomicBool,
     gone: AtomicBool,
+    /// Both agents run on one thread, so nobody waits for these locks. Only large commands and replies take them.
+    streams: Mutex<Streams>,
+    /// The first error for a chunk, and `answered` before that chunk.
+    chunk_error: Mutex<Option<(u64, String)>>,
 }
 
 impl Flow {
@@ -137,6 +161,19 @@ impl Flow {
     pub(super) fn set_last_nil(&self, count: u64) {
         self.last_nil.store(count, Ordering::Relaxed);
     }
+    pub(super) fn streams(&self) -> MutexGuard<'_, Streams> {
+        self.streams.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+    pub(super) fn note_chunk(&self, position: u64, error: Option<String>) {
+        if let Some(error) = error {
+            self.chunk_error.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert((position, error));
+        }
+    }
+    /// The error for a chunk that followed the connection's first `start` commands.
+    pub(super) fn take_chunk_error(&self, start: u64) -> Option<String> {
+        let (position, error) = self.chunk_error.lock().unwrap_or_else(PoisonError::into_inner).take()?;
+        (start <= position).then_some(error)
+    }
     pub(super) fn set_answered(&self, count: u64) {
         self.answered.store(count, Ordering::Release);
     }
@@ -163,29 +200,40 @@ pub struct Settled {
     pub unsent: Number,
     /// How many connections have broken (`Flow::is_broken`) since the start.
     pub broken: Number,
-    pub(super) early: Arc<Early>,
+    /// Batches that were answered before one with a lower number. No more than are in flight.
+    pub(super) early: Arc<Mailbox<(Kind, u64)>>,
+    /// Seats that have large values to be fetched. No more than are open.
+    pub(super) streaming: Arc<Mailbox<u32>>,
 }
 
-/// Batches that were answered before one with a lower number, until take collects them. It holds no more than are in flight.
-#[derive(Debug, Default)]
-pub(super) struct Early {
-    /// Spares take the lock while batches are answered in order. Both agents run on one thread, so nobody waits for it.
+/// What reply has left until take collects it.
+#[derive(Debug)]
+pub(super) struct Mailbox<T> {
+    /// Spares take the lock while it is empty. Both agents run on one thread, so nobody waits for it.
     has_any: AtomicBool,
-    batches: Mutex<Vec<(Kind, u64)>>,
+    items: Mutex<Vec<T>>,
 }
 
-impl Early {
-    pub fn append(&self, batches: &mut Vec<(Kind, u64)>) {
-        self.batches.lock().unwrap_or_else(PoisonError::into_inner).append(batches);
-        self.has_any.store(true, Ordering::Release);
+impl<T> Default for Mailbox<T> {
+    fn default() -> Mailbox<T> {
+        Mailbox { has_any: AtomicBool::new(false), items: Mutex::default() }
+    }
+}
+
+impl<T> Mailbox<T> {
+    pub fn append(&self, items: &mut Vec<T>) {
+        if !items.is_empty() {
+            self.items.lock().unwrap_or_else(PoisonError::into_inner).append(items);
+            self.has_any.store(true, Ordering::Release);
+        }
     }
     #[inline]
-    pub fn take(&self) -> Vec<(Kind, u64)> {
+    pub fn take(&self) -> Vec<T> {
         if !self.has_any.load(Ordering::Acquire) {
             return Vec::new();
         }
-        let mut batches = self.batches.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut items = self.items.lock().unwrap_or_else(PoisonError::into_inner);
         self.has_any.store(false, Ordering::Relaxed);
-        std::mem::take(&mut batches)
+        std::mem::take(&mut items)
     }
 }

@@ -6,6 +6,7 @@ pub(super) use backlog::{Totals, Verdict};
 
 use super::Options;
 use super::session::{Session, Stop};
+use super::stream::Fetcher;
 use crate::resp::parse::Parser;
 use backlog::{Backlog, Rejection, Stall};
 use quorate_core::base::Instant;
@@ -15,6 +16,8 @@ use quorate_runtime::io::Fd;
 const WAITING_BYTES_MAX: usize = 16 << 10;
 /// An empty buffer keeps at most this much memory.
 const KEPT_BYTES_MAX: usize = 16 << 10;
+/// Only a staged command is longer than this.
+const LARGE_BYTES: usize = 2 << 20;
 
 /// The receiving side's state for one client connection.
 pub(super) struct Seat {
@@ -50,6 +53,8 @@ pub(super) struct Seat {
     pub stall: Option<Stall>,
     pub backlog: Option<Backlog>,
     pub rejection: Option<Rejection>,
+    /// Set while large values are being sent to it.
+    pub fetcher: Option<Box<Fetcher>>,
 }
 
 /// Why a seat is not read from.
@@ -83,6 +88,7 @@ impl Seat {
             stall: None,
             backlog: None,
             rejection: None,
+            fetcher: None,
         }
     }
 
@@ -152,6 +158,10 @@ impl Rest {
             self.bytes.copy_within(self.start.., 0);
             self.bytes.truncate(self.bytes.len() - self.start);
             self.start = 0;
+            // The memory of a large command is given back although more follows it.
+            if LARGE_BYTES < count {
+                self.bytes.shrink_to_fit();
+            }
         }
     }
     pub fn clear(&mut self) {

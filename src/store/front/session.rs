@@ -7,19 +7,21 @@ use super::bound::batch_bytes;
 use super::exchange::Kind as Road;
 use super::gather::Cost;
 use super::groups::{FIRST, Groups, Handle};
-use super::plan::{Flow, Plan, Range, Settled};
+use super::plan::{Flow, InternalPlan, Plan, Purpose, Range, Settled};
 use super::route::Target;
 use super::routes::Routes;
 use super::sequence::Sequence;
 use super::span::Span;
 use super::transaction::{Transaction, ends_transaction};
+use super::upload::{self, Upload};
 use super::{Fronts, Options, View, local};
 use crate::resp::command::{Command, Flags, Kind};
-use crate::resp::parse::{Limits, Parsed, Parser};
+use crate::resp::parse::{self, Limits, Parsed, Parser};
 use crate::resp::reply::{Version, Writer};
 use crate::resp::{Op, table};
 use bytes::Bytes;
 use quorate_core::base::{GroupId, Instant, Latest, Number, Prng, ReadMode, Stamp};
+use quorate_core::limits::BULK_BYTES_MAX;
 use quorate_core::wire::hop::Demand;
 use std::borrow::Cow;
 use std::collections::VecDeque;
@@ -60,6 +62,8 @@ pub(super) struct Counters {
     pub reads_by_mode: [u64; ReadMode::NAMES.len()],
     pub reads_in_log: u64,
     pub batches: u64,
+    /// Commands that went through the log in chunks.
+    pub staged: u64,
     pub bytes_in: u64,
     pub protocol_errors: u64,
     pub refused_memory: u64,
@@ -103,6 +107,10 @@ pub(super) struct Desk {
     pub queued_bytes: Number,
     /// The last token given to a WATCH.
     pub watches: u64,
+    /// How many uploads have begun.
+    pub uploads: u64,
+    /// How often a part of a large command has been queued after MULTI. It shows that a turn has done work.
+    pub queued_parts: u64,
     /// Draws the group for `RANDOMKEY`.
     pub random: Prng,
 }
@@ -134,6 +142,8 @@ impl Desk {
             composed: 0,
             queued_bytes: Number::default(),
             watches: 0,
+            uploads: 0,
+            queued_parts: 0,
         }
     }
     /// Why a group does not take this command now.
@@ -171,6 +181,31 @@ impl Desk {
     fn make_space(&mut self, batch: (Handle, Road), bytes: usize, reply: u64) -> Result<(), Refusal> {
         let limit = (self.options.batch_bytes_max, self.now);
         self.groups.make_space(batch, (bytes, reply), limit, &mut self.demands).map_err(Refusal::Wait)
+    }
+    /// Adds a command of the front end's own to a batch, and plans its reply.
+    pub fn send_internal(
+        &mut self,
+        (handle, kind): (Handle, Road),
+        purpose: Purpose,
+        cost: Cost,
+        args: &[&[u8]],
+    ) -> Result<(), Stop> {
+        let bytes = batch_bytes(args.iter().copied());
+        let fits = self.groups.fits_command(handle, bytes, self.options.pending_bytes_max)
+            && self.groups.fits_reply(handle, cost.reply);
+        if !fits || !self.has_room() || self.make_space((handle, kind), bytes, cost.reply).is_err() {
+            return Err(Stop::Full);
+        }
+        let op = match purpose {
+            Purpose::Chunk => Op::Stage,
+            Purpose::Fetch => Op::Fetch,
+            Purpose::Hold => Op::Hold,
+        };
+        let (batch, first) = self.groups.add((handle, kind), (op, 0, cost), args.iter().copied());
+        let range = Range { batch, first, count: 1, silent: true };
+        self.flush_replies();
+        self.plans.push(Plan::Internal(InternalPlan { kind, range, purpose }));
+        Ok(())
     }
     /// Moves the batches that are due to `demands`.
     pub fn close_due_batches(&mut self) {
@@ -289,6 +324,8 @@ pub(super) struct Session {
     pub span: Option<Box<Span>>,
     /// Set while the first command of the input waits because of its `BLOCK` option.
     pub blocked: Option<Box<Blocked>>,
+    /// Set while the first command of the input is being staged.
+    pub upload: Option<Box<Upload>>,
     /// Between MULTI and EXEC.
     pub transaction: Option<Transaction>,
     /// The token of the last WATCH; 0 if nothing is watched.
@@ -353,6 +390,7 @@ impl Session {
             read_mode_after: 0,
             span: None,
             blocked: None,
+            upload: None,
             transaction: None,
             watch: 0,
             watched: None,
@@ -382,7 +420,8 @@ impl Session {
                 break Stop::Budget;
             }
             let is_spanning = self.span.as_ref().is_some_and(|span| answered < span.resume_at);
-            if desk.options.pipeline_max <= self.planned - answered || is_spanning {
+            let is_staging = self.upload.as_ref().is_some_and(|upload| answered < upload.resume_at);
+            if desk.options.pipeline_max <= self.planned - answered || is_spanning || is_staging {
                 break Stop::Waiting;
             }
             if self.is_unread(desk, unsent) {
@@ -396,13 +435,15 @@ impl Session {
                         break stop;
                     }
                     self.blocked = None;
+                    self.upload = None;
                     used += length;
                     commands += 1;
                 }
                 Ok(Parsed::Partial { .. }) => break Stop::Starved,
                 Err(error) => {
                     desk.counters.protocol_errors += 1;
-                    self.give_up(desk, &error.to_string());
+                    let text = protocol_error(error, parser.excess(), limits, self.authenticated);
+                    self.give_up(desk, &text);
                     used = bytes.len();
                     break Stop::Closing;
                 }
@@ -490,8 +531,11 @@ impl Session {
             _ if desk.loading && !command.flags.has(Flags::LOADING) && !is_open => {
                 self.reject(desk, Some(command), LOADING);
             }
+            _ if let Some(arg) = args.from(1).find(|arg| BULK_BYTES_MAX < arg.len()) => {
+                self.reject(desk, Some(command), &upload::not_a_value(arg.len()));
+            }
             _ if self.transaction.is_some() && !ends_transaction(command) => {
-                self.queue(desk, command, FIRST, args)
+                return self.queue(desk, command, FIRST, args);
             }
             Kind::Local(what) => local::answer(what, self, desk, args),
         }
@@ -517,7 +561,7 @@ impl Session {
         }
         match op {
             Op::Exec => return self.exec(desk, handle, None, burst),
-            _ if self.transaction.is_some() => self.queue(desk, command, handle, args),
+            _ if self.transaction.is_some() => return self.queue(desk, command, handle, args),
             Op::Watch => return self.watch(desk, handle, args, burst),
             Op::ModelAggregate | Op::ModelParams | Op::ModelInfo => {
                 return self.read_model(desk, (handle, op), args, burst);
@@ -556,10 +600,14 @@ impl Session {
     pub(super) fn submit<'a>(
         &mut self,
         desk: &mut Desk,
-        Submission { handle, op, bytes, cost, is_part }: Submission,
+        submission: Submission,
         args: impl Iterator<Item = &'a [u8]> + Clone,
         burst: &Burst,
     ) -> Result<(), Refusal> {
+        if upload::is_large(submission.bytes, &args) {
+            return self.submit_large(desk, submission, &args.collect::<Vec<_>>(), burst);
+        }
+        let Submission { handle, op, bytes, cost, is_part } = submission;
         let (is_read, reply) = (op.is_read(), cost.reply);
         if !self.sequence.enter(desk.groups[handle].id, burst.answered, is_part) {
             return Err(Refusal::Wait(Stop::Waiting));
@@ -723,6 +771,28 @@ fn extend(last: &mut Range, next: &Range) -> bool {
         last.batch == next.batch && last.silent == next.silent && last.first + last.count == next.first;
     last.count += if joins { next.count } else { 0 };
     joins
+}
+
+/// The parser's error, and the limit if one was exceeded. `excess` is the length that exceeded it.
+#[cold]
+fn protocol_error(
+    error: parse::Error,
+    excess: Option<usize>,
+    limits: &Limits,
+    is_authenticated: bool,
+) -> String {
+    let (what, limit, setting) = match error {
+        parse::Error::ArrayLength => ("arguments", limits.args_max, "client.arguments_max"),
+        parse::Error::BulkLength => ("bytes", limits.bulk_bytes_max, "client.bulk_bytes_max"),
+        parse::Error::CommandLength(_) if is_authenticated => {
+            return format!("{error}; split it, or raise client.bulk_bytes_max, which this limit follows");
+        }
+        _ => return error.to_string(),
+    };
+    let setting = if is_authenticated { setting } else { "fixed before AUTH" };
+    excess.map_or(error.to_string(), |len| {
+        format!("{error}: {len} {what} exceed the limit of {limit} ({setting})")
+    })
 }
 
 /// Redis's text for a command that it does not know. Quotes at most 128 bytes of the name, and arguments until 128 bytes are quoted.

@@ -47,7 +47,7 @@ pub(super) struct Span {
 #[derive(Debug)]
 enum Work {
     /// The group and index of each key, sorted. Those before `next` are submitted.
-    Keys { keys: Vec<(GroupId, u16)>, next: usize },
+    Keys { keys: Vec<(GroupId, u32)>, next: usize },
     /// The groups that have yet to get the command as it is.
     Groups(VecDeque<Range<u32>>),
     /// `RANDOMKEY` tries this group before it turns to all.
@@ -60,8 +60,7 @@ impl Work {
     fn new(routes: &Routes, op: Op, args: Args, random: &mut Prng) -> Work {
         match op {
             Op::Mget | Op::Exists | Op::Touch => {
-                let mut keys: Vec<_> =
-                    args.from(1).map(|key| routes.router.group_of(key)).zip(0..=u16::MAX).collect();
+                let mut keys: Vec<_> = args.from(1).map(|key| routes.router.group_of(key)).zip(0..).collect();
                 keys.sort_unstable();
                 Work::Keys { keys, next: 0 }
             }
@@ -105,7 +104,7 @@ impl Work {
 }
 
 /// The keys of `group`, which come first.
-fn keys_of(keys: &[(GroupId, u16)], group: GroupId) -> &[(GroupId, u16)] {
+fn keys_of(keys: &[(GroupId, u32)], group: GroupId) -> &[(GroupId, u32)] {
     &keys[..keys.partition_point(|(other, _)| *other == group)]
 }
 
@@ -240,7 +239,7 @@ impl Session {
         match &span.work {
             Work::Keys { keys, next } => {
                 let keys = keys_of(&keys[*next..], group).iter();
-                self.submit_sized(desk, part, keys.map(|(_, index)| args.at(1 + usize::from(*index))), burst)
+                self.submit_sized(desk, part, keys.map(|(_, index)| args.at(1 + *index as usize)), burst)
             }
             Work::Groups(_) | Work::Draw(_) => self.submit_sized(desk, part, args.from(1), burst),
             // Any linearizable read confirms the routes, and this is the cheapest.

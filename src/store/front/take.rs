@@ -8,6 +8,7 @@ use super::plan::{Flow, Plan, Planned, Settled};
 use super::routes::Routes;
 use super::seat::{Hold, Seat, Totals, Verdict};
 use super::session::{Desk, Identity, Session, Stop};
+use super::stream::{Fetcher, Fetching};
 use super::{Options, View};
 use bytes::Bytes;
 use hdrhistogram::Histogram;
@@ -54,6 +55,8 @@ pub struct Take {
     is_drained: bool,
     /// Seats that are looked at every turn; each stands here at most once.
     watched: Vec<u32>,
+    /// Seats that have a `fetcher`.
+    streaming: Vec<u32>,
     /// Lives given so far.
     lives: u32,
     /// Bytes of all seats that are not yet commands, without backlogs.
@@ -87,7 +90,6 @@ const SEARCH_EVERY: Duration = Duration::from_secs(1);
 /// Most warnings about clients that are logged per second.
 const WARNINGS_MAX: usize = 8;
 const TOO_MANY: &[u8] = b"-ERR max number of clients reached\r\n";
-const TOO_MUCH: &str = "OVERLOADED incomplete commands of all clients use too much memory; send smaller commands, or fewer at once";
 
 impl Take {
     /// Listens once it is started.
@@ -106,6 +108,7 @@ impl Take {
             open_published: 0,
             is_drained: false,
             watched: Vec::new(),
+            streaming: Vec::new(),
             lives: 0,
             rest_bytes: 0,
             backlog_bytes: 0,
@@ -132,6 +135,11 @@ impl Take {
     #[cfg(test)]
     pub(super) fn groups(&self) -> &super::groups::Groups {
         &self.desk.groups
+    }
+
+    #[cfg(test)]
+    pub(super) fn unsent(&self) -> u64 {
+        self.ports.settled.unsent.get()
     }
 
     fn token(&self, index: u32, life: u32) -> Token {
@@ -239,7 +247,12 @@ impl Take {
         let Some(seat) = self.seats[index as usize].as_mut() else { return };
         if passed && seat.stop == Stop::Starved && self.desk.plans.len() < self.desk.plans_room {
             self.desk.counters.refused_overload += 1;
-            seat.session.give_up(&mut self.desk, TOO_MUCH);
+            let error = format!(
+                "OVERLOADED incomplete commands of all clients use too much memory: more than {} bytes, a limit that follows \
+                 client.bulk_bytes_max; send smaller commands, or fewer at once",
+                self.desk.options.partial_bytes_max
+            );
+            seat.session.give_up(&mut self.desk, &error);
             self.desk.flush_replies();
         }
         if seat.session.astray {
@@ -381,7 +394,7 @@ impl Take {
 
     /// Looks at the seats that wait for something. Returns how much was done.
     fn attend(&mut self, driver: &mut dyn Driver) -> usize {
-        let before = self.desk.counters.commands;
+        let before = self.desk.counters.commands + self.desk.queued_parts;
         let mut freed = 0;
         for position in 0..self.watched.len() {
             let index = self.watched[position];
@@ -408,7 +421,45 @@ impl Take {
             seat.watched = seat.waits() || seat.hold(options, unsent).is_some();
             seat.watched
         });
-        (self.desk.counters.commands - before) as usize + freed
+        (self.desk.counters.commands + self.desk.queued_parts - before) as usize + freed
+    }
+
+    /// Fetches large values for the connections that are being sent some. Returns how many commands it submitted.
+    fn fetch_values(&mut self, driver: &mut dyn Driver) -> usize {
+        for index in self.ports.settled.streaming.take() {
+            if let Some(seat) = self.seats[index as usize].as_mut().filter(|seat| seat.fetcher.is_none()) {
+                seat.fetcher = Some(Box::new(Fetcher::new(self.desk.now)));
+                self.streaming.push(index);
+            }
+        }
+        let (mut streaming, mut submitted) = (std::mem::take(&mut self.streaming), 0);
+        streaming.retain(|&index| {
+            let Some(seat) = self.seats[index as usize].as_mut() else { return false };
+            let Some(fetcher) = &mut seat.fetcher else { return false };
+            self.desk.plans_room = self.ports.plans.room();
+            self.desk.demands_room = self.dispatcher.space(&mut self.ports.demands);
+            let fetching = fetcher.step(&mut self.desk, &seat.session.flow, seat.received);
+            submitted += self.desk.plans.len();
+            match fetching {
+                Fetching::Until(until) => self.wake_by(until),
+                Fetching::Done => {
+                    seat.fetcher = None;
+                    return false;
+                }
+                Fetching::Failed(why) if 0 < self.ports.plans.room() => {
+                    seat.fetcher = None;
+                    self.desk.counters.connections_abandoned += 1;
+                    self.warn(index, &format!("closed the connection because {why}"));
+                    self.finish(index, Plan::Abandon);
+                    self.follow_up(index, driver);
+                }
+                Fetching::Failed(_) => {}
+            }
+            self.hand_plans(index);
+            true
+        });
+        self.streaming = streaming;
+        submitted
     }
 
     /// Finds connections that have broken or do not read while they are silent themselves. All are looked at, so only when some must
@@ -582,7 +633,7 @@ impl Agent for Take {
         let seated = self.seat_arrivals(driver);
         self.wake = None;
         self.search(driver);
-        let done = self.attend(driver) + self.hand_demands(driver) + seated;
+        let done = self.attend(driver) + self.fetch_values(driver) + self.hand_demands(driver) + seated;
         self.publish();
         done
     }
@@ -625,6 +676,7 @@ impl Metered for Take {
                 "Read commands sent through the log, for example behind a write of the same connection.",
                 c.reads_in_log,
             ),
+            ("quorate_staged_commands_total", "Large commands sent through the log in chunks.", c.staged),
             ("quorate_batches_total", "Batches of commands passed to the replica.", c.batches),
             ("quorate_client_received_bytes_total", "Bytes received from clients.", c.bytes_in),
             (

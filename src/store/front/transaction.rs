@@ -1,6 +1,7 @@
 //! `MULTI`, `EXEC`, `DISCARD` and `WATCH` of one connection.
 //!
-//! Commands after `MULTI` are queued here and enter the log as one `EXEC` command (`resp::transaction`). Nothing of a transaction leaves this
+//! Commands after `MULTI` are queued here and enter the log as one `EXEC` command (`resp::transaction`), staged if it is large.
+//! Nothing of a transaction leaves this
 //! node before `EXEC`, so one that is refused or discarded has no effect. The store keeps the watched keys; a connection only keeps the token
 //! of its last `WATCH`.
 //!
@@ -12,13 +13,14 @@ use super::groups::{FIRST, Handle};
 use super::local;
 use super::route::{CROSS_TRANSACTION, owner};
 use super::session::{Args, Burst, Desk, OUT_OF_MEMORY, Refusal, Session, Stop, Submission, Taken};
-use crate::resp::batch::{Frames, write_frame};
+use super::upload::is_large;
+use crate::resp::batch::{Frames, write_frame_part};
 use crate::resp::command::{Command, Kind, Local};
 use crate::resp::named::Name;
 use crate::resp::transaction::{EXEC_OVERHEAD, LITERAL, TIME, Ticket};
 use crate::resp::{Op, table};
 use quorate_core::base::{GroupId, Number, level};
-use quorate_core::limits::{BATCH_BYTES_MAX, REPLY_BYTES_MAX};
+use quorate_core::limits::{ARGUMENTS_MAX, BATCH_BYTES_MAX, REPLY_BYTES_MAX};
 use std::iter::once;
 
 /// A connection between `MULTI` and `EXEC`.
@@ -36,6 +38,8 @@ pub(super) enum Transaction {
 pub(super) struct Queue {
     steps: Vec<u8>,
     count: usize,
+    /// The bytes at the end of `steps` that belong to a command which is partly copied.
+    partial: usize,
     /// The group of the queued keys, by the routes of `Groups::version` `version`.
     group: Option<GroupId>,
     version: u64,
@@ -55,6 +59,9 @@ impl Transaction {
         if let Transaction::Open(queue) = self { queue.count } else { 0 }
     }
 }
+
+/// The bytes of a command that are queued in one turn.
+const COPIED_BYTES_MAX: usize = 4 << 20;
 
 const ABORTED: &str = "EXECABORT Transaction discarded because of previous errors.";
 const AFTER_REFUSAL: &str = "ERR command not executed, because MULTI was refused; send DISCARD to continue";
@@ -76,7 +83,7 @@ impl Session {
             return self.error(desk, &error);
         }
         let (version, total) = (desk.groups.version(), desk.queued_bytes.clone());
-        let queue = Queue { steps: Vec::new(), count: 0, group: None, version, total };
+        let queue = Queue { steps: Vec::new(), count: 0, partial: 0, group: None, version, total };
         self.transaction = Some(Transaction::Open(queue));
         self.reply(desk, |out| out.ok());
     }
@@ -147,13 +154,18 @@ impl Session {
     }
 
     /// Takes a valid command after `MULTI`. `handle` is its group, if it is for the store.
-    pub(super) fn queue(&mut self, desk: &mut Desk, command: &Command, handle: Handle, args: Args) {
+    pub(super) fn queue(&mut self, desk: &mut Desk, command: &Command, handle: Handle, args: Args) -> Taken {
+        let misplaced = match command.kind {
+            _ if matches!(self.transaction, Some(Transaction::Refused)) => Some(AFTER_REFUSAL),
+            Kind::Local(Local::Multi) => Some("ERR MULTI calls can not be nested"),
+            Kind::Data(Op::Watch) => Some("ERR WATCH inside MULTI is not allowed"),
+            _ => None,
+        };
+        if let Some(error) = misplaced {
+            self.error(desk, error);
+            return Taken::Yes;
+        }
         let queued = match command.kind {
-            _ if matches!(self.transaction, Some(Transaction::Refused)) => {
-                return self.error(desk, AFTER_REFUSAL);
-            }
-            Kind::Local(Local::Multi) => return self.error(desk, "ERR MULTI calls can not be nested"),
-            Kind::Data(Op::Watch) => return self.error(desk, "ERR WATCH inside MULTI is not allowed"),
             Kind::Data(op) => {
                 let (size, group) = ((batch_bytes(args.from(1)), args.len()), &desk.groups[handle]);
                 if let Some(Transaction::Open(queue)) = &mut self.transaction {
@@ -173,9 +185,14 @@ impl Session {
             }
         };
         match queued {
+            Ok(()) if matches!(&self.transaction, Some(Transaction::Open(queue)) if 0 < queue.partial) => {
+                desk.queued_parts += 1;
+                return Taken::Not(Stop::Budget);
+            }
             Ok(()) => self.reply(desk, |out| out.simple("QUEUED")),
             Err(error) => self.reject(desk, None, &error),
         }
+        Taken::Yes
     }
 
     /// The reply to a local command, to be sent as part of the reply to `EXEC`.
@@ -195,6 +212,7 @@ impl Session {
         if is_invalid { Err(String::from_utf8_lossy(&reply[1..]).trim_end().to_string()) } else { Ok(reply) }
     }
 
+    /// Queues a command, or the next part of a large one.
     fn push<'a>(
         &mut self,
         desk: &mut Desk,
@@ -202,10 +220,14 @@ impl Session {
         args: impl Iterator<Item = &'a [u8]> + Clone,
     ) -> Result<(), String> {
         let Some(Transaction::Open(queue)) = &mut self.transaction else { return Ok(()) };
-        let bytes = batch_bytes(args.clone());
-        if BATCH_BYTES_MAX < EXEC_OVERHEAD + queue.steps.len() + bytes {
+        let bytes = batch_bytes(args.clone()) - queue.partial;
+        let (limit, why) = match desk.groups[FIRST].view.level.get() {
+            level::FIRST..level::GROUPS => (BATCH_BYTES_MAX, "the limit below feature level 3"),
+            _ => (desk.options.limits.command_bytes_max, "this limit follows client.bulk_bytes_max"),
+        };
+        if limit < EXEC_OVERHEAD + queue.steps.len() + bytes {
             return Err(format!(
-                "ERR the transaction exceeds {BATCH_BYTES_MAX} bytes at command {}; split it, or send a pipeline without MULTI \
+                "ERR the transaction exceeds {limit} bytes at command {} ({why}); split it, or send a pipeline without MULTI \
                  (redis-py: pipeline(transaction=False))",
                 queue.count + 1
             ));
@@ -214,9 +236,13 @@ impl Session {
             desk.counters.refused_overload += 1;
             return Err(TOO_MANY.to_string());
         }
-        write_frame(&mut queue.steps, opcode, self.version.flags(), args);
-        queue.total.add(bytes as u64);
-        queue.count += 1;
+        // The reply to a local command could differ in the next turn.
+        let copied = if opcode == LITERAL { bytes } else { bytes.min(COPIED_BYTES_MAX) };
+        let part = queue.partial..queue.partial + copied;
+        write_frame_part(&mut queue.steps, (opcode, self.version.flags()), args, part.clone());
+        queue.total.add(copied as u64);
+        queue.partial = if copied < bytes { part.end } else { 0 };
+        queue.count += usize::from(copied == bytes);
         Ok(())
     }
 
@@ -287,8 +313,8 @@ impl Session {
         if self.watch == 0 {
             self.before_watch = self.planned;
         }
-        if BATCH_BYTES_MAX < bytes {
-            self.error(desk, &format!("ERR WATCH exceeds {BATCH_BYTES_MAX} bytes; watch fewer keys at once"));
+        if is_large(bytes, &arguments) {
+            self.error(desk, &format!("ERR WATCH exceeds {BATCH_BYTES_MAX} bytes or {ARGUMENTS_MAX} arguments; watch fewer keys at once"));
         } else {
             let watch = Submission { handle, op: Op::Watch, bytes, cost, is_part: false };
             match self.submit(desk, watch, arguments, burst) {
@@ -318,7 +344,7 @@ fn cost(largest: &mut Largest, steps: &[u8]) -> Cost {
         let lists = matches!(op, Op::Hgetall | Op::Hkeys | Op::Hvals | Op::Hscan | Op::Scan | Op::Keys);
         cost.reply += largest.reply(op, args.clone()) + if lists { cost.growth } else { 0 };
         let bytes = batch_bytes(args.clone());
-        cost.growth += largest.growth(op, (bytes, 1 + usize::from(command.count)), args.clone());
+        cost.growth += largest.growth(op, (bytes, 1 + command.argument_count()), args.clone());
         largest.note(bytes, op, args);
     }
     Cost { reply: cost.reply.min(REPLY_BYTES_MAX as u64), ..cost }

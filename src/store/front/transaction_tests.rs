@@ -144,6 +144,7 @@ fn exec_is_charged_the_bytes_that_it_takes_in_its_batch() {
 #[test]
 fn limits_refuse_the_whole_transaction() {
     let mut client = Client::new();
+    client.desk.view.facts.level.set(level::TRANSACTIONS);
     client.ask(&format!("MULTI\r\n{}", set(BATCH_BYTES_MAX / 2)));
     assert!(client.ask(&set(BATCH_BYTES_MAX / 2)).contains("exceeds 1114112 bytes at command 2"));
     assert_eq!((client.desk.queued_bytes.get(), client.ask("EXEC")), (0, ABORTED.into()));

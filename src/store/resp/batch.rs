@@ -67,6 +67,31 @@ pub(crate) fn write_frame<'a>(
     out[start + 4..start + 8].copy_from_slice(&length.to_le_bytes());
 }
 
+/// Appends the bytes in `range` of what `write_frame` would append, so that a large command can be copied in steps.
+pub(crate) fn write_frame_part<'a>(
+    out: &mut Vec<u8>,
+    (opcode, flags): (u8, u8),
+    args: impl Iterator<Item = &'a [u8]> + Clone,
+    range: std::ops::Range<usize>,
+) {
+    let (count, length) =
+        args.clone().fold((0usize, 0), |(count, sum), arg| (count + 1, sum + 4 + arg.len()));
+    let (count, flags) = u16::try_from(count).map_or((u16::MAX, flags | FLAG_WIDE), |count| (count, flags));
+    let mut at = 0;
+    let mut put = |bytes: &[u8]| {
+        let within = |position: usize| position.saturating_sub(at).min(bytes.len());
+        out.extend_from_slice(&bytes[within(range.start)..within(range.end)]);
+        at += bytes.len();
+    };
+    put(&[opcode, flags]);
+    put(&count.to_le_bytes());
+    put(&(length as u32).to_le_bytes());
+    for arg in args {
+        put(&(arg.len() as u32).to_le_bytes());
+        put(arg);
+    }
+}
+
 /// A command, read in place from a batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Command<'a> {

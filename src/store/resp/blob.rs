@@ -134,6 +134,9 @@ pub struct Window<'a> {
 }
 
 impl<'a> Window<'a> {
+    /// A reply that stands for a window is longer than this.
+    pub const REPLY_BYTES_MIN: usize = NOTICE.len() + MAGIC_BYTES;
+
     /// At most `len` bytes from `offset` on, with only the parts that hold them.
     pub fn slice(self, offset: usize, len: usize) -> Window<'a> {
         let offset = offset.min(self.len);

@@ -13,7 +13,7 @@ use thiserror::Error;
 /// What a client may ask of memory with one command.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Limits {
-    /// Most arguments of a command, its name included. At most 65,536: a batch counts those after the name in 16 bits.
+    /// Most arguments of a command, its name included.
     pub args_max: usize,
     /// Longest argument in bytes.
     pub bulk_bytes_max: usize,
@@ -97,6 +97,7 @@ pub struct Parser {
     /// The arguments of an inline command, which may have lost quotes and escapes.
     unquoted: Vec<u8>,
     inline: bool,
+    excess: Option<usize>,
 }
 
 /// Spans kept allocated between commands.
@@ -106,6 +107,11 @@ impl Parser {
     /// At the beginning of a stream.
     pub fn new() -> Parser {
         Parser::default()
+    }
+
+    /// After an error: the length of the array or the bulk string, if it was valid but above its limit.
+    pub(crate) fn excess(&self) -> Option<usize> {
+        self.excess
     }
 
     /// Number of arguments of the command that was found last, its name included.
@@ -138,7 +144,7 @@ impl Parser {
     /// Looks for a command at the beginning of `bytes`. After `Partial`, `bytes` must begin with the same bytes.
     #[inline]
     pub fn parse(&mut self, bytes: &[u8], limits: &Limits) -> Result<Parsed, Error> {
-        debug_assert!(limits.args_max <= 1 << 16 && limits.command_bytes_max <= u32::MAX as usize / 2);
+        debug_assert!(limits.command_bytes_max <= u32::MAX as usize / 2);
         let found = match self.progress {
             Progress::Fresh => self.begin(bytes, limits),
             Progress::Inline { scanned } => self.inline(bytes, scanned),
@@ -164,6 +170,7 @@ impl Parser {
                         return Ok(Parsed::Command { used: next });
                     }
                     if limits.args_max < value as usize {
+                        self.excess = Some(value as usize);
                         return Err(Error::ArrayLength);
                     }
                     self.inline = false;
@@ -185,6 +192,7 @@ impl Parser {
                 Some(b'$') => match number(bytes, at + 1) {
                     Line::Number { value, next } => {
                         if value < 0 || limits.bulk_bytes_max < value as usize {
+                            self.excess = usize::try_from(value).ok();
                             return Err(Error::BulkLength);
                         }
                         let end = next + value as usize;

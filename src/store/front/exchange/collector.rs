@@ -98,6 +98,7 @@ impl Collector {
         let (kind, batch) = match plan {
             Plan::Write(range) => (Kind::Write, range.batch),
             Plan::Read(range) => (Kind::Read, range.batch),
+            Plan::Internal(internal) => (internal.kind, internal.range.batch),
             _ => return,
         };
         let last = &mut last[kind as usize];

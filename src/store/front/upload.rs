@@ -1,0 +1,266 @@
+//! Stages a command that does not fit a log entry: sends it in chunks, and then one `STAGED` that runs it (`resp::blob`).
+//!
+//! The command stays at the head of the connection's input meanwhile, and each attempt to submit it sends further chunks. Only a window
+//! of chunks is in flight, so the commands of other clients pass between them. Nothing has an effect before `STAGED`.
+
+use super::bound::{SMALL_BYTES, batch_bytes};
+use super::exchange::Kind as Road;
+use super::gather::Cost;
+use super::groups::Handle;
+use super::plan::Purpose;
+use super::session::{Burst, Desk, OUT_OF_MEMORY, Refusal, Session, Stop, Submission};
+use crate::error::CommandError;
+use crate::resp::Op;
+use crate::resp::batch::{Frames, write_frame};
+use crate::resp::blob::{CHUNK_BYTES, Part, Reference, UploadId, is_reference, mark_values};
+use crate::resp::named::Name;
+use bytes::BufMut;
+use quorate_core::base::{GroupId, level};
+use quorate_core::limits::{ARGUMENTS_MAX, BATCH_BYTES_MAX, BULK_BYTES_MAX, STAGED_COMMAND_BYTES_MAX};
+use std::borrow::Cow;
+use std::ops::Range;
+
+/// The unanswered chunks of a connection.
+const WINDOW_CHUNKS: u64 = 64;
+/// While a group has this many bytes of commands in flight, a connection may have only one chunk among them.
+const GROUP_WINDOW_BYTES: u64 = WINDOW_CHUNKS * CHUNK_BYTES as u64;
+
+/// A command whose chunks are being sent.
+#[derive(Debug)]
+pub(super) struct Upload {
+    id: UploadId,
+    /// Where it goes, and `Groups::version` at its beginning. It begins again if either changes.
+    target: (GroupId, u64),
+    layout: Layout,
+    /// The index of the next chunk.
+    next: usize,
+    /// Hashes the large values of a named command.
+    fingerprint: Option<blake3::Hasher>,
+    /// What the command may add to the store beside its large values.
+    growth: u64,
+    /// The connection's `planned` before the first chunk.
+    start: u64,
+    /// It cannot go on before this many of the connection's commands are answered.
+    pub resume_at: u64,
+}
+
+/// A command cut into chunks: first its large values, then `body`.
+#[derive(Debug, Default)]
+struct Layout {
+    /// For each chunk of a value, the argument that holds it and its range there.
+    values: Vec<(usize, Range<usize>)>,
+    /// The encoded command, with references in place of those values.
+    body: Vec<u8>,
+}
+
+type Refused = Cow<'static, str>;
+
+/// Whether a command must be staged. `bytes` is its `batch_bytes`.
+#[inline]
+pub(super) fn is_large<'a>(bytes: usize, args: &(impl Iterator<Item = &'a [u8]> + Clone)) -> bool {
+    4 * ARGUMENTS_MAX < bytes && (BATCH_BYTES_MAX < bytes || ARGUMENTS_MAX < args.clone().count())
+}
+
+impl Layout {
+    fn of(op: Op, flags: u8, args: &[&[u8]]) -> Result<Layout, Refused> {
+        let mut layout = Layout::default();
+        let name = args.first().filter(|_| op == Op::Once).and_then(|name| Name::decode(name));
+        let (inner, first) = name.map_or((op, 0), |name| (name.op, 1));
+        let mut encoded: Vec<_> = args[..first].iter().copied().map(Cow::Borrowed).collect();
+        if let (Op::Exec, &[ticket, steps]) = (inner, &args[first..]) {
+            encoded.extend([ticket.into(), layout.transaction(first + 1, steps)?.into()]);
+        } else {
+            for (index, (arg, is_value)) in (first..).zip(mark_values(inner, args[first..].iter().copied())) {
+                encoded.push(layout.argument((index, 0), arg, is_value)?);
+            }
+        }
+        check_size(batch_bytes(encoded.iter().map(|arg| &**arg)))?;
+        write_frame(&mut layout.body, op as u8, flags, encoded.iter().map(|arg| &**arg));
+        Ok(layout)
+    }
+
+    /// The steps of a transaction, which are the argument at `index`, with references in place of their large values.
+    fn transaction(&mut self, index: usize, steps: &[u8]) -> Result<Vec<u8>, Refused> {
+        let mut out = Vec::new();
+        for step in Frames::new(steps) {
+            // The reply to a local command is no value, like the arguments of `EXEC`.
+            let op = step.command().map_or(Op::Exec, |command| command.op);
+            let encode = |(arg, is_value): (_, _)| {
+                let offset = <[u8]>::as_ptr(arg).addr() - steps.as_ptr().addr();
+                self.argument((index, offset), arg, is_value)
+            };
+            let args: Vec<_> = mark_values(op, step.args()).map(encode).collect::<Result<_, _>>()?;
+            check_size(out.len() + batch_bytes(args.iter().map(|arg| &**arg)))?;
+            write_frame(&mut out, step.opcode, step.flags, args.iter().map(|arg| &**arg));
+        }
+        Ok(out)
+    }
+
+    /// What stands in the body for `arg`, which lies at `offset` of the argument at `index`.
+    fn argument<'a>(
+        &mut self,
+        (index, offset): (usize, usize),
+        arg: &'a [u8],
+        is_value: bool,
+    ) -> Result<Cow<'a, [u8]>, Refused> {
+        if !is_value && BULK_BYTES_MAX < arg.len() {
+            return Err(not_a_value(arg.len()).into());
+        } else if is_value && is_reference(arg) {
+            return Err(CommandError::ReservedValue.to_string().into());
+        } else if !is_value || arg.len() <= CHUNK_BYTES {
+            return Ok(arg.into());
+        }
+        let reference = parts(self.values.len(), arg.len());
+        let end = offset + arg.len();
+        self.values
+            .extend((offset..end).step_by(CHUNK_BYTES).map(|at| (index, at..end.min(at + CHUNK_BYTES))));
+        Ok(reference.into())
+    }
+
+    fn chunk<'a>(&'a self, index: usize, args: &[&'a [u8]]) -> Option<&'a [u8]> {
+        match self.values.get(index) {
+            Some((argument, range)) => Some(&args[*argument][range.clone()]),
+            None => self.body.chunks(CHUNK_BYTES).nth(index - self.values.len()),
+        }
+    }
+}
+
+/// A reference to `len` bytes in the chunks of an upload from `first` on.
+fn parts(first: usize, len: usize) -> Vec<u8> {
+    let part = |(chunk, at): (u64, usize)| Part { chunk, len: CHUNK_BYTES.min(len - at) };
+    Reference::encode((first as u64..).zip((0..len).step_by(CHUNK_BYTES)).map(part))
+}
+
+fn check_size(bytes: usize) -> Result<(), Refused> {
+    if bytes <= STAGED_COMMAND_BYTES_MAX {
+        return Ok(());
+    }
+    let error = format!(
+        "ERR apart from its values of more than {CHUNK_BYTES} bytes, the command exceeds the fixed limit of \
+         {STAGED_COMMAND_BYTES_MAX} bytes; split it"
+    );
+    Err(error.into())
+}
+
+pub(super) fn not_a_value(len: usize) -> String {
+    format!(
+        "ERR an argument of {len} bytes exceeds the fixed limit of {BULK_BYTES_MAX} bytes for keys, fields and options; \
+         client.bulk_bytes_max applies only to values that are stored"
+    )
+}
+
+impl Session {
+    /// Like `submit`, for a command that `is_large`. It waits until all chunks are in the log.
+    #[cold]
+    pub(super) fn submit_large(
+        &mut self,
+        desk: &mut Desk,
+        command: Submission,
+        args: &[&[u8]],
+        burst: &Burst,
+    ) -> Result<(), Refusal> {
+        let target = (desk.groups[command.handle].id, desk.groups.version());
+        let mut upload = match self.upload.take().filter(|upload| upload.target == target) {
+            Some(upload) => upload,
+            None => Box::new(self.begin_upload(desk, command, args, burst)?),
+        };
+        let outcome = self.send_chunks(desk, command.handle, &mut upload, args, burst).and_then(|()| {
+            let Upload { id, layout, fingerprint, growth, .. } = &*upload;
+            let body = parts(layout.values.len(), layout.body.len());
+            let fingerprint = fingerprint.as_ref().map_or([0; 32], |hasher| hasher.finalize().into());
+            let args = [&id[..], &body, &fingerprint[..8]].into_iter();
+            let (bytes, cost) = (batch_bytes(args.clone()), Cost { growth: *growth, ..command.cost });
+            self.submit(desk, Submission { op: Op::Staged, bytes, cost, ..command }, args, burst)
+        });
+        match outcome {
+            Ok(()) => desk.counters.staged += 1,
+            Err(Refusal::Wait(_)) => self.upload = Some(upload),
+            Err(Refusal::Error(_)) => {}
+        }
+        outcome
+    }
+
+    fn begin_upload(
+        &mut self,
+        desk: &mut Desk,
+        Submission { handle, op, bytes, cost, .. }: Submission,
+        args: &[&[u8]],
+        burst: &Burst,
+    ) -> Result<Upload, Refusal> {
+        let group = &desk.groups[handle];
+        if group.level_refusal("", level::GROUPS).is_some() {
+            let error = format!(
+                "ERR a command of {bytes} bytes and {} arguments needs feature level {}; until every member is upgraded, the \
+                 limits are {BATCH_BYTES_MAX} bytes and {ARGUMENTS_MAX} arguments (`quorate ctl feature-level` shows which are missing)",
+                args.len(),
+                level::GROUPS
+            );
+            return Err(Refusal::Error(error.into()));
+        }
+        // The outcome of an earlier command can still break the watch, whose token is encoded now.
+        if self.watch != 0 && burst.answered < self.planned {
+            return Err(Refusal::Wait(Stop::Waiting));
+        }
+        if group.is_full_by(cost.growth) {
+            desk.counters.refused_memory += 1;
+            return Err(Refusal::Error(OUT_OF_MEMORY.into()));
+        }
+        let layout = Layout::of(op, self.version.flags(), args).map_err(Refusal::Error)?;
+        let value_bytes: usize = layout.values.iter().map(|(_, range)| range.len()).sum();
+        desk.uploads += 1;
+        let mut id = UploadId::default();
+        let mut out = &mut id[..];
+        out.put_u64_le(desk.view.generation);
+        out.put_u64_le(desk.clock.0);
+        out.put_u64_le(u64::from(desk.shard) << 56 | desk.uploads);
+        Ok(Upload {
+            id,
+            target: (group.id, desk.groups.version()),
+            fingerprint: (op == Op::Once && 0 < value_bytes).then(blake3::Hasher::new),
+            growth: cost.growth.saturating_sub(value_bytes as u64),
+            layout,
+            next: 0,
+            start: self.planned,
+            resume_at: 0,
+        })
+    }
+
+    /// Returns `Ok` once every chunk has been stored. The desk then has space for one more command.
+    fn send_chunks(
+        &mut self,
+        desk: &mut Desk,
+        handle: Handle,
+        upload: &mut Upload,
+        args: &[&[u8]],
+        burst: &Burst,
+    ) -> Result<(), Refusal> {
+        if let Some(error) = self.flow.take_chunk_error(upload.start) {
+            return Err(Refusal::Error(error.into()));
+        }
+        while let Some(chunk) = upload.layout.chunk(upload.next, args) {
+            let unanswered = self.planned - burst.answered.max(upload.start);
+            let is_crowded = GROUP_WINDOW_BYTES <= desk.groups[handle].gather.pending_bytes();
+            let sent = if WINDOW_CHUNKS <= unanswered || 0 < unanswered && is_crowded {
+                Err(Stop::Waiting)
+            } else {
+                let index = (upload.next as u32).to_le_bytes();
+                let cost = Cost { growth: chunk.len() as u64, reply: SMALL_BYTES };
+                desk.send_internal((handle, Road::Write), Purpose::Chunk, cost, &[&upload.id, &index, chunk])
+            };
+            if let Err(stop) = sent {
+                // Each attempt parses the command again, so it waits for half of the answers.
+                upload.resume_at = if 0 < unanswered { self.planned - unanswered / 2 } else { 0 };
+                return Err(Refusal::Wait(if 0 < unanswered { Stop::Waiting } else { stop }));
+            }
+            if let Some(hasher) =
+                upload.fingerprint.as_mut().filter(|_| upload.next < upload.layout.values.len())
+            {
+                hasher.update(chunk);
+            }
+            upload.next += 1;
+            self.planned += 1;
+        }
+        upload.resume_at = self.planned;
+        if burst.answered < self.planned { Err(Refusal::Wait(Stop::Waiting)) } else { Ok(()) }
+    }
+}
