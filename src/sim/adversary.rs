@@ -5,7 +5,7 @@
 pub use quorate_core::protocol::pbft::liars::{Fate, Word};
 
 use quorate_core::base::{Instant, NodeId, NodeSet, Prng, Term};
-use quorate_core::wire::{Message, raft};
+use quorate_core::wire::{Message, paxos, raft};
 use std::time::Duration;
 
 /// An adversary that sees every message and may act on it. Calls come in the order in which messages leave
@@ -63,14 +63,20 @@ impl Hunter {
 
 impl Adversary for Hunter {
     fn fate(&mut self, now: Instant, _: NodeId, to: NodeId, message: &Message) -> Fate {
-        let Message::Raft(raft::Message::Append { term, entries, .. }) = message else { return Fate::Pass };
-        if self.term < *term && !entries.is_empty() {
-            self.term = *term;
+        let (term, entries) = match message {
+            Message::Raft(raft::Message::Append { term, entries, .. }) => (*term, entries),
+            Message::Paxos(paxos::Message { ballot, kind: paxos::Kind::Accept { entries }, .. }) => {
+                (ballot.term(), entries)
+            }
+            _ => return Fate::Pass,
+        };
+        if self.term < term && !entries.is_empty() {
+            self.term = term;
             let is_hunted = self.prng.chance(1, 2);
             self.hears = if is_hunted { self.prng.below(1 << self.nodes) } else { u64::MAX };
             self.until = now.after(Duration::from_millis(self.prng.below(3000)));
         }
-        let is_deaf = *term == self.term && now < self.until && self.hears >> (to.0 - 1) & 1 == 0;
+        let is_deaf = term == self.term && now < self.until && self.hears >> (to.0 - 1) & 1 == 0;
         if is_deaf { Fate::Hold(self.until.since(now)) } else { Fate::Pass }
     }
 }

@@ -99,6 +99,10 @@ reached! {
     RightToWait = "minority ends what it cannot do";
     /// While healing, a side with a majority made progress without the rest.
     CoreProgress = "majority makes progress alone";
+    /// A Paxos acceptor rejected a ballot.
+    BallotRejected = "ballot rejected";
+    /// A Paxos proposer took over the value of an earlier ballot.
+    ValueAdopted = "value of an earlier ballot adopted";
     /// A write of a file failed once. Level 2, like all that follow.
     WriteFailed = "failed write";
     /// A disk was full.
@@ -186,6 +190,8 @@ impl Reached {
     fn occurs_in(self, protocol: ProtocolName) -> bool {
         let capabilities = protocol.capabilities();
         match self {
+            Reached::BallotRejected | Reached::ValueAdopted => protocol.is_paxos(),
+            Reached::Transferred => matches!(protocol, ProtocolName::Raft | ProtocolName::MultiPaxos),
             _ if OF_RAFT.contains(&self) => protocol == ProtocolName::Raft,
             _ if OF_BYZANTINE.contains(&self) => capabilities.is_byzantine(),
             Reached::Elected | Reached::Deposed => !capabilities.is_leaderless(),
@@ -196,7 +202,7 @@ impl Reached {
     pub fn of_members(options: &Options) -> &'static [Reached] {
         let all = match options.protocol.capabilities().has_witnesses() {
             true => &Reached::ALL[Reached::JointCommitted as usize..=Reached::WitnessLed as usize],
-            false => &[Reached::ChangeRefused],
+            false => &[Reached::JointCommitted, Reached::ChangeRefused],
         };
         if options.members && options.level == Level::One { all } else { &[] }
     }
@@ -265,7 +271,7 @@ const OF_LEVEL_TWO: &[Reached] = {
     ]
 };
 /// What only Raft can meet with.
-const OF_RAFT: &[Reached] = &[Reached::Transferred, Reached::Cut, Reached::OlderTerm, Reached::Conflict];
+const OF_RAFT: &[Reached] = &[Reached::Cut, Reached::OlderTerm, Reached::Conflict];
 /// What only a Byzantine-tolerant protocol can meet with.
 const OF_BYZANTINE: &[Reached] = &[
     Reached::Lied,
@@ -336,7 +342,7 @@ mod tests {
         assert_eq!(all.count(Reached::Torn), 2);
         for level in [Level::One, Level::Two] {
             let missing = all.missing(level, ProtocolName::Raft);
-            let of_raft = Reached::of(level).iter().filter(|what| !OF_BYZANTINE.contains(what)).count();
+            let of_raft = Reached::of(level).iter().filter(|what| what.occurs_in(ProtocolName::Raft)).count();
             assert_eq!(missing.len(), of_raft - 1);
             assert!(!missing.contains(&Reached::Torn));
         }

@@ -1,5 +1,6 @@
 //! A node's disk: one stream of records, and snapshots. Writes finish in any order; only a rising watermark is told.
 
+use super::check::paxos::AcceptorHistory;
 use super::ranges;
 use bytes::Bytes;
 use quorate_core::base::{Body, Digest, NodeId, Slot, Term, Ticket, View};
@@ -83,6 +84,8 @@ pub struct Disk {
     snapshots: VecDeque<Snapshot>,
     /// The older one that was asked for since the newest came.
     wanted: Option<Slot>,
+    /// What a Paxos acceptor has made durable.
+    pub(crate) acceptor: AcceptorHistory,
     /// Proof that others lie.
     pub proofs: Vec<Body>,
 }
@@ -326,6 +329,9 @@ impl Disk {
                 raise(&mut self.held, *slot, *reset);
             }
             _ => {
+                if let Record::Paxos { note, .. } = &record {
+                    self.acceptor.keep(note);
+                }
                 if let Some(entry) = registry::logged_entry(&record) {
                     self.values.entry(entry.slot).or_default().push(entry.body.digest());
                 }

@@ -47,6 +47,11 @@ impl Common {
         }
     }
 
+    /// How many slots a Paxos proposer may have open. It is small, so that changes of members end within a run.
+    pub(crate) fn alpha(&self) -> u64 {
+        self.raft.uncommitted_entries_max.min(32)
+    }
+
     /// The quorum sizes of the initial members, if the group is Byzantine-tolerant.
     pub(crate) fn quorum(&self) -> Quorum {
         let faulty = self.pbft.faulty_max.unwrap_or(Quorum::most(self.nodes).f());
@@ -76,7 +81,7 @@ impl Common {
             verify: false,
             fast_reads: false,
             client_macs: pbft.client_tags,
-            paxos_alpha: None,
+            paxos_alpha: Some(self.alpha()),
             leader_offset,
             raft: self.raft.clone(),
             pbft: pbft::Settings {

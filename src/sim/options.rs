@@ -239,6 +239,9 @@ impl ProtocolName {
     pub fn capabilities(self) -> Capabilities {
         self.kind().capabilities()
     }
+    pub(crate) fn is_paxos(self) -> bool {
+        matches!(self, ProtocolName::Paxos | ProtocolName::MultiPaxos)
+    }
     /// Whether this is one of the two protocols that every run with several groups mixes.
     pub(crate) fn is_always_mixed(self) -> bool {
         matches!(self, ProtocolName::Raft | ProtocolName::Pbft)

@@ -1,5 +1,8 @@
 //! What happens in a few words, one line each: scenario files and traces of runs read alike.
 
+mod honeybadger;
+mod paxos;
+
 use quorate_core::protocol::raft::Role;
 use quorate_core::wire::forward::Message as Forward;
 use quorate_core::wire::hop::Answer;
@@ -47,7 +50,8 @@ pub fn brief(message: &Message) -> String {
         Message::Forward(Forward::Replied(reply)) => {
             format!("Replied boot {} {} with {:?}", reply.boot, reply.sequence, reply.digest)
         }
-        _ => format!("{message:?}"),
+        Message::Paxos(message) => paxos::message_text(message),
+        Message::HoneyBadger(message) => honeybadger::message_text(message),
     }
 }
 
@@ -214,7 +218,8 @@ pub fn record_text(record: &Record) -> String {
         Record::Entry { entry, .. } => format!("{}={}", entry.slot, entry_text(entry)),
         Record::Marker { slot, reset, .. } => format!("marker {slot}{}", if *reset { " reset" } else { "" }),
         Record::Floor { slot, reset, .. } => format!("floor {slot}{}", if *reset { " reset" } else { "" }),
-        _ => format!("{record:?}"),
+        Record::Paxos { note, .. } => paxos::note_text(note),
+        Record::HoneyBadger { note, .. } => honeybadger::note_text(note),
     }
 }
 

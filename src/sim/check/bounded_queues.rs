@@ -32,6 +32,13 @@ pub(crate) fn check_gate(id: NodeId, held: usize, windows: usize) {
     hold!(PROPERTY, held <= held_max, "node {id}: {held} messages wait for a write, at most {held_max}");
 }
 
+/// Checks how many undecided values a Paxos acceptor holds: those of peers up to its limit, and one window of its own.
+pub(super) fn check_acceptor(id: NodeId, values: usize, common: &Common) {
+    let alpha = common.alpha() as usize;
+    let values_max = common.raft.unapplied_entries_max.max(alpha) + alpha;
+    hold!(PROPERTY, values <= values_max, "node {id}: {values} undecided values, at most {values_max}");
+}
+
 /// Looks at what a core of Raft keeps in memory, and at what its followers have not answered.
 pub fn check_raft(host: &Replica, core: &Raft, common: &Common) {
     let (id, options) = (host.id(), &common.raft);

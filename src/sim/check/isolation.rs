@@ -21,8 +21,9 @@ pub fn message(node: NodeId, sent: &Outgoing, protocol: ProtocolName, members: N
     let is_own = match message {
         Message::Raft(_) => protocol == ProtocolName::Raft,
         Message::Pbft(_) => protocol == ProtocolName::Pbft,
+        Message::Paxos(_) => protocol.is_paxos(),
+        Message::HoneyBadger(_) => protocol == ProtocolName::Honeybadger,
         Message::Forward(_) => true,
-        _ => !protocol.is_always_mixed(),
     };
     hold!(PROPERTY, is_own, "node {node} sends a message of another protocol in group {group}");
     let is_member = members.contains(*to) || *to == CLIENT;
@@ -32,12 +33,11 @@ pub fn message(node: NodeId, sent: &Outgoing, protocol: ProtocolName, members: N
 /// A record is logged for a group with this protocol.
 pub fn record(node: NodeId, record: &Record, protocol: ProtocolName) {
     let is_own = match record {
-        Record::Vote { .. } | Record::Entry { .. } | Record::Marker { .. } => {
-            !protocol.capabilities().is_byzantine()
-        }
+        Record::Vote { .. } | Record::Entry { .. } | Record::Marker { .. } => protocol == ProtocolName::Raft,
         Record::Pbft { .. } => protocol == ProtocolName::Pbft,
         Record::Floor { .. } | Record::Catalog { .. } | Record::Drop { .. } => true,
-        _ => !protocol.is_always_mixed(),
+        Record::Paxos { .. } => protocol.is_paxos(),
+        Record::HoneyBadger { .. } => protocol == ProtocolName::Honeybadger,
     };
     hold!(PROPERTY, is_own, "node {node} logs a record of another protocol: {record:?}");
 }

@@ -21,6 +21,7 @@ pub(crate) mod membership;
 pub mod monotonic;
 pub mod monotonic_commit;
 pub mod one_vote;
+pub(crate) mod paxos;
 pub mod pbft;
 pub mod progress;
 pub mod promises;
@@ -32,11 +33,13 @@ pub mod state_machine_safety;
 mod testing;
 pub mod validity;
 
+use super::asynchronous::ReplicaChecks;
 use super::coverage::{Coverage, Reached};
 use super::host::{Common, Host};
 use super::replica::Replica;
 use quorate_core::base::{NodeSet, Slot};
 use quorate_core::crypto::ClusterId;
+use quorate_core::protocol::paxos::Replica as PaxosReplica;
 use quorate_core::protocol::{Engine, Lead};
 use quorate_core::wire::hop::Decided;
 use quorate_core::wire::members::{Amendment, Membership, OPERATOR};
@@ -50,6 +53,8 @@ pub struct Checks {
     common: Common,
     raft: raft::RaftChecks,
     pbft: pbft::PbftChecks,
+    paxos: paxos::PaxosChecks,
+    honeybadger: ReplicaChecks,
     monotonic_commit: monotonic_commit::MonotonicCommit,
     state_digest: state_digest::StateDigest,
     /// Nodes that lie: nothing is demanded of them.
@@ -73,6 +78,8 @@ impl Checks {
             common: common.clone(),
             raft: Default::default(),
             pbft: Default::default(),
+            paxos: Default::default(),
+            honeybadger: Default::default(),
             monotonic_commit: Default::default(),
             state_digest: Default::default(),
             corrupted: NodeSet::default(),
@@ -127,7 +134,12 @@ impl Checks {
                 self.raft.burst(host, core, effects, &mut self.coverage);
             }
             Engine::Pbft(core) => self.pbft.burst(hosts, host, core, effects, &mut self.coverage),
-            _ => (),
+            Engine::Paxos(core) => self.paxos_burst(host, core.replica(), effects),
+            Engine::MultiPaxos(core) => self.paxos_burst(host, core.replica(), effects),
+            Engine::HoneyBadger(core) => {
+                self.pbft.convictions(host.id(), seat.engine.convicted(), &mut self.coverage);
+                self.honeybadger.burst(host.id(), core, effects);
+            }
         }
         self.commits(hosts, &seat.engine, effects);
         let history = self.state_machine_safety.reference();
@@ -143,10 +155,27 @@ impl Checks {
         }
     }
 
+    fn paxos_burst(&mut self, host: &Replica, core: &PaxosReplica, effects: &Effects) {
+        bounded_queues::check_acceptor(host.id(), core.acceptor().size().0, &self.common);
+        self.paxos.burst(host, core, effects, &mut self.coverage);
+    }
+
     /// The newest entry of a Raft group's history must be on a quorum of disks.
     fn check_durable(&mut self, hosts: &[impl AsRef<Replica>], entry: &Entry) {
         let now = self.state_machine_safety.reference().members.now();
         membership::check_durable(hosts, now, entry.slot, entry.term);
+        self.note_joint(entry);
+    }
+
+    /// The newest entry of a Paxos group's history must have been chosen.
+    fn check_chosen(&mut self, hosts: &[impl AsRef<Replica>], entry: &Entry) {
+        let now = self.state_machine_safety.reference().members.now();
+        self.paxos.committed(hosts, entry, now, self.common.alpha());
+        self.note_joint(entry);
+    }
+
+    fn note_joint(&mut self, entry: &Entry) {
+        let now = self.state_machine_safety.reference().members.now();
         if now.is_some_and(|(since, now)| *since == entry.slot && now.is_joint()) {
             self.coverage.saw(Reached::JointCommitted);
         }
@@ -161,8 +190,11 @@ impl Checks {
                 self.exactly_once.committed(entry, verdict);
                 self.validity.committed(entry, self.corrupted);
                 self.reached(verdict);
-                if let Engine::Raft(core) = engine {
-                    self.raft.committed(core, entry, &mut self.coverage);
+                match engine {
+                    Engine::Raft(core) => self.raft.committed(core, entry, &mut self.coverage),
+                    Engine::Pbft(_) => (),
+                    Engine::Paxos(_) | Engine::MultiPaxos(_) => self.check_chosen(hosts, entry),
+                    Engine::HoneyBadger(_) => self.honeybadger.committed(entry),
                 }
                 newest = Some(entry);
                 if matches!(engine, Engine::Raft(_)) && entry.origin.node == OPERATOR {

@@ -59,11 +59,7 @@ impl PbftChecks {
                 self.said(hosts, host, message);
             }
         }
-        for (node, kind, _) in core.proofs() {
-            if self.convicts(host.id(), node, kind) {
-                coverage.saw(Reached::Convicted);
-            }
-        }
+        self.convictions(host.id(), core.proofs().map(|(node, kind, _)| (node, kind)), coverage);
         self.begins(core);
         self.is_stable(host, core);
         is_bounded(host.id(), core.held(), core.options().window as usize, core.quorum().n());
@@ -79,6 +75,18 @@ impl PbftChecks {
     /// Against whom there is proof.
     pub fn convicted(&self) -> NodeSet {
         self.convicted
+    }
+
+    /// The correct replica `id`, of any Byzantine-tolerant protocol, has proof against these.
+    pub(super) fn convictions(
+        &mut self,
+        id: NodeId,
+        convicted: impl IntoIterator<Item = (NodeId, &'static str)>,
+        coverage: &mut Coverage,
+    ) {
+        for (node, kind) in convicted {
+            coverage.saw_times(Reached::Convicted, self.convicts(id, node, kind).into());
+        }
     }
 
     /// `id` has proof against `node`. True if this is new.

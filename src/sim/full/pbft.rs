@@ -2,7 +2,7 @@
 //! that others run; between its replica and store and the rings to its peers stand the attacks ([`quorate_node::liar`]). All liars of a group
 //! are of one mind, with the keys of each, and know, as at level 1, what correct nodes tell each other.
 
-use crate::options::{Fault, Options, ProtocolName};
+use crate::options::{Fault, Options};
 use quorate_core::base::{NodeId, NodeSet, Number, Prng};
 use quorate_core::crypto::SecretKey;
 use quorate_core::protocol::bft::Quorum;
@@ -94,16 +94,15 @@ impl Pbft {
     /// Draws who lies, and how.
     fn corrupt(&mut self, prng: &mut Prng, nodes: usize, options: &Options) {
         let is_drawn = prng.chance(2, 3) && options.faults.has(Fault::Liars);
-        if !is_drawn || self.faulty == 0 || options.protocol != ProtocolName::Pbft {
+        if !is_drawn || self.faulty == 0 {
             return;
         }
         let count = if prng.chance(2, 3) { self.faulty } else { 1 + prng.below(self.faulty as u64) as usize };
         while self.liars.len() < count {
             self.liars.insert(NodeId(1 + prng.below(nodes as u64) as u8));
         }
-        // What the network does is no node's doing.
-        let is_of_replica = |attack: &Attack| attack.is_of_a_replica() && !attack.is_of_a_store();
-        let all: Vec<Attack> = Attack::ALL.iter().copied().filter(is_of_replica).collect();
+        let all: Vec<Attack> =
+            liar::attacks_on(options.protocol.kind()).filter(|attack| !attack.is_of_a_store()).collect();
         let count = 1 + prng.below(3);
         self.attacks = (0..count).map(|_| all[prng.below(all.len() as u64) as usize]).collect();
         // Who says nothing tells no other lie.
@@ -146,10 +145,10 @@ pub fn gangs(pbft: &Pbft, config: &Resolved, sizes: &Sizes, secrets: &[SecretKey
     }
     let theirs = |id: NodeId| (id, &secrets[usize::from(id.0) - 1]);
     let theirs: Vec<_> = pbft.liars.iter().map(theirs).collect();
-    let liars = || liar::liars(config, sizes, &theirs, seed, &pbft.attacks);
-    let mut calm = liars();
+    let gang = || Gang::playing(config, sizes, &theirs, seed, &pbft.attacks);
+    let calm = gang();
     calm.calm();
-    vec![Gang::new(liars()), Gang::new(calm)]
+    vec![gang(), calm]
 }
 
 /// A turn in which a node lies with all its might.

@@ -82,8 +82,9 @@ impl World {
                 | Record::Entry { group, .. }
                 | Record::Floor { group, .. }
                 | Record::Marker { group, .. }
-                | Record::Pbft { group, .. } => *group,
-                _ => record.clone().store(ticket).group,
+                | Record::Pbft { group, .. }
+                | Record::Paxos { group, .. }
+                | Record::HoneyBadger { group, .. } => *group,
             };
             dropped::record(id_of(node), id, self.nodes[node].shards[shard].dropped.contains(&id));
             let group = self.owner(node, shard, id);

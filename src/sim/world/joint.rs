@@ -163,17 +163,33 @@ impl World {
         }
     }
 
+    /// A request that one Paxos acceptor holds can still be chosen, until a write takes its slot. Returns whether no member holds any.
+    fn overwrite_open_slots(&mut self) -> bool {
+        let (applied, members) =
+            (self.groups[FIRST].checks.state_machine_safety.reference().applied, self.members(FIRST));
+        let is_open = |place: &Place| self.engine(*place).is_some_and(|engine| applied < engine.last());
+        let Some(place) = self.places(FIRST, members).find(is_open) else { return true };
+        if self.places(FIRST, members).all(|place| self.store(place).front.writes.is_empty()) {
+            self.demand(place, false);
+        }
+        false
+    }
+
     /// The last change ends: a leader has committed its whole log, and all members know the final configuration.
     pub(super) fn until_configured(&mut self) {
         self.until_restarted();
         let all = self.groups[FIRST].members.0 >> 1;
         self.until(FIRST, all, "members do not come to one configuration", |world| {
+            if world.swarm.common.protocol.is_paxos() && !world.overwrite_open_slots() {
+                return false;
+            }
             let (now, history) =
                 (world.configuration(), world.groups[FIRST].checks.state_machine_safety.reference());
             let members = || world.running().filter(|(place, _)| now.nodes().contains(id_of(place.node)));
             let term = members().map(|(_, engine)| engine.standing().term).max();
             let is_done = |engine: &Engine| {
-                engine.is_leader() && Some(engine.standing().term) == term && engine.last() == history.applied
+                let leads = engine.is_leader() && Some(engine.standing().term) == term;
+                (leads || engine.capabilities().is_leaderless()) && engine.last() == history.applied
             };
             !now.is_joint()
                 && members().filter(|(_, engine)| engine.epoch() == (now.epoch, None)).count()
