@@ -1,7 +1,7 @@
 //! [`Identity`]: who an engine's node is and how its cluster began. It takes the place of a configuration file.
 
 use super::keys::Keys;
-use super::{ConsensusConfig, Error};
+use super::{ConsensusConfig, Error, dealing};
 use quorate_core::base::{Digest, NodeId, level};
 use quorate_core::crypto::{ClusterId, PublicKey, VerifyingKey};
 use quorate_core::wire::members::MemberId;
@@ -26,6 +26,9 @@ pub(super) struct Identity {
     level: u64,
     operator: Option<String>,
     initial_members: Vec<InitialMember>,
+    /// Their threshold keys, if the protocol needs them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    dealing: Option<String>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -48,6 +51,8 @@ impl Identity {
             })
         };
         let digest = Digest::of(format!("quorate engine cluster {}", members.join(" ")).as_bytes());
+        // A node that joins has none for its list. It only asks its peers with this identity, and `check_dealt` stops any other use.
+        let dealing = dealing::read(config, members).or_else(|_| dealing::derived(config, members))?;
         Ok(Identity {
             format: FORMAT,
             node_id: node_id.into(),
@@ -58,7 +63,16 @@ impl Identity {
             level: level::NEWEST,
             operator: keys.operator()?.map(|key| key.to_string()),
             initial_members: members.iter().map(member).collect::<Result<_, Error>>()?,
+            dealing: dealing.map(|dealing| dealing.to_string()),
         })
+    }
+
+    /// Fails unless a cluster can begin with the threshold keys of this initial identity.
+    pub fn check_dealt(&self, config: &ConsensusConfig, members: &[String]) -> Result<(), Error> {
+        if dealing::read(config, members)?.map(|dealing| dealing.to_string()) == self.dealing {
+            return Ok(());
+        }
+        Err(Error::Config("the files in key_dir changed while the node started; start it again".into()))
     }
 
     /// A later member of the same cluster.
@@ -149,6 +163,7 @@ impl Identity {
             ("node.dir", "/".into()),
         ]);
         settings.extend(self.operator.clone().map(|key| ("cluster.operator", key)));
+        settings.extend(self.dealing.clone().map(|dealing| ("cluster.dealings", dealing)));
         for (key, value) in settings {
             layers.add_flag("ConsensusConfig", key, &value).map_err(|error| error.to_string())?;
         }

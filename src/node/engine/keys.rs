@@ -15,6 +15,8 @@ const OPERATOR: &str = "operator";
 
 /// Creates a key pair for each node, and one for the operator, in `directory`. Existing keys are kept.
 ///
+/// It also deals the threshold keys of a HoneyBadgerBFT cluster that begins with exactly these nodes, so the caller must be trusted.
+///
 /// Every node needs all `.pub` files and its own `.key` file. In a Byzantine-tolerant cluster, a node that calls `add_node` or
 /// `remove_node` needs `operator.key` too.
 pub fn generate_keys(directory: &Path, node_ids: &[impl AsRef<str>]) -> Result<(), Error> {
@@ -35,11 +37,11 @@ pub fn generate_keys(directory: &Path, node_ids: &[impl AsRef<str>]) -> Result<(
         let text = format!("{} {}\n", key.public(), key.signing().public());
         fs::write(&public, text).map_err(Error::io("write", &public))?;
     }
-    Ok(())
+    super::dealing::write(directory, &ids)
 }
 
 /// Some file systems and tools reject a colon in a name.
-fn file(directory: &Path, name: &str, extension: &str) -> PathBuf {
+pub(super) fn file(directory: &Path, name: &str, extension: &str) -> PathBuf {
     directory.join(format!("{}.{extension}", name.replace(':', "_")))
 }
 

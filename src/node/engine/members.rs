@@ -11,6 +11,7 @@ use crate::replica::agent::Question;
 use crossbeam::channel::bounded;
 use quorate_core::base::hex::to_hex;
 use quorate_core::base::{GROUP_ONE, NodeId};
+use quorate_core::crypto::threshold::Dealing;
 use quorate_core::protocol::bft::{EpochCertificate, Quorum};
 use quorate_core::wire::members::{Amendment, Member, Membership, Signed};
 use quorate_core::wire::roster::Roll;
@@ -27,6 +28,8 @@ pub(super) struct Change<'a> {
     has_learners: bool,
     /// The number of a signed request. Of two for one epoch, the later has the higher one.
     number: u64,
+    /// The secret for the next threshold keys. It is kept, so that a repeated request is the same one.
+    seed: [u8; 32],
 }
 
 impl<'a> Change<'a> {
@@ -41,7 +44,7 @@ impl<'a> Change<'a> {
             return Err(Error::Unsupported(why.into()));
         }
         let number = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
-        let change = Change { run, access, node_id, has_learners, number };
+        let change = Change { run, access, node_id, has_learners, number, seed: super::dealing::seed() };
         change.check_leader().map(|()| change)
     }
 
@@ -177,6 +180,9 @@ impl<'a> Change<'a> {
         } else {
             target.epoch += 1;
             self.check_quorum(&target)?;
+            if self.run.config.protocol.capabilities().dealt_keys {
+                target.dealing = Dealing::deal(&target, &self.seed);
+            }
             let (window, checkpoint_every) = (roll.window, roll.checkpoint_every);
             let amendment = Amendment { cluster, window, checkpoint_every, membership: target };
             let key = Keys(&self.run.config).authority(&self.run.node_id)?;

@@ -10,6 +10,7 @@
 
 mod batch;
 mod config;
+mod dealing;
 mod directory;
 mod embedding;
 mod error;

@@ -194,6 +194,7 @@ impl Supervisor<'_> {
                 members.len()
             )));
         }
+        identity.check_dealt(config, &members)?;
         directory.create(config, (&identity, &resolved), None)?;
         Ok(Some((identity, resolved)))
     }

@@ -79,13 +79,20 @@ impl Resolved {
     }
 
     /// What two nodes must have in common to talk at all: the group, the settings by which one judges what the other says, and the
-    /// limits of what travels. Addresses and keys are not in it, for whoever uses them checks them.
+    /// limits of what travels. Addresses and link keys are not in it, for whoever uses them checks them.
     pub fn fingerprint(&self) -> Fingerprint {
         let mut settings = self.cluster.id.0.to_vec();
         settings.extend_from_slice(&FORMAT_VERSION.to_le_bytes());
         settings.extend_from_slice(&self.membership().0);
         self.group.protocol.fingerprint(&self.protocol_settings(), &mut settings);
         self.put_byzantine_settings(&mut settings);
+        if self.group.protocol.capabilities().dealt_keys {
+            // Each replica drops the batches with invalid signatures from what was decided, so all must know the same clients.
+            for client in &self.cluster.clients {
+                settings.push(client.id.0);
+                settings.extend_from_slice(&client.signing_key.0);
+            }
+        }
         for limit in [
             limits::BATCH_BYTES_MAX,
             limits::FRAME_BYTES_MAX,

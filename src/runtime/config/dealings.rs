@@ -3,6 +3,7 @@
 use super::ConfigError;
 use super::layers::Layers;
 use super::process::Resolved;
+use quorate_core::base::level;
 use quorate_core::catalog::Catalog;
 use quorate_core::crypto::threshold::Dealing;
 
@@ -35,6 +36,10 @@ impl Layers {
     }
 
     pub(super) fn check_dealings(&self, config: &Resolved) -> Result<(), ConfigError> {
+        if !config.cluster.dealings.is_empty() && config.cluster.initial_level < level::GROUPS {
+            let limit = format!("threshold keys need feature level {}", level::GROUPS);
+            return Err(self.bad("cluster.initial_level", limit, CURE));
+        }
         let mut catalog = config.undealt_catalog();
         let Err(name) = config.supply_dealings(&mut catalog) else { return Ok(()) };
         let protocol = catalog.named(&name).expect("the error names a class").protocol.name();
