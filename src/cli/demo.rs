@@ -33,7 +33,7 @@ pub struct DemoArgs {
     /// Consensus protocol [default: raft]
     #[arg(long, value_name = "NAME", value_parser = ProtocolKind::NAMES)]
     protocol: Option<String>,
-    /// PBFT: number of Byzantine nodes to tolerate [default: (nodes - 1) / 3]
+    /// PBFT and HoneyBadger: number of Byzantine nodes to tolerate [default: (nodes - 1) / 3]
     #[arg(long = "f", value_name = "F")]
     faulty: Option<usize>,
     /// With `none`, writes are acknowledged before they are synced, so a crash can lose them

@@ -41,10 +41,10 @@ pub struct InitArgs {
     /// Consensus protocol: raft, paxos and multi-paxos tolerate crashes; pbft and honeybadger tolerate f Byzantine nodes out of 3f+1
     #[arg(long, value_name = "NAME", default_value = ProtocolKind::DEFAULT.name(), value_parser = ProtocolKind::NAMES)]
     pub protocol: String,
-    /// PBFT: number of Byzantine nodes to tolerate [default: (nodes - 1) / 3, which must be at least 1]
+    /// PBFT and HoneyBadger: number of Byzantine nodes to tolerate [default: (nodes - 1) / 3, which must be at least 1]
     #[arg(long = "f", value_name = "F")]
     pub faulty: Option<usize>,
-    /// PBFT: number of native clients to create; each gets an id (from 64) and a key file
+    /// PBFT and HoneyBadger: number of native clients to create; each gets an id (from 64) and a key file
     #[arg(long, value_name = "N", default_value_t = 0)]
     pub clients: usize,
     /// Create one new node for a running cluster; FILE is the configuration of any existing node
@@ -190,7 +190,7 @@ impl Layout {
         }
         if let Some(file) = &self.operator_file {
             text += &format!(
-                "\nThe operator key {} authorizes changes of members and groups wherever PBFT is used. Nodes do not need it, so move it to a safe place.\n",
+                "\nThe operator key {} authorizes changes of members and groups wherever PBFT or HoneyBadger is used. Nodes do not need it, so move it to a safe place.\n",
                 file.display()
             );
         }

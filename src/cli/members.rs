@@ -75,10 +75,10 @@ pub struct HowArgs {
     /// The admin token [default: admin.token_file of the configuration]
     #[arg(long, env = "QUORATE_TOKEN_FILE", value_name = "FILE")]
     token_file: Option<PathBuf>,
-    /// PBFT: number of Byzantine nodes to tolerate after the change [default: unchanged]
+    /// PBFT and HoneyBadger: number of Byzantine nodes to tolerate after the change [default: unchanged]
     #[arg(long = "f", value_name = "F")]
     faulty: Option<u8>,
-    /// PBFT: apply the change even if the reachable members would not form a quorum afterwards
+    /// PBFT and HoneyBadger: apply the change even if the reachable members would not form a quorum afterwards
     #[arg(long)]
     force: bool,
     /// How long to wait for each step of the change: seconds, or a duration like 2m

@@ -31,7 +31,7 @@ pub(super) struct TargetArgs {
     /// Directory of the new cluster; created if missing
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
-    /// Number of nodes, 1 to 63 [default: for restore, as many as before; for force-new-cluster, 1, or 4 with PBFT groups]
+    /// Number of nodes, 1 to 63 [default: for restore, as many as before; for force-new-cluster, 1, or 4 with PBFT or HoneyBadger groups]
     #[arg(long, value_name = "N")]
     nodes: Option<usize>,
     /// Node K listens on P+K (clients), P+100+K (peers) and P+200+K (admin endpoint)
@@ -40,7 +40,7 @@ pub(super) struct TargetArgs {
     /// One host name or IP address per node, in id order, separated by commas or spaces [default: all on 127.0.0.1]
     #[arg(long, value_name = "HOST", num_args = 1..)]
     hosts: Vec<String>,
-    /// PBFT: number of Byzantine nodes to tolerate [default: as before with as many nodes, else (nodes - 1) / 3]
+    /// PBFT and HoneyBadger: number of Byzantine nodes to tolerate [default: as before with as many nodes, else (nodes - 1) / 3]
     #[arg(long = "f", value_name = "F")]
     faulty: Option<usize>,
     /// Shards per node, 1 to 64 [default: as before]
