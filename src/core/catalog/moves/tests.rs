@@ -251,3 +251,30 @@ fn the_stored_form_with_moves_stays_readable_and_no_damage_panics() {
         }
     }
 }
+
+#[test]
+fn a_class_with_threshold_keys_is_valid_only_when_dealt_and_each_move_deals_anew() {
+    let classes = ["one", "two"].map(|name| definition(name, "honeybadger", Some(&[1, 2, 3, 4])));
+    let dealt = |mut catalog: Catalog, seed| {
+        assert_eq!(Catalog::decode(&catalog.encode()), None);
+        catalog.deal(&[seed; 32]).unwrap();
+        assert_eq!(Catalog::decode(&catalog.encode()).as_ref(), Some(&catalog));
+        catalog
+    };
+    let goal =
+        |catalog: &Catalog, name| placement(catalog, name).goal().membership(catalog.named(name).unwrap());
+    let (first, replace) = (dealt(genesis_with(&classes), 1), change(None, Some(3), Some(6)));
+    assert!(goal(&first, "one").is_dealt() && goal(&first, "rules").dealing.is_none());
+    let begun = dealt(replace.begin(&first).unwrap(), 2);
+    assert!(goal(&begun, "one").is_dealt() && goal(&begun, "one").dealing == goal(&begun, "two").dealing);
+    assert_eq!(placement(&begun, "one").current.dealing, goal(&first, "one").dealing);
+
+    // A repeated command must sign the same membership for that epoch.
+    let mut repeated = replace.begin(&begun).unwrap();
+    repeated.deal(&[3; 32]).unwrap();
+    assert_eq!((&repeated.placements, replace.waits_for(&begun)), (&begun.placements, Ok(vec![])));
+
+    let rotate = Move { key: Some((NodeId(2), key(40).1)), ..change(None, None, None) };
+    let rotated = dealt(rotate.begin(&ended(&begun)).unwrap(), 4);
+    assert!(goal(&rotated, "one").is_dealt() && goal(&rotated, "one").dealing != goal(&begun, "one").dealing);
+}

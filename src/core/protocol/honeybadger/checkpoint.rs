@@ -172,7 +172,7 @@ impl Checkpointer {
     pub fn receive(&mut self, now: Instant, from: NodeId, body: &Body, out: &mut Outbox) {
         let is_peer = from != self.me && self.is_member() && self.members.nodes.contains(from);
         match Message::decode(body.bytes()) {
-            None => out.fault(from, FaultKind::Disordered { slot: self.position.slot }),
+            None => out.fault(from, FaultKind::Malformed),
             Some(Message::Status(status)) => self.transfer.note_status(from, status),
             Some(Message::Certificate(certificate)) => self.on_certificate(from, certificate, out),
             Some(_) if !is_peer => (),
