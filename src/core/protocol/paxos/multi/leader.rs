@@ -360,6 +360,10 @@ impl MultiPaxos {
     /// Ends the burst of a leader.
     pub(super) fn settle_leader(&mut self, out: &mut Outbox) {
         let (Role::Leader(leader), replica) = (&mut self.role, &mut self.replica) else { return };
+        if self.is_stopped {
+            // Whoever this burst has woken gets a heartbeat at once.
+            (self.timer, leader.is_beat_due) = (replica.now.after(replica.options.heartbeat), true);
+        }
         let epoch = replica.roles.current().epoch;
         leader.commit(replica, out);
         if epoch != replica.roles.current().epoch {
@@ -384,6 +388,7 @@ impl MultiPaxos {
             leader.shrink();
         }
         self.hand_over(out);
+        self.is_stopped &= !self.has_transfer();
     }
 
     pub(in super::super) fn follower_standings(&self) -> Vec<FollowerStanding> {

@@ -56,7 +56,6 @@ impl MultiPaxos {
             && !to.is_empty()
         {
             leader.transfer = Some(Transfer { to, is_operators, since, is_sent: false });
-            self.is_stopped = false;
         }
     }
     /// An operator who names the present leader pins it.
