@@ -30,6 +30,7 @@ mod partitions;
 mod pbft;
 mod placement;
 mod planes;
+mod protocols;
 mod recovery;
 mod rollback;
 mod root;

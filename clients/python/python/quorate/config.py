@@ -12,6 +12,9 @@ class ConsensusProtocol(str, enum.Enum):
 
     RAFT = "raft"
     PBFT = "pbft"
+    PAXOS = "paxos"
+    MULTI_PAXOS = "multi_paxos"
+    HONEYBADGER = "honeybadger"
 
 
 @dataclass(frozen=True)

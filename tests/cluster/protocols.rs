@@ -1,0 +1,274 @@
+//! Paxos, Multi-Paxos and HoneyBadger in real processes. Each scenario is a function of the protocol's name.
+
+use super::groups_admin::{ctl_json, redis, refused};
+use super::harness::{Cluster, Reply, await_some, http_get, quorate};
+use super::load::Load;
+use quorate::io::scratch::Scratch;
+use quorate::protocol::{Capabilities, ProtocolKind};
+use serde_json::{Value, json};
+
+/// Writes after a fault that show that the cluster has recovered.
+const ENOUGH: usize = 50;
+
+/// Declares a module with one test for each of these scenarios.
+macro_rules! scenarios {
+    ($module:ident, $protocol:literal: $($scenario:ident),+) => {
+        mod $module {
+            $(#[test]
+            fn $scenario() {
+                super::$scenario($protocol);
+            })+
+        }
+    };
+}
+
+scenarios!(paxos, "paxos": every_node_serves_and_keys_expire, kills_lose_no_acknowledged_write, a_backup_is_restored,
+    a_lagging_replica_gets_a_snapshot, a_member_is_replaced, a_verified_bench_outlives_a_node);
+scenarios!(multi_paxos, "multi-paxos": every_node_serves_and_keys_expire, kills_lose_no_acknowledged_write, a_backup_is_restored,
+    a_lagging_replica_gets_a_snapshot, a_member_is_replaced, a_verified_bench_outlives_a_node);
+scenarios!(honeybadger, "honeybadger": every_node_serves_and_keys_expire, kills_lose_no_acknowledged_write, a_backup_is_restored,
+    a_verified_bench_outlives_a_node);
+
+fn capabilities(protocol: &str) -> Capabilities {
+    ProtocolKind::named(protocol).expect("it is registered").capabilities()
+}
+
+/// The fewest nodes that tolerate one fault.
+fn size(protocol: &str) -> usize {
+    if capabilities(protocol).is_byzantine() { 4 } else { 3 }
+}
+
+fn init(test: &str, protocol: &str, flags: &[&str]) -> Cluster {
+    let flags = [&["--protocol", protocol], flags].concat();
+    Cluster::init_flags(&format!("{test}-{protocol}"), size(protocol), &flags)
+}
+
+fn set_all(cluster: &Cluster, section: &str, key: &str, value: impl Into<toml::Value> + Copy) {
+    (1..=cluster.nodes.len()).for_each(|node| cluster.set(node, section, key, value));
+}
+
+fn metric(cluster: &Cluster, node: usize, name: &str) -> f64 {
+    let (_, page) = http_get(&cluster.admins[node - 1], "/metrics").unwrap_or_default();
+    let samples = page.lines().filter(|line| line.starts_with(&format!("quorate_{name}{{")));
+    samples.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).sum()
+}
+
+fn await_metric(cluster: &Cluster, node: usize, name: &str, holds: impl Fn(f64) -> bool) {
+    let value = || metric(cluster, node, name);
+    await_some(|| holds(value()).then_some(()), || format!("{name} of node {node}, which is {}", value()));
+}
+
+/// Runs `quorate` in the cluster's directory, and returns its JSON output.
+#[track_caller]
+fn run(cluster: &Cluster, words: &str) -> Value {
+    let mut command = quorate();
+    let out = command.current_dir(&cluster.dir).args(words.split(' ')).args(["-o", "json"]).output().unwrap();
+    assert!(out.status.success(), "{words}: {}", String::from_utf8_lossy(&out.stderr));
+    serde_json::from_slice(&out.stdout).expect("JSON")
+}
+
+fn restart_all(cluster: &mut Cluster) {
+    let nodes = cluster.running();
+    nodes.iter().for_each(|node| cluster.kill(*node));
+    nodes.iter().for_each(|node| cluster.start_node(*node));
+}
+
+fn every_node_serves_and_keys_expire(protocol: &str) {
+    let mut cluster = init("serve", protocol, &[]).patient().serving();
+    let is_leaderless = capabilities(protocol).is_leaderless();
+    for node in cluster.running() {
+        assert_eq!(redis(&cluster, node, "INCR count"), Reply::Integer(node as i64));
+        assert_eq!(redis(&cluster, node % 3 + 1, "GET count"), Reply::bulk(&node.to_string()));
+        let is_ready = || http_get(&cluster.admins[node - 1], "/readyz").filter(|(status, _)| *status == 200);
+        await_some(is_ready, || format!("node {node} is ready"));
+        let Reply::Bulk(Some(info)) = redis(&cluster, node, "CLUSTER INFO") else { panic!("no text") };
+        assert!(!is_leaderless || info.starts_with(b"cluster_state:ok"));
+    }
+    let long = "x".repeat(1 << 20);
+    assert_eq!(redis(&cluster, 1, &format!("SET long {long}")), Reply::ok());
+    assert!(redis(&cluster, 2, "GET long") == Reply::bulk(&long));
+
+    // No command follows, so only an entry that a node proposes by itself can remove the key.
+    assert_eq!(redis(&cluster, 2, "SET brief v PX 300"), Reply::ok());
+    assert_eq!(redis(&cluster, 3, "SET lasting v EX 1000"), Reply::ok());
+    for node in cluster.running() {
+        let mut client = cluster.client(node);
+        assert_eq!(client.command(&["CLIENT", "READMODE", "LOCAL"]).unwrap(), Reply::ok());
+        let expected = Reply::Array(vec![Reply::Bulk(None), Reply::bulk("v")]);
+        let has_expired =
+            || client.command(&["MGET", "brief", "lasting"]).ok().filter(|reply| *reply == expected);
+        await_some(has_expired, || format!("the key expires on node {node}"));
+    }
+    if is_leaderless {
+        assert_eq!(ctl_json(&cluster, "status")["leader"], Value::Null);
+        refused(&cluster, "leader transfer", "has no leader");
+        ctl_json(&cluster, "drain --id 1");
+    }
+    assert_eq!(cluster.stop(1), Some(0));
+    run(&cluster, &format!("inspect log {}", cluster.data_dir(1).display()));
+}
+
+fn kills_lose_no_acknowledged_write(protocol: &str) {
+    let mut cluster = init("kills", protocol, &[]).serving();
+    let load = Load::start(&cluster);
+    load.await_more(ENOUGH);
+    let victim = cluster.await_leader();
+    let fault = load.fault(&format!("{protocol}: kill -9 of one node"));
+    cluster.kill(victim);
+    fault.recovered(ENOUGH);
+    cluster.start_node(victim);
+
+    // From here on, every quorum needs the node that has missed writes.
+    let other = cluster.others(victim)[0];
+    let fault = load.fault(&format!("{protocol}: kill -9 of another node"));
+    cluster.kill(other);
+    fault.recovered(ENOUGH);
+    cluster.start_node(other);
+
+    let mut fault = load.fault(&format!("{protocol}: kill -9 of all nodes"));
+    restart_all(&mut cluster);
+    fault.majority_is_back();
+    fault.recovered(ENOUGH);
+    load.finish(&cluster);
+}
+
+fn with_short_log(cluster: Cluster) -> Cluster {
+    set_all(&cluster, "raft", "snapshot_threshold", 50);
+    set_all(&cluster, "raft", "snapshot_keep", 5);
+    cluster
+}
+
+fn a_lagging_replica_gets_a_snapshot(protocol: &str) {
+    let mut cluster = with_short_log(init("lagging", protocol, &[])).patient().serving();
+    cluster.kill(3);
+    let mut count = 0;
+    let is_compacted = || {
+        count += 1;
+        assert_eq!(redis(&cluster, 1, &format!("SET key:{count} {count}")), Reply::ok());
+        [1, 2].iter().all(|node| 200.0 < metric(&cluster, *node, "snapshot_slot")).then_some(())
+    };
+    await_some(is_compacted, || "both nodes take snapshots".into());
+    // A restart makes them forget the entries that they hold in memory.
+    restart_all(&mut cluster);
+    cluster.start_node(3);
+    assert_eq!(redis(&cluster, 3, "GET key:1"), Reply::bulk("1"));
+    await_metric(&cluster, 3, "snapshots_installed_total", |installed| 1.0 <= installed);
+    cluster.kill(1);
+    restart_all(&mut cluster);
+    assert_eq!(redis(&cluster, 3, &format!("GET key:{count}")), Reply::bulk(&count.to_string()));
+}
+
+fn a_member_is_replaced(protocol: &str) {
+    let group = format!("chat:{protocol}:chat:");
+    let mut cluster = with_short_log(init("replace", protocol, &["--group", &group])).serving();
+    let load = Load::with_prefixes(&cluster, &["", "chat:"]);
+    load.await_more(4 * ENOUGH);
+    cluster.kill(3);
+    cluster.join(4);
+    cluster.start_node(4);
+    refused(&cluster, "members add --role witness --member node-4.toml", "witnesses need Raft");
+    let fault = load.fault(&format!("{protocol}: node 4 replaces the dead node 3"));
+    assert_eq!(
+        ctl_json(&cluster, "members replace --id 3 --member node-4.toml")["members"],
+        json!([1, 2, 4])
+    );
+    fault.recovered(ENOUGH);
+
+    assert_eq!(ctl_json(&cluster, "members remove --id 2")["members"], json!([1, 4]));
+    let removed = cluster.nodes[1].as_mut().expect("it ran");
+    assert!(await_some(|| removed.try_wait().unwrap(), || "node 2 stops by itself".into()).success());
+    cluster.nodes[1] = None;
+
+    // Every quorum of both groups now needs node 4.
+    let mut fault = load.fault(&format!("{protocol}: the remaining members restart"));
+    restart_all(&mut cluster);
+    fault.majority_is_back();
+    fault.recovered(ENOUGH);
+    assert_eq!(redis(&cluster, 4, "SET chat:last v"), Reply::ok());
+    load.finish(&cluster);
+}
+
+fn a_backup_is_restored(protocol: &str) {
+    let scratch = Scratch::new(&format!("backup-{protocol}"));
+    let mut cluster = init("backup", protocol, &[]).patient().serving();
+    let (file, old) = (scratch.path().join("backup"), scratch.path().join("old"));
+    assert_eq!(redis(&cluster, 1, "MSET a 1 b 2"), Reply::ok());
+    ctl_json(&cluster, &format!("backup --to {}", file.display()));
+    cluster.running().into_iter().for_each(|node| cluster.kill(node));
+    std::fs::rename(&cluster.dir, old).unwrap();
+
+    let port: u16 = cluster.clients[0].rsplit_once(':').unwrap().1.parse().unwrap();
+    let mut restore = quorate();
+    restore.args(["restore", "--segment-bytes", "4MiB", "--base-port", &(port - 1).to_string()]);
+    let out = restore.arg("--from").arg(file).arg("--dir").arg(&cluster.dir).output().unwrap();
+    assert!(out.status.success(), "{}", String::from_utf8_lossy(&out.stderr));
+    let mut cluster = cluster.patient().serving();
+    assert_eq!(cluster.config(1)["group"]["protocol"].as_str(), Some(protocol));
+    assert_eq!(redis(&cluster, 2, "INCR b"), Reply::Integer(3));
+    restart_all(&mut cluster);
+    assert_eq!(redis(&cluster, 3, "MGET a b"), Reply::Array(vec![Reply::bulk("1"), Reply::bulk("3")]));
+}
+
+fn a_verified_bench_outlives_a_node(protocol: &str) {
+    // It only reserves a share of the machine.
+    let turn = init("bench", protocol, &[]);
+    let load =
+        "-c 8 -P 4 --keys 500 --reads 20 --warm-up 0 -t 3s --kill-leader-at 500ms --verify --no-results";
+    let report = run(&turn, &format!("bench --protocol {protocol} --nodes {} {load}", size(protocol)));
+    assert_eq!((&report["protocol"], &report["verified"]["linearizable"]), (&json!(protocol), &json!(true)));
+}
+
+#[test]
+fn groups_of_all_protocols_share_a_cluster_and_serve_through_other_nodes() {
+    const PREFIXES: &[&str] = &["", "multi:", "raft:", "badger:", "few:"];
+    let flags = ["--protocol", "paxos", "--shards", "2", "--group", "raft:raft:raft:"];
+    let mut cluster = Cluster::init_flags("all-protocols", 5, &flags).serving();
+    for (name, protocol, nodes) in
+        [("multi", "multi-paxos", "1,2,3"), ("badger", "honeybadger", "1,2,3,4"), ("few", "paxos", "2,3,4")]
+    {
+        ctl_json(
+            &cluster,
+            &format!("groups create --name {name} --protocol {protocol} --prefix {name}: --nodes {nodes}"),
+        );
+    }
+    let load = Load::with_prefixes(&cluster, PREFIXES);
+    load.await_each(5);
+    let mut fault = load.fault("kill -9 of a member of all groups; the other nodes restart");
+    cluster.kill(2);
+    restart_all(&mut cluster);
+    fault.majority_is_back();
+    fault.recovered(ENOUGH);
+    for prefix in PREFIXES {
+        assert_eq!(redis(&cluster, 5, &format!("SET {prefix}last v")), Reply::ok());
+        assert_eq!(redis(&cluster, 1, &format!("GET {prefix}last")), Reply::bulk("v"));
+    }
+    load.finish(&cluster);
+}
+
+/// The second thread of each node verifies signatures and runs the threshold cryptography.
+#[test]
+fn honeybadger_serves_a_native_client_and_verified_replies_without_one_node() {
+    let cluster = init("native", "honeybadger", &["--clients", "1"]);
+    set_all(&cluster, "group", "verify", true);
+    set_all(&cluster, "placement", "cores", "2");
+    set_all(&cluster, "placement", "pin", false);
+    let mut cluster = cluster.serving();
+    let native = cluster.start_client(64);
+    let load = Load::at(vec![(64, native.address.clone()), (2, cluster.clients[1].clone())]);
+    load.await_each(5);
+    await_metric(&cluster, 2, "tasks_offloaded_total", |tasks| 0.0 < tasks);
+    // Client 64 sends its batches to this node first.
+    cluster.kill(1);
+    load.await_each(5);
+    assert_eq!(metric(&cluster, 2, "store_reads_total"), 0.0, "no read is answered by one store alone");
+    load.finish(&cluster);
+}
+
+#[test]
+fn honeybadger_goes_on_in_a_network_that_delays_each_node_in_turn() {
+    let turn = init("delay", "honeybadger", &[]);
+    let load = "-c 8 -P 4 --keys 500 --warm-up 0 -t 4s --delay-leader --verify --no-results";
+    let report = run(&turn, &format!("bench --protocol honeybadger --nodes 4 {load}"));
+    assert_eq!(report["verified"]["linearizable"], true);
+    assert_eq!(report["fault"], "the network delays each node in turn");
+}
