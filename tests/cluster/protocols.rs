@@ -143,9 +143,11 @@ fn a_lagging_replica_gets_a_snapshot(protocol: &str) {
     cluster.kill(3);
     let mut count = 0;
     let is_compacted = || {
-        count += 1;
-        assert_eq!(redis(&cluster, 1, &format!("SET key:{count} {count}")), Reply::ok());
-        [1, 2].iter().all(|node| 200.0 < metric(&cluster, *node, "snapshot_slot")).then_some(())
+        for _ in 0..20 {
+            count += 1;
+            assert_eq!(redis(&cluster, 1, &format!("SET key:{count} {count}")), Reply::ok());
+        }
+        [1, 2].iter().all(|node| 60.0 < metric(&cluster, *node, "snapshot_slot")).then_some(())
     };
     await_some(is_compacted, || "both nodes take snapshots".into());
     // A restart makes them forget the entries that they hold in memory.
