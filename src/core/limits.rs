@@ -91,7 +91,7 @@ pub const SEGMENT_BYTES_MAX: usize = 1024 * MIB;
 
 /// Connections of clients to a node, whatever `client.connections_max` says.
 pub const CONNECTIONS_MAX: usize = 65_536;
-/// Longest value that is stored in one piece, in bytes. Below feature level 3, APPEND and SETRANGE can make no longer one.
+/// Longest value that APPEND and SETRANGE may make below feature level 3, in bytes. No longer one is stored in one piece.
 pub const VALUE_BYTES_MAX: usize = 2 * MIB;
 /// Longest value, in bytes, whatever `client.bulk_bytes_max` says.
 pub const LARGE_VALUE_BYTES_MAX: usize = 256 * MIB;
@@ -107,6 +107,8 @@ pub const REPLIES_MADE_MAX: usize = 2 * REPLY_BYTES_MAX;
 /// Bytes of the replies to one batch. Fronts keep to `REPLIES_MADE_MAX` as far as they can know how long replies will be; a value
 /// that grows meanwhile can make them longer, up to here.
 pub const BATCH_REPLIES_MAX: usize = REPLIES_MADE_MAX + REPLY_BYTES_MAX;
+/// Bytes of the replies to one batch of a node that is not a member of the group: they are one message between nodes.
+pub const FORWARDED_REPLIES_MAX: usize = FRAME_BYTES_MAX - 16 * KIB;
 /// Largest frame to a native client: the replies to one batch are one message.
 pub const REPLY_FRAME_BYTES_MAX: usize = BATCH_REPLIES_MAX + FRAME_BYTES_MAX;
 /// Arguments of a command that is not staged: counted in 16 bits in a batch.

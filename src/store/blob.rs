@@ -245,7 +245,7 @@ pub(crate) fn admit(state: &State, command: &Command<'_>) -> Outcome {
 /// FETCH window.
 pub(crate) fn fetch(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let window = Window::parse(next(&mut args)?).ok_or(CommandError::Syntax)?;
-    reply.bulk_of(&pieces(&state.table, window).ok_or(CommandError::ValueGone)?);
+    reply.joined('=', &pieces(&state.table, window).ok_or(CommandError::ValueGone)?);
     Ok(())
 }
 

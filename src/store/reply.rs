@@ -78,11 +78,11 @@ impl<'a> Reply<'a> {
     pub fn null(&mut self) {
         self.write(8, |w| w.null());
     }
-    /// One bulk string of these pieces.
-    pub fn bulk_of(&mut self, pieces: &[&[u8]]) {
+    /// One string of these pieces. `kind` is its RESP type.
+    pub fn joined(&mut self, kind: char, pieces: &[&[u8]]) {
         let len: usize = pieces.iter().map(|piece| piece.len()).sum();
         self.write(len + 24, |w| {
-            w.raw(format!("${len}\r\n").as_bytes());
+            w.raw(format!("{kind}{len}\r\n").as_bytes());
             pieces.iter().for_each(|piece| w.raw(piece));
             w.raw(b"\r\n");
         });

@@ -12,7 +12,7 @@ use crate::resp::Op;
 use crate::resp::batch::Args;
 use crate::resp::blob::{MAGIC_BYTES, is_reference};
 use quorate_core::base::{Stamp, level};
-use quorate_core::limits::{LARGE_VALUE_BYTES_MAX, VALUE_BYTES_MAX};
+use quorate_core::limits::{BULK_BYTES_MAX, LARGE_VALUE_BYTES_MAX, VALUE_BYTES_MAX};
 use std::ops::Range;
 
 /// The next argument. Arity is checked before, so that only damage makes it fail.
@@ -205,7 +205,7 @@ pub(super) fn getrange(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>)
         Value::Inline(bytes) => reply.bulk(&bytes[range]),
         Value::Large(reference) => match reference.whole().slice(range.start, range.len()) {
             window if COPIED_BYTES_MAX < window.len => reply.large(window),
-            window => reply.bulk_of(&blob::pieces(&state.table, window).ok_or(CommandError::ValueGone)?),
+            window => reply.joined('$', &blob::pieces(&state.table, window).ok_or(CommandError::ValueGone)?),
         },
     }
     Ok(())
@@ -252,8 +252,7 @@ fn overwrite(
         return Err(CommandError::ValueTooLong { len: end as u64, limit: LARGE_VALUE_BYTES_MAX });
     }
     if let (Value::Inline(bytes), Value::Inline(_)) = (old, new)
-        && end <= VALUE_BYTES_MAX
-        && (level < level::GROUPS || !becomes_reference(bytes, start, patch))
+        && (level < level::GROUPS || end <= BULK_BYTES_MAX && !becomes_reference(bytes, start, patch))
     {
         if stored.is_none() {
             state.table.insert(place, Record::string(place.mark, key, &[], Stamp::ZERO));

@@ -32,13 +32,14 @@ fn key_of(state: &State, id: &[u8]) -> Result<Vec<u8>, CommandError> {
     Ok([&PREFIX[..], &[UPLOAD, state.origin.node.0], id].concat())
 }
 
-/// STAGE upload index bytes. A chunk that is refused ends the upload.
+/// STAGE upload index bytes. A repeated chunk has no effect, and after a gap the front end can go back. Any other error ends the upload.
 pub(super) fn stage(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let key = key_of(state, next(&mut args)?)?;
     let index = next(&mut args)?.try_into().map(u32::from_le_bytes).map_err(|_| CommandError::Syntax)?;
     let outcome = add_chunk(state, &key, index as usize, next(&mut args)?);
     match outcome {
         Ok(()) => reply.ok(),
+        Err(CommandError::UploadLost) => {}
         Err(_) => _ = state.remove(&key),
     }
     outcome
@@ -48,12 +49,11 @@ fn add_chunk(state: &mut State, key: &[u8], index: usize, bytes: &[u8]) -> Outco
     if bytes.is_empty() || CHUNK_BYTES < bytes.len() || CHUNKS_MAX <= index {
         return Err(CommandError::Syntax);
     }
-    let mut chunks = match state.look_string(key)? {
-        Some(chunks) if 0 < index => chunks.to_vec(),
-        _ => Reference::encode([]),
-    };
-    if Reference::parse(&chunks).map(Reference::count) != Some(index) {
-        return Err(CommandError::UploadLost);
+    let mut chunks = state.look_string(key)?.map_or_else(|| Reference::encode([]), <[u8]>::to_vec);
+    match Reference::parse(&chunks).map(Reference::count) {
+        Some(count) if count == index => {}
+        Some(count) if index < count => return Ok(()),
+        _ => return Err(CommandError::UploadLost),
     }
     if state.memory_max != 0 && state.is_full_by(bytes.len() as u64 + CHUNK_OVERHEAD) {
         return Err(CommandError::OutOfMemory);

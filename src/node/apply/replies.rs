@@ -10,12 +10,13 @@ use bytes::Bytes;
 use quorate_core::base::ring::Producer;
 use quorate_core::base::{Body, Digest, GROUP_ONE, GroupId, Instant, NodeId, NodeSet, Number, Origin};
 use quorate_core::catalog::node_at;
-use quorate_core::limits::is_client;
+use quorate_core::limits::{FORWARDED_REPLIES_MAX, is_client};
 use quorate_core::machine::Replies;
 use quorate_core::machine::reply_cache::{CachedReply, WINDOW, is_cached};
 use quorate_core::wire::forward::{Message, Reply};
 use quorate_core::wire::hop::Outgoing;
 use quorate_core::wire::members::Members;
+use quorate_store::client::shorten_replies;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
@@ -236,7 +237,10 @@ impl GroupReplies {
         let Origin { boot, lane, .. } = origin;
         let (epoch, sends_in_full) = (self.epoch, self.sends_in_full(lane, sequence));
         let leaves_it_to_leader = !self.is_byzantine && leader != self.me && leader != NodeId(0);
+        let is_too_long = self.group != GROUP_ONE && FORWARDED_REPLIES_MAX < replies.len();
         if let Some(client) = self.client(origin.node) {
+            let replies =
+                if is_too_long { shorten_replies(&replies, FORWARDED_REPLIES_MAX).into() } else { replies };
             let body = Body::new(replies);
             let digest = body.hash();
             let mut reply = Reply { boot, lane, sequence, leader, epoch, digest, body };

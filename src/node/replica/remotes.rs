@@ -177,9 +177,11 @@ fn connect(group: &Group, origin: Origin, keys: &[SigningKey]) -> Remote {
 
 /// Without a replica, the longest reply so far is the front end's only estimate of how long the next ones can be.
 fn learn_sizes(group: &Group, answer: &Answer) {
-    let (Answer::Write { ends, .. } | Answer::Read { ends, .. }) = answer else { return };
+    let (Answer::Write { ends, replies, .. } | Answer::Read { ends, replies, .. }) = answer else { return };
     let starts = std::iter::once(&0).chain(ends);
-    let longest = ends.iter().zip(starts).map(|(end, start)| u64::from(end - start)).max().unwrap_or(0);
+    // A verbatim string is a piece of a large value, whose length the front end has chosen.
+    let others = ends.iter().zip(starts).filter(|(_, start)| replies.get(**start as usize) != Some(&b'='));
+    let longest = others.map(|(end, start)| u64::from(end - start)).max().unwrap_or(0);
     if group.forwarded.largest_record.get() < longest {
         group.forwarded.largest_record.set(longest);
         group.forwarded.longest_string.set(longest.min(quorate_core::limits::VALUE_BYTES_MAX as u64));

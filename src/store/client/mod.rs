@@ -16,4 +16,4 @@ mod split;
 
 pub use self::core::{Auth, Core, Settings, WINDOW};
 pub use agent::{ClientAgent, Ports};
-pub use split::reply_ends;
+pub use split::{reply_ends, shorten_replies};

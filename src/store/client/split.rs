@@ -17,6 +17,27 @@ pub fn ends(bytes: &[u8], count: usize) -> Option<Vec<u32>> {
     (ends.len() == count).then_some(ends)
 }
 
+/// Replaces the longest replies with errors until all fit `bytes_max`, for a node that is not a member: it gets them in one frame.
+#[cold]
+pub fn shorten_replies(bytes: &[u8], bytes_max: usize) -> Vec<u8> {
+    let error = format!(
+        "-ERR the command ran, but this node is not a member of its group and gets at most {bytes_max} bytes of replies at once; \
+         ask for less, or use a member\r\n"
+    );
+    let (mut replies, mut at) = (Vec::new(), 0);
+    while let Some(next) = end(bytes, at) {
+        replies.push(&bytes[std::mem::replace(&mut at, next)..next]);
+    }
+    let (mut longest, mut total): (Vec<_>, _) = ((0..replies.len()).collect(), bytes.len());
+    longest.sort_by_key(|index| replies[*index].len());
+    while let Some(index) =
+        longest.pop().filter(|index| bytes_max < total && error.len() < replies[*index].len())
+    {
+        total -= std::mem::replace(&mut replies[index], error.as_bytes()).len() - error.len();
+    }
+    replies.concat()
+}
+
 /// Where the reply that begins at `at` ends. Aggregates are counted, not nested, so no depth of bytes that somebody chose costs stack.
 fn end(bytes: &[u8], mut at: usize) -> Option<usize> {
     let mut values = 1u64;
@@ -52,6 +73,18 @@ fn end(bytes: &[u8], mut at: usize) -> Option<usize> {
 mod tests {
     use super::*;
     use proptest::prelude::*;
+
+    #[test]
+    fn the_longest_replies_give_way_to_errors() {
+        let bulk = |len| format!("${len}\r\n{}\r\n", "v".repeat(len));
+        let replies = [bulk(400), bulk(900), "+OK\r\n".into()].concat();
+        let shortened = String::from_utf8(shorten_replies(replies.as_bytes(), 1000)).unwrap();
+        assert!(
+            shortened.starts_with(&(bulk(400) + "-ERR the command ran"))
+                && shortened.ends_with("\r\n+OK\r\n")
+        );
+        assert!(shortened.len() <= 1000 && ends(shortened.as_bytes(), 3).is_some());
+    }
 
     #[test]
     fn replies_of_each_kind_end_where_the_next_begins() {

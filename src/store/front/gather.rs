@@ -104,7 +104,7 @@ impl std::ops::SubAssign for Cost {
 }
 
 /// A batch is closed when the replies to it may have so many bytes: they are made in one go.
-const REPLIES_AIM: u64 = 2 << 20;
+pub(super) const REPLIES_AIM: u64 = 2 << 20;
 
 /// How far a road had come, to go back to.
 #[derive(Clone, Copy, Debug)]

@@ -7,7 +7,7 @@
 
 use super::bound::Largest;
 use super::exchange::Kind;
-use super::gather::{Cost, Gather, Lingering, Mark, Road};
+use super::gather::{Cost, Gather, Lingering, Mark, REPLIES_AIM, Road};
 use super::plan::Settled;
 use super::routes::{GroupView, Routes};
 use super::session::Stop;
@@ -372,6 +372,8 @@ impl Groups {
         let group = &mut self[handle];
         let bytes_max =
             if kind == Kind::Write { bytes_max.min(group.gather.lingering.bytes_max) } else { bytes_max };
+        // The replies to a node that is not a member must fit a frame, with a margin for estimates that are too low.
+        let reply = if group.view.is_member { reply } else { reply + REPLIES_AIM / 2 };
         if group.road(kind).is_full(bytes, reply, bytes_max) {
             if group.batches_max <= group.road(kind).in_flight() {
                 return Err(Stop::Full);

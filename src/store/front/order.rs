@@ -8,6 +8,7 @@ use super::merge::Merge;
 use super::outbox::Outbox;
 use super::plan::{Boundary, Flow, InternalPlan, Plan, Purpose, Range, Settled, SpanPlan};
 use super::stream;
+use super::upload::ChunkError;
 use crate::error::CommandError;
 use bytes::Bytes;
 use quorate_core::wire::hop::Failure;
@@ -112,12 +113,15 @@ impl Outcome {
             Outcome::Failed(why) => Bytes::from_static(text(*why).as_bytes()),
         }
     }
-    /// Why a chunk of an upload was not stored. Its command has certainly not run.
-    fn chunk_error(&self, range: &Range) -> Option<String> {
-        if self.is_uncertain() {
-            return Some(CommandError::UploadLost.to_string());
-        }
-        Some(String::from_utf8_lossy(self.first(range).strip_prefix(b"-")?).trim_end().to_string())
+    /// Notes the first error for a chunk of an upload. `position` is the connection's `answered` before it.
+    fn note_chunk(&self, range: &Range, flow: &Flow, position: u64) {
+        let text = match self.first(range).strip_prefix(b"-") {
+            None => return,
+            Some(_) if self.is_uncertain() => CommandError::UploadLost.to_string(),
+            Some(text) => String::from_utf8_lossy(text).trim_end().to_string(),
+        };
+        let may_retry = matches!(self, Outcome::Failed(Failure::Indeterminate | Failure::NoLeader));
+        flow.chunk_error().get_or_insert((position, ChunkError { text, may_retry }));
     }
     fn write(&self, range: &Range, outbox: &mut Outbox, flow: &Flow) {
         let (first, count) = (range.first as usize, range.count as usize);
@@ -519,9 +523,10 @@ impl Order {
                     range.count
                 }
                 Plan::Internal(InternalPlan { range, .. }) => {
-                    let note =
-                        |outcome: &Outcome| line.flow.note_chunk(line.answered, outcome.chunk_error(range));
-                    if !self.writes.serve(range, note) {
+                    if !self
+                        .writes
+                        .serve(range, |outcome| outcome.note_chunk(range, &line.flow, line.answered))
+                    {
                         break;
                     }
                     parts += 1;

@@ -3,6 +3,7 @@
 use super::exchange::Kind;
 use super::merge::End;
 use super::stream::Streams;
+use super::upload::ChunkError;
 use crate::resp::Op;
 use bytes::Bytes;
 use quorate_core::base::Number;
@@ -115,7 +116,7 @@ pub struct Flow {
     /// Both agents run on one thread, so nobody waits for these locks. Only large commands and replies take them.
     streams: Mutex<Streams>,
     /// The first error for a chunk, and `answered` before that chunk.
-    chunk_error: Mutex<Option<(u64, String)>>,
+    chunk_error: Mutex<Option<(u64, ChunkError)>>,
 }
 
 impl Flow {
@@ -164,15 +165,8 @@ impl Flow {
     pub(super) fn streams(&self) -> MutexGuard<'_, Streams> {
         self.streams.lock().unwrap_or_else(PoisonError::into_inner)
     }
-    pub(super) fn note_chunk(&self, position: u64, error: Option<String>) {
-        if let Some(error) = error {
-            self.chunk_error.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert((position, error));
-        }
-    }
-    /// The error for a chunk that followed the connection's first `start` commands.
-    pub(super) fn take_chunk_error(&self, start: u64) -> Option<String> {
-        let (position, error) = self.chunk_error.lock().unwrap_or_else(PoisonError::into_inner).take()?;
-        (start <= position).then_some(error)
+    pub(super) fn chunk_error(&self) -> MutexGuard<'_, Option<(u64, ChunkError)>> {
+        self.chunk_error.lock().unwrap_or_else(PoisonError::into_inner)
     }
     pub(super) fn set_answered(&self, count: u64) {
         self.answered.store(count, Ordering::Release);

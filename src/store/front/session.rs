@@ -326,6 +326,8 @@ pub(super) struct Session {
     pub blocked: Option<Box<Blocked>>,
     /// Set while the first command of the input is being staged.
     pub upload: Option<Box<Upload>>,
+    /// How many chunks its uploads may have in flight.
+    pub window: u64,
     /// Between MULTI and EXEC.
     pub transaction: Option<Transaction>,
     /// The token of the last WATCH; 0 if nothing is watched.
@@ -391,6 +393,7 @@ impl Session {
             span: None,
             blocked: None,
             upload: None,
+            window: upload::WINDOW_FIRST,
             transaction: None,
             watch: 0,
             watched: None,

@@ -24,6 +24,8 @@ use std::time::Duration;
 
 /// The bytes of one fetch. A connection has at most one in flight, and less than that ready to send when it asks for the next.
 const FETCH_BYTES: usize = 2 << 20;
+/// The same where the node is not a member, and the replies to a batch must fit a frame.
+const FORWARDED_FETCH_BYTES: usize = 1 << 20;
 /// How often the holds of a connection are renewed, beginning this long after its first gap.
 const HOLD_EVERY: Duration = Duration::from_secs(2);
 /// A fetch that fails is repeated after this time, and this often.
@@ -105,7 +107,7 @@ impl Streams {
     /// Takes the reply to the fetch in flight. `may_retry` says that an error may pass. Returns false if the value is cut off for good.
     pub fn fetched(&mut self, outbox: &mut Outbox, reply: Bytes, may_retry: bool) -> bool {
         let (Some(wanted), Some(source)) = (self.fetching.take(), self.values.front()) else { return true };
-        let (len, header) = (source.window().len, format!("${wanted}\r\n"));
+        let (len, header) = (source.window().len, format!("={wanted}\r\n"));
         if reply.starts_with(header.as_bytes()) && reply.len() == header.len() + wanted + 2 {
             if self.delivered == 0 {
                 outbox.fill_gap(format!("${len}\r\n").into());
@@ -199,11 +201,15 @@ fn select(desk: &mut Desk, group: GroupId) -> Option<Handle> {
 fn fetch(desk: &mut Desk, handle: Handle, streams: &mut Streams) {
     // While the node holds too many replies, a connection gets one chunk at a time.
     let is_short = desk.options.unsent_bytes_total_max < desk.unsent + FETCH_BYTES as u64;
-    let len = if is_short { CHUNK_BYTES } else { FETCH_BYTES };
+    let group = &desk.groups[handle];
+    let len = match group.view.is_member {
+        _ if is_short => CHUNK_BYTES,
+        true => FETCH_BYTES,
+        false => FORWARDED_FETCH_BYTES,
+    };
     if len as u64 <= streams.ready_bytes {
         return;
     }
-    let group = &desk.groups[handle];
     let road = if group.reads_in_log { Road::Write } else { Road::Read };
     // The replica that made the reference has the chunks, so it needs no read index.
     let mode =

@@ -15,15 +15,29 @@ use crate::resp::batch::{Frames, write_frame};
 use crate::resp::blob::{CHUNK_BYTES, Part, Reference, UploadId, is_reference, mark_values};
 use crate::resp::named::Name;
 use bytes::BufMut;
-use quorate_core::base::{GroupId, level};
+use quorate_core::base::{GroupId, Instant, level};
 use quorate_core::limits::{ARGUMENTS_MAX, BATCH_BYTES_MAX, BULK_BYTES_MAX, STAGED_COMMAND_BYTES_MAX};
 use std::borrow::Cow;
 use std::ops::Range;
+use std::time::Duration;
 
-/// The unanswered chunks of a connection.
-const WINDOW_CHUNKS: u64 = 64;
-/// While a group has this many bytes of commands in flight, a connection may have only one chunk among them.
-const GROUP_WINDOW_BYTES: u64 = WINDOW_CHUNKS * CHUNK_BYTES as u64;
+/// The limits of a connection's window, in chunks. It doubles while half of it is answered within `FAST`, and halves beyond `SLOW`, so
+/// that on a slow link or disk neither the chunks nor the commands behind them time out.
+const WINDOW_MIN: u64 = 2;
+pub(super) const WINDOW_FIRST: u64 = 16;
+const WINDOW_MAX: u64 = 64;
+const FAST: Duration = Duration::from_millis(150);
+const SLOW: Duration = Duration::from_millis(400);
+/// How often a chunk is sent again after a failure of its batch, for example during an election.
+const RETRIES_MAX: u32 = 4;
+
+/// Why a chunk was not stored, or may not have been.
+#[derive(Debug)]
+pub(super) struct ChunkError {
+    /// The reply to the whole command, which has certainly not run.
+    pub text: String,
+    pub may_retry: bool,
+}
 
 /// A command whose chunks are being sent.
 #[derive(Debug)]
@@ -34,12 +48,16 @@ pub(super) struct Upload {
     layout: Layout,
     /// The index of the next chunk.
     next: usize,
-    /// Hashes the large values of a named command.
-    fingerprint: Option<blake3::Hasher>,
+    /// The hash of the large values of a named command, and the number of chunks in it.
+    fingerprint: Option<(blake3::Hasher, usize)>,
     /// What the command may add to the store beside its large values.
     growth: u64,
-    /// The connection's `planned` before the first chunk.
-    start: u64,
+    /// The connection's `planned` before the chunk at which sending began or began again, and that chunk's index.
+    start: (u64, usize),
+    /// How often it has gone back to that chunk.
+    retries: u32,
+    /// Since when it waits for half of a full window.
+    waiting_since: Option<Instant>,
     /// It cannot go on before this many of the connection's commands are answered.
     pub resume_at: u64,
 }
@@ -167,7 +185,7 @@ impl Session {
         let outcome = self.send_chunks(desk, command.handle, &mut upload, args, burst).and_then(|()| {
             let Upload { id, layout, fingerprint, growth, .. } = &*upload;
             let body = parts(layout.values.len(), layout.body.len());
-            let fingerprint = fingerprint.as_ref().map_or([0; 32], |hasher| hasher.finalize().into());
+            let fingerprint = fingerprint.as_ref().map_or([0; 32], |(hasher, _)| hasher.finalize().into());
             let args = [&id[..], &body, &fingerprint[..8]].into_iter();
             let (bytes, cost) = (batch_bytes(args.clone()), Cost { growth: *growth, ..command.cost });
             self.submit(desk, Submission { op: Op::Staged, bytes, cost, ..command }, args, burst)
@@ -216,11 +234,13 @@ impl Session {
         Ok(Upload {
             id,
             target: (group.id, desk.groups.version()),
-            fingerprint: (op == Op::Once && 0 < value_bytes).then(blake3::Hasher::new),
+            fingerprint: (op == Op::Once && 0 < value_bytes).then(Default::default),
             growth: cost.growth.saturating_sub(value_bytes as u64),
             layout,
             next: 0,
-            start: self.planned,
+            start: (self.planned, 0),
+            retries: 0,
+            waiting_since: None,
             resume_at: 0,
         })
     }
@@ -234,33 +254,72 @@ impl Session {
         args: &[&[u8]],
         burst: &Burst,
     ) -> Result<(), Refusal> {
-        if let Some(error) = self.flow.take_chunk_error(upload.start) {
-            return Err(Refusal::Error(error.into()));
+        if let Some(since) = upload.waiting_since.take() {
+            let waited = desk.now.since(since);
+            let window = if waited < FAST {
+                2 * self.window
+            } else if SLOW < waited {
+                self.window / 2
+            } else {
+                self.window
+            };
+            self.window = window.clamp(WINDOW_MIN, WINDOW_MAX);
         }
+        self.recover(upload, burst)?;
         while let Some(chunk) = upload.layout.chunk(upload.next, args) {
-            let unanswered = self.planned - burst.answered.max(upload.start);
-            let is_crowded = GROUP_WINDOW_BYTES <= desk.groups[handle].gather.pending_bytes();
-            let sent = if WINDOW_CHUNKS <= unanswered || 0 < unanswered && is_crowded {
+            let unanswered = self.planned - burst.answered.max(upload.start.0);
+            // The window covers the other connections' commands too, but each connection may have one chunk in flight.
+            let is_crowded = self.window * CHUNK_BYTES as u64 <= desk.groups[handle].gather.pending_bytes();
+            let sent = if WINDOW_MAX <= unanswered || 0 < unanswered && is_crowded {
                 Err(Stop::Waiting)
             } else {
                 let index = (upload.next as u32).to_le_bytes();
                 let cost = Cost { growth: chunk.len() as u64, reply: SMALL_BYTES };
                 desk.send_internal((handle, Road::Write), Purpose::Chunk, cost, &[&upload.id, &index, chunk])
             };
-            if let Err(stop) = sent {
-                // Each attempt parses the command again, so it waits for half of the answers.
-                upload.resume_at = if 0 < unanswered { self.planned - unanswered / 2 } else { 0 };
-                return Err(Refusal::Wait(if 0 < unanswered { Stop::Waiting } else { stop }));
+            match sent {
+                Ok(()) => {}
+                Err(stop) if unanswered == 0 => return Err(Refusal::Wait(stop)),
+                Err(_) => {
+                    // Each attempt parses the command again, so it waits for half of the answers.
+                    (upload.resume_at, upload.waiting_since) =
+                        (self.planned - unanswered / 2, Some(desk.now));
+                    return Err(Refusal::Wait(Stop::Waiting));
+                }
             }
-            if let Some(hasher) =
-                upload.fingerprint.as_mut().filter(|_| upload.next < upload.layout.values.len())
+            if let Some((hasher, hashed)) = &mut upload.fingerprint
+                && *hashed == upload.next
+                && upload.next < upload.layout.values.len()
             {
                 hasher.update(chunk);
+                *hashed += 1;
             }
             upload.next += 1;
             self.planned += 1;
         }
         upload.resume_at = self.planned;
         if burst.answered < self.planned { Err(Refusal::Wait(Stop::Waiting)) } else { Ok(()) }
+    }
+
+    /// After an error for a chunk: waits for the later ones, and then goes back to it or gives up.
+    fn recover(&mut self, upload: &mut Upload, burst: &Burst) -> Result<(), Refusal> {
+        let mut failed = self.flow.chunk_error();
+        if failed.is_some() && burst.answered < self.planned {
+            upload.resume_at = self.planned;
+            return Err(Refusal::Wait(Stop::Waiting));
+        }
+        // An error before `start` is that of an upload which was given up.
+        let Some((position, error)) = failed.take().filter(|(position, _)| upload.start.0 <= *position)
+        else {
+            return Ok(());
+        };
+        let index = upload.start.1 + (position - upload.start.0) as usize;
+        upload.retries = if index == upload.start.1 { upload.retries + 1 } else { 1 };
+        // With nothing to lose, the command fails as soon as a small one would.
+        if !error.may_retry || index == 0 || RETRIES_MAX < upload.retries {
+            return Err(Refusal::Error(error.text.into()));
+        }
+        (upload.start, upload.next, self.window) = ((self.planned, index), index, WINDOW_MIN);
+        Ok(())
     }
 }

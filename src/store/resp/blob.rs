@@ -4,7 +4,7 @@
 //! reference   MAGIC · (chunk id u64 · length u32)...                  the value is the first `length` bytes of each chunk, in order
 //! STAGE       [upload id] [index u32] [bytes]                         adds a chunk to an upload
 //! STAGED      [upload id] [reference] [fingerprint u64]               runs the command that these chunks of the upload encode
-//! FETCH       [window]                                                returns the bytes of a window
+//! FETCH       [window]                                                returns its bytes, as type `=` without a format
 //! HOLD        [reference]                                             keeps the chunks for a reader
 //! window      skip u32 · length u32 · reference
 //! reply       !<length> CRLF · NOTICE · group u32 · window · CRLF     in place of a bulk string

@@ -142,7 +142,7 @@ fn a_command_may_have_more_arguments_than_a_batch_counts() {
 }
 
 #[test]
-fn others_pass_an_upload_and_see_none_of_it_and_a_lost_chunk_fails_it() {
+fn others_pass_an_upload_and_see_none_of_it_and_lasting_failures_end_it() {
     let mut node = Node::new(Options::at("x"));
     let (writer, reader) = (node.connect(), node.connect());
     node.front.say(writer, &encode(&[&["SET", "k", &value(1, 8 * MIB)], &["PING"]]));
@@ -151,13 +151,31 @@ fn others_pass_an_upload_and_see_none_of_it_and_a_lost_chunk_fails_it() {
     assert!(node.front.take.groups().pending_bytes() < 5 * MIB as u64);
     node.step();
     assert_eq!(node.front.heard(reader), "+OK\r\n:0\r\n");
-    node.fail(Failure::Indeterminate);
-    node.fail(Failure::Indeterminate);
+    (0..10).for_each(|_| node.fail(Failure::Indeterminate));
     let replies = node.front.heard(writer);
     assert!(replies.starts_with("-TRYAGAIN") && replies.ends_with("not executed\r\n+PONG\r\n"), "{replies}");
-    assert!(MIB as u64 <= node.store.memory());
+    assert!(MIB as u64 / 2 <= node.store.memory());
     node.pass_seconds(11);
     assert!(node.store.memory() < 1000);
+}
+
+#[test]
+fn an_upload_goes_on_after_failures_whether_their_chunks_were_stored_or_not() {
+    let (mut node, big) = (Node::new(Options::at("x")), value(1, 8 * MIB));
+    let (fd, set) = (node.connect(), ["ONCE", "0-c", "1", "SET", "k", &big]);
+    node.front.say(fd, &encode(&[&set, &["GET", "k"]]));
+    for is_stored in [false, true] {
+        node.step();
+        node.step();
+        for demand in node.front.waiting.clone().into_iter().filter(|_| is_stored) {
+            let Demand::Write { body, .. } = demand else { panic!("only chunks have left") };
+            node.apply(body, None);
+        }
+        node.fail(Failure::Indeterminate);
+    }
+    node.settle();
+    assert!(node.front.heard(fd) == format!("+OK\r\n{}", bulk(&big)));
+    assert_eq!(node.ask(fd, &[&set]), "+OK\r\n", "a retry has the same fingerprint");
 }
 
 #[test]
