@@ -49,24 +49,34 @@ fn increment_once(cluster: &Cluster, prefix: &str) {
     );
 }
 
-/// Writes 43 keys with `prefix`: strings, a hash, a key that expires and a counter.
+/// Writes 43 keys with `prefix`: strings, a hash, a model with an open round, a key that expires and a counter.
 fn fill(cluster: &Cluster, prefix: &str) {
     increment_once(cluster, prefix);
-    for index in 0..40 {
+    for index in 0..39 {
         assert_eq!(redis(cluster, 1, &format!("SET {prefix}{index} value-{index}")), Reply::ok());
     }
     redis(cluster, 1, &format!("HSET {prefix}hash z 1 a 2"));
+    redis(cluster, 1, &format!("MODEL.CREATE {prefix}model DIM 300 WORKERS 2 FAULTY 0 RULE mean"));
+    assert_eq!(
+        redis(cluster, 1, &format!("MODEL.PUSH {prefix}model 0 0 {}", "aaaa".repeat(300))),
+        Reply::ok()
+    );
     assert_eq!(redis(cluster, 1, &format!("SET {prefix}ttl v PXAT {FAR_DEADLINE_MS}")), Reply::ok());
 }
 
 fn check_filled(cluster: &Cluster, node: usize, prefix: &str) {
     increment_once(cluster, prefix);
-    for index in 0..40 {
+    for index in 0..39 {
         assert_eq!(
             redis(cluster, node, &format!("GET {prefix}{index}")),
             Reply::bulk(&format!("value-{index}"))
         );
     }
+    redis(cluster, node, &format!("MODEL.PUSH {prefix}model 0 1 {}", "caaa".repeat(300)));
+    assert_eq!(
+        redis(cluster, node, &format!("MODEL.AGGREGATE {prefix}model 0")),
+        Reply::bulk(&"baaa".repeat(300))
+    );
     let fields = Reply::Array(["z", "1", "a", "2"].map(Reply::bulk).to_vec());
     assert_eq!(redis(cluster, node, &format!("HGETALL {prefix}hash")), fields);
     assert_eq!(redis(cluster, node, &format!("PEXPIRETIME {prefix}ttl")), Reply::Integer(FAR_DEADLINE_MS));

@@ -22,6 +22,7 @@ pub mod load;
 pub mod members;
 mod memory;
 mod metrics;
+mod models;
 mod moves;
 mod named;
 mod native;

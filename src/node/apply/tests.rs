@@ -568,3 +568,25 @@ fn the_agent_hosts_a_machine_other_than_the_store() {
     assert_eq!(copy.digests.pop().unwrap(), source.digests.pop().unwrap());
     assert_eq!((copy.status.applied.get(), copy.status.settled.get()), (3, 2));
 }
+
+#[test]
+fn an_aggregation_takes_many_turns_and_the_next_read_digest_and_entry_wait_for_it() {
+    let (mut bench, mut reference) = (bench(NEVER, 64), Store::new(OPTIONS));
+    let push = format!("MODEL.PUSH m 0 0 {}", "abcd".repeat(200_000));
+    for (slot, line) in (1..).zip(["MODEL.CREATE m DIM 200000 WORKERS 1 FAULTY 0 RULE mean", &push]) {
+        reference.apply(&entry(slot, ORIGIN, slot, line), None);
+        bench.commit(entry(slot, ORIGIN, slot, line));
+    }
+    bench.read(1, 2, "MODEL.INFO m ROUND 0");
+    bench.decided.push(Decided::Digest { group: GROUP_ONE, slot: Slot(2), keep: false }).unwrap();
+    bench.commit(entry(3, ORIGIN, 3, "DEL m"));
+    (0..20).for_each(|_| _ = bench.agent.turn(Instant::ZERO));
+    assert_eq!((bench.answers.len(), bench.status.applied.get(), bench.status.rounds.get()), (2, 2, 1));
+    assert_eq!(bench.decided.room(), 1024, "the replica is not held back");
+    (0..2).for_each(|_| _ = bench.answers.pop());
+    let answers = bench.run();
+    let Answer::Read { replies, .. } = &answers[0] else { panic!("{answers:?}") };
+    assert!(String::from_utf8_lossy(replies).contains("closed"));
+    assert_eq!((&answers[1], bench.status.rounds.get()), (&written(3, ":1\r\n"), 2));
+    assert_eq!(bench.digests.pop().map(|digested| digested.digest), Some(reference.digest()));
+}

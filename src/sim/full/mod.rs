@@ -33,6 +33,7 @@ pub mod swarm;
 mod tamper;
 mod trace;
 mod traffic;
+mod trainer;
 pub mod world;
 
 pub use members::MemberMix;

@@ -102,6 +102,8 @@ pub struct Swarm {
     pub groups: Option<GroupMix>,
     /// The changes of members, if there are any. `nodes` then includes the spares.
     pub members: Option<MemberMix>,
+    /// Whether a model is trained beside the clients.
+    pub(super) trains: bool,
 
     raft: Raft,
     segment: u64,
@@ -148,6 +150,7 @@ impl Swarm {
             swarm.add_groups(&mut Prng::from_seed(seed.rotate_left(29) ^ 2), options);
         }
         let mut swarm = swarm.within(options);
+        swarm.trains = seed % 8 == 7 && !options.groups;
         if options.members
             && options.faults.has(Fault::Reconfigure)
             && swarm.pbft.is_none()
@@ -401,6 +404,7 @@ impl Swarm {
             pbft: None,
             groups: None,
             members: None,
+            trains: false,
             raft: Raft::CALM,
             segment: 64 << 10,
         }

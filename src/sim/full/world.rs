@@ -14,6 +14,7 @@ use super::rollback::Backup;
 use super::sockets::Streams;
 use super::swarm::Swarm;
 use super::trace::Trace;
+use super::trainer::Trainer;
 use crate::coverage::{Coverage, Reached};
 use crate::machine::mix;
 use crate::network::Network;
@@ -72,6 +73,8 @@ pub(super) enum Event {
     Operator { index: usize },
     /// The pause of the operator who changes the members ends.
     Members,
+    /// The trainer's pause ends.
+    Trainer,
 }
 
 struct Planned {
@@ -202,6 +205,7 @@ pub struct World {
     pub(super) is_healing: bool,
     pub(super) groups: Option<GroupRun>,
     pub(super) members: Option<MemberRun>,
+    pub(super) trainer: Option<Trainer>,
     pub(super) streams: Streams,
     pub(super) clients: Vec<Client>,
     pub(super) timers: Vec<u64>,
@@ -276,6 +280,7 @@ impl World {
             is_healing: false,
             groups,
             members: swarm.members.map(|_| MemberRun::new(common.genesis())),
+            trainer: swarm.trains.then(|| Trainer::new(seed)),
             streams: Streams::default(),
             clients: (0..swarm.clients).map(Client::new).collect(),
             timers: vec![0; swarm.clients],
@@ -320,6 +325,9 @@ impl World {
         }
         for spare in &mut self.nodes[self.swarm.initial()..] {
             spare.down = Some(Down::Refused("it is a spare".into()));
+        }
+        if self.trainer.is_some() {
+            self.plan_within(100_000, Event::Trainer);
         }
         if self.members.is_some() {
             self.plan_within(500_000, Event::Members);
@@ -419,6 +427,7 @@ impl World {
             }
             Event::Operator { index } => self.operate(index),
             Event::Members => self.change_members(),
+            Event::Trainer => self.train(),
             Event::DiskWell { node } => {
                 self.outside[node].slow = false;
                 self.nodes[node].disk().capacity = None;
@@ -618,7 +627,8 @@ impl World {
             {
                 return false;
             }
-            let busy = self.clients.iter().any(Client::is_busy);
+            let is_training = self.trainer.as_ref().is_some_and(|trainer| !trainer.is_idle());
+            let busy = is_training || self.clients.iter().any(Client::is_busy);
             match self.phase {
                 Phase::Work if has_worked => self.phase = Phase::Settle,
                 Phase::Settle if !busy => {
@@ -685,7 +695,7 @@ impl World {
             (Phase::Work, None) => {
                 format!("{:?} is not reached", self.members.as_ref().and_then(MemberRun::goal))
             }
-            (Phase::Settle, _) => "clients wait for answers".to_string(),
+            (Phase::Settle, _) => "clients wait for answers, or the trainer for its round".to_string(),
             (Phase::Audit, _) => format!("{} keys cannot be read", self.account.audit_left()),
             _ => "the nodes differ".to_string(),
         };

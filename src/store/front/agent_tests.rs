@@ -1,6 +1,7 @@
 //! Take and reply together over sockets in memory, with a store in between that answers `+OK` to everything when it is told to.
 
 mod backlog;
+mod blocking_tests;
 mod group_tests;
 mod large_tests;
 mod span_tests;

@@ -8,8 +8,8 @@ use super::gather::Cost;
 use super::groups::Handle;
 use super::plan::{Boundary, Plan, SpanPlan};
 use super::session::{Args, Burst, Desk, Refusal, Replies, Session, Stop, Submission, Taken};
-use crate::numbers::parse_i64;
 use crate::resp::Op;
+use crate::resp::named::decimal;
 use quorate_core::base::{Instant, Number};
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ const RECHECK: Duration = Duration::from_secs(1);
 /// A replica on another thread does not wake this one, so its counter is read at least this often.
 const TICK: Duration = Duration::from_millis(5);
 /// A longer `BLOCK` has no limit.
-const BLOCK_MS_MAX: i64 = 1 << 40;
+const BLOCK_MS_MAX: u64 = 1 << 40;
 
 /// A command that waits for a reply other than nil.
 #[derive(Debug)]
@@ -42,15 +42,15 @@ impl Blocked {
     }
 }
 
-/// The milliseconds of a valid `BLOCK` option. The store reports an invalid one.
-fn block_ms(op: Op, args: Args) -> Option<i64> {
+/// The milliseconds of the `BLOCK` option. The store reports an invalid one.
+fn block_ms(op: Op, args: Args) -> Option<u64> {
     let first = match op {
         Op::ModelAggregate => 3,
         Op::ModelParams => 2,
         _ => return None,
     };
     let at = (first..args.len()).step_by(2).take(2).find(|at| args.is(*at, "BLOCK"))?;
-    parse_i64(args.get(at + 1)?).filter(|ms| 0 <= *ms)
+    decimal(args.get(at + 1)?)
 }
 
 impl Session {
@@ -72,7 +72,7 @@ impl Session {
             (Some(blocked), _) if !blocked.is_due(now) => return Taken::Not(Stop::Waiting),
             (Some(blocked), _) => (blocked.until, (2 * blocked.pause).min(POLL_MAX)),
             (None, Some(0 | BLOCK_MS_MAX..)) => (None, POLL_MIN),
-            (None, ms) => (Some(now.after(Duration::from_millis(ms.unwrap_or(0) as u64))), POLL_MIN),
+            (None, ms) => (Some(now.after(Duration::from_millis(ms.unwrap_or(0)))), POLL_MIN),
         };
         let is_probe = until.is_none_or(|until| now < until) && self.replies == Replies::On;
         let rounds = (group.view.extent.rounds.clone(), group.view.extent.rounds.get());

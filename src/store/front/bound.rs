@@ -63,6 +63,8 @@ const LOOK_UP_ABOVE: u64 = 4096;
 
 /// What stands around one string of a reply, or a number, or a word.
 pub(super) const SMALL_BYTES: u64 = 32;
+/// `MODEL.INFO` without its `META`: two integers and two fractions for each worker, and the names.
+const MODEL_INFO_BYTES: u64 = 80 * quorate_learn::aggregate::VECTORS_MAX as u64 + 1024;
 /// Keys that SCAN may return beyond what it was asked for: those of the last bucket.
 const SCAN_EXCESS: u64 = 1024;
 
@@ -179,7 +181,7 @@ impl Largest {
             Mget => args.map(|key| self.string(key) + SMALL_BYTES).sum(),
             Hgetall | Hkeys | Hvals | Hscan => self.record(key()) + SMALL_BYTES,
             ModelAggregate | ModelParams => string() + 8 * SMALL_BYTES,
-            ModelInfo => string() + crate::model::INFO_BYTES_MAX,
+            ModelInfo => string() + MODEL_INFO_BYTES,
             Incrbyfloat | Hincrbyfloat => FLOAT_BYTES_MAX as u64 + SMALL_BYTES,
             Randomkey => self.key + SMALL_BYTES,
             Scan => self.scan(args),

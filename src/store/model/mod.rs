@@ -13,12 +13,9 @@ mod layout;
 mod options;
 mod push;
 mod read;
-#[cfg(test)]
-mod tests;
 mod vectors;
 
 pub(crate) use job::{Progress, has_work, work_step};
-pub(crate) use read::INFO_BYTES_MAX;
 
 use crate::error::{CommandError, Outcome};
 use crate::numbers::parse_i64;

@@ -11,11 +11,7 @@ use crate::resp::batch::Args;
 use crate::state::State;
 use crate::strings::next;
 use quorate_core::base::hex::to_hex;
-use quorate_learn::aggregate::VECTORS_MAX;
 use std::fmt::Debug;
-
-/// The longest reply of `MODEL.INFO`, without the bytes of `META`: two integers and two fractions per worker, and the names.
-pub(crate) const INFO_BYTES_MAX: u64 = 80 * VECTORS_MAX as u64 + 1024;
 
 fn optional(name: &'static str, text: Option<&[u8]>) -> Result<Option<u64>, CommandError> {
     text.map(|text| number(name, text, 0..=NUMBER_MAX)).transpose()

@@ -1,0 +1,217 @@
+//! The [`Trainer`] runs rounds of one model through any correct node, repeats each call that fails, and checks every result bit for bit.
+//!
+//! With a deadline only n - f workers push, so the vectors of a round are known whenever it closes.
+
+use super::world::{Event, World};
+use crate::violation::hold;
+use quorate_core::base::{GROUP_ONE, Prng};
+use quorate_core::wire::hop::Failure;
+use quorate_learn::aggregate::{Method, Rule, aggregate};
+use quorate_learn::bytes_of;
+use quorate_store::front::exchange::Replies;
+use quorate_store::resp::{Op, batch};
+use std::sync::mpsc::{Receiver, TryRecvError, channel};
+
+/// Pushes are accepted, and each round yields the aggregate of its vectors and the parameters that follow from it.
+const MODEL_AGREEMENT: &str = "model agreement";
+const PAUSE_US: u64 = 20_000;
+/// The bytes of the vectors in one call. The simulated nodes have small limits.
+const CALL_BYTES_MAX: usize = 2400;
+const RATE: f32 = 0.5;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Step {
+    Create,
+    /// The workers from this one on have yet to push.
+    Push(usize),
+    Read,
+}
+
+pub(super) struct Trainer {
+    prng: Prng,
+    method: Method,
+    workers: usize,
+    deadline_ms: Option<u64>,
+    round: u64,
+    step: Step,
+    vectors: Vec<Vec<f32>>,
+    previous: Option<Vec<f32>>,
+    parameters: Vec<f32>,
+    /// The call in flight. A node that crashes drops its sender.
+    call: Option<Receiver<Result<Replies, Failure>>>,
+}
+
+impl Trainer {
+    pub fn new(seed: u64) -> Trainer {
+        let mut prng = Prng::from_seed(seed);
+        // Few workers have vectors in chunks. The rounds of many are too long to aggregate within their entry.
+        let (workers, dimension) = [(8, 3), (8, 300), (64, 8)][prng.below(3) as usize];
+        let rule = Rule::ALL[prng.below(Rule::ALL.len() as u64) as usize];
+        let clip = (rule == Rule::CenteredClip).then_some(2.0);
+        let method = Method { rule, faulty: 1, nnm: prng.chance(1, 3), clip };
+        let deadline_ms = prng.chance(1, 2).then(|| 1 + prng.below(200));
+        let (vectors, parameters) = (Vec::new(), vec![0.0; dimension]);
+        Trainer {
+            prng,
+            method,
+            workers,
+            deadline_ms,
+            round: 0,
+            step: Step::Create,
+            vectors,
+            previous: None,
+            parameters,
+            call: None,
+        }
+    }
+
+    /// Whether it is between two rounds.
+    pub fn is_idle(&self) -> bool {
+        self.step == Step::Push(0) && self.call.is_none()
+    }
+
+    /// Worker 0 attacks.
+    fn begin_round(&mut self) {
+        let (count, dimension) =
+            (self.workers - usize::from(self.deadline_ms.is_some()), self.parameters.len());
+        let mut value =
+            |worker| (self.prng.below(2001) as f32 - 1000.0) * if worker == 0 { 1e27 } else { 1e-3 };
+        self.vectors = (0..count).map(|worker| (0..dimension).map(|_| value(worker)).collect()).collect();
+        self.step = Step::Push(0);
+    }
+
+    fn pushers(&self, first: usize) -> std::ops::Range<usize> {
+        first..self.vectors.len().min(first + CALL_BYTES_MAX / (4 * self.parameters.len()))
+    }
+
+    fn batch(&self) -> Vec<u8> {
+        let mut out = Vec::new();
+        let mut add = |op, words: String, vector: Option<&[f32]>| {
+            batch::write(&mut out, op, 0, words.split(' ').map(str::as_bytes).chain(vector.map(bytes_of)));
+        };
+        let Trainer { method, workers, round, .. } = self;
+        match self.step {
+            Step::Create => {
+                let (dimension, rule) = (self.parameters.len(), method.rule.name());
+                let mut words =
+                    format!("model DIM {dimension} WORKERS {workers} FAULTY 1 RULE {rule} LR {RATE}");
+                words.extend(method.nnm.then_some(" NNM"));
+                words.extend(method.clip.map(|radius| format!(" CLIP {radius}")));
+                words.extend(self.deadline_ms.map(|ms| format!(" DEADLINE {ms}")));
+                add(Op::ModelCreate, words, None);
+            }
+            Step::Push(first) => {
+                for worker in self.pushers(first) {
+                    add(Op::ModelPush, format!("model {round} {worker}"), Some(&self.vectors[worker]));
+                }
+            }
+            Step::Read => {
+                add(Op::ModelAggregate, format!("model {round}"), None);
+                add(Op::ModelParams, format!("model VERSION {}", round + 1), None);
+            }
+        }
+        out
+    }
+
+    /// Takes the replies to `batch`. Returns false if they are wrong.
+    fn advance(&mut self, replies: &[u8]) -> bool {
+        match self.step {
+            // An earlier attempt may have succeeded without saying so.
+            Step::Create => {
+                self.begin_round();
+                replies == b"+OK\r\n" || replies.starts_with(b"-BUSYKEY")
+            }
+            Step::Push(first) => {
+                let pushers = self.pushers(first);
+                self.step =
+                    if pushers.end < self.vectors.len() { Step::Push(pushers.end) } else { Step::Read };
+                replies == b"+OK\r\n".repeat(pushers.len())
+            }
+            Step::Read if replies == b"$-1\r\n$-1\r\n" => self.deadline_ms.is_some(),
+            Step::Read => {
+                let inputs: Vec<&[f32]> = self.vectors.iter().map(Vec::as_slice).collect();
+                let step =
+                    aggregate(self.method, &inputs, self.previous.as_deref()).expect("valid vectors").vector;
+                self.parameters.iter_mut().zip(&step).for_each(|(parameter, step)| *parameter -= RATE * step);
+                self.round += 1;
+                let bulk = |vector| {
+                    [format!("${}\r\n", 4 * step.len()).as_bytes(), bytes_of(vector), b"\r\n"].concat()
+                };
+                let expected =
+                    [bulk(&step), format!("*2\r\n:{}\r\n", self.round).into(), bulk(&self.parameters)];
+                self.previous = Some(step);
+                self.begin_round();
+                replies == expected.concat()
+            }
+        }
+    }
+
+    fn check(&mut self, replies: &[u8], is_lenient: bool) {
+        let (step, round) = (self.step, self.round);
+        let is_right = self.advance(replies) || is_lenient;
+        hold!(MODEL_AGREEMENT, is_right, "{step:?} of round {round} got {}", replies.escape_ascii());
+    }
+}
+
+impl World {
+    /// The trainer's pause has ended. While the cluster heals, it finishes its round and stops.
+    pub(super) fn train(&mut self) {
+        let Some(mut trainer) = self.trainer.take() else { return };
+        match trainer.call.as_ref().map(Receiver::try_recv) {
+            Some(Err(TryRecvError::Empty)) | None => {}
+            Some(result) => {
+                trainer.call = None;
+                if let Ok(Ok(replies)) = result {
+                    trainer.check(&replies.bytes, self.checks.lenient);
+                }
+            }
+        }
+        if !(self.is_healing && trainer.is_idle()) {
+            let node = self.any_trusted();
+            if let (None, Some(running)) = (&trainer.call, &self.nodes[node].life) {
+                let ((sender, receiver), is_write) = (channel(), trainer.step != Step::Read);
+                running.caller.call(GROUP_ONE, trainer.batch().into(), is_write, move |result| {
+                    drop(sender.send(result))
+                });
+                trainer.call = Some(receiver);
+                self.plan_within(100, Event::GoOn { node, life: self.nodes[node].lives });
+            }
+            self.plan_within(PAUSE_US, Event::Trainer);
+        }
+        self.trainer = Some(trainer);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::Swarm;
+    use super::*;
+    use crate::options::{Level, Options, ProtocolName};
+    use crate::violation::violates;
+
+    #[test]
+    fn rounds_complete_under_faults() {
+        for protocol in [ProtocolName::Raft, ProtocolName::Pbft] {
+            let options = Options { protocol, level: Level::Two, ..Options::of(0) };
+            let rounds = |seed| {
+                let mut world = World::new(seed, Swarm::of(seed, &options));
+                while world.trainer.as_ref().expect("the seed has one").round < 3 && world.now < 5_000_000_000
+                {
+                    world.tick();
+                    world.harm();
+                }
+                world.trainer.map_or(0, |trainer| trainer.round)
+            };
+            assert!([7, 15, 23, 31].into_iter().any(|seed| 0 < rounds(seed)), "{protocol:?}");
+        }
+    }
+
+    #[test]
+    fn a_refused_push_and_a_wrong_aggregate_are_violations() {
+        let mut trainer = Trainer::new(1);
+        trainer.check(b"+OK\r\n", false);
+        violates("model agreement", || trainer.check(b"-CONFLICT\r\n", false));
+        trainer.step = Step::Read;
+        violates("model agreement", || trainer.check(b"$4\r\nabcd\r\n", false));
+    }
+}
