@@ -73,10 +73,10 @@ impl<'a> Rows<'a> {
 /// The sum of the blocks times their weights. It is made in double precision, so that tiny weights and huge values do no harm.
 #[inline(always)]
 pub(super) fn weighted_sum<'a>(out: &mut Row, terms: impl Iterator<Item = (&'a Block, f64)> + Clone) {
-    for (strip, values) in out.0.as_chunks_mut::<STRIP>().0.iter_mut().enumerate() {
-        let mut sums = [0.0; STRIP];
+    for (strip, values) in out.0.as_chunks_mut::<{ STRIP / 2 }>().0.iter_mut().enumerate() {
+        let mut sums = [0.0; STRIP / 2];
         for (block, weight) in terms.clone() {
-            for (sum, value) in sums.iter_mut().zip(&block.as_chunks::<STRIP>().0[strip]) {
+            for (sum, value) in sums.iter_mut().zip(&block.as_chunks::<{ STRIP / 2 }>().0[strip]) {
                 *sum = f64::from(read(*value)).mul_add(weight, *sum);
             }
         }

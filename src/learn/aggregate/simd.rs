@@ -33,8 +33,9 @@ impl InstructionSet {
                 InstructionSet::Avx2(simd) => simd.sse,
                 InstructionSet::Avx512(simd) => simd.sse,
             };
+            // An unaligned block shares its first cache line with the previous block, and ends in one more.
             for line in block.as_chunks::<16>().0 {
-                sse._mm_prefetch::<{ std::arch::x86_64::_MM_HINT_T1 }>(line.as_ptr().cast());
+                sse._mm_prefetch::<{ std::arch::x86_64::_MM_HINT_T1 }>(line[15].as_ptr().cast());
             }
         }
         #[cfg(not(target_arch = "x86_64"))]
