@@ -3,7 +3,6 @@
 mod conversations;
 mod fences;
 mod memory;
-mod models;
 mod named;
 mod procedures;
 mod properties;
