@@ -201,6 +201,10 @@ impl Swarm {
         self.sizes.ring_values = self.sizes.ring_values.max(32 * self.nodes);
         // The log takes whatever the core stores: two of the longest records a segment, so that segments change.
         self.sizes.new_view_bytes_max = pbft.new_view_bytes(self.nodes);
+        if self.protocol.capabilities().is_asynchronous() {
+            // The same limit holds for a proposal, which wraps whole batches.
+            self.sizes.new_view_bytes_max = 2 * self.sizes.body_max;
+        }
         let longest = self.sizes.body_max.max(self.sizes.new_view_bytes_max);
         self.segment = self.segment.max(2 * batch_bytes(longest).next_multiple_of(4096) as u64);
     }

@@ -69,7 +69,10 @@ impl World {
             Engine::Pbft(pbft) => (pbft.epoch_base(), pbft.is_amended()),
             _ => {
                 let joined = self.replica(place).joined.as_ref().map(|(base, _)| *base);
-                (engine.membership().map(|(_, base)| base).or(joined).unwrap_or_default(), boundary.is_some())
+                let base = engine.membership().map(|(_, base)| base).or(joined).unwrap_or_default();
+                let is_pending =
+                    matches!(engine, Engine::HoneyBadger(core) if core.has_pending_reconfiguration());
+                (base, boundary.is_some() || is_pending)
             }
         };
         let is_member = engine.members().is_some_and(|members| members.contains(id_of(place.node)));

@@ -368,7 +368,11 @@ impl World {
 
     /// The next thing happens.
     fn tick(&mut self) {
-        let (at, planned) = self.agenda.next().expect("cores always ask for a deadline");
+        let Some((at, planned)) = self.agenda.next() else {
+            // An idle HoneyBadger group has no timer.
+            (self.now, self.events) = (self.after_us(TICK_US_MAX), self.events + 1);
+            return violation::at(self.events);
+        };
         self.now = self.now.max(at);
         self.events += 1;
         violation::at(self.events);

@@ -72,6 +72,10 @@ fn mask(key: &[u8; G1_BYTES], bytes: &mut [u8]) {
     let mut block = [0; 4096];
     for chunk in bytes.chunks_mut(block.len()) {
         stream.fill(&mut block[..chunk.len()]);
-        chunk.iter_mut().zip(block).for_each(|(byte, mask)| *byte ^= mask);
+        let (words, rest) = chunk.as_chunks_mut::<16>();
+        for (word, mask) in words.iter_mut().zip(block.as_chunks().0) {
+            *word = (u128::from_ne_bytes(*word) ^ u128::from_ne_bytes(*mask)).to_ne_bytes();
+        }
+        rest.iter_mut().zip(&block[16 * words.len()..]).for_each(|(byte, mask)| *byte ^= mask);
     }
 }

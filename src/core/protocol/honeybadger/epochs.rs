@@ -80,6 +80,12 @@ impl Epochs {
     pub fn has_proposed(&self, number: u64) -> bool {
         self.all.get(&number).is_some_and(|instance| instance.proposal.is_some())
     }
+    /// The own proposals from epoch `first` on.
+    pub fn proposals_from(&self, first: u64) -> impl Iterator<Item = Proposal> {
+        self.all
+            .range(first..)
+            .filter_map(|(_, open)| Proposal::decode(open.proposal.as_ref()?.bytes().clone()))
+    }
     /// An epoch that is under way advances the time anyway.
     pub fn want_timestamp(&mut self, next: u64) {
         self.wants_timestamp |= self.begun < next;

@@ -85,6 +85,10 @@ impl Queue {
         known.is_some_and(|known| batch.floor <= known.batch.floor)
     }
 
+    pub fn holds_any_of(&self, node: NodeId) -> bool {
+        self.lanes.range((node, 0)..=(node, u8::MAX)).next().is_some()
+    }
+
     /// Keeps an authentic batch that `admit` accepts. Returns whether it is new.
     pub fn add(&mut self, batch: Batch, is_responsible: bool) -> bool {
         let (lane, position) =

@@ -1,12 +1,11 @@
 //! HoneyBadgerBFT's entry in the registry, and its answers to the node's questions.
 
 use super::evidence::ShareReport;
-use super::proposal::PROPOSAL_BYTES_MAX;
+use super::options::step_bytes_max;
 use super::recover::Replay;
 use super::{HoneyBadger, checkpoint};
 use crate::base::{Body, GroupId, NodeId, NodeSet, Slot, View};
 use crate::crypto::{Check, Signed, SigningKey};
-use crate::limits::{FRAME_BYTES_MAX, KIB};
 use crate::protocol::bft::{
     CertificateChain, CheckpointSchedule, Claim, EpochCertificate, Verdict, Vote, signed_by_origins,
 };
@@ -23,10 +22,6 @@ use crate::wire::{Batch, Entry, Message, Record};
 
 /// Increase this whenever replicas of two builds would derive different shards or entries from the same input, or use another window.
 const FORMAT: u8 = 1;
-
-/// The size of the largest step: a shard that holds a whole encrypted proposal, as where `f` is 0, with its Merkle branch.
-const STEP_BYTES_MAX: usize = PROPOSAL_BYTES_MAX + KIB;
-const _: () = assert!(STEP_BYTES_MAX + KIB <= FRAME_BYTES_MAX, "any step fits a frame of its own");
 
 impl Registered for HoneyBadger {
     const NAME: &'static str = "honeybadger";
@@ -70,8 +65,8 @@ impl Registered for HoneyBadger {
         out.extend([u8::from(settings.verify), u8::from(settings.fast_reads)]);
         out.extend_from_slice(&settings.memory_mib_max.to_le_bytes());
     }
-    fn record_bytes_max(_settings: &Settings) -> usize {
-        STEP_BYTES_MAX
+    fn record_bytes_max(settings: &Settings) -> usize {
+        step_bytes_max(settings)
     }
     fn checkpoints(settings: &Settings) -> Option<CheckpointSchedule> {
         Some(checkpoint::schedule(settings))

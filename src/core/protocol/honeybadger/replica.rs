@@ -127,6 +127,14 @@ impl HoneyBadger {
         self.epochs.len()
     }
 
+    /// Whether a reconfiguration request is under way, as far as this replica knows.
+    pub fn has_pending_reconfiguration(&self) -> bool {
+        let mut proposed = self.epochs.proposals_from(self.ledger.next_epoch).flat_map(|it| it.batches);
+        self.is_reconfiguring()
+            || self.queue.holds_any_of(OPERATOR)
+            || proposed.any(|batch| batch.origin.node == OPERATOR)
+    }
+
     /// The setup, while this replica is a member and has reached the epochs of its membership.
     pub(super) fn active(&self) -> Option<Arc<Setup>> {
         self.setup.clone().filter(|_| membership_epoch(self.ledger.next_epoch) == self.membership)
