@@ -9,7 +9,7 @@ use super::reads::Reads;
 use super::replica::Replica;
 use super::{Replay, Setup, entry_of};
 use crate::base::canary::{self, Canary};
-use crate::base::{Instant, NodeId, NodeSet, Slot, Stamp};
+use crate::base::{Instant, NodeId, Slot, Stamp};
 use crate::protocol::raft::Mark;
 use crate::protocol::{Hole, Input, Outbox, Protocol, RefusalKind, Refused, Room, Unfit};
 use crate::wire::members::OPERATOR;
@@ -54,6 +54,11 @@ pub struct Paxos {
     /// When the first undecided slot began to block the log, and when to decide it. Running while there is one.
     back_off: Option<(Instant, Instant)>,
     doublings: u32,
+    /// How far above the commit index it begins phase 1, at most alpha. A back-off shrinks it and each decision widens it, because more
+    /// proposals would only lengthen the queue of a slow disk or link.
+    window: u64,
+    /// After a back-off: the slots of this range that it has yet to try.
+    recovery: Option<(Slot, Slot)>,
     /// The epoch and the commit index at the end of the last burst.
     settled: (u64, Slot),
     reads: Reads,
@@ -81,6 +86,8 @@ impl Paxos {
             losses: 0,
             back_off: None,
             doublings: 0,
+            window: replica.roles.alpha(),
+            recovery: None,
             settled: (replica.roles.current().epoch, replica.commit()),
             reads: Reads::new(replica.prng.next_u64() >> 1),
             status_at: Some(now),
@@ -104,6 +111,7 @@ impl Paxos {
         (&self.chosen, self.horizon, self.rival, self.losses, self.queue.len(), self.proposers.len())
             .hash(to);
         self.queue.iter().for_each(|it| (it.batch.origin, it.batch.sequence, it.slot).hash(to));
+        (self.window, self.recovery).hash(to);
         self.proposers.values().for_each(|proposer| proposer.outline(to));
         self.reads.outline(to);
     }
@@ -136,12 +144,6 @@ impl Protocol for Paxos {
                 }
             }
             Some(Input::Wake) => self.replica.note_request(),
-            Some(Input::Lost { peer }) if self.replica.others().contains(peer) => {
-                self.proposers
-                    .iter()
-                    .for_each(|(slot, it)| self.repeat(*slot, it, [peer].into_iter().collect(), out));
-                self.replica.send_status(peer, true, out);
-            }
             Some(Input::Installed { .. }) => self.reads.refuse_all(out),
             _ => (),
         }
@@ -154,7 +156,8 @@ impl Protocol for Paxos {
         }
         self.advance(out);
         self.change_members();
-        self.run_back_off(out);
+        self.run_back_off();
+        self.decide_open_slots(out);
         self.begin_phase_2(out);
         self.open_slots(out);
         self.serve_reads(out);
@@ -277,6 +280,7 @@ impl Paxos {
         self.chosen.retain(|slot, _| commit < *slot);
         self.proposers.retain(|slot, _| commit < *slot);
         self.close_batches();
+        self.window = (self.window + (commit.0 - old_commit.0)).min(self.replica.roles.alpha());
         if let Some((since, _)) = self.back_off.take()
             && self.replica.now.since(since) * 4 < self.replica.options.election_min * (1 << self.doublings)
         {
@@ -340,7 +344,7 @@ impl Paxos {
         let preparing = self.proposers.values().filter(|proposer| proposer.size().0 == 0).count();
         let waiting = self.queue.iter().rev().take_while(|pending| pending.slot.is_none()).count();
         for _ in preparing..waiting {
-            if self.replica.window_end() <= self.horizon || !self.may_propose() {
+            if self.window_end() <= self.horizon || !self.may_propose() {
                 break;
             }
             self.horizon = self.horizon.next();
@@ -351,6 +355,9 @@ impl Paxos {
             let wait = self.replica.draw(options.election_min, options.election_max) * (1 << self.doublings);
             self.back_off = Some((now, now.after(wait)));
         }
+    }
+    fn window_end(&self) -> Slot {
+        Slot(self.replica.commit().0 + self.window)
     }
     fn may_propose(&self) -> bool {
         self.replica.is_member() && self.replica.has_linked_majority() && self.replica.room != Room::None
@@ -407,7 +414,7 @@ impl Paxos {
     /// Another proposer uses `ballot` in `slot`. A lower one in phase 1 leaves the slot to it; one in phase 2 may still succeed.
     fn on_rival(&mut self, slot: Slot, ballot: Ballot) {
         let Some(proposer) = self.proposers.get(&slot).filter(|it| it.ballot() < ballot) else { return };
-        self.rival = self.rival.max(ballot);
+        (self.rival, self.recovery) = (self.rival.max(ballot), None);
         if proposer.size().0 == 0 {
             self.proposers.remove(&slot);
             self.losses = (self.losses + 1).min(QUEUE_MAX as u32);
@@ -415,42 +422,40 @@ impl Paxos {
     }
 
     /// Sends a proposer's current request again.
-    fn repeat(&self, slot: Slot, proposer: &Proposer, nodes: NodeSet, out: &mut Outbox) {
+    fn repeat(&self, slot: Slot, proposer: &Proposer, out: &mut Outbox) {
         let (nodes, kind) = match proposer.proposal(slot) {
-            Some(entry) => (nodes, Kind::Accept { entries: vec![entry.clone()] }),
-            None => (nodes.and(proposer.voters()), Kind::Prepare { slot }),
+            Some(entry) => (self.replica.members(), Kind::Accept { entries: vec![entry.clone()] }),
+            None => (proposer.voters(), Kind::Prepare { slot }),
         };
         self.replica.broadcast(nodes, proposer.ballot(), &kind, out);
     }
 
-    /// When the back-off ends, tries to decide every open slot.
-    fn run_back_off(&mut self, out: &mut Outbox) {
+    /// When the back-off ends, begins to decide every open slot.
+    fn run_back_off(&mut self) {
         let (now, commit) = (self.replica.now, self.replica.commit());
         self.horizon = self.horizon.max(commit).max(self.replica.roles.boundary().unwrap_or_default());
         if commit == self.horizon {
             (self.rival, self.back_off) = (Ballot::ZERO, None);
         }
         // A replica that is behind fetches the values instead.
-        if self.back_off.take_if(|(_, at)| *at <= now).is_none()
-            || self.replica.can_catch_up()
-            || !self.may_propose()
-        {
-            return;
+        if self.back_off.take_if(|(_, at)| *at <= now).is_some() && !self.replica.can_catch_up() {
+            self.doublings = DOUBLINGS_MAX.min(self.doublings + 1);
+            self.window = self.window.div_ceil(4);
+            self.recovery = Some((commit.next(), self.horizon));
         }
-        self.doublings = DOUBLINGS_MAX.min(self.doublings + 1);
-        self.decide_open_slots(out);
     }
+    /// Tries the slots of `recovery` that the window has reached.
     fn decide_open_slots(&mut self, out: &mut Outbox) {
-        let open = self.replica.commit().next().0..=self.horizon.min(self.replica.window_end()).0;
-        for slot in open.map(Slot) {
+        let Some((first, last)) = self.recovery.take().filter(|_| self.may_propose()) else { return };
+        let end = last.min(self.window_end());
+        for slot in (first.max(self.replica.commit().next()).0..=end.0).map(Slot) {
             match self.proposers.get(&slot) {
-                Some(proposer) if self.rival <= proposer.ballot() => {
-                    self.repeat(slot, proposer, self.replica.members(), out);
-                }
+                Some(proposer) if self.rival <= proposer.ballot() => self.repeat(slot, proposer, out),
                 _ if self.chosen.contains_key(&slot) => (),
                 _ => self.prepare(slot, self.rival.round(), out),
             }
         }
+        self.recovery = (end < last).then_some((end.next(), last));
     }
 
     /// Queues the entries of a change of members.
@@ -468,9 +473,8 @@ impl Paxos {
         let batch = replica.take_change().or_else(|| is_in_charge.then(|| replica.take_final_change())?);
         self.queue.extend(batch.map(|batch| Pending { batch, clock: Stamp::ZERO, slot: None }));
         // It also fills the old voters' remaining slots with no-ops, without a back-off.
-        let has_slots_to_fill = replica.roles.boundary().is_some_and(|last| self.horizon < last);
-        if is_in_charge && has_slots_to_fill {
-            self.back_off = Some((replica.now, replica.now));
+        if let Some(last) = replica.roles.boundary().filter(|last| is_in_charge && self.horizon < *last) {
+            self.recovery = Some((self.horizon.max(replica.commit()).next(), last));
         }
     }
 }
