@@ -7,6 +7,7 @@ use super::settings::Settings;
 use clap::Subcommand;
 use quorate_runtime::config::Layers;
 use quorate_runtime::config::Origin;
+use quorate_runtime::config::dealings;
 use quorate_runtime::config::knobs::{Fallback, GROUPS_KEY, Kind, Knob, MEMBERS_KEY};
 use quorate_runtime::config::layers::WrittenMember;
 use quorate_runtime::config::units;
@@ -109,6 +110,8 @@ fn shown(knob: &Knob, value: Option<String>) -> String {
             let read = units::parse_size(&value).map(units::show_size).filter(|read| *read != value);
             read.map_or(value.clone(), |read| format!("{value} (= {read})"))
         }
+        // Its thousands of digits would widen every row. The JSON form has them.
+        (Some(value), _) if knob.key == dealings::KEY => dealings::abridged(&value),
         (Some(value), _) => value,
         (None, Fallback::Derived(words)) => format!("({words})"),
         (None, _) => "(not set)".into(),
@@ -137,8 +140,10 @@ mod tests {
     #[test]
     fn every_setting_is_shown_with_its_origin_and_no_password_is() {
         let text = "[client]\npassword = \"sesame\"\n[raft]\nheartbeat = \"20ms\"\n";
-        let layers = Layers::from_text(text, Path::new("n.toml")).unwrap();
+        let mut layers = Layers::from_text(text, Path::new("n.toml")).unwrap();
+        layers.add_flag("--set", dealings::KEY, &"ab".repeat(1500)).unwrap();
         let shown = to_text(&layers);
+        assert!(shown.lines().all(|line| line.len() < 1500));
         assert!(!shown.contains("sesame") && !to_json(&layers).to_string().contains("sesame"));
         let heartbeat = shown.lines().find(|l| l.starts_with("raft.heartbeat")).unwrap();
         assert!(

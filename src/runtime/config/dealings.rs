@@ -53,10 +53,9 @@ impl Layers {
         Err(self.bad_dealings(why))
     }
 
-    /// Shows only the start of the value, which has thousands of digits.
     fn bad_dealings(&self, limit: String) -> ConfigError {
         let setting = &self.settings[KEY];
-        let value = setting.text.trim().chars().take(16).chain("...".chars()).collect();
+        let value = abridged(&setting.text);
         let (origin, key, cure) = (setting.origin.clone(), KEY.into(), CURE.into());
         super::error::BadValue { origin, key, value, limit, cure }.into()
     }
@@ -71,8 +70,13 @@ impl Resolved {
     }
 }
 
+/// The start of a value, for messages and tables.
+pub fn abridged(text: &str) -> String {
+    text.trim().chars().take(16).chain("...".chars()).collect()
+}
+
 /// The value of the setting.
-pub fn to_text(dealings: &[Dealing]) -> String {
+fn to_text(dealings: &[Dealing]) -> String {
     dealings.iter().map(Dealing::to_string).collect::<Vec<_>>().join(" ")
 }
 
