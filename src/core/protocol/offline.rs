@@ -130,9 +130,10 @@ impl LogTail {
         }
         let entry_at = |slot| self.slots.get(&slot).and_then(|found| found.entry(protocol, slot));
         let mut found = Continuation::default();
+        // HoneyBadger logs only decided entries, and the store gets a reconfiguration request with another term than the logged one.
+        let cannot_conflict = self.recorded.is_some() || protocol == ProtocolKind::HoneyBadger;
         // A crash can come between the installation of a snapshot and the record that voids a conflicting log.
-        if self.recorded.is_some() || entry_at(snapshot.slot).is_none_or(|entry| entry.term == snapshot.term)
-        {
+        if cannot_conflict || entry_at(snapshot.slot).is_none_or(|entry| entry.term == snapshot.term) {
             found.entries = (snapshot.slot.0 + 1..).map_while(|slot| entry_at(Slot(slot))).collect();
             let later = || self.slots.range(snapshot.slot.next()..).map(|(_, candidates)| candidates);
             found.committed = later().take(found.entries.len()).take_while(|one| one.is_committed).count();
