@@ -120,3 +120,34 @@ impl Conformance<'_> {
         self.received.get(&(member, id)).copied().unwrap_or_default()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::host::members;
+    use crate::violation::violates;
+    use quorate_core::base::Digest;
+    use quorate_core::crypto::threshold::deal;
+    use quorate_core::protocol::bft::Quorum;
+    use quorate_core::protocol::honeybadger::Message;
+    use quorate_core::protocol::honeybadger::attacks::invalid_share;
+    use std::sync::Arc;
+
+    #[test]
+    fn a_share_of_the_coin_waits_for_all_but_f_conf_votes() {
+        let (members, epoch_id) = (members(4), Arc::new(|_| Digest::default()));
+        let coin = deal(members, 2, &[1; 32]).0;
+        let target = Target { members, quorum: Quorum::most(4), encryption: coin.clone(), coin, epoch_id };
+        let packet = |from, vote| {
+            let message = Message { proposer: NodeId(1), content: Content::Vote(2, vote) };
+            Packet { from: NodeId(from), to: NodeId(1), epoch: 1, message }
+        };
+        let release_after = |votes| {
+            let mut conformance = Conformance::new(&target);
+            (1..=votes).for_each(|from| conformance.received(&packet(from, Vote::Confirmed(Bits::Both))));
+            conformance.sent(&packet(1, Vote::Coin(invalid_share())));
+        };
+        release_after(3);
+        violates("hb-coin-secrecy", || release_after(2));
+    }
+}

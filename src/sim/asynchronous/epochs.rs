@@ -98,7 +98,7 @@ impl Run {
         let setups = members.iter().enumerate().map(setup).collect();
         let epoch_id = Arc::new(|epoch: u64| Digest::of(&epoch.to_le_bytes()));
         let target = Target { members, quorum, coin: coin.0, encryption: encryption.0, epoch_id };
-        let is_attacked = !trial.attacks.is_empty() || trial.strategy == Strategy::Split;
+        let is_attacked = !trial.attacks.is_empty() || trial.strategy.needs_byzantine_members();
         let corrupted = super::choose(&mut prng, members, if is_attacked { quorum.f() } else { 0 });
         let attackers = Attackers::new(prng.next_u64(), target.clone(), corrupted, trial.attacks);
         let scheduler = Scheduler::new(trial.strategy, &attackers);

@@ -54,11 +54,16 @@ pub fn draw(mut prng: Prng, common: &Common, options: &Options) -> Option<Box<dy
     attacks.sort_unstable();
     attacks.dedup();
     let victim = choose(&mut prng, target.members, 1).iter().next()?;
-    let strategy = [Strategy::Random, Strategy::Starve, Strategy::Censor(victim), Strategy::Split]
-        [prng.below(4) as usize];
+    let strategy = [
+        Strategy::Random,
+        Strategy::Starve,
+        Strategy::Censor(victim),
+        Strategy::Split,
+        Strategy::LoneDecision,
+    ][prng.below(5) as usize];
     let strategy = if options.faults.has(Fault::Hunt) { strategy } else { Strategy::Random };
     // Other attacks would mostly keep the attacked agreement from starting with different inputs.
-    let attacks = if strategy == Strategy::Split && prng.chance(2, 3) { &[][..] } else { &attacks };
+    let attacks = if strategy.needs_byzantine_members() && prng.chance(2, 3) { &[][..] } else { &attacks };
     let delay_max = Duration::from_millis(10 << prng.below(7));
     let adversary =
         Asynchronous::new(prng.next_u64(), common, corrupted, attacks).scheduling(strategy, delay_max);

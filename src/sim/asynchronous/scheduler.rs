@@ -19,6 +19,14 @@ pub enum Strategy {
     Censor(NodeId),
     /// It tries to keep one binary agreement from ending, with the help of the Byzantine members.
     Split,
+    /// With their help, it lets one member decide a round before the others.
+    LoneDecision,
+}
+
+impl Strategy {
+    pub(super) fn needs_byzantine_members(self) -> bool {
+        matches!(self, Strategy::Split | Strategy::LoneDecision)
+    }
 }
 
 pub(super) enum Scheduler {
@@ -40,10 +48,10 @@ impl Scheduler {
         match strategy {
             Strategy::Random => Scheduler::Random,
             Strategy::Censor(victim) => Scheduler::Censor { victim, open_from: 0 },
-            Strategy::Split if !corrupted.is_empty() => {
-                Scheduler::Split(Box::new(Split::new(target.clone(), corrupted)))
-            }
-            Strategy::Starve | Strategy::Split => Scheduler::Starve { seed },
+            Strategy::Split | Strategy::LoneDecision if !corrupted.is_empty() => Scheduler::Split(Box::new(
+                Split::new(target.clone(), corrupted, strategy == Strategy::LoneDecision),
+            )),
+            Strategy::Starve | Strategy::Split | Strategy::LoneDecision => Scheduler::Starve { seed },
         }
     }
 

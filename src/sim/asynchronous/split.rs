@@ -7,6 +7,9 @@
 //! 3. The laggard receives only the opposite of the coin, and adopts that. So the estimates differ again, and nobody has decided.
 //!
 //! With CONF, the laggard must wait for the sets of the others, which hold both values, so it adopts the coin too.
+//!
+//! A variant gives the laggard only the coin's value in round 0, so that it decides alone. The Byzantine members then fall silent, and the
+//! others depend on the votes of a member that has decided.
 
 use quorate_core::base::{NodeId, NodeSet};
 use quorate_core::crypto::threshold::Combiner;
@@ -23,6 +26,7 @@ pub(super) struct Split {
     /// The attacked agreement is about this Byzantine member's proposal.
     proposer: NodeId,
     laggard: NodeId,
+    decides_alone: bool,
     /// By epoch and round.
     rounds: BTreeMap<(u64, u8), Round>,
 }
@@ -39,10 +43,10 @@ struct Round {
 }
 
 impl Split {
-    pub fn new(target: Target, corrupted: NodeSet) -> Split {
+    pub fn new(target: Target, corrupted: NodeSet, decides_alone: bool) -> Split {
         let proposer = corrupted.iter().next().expect("the attack needs a Byzantine member");
         let laggard = target.members.iter().find(|id| !corrupted.contains(*id)).expect("a member is correct");
-        Split { target, corrupted, proposer, laggard, rounds: BTreeMap::new() }
+        Split { target, corrupted, proposer, laggard, decides_alone, rounds: BTreeMap::new() }
     }
 
     pub fn concerns(&self, packet: &Packet) -> bool {
@@ -53,7 +57,7 @@ impl Split {
     pub fn observe(&mut self, packet: &Packet, out: &mut Vec<Packet>) {
         let Packet { from, epoch, .. } = *packet;
         let Content::Vote(number, vote) = packet.message.content else { return };
-        if !self.concerns(packet) {
+        if !self.concerns(packet) || (self.decides_alone && 0 < number) {
             return;
         }
         if !self.rounds.contains_key(&(epoch, number)) {
@@ -75,7 +79,7 @@ impl Split {
         if round.coin.is_none() {
             round.coin = self.target.coin(epoch, self.proposer, number, &mut round.shares);
             if let Some(coin) = round.coin {
-                self.send(self.laggard, epoch, number, Vote::Accepted(!coin), out);
+                self.send(self.laggard, epoch, number, Vote::Accepted(coin == self.decides_alone), out);
             }
         }
     }
@@ -98,9 +102,10 @@ impl Split {
                 if to != self.laggard {
                     return vote == Vote::Estimate(!self.first_value(to)) && !round.accepted.contains(to);
                 }
-                let is_for = |coin| vote == Vote::Estimate(coin) || vote == Vote::Accepted(coin);
-                !has_begun(number)
-                    || round.coin.is_none_or(|coin| is_for(coin) && !round.finished.contains(to))
+                let Some(coin) = round.coin.filter(|_| has_begun(number)) else { return true };
+                let unwanted = coin != self.decides_alone;
+                (vote == Vote::Estimate(unwanted) && !round.accepted.contains(to))
+                    || (vote == Vote::Accepted(unwanted) && !round.finished.contains(to))
             }),
             _ => false,
         }

@@ -1,0 +1,64 @@
+//! Each attack and each strategy of the scheduler against a simulated group in which nothing else goes wrong.
+
+use quorate::base::{NodeId, NodeSet};
+use quorate::crypto::threshold::with_stand_in;
+use quorate::protocol::bft::Attack;
+use quorate::protocol::honeybadger::attacks::ATTACKS;
+use quorate::sim::asynchronous::Strategy;
+use quorate::sim::{Faults, Options, Outcome, ProtocolName, Reached, World, violation};
+use std::time::Duration;
+
+const BYZANTINE: NodeId = NodeId(4);
+const SEED: u64 = 3;
+
+/// The outcome before the network heals. Panics when a property does not hold.
+pub fn play(seed: u64, attacks: &[Attack], strategy: Strategy) -> Outcome {
+    let options = Options {
+        protocol: ProtocolName::Honeybadger,
+        nodes: Some(4),
+        faults: Faults::NONE,
+        ..Options::of(6000)
+    };
+    let corrupted = NodeSet::from_iter([BYZANTINE]);
+    let scheduling = (strategy, Duration::from_millis(200));
+    with_stand_in(|| World::run_scheduled(seed, &options, (corrupted, attacks), scheduling)).besieged
+}
+
+fn run(attacks: &[Attack], strategy: Strategy) -> Outcome {
+    let outcome = violation::catch(|| play(SEED, attacks, strategy));
+    outcome.unwrap_or_else(|found| panic!("{attacks:?}, {strategy:?}: {found}"))
+}
+
+#[test]
+fn a_group_acknowledges_writes_under_each_attack() {
+    for attack in ATTACKS {
+        let outcome = run(&[*attack], Strategy::Random);
+        assert!(
+            0 < outcome.coverage.count(Reached::Lied) && 0 < outcome.acknowledged,
+            "{attack:?}: {outcome:?}"
+        );
+        let is_noticed = [Attack::Equivocating, Attack::BadShares, Attack::BadShards, Attack::BadCiphertexts];
+        assert!(
+            !is_noticed.contains(attack) || outcome.accused.contains(BYZANTINE),
+            "{attack:?} is not reported"
+        );
+    }
+}
+
+#[test]
+fn a_group_acknowledges_writes_under_each_schedule() {
+    for strategy in [Strategy::Starve, Strategy::Split, Strategy::LoneDecision] {
+        let outcome = run(&[], strategy);
+        assert!(
+            0 < outcome.coverage.count(Reached::Held) && 0 < outcome.acknowledged,
+            "{strategy:?}: {outcome:?}"
+        );
+    }
+}
+
+#[test]
+fn the_clients_of_a_censored_proposer_are_served() {
+    let victim = NodeId(2);
+    let outcome = run(&[], Strategy::Censor(victim));
+    assert!(0 < outcome.coverage.count(Reached::Held) && outcome.served.contains(victim), "{outcome:?}");
+}
