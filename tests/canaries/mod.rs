@@ -8,6 +8,9 @@ mod table;
 use crate::scenario;
 use quorate::base::Prng;
 use quorate::base::canary::{self, Canary};
+use quorate::crypto::threshold::with_stand_in;
+use quorate::protocol::bft::Attack;
+use quorate::sim::asynchronous::{Strategy, Trial};
 use quorate::sim::full::{Swarm, World};
 use quorate::sim::violation::{self, Violation};
 use quorate::sim::{self, Fault, Faults, Options, ProtocolName};
@@ -34,6 +37,10 @@ enum Finder {
     Liars { typical: u64, property: &'static str },
     /// Likewise, by whole nodes (level 2); where a seed's mixture of faults is too mild, a harsher one.
     Nodes { typical: u64, property: &'static str, harsher: fn(&mut Swarm) },
+    /// By single HoneyBadger epochs of four members under this schedule and these attacks, with the same seeds for every commit.
+    Epochs(Strategy, &'static [Attack], &'static str),
+    /// The same in a simulated HoneyBadger group.
+    Scheduled(Strategy, &'static [Attack], &'static str),
     /// By a story of `tests/scenario`.
     Scenario(&'static str),
     /// By a directed test of a room here in this folder, or by a story of replicas at a table (`tests/pbft/stories.rs`).
@@ -63,6 +70,12 @@ fn find(canary: Canary, finder: &Finder) -> Result<String, String> {
             // The same seeds for every commit.
             search(canary, 1..1 + typical * PATIENCE, property, run)
         }
+        &Finder::Epochs(strategy, attacks, property) => search(canary, 0..200, property, |seed| {
+            violation::catch(|| with_stand_in(|| Trial { nodes: 4, strategy, attacks }.run(seed))).map(|_| ())
+        }),
+        &Finder::Scheduled(strategy, attacks, property) => search(canary, 0..20, property, |seed| {
+            violation::catch(|| crate::honeybadger::groups::play(seed, attacks, strategy)).map(|_| ())
+        }),
         Finder::Scenario(name) => both(canary, || scenario::play(name)),
         Finder::Room(_, test) => both(canary, test),
     }
@@ -136,6 +149,13 @@ fn every_hazard_of_pbft_has_a_canary() {
     assert_eq!(untold, [13]);
 }
 
+#[test]
+fn every_hazard_of_honeybadger_has_a_canary() {
+    for prefix in (1..=14).map(|number| format!("H{number}: ")) {
+        assert!(Canary::ALL.iter().any(|canary| canary.description().starts_with(&prefix)), "{prefix}none");
+    }
+}
+
 /// A row of the page.
 fn row(canary: Canary, finder: &Finder) -> String {
     let nodes = BY_WHOLE_NODES.iter().filter(|(other, _)| *other == canary).map(|(_, finder)| finder);
@@ -156,9 +176,21 @@ fn found_by(finder: &Finder) -> String {
         }
         Finder::Liars { typical: 1, property } => format!("PBFT, nearly every seed: {property}"),
         Finder::Liars { typical, property } => format!("PBFT, one seed in {typical}: {property}"),
+        Finder::Epochs(strategy, attacks, property) => {
+            format!("single epochs, {}: {property}", adversary(strategy, attacks))
+        }
+        Finder::Scheduled(strategy, attacks, property) => {
+            format!("HoneyBadger, {}: {property}", adversary(strategy, attacks))
+        }
         Finder::Scenario(name) => format!("scenario `{name}`"),
         Finder::Room(name, _) => format!("room test `{name}`"),
     }
+}
+
+fn adversary(strategy: &Strategy, attacks: &[Attack]) -> String {
+    let strategy = format!("{strategy:?}");
+    let names = strategy.split('(').take(1).chain(attacks.iter().map(|attack| attack.name()));
+    names.map(|name| format!("`{name}`")).collect::<Vec<_>>().join(" and ")
 }
 
 #[test]

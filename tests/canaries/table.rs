@@ -1,9 +1,12 @@
 //! Which canary is found how. How many seeds it typically takes was counted over 100 to 2,000 seeds, and over 16 to 33 for `Members`.
 
-use super::Finder::{self, Liars, Members, Nodes, Room, Scenario, Seeds};
+use super::Finder::{self, Epochs, Liars, Members, Nodes, Room, Scenario, Scheduled, Seeds};
 use super::{disk, rooms};
 use crate::pbft::{collectors, early, fast, members, primary, starts, stories};
+use quorate::base::NodeId;
 use quorate::base::canary::Canary;
+use quorate::protocol::bft::Attack;
+use quorate::sim::asynchronous::Strategy;
 use quorate::sim::full::Swarm;
 use quorate::sim::reads;
 
@@ -123,6 +126,21 @@ pub const FINDERS: &[(Canary, Finder)] = &[
         Canary::RollbackUnnoticed,
         Nodes { typical: 8, property: "rolled-back nodes take no part", harsher: rolls_back },
     ),
+    (Canary::NoConf, Epochs(Strategy::Split, &[], "hb-termination")),
+    (Canary::EstimateIsCoin, Epochs(Strategy::Random, &[Attack::Silent], "hb-termination")),
+    (Canary::ConfOfAccepted, Epochs(Strategy::Split, &[], "hb-justified-votes")),
+    (Canary::SharesUnverified, Epochs(Strategy::Split, &[], "hb-justified-votes")),
+    (Canary::CoinEarly, Epochs(Strategy::Split, &[], "hb-termination")),
+    (Canary::CoinReused, Epochs(Strategy::Split, &[], "hb-fresh-coin")),
+    (Canary::EncodingUnchecked, Epochs(Strategy::Random, &[Attack::BadShards], "hb-same-subset")),
+    (Canary::ShardOfAnyPosition, Epochs(Strategy::Random, &[Attack::BadShards], "hb-same-subset")),
+    (Canary::ReadyNotAmplified, Epochs(Strategy::Starve, &[Attack::Omitting], "hb-termination")),
+    (Canary::DeliverOnWeakQuorum, Epochs(Strategy::Starve, &[Attack::Omitting], "hb-termination")),
+    (Canary::ExcludeEarly, Epochs(Strategy::Starve, &[], "hb-subset-validity")),
+    (Canary::DecryptEarly, Epochs(Strategy::Random, &[], "hb-proposal-secrecy")),
+    (Canary::ProposalsNotDeduplicated, Scheduled(Strategy::Censor(NodeId(2)), &[], "hb-once-per-epoch")),
+    (Canary::HaltAtDecision, Epochs(Strategy::LoneDecision, &[], "hb-termination")),
+    (Canary::KeepFutureEpochs, Scheduled(Strategy::Random, &[Attack::Flooding], "hb-bounded-epochs")),
 ];
 
 /// Found by whole nodes too (level 2). Counted over 100 to 250 seeds.
