@@ -10,7 +10,7 @@ use quorate::base::Prng;
 use quorate::base::canary::{self, Canary};
 use quorate::crypto::threshold::with_stand_in;
 use quorate::protocol::bft::Attack;
-use quorate::sim::asynchronous::{Strategy, Trial};
+use quorate::sim::asynchronous::{Strategy, Trial, run_directed};
 use quorate::sim::full::{Swarm, World};
 use quorate::sim::violation::{self, Violation};
 use quorate::sim::{self, Fault, Faults, Options, ProtocolName};
@@ -74,7 +74,7 @@ fn find(canary: Canary, finder: &Finder) -> Result<String, String> {
             violation::catch(|| with_stand_in(|| Trial { nodes: 4, strategy, attacks }.run(seed))).map(|_| ())
         }),
         &Finder::Scheduled(strategy, attacks, property) => search(canary, 0..20, property, |seed| {
-            violation::catch(|| crate::honeybadger::groups::play(seed, attacks, strategy)).map(|_| ())
+            violation::catch(|| with_stand_in(|| run_directed(seed, attacks, strategy))).map(|_| ())
         }),
         Finder::Scenario(name) => both(canary, || scenario::play(name)),
         Finder::Room(_, test) => both(canary, test),

@@ -1,31 +1,18 @@
 //! Each attack and each strategy of the scheduler against a simulated group in which nothing else goes wrong.
 
-use quorate::base::{NodeId, NodeSet};
+use quorate::base::NodeId;
 use quorate::crypto::threshold::with_stand_in;
 use quorate::protocol::bft::Attack;
 use quorate::protocol::honeybadger::attacks::ATTACKS;
-use quorate::sim::asynchronous::Strategy;
-use quorate::sim::{Faults, Options, Outcome, ProtocolName, Reached, World, violation};
-use std::time::Duration;
+use quorate::sim::asynchronous::{Strategy, run_directed};
+use quorate::sim::{Outcome, Reached, violation};
 
 const BYZANTINE: NodeId = NodeId(4);
 const SEED: u64 = 3;
 
-/// The outcome before the network heals. Panics when a property does not hold.
-pub fn play(seed: u64, attacks: &[Attack], strategy: Strategy) -> Outcome {
-    let options = Options {
-        protocol: ProtocolName::Honeybadger,
-        nodes: Some(4),
-        faults: Faults::NONE,
-        ..Options::of(6000)
-    };
-    let corrupted = NodeSet::from_iter([BYZANTINE]);
-    let scheduling = (strategy, Duration::from_millis(200));
-    with_stand_in(|| World::run_scheduled(seed, &options, (corrupted, attacks), scheduling)).besieged
-}
-
+/// The outcome before the network heals.
 fn run(attacks: &[Attack], strategy: Strategy) -> Outcome {
-    let outcome = violation::catch(|| play(SEED, attacks, strategy));
+    let outcome = violation::catch(|| with_stand_in(|| run_directed(SEED, attacks, strategy)).besieged);
     outcome.unwrap_or_else(|found| panic!("{attacks:?}, {strategy:?}: {found}"))
 }
 

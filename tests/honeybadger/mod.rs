@@ -1,7 +1,7 @@
 //! HoneyBadgerBFT against the asynchronous adversary: single epochs, simulated groups and real processes.
 
 mod epochs;
-pub mod groups;
+mod groups;
 #[cfg(feature = "byzantine")]
 mod processes;
 
