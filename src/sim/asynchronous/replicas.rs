@@ -4,6 +4,7 @@ use crate::violation::hold;
 use quorate_core::base::{NodeId, Origin, Stamp};
 use quorate_core::protocol::honeybadger::{HoneyBadger, Proposal, WINDOW};
 use quorate_core::wire::honeybadger::Note;
+use quorate_core::wire::members::OPERATOR;
 use quorate_core::wire::{Entry, EntryKind, Record};
 use quorate_node::replica::Effects;
 use std::collections::{BTreeMap, BTreeSet};
@@ -45,7 +46,8 @@ impl ReplicaChecks {
     /// The history grows by an entry.
     pub fn committed(&mut self, entry: &Entry) {
         let (epoch, Entry { slot, stamp, origin, sequence, .. }) = (entry.term.0, entry);
-        if self.last.0 != epoch {
+        // The term of a reconfiguration request names the end of its membership, and not the epoch that decided it.
+        if self.last.0 != epoch && origin.node != OPERATOR {
             self.batches.clear();
             let is_between = |(low, high): &(Stamp, Stamp)| low <= stamp && *stamp <= self.last.1.max(*high);
             let clocks = self.clocks.get(&epoch);
