@@ -120,15 +120,11 @@ pub enum CommandError {
          the largest client.bulk_bytes_max"
     )]
     ValueTooLong { len: u64, limit: usize },
-    #[error(
-        "ERR a value must not begin with the 16 bytes that mark a large value; encode it, or put a byte before it"
-    )]
+    #[error("{}", crate::resp::blob::RESERVED_VALUE)]
     ReservedValue,
     #[error("ERR the command ran, but its large value was replaced or flushed before it could be sent")]
     ValueGone,
-    #[error(
-        "TRYAGAIN a part of this large command was lost, or has expired or been flushed; the command was not executed"
-    )]
+    #[error("{}", crate::resp::blob::UPLOAD_LOST)]
     UploadLost,
     #[error(
         "OVERLOADED the unfinished large commands of this group exceed {limit} bytes; the command was not executed, try again later"

@@ -8,16 +8,12 @@ use super::{CHUNK_BYTES, HOLD, PREFIX, chunk_key};
 use crate::error::{CommandError, Outcome};
 use crate::reply::Reply;
 use crate::resp::batch::Args;
-use crate::resp::blob::{Part, Reference};
+use crate::resp::blob::{GRACE_MS, HOLD_MS, Part, Reference};
 use crate::state::State;
 use crate::strings::next;
 use quorate_core::base::Stamp;
 use quorate_core::limits::LARGE_VALUE_BYTES_MAX;
 
-/// How long the chunks of a replaced value stay.
-pub(crate) const GRACE_MS: u64 = 5_000;
-/// How long a `HOLD` lasts.
-pub(crate) const HOLD_MS: u64 = 10_000;
 /// Beyond this, the holds that expire first are dropped.
 const HELD_BYTES_MAX: u64 = 2 * LARGE_VALUE_BYTES_MAX as u64 + (1 << 20);
 /// The chunks that one step frees, in addition to as many as were created since the last.

@@ -9,7 +9,7 @@ use super::outbox::Outbox;
 use super::plan::{Boundary, Flow, InternalPlan, Plan, Purpose, Range, Settled, SpanPlan};
 use super::stream;
 use super::upload::ChunkError;
-use crate::error::CommandError;
+use crate::resp::blob::UPLOAD_LOST;
 use bytes::Bytes;
 use quorate_core::wire::hop::Failure;
 use quorate_runtime::io::Fd;
@@ -117,7 +117,7 @@ impl Outcome {
     fn note_chunk(&self, range: &Range, flow: &Flow, position: u64) {
         let text = match self.first(range).strip_prefix(b"-") {
             None => return,
-            Some(_) if self.is_uncertain() => CommandError::UploadLost.to_string(),
+            Some(_) if self.is_uncertain() => UPLOAD_LOST.to_string(),
             Some(text) => String::from_utf8_lossy(text).trim_end().to_string(),
         };
         let may_retry = matches!(self, Outcome::Failed(Failure::Indeterminate | Failure::NoLeader));

@@ -9,10 +9,9 @@ use super::gather::Cost;
 use super::groups::Handle;
 use super::plan::Purpose;
 use super::session::{Burst, Desk, OUT_OF_MEMORY, Refusal, Session, Stop, Submission};
-use crate::error::CommandError;
 use crate::resp::Op;
 use crate::resp::batch::{Frames, write_frame};
-use crate::resp::blob::{CHUNK_BYTES, Part, Reference, UploadId, is_reference, mark_values};
+use crate::resp::blob::{CHUNK_BYTES, Part, RESERVED_VALUE, Reference, UploadId, is_reference, mark_values};
 use crate::resp::named::Name;
 use bytes::BufMut;
 use quorate_core::base::{GroupId, Instant, level};
@@ -124,7 +123,7 @@ impl Layout {
         if !is_value && BULK_BYTES_MAX < arg.len() {
             return Err(not_a_value(arg.len()).into());
         } else if is_value && is_reference(arg) {
-            return Err(CommandError::ReservedValue.to_string().into());
+            return Err(RESERVED_VALUE.into());
         } else if !is_value || arg.len() <= CHUNK_BYTES {
             return Ok(arg.into());
         }

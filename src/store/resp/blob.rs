@@ -25,6 +25,15 @@ pub const MAGIC_BYTES: usize = 16;
 const PART_BYTES: usize = 12;
 const NOTICE: &[u8] = b"LARGE the value is stored in chunks; read it through a Redis port\0";
 
+/// How long the chunks of a replaced value stay for its readers, in log time.
+pub const GRACE_MS: u64 = 5_000;
+/// How long a `HOLD` lasts.
+pub const HOLD_MS: u64 = 10_000;
+
+/// Errors that both the store and the front end give.
+pub const RESERVED_VALUE: &str = "ERR a value must not begin with the 16 bytes that mark a large value; encode it, or put a byte before it";
+pub const UPLOAD_LOST: &str = "TRYAGAIN a part of this large command was lost, or has expired or been flushed; the command was not executed";
+
 /// The front end that makes an upload chooses its id.
 pub type UploadId = [u8; 24];
 

@@ -2,7 +2,7 @@
 
 use super::support::{OPTIONS, command, entry_after, tick};
 use super::transactions::{restore, snapshot, transferred};
-use crate::blob::collect::GRACE_MS;
+use crate::resp::blob::GRACE_MS;
 use crate::resp::Op;
 use crate::resp::batch::{self, FLAG_RESP3};
 use crate::resp::blob::Window;
