@@ -147,6 +147,11 @@ async fn ready(context: &Context, request: &Request) -> Response {
         let read = match checks[0].1 {
             // Without a leader the read would only wait for its time-out.
             Err(_) => Err("not tried without a leader".to_string()),
+            // Without a leader check, this is the only one that shows a missing quorum.
+            Ok(_) if facts.is_leaderless() => context
+                .ask(Ask::LinearizableRead)
+                .await
+                .map_err(|_| "no quorum confirmed a read in time".to_string()),
             Ok(_) => context.ask(Ask::LinearizableRead).await,
         };
         checks.push(("read", read));

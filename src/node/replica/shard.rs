@@ -184,7 +184,13 @@ impl<E: Lead> Shard<E> {
             Some((write_wait, answer_within)) => seat::waits(write_wait, answer_within),
             None => (self.options.route, self.options.reads),
         };
-        let route = Route::new(self.origin(), route);
+        // The own core keeps a batch until it is decided, so a retry would only add load to a slow group. Among Byzantine replicas, it
+        // also shares the batch again.
+        let capabilities = engine.capabilities();
+        let needs_retries =
+            self.times.is_none() || !capabilities.is_leaderless() || capabilities.is_byzantine();
+        let retry_after = if needs_retries { route.retry_after } else { route.answer_within };
+        let route = Route::new(self.origin(), route::Options { retry_after, ..route });
         let mut seat = Seat::new(engine, route, reads, Guards { memory_max, ..self.options.guards });
         seat.initial_members = members;
         seat.modes.has_leases =
