@@ -151,7 +151,7 @@ async fn ready(context: &Context, request: &Request) -> Response {
             Ok(_) if facts.is_leaderless() => context
                 .ask(Ask::LinearizableRead)
                 .await
-                .map_err(|_| "no quorum confirmed a read in time".to_string()),
+                .map_err(|why| format!("{why}; check that a quorum is running")),
             Ok(_) => context.ask(Ask::LinearizableRead).await,
         };
         checks.push(("read", read));

@@ -49,10 +49,7 @@ fn the_tables_become_a_valid_catalog_and_can_be_written_again() {
 fn a_bad_table_is_refused_with_its_line_and_the_cause() {
     let many = |n| CHAT.replace("chat", &format!("c{n}")) + "partitions = 16384\n";
     for (tables, cause) in [
-        (
-            CHAT.replace("raft", "paxos"),
-            "`cluster.groups.protocol` is paxos, but the protocol must be one of",
-        ),
+        (CHAT.replace("raft", "zab"), "`cluster.groups.protocol` is zab, but the protocol must be one of"),
         (CHAT.replace("prefix", "prefx"), "did you mean `prefix`?"),
         (CHAT.replace("prefix = \"chat:\"", ""), "a group needs name, protocol and prefix"),
         (CHAT.replace("\"chat:\"", "\"\""), "prefix"),
