@@ -246,7 +246,7 @@ impl Paxos {
 
     fn on_accept(&mut self, from: NodeId, ballot: Ballot, entry: Entry, out: &mut Outbox) {
         let slot = entry.slot;
-        if self.admits(from, ballot, slot, out) && self.replica.has_room_for(slot) {
+        if self.admits(from, ballot, slot, out) && self.replica.has_room_for(&entry) {
             self.replica.accept(ballot, entry, out);
             self.replica.reply(from, ballot, Kind::Accepted { first: slot, last: slot }, out);
             self.on_rival(slot, ballot);
@@ -383,6 +383,12 @@ impl Paxos {
         for (&slot, proposer) in &mut self.proposers {
             if proposer.size().0 != 0 || !proposer.is_prepared(replica.me) {
                 continue;
+            }
+            // The other acceptors hold about as much as the own one, and would drop a proposal beyond their limit.
+            if replica.commit().next() < slot
+                && replica.options.unapplied_bytes_max / 2 < replica.acceptor.size().1
+            {
+                break;
             }
             let ballot = proposer.ballot();
             let is_in_order = next == 0 || self.queue[next - 1].slot < Some(slot);

@@ -245,7 +245,7 @@ impl Replica {
         }
         Some(input)
     }
-    fn forget_commit(&mut self, id: NodeId) {
+    pub(super) fn forget_commit(&mut self, id: NodeId) {
         self.peer_mut(id).into_iter().for_each(|peer| peer.commit = None);
     }
     /// Begins every call.
@@ -295,10 +295,14 @@ impl Replica {
         self.acceptor.promised_at(slot) == ballot
     }
     /// Whether the acceptor has memory for a peer's proposal. The first undecided slot always fits, so the group can always go on.
-    pub(super) fn has_room_for(&self, slot: Slot) -> bool {
+    pub(super) fn has_room_for(&self, entry: &Entry) -> bool {
         let (entries, bytes) = self.acceptor.size();
         let entries_max = self.options.unapplied_entries_max.max(self.roles.alpha() as usize);
-        slot <= self.commit().next() || (entries < entries_max && bytes < self.options.unapplied_bytes_max)
+        let has_bytes = entry.body.is_empty() || bytes < self.options.unapplied_bytes_max;
+        let is_held = || {
+            self.acceptor.accepted(entry.slot).is_some_and(|(_, held)| entry.body.len() <= held.body.len())
+        };
+        entry.slot <= self.commit().next() || (entries < entries_max && has_bytes) || is_held()
     }
     /// Accepts a proposal that breaks no promise. A value that is known to be chosen stays: every ballot that can still win proposes it.
     pub(super) fn accept(&mut self, ballot: Ballot, entry: Entry, out: &mut Outbox) {

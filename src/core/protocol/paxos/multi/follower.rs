@@ -57,7 +57,7 @@ impl MultiPaxos {
     /// Accepts one value. The acceptances of a burst are reported as ranges.
     fn accept(&mut self, from: NodeId, ballot: Ballot, entry: Entry, out: &mut Outbox) {
         let slot = entry.slot;
-        if !self.replica.has_room_for(slot) {
+        if !self.replica.has_room_for(&entry) {
             return;
         }
         self.replica.accept(ballot, entry, out);

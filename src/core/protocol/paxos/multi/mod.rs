@@ -216,6 +216,8 @@ impl MultiPaxos {
     }
     fn set_leader(&mut self, leader: Option<NodeId>, out: &mut Outbox) {
         if self.leader != leader {
+            // The old leader may be down, and a fetch from it would delay the election.
+            self.leader.into_iter().for_each(|old| self.replica.forget_commit(old));
             (self.leader, self.informant) = (leader, None);
             self.placement.restart_wait();
             self.reads.refuse_all(out);
