@@ -81,7 +81,7 @@ fn push_all(store: &mut Store, round: u64, values: &[f32]) {
 fn vector(store: &mut Store, line: &str) -> Vec<f32> {
     let mut reply = raw(store, line);
     let content = |reply: &[u8]| {
-        let start = reply.iter().position(|byte| matches!(byte, b'$' | b'!')).expect("a vector");
+        let start = reply.iter().position(|byte| matches!(byte, b'$' | b'!' | b'=')).expect("a vector");
         let end = start + reply[start..].iter().position(|byte| *byte == b'\n').unwrap();
         reply.get(end + 1..reply.len() - 2).expect("it is not nil").to_vec()
     };
