@@ -197,15 +197,15 @@ pub const KNOBS: &[Knob] = &[
     ),
     knob(
         "client.bulk_bytes_max",
-        size(KIB, limits::BULK_BYTES_MAX),
-        Value("1MiB"),
-        "Maximum size of one argument, and so of one value. Large values delay the commands behind them.",
+        size(KIB, limits::LARGE_VALUE_BYTES_MAX),
+        Value("256MiB"),
+        "Maximum size of one value in a command. Values above 1 MiB need feature level 3. A command or transaction may have 64 MiB more than this, and the node buffers up to twice that sum for each shard.",
     ),
     knob(
         "client.arguments_max",
-        integer(8, limits::ARGUMENTS_MAX),
-        Value("16384"),
-        "Maximum number of arguments in one command.",
+        integer(8, limits::STAGED_ARGUMENTS_MAX),
+        Value("262144"),
+        "Maximum number of arguments in one command. More than 65535 need feature level 3. A command runs in one step, so a long one delays the others of its shard.",
     ),
     knob(
         "client.pipeline_max",

@@ -1,0 +1,153 @@
+//! Values and commands that do not fit a log entry, on real processes.
+
+use super::harness::{Client, Cluster, Reply, await_some, http_get};
+
+const MIB: usize = 1 << 20;
+
+/// No two of its chunks are equal.
+fn value(seed: usize, len: usize) -> String {
+    let mut text: String =
+        (0..=len / 1000).map(|line| format!("{:<1000}", seed * 1_000_000 + line)).collect();
+    text.truncate(len);
+    text
+}
+
+/// Repeats a command until its reply is not one that asks for a retry.
+fn served(client: &mut Client, words: &[&str]) -> Reply {
+    let is_final = |reply: &Reply| !reply.is_put_off() && !reply.is_error("LOADING");
+    await_some(|| Some(client.command(words).expect("it lives")).filter(is_final), || words[0].to_string())
+}
+
+/// Fails without printing megabytes.
+#[track_caller]
+fn expect(client: &mut Client, words: &[&str], expected: Reply) {
+    let reply = served(client, words);
+    assert!(reply == expected, "{} {}: {:.200}", words[0], words[1], format!("{reply:?}"));
+}
+
+fn metric(cluster: &Cluster, node: usize, name: &str) -> f64 {
+    let (_, page) = http_get(&cluster.admins[node - 1], "/metrics").unwrap_or_default();
+    let of_name = page.lines().filter(|line| line.starts_with(&format!("quorate_{name}{{")));
+    of_name.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).sum()
+}
+
+fn used_memory(client: &mut Client) -> usize {
+    let Reply::Bulk(Some(info)) = served(client, &["INFO", "memory"]) else { panic!("INFO is text") };
+    let info = String::from_utf8(info).expect("text");
+    info.lines().find_map(|line| line.strip_prefix("used_memory:")?.trim().parse().ok()).expect("it is shown")
+}
+
+/// The last node misses the values, gets them in a snapshot, and then all nodes are killed. A snapshot is due once the log has
+/// grown by `padding_mib`.
+fn survives_state_transfer_and_kill(mut cluster: Cluster, padding_mib: usize) {
+    let (last, string, field) = (cluster.nodes.len(), value(1, 24 * MIB + 3), value(2, 3 * MIB));
+    cluster.kill(last);
+    let mut client = cluster.client(cluster.await_leader());
+    expect(&mut client, &["SET", "string", &string], Reply::ok());
+    served(&mut client, &["HSET", "hash", "field", &field]);
+    let (written, padding) =
+        (metric(&cluster, cluster.await_leader(), "store_applied_slot"), "v".repeat(MIB));
+    (0..padding_mib).for_each(|_| expect(&mut client, &["SET", "padding", &padding], Reply::ok()));
+    let has_snapshots = || {
+        (0..32).for_each(|_| expect(&mut client, &["SET", "padding", "v"], Reply::ok()));
+        cluster.running().into_iter().all(|node| written < metric(&cluster, node, "snapshot_slot"))
+    };
+    assert!(std::iter::repeat_with(has_snapshots).take(500).any(|is_done| is_done), "no snapshot is taken");
+    // These are only in the log.
+    expect(&mut client, &["SETRANGE", "string", "1000", &field], Reply::Integer(string.len() as i64));
+    let string = [&string[..1000], &field, &string[1000 + field.len()..]].concat();
+    let check = |cluster: &Cluster, node: usize| {
+        let mut client = await_some(|| Client::connect(&cluster.clients[node - 1]).ok(), || "a port".into());
+        expect(&mut client, &["GET", "string"], Reply::bulk(&string));
+        expect(&mut client, &["HVALS", "hash"], Reply::Array(vec![Reply::bulk(&field)]));
+    };
+    cluster.start_node(last);
+    let is_installed = || (1.0 <= metric(&cluster, last, "snapshots_installed_total")).then_some(());
+    await_some(is_installed, || format!("node {last} installs a snapshot: {}", cluster.stderr(last)));
+    check(&cluster, last);
+    (1..=last).for_each(|node| cluster.kill(node));
+    (1..=last).for_each(|node| cluster.start_node(node));
+    [1, last].into_iter().for_each(|node| check(&cluster, node));
+}
+
+#[test]
+fn a_large_value_survives_state_transfer_and_kill_in_raft() {
+    let cluster = Cluster::init("large-raft", 3).patient();
+    for node in 1..=3 {
+        cluster.set(node, "raft", "snapshot_threshold", 50);
+        cluster.set(node, "raft", "snapshot_keep", 0);
+    }
+    survives_state_transfer_and_kill(cluster.serving(), 16);
+}
+
+#[test]
+fn a_large_value_survives_state_transfer_and_kill_in_pbft() {
+    // A snapshot follows the first checkpoint after 256 MiB, and there is a checkpoint every 512 slots.
+    let cluster = Cluster::init_pbft("large-pbft", 4, 0).patient();
+    (1..=4).for_each(|node| cluster.set(node, "group", "request_timeout", "10s"));
+    survives_state_transfer_and_kill(cluster.serving(), 232);
+}
+
+#[test]
+fn the_upload_of_a_dead_node_is_collected_and_a_large_mset_is_atomic() {
+    let mut cluster = Cluster::init("large-abandoned", 3).patient().serving();
+    let leader = cluster.await_leader();
+    let (mut client, follower) = (cluster.client(leader), cluster.others(leader)[0]);
+    let big = value(1, 200 * MIB);
+    let mut writer = cluster.client(follower);
+    writer.send(&["SET", "big", &big]).unwrap();
+    await_some(|| (MIB < used_memory(&mut client)).then_some(()), || "chunks are staged".into());
+    cluster.kill(follower);
+    // On a fast machine the upload can win the race. Its value must then be whole.
+    let len = served(&mut client, &["STRLEN", "big"]);
+    assert!([0, big.len()].map(|len| Reply::Integer(len as i64)).contains(&len), "{len:?}");
+    served(&mut client, &["DEL", "big"]);
+    await_some(|| (used_memory(&mut client) < MIB).then_some(()), || "the upload is collected".into());
+
+    let before = served(&mut client, &["DBSIZE"]);
+    let Reply::Integer(before) = before else { panic!("{before:?}") };
+    let pairs: Vec<String> = (0..100_000).flat_map(|n| [format!("key:{n}"), format!("value:{n}")]).collect();
+    let words: Vec<&str> = ["MSET"].into_iter().chain(pairs.iter().map(String::as_str)).collect();
+    let mut writer = cluster.client(leader);
+    std::thread::scope(|scope| {
+        scope.spawn(|| expect(&mut writer, &words, Reply::ok()));
+        let is_complete = || match served(&mut client, &["DBSIZE"]) {
+            Reply::Integer(size) if size == before => None,
+            size => Some(size),
+        };
+        assert_eq!(await_some(is_complete, || "the keys appear".into()), Reply::Integer(before + 100_000));
+    });
+    expect(&mut client, &["GET", "key:99999"], Reply::bulk("value:99999"));
+}
+
+#[test]
+fn large_values_pass_through_shards_and_a_node_that_is_not_a_member() {
+    let class = "name = 'a'\nprotocol = 'raft'\nprefix = 'a:'\nnodes = [1, 2]";
+    let flags = ["--partitions", "4", "--shards", "2"];
+    let cluster = Cluster::init_flags("large-groups", 3, &flags).with_group(class).patient().serving();
+    let (keys, values) = (["a:1", "k1", "k2"], [1, 2, 3].map(|seed| value(seed, 5 * MIB + seed)));
+    let mut client = cluster.client(3);
+    keys.iter().zip(&values).for_each(|(key, value)| expect(&mut client, &["SET", key, value], Reply::ok()));
+    for node in [1, 3] {
+        let all = Reply::Array(values.iter().map(|value| Reply::bulk(value)).collect());
+        expect(&mut cluster.client(node), &[&["MGET"], &keys[..]].concat(), all);
+    }
+    expect(&mut client, &["SET", "a:2", &values[0][..MIB]], Reply::ok());
+    assert!(
+        served(&mut client, &["MGET", "a:2", "a:2"])
+            .is_error("ERR the command ran, but this node is not a member")
+    );
+}
+
+#[test]
+fn large_values_are_verified_and_reach_a_native_client() {
+    let cluster = Cluster::init_pbft("large-verified", 4, 1).patient();
+    (1..=4).for_each(|node| cluster.set(node, "group", "verify", true));
+    let cluster = cluster.serving();
+    let (native, values) = (cluster.start_client(64), [1, 2].map(|seed| value(seed, 5 * MIB)));
+    let mut clients = [cluster.client(2), native.client()];
+    for (writer, value) in values.iter().enumerate() {
+        expect(&mut clients[writer], &["SET", "key", value], Reply::ok());
+        clients.iter_mut().for_each(|client| expect(client, &["GET", "key"], Reply::bulk(value)));
+    }
+}
