@@ -119,6 +119,9 @@ fn run(state: &mut State, command: &Command<'_>, reply: &mut Reply<'_>) -> Outco
         Stage => upload::stage(state, args, reply),
         Fetch => blob::fetch(state, args, reply),
         Hold => blob::collect::hold(state, args, reply),
+        VersionPublish | VersionMerge | VersionCompare | VersionHeads | VersionGet | VersionList => {
+            crate::versions::run(state, op, args, reply)
+        }
         ModelCreate | ModelPush | ModelAggregate | ModelParams | ModelInfo => {
             model::run(state, op, args, reply)
         }
@@ -145,6 +148,11 @@ fn arity_holds(op: Op, count: usize) -> bool {
         ModelCreate | ModelParams | ModelInfo => 1 <= count,
         ModelAggregate => 2 <= count,
         ModelPush => count == 4,
+        VersionPublish | VersionMerge => 3 <= count,
+        VersionCompare => count == 3,
+        VersionHeads => count == 1,
+        VersionGet => count == 2,
+        VersionList => 1 <= count,
         Mset | Msetnx => 2 <= count && count.is_multiple_of(2),
         Hset | Hmset => 3 <= count && !count.is_multiple_of(2),
     }

@@ -154,7 +154,8 @@ impl Fields {
         self.items.len()
     }
 
-    fn position(&self, mark: u32, name: &[u8]) -> Option<usize> {
+    /// The index of `name` in `items`.
+    pub fn position(&self, mark: u32, name: &[u8]) -> Option<usize> {
         match &self.index {
             None => self.items.iter().position(|f| f.is(mark, name)),
             Some(index) => {

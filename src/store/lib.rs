@@ -2,6 +2,7 @@
 //!
 //! - [`Keyspace`] implements `quorate_core::machine::StateMachine`. [`Store`] is an applier with that machine.
 //! - `execute` dispatches a command to `strings`, `keys`, `expiry`, `hashes`, `scan` or `transaction`.
+//! - `versions`: histories of named versions, ordered by version vectors.
 //! - `named`: commands that run at most once, and their records.
 //! - `blob`: large values, in chunks. `upload`: commands that do not fit a log entry.
 //! - `model`: rounds of vectors, their robust aggregation, and parameters.
@@ -58,6 +59,7 @@ mod transaction;
 #[cfg(test)]
 mod transcript;
 mod upload;
+mod versions;
 mod warm;
 mod watches;
 mod work;

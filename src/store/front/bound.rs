@@ -182,6 +182,9 @@ impl Largest {
             Hgetall | Hkeys | Hvals | Hscan => self.record(key()) + SMALL_BYTES,
             ModelAggregate | ModelParams => string() + 8 * SMALL_BYTES,
             ModelInfo => string() + MODEL_INFO_BYTES,
+            VersionPublish | VersionMerge | VersionCompare | VersionHeads | VersionGet | VersionList => {
+                crate::resp::versions::reply_bytes_max(op)
+            }
             Incrbyfloat | Hincrbyfloat => FLOAT_BYTES_MAX as u64 + SMALL_BYTES,
             Randomkey => self.key + SMALL_BYTES,
             Scan => self.scan(args),

@@ -185,8 +185,9 @@ fn key_flags(command: &Command) -> &'static [&'static str] {
             &["RW access update"]
         }
         Setrange | Expire | Pexpire | Expireat | Pexpireat | Persist | Hset | Hmset => &["RW update"],
-        ModelAggregate | ModelParams | ModelInfo => &["RO access"],
-        ModelCreate | ModelPush => &["RW insert"],
+        ModelAggregate | ModelParams | ModelInfo | VersionCompare | VersionHeads | VersionGet
+        | VersionList => &["RO access"],
+        ModelCreate | ModelPush | VersionPublish | VersionMerge => &["RW insert"],
         Append | Hsetnx => &["RW insert"],
         Getdel => &["RW access delete"],
         Hdel => &["RW delete"],

@@ -133,6 +133,7 @@ impl<'a> Command<'a> {
         let growth = growth_max(HEAD + self.args.len(), 1 + self.argument_count(), offset);
         match self.op {
             Op::Rename | Op::Renamenx => rename_growth(self.args()),
+            Op::VersionPublish | Op::VersionMerge => growth + super::versions::GROWTH_MAX,
             Op::Incrbyfloat | Op::Hincrbyfloat => growth + FLOAT_BYTES_MAX as u64,
             _ => growth,
         }

@@ -51,6 +51,8 @@ ops! {
     Stage = 84 "STAGE", Staged = 85 "STAGED", Fetch = 86 "FETCH", Hold = 87 "HOLD",
     ModelCreate = 100 "MODEL.CREATE", ModelPush = 101 "MODEL.PUSH", ModelAggregate = 102 "MODEL.AGGREGATE",
     ModelParams = 103 "MODEL.PARAMS", ModelInfo = 104 "MODEL.INFO",
+    VersionPublish = 110 "VERSION.PUBLISH", VersionMerge = 111 "VERSION.MERGE", VersionCompare = 112 "VERSION.COMPARE",
+    VersionHeads = 113 "VERSION.HEADS", VersionGet = 114 "VERSION.GET", VersionList = 115 "VERSION.LIST",
     // 240 to 243 are taken by `routing::commands`, and 254 and 255 by `transaction`.
 }
 
@@ -108,6 +110,10 @@ impl Op {
                 | ModelAggregate
                 | ModelParams
                 | ModelInfo
+                | VersionCompare
+                | VersionHeads
+                | VersionGet
+                | VersionList
         )
     }
     /// Whether it can make the store grow.
@@ -138,6 +144,8 @@ impl Op {
                 | Hincrbyfloat
                 | ModelCreate
                 | ModelPush
+                | VersionPublish
+                | VersionMerge
         )
     }
 }

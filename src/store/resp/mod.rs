@@ -17,5 +17,6 @@ pub mod reply;
 mod rows;
 pub mod table;
 pub(crate) mod transaction;
+pub(crate) mod versions;
 
 pub use command::Op;

@@ -881,4 +881,16 @@ pub static COMMANDS: &[Command] = &[
     model("model.aggregate", Op::ModelAggregate, -3, Flags::READONLY, "Returns a round's aggregate."),
     model("model.params", Op::ModelParams, -2, Flags::READONLY, "Returns a version of the parameters."),
     model("model.info", Op::ModelInfo, -2, Flags::READONLY, "Describes a model or one of its rounds."),
+    model("version.publish", Op::VersionPublish, -4, GROWS, "Adds a version to a history."),
+    model("version.merge", Op::VersionMerge, -4, GROWS, "Adds a version whose parents are all heads."),
+    model(
+        "version.compare",
+        Op::VersionCompare,
+        4,
+        Flags::READONLY,
+        "Tells the causal order of two versions.",
+    ),
+    model("version.heads", Op::VersionHeads, 2, Flags::READONLY, "Returns the versions without children."),
+    model("version.get", Op::VersionGet, 3, Flags::READONLY, "Describes a version."),
+    model("version.list", Op::VersionList, -2, Flags::READONLY, "Returns the versions, parents first."),
 ];

@@ -1,0 +1,23 @@
+//! The limits of version histories, which the front end and the store share.
+
+use super::Op;
+
+pub const NAME_BYTES_MAX: usize = 128;
+/// A head is the newest version of its writer, so this also bounds the heads, and the parents that a merge needs.
+pub const WRITERS_MAX: usize = 256;
+pub const DATA_BYTES_MAX: usize = 64 << 10;
+pub const LISTED_MAX: usize = 1000;
+/// What a version stores besides its arguments: its vector, the parents of a merge, and the fields of a new history.
+pub const GROWTH_MAX: u64 = 3 << 10;
+
+/// An upper bound of the reply to a `VERSION.*` command, in bytes.
+pub fn reply_bytes_max(op: Op) -> u64 {
+    let name = NAME_BYTES_MAX + 48;
+    (match op {
+        Op::VersionCompare => 0,
+        Op::VersionList => LISTED_MAX * name,
+        Op::VersionGet => DATA_BYTES_MAX + (2 * WRITERS_MAX + 4) * name,
+        _ => WRITERS_MAX * name,
+    }) as u64
+        + 128
+}
