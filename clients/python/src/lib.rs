@@ -3,6 +3,7 @@
 //! No thread holds the interpreter lock while it calls the engine, because the engine may be waiting for a Python state machine.
 #![cfg(all(feature = "python", not(test)))]
 
+mod aggregate;
 mod call;
 mod config;
 mod engine;
@@ -28,6 +29,7 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<call::Call>()?;
     module.add_class::<call::Wakeups>()?;
     module.add_class::<engine::Engine>()?;
+    module.add_function(wrap_pyfunction!(aggregate::aggregate, module)?)?;
     module.add_function(wrap_pyfunction!(config::validate, module)?)?;
     module.add_function(wrap_pyfunction!(generate_keys, module)?)
 }

@@ -1,6 +1,10 @@
-"""Embeds a Quorate node in a Python program. `quorate.redis` has a Redis client that never applies a command twice."""
+"""Embeds a Quorate node in a Python program, and trains models on a cluster.
+
+`quorate.redis` has a Redis client that never applies a command twice, and `quorate.flower` a strategy for Flower.
+"""
 
 from ._native import VERSION as __version__
+from .aggregation import aggregate
 from .config import ConsensusConfig, ConsensusProtocol
 from .engine import ConsensusEngine, LogEntry, NodeState, generate_keys
 from .errors import (
@@ -9,6 +13,7 @@ from .errors import (
     IndeterminateError,
     InvalidArgumentError,
     MembershipError,
+    ModelError,
     NodeFailedError,
     NotLeaderError,
     NotRunningError,
@@ -18,6 +23,7 @@ from .errors import (
     UnsupportedError,
 )
 from .machine import Context, StateMachine
+from .model import Model
 
 __all__ = [
     "AlreadyRunningError",
@@ -30,6 +36,8 @@ __all__ = [
     "InvalidArgumentError",
     "LogEntry",
     "MembershipError",
+    "Model",
+    "ModelError",
     "NodeFailedError",
     "NodeState",
     "NotLeaderError",
@@ -40,5 +48,6 @@ __all__ = [
     "UnavailableError",
     "UnsupportedError",
     "__version__",
+    "aggregate",
     "generate_keys",
 ]

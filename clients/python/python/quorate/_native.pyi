@@ -2,6 +2,7 @@ import os
 from collections.abc import Callable, Sequence
 from typing import Generic, TypeAlias, TypeVar, final
 
+from ._tensors import Vector
 from .config import ConsensusConfig
 from .machine import Adapter
 
@@ -11,6 +12,9 @@ _Entry: TypeAlias = tuple[int, int, bytes, float, str]
 VERSION: str
 PROTOCOLS: list[str]
 
+def aggregate(
+    vectors: Sequence[Vector], rule: str, faulty: int, nnm: bool, clip: float | None, previous: Vector | None
+) -> Vector: ...
 def validate(config: ConsensusConfig) -> None: ...
 def generate_keys(directory: str | os.PathLike[str], node_ids: Sequence[str]) -> None: ...
 

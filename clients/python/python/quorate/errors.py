@@ -50,3 +50,10 @@ class NodeFailedError(QuorateError):
 
 class StateMachineError(QuorateError):
     """The state machine raised an exception. A command that raises is committed all the same."""
+
+
+class ModelError(QuorateError):
+    """The cluster has refused a command on a model. Nothing has changed."""
+
+    code: str = "ERR"
+    """The first word of the error reply, such as `CONFLICT` or `STALE`."""

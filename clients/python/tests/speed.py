@@ -1,0 +1,89 @@
+"""Prints the milliseconds of each rule beside ByzFL's numpy code and careful numpy. Run it with OPENBLAS_NUM_THREADS=1.
+
+Twenty vectors of a million float32 values, four of them faulty. The three take turns, and each figure is a median.
+"""
+
+import statistics
+import time
+
+import numpy as np
+import reference
+
+import quorate
+
+N, F, RUNS, RADIUS = 20, 4, 5, 100.0
+
+
+def gram(x):
+    """A float32 Gram matrix is only accurate near the origin."""
+    centered = x - x.mean(axis=0)
+    return (centered @ centered.T).astype(np.float64)
+
+
+def squared_distances(x):
+    products = gram(x)
+    return np.diag(products)[:, None] + np.diag(products) - 2 * products
+
+
+def krum_order(distances):
+    return np.argsort(np.sort(distances, axis=1)[:, 1 : max(len(distances) - F - 1, 2)].sum(axis=1))
+
+
+def mean_of(x, rows):
+    return np.isin(np.arange(N), rows).astype(np.float32) / len(rows) @ x
+
+
+def trimmed_mean(x, trim=F):
+    columns = x.T.copy()
+    columns.sort(axis=1)
+    return columns[:, trim:-trim] @ np.full(N - 2 * trim, 1 / (N - 2 * trim), np.float32)
+
+
+def geometric_median(x):
+    products, weights = gram(x), np.full(N, 1 / N)
+    for _ in range(50):
+        weights = np.maximum(np.diag(products) - 2 * products @ weights + weights @ products @ weights, 1e-12) ** -0.5
+        weights /= weights.sum()
+    return weights.astype(np.float32) @ x
+
+
+def centered_clip(x):
+    return np.minimum(1, RADIUS / np.sqrt([row @ row for row in x])).astype(np.float32) / N @ x
+
+
+def mixed(x):
+    matrix = np.zeros((N, N), np.float32)
+    np.put_along_axis(matrix, np.argsort(squared_distances(x), axis=1)[:, : N - F], 1 / (N - F), axis=1)
+    return matrix @ x
+
+
+def main():
+    byzfl = reference.byzfl()
+    x = np.random.default_rng(0).normal(size=(N, 1_000_000)).astype(np.float32)
+    print("| rule | Quorate | ByzFL | careful numpy |\n|---|---|---|---|")
+    for rule, options, theirs, careful in [
+        ("median", {}, byzfl.Median(), lambda x: trimmed_mean(x, N // 2 - 1)),
+        ("trimmed-mean", {}, byzfl.TrMean(F), trimmed_mean),
+        ("krum", {}, byzfl.Krum(F), lambda x: x[krum_order(squared_distances(x))[0]].copy()),
+        ("multi-krum", {}, byzfl.MultiKrum(F), lambda x: mean_of(x, krum_order(squared_distances(x))[: N - F])),
+        ("geometric-median", {}, byzfl.GeometricMedian(), geometric_median),
+        ("centered-clip", {"clip": RADIUS}, lambda x: byzfl.CenteredClipping(tau=RADIUS)(x), centered_clip),
+        ("trimmed-mean", {"nnm": True}, lambda x: byzfl.TrMean(F)(byzfl.NNM(F)(x)), lambda x: trimmed_mean(mixed(x))),
+    ]:
+
+        def ours(x, rule=rule, options=options):
+            return quorate.aggregate(x, rule, F, **options)
+
+        np.testing.assert_allclose(ours(x), careful(x), atol=1e-4)
+        times = {ours: [], theirs: [], careful: []}
+        for _ in range(RUNS):
+            for function, taken in times.items():
+                begun = time.perf_counter()
+                function(x)
+                taken.append(1000 * (time.perf_counter() - begun))
+        cells = " | ".join(f"{statistics.median(taken):.0f}" for taken in times.values())
+        print(f"| {'NNM + ' * options.get('nnm', False)}{rule} | {cells} |", flush=True)
+
+
+if __name__ == "__main__":
+    main()
