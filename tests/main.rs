@@ -5,6 +5,7 @@ mod canaries;
 mod cluster;
 mod full;
 mod histories;
+mod honeybadger;
 #[cfg(feature = "canaries")]
 mod model;
 mod paper;
@@ -14,3 +15,4 @@ mod scenario;
 mod store;
 mod sweep;
 mod tidy;
+mod tune;

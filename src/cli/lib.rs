@@ -25,6 +25,7 @@ pub mod inspect;
 pub mod join;
 mod keygen;
 pub mod lineage;
+mod man;
 pub mod members;
 pub mod output;
 pub mod panic;
@@ -36,6 +37,7 @@ mod sim_runs;
 mod standing;
 pub mod start;
 mod topology;
+mod tune;
 pub mod verify;
 pub mod version;
 
@@ -100,6 +102,9 @@ enum Command {
     /// Check a node's configuration, or show its settings
     #[command(subcommand)]
     Config(configure::ConfigCommand),
+    /// Check a host's kernel settings against a profile, change them, and restore them
+    #[command(subcommand)]
+    Tune(tune::TuneCommand),
     /// Run the deterministic simulator; exit 7 if a property is violated
     Sim(Box<sim::SimArgs>),
     /// Worker process of `sim`; reads its jobs from standard input
@@ -110,6 +115,8 @@ enum Command {
     Check(check::CheckCommand),
     /// Print a shell completion script
     Completions(completions::CompletionsArgs),
+    /// Write the man pages of all subcommands
+    Man(man::ManArgs),
     /// Print the version, format versions and build features
     Version,
 }
@@ -171,10 +178,12 @@ impl Cli {
             Command::Ctl(args) => ctl::run(args, self.output),
             Command::Inspect(command) => inspect::run(command, self.output),
             Command::Config(command) => configure::run(command, self.output),
+            Command::Tune(command) => tune::run(command, self.output),
             Command::Sim(args) => sim::run(args, self.output),
             Command::SimWorker => sim_runs::work(),
             Command::Check(command) => check::run(command, self.output),
             Command::Completions(args) => completions::run(args),
+            Command::Man(args) => man::run(args),
             Command::Version => version::run(self.output),
         }
     }
@@ -237,9 +246,7 @@ mod tests {
         let cli =
             parse("quorate bench --durability None --distribution Uniform --rate MAX --wan Region").unwrap();
         assert!(matches!(cli.command, Command::Bench(args) if args.durability == "none"));
-        assert!(
-            parse("quorate init --dir d --protocol paxos").unwrap_err().to_string().contains("raft, pbft")
-        );
+        assert!(parse("quorate init --dir d --protocol zab").unwrap_err().to_string().contains("raft, pbft"));
     }
 
     #[test]

@@ -9,6 +9,7 @@ use quorate_node::liar::{Attack, Lies, all_attacks, attack_named};
 use quorate_node::{self as node, Ready};
 use quorate_runtime::config::{ProtocolKind, Resolved, units};
 use quorate_runtime::io::{clock, process};
+use sd_notify::NotifyState;
 use serde_json::json;
 use std::io::Read;
 
@@ -97,6 +98,11 @@ fn announce(Ready { node, clients, peers, admin }: &Ready, output: Output) {
         },
         || json!({"ready": true, "node": node.0, "clients": clients, "peers": peers, "admin": admin.to_string()}),
     );
+    // Without systemd this does nothing.
+    let status = format!("clients {clients}, peers {peers}");
+    if let Err(error) = sd_notify::notify(&[NotifyState::Ready, NotifyState::Status(&status)]) {
+        eprintln!("quorate: cannot tell systemd that the node is ready ({error}); check NOTIFY_SOCKET");
+    }
 }
 
 impl StartArgs {

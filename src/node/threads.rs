@@ -79,10 +79,8 @@ impl Threads {
         let placement = Placement::of(&config.placement.cores);
         let (tell, words) = unbounded();
         let (tell_bell, bells) = unbounded();
-        let allowed = affinity::cores();
         let count = placement.cores.len() * usize::from(config.cluster.shards);
-        let first = config.placement.first_core;
-        let pins = config.placement.pin.then(|| affinity::plan(&allowed, first, count));
+        let pins = config.placement.pin.then(|| pinned_cpus(config, count));
         let mut threads = Threads {
             placement,
             doorbells: Vec::new(),
@@ -290,6 +288,14 @@ pub(crate) fn panic_message(panic: &(dyn Any + Send)) -> String {
     format!("panicked: {}", text.unwrap_or("no message"))
 }
 
+/// The CPU of each of `count` threads; `None` if there are too few.
+fn pinned_cpus(config: &Resolved, count: usize) -> Option<Vec<usize>> {
+    match &config.placement.cpus[..] {
+        [] => affinity::plan(&affinity::cores(), config.placement.first_core, count),
+        listed => affinity::plan(listed, 0, count),
+    }
+}
+
 /// Describes the threads, cores and locked memory that the configuration asks for and will not get.
 pub fn resource_warnings(config: &Resolved) -> Vec<String> {
     let (wanted, first) = (config.placement.cores.count(), config.placement.first_core);
@@ -301,8 +307,15 @@ pub fn resource_warnings(config: &Resolved) -> Vec<String> {
             "placement.cores is {wanted}, but one shard uses at most {each} threads; starting {count}"
         ));
     }
-    if config.placement.pin && affinity::plan(&allowed, first, count).is_none() {
-        let each_shard = if each < count { format!(" ({each} for each shard)") } else { String::new() };
+    let each_shard = if each < count { format!(" ({each} for each shard)") } else { String::new() };
+    let (is_unpinned, listed) =
+        (config.placement.pin && pinned_cpus(config, count).is_none(), config.placement.cpus.len());
+    if is_unpinned && 0 < listed {
+        warnings.push(format!(
+            "placement.pin: no thread is pinned, because placement.cpus lists {listed} CPUs for {count} threads{each_shard}; \
+             list more, or lower placement.cores"
+        ));
+    } else if is_unpinned {
         warnings.push(format!(
             "placement.pin: no thread is pinned, because {count} threads{each_shard} starting at core {first} do not fit on the {} cores \
              that this process may use; lower placement.cores or placement.first_core, or set placement.pin = false",

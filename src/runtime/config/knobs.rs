@@ -485,6 +485,12 @@ pub const KNOBS: &[Knob] = &[
         "The core that the first thread is pinned to. Further threads, and further shards, use the following cores.",
     ),
     knob(
+        "placement.cpus",
+        Text,
+        Value(""),
+        "The CPUs that the threads are pinned to, shard after shard, such as `2,4-7`. It replaces placement.first_core, and may name isolated CPUs. `quorate tune check` suggests a list.",
+    ),
+    knob(
         "placement.pin",
         Boolean,
         Value("true"),

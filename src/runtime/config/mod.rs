@@ -12,6 +12,7 @@ mod agreement;
 mod catalog;
 pub mod cluster;
 pub mod cores;
+pub mod cpus;
 pub mod dealings;
 pub mod error;
 pub mod groups;

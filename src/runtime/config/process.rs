@@ -276,6 +276,8 @@ pub struct Placement {
     pub cores: Cores,
     /// The core of the first thread when pinned; the others follow it.
     pub first_core: usize,
+    /// The CPU of each thread. Unless it is empty, it replaces `first_core`.
+    pub cpus: Vec<usize>,
     /// Bind each thread to its core. Left undone, with a warning, when the machine has fewer cores.
     pub pin: bool,
     /// Never sleep: lower latency, a whole core each.

@@ -303,6 +303,8 @@ impl Layers {
             cores: Cores::parse(&self.text(key).unwrap_or_default())
                 .map_err(|limit| self.bad(key, limit, cure))?,
             first_core: self.integer("placement.first_core")? as usize,
+            cpus: super::cpus::parse(&self.text("placement.cpus").unwrap_or_default())
+                .map_err(|limit| self.bad("placement.cpus", limit, "write it like \"2,4-7\""))?,
             pin: self.boolean("placement.pin")?,
             spin: self.boolean("placement.spin")?,
         })

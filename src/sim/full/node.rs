@@ -669,22 +669,7 @@ pub fn base_config(cluster: Cluster) -> Resolved {
             lease_reads: true,
             request_timeout: Duration::from_millis(400),
         },
-        raft: config::Raft {
-            election_min: ms(150),
-            election_max: ms(300),
-            heartbeat: ms(50),
-            max_log_entries_per_append: 100,
-            append_bytes_max: 64 << 10,
-            window_appends: 64,
-            window_bytes: 1 << 20,
-            uncommitted_bytes_max: 1 << 20,
-            tail_bytes: 1 << 20,
-            snapshot_threshold: 100,
-            snapshot_threshold_bytes: 1 << 20,
-            snapshot_keep: 20,
-            snapshot_piece_bytes: 16 << 10,
-            snapshot_bytes_per_s: 1 << 30,
-        },
+        raft: base_raft(),
         log: config::Log { segment_bytes: 64 << 10, durability: config::Durability::QuorumSync },
         store: config::Store { maxmemory: 64 << 20, compare_interval: Duration::ZERO },
         times: config::Times {
@@ -693,9 +678,35 @@ pub fn base_config(cluster: Cluster) -> Resolved {
             drain_within: ms(2000),
             asynchronous: [Some(ms(10_000)); 2],
         },
-        placement: config::Placement { cores: Cores::Number(1), first_core: 0, pin: false, spin: false },
+        placement: config::Placement {
+            cores: Cores::Number(1),
+            first_core: 0,
+            cpus: Vec::new(),
+            pin: false,
+            spin: false,
+        },
         io: config::process::Io { receive_bundles: true },
         log_lines: config::LogLines { format: config::LineFormat::Text },
         cluster,
+    }
+}
+
+fn base_raft() -> config::Raft {
+    let ms = Duration::from_millis;
+    config::Raft {
+        election_min: ms(150),
+        election_max: ms(300),
+        heartbeat: ms(50),
+        max_log_entries_per_append: 100,
+        append_bytes_max: 64 << 10,
+        window_appends: 64,
+        window_bytes: 1 << 20,
+        uncommitted_bytes_max: 1 << 20,
+        tail_bytes: 1 << 20,
+        snapshot_threshold: 100,
+        snapshot_threshold_bytes: 1 << 20,
+        snapshot_keep: 20,
+        snapshot_piece_bytes: 16 << 10,
+        snapshot_bytes_per_s: 1 << 30,
     }
 }

@@ -1,0 +1,188 @@
+//! The knobs and profiles of `tuning/`. The two links in this folder keep those files inside the published crate.
+
+use crate::{Exit, Failure};
+use serde::Deserialize;
+use std::collections::BTreeMap;
+use std::path::Path;
+
+const PROFILES: [(&str, &str); 3] = [
+    ("latency", include_str!("profiles/latency.toml")),
+    ("throughput", include_str!("profiles/throughput.toml")),
+    ("cloud", include_str!("profiles/cloud.toml")),
+];
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Kind {
+    #[default]
+    File,
+    TcpBuffers,
+    Limit,
+    IoUring,
+    NicQueues,
+    Irqbalance,
+    IrqAffinity,
+    Rps,
+    Xps,
+    FileSystem,
+    MountOptions,
+    WriteBarriers,
+    SyncLatency,
+    CStates,
+    IsolatedCores,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Compare {
+    #[default]
+    OneOf,
+    AtLeast,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Severity {
+    Advice,
+    Warning,
+    Error,
+}
+
+/// `tuning/knobs.toml` explains the fields.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Knob {
+    pub name: String,
+    #[serde(default)]
+    pub kind: Kind,
+    #[serde(default)]
+    pub path: String,
+    #[serde(default)]
+    pub compare: Compare,
+    pub choices: Option<String>,
+    pub manual: Option<String>,
+    pub severity: Severity,
+    pub what: String,
+    pub why: String,
+    pub risk: String,
+    pub source: String,
+}
+
+pub(super) fn knobs() -> Vec<Knob> {
+    #[derive(Deserialize)]
+    struct File {
+        knob: Vec<Knob>,
+    }
+    toml::from_str::<File>(include_str!("knobs.toml")).expect("the tests read it").knob
+}
+
+impl Knob {
+    /// Why a profile may not want these values.
+    fn refuse(&self, values: &[String]) -> Option<String> {
+        let words: &[&str] = match self.kind {
+            Kind::IoUring => &["allowed"],
+            Kind::Irqbalance => &["stopped"],
+            Kind::IrqAffinity => &["housekeeping"],
+            Kind::Rps => &["housekeeping", "off"],
+            Kind::Xps => &["spread"],
+            Kind::WriteBarriers => &["on"],
+            Kind::IsolatedCores => &["isolated"],
+            _ => &[],
+        };
+        let is_number =
+            self.compare == Compare::AtLeast || matches!(self.kind, Kind::SyncLatency | Kind::CStates);
+        match values {
+            [value] if is_number && value.parse::<u64>().is_ok() => None,
+            _ if is_number => Some("one whole number that is not negative".into()),
+            [value] if words.contains(&value.as_str()) => None,
+            _ if !words.is_empty() => Some(format!("\"{}\"", words.join("\" or \""))),
+            _ if values.is_empty() || values.iter().any(String::is_empty) => Some("a value".into()),
+            _ => None,
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(super) struct PlacementWish {
+    /// The most threads of a shard.
+    pub threads: usize,
+    pub spin: bool,
+}
+
+impl Default for PlacementWish {
+    fn default() -> PlacementWish {
+        PlacementWish { threads: 1, spin: false }
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Profile {
+    pub name: String,
+    pub description: String,
+    pub placement: PlacementWish,
+    /// The acceptable values of each knob, best first. None is empty.
+    pub wanted: BTreeMap<String, Vec<String>>,
+}
+
+impl Profile {
+    pub fn built_in() -> impl Iterator<Item = Profile> {
+        PROFILES.into_iter().map(|(name, text)| Profile::parse(name, text).expect("the tests read it"))
+    }
+
+    /// A built-in profile, or else the file with this name.
+    pub fn find(name: &str) -> Result<Profile, Failure> {
+        if let Some(profile) = Profile::built_in().find(|profile| profile.name.eq_ignore_ascii_case(name)) {
+            return Ok(profile);
+        }
+        let usage = |message| Failure::new(Exit::Usage, message);
+        if !Path::new(name).exists() {
+            return Err(usage(format!(
+                "there is no profile '{name}'; use latency, throughput, cloud or a file"
+            )));
+        }
+        let bytes = std::fs::read(name).map_err(|error| Failure::io(Path::new(name), "read", &error))?;
+        let text =
+            String::from_utf8(bytes).map_err(|_| usage(format!("{name} is not UTF-8; save it as UTF-8")))?;
+        Profile::parse(name, &text).map_err(|why| usage(format!("{name}: {why}")))
+    }
+
+    fn parse(name: &str, text: &str) -> Result<Profile, String> {
+        #[derive(Deserialize)]
+        #[serde(deny_unknown_fields)]
+        struct File {
+            #[serde(default)]
+            description: String,
+            #[serde(default)]
+            placement: PlacementWish,
+            wanted: toml::Table,
+        }
+        let File { description, placement, wanted } =
+            toml::from_str(text).map_err(|error| error.to_string())?;
+        if !(1..=7).contains(&placement.threads) {
+            return Err(format!("placement.threads is {}; use 1 to 7", placement.threads));
+        }
+        let knobs = knobs();
+        let wanted = wanted.into_iter().map(|(key, value)| {
+            let knob = knobs.iter().find(|knob| knob.name == key);
+            let knob =
+                knob.ok_or_else(|| format!("there is no knob '{key}'; `quorate tune list` shows them"))?;
+            let items = value.as_array().map_or(std::slice::from_ref(&value), Vec::as_slice);
+            let values: Vec<String> = items.iter().map(word).collect();
+            match knob.refuse(&values) {
+                Some(allowed) => Err(format!("{key} is {value}; write {allowed}")),
+                None => Ok((key, values)),
+            }
+        });
+        Ok(Profile { name: name.into(), description, placement, wanted: wanted.collect::<Result<_, _>>()? })
+    }
+}
+
+/// Empty for a value that no knob has.
+fn word(value: &toml::Value) -> String {
+    match value {
+        toml::Value::String(text) => text.trim().to_owned(),
+        toml::Value::Integer(number) => number.to_string(),
+        _ => String::new(),
+    }
+}

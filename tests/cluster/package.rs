@@ -1,0 +1,89 @@
+//! The packages of `scripts/package`, and the node's readiness message to systemd.
+
+use super::harness::{Client, Cluster, await_some, quorate};
+use std::os::unix::fs::PermissionsExt;
+use std::os::unix::net::UnixDatagram;
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+const NOBODY: u32 = 65534;
+
+fn output_of(command: &mut Command) -> String {
+    let out = command.output().expect("it runs");
+    assert!(out.status.success(), "{command:?}: {}", String::from_utf8_lossy(&out.stderr));
+    String::from_utf8(out.stdout).expect("text")
+}
+
+fn assert_is_complete(installed: &Path, prefix: &str) {
+    let unit =
+        std::fs::read_to_string(installed.join("lib/systemd/system/quorate@.service")).expect("the unit");
+    assert!(
+        unit.contains("\nType=notify\n") && unit.contains(&format!("ExecStart={prefix}/bin/quorate ")),
+        "{unit}"
+    );
+    let page = output_of(Command::new("zcat").arg(installed.join("share/man/man1/quorate-tune-apply.1.gz")));
+    assert!(page.contains(r"dry\-run"), "{page}");
+    for file in ["share/bash-completion/completions/quorate", "share/doc/quorate/tuning/profiles/cloud.toml"]
+    {
+        assert!(0 < installed.join(file).metadata().expect(file).len());
+    }
+}
+
+#[test]
+fn an_unprivileged_user_runs_the_bench_from_an_installed_package() {
+    if Command::new("dpkg-deb").arg("--version").output().is_err() {
+        return eprintln!("skipped: dpkg-deb is not installed");
+    }
+    let work = tempfile::tempdir().expect("a directory");
+    let [from_tar, from_deb, home] = ["tar", "deb", "home"].map(|name| work.path().join(name));
+    for directory in [work.path(), &from_tar, &home] {
+        std::fs::create_dir_all(directory).expect("it is ours");
+        std::fs::set_permissions(directory, PermissionsExt::from_mode(0o777)).expect("it is ours");
+    }
+    let mut package = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/package"));
+    let built =
+        output_of(package.args(["--binary", env!("CARGO_BIN_EXE_quorate"), "--out"]).arg(work.path()));
+    let (tarball, deb) = built.trim().split_once('\n').expect("two files");
+    output_of(Command::new("tar").args(["--strip-components=1", "-xf", tarball, "-C"]).arg(&from_tar));
+    output_of(Command::new("dpkg-deb").args(["--extract", deb]).arg(&from_deb));
+    assert_is_complete(&from_tar, "/usr/local");
+    assert_is_complete(&from_deb.join("usr"), "/usr");
+    assert!(
+        output_of(Command::new("dpkg-deb").args(["--field", deb, "Depends"])).starts_with("libc6 (>= 2.")
+    );
+
+    let mut bench = Command::new(from_deb.join("usr/bin/quorate"));
+    bench.env_clear().env("TMPDIR", &home).current_dir(&home);
+    // SAFETY: this system call takes no argument and cannot fail.
+    if unsafe { libc::geteuid() } == 0 {
+        bench.uid(NOBODY).gid(NOBODY);
+    }
+    let report =
+        output_of(bench.args("-o json bench --nodes 3 --duration 1s --rate 200 --verify".split(' ')));
+    let report: serde_json::Value = serde_json::from_str(&report).expect("JSON");
+    assert!(Some(0.0) < report["achieved_per_s"].as_f64(), "{report}");
+}
+
+#[test]
+fn a_node_tells_systemd_when_it_listens() {
+    let cluster = Cluster::init("notify", 3);
+    let directory = tempfile::tempdir().expect("a directory");
+    let path = directory.path().join("notify");
+    let socket = UnixDatagram::bind(&path).expect("it is ours");
+    socket.set_nonblocking(true).expect("it is ours");
+    let mut start = quorate();
+    start
+        .args(["start", "--stop-with-stdin", "--config"])
+        .arg(cluster.config_path(1))
+        .env("NOTIFY_SOCKET", &path);
+    let mut node =
+        start.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("it runs");
+    let mut message = [0; 512];
+    let length =
+        await_some(|| socket.recv(&mut message).ok(), || "the node notifies, without a quorum".into());
+    assert!(message[..length].starts_with(b"READY=1\nSTATUS="));
+    assert!(Client::connect(&cluster.clients[0]).is_ok());
+    drop(node.stdin.take());
+    assert!(node.wait().expect("it ends").success());
+}
