@@ -267,6 +267,26 @@ fn a_replica_whose_proposals_are_never_included_is_not_starved() {
 }
 
 #[test]
+fn a_shared_batch_that_was_lost_is_shared_again() {
+    Group::run(4, 13, |group| {
+        group.excluded = Some(NodeId(4));
+        group.propose(batch(4, 1));
+        group.propose(batch(1, 1));
+        let is_request =
+            |(.., message): &(NodeId, NodeId, Message)| matches!(message, Message::Request { .. });
+        while !group.network.iter().any(is_request) {
+            assert!(group.advance());
+        }
+        group.network.retain(|packet| !is_request(packet));
+        for sequence in 2..=2 * WINDOW {
+            group.propose(batch(1, sequence));
+            group.drain();
+        }
+        assert_eq!(group.applied(0, 4), 1);
+    });
+}
+
+#[test]
 fn a_replica_that_missed_many_epochs_catches_up_before_it_reads() {
     Group::run(4, 8, |group| {
         group.nodes[3].is_cut_off = true;

@@ -4,7 +4,7 @@
 //! epoch, the replica shares it. The others then propose a random part of the shared batches, so that a slow replica is not starved and
 //! few proposals overlap.
 
-use super::options::Options;
+use super::options::{Options, WINDOW};
 use super::proposal::Proposal;
 use crate::base::{NodeId, Origin, Prng};
 use crate::protocol::RefusalKind;
@@ -34,7 +34,8 @@ pub(super) struct Queue {
 struct Waiting {
     batch: Batch,
     is_responsible: bool,
-    is_shared: bool,
+    /// The epoch after which this replica last sent it to the others.
+    shared_after: Option<u64>,
     /// The epoch in which this replica proposed it, or left it to the others.
     epoch: Option<u64>,
 }
@@ -96,7 +97,7 @@ impl Queue {
         if let Some(known) = lane.get_mut(&position) {
             known.is_responsible |= is_responsible;
             // The origin repeats it, so the copies for the others may be lost.
-            known.is_shared &= !is_responsible;
+            known.shared_after.take_if(|_| is_responsible);
             if known.batch.floor < batch.floor && known.batch.body.len() == batch.body.len() {
                 known.batch = batch;
             }
@@ -104,7 +105,7 @@ impl Queue {
         }
         let usage = self.usage.entry(batch.origin.node).or_default();
         *usage = (usage.0 + 1, usage.1 + batch.body.len());
-        lane.insert(position, Waiting { batch, is_responsible, is_shared: false, epoch: None });
+        lane.insert(position, Waiting { batch, is_responsible, shared_after: None, epoch: None });
         true
     }
 
@@ -184,8 +185,10 @@ impl Queue {
             }
             if is_missed || !has_proposed {
                 let all = eligible(self.applied.get(key).copied().unwrap_or_default(), lane.values_mut());
-                for waiting in all.filter(|waiting| waiting.is_responsible && !waiting.is_shared) {
-                    waiting.is_shared = true;
+                // The others may have lost it, or dropped it at a change of members.
+                let is_due = |waiting: &Waiting| waiting.shared_after.is_none_or(|at| at + WINDOW <= epoch);
+                for waiting in all.filter(|waiting| waiting.is_responsible && is_due(waiting)) {
+                    waiting.shared_after = Some(epoch);
                     shared.push(waiting.batch.clone());
                 }
             }
