@@ -108,6 +108,49 @@ fn no_property_is_violated_while_members_change() {
     }
 }
 
+/// A few seeds of each kind of run. `scripts/sweep` runs thousands.
+fn sweep_briefly(protocol: ProtocolName, seeds: u64) {
+    let (first, plain) = (setting("QUORATE_SEED", 1), Options { protocol, ..Options::of(5_000) });
+    let mut kinds = vec![
+        (plain, seeds),
+        (Options { groups: true, ..plain }, seeds / 10),
+        // A whole HoneyBadger cluster of seven takes many seconds.
+        (Options { level: Level::Two, nodes: Some(4), ..plain }, 4),
+    ];
+    if protocol.capabilities().has_learners() {
+        kinds.push((Options { members: true, ..plain }, seeds / 2));
+        kinds.push((Options { members: true, level: Level::Two, ..plain }, 2));
+    }
+    let (goes_on, done) = (|| true, |_: &Tally| ());
+    for (options, count) in kinds {
+        let seeds = first..first.saturating_add(count);
+        let (run, jobs, findings_max) = (&sim::run, 2, 10);
+        let tally = sweep(&Sweep { seeds, options, run, jobs, findings_max, goes_on: &goes_on, done: &done });
+        assert!(tally.findings.is_empty(), "{}", describe(&tally.findings));
+    }
+    // Coverage is judged on fixed seeds, so that it does not depend on the commit.
+    let mut coverage = Coverage::default();
+    (1..=20).for_each(|seed| coverage.add(&sim::run(seed, &plain).expect("all holds").coverage));
+    for what in [Reached::Written, Reached::Read, Reached::Torn, Reached::Installed, Reached::CoreProgress] {
+        assert!(0 < coverage.count(what), "the sweep no longer reaches {:?}", what.name());
+    }
+}
+
+#[test]
+fn paxos_violates_no_property() {
+    sweep_briefly(ProtocolName::Paxos, 100);
+}
+
+#[test]
+fn multi_paxos_violates_no_property() {
+    sweep_briefly(ProtocolName::MultiPaxos, 100);
+}
+
+#[test]
+fn honeybadger_violates_no_property() {
+    sweep_briefly(ProtocolName::Honeybadger, 30);
+}
+
 /// A line of `seeds.txt` is the command that the finding named.
 #[derive(Parser)]
 struct Line {

@@ -192,9 +192,11 @@ impl Reached {
         match self {
             Reached::BallotRejected | Reached::ValueAdopted => protocol.is_paxos(),
             Reached::Transferred => matches!(protocol, ProtocolName::Raft | ProtocolName::MultiPaxos),
+            // An asynchronous core queues a batch whether or not it has a quorum.
+            Reached::WriteRefused => !capabilities.is_asynchronous(),
             _ if OF_RAFT.contains(&self) => protocol == ProtocolName::Raft,
             _ if OF_BYZANTINE.contains(&self) => capabilities.is_byzantine(),
-            Reached::Elected | Reached::Deposed => !capabilities.is_leaderless(),
+            Reached::Elected | Reached::Deposed | Reached::FollowerRead => !capabilities.is_leaderless(),
             _ => true,
         }
     }

@@ -35,6 +35,8 @@ enum Finder {
     Members { typical: u64, property: &'static str },
     /// The same in a group of PBFT replicas, some of which may lie.
     Liars { typical: u64, property: &'static str },
+    /// The same in a Paxos group, which may change its members. The seeds are the same for every commit.
+    Ballots { protocol: ProtocolName, members: bool, typical: u64, property: &'static str },
     /// Likewise, by whole nodes (level 2); where a seed's mixture of faults is too mild, a harsher one.
     Nodes { typical: u64, property: &'static str, harsher: fn(&mut Swarm) },
     /// By single HoneyBadger epochs of four members under this schedule and these attacks, with the same seeds for every commit.
@@ -76,6 +78,11 @@ fn find(canary: Canary, finder: &Finder) -> Result<String, String> {
         &Finder::Scheduled(strategy, attacks, property) => search(canary, 0..20, property, |seed| {
             violation::catch(|| with_stand_in(|| run_directed(seed, attacks, strategy))).map(|_| ())
         }),
+        &Finder::Ballots { protocol, members, typical, property } => {
+            let run =
+                |seed| sim::run(seed, &Options { protocol, members, ..Options::of(EVENTS) }).map(|_| ());
+            search(canary, 1..1 + typical * PATIENCE, property, run)
+        }
         Finder::Scenario(name) => both(canary, || scenario::play(name)),
         Finder::Room(_, test) => both(canary, test),
     }
@@ -156,6 +163,16 @@ fn every_hazard_of_honeybadger_has_a_canary() {
     }
 }
 
+/// M10 is a lease without a drift bound, and neither Paxos core has leases.
+#[test]
+fn every_hazard_of_paxos_has_a_canary() {
+    let is_covered = |number: &u32| {
+        let hazard = format!("hazard M{number}");
+        Canary::ALL.iter().any(|canary| canary.source().split(';').any(|source| source == hazard))
+    };
+    assert_eq!((1..=12).filter(|number| !is_covered(number)).collect::<Vec<u32>>(), [10]);
+}
+
 /// A row of the page.
 fn row(canary: Canary, finder: &Finder) -> String {
     let nodes = BY_WHOLE_NODES.iter().filter(|(other, _)| *other == canary).map(|(_, finder)| finder);
@@ -181,6 +198,12 @@ fn found_by(finder: &Finder) -> String {
         }
         Finder::Scheduled(strategy, attacks, property) => {
             format!("HoneyBadger, {}: {property}", adversary(strategy, attacks))
+        }
+        Finder::Ballots { protocol, members, typical, property } => {
+            let often =
+                if *typical == 1 { "nearly every seed".into() } else { format!("one seed in {typical}") };
+            let flag = if *members { " with `--members`" } else { "" };
+            format!("{}, {often}{flag}: {property}", protocol.kind().title())
         }
         Finder::Scenario(name) => format!("scenario `{name}`"),
         Finder::Room(name, _) => format!("room test `{name}`"),

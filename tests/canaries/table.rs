@@ -1,11 +1,14 @@
-//! Which canary is found how. How many seeds it typically takes was counted over 100 to 2,000 seeds, and over 16 to 33 for `Members`.
+//! Which canary is found how. How many seeds it typically takes was counted over 100 to 2,000 seeds, and over 16 to 60 for `Members`
+//! and `Ballots`.
 
-use super::Finder::{self, Epochs, Liars, Members, Nodes, Room, Scenario, Scheduled, Seeds};
+use super::Finder::{self, Ballots, Epochs, Liars, Members, Nodes, Room, Scenario, Scheduled, Seeds};
 use super::{disk, rooms};
+use crate::model::paxos::scenarios;
 use crate::pbft::{collectors, early, fast, members, primary, starts, stories};
 use quorate::base::NodeId;
 use quorate::base::canary::Canary;
 use quorate::protocol::bft::Attack;
+use quorate::sim::ProtocolName::{MultiPaxos, Paxos};
 use quorate::sim::asynchronous::Strategy;
 use quorate::sim::full::Swarm;
 use quorate::sim::reads;
@@ -82,6 +85,25 @@ pub const FINDERS: &[(Canary, Finder)] = &[
     (Canary::FastReadWeakQuorum, room!(rooms::fast_reads_are_never_stale)),
     (Canary::FastReadNeverOrdered, room!(rooms::a_read_on_which_no_quorum_agrees_is_answered)),
     (Canary::ClientCountsOtherEpochs, room!(rooms::a_client_counts_replies_of_one_epoch_only)),
+    (Canary::PaxosPromiseBeforeDurable, multi_paxos(1, "paxos-durable-before-announced")),
+    (Canary::PaxosAcceptBeforeDurable, multi_paxos(1, "paxos-durable-before-announced")),
+    (Canary::PaxosAnyAcceptedValue, room!(scenarios::the_highest_reported_ballot_wins)),
+    (Canary::PaxosSharedBallots, room!(scenarios::two_proposers_have_different_ballots)),
+    (Canary::PaxosBallotReused, room!(scenarios::a_restarted_proposer_takes_a_new_ballot)),
+    (Canary::PaxosMixedBallots, room!(scenarios::a_late_acceptance_counts_for_no_later_ballot)),
+    (Canary::PaxosCountedTwice, multi_paxos(2, CHOSEN)),
+    (Canary::PaxosGapsStayEmpty, room!(scenarios::a_new_leader_fills_a_gap)),
+    (Canary::PaxosSkipsGap, multi_paxos(14, CHOSEN)),
+    (Canary::PaxosTruncatesAccepted, multi_paxos(2, "paxos-acceptor-remembers")),
+    (
+        Canary::PaxosChangeAtOnce,
+        Ballots { protocol: MultiPaxos, members: true, typical: 3, property: CHOSEN },
+    ),
+    (Canary::PaxosAmnesiacVotes, room!(scenarios::an_acceptor_without_its_disk_does_not_count)),
+    (
+        Canary::PaxosReadWithoutQuorum,
+        Ballots { protocol: Paxos, members: false, typical: 8, property: "linearizability" },
+    ),
     (Canary::CountRepeatedVotes, Liars { typical: 2, property: "pbft-certificates" }),
     (Canary::MixedCertificate, Liars { typical: 20, property: "no-correct-node-is-accused" }),
     (Canary::VotesOutliveTheirView, Liars { typical: 2, property: "pbft-certificates" }),
@@ -150,6 +172,12 @@ pub const BY_WHOLE_NODES: &[(Canary, Finder)] = &[
     (Canary::TornTailValid, Nodes { typical: 10, property: TORN, harsher: loses_power }),
     (Canary::FrameReplayed, Nodes { typical: 24, property: "tampered connections end", harsher: |_| () }),
 ];
+
+const CHOSEN: &str = "paxos-committed-is-chosen";
+
+const fn multi_paxos(typical: u64, property: &'static str) -> Finder {
+    Ballots { protocol: MultiPaxos, members: false, typical, property }
+}
 
 fn rolls_back(swarm: &mut Swarm) {
     (swarm.rollback, swarm.crash) = (1000, 200);

@@ -159,7 +159,9 @@ impl GroupRun {
 
 fn has_quorum(class: &Class, nodes: &[usize]) -> bool {
     let count = class.members.len();
-    let needed = match class.protocol.capabilities().is_byzantine() {
+    let capabilities = class.protocol.capabilities();
+    let needed = match capabilities.is_byzantine() {
+        true if capabilities.is_asynchronous() => count - usize::from(class.faulty),
         true => Quorum::new(count, class.faulty.into()).expect("a class is validated").exact(),
         false => count / 2 + 1,
     };

@@ -109,7 +109,8 @@ impl World {
         let count = 1 + self.dice.times.below(20) as usize;
         let effects = self.replica_mut(place).apply(count);
         let mut digests = Vec::new();
-        let is_follower = !self.engine(place).is_some_and(Lead::is_leader);
+        let is_follower =
+            !self.engine(place).is_some_and(|core| core.is_leader() || core.capabilities().is_leaderless());
         let is_correct = !self.is_corrupted(place);
         for effect in effects {
             let Group { replicas, stores, checks, .. } = &mut self.groups[place.group];

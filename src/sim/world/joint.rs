@@ -167,9 +167,15 @@ impl World {
     fn overwrite_open_slots(&mut self) -> bool {
         let (applied, members) =
             (self.groups[FIRST].checks.state_machine_safety.reference().applied, self.members(FIRST));
-        let is_open = |place: &Place| self.engine(*place).is_some_and(|engine| applied < engine.last());
+        let is_open = |place: &Place| match self.engine(*place) {
+            Some(Engine::Paxos(core)) => applied < core.replica().acceptor().last_accepted(),
+            Some(Engine::MultiPaxos(core)) => applied < core.replica().acceptor().last_accepted(),
+            _ => false,
+        };
         let Some(place) = self.places(FIRST, members).find(is_open) else { return true };
-        if self.places(FIRST, members).all(|place| self.store(place).front.writes.is_empty()) {
+        // Without a leader, the acceptor's own proposer decides the slot.
+        let needs_write = !self.swarm.common.protocol.capabilities().is_leaderless();
+        if needs_write && self.places(FIRST, members).all(|place| self.store(place).front.writes.is_empty()) {
             self.demand(place, false);
         }
         false

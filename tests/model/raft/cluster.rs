@@ -114,19 +114,6 @@ impl fmt::Debug for State {
 }
 
 impl State {
-    fn post(&mut self, mail: Mail, link: usize) {
-        if self.mail.iter().any(|other| other.key == mail.key) {
-            return;
-        }
-        let on_link = |other: &Mail| (other.from, other.to) == (mail.from, mail.to);
-        if self.mail.iter().filter(|other| on_link(other)).count() == link {
-            let oldest = self.mail.iter().position(on_link).expect("a link is not without room");
-            self.mail.remove(oldest);
-        }
-        // Between links there is no order.
-        let place = self.mail.partition_point(|other| (other.from, other.to) <= (mail.from, mail.to));
-        self.mail.insert(place, mail);
-    }
     fn settle(&mut self, at: usize, link: usize, effects: Effects) {
         let raft = &self.nodes[at].raft;
         let during = raft.term();
@@ -140,7 +127,7 @@ impl State {
                 self.decided.insert(Decided { slot, term, command: sequence, during });
             }
         }
-        effects.sent.into_iter().for_each(|mail| self.post(mail, link));
+        effects.sent.into_iter().for_each(|mail| mail.post(&mut self.mail, link));
     }
     /// Lets a node do something.
     fn at(&mut self, node: u8, link: usize, is_slow: bool, act: impl FnOnce(&mut Node) -> Effects) {

@@ -7,7 +7,6 @@ use quorate::protocol::{Input, Outbox, Protocol, Target};
 use quorate::wire::raft::Message;
 use quorate::wire::{Entry, Record};
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::sync::Arc;
 
 /// Nodes have the ids 1 to 3.
 pub const NODES: u8 = 3;
@@ -17,23 +16,7 @@ fn options() -> Options {
     Options { pre_vote: false, check_quorum: false, ..Options::default() }
 }
 
-/// A message on its way.
-#[derive(Clone)]
-pub struct Mail {
-    /// Stands for all the rest.
-    pub key: u64,
-    pub from: NodeId,
-    pub to: NodeId,
-    pub message: Arc<Message>,
-}
-
-impl Mail {
-    fn new(from: NodeId, to: NodeId, message: Message) -> Mail {
-        let mut hasher = DefaultHasher::new();
-        (from, to, format!("{message:?}")).hash(&mut hasher);
-        Mail { key: hasher.finish(), from, to, message: Arc::new(message) }
-    }
-}
+pub type Mail = super::super::mail::Mail<Message>;
 
 /// What a restart would read, without what was overwritten.
 #[derive(Clone, Default)]

@@ -1,0 +1,270 @@
+//! Three Paxos nodes and their network: all that can happen within bounds.
+
+use super::super::explore::{Model, Property};
+use super::node::{Core, Effects, Mail, NODES, Node, Value};
+use quorate::base::{Body, NodeId, Origin, Stamp};
+use quorate::protocol::Input;
+use quorate::wire::Batch;
+use quorate::wire::paxos::{Ballot, Kind, Message};
+use std::collections::BTreeSet;
+use std::hash::{Hash, Hasher};
+use std::marker::PhantomData;
+use std::sync::Arc;
+
+/// How far the model is explored.
+#[derive(Clone, Copy, Debug)]
+pub struct Bounds {
+    /// So many nodes propose and time out. The others only accept and learn.
+    pub proposers: u8,
+    /// So many slots may be open at a time.
+    pub alpha: u64,
+    /// The messages about later slots are lost.
+    pub slots: u64,
+    /// Whether rejections and notices of chosen values arrive, besides the messages of the two phases.
+    pub all_messages: bool,
+    /// How often each event may happen.
+    pub budget: Budget,
+}
+
+/// Numbers of events.
+#[derive(Clone, Copy, Debug, Default, Hash)]
+pub struct Budget {
+    /// At each proposer.
+    pub commands: u8,
+    /// A timeout begins a new ballot, or repeats a request.
+    pub timeouts: u8,
+    pub crashes: u8,
+    /// Writes that take time, and that a crash may lose. The others are durable at once.
+    pub slow_writes: u8,
+    /// The last node loses its disk.
+    pub wipes: u8,
+}
+
+/// The model.
+pub struct Cluster<C>(pub Bounds, pub PhantomData<C>);
+
+#[derive(Clone, Copy, Debug)]
+pub enum Event {
+    Timeout(usize),
+    Propose(usize),
+    /// All writes of a node become durable.
+    Durable(usize),
+    /// The message with this key arrives.
+    Deliver(u64),
+    /// A node loses power and starts again. So many of its writes survive.
+    Crash(usize, usize),
+    Wipe,
+}
+
+/// A state. The sets at its end are what has been seen so far.
+#[derive(Clone)]
+pub struct State<C> {
+    nodes: [Arc<Node<C>>; NODES as usize],
+    /// Every message that was ever sent, by key. Each can arrive at any time, any number of times, or never.
+    mail: Vec<Mail>,
+    /// Its `commands` are unused.
+    used: Budget,
+    commands: [u8; NODES as usize],
+    accused: bool,
+    proposed: BTreeSet<(Ballot, Value)>,
+    committed: BTreeSet<Value>,
+}
+
+impl<C: Core> Hash for State<C> {
+    fn hash<H: Hasher>(&self, to: &mut H) {
+        self.nodes.iter().for_each(|node| node.outline().hash(to));
+        self.mail.iter().for_each(|mail| mail.key.hash(to));
+        (self.used, self.commands, self.accused, &self.proposed, &self.committed).hash(to);
+    }
+}
+
+impl<C: Core> State<C> {
+    /// The proposals that a majority has durably accepted.
+    fn chosen(&self) -> impl Iterator<Item = &(Ballot, Value)> {
+        self.proposed.iter().filter(|it| 2 <= self.nodes.iter().filter(|node| node.has_accepted(it)).count())
+    }
+    /// The arrival of a message from one node to another that passes `test`, with the highest ballot of those.
+    pub fn arrival(&self, from: u8, to: u8, test: impl Fn(&Kind) -> bool) -> Event {
+        let is_meant = |mail: &&Mail| (mail.from.0, mail.to.0) == (from, to) && test(&mail.message.kind);
+        let newest = self.mail.iter().filter(is_meant).max_by_key(|mail| mail.message.ballot);
+        Event::Deliver(newest.expect("such a message was sent").key)
+    }
+    fn writing(&self) -> usize {
+        self.nodes.iter().filter(|node| 0 < node.writes()).count()
+    }
+}
+
+impl<C: Core> Cluster<C> {
+    fn record(&self, state: &mut State<C>, effects: Effects) {
+        state.accused |= effects.accused;
+        state.proposed.extend(effects.proposed);
+        state.committed.extend(effects.committed);
+        for mail in effects.sent {
+            let may_arrive = match &mail.message.kind {
+                Kind::Prepare { slot } | Kind::PrepareFrom { slot } | Kind::Promise { slot, .. } => {
+                    slot.0 <= self.0.slots
+                }
+                Kind::Accept { entries } => entries[0].slot.0 <= self.0.slots,
+                Kind::Accepted { .. } => true,
+                // The ids of fetches would make the state space infinite.
+                Kind::Chosen { .. } | Kind::Commit | Kind::Reject { .. } => self.0.all_messages,
+                _ => false,
+            };
+            if may_arrive && let Err(place) = state.mail.binary_search_by_key(&mail.key, |it| it.key) {
+                state.mail.insert(place, mail);
+            }
+        }
+    }
+
+    fn act(&self, state: &mut State<C>, at: usize, is_slow: bool, act: impl FnOnce(&mut Node<C>) -> Effects) {
+        // A log is written in order, so all writes wait behind a slow one.
+        let is_quick = state.nodes[at].writes() == 0 && !is_slow;
+        let effects = act(Arc::make_mut(&mut state.nodes[at]));
+        self.record(state, effects);
+        while is_quick && 0 < state.nodes[at].writes() {
+            let effects = Arc::make_mut(&mut state.nodes[at]).finish_writes();
+            self.record(state, effects);
+        }
+    }
+
+    fn happen(&self, state: &mut State<C>, event: Event, is_slow: bool) {
+        match event {
+            Event::Timeout(at) => {
+                state.used.timeouts += 1;
+                self.act(state, at, is_slow, |node| node.step(Input::Timeout));
+            }
+            Event::Propose(at) => {
+                state.commands[at] += 1;
+                let sequence = at as u8 * self.0.budget.commands + state.commands[at];
+                let origin = Origin { node: NodeId(at as u8 + 1), lane: 0, boot: 1 };
+                let body = Body::new(vec![sequence].into());
+                let batch = Batch { origin, sequence: sequence.into(), floor: 1, body, ..Batch::default() };
+                self.act(state, at, is_slow, |node| node.step(Input::Propose { batch, clock: Stamp::ZERO }));
+            }
+            Event::Durable(at) => self.act(state, at, is_slow, Node::finish_writes),
+            Event::Deliver(key) => {
+                let mail = state.mail.iter().find(|mail| mail.key == key).expect("it was sent");
+                let Mail { from, to, message, .. } = mail.clone();
+                let input = Input::Receive { from, message: Message::clone(&message) };
+                self.act(state, usize::from(to.0) - 1, is_slow, |node| node.step(input));
+            }
+            Event::Wipe => {
+                state.used.wipes += 1;
+                state.nodes[2] = Arc::new(state.nodes[2].wipe());
+            }
+            Event::Crash(at, kept) => {
+                state.used.crashes += 1;
+                state.nodes[at] = Arc::new(state.nodes[at].crash(kept));
+            }
+        }
+    }
+
+    fn possible(&self, state: &State<C>) -> Vec<Event> {
+        let (Bounds { proposers, budget, .. }, used) = (self.0, state.used);
+        let has_begun = state.commands != [0; 3] || 0 < used.timeouts;
+        let mut events = Vec::new();
+        for (at, node) in state.nodes.iter().enumerate() {
+            let is_proposer = at < usize::from(proposers);
+            // A leader's timeout only sends heartbeats. Without a leader, a timeout needs an open slot.
+            let may_time_out = match C::HAS_LEADER {
+                true => !node.core.is_leader(),
+                false => has_begun,
+            };
+            if is_proposer && may_time_out && used.timeouts < budget.timeouts {
+                events.push(Event::Timeout(at));
+            }
+            if is_proposer
+                && (node.core.is_leader() || !C::HAS_LEADER)
+                && state.commands[at] < budget.commands
+            {
+                events.push(Event::Propose(at));
+            }
+            if 0 < node.writes() {
+                events.push(Event::Durable(at));
+            }
+            if has_begun && used.crashes < budget.crashes {
+                events.extend((0..=node.writes()).map(|kept| Event::Crash(at, kept)));
+            }
+        }
+        events.extend((has_begun && used.wipes < budget.wipes).then_some(Event::Wipe));
+        events.extend(state.mail.iter().map(|mail| Event::Deliver(mail.key)));
+        events
+    }
+}
+
+impl<C: Core> Model for Cluster<C> {
+    type State = State<C>;
+    /// An event, and whether its write takes time.
+    type Action = (Event, bool);
+
+    const PROPERTIES: &'static [Property<Self>] = &[
+        ("a ballot proposes one value in a slot", |_, state| {
+            let places: BTreeSet<_> =
+                state.proposed.iter().map(|(ballot, value)| (ballot, value.slot)).collect();
+            places.len() == state.proposed.len()
+        }),
+        // P2b of "Paxos Made Simple". It implies that only one value is chosen.
+        ("every higher ballot proposes the chosen value", |_, state| {
+            state.chosen().all(|(since, chosen)| {
+                let mut later = state.proposed.iter().filter(|(ballot, _)| since <= ballot);
+                later.all(|(_, value)| value.slot != chosen.slot || value == chosen)
+            })
+        }),
+        ("only chosen values are committed", |_, state| {
+            state.committed.iter().all(|value| state.chosen().any(|(_, chosen)| chosen == value))
+        }),
+        ("nobody is accused", |_, state| !state.accused),
+    ];
+
+    const SOMETIMES: &'static [Property<Self>] = &[
+        ("two values are proposed in a slot", |_, state| {
+            let mut pairs =
+                state.proposed.iter().flat_map(|a| state.proposed.iter().map(move |b| (a.1, b.1)));
+            pairs.any(|(a, b)| a.slot == b.slot && a != b)
+        }),
+        ("a later ballot chooses an earlier one's value", |_, state| {
+            state.chosen().any(|(ballot, value)| value.term != ballot.term().0)
+        }),
+        ("a no-op fills a gap", |_, state| {
+            let is_own = |(ballot, value): &&(Ballot, Value)| value.term == ballot.term().0;
+            state.proposed.iter().filter(is_own).any(|(ballot, gap)| {
+                let mut adopted = state.proposed.iter().filter(|it| it.0 == *ballot && !is_own(it));
+                gap.command == 0 && adopted.any(|(_, value)| gap.slot < value.slot)
+            })
+        }),
+        ("a command is committed after a crash", |_, state| {
+            0 < state.used.crashes && state.committed.iter().any(|value| 0 < value.command)
+        }),
+    ];
+
+    fn first(&self) -> State<C> {
+        let (mail, used, commands, accused, proposed, committed) = Default::default();
+        let nodes = [1, 2, 3].map(|id| Arc::new(Node::new(NodeId(id), self.0.alpha)));
+        State { nodes, mail, used, commands, accused, proposed, committed }
+    }
+
+    fn actions(&self, state: &State<C>) -> Vec<(Event, bool)> {
+        let speeds: &[bool] =
+            if state.used.slow_writes < self.0.budget.slow_writes { &[false, true] } else { &[false] };
+        let both = |event| speeds.iter().map(move |&is_slow| (event, is_slow));
+        self.possible(state).into_iter().flat_map(both).collect()
+    }
+
+    fn after(&self, last: &State<C>, (event, is_slow): (Event, bool)) -> Option<State<C>> {
+        let mut state = last.clone();
+        self.happen(&mut state, event, is_slow);
+        state.used.slow_writes += u8::from(is_slow);
+        // A slow event that begins no write is the same as a quick one.
+        (!is_slow || last.writing() < state.writing()).then_some(state)
+    }
+
+    fn tell(&self, state: &State<C>) -> String {
+        let mail = state.mail.iter().map(|mail| format!("  {}>{} {:?}\n", mail.from, mail.to, mail.message));
+        format!(
+            "{}  proposed {:?}\n  committed {:?}",
+            mail.collect::<String>(),
+            state.proposed,
+            state.committed
+        )
+    }
+}
