@@ -6,7 +6,7 @@
 
 use super::proposer::{Proposer, is_majority};
 use super::reads::Reads;
-use super::replica::Replica;
+use super::replica::{Peer, Replica};
 use super::{Replay, Setup, entry_of};
 use crate::base::canary::{self, Canary};
 use crate::base::{Instant, NodeId, Slot, Stamp};
@@ -520,7 +520,10 @@ impl Paxos {
         let is_unsure = |id: &NodeId| replica.is_linked(*id) && !is_level(*id);
         if self.status_at.take_if(|at| *at <= now).is_some() {
             for id in replica.others().iter().filter(|id| replica.linked.is_none() || is_unsure(id)) {
-                replica.send_status(id, !is_level(id), out);
+                // A peer whose host reports links may be quiescent, and then only answers.
+                let is_silent = |it: &Peer| replica.options.election_min < now.since(it.heard);
+                let needs_sign = replica.linked.is_none() && replica.peer(id).is_some_and(is_silent);
+                replica.send_status(id, !is_level(id) || needs_sign, out);
             }
             let lasts = replica.options.election_max * READ_LASTS;
             if let Some(until) = now.0.checked_sub(lasts.as_nanos() as u64) {
