@@ -4,6 +4,7 @@ mod backup;
 mod bench;
 mod clients;
 mod clocks;
+mod dealing;
 mod demo;
 mod engine;
 mod faults;

@@ -1,6 +1,7 @@
 //! `add_node` and `remove_node`.
 
 use super::*;
+use quorate::engine::generate_keys;
 use quorate::io::scratch::Scratch;
 
 #[test]
@@ -66,4 +67,26 @@ fn a_byzantine_tolerant_cluster_replaces_a_node() {
     eventually(&engines[4], |added| entry.index <= added.last_applied());
     assert_eq!(read(&engines[4], ""), read(&engines[0], ""));
     assert!(!block_on(engines[4].create_snapshot()).unwrap().is_empty());
+}
+
+#[test]
+fn threshold_keys_are_dealt_for_the_initial_members_and_for_an_added_node() {
+    let (scratch, ids) = (Scratch::new("engine-dealing"), ids(5));
+    let key_dir = Some(scratch.path().into());
+    let config = ConsensusConfig { protocol: ConsensusProtocol::HoneyBadger, key_dir, ..pbft() };
+    generate_keys(scratch.path(), &ids).unwrap();
+    let undealt = block_on(ConsensusEngine::new(config.clone()).unwrap().start_node(&ids[0], &ids[..4]));
+    fails(undealt, "call generate_keys with exactly the initial members");
+    generate_keys(scratch.path(), &ids[..4]).unwrap();
+    let engines = cluster(&config, &ids[..4]);
+    block_on(engines[1].propose(set("k", 1), "c")).unwrap();
+
+    // No dealing exists for the members that this node names.
+    let added = started(ConsensusEngine::new(config), &ids[4], &ids[..2]);
+    eventually(&engines[1], |engine| engine.get_metrics().connected_peers.len() == 3);
+    assert_eq!(block_on(engines[1].add_node(&ids[4])), Ok(true));
+    eventually(&added, |added| !added.get_metrics().joining);
+    block_on(engines[3].stop()).unwrap();
+    block_on(added.propose(set("k", 2), "c")).unwrap();
+    assert_eq!(read(&engines[0], "k"), "2");
 }
