@@ -1,7 +1,7 @@
 //! Both Paxos cores, explored exhaustively at small bounds: three of the very types that nodes run, a network that loses, delays,
 //! reorders and repeats messages, disks that lose what is not durable, and timeouts at any step.
 //!
-//! The ignored test `larger_bounds_are_safe` explores
+//! The test `the_given_bounds_are_safe` explores
 //! `QUORATE_PAXOS_MODEL=has_leader,proposers,alpha,slots,all_messages,commands,timeouts,crashes,slow_writes,wipes`, which may take hours.
 
 mod cluster;
@@ -55,9 +55,9 @@ fn both_cores_are_safe_when_a_crash_loses_a_write() {
     is_safe::<MultiPaxos>(alone(Budget { timeouts: 1, ..budget }), &[]);
 }
 
+/// By default, two leaderless proposers compete while an acceptor loses its disk.
 #[test]
-#[ignore = "takes long"]
-fn larger_bounds_are_safe() {
+fn the_given_bounds_are_safe() {
     let text = std::env::var("QUORATE_PAXOS_MODEL").unwrap_or("0,2,1,1,0,1,0,0,0,1".into());
     let numbers: Vec<u8> = text.split(',').map(|number| number.parse().expect("small numbers")).collect();
     let [has_leader, proposers, alpha, slots, all, commands, timeouts, crashes, slow_writes, wipes] =
