@@ -120,7 +120,7 @@ pub const KNOBS: &[Knob] = &[
         "cluster.operator",
         Text,
         Derived("none: no reconfiguration, and no further PBFT groups"),
-        "The initial operator public key, which authorizes changes of members, keys and groups wherever PBFT is used. A Raft cluster can get one later (`quorate keygen`). Do not edit it after a rotation. Must be equal on all nodes.",
+        "The initial operator public key, which authorizes changes of members, keys and groups wherever PBFT or HoneyBadger is used. A Raft cluster can get one later (`quorate keygen`). Do not edit it after a rotation. Must be equal on all nodes.",
     ),
     knob(
         "cluster.dealings",
