@@ -360,6 +360,8 @@ impl Loader {
         self.parser.finish()?;
         // The watches come last, because the table treats loading a record as a change of its key.
         *self.builder.table.watches_mut() = std::mem::take(&mut self.builder.watches);
+        // Loaded chunks are not new. Otherwise the next entry would free more chunks here than on the other replicas.
+        self.builder.table.blobs_mut().take_recent();
         Ok(std::mem::take(&mut self.builder.sessions))
     }
     /// The snapshot that is expected.

@@ -183,7 +183,7 @@ impl Index {
             [HOLD, ..] => _ = self.holds.remove(&(record.deadline, record.key().into())),
             [CHUNK, id @ ..] => {
                 let Ok(id) = id.try_into().map(u64::from_le_bytes) else { return };
-                self.recent.created += usize::from(is_added);
+                self.recent.created += usize::from(is_added && self.is_active);
                 self.change(id, |usage| usage.weight = if is_added { record.weight() } else { 0 });
             }
             _ => {}

@@ -176,6 +176,18 @@ fn an_unfinished_upload_is_invisible_counts_as_memory_and_expires() {
 }
 
 #[test]
+fn a_restored_replica_frees_chunks_at_the_same_pace() {
+    let (mut store, mut entries) = (Store::new(OPTIONS), upload(Op::Set, &[b"k"], &vec![7; 20 * MIB]));
+    entries.pop();
+    run(&mut store, 0, entries);
+    let mut restored = restore(&snapshot(&mut store));
+    for store in [&mut store, &mut restored] {
+        tick(store, Stamp(LEASE_MS));
+    }
+    assert_eq!(store.digest(), restored.digest());
+}
+
+#[test]
 fn an_upload_that_lacks_a_chunk_or_memory_has_no_effect() {
     let (mut store, entries) = (Store::new(OPTIONS), upload(Op::Set, &[b"k"], &vec![7; 2 * MIB]));
     let replies = run(&mut store, 1, entries.clone());
