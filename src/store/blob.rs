@@ -177,7 +177,7 @@ fn copy(table: &Table, part: Part) -> Vec<u8> {
     read(table, part).map_or_else(|| vec![0; part.len], <[u8]>::to_vec)
 }
 
-fn chunk_key(id: u64) -> [u8; PREFIX.len() + 9] {
+pub(crate) fn chunk_key(id: u64) -> [u8; PREFIX.len() + 9] {
     let mut key = [CHUNK; PREFIX.len() + 9];
     key[..PREFIX.len()].copy_from_slice(PREFIX);
     key[PREFIX.len() + 1..].copy_from_slice(&id.to_le_bytes());

@@ -56,6 +56,7 @@ impl Keyspace {
             work: 0,
             named_reply_bytes: 0,
             staged: None,
+            upload: None,
             models: Default::default(),
         };
         Keyspace { options, state, authority: None, head_digest: Digest::default() }

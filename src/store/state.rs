@@ -32,6 +32,8 @@ pub(super) struct State {
     pub named_reply_bytes: usize,
     /// While a staged command runs: the fingerprint of its large values. No part of the state.
     pub staged: Option<u64>,
+    /// While a staged command runs: the key of its upload. No part of the state.
+    pub upload: Option<Vec<u8>>,
     /// The aggregation in progress. No part of the state.
     pub models: super::model::Progress,
 }

@@ -70,6 +70,7 @@ fn add_chunk(state: &mut State, key: &[u8], index: usize, bytes: &[u8]) -> Outco
 /// STAGED upload body fingerprint: runs the command and appends its reply, like `execute`.
 #[inline(never)]
 pub(super) fn run(state: &mut State, staged: &Command<'_>, replies: Option<&mut Replies>) {
+    state.upload = staged.args().next().and_then(|id| key_of(state, id).ok());
     let outcome = take(state, staged.args()).and_then(|(body, fingerprint)| {
         let mut frames = Frames::new(&body);
         let command = frames.next().and_then(|frame| frame.command_at(state.level));
@@ -92,9 +93,15 @@ pub(super) fn run(state: &mut State, staged: &Command<'_>, replies: Option<&mut 
         (Err(_), None) => {}
     }
     // Only now: until the command has run, its values must count against the memory limit.
-    if let Some(Ok(key)) = staged.args().next().map(|id| key_of(state, id)) {
+    if let Some(key) = state.upload.take() {
         state.remove(&key);
     }
+}
+
+/// The chunks of the staged command that is running, if any.
+pub(super) fn running_chunks(state: &State) -> Reference<'_> {
+    let stored = state.upload.as_ref().and_then(|key| state.look_string(key).ok().flatten());
+    stored.and_then(Reference::parse).unwrap_or_default()
 }
 
 /// The encoded command with real references in it, and the fingerprint of its large values.

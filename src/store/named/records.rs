@@ -15,6 +15,7 @@ use crate::resp::Op;
 use crate::resp::batch::Command;
 use crate::resp::named::{CLIENT_ID_BYTES_MAX, ClientId, Name};
 use crate::state::State;
+use crate::upload::running_chunks;
 use bytes::Buf;
 use quorate_core::base::{Stamp, level};
 use std::collections::BTreeSet;
@@ -96,7 +97,8 @@ pub(crate) fn admit(state: &State, command: &Command<'_>) -> Outcome {
 
 /// The work that the records add to a `FLUSHALL`.
 pub(crate) fn flush_work(state: &State) -> u64 {
-    if level::GROUPS <= state.level { FLUSH_WORK * state.table.hidden().len() as u64 } else { 0 }
+    let kept = state.table.hidden().len() + running_chunks(state).count();
+    if level::GROUPS <= state.level { FLUSH_WORK * kept as u64 } else { 0 }
 }
 
 /// Deletes all keys but keeps the records: a retry must not run again after a `FLUSHALL`.
@@ -107,6 +109,13 @@ pub(crate) fn flush_others(state: &mut State) {
     {
         let place = state.table.place(&key);
         kept.push((place, state.table.take(place, &key).expect("the index lists only existing records")));
+    }
+    // Later steps of a staged transaction still refer to the chunks of its upload.
+    let chunks = running_chunks(state).parts().map(|part| blob::chunk_key(part.chunk).to_vec());
+    let staged: Vec<Vec<u8>> = chunks.chain(state.upload.clone()).collect();
+    for key in staged {
+        let place = state.table.place(&key);
+        kept.extend(state.table.take(place, &key).map(|record| (place, record)));
     }
     let next_chunk = blob::next_id(state);
     state.table.clear();

@@ -130,6 +130,16 @@ fn large_values_pass_through_pipelines_hashes_transactions_and_named_commands() 
 }
 
 #[test]
+fn a_flush_in_a_staged_transaction_keeps_the_values_of_later_steps() {
+    let (mut node, big) = (Node::new(Options::at("x")), value(1, 2 * MIB));
+    let fd = node.connect();
+    let replies = node.ask(fd, &[&["MULTI"], &["FLUSHALL"], &["SET", "k", &big], &["EXEC"]]);
+    assert_eq!(replies, "+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n+OK\r\n+OK\r\n");
+    assert!(node.ask(fd, &[&["GET", "k"]]) == bulk(&big));
+    node.store.check();
+}
+
+#[test]
 fn a_command_may_have_more_arguments_than_a_batch_counts() {
     let (limits, keys) = (Options::at("x").limits, (0..70_000).map(|n| n.to_string()).collect::<Vec<_>>());
     let mut node = Node::new(Options { limits: Limits { args_max: 1 << 18, ..limits }, ..Options::at("x") });
