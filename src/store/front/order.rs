@@ -474,7 +474,7 @@ impl Order {
                 }
             })
         });
-        self.unsent += line.outbox.bytes - before;
+        self.unsent = self.unsent + line.outbox.bytes - before;
         line.publish();
         // A part of the value has left, so no error can take its place.
         if !is_whole {

@@ -45,8 +45,9 @@ impl Outbox {
             self.parts.push_back(Bytes::from(std::mem::take(&mut self.small)));
         }
     }
-    /// What is pushed from now on waits until this gap is closed.
-    pub fn open_gap(&mut self) {
+    /// What is pushed from now on waits until this gap is closed. Until then, `weight` counts as unsent bytes.
+    pub fn open_gap(&mut self, weight: u64) {
+        self.bytes += weight;
         self.close_small();
         self.gaps.push_back(std::mem::take(&mut self.parts));
     }
@@ -55,7 +56,9 @@ impl Outbox {
         self.bytes += bytes.len() as u64;
         self.gaps[0].push_back(bytes);
     }
-    pub fn close_gap(&mut self) {
+    /// `weight` is the one that the first gap was opened with.
+    pub fn close_gap(&mut self, weight: u64) {
+        self.bytes -= weight;
         let before = self.gaps.pop_front().expect("there is a gap");
         let next = self.gaps.front_mut().unwrap_or(&mut self.parts);
         before.into_iter().rev().for_each(|part| next.push_front(part));

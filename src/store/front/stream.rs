@@ -57,6 +57,10 @@ struct Source {
 }
 
 impl Source {
+    /// The memory of it and its gap. It counts as unsent, which limits the values that a connection can have waiting.
+    fn weight(&self) -> u64 {
+        self.window.len() as u64 + 128
+    }
     fn window(&self) -> Window<'_> {
         Window::parse(&self.window).expect("it was checked when it arrived")
     }
@@ -75,7 +79,7 @@ pub(super) fn may_have_large(reply: &[u8]) -> bool {
 pub(super) fn push_replies(outbox: &mut Outbox, flow: &Flow, whole: &Bytes, mut range: Range<usize>) {
     while let Some((found, source)) = find_large(&whole[range.clone()]) {
         outbox.push(whole, range.start, range.start + found.start);
-        outbox.open_gap();
+        outbox.open_gap(source.weight());
         flow.streams().values.push_back(source);
         range.start += found.end;
     }
@@ -127,9 +131,9 @@ impl Streams {
         } else {
             return false;
         }
+        outbox.close_gap(source.weight());
         self.values.pop_front();
         (self.delivered, self.failures, self.renewed) = (0, 0, self.renewed.saturating_sub(1));
-        outbox.close_gap();
         true
     }
 }

@@ -201,13 +201,25 @@ fn a_slow_reader_gets_one_version_with_bounded_memory_even_after_it_has_closed_i
         ":8388608\r\n:1\r\n"
     );
     node.pass_seconds(20);
-    assert!(node.front.take.unsent() <= 4 * MIB as u64 + 100);
+    assert!(node.front.take.unsent() <= 4 * MIB as u64 + 2000);
     node.front.driver.at(reader).stalled = false;
     node.front.linger();
     node.fail(Failure::NoLeader);
     node.pass_seconds(1);
     assert!(node.front.heard(reader) == bulk(&old) + "+PONG\r\n");
     assert!(node.front.driver.at(reader).closed);
+}
+
+#[test]
+fn waiting_large_values_count_against_the_limit_of_unsent_replies() {
+    let mut node = Node::new(Options { unsent_bytes_max: 6 << 20, ..Options::at("x") });
+    let (writer, reader) = (node.connect(), node.connect());
+    node.ask(writer, &[&["SET", "k", &value(1, 8 * MIB)]]);
+    node.front.driver.at(reader).stalled = true;
+    let get: &[&str] = &["GET", "k"];
+    node.ask(reader, &vec![get; 4000]);
+    node.ask(reader, &[&["SET", "later", "1"]]);
+    assert_eq!(node.ask(writer, &[&["EXISTS", "later"]]), ":0\r\n");
 }
 
 #[test]
