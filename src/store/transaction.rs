@@ -79,7 +79,8 @@ fn admit<'a>(state: &mut State, mut args: Args<'a>) -> Result<Option<Frames<'a>>
         return Err(CommandError::OutOfMemory);
     }
     if is_unchanged {
-        work::charge_all(state, steps.clone().filter_map(|step| step.command()))?;
+        let level = state.level;
+        work::charge_all(state, steps.clone().filter_map(|step| step.command_at(level)))?;
     }
     Ok(is_unchanged.then_some(steps))
 }
@@ -89,7 +90,7 @@ fn growth(state: &State, steps: Frames<'_>) -> u64 {
     // Earlier steps can create, extend or rename the source of a COPY. It is never larger than the largest record that a step has copied
     // or renamed, plus all that the steps have written.
     let (mut written, mut largest, mut copied) = (0u64, 0, 0u64);
-    for command in steps.filter_map(|step| step.command()) {
+    for command in steps.filter_map(|step| step.command_at(state.level)) {
         written = written.saturating_add(command.growth());
         if matches!(command.op, Op::Copy | Op::Rename | Op::Renamenx) {
             largest = largest.max(state.source_weight(&command));

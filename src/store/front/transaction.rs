@@ -222,6 +222,11 @@ impl Session {
         let Some(Transaction::Open(queue)) = &mut self.transaction else { return Ok(()) };
         let bytes = batch_bytes(args.clone()) - queue.partial;
         let (limit, why) = match desk.groups[FIRST].view.level.get() {
+            level::FIRST..level::GROUPS if ARGUMENTS_MAX < args.clone().count() => {
+                return Err(format!(
+                    "ERR a command of more than {ARGUMENTS_MAX} arguments needs feature level 3; split it"
+                ));
+            }
             level::FIRST..level::GROUPS => (BATCH_BYTES_MAX, "the limit below feature level 3"),
             _ => (desk.options.limits.command_bytes_max, "this limit follows client.bulk_bytes_max"),
         };

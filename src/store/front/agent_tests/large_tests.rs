@@ -149,6 +149,8 @@ fn a_command_may_have_more_arguments_than_a_batch_counts() {
     assert_eq!(node.ask(fd, &[&set, &exists, &["GET", "69999"]]), "+OK\r\n:70000\r\n$5\r\n69999\r\n");
     let replies = node.ask(fd, &[&["MULTI"], &exists, &["ONCE", "0-c", "1", "EXEC"]]);
     assert_eq!(replies, "+OK\r\n+QUEUED\r\n*1\r\n:70000\r\n");
+    node.front.view.facts.level.set(level::TRANSACTIONS);
+    assert!(node.ask(fd, &[&["MULTI"], &exists]).contains("needs feature level 3"));
 }
 
 #[test]
