@@ -203,6 +203,17 @@ fn keys_expire_without_a_leader() {
 }
 
 #[test]
+fn a_refused_entry_for_expiry_is_proposed_again_after_a_pause() {
+    let (mut shard, now) = (leaderless(FaultModel::Crash), Instant(1_000_000_000));
+    shard.room(0);
+    shard.applied(now, GROUP_ONE, Slot::ZERO, 0, Some(Stamp(500)));
+    for _ in 0..3 {
+        shard.settle(now, Stamp(1000), &mut Effects::default());
+    }
+    assert_eq!(shard.deadline(), Some(now.after(seat::Guards::default().expiry_pause)));
+}
+
+#[test]
 fn a_vote_for_a_feature_level_needs_no_leader() {
     let mut shard = leaderless(FaultModel::Crash);
     let vote = Vote { voter: ME, level: 2, excused: Default::default(), serial: 1 };

@@ -336,6 +336,13 @@ impl<E: Lead> Seat<E> {
             && self.guards.expiry_pause <= now.since(self.last_append)
     }
 
+    /// Without a leader, `wants_stamp` would stay true after a refusal, and the shard would spin for as long as it lacks a quorum.
+    pub(super) fn note_stamp_attempt(&mut self, now: Instant) {
+        if self.submits_locally() {
+            self.last_append = now;
+        }
+    }
+
     /// When `wants_stamp` may become true.
     fn stamp_deadline(&self, now: Instant, clock: Stamp) -> Option<Instant> {
         let due = self.due.filter(|_| self.may_propose())?;

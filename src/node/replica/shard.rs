@@ -718,7 +718,8 @@ impl<E: Lead> Shard<E> {
         seat.modes.expire(now, &mut failed);
         self.answers.extend(failed.drain(..).map(|(id, why)| (group, Answer::ReadFailed { id, why })));
         if seat.wants_stamp(now, seat.clock(clock, self.corrected)) {
-            // An empty batch carries the stamp alone. If the core refuses, it no longer leads, and the next leader will.
+            seat.note_stamp_attempt(now);
+            // An empty batch carries the stamp alone. If a leader's core refuses, it no longer leads, and the next leader will.
             let _ = self.propose(now, clock, group, Batch::default());
         }
     }
