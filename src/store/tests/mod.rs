@@ -3,6 +3,7 @@
 mod conversations;
 mod fences;
 mod memory;
+mod models;
 mod named;
 mod procedures;
 mod properties;
