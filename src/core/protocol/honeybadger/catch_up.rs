@@ -1,21 +1,24 @@
 //! [`CatchUp`]: a lagging replica fetches decided entries from the logs of its peers.
 //!
 //! One peer, the source, sends the entries, and the others send their digests. The replica appends an entry when `f + 1` peers agree on
-//! it. Each round has another source, so a faulty one can waste only its own turns.
+//! it. Each round has another source and a time limit, so a faulty one can waste only its own turns.
 
 use super::ledger::READ_ENTRIES_MAX;
 use super::{HoneyBadger, Setup};
-use crate::base::{Body, Digest, JobId, NodeId, Slot};
+use crate::base::{Body, Digest, Instant, JobId, NodeId, Slot};
 use crate::limits::BATCH_BYTES_MAX;
 use crate::protocol::{Fetch, Fetched, Outbox, Target};
 use crate::wire::Entry;
 use crate::wire::honeybadger::Message;
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 /// The most entries in the answer to one `Fetch`.
 const ROUND_ENTRIES_MAX: u64 = 4096;
 /// An answer ends with the message that brings it to this many bytes of bodies.
 const ROUND_BYTES: usize = 8 << 20;
+/// Each appended entry restarts the retransmission timer. Without this limit, a faulty source could stay by sending one entry at a time.
+const ROUND_TIME_MAX: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
 pub(super) struct CatchUp {
@@ -28,11 +31,13 @@ pub(super) struct CatchUp {
 struct Round {
     source: NodeId,
     first: Slot,
+    begun_at: Instant,
     /// The last slot of the source's answer, once it is known.
     last: Option<Slot>,
-    /// The bytes of the bodies that the source has sent.
-    bytes: usize,
-    entries: BTreeMap<Slot, Entry>,
+    /// The bytes of the bodies that each peer has sent.
+    bytes: BTreeMap<NodeId, usize>,
+    /// By slot and sender. On a slow network they come from the source of an earlier round.
+    entries: BTreeMap<(Slot, NodeId), Entry>,
     digests: BTreeMap<Slot, BTreeMap<NodeId, Digest>>,
     /// Whether `f + 1` peers have contradicted the source.
     is_refuted: bool,
@@ -80,10 +85,11 @@ impl CatchUp {
         let Some(round) = &mut self.round else { return };
         let last = entries.last().map(|entry| entry.slot).filter(|slot| round.first <= *slot);
         for entry in entries {
-            let has_room = round.bytes <= ROUND_BYTES + 2 * BATCH_BYTES_MAX;
-            if round.claim(from, entry.slot, digest(&entry)) && from == round.source && has_room {
-                round.bytes += entry.body.len();
-                round.entries.insert(entry.slot, entry);
+            let is_within = round.claim(from, entry.slot, digest(&entry));
+            let bytes = round.bytes.entry(from).or_default();
+            if is_within && *bytes <= ROUND_BYTES + 2 * BATCH_BYTES_MAX {
+                *bytes += entry.body.len();
+                round.entries.insert((entry.slot, from), entry);
             }
         }
         if is_last && from == round.source {
@@ -101,30 +107,34 @@ impl CatchUp {
     /// The entry at `slot`, if `needed` peers agree on it.
     pub fn take(&mut self, slot: Slot, needed: usize) -> Option<Entry> {
         let round = self.round.as_mut()?;
-        let (offered, claims) = (digest(round.entries.get(&slot)?), round.digests.get(&slot)?);
+        let claims = round.digests.get(&slot)?;
         let is_agreed = |digest: &Digest| needed <= claims.values().filter(|claim| *claim == digest).count();
-        if is_agreed(&offered) {
-            return round.entries.remove(&slot);
-        }
-        round.is_refuted |= claims.values().any(is_agreed);
-        None
+        let agreed = claims.values().copied().find(is_agreed)?;
+        let mut offers = round.entries.range((slot, NodeId(0))..=(slot, NodeId(u8::MAX)));
+        let found = offers.find(|(_, entry)| digest(entry) == agreed).map(|(key, _)| *key);
+        round.is_refuted |= found.is_none() && round.entries.contains_key(&(slot, round.source));
+        round.entries.remove(&found?)
     }
 }
 
 impl HoneyBadger {
     /// A replica that is only a little slower finishes its epochs by itself. It waits for the timer unless it has missed messages.
-    pub(super) fn catch_up_if_far_behind(&mut self, out: &mut Outbox) {
+    pub(super) fn catch_up_if_far_behind(&mut self, now: Instant, out: &mut Outbox) {
         let is_over =
             |round: &mut Round| round.is_refuted || round.last.is_some_and(|last| last <= self.ledger.last);
         self.catch_up.round.take_if(is_over);
-        let Some(setup) = self.active().filter(|_| self.catch_up.round.is_none()) else { return };
-        if self.ledger.next_epoch <= self.peers.missed_from(setup.quorum.weak()) {
-            self.fetch(&setup, out);
+        let Some(setup) = self.active() else { return };
+        let is_due = match &self.catch_up.round {
+            Some(round) => ROUND_TIME_MAX < now.since(round.begun_at),
+            None => self.ledger.next_epoch <= self.peers.missed_from(setup.quorum.weak()),
+        };
+        if is_due {
+            self.fetch(now, &setup, out);
         }
     }
 
     /// Begins a round with the next source, if `f + 1` peers are ahead.
-    pub(super) fn fetch(&mut self, setup: &Setup, out: &mut Outbox) {
+    pub(super) fn fetch(&mut self, now: Instant, setup: &Setup, out: &mut Outbox) {
         let (ahead, first) = (self.peers.ahead_of(self.ledger.next_epoch), self.ledger.last.next());
         self.catch_up.cancel();
         if ahead.len() < setup.quorum.weak() || self.is_reconfiguring() {
@@ -135,10 +145,18 @@ impl HoneyBadger {
         for peer in ahead.iter() {
             out.send(Target::One(peer), Message::Fetch { from: first, wants_bodies: peer == source });
         }
-        let (entries, digests) = Default::default();
+        let (bytes, entries, digests) = Default::default();
         self.catch_up.last_source = source;
-        self.catch_up.round =
-            Some(Round { source, first, last: None, bytes: 0, entries, digests, is_refuted: false });
+        self.catch_up.round = Some(Round {
+            source,
+            first,
+            begun_at: now,
+            last: None,
+            bytes,
+            entries,
+            digests,
+            is_refuted: false,
+        });
     }
 
     /// A new request replaces the peer's earlier one.

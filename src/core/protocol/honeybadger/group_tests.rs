@@ -1,7 +1,7 @@
 //! Tests of whole replicas on an in-memory network that reorders and loses messages, with logs that lose what is not synced.
 
 use super::{HoneyBadger, WINDOW};
-use crate::base::{Body, GROUP_ONE, Instant, NodeId, NodeSet, Origin, Prng, Slot, Stamp, Ticket};
+use crate::base::{Body, GROUP_ONE, Instant, NodeId, NodeSet, Origin, Prng, Slot, Stamp, Term, Ticket};
 use crate::crypto::threshold::{Dealing, with_stand_in};
 use crate::crypto::{ClusterId, Keyring, PublicKey, Signature};
 use crate::protocol::bft::{EpochCertificate, signed_batch};
@@ -299,6 +299,27 @@ fn a_replica_that_missed_many_epochs_catches_up_before_it_reads() {
         group.step(3, Input::Read { id: 1 });
         group.finish();
         assert_eq!(Vec::from_iter(group.nodes[3].out.reads.iter().map(|r| (r.id, r.slot))), [(1, written)]);
+    });
+}
+
+#[test]
+fn a_catch_up_leaves_a_slow_source_and_still_uses_its_late_answer() {
+    Group::run(4, 13, |group| {
+        for from in [2, 3, 4].map(NodeId) {
+            let message = Message::Status { next: 100, begun: 99, wants_reply: false };
+            group.step(0, Input::Receive { from, message });
+        }
+        group.now = group.now.after(Duration::from_secs(3));
+        group.step(0, Input::Wake);
+        let fetch = Message::Fetch { from: Slot(1), wants_bodies: true };
+        let sources = group.network.iter().filter(|(_, _, message)| *message == fetch);
+        assert_eq!(Vec::from_iter(sources.map(|(_, to, _)| to.0)), [2, 3]);
+        for (from, last) in [(2, 0), (4, 1)] {
+            let entries = vec![Entry { term: Term(1), slot: Slot(1), ..Entry::default() }];
+            let message = Message::Entries { entries, is_last: true };
+            group.step(0, Input::Receive { from: NodeId(from), message });
+            assert_eq!(group.nodes[0].core.last(), Slot(last));
+        }
     });
 }
 

@@ -164,6 +164,6 @@ impl HoneyBadger {
             };
             out.send(Target::Others, Message::Resend { epoch, delivered });
         }
-        self.fetch(&setup, out);
+        self.fetch(now, &setup, out);
     }
 }

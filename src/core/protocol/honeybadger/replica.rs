@@ -104,7 +104,7 @@ impl Protocol for HoneyBadger {
         }
         self.retire();
         self.request_missed(out);
-        self.catch_up_if_far_behind(out);
+        self.catch_up_if_far_behind(now, out);
         self.answer_reads(out);
         self.announce(now, out);
     }
