@@ -35,8 +35,10 @@ impl Reads {
 }
 
 impl HoneyBadger {
+    /// Retired epochs count as voted in. A replica that enters a membership while it lags retires unfinished epochs, and a compaction
+    /// then removes its votes in them from the log.
     pub(super) fn voted(&self) -> u64 {
-        self.epochs.voted.max(self.ledger.next_epoch - 1)
+        self.epochs.voted.max(self.ledger.next_epoch.max(self.epochs.retired) - 1)
     }
 
     pub(super) fn read(&mut self, id: u64, out: &mut Outbox) {
