@@ -117,6 +117,10 @@ impl<M: TransferMessages> Download<M> {
     pub fn target(&self) -> Option<Vote> {
         self.current.as_ref().map(|current| current.offer.state)
     }
+    /// The replica that it is received from.
+    pub fn source(&self) -> Option<NodeId> {
+        self.current.as_ref().map(|current| current.offer.source)
+    }
     /// Whether a piece belongs to the current response.
     pub fn expects(&self, from: NodeId, piece: &Piece) -> bool {
         self.current

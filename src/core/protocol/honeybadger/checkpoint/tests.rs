@@ -192,12 +192,14 @@ impl Replica {
 struct Group {
     now: Instant,
     replicas: BTreeMap<u8, Replica>,
+    /// The messages of each round that are under way. The length is the network's delay.
+    in_flight: std::collections::VecDeque<Vec<(u8, u8, wire::Message)>>,
 }
 
 impl Group {
     fn new() -> Group {
         let replicas = (1..=4).map(|id| (id, Replica::start(id, Disk::default()).unwrap())).collect();
-        Group { now: Instant::ZERO, replicas }
+        Group { now: Instant::ZERO, replicas, in_flight: Default::default() }
     }
     fn at(&mut self, id: u8) -> &mut Replica {
         self.replicas.get_mut(&id).unwrap()
@@ -249,7 +251,9 @@ impl Group {
                     );
                 }
             }
-            mail.into_iter().for_each(|(from, to, message)| self.deliver(from, to, message));
+            self.in_flight.push_back(mail);
+            let arrived = self.in_flight.pop_front().unwrap();
+            arrived.into_iter().for_each(|(from, to, message)| self.deliver(from, to, message));
         }
     }
     fn deliver(&mut self, from: u8, to: u8, message: impl Into<wire::Message>) {
@@ -326,6 +330,17 @@ fn a_lagging_replica_leaves_a_false_source_and_resumes_after_the_certified_epoch
     assert_eq!(group.at(4).faults(), [(1, FaultKind::PoisonedState { slot: Slot(18) })]);
     assert_eq!(group.floors(), [18; 4]);
     group.assert_silent();
+}
+
+#[test]
+fn a_download_ends_although_each_round_trip_takes_ten_seconds() {
+    let mut group = Group::new();
+    group.at(4).is_cut_off = true;
+    group.epochs(&[1, 2, 3], 7);
+    ALL.iter().for_each(|id| group.restart(*id));
+    group.in_flight.resize(100, Vec::new());
+    group.run(2000);
+    assert_eq!(group.floors(), [18; 4]);
 }
 
 #[test]

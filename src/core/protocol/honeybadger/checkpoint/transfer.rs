@@ -18,8 +18,10 @@ use std::time::Duration;
 
 /// How often requests are repeated while the replica lags or is fenced.
 const RETRY_EVERY: Duration = Duration::from_millis(250);
-/// How long the committed slot stands still before a download begins, and how long a source may be silent.
+/// How long the committed slot stands still before a download begins, and how long a source may be silent at first.
 const PATIENCE: Duration = Duration::from_secs(1);
+/// The second time doubles whenever `f + 1` sources have timed out, so that no network is too slow. This ends at 18 hours.
+const DOUBLINGS_MAX: usize = 16;
 /// The least time between two rounds of answers. A short status must not buy unlimited certificates.
 const ANSWER_PAUSE: Duration = Duration::from_millis(50);
 /// Marks the jobs of state transfer. The core numbers its own from zero.
@@ -31,6 +33,8 @@ pub(super) struct Transfer {
     pub download: Download<Message>,
     uploads: Uploads,
     jobs: u64,
+    /// How many sources have timed out since this replica began to lag.
+    timeouts: usize,
     /// The newest snapshot that each member has offered.
     offers: BTreeMap<NodeId, Stable>,
     /// The newest unanswered status of each node and native client.
@@ -149,7 +153,7 @@ impl Checkpointer {
             self.transfer.download.cancel();
         }
         if !self.lags() && !self.is_fenced() {
-            self.transfer.retry_at = None;
+            (self.transfer.retry_at, self.transfer.timeouts) = (None, 0);
             return;
         }
         if self.transfer.retry_at.is_none() || self.transfer.progress.0 != slot {
@@ -160,8 +164,11 @@ impl Checkpointer {
         }
         self.transfer.retry_at = Some(now.after(RETRY_EVERY));
         let (offers, weak) = (self.offers(), self.quorum().weak());
-        if self.transfer.download.target().is_some() {
-            return self.transfer.download.retry(now, (PATIENCE, weak), &offers, out);
+        if let Some(source) = self.transfer.download.source() {
+            let patience = PATIENCE * (1 << DOUBLINGS_MAX.min(self.transfer.timeouts / weak));
+            self.transfer.download.retry(now, (patience, weak), &offers, out);
+            self.transfer.timeouts += usize::from(self.transfer.download.source() != Some(source));
+            return;
         }
         self.ask();
         // A replica that has never committed anything of this membership cannot get there by entries.
