@@ -178,8 +178,9 @@ impl StateMachine for Keyspace {
             return Some(self.state.now);
         }
         let table = &self.state.table;
-        // A timer that is due needs no further entry.
-        let timer = table.timers().first().map(|(due, _)| due).filter(|due| self.state.now < *due);
+        // The host reads this once per entry, possibly before the entry's work has set the next timer. So a timer that is already due
+        // asks for one more entry.
+        let timer = table.timers().first().map(|(due, _)| due);
         table.deadlines().first().map(|(deadline, _)| deadline).into_iter().chain(timer).min()
     }
     #[inline]

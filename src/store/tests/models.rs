@@ -391,6 +391,8 @@ fn a_large_round_is_aggregated_in_steps_with_the_bits_of_one_call_and_its_chunks
             let (applier, mut steps): (&mut Applier<Keyspace>, _) = (store.borrow_mut(), 0);
             applier.apply(&last, None);
             while applier.machine().has_work() {
+                let due = applier.machine().next_deadline();
+                assert!(due.is_some_and(|due| due <= START), "the work hides later timers from the host");
                 applier.machine_mut().work_step();
                 applier.snapshot_step(10_000);
                 steps += 1;
