@@ -26,6 +26,10 @@ pub(super) trait Guest: Send {
     fn next_deadline(&self) -> Option<Stamp> {
         None
     }
+    fn has_work(&self) -> bool {
+        false
+    }
+    fn work_step(&mut self) {}
     fn size_bytes(&self) -> u64 {
         0
     }
@@ -77,6 +81,12 @@ impl<M: StateMachine<Restore: Send> + Send> Guest for Custom<M> {
     }
     fn next_deadline(&self) -> Option<Stamp> {
         self.machine.next_deadline()
+    }
+    fn has_work(&self) -> bool {
+        self.machine.has_work()
+    }
+    fn work_step(&mut self) {
+        self.machine.work_step();
     }
     fn size_bytes(&self) -> u64 {
         self.machine.size_bytes()

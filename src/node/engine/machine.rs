@@ -256,6 +256,12 @@ impl StateMachine for Embedded {
     fn next_deadline(&self) -> Option<Stamp> {
         self.guest.next_deadline()
     }
+    fn has_work(&self) -> bool {
+        self.guest.has_work()
+    }
+    fn work_step(&mut self) {
+        self.guest.work_step();
+    }
     fn size_bytes(&self) -> u64 {
         self.guest.size_bytes().max(self.records.keyspace.size_bytes())
     }
