@@ -58,10 +58,12 @@ def train(nodes, key, faulty_clients):
     return strategy, strategy.start(grid, start, num_rounds=12)
 
 
+NOT_AN_ARRAY = Array(dtype="float32", shape=(1,), stype="numpy.ndarray", data=b"PK\x03\x04")
 FAULTS = {
     "poison": lambda weights: content({name: np.full(np.shape(it), 1e30) for name, it in weights.items()}, loss=0),
     "nan": lambda weights: content({**weights, "bias": [np.nan]}),
     "shape": lambda weights: content({**weights, "bias": [1.0, 2.0]}),
+    "bytes": lambda weights: RecordDict({"arrays": ArrayRecord({"bias": NOT_AN_ARRAY})}),
     "empty": lambda weights: RecordDict(),
     "error": lambda weights: Error(0, "out of memory"),
     "silence": lambda weights: None,
@@ -81,3 +83,11 @@ def test_training_converges_with_faulty_clients(nodes, fault):
 def test_a_round_with_too_few_replies_is_skipped(nodes):
     strategy, result = train(nodes, "few", [FAULTS["silence"]] * 3)
     assert not result.arrays and strategy.model.info()["round"] == 0
+
+
+def test_an_inconsistent_evaluation_is_dropped(nodes):
+    strategy = QuorateStrategy(nodes, "unused", workers=3, faulty=1, rule="median")
+    request = Message(RecordDict(), dst_node_id=100, message_type="evaluate")
+    good = Message(RecordDict({"metrics": MetricRecord({"num-examples": 10, "loss": 2.0})}), reply_to=request)
+    assert strategy.aggregate_evaluate(1, [good, good])["loss"] == 2.0
+    assert strategy.aggregate_evaluate(1, [good, Message(RecordDict(), reply_to=request)]) is None

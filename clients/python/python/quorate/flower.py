@@ -18,6 +18,7 @@ from .model import Cluster, Model
 __all__ = ["QuorateStrategy"]
 
 _log = logging.getLogger("flwr")
+_BAD_METRICS = (InconsistentMessageReplies, TypeError, ValueError, ZeroDivisionError)
 
 
 class QuorateStrategy(FedAvg):
@@ -84,13 +85,20 @@ class QuorateStrategy(FedAvg):
         arrays = {name: Array(_as_type(tensors[name], old.dtype)) for name, old in self._weights.items()}
         return ArrayRecord(arrays), self._metrics(usable)
 
+    def aggregate_evaluate(self, server_round: int, replies: Iterable[Message]) -> MetricRecord | None:
+        try:
+            return super().aggregate_evaluate(server_round, replies)
+        except _BAD_METRICS as error:
+            _log.warning("The evaluation metrics are dropped: %s", error)
+            return None
+
     def _metrics(self, replies: list[Message]) -> MetricRecord | None:
         """The clients' own claims, which are not robust. One inconsistent claim must not end the training."""
         contents = [reply.content for reply in replies]
         try:
             validate_message_reply_consistency(contents, self.weighted_by_key, check_arrayrecord=False)
             return self.train_metrics_aggr_fn(contents, self.weighted_by_key)
-        except (InconsistentMessageReplies, TypeError, ValueError, ZeroDivisionError) as error:
+        except _BAD_METRICS as error:
             _log.warning("The training metrics are dropped: %s", error)
             return None
 
@@ -104,7 +112,7 @@ def _change(reply: Message | None, layout: Layout, weights: Vector) -> Vector | 
             change = layout.flatten({name: array.numpy() for name, array in record.items()}) - weights
         if not np.isfinite(change).all():
             raise InvalidArgumentError("a value is not finite")
-    except (EOFError, MemoryError, TypeError, ValueError) as error:
+    except Exception as error:  # numpy's loader raises the errors of zipfile, tokenize and others on bad bytes.
         _log.warning("The reply of node %d is ignored: %r", reply.metadata.src_node_id, str(error))
         return None
     return change
