@@ -80,7 +80,7 @@ pub(crate) fn work_step(state: &mut State) {
 }
 
 fn begin_due(state: &mut State) -> Option<Box<Job>> {
-    let key = state.table.timers().first()?.1.to_vec();
+    let key = state.table.timers().first().filter(|(due, _)| *due <= now(state))?.1.to_vec();
     let job = Model::load(state, &key).ok().and_then(|mut model| {
         model.close_rounds(state, &key);
         Job::new(state, &key, model)

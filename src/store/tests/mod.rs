@@ -1,5 +1,6 @@
 //! Tests of the store as a whole.
 
+mod blobs;
 mod conversations;
 mod fences;
 mod memory;
@@ -11,3 +12,4 @@ mod ranges;
 mod replies;
 mod support;
 mod transactions;
+mod versions;

@@ -2,9 +2,9 @@
 
 use super::support::{OPTIONS, command, entry_after, tick};
 use super::transactions::{restore, snapshot, transferred};
-use crate::resp::blob::GRACE_MS;
 use crate::resp::Op;
 use crate::resp::batch::{self, FLAG_RESP3};
+use crate::resp::blob::GRACE_MS;
 use crate::resp::blob::Window;
 use crate::transcript::{render, words};
 use crate::{Keyspace, Replies, Store, inspect};
