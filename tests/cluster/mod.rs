@@ -17,6 +17,7 @@ pub mod harness;
 mod identity;
 mod input;
 #[cfg(feature = "byzantine")]
+mod large;
 mod liars;
 mod limits;
 pub mod load;
@@ -28,6 +29,7 @@ mod moves;
 mod named;
 mod native;
 mod operator;
+mod package;
 mod partitions;
 mod pbft;
 mod placement;
