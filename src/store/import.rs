@@ -42,7 +42,7 @@ struct Builder<'a> {
     /// Counts the skipped records too, as the snapshot's trailer does.
     counter: Counter,
     /// The hash whose fields are being read, unless it is skipped.
-    hash: Option<(Place, Box<[u8]>, Kind, Stamp, Fields)>,
+    hash: Option<super::load::PartialRecord>,
 }
 
 impl<'a> Import<'a> {

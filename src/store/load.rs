@@ -10,6 +10,9 @@ use quorate_core::base::{Digest, Stamp};
 use quorate_core::machine::sessions::{SectionLengths, Sessions};
 use quorate_core::wire::hop::SnapshotId;
 
+/// A record whose fields are still being read.
+pub(super) type PartialRecord = (Place, Box<[u8]>, Kind, Stamp, Fields);
+
 /// What is wrong with a snapshot.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[allow(missing_docs)]
@@ -386,7 +389,7 @@ struct Builder {
     table: Table,
     bucket: u32,
     /// The hash whose fields are coming.
-    hash: Option<(Place, Box<[u8]>, Kind, Stamp, Fields)>,
+    hash: Option<PartialRecord>,
 }
 
 impl Builder {

@@ -182,8 +182,8 @@ impl HoneyBadger {
 
     /// Sends what the log has returned, and reads on.
     pub(super) fn serve(&mut self, job: JobId, found: Fetched, out: &mut Outbox) {
-        let Some((peer, mut answer)) = self.catch_up.answers.extract_if(.., |_, it| it.job == job).next()
-        else {
+        let peer = self.catch_up.answers.iter().find(|(_, it)| it.job == job).map(|(peer, _)| *peer);
+        let Some((peer, mut answer)) = peer.and_then(|peer| self.catch_up.answers.remove_entry(&peer)) else {
             return;
         };
         let Fetched::Entries(entries) = found else {

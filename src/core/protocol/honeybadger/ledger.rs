@@ -77,7 +77,9 @@ impl Ledger {
         self.durable = ticket;
     }
     pub fn set_applied(&mut self, slot: Slot) {
-        while let Some((_, bytes)) = self.unapplied.pop_front_if(|(first, _)| *first <= slot) {
+        while self.unapplied.front().is_some_and(|(first, _)| *first <= slot)
+            && let Some((_, bytes)) = self.unapplied.pop_front()
+        {
             self.unapplied_bytes -= bytes;
         }
     }
@@ -188,7 +190,9 @@ impl HoneyBadger {
     /// Hands the durable entries to the store. A result rests on this replica's own votes, which are durable by then too.
     pub(super) fn deliver(&mut self, out: &mut Outbox) {
         let durable = self.ledger.durable;
-        while let Some((_, entry)) = self.ledger.staged.pop_front_if(|(ticket, _)| *ticket <= durable) {
+        while self.ledger.staged.front().is_some_and(|(ticket, _)| *ticket <= durable)
+            && let Some((_, entry)) = self.ledger.staged.pop_front()
+        {
             self.commit(entry, out);
         }
         let ledger = &self.ledger;

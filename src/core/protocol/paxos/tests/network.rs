@@ -11,6 +11,8 @@ use crate::wire::{self, Batch, Entry, Record};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+type Filter = Box<dyn FnMut(u8, u8, &Kind) -> bool>;
+
 pub const ALPHA: u64 = 4;
 const TICK: Duration = Duration::from_millis(5);
 const SNAPSHOT_BYTES: u64 = 50;
@@ -58,7 +60,7 @@ pub struct Network<C> {
     /// These nodes neither send nor receive.
     pub isolated: NodeSet,
     /// Drops the messages for which it is true, given their sender and receiver.
-    pub filter: Box<dyn FnMut(u8, u8, &Kind) -> bool>,
+    pub filter: Filter,
     /// How many in 100 messages are lost, repeated or delayed, and syncs are delayed.
     pub fault_percent: u64,
     in_flight: Vec<(NodeId, NodeId, Message)>,
