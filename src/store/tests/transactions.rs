@@ -219,8 +219,8 @@ fn a_transaction_that_could_pass_the_memory_limit_is_refused_whole() {
 #[test]
 fn the_reply_to_a_transaction_is_bounded_and_its_writes_still_happen() {
     let mut store = Store::new(OPTIONS);
-    apply(&mut store, batch_of(&["SETRANGE long 2000000 x"]));
-    let steps = batch_of(&[&["GET long"; 20][..], &["GETDEL long", "INCR n"]].concat());
+    apply(&mut store, batch_of(&[&format!("SET long {}", "x".repeat(1_000_000))]));
+    let steps = batch_of(&[&["GET long"; 40][..], &["GETDEL long", "INCR n"]].concat());
     let mut replies = Replies::default();
     store.apply(&entry_after(&store, NOW, exec(1, 0, &steps)), Some(&mut replies));
     assert!(replies.ends.len() == 1 && replies.bytes.len() < REPLY_BYTES_MAX);

@@ -117,3 +117,9 @@ fn vectors_order_random_histories_as_their_ancestry_does() {
         }
     }
 }
+
+#[test]
+fn the_format_is_stable() {
+    let found: String = snapshot(&mut forked()).iter().map(|byte| format!("{byte:02x}")).collect();
+    assert_eq!(found, include_str!("versions.hex").trim_end());
+}

@@ -1,7 +1,7 @@
 //! Signed checkpoints. A checkpoint is *stable* once `f + 1` members have signed it.
 //!
 //! That is fewer than in PBFT, where a view change must find the checkpoint again. Here it only has to prove a state. A replica compacts
-//! its log only up to a stable snapshot of its own, so whoever drops entries can serve that snapshot with its proof instead.
+//! its log only up to a stable snapshot of its own, so a replica that drops entries can serve that snapshot with its proof instead.
 
 use super::Checkpointer;
 use super::message::{Checkpoint, Message, Stable};

@@ -361,7 +361,7 @@ impl MultiPaxos {
     pub(super) fn settle_leader(&mut self, out: &mut Outbox) {
         let (Role::Leader(leader), replica) = (&mut self.role, &mut self.replica) else { return };
         if self.is_stopped {
-            // Whoever this burst has woken gets a heartbeat at once.
+            // A follower that this burst has woken gets a heartbeat at once.
             (self.timer, leader.is_beat_due) = (replica.now.after(replica.options.heartbeat), true);
         }
         let epoch = replica.roles.current().epoch;

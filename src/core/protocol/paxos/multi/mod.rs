@@ -189,7 +189,7 @@ impl MultiPaxos {
                 }
             }
             Kind::Claim => self.on_claim(from),
-            // A leader's commit index vouches for its own proposals, so it must not learn other values.
+            // Followers take a leader's commit index to cover its own proposals, so it must not learn other values.
             Kind::Decided { .. } | Kind::Piece { .. } if self.leading().is_some() => (),
             kind => self.replica.receive_shared(from, kind, out),
         }
