@@ -10,7 +10,6 @@ use crate::record::Kind;
 use crate::resp::batch::Args;
 use crate::state::State;
 use quorate_core::base::Stamp;
-use quorate_core::limits::is_client;
 use quorate_learn::aggregate::{self, Method, Rule, VECTORS_MAX};
 
 const DIMENSION_MAX: u64 = 64 << 20;
@@ -76,7 +75,7 @@ pub(super) fn create(state: &mut State, key: &[u8], args: Args<'_>) -> Outcome {
             .filter(|momentum| *momentum != 0.0),
         deadline_ms: optional("DEADLINE", deadline, 1..=u32::MAX.into())?.map(|ms| ms as u32),
         staleness: optional("STALENESS", staleness, 0..=STALENESS_MAX)?.unwrap_or(0),
-        is_native_only: is_client(state.origin.node),
+        is_native_only: super::push::native_client(state).is_some(),
     };
     settings.check()?;
     if let Some(found) = meta.map(<[u8]>::len).filter(|length| META_BYTES_MAX < *length) {

@@ -8,7 +8,7 @@ use crate::error::Outcome;
 use crate::resp::batch::Args;
 use crate::state::State;
 use crate::strings::next;
-use quorate_core::base::{NodeId, Stamp};
+use quorate_core::base::{GROUP_ONE, NodeId, Stamp};
 use quorate_core::limits::is_client;
 
 /// The timer of a model with a closed round that is not yet aggregated.
@@ -20,12 +20,17 @@ pub(super) fn now(state: &State) -> Stamp {
     state.now.max(AT_ONCE)
 }
 
+/// The native client that sent the entry. In other groups than the first, a client's id stands for a node that is not a member.
+pub(super) fn native_client(state: &State) -> Option<NodeId> {
+    Some(state.origin.node).filter(|node| state.group == GROUP_ONE && is_client(*node))
+}
+
 pub(super) fn push(state: &mut State, key: &[u8], mut args: Args<'_>) -> Outcome {
     let mut model = Model::load(state, key)?;
     let (settings, open) = (model.settings, model.open);
     let round = number("the round", next(&mut args)?, 0..=NUMBER_MAX)?;
     let worker = number("the worker", next(&mut args)?, 0..=settings.workers as u64 - 1)? as usize;
-    model.bind(worker, state.origin.node)?;
+    model.bind(worker, native_client(state))?;
     let staleness = settings.staleness;
     if open + staleness < round {
         return Err(ModelError::Early { round, open, staleness }.into());
@@ -59,8 +64,8 @@ pub(super) fn push(state: &mut State, key: &[u8], mut args: Args<'_>) -> Outcome
 
 impl Model {
     /// Fails unless `sender` may push for `worker`. A native client is then bound to it.
-    fn bind(&mut self, worker: usize, sender: NodeId) -> Result<(), ModelError> {
-        let client = if is_client(sender) { sender.0 } else { 0 };
+    fn bind(&mut self, worker: usize, sender: Option<NodeId>) -> Result<(), ModelError> {
+        let client = sender.map_or(0, |sender| sender.0);
         match self.clients[worker] {
             0 if client == 0 && self.settings.is_native_only => Err(ModelError::Anonymous),
             owner if owner == client => Ok(()),
