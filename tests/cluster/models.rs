@@ -106,6 +106,7 @@ fn converges_despite_attackers_and_crashes(cluster: Cluster, force_snapshot: fn(
     for node in 1..=behind {
         cluster.set(node, "raft", "snapshot_threshold", 20);
         cluster.set(node, "raft", "snapshot_keep", 0);
+        cluster.set(node, "store", "compare_interval", "1s");
     }
     // A vector has two chunks.
     let (mut cluster, mut parameters) = (cluster.patient().serving(), vec![0.0; 17_000]);
