@@ -112,7 +112,8 @@ def _change(reply: Message | None, layout: Layout, weights: Vector) -> Vector | 
             change = layout.flatten({name: array.numpy() for name, array in record.items()}) - weights
         if not np.isfinite(change).all():
             raise InvalidArgumentError("a value is not finite")
-    except Exception as error:  # numpy's loader raises the errors of zipfile, tokenize and others on bad bytes.
+    # numpy's loader raises the errors of zipfile, tokenize and others on bad bytes.
+    except Exception as error:  # noqa: BLE001
         _log.warning("The reply of node %d is ignored: %r", reply.metadata.src_node_id, str(error))
         return None
     return change
