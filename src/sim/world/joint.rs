@@ -9,8 +9,9 @@ use crate::coverage::Reached;
 use crate::disk::Disk;
 use crate::host;
 use quorate_core::base::{GROUP_ONE, Instant, NodeId, NodeSet};
-use quorate_core::protocol::{Engine, Lead};
-use quorate_core::wire::members::{Member, MemberId, Membership};
+use quorate_core::crypto::ClusterId;
+use quorate_core::protocol::{Engine, Lead, Unfit};
+use quorate_core::wire::members::{Amendment, Member, MemberId, Membership};
 use std::time::Duration;
 
 /// Nodes that are not members at first.
@@ -181,12 +182,22 @@ impl World {
         false
     }
 
+    /// Whether a Paxos core has taken a request that it may still propose. It would change the quorums after the final partition.
+    fn has_pending_change(&self) -> bool {
+        let now = self.configuration();
+        let probe = Amendment::immediate(ClusterId::default(), now.change_to(now.target())).batch(1);
+        let mut members = self.running().filter(|(place, _)| now.nodes().contains(id_of(place.node)));
+        members.any(|(_, engine)| matches!(engine.judge(&probe), Err(Unfit::UnderWay { .. })))
+    }
+
     /// The last change ends: a leader has committed its whole log, and all members know the final configuration.
     pub(super) fn until_configured(&mut self) {
         self.until_restarted();
         let all = self.groups[FIRST].members.0 >> 1;
         self.until(FIRST, all, "members do not come to one configuration", |world| {
-            if world.swarm.common.protocol.is_paxos() && !world.overwrite_open_slots() {
+            if world.swarm.common.protocol.is_paxos()
+                && (!world.overwrite_open_slots() || world.has_pending_change())
+            {
                 return false;
             }
             let (now, history) =
