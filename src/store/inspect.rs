@@ -27,6 +27,8 @@ pub struct Summary {
     pub models: u64,
     /// Keys with a version history.
     pub histories: u64,
+    /// Keys with a JSON document.
+    pub documents: u64,
     /// Those of the keys that are records of named commands or of large values, which clients do not see.
     pub hidden: u64,
     /// Fields of all hashes, models and version histories.
@@ -48,7 +50,7 @@ pub struct Summary {
 impl Summary {
     /// The records of all types, including the hidden ones.
     pub fn records(&self) -> u64 {
-        self.strings + self.hashes + self.models + self.histories
+        self.strings + self.hashes + self.models + self.histories + self.documents
     }
 }
 
@@ -157,7 +159,8 @@ impl Sink for Counter {
     }
     fn hash(&mut self, key: &[u8], kind: Kind, deadline: Stamp) -> Result<(), Damage> {
         *match kind {
-            Kind::Hash | Kind::Counter => &mut self.summary.hashes,
+            Kind::Hash | Kind::Counter | Kind::Script | Kind::Index | Kind::Audit => &mut self.summary.hashes,
+            Kind::Json => &mut self.summary.documents,
             Kind::Model => &mut self.summary.models,
             Kind::Versions => &mut self.summary.histories,
         } += 1;

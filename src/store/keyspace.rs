@@ -50,6 +50,7 @@ impl Keyspace {
             routing: Routing::default(),
             now: Stamp::ZERO,
             prng: Prng::from_seed(0),
+            write_prng: Prng::from_seed(0),
             memory_max: 0,
             level: level::NEWEST,
             origin: Origin::default(),
@@ -129,6 +130,7 @@ impl StateMachine for Keyspace {
     fn apply(&mut self, batch: &[u8], context: &Context, mut replies: Option<&mut Replies>) {
         // Replicas compare their replies, so random choices must be a function of the log too.
         self.state.prng = Prng::from_seed(context.slot.0);
+        self.state.write_prng = Prng::from_seed(!context.slot.0);
         self.state.memory_max = context.size_bytes_max;
         self.state.level = context.level;
         self.state.origin = context.origin;

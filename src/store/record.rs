@@ -42,18 +42,32 @@ pub(super) enum Kind {
     Counter = 2,
     Model = 16,
     Versions = 17,
+    Json = 20,
+    Script = 21,
+    Index = 22,
+    Audit = 23,
 }
 
 impl Kind {
     pub fn from_u8(number: u8) -> Option<Kind> {
-        [Kind::Hash, Kind::Counter, Kind::Model, Kind::Versions]
-            .into_iter()
-            .find(|kind| *kind as u8 == number)
+        [
+            Kind::Hash,
+            Kind::Counter,
+            Kind::Model,
+            Kind::Versions,
+            Kind::Json,
+            Kind::Script,
+            Kind::Index,
+            Kind::Audit,
+        ]
+        .into_iter()
+        .find(|kind| *kind as u8 == number)
     }
     /// The reply of `TYPE`.
     pub fn name(self) -> &'static str {
         match self {
-            Kind::Hash | Kind::Counter => "hash",
+            Kind::Hash | Kind::Counter | Kind::Script | Kind::Index | Kind::Audit => "hash",
+            Kind::Json => "ReJSON-RL",
             Kind::Model => "model",
             Kind::Versions => "versions",
         }
@@ -136,6 +150,11 @@ impl Record {
             Value::Hash(hash) => hash.key.len() as u64 + hash.fields.weight(),
         };
         bytes + RECORD_OVERHEAD
+    }
+
+    /// The logical bytes of the whole value, which a copy adds to the store.
+    pub fn size(&self) -> u64 {
+        self.weight()
     }
 
     /// At least the length of any string that a reply can take from it.

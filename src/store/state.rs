@@ -19,6 +19,8 @@ pub(super) struct State {
     /// Picks for RANDOMKEY. No part of the state: for reads that ride in the log it begins anew with each entry, as a function of its slot,
     /// so that replicas that carry out an entry pick alike.
     pub prng: Prng,
+    /// The same for writes, such as SPOP. Replicas that owe no reply skip reads, so `prng` does not advance alike on all of them.
+    pub write_prng: Prng,
     /// With more logical bytes than this, commands that could make it grow take no effect; 0 for no bound. No part of the state either:
     /// the entry says it that is being carried out.
     pub memory_max: u64,
@@ -57,7 +59,7 @@ impl State {
     }
     /// Logical bytes of the record that the command's first argument names.
     pub fn source_weight(&self, command: &Command<'_>) -> u64 {
-        command.args().next().and_then(|key| self.look(key)).map_or(0, Record::weight)
+        command.args().next().and_then(|key| self.look(key)).map_or(0, Record::size)
     }
     /// The record of `key`, if it can be seen.
     pub fn look(&self, key: &[u8]) -> Option<&Record> {
@@ -137,7 +139,7 @@ impl State {
 pub(super) fn as_string(record: &Record) -> Result<&[u8], CommandError> {
     match record.view() {
         View::String(value) => Ok(value),
-        View::Hash(_) | View::Object(..) => Err(CommandError::WrongType),
+        _ => Err(CommandError::WrongType),
     }
 }
 
@@ -145,6 +147,6 @@ pub(super) fn as_string(record: &Record) -> Result<&[u8], CommandError> {
 pub(super) fn as_fields(record: &Record) -> Result<&Fields, CommandError> {
     match record.view() {
         View::Hash(fields) => Ok(fields),
-        View::String(_) | View::Object(..) => Err(CommandError::WrongType),
+        _ => Err(CommandError::WrongType),
     }
 }
