@@ -3,6 +3,7 @@
 //! A deadline is wall-clock time in milliseconds, taken from the stamp of the entry that sets it, so all replicas agree. At that
 //! stamp the key is gone.
 
+use super::channels::Class;
 use super::error::{CommandError, Outcome};
 use super::numbers::integer;
 use super::reply::Reply;
@@ -116,8 +117,10 @@ pub(super) fn expire(state: &mut State, op: Op, mut args: Args<'_>, reply: &mut 
     let effective = found.is_some_and(|record| conditions.allow(record.deadline, moment));
     if effective && moment <= now.0 as i64 {
         state.table.remove(place, key);
+        state.notify(Class::Generic, "del", key);
     } else if effective {
         state.put_deadline(place, key, Stamp(moment as u64));
+        state.notify(Class::Generic, "expire", key);
     }
     reply.integer(i64::from(effective));
     Ok(())
@@ -145,6 +148,7 @@ pub(super) fn persist(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'
     let had = found.is_some_and(|r| r.deadline != Stamp::ZERO);
     if had {
         state.put_deadline(place, key, Stamp::ZERO);
+        state.notify(Class::Generic, "persist", key);
     }
     reply.integer(i64::from(had));
     Ok(())

@@ -58,6 +58,7 @@ impl Keyspace {
             named_reply_bytes: 0,
             staged: None,
             upload: None,
+            events: Default::default(),
             models: Default::default(),
         };
         Keyspace { options, state, authority: None, head_digest: Digest::default() }

@@ -19,6 +19,7 @@ pub mod resp;
 
 mod bits;
 mod blob;
+mod channels;
 mod deadlines;
 mod digesting;
 mod error;

@@ -1,7 +1,9 @@
 //! What commands work on: the records, and the time by which they expire.
 
+use super::channels::{Class, Events};
 use super::error::CommandError;
 use super::fields::Fields;
+use super::named::records::is_hidden;
 use super::record::{Kind, Record, View};
 use super::routing::Routing;
 use super::table::{Place, Table};
@@ -36,6 +38,8 @@ pub(super) struct State {
     pub staged: Option<u64>,
     /// While a staged command runs: the key of its upload. No part of the state.
     pub upload: Option<Vec<u8>>,
+    /// What the front ends have yet to learn of that entry. No part of the state.
+    pub events: Events,
     /// The aggregation in progress. No part of the state.
     pub models: super::model::Progress,
 }
@@ -44,6 +48,13 @@ impl State {
     /// The number of keys that clients have stored, including expired ones that are not yet purged.
     pub fn keys(&self) -> usize {
         self.table.keys()
+    }
+    /// Reports a change of `key` under Redis's name for it. This feeds keyspace notifications, and wakes the clients that wait for the key.
+    #[inline]
+    pub fn notify(&mut self, class: Class, event: &'static str, key: &[u8]) {
+        if self.events.wants(class) && !is_hidden(key) {
+            self.events.push(class, key, [event.as_bytes()]);
+        }
     }
     /// Whether the command could take the records past their bound: the same at every replica, for it follows from state and entry alone.
     pub fn is_full_for(&self, command: &Command<'_>) -> bool {
@@ -103,6 +114,7 @@ impl State {
         let place = self.table.place(key);
         if self.table.find(place, key).is_some_and(|r| r.is_expired(self.now)) {
             self.table.remove(place, key);
+            self.notify(Class::Expired, "expired", key);
         }
         (place, self.table.find(place, key))
     }

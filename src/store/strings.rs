@@ -1,6 +1,7 @@
 //! Commands on strings.
 
 use super::blob::{self, Builder, Value};
+use super::channels::Class;
 use super::error::{CommandError, Outcome};
 use super::expiry::Unit;
 use super::floats::Float;
@@ -85,6 +86,7 @@ pub(super) fn set(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) 
         // What most clients send: no look at what was there.
         let place = state.table.place(key);
         state.put_string(place, key, value, Stamp::ZERO);
+        state.notify(Class::String, "set", key);
         reply.ok();
         return Ok(());
     }
@@ -112,6 +114,10 @@ pub(super) fn set(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) 
     }
     if allowed {
         state.put_string(place, key, value, if options.keep_deadline { kept } else { deadline });
+        state.notify(Class::String, "set", key);
+        if options.deadline.is_some() {
+            state.notify(Class::Generic, "expire", key);
+        }
     }
     Ok(())
 }
@@ -122,6 +128,8 @@ pub(super) fn setex(state: &mut State, op: Op, mut args: Args<'_>, reply: &mut R
     let (unit, name) = if op == Op::Setex { (Unit::EX, "setex") } else { (Unit::PX, "psetex") };
     let deadline = unit.deadline(number, state.now, state.level, name)?;
     state.put_string(state.table.place(key), key, value, deadline);
+    state.notify(Class::String, "set", key);
+    state.notify(Class::Generic, "expire", key);
     reply.ok();
     Ok(())
 }
@@ -132,6 +140,7 @@ pub(super) fn getset(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_
     let (place, found) = state.settle(key);
     reply.value_or_null(found.map(as_string).transpose()?);
     state.put_string(place, key, value, Stamp::ZERO);
+    state.notify(Class::String, "set", key);
     Ok(())
 }
 
@@ -143,6 +152,7 @@ pub(super) fn getdel(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_
     reply.value_or_null(value);
     if value.is_some() {
         state.table.remove(place, key);
+        state.notify(Class::Generic, "del", key);
     }
     Ok(())
 }
@@ -172,9 +182,16 @@ pub(super) fn getex(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>
     match deadline {
         Some(deadline) if deadline <= now => {
             state.table.remove(place, key);
+            state.notify(Class::Generic, "del", key);
         }
-        Some(deadline) => state.put_deadline(place, key, deadline),
-        None if persist && expires => state.put_deadline(place, key, Stamp::ZERO),
+        Some(deadline) => {
+            state.put_deadline(place, key, deadline);
+            state.notify(Class::Generic, "expire", key);
+        }
+        None if persist && expires => {
+            state.put_deadline(place, key, Stamp::ZERO);
+            state.notify(Class::Generic, "persist", key);
+        }
         None => {}
     }
     Ok(())
@@ -190,6 +207,7 @@ pub(super) fn strlen(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -
 pub(super) fn append(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let (key, tail) = (next(&mut args)?, next(&mut args)?);
     reply.count(overwrite(state, key, None, tail)?);
+    state.notify(Class::String, "append", key);
     Ok(())
 }
 
@@ -226,6 +244,9 @@ pub(super) fn setrange(state: &mut State, mut args: Args<'_>, reply: &mut Reply<
     let (key, offset, patch) = (next(&mut args)?, integer(next(&mut args)?)?, next(&mut args)?);
     let offset = usize::try_from(offset).map_err(|_| CommandError::Offset)?;
     reply.count(overwrite(state, key, Some(offset), patch)?);
+    if !patch.is_empty() {
+        state.notify(Class::String, "setrange", key);
+    }
     Ok(())
 }
 
@@ -319,6 +340,7 @@ fn put_all(state: &mut State, mut args: Args<'_>) {
     while let (Some(key), Some(value)) = (args.next(), args.next()) {
         let place = state.table.place(key);
         state.put_string(place, key, value, Stamp::ZERO);
+        state.notify(Class::String, "set", key);
     }
 }
 
@@ -338,6 +360,7 @@ pub(super) fn increment(state: &mut State, op: Op, mut args: Args<'_>, reply: &m
     };
     let sum = value.checked_add(by).ok_or(CommandError::IncrementOverflow)?;
     state.put_string(place, key, decimal(sum, &mut [0; DIGITS_MAX]), deadline);
+    state.notify(Class::String, "incrby", key);
     reply.integer(sum);
     Ok(())
 }
@@ -352,6 +375,7 @@ pub(super) fn incrbyfloat(state: &mut State, mut args: Args<'_>, reply: &mut Rep
     };
     let sum = value.sum(Float::parse(by).ok_or(CommandError::NotFloat)?)?;
     state.put_string(place, key, sum.as_bytes(), deadline);
+    state.notify(Class::String, "incrbyfloat", key);
     reply.bulk(sum.as_bytes());
     Ok(())
 }

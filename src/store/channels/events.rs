@@ -1,0 +1,103 @@
+//! [`Events`]: what applying an entry leaves for the front ends. These are published messages and changes of keys, and none of them is
+//! replicated state.
+
+use quorate_core::base::Number;
+use std::ops::Range;
+
+/// The events of one entry may take this many bytes. Further ones are lost.
+const BYTES_MAX: usize = 64 << 20;
+/// An empty buffer keeps at most this much memory.
+const KEPT_BYTES_MAX: usize = 64 << 10;
+
+/// The class of an event, as a bit of a mask.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[allow(missing_docs)]
+pub enum Class {
+    Generic = 1,
+    String = 1 << 1,
+    List = 1 << 2,
+    Set = 1 << 3,
+    Hash = 1 << 4,
+    SortedSet = 1 << 5,
+    Expired = 1 << 6,
+    Stream = 1 << 7,
+    /// Types that Redis has in modules, such as JSON.
+    Module = 1 << 8,
+    /// A model has aggregated a round. This only wakes blocked clients.
+    Round = 1 << 9,
+    /// `PUBLISH` and `SPUBLISH`.
+    Message = 1 << 10,
+    ShardMessage = 1 << 11,
+}
+
+/// One event, read in place.
+#[derive(Clone, Copy, Debug)]
+pub struct Event<'a> {
+    /// What kind of event it is.
+    pub class: Class,
+    /// The key or the channel.
+    pub subject: &'a [u8],
+    /// The name of the change, or the message.
+    pub body: &'a [u8],
+}
+
+/// The events since the last `clear`, in the order in which they happened.
+#[derive(Debug, Default)]
+pub struct Events {
+    /// The classes that are recorded. The front ends change it.
+    wanted: Number,
+    items: Vec<(Class, Range<usize>, Range<usize>)>,
+    bytes: Vec<u8>,
+    has_lost: bool,
+}
+
+impl Events {
+    /// From now on, records the classes whose bits are set in `wanted`.
+    pub fn listen(&mut self, wanted: Number) {
+        self.wanted = wanted;
+    }
+    /// Whether events of this class are recorded.
+    #[inline]
+    pub fn wants(&self, class: Class) -> bool {
+        self.wanted.get() & class as u64 != 0
+    }
+    /// Records an event whose body is the concatenation of `body`.
+    #[inline(never)]
+    pub fn push<'a>(&mut self, class: Class, subject: &[u8], body: impl IntoIterator<Item = &'a [u8]>) {
+        let start = self.bytes.len();
+        if BYTES_MAX < start + self.items.len() * size_of::<Event<'_>>() {
+            self.has_lost = true;
+            return;
+        }
+        self.bytes.extend_from_slice(subject);
+        let middle = self.bytes.len();
+        body.into_iter().for_each(|piece| self.bytes.extend_from_slice(piece));
+        self.items.push((class, start..middle, middle..self.bytes.len()));
+    }
+
+    /// Whether there is no event.
+    #[inline]
+    pub fn is_empty(&self) -> bool {
+        self.items.is_empty()
+    }
+    /// Whether the limit has cost an event.
+    pub fn has_lost(&self) -> bool {
+        self.has_lost
+    }
+    /// The events, oldest first.
+    pub fn iter(&self) -> impl Iterator<Item = Event<'_>> {
+        self.items.iter().map(|(class, subject, body)| Event {
+            class: *class,
+            subject: &self.bytes[subject.clone()],
+            body: &self.bytes[body.clone()],
+        })
+    }
+    /// Forgets all events.
+    pub fn clear(&mut self) {
+        self.has_lost = false;
+        self.bytes.clear();
+        self.bytes.shrink_to(KEPT_BYTES_MAX);
+        self.items.clear();
+        self.items.shrink_to(KEPT_BYTES_MAX / size_of::<Event<'_>>());
+    }
+}
