@@ -262,8 +262,8 @@ fn random_command(prng: &mut Prng) -> Vec<Vec<u8>> {
     let is_compared = |op: &&Op| match op {
         Op::Randomkey | Op::Dbsize | Op::Flushall | Op::Flushdb | Op::Watch | Op::Exec | Op::Once => false,
         Op::Incrbyfloat | Op::Hincrbyfloat => HAS_80_BIT_FLOATS,
-        // Redis has no models and no version histories.
-        op => !op.is_internal() && !op.name().contains('.'),
+        // The commands of feature level 3 have generators of their own.
+        op => **op < Op::Once,
     };
     let ops: Vec<_> = Op::ALL.iter().filter(is_compared).collect();
     let op = *ops[prng.below(ops.len() as u64) as usize];

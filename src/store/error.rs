@@ -2,6 +2,8 @@
 //!
 //! Replicas compare these texts and keep them in their state (`last_replies`). Changing one needs a new feature level.
 
+use std::borrow::Cow;
+
 /// A command's refusal. `Display` is the text of the error reply.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[allow(missing_docs)]
@@ -133,6 +135,16 @@ pub enum CommandError {
     /// The whole text, from `model::error`.
     #[error("{0}")]
     Model(String),
+    /// The whole text of an error that only one module gives.
+    #[error("{0}")]
+    Text(Cow<'static, str>),
+}
+
+impl CommandError {
+    /// An error with this text, which begins with its code.
+    pub(crate) fn text(text: impl Into<Cow<'static, str>>) -> CommandError {
+        CommandError::Text(text.into())
+    }
 }
 
 /// A command either writes its reply or says why not.

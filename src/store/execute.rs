@@ -5,7 +5,8 @@ use super::reply::Reply;
 use super::state::State;
 use super::{blob, expiry, hashes, keys, model, named, scan, strings, transaction, upload, work};
 use crate::resp::Op;
-use crate::resp::batch::Command;
+use crate::resp::batch::{Args, Command};
+use crate::resp::command::Group;
 use crate::resp::reply::{Version, Writer};
 use quorate_core::base::level;
 use quorate_core::limits::{BATCH_REPLIES_MAX, REPLY_BYTES_MAX};
@@ -61,10 +62,10 @@ pub(super) fn write_error(replies: &mut Replies, error: &CommandError) {
     Writer::new(&mut replies.bytes, Version::Resp2).error(&error.to_string());
 }
 
-fn run(state: &mut State, command: &Command<'_>, reply: &mut Reply<'_>) -> Outcome {
+pub(super) fn run(state: &mut State, command: &Command<'_>, reply: &mut Reply<'_>) -> Outcome {
     use Op::*;
     let (op, args) = (command.op, command.args());
-    if !arity_holds(op, command.argument_count()) {
+    if !op.accepts(command.argument_count()) {
         return Err(CommandError::Arity(op.name().to_ascii_lowercase()));
     }
     state.routing.admit(command)?;
@@ -119,41 +120,29 @@ fn run(state: &mut State, command: &Command<'_>, reply: &mut Reply<'_>) -> Outco
         Stage => upload::stage(state, args, reply),
         Fetch => blob::fetch(state, args, reply),
         Hold => blob::collect::hold(state, args, reply),
-        VersionPublish | VersionMerge | VersionCompare | VersionHeads | VersionGet | VersionList => {
-            crate::versions::run(state, op, args, reply)
-        }
-        ModelCreate | ModelPush | ModelAggregate | ModelParams | ModelInfo => {
-            model::run(state, op, args, reply)
-        }
         // `execute` handles these, and a transaction cannot contain them.
         Exec | Once | Staged => Err(CommandError::Syntax),
+        _ => run_group(state, op, args, reply),
     }
 }
 
-/// Whether a command may have so many arguments. Fronts ask too; here it keeps batches of any making harmless.
-fn arity_holds(op: Op, count: usize) -> bool {
-    use Op::*;
-    match op {
-        Randomkey | Dbsize => count == 0,
-        Get | Strlen | Getdel | Incr | Decr | Type | Ttl | Pttl | Persist | Hgetall | Hkeys | Hvals
-        | Hlen | Keys | Expiretime | Pexpiretime => count == 1,
-        Append | Incrby | Decrby | Hget | Hexists | Setnx | Getset | Incrbyfloat | Rename | Renamenx
-        | Hstrlen | Exec => count == 2,
-        Getrange | Setrange | Hsetnx | Hincrby | Setex | Psetex | Hincrbyfloat => count == 3,
-        Fetch | Hold => count == 1,
-        Stage | Staged => count == 3,
-        Flushall | Flushdb => true,
-        Getex | Mget | Del | Unlink | Exists | Scan | Touch | Once => 1 <= count,
-        Set | Expire | Pexpire | Expireat | Hmget | Hdel | Hscan | Pexpireat | Copy | Watch => 2 <= count,
-        ModelCreate | ModelParams | ModelInfo => 1 <= count,
-        ModelAggregate => 2 <= count,
-        ModelPush => count == 4,
-        VersionPublish | VersionMerge => 3 <= count,
-        VersionCompare => count == 3,
-        VersionHeads => count == 1,
-        VersionGet => count == 2,
-        VersionList => 1 <= count,
-        Mset | Msetnx => 2 <= count && count.is_multiple_of(2),
-        Hset | Hmset => 3 <= count && !count.is_multiple_of(2),
+/// Runs a command of a type whose module dispatches its own commands.
+#[inline(never)]
+fn run_group(state: &mut State, op: Op, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let missing = Err(CommandError::UnknownOpcode { opcode: op as u8, level: state.level });
+    match op.group() {
+        Group::Model if op < Op::VersionPublish => model::run(state, op, args, reply),
+        Group::Model => crate::versions::run(state, op, args, reply),
+        Group::List => missing,
+        Group::Set => missing,
+        Group::SortedSet => missing,
+        Group::Transactions => Err(CommandError::Syntax),
+        Group::Stream => missing,
+        Group::Pubsub => missing,
+        Group::Connection | Group::Cluster => Err(CommandError::Syntax),
+        Group::Search => missing,
+        Group::Generic | Group::String | Group::Hash | Group::Server => Err(CommandError::Syntax),
+        Group::Scripting => missing,
+        Group::Json => missing,
     }
 }

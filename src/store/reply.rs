@@ -115,6 +115,40 @@ impl<'a> Reply<'a> {
     pub fn map(&mut self, pairs: usize) {
         self.write(24, |w| w.map(pairs));
     }
+    pub fn set(&mut self, len: usize) {
+        self.write(24, |w| w.set(len));
+    }
+    pub fn null_array(&mut self) {
+        self.write(8, |w| w.null_array());
+    }
+    pub fn boolean(&mut self, value: bool) {
+        self.write(8, |w| w.boolean(value));
+    }
+    pub fn bulk_integer(&mut self, number: i64) {
+        self.write(32, |w| w.bulk_integer(number));
+    }
+    /// A double in RESP3, and its text in RESP2.
+    pub fn double(&mut self, number: f64) {
+        self.write(40, |w| w.double(number));
+    }
+    pub fn verbatim(&mut self, text: &str) {
+        self.write(text.len() + 28, |w| w.verbatim(text));
+    }
+    /// An error as an element of the reply.
+    pub fn error(&mut self, text: &str) {
+        self.write(text.len() + 3, |w| w.error(text));
+    }
+    /// Bytes that are already RESP.
+    pub fn raw(&mut self, bytes: &[u8]) {
+        self.write(bytes.len(), |w| w.raw(bytes));
+    }
+    /// Whether anyone gets the reply. A command's effect must not depend on this.
+    pub fn is_wanted(&self) -> bool {
+        self.writer.is_some()
+    }
+    pub fn is_resp3(&self) -> bool {
+        self.writer.as_ref().is_some_and(Writer::is_resp3)
+    }
 
     fn write(&mut self, bytes_max: usize, write: impl FnOnce(&mut Writer<'a>)) {
         let Some(writer) = &mut self.writer else { return };

@@ -5,6 +5,7 @@ use super::session::{Args, Desk, Session, wrong_number};
 use crate::resp::Op;
 use crate::resp::command::{Command, Flags, Group, Keys, Kind, Local};
 use crate::resp::glob::Pattern;
+use crate::resp::keys::{self, KeyLayout};
 use crate::resp::reply::Writer;
 use crate::resp::table::{self, COMMANDS};
 
@@ -74,23 +75,28 @@ fn keys_of(args: Args, out: &mut Writer) {
             "command|getkeys"
         }));
     };
-    let (command, count) = match table::find(name) {
+    let (op, has_arity) = match table::find(name) {
         None => return out.error("ERR Invalid command specified"),
-        Some(command) if command.keys.first == 0 => return out.error("ERR The command has no key arguments"),
-        Some(command) if command.accepts(args.len() - 2) => (command, args.len() - 2),
-        Some(_) => return out.error("ERR Invalid number of arguments specified for command"),
+        Some(command) => match command.kind {
+            Kind::Data(op) if !op.key_access().is_empty() => (op, command.accepts(args.len() - 2)),
+            _ => return out.error("ERR The command has no key arguments"),
+        },
     };
-    let Keys { first, last, step } = command.keys;
-    let last = usize::try_from(last).unwrap_or(count - 1);
-    let places = (first as usize..last + 1).step_by(step as usize);
-    let specs = key_flags(command);
-    out.array(places.len());
-    for (index, place) in places.enumerate() {
+    if !has_arity {
+        return out.error("ERR Invalid number of arguments specified for command");
+    }
+    let keys: Vec<&[u8]> = op.keys(args.from(3)).collect();
+    if keys.is_empty() && op.group() != Group::Scripting {
+        return out.error("ERR Invalid arguments specified for command");
+    }
+    let specs: Vec<&str> = op.key_access().split(", ").collect();
+    out.array(keys.len());
+    for (index, key) in keys.into_iter().enumerate() {
         if with_flags {
             out.array(2);
         }
-        out.bulk(args.at(2 + place));
-        if with_flags && command.kind == Kind::Data(Op::Set) {
+        out.bulk(key);
+        if with_flags && op == Op::Set {
             let gets = (5..args.len()).any(|at| args.is(at, "GET"));
             words(if gets { "RW access update" } else { "OW update" }, out);
         } else if with_flags {
@@ -109,41 +115,67 @@ fn row(command: &Command, out: &mut Writer) {
     out.array(10);
     out.bulk(command.name.as_bytes());
     out.integer(i64::from(command.arity));
-    let flags = Flags::NAMES.iter().filter(|(flag, _)| command.flags.has(*flag));
+    let (layout, access) = match command.kind {
+        Kind::Data(op) => (op.key_layout(), op.key_access()),
+        Kind::Local(_) => (keys::NONE, ""),
+    };
+    let more = [(Flags::PUBSUB, "pubsub"), (Flags::NOSCRIPT, "noscript"), (Flags::BLOCKING, "blocking")];
+    let flags = Flags::NAMES.iter().chain(&more).filter(|(flag, _)| command.flags.has(*flag));
+    let is_movable = matches!(layout, KeyLayout::Counted { .. } | KeyLayout::Streams);
+    let flags = flags.map(|(_, name)| *name).chain(is_movable.then_some("movablekeys"));
     out.set(flags.clone().count());
-    flags.for_each(|(_, name)| out.simple(name));
+    flags.for_each(|name| out.simple(name));
     let Keys { first, last, step } = command.keys;
     [first, last, step].into_iter().for_each(|place| out.integer(i64::from(place)));
     out.set(categories(command).count());
     categories(command).for_each(|name| out.simple(&format!("@{name}")));
     out.array(0);
-    let specs = key_flags(command);
+    let specs: Vec<&str> = access.split_terminator(", ").collect();
     // Redis sends a set of maps here, which some RESP3 decoders refuse.
     out.array(specs.len());
     for (index, flags) in specs.iter().enumerate() {
-        key_spec(flags, i64::from(first) + index as i64, command.keys, out);
+        out.map(3);
+        out.bulk(b"flags");
+        words(flags, out);
+        key_spec(layout, index as i64, index + 1 == specs.len(), out);
     }
     out.array(0);
 }
 
-/// The key at `index`, or all keys from there on.
-fn key_spec(flags: &str, index: i64, keys: Keys, out: &mut Writer) {
-    out.map(3);
-    out.bulk(b"flags");
-    words(flags, out);
-    let range = [("lastkey", i64::from(keys.last.min(0))), ("keystep", i64::from(keys.step)), ("limit", 0)];
-    for (name, kind, spec) in
-        [("begin_search", "index", &[("index", index)][..]), ("find_keys", "range", &range)]
-    {
+/// How to find the key at `index`. The last specification also covers the remaining keys.
+fn key_spec(layout: KeyLayout, index: i64, is_last: bool, out: &mut Writer) {
+    let head = |out: &mut Writer, name: &str, kind: &str, pairs: usize| {
         out.bulk(name.as_bytes());
         out.map(2);
         ["type", kind, "spec"].iter().for_each(|word| out.bulk(word.as_bytes()));
-        out.map(spec.len());
-        for (name, value) in spec {
+        out.map(pairs);
+    };
+    let numbers = |out: &mut Writer, pairs: &[(&str, i64)]| {
+        for (name, value) in pairs {
             out.bulk(name.as_bytes());
             out.integer(*value);
         }
+    };
+    let range =
+        |last: i8, step: i8, limit| [("lastkey", last.into()), ("keystep", step.into()), ("limit", limit)];
+    let Keys { first, last, step } = layout.fixed();
+    let (begin, kind, find) = match layout {
+        KeyLayout::Streams => (None, "range", range(-1, 1, 2)),
+        KeyLayout::Counted { at, .. } if is_last => {
+            (Some(at.into()), "keynum", [("keynumidx", 0), ("firstkey", 1), ("keystep", 1)])
+        }
+        _ => (Some(i64::from(first) + index), "range", range(if is_last { last.min(0) } else { 0 }, step, 0)),
+    };
+    if let Some(position) = begin {
+        head(out, "begin_search", "index", 1);
+        numbers(out, &[("index", position)]);
+    } else {
+        head(out, "begin_search", "keyword", 2);
+        ["keyword", "STREAMS"].iter().for_each(|word| out.bulk(word.as_bytes()));
+        numbers(out, &[("startfrom", 1)]);
     }
+    head(out, "find_keys", kind, 3);
+    numbers(out, &find);
 }
 
 /// The ACL categories that Redis gives the command, in its order.
@@ -158,46 +190,25 @@ fn categories(command: &Command) -> impl Iterator<Item = &'static str> {
         ("keyspace", is_data && matches!(command.group, Group::Generic | Group::Server)),
         ("read", has(Flags::READONLY)),
         ("write", has(Flags::WRITE)),
+        ("set", command.group == Group::Set),
+        ("sortedset", command.group == Group::SortedSet),
+        ("list", command.group == Group::List),
         ("hash", command.group == Group::Hash),
         ("string", command.group == Group::String),
+        ("stream", command.group == Group::Stream),
+        ("pubsub", command.group == Group::Pubsub),
+        ("json", command.group == Group::Json),
+        ("search", command.group == Group::Search),
         ("admin", has(Flags::ADMIN)),
         ("fast", has(Flags::FAST)),
         ("slow", !has(Flags::FAST)),
+        ("blocking", has(Flags::BLOCKING)),
         ("dangerous", is_dangerous || has(Flags::ADMIN)),
         ("connection", command.group == Group::Connection),
         ("transaction", command.group == Group::Transactions),
+        ("scripting", command.group == Group::Scripting),
     ];
     all.into_iter().filter_map(|(name, applies)| applies.then_some(name))
-}
-
-/// The flags of each of the command's key specifications in Redis.
-fn key_flags(command: &Command) -> &'static [&'static str] {
-    use Op::*;
-    let Kind::Data(op) = command.kind else { return &[] };
-    match op {
-        Scan | Randomkey | Dbsize | Flushall | Flushdb | Keys | Exec | Once => &[],
-        Stage | Staged | Fetch | Hold => &[],
-        Strlen | Exists | Type | Hexists | Hlen | Hstrlen | Touch | Watch => &["RO"],
-        Get | Getrange | Mget | Ttl | Pttl | Expiretime | Pexpiretime | Hget | Hmget | Hgetall | Hkeys
-        | Hvals | Hscan => &["RO access"],
-        Set => &["RW access update variable_flags"],
-        Getex | Getset | Incr | Incrby | Decr | Decrby | Incrbyfloat | Hincrby | Hincrbyfloat => {
-            &["RW access update"]
-        }
-        Setrange | Expire | Pexpire | Expireat | Pexpireat | Persist | Hset | Hmset => &["RW update"],
-        ModelAggregate | ModelParams | ModelInfo | VersionCompare | VersionHeads | VersionGet
-        | VersionList => &["RO access"],
-        ModelCreate | ModelPush | VersionPublish | VersionMerge => &["RW insert"],
-        Append | Hsetnx => &["RW insert"],
-        Getdel => &["RW access delete"],
-        Hdel => &["RW delete"],
-        Del | Unlink => &["RM delete"],
-        Mset | Setex | Psetex => &["OW update"],
-        Msetnx | Setnx => &["OW insert"],
-        Rename => &["RW access delete", "OW update"],
-        Renamenx => &["RW access delete", "OW insert"],
-        Copy => &["RO access", "OW update"],
-    }
 }
 
 /// A name that is not known is left out.

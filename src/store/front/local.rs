@@ -30,6 +30,13 @@ pub(super) fn answer(what: Local, session: &mut Session, desk: &mut Desk, args: 
         Local::Role => info::role(session, desk),
         Local::Select => select(session, desk, args),
         Local::Slowlog => slowlog(session, desk, args),
+        Local::Subscribe
+        | Local::Unsubscribe
+        | Local::Psubscribe
+        | Local::Punsubscribe
+        | Local::Ssubscribe
+        | Local::Sunsubscribe
+        | Local::Pubsub => session.error(desk, "ERR subscriptions are not available"),
         Local::Time => time(session, desk),
         Local::Wait => wait(session, desk, args),
         Local::Multi => session.multi(desk),

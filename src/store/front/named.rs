@@ -84,7 +84,7 @@ impl Session {
         if self.transaction.is_some() && op != Op::Exec {
             return Err(IN_TRANSACTION.into());
         }
-        let handle = self.route_named(desk, inner, op, args)?;
+        let handle = self.route_named(desk, op, args)?;
         if let Some(error) = desk.refusal(handle, command, Op::Once) {
             return Err(error);
         }
@@ -92,21 +92,13 @@ impl Session {
         Ok((Name { op, is_full: false, sequence, quota, client }, handle))
     }
 
-    fn route_named(
-        &mut self,
-        desk: &mut Desk,
-        inner: &Command,
-        op: Op,
-        args: Args,
-    ) -> Result<Handle, &'static str> {
+    fn route_named(&mut self, desk: &mut Desk, op: Op, args: Args) -> Result<Handle, &'static str> {
         let group = match desk.groups.routes() {
             Some(_) if op == Op::Exec && !desk.groups.is_single() => {
                 self.transaction_group(desk)?.unwrap_or(GROUP_ONE)
             }
-            Some(routes) if !desk.groups.is_single() => {
-                owner(&routes.router, inner.keys, args.from(COMMAND_AT + 1))
-                    .ok_or(if inner.keys.first == 0 { SPANS_GROUPS } else { CROSS_KEYS })?
-            }
+            Some(routes) if !desk.groups.is_single() => owner(&routes.router, op, args.from(COMMAND_AT + 1))
+                .ok_or(if op.key_layout() == crate::resp::keys::EVERY { SPANS_GROUPS } else { CROSS_KEYS })?,
             _ => return Ok(FIRST),
         };
         Ok(desk.groups.select(group))

@@ -3,8 +3,7 @@
 use super::groups::{FIRST, Handle};
 use super::scan;
 use super::session::{Args, Desk, Session};
-use crate::resp::Op;
-use crate::resp::command::{Command, Keys};
+use crate::resp::{Op, keys};
 use quorate_core::base::{GROUP_ONE, GroupId};
 use quorate_core::catalog::Router;
 
@@ -23,42 +22,39 @@ pub(super) enum Target {
     Refused(&'static str),
 }
 
-/// The group that owns all keys of a command. `None` if they belong to several groups, or if it has none. `args` follow the name.
+/// The group that owns all keys of a command, or group 1 if it has none. `None` if it concerns several groups. `args` follow the name.
 #[inline]
 pub(super) fn owner<'a>(
     router: &Router,
-    spec: Keys,
-    args: impl Iterator<Item = &'a [u8]>,
+    op: Op,
+    mut args: impl Iterator<Item = &'a [u8]> + Clone,
 ) -> Option<GroupId> {
-    let first = usize::try_from(spec.first - 1).ok()?;
-    let count = usize::try_from(spec.last - spec.first + 1).ok().filter(|_| 0 < spec.last);
-    let keys = args.skip(first).take(count.unwrap_or(usize::MAX)).step_by(spec.step as usize);
-    let mut groups = keys.map(|key| router.group_of(key));
-    let group = groups.next()?;
-    groups.all(|other| other == group).then_some(group)
+    match op.key_layout() {
+        keys::ONE => args.next().map(|key| router.group_of(key)),
+        keys::EVERY => None,
+        _ => {
+            let mut groups = op.keys(args).map(|key| router.group_of(key));
+            let group = groups.next().unwrap_or(GROUP_ONE);
+            groups.all(|other| other == group).then_some(group)
+        }
+    }
 }
 
 impl Session {
     /// Routes a command for the store whose number of arguments is valid.
     #[inline]
-    pub(super) fn route(&mut self, desk: &mut Desk, command: &Command, op: Op, args: Args) -> Target {
+    pub(super) fn route(&mut self, desk: &mut Desk, op: Op, args: Args) -> Target {
         if desk.groups.is_single() && op != Op::Scan {
             return Target::Group(FIRST);
         }
-        match self.find_group(desk, command, op, args) {
+        match self.find_group(desk, op, args) {
             Ok(Some(group)) => Target::Group(desk.groups.select(group)),
             Ok(None) => Target::Several,
             Err(error) => Target::Refused(error),
         }
     }
 
-    fn find_group(
-        &mut self,
-        desk: &Desk,
-        command: &Command,
-        op: Op,
-        args: Args,
-    ) -> Result<Option<GroupId>, &'static str> {
+    fn find_group(&mut self, desk: &Desk, op: Op, args: Args) -> Result<Option<GroupId>, &'static str> {
         let Some(routes) = desk.groups.routes() else { return Ok(Some(GROUP_ONE)) };
         let is_queued = self.transaction.is_some();
         if op == Op::Scan && scan::is_for_group_one(routes, args.at(1), is_queued) {
@@ -67,8 +63,8 @@ impl Session {
         if op == Op::Exec || op == Op::Watch && is_queued {
             return Ok(self.transaction_group(desk)?.or(Some(GROUP_ONE)));
         }
-        let owner = owner(&routes.router, command.keys, args.from(1));
-        let can_split = command.keys.first == 0 || matches!(op, Op::Mget | Op::Exists | Op::Touch);
+        let owner = owner(&routes.router, op, args.from(1));
+        let can_split = op.key_layout() == keys::EVERY || matches!(op, Op::Mget | Op::Exists | Op::Touch);
         match owner {
             None if !can_split => Err(CROSS_KEYS),
             None if is_queued => Err(SPANS_IN_TRANSACTION),

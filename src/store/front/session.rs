@@ -554,7 +554,7 @@ impl Session {
         args: Args,
         burst: &Burst,
     ) -> Taken {
-        let handle = match self.route(desk, command, op, args) {
+        let handle = match self.route(desk, op, args) {
             Target::Group(handle) => handle,
             Target::Several => return self.begin_span(desk, (command, op), args, burst),
             Target::Refused(error) => return self.refuse(desk, command, error),
@@ -803,8 +803,8 @@ fn protocol_error(
 fn unknown(args: Args) -> String {
     let cut = |bytes: &[u8], max: usize| String::from_utf8_lossy(&bytes[..bytes.len().min(max)]).into_owned();
     let name = cut(args.at(0), 128);
-    if table::is_unsupported(args.at(0)) {
-        return format!("ERR unknown command '{name}', this server does not support it");
+    if let Some(error) = table::unsupported(args.at(0)) {
+        return error;
     }
     let mut quoted = String::new();
     for arg in args.from(1) {

@@ -270,7 +270,7 @@ fn errors_of_redis() {
     let cases = [
         ("GET", "-ERR wrong number of arguments for 'get' command\r\n"),
         ("nosuch a b", "-ERR unknown command 'nosuch', with args beginning with: 'a' 'b' \r\n"),
-        ("LPUSH", "-ERR unknown command 'LPUSH', this server does not support it\r\n"),
+        ("MONITOR", "-ERR unknown command 'MONITOR', this server does not support it\r\n"),
     ];
     for (command, error) in cases {
         assert_eq!(client.ask(command), error);

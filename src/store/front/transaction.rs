@@ -14,11 +14,11 @@ use super::local;
 use super::route::{CROSS_TRANSACTION, owner};
 use super::session::{Args, Burst, Desk, OUT_OF_MEMORY, Refusal, Session, Stop, Submission, Taken};
 use super::upload::is_large;
+use crate::resp::Op;
 use crate::resp::batch::{Frames, write_frame_part};
 use crate::resp::command::{Command, Kind, Local};
 use crate::resp::named::Name;
 use crate::resp::transaction::{EXEC_OVERHEAD, LITERAL, TIME, Ticket};
-use crate::resp::{Op, table};
 use quorate_core::base::{GroupId, Number, level};
 use quorate_core::limits::{ARGUMENTS_MAX, BATCH_BYTES_MAX, REPLY_BYTES_MAX};
 use std::iter::once;
@@ -112,7 +112,7 @@ impl Session {
         if queue.version != version {
             let mut groups = Frames::new(&queue.steps)
                 .filter_map(|step| step.command())
-                .map(|step| owner(&routes.router, table::find(step.op.name().as_bytes())?.keys, step.args()));
+                .map(|step| owner(&routes.router, step.op, step.args()));
             let first = groups.next();
             if first.is_some_and(|first| first.is_none() || groups.any(|other| other != first)) {
                 return Err(CROSS_TRANSACTION);

@@ -11,8 +11,8 @@ use crate::blob;
 use crate::error::{CommandError, Outcome};
 use crate::fields::Fields;
 use crate::record::{Record, View};
-use crate::resp::Op;
 use crate::resp::batch::Command;
+use crate::resp::keys;
 use crate::resp::named::{CLIENT_ID_BYTES_MAX, ClientId, Name};
 use crate::state::State;
 use crate::upload::running_chunks;
@@ -84,13 +84,9 @@ impl Hidden {
 /// Fails if a command names a reserved key.
 #[inline]
 pub(crate) fn admit(state: &State, command: &Command<'_>) -> Outcome {
-    use Op::*;
-    let mut args = command.args();
-    let is_reserved = match command.op {
-        Mget | Del | Unlink | Exists | Touch | Watch | Rename | Renamenx | Copy => args.any(is_hidden),
-        Mset | Msetnx => args.step_by(2).any(is_hidden),
-        Stage | Staged | Fetch | Hold => false,
-        _ => args.next().is_some_and(is_hidden),
+    let is_reserved = match command.op.key_layout() {
+        keys::ONE => command.args().next().is_some_and(is_hidden),
+        _ => command.keys().any(is_hidden),
     };
     if is_reserved && level::GROUPS <= state.level { Err(CommandError::ReservedKey) } else { Ok(()) }
 }

@@ -114,6 +114,15 @@ impl<'a> Command<'a> {
     pub fn argument_count(&self) -> usize {
         if self.flags & FLAG_WIDE == 0 { usize::from(self.count) } else { self.args().count() }
     }
+    /// The arguments that are keys.
+    pub(crate) fn keys(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+        let mut args = self.args();
+        if self.op == Op::Watch {
+            // The front end has put a ticket before the keys.
+            args.next();
+        }
+        self.op.keys(args)
+    }
     /// The same command without its first argument.
     pub(crate) fn without_first_argument(&self) -> Command<'a> {
         let mut args = self.args();

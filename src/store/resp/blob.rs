@@ -37,13 +37,6 @@ pub const UPLOAD_LOST: &str = "TRYAGAIN a part of this large command was lost, o
 /// The front end that makes an upload chooses its id.
 pub type UploadId = [u8; 24];
 
-impl Op {
-    /// Whether only front ends send it. It has no row in the table of commands.
-    pub fn is_internal(self) -> bool {
-        matches!(self, Op::Stage | Op::Staged | Op::Fetch | Op::Hold)
-    }
-}
-
 /// Whether the argument at `index` is a value, which may be large. `previous` is the argument before it.
 #[inline]
 pub fn is_value(op: Op, index: usize, previous: &[u8]) -> bool {
@@ -53,6 +46,9 @@ pub fn is_value(op: Op, index: usize, previous: &[u8]) -> bool {
         Setex | Psetex | Setrange | Hsetnx => index == 2,
         Mset | Msetnx => index % 2 == 1,
         Hset | Hmset => 0 < index && index.is_multiple_of(2),
+        JsonSet | JsonMerge => index == 2,
+        JsonMset => index % 3 == 2,
+        JsonArrappend | Eval | Evalsha | EvalRo | EvalshaRo => 2 <= index,
         ModelPush => index == 3,
         ModelCreate => previous.eq_ignore_ascii_case(b"INIT"),
         _ => false,

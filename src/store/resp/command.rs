@@ -4,57 +4,8 @@
 //! The front end checks only that a command exists and has the right number of arguments. Syntax, types and
 //! values are validated where the command is executed.
 
+pub use super::rows::{Local, Op};
 use quorate_core::base::level;
-
-macro_rules! ops {
-    ($($(#[$doc:meta])* $name:ident = $number:literal $text:literal,)*) => {
-        /// A command that the store carries out. The number is in every log: never reuse one.
-        #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
-        #[repr(u8)]
-        #[allow(missing_docs)]
-        pub enum Op { $($name = $number,)* }
-        impl Op {
-            /// Every opcode, in order of declaration.
-            pub const ALL: &'static [Op] = &[$(Op::$name,)*];
-            /// The op of a number, if there is one.
-            pub fn from_u8(number: u8) -> Option<Op> {
-                match number { $($number => Some(Op::$name),)* _ => None }
-            }
-            /// The command's name, in capitals.
-            pub fn name(self) -> &'static str {
-                match self { $(Op::$name => $text,)* }
-            }
-        }
-    };
-}
-
-ops! {
-    // Strings
-    Get = 1 "GET", Set = 2 "SET", Append = 3 "APPEND", Strlen = 4 "STRLEN", Getrange = 5 "GETRANGE", Setrange = 6 "SETRANGE",
-    Getdel = 7 "GETDEL", Getex = 8 "GETEX", Mget = 9 "MGET", Mset = 10 "MSET", Msetnx = 11 "MSETNX",
-    Incr = 12 "INCR", Incrby = 13 "INCRBY", Decr = 14 "DECR", Decrby = 15 "DECRBY",
-    // Keys
-    Del = 20 "DEL", Unlink = 21 "UNLINK", Exists = 22 "EXISTS", Type = 23 "TYPE", Expire = 24 "EXPIRE", Pexpire = 25 "PEXPIRE",
-    Expireat = 26 "EXPIREAT", Ttl = 27 "TTL", Pttl = 28 "PTTL", Persist = 29 "PERSIST", Scan = 30 "SCAN",
-    Randomkey = 31 "RANDOMKEY", Dbsize = 32 "DBSIZE", Flushall = 33 "FLUSHALL",
-    // Hashes
-    Hset = 40 "HSET", Hsetnx = 41 "HSETNX", Hget = 42 "HGET", Hmget = 43 "HMGET", Hgetall = 44 "HGETALL", Hdel = 45 "HDEL",
-    Hexists = 46 "HEXISTS", Hkeys = 47 "HKEYS", Hvals = 48 "HVALS", Hlen = 49 "HLEN", Hincrby = 50 "HINCRBY", Hscan = 51 "HSCAN",
-    // Feature level 2
-    Watch = 64 "WATCH", Exec = 65 "EXEC",
-    Setex = 66 "SETEX", Psetex = 67 "PSETEX", Setnx = 68 "SETNX", Getset = 69 "GETSET", Incrbyfloat = 70 "INCRBYFLOAT",
-    Flushdb = 71 "FLUSHDB", Keys = 72 "KEYS", Pexpireat = 73 "PEXPIREAT", Expiretime = 74 "EXPIRETIME", Pexpiretime = 75 "PEXPIRETIME",
-    Rename = 76 "RENAME", Renamenx = 77 "RENAMENX", Copy = 78 "COPY", Touch = 79 "TOUCH",
-    Hmset = 80 "HMSET", Hstrlen = 81 "HSTRLEN", Hincrbyfloat = 82 "HINCRBYFLOAT",
-    // Feature level 3
-    Once = 83 "ONCE",
-    Stage = 84 "STAGE", Staged = 85 "STAGED", Fetch = 86 "FETCH", Hold = 87 "HOLD",
-    ModelCreate = 100 "MODEL.CREATE", ModelPush = 101 "MODEL.PUSH", ModelAggregate = 102 "MODEL.AGGREGATE",
-    ModelParams = 103 "MODEL.PARAMS", ModelInfo = 104 "MODEL.INFO",
-    VersionPublish = 110 "VERSION.PUBLISH", VersionMerge = 111 "VERSION.MERGE", VersionCompare = 112 "VERSION.COMPARE",
-    VersionHeads = 113 "VERSION.HEADS", VersionGet = 114 "VERSION.GET", VersionList = 115 "VERSION.LIST",
-    // 240 to 243 are taken by `routing::commands`, and 254 and 255 by `transaction`.
-}
 
 /// The error for a command that the cluster's feature level does not allow yet.
 #[cold]
@@ -79,105 +30,34 @@ impl Op {
         }
     }
     /// Whether it changes nothing.
+    #[inline]
     pub fn is_read(self) -> bool {
-        use Op::*;
-        matches!(
-            self,
-            Get | Strlen
-                | Getrange
-                | Mget
-                | Exists
-                | Type
-                | Ttl
-                | Pttl
-                | Scan
-                | Randomkey
-                | Dbsize
-                | Hget
-                | Hmget
-                | Hgetall
-                | Hexists
-                | Hkeys
-                | Hvals
-                | Hlen
-                | Hscan
-                | Keys
-                | Expiretime
-                | Pexpiretime
-                | Touch
-                | Hstrlen
-                | Fetch
-                | ModelAggregate
-                | ModelParams
-                | ModelInfo
-                | VersionCompare
-                | VersionHeads
-                | VersionGet
-                | VersionList
-        )
+        self.flags().has(Flags::READONLY)
     }
     /// Whether it can make the store grow.
+    #[inline]
     pub fn may_grow(self) -> bool {
-        use Op::*;
-        matches!(
-            self,
-            Set | Append
-                | Setrange
-                | Mset
-                | Msetnx
-                | Incr
-                | Incrby
-                | Decr
-                | Decrby
-                | Hset
-                | Hsetnx
-                | Hincrby
-                | Setex
-                | Psetex
-                | Setnx
-                | Getset
-                | Incrbyfloat
-                | Rename
-                | Renamenx
-                | Copy
-                | Hmset
-                | Hincrbyfloat
-                | ModelCreate
-                | ModelPush
-                | VersionPublish
-                | VersionMerge
-        )
+        // Redis does not flag these two, but a longer name takes memory.
+        self.flags().has(Flags::DENYOOM) || matches!(self, Op::Rename | Op::Renamenx)
+    }
+    /// Whether it may have `count` arguments in a batch. Front ends check the arity too; this keeps a forged batch harmless.
+    #[inline]
+    pub(crate) fn accepts(self, count: usize) -> bool {
+        match self {
+            // The front end gives these three other arguments than the client's.
+            Op::Exec => count == 2,
+            Op::Once => 1 <= count,
+            Op::Watch => 2 <= count,
+            Op::Mset | Op::Msetnx => 2 <= count && count.is_multiple_of(2),
+            Op::Hset | Op::Hmset => 3 <= count && !count.is_multiple_of(2),
+            _ => arity_allows(self.arity(), count + 1),
+        }
     }
 }
 
-/// A command that the node a client talks to answers itself.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[allow(missing_docs)]
-pub enum Local {
-    Acl,
-    Auth,
-    Client,
-    Cluster,
-    Command,
-    Config,
-    Echo,
-    Hello,
-    Info,
-    Latency,
-    Module,
-    Ping,
-    Quit,
-    Readonly,
-    Readwrite,
-    Reset,
-    Role,
-    Select,
-    Slowlog,
-    Time,
-    Wait,
-    Multi,
-    Discard,
-    Unwatch,
+#[inline]
+fn arity_allows(arity: i8, count: usize) -> bool {
+    if arity < 0 { usize::from(arity.unsigned_abs()) <= count } else { count == arity as usize }
 }
 
 /// Who carries a command out.
@@ -208,6 +88,22 @@ pub enum Group {
     Transactions,
     /// Commands on models and their version histories.
     Model,
+    /// Commands on lists.
+    List,
+    /// Commands on sets.
+    Set,
+    /// Commands on sorted sets.
+    SortedSet,
+    /// Commands on streams.
+    Stream,
+    /// Commands on channels.
+    Pubsub,
+    /// Commands on Lua scripts.
+    Scripting,
+    /// Commands on JSON documents.
+    Json,
+    /// Commands on search indexes.
+    Search,
 }
 
 impl Group {
@@ -222,6 +118,14 @@ impl Group {
             Group::Cluster => "cluster",
             Group::Transactions => "transactions",
             Group::Model => "module",
+            Group::List => "list",
+            Group::Set => "set",
+            Group::SortedSet => "sorted-set",
+            Group::Stream => "stream",
+            Group::Pubsub => "pubsub",
+            Group::Scripting => "scripting",
+            Group::Json => "json",
+            Group::Search => "search",
         }
     }
 }
@@ -245,8 +149,14 @@ impl Flags {
     pub const NO_AUTH: Flags = Flags(32);
     /// An administrative command.
     pub const ADMIN: Flags = Flags(64);
+    /// The command can wait for data.
+    pub(crate) const BLOCKING: Flags = Flags(128);
+    /// A script cannot call it.
+    pub(crate) const NOSCRIPT: Flags = Flags(256);
+    /// The command publishes or subscribes.
+    pub(crate) const PUBSUB: Flags = Flags(512);
 
-    /// Each flag with its name in COMMAND.
+    /// Each public flag with its name in COMMAND.
     pub const NAMES: [(Flags, &'static str); 7] = [
         (Flags::WRITE, "write"),
         (Flags::READONLY, "readonly"),
@@ -304,10 +214,6 @@ impl Command {
     /// Whether it may have `count` arguments, its name included.
     #[inline]
     pub fn accepts(&self, count: usize) -> bool {
-        if self.arity < 0 {
-            self.arity.unsigned_abs() as usize <= count
-        } else {
-            count == self.arity as usize
-        }
+        arity_allows(self.arity, count)
     }
 }

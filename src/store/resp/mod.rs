@@ -1,7 +1,7 @@
 //! The client protocol: RESP2 and RESP3.
 //!
 //! - [`command`]: command properties, and [`Op`], the opcodes that reach the store. [`table`]: the table of
-//!   all commands.
+//!   all commands, whose lines are in `rows`. `keys`: which arguments are keys.
 //! - [`batch`]: the encoding of commands from a front end through the log to every store.
 //! - [`parse`]: the command parser. [`reply`]: the reply writer.
 //! - `transaction`: `WATCH` and `EXEC` in a batch. `named`: `ONCE` in a batch. `blob`: large values.
@@ -10,7 +10,9 @@
 pub mod batch;
 pub(crate) mod blob;
 pub mod command;
+mod define;
 pub(crate) mod glob;
+pub(crate) mod keys;
 pub(crate) mod named;
 pub mod parse;
 pub mod reply;

@@ -26,6 +26,23 @@ impl Version {
     }
 }
 
+/// The shortest text that reads back as `number`. It has an exponent where Redis's text has one.
+pub(crate) fn double_text(number: f64) -> String {
+    if number.is_nan() {
+        return "nan".into();
+    }
+    if number.fract() == 0.0 && number != 0.0 && number.abs() <= (i64::MAX / 2) as f64 {
+        return (number as i64).to_string();
+    }
+    let scientific = format!("{number:e}");
+    let Some((mantissa, exponent)) = scientific.split_once('e') else { return scientific };
+    let exponent: i32 = exponent.parse().unwrap_or(0);
+    let digits = mantissa.bytes().filter(u8::is_ascii_digit).count() as i32;
+    let last = exponent + 1 - digits;
+    let is_plain = if 0 <= last { exponent < digits + 7 } else { -7 < last || exponent.abs() < 4 };
+    if is_plain { number.to_string() } else { format!("{mantissa}e{exponent:+}") }
+}
+
 /// Appends replies to a buffer.
 pub struct Writer<'a> {
     out: &'a mut Vec<u8>,
@@ -113,6 +130,11 @@ impl<'a> Writer<'a> {
             (Version::Resp3, false) => self.out.extend_from_slice(b"#f\r\n"),
             (Version::Resp2, value) => self.integer(i64::from(value)),
         }
+    }
+    /// A double in RESP3, and its text in RESP2.
+    pub(crate) fn double(&mut self, number: f64) {
+        let text = double_text(number);
+        if self.is_resp3() { self.line(b',', &text) } else { self.bulk(text.as_bytes()) }
     }
     /// Text for people, such as that of INFO.
     pub fn verbatim(&mut self, text: &str) {

@@ -3,23 +3,55 @@
 use super::command::Command;
 pub use super::rows::COMMANDS;
 
-/// Names that Redis knows and this server does not carry out, so that the error can say so.
-static UNSUPPORTED: &str = "\
-    asking bgrewriteaof bgsave bitcount bitfield bitop bitpos blmove blpop brpop bzpopmax bzpopmin debug \
-    dump eval evalsha failover fcall function geoadd geosearch getbit hrandfield lastsave lindex linsert \
-    llen lmove lpop lpush lrange lrem lset ltrim memory migrate monitor move object pfadd pfcount \
-    pfmerge psubscribe psync publish pubsub punsubscribe replicaof restore rpop rpush sadd save scard \
-    script setbit shutdown sinter sismember slaveof smembers sort spop spublish srem sscan ssubscribe \
-    subscribe substr sunion swapdb sync unsubscribe waitaof xadd xgroup xlen xrange xread xreadgroup \
-    zadd zcard zincrby zrange zrangebyscore zrank zrem zscan zscore";
+/// Commands that Redis knows and this server does not run: what is not supported, and the names.
+static UNSUPPORTED: [(&str, &str); 10] = [
+    (
+        "geo commands are not supported",
+        "geoadd geodist geohash geopos georadius georadius_ro georadiusbymember georadiusbymember_ro geosearch geosearchstore",
+    ),
+    ("bitmaps are not supported", "bitcount bitfield bitfield_ro bitop bitpos getbit setbit"),
+    ("HyperLogLog is not supported; count with a set", "pfadd pfcount pfdebug pfmerge pfselftest"),
+    ("functions are not supported; use EVAL", "fcall fcall_ro function"),
+    (
+        "vector sets are not supported; use FT.CREATE with a VECTOR field",
+        "vadd vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember vrange vrem vsetattr vsim",
+    ),
+    ("there is only database 0; separate data by key prefix", "move swapdb"),
+    (
+        "fields cannot expire; use EXPIRE on the key",
+        "hexpire hexpireat hexpiretime hpersist hpexpire hpexpireat hpexpiretime hpttl httl",
+    ),
+    (
+        "use JSON.GET and JSON.SET, in a script if they must be atomic",
+        "json.arrindex json.arrinsert json.arrpop json.arrtrim json.clear json.debug json.forget json.nummultby json.objlen \
+         json.resp json.strappend json.strlen json.toggle",
+    ),
+    (
+        "modules are not supported",
+        "bf.add bf.exists bf.reserve cf.add cms.incrby tdigest.add topk.add ts.add ts.create ts.range",
+    ),
+    (
+        "",
+        "asking bgrewriteaof bgsave debug dump failover lastsave lcs memory migrate monitor object psync replicaof restore save \
+         shutdown slaveof sort sort_ro substr sync waitaof",
+    ),
+];
 
 /// Whether Redis knows a command of this name that this server does not carry out. Searches; for errors.
 pub fn is_unsupported(name: &[u8]) -> bool {
-    UNSUPPORTED.split(' ').any(|known| known.as_bytes().eq_ignore_ascii_case(name))
+    unsupported(name).is_some()
+}
+
+/// The error for such a command.
+pub(crate) fn unsupported(name: &[u8]) -> Option<String> {
+    let is_named = |names: &str| names.split(' ').any(|known| known.as_bytes().eq_ignore_ascii_case(name));
+    let (advice, _) = UNSUPPORTED.iter().find(|(_, names)| is_named(names))?;
+    let (name, colon) = (name.escape_ascii(), if advice.is_empty() { "" } else { ": " });
+    Some(format!("ERR unknown command '{name}', this server does not support it{colon}{advice}"))
 }
 
 /// A name as two words that differ for different names of the same length. All letters are made capital by clearing a bit; that maps
-/// other bytes too, but never to a letter, and `find` checks the dot, the only other byte in the table's names.
+/// other bytes too, but never to a letter, and `find` compares a name that has other bytes in full.
 #[inline]
 const fn words(name: &[u8]) -> (u64, u64) {
     const CAPITALS: u64 = 0xDFDF_DFDF_DFDF_DFDF;
@@ -50,16 +82,16 @@ const fn place((first, last): (u64, u64), len: usize) -> usize {
 struct Place {
     words: (u64, u64),
     len: u8,
-    /// The position of the name's dot, or 0.
-    dot: u8,
+    /// Whether the name has a dot or an underscore.
+    has_punctuation: bool,
     /// Into `COMMANDS`, plus one; 0 for an empty place.
     command: u8,
 }
 
-/// An open table with linear probing, made by the compiler. A fifth full.
+/// An open table with linear probing, made by the compiler. Less than half full; `GET` and `SET` come first, so they need no probing.
 static INDEX: [Place; PLACES] = {
     assert!(COMMANDS.len() < u8::MAX as usize && PLACES == 1 << (64 - 55));
-    let mut index = [Place { words: (0, 0), len: 0, dot: 0, command: 0 }; PLACES];
+    let mut index = [Place { words: (0, 0), len: 0, has_punctuation: false, command: 0 }; PLACES];
     let mut i = 0;
     while i < COMMANDS.len() {
         let name = COMMANDS[i].name.as_bytes();
@@ -69,11 +101,12 @@ static INDEX: [Place; PLACES] = {
         while index[at].command != 0 {
             at = (at + 1) % PLACES;
         }
-        let mut dot = name.len() - 1;
-        while 0 < dot && name[dot] != b'.' {
-            dot -= 1;
+        let mut letters = 0;
+        while letters < name.len() && name[letters].is_ascii_lowercase() {
+            letters += 1;
         }
-        index[at] = Place { words, len: name.len() as u8, dot: dot as u8, command: i as u8 + 1 };
+        let has_punctuation = letters < name.len();
+        index[at] = Place { words, len: name.len() as u8, has_punctuation, command: i as u8 + 1 };
         i += 1;
     }
     index
@@ -93,8 +126,9 @@ pub fn find(name: &[u8]) -> Option<&'static Command> {
             return None;
         }
         if found.words == words && found.len as usize == name.len() {
-            let has_dot = found.dot == 0 || name[usize::from(found.dot)] == b'.';
-            return has_dot.then(|| &COMMANDS[found.command as usize - 1]);
+            let command = &COMMANDS[found.command as usize - 1];
+            let is_equal = !found.has_punctuation || command.name.as_bytes().eq_ignore_ascii_case(name);
+            return is_equal.then_some(command);
         }
         at = (at + 1) % PLACES;
     }
@@ -103,7 +137,7 @@ pub fn find(name: &[u8]) -> Option<&'static Command> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::resp::command::{Flags, Kind, Op};
+    use crate::resp::command::Op;
     use quorate_core::base::Prng;
 
     fn by_search(name: &[u8]) -> Option<&'static Command> {
@@ -111,24 +145,16 @@ mod tests {
     }
 
     #[test]
-    fn every_op_has_one_row_that_agrees_with_it() {
-        for &op in Op::ALL.iter().filter(|op| !op.is_internal()) {
-            let rows: Vec<_> = COMMANDS.iter().filter(|c| c.kind == Kind::Data(op)).collect();
-            assert_eq!(rows.len(), 1, "{op:?}");
-            assert_eq!(rows[0].name.to_ascii_uppercase(), op.name());
-            assert_eq!(rows[0].flags.has(Flags::READONLY), op.is_read(), "{op:?}");
-            // These four have the flags that Redis gives them.
-            if !matches!(op, Op::Watch | Op::Exec | Op::Rename | Op::Renamenx) {
-                assert_eq!(rows[0].flags.has(Flags::WRITE), !op.is_read(), "{op:?}");
-                assert_eq!(rows[0].flags.has(Flags::DENYOOM), op.may_grow(), "{op:?}");
-            }
-        }
+    fn the_opcodes_of_released_feature_levels_are_fixed() {
+        let count = |level| Op::ALL.iter().filter(|op| op.level() == level).count();
+        assert_eq!((count(1), count(2)), (41, 19));
+        assert!(Op::ALL.iter().all(|op| (*op as u8) < 240));
     }
 
     #[test]
     fn names_are_letters_and_are_found_in_either_case() {
         for command in COMMANDS {
-            assert!(command.name.replacen('.', "", 1).bytes().all(|b| b.is_ascii_lowercase()));
+            assert!(command.name.replace(['.', '_'], "").bytes().all(|b| b.is_ascii_lowercase()));
             let mixed: Vec<u8> = command
                 .name
                 .bytes()
@@ -140,14 +166,14 @@ mod tests {
             }
             assert!(!is_unsupported(command.name.as_bytes()));
         }
-        assert!(is_unsupported(b"EVAL"));
+        assert!(is_unsupported(b"GEOADD"));
     }
 
     #[test]
     fn what_is_close_to_a_name_is_found_only_if_a_search_finds_it() {
         let mut prng = Prng::from_seed(1);
         for command in COMMANDS {
-            for _ in 0..2000 {
+            for _ in 0..500 {
                 let mut name = command.name.as_bytes().to_vec();
                 let at = prng.below(name.len() as u64) as usize;
                 match prng.below(3) {

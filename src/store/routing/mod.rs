@@ -10,7 +10,6 @@ pub(crate) mod procedure;
 pub use procedure::{CALLS_OPEN_MAX, Call, Outcome, Procedure, ProcedureError};
 
 use crate::error::CommandError;
-use crate::resp::Op;
 use crate::resp::batch::Command;
 use bytes::BufMut;
 use quorate_core::catalog::{CATALOG_BYTES_MAX, Catalog, Class};
@@ -56,17 +55,7 @@ impl Routing {
 
     #[inline(never)]
     fn admit_keys(&self, command: &Command<'_>) -> Result<(), CommandError> {
-        use Op::*;
-        let (skipped, count, step) = match command.op {
-            Scan | Keys | Randomkey | Dbsize | Flushall | Flushdb | Exec => return Ok(()),
-            Stage | Staged | Fetch | Hold => return Ok(()),
-            Mget | Del | Unlink | Exists | Touch => (0, usize::MAX, 1),
-            Mset | Msetnx => (0, usize::MAX, 2),
-            Rename | Renamenx | Copy => (0, 2, 1),
-            Watch => (1, usize::MAX, 1),
-            _ => (0, 1, 1),
-        };
-        match command.args().skip(skipped).step_by(step).take(count).find_map(|key| self.fence_of(key)) {
+        match command.keys().find_map(|key| self.fence_of(key)) {
             Some(prefix) => {
                 Err(CommandError::Fenced { prefix: prefix.as_bytes().escape_ascii().to_string() })
             }

@@ -82,14 +82,18 @@ fn is_fenced(store: &mut Store, key: &str) -> bool {
 fn every_key_position_of_every_command_is_fenced() {
     let mut store = store_of(&catalog("raft", 0, &["a:raft:a:"]), 1);
     for row in COMMANDS.iter().filter(|row| row.keys.first != 0 && row.name != "watch") {
-        let Kind::Data(_) = row.kind else { continue };
-        // Commands with a list of keys get two more arguments, so that a later key is tried too.
-        let count = usize::from(row.arity.unsigned_abs()) + if row.keys.last < 0 { 2 } else { 0 };
-        let last = if row.keys.last < 0 { count - 1 } else { row.keys.last as usize };
+        let Kind::Data(op) = row.kind else { continue };
+        // Commands with a list of keys get further arguments, so that a later key is tried too.
+        let more = if row.keys.last < 0 { 2 * row.keys.step as usize } else { 0 };
+        let count = usize::from(row.arity.unsigned_abs()) + more;
+        let last =
+            usize::try_from(row.keys.last).unwrap_or_else(|_| count - row.keys.last.unsigned_abs() as usize);
         for position in 1..count {
             let argument = |at| if at == position { "a:1" } else { "1" };
             let line = (1..count).fold(row.name.to_string(), |line, at| format!("{line} {}", argument(at)));
-            let is_key = position <= last && (position - 1) % row.keys.step as usize == 0;
+            let is_fixed =
+                (row.keys.first as usize..=last).step_by(row.keys.step as usize).any(|at| at == position);
+            let is_key = is_fixed || op.key_layout() == crate::resp::keys::STORED && position == 3;
             let keys_before = store.len();
             let reply = call(&mut store, Stamp(1000), 0, &words(&line));
             assert_eq!(reply.starts_with("-TRYAGAIN keys with the prefix 'a:'"), is_key, "{line}: {reply}");
