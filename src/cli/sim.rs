@@ -85,9 +85,10 @@ fn seeds(text: &str) -> Result<Range<u64>, String> {
     if range.is_empty() { Err(format!("the range {text} is empty")) } else { Ok(range) }
 }
 
-fn canary(name: &str) -> Result<Canary, String> {
-    Canary::named(&name.to_ascii_lowercase())
-        .ok_or_else(|| format!("there is no canary {name:?}; --list-canaries prints their names"))
+pub(super) fn canary(name: &str) -> Result<Canary, String> {
+    Canary::named(&name.to_ascii_lowercase()).ok_or_else(|| {
+        format!("there is no canary {name:?}; `quorate sim --list-canaries` prints their names")
+    })
 }
 
 impl SimArgs {
@@ -145,7 +146,7 @@ fn happens(args: &SimArgs) -> Result<(), Failure> {
 }
 
 /// Whether a build runs this bug: only one that has canaries can.
-fn may_run(canary: Option<Canary>, has_canaries: bool) -> Result<(), Failure> {
+pub(super) fn may_run(canary: Option<Canary>, has_canaries: bool) -> Result<(), Failure> {
     match canary {
         Some(bug) if !has_canaries => {
             let cure = "build with `--features canaries` to run one";

@@ -4,6 +4,7 @@ use super::exit::{Exit, Failure};
 use super::output::Output;
 use super::settings::Settings;
 use clap::Args;
+use quorate_core::base::canary::Canary;
 use quorate_core::protocol::Capabilities;
 use quorate_node::liar::{Attack, Lies, all_attacks, attack_named};
 use quorate_node::{self as node, Ready};
@@ -34,6 +35,9 @@ pub struct StartArgs {
     /// With `--byzantine`: behave correctly until the first SIGUSR1
     #[arg(long, hide_short_help = true, requires = "byzantine")]
     byzantine_waits: bool,
+    /// For tests of the safety verifier (needs the cargo feature `canaries`): run with a deliberate bug; see `sim --list-canaries`
+    #[arg(long, hide_short_help = true, value_name = "NAME", value_parser = super::sim::canary)]
+    canary: Option<Canary>,
 }
 
 /// The attack of that name, if a replica can play it.
@@ -83,6 +87,9 @@ pub fn run(args: &StartArgs, output: Output) -> Result<(), Failure> {
     process::share_memory();
     let config = args.settings.resolve()?;
     let lies = lies(args, &config)?;
+    super::sim::may_run(args.canary, cfg!(feature = "canaries"))?;
+    #[cfg(feature = "canaries")]
+    args.canary.into_iter().for_each(quorate_core::base::canary::in_new_threads);
     if args.stop_with_stdin {
         stop_with_stdin()?;
     }

@@ -196,7 +196,7 @@ fn loses_power(swarm: &mut Swarm) {
     (swarm.crash, swarm.power_of_ten, swarm.ballast, swarm.write_us) = (800, 10, 1000, 20_000);
 }
 
-/// Found by unit tests beside their code.
+/// Found by unit tests beside their code, or by the safety verifier of running nodes.
 pub const FOUND_AT_HOME: &[Canary] = &[
     Canary::OlderPreparedWins,
     Canary::FabricatedPrepared,
@@ -204,4 +204,6 @@ pub const FOUND_AT_HOME: &[Canary] = &[
     Canary::FastReadAfterAmnesia,
     Canary::QuiescentWithoutLeader,
     Canary::QuiescesOnOneReport,
+    Canary::SecondLeader,
+    Canary::CommitWraps,
 ];

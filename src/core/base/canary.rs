@@ -3,7 +3,7 @@
 //! A canary sits next to the correct code: `if canary::on(Canary::X) { wrong } else { right }`. Without the
 //! cargo feature `canaries`, [`on`] is the constant `false` and the wrong code is compiled out. A switch
 //! applies to one thread only. The simulator runs a whole cluster on one thread, so tests on other threads
-//! are not affected.
+//! are not affected. `quorate start --canary` switches one on in all threads of a node.
 
 /// Makes the enum, its names and its descriptions from one list.
 macro_rules! canaries {
@@ -184,6 +184,12 @@ canaries! {
     /// The digest of a checkpoint holds effects of entries above its slot.
     DigestAfterChange = "digest-after-change", "hazard R28; Castro and Liskov, TOCS 2002, 4.3 (a checkpoint is the state after its request)";
 
+    // For the safety verifier of running nodes.
+    /// A follower takes itself for the leader of its term.
+    SecondLeader = "second-leader", "Raft thesis, figure 3.2: election safety";
+    /// The commit index that a replica publishes wraps around.
+    CommitWraps = "commit-wraps", "Raft thesis, figure 3.1: the commit index increases monotonically";
+
     // The log on disk.
     /// Batches are written without waiting for stable storage.
     SyncSkipped = "sync-skipped", "Raft thesis 3.8";
@@ -335,8 +341,17 @@ impl Canary {
 }
 
 #[cfg(feature = "canaries")]
+static IN_NEW_THREADS: std::sync::OnceLock<Canary> = std::sync::OnceLock::new();
+
+#[cfg(feature = "canaries")]
 thread_local! {
-    static ON: std::cell::Cell<Option<Canary>> = const { std::cell::Cell::new(None) };
+    static ON: std::cell::Cell<Option<Canary>> = std::cell::Cell::new(IN_NEW_THREADS.get().copied());
+}
+
+/// Switches the bug on, for good, in all threads that start from now on. Only the first call counts.
+#[cfg(feature = "canaries")]
+pub fn in_new_threads(canary: Canary) {
+    IN_NEW_THREADS.get_or_init(|| canary);
 }
 
 /// Whether this thread runs with that bug.

@@ -16,6 +16,15 @@ pub struct StateHolders {
     pub faulty: u8,
 }
 
+/// A fingerprint of the entries that a replica has applied after the slot `after`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct LogFingerprint {
+    /// The last slot that it does not cover. Fingerprints that begin at different slots cannot be compared.
+    pub after: Slot,
+    /// The sum of the entries' hashes.
+    pub sum: u64,
+}
+
 /// store, replica -> snapshot manager. `holders` is `None` while a group has its first members.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Report {
@@ -25,6 +34,8 @@ pub enum Report {
         slot: Slot,
         /// The state's digest.
         digest: Digest,
+        /// The entries that led to that state.
+        log: LogFingerprint,
         /// The members at that slot.
         holders: Option<StateHolders>,
         /// The other replicas compute theirs at this slot too, and it is compared at once. Otherwise the group is idle.
@@ -48,6 +59,13 @@ pub enum Report {
     Paused(Slot),
     /// The protocol has found that a quorum has another state at this slot.
     Diverged(Slot),
+    /// The replica's commit index has fallen.
+    CommitFell {
+        /// The index before.
+        from: Slot,
+        /// The index now.
+        to: Slot,
+    },
     /// A message from the snapshot manager of another node.
     Received {
         /// The sender.

@@ -119,6 +119,20 @@ pub enum Event {
         /// The slot at which the states were compared.
         slot: u64,
     },
+    /// A check of the safety verifier has failed.
+    ConsistencyViolation {
+        /// The name of the check.
+        check: &'static str,
+        /// What the replicas disagree about.
+        what: String,
+    },
+    /// This replica has failed a check. It serves no reads and hands over leadership.
+    Fenced {
+        /// The name of the check.
+        check: &'static str,
+    },
+    /// It serves reads again.
+    Unfenced,
     /// The differing ranges have arrived and are verified.
     StateRepaired {
         /// The slot of the repaired state.
@@ -254,6 +268,10 @@ fn reign_fields<'e>(reign: &Reign) -> impl Iterator<Item = (&'static str, Field<
     std::iter::once(("term", term.into())).chain(epoch)
 }
 
+fn numbers<'e, const N: usize>(all: [(&'static str, u64); N]) -> Vec<(&'static str, Field<'e>)> {
+    all.map(|(name, number)| (name, Field::Number(number))).into()
+}
+
 impl Event {
     /// The event's name in a line; the rate of lines is limited by it.
     pub fn kind(&self) -> &'static str {
@@ -272,6 +290,9 @@ impl Event {
             Event::SnapshotFailed { .. } => "snapshot_failed",
             Event::StateDiverged { .. } => "state_diverged",
             Event::StateDisputed { .. } => "state_disputed",
+            Event::ConsistencyViolation { .. } => "consistency_violation",
+            Event::Fenced { .. } => "fenced",
+            Event::Unfenced => "unfenced",
             Event::StateRepaired { .. } => "state_repaired",
             Event::StateAgreed { .. } => "state_agreed",
             Event::Stall { .. } => "stall",
@@ -291,6 +312,7 @@ impl Event {
         match self {
             Event::SnapshotFailed { .. } | Event::DiskError { .. } | Event::Convicted { .. } => Level::Error,
             Event::StateDiverged { .. } | Event::StateDisputed { .. } => Level::Error,
+            Event::ConsistencyViolation { .. } | Event::Fenced { .. } => Level::Error,
             Event::LeaderLost { in_order: true, .. } => Level::Info,
             Event::LeaderLost { .. } | Event::PeerDown { .. } | Event::Stall { .. } => Level::Warn,
             Event::Refused { .. } | Event::Warning { .. } => Level::Warn,
@@ -339,25 +361,26 @@ impl Event {
             Event::StateDiverged { slot } | Event::StateDisputed { slot } | Event::StateAgreed { slot } => {
                 vec![("slot", (*slot).into())]
             }
-            Event::StateRepaired { slot, source, fetched, bytes } => {
-                let numbers =
-                    [("slot", *slot), ("source", (*source).into()), ("fetched", *fetched), ("bytes", *bytes)];
-                numbers.map(|(name, number)| (name, Field::Number(number))).into()
-            }
+            Event::StateRepaired { slot, source, fetched, bytes } => numbers([
+                ("slot", *slot),
+                ("source", (*source).into()),
+                ("fetched", *fetched),
+                ("bytes", *bytes),
+            ]),
             Event::Stall { agent, took } => {
                 vec![("agent", agent.as_ref().into()), ("ms", (*took).into())]
             }
             Event::DiskError { operation, why } => {
                 vec![("operation", operation.as_ref().into()), ("why", why.as_str().into())]
             }
-            Event::DiskRoom => Vec::new(),
+            Event::ConsistencyViolation { check, what } => {
+                vec![("check", (*check).into()), ("what", what.as_str().into())]
+            }
+            Event::Fenced { check } => vec![("check", (*check).into())],
+            Event::DiskRoom | Event::Unfenced => Vec::new(),
             Event::FeatureLevel { level } => vec![("to", (*level).into())],
             Event::Catalog { version, classes, groups } => {
-                vec![
-                    ("version", (*version).into()),
-                    ("classes", (*classes).into()),
-                    ("groups", (*groups).into()),
-                ]
+                numbers([("version", *version), ("classes", *classes), ("groups", *groups)])
             }
             Event::Convicted { peer, kind } => vec![("peer", (*peer).into()), ("kind", kind.as_ref().into())],
             Event::Refused { who, why } => vec![("who", who.as_str().into()), ("why", why.as_ref().into())],

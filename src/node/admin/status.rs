@@ -70,6 +70,8 @@ pub struct Facts {
     pub diverged_groups: BTreeSet<u32>,
     /// The groups whose replicas differ while no quorum agrees.
     pub disputed_groups: BTreeSet<u32>,
+    /// The groups in which this node has failed another check of the safety verifier. They serve no reads here.
+    pub fenced_groups: BTreeSet<u32>,
     /// The name of the group's class.
     pub class: String,
     /// The shard that hosts the group.
@@ -122,13 +124,15 @@ impl Facts {
     pub fn state_warnings(&self) -> impl Iterator<Item = String> {
         let diverged = "the state differs from a quorum's, and serves no reads until it is repaired";
         let disputed = "the replicas differ and no quorum agrees; start any that are down, or replace the one that is wrong";
-        [(&self.diverged_groups, diverged), (&self.disputed_groups, disputed)].into_iter().filter_map(
-            |(groups, what)| {
+        let fenced =
+            "the replica has failed a safety check and serves no reads; see consistency_violation in its log";
+        [(&self.diverged_groups, diverged), (&self.disputed_groups, disputed), (&self.fenced_groups, fenced)]
+            .into_iter()
+            .filter_map(|(groups, what)| {
                 let more =
                     if 1 < groups.len() { format!(" and {} more", groups.len() - 1) } else { String::new() };
                 Some(format!("in group {}{more}, {what}", groups.first()?))
-            },
-        )
+            })
     }
     /// The term and its epoch.
     pub fn reign(&self) -> Reign {

@@ -135,6 +135,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         shared.latency.saturating_record(made.since(at).as_nanos() as u64);
         self.snapshots.count_entry(entry.body.len());
         self.counts.count_entry(admission);
+        self.comparing.count_entry(&entry);
         self.capture_at_marker(entry.body.bytes(), true);
         shared.totals.entries += 1;
         shared.is_superseded |= is_own && admission == Admission::Stale;

@@ -2,6 +2,8 @@
 //!
 //! Under load that is the first slot of each `store.compare_interval` of log time, or the checkpoint after it if the protocol requests
 //! digests anyway. An idle group has its last slot (`idle`). A repair names its own rendezvous.
+//!
+//! Each digest comes with a fingerprint of the entries of the current interval and the one before, by which logs are compared.
 
 use super::Observable;
 use super::hosted::Hosted;
@@ -9,7 +11,8 @@ use super::idle::IDLE_BEFORE_DIGEST;
 use super::shared::Shared;
 use quorate_core::base::{Digest, Instant, NodeId, Slot, Stamp, level};
 use quorate_core::machine::Applier;
-use quorate_core::wire::compare::{Command, Report, StateHolders};
+use quorate_core::wire::Entry;
+use quorate_core::wire::compare::{Command, LogFingerprint, Report, StateHolders};
 use std::borrow::BorrowMut;
 use std::time::Duration;
 
@@ -37,6 +40,10 @@ pub(super) struct Comparing {
     pub is_paused: bool,
     /// The next digest that the protocol requests is compared.
     pub awaits_checkpoint: bool,
+    /// The entries of the previous interval, and of the current one.
+    log: [LogFingerprint; 2],
+    /// Both together, as of the digest in progress.
+    digested_log: LogFingerprint,
 }
 
 impl Default for Comparing {
@@ -49,6 +56,8 @@ impl Default for Comparing {
             reached: None,
             is_paused: false,
             awaits_checkpoint: false,
+            log: Default::default(),
+            digested_log: LogFingerprint::default(),
         }
     }
 }
@@ -56,6 +65,21 @@ impl Default for Comparing {
 impl Comparing {
     pub fn blocks_entries(&self) -> bool {
         self.is_paused || self.reached.is_some()
+    }
+    /// Adds an applied entry to the fingerprint. Origin and sequence number identify a batch, so its bytes need not be read. The term
+    /// is left out, because some protocols commit one entry in different terms.
+    #[inline]
+    pub fn count_entry(&mut self, entry: &Entry) {
+        let Entry { slot, stamp, kind, origin, sequence, body, .. } = entry;
+        let small = u64::from_le_bytes([origin.node.0, origin.lane, *kind as u8, 0, 0, 0, 0, 0]);
+        let words = [slot.0, stamp.0, origin.boot, *sequence, small | ((body.len() as u64) << 32)];
+        let mix = |hash: u64, word: u64| (hash ^ word).wrapping_mul(0x9E37_79B9_7F4A_7C15).rotate_left(29);
+        self.log[1].sum = self.log[1].sum.wrapping_add(words.into_iter().fold(0, mix));
+    }
+    /// A digest begins at the applied slot.
+    pub fn fix_fingerprint(&mut self) {
+        let [previous, current] = self.log;
+        self.digested_log = LogFingerprint { sum: previous.sum.wrapping_add(current.sum), ..previous };
     }
     /// Begins the interval that contains the log time `now`.
     pub fn begin_interval(&mut self, now: Stamp, interval: Duration) {
@@ -95,6 +119,8 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
             return;
         }
         self.comparing.begin_interval(now, shared.compare_interval);
+        self.comparing.log =
+            [self.comparing.log[1], LogFingerprint { after: self.applier().applied(), sum: 0 }];
         if before == Stamp::ZERO || self.applier().level() < level::GROUPS {
             return;
         }
@@ -163,6 +189,12 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         self.comparing.rendezvous.retain(|(_, at, _)| now < *at);
         self.comparing.reached = is_repair.then(Duties::default);
         self.comparing.begin_interval(now, shared.compare_interval);
+        self.restart_fingerprint();
+    }
+
+    /// The state has come from a snapshot, so the entries before it are unknown.
+    pub(super) fn restart_fingerprint(&mut self) {
+        self.comparing.log = [LogFingerprint { after: self.applier().applied(), sum: 0 }; 2];
     }
 
     pub(super) fn set_paused(&mut self, shared: &mut Shared, is_paused: bool) {
@@ -172,7 +204,8 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
 
     pub(super) fn report_digest(&self, shared: &mut Shared, slot: Slot, digest: Digest, is_due: bool) {
         if !shared.compare_interval.is_zero() && level::GROUPS <= self.applier().level() {
-            shared.report(self.id, Report::Digest { slot, digest, holders: self.holders(), is_due });
+            let (log, holders) = (self.comparing.digested_log, self.holders());
+            shared.report(self.id, Report::Digest { slot, digest, log, holders, is_due });
         }
     }
 

@@ -73,7 +73,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
             if with_snapshot && self.snapshots.is_idle() {
                 self.begin_snapshot(shared.now, begins_epoch);
             }
-            self.applier_mut().begin_digest();
+            self.begin_digest();
             // The whole group waits for the first digest of an epoch, so that one is not paced.
             let nodes = if begins_epoch { 0 } else { self.applier().machine().digest_remaining() };
             self.digests.pace = Some(Pace::of_digest(shared.now, self.digests.previous, slot, nodes));
@@ -83,9 +83,14 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         true
     }
 
+    pub(super) fn begin_digest(&mut self) {
+        self.applier_mut().begin_digest();
+        self.comparing.fix_fingerprint();
+    }
+
     /// Begins a digest that the other replicas compute too. None is in progress.
     pub(super) fn begin_due_digest(&mut self, now: Instant, within: Duration) {
-        self.applier_mut().begin_digest();
+        self.begin_digest();
         let nodes = self.applier().machine().digest_remaining();
         (self.digests.pace, self.digests.is_due) = (Some(Pace::of_timed_digest(now, nodes, within)), true);
     }

@@ -143,6 +143,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> ApplyAgent<M, S> {
 
     fn reconcile(&mut self) {
         let Some(follower) = &mut self.follower else { return };
+        self.shared.commands.follow(&follower.groups.catalog);
         let gone: Vec<GroupId> =
             self.groups.keys().copied().filter(|id| follower.hosted(*id).is_none()).collect();
         for id in gone {

@@ -57,7 +57,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         }
         self.idle.reserved = None;
         if digests {
-            self.applier_mut().begin_digest();
+            self.begin_digest();
         } else {
             self.tidy();
         }

@@ -102,6 +102,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> ApplyAgent<M, S> {
 
     fn host(&mut self, mut group: Hosted<M, S>) {
         (group.last_change, group.last_entry) = (self.shared.now, self.shared.now);
+        group.restart_fingerprint();
         group.comparing.begin_interval(group.applier().stamp(), self.shared.compare_interval);
         group.publish(&mut self.shared);
         self.shared.offer_catalog(group.id, group.applier().machine());

@@ -6,6 +6,7 @@ use super::permits::Permits;
 use super::replies::GroupReplies;
 use super::status::Totals;
 use super::{Observable, Ports};
+use crate::groups::PerClass;
 use hdrhistogram::Histogram;
 use quorate_core::base::ring::Producer;
 use quorate_core::base::{GROUP_ONE, GroupId, Instant, Origin};
@@ -73,6 +74,8 @@ pub(super) struct Shared {
     /// A log holds batches of a later incarnation of this node.
     pub is_superseded: bool,
     pub totals: Totals,
+    /// The commands of this node's clients that were answered.
+    pub commands: PerClass<u64>,
     /// Nanoseconds from an entry's commit until its replies are ready.
     pub latency: Histogram<u64>,
 }
@@ -106,6 +109,7 @@ impl Shared {
             level_max: 0,
             is_superseded: false,
             totals: Totals::default(),
+            commands: PerClass::default(),
             latency: latencies(),
         };
         (shared, replies)
@@ -146,6 +150,11 @@ impl Shared {
     }
     /// Pushes an answer. The caller has checked that the ring has space.
     pub fn answer(&mut self, group: GroupId, answer: Answer) {
+        if let Answer::Write { ends, .. } | Answer::Read { ends, .. } = &answer
+            && let Some(count) = self.commands.of(group)
+        {
+            *count += ends.len() as u64;
+        }
         let pushed = self.answers_at.push(&mut self.ports.answers, group, answer);
         assert!(pushed.is_ok(), "only this agent fills the ring");
     }

@@ -201,6 +201,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Metered for ApplyAgent<M, S> {
         }
         let last = follower.map_or(GroupId(u32::MAX), |follower| follower.groups.last_with_metrics());
         self.groups.range(..=last).for_each(|(_, group)| group.report(to));
+        self.shared.commands.report_commands(to);
         if follower.is_some() {
             self.shared.report_totals(&[("shard", &shard)], to);
         }

@@ -5,9 +5,11 @@
 mod directory;
 mod group;
 mod nodes;
+mod per_class;
 pub mod plan;
 mod replicas;
 
 pub use directory::{Directory, Groups, Rejection};
 pub use group::{Group, amendment};
+pub(crate) use per_class::PerClass;
 pub(crate) use replicas::Replicas;

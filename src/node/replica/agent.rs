@@ -21,7 +21,9 @@ pub(crate) use hosting::Logged;
 pub use moving::{MoveReport, MoveRequest};
 
 use super::applying::Applying;
+use super::class_metrics::ClassMetrics;
 use super::clock_guard::ClockGuard;
+use super::invariants::LeaderHistory;
 use super::monitor::Monitor;
 use super::shard::{Effects, Shard};
 use crate::groups::plan::{Observed, Rejected};
@@ -221,6 +223,8 @@ pub struct Told {
     pub quiescent: Number,
     /// 1 while the replica is being repaired, and must serve no reads. Whoever repairs it sets this.
     pub repairing: Number,
+    /// Who led the newest terms.
+    pub leaders: LeaderHistory,
 }
 
 impl Told {
@@ -276,6 +280,7 @@ pub struct ReplicaAgent<E> {
     /// The leadership transfers in progress, each with its target and the operator's callback.
     transfers: BTreeMap<GroupId, (Option<NodeId>, Verdict)>,
     counts: Counts,
+    classes: ClassMetrics,
     /// Nanoseconds that batches of the front waited for a turn.
     queue: Histogram<u64>,
     faults: Vec<(Fault, u64)>,
@@ -333,6 +338,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             probe_next: PROBE,
             transfers: BTreeMap::new(),
             counts: Counts::default(),
+            classes: ClassMetrics::default(),
             queue: latencies(),
             faults: Vec::new(),
             monitor: None,
@@ -498,6 +504,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
                 hosting.remotes.settle(now, self.linked, &self.shard, &mut self.effects);
             }
             self.tap.iter_mut().for_each(|tap| tap.observe(&self.effects));
+            self.classes.observe(now, self.shard.origin(), &self.effects);
             self.hand_over();
             self.publish(now);
             // Whoever ends in order waits for the log after all.

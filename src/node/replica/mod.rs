@@ -8,10 +8,12 @@
 pub mod agent;
 mod applying;
 mod catch_up;
+mod class_metrics;
 pub(crate) mod clock_guard;
 pub mod deadlines;
 mod fault_metrics;
 pub mod gate;
+pub(crate) mod invariants;
 #[cfg(test)]
 mod leaderless_tests;
 mod log_time;

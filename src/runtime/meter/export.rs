@@ -250,6 +250,65 @@ impl Figures {
     }
 }
 
+/// The sum of some histograms, on the exported ladder of buckets.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Buckets {
+    /// The values in each bucket, not cumulative. The last is for those above all of [`Buckets::bounds`].
+    pub counts: [u64; LADDER.len() + 1],
+    /// The sum of the values, in seconds.
+    pub sum: f64,
+}
+
+impl Buckets {
+    /// The upper bounds of the buckets, in seconds.
+    pub fn bounds() -> [f64; LADDER.len()] {
+        LADDER.map(|(nanos, _)| seconds(nanos.into()))
+    }
+}
+
+/// Sums over the series of one family. `only` selects those that have all the given labels.
+impl Figures {
+    fn selected(&self, name: &str, only: &[(&str, &str)]) -> Vec<&Value> {
+        let has =
+            |labels: &Labels, (name, text): &(&str, &str)| labels.iter().any(|(n, t)| n == name && t == text);
+        let series = self.families.get(name).into_iter().flat_map(|family| &family.series);
+        series
+            .filter(|(labels, _)| only.iter().all(|label| has(labels, label)))
+            .map(|(_, value)| value)
+            .collect()
+    }
+
+    /// The sum of counters or gauges.
+    pub fn total(&self, name: &str, only: &[(&str, &str)]) -> f64 {
+        let number = |sum: f64, value: &Value| match value {
+            Value::Counter(count) => sum + *count as f64,
+            Value::Gauge(level) => sum + level,
+            Value::Latency(_) => sum,
+        };
+        self.selected(name, only).into_iter().fold(0.0, number)
+    }
+
+    /// The sum of histograms.
+    pub fn buckets(&self, name: &str, only: &[(&str, &str)]) -> Buckets {
+        let mut all = Latency::default();
+        for value in self.selected(name, only) {
+            if let Value::Latency(latency) = value {
+                all.add(latency);
+            }
+        }
+        let mut counts = [all.count - all.counts.iter().sum::<u64>(); LADDER.len() + 1];
+        counts[..LADDER.len()].copy_from_slice(&all.counts);
+        Buckets { counts, sum: seconds(all.sum_nanos) }
+    }
+
+    /// The values that a label has in a family, each once.
+    pub fn label_values(&self, name: &str, label: &str) -> std::collections::BTreeSet<&str> {
+        let series = self.families.get(name).into_iter().flat_map(|family| &family.series);
+        let labels = series.flat_map(|(labels, _)| labels).filter(|(name, _)| *name == label);
+        labels.map(|(_, text)| text.as_str()).collect()
+    }
+}
+
 impl Report for Figures {
     fn counter(
         &mut self,

@@ -6,7 +6,7 @@ pub mod export;
 pub mod stages;
 pub mod turn;
 
-pub use export::{Board, Figures};
+pub use export::{Board, Buckets, Figures};
 pub use stages::Stage;
 pub use turn::Turns;
 

@@ -1,5 +1,6 @@
 //! [`Counts`]: the metrics of a snapshot manager.
 
+use super::compare::Check;
 use crate::groups::Directory;
 use quorate_core::base::{GROUP_ONE, GroupId};
 use quorate_runtime::meter::{Metered, Report};
@@ -34,6 +35,9 @@ pub(super) struct Tally {
     pub repairs: u64,
     pub diverged: u64,
     pub disputed: u64,
+    pub fenced: u64,
+    /// By `Check`.
+    pub violations: [u64; 4],
 }
 
 impl Counts {
@@ -77,6 +81,8 @@ impl Tally {
         self.repairs += other.repairs;
         self.diverged += other.diverged;
         self.disputed += other.disputed;
+        self.fenced += other.fenced;
+        self.violations.iter_mut().zip(other.violations).for_each(|(sum, more)| *sum += more);
         self.written_bytes += other.written_bytes;
         self.newest_bytes += other.newest_bytes;
         self.newest_disk_bytes += other.newest_disk_bytes;
@@ -103,6 +109,13 @@ impl Tally {
         to.gauge("quorate_shard_states_diverged", help, labels, self.diverged as f64);
         let help = "Groups whose replicas differ while no quorum agrees.";
         to.gauge("quorate_shard_states_disputed", help, labels, self.disputed as f64);
+        let help = "Groups in which this node has failed a check of the safety verifier and serves no reads.";
+        to.gauge("quorate_replicas_fenced", help, labels, self.fenced as f64);
+        let help = "Violations that the safety verifier has found, in this node or in a peer.";
+        for (check, count) in Check::ALL.into_iter().zip(self.violations) {
+            let labels = [labels, &[("check", check.name())]].concat();
+            to.counter("quorate_consistency_violations_total", help, &labels, count);
+        }
     }
 
     fn report_comparisons(&self, labels: &[(&'static str, &str)], to: &mut dyn Report) {

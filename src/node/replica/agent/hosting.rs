@@ -150,6 +150,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         let Some(hosting) = &mut self.hosting else { return false };
         let Some(groups) = hosting.directory.news(&mut hosting.seen) else { return false };
         let catalog = &groups.catalog;
+        self.classes.follow(catalog);
         hosting.is_shared |= 1 < groups.all.len();
         hosting.encoded = (0 < catalog.version).then(|| Body::new(catalog.encode().into()));
         if let Some(encoded) = hosting.encoded.clone().filter(|_| hosting.logged.version < catalog.version) {

@@ -62,6 +62,7 @@ impl<E: Lead + Send> Metered for ReplicaAgent<E> {
         let members = self.ports.roster.latest().membership.nodes();
         fault_metrics::report_faults(to, &shard, members, &self.faults);
         self.report_monitor(to);
+        self.classes.report(to);
         self.report_read_modes(to, &shard);
         self.report_groups(to, of_all, members);
     }

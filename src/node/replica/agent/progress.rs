@@ -3,9 +3,11 @@
 use super::{Heard, ReplicaAgent, Told};
 use crate::groups::Group;
 use crate::replica::catch_up::CatchUp;
+use crate::replica::invariants::{self, Observer};
 use quorate_core::base::{GROUP_ONE, GroupId, Instant, Number, Slot, Stamp};
 use quorate_core::protocol::Lead;
-use quorate_core::wire::hop::{SnapshotId, StateHead};
+use quorate_core::wire::grouped::append_selected;
+use quorate_core::wire::hop::{Keep, SnapshotId, StateHead};
 use std::time::Duration;
 
 /// How often a leader publishes its followers' progress: about as often as they reply.
@@ -22,6 +24,7 @@ pub(super) struct Progress {
     /// The last applied slot that the core knows of.
     pub applied_seen: Slot,
     catch_up: CatchUp,
+    observer: Observer,
     /// A received snapshot that is durable, and that the store has yet to load.
     installing: Option<Box<(SnapshotId, u64, StateHead)>>,
 }
@@ -36,8 +39,18 @@ impl Progress {
     }
     fn new(told: Told, numbers: [&Number; 4], last: Slot) -> Progress {
         let [applied, memory, due, settled] = numbers.map(Number::clone);
-        let catch_up = CatchUp::new(last);
-        Progress { told, applied, memory, due, settled, applied_seen: Slot::ZERO, catch_up, installing: None }
+        let (catch_up, observer) = (CatchUp::new(last), Observer::default());
+        Progress {
+            told,
+            applied,
+            memory,
+            due,
+            settled,
+            applied_seen: Slot::ZERO,
+            catch_up,
+            observer,
+            installing: None,
+        }
     }
 }
 
@@ -104,7 +117,11 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         let Some((seat, progress)) = self.shard.seat(group).zip(self.progress.get_mut(&group)) else {
             return;
         };
-        let (standing, told) = (seat.engine.standing(), &progress.told);
+        let standing = invariants::with_canaries(seat.engine.standing(), self.shard.origin().node);
+        let (told, is_changing) = (&progress.told, || seat.engine.is_transferring());
+        if let Some(report) = progress.observer.observe(&standing, is_changing, &told.leaders) {
+            append_selected(&mut self.effects.keeps, std::iter::once((group, Keep::Report(report))));
+        }
         told.leader.set(standing.leader.map_or(0, |n| u64::from(n.0)));
         told.term.set(standing.term);
         told.commit.set(standing.commit.0);

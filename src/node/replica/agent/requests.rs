@@ -24,6 +24,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
                 let taken = *taken.get_or_insert_with(&fresh);
                 self.queue.saturating_record(taken.since(*left).as_nanos() as u64);
             }
+            self.classes.submitted(group, &demand);
             self.take_request(now, group, demand);
             count += 1;
         }

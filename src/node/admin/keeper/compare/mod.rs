@@ -1,11 +1,14 @@
-//! Compares this node's replicas with their peers in the background, and repairs those that differ from a quorum. It needs feature level 3.
+//! The safety verifier: compares this node's replicas with their peers in the background, and fences and repairs those that differ from a
+//! quorum. It needs feature level 3.
 //!
 //! The store reports digests (`apply::compare`), and the replica agent relays messages. No protocol core takes part.
 //!
 //! - `rounds` exchanges digests and reaches a verdict. This file acts on it: it stops reads, alerts, and starts the repair.
+//! - `checks` compares the leaders and logs that travel with the digests.
 //! - `repair` fetches the differing ranges, and serves them to others.
 //! - `message` has the encoding.
 
+mod checks;
 mod message;
 mod repair;
 mod rounds;
@@ -15,7 +18,9 @@ mod tests;
 use super::Core;
 use crate::admin::events::Event;
 use crate::groups::Group;
-use message::Message;
+pub(super) use checks::Check;
+use checks::{Checks, Violation, listed};
+use message::{History, Message};
 use quorate_core::base::{Body, GroupId, NodeId, NodeSet, Slot, level};
 use quorate_core::wire::compare::{Report, StateHolders};
 use quorate_core::wire::hop::Kept;
@@ -30,6 +35,7 @@ use std::time::{Duration, Instant};
 #[derive(Default)]
 pub(super) struct Comparisons {
     groups: RefCell<BTreeMap<GroupId, Rounds>>,
+    checks: RefCell<BTreeMap<GroupId, Checks>>,
     /// Invariant: the deadline of each of `groups` that has one.
     timers: RefCell<BTreeSet<(Instant, GroupId)>>,
     repairs: Repairs,
@@ -49,11 +55,16 @@ impl Core {
             return;
         };
         match report {
-            Report::Digest { slot, digest, holders, is_due } => {
+            Report::Digest { slot, digest, log, holders, is_due } => {
                 let electorate = self.electorate(&group, holders);
+                let history = History { log, leaders: group.told.leaders.get() };
+                self.run_checks(id, |checks| checks.own(electorate, slot, history)).await;
                 self.step(id, |rounds, turn| rounds.own(turn, slot, digest, electorate, is_due)).await;
             }
             Report::Diverged(slot) => self.step(id, |rounds, turn| rounds.diverged(turn, slot)).await,
+            Report::CommitFell { from, to } => {
+                self.run_checks(id, |checks| checks.commit_fell(from, to)).await
+            }
             Report::Armed { at, holders } => self.armed(id, at, self.electorate(&group, holders)),
             Report::Paused(slot) => self.paused(id, slot),
             Report::Received { from, body } => self.received(id, from, &body).await,
@@ -63,7 +74,10 @@ impl Core {
 
     async fn received(self: &Rc<Self>, group: GroupId, from: NodeId, body: &Body) {
         match Message::decode(body.bytes().clone()) {
-            Some(Message::Digest { slot, digest, wants_reply }) => {
+            Some(Message::Digest { slot, digest, wants_reply, history }) => {
+                if let Some(history) = history {
+                    self.run_checks(group, |checks| checks.claim(from, slot, history)).await;
+                }
                 self.step(group, |rounds, turn| rounds.claim(turn, from, slot, digest, wants_reply)).await;
             }
             Some(Message::Assist { at, is_source }) => self.assist(group, from, at, is_source).await,
@@ -87,22 +101,28 @@ impl Core {
     }
 
     pub(super) fn is_diverged(&self, group: GroupId) -> bool {
-        self.comparisons
-            .groups
-            .borrow()
-            .get(&group)
-            .is_some_and(|rounds| rounds.verdict() == Verdict::Diverged)
+        self.verdict(group) == Verdict::Diverged
+    }
+
+    fn verdict(&self, group: GroupId) -> Verdict {
+        self.comparisons.groups.borrow().get(&group).map(Rounds::verdict).unwrap_or_default()
+    }
+
+    fn fence(&self, group: GroupId) -> Option<Check> {
+        self.comparisons.checks.borrow().get(&group)?.fence()
     }
 
     /// The group was dropped, or has left this node.
     pub(super) fn forget_comparisons(&self, group: GroupId) {
-        let Some(rounds) = self.comparisons.groups.borrow_mut().remove(&group) else { return };
+        let has_checks = self.comparisons.checks.borrow_mut().remove(&group).is_some();
+        let rounds = self.comparisons.groups.borrow_mut().remove(&group);
+        let Some(rounds) = rounds.or_else(|| has_checks.then(Rounds::default)) else { return };
         rounds
             .deadline()
             .into_iter()
             .for_each(|at| _ = self.comparisons.timers.borrow_mut().remove(&(at, group)));
         self.comparisons.repairs.forget(group);
-        self.publish_verdict(group, Verdict::Sound);
+        self.publish_verdict(group);
     }
 
     fn interval(&self) -> Duration {
@@ -126,6 +146,29 @@ impl Core {
         self.tell(Kept::Send { group, to, body: Body::new(message.encode()) }).await;
     }
 
+    /// Gives the group's checks an input, and acts on what they find.
+    async fn run_checks(&self, group: GroupId, input: impl FnOnce(&mut Checks) -> Vec<Violation>) {
+        let before = self.fence(group);
+        let violations = input(self.comparisons.checks.borrow_mut().entry(group).or_default());
+        for violation in violations {
+            self.violated(group, violation);
+        }
+        let fence = self.fence(group);
+        if fence != before {
+            self.publish_verdict(group);
+            self.emit(group, fence.map_or(Event::Unfenced, |check| Event::Fenced { check: check.name() }));
+        }
+        // With every input, because a fenced replica can still win an election.
+        if fence.is_some() {
+            self.tell(Kept::StepDown(group)).await;
+        }
+    }
+
+    fn violated(&self, group: GroupId, (check, what): Violation) {
+        self.counts.of(group, |tally| tally.violations[check as usize] += 1);
+        self.emit(group, Event::ConsistencyViolation { check: check.name(), what });
+    }
+
     async fn step(self: &Rc<Self>, group: GroupId, input: impl FnOnce(&mut Rounds, &mut Turn)) {
         let mut turn = Turn { now: Instant::now(), interval: self.interval(), effects: Vec::new() };
         {
@@ -137,32 +180,49 @@ impl Core {
             timers.extend(rounds.deadline().map(|at| (at, group)));
         }
         // Messages go last. Sending can wait, and another task could publish a newer verdict meanwhile.
-        let mut messages = Vec::new();
+        let (mut messages, mut agreed) = (Vec::new(), None);
         for effect in turn.effects {
             match effect {
                 Effect::Send(to, message) => messages.push((to, message)),
-                Effect::Compared(slot) => self.counts.of(group, |tally| {
-                    (tally.comparisons, tally.compared_slot) =
-                        (tally.comparisons + 1, tally.compared_slot.max(slot.0));
-                }),
+                Effect::Compared(slot) => {
+                    self.counts.of(group, |tally| {
+                        (tally.comparisons, tally.compared_slot) =
+                            (tally.comparisons + 1, tally.compared_slot.max(slot.0));
+                    });
+                    agreed = Some(slot).filter(|_| self.verdict(group) == Verdict::Sound);
+                }
                 Effect::Changed { slot, from, to } => self.verdict_changed(group, slot, from, to),
                 Effect::PeersDiffer(slot, peers) => {
-                    let nodes: Vec<String> = peers.iter().map(|node| node.to_string()).collect();
-                    let what = format!(
-                        "the state of node {} differs from a quorum's at slot {slot}",
-                        nodes.join(", ")
-                    );
-                    self.emit(group, Event::Warning { what });
+                    let what =
+                        format!("the state of node {} differs from a quorum's at slot {slot}", listed(peers));
+                    self.violated(group, (Check::State, what));
                 }
             }
         }
-        for (to, message) in messages {
+        if let Some(slot) = agreed {
+            let lift = |checks: &mut Checks| {
+                checks.state_agreed(slot);
+                Vec::new()
+            };
+            self.run_checks(group, lift).await;
+        }
+        for (to, mut message) in messages {
+            if let Message::Digest { slot, history, .. } = &mut message {
+                *history =
+                    self.comparisons.checks.borrow().get(&group).and_then(|checks| checks.history(*slot));
+            }
             self.send(group, to, &message).await;
         }
     }
 
     fn verdict_changed(self: &Rc<Self>, group: GroupId, slot: Slot, from: Verdict, to: Verdict) {
-        self.publish_verdict(group, to);
+        self.publish_verdict(group);
+        if from == Verdict::Sound {
+            self.violated(
+                group,
+                (Check::State, format!("the state of this node differs from others' at slot {slot}")),
+            );
+        }
         let event = match to {
             Verdict::Sound => Event::StateAgreed { slot: slot.0 },
             Verdict::Disputed => Event::StateDisputed { slot: slot.0 },
@@ -177,15 +237,21 @@ impl Core {
         }
     }
 
-    fn publish_verdict(&self, id: GroupId, verdict: Verdict) {
+    fn publish_verdict(&self, id: GroupId) {
+        let (verdict, is_fenced) = (self.verdict(id), self.fence(id).is_some());
         let (is_diverged, is_disputed) = (verdict == Verdict::Diverged, verdict == Verdict::Disputed);
-        self.group(id).into_iter().for_each(|group| group.told.repairing.set(is_diverged.into()));
-        self.counts
-            .of(id, |tally| (tally.diverged, tally.disputed) = (is_diverged.into(), is_disputed.into()));
+        let refuses_reads = u64::from(is_diverged || is_fenced);
+        self.group(id).into_iter().for_each(|group| group.told.repairing.set(refuses_reads));
+        self.counts.of(id, |tally| {
+            (tally.diverged, tally.disputed, tally.fenced) =
+                (is_diverged.into(), is_disputed.into(), refuses_reads);
+        });
         self.status.update(|facts| {
-            for (groups, is_listed) in
-                [(&mut facts.diverged_groups, is_diverged), (&mut facts.disputed_groups, is_disputed)]
-            {
+            for (groups, is_listed) in [
+                (&mut facts.diverged_groups, is_diverged),
+                (&mut facts.disputed_groups, is_disputed),
+                (&mut facts.fenced_groups, is_fenced),
+            ] {
                 if is_listed {
                     groups.insert(id.0)
                 } else {

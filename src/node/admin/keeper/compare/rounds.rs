@@ -97,7 +97,7 @@ impl Round {
             .collect()
     }
     fn message(&self, wants_reply: bool) -> Message {
-        Message::Digest { slot: self.slot, digest: self.own, wants_reply }
+        Message::Digest { slot: self.slot, digest: self.own, wants_reply, history: None }
     }
     /// With `is_late`, the missing digests are no longer waited for.
     fn judge(&self, is_late: bool) -> Option<Verdict> {

@@ -38,7 +38,7 @@ impl Net {
     }
     fn run(&mut self, node: u8, input: impl FnOnce(&mut Rounds, &mut Turn)) {
         let mut queue = VecDeque::from(self.step(node, input));
-        while let Some((from, to, Message::Digest { slot, digest, wants_reply })) = queue.pop_front() {
+        while let Some((from, to, Message::Digest { slot, digest, wants_reply, .. })) = queue.pop_front() {
             self.sent += 1;
             if !self.cut.contains(&from) && !self.cut.contains(&to) {
                 queue.extend(
