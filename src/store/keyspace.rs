@@ -1,5 +1,6 @@
 //! The Redis keyspace as a state machine: [`Keyspace`] executes commands, and saves, restores and hashes its records and watches.
 
+use super::audit;
 use super::blob::collect;
 use super::error::CommandError;
 use super::execute::{execute, refuse};
@@ -142,6 +143,9 @@ impl StateMachine for Keyspace {
             let (group, authority) = (self.options.group, self.authority.map(in_force));
             return Internal { frame, group, authority, may_write: true }.execute(&mut self.state, replies);
         }
+        if let Some(frame) = audit::commands::only_in(batch, context.level) {
+            return audit::commands::execute(&mut self.state, frame, true, replies);
+        }
         let mut commands = Commands::of(batch);
         while let Some(command) = self.next_command(&mut commands, replies.as_deref_mut()) {
             if replies.is_some() || !command.op.is_read() {
@@ -156,6 +160,9 @@ impl StateMachine for Keyspace {
             let command =
                 Internal { frame, group: self.options.group, authority: self.authority, may_write: false };
             return command.execute(&mut self.state, Some(replies));
+        }
+        if let Some(frame) = audit::commands::only_in(batch, level) {
+            return audit::commands::execute(&mut self.state, frame, false, Some(replies));
         }
         let mut reads = Commands::of(batch);
         while let Some(command) = self.next_command(&mut reads, Some(replies)) {

@@ -10,9 +10,11 @@
 //! - `table`: all records, in buckets. `record`, `fields`: one record. `deadlines`: expiry. `timers`: the models that have work due.
 //!   `graveyard`: deferred freeing. `warm`: prefetching.
 //! - [`routing`]: the catalog of groups and the fences around the keys of other groups.
+//! - [`audit`]: the audit trail, and the register that nodes share for healing.
 //! - `merkle`: the digest. `format`, `saving`, `load`: snapshots. [`inspect`] checks one offline; [`ranges`] and [`gather`] transfer one;
 //!   [`pieces`] cuts one into records.
 
+pub mod audit;
 pub mod client;
 pub mod front;
 pub mod resp;

@@ -189,11 +189,11 @@ impl Table {
     }
     /// The number of records that clients have stored.
     pub fn keys(&self) -> usize {
-        self.len - self.hidden.len() - self.blobs.records()
+        self.len - self.hidden.len() - self.hidden.audit.keys.len() - self.blobs.records()
     }
     /// The logical bytes that count against the memory limit.
     pub fn used_memory(&self) -> u64 {
-        self.memory - self.blobs.retired_bytes()
+        self.memory - self.hidden.audit.bytes - self.blobs.retired_bytes()
     }
     pub fn watches(&self) -> &Watches {
         &self.watches

@@ -13,6 +13,9 @@ pub struct Fronts {
     refused: Number,
     /// How many shards have answered and closed all their connections after the node began to drain.
     drained: Number,
+    /// 1 while healing has stopped the reads of clients, and while it limits their rate.
+    reads_stopped: Number,
+    rate_limited: Number,
     /// By shard, so that no two threads write the same number for each command.
     traffic: Arc<[Traffic]>,
 }
@@ -31,8 +34,23 @@ impl Fronts {
             last_id: Number::default(),
             refused: Number::default(),
             drained: Number::default(),
+            reads_stopped: Number::default(),
+            rate_limited: Number::default(),
             traffic: (0..shards).map(|_| Traffic::default()).collect(),
         }
+    }
+
+    /// Sets whether the front ends refuse the reads of clients, and whether they pause between batches.
+    pub fn restrict(&self, stops_reads: bool, limits_rate: bool) {
+        self.reads_stopped.set(stops_reads.into());
+        self.rate_limited.set(limits_rate.into());
+    }
+    /// Whether the front ends refuse the reads of clients.
+    pub fn are_reads_stopped(&self) -> bool {
+        self.reads_stopped.get() != 0
+    }
+    pub(super) fn is_rate_limited(&self) -> bool {
+        self.rate_limited.get() != 0
     }
 
     pub(super) fn shards(&self) -> usize {

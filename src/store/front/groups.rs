@@ -69,6 +69,7 @@ pub(super) struct Groups {
     /// Changes whenever the routes do.
     version: u64,
     is_single: bool,
+    are_reads_stopped: bool,
     states: Vec<Group>,
     handles: BTreeMap<GroupId, Handle>,
     /// The groups that may have gathered commands.
@@ -107,7 +108,7 @@ impl Group {
     }
 
     /// Call it after the answered batches are accounted for, so that growth is never counted too low.
-    fn refresh(&mut self, turn: (u64, Instant)) {
+    fn refresh(&mut self, turn: (u64, Instant), are_reads_stopped: bool) {
         let Group { view, gather, .. } = self;
         let lingering = Lingering::of(view.replicas.get());
         gather.lingering = Lingering { open_max: lingering.open_max.min(self.batches_max), ..lingering };
@@ -115,7 +116,7 @@ impl Group {
         let writes = &gather.writes;
         self.largest.hear(&view.extent, writes.settled(), writes.number(), gather.pending_growth());
         self.is_loading = view.loaded.get() == 0;
-        self.is_repairing = view.repairing.get() != 0;
+        self.is_repairing = are_reads_stopped || view.repairing.get() != 0;
         self.used = turn;
     }
 
@@ -186,6 +187,7 @@ impl Groups {
             source: None,
             routes: None,
             version: 0,
+            are_reads_stopped: false,
             is_single: true,
             states: vec![first],
             handles: BTreeMap::new(),
@@ -255,7 +257,8 @@ impl Groups {
             }
         }
         self.follow_routes();
-        self.states[FIRST.0].refresh(self.turn);
+        self.are_reads_stopped = self.routes.as_ref().is_some_and(|routes| routes.fronts.are_reads_stopped());
+        self.states[FIRST.0].refresh(self.turn, self.are_reads_stopped);
         if 1 < self.states.len() {
             self.evict(now);
         }
@@ -316,7 +319,7 @@ impl Groups {
         let handle = self.find(id).unwrap_or_else(|| self.create(id));
         let group = &mut self.states[handle.0];
         if group.used.0 != self.turn.0 {
-            group.refresh(self.turn);
+            group.refresh(self.turn, self.are_reads_stopped);
         }
         handle
     }
@@ -326,7 +329,7 @@ impl Groups {
         let routes = self.routes.as_ref().expect("only routes name other groups");
         let mut group = Group::new(id, routes.groups[&id].clone());
         group.limit_batches(routes);
-        group.refresh(self.turn);
+        group.refresh(self.turn, self.are_reads_stopped);
         let handle = Handle(self.states.len());
         self.states.push(group);
         self.handles.insert(id, handle);

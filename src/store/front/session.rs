@@ -742,7 +742,7 @@ pub(super) const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory
 const WEB: &str = "ERR this port speaks the Redis protocol, not HTTP; closing the connection";
 const NO_AUTH: &str = "NOAUTH Authentication required.";
 const LOADING: &str = "LOADING this node is loading the dataset; the command was not executed";
-const REPAIRING: &str = "TRYAGAIN this replica is being repaired; read from another node";
+const REPAIRING: &str = "TRYAGAIN this replica is being repaired or is isolated; read from another node";
 const DRAINING: &str = "CLUSTERDOWN this node is shutting down; the command was not executed";
 
 #[inline]

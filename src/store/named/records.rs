@@ -7,6 +7,7 @@
 //! ```
 //! Changing a limit of this module needs a new feature level.
 
+use crate::audit::{self, is_audit};
 use crate::blob;
 use crate::error::{CommandError, Outcome};
 use crate::fields::Fields;
@@ -43,7 +44,7 @@ const FLUSH_WORK: u64 = 512;
 /// Whether the key is reserved, for these records or for those of large values.
 #[inline]
 pub(crate) fn is_hidden(key: &[u8]) -> bool {
-    key.first_chunk().is_some_and(|head| head == PREFIX || head == blob::PREFIX)
+    key.first_chunk().is_some_and(|head| head == PREFIX || head == audit::PREFIX || head == blob::PREFIX)
 }
 
 #[inline]
@@ -57,6 +58,8 @@ pub(crate) struct Hidden {
     keys: BTreeSet<(Stamp, Box<[u8]>)>,
     /// Invariant: the sum of their weights.
     bytes: u64,
+    /// The records of the audit trail, which neither expire nor are evicted.
+    pub audit: audit::Index,
 }
 
 impl Hidden {
@@ -69,6 +72,8 @@ impl Hidden {
         if is_named(record.key()) {
             self.keys.insert((record.deadline, record.key().into()));
             self.bytes += record.weight();
+        } else if is_audit(record.key()) {
+            self.audit.add(record);
         }
     }
     /// The table has lost this record.
@@ -77,6 +82,8 @@ impl Hidden {
         if !self.keys.is_empty() && is_named(record.key()) {
             self.keys.remove(&(record.deadline, record.key().into()));
             self.bytes -= record.weight();
+        } else if is_audit(record.key()) {
+            self.audit.remove(record);
         }
     }
 }
@@ -93,7 +100,8 @@ pub(crate) fn admit(state: &State, command: &Command<'_>) -> Outcome {
 
 /// The work that the records add to a `FLUSHALL`.
 pub(crate) fn flush_work(state: &State) -> u64 {
-    let kept = state.table.hidden().len() + running_chunks(state).count();
+    let kept =
+        state.table.hidden().len() + state.table.hidden().audit.keys.len() + running_chunks(state).count();
     if level::GROUPS <= state.level { FLUSH_WORK * kept as u64 } else { 0 }
 }
 
@@ -102,6 +110,12 @@ pub(crate) fn flush_others(state: &mut State) {
     let mut kept = Vec::new();
     while level::GROUPS <= state.level
         && let Some((_, key)) = state.table.hidden().keys.first().cloned()
+    {
+        let place = state.table.place(&key);
+        kept.push((place, state.table.take(place, &key).expect("the index lists only existing records")));
+    }
+    while level::GROUPS <= state.level
+        && let Some(key) = state.table.hidden().audit.keys.first().cloned()
     {
         let place = state.table.place(&key);
         kept.push((place, state.table.take(place, &key).expect("the index lists only existing records")));

@@ -13,7 +13,10 @@ use quorate_runtime::io::agent::FULL_PAUSE;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::mpsc::Receiver;
+use std::time::Duration;
 
+/// Under a rate limit, a front end takes commands from its clients at most once in this time.
+const RATE_LIMIT_PAUSE: Duration = Duration::from_millis(10);
 /// The number of batches that may wait for one shard. One command can make a batch for every group. Further batches fail with
 /// `Overloaded`, so that a stalled shard does not stop the front ends.
 pub(super) const WAITING_MAX: usize = GROUPS_MAX as usize;
@@ -30,6 +33,10 @@ pub struct Dispatcher {
     shared: Option<Shared>,
     /// When to try a full ring again.
     retry_at: Option<Instant>,
+    /// Whether the front end has sent a batch since the last call of `work`.
+    has_sent: bool,
+    /// Under a rate limit, the front end takes no commands until then.
+    paused_until: Option<Instant>,
 }
 
 /// What a dispatcher needs to serve several groups, shards and callers.
@@ -51,7 +58,15 @@ impl Dispatcher {
     /// The dispatcher of a front end that is not connected to an exchange.
     pub(in crate::front) fn alone() -> Dispatcher {
         let (local, selection) = (VecDeque::new(), Selection::default());
-        Dispatcher { shard: 0, local, selection, shared: None, retry_at: None }
+        Dispatcher {
+            shard: 0,
+            local,
+            selection,
+            shared: None,
+            retry_at: None,
+            has_sent: false,
+            paused_until: None,
+        }
     }
 
     pub(super) fn new(
@@ -75,6 +90,7 @@ impl Dispatcher {
     /// back. With several it must not, because the same connections may be using other groups.
     pub(in crate::front) fn space(&self, replica: &mut Producer<Demand>) -> usize {
         match &self.shared {
+            _ if self.paused_until.is_some() => 0,
             Some(shared) if 0 < shared.notices.waiting() => 0,
             Some(shared) if 1 < shared.links.len() || 1 < shared.routes.groups.len() => WAITING_MAX,
             _ => replica.room().saturating_sub(self.local.len()),
@@ -86,6 +102,7 @@ impl Dispatcher {
         let Some(Shared { links, notices, routes, .. }) = &mut self.shared else {
             return self.local.push_back((group, demand));
         };
+        self.has_sent = true;
         match &mut links[usize::from(shard_of(group, routes.shards))] {
             None if self.local.len() < WAITING_MAX => self.local.push_back((group, demand)),
             Some(link) if link.outgoing.waiting() < WAITING_MAX => link.outgoing.push((group, demand)),
@@ -116,12 +133,17 @@ impl Dispatcher {
         done += shared.serve(now, local, selection, replica);
         // The replica and the collector wake this thread when they make space, but other shards do not.
         self.retry_at = is_blocked.then(|| now.after(FULL_PAUSE));
+        // The end of a pause counts as work, so that the front end gets another turn.
+        done += usize::from(self.paused_until.take_if(|until| *until <= now).is_some());
+        if std::mem::take(&mut self.has_sent) && shared.routes.fronts.is_rate_limited() {
+            self.paused_until.get_or_insert(now.after(RATE_LIMIT_PAUSE));
+        }
         done
     }
 
     /// When `work` must run although nothing has arrived.
     pub(in crate::front) fn deadline(&self) -> Option<Instant> {
-        self.retry_at
+        self.retry_at.into_iter().chain(self.paused_until).min()
     }
 }
 
