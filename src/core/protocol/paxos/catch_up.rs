@@ -230,8 +230,12 @@ impl Replica {
         if self.commit() < slot {
             self.acceptor.forget_through(slot);
             self.learner.skip_through(slot);
+            let epoch = self.roles.current().epoch;
             Members::decode(members.bytes()).into_iter().for_each(|state| self.roles.install(state));
-            self.change = None;
+            // Otherwise the proposer still has the request in its queue.
+            if epoch < self.roles.current().epoch {
+                self.change = None;
+            }
             self.write_floor(out);
         }
         if self.learner.delivered() < slot {

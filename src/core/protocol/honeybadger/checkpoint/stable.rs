@@ -43,6 +43,7 @@ pub(super) struct Checkpoints {
 struct Snapshot {
     term: Term,
     is_stable: bool,
+    is_durable: bool,
     proof: Option<Stable>,
 }
 
@@ -60,6 +61,7 @@ impl Checkpoints {
         if floor < slot {
             new.restored = Some(slot);
             new.track(slot, term);
+            new.snapshotted(slot);
         }
         new
     }
@@ -74,7 +76,7 @@ impl Checkpoints {
     }
 
     fn track(&mut self, slot: Slot, term: Term) {
-        self.snapshots.insert(slot, Snapshot { term, is_stable: false, proof: None });
+        self.snapshots.insert(slot, Snapshot { term, is_stable: false, is_durable: false, proof: None });
         if SNAPSHOTS_MAX < self.snapshots.len() {
             self.snapshots.pop_first();
         }
@@ -87,6 +89,9 @@ impl Checkpoints {
 
     pub fn snapshotted(&mut self, slot: Slot) {
         self.snapshot = self.snapshot.max(slot);
+        if let Some(snapshot) = self.snapshots.get_mut(&slot) {
+            snapshot.is_durable = true;
+        }
     }
 
     /// This replica's state at `slot` is correct. `proof` is `None` if an epoch certificate says so.
@@ -106,11 +111,14 @@ impl Checkpoints {
     }
 
     /// The slot and term up to which the log can be compacted, once for each.
+    ///
+    /// It need not be the newest snapshot. The one at a boundary becomes stable only when lagging members have caught up, and the node has
+    /// deleted the snapshot at the old floor by then. They need the one in between.
     pub fn next_floor(&mut self) -> Option<(Slot, Term)> {
-        let is_new = |snapshot: &&Snapshot| snapshot.is_stable && self.announced < self.snapshot;
-        let term = self.snapshots.get(&self.snapshot).filter(is_new)?.term;
-        self.announced = self.snapshot;
-        Some((self.snapshot, term))
+        let mut newer = self.snapshots.range(self.announced.next()..);
+        let (slot, snapshot) = newer.rfind(|(_, snapshot)| snapshot.is_stable && snapshot.is_durable)?;
+        self.announced = *slot;
+        Some((*slot, snapshot.term))
     }
 
     /// Moves the floor to the last result of `next_floor`.
