@@ -18,6 +18,7 @@ use quorate_core::base::{Number, Origin};
 use quorate_runtime::config::Resolved;
 use quorate_runtime::config::cores::Role;
 use quorate_runtime::io::driver::Doorbell;
+use quorate_runtime::io::uring::Acceleration;
 use quorate_runtime::io::{Driver, SystemEntropy, Uring, UringOptions, affinity, process};
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -66,6 +67,7 @@ pub(super) struct Threads {
 
 /// What a core's thread begins with.
 struct Awake {
+    granted: Acceleration,
     index: usize,
     doorbell: Arc<dyn Doorbell>,
     ring: String,
@@ -107,11 +109,12 @@ impl Threads {
             let (ahead, aheads) = bounded(1);
             let (hand, whole) = bounded(1);
             let (tell, tell_bell, options) = (tell.clone(), tell_bell.clone(), ring_options(config));
+            let wanted = acceleration(config);
             let pin = pins.clone().flatten().map(|cores| cores[index]);
             let body = move || {
                 let is_placed = pin.is_none_or(affinity::pin);
-                let bell = |doorbell, ring| Awake { index, doorbell, ring, is_placed };
-                let ended = guarded(|| core_thread(options, &tell, tell_bell, bell, &aheads, &whole));
+                let bell = |driver: &Uring| Awake { index, doorbell: driver.doorbell(), ring: format!("{}{}", driver.capabilities(), driver.acceleration()), granted: driver.acceleration(), is_placed };
+                let ended = guarded(|| core_thread((options, wanted), &tell, tell_bell, bell, &aheads, &whole));
                 let _ = tell.send(Word::Ended(ended));
             };
             threads.handles.push(spawn(&format!("core-{index}"), body)?);
@@ -122,6 +125,7 @@ impl Threads {
         let mut found: Vec<Awake> = bells.iter().take(count).collect();
         found.sort_by_key(|awake| awake.index);
         threads.ring = found.first().map(|awake| awake.ring.clone()).unwrap_or_default();
+        threads.remarks.extend(found.iter().take(1).flat_map(|awake| acceleration(config).refusals(awake.granted)));
         let refused = found.iter().filter(|awake| !awake.is_placed).count();
         if 0 < refused {
             let what = format!(
@@ -343,6 +347,11 @@ pub(super) fn ring_options(config: &Resolved) -> UringOptions {
     }
 }
 
+fn acceleration(config: &Resolved) -> Acceleration {
+    let io = &config.io;
+    Acceleration { busy_poll_us: io.busy_poll_us, sqpoll: io.sqpoll, zero_copy_bytes_min: io.zero_copy_bytes_min }
+}
+
 fn spawn(name: &str, body: impl FnOnce() + Send + 'static) -> Result<std::thread::JoinHandle<()>, RunError> {
     let thread = std::thread::Builder::new().name(name.into()).spawn(body);
     thread.map_err(machine(format!("cannot start the thread {name}"), MORE_PROCESSES))
@@ -368,16 +377,16 @@ fn read_back(
 
 /// One core's thread: its driver, the agents that run ahead, and then its loop.
 fn core_thread(
-    options: UringOptions,
+    (options, wanted): (UringOptions, Acceleration),
     tell: &Sender<Word>,
     tell_bell: Sender<Awake>,
-    bell: impl FnOnce(Arc<dyn Doorbell>, String) -> Awake,
+    bell: impl FnOnce(&Uring) -> Awake,
     aheads: &Receiver<Vec<Ahead>>,
     whole: &Receiver<Core>,
 ) -> Result<(), RunError> {
-    let mut driver = Uring::new(options)?;
+    let mut driver = Uring::accelerated(options, wanted)?;
     // The main thread holds the other ends as long as it needs what is sent.
-    let _ = tell_bell.send(bell(driver.doorbell(), driver.capabilities().to_string()));
+    let _ = tell_bell.send(bell(&driver));
     drop(tell_bell);
     let Ok(agents) = aheads.recv() else { return Ok(()) };
     let Some(core) = ahead::run(agents, whole, &mut driver)? else { return Ok(()) };

@@ -189,6 +189,22 @@ fn receive_bundles_can_be_turned_off() {
     assert!(!line.contains("bundles"), "{line}");
 }
 
+#[test]
+fn a_node_serves_with_the_optional_io_uring_features_or_says_which_it_lacks() {
+    let cluster = Cluster::init("accelerated", 1);
+    cluster.set(1, "io", "sqpoll", true);
+    cluster.set(1, "io", "busy_poll_us", 20);
+    cluster.set(1, "io", "zero_copy_bytes_min", "16KiB");
+    let cluster = cluster.serving();
+    let (mut client, value) = (cluster.client(1), "v".repeat(40_000));
+    client.command(&["SET", "k", &value]).expect("it lives");
+    assert_eq!(client.command(&["GET", "k"]).expect("it lives"), Reply::Bulk(Some(value.into_bytes())));
+    for (on, refused) in [("SQPOLL", "io.sqpoll:"), ("NAPI", "io.busy_poll_us:"), ("zero-copy", "io.zero_copy_bytes_min:")] {
+        let is_reported = || Some(cluster.stderr(1)).filter(|log| log.contains(on) || log.contains(refused));
+        await_some(is_reported, || format!("the log mentions {on}"));
+    }
+}
+
 /// Waits until `observer` shows all nodes as connected, or all but `dead`.
 fn await_topology(cluster: &Cluster, observer: usize, dead: Option<usize>) {
     let ask = |what| format!("{:?}", cluster.client(observer).command(&["CLUSTER", what]).expect("it lives"));

@@ -508,6 +508,24 @@ pub const KNOBS: &[Knob] = &[
         Value("true"),
         "Lets one io_uring receive fill several buffers (Linux 6.10 and newer). Set it to false on a kernel with bugs in that feature; large transfers then need more completions.",
     ),
+    knob(
+        "io.busy_poll_us",
+        integer(0, 10_000),
+        Value("0"),
+        "Microseconds for which a waiting thread polls the network card (NAPI, Linux 6.9) before it sleeps; 0 turns this off. Saves an interrupt per burst and costs that much CPU per wait.",
+    ),
+    knob(
+        "io.sqpoll",
+        Boolean,
+        Value("false"),
+        "A kernel thread takes each ring's requests (SQPOLL). Saves system calls, but each data plane thread needs a second core under load.",
+    ),
+    knob(
+        "io.zero_copy_bytes_min",
+        size(0, 1 << 30),
+        Value("0"),
+        "Sends of at least this size are not copied into the kernel (Linux 6.1); 0 turns this off. Try 32KiB. The pages in flight count against RLIMIT_MEMLOCK.",
+    ),
     knob("log_lines.format", OneOf(&["text", "json"]), Value("text"), "Format of the log lines on stderr."),
 ];
 

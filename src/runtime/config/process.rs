@@ -289,6 +289,12 @@ pub struct Placement {
 pub struct Io {
     /// Let one receive fill several buffers, where the kernel can.
     pub receive_bundles: bool,
+    /// Microseconds of NAPI busy polling before a thread sleeps; 0 for none.
+    pub busy_poll_us: u32,
+    /// A kernel thread takes each ring's submissions.
+    pub sqpoll: bool,
+    /// The smallest send that is not copied; 0 to copy all.
+    pub zero_copy_bytes_min: usize,
 }
 
 /// `[log_lines]`: what goes to stderr.

@@ -11,6 +11,7 @@
 //! The driver blocks only in `park`, `open` and `sync_directory`, and to resolve host names in `Connect` and
 //! `listen`.
 
+mod acceleration;
 mod address;
 mod complete;
 mod doorbell;
@@ -26,6 +27,7 @@ mod start;
 #[cfg(test)]
 mod tests;
 
+pub use acceleration::Acceleration;
 pub use error::DriverError;
 pub use setup::{Capabilities, Mode, UringOptions};
 
@@ -34,6 +36,7 @@ use super::driver::{
     Buffer, BufferId, Completion, Detached, Doorbell, Driver, Fd, FileId, Op, OpenOptions, Token,
 };
 use crate::meter::Report;
+use acceleration::Loans;
 use doorbell::Bell;
 use error::Machine;
 use files::Files;
@@ -57,6 +60,8 @@ const IGNORED: u64 = u64::MAX;
 const BELL: u64 = u64::MAX - 1;
 /// Set in the name of a request that provides a receive buffer; the low 16 bits are the buffer's number.
 const PROVIDE: u64 = 1 << 32;
+/// Set in the name of a zero-copy send; the low 16 bits are its loan.
+const ZERO_COPY: u64 = 1 << 33;
 /// Writes to files go to the kernel behind at most this many other requests.
 const WRITES_BEHIND_MAX: usize = 8;
 /// `io_uring_enter`: also work out what has completed.
@@ -95,6 +100,8 @@ struct Raw {
 pub struct Uring {
     ring: IoUring,
     capabilities: Capabilities,
+    acceleration: Acceleration,
+    loans: Loans,
     spin: bool,
     now: Instant,
     clock: Stamp,
@@ -123,8 +130,14 @@ pub struct Uring {
 impl Uring {
     /// Makes the ring of the calling thread, in the best mode that the kernel offers.
     pub fn new(options: UringOptions) -> Result<Uring, DriverError> {
+        Uring::accelerated(options, Acceleration::default())
+    }
+
+    /// The same, with those of the `wanted` features that the kernel grants.
+    pub fn accelerated(options: UringOptions, wanted: Acceleration) -> Result<Uring, DriverError> {
         super::process::raise_locked_memory();
-        let (mut ring, mut capabilities) = setup::build(&options)?;
+        let (mut ring, mut capabilities) = setup::build(&options, wanted.sqpoll)?;
+        let acceleration = wanted.enable(&ring);
         let explain = |what, error| Machine::look().explain(what, error);
         let buffers = ReceiveBuffers::new(&mut ring, options.receive_buffers, options.receive_bytes)
             .map_err(|error| explain("receive buffers", error))?;
@@ -137,6 +150,8 @@ impl Uring {
         let mut uring = Uring {
             ring,
             capabilities,
+            acceleration,
+            loans: Loans::default(),
             spin: options.spin,
             now: Instant::ZERO,
             clock: Stamp::ZERO,
@@ -163,6 +178,11 @@ impl Uring {
     /// What this machine's kernel offers.
     pub fn capabilities(&self) -> &Capabilities {
         &self.capabilities
+    }
+
+    /// The optional features that are on.
+    pub fn acceleration(&self) -> Acceleration {
+        self.acceleration
     }
 
     /// What was done so far.
@@ -233,32 +253,40 @@ impl Uring {
         // SAFETY: whatever the entry points to is kept by `operations`, `buffers`, `pool` or `bell` until its last result has come;
         // `Drop` waits for that.
         while unsafe { self.ring.submission().push(&entry) }.is_err() {
-            self.enter(0, None);
+            self.submit_for_space();
         }
     }
 
-    /// Makes room for `count` requests that must stand together.
-    fn make_room(&mut self, count: usize) {
-        loop {
-            let queue = self.ring.submission();
-            if count <= queue.capacity() - queue.len() {
-                return;
-            }
-            drop(queue);
-            self.enter(0, None);
+    /// Queues two linked requests at once, so that the kernel never sees the first alone.
+    fn queue_linked(&mut self, entries: &[Entry; 2]) {
+        self.counters.submissions += 2;
+        // SAFETY: as in `queue`.
+        while unsafe { self.ring.submission().push_multiple(entries) }.is_err() {
+            self.submit_for_space();
+        }
+    }
+
+    fn submit_for_space(&mut self) {
+        self.enter(0, None);
+        if self.acceleration.sqpoll {
+            // The kernel's thread may need this core.
+            std::thread::yield_now();
         }
     }
 
     /// Submits what is queued, works out what has completed, and waits for `want` results, at most for `limit`.
     fn enter(&mut self, want: u32, limit: Option<Duration>) {
         self.queue_writes();
-        self.counters.enters += 1;
+        let is_polled = self.acceleration.sqpoll && want == 0 && !self.ring.submission().need_wakeup();
+        self.counters.enters += u64::from(!is_polled);
         let entered = match limit {
             Some(limit) => {
                 let limit = types::Timespec::from(limit);
                 let arguments = types::SubmitArgs::new().timespec(&limit);
                 self.ring.submitter().submit_with_args(want as usize, &arguments)
             }
+            // This makes a system call only to wait, or to wake the kernel's thread.
+            None if self.acceleration.sqpoll => self.ring.submitter().submit_and_wait(want as usize),
             None => {
                 let queued = self.ring.submission().len() as u32;
                 // SAFETY: the flag needs no argument, and none is passed.
@@ -476,6 +504,9 @@ impl Drop for Uring {
             dropped.clear();
         }
         self.enter(0, None);
+        while self.acceleration.sqpoll && !self.ring.submission().is_empty() {
+            self.submit_for_space();
+        }
         // Failing leaves the ring's own teardown to do it; the memory is only read by the kernel then.
         let _ = self.ring.submitter().unregister_buf_ring(receive::GROUP);
     }

@@ -685,7 +685,12 @@ pub fn base_config(cluster: Cluster) -> Resolved {
             pin: false,
             spin: false,
         },
-        io: config::process::Io { receive_bundles: true },
+        io: config::process::Io {
+            receive_bundles: true,
+            busy_poll_us: 0,
+            sqpoll: false,
+            zero_copy_bytes_min: 0,
+        },
         log_lines: config::LogLines { format: config::LineFormat::Text },
         cluster,
     }

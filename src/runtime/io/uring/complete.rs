@@ -3,7 +3,7 @@
 use super::operations::{Operation, Pending};
 use super::sockets::{PausedAccept, Receive};
 use super::start::{accept, closed_here};
-use super::{ACCEPT_PAUSE, BELL, IGNORED, PROVIDE, Raw, Uring};
+use super::{ACCEPT_PAUSE, BELL, IGNORED, PROVIDE, Raw, Uring, ZERO_COPY};
 use crate::io::driver::{BufferId, Completion, Fd, Outcome};
 use crate::io::progress::Step;
 use io_uring::cqueue;
@@ -25,6 +25,7 @@ impl Uring {
                 let provide = self.buffers.provide(name as u16);
                 self.push(provide);
             }
+            name if name & ZERO_COPY != 0 => self.complete_zero_copy(name as u16, raw, out),
             name => {
                 let index = u32::try_from(name).expect("a name that we gave");
                 match self.operations.get(index).pending {
@@ -166,6 +167,24 @@ impl Uring {
         }
         self.sockets.end(fd);
         Completion { token, outcome, last: true }
+    }
+
+    /// A zero-copy send has up to two results: that of any send, and a notification that the kernel no longer reads the buffers.
+    fn complete_zero_copy(&mut self, loan: u16, raw: Raw, out: &mut Vec<Completion>) {
+        let index = self.loans.operation(loan);
+        if !cqueue::more(raw.flags) {
+            self.loans.release(loan);
+        }
+        if cqueue::notif(raw.flags) {
+            return;
+        }
+        let Pending::Send { fd, sending } = &mut self.operations.get(index).pending else {
+            unreachable!("only sends have loans");
+        };
+        // Unix sockets cannot do it, and the pinned pages count against `RLIMIT_MEMLOCK`.
+        sending.must_copy = matches!(-raw.result, libc::EOPNOTSUPP | libc::ENOBUFS | libc::ENOMEM | libc::EMSGSIZE);
+        let (fd, result) = (*fd, if sending.must_copy { -libc::EAGAIN } else { raw.result });
+        self.complete_send(fd, index, result, out);
     }
 
     fn complete_send(&mut self, fd: Fd, index: u32, result: i32, out: &mut Vec<Completion>) {

@@ -10,6 +10,7 @@ use std::os::fd::{OwnedFd, RawFd};
 
 /// Most parts that one system call takes (`IOV_MAX`); more are sent in several.
 const PARTS_MAX: usize = 1024;
+const SEND_FLAGS: i32 = libc::MSG_NOSIGNAL | libc::MSG_WAITALL;
 /// Spare send blocks that are kept.
 const SPARE_MAX: usize = 256;
 
@@ -66,13 +67,15 @@ pub(super) struct Sending {
     first: usize,
     header: libc::msghdr,
     total: usize,
+    /// The kernel has refused to send it without a copy.
+    pub(super) must_copy: bool,
 }
 
 impl Sending {
     fn new() -> Box<Sending> {
         // SAFETY: all zero is a valid `msghdr`: no address, no parts, no control data.
         let header = unsafe { std::mem::zeroed() };
-        Box::new(Sending { parts: Vec::new(), left: Vec::new(), first: 0, header, total: 0 })
+        Box::new(Sending { parts: Vec::new(), left: Vec::new(), first: 0, header, total: 0, must_copy: false })
     }
 
     fn fill(&mut self, parts: Vec<Bytes>) {
@@ -82,7 +85,7 @@ impl Sending {
             filled.map(|part| libc::iovec { iov_base: part.as_ptr() as *mut _, iov_len: part.len() }),
         );
         self.total = self.left.iter().map(|part| part.iov_len).sum();
-        (self.first, self.parts) = (0, parts);
+        (self.first, self.parts, self.must_copy) = (0, parts, false);
     }
 
     /// Takes in that `sent` bytes are through. True when all are.
@@ -103,17 +106,33 @@ impl Sending {
 
     /// The request for what is left. A single part goes without a message header, which is cheaper.
     pub(super) fn entry(&mut self, descriptor: RawFd) -> Entry {
-        let left = &mut self.left[self.first..];
-        let flags = libc::MSG_NOSIGNAL | libc::MSG_WAITALL;
         let descriptor = types::Fd(descriptor);
-        if let [part] = left {
+        if let [part] = &self.left[self.first..] {
             // A part above 4 GiB goes in several sends.
             let len = u32::try_from(part.iov_len).unwrap_or(u32::MAX);
-            return opcode::Send::new(descriptor, part.iov_base.cast(), len).flags(flags).build();
+            return opcode::Send::new(descriptor, part.iov_base.cast(), len).flags(SEND_FLAGS).build();
         }
+        self.describe_left();
+        opcode::SendMsg::new(descriptor, &raw const self.header).flags(SEND_FLAGS as u32).build()
+    }
+
+    pub(super) fn suits_zero_copy(&self, bytes_min: usize) -> bool {
+        (1..=self.total).contains(&bytes_min) && !self.must_copy
+    }
+
+    pub(super) fn zero_copy_entry(&mut self, descriptor: RawFd) -> Entry {
+        self.describe_left();
+        opcode::SendMsgZc::new(types::Fd(descriptor), &raw const self.header).flags(SEND_FLAGS as u32).build()
+    }
+
+    fn describe_left(&mut self) {
+        let left = &mut self.left[self.first..];
         self.header.msg_iov = left.as_mut_ptr();
         self.header.msg_iovlen = left.len().min(PARTS_MAX);
-        opcode::SendMsg::new(descriptor, &raw const self.header).flags(flags as u32).build()
+    }
+
+    pub(super) fn parts(&self) -> &[Bytes] {
+        &self.parts
     }
 
     pub(super) fn is_empty(&self) -> bool {

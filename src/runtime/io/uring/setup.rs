@@ -6,6 +6,9 @@ use io_uring::{Builder, IoUring};
 use std::fmt;
 use std::time::Duration;
 
+/// The kernel's submission thread sleeps after this long without work.
+const SQPOLL_IDLE_MS: u32 = 5;
+
 /// What the node's configuration says about a core's ring. All memory of a driver follows from these.
 #[derive(Clone, Copy, Debug)]
 pub struct UringOptions {
@@ -100,22 +103,27 @@ impl fmt::Display for Capabilities {
 }
 
 /// The best ring that the kernel gives.
-pub(super) fn build(options: &UringOptions) -> Result<(IoUring, Capabilities), DriverError> {
+pub(super) fn build(options: &UringOptions, sqpoll: bool) -> Result<(IoUring, Capabilities), DriverError> {
     let machine = Machine::look();
+    let granted = |ring: IoUring, mode| {
+        let capabilities = Capabilities {
+            mode,
+            multishot_receive: mode != Mode::Cooperative,
+            bundles: options.receive_bundles && ring.params().is_feature_recvsend_bundle(),
+            buffer_ring: true,
+            registered_bytes: 0,
+            kernel: machine.release.clone(),
+        };
+        (ring, capabilities)
+    };
+    // The kernel's thread runs the completions, so the flags for deferred and cooperative task run do not apply.
+    if sqpoll && let Ok(ring) = common(options).setup_single_issuer().setup_sqpoll(SQPOLL_IDLE_MS).build(options.submissions) {
+        return Ok(granted(ring, Mode::SingleIssuer));
+    }
     let mut refusal = None;
     for mode in [Mode::Deferred, Mode::SingleIssuer, Mode::Cooperative] {
         match builder(mode, options).build(options.submissions) {
-            Ok(ring) => {
-                let capabilities = Capabilities {
-                    mode,
-                    multishot_receive: mode != Mode::Cooperative,
-                    bundles: options.receive_bundles && ring.params().is_feature_recvsend_bundle(),
-                    buffer_ring: true,
-                    registered_bytes: 0,
-                    kernel: machine.release.clone(),
-                };
-                return Ok((ring, capabilities));
-            }
+            Ok(ring) => return Ok(granted(ring, mode)),
             // An older kernel refuses flags that it does not know with EINVAL: one rung down.
             Err(error) if error.raw_os_error() == Some(libc::EINVAL) => refusal = Some(error),
             Err(error) => return Err(machine.explain("the ring", error)),
@@ -125,9 +133,14 @@ pub(super) fn build(options: &UringOptions) -> Result<(IoUring, Capabilities), D
     Err(DriverError::Kernel { release: machine.release, need: "io_uring with cooperative task run" })
 }
 
-fn builder(mode: Mode, options: &UringOptions) -> Builder {
+fn common(options: &UringOptions) -> Builder {
     let mut builder = IoUring::builder();
     builder.dontfork().setup_clamp().setup_cqsize(options.completions).setup_submit_all();
+    builder
+}
+
+fn builder(mode: Mode, options: &UringOptions) -> Builder {
+    let mut builder = common(options);
     // With the flag, an empty ring that has nothing to run costs no system call.
     match mode {
         Mode::Deferred => builder.setup_single_issuer().setup_defer_taskrun().setup_taskrun_flag(),

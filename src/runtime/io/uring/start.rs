@@ -3,7 +3,7 @@
 use super::address::{self, Target};
 use super::operations::{Connecting, Operation, Pending, Transfer};
 use super::sockets::Receive;
-use super::{IGNORED, Uring, receive};
+use super::{IGNORED, Uring, ZERO_COPY, receive};
 use crate::io::driver::{Buffer, Completion, Fd, FileId, Op, Outcome, Token};
 use crate::io::progress::Progress;
 use bytes::Bytes;
@@ -81,11 +81,8 @@ impl Uring {
         let connect = opcode::Connect::new(descriptor, storage, connecting.address.len).build();
         let limit = opcode::LinkTimeout::new(&raw const connecting.limit).build().user_data(IGNORED);
         let index = self.operations.insert(Operation { token, pending: Pending::Connect(connecting) });
-        // A linked timeout must directly follow its request, in the same submission. `push` could put held writes between the two,
-        // and a refused connect would then cancel a log write.
-        self.make_room(2);
-        self.queue(connect.flags(Flags::IO_LINK).user_data(u64::from(index)));
-        self.push(limit);
+        // `push` could put held writes between the two, and a refused connect would then cancel a log write.
+        self.queue_linked(&[connect.flags(Flags::IO_LINK).user_data(u64::from(index)), limit]);
     }
 
     fn start_receive(&mut self, fd: Fd, token: Token) {
@@ -183,8 +180,12 @@ impl Uring {
         let Pending::Send { sending, .. } = &mut self.operations.get(index).pending else {
             unreachable!("only sends go on as sends");
         };
-        let entry = sending.entry(descriptor);
-        self.push(entry.user_data(u64::from(index)));
+        let wants_zero_copy = sending.suits_zero_copy(self.acceleration.zero_copy_bytes_min);
+        let entry = match wants_zero_copy.then(|| self.loans.lend(index, sending.parts())).flatten() {
+            Some(loan) => sending.zero_copy_entry(descriptor).user_data(ZERO_COPY | u64::from(loan)),
+            None => sending.entry(descriptor).user_data(u64::from(index)),
+        };
+        self.push(entry);
     }
 
     /// Ends a socket's operations and closes it, in this order and after whatever was queued for it before: a descriptor's number is

@@ -734,6 +734,47 @@ fn echo_for_many(mut driver: Bench) {
     });
 }
 
+fn accelerated(wanted: Acceleration) -> Bench {
+    Bench { driver: Uring::accelerated(small(), wanted).unwrap(), seen: Vec::new() }
+}
+
+#[test]
+fn bytes_come_back_with_each_optional_feature() {
+    let off = Acceleration::default();
+    let all = Acceleration { busy_poll_us: 20, sqpoll: true, zero_copy_bytes_min: 1 };
+    let zero_copy = Acceleration { zero_copy_bytes_min: 1, ..off };
+    for wanted in [Acceleration { busy_poll_us: 20, ..off }, Acceleration { sqpoll: true, ..off }, zero_copy, all] {
+        echo_for_many(accelerated(wanted));
+    }
+    assert_eq!(all.refusals(off).len(), 3);
+    assert_eq!(all.refusals(all), [""; 0]);
+}
+
+#[test]
+fn a_zero_copy_send_releases_its_buffer_and_a_unix_socket_gets_a_copy() {
+    let scratch = Scratch::new("zero-copy");
+    let path = scratch.path().join("sock");
+    for address in ["127.0.0.1:0", path.to_str().unwrap()] {
+        let mut driver = accelerated(Acceleration { zero_copy_bytes_min: 1, ..Acceleration::default() });
+        let listener = driver.listen(address).unwrap();
+        driver.submit(Op::Accept { listener }, LISTEN);
+        let mut client: Box<dyn Read> = match UnixStream::connect(&path) {
+            Ok(stream) => Box::new(stream),
+            Err(_) => Box::new(TcpStream::connect(driver.local_address(listener).unwrap()).unwrap()),
+        };
+        let (fd, sent) = (accepted(&mut driver), Bytes::from(pattern(20_000, 1)));
+        driver.submit(Op::Send { fd, parts: vec![sent.clone()] }, token(2));
+        assert!(matches!(next(&mut driver, token(2)).outcome, Outcome::Sent { bytes: 20_000, .. }));
+        let mut received = vec![0; sent.len()];
+        client.read_exact(&mut received).unwrap();
+        assert!(received == sent);
+        while !sent.is_unique() {
+            driver.park(None);
+            driver.reap(&mut Vec::new());
+        }
+    }
+}
+
 #[test]
 fn receives_work_without_bundles_and_without_multishot() {
     for multishot in [true, false] {
