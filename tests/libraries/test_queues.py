@@ -1,0 +1,41 @@
+"""Celery and RQ. Each worker runs in the test's process."""
+
+import threading
+
+import celery
+import redis
+import rq
+from celery.contrib.testing.worker import start_worker
+
+
+def test_celery_runs_each_task_and_returns_its_result(cluster):
+    app = celery.Celery(broker=cluster.url, backend=cluster.url)
+    ran, may_run = [], threading.Event()
+
+    @app.task(name="square")
+    def square(number):
+        may_run.wait()
+        ran.append(number)
+        return number * number
+
+    with start_worker(app, perform_ping_check=False, shutdown_timeout=60):
+        results = [square.delay(number) for number in range(10)]
+        cluster.kill_leader()
+        may_run.set()
+        results += [square.delay(number) for number in range(10, 20)]
+        assert [result.get(timeout=60) for result in results] == [number * number for number in range(20)]
+    assert sorted(ran) == list(range(20))
+
+
+def test_rq_runs_jobs_and_keeps_failures(cluster):
+    connection = redis.Redis.from_url(cluster.url)
+    queue = rq.Queue(connection=connection)
+    first = queue.enqueue("math.sqrt", 9)
+    cluster.kill_leader()
+    second, failing = queue.enqueue("math.sqrt", 16, depends_on=first), queue.enqueue("math.sqrt", -1)
+    rq.SimpleWorker([queue], connection=connection).work(burst=True)
+    assert [first.return_value(), second.return_value()] == [3, 4]
+    assert queue.failed_job_registry.get_job_ids() == [failing.id]
+    queue.enqueue("math.sqrt", 1)
+    queue.delete()
+    assert len(queue) == 0
