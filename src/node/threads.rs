@@ -113,8 +113,15 @@ impl Threads {
             let pin = pins.clone().flatten().map(|cores| cores[index]);
             let body = move || {
                 let is_placed = pin.is_none_or(affinity::pin);
-                let bell = |driver: &Uring| Awake { index, doorbell: driver.doorbell(), ring: format!("{}{}", driver.capabilities(), driver.acceleration()), granted: driver.acceleration(), is_placed };
-                let ended = guarded(|| core_thread((options, wanted), &tell, tell_bell, bell, &aheads, &whole));
+                let bell = |driver: &Uring| Awake {
+                    index,
+                    doorbell: driver.doorbell(),
+                    ring: format!("{}{}", driver.capabilities(), driver.acceleration()),
+                    granted: driver.acceleration(),
+                    is_placed,
+                };
+                let ended =
+                    guarded(|| core_thread((options, wanted), &tell, tell_bell, bell, &aheads, &whole));
                 let _ = tell.send(Word::Ended(ended));
             };
             threads.handles.push(spawn(&format!("core-{index}"), body)?);
@@ -125,7 +132,9 @@ impl Threads {
         let mut found: Vec<Awake> = bells.iter().take(count).collect();
         found.sort_by_key(|awake| awake.index);
         threads.ring = found.first().map(|awake| awake.ring.clone()).unwrap_or_default();
-        threads.remarks.extend(found.iter().take(1).flat_map(|awake| acceleration(config).refusals(awake.granted)));
+        threads
+            .remarks
+            .extend(found.iter().take(1).flat_map(|awake| acceleration(config).refusals(awake.granted)));
         let refused = found.iter().filter(|awake| !awake.is_placed).count();
         if 0 < refused {
             let what = format!(
@@ -349,7 +358,11 @@ pub(super) fn ring_options(config: &Resolved) -> UringOptions {
 
 fn acceleration(config: &Resolved) -> Acceleration {
     let io = &config.io;
-    Acceleration { busy_poll_us: io.busy_poll_us, sqpoll: io.sqpoll, zero_copy_bytes_min: io.zero_copy_bytes_min }
+    Acceleration {
+        busy_poll_us: io.busy_poll_us,
+        sqpoll: io.sqpoll,
+        zero_copy_bytes_min: io.zero_copy_bytes_min,
+    }
 }
 
 fn spawn(name: &str, body: impl FnOnce() + Send + 'static) -> Result<std::thread::JoinHandle<()>, RunError> {

@@ -199,10 +199,30 @@ fn a_node_serves_with_the_optional_io_uring_features_or_says_which_it_lacks() {
     let (mut client, value) = (cluster.client(1), "v".repeat(40_000));
     client.command(&["SET", "k", &value]).expect("it lives");
     assert_eq!(client.command(&["GET", "k"]).expect("it lives"), Reply::Bulk(Some(value.into_bytes())));
-    for (on, refused) in [("SQPOLL", "io.sqpoll:"), ("NAPI", "io.busy_poll_us:"), ("zero-copy", "io.zero_copy_bytes_min:")] {
+    for (on, refused) in
+        [("SQPOLL", "io.sqpoll:"), ("NAPI", "io.busy_poll_us:"), ("zero-copy", "io.zero_copy_bytes_min:")]
+    {
         let is_reported = || Some(cluster.stderr(1)).filter(|log| log.contains(on) || log.contains(refused));
         await_some(is_reported, || format!("the log mentions {on}"));
     }
+}
+
+#[test]
+fn the_slow_log_and_the_latency_histogram_show_a_clients_commands() {
+    let cluster = Cluster::init("slowlog", 1).serving();
+    let mut client = cluster.client(1);
+    let mut ask = |words: &[&str]| format!("{:?}", client.command(words).expect("it lives"));
+    ask(&["CONFIG", "SET", "slowlog-log-slower-than", "0"]);
+    ask(&["SLOWLOG", "RESET"]);
+    ask(&["INCR", "visits"]);
+    ask(&["INCR", "visits"]);
+    let bulk = |text: &str| format!("{:?}", Reply::Bulk(Some(text.into())));
+    let slow = ask(&["SLOWLOG", "GET"]);
+    assert_eq!(slow.matches(&format!("{}, {}", bulk("INCR"), bulk("visits"))).count(), 2, "{slow}");
+    let histogram = ask(&["LATENCY", "HISTOGRAM", "incr"]);
+    assert!(histogram.contains(&format!("{}, {:?}", bulk("calls"), Reply::Integer(2))), "{histogram}");
+    ask(&["CONFIG", "RESETSTAT"]);
+    assert!(!ask(&["LATENCY", "HISTOGRAM"]).contains(&bulk("incr")));
 }
 
 /// Waits until `observer` shows all nodes as connected, or all but `dead`.

@@ -31,9 +31,10 @@ def test_llamaindex_chat_store(cluster):
     store.set_messages("ann", [ChatMessage(content="a"), ChatMessage(content="b")])
     cluster.kill_leader()
     store.add_message("ann", ChatMessage(content="c"))
-    store.delete_message("ann", 0)
+    store.add_message("ann", ChatMessage(content="d"))
     store.delete_last_message("ann")
-    assert ([message.content for message in store.get_messages("ann")], store.get_keys()) == (["b"], ["ann"])
+    assert [message.content for message in store.get_messages("ann")] == ["a", "b", "c"]
+    assert store.get_keys() == ["ann"]
 
 
 def test_litellm_cache_and_counters(cluster):

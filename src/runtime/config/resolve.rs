@@ -43,7 +43,12 @@ impl Layers {
             },
             times: self.times()?,
             placement: self.placement()?,
-            io: Io { receive_bundles: self.boolean("io.receive_bundles")?, busy_poll_us: self.integer("io.busy_poll_us")? as u32, sqpoll: self.boolean("io.sqpoll")?, zero_copy_bytes_min: self.size("io.zero_copy_bytes_min")? as usize },
+            io: Io {
+                receive_bundles: self.boolean("io.receive_bundles")?,
+                busy_poll_us: self.integer("io.busy_poll_us")? as u32,
+                sqpoll: self.boolean("io.sqpoll")?,
+                zero_copy_bytes_min: self.size("io.zero_copy_bytes_min")? as usize,
+            },
             log_lines: self.log_lines()?,
             cluster,
             node,

@@ -1,5 +1,6 @@
 //! [`Fronts`]: the few numbers that the front ends of a node's shards share.
 
+use super::latency::Latencies;
 use quorate_core::base::Number;
 use std::sync::Arc;
 
@@ -18,6 +19,7 @@ pub struct Fronts {
     rate_limited: Number,
     /// By shard, so that no two threads write the same number for each command.
     traffic: Arc<[Traffic]>,
+    latencies: Arc<Latencies>,
 }
 
 #[derive(Debug, Default)]
@@ -37,6 +39,7 @@ impl Fronts {
             reads_stopped: Number::default(),
             rate_limited: Number::default(),
             traffic: (0..shards).map(|_| Traffic::default()).collect(),
+            latencies: Arc::default(),
         }
     }
 
@@ -53,6 +56,9 @@ impl Fronts {
         self.rate_limited.get() != 0
     }
 
+    pub(super) fn latencies(&self) -> &Latencies {
+        &self.latencies
+    }
     pub(super) fn shards(&self) -> usize {
         self.traffic.len()
     }

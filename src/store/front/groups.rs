@@ -14,6 +14,7 @@ use super::session::Stop;
 use super::{Options, View};
 use crate::resp::Op;
 use crate::resp::command::level_error;
+use bytes::Bytes;
 use quorate_core::base::{GROUP_ONE, GroupId, Instant, Latest, ReadMode, level};
 use quorate_core::limits::REPLIES_MADE_MAX;
 use quorate_core::wire::hop::Demand;
@@ -61,6 +62,15 @@ pub(super) struct Group {
     used: (u64, Instant),
 }
 
+/// A batch that has left and is not answered.
+struct InFlight {
+    group: GroupId,
+    /// Its number in that group's `Road`.
+    number: u64,
+    body: Bytes,
+    begun: Instant,
+}
+
 /// The groups in recent use, and the routes to all groups.
 pub(super) struct Groups {
     /// `None` for a front end that serves the group of its `View` alone.
@@ -78,8 +88,9 @@ pub(super) struct Groups {
     due: Option<Instant>,
     /// The last number that a write batch got, and a read batch.
     numbered: [u64; 2],
-    /// The batches that have left and are not answered, each with its group and its number in that group's `Road`.
-    in_flight: [BTreeMap<u64, (GroupId, u64)>; 2],
+    in_flight: [BTreeMap<u64, InFlight>; 2],
+    /// The batches that the last `refresh` found answered, each with its latency.
+    pub answered: Vec<(Bytes, Duration)>,
     /// The sums of `Gather::pending_bytes` and `Gather::pending_reply` over all groups.
     pending_bytes: u64,
     pending_reply: u64,
@@ -195,6 +206,7 @@ impl Groups {
             due: None,
             numbered: [0; 2],
             in_flight: Default::default(),
+            answered: Vec::new(),
             pending_bytes: 0,
             pending_reply: 0,
             turn: (0, Instant::ZERO),
@@ -264,8 +276,9 @@ impl Groups {
         }
     }
 
-    fn settle(&mut self, kind: Kind, (id, number): (GroupId, u64)) {
-        let handle = self.find(id).expect("a group with batches in flight keeps its state");
+    fn settle(&mut self, kind: Kind, InFlight { group, number, body, begun }: InFlight) {
+        self.answered.push((body, self.turn.1.since(begun)));
+        let handle = self.find(group).expect("a group with batches in flight keeps its state");
         let (bytes, cost) = self[handle].road(kind).settle(number);
         self.pending_bytes -= bytes as u64;
         self.pending_reply -= cost.reply;
@@ -482,14 +495,18 @@ impl Groups {
     #[inline]
     fn send(&mut self, handle: Handle, demand: Option<Demand>, demands: &mut Vec<(GroupId, Demand)>) {
         let Some(mut demand) = demand else { return };
-        let (kind, number) = match &mut demand {
-            Demand::Write { sequence, .. } => (Kind::Write, sequence),
-            Demand::Read { id, .. } | Demand::ReadAs { id, .. } => (Kind::Read, id),
+        let (kind, number, body, begun) = match &mut demand {
+            Demand::Write { sequence, body, left, .. } => {
+                (Kind::Write, sequence, body.bytes().clone(), *left)
+            }
+            Demand::Read { id, body } | Demand::ReadAs { id, body, .. } => {
+                (Kind::Read, id, body.clone(), self.turn.1)
+            }
             Demand::Group(_) => unreachable!("a road makes only batches"),
         };
         let group = &mut self.states[handle.0];
         let own = std::mem::replace(number, std::mem::take(&mut group.numbers[kind as usize]));
-        self.in_flight[kind as usize].insert(*number, (group.id, own));
+        self.in_flight[kind as usize].insert(*number, InFlight { group: group.id, number: own, body, begun });
         demands.push((group.id, demand));
     }
 }

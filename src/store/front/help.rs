@@ -60,15 +60,16 @@ const HELPS: [(&str, &[Line]); 8] = [
     ),
     (
         "CONFIG",
-        &[(
-            "GET <pattern> [<pattern> ...]",
-            "Return the settings that match. They cannot be changed at run time.",
-        )],
+        &[
+            ("GET <pattern> [<pattern> ...]", "Return the settings that match."),
+            ("SET <name> <value>", "Change one of the few run-time settings. The others need a restart."),
+            ("RESETSTAT", "Reset the histograms of LATENCY HISTOGRAM."),
+        ],
     ),
     (
         "LATENCY",
         &[
-            ("HISTOGRAM [<name> ...]", "Return nothing. Latencies are at /metrics of the admin endpoint."),
+            ("HISTOGRAM [<name> ...]", "Return each command's latencies at this node, consensus included."),
             ("HISTORY <event>", "Return an empty list."),
             ("LATEST", "Return an empty list."),
             ("RESET [<event> ...]", "No effect. Return 0."),
@@ -78,9 +79,9 @@ const HELPS: [(&str, &[Line]); 8] = [
     (
         "SLOWLOG",
         &[
-            ("GET [<count>]", "Return an empty list. The node logs stalls instead."),
-            ("LEN", "Return 0."),
-            ("RESET", "No effect."),
+            ("GET [<count>]", "Return the newest slow commands of this node: 10 by default, all with -1."),
+            ("LEN", "Return the number of entries."),
+            ("RESET", "Delete all entries."),
         ],
     ),
 ];

@@ -190,17 +190,15 @@ pub(super) fn role(session: &mut Session, desk: &mut Desk) {
 
 /// CONFIG GET of the settings that clients and tools ask for. They are set in the configuration file, so SET is an error.
 pub(super) fn config(session: &mut Session, desk: &mut Desk, args: Args) {
-    if args.is(1, "SET") || args.is(1, "REWRITE") {
-        return session.error(
-            desk,
-            "ERR settings cannot be changed at run time; edit the configuration file and restart the node",
-        );
+    if args.is(1, "SET") {
+        return config_set(session, desk, args);
+    }
+    if args.is(1, "REWRITE") {
+        return session.error(desk, FIXED);
     }
     if args.is(1, "RESETSTAT") {
-        return session.error(
-            desk,
-            "ERR CONFIG RESETSTAT is not supported; counters are exported as metrics and never reset",
-        );
+        desk.fronts.latencies().reset_histograms();
+        return session.reply(desk, |out| out.ok());
     }
     if !args.is(1, "GET") {
         return other_subcommand(session, desk, args);
@@ -210,8 +208,11 @@ pub(super) fn config(session: &mut Session, desk: &mut Desk, args: Args) {
     }
     compose(session, desk, |desk, out| {
         let wanted = |name: &str| args.from(2).any(|pattern| matches(pattern, name.as_bytes()));
-        let found: Vec<(&str, String)> =
-            settings(desk).into_iter().filter(|(name, _)| wanted(name)).collect();
+        let found: Vec<(&str, String)> = settings(desk)
+            .into_iter()
+            .chain(desk.fronts.latencies().settings())
+            .filter(|(name, _)| wanted(name))
+            .collect();
         out.map(found.len());
         for (name, value) in found {
             out.bulk(name.as_bytes());
@@ -220,7 +221,20 @@ pub(super) fn config(session: &mut Session, desk: &mut Desk, args: Args) {
     });
 }
 
-fn settings(desk: &Desk) -> [(&'static str, String); 14] {
+const FIXED: &str =
+    "ERR settings cannot be changed at run time; edit the configuration file and restart the node";
+
+/// A change holds for this node until it restarts. One setting at a time, so that an error leaves nothing half done.
+fn config_set(session: &mut Session, desk: &mut Desk, args: Args) {
+    let outcome = (args.len() == 4).then(|| desk.fronts.latencies().set(args.at(2), args.at(3))).flatten();
+    match outcome {
+        Some(Ok(())) => session.reply(desk, |out| out.ok()),
+        Some(Err(why)) => session.error(desk, &why),
+        None => session.error(desk, FIXED),
+    }
+}
+
+fn settings(desk: &Desk) -> [(&'static str, String); 13] {
     let own = desk.view.own();
     [
         ("appendfsync", "always".to_string()),
@@ -237,7 +251,6 @@ fn settings(desk: &Desk) -> [(&'static str, String); 14] {
         ("port", own.map_or(0, |m| m.port).to_string()),
         ("proto-max-bulk-len", desk.options.limits.bulk_bytes_max.to_string()),
         ("save", String::new()),
-        ("slowlog-log-slower-than", "-1".to_string()),
     ]
 }
 

@@ -1,7 +1,7 @@
 //! Commands that concern the connection or this node alone: answered here and now, in their place among the others.
 
 use super::session::{Args, Desk, Replies, Session, wrong_number};
-use super::{catalogue, client, cluster, help, info, read_mode};
+use super::{catalogue, client, cluster, help, info, latency, read_mode};
 use crate::resp::command::Local;
 use crate::resp::reply::{Version, Writer};
 
@@ -17,7 +17,7 @@ pub(super) fn answer(what: Local, session: &mut Session, desk: &mut Desk, args: 
         Local::Echo => session.reply(desk, |out| out.bulk(args.at(1))),
         Local::Hello => hello(session, desk, args),
         Local::Info => info::answer(session, desk, args),
-        Local::Latency => latency(session, desk, args),
+        Local::Latency => latency::latency(session, desk, args),
         Local::Module => module(session, desk, args),
         Local::Ping => ping(session, desk, args),
         Local::Quit => {
@@ -29,7 +29,7 @@ pub(super) fn answer(what: Local, session: &mut Session, desk: &mut Desk, args: 
         Local::Reset => reset(session, desk),
         Local::Role => info::role(session, desk),
         Local::Select => select(session, desk, args),
-        Local::Slowlog => slowlog(session, desk, args),
+        Local::Slowlog => latency::slowlog(session, desk, args),
         Local::Subscribe
         | Local::Unsubscribe
         | Local::Psubscribe
@@ -251,30 +251,6 @@ fn module(session: &mut Session, desk: &mut Desk, args: Args) {
         return session.reply(desk, |out| out.array(0));
     }
     other_subcommand(session, desk, args);
-}
-
-fn latency(session: &mut Session, desk: &mut Desk, args: Args) {
-    if args.is(1, "LATEST") || args.is(1, "HISTORY") {
-        session.reply(desk, |out| out.array(0));
-    } else if args.is(1, "HISTOGRAM") {
-        session.reply(desk, |out| out.map(0));
-    } else if args.is(1, "RESET") {
-        session.reply(desk, |out| out.integer(0));
-    } else {
-        other_subcommand(session, desk, args);
-    }
-}
-
-fn slowlog(session: &mut Session, desk: &mut Desk, args: Args) {
-    if args.is(1, "GET") {
-        session.reply(desk, |out| out.array(0));
-    } else if args.is(1, "LEN") {
-        session.reply(desk, |out| out.integer(0));
-    } else if args.is(1, "RESET") {
-        session.reply(desk, |out| out.ok());
-    } else {
-        other_subcommand(session, desk, args);
-    }
 }
 
 #[cfg(test)]

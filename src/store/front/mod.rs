@@ -59,6 +59,7 @@ mod gather;
 mod groups;
 mod help;
 mod info;
+mod latency;
 mod local;
 mod merge;
 mod named;

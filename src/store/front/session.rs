@@ -219,6 +219,9 @@ impl Desk {
     /// Reads what others publish.
     pub fn refresh(&mut self, settled: &Settled) {
         self.groups.refresh(self.now, settled);
+        for (body, latency) in self.groups.answered.drain(..) {
+            self.fronts.latencies().record(&body, latency, self.clock);
+        }
         self.unsent = settled.unsent.get();
         self.loading = self.view.facts.loaded.get() == 0;
     }

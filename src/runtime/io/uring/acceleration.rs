@@ -39,13 +39,19 @@ impl Acceleration {
     /// A warning for each feature of `self` that is off in `granted`.
     pub fn refusals(self, granted: Acceleration) -> Vec<String> {
         [
-            (self.busy_poll_us != granted.busy_poll_us, "io.busy_poll_us", "6.9 with CONFIG_NET_RX_BUSY_POLL"),
+            (
+                self.busy_poll_us != granted.busy_poll_us,
+                "io.busy_poll_us",
+                "6.9 with CONFIG_NET_RX_BUSY_POLL",
+            ),
             (self.sqpoll != granted.sqpoll, "io.sqpoll", "6.0 and permission to start a kernel thread"),
             (self.zero_copy_bytes_min != granted.zero_copy_bytes_min, "io.zero_copy_bytes_min", "6.1"),
         ]
         .into_iter()
         .filter(|(is_refused, ..)| *is_refused)
-        .map(|(_, key, need)| format!("{key}: the kernel refused this feature, so it is off; it needs Linux {need}"))
+        .map(|(_, key, need)| {
+            format!("{key}: the kernel refused this feature, so it is off; it needs Linux {need}")
+        })
         .collect()
     }
 }

@@ -182,7 +182,8 @@ impl Uring {
             unreachable!("only sends have loans");
         };
         // Unix sockets cannot do it, and the pinned pages count against `RLIMIT_MEMLOCK`.
-        sending.must_copy = matches!(-raw.result, libc::EOPNOTSUPP | libc::ENOBUFS | libc::ENOMEM | libc::EMSGSIZE);
+        sending.must_copy =
+            matches!(-raw.result, libc::EOPNOTSUPP | libc::ENOBUFS | libc::ENOMEM | libc::EMSGSIZE);
         let (fd, result) = (*fd, if sending.must_copy { -libc::EAGAIN } else { raw.result });
         self.complete_send(fd, index, result, out);
     }

@@ -75,7 +75,14 @@ impl Sending {
     fn new() -> Box<Sending> {
         // SAFETY: all zero is a valid `msghdr`: no address, no parts, no control data.
         let header = unsafe { std::mem::zeroed() };
-        Box::new(Sending { parts: Vec::new(), left: Vec::new(), first: 0, header, total: 0, must_copy: false })
+        Box::new(Sending {
+            parts: Vec::new(),
+            left: Vec::new(),
+            first: 0,
+            header,
+            total: 0,
+            must_copy: false,
+        })
     }
 
     fn fill(&mut self, parts: Vec<Bytes>) {

@@ -117,7 +117,10 @@ pub(super) fn build(options: &UringOptions, sqpoll: bool) -> Result<(IoUring, Ca
         (ring, capabilities)
     };
     // The kernel's thread runs the completions, so the flags for deferred and cooperative task run do not apply.
-    if sqpoll && let Ok(ring) = common(options).setup_single_issuer().setup_sqpoll(SQPOLL_IDLE_MS).build(options.submissions) {
+    if sqpoll
+        && let Ok(ring) =
+            common(options).setup_single_issuer().setup_sqpoll(SQPOLL_IDLE_MS).build(options.submissions)
+    {
         return Ok(granted(ring, Mode::SingleIssuer));
     }
     let mut refusal = None;

@@ -743,7 +743,9 @@ fn bytes_come_back_with_each_optional_feature() {
     let off = Acceleration::default();
     let all = Acceleration { busy_poll_us: 20, sqpoll: true, zero_copy_bytes_min: 1 };
     let zero_copy = Acceleration { zero_copy_bytes_min: 1, ..off };
-    for wanted in [Acceleration { busy_poll_us: 20, ..off }, Acceleration { sqpoll: true, ..off }, zero_copy, all] {
+    for wanted in
+        [Acceleration { busy_poll_us: 20, ..off }, Acceleration { sqpoll: true, ..off }, zero_copy, all]
+    {
         echo_for_many(accelerated(wanted));
     }
     assert_eq!(all.refusals(off).len(), 3);
