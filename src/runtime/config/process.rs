@@ -285,7 +285,7 @@ pub struct Placement {
 }
 
 /// `[io]`: which features of io_uring are used.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub struct Io {
     /// Let one receive fill several buffers, where the kernel can.
     pub receive_bundles: bool,

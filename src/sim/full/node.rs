@@ -685,12 +685,7 @@ pub fn base_config(cluster: Cluster) -> Resolved {
             pin: false,
             spin: false,
         },
-        io: config::process::Io {
-            receive_bundles: true,
-            busy_poll_us: 0,
-            sqpoll: false,
-            zero_copy_bytes_min: 0,
-        },
+        io: config::process::Io { receive_bundles: true, ..Io::default() },
         log_lines: config::LogLines { format: config::LineFormat::Text },
         cluster,
     }
