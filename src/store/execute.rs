@@ -62,7 +62,7 @@ pub(super) fn write_error(replies: &mut Replies, error: &CommandError) {
     Writer::new(&mut replies.bytes, Version::Resp2).error(&error.to_string());
 }
 
-pub(super) fn run(state: &mut State, command: &Command<'_>, reply: &mut Reply<'_>) -> Outcome {
+fn run(state: &mut State, command: &Command<'_>, reply: &mut Reply<'_>) -> Outcome {
     use Op::*;
     let (op, args) = (command.op, command.args());
     if !op.accepts(command.argument_count()) {
@@ -142,7 +142,7 @@ fn run_group(state: &mut State, op: Op, args: Args<'_>, reply: &mut Reply<'_>) -
         Group::Connection | Group::Cluster => Err(CommandError::Syntax),
         Group::Search => missing,
         Group::Generic | Group::String | Group::Hash | Group::Server => Err(CommandError::Syntax),
-        Group::Scripting => missing,
-        Group::Json => missing,
+        Group::Scripting => crate::scripts::run(state, op, args, reply),
+        Group::Json => crate::json::run(state, op, args, reply),
     }
 }

@@ -49,6 +49,7 @@ impl Keyspace {
             group: options.group,
             table: Table::new(options.key, options.bucket_bits),
             routing: Routing::default(),
+            share: None,
             now: Stamp::ZERO,
             prng: Prng::from_seed(0),
             write_prng: Prng::from_seed(0),
@@ -67,6 +68,7 @@ impl Keyspace {
     /// See [`Store::of_class`](super::Store::of_class).
     pub(crate) fn join_class(&mut self, genesis: &Catalog, class: &Class) {
         assert_eq!(genesis.version, 0, "replicas start at different later versions");
+        self.state.share = super::scripts::Share::of(class, self.options.group);
         let is_byzantine = class.protocol.capabilities().is_byzantine();
         self.authority = Some(Authority { cluster: genesis.cluster, is_byzantine, operator: class.operator });
         if let Some(class) = genesis.class_of(self.options.group) {

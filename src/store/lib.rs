@@ -3,6 +3,7 @@
 //! - [`Keyspace`] implements `quorate_core::machine::StateMachine`. [`Store`] is an applier with that machine.
 //! - `execute` dispatches a command to `strings`, `keys`, `expiry`, `hashes`, `scan` or `transaction`.
 //! - `versions`: histories of named versions, ordered by version vectors.
+//! - `json`: JSON documents. `scripts`: Lua scripts.
 //! - `named`: commands that run at most once, and their records.
 //! - `blob`: large values, in chunks. `upload`: commands that do not fit a log entry.
 //! - `model`: rounds of vectors, their robust aggregation, and parameters.
@@ -37,6 +38,7 @@ mod graveyard;
 mod hashes;
 pub mod import;
 pub mod inspect;
+mod json;
 mod keys;
 mod keyspace;
 mod load;
@@ -51,6 +53,7 @@ mod reply;
 pub mod routing;
 mod saving;
 mod scan;
+mod scripts;
 mod state;
 mod store;
 mod strings;

@@ -11,6 +11,7 @@ use super::record::{RECORD_OVERHEAD, Record, View};
 use super::state::State;
 use crate::resp::Op;
 use crate::resp::batch::{Command, FLOAT_BYTES_MAX};
+use crate::resp::command::Group;
 use quorate_core::limits::VALUE_BYTES_MAX;
 use std::collections::BTreeMap;
 
@@ -37,7 +38,23 @@ pub(super) fn is_counted(op: Op) -> bool {
             | Op::Setrange
             | Op::Flushall
             | Op::Flushdb
-    )
+    ) || is_metered(op)
+}
+
+/// Whether a command learns its work only while it runs, and then adds it to the entry's: scripts and JSON writes.
+#[inline]
+fn is_metered(op: Op) -> bool {
+    Op::Eval <= op && matches!(op.group(), Group::Scripting | Group::Json) && !op.is_read()
+}
+
+/// Such a command is refused like others once the entry is at its limit. A transaction was admitted whole, so it needs this second limit.
+pub(super) fn admit_metered(state: &State) -> Outcome {
+    if state.work < 4 * WORK_MAX {
+        return Ok(());
+    }
+    Err(CommandError::text(
+        "ERR the scripts and JSON commands of this transaction did too much work; this step was not executed",
+    ))
 }
 
 /// Charges the entry for a command outside a transaction, or refuses it.
@@ -78,6 +95,7 @@ fn spend(state: &mut State, earlier: u64, last: u64) -> Outcome {
 /// `first` describes the command's first key.
 fn work_of(state: &State, command: &Command<'_>, first: Estimate) -> u64 {
     match command.op {
+        op if is_metered(op) => 1,
         Op::Incrbyfloat | Op::Hincrbyfloat if first.has_slow_float || adds_slow_float(state, command) => {
             SLOW_FLOAT_WORK
         }

@@ -38,6 +38,7 @@ mod protocols;
 mod recovery;
 mod rollback;
 mod root;
+mod scripts;
 mod shards;
 mod slow_network;
 mod snapshots;

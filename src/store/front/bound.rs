@@ -136,7 +136,7 @@ impl Largest {
         // A value that does not fit a batch is stored, and returned, as a reference. That is shorter than a chunk.
         let stored = |arg: &[u8]| if BATCH_BYTES_MAX < arg.len() { CHUNK_BYTES } else { arg.len() };
         let longest = args.clone().map(stored).max().unwrap_or(0) as u64;
-        let has_one_key = !matches!(op, Op::Mset | Op::Msetnx);
+        let has_one_key = !matches!(op, Op::Mset | Op::Msetnx | Op::JsonMset | Op::Eval | Op::Evalsha);
         let key = args.next().filter(|_| has_one_key && SMALL_MAX < longest);
         let hash = key.and_then(|key| self.bounds.hash(key));
         self.sent[0].note(hash, longest);
@@ -186,6 +186,12 @@ impl Largest {
                 crate::resp::versions::reply_bytes_max(op)
             }
             Incrbyfloat | Hincrbyfloat => FLOAT_BYTES_MAX as u64 + SMALL_BYTES,
+            JsonGet | JsonType | JsonArrlen | JsonObjkeys | JsonNumincrby | JsonArrappend => string(),
+            JsonMget => args.map(|key| self.string(key) + SMALL_BYTES).sum(),
+            // Only an estimate: a script can return anything.
+            Eval | Evalsha | EvalRo | EvalshaRo => {
+                op.keys(args).map(|key| self.string(key)).sum::<u64>() + 8 * SMALL_BYTES
+            }
             Randomkey => self.key + SMALL_BYTES,
             Scan => self.scan(args),
             Keys => self.memory + self.growth + SMALL_BYTES,

@@ -250,6 +250,9 @@ fn module(session: &mut Session, desk: &mut Desk, args: Args) {
     if args.is(1, "LIST") && args.len() == 2 {
         return session.reply(desk, |out| out.array(0));
     }
+    if ["LOAD", "LOADEX", "UNLOAD"].iter().any(|name| args.is(1, name)) {
+        return session.error(desk, "ERR modules are not supported; the JSON and FT commands are built in");
+    }
     other_subcommand(session, desk, args);
 }
 

@@ -74,6 +74,12 @@ impl Merge {
             if !std::mem::replace(&mut self.is_decided, true) {
                 self.error = Some(reply.to_vec());
             }
+        } else if self.op == Op::Script {
+            // The groups give equal replies, but for the digits of `SCRIPT EXISTS`, where a 0 wins.
+            if self.bytes.len() != reply.len() {
+                self.bytes = reply.to_vec();
+            }
+            self.bytes.iter_mut().zip(reply).for_each(|(kept, new)| *kept = (*kept).min(*new));
         } else if !self.op.is_read() {
             self.done += 1;
         } else if !self.is_decided {
@@ -132,7 +138,9 @@ impl Merge {
             self.fail(error);
         }
         match self.error.take() {
-            Some(cause) if !self.op.is_read() && (0 < self.done || self.is_uncertain) => {
+            Some(cause)
+                if !self.op.is_read() && self.op != Op::Script && (0 < self.done || self.is_uncertain) =>
+            {
                 let (name, cause) = (self.op.name(), String::from_utf8_lossy(&cause[1..]).into_owned());
                 return error(&format!(
                     "INDETERMINATE {name} may have emptied only some groups; send it again. One group replied: {}",
@@ -148,7 +156,7 @@ impl Merge {
         let out = &mut Writer::new(&mut reply, Version::Resp2);
         match (self.op, &end.layout) {
             (Op::Flushall | Op::Flushdb, _) => out.ok(),
-            (Op::Randomkey, _) => return self.bytes,
+            (Op::Randomkey | Op::Script, _) => return self.bytes,
             (Op::Mget, Layout::Positions(positions)) => {
                 let Some(values) = reorder(&self.bytes, positions) else { return error(MALFORMED) };
                 out.array(values.len());

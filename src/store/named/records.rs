@@ -127,6 +127,12 @@ pub(crate) fn flush_others(state: &mut State) {
         let place = state.table.place(&key);
         kept.extend(state.table.take(place, &key).map(|record| (place, record)));
     }
+    // As in Redis, loaded scripts stay.
+    if level::GROUPS <= state.level {
+        let key = crate::scripts::cache_key();
+        let place = state.table.place(&key);
+        kept.extend(state.table.take(place, &key).map(|record| (place, record)));
+    }
     let next_chunk = blob::next_id(state);
     state.table.clear();
     // A reader may still hold a reference, so no id may be used again.

@@ -43,6 +43,12 @@ impl Routing {
     pub fn is_empty(&self) -> bool {
         self.version == 0 && self.fences.is_empty()
     }
+    pub fn has_fences(&self) -> bool {
+        !self.fences.is_empty()
+    }
+    pub fn is_fenced(&self, key: &[u8]) -> bool {
+        self.fence_of(key).is_some()
+    }
     pub fn catalog(&self) -> Option<&Arc<Catalog>> {
         self.catalog.as_ref()
     }

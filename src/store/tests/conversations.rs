@@ -55,6 +55,16 @@ fn conditional_set_by_value() {
 }
 
 #[test]
+fn scripts() {
+    check(include_str!("../transcripts/scripts.txt"));
+}
+
+#[test]
+fn json() {
+    check(include_str!("../transcripts/json.txt"));
+}
+
+#[test]
 fn expiry() {
     check(include_str!("../transcripts/expiry.txt"));
 }

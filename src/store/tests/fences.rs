@@ -55,12 +55,12 @@ pub(super) fn default_class(protocol: &str, partitions: u32) -> Class {
 }
 
 /// A cluster whose default class has two partitions.
-fn catalog(protocol: &str, version: u64, classes: &[&str]) -> Catalog {
+pub(crate) fn catalog(protocol: &str, version: u64, classes: &[&str]) -> Catalog {
     let definitions: Vec<_> = classes.iter().map(|text| definition(text)).collect();
     Catalog { version, ..Catalog::genesis(ClusterId([7; 16]), default_class(protocol, 2), &definitions) }
 }
 
-fn store_of(genesis: &Catalog, group: u32) -> Store {
+pub(crate) fn store_of(genesis: &Catalog, group: u32) -> Store {
     let group = GroupId(group);
     Store::new(Options { group, ..OPTIONS }).of_class(genesis, genesis.class_of(group).unwrap())
 }

@@ -2,7 +2,7 @@
 
 mod blobs;
 mod conversations;
-mod fences;
+pub(crate) mod fences;
 mod memory;
 mod models;
 mod named;
@@ -10,6 +10,6 @@ mod procedures;
 mod properties;
 mod ranges;
 mod replies;
-mod support;
-mod transactions;
+pub(crate) mod support;
+pub(crate) mod transactions;
 mod versions;

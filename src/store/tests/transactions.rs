@@ -61,7 +61,7 @@ pub(super) fn runs(store: &mut Store, connection: u32, token: u64) -> bool {
     }
 }
 
-pub(super) fn snapshot(store: &mut Store) -> Vec<u8> {
+pub(crate) fn snapshot(store: &mut Store) -> Vec<u8> {
     store.begin_snapshot();
     assert!(store.snapshot_step(usize::MAX));
     let chunks: Vec<_> = std::iter::from_fn(|| store.snapshot_chunk()).collect();
@@ -69,7 +69,7 @@ pub(super) fn snapshot(store: &mut Store) -> Vec<u8> {
     chunks.concat()
 }
 
-pub(super) fn restore(bytes: &[u8]) -> Store {
+pub(crate) fn restore(bytes: &[u8]) -> Store {
     let mut store = Store::new(OPTIONS);
     let mut loading = store.loading(id_of(bytes).unwrap());
     bytes.chunks(5).for_each(|chunk| loading.feed(chunk).unwrap());

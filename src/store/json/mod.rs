@@ -1,0 +1,116 @@
+//! JSON documents, with the commands and replies of RedisJSON.
+//!
+//! - `value`: a parsed document. `path`, `select`: paths, and their evaluation. `read`, `write`: the commands.
+//!
+//! A document is a record of `Kind::Json` with one field, which holds its compact text in square brackets, in chunks if it is large.
+//! With the brackets it is the reply to `JSON.GET key $`, so reading a whole document parses nothing. Any other path parses the text.
+
+mod path;
+mod read;
+mod select;
+#[cfg(test)]
+mod tests;
+mod value;
+mod write;
+
+pub(crate) use path::Path;
+pub(crate) use value::Json;
+
+use crate::blob::Value;
+use crate::error::{CommandError, Outcome};
+use crate::fields::Fields;
+use crate::record::{Kind, Record, View};
+use crate::reply::Reply;
+use crate::resp::Op;
+use crate::resp::batch::Args;
+use crate::state::State;
+use crate::table::Table;
+use crate::work;
+use quorate_core::base::level;
+use quorate_core::limits::MIB;
+use std::borrow::Cow;
+
+/// Every replica parses a whole document in one step. Changing this needs a new feature level.
+const DOCUMENT_BYTES_MAX: usize = 16 * MIB;
+const FIELD: &[u8] = b"json";
+/// Visiting a value costs as much as parsing this many bytes.
+const VISIT_WORK: usize = 4;
+
+/// What a command has done so far.
+#[derive(Default)]
+struct Cost {
+    parsed_bytes: usize,
+    visits: usize,
+}
+
+pub(crate) fn run(state: &mut State, op: Op, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let mut cost = Cost::default();
+    if op.is_read() {
+        let outcome = read::run(state, op, args, reply, &mut cost);
+        reply.looked_at(cost.parsed_bytes / 32 + cost.visits / 8);
+        return outcome;
+    }
+    work::admit_metered(state)?;
+    let outcome = write::run(state, op, args, reply, &mut cost);
+    state.work += (cost.parsed_bytes + VISIT_WORK * cost.visits) as u64;
+    outcome
+}
+
+/// The document that a record holds, if it holds one.
+pub(crate) fn document(table: &Table, record: &Record) -> Option<Json> {
+    match record.view() {
+        View::Object(Kind::Json, fields) => {
+            parse_stored(table, stored_in(table, fields), &mut Cost::default()).ok()
+        }
+        _ => None,
+    }
+}
+
+fn stored_in<'a>(table: &Table, fields: &'a Fields) -> Value<'a> {
+    Value::of(fields.get(table.field_mark(FIELD), FIELD).unwrap_or_default(), level::GROUPS)
+}
+
+/// The text of the document of `key`, in brackets.
+fn stored<'s>(state: &'s State, key: &[u8]) -> Result<Option<Value<'s>>, CommandError> {
+    Ok(state.look_object(key, Kind::Json)?.map(|fields| stored_in(&state.table, fields)))
+}
+
+fn load(state: &State, key: &[u8], cost: &mut Cost) -> Result<Option<Json>, CommandError> {
+    stored(state, key)?.map(|text| parse_stored(&state.table, text, cost)).transpose()
+}
+
+fn parse_stored(table: &Table, text: Value<'_>, cost: &mut Cost) -> Result<Json, CommandError> {
+    cost.parsed_bytes += text.len();
+    if work::WORK_MAX < cost.parsed_bytes as u64 {
+        let limit = work::WORK_MAX;
+        return Err(CommandError::text(format!(
+            "ERR the documents exceed {limit} bytes together; use fewer keys"
+        )));
+    }
+    let text = joined(table, text);
+    Json::parse(text.get(1..text.len().saturating_sub(1)).unwrap_or_default())
+}
+
+fn joined<'a>(table: &'a Table, value: Value<'a>) -> Cow<'a, [u8]> {
+    match value {
+        Value::Inline(bytes) => bytes.into(),
+        Value::Large(_) => value.chunks(table).collect::<Vec<_>>().concat().into(),
+    }
+}
+
+/// The optional last argument. The default is the root, as a legacy path.
+fn last_path(mut args: Args<'_>, op: Op) -> Result<Path, CommandError> {
+    match (args.next(), args.next()) {
+        (text, None) => Path::parse(text.unwrap_or(b".")),
+        _ => Err(CommandError::Arity(op.name().to_ascii_lowercase())),
+    }
+}
+
+fn no_key() -> CommandError {
+    CommandError::text("ERR could not perform this operation on a key that doesn't exist")
+}
+
+/// `or` continues the sentence.
+fn no_path(path: &Path, or: &str) -> CommandError {
+    CommandError::text(format!("ERR Path '{}' does not exist{or}", path.text))
+}

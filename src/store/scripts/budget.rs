@@ -1,0 +1,99 @@
+//! [`Budget`]: the steps and the memory that one run of a script may use.
+//!
+//! Lua's incremental collector visits objects in an order that depends on addresses. So it is stopped, and a full collection runs
+//! whenever memory has grown enough. The memory in use is then a function of the script's own actions.
+
+use mlua::Lua;
+use quorate_core::limits::{KIB, MIB};
+use std::cell::Cell;
+
+pub(super) const STEPS_MAX: u64 = 20_000_000;
+pub(super) const MEMORY_BYTES_MAX: usize = 64 * MIB;
+/// Making a Lua state.
+pub(super) const START_STEPS: u64 = 2_000;
+/// Allocating, copying or collecting this many bytes is a step.
+pub(super) const STEP_BYTES: usize = 16;
+/// Lua's hook reports instructions in batches of this many.
+pub(super) const HOOK_INSTRUCTIONS: u32 = 100;
+/// Memory grows by at least this much between two collections, unless it is near its limit.
+const GARBAGE_BYTES_MIN: usize = 4 * MIB;
+
+pub(super) struct Budget {
+    steps: Cell<u64>,
+    /// The longest string that the script has had.
+    longest: Cell<usize>,
+    /// The memory of the sandbox itself. The next two exclude it.
+    baseline: Cell<usize>,
+    /// The memory in use at the last charge, and after the last collection.
+    used: Cell<usize>,
+    live: Cell<usize>,
+}
+
+impl Budget {
+    pub fn new(steps: u64) -> Budget {
+        let steps = Cell::new(START_STEPS + steps);
+        Budget {
+            steps,
+            longest: Cell::new(0),
+            baseline: Cell::new(0),
+            used: Cell::new(0),
+            live: Cell::new(0),
+        }
+    }
+    /// Memory counts from here on.
+    pub fn start(&self, lua: &Lua) -> mlua::Result<()> {
+        self.baseline.set(lua.used_memory());
+        lua.set_memory_limit(lua.used_memory() + MEMORY_BYTES_MAX).map(drop)
+    }
+    /// The steps so far, up to the limit.
+    pub fn steps(&self) -> u64 {
+        self.steps.get().min(STEPS_MAX)
+    }
+    pub fn steps_left(&self) -> u64 {
+        STEPS_MAX - self.steps()
+    }
+    pub fn is_exhausted(&self) -> bool {
+        STEPS_MAX < self.steps.get()
+    }
+    pub fn note_string(&self, len: usize) {
+        self.longest.set(self.longest.get().max(len));
+    }
+
+    /// One instruction can compare or convert a whole string, or skip the empty slots of a whole table, and the hook cannot tell
+    /// which instructions do. So all of them cost more in a script that has long strings or much memory.
+    pub fn charge_instructions(&self, lua: &Lua) -> mlua::Result<()> {
+        let price = 1 + self.longest.get() / (8 * KIB) + self.live.get() / MIB;
+        self.charge(lua, u64::from(HOOK_INSTRUCTIONS) * price as u64)
+    }
+
+    /// Adds `steps`, and those for the memory that was allocated since the last charge. Once it has failed, it always fails.
+    pub fn charge(&self, lua: &Lua, steps: u64) -> mlua::Result<()> {
+        let in_use = || lua.used_memory().saturating_sub(self.baseline.get());
+        let (used, live) = (in_use(), self.live.get());
+        self.add(steps.saturating_add((used.saturating_sub(self.used.replace(used)) / STEP_BYTES) as u64))?;
+        if (2 * live + GARBAGE_BYTES_MIN).min(live.midpoint(MEMORY_BYTES_MAX)) <= used {
+            collect(lua)?;
+            self.live.set(in_use());
+            self.used.set(in_use());
+            self.add((in_use() / STEP_BYTES) as u64)?;
+        }
+        Ok(())
+    }
+
+    fn add(&self, steps: u64) -> mlua::Result<()> {
+        self.steps.set(self.steps.get().saturating_add(steps));
+        if self.is_exhausted() { Err(mlua::Error::runtime("out of steps")) } else { Ok(()) }
+    }
+}
+
+/// Collects all garbage. That restarts the incremental collector, so it is stopped again.
+pub(super) fn collect(lua: &Lua) -> mlua::Result<()> {
+    let collected = lua.gc_collect();
+    lua.gc_stop();
+    collected
+}
+
+/// The error of a native function whose result could not fit.
+pub(super) fn out_of_memory() -> mlua::Error {
+    mlua::Error::MemoryError("not enough memory".into())
+}

@@ -1,0 +1,226 @@
+//! The sandbox, the budgets, and equal results on all replicas. `transcripts/scripts.txt` has the replies of Redis.
+
+use super::cache::SCRIPTS_MAX;
+use super::sha1;
+use crate::tests::fences::{catalog, store_of};
+use crate::tests::support::{OPTIONS, call, command, entry_after};
+use crate::tests::transactions::{restore, snapshot};
+use crate::{Replies, Store};
+use quorate_core::base::Stamp;
+
+const NOW: Stamp = Stamp(1_795_000_000_123);
+
+fn owned(words: &[&str]) -> Vec<Vec<u8>> {
+    words.iter().map(|word| word.as_bytes().to_vec()).collect()
+}
+
+fn ask(store: &mut Store, words: &[&str]) -> String {
+    call(store, NOW, 0, &owned(words))
+}
+
+fn eval(script: &str) -> String {
+    ask(&mut Store::new(OPTIONS), &["EVAL", script, "0"])
+}
+
+fn batch(commands: &[&[&str]]) -> Vec<u8> {
+    let mut body = Vec::new();
+    commands.iter().for_each(|words| _ = command(&mut body, 0, &owned(words)));
+    body
+}
+
+#[test]
+fn the_sandbox_has_exactly_these_globals() {
+    let names = "local t = {} for name in pairs(_G) do t[#t + 1] = name end table.sort(t) return table.concat(t, ' ')";
+    assert_eq!(
+        eval(names),
+        "\"ARGV KEYS _G _VERSION assert cjson collectgarbage coroutine error getmetatable ipairs math next pairs pcall rawequal \
+         rawget rawset redis select setmetatable string table tonumber tostring type unpack xpcall\""
+    );
+    assert_eq!(eval("return {string.dump == nil, ('').gfind == nil}"), "[:1 :1]");
+    assert!(eval("\x1bLuaQ").starts_with("-ERR Error compiling"));
+    let mut store = Store::new(OPTIONS);
+    ask(&mut store, &["EVAL", "string.kept = 1 rawset(_G, 'kept', 1)", "0"]);
+    assert_eq!(ask(&mut store, &["EVAL", "return string.kept or rawget(_G, 'kept')", "0"]), "nil");
+}
+
+#[test]
+fn no_address_shows() {
+    let names = "local t = {} return {tostring(t), tostring(type), tostring(t), tostring(cjson.null), collectgarbage('count')}";
+    assert_eq!(eval(names), "[\"table: 1\" \"function: 2\" \"table: 1\" \"userdata: (nil)\" :0]");
+    for script in [
+        "local t = {} t[t] = 1",
+        "local t, x = {} t[type], x = 1, 2",
+        "return {[coroutine.create(function() end)] = 1}",
+        "rawset({}, {}, 1)",
+        "local t = {} t[1 .. 2 and t] = 1",
+        "(function(...) local t = {} t[...] = 1 end)({})",
+        "local t = {} --[==[ ]] ]==] t [ t ] --x\r= 1",
+        "local s, t = '\\\\', {} --[= \n t[t] = 1 --]=]",
+        "local t = {} if 1e+1 then repeat t.a = {a = {}, (function() t[t] = 1 end)()} until 1 end",
+    ] {
+        assert!(eval(script).contains("cannot be a table key"), "{script}: {}", eval(script));
+    }
+    assert!(eval("local __quorate_key = type").contains("reserved"));
+    assert!(eval("return 'a' .\0 'b'").contains("zero byte"));
+}
+
+#[test]
+fn nothing_escapes_the_step_budget() {
+    for script in [
+        "while true do pcall(function() while true do end end) end",
+        "xpcall(function() while true do end end, function() while true do end end) return 1",
+        "coroutine.resume(coroutine.create(function() while true do end end)) return 1",
+        "local function f(n) if n > 0 then coroutine.wrap(f)(n - 1) coroutine.wrap(f)(n - 1) end end f(60)",
+        "pcall(string.find, ('a'):rep(60), ('a*'):rep(30) .. 'b') return 1",
+        "('a'):rep(1e6):find(('a'):rep(1e5) .. 'b', 1, true)",
+        "local s = ('a'):rep(1e6) while true do local copy = s .. 'x' end",
+        "local s = ('a'):rep(1e6) while true do s:upper() end",
+        "local t = {} for i = 1, 6e5 do t[i] = -i end while true do table.sort(t) end",
+        "table.insert({}, -2^31, 1)",
+        "local t = {} for i = 1, 60 do t = {t, t} end cjson.encode(t)",
+    ] {
+        assert!(
+            eval(script).starts_with("-ERR the script exceeded its budget of 20000000 steps"),
+            "{script}: {}",
+            eval(script)
+        );
+    }
+}
+
+#[test]
+fn nothing_escapes_the_memory_budget() {
+    for script in [
+        "pcall(string.rep, 'x', 1e9) return 1",
+        "local s = ('x'):rep(2^23) pcall(function() return s..s..s..s..s..s..s..s end) return 1",
+        "local s = ('x'):rep(2^23) pcall(coroutine.wrap(function() return s..s..s..s..s..s..s..s end)) return 1",
+        "local s = ('x'):rep(2^20) local t = {} for i = 1, 99 do t[i] = s end pcall(table.concat, t) return 1",
+    ] {
+        assert!(eval(script).contains("67108864 bytes of memory"), "{script}: {}", eval(script));
+    }
+    let garbage = "local s = ('x'):rep(2^16) for i = 1, 1500 do local copy = s .. i end return 1";
+    assert_eq!(eval(garbage), ":1");
+}
+
+#[test]
+fn extreme_arguments_and_results_are_errors() {
+    assert!(eval("return unpack({}, 0, 2^31 - 1)").contains("too many results"));
+    assert!(eval("local function f() return 1 + f() end return f()").contains("stack overflow"));
+    assert!(eval("local t = {} t[1] = t return t").contains("nested deeper than 100"));
+    assert!(
+        eval("local t = {('x'):rep(1e6)} for i = 1, 60 do t = {t, t} end return t")
+            .contains("the reply exceeds")
+    );
+    assert!(eval("return ('a'):rep(300):match(('a?'):rep(300))").contains("pattern too complex"));
+    assert_eq!(eval("return (''):rep(2^40)"), "\"\"");
+    assert_eq!(
+        eval("local t = {} for i = 1, 7990 do t[i] = 'k' .. i end return redis.call('del', unpack(t))"),
+        ":0"
+    );
+    let forged =
+        "return redis.call('set', 'k', '\\255\\255\\255\\255blob\\109\\25\\178\\132\\14\\243\\87\\168')";
+    assert!(eval(forged).contains("must not begin with"));
+    assert_eq!(eval("redis.call('set', 'k', ('x'):rep(3e6)) return #redis.call('get', 'k')"), ":3000000");
+}
+
+/// Each run of the tests has other addresses. If a change of the code moves these numbers, it needs a new feature level.
+#[test]
+fn the_budgets_end_a_script_at_a_fixed_point() {
+    let stopped_at = |body: &str| {
+        let mut store = Store::new(OPTIONS);
+        let script = format!(
+            "local t = {{}} for i = 1, 1e9 do {body} if i % 10 == 0 then redis.call('set', 'n', i) end end"
+        );
+        assert!(ask(&mut store, &["EVAL", &script, "0"]).contains("its earlier writes remain"));
+        ask(&mut store, &["GET", "n"])
+    };
+    let churn =
+        "t['k' .. i % 999] = {('x'):rep(i % 5000) .. i, function() return i end} t['k' .. i % 777] = nil";
+    assert_eq!(
+        [stopped_at(churn), stopped_at("t[i] = cjson.encode({i}):rep(300)")],
+        ["\"19330\"", "\"11590\""]
+    );
+}
+
+#[test]
+fn a_replica_that_skips_the_reads_draws_the_same_numbers() {
+    let draw = "redis.call('append', 'log', math.random(1e9) .. (redis.call('randomkey') or '') .. redis.call('time')[2] .. ' ')";
+    let body = batch(&[
+        &["MSET", "a", "1", "b", "2", "c", "3"],
+        &["RANDOMKEY"],
+        &["EVAL_RO", "return math.random(9)", "0"],
+        &["EVAL", draw, "0"],
+        &["EVAL", draw, "0"],
+    ]);
+    let [first, second] = [Some(&mut Replies::default()), None].map(|replies| {
+        let mut store = Store::new(OPTIONS);
+        store.apply(&entry_after(&store, NOW, body.clone()), replies);
+        ask(&mut store, &["GET", "log"])
+    });
+    assert_eq!(first, second);
+    let draws: Vec<&str> = first.trim_matches('"').split_terminator(' ').collect();
+    assert!(draws[0][..5] != draws[1][..5] && draws.iter().all(|draw| draw.ends_with("123000")), "{first}");
+}
+
+#[test]
+fn an_entry_refuses_further_scripts_after_too_much_work() {
+    let (mut store, mut replies) = (Store::new(OPTIONS), Replies::default());
+    let costly: &[&str] = &["EVAL", "redis.call('incr', 'n') table.insert({}, -1e9, 1)", "0"];
+    store.apply(&entry_after(&store, NOW, batch(&[costly; 6])), Some(&mut replies));
+    assert_eq!(String::from_utf8_lossy(&replies.bytes).matches("-TRYAGAIN").count(), 2);
+    assert_eq!(ask(&mut store, &["GET", "n"]), "\"4\"");
+}
+
+#[test]
+fn an_error_after_a_write_never_invites_a_retry() {
+    assert_eq!(eval("return {err = 'TRYAGAIN later'}"), "-TRYAGAIN later");
+    assert!(
+        eval("redis.call('set', 'k', 1) return {err = 'TRYAGAIN later'}")
+            .starts_with("-ERR the script failed after")
+    );
+}
+
+#[test]
+fn loaded_scripts_survive_a_snapshot_and_outlast_those_of_eval() {
+    let mut store = Store::new(OPTIONS);
+    ask(&mut store, &["SCRIPT", "LOAD", "return 'loaded'"]);
+    ask(&mut store, &["EVAL", "return 'evaluated'", "0"]);
+    let mut store = restore(&snapshot(&mut store));
+    let [loaded, evaluated] = [sha1(b"return 'loaded'"), sha1(b"return 'evaluated'")];
+    assert_eq!(ask(&mut store, &["EVALSHA", &evaluated, "0"]), "\"evaluated\"");
+    for number in 1..SCRIPTS_MAX {
+        assert!(ask(&mut store, &["SCRIPT", "LOAD", &format!("return {number}")]).starts_with('"'));
+    }
+    assert_eq!(ask(&mut store, &["SCRIPT", "EXISTS", &loaded, &evaluated]), "[:1 :0]");
+    assert!(ask(&mut store, &["SCRIPT", "LOAD", "return 0"]).contains("send SCRIPT FLUSH"));
+    assert_eq!(ask(&mut store, &["EVAL", "return 0", "0"]), ":0");
+    store.check();
+}
+
+#[test]
+fn the_formats_of_scripts_and_documents_are_stable() {
+    let mut store = Store::new(OPTIONS);
+    let body = batch(&[
+        &["SCRIPT", "LOAD", "return 1"],
+        &["EVAL", "redis.call('JSON.SET', 'd', '$', '{\"b\": [1.50], \"a\": 2}')", "0"],
+    ]);
+    store.apply(&entry_after(&store, NOW, body.clone()), None);
+    let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
+    assert_eq!(
+        format!("{}\n{}\n", hex(&body), hex(&snapshot(&mut store))),
+        include_str!("../tests/scripts.hex")
+    );
+}
+
+#[test]
+fn a_script_reaches_only_the_keys_of_its_group() {
+    let genesis = catalog("raft", 0, &["a:raft:a:"]);
+    // The default class has groups 1 and 2. `b` is in the first half of the hash slots, and `a` in the second.
+    for (group, key, is_own) in
+        [(1, "b", true), (1, "a", false), (1, "a:{b}", false), (3, "a:1", true), (3, "b", false)]
+    {
+        let mut store = store_of(&genesis, group);
+        let reply = ask(&mut store, &["EVAL", "return redis.call('incr', ARGV[1])", "0", key]);
+        assert!(reply.starts_with(if is_own { ":1" } else { "-CROSSSLOT" }), "{key} in {group}: {reply}");
+        assert!(ask(&mut store, &["EVAL", "return redis.call('dbsize')", "0"]).starts_with("-CROSSSLOT"));
+    }
+}
