@@ -256,9 +256,16 @@ fn snapshot_text(found: &Found, intact: &Intact) -> String {
         (0, 0) => String::new(),
         (models, histories) => format!("\n{models} models, {histories} version histories"),
     };
+    let others = match [s.lists, s.sets, s.sorted_sets, s.streams, s.documents, s.pages] {
+        [0, 0, 0, 0, 0, 0] => String::new(),
+        [lists, sets, sorted, streams, documents, pages] => format!(
+            "\n{lists} lists, {sets} sets, {sorted} sorted sets, {streams} streams, {documents} JSON documents, \
+             {pages} pages of large collections"
+        ),
+    };
     format!(
         "{}: slot {}, {} bytes, intact\n{} strings, {} hashes with {} fields, {} keys with a TTL ({} expired), {} logical bytes\n\
-         {} buckets in use, at most {} keys in one; longest value {} bytes{objects}{stored}",
+         {} buckets in use, at most {} keys in one; longest value {} bytes{others}{objects}{stored}",
         found.path.display(),
         found.slot,
         s.bytes,
@@ -279,6 +286,7 @@ fn snapshot_json(group: GroupId, found: &Found, intact: &Intact) -> Value {
     json!({
         "file": found.path, "group": group.0, "slot": found.slot.0, "bytes": s.bytes, "strings": s.strings, "hashes": s.hashes, "fields": s.fields,
         "models": s.models, "histories": s.histories,
+        "lists": s.lists, "sets": s.sets, "sorted_sets": s.sorted_sets, "streams": s.streams, "documents": s.documents, "pages": s.pages,
         "deadlines": s.deadlines, "expired": s.expired, "logical_bytes": s.memory, "buckets": s.buckets,
         "bucket_records_max": s.bucket_records_max, "value_bytes_max": s.value_bytes_max,
         "file_bytes": found.bytes, "compressed": intact.is_compressed, "bases": bases,

@@ -11,6 +11,7 @@
 //! PREFIX · c · id u64             a chunk
 //! PREFIX · u · node · upload id   a reference to the chunks of an upload so far (`upload`); it expires
 //! PREFIX · h · hash               a hold: a reference that keeps chunks for readers; it expires
+//! PREFIX · p · id u64 · page u64  a page of a collection (`collection::pages`)
 //! ```
 //! Changing a limit of this module needs a new feature level.
 

@@ -18,12 +18,12 @@ pub struct Extent {
 /// A bucket of more records keeps the bound it once had: they are not all looked at for one that leaves.
 const LOOKED_AT_MAX: usize = 1024;
 
-/// The length of a record's longest string, and its weight.
+/// The length of a record's longest string, and its size.
 pub(super) type Lengths = (u64, u64);
 
 /// Those of a record.
 pub(super) fn lengths(record: &Record) -> Lengths {
-    (record.longest() as u64, record.weight())
+    (record.longest() as u64, record.size())
 }
 fn classes((string, record): Lengths) -> Classes {
     Classes { string: Class::of(string), record: Class::of(record) }
@@ -129,7 +129,7 @@ impl Extents {
             records[known.record.0 as usize] += 1;
             for record in bucket {
                 assert!(record.key().len() as u64 <= self.most.key);
-                assert!(record.longest() as u64 <= self.all().string && record.weight() <= self.all().record);
+                assert!(record.longest() as u64 <= self.all().string && record.size() <= self.all().record);
             }
         }
         for (found, Counts(known)) in [(strings, &self.strings), (records, &self.records)] {

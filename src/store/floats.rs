@@ -5,8 +5,8 @@
 
 use super::error::CommandError;
 use crate::resp::batch::FLOAT_BYTES_MAX;
-use rustc_apfloat::ieee::X87DoubleExtended;
-use rustc_apfloat::{Float as _, Round};
+use rustc_apfloat::ieee::{Double, X87DoubleExtended};
+use rustc_apfloat::{Float as _, FloatConvert as _, Round};
 use std::fmt::Write;
 
 /// A number that is not NaN.
@@ -35,6 +35,12 @@ impl Float {
 
     pub fn is_finite(self) -> bool {
         self.0.is_finite()
+    }
+
+    /// The nearest double.
+    pub fn to_f64(self) -> f64 {
+        let double: Double = self.0.convert(&mut false).value;
+        f64::from_bits(double.to_bits() as u64)
     }
 
     /// The text of the sum.

@@ -15,12 +15,15 @@
 //! string    0 u8 · deadline u64 · key length u32 · key · value length u32 · value           (records strictly rising by key)
 //! hash      1 u8 · deadline u64 · key length u32 · key · fields u32
 //! object    kind u8 (`record::Kind`), then as a hash                                        (feature level 3)
+//! collection  type u8 (`collection::Type`), then as a string whose value is as in `collection`  (feature level 3)
+//! page      7 u8, then as a string whose value is a node as in `collection`                 (feature level 3)
 //! field     name length u32 · value length u32 · name · value                               (in the hash's order)
 //! trailer   2 u8 · records u64 · logical bytes u64 · BLAKE3 of everything before it
 //! ```
 //! A bucket's bytes are canonical: equal buckets have equal bytes, whatever their history. The last 32 bytes of a snapshot are the
 //! BLAKE3 of all bytes before them, so whoever keeps it can check it without knowing the rest.
 
+use super::collection::{Type, pages};
 use super::load::Damage;
 use super::record::{Kind, View};
 use super::routing::Routing;
@@ -48,6 +51,10 @@ pub(super) const BUCKET: u8 = 1;
 pub(super) const TRAILER: u8 = 2;
 /// A record that is a string.
 pub(super) const STRING: u8 = 0;
+/// Whether a record of this type is a collection or a page, and so has the layout of a string.
+pub(super) fn is_encoded(kind: u8) -> bool {
+    kind == pages::KIND || Type::from_u8(kind).is_some()
+}
 /// Longest key, value or name that a snapshot may have, in bytes; more is damage.
 pub(super) const LENGTH_MAX: usize = 64 << 20;
 
@@ -145,6 +152,8 @@ pub(super) fn bucket(out: &mut impl BufMut, number: u32, bucket: &Bucket) {
             View::String(_) => STRING,
             View::Hash(_) => Kind::Hash as u8,
             View::Object(kind, _) => kind as u8,
+            View::Collection(collection) => collection.kind() as u8,
+            View::Page(_) => pages::KIND,
         });
         out.put_u64_le(record.deadline.0);
         out.put_u32_le(record.key().len() as u32);
@@ -153,6 +162,14 @@ pub(super) fn bucket(out: &mut impl BufMut, number: u32, bucket: &Bucket) {
             View::String(value) => {
                 out.put_u32_le(value.len() as u32);
                 out.put_slice(value);
+            }
+            View::Collection(collection) => {
+                out.put_u32_le(collection.encoded_len() as u32);
+                collection.encode(out);
+            }
+            View::Page(page) => {
+                out.put_u32_le(page.node.encoded_len() as u32);
+                page.node.encode(out);
             }
             View::Hash(fields) | View::Object(_, fields) => {
                 out.put_u32_le(fields.len() as u32);

@@ -1,27 +1,89 @@
-//! Commands on hashes.
+//! Commands on hashes. A small hash is a record of `Fields`. From feature level 3 on, a write turns a large one into a collection with
+//! one tree, from hashed names to values.
 
 use super::blob::Value;
+use super::channels::Class;
+use super::collection::random::{Sample, begin_pair};
+use super::collection::{Editor, Key, Reader, Tree, Type};
 use super::error::{CommandError, Outcome};
-use super::fields::{Field, Fields};
+use super::fields::{Fields, ORDERED_MAX};
 use super::floats::Float;
 use super::numbers::{DIGITS_MAX, decimal, integer, parse_i64};
-use super::record::Record;
+use super::record::{Record, View};
 use super::reply::Reply;
-use super::state::{State, as_fields};
+use super::state::State;
 use super::strings::next;
-use super::table::Place;
+use super::table::{Place, Table};
 use crate::resp::Op;
 use crate::resp::batch::Args;
-use quorate_core::base::Stamp;
+use quorate_core::base::{Stamp, level};
+
+const FIELDS: usize = 0;
+/// A hash with several fields and more logical bytes, or with more than `ORDERED_MAX` fields, becomes a collection. Changing either
+/// limit needs a new feature level.
+const RECORD_BYTES_MAX: u64 = 256 << 10;
+
+/// A hash in either form, to be read.
+#[derive(Clone, Copy)]
+pub(crate) enum Hash<'a> {
+    Fields(&'a Table, &'a Fields),
+    Paged(Tree<'a>),
+}
+
+impl<'a> Hash<'a> {
+    /// `None` if the record has another type.
+    pub fn of(table: &'a Table, record: &'a Record) -> Option<Hash<'a>> {
+        match record.view() {
+            View::Hash(fields) => Some(Hash::Fields(table, fields)),
+            View::Collection(collection) if collection.kind() == Type::Hash => {
+                Some(Hash::Paged(Reader::new(table, collection).tree(FIELDS)))
+            }
+            _ => None,
+        }
+    }
+    pub fn len(self) -> usize {
+        match self {
+            Hash::Fields(_, fields) => fields.len(),
+            Hash::Paged(tree) => tree.len(),
+        }
+    }
+    pub fn get(self, name: &[u8]) -> Option<&'a [u8]> {
+        match self {
+            Hash::Fields(table, fields) => fields.get(table.field_mark(name), name),
+            Hash::Paged(tree) => tree.get(Key::hashed(name)),
+        }
+    }
+    /// The names and values.
+    pub fn iter(self) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
+        let (items, entries) = match self {
+            Hash::Fields(_, fields) => (fields.items(), None),
+            Hash::Paged(tree) => (&[][..], Some(tree.iter())),
+        };
+        let entries = entries.into_iter().flatten().map(|entry| (entry.key.name, entry.value));
+        items.iter().map(|field| (field.name(), field.value())).chain(entries)
+    }
+    fn at(self, rank: usize) -> Option<(&'a [u8], &'a [u8])> {
+        match self {
+            Hash::Fields(_, fields) => fields.items().get(rank).map(|field| (field.name(), field.value())),
+            Hash::Paged(tree) => tree.at(rank).map(|entry| (entry.key.name, entry.value)),
+        }
+    }
+}
+
+/// The hash at `key`.
+pub(crate) fn read<'s>(state: &'s State, key: &[u8]) -> Result<Option<Hash<'s>>, CommandError> {
+    state.look(key).map(|record| Hash::of(&state.table, record).ok_or(CommandError::WrongType)).transpose()
+}
 
 /// HSET key field value..., HMSET key field value...
 pub(super) fn hset(state: &mut State, op: Op, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let key = next(&mut args)?;
-    let place = settle_hash(state, key)?;
+    let mut hash = Writer::open(state, key)?;
     let mut fresh = 0;
     while let (Some(name), Some(value)) = (args.next(), args.next()) {
-        fresh += usize::from(put(state, place, key, name, value));
+        fresh += usize::from(hash.put(state, name, value)?);
     }
+    state.notify(Class::Hash, "hset", key);
     if op == Op::Hmset {
         reply.ok();
     } else {
@@ -33,10 +95,11 @@ pub(super) fn hset(state: &mut State, op: Op, mut args: Args<'_>, reply: &mut Re
 /// HSETNX key field value.
 pub(super) fn hsetnx(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let (key, name, value) = (next(&mut args)?, next(&mut args)?, next(&mut args)?);
-    let place = settle_hash(state, key)?;
+    let mut hash = Writer::open(state, key)?;
     let free = field(state, key, name)?.is_none();
     if free {
-        put(state, place, key, name, value);
+        hash.put(state, name, value)?;
+        state.notify(Class::Hash, "hset", key);
     }
     reply.integer(i64::from(free));
     Ok(())
@@ -45,13 +108,14 @@ pub(super) fn hsetnx(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_
 /// HINCRBY key field n.
 pub(super) fn hincrby(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let (key, name, by) = (next(&mut args)?, next(&mut args)?, integer(next(&mut args)?)?);
-    let place = settle_hash(state, key)?;
+    let mut hash = Writer::open(state, key)?;
     let value = match field(state, key, name)? {
         Some(text) => parse_i64(text).ok_or(CommandError::HashValueNotInteger)?,
         None => 0,
     };
     let sum = value.checked_add(by).ok_or(CommandError::IncrementOverflow)?;
-    put(state, place, key, name, decimal(sum, &mut [0; DIGITS_MAX]));
+    hash.put(state, name, decimal(sum, &mut [0; DIGITS_MAX]))?;
+    state.notify(Class::Hash, "hincrby", key);
     reply.integer(sum);
     Ok(())
 }
@@ -63,13 +127,14 @@ pub(super) fn hincrbyfloat(state: &mut State, mut args: Args<'_>, reply: &mut Re
     if !by.is_finite() {
         return Err(CommandError::NotFinite);
     }
-    let place = settle_hash(state, key)?;
+    let mut hash = Writer::open(state, key)?;
     let value = match field(state, key, name)? {
         Some(text) => Float::parse(text).ok_or(CommandError::HashValueNotFloat)?,
         None => Float::ZERO,
     };
     let sum = value.sum(by)?;
-    put(state, place, key, name, sum.as_bytes());
+    hash.put(state, name, sum.as_bytes())?;
+    state.notify(Class::Hash, "hincrbyfloat", key);
     reply.bulk(sum.as_bytes());
     Ok(())
 }
@@ -84,22 +149,16 @@ pub(super) fn hstrlen(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) 
 /// HDEL key field...
 pub(super) fn hdel(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let key = next(&mut args)?;
-    let place = settle_hash(state, key)?;
+    let mut hash = Writer::open(state, key)?;
     let mut gone = 0;
     for name in args {
-        let mark = state.table.field_mark(name);
-        // Every update counts as a change for WATCH.
-        if !state.table.watches().is_empty() && field(state, key, name)?.is_none() {
-            continue;
-        }
-        let removed = state.table.update(place, key, |record| match record.fields_mut() {
-            Some(fields) => (fields.remove(mark, name), fields.len() == 0),
-            None => (false, false),
-        });
-        let (removed, empty) = removed.unwrap_or_default();
-        gone += usize::from(removed);
-        if empty {
-            state.table.remove(place, key);
+        gone += usize::from(hash.remove(state, name)?);
+    }
+    if 0 < gone {
+        state.notify(Class::Hash, "hdel", key);
+        if read(state, key)?.is_some_and(|hash| hash.len() == 0) {
+            state.remove(key);
+            state.notify(Class::Generic, "del", key);
         }
     }
     reply.count(gone);
@@ -115,10 +174,10 @@ pub(super) fn hget(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -> 
 
 /// HMGET key field...
 pub(super) fn hmget(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let fields = state.look_fields(next(&mut args)?)?;
+    let hash = read(state, next(&mut args)?)?;
     reply.array(args.clone().count());
     for name in args {
-        reply.value_or_null(fields.and_then(|f| f.get(state.table.field_mark(name), name)));
+        reply.value_or_null(hash.and_then(|hash| hash.get(name)));
     }
     Ok(())
 }
@@ -132,54 +191,119 @@ pub(super) fn hexists(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) 
 
 /// HLEN key.
 pub(super) fn hlen(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    reply.count(state.look_fields(next(&mut args)?)?.map_or(0, Fields::len));
+    reply.count(read(state, next(&mut args)?)?.map_or(0, Hash::len));
     Ok(())
 }
 
 /// HGETALL key, HKEYS key, HVALS key.
 pub(super) fn all(state: &State, op: Op, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let fields = state.look_fields(next(&mut args)?)?;
-    let items = fields.map_or(&[][..], Fields::items);
-    reply.looked_at(items.len());
+    let hash = read(state, next(&mut args)?)?;
+    let len = hash.map_or(0, Hash::len);
+    reply.looked_at(len);
     if op == Op::Hgetall {
-        reply.map(items.len());
+        reply.map(len);
     } else {
-        reply.array(items.len());
+        reply.array(len);
     }
-    for item in items {
+    for (name, value) in hash.into_iter().flat_map(Hash::iter) {
         if op != Op::Hvals {
-            reply.bulk(Field::name(item));
+            reply.bulk(name);
         }
         if op != Op::Hkeys {
-            reply.value(item.value());
+            reply.value(value);
         }
     }
     Ok(())
 }
 
-/// Where `key` belongs. It is a hash, or not there.
-fn settle_hash(state: &mut State, key: &[u8]) -> Result<Place, CommandError> {
-    let (place, found) = state.settle(key);
-    found.map(as_fields).transpose()?;
-    Ok(place)
+/// HRANDFIELD key [count [WITHVALUES]].
+pub(super) fn hrandfield(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let key = next(&mut args)?;
+    let mut sample = Sample::parse(args, Some("WITHVALUES"), &mut state.prng)?;
+    let hash = read(state, key)?;
+    let ranks = sample.begin(hash.map_or(0, Hash::len), reply)?;
+    for (name, value) in ranks.into_iter().filter_map(|rank| hash?.at(rank)) {
+        begin_pair(reply, sample.has_values);
+        reply.bulk(name);
+        if sample.has_values {
+            reply.value(value);
+        }
+    }
+    Ok(())
 }
 
 fn field<'a>(state: &'a State, key: &[u8], name: &[u8]) -> Result<Option<&'a [u8]>, CommandError> {
-    let fields = state.look_fields(key)?;
-    Ok(fields.and_then(|f| f.get(state.table.field_mark(name), name)))
+    Ok(read(state, key)?.and_then(|hash| hash.get(name)))
 }
 
-/// Sets a field of a settled hash, which is made if it is not there; true if the field is new.
-fn put(state: &mut State, place: Place, key: &[u8], name: &[u8], value: &[u8]) -> bool {
-    let mark = state.table.field_mark(name);
-    let set = |record: &mut Record| record.fields_mut().is_some_and(|fields| fields.set(mark, name, value));
-    match state.table.update(place, key, set) {
-        Some(fresh) => fresh,
-        None => {
+/// A key that holds a hash or nothing, to be changed.
+struct Writer<'k> {
+    key: &'k [u8],
+    place: Place,
+    is_paged: bool,
+}
+
+impl<'k> Writer<'k> {
+    fn open(state: &mut State, key: &'k [u8]) -> Result<Writer<'k>, CommandError> {
+        let (place, found) = state.settle(key);
+        let is_paged = match found.map(Record::view) {
+            None | Some(View::Hash(_)) => false,
+            Some(View::Collection(collection)) if collection.kind() == Type::Hash => true,
+            Some(_) => return Err(CommandError::WrongType),
+        };
+        Ok(Writer { key, place, is_paged })
+    }
+
+    /// Sets a field, and creates the hash if needed. Returns true if the field is new.
+    fn put(&mut self, state: &mut State, name: &[u8], value: &[u8]) -> Result<bool, CommandError> {
+        let (key, place) = (self.key, self.place);
+        if self.is_paged {
+            return Ok(Editor::open(state, key, Type::Hash)?.put(FIELDS, Key::hashed(name), value));
+        }
+        let mark = state.table.field_mark(name);
+        let set = |record: &mut Record| {
+            let fields = record.fields_mut().expect("`open` has checked the type");
+            let is_new = fields.set(mark, name, value);
+            (is_new, ORDERED_MAX < fields.len() || (1 < fields.len() && RECORD_BYTES_MAX < fields.weight()))
+        };
+        let Some((is_new, is_large)) = state.table.update(place, key, set) else {
             let mut fields = Fields::default();
             fields.set(mark, name, value);
             state.table.insert(place, Record::hash(place.mark, key, fields, Stamp::ZERO));
-            true
+            return Ok(true);
+        };
+        if is_large && level::GROUPS <= state.level {
+            self.convert(state);
         }
+        Ok(is_new)
+    }
+
+    /// Returns true if the field existed. The hash may be empty afterwards.
+    fn remove(&mut self, state: &mut State, name: &[u8]) -> Result<bool, CommandError> {
+        if self.is_paged {
+            return Ok(Editor::open(state, self.key, Type::Hash)?.remove(FIELDS, Key::hashed(name)));
+        }
+        // Every update counts as a change for WATCH.
+        if !state.table.watches().is_empty() && field(state, self.key, name)?.is_none() {
+            return Ok(false);
+        }
+        let mark = state.table.field_mark(name);
+        let remove =
+            |record: &mut Record| record.fields_mut().is_some_and(|fields| fields.remove(mark, name));
+        Ok(state.table.update(self.place, self.key, remove) == Some(true))
+    }
+
+    /// Moves the fields into a collection. Only a hash that was written below feature level 3 can have many.
+    #[cold]
+    fn convert(&mut self, state: &mut State) {
+        let record = state.table.take(self.place, self.key).expect("it was just changed");
+        let deadline = record.deadline;
+        let fields = record.into_fields().expect("it was just changed");
+        let mut sorted: Vec<_> = fields.items().iter().map(|f| (Key::hashed(f.name()), f.value())).collect();
+        sorted.sort_unstable_by_key(|(key, _)| *key);
+        let mut editor = Editor::replacing(state, self.key, Type::Hash);
+        sorted.into_iter().for_each(|(key, value)| _ = editor.add(FIELDS, key, value));
+        state.put_deadline(self.place, self.key, deadline);
+        self.is_paged = true;
     }
 }

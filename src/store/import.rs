@@ -131,6 +131,14 @@ impl Sink for Builder<'_> {
         self.hash = self.place(key)?.map(|place| (place, key.into(), kind, deadline, Fields::default()));
         self.counter.hash(key, kind, deadline)
     }
+    /// The pages of a skipped collection stay as orphans, which the first entries free.
+    fn record(&mut self, record: Record) -> Result<(), Damage> {
+        self.counter.count(&record);
+        if let Some(place) = self.place(record.key())? {
+            self.state.table.insert(place, record.placed(place.mark));
+        }
+        Ok(())
+    }
     fn field(&mut self, name: &[u8], value: &[u8], last: bool) -> bool {
         if let Some((.., fields)) = &mut self.hash {
             fields.set(self.state.table.field_mark(name), name, value);

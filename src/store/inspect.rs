@@ -1,11 +1,12 @@
 //! Reads a snapshot's bytes offline and checks them, without making a state of them.
 
 use super::Options;
+use super::collection::Type;
 use super::fields::FIELD_OVERHEAD;
 use super::format::Header;
 use super::load::{Damage, Parser, Sink};
 use super::named::records::is_hidden;
-use super::record::{Kind, RECORD_OVERHEAD};
+use super::record::{Kind, RECORD_OVERHEAD, Record, View};
 use super::table::key_check;
 use quorate_core::base::{Body, Stamp};
 use quorate_core::machine::Sessions;
@@ -29,7 +30,17 @@ pub struct Summary {
     pub histories: u64,
     /// Keys with a JSON document.
     pub documents: u64,
-    /// Those of the keys that are records of named commands or of large values, which clients do not see.
+    /// Keys with a list.
+    pub lists: u64,
+    /// Keys with a set.
+    pub sets: u64,
+    /// Keys with a sorted set.
+    pub sorted_sets: u64,
+    /// Keys with a stream.
+    pub streams: u64,
+    /// The pages of large collections.
+    pub pages: u64,
+    /// The records of named commands, large values and pages, which clients do not see.
     pub hidden: u64,
     /// Fields of all hashes, models and version histories.
     pub fields: u64,
@@ -50,7 +61,8 @@ pub struct Summary {
 impl Summary {
     /// The records of all types, including the hidden ones.
     pub fn records(&self) -> u64 {
-        self.strings + self.hashes + self.models + self.histories + self.documents
+        let collections = self.lists + self.sets + self.sorted_sets + self.streams + self.pages;
+        self.strings + self.hashes + self.models + self.histories + self.documents + collections
     }
 }
 
@@ -120,7 +132,28 @@ pub(super) struct Counter {
 }
 
 impl Counter {
-    fn record(&mut self, key: &[u8], deadline: Stamp) {
+    /// Counts a collection or a page.
+    pub fn count(&mut self, record: &Record) {
+        self.key(record.key(), record.deadline);
+        let summary = &mut self.summary;
+        summary.memory += record.weight() - record.key().len() as u64 - RECORD_OVERHEAD;
+        let View::Collection(collection) = record.view() else {
+            summary.pages += 1;
+            return;
+        };
+        summary.value_bytes_max = summary.value_bytes_max.max(collection.longest() as u64);
+        match collection.kind() {
+            Type::List => summary.lists += 1,
+            Type::Set => summary.sets += 1,
+            Type::SortedSet => summary.sorted_sets += 1,
+            Type::Stream => summary.streams += 1,
+            Type::Hash => {
+                summary.hashes += 1;
+                summary.fields = summary.fields.saturating_add(collection.len() as u64);
+            }
+        }
+    }
+    fn key(&mut self, key: &[u8], deadline: Stamp) {
         let stamp = self.summary.header.map_or(Stamp::ZERO, |h| h.id.stamp);
         self.summary.hidden += u64::from(is_hidden(key));
         self.summary.deadlines += u64::from(deadline != Stamp::ZERO);
@@ -153,7 +186,7 @@ impl Sink for Counter {
     }
     fn string(&mut self, key: &[u8], value: &[u8], deadline: Stamp) -> Result<(), Damage> {
         self.summary.strings += 1;
-        self.record(key, deadline);
+        self.key(key, deadline);
         self.value(value);
         Ok(())
     }
@@ -165,7 +198,11 @@ impl Sink for Counter {
             Kind::Versions => &mut self.summary.histories,
         } += 1;
         self.names.clear();
-        self.record(key, deadline);
+        self.key(key, deadline);
+        Ok(())
+    }
+    fn record(&mut self, record: Record) -> Result<(), Damage> {
+        self.count(&record);
         Ok(())
     }
     fn field(&mut self, name: &[u8], value: &[u8], _last: bool) -> bool {

@@ -1,5 +1,7 @@
 //! Commands on keys of any type.
 
+use super::channels::Class;
+use super::collection::pages;
 use super::error::{CommandError, Outcome};
 use super::named::records::flush_others;
 use super::numbers::integer;
@@ -16,7 +18,10 @@ use quorate_core::base::{Prng, Stamp};
 pub(super) fn del(state: &mut State, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let mut gone = 0;
     for key in args {
-        gone += usize::from(state.remove(key));
+        if state.remove(key) {
+            state.notify(Class::Generic, "del", key);
+            gone += 1;
+        }
     }
     reply.count(gone);
     Ok(())
@@ -35,6 +40,8 @@ pub(super) fn rename(state: &mut State, op: Op, mut args: Args<'_>, reply: &mut 
     let moves = from != to && (op == Op::Rename || state.look(to).is_none());
     if moves && let Some(record) = state.table.take(state.table.place(from), from) {
         state.put_record(to, record);
+        state.notify(Class::Generic, "rename_from", from);
+        state.notify(Class::Generic, "rename_to", to);
     }
     if op == Op::Rename {
         reply.ok();
@@ -62,13 +69,15 @@ pub(super) fn copy(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>)
     }
     let copy = state.look(from).filter(|_| replace || state.look(to).is_none()).cloned();
     reply.integer(i64::from(copy.is_some()));
-    if let Some(record) = copy {
+    if let Some(mut record) = copy {
         // Deleted hashes are freed at a pace that follows the bytes of commands, and a short COPY can create many fields. Without this,
         // repeated copies would allocate faster than that pace frees.
         if let View::Hash(fields) | View::Object(_, fields) = record.view() {
             state.table.drop_step(2 * fields.len());
         }
+        pages::copy(&mut state.table, &mut record);
         state.put_record(to, record);
+        state.notify(Class::Generic, "copy_to", to);
     }
     Ok(())
 }
@@ -86,6 +95,8 @@ pub(super) fn kind_name(view: View<'_>) -> &'static str {
         View::String(_) => "string",
         View::Hash(_) => "hash",
         View::Object(kind, _) => kind.name(),
+        View::Collection(collection) => collection.kind().name(),
+        View::Page(_) => "none",
     }
 }
 

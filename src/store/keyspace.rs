@@ -2,6 +2,7 @@
 
 use super::audit;
 use super::blob::collect;
+use super::collection::pages;
 use super::error::CommandError;
 use super::execute::{execute, refuse};
 use super::extents::Extent;
@@ -154,6 +155,7 @@ impl StateMachine for Keyspace {
                 execute(&mut self.state, &command, replies.as_deref_mut());
             }
         }
+        pages::step(&mut self.state.table);
         collect::step(&mut self.state);
     }
     fn query(&mut self, batch: &[u8], level: u64, replies: &mut Replies) {
@@ -182,11 +184,12 @@ impl StateMachine for Keyspace {
             bytes => PURGED_PER_ENTRY + bytes / EXPIRING_BYTES_MIN,
         };
         self.state.table.purge(now, count);
+        pages::step(&mut self.state.table);
         collect::step(&mut self.state);
         self.state.table.watches_mut().expire(now);
     }
     fn next_deadline(&self) -> Option<Stamp> {
-        if self.state.table.blobs().first_unused().is_some() {
+        if self.state.table.blobs().first_unused().is_some() || self.state.table.pages().has_orphans() {
             return Some(self.state.now);
         }
         let table = &self.state.table;

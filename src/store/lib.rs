@@ -2,6 +2,7 @@
 //!
 //! - [`Keyspace`] implements `quorate_core::machine::StateMachine`. [`Store`] is an applier with that machine.
 //! - `execute` dispatches a command to `strings`, `keys`, `expiry`, `hashes`, `scan` or `transaction`.
+//! - `collection`: the paged trees of large hashes and of `lists`, `sets` and `sorted_sets`.
 //! - `versions`: histories of named versions, ordered by version vectors.
 //! - `json`: JSON documents. `scripts`: Lua scripts.
 //! - `named`: commands that run at most once, and their records.
@@ -23,6 +24,7 @@ pub mod resp;
 mod bits;
 mod blob;
 mod channels;
+mod collection;
 mod deadlines;
 mod digesting;
 mod error;
@@ -41,6 +43,7 @@ pub mod inspect;
 mod json;
 mod keys;
 mod keyspace;
+mod lists;
 mod load;
 mod merkle;
 mod model;
@@ -54,6 +57,8 @@ pub mod routing;
 mod saving;
 mod scan;
 mod scripts;
+mod sets;
+mod sorted_sets;
 mod state;
 mod store;
 mod strings;

@@ -52,6 +52,8 @@ pub(super) trait Sink {
     fn string(&mut self, key: &[u8], value: &[u8], deadline: Stamp) -> Result<(), Damage>;
     /// A record of any kind that has fields.
     fn hash(&mut self, key: &[u8], kind: Kind, deadline: Stamp) -> Result<(), Damage>;
+    /// A collection or a page.
+    fn record(&mut self, record: Record) -> Result<(), Damage>;
     /// A field of the last hash; `last` for its last. False if the hash has it already.
     fn field(&mut self, name: &[u8], value: &[u8], last: bool) -> bool;
     /// No more buckets come.
@@ -274,6 +276,15 @@ impl Parser {
                 sink.string(key, value, deadline)?;
                 self.expect = after;
             }
+            _ if format::is_encoded(kind) => {
+                let len = need!(unit.u32());
+                let bytes = need!(unit.take(self.length(len)?));
+                let Some(record) = Record::decode(kind, key, bytes, deadline) else {
+                    return self.malformed("a collection or one of its pages is invalid");
+                };
+                sink.record(record)?;
+                self.expect = after;
+            }
             _ => {
                 let Some(kind) = Kind::from_u8(kind) else { return self.malformed("unknown record type") };
                 let fields = need!(unit.u32());
@@ -365,6 +376,7 @@ impl Loader {
         *self.builder.table.watches_mut() = std::mem::take(&mut self.builder.watches);
         // Loaded chunks are not new. Otherwise the next entry would free more chunks here than on the other replicas.
         self.builder.table.blobs_mut().take_recent();
+        self.builder.table.pages_mut().take_created();
         Ok(std::mem::take(&mut self.builder.sessions))
     }
     /// The snapshot that is expected.
@@ -424,6 +436,11 @@ impl Sink for Builder {
     }
     fn hash(&mut self, key: &[u8], kind: Kind, deadline: Stamp) -> Result<(), Damage> {
         self.hash = Some((self.place(key)?, key.into(), kind, deadline, Fields::default()));
+        Ok(())
+    }
+    fn record(&mut self, record: Record) -> Result<(), Damage> {
+        let place = self.place(record.key())?;
+        self.table.insert(place, record.placed(place.mark));
         Ok(())
     }
     fn field(&mut self, name: &[u8], value: &[u8], last: bool) -> bool {

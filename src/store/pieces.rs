@@ -72,7 +72,9 @@ fn measure(expect: Expect, bytes: &[u8]) -> Option<(usize, Option<u32>, Expect)>
             let key_end = RECORD_HEADER_BYTES + number(RECORD_HEADER_BYTES - 4)? as usize;
             match bytes[0] {
                 _ if 2 * LENGTH_MAX < key_end => return opaque,
-                STRING => (key_end + 4 + number(key_end)? as usize, bucket, records - 1, 0),
+                kind if kind == STRING || format::is_encoded(kind) => {
+                    (key_end + 4 + number(key_end)? as usize, bucket, records - 1, 0)
+                }
                 kind if Kind::from_u8(kind).is_some() => (key_end + 4, bucket, records - 1, number(key_end)?),
                 _ => return opaque,
             }

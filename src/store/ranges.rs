@@ -11,7 +11,7 @@ use super::inspect::Counter;
 use super::keyspace::{head_digest, state_digest};
 use super::load::{Damage, Parser, Sink};
 use super::merkle::{Tree, leaf_bytes, leaf_digest};
-use super::record::Kind;
+use super::record::{Kind, Record};
 use super::routing::Routing;
 use super::table::key_check;
 use super::watches::Watches;
@@ -166,6 +166,9 @@ impl Sink for Reader {
         Ok(())
     }
     fn hash(&mut self, _key: &[u8], _kind: Kind, _deadline: Stamp) -> Result<(), Damage> {
+        Ok(())
+    }
+    fn record(&mut self, _record: Record) -> Result<(), Damage> {
         Ok(())
     }
     fn field(&mut self, _name: &[u8], _value: &[u8], _last: bool) -> bool {
@@ -333,6 +336,9 @@ impl Sink for Scan {
     }
     fn hash(&mut self, key: &[u8], kind: Kind, deadline: Stamp) -> Result<(), Damage> {
         self.counter.hash(key, kind, deadline)
+    }
+    fn record(&mut self, record: Record) -> Result<(), Damage> {
+        self.counter.record(record)
     }
     fn field(&mut self, name: &[u8], value: &[u8], last: bool) -> bool {
         self.counter.field(name, value, last)

@@ -1,5 +1,7 @@
 //! A key with its value.
 
+use super::collection::pages::{self, Page};
+use super::collection::{Collection, Node, Type};
 use super::fields::{Fields, replace_tail};
 use super::named::records::is_hidden;
 use quorate_core::base::Stamp;
@@ -23,6 +25,8 @@ enum Value {
     /// The key, then the string.
     String(Vec<u8>),
     Hash(Box<Hash>),
+    Collection(Box<(Box<[u8]>, Collection)>),
+    Page(Box<Page>),
 }
 
 #[derive(Clone)]
@@ -80,6 +84,9 @@ pub(super) enum View<'a> {
     Hash(&'a Fields),
     /// Fields that only the commands of this kind may touch. The kind is never `Kind::Hash`.
     Object(Kind, &'a Fields),
+    /// A list, a set, a sorted set, a stream or a large hash.
+    Collection(&'a Collection),
+    Page(&'a Page),
 }
 
 impl Record {
@@ -97,12 +104,33 @@ impl Record {
         let hash = Hash { key: key.into(), kind, fields };
         Record { mark, key_len: key.len() as u32, deadline, value: Value::Hash(Box::new(hash)) }
     }
+    pub fn collection(mark: u32, key: &[u8], collection: Collection, deadline: Stamp) -> Record {
+        let value = Value::Collection(Box::new((key.into(), collection)));
+        Record { mark, key_len: key.len() as u32, deadline, value }
+    }
+    pub fn page(mark: u32, page: Page) -> Record {
+        let key_len = page.key().len() as u32;
+        Record { mark, key_len, deadline: Stamp::ZERO, value: Value::Page(Box::new(page)) }
+    }
+    /// Reads a collection or a page. `None` for what `format::bucket` cannot have written. Its mark is 0 until `placed`.
+    pub fn decode(kind: u8, key: &[u8], bytes: &[u8], deadline: Stamp) -> Option<Record> {
+        match Type::from_u8(kind) {
+            Some(kind) => Some(Record::collection(0, key, Collection::decode(kind, bytes)?, deadline)),
+            None if deadline == Stamp::ZERO => Some(Record::page(0, Page::decode(key, bytes)?)),
+            None => None,
+        }
+    }
+    pub fn placed(self, mark: u32) -> Record {
+        Record { mark, ..self }
+    }
 
     /// The same value and deadline under another key.
     pub fn renamed(mut self, mark: u32, key: &[u8]) -> Record {
         match &mut self.value {
             Value::String(bytes) => *bytes = [key, &bytes[self.key_len as usize..]].concat(),
             Value::Hash(hash) => hash.key = key.into(),
+            Value::Collection(named) => named.0 = key.into(),
+            Value::Page(_) => unreachable!("no command can name a page"),
         }
         Record { mark, key_len: key.len() as u32, ..self }
     }
@@ -114,6 +142,8 @@ impl Record {
         match &self.value {
             Value::String(bytes) => &bytes[..self.key_len as usize],
             Value::Hash(hash) => &hash.key,
+            Value::Collection(named) => &named.0,
+            Value::Page(page) => page.key(),
         }
     }
     /// Reads a byte of each of the first cache lines of its key and string.
@@ -123,6 +153,8 @@ impl Record {
                 bytes.iter().step_by(64).take(8).fold(0, |sum, byte| sum ^ usize::from(*byte))
             }
             Value::Hash(hash) => hash.fields.len(),
+            Value::Collection(named) => named.1.len(),
+            Value::Page(page) => page.node.encoded_len(),
         }
     }
     pub fn is(&self, mark: u32, key: &[u8]) -> bool {
@@ -133,6 +165,8 @@ impl Record {
             Value::String(bytes) => View::String(&bytes[self.key_len as usize..]),
             Value::Hash(hash) if hash.kind == Kind::Hash => View::Hash(&hash.fields),
             Value::Hash(hash) => View::Object(hash.kind, &hash.fields),
+            Value::Collection(named) => View::Collection(&named.1),
+            Value::Page(page) => View::Page(page),
         }
     }
     /// Whether it cannot be seen at `now`.
@@ -148,13 +182,20 @@ impl Record {
         let bytes = match &self.value {
             Value::String(bytes) => bytes.len() as u64,
             Value::Hash(hash) => hash.key.len() as u64 + hash.fields.weight(),
+            Value::Collection(named) => (named.0.len() + named.1.encoded_len()) as u64,
+            Value::Page(page) => return pages::weight(&page.node),
         };
         bytes + RECORD_OVERHEAD
     }
 
     /// The logical bytes of the whole value, which a copy adds to the store.
     pub fn size(&self) -> u64 {
-        self.weight()
+        match &self.value {
+            Value::Collection(named) => self.weight() + named.1.page_bytes(),
+            // The record of its key counts it.
+            Value::Page(_) => 0,
+            _ => self.weight(),
+        }
     }
 
     /// At least the length of any string that a reply can take from it.
@@ -162,41 +203,52 @@ impl Record {
         match &self.value {
             Value::String(bytes) => bytes.len(),
             Value::Hash(hash) => hash.key.len().max(hash.fields.longest()),
+            Value::Collection(named) => named.0.len().max(named.1.longest()),
+            Value::Page(_) => 0,
         }
     }
 
-    /// Makes it a string; gives back the fields that were there before.
-    pub fn set_string(&mut self, key: &[u8], value: &[u8]) -> Option<Fields> {
+    /// Makes it a string; returns the old record unless that was a string.
+    pub fn set_string(&mut self, key: &[u8], value: &[u8]) -> Option<Record> {
         match &mut self.value {
             Value::String(bytes) => {
                 replace_tail(bytes, self.key_len as usize, value);
                 None
             }
-            Value::Hash(hash) => {
-                let fields = std::mem::take(&mut hash.fields);
-                *self = Record::string(self.mark, key, value, self.deadline);
-                Some(fields)
-            }
+            _ => Some(std::mem::replace(self, Record::string(self.mark, key, value, self.deadline))),
         }
     }
     /// The key and the string behind it, to be changed behind `Record::key_len`. `None` if it is no string.
     pub fn string_mut(&mut self) -> Option<(&mut Vec<u8>, usize)> {
         match &mut self.value {
             Value::String(bytes) => Some((bytes, self.key_len as usize)),
-            Value::Hash(_) => None,
+            _ => None,
         }
     }
     pub fn fields_mut(&mut self) -> Option<&mut Fields> {
         match &mut self.value {
-            Value::String(_) => None,
             Value::Hash(hash) => Some(&mut hash.fields),
+            _ => None,
         }
     }
-    /// The fields, unless it is a string.
+    pub fn collection_mut(&mut self) -> Option<&mut Collection> {
+        match &mut self.value {
+            Value::Collection(named) => Some(&mut named.1),
+            _ => None,
+        }
+    }
+    /// The node of a page.
+    pub fn node_mut(&mut self) -> Option<&mut Node> {
+        match &mut self.value {
+            Value::Page(page) => Some(&mut page.node),
+            _ => None,
+        }
+    }
+    /// The fields, if it consists of fields.
     pub fn into_fields(self) -> Option<Fields> {
         match self.value {
-            Value::String(_) => None,
             Value::Hash(hash) => Some(hash.fields),
+            _ => None,
         }
     }
 }
@@ -215,7 +267,10 @@ mod tests {
         let mut fields = Fields::default();
         fields.set(1, b"f", b"v");
         let mut record = Record::hash(9, b"key", fields, Stamp(5));
-        assert_eq!(record.set_string(b"key", b"value").map(|f| f.len()), Some(1));
+        assert_eq!(
+            record.set_string(b"key", b"value").and_then(Record::into_fields).map(|f| f.len()),
+            Some(1)
+        );
         assert!(record.set_string(b"key", b"other").is_none());
         assert!(record.is(9, b"key") && matches!(record.view(), View::String(b"other")));
         assert_eq!(record.weight(), RECORD_OVERHEAD + 8);

@@ -1,21 +1,30 @@
-//! KEYS, and SCAN and HSCAN with cursors that survive changes.
+//! KEYS, and SCAN, HSCAN, SSCAN and ZSCAN with cursors that survive changes.
 //!
 //! Redis's promise: what is there from the first call to the last is returned at least once. A key never leaves its bucket, so a
-//! bucket's number keeps it for SCAN. For HSCAN of a large hash the cursor falls from the number of fields to 0: a removal moves a
+//! bucket's number keeps it for SCAN. In a collection the cursor is the hash of the next member.
+//!
+//! For HSCAN of a large hash that is not yet a collection, the cursor falls from the number of fields to 0: a removal moves a
 //! field downwards only, so what has not been returned stays below the cursor (`fields` says how removal moves).
 
+use super::collection::{self, Entry, Key, Tree, Type};
 use super::error::{CommandError, Outcome};
-use super::fields::{Field, Fields, ORDERED_MAX};
+use super::fields::{Field, ORDERED_MAX};
+use super::hashes::{self, Hash};
 use super::keys::kind_name;
 use super::numbers::{DIGITS_MAX, decimal, integer};
 use super::record::Record;
 use super::reply::Reply;
+use super::sorted_sets::score;
 use super::state::State;
 use super::strings::next;
 use super::table::in_order;
 use crate::resp::batch::Args;
 use crate::resp::glob::Pattern;
+use crate::resp::reply::double_text;
 use quorate_core::base::level;
+
+/// Marks the cursor of a collection. A scan that began before its hash became a collection starts again.
+const PAGED: u64 = 1 << Key::HASH_BITS;
 
 struct Options<'a> {
     pattern: Option<Pattern<'a>>,
@@ -120,11 +129,15 @@ pub(super) fn keys(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -> 
 pub(super) fn hscan(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let key = next(&mut args)?;
     let cursor = parse_cursor(next(&mut args)?)?;
-    let Some(items) = state.look_fields(key)?.map(Fields::items) else {
+    let Some(hash) = hashes::read(state, key)? else {
         head(reply, 0, 0);
         return Ok(());
     };
     let options = Options::parse(args, false, state.level)?;
+    let items = match hash {
+        Hash::Fields(_, fields) => fields.items(),
+        Hash::Paged(tree) => return entries(tree, Type::Hash, cursor, &options, reply),
+    };
     let (low, high) = if items.len() <= ORDERED_MAX {
         (0, items.len())
     } else {
@@ -138,6 +151,54 @@ pub(super) fn hscan(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) ->
         reply.bulk(field.name());
         if options.values {
             reply.value(field.value());
+        }
+    }
+    Ok(())
+}
+
+/// SSCAN or ZSCAN key cursor [MATCH pattern] [COUNT n].
+pub(super) fn members(state: &State, kind: Type, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let key = next(&mut args)?;
+    let cursor = parse_cursor(next(&mut args)?)?;
+    let Some(collection) = collection::read(state, key, kind)? else {
+        head(reply, 0, 0);
+        return Ok(());
+    };
+    let options = Options::parse(args, false, state.level)?;
+    if !options.values {
+        return Err(CommandError::NoValuesInScan);
+    }
+    entries(collection.tree(0), kind, cursor, &Options { values: kind != Type::Set, ..options }, reply)
+}
+
+/// One step through a tree of hashed keys. As in Redis, one step covers a small collection.
+fn entries(
+    tree: Tree<'_>,
+    kind: Type,
+    cursor: usize,
+    options: &Options<'_>,
+    reply: &mut Reply<'_>,
+) -> Outcome {
+    let start = tree.rank(Key::new((cursor as u64).saturating_sub(PAGED), &[]));
+    let count = if tree.len() <= ORDERED_MAX { usize::MAX } else { options.count };
+    let (mut found, mut visited, mut last, mut cursor) = (Vec::<Entry<'_>>::new(), 0, 0, 0);
+    for entry in tree.range(start..usize::MAX) {
+        // A cursor cannot point between equal hashes.
+        if count <= visited && entry.key.order != last {
+            cursor = PAGED | entry.key.order;
+            break;
+        }
+        (visited, last) = (visited + 1, entry.key.order);
+        found.extend(Some(entry).filter(|entry| options.matches(entry.key.name)));
+    }
+    options.charge(visited, reply)?;
+    head(reply, cursor as usize, (1 + usize::from(options.values)) * found.len());
+    for entry in found {
+        reply.bulk(entry.key.name);
+        match kind {
+            Type::SortedSet => reply.bulk(double_text(score::decode(entry.value)).as_bytes()),
+            _ if options.values => reply.value(entry.value),
+            _ => {}
         }
     }
     Ok(())

@@ -132,7 +132,7 @@ impl State {
             record.set_string(key, value)
         });
         match replaced {
-            Some(Some(fields)) => self.table.bury(fields),
+            Some(Some(old)) => self.table.bury(old),
             Some(None) => {}
             None => self.table.insert(place, Record::string(place.mark, key, value, deadline)),
         }

@@ -6,6 +6,7 @@
 
 use super::bits::Bits;
 use super::blob::index::Index;
+use super::collection::{Node, pages};
 use super::deadlines::Deadlines;
 use super::digesting::Digesting;
 use super::extents::{Extent, Extents, lengths};
@@ -103,6 +104,8 @@ pub(super) struct Table {
     blobs: Index,
     /// Invariant: lists exactly the records that have a timer.
     timers: Timers,
+    /// Invariant: lists exactly the pages of collections and their owners.
+    pages: pages::Index,
 }
 
 impl Table {
@@ -126,6 +129,7 @@ impl Table {
             hidden: Hidden::default(),
             blobs: Index::default(),
             timers: Timers::default(),
+            pages: pages::Index::default(),
         }
     }
 
@@ -187,13 +191,19 @@ impl Table {
     pub fn blobs_mut(&mut self) -> &mut Index {
         &mut self.blobs
     }
+    pub fn pages(&self) -> &pages::Index {
+        &self.pages
+    }
+    pub fn pages_mut(&mut self) -> &mut pages::Index {
+        &mut self.pages
+    }
     /// The number of records that clients have stored.
     pub fn keys(&self) -> usize {
         self.len - self.hidden.len() - self.hidden.audit.keys.len() - self.blobs.records()
     }
     /// The logical bytes that count against the memory limit.
     pub fn used_memory(&self) -> u64 {
-        self.memory - self.hidden.audit.bytes - self.blobs.retired_bytes()
+        self.memory - self.hidden.audit.bytes - self.blobs.retired_bytes() - self.pages.orphan_bytes()
     }
     pub fn watches(&self) -> &Watches {
         &self.watches
@@ -232,7 +242,7 @@ impl Table {
         self.touch(place.bucket as usize);
         let bucket = self.buckets.get_mut(place.bucket as usize)?;
         let record = bucket.find_mut(spread(place.mark), |r| r.is(place.mark, key))?;
-        let (before, deadline) = (lengths(record), record.deadline);
+        let (before, weight, deadline) = (lengths(record), record.weight(), record.deadline);
         self.hidden.remove(record);
         self.timers.remove(record);
         let references = self.blobs.before_change(record);
@@ -242,10 +252,30 @@ impl Table {
         self.hidden.add(record);
         self.watches.changed(place);
         let after = lengths(record);
-        self.memory = self.memory - before.1 + after.1;
+        self.memory = self.memory - weight + record.weight();
         self.deadlines.change(place, deadline, record.deadline);
         self.extents.change(place.bucket, before, after, bucket);
         Some(result)
+    }
+
+    /// Changes a page, and returns how much it has grown. Nothing else depends on a page's contents but the count of references, which
+    /// is the caller's duty.
+    pub fn update_page<R>(
+        &mut self,
+        place: Place,
+        key: &[u8],
+        change: impl FnOnce(&mut Node) -> R,
+    ) -> (R, i64) {
+        self.touch(place.bucket as usize);
+        let record =
+            self.buckets[place.bucket as usize].find_mut(spread(place.mark), |r| r.is(place.mark, key));
+        let node = record.and_then(Record::node_mut).expect("a branch lists only pages that exist");
+        let before = node.encoded_len();
+        let result = change(node);
+        let growth = node.encoded_len() as i64 - before as i64;
+        self.memory = self.memory.wrapping_add_signed(growth);
+        self.pages.add_bytes(growth);
+        (result, growth)
     }
 
     /// Puts a record where there is none of its key.
@@ -262,7 +292,8 @@ impl Table {
         self.blobs.add(&record);
         self.timers.add(&record);
         self.len += 1;
-        self.memory += lengths.1;
+        self.pages.add(&record);
+        self.memory += record.weight();
         self.extents.key(record.key().len());
         self.used.insert(place.bucket as usize);
         self.deadlines.change(place, Stamp::ZERO, record.deadline);
@@ -327,6 +358,7 @@ impl Table {
         self.hidden = Hidden::default();
         self.blobs = Index::default();
         self.timers = Timers::default();
+        self.pages = pages::Index::default();
         (self.len, self.memory) = (0, 0);
     }
     fn clear_each(&mut self) {
@@ -350,10 +382,11 @@ impl Table {
         self.graveyard.bury_buckets(buckets);
     }
 
-    /// Drops fields that a string has replaced, in later steps.
-    pub fn bury(&mut self, fields: Fields) {
-        self.blobs.remove_fields(&fields);
-        self.graveyard.bury_fields(fields);
+    /// Drops a record that a string has replaced, in later steps.
+    pub fn bury(&mut self, record: Record) {
+        self.blobs.remove_values(&record);
+        self.pages.remove(&record);
+        self.graveyard.bury_record(record);
     }
     /// Takes over what an abandoned table still has to drop, and its records.
     pub fn inherit(&mut self, mut other: Table) {
@@ -444,6 +477,7 @@ impl Table {
         records().for_each(|(_, record)| hidden.add(record));
         assert_eq!(self.hidden, hidden);
         self.blobs.check(records().map(|(_, record)| record));
+        pages::check(self, records().map(|(_, record)| record));
         let mut timers = Timers::default();
         records().for_each(|(_, record)| timers.add(record));
         assert_eq!(self.timers, timers);
@@ -491,7 +525,8 @@ impl Table {
         self.blobs.remove(&record);
         self.timers.remove(&record);
         self.len -= 1;
-        self.memory -= lengths.1;
+        self.pages.remove(&record);
+        self.memory -= record.weight();
         self.extents.change(place.bucket, lengths, (0, 0), bucket);
         self.deadlines.change(place, record.deadline, Stamp::ZERO);
         Some(record)

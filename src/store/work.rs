@@ -6,6 +6,7 @@
 use super::blob::{CHUNK_BYTES, Value};
 use super::error::{CommandError, Outcome};
 use super::floats::is_slow;
+use super::hashes::Hash;
 use super::named::records::flush_work;
 use super::record::{RECORD_OVERHEAD, Record, View};
 use super::state::State;
@@ -38,7 +39,15 @@ pub(super) fn is_counted(op: Op) -> bool {
             | Op::Setrange
             | Op::Flushall
             | Op::Flushdb
-    ) || is_metered(op)
+    ) || stores_result(op)
+        || is_metered(op)
+}
+
+/// Whether a command builds a collection from whole others.
+#[inline]
+fn stores_result(op: Op) -> bool {
+    use Op::*;
+    matches!(op, Sunionstore | Sinterstore | Sdiffstore | Zunionstore | Zinterstore | Zdiffstore)
 }
 
 /// Whether a command learns its work only while it runs, and then adds it to the entry's: scripts and JSON writes.
@@ -102,6 +111,10 @@ fn work_of(state: &State, command: &Command<'_>, first: Estimate) -> u64 {
         Op::Flushall | Op::Flushdb => flush_work(state),
         // It copies the chunks at both ends of the range.
         Op::Setrange if first.is_large => 2 * CHUNK_BYTES as u64,
+        op if stores_result(op) => {
+            let sizes = command.keys().skip(1).filter_map(|key| state.look(key)).map(Record::size);
+            sizes.filter(|size| FREE_BYTES_MAX < *size).sum()
+        }
         _ if first.weight <= FREE_BYTES_MAX => 0,
         Op::Copy => first.weight,
         // Only a string is copied. The fields of a hash stay in place.
@@ -112,13 +125,10 @@ fn work_of(state: &State, command: &Command<'_>, first: Estimate) -> u64 {
 
 fn adds_slow_float(state: &State, command: &Command<'_>) -> bool {
     let mut args = command.args();
-    let stored = match args.next().and_then(|key| state.look(key)).map(Record::view) {
-        Some(View::String(value)) => Some(value),
-        Some(View::Hash(fields)) => {
-            args.clone().next().and_then(|name| fields.get(state.table.field_mark(name), name))
-        }
-        Some(View::Object(..)) | None => None,
-    };
+    let stored = args.next().and_then(|key| state.look(key)).and_then(|record| match record.view() {
+        View::String(value) => Some(value),
+        _ => Hash::of(&state.table, record)?.get(args.clone().next()?),
+    });
     stored.is_some_and(is_slow) || args.last().is_some_and(is_slow)
 }
 
@@ -142,7 +152,7 @@ impl Estimate {
             },
             _ => 0,
         };
-        let weight = record.weight() + CHUNK_REFERENCE_WORK * chunks as u64;
+        let weight = record.size() + CHUNK_REFERENCE_WORK * chunks as u64;
         Estimate { weight, has_slow_float: false, is_large: 0 < chunks }
     }
     /// The key keeps its value or gets this one.
@@ -196,7 +206,11 @@ impl<'a> Forecast<'_, 'a> {
                 // The sum of two ordinary numbers is short.
                 let unused = if is_float && work == 0 { FLOAT_BYTES_MAX as u64 } else { 0 };
                 let edits = matches!(op, Append | Setrange);
-                let extends = edits || matches!(op, Hset | Hmset | Hsetnx | Hincrby | Hincrbyfloat);
+                let extends = edits
+                    || matches!(
+                        op.group(),
+                        Group::Hash | Group::List | Group::Set | Group::SortedSet | Group::Stream
+                    );
                 let weight = command.growth() - unused + if extends { first.weight } else { 0 };
                 self.key(key).include(weight, edits || args.any(is_slow));
             }

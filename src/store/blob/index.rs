@@ -110,9 +110,14 @@ impl Index {
     pub fn remove(&mut self, record: &Record) {
         self.count_record(record, -1);
     }
-    /// A string has replaced these fields.
-    pub fn remove_fields(&mut self, fields: &Fields) {
-        self.count_fields(fields, -1);
+    /// A string has replaced the value of this record.
+    pub fn remove_values(&mut self, record: &Record) {
+        self.count_references(record, -1);
+    }
+    /// A key has gained (1) or lost (-1) values with these references.
+    #[inline]
+    pub fn count_values<'r>(&mut self, references: impl Iterator<Item = Reference<'r>>, change: i64) {
+        references.for_each(|reference| self.count(User::Key, reference, change));
     }
 
     /// Call it before a record changes in place, and `after_change` afterwards. The cost follows the change, not the record's size.
@@ -146,6 +151,11 @@ impl Index {
     #[inline]
     fn count_record(&mut self, record: &Record, change: i64) {
         self.count_hidden(record, change);
+        self.count_references(record, change);
+    }
+
+    #[inline]
+    fn count_references(&mut self, record: &Record, change: i64) {
         match record.view() {
             View::String(bytes) => {
                 if let Some(reference) = Reference::parse(bytes)
@@ -154,12 +164,10 @@ impl Index {
                     self.count(user, reference, change);
                 }
             }
-            View::Hash(fields) | View::Object(_, fields) => self.count_fields(fields, change),
+            View::Hash(fields) | View::Object(_, fields) => self.count_values(fields.references(), change),
+            View::Collection(collection) => self.count_values(collection.references(), change),
+            View::Page(page) => self.count_values(page.node.references(), change),
         }
-    }
-
-    fn count_fields(&mut self, fields: &Fields, change: i64) {
-        fields.references().for_each(|reference| self.count(User::Key, reference, change));
     }
 
     /// Counts a record of this module, without the references in it.

@@ -143,6 +143,8 @@ impl<'a> Command<'a> {
         match self.op {
             Op::Rename | Op::Renamenx => rename_growth(self.args()),
             Op::VersionPublish | Op::VersionMerge => growth + super::versions::GROWTH_MAX,
+            // A sorted set stores each member twice.
+            Op::Zadd | Op::Zincrby => growth + self.args.len() as u64,
             Op::Incrbyfloat | Op::Hincrbyfloat => growth + FLOAT_BYTES_MAX as u64,
             _ => growth,
         }

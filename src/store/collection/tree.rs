@@ -1,0 +1,153 @@
+//! Reads a collection: [`Reader`] gives its trees, and a [`Tree`] finds entries by key or by rank.
+
+use super::node::{EMPTY, Entry, Key, Node};
+use super::pages::Address;
+use super::{Collection, Type};
+use crate::table::Table;
+use std::ops::Range;
+
+#[derive(Clone, Copy)]
+pub(crate) struct Reader<'a> {
+    table: &'a Table,
+    collection: &'a Collection,
+}
+
+impl<'a> Reader<'a> {
+    pub fn new(table: &'a Table, collection: &'a Collection) -> Reader<'a> {
+        Reader { table, collection }
+    }
+    /// Stands for a key that does not exist.
+    pub fn empty(table: &'a Table) -> Reader<'a> {
+        static NONE: Collection = Collection::new(Type::List);
+        Reader::new(table, &NONE)
+    }
+    pub fn meta(self) -> &'a [u8] {
+        &self.collection.meta
+    }
+    pub fn tree(self, tree: usize) -> Tree<'a> {
+        Tree { table: self.table, id: self.collection.id, root: self.collection.root(tree) }
+    }
+    /// The number of entries in the first tree.
+    pub fn len(self) -> usize {
+        self.collection.len()
+    }
+}
+
+/// A sequence of entries. Those that were inserted by key are sorted by key.
+#[derive(Clone, Copy)]
+pub(crate) struct Tree<'a> {
+    table: &'a Table,
+    id: u64,
+    root: &'a Node,
+}
+
+impl<'a> Tree<'a> {
+    pub fn len(self) -> usize {
+        self.root.total()
+    }
+    pub fn get(self, key: Key<'_>) -> Option<&'a [u8]> {
+        let mut node = self.root;
+        while !node.is_leaf() {
+            node = self.child(node, node.child_of_key(key));
+        }
+        node.search(key).ok().map(|index| node.entry(index).value)
+    }
+    /// The number of entries below the key.
+    pub fn rank(self, key: Key<'_>) -> usize {
+        let (mut node, mut rank) = (self.root, 0);
+        while !node.is_leaf() {
+            let index = node.child_of_key(key);
+            rank += (0..index).map(|before| node.child(before).count).sum::<usize>();
+            node = self.child(node, index);
+        }
+        rank + node.search(key).unwrap_or_else(|index| index)
+    }
+    pub fn at(self, rank: usize) -> Option<Entry<'a>> {
+        (rank < self.len()).then(|| self.leaf(rank)).map(|(leaf, index)| leaf.entry(index))
+    }
+    /// The entries with these ranks, as far as they exist.
+    pub fn range(self, ranks: Range<usize>) -> Iter<'a> {
+        let ranks = ranks.start..ranks.end.min(self.len());
+        Iter { tree: self, ranks, front: (&EMPTY, 0), back: (&EMPTY, 0) }
+    }
+    pub fn iter(self) -> Iter<'a> {
+        self.range(0..self.len())
+    }
+    /// Like `range`, but from the last to the first if `is_reversed`.
+    pub fn directed(
+        self,
+        ranks: Range<usize>,
+        is_reversed: bool,
+    ) -> impl ExactSizeIterator<Item = Entry<'a>> {
+        let mut entries = self.range(ranks);
+        (0..entries.len()).map(move |_| {
+            let entry = if is_reversed { entries.next_back() } else { entries.next() };
+            entry.expect("the length is exact")
+        })
+    }
+
+    /// The leaf that holds a rank, and the index in it.
+    fn leaf(self, mut rank: usize) -> (&'a Node, usize) {
+        let mut node = self.root;
+        while !node.is_leaf() {
+            let (index, within) = node.child_of_rank(rank);
+            (node, rank) = (self.child(node, index), within);
+        }
+        (node, rank)
+    }
+    fn child(self, branch: &Node, index: usize) -> &'a Node {
+        Address::new(self.table, self.id, branch.child(index).page).node(self.table)
+    }
+
+    /// Panics unless the counts and the order are right. Returns the weight of the pages.
+    pub(super) fn check(self) -> u64 {
+        assert!(self.root.is_leaf() || 2 <= self.root.len());
+        assert!(self.iter().map(|entry| entry.key).is_sorted());
+        self.check_below(self.root)
+    }
+    fn check_below(self, node: &Node) -> u64 {
+        let children = if node.is_leaf() { 0 } else { node.len() };
+        let check = |index: usize| {
+            let child = self.child(node, index);
+            assert_eq!((child.height() + 1, child.total()), (node.height(), node.child(index).count));
+            assert!(0 < child.total());
+            super::pages::weight(child) + self.check_below(child)
+        };
+        (0..children).map(check).sum()
+    }
+}
+
+/// Descends from the root once for each leaf.
+#[derive(Clone)]
+pub(crate) struct Iter<'a> {
+    tree: Tree<'a>,
+    ranks: Range<usize>,
+    /// The leaf and the index of the next entry.
+    front: (&'a Node, usize),
+    /// The leaf and the index after the last entry.
+    back: (&'a Node, usize),
+}
+
+impl<'a> Iterator for Iter<'a> {
+    type Item = Entry<'a>;
+
+    fn next(&mut self) -> Option<Entry<'a>> {
+        let rank = self.ranks.next()?;
+        let (leaf, index) = if self.front.1 < self.front.0.len() { self.front } else { self.tree.leaf(rank) };
+        self.front = (leaf, index + 1);
+        Some(leaf.entry(index))
+    }
+    fn size_hint(&self) -> (usize, Option<usize>) {
+        self.ranks.size_hint()
+    }
+}
+
+impl<'a> DoubleEndedIterator for Iter<'a> {
+    fn next_back(&mut self) -> Option<Entry<'a>> {
+        let rank = self.ranks.next_back()?;
+        self.back = if 0 < self.back.1 { (self.back.0, self.back.1 - 1) } else { self.tree.leaf(rank) };
+        Some(self.back.0.entry(self.back.1))
+    }
+}
+
+impl ExactSizeIterator for Iter<'_> {}
