@@ -7,6 +7,7 @@
 pub mod admin;
 pub mod apply;
 pub mod backup;
+pub mod detect;
 pub mod engine;
 pub mod groups;
 pub mod replica;

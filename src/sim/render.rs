@@ -35,6 +35,7 @@ pub fn entry_text(entry: &Entry) -> String {
 pub fn brief(message: &Message) -> String {
     match message {
         Message::Forward(Forward::Compare { body }) => format!("comparison of {} B", body.len()),
+        Message::Forward(Forward::Admin { body }) => format!("admin message of {} B", body.len()),
         Message::Forward(Forward::Catalog { body }) => format!("catalog of {} B", body.len()),
         Message::Forward(Forward::Members { body }) => format!("membership of {} B", body.len()),
         Message::Raft(message) => raft_text(message),

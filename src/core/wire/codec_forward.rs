@@ -17,9 +17,10 @@ const REPORT: u8 = 68;
 const CATALOG: u8 = 69;
 const MEMBERS: u8 = 70;
 const COMPARE: u8 = 71;
+const ADMIN: u8 = 72;
 
 /// Kinds of this protocol.
-pub(super) const KINDS: RangeInclusive<u8> = BATCH..=COMPARE;
+pub(super) const KINDS: RangeInclusive<u8> = BATCH..=ADMIN;
 
 #[derive(Archive, Serialize, Deserialize)]
 pub(super) struct BatchHead {
@@ -201,6 +202,7 @@ pub(super) fn encode(out: &mut Heads, message: &Message) -> u8 {
         Message::Catalog { .. } => CATALOG,
         Message::Members { .. } => MEMBERS,
         Message::Compare { .. } => COMPARE,
+        Message::Admin { .. } => ADMIN,
     }
 }
 
@@ -256,6 +258,7 @@ pub(super) fn decode(
         CATALOG => Ok(Message::Catalog { body: body_of(true, bodies)? }),
         MEMBERS => Ok(Message::Members { body: body_of(true, bodies)? }),
         COMPARE => Ok(Message::Compare { body: body_of(true, bodies)? }),
+        ADMIN => Ok(Message::Admin { body: body_of(true, bodies)? }),
         other => Err(CodecError::UnknownKind(other)),
     }
 }
@@ -267,6 +270,7 @@ pub(super) fn for_each_body(message: &Message, f: &mut dyn FnMut(&Body)) {
         Message::Read { body, .. }
         | Message::Catalog { body }
         | Message::Members { body }
+        | Message::Admin { body }
         | Message::Compare { body } => f(body),
         Message::Refused { .. } | Message::Report { .. } => (),
     }

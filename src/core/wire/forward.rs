@@ -63,6 +63,11 @@ pub enum Message {
         /// An encoded `roster::Notice`.
         body: Body,
     },
+    /// A probe, or a message between the admin threads of two nodes. Sent from feature level 3 on.
+    Admin {
+        /// A topic and its payload.
+        body: Body,
+    },
 }
 
 /// What one replica says that the replies to a batch are. A group whose members are not trusted says it from each of them, and whoever

@@ -4,6 +4,9 @@ use super::bell::{Give, once};
 use super::probe::{Answer, Ask, KeyMaker, Probe};
 use super::status::Status;
 use super::token::Token;
+use crate::detect::Topic;
+use crate::replica::agent::Question;
+use quorate_core::base::NodeSet;
 use quorate_core::wire::roster::Roster;
 use quorate_runtime::meter::{Board, Metered};
 use std::sync::Arc;
@@ -32,6 +35,11 @@ pub struct Context {
 }
 
 impl Context {
+    /// Sends at most 16 KiB to the admin threads of other members, which find them in their `detect::Mail`. The message may be lost.
+    pub fn send_to_peers(&self, to: NodeSet, topic: Topic, payload: &[u8]) {
+        self.probe.question(0, Question::Send { to, body: topic.wrap(payload) });
+    }
+
     /// Asks the data plane and waits a bounded time.
     pub(super) async fn ask(&self, ask: Ask) -> Answer {
         self.wait_for(|give| self.probe.ask(ask, give)).await

@@ -1,6 +1,7 @@
 //! [`Directory`]: the newest catalog that a node has accepted, shared by all its threads.
 
 use super::Group;
+use crate::detect::Detection;
 use crate::members;
 use crate::sizes::Sizes;
 use quorate_core::base::{GROUP_ONE, GroupId, Latest};
@@ -84,6 +85,7 @@ struct Shared {
     durable: AtomicU64,
     /// The number of shards that have built their replicas.
     recovered: AtomicU8,
+    detection: Detection,
 }
 
 impl Directory {
@@ -94,8 +96,10 @@ impl Directory {
         let (groups, routes) = build(Arc::new(config.catalog()), None, BTreeSet::new(), (&config, sizes, 0));
         groups.first().told.replicas.set(certificate.membership.members.len() as u64);
         let (groups, routes) = (Latest::new(groups), Latest::new(routes));
-        let (changing, durable, recovered) = Default::default();
-        Directory(Arc::new(Shared { config, sizes, roster, groups, routes, changing, durable, recovered }))
+        let (changing, durable, recovered, detection) = Default::default();
+        let shared =
+            Shared { config, sizes, roster, groups, routes, changing, durable, recovered, detection };
+        Directory(Arc::new(shared))
     }
 
     /// The node's configuration.
@@ -109,6 +113,10 @@ impl Directory {
     /// The members of group 1, who are the nodes of the cluster.
     pub fn roster(&self) -> &Roster {
         &self.0.roster
+    }
+    /// The node's suspicions, and its messages from the admin threads of other nodes.
+    pub fn detection(&self) -> &Detection {
+        &self.0.detection
     }
     /// The newest groups. Takes a lock.
     pub fn latest(&self) -> Arc<Groups> {

@@ -3,6 +3,7 @@
 //! It does no I/O of its own. What must not be lost (records, decisions, answers) waits here when a ring is full, and no input is
 //! taken meanwhile; what is weak by contract (messages to peers) is dropped and counted.
 
+mod detection;
 mod hosting;
 mod members;
 mod metrics;
@@ -34,7 +35,7 @@ use metrics::Counts;
 use output::Waiting;
 use progress::Progress;
 use quorate_core::base::ring::{Consumer, Producer};
-use quorate_core::base::{GROUP_ONE, GroupId, Instant, NodeId, NodeSet, Number, Slot, Stamp, Ticket};
+use quorate_core::base::{Body, GROUP_ONE, GroupId, Instant, NodeId, NodeSet, Number, Slot, Stamp, Ticket};
 use quorate_core::crypto::SigningKey;
 use quorate_core::protocol::{Fault, Fetched, FollowerStanding, Lead, registry};
 use quorate_core::wire::grouped::Selection;
@@ -107,6 +108,13 @@ pub enum Question {
         is_eligible: bool,
         /// Called once the replicas know.
         answer: Probe,
+    },
+    /// Send a message to the admin threads of other nodes (`detect::Mail`).
+    Send {
+        /// The destination nodes.
+        to: NodeSet,
+        /// The topic and its payload.
+        body: Body,
     },
     /// Stop serving clients as in an orderly shutdown, and keep replicating.
     Leave,
@@ -442,6 +450,9 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             }
             Message::Forward(forward::Message::Compare { body }) => {
                 return self.relay_in(opened.group, opened.from, body.clone());
+            }
+            Message::Forward(forward::Message::Admin { body }) => {
+                return self.receive_admin(opened.from, body);
             }
             Message::Forward(forward::Message::Catalog { body }) => {
                 return self.receive_catalog(opened.from, body);

@@ -633,6 +633,7 @@ impl<E: Lead> Shard<E> {
             // It is about the node, so the agent takes it.
             forward::Message::Report { .. }
             | forward::Message::Compare { .. }
+            | forward::Message::Admin { .. }
             | forward::Message::Catalog { .. }
             | forward::Message::Members { .. } => (),
         }

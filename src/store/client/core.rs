@@ -393,6 +393,7 @@ impl Core {
             | Message::Read { .. }
             | Message::Report { .. }
             | Message::Members { .. }
+            | Message::Admin { .. }
             | Message::Compare { .. }
             | Message::Catalog { .. } => return,
         };

@@ -31,6 +31,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
                 self.shard.set_eligible(now, is_eligible);
                 answer();
             }
+            Question::Send { to, body } => self.send_admin(to, &body),
             Question::Leave => self.heard.drain.set(1),
             Question::Excuse { nodes, answer } => answer(self.excuse(clock, nodes)),
             Question::Move(request) => self.advance_moves(now, clock, request),

@@ -1,0 +1,5 @@
+//! Statistical fault detection.
+
+mod report;
+
+pub use report::*;
