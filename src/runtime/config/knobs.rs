@@ -526,6 +526,12 @@ pub const KNOBS: &[Knob] = &[
         Value("0"),
         "Sends of at least this size are not copied into the kernel (Linux 6.1); 0 turns this off. Try 32KiB. The pages in flight count against RLIMIT_MEMLOCK.",
     ),
+    knob(
+        "detection.detector",
+        OneOf(&["cusum", "forest", "autoencoder", "off"]),
+        Value("cusum"),
+        "How this node scores its peers for `quorate ctl suspects`. It probes each peer four times a second. With `off` it only answers the probes of others. Use the same value on all nodes.",
+    ),
     knob("log_lines.format", OneOf(&["text", "json"]), Value("text"), "Format of the log lines on stderr."),
 ];
 

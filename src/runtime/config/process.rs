@@ -38,6 +38,8 @@ pub struct Resolved {
     pub placement: Placement,
     /// `[io]`
     pub io: Io,
+    /// `detection.detector`: the name of a detector, or `off`.
+    pub detector: &'static str,
     /// `[log_lines]`
     pub log_lines: LogLines,
 }

@@ -49,6 +49,7 @@ impl Layers {
                 sqpoll: self.boolean("io.sqpoll")?,
                 zero_copy_bytes_min: self.size("io.zero_copy_bytes_min")? as usize,
             },
+            detector: self.word("detection.detector")?,
             log_lines: self.log_lines()?,
             cluster,
             node,

@@ -686,6 +686,7 @@ pub fn base_config(cluster: Cluster) -> Resolved {
             spin: false,
         },
         io: config::process::Io { receive_bundles: true, ..Io::default() },
+        detector: "off",
         log_lines: config::LogLines { format: config::LineFormat::Text },
         cluster,
     }
