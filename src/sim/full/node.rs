@@ -685,7 +685,7 @@ pub fn base_config(cluster: Cluster) -> Resolved {
             pin: false,
             spin: false,
         },
-        io: config::process::Io { receive_bundles: true, ..Io::default() },
+        io: config::process::Io { receive_bundles: true, ..Default::default() },
         detector: "off",
         log_lines: config::LogLines { format: config::LineFormat::Text },
         cluster,
