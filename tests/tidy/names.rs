@@ -171,7 +171,9 @@ fn parts_do_not_name_the_composition(file: &File) -> Vec<String> {
     match file.room() {
         Some("admin" | "apply" | "replica") => {
             // The directory of groups is shared state, which every part follows.
-            let is_composition = |n: &str| within(n, "crate::node") && !within(n, "crate::node::groups");
+            let is_shared =
+                |n: &str| ["crate::node::groups", "crate::node::detect"].iter().any(|m| within(n, m));
+            let is_composition = |n: &str| within(n, "crate::node") && !is_shared(n);
             names(file, is_composition, "the composition uses its parts, never the reverse")
         }
         _ => Vec::new(),
