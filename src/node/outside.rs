@@ -244,7 +244,6 @@ impl Outside {
                     largest_record: Number::new(STRING_BYTES),
                     memory: Number::new(STRING_BYTES),
                     bounds: Bounds::default(),
-                    rounds: Number::default(),
                 },
                 loaded: Number::new(1),
                 level: shared.level.clone(),

@@ -98,9 +98,10 @@ impl Keyspace {
     pub fn publish_bounds(&mut self, to: Bounds) {
         self.state.table.extents().publish(to);
     }
-    /// A number above 0 that changes whenever a model may have aggregated a round.
-    pub fn rounds(&self) -> u64 {
-        1 + self.state.models.rounds()
+    /// The messages and changes of keys that the host has yet to pass to its front ends.
+    #[inline]
+    pub fn events(&mut self) -> &mut crate::channels::Events {
+        &mut self.state.events
     }
     /// Panics when an invariant does not hold.
     pub(crate) fn check(&self) {
@@ -183,7 +184,7 @@ impl StateMachine for Keyspace {
             0 => PURGED_PER_EMPTY,
             bytes => PURGED_PER_ENTRY + bytes / EXPIRING_BYTES_MIN,
         };
-        self.state.table.purge(now, count);
+        self.state.purge(count);
         pages::step(&mut self.state.table);
         collect::step(&mut self.state);
         self.state.table.watches_mut().expire(now);

@@ -3,6 +3,7 @@
 //! - [`Keyspace`] implements `quorate_core::machine::StateMachine`. [`Store`] is an applier with that machine.
 //! - `execute` dispatches a command to `strings`, `keys`, `expiry`, `hashes`, `scan` or `transaction`.
 //! - `collection`: the paged trees of large hashes and of `lists`, `sets` and `sorted_sets`.
+//! - `streams`: streams and consumer groups. `channels`: `PUBLISH`.
 //! - `versions`: histories of named versions, ordered by version vectors.
 //! - `json`: JSON documents. `scripts`: Lua scripts.
 //! - `named`: commands that run at most once, and their records.
@@ -61,6 +62,7 @@ mod sets;
 mod sorted_sets;
 mod state;
 mod store;
+mod streams;
 mod strings;
 mod table;
 #[cfg(test)]

@@ -55,6 +55,10 @@ impl<'a> Reply<'a> {
             (true, false, true) => Err(CommandError::ReplyLost { limit: BATCH_REPLIES_MAX }),
         }
     }
+    /// Whether the reply has passed its limit, so that writing more is useless.
+    pub fn is_too_long(&self) -> bool {
+        self.too_long
+    }
     /// So many records or fields were looked at, whether they are part of the reply or not.
     pub fn looked_at(&mut self, count: usize) {
         self.spent += count * LOOK_BYTES;

@@ -54,9 +54,12 @@ impl State {
     /// Reports a change of `key` under Redis's name for it. This feeds keyspace notifications, and wakes the clients that wait for the key.
     #[inline]
     pub fn notify(&mut self, class: Class, event: &'static str, key: &[u8]) {
-        if self.events.wants(class) && !is_hidden(key) {
-            self.events.push(class, key, [event.as_bytes()]);
-        }
+        record(&mut self.events, class, event, key);
+    }
+    /// Removes up to `count` expired records.
+    pub fn purge(&mut self, count: usize) {
+        let events = &mut self.events;
+        self.table.purge(self.now, count, |key| record(events, Class::Expired, "expired", key));
     }
     /// Whether the command could take the records past their bound: the same at every replica, for it follows from state and entry alone.
     pub fn is_full_for(&self, command: &Command<'_>) -> bool {
@@ -146,6 +149,13 @@ impl State {
     /// Changes the deadline of a record that is there.
     pub fn put_deadline(&mut self, place: Place, key: &[u8], deadline: Stamp) {
         self.table.update(place, key, |record| record.deadline = deadline);
+    }
+}
+
+#[inline]
+fn record(events: &mut Events, class: Class, event: &'static str, key: &[u8]) {
+    if events.wants(class) && !is_hidden(key) {
+        events.push(class, key, [event.as_bytes()]);
     }
 }
 

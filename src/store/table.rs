@@ -312,8 +312,8 @@ impl Table {
         self.take_where(place, |r| r.is(place.mark, key))
     }
 
-    /// Takes out up to `count` of the records that are expired at `now`, the earliest first; how many.
-    pub fn purge(&mut self, now: Stamp, count: usize) -> usize {
+    /// Takes out up to `count` of the records that are expired at `now`, the earliest first; how many. `expired` gets each key.
+    pub fn purge(&mut self, now: Stamp, count: usize, mut expired: impl FnMut(&[u8])) -> usize {
         let before = self.memory;
         for done in 0..count {
             if PURGED_MIN <= done && PURGED_BYTES <= before - self.memory {
@@ -330,9 +330,11 @@ impl Table {
             match due.min() {
                 Some(other) => {
                     let key = first.min(other).to_vec();
+                    expired(&key);
                     self.remove(place, &key);
                 }
                 None => {
+                    expired(first);
                     self.remove_where(place, is_due);
                 }
             }
@@ -562,7 +564,7 @@ mod tests {
         let (one, other) = (one.to_string(), other.to_string());
         for keys in [[&*one, &other], [&other, &one]] {
             let mut table = table(&keys);
-            assert_eq!(table.purge(Stamp(9), 1), 1);
+            assert_eq!(table.purge(Stamp(9), 1, |_| ()), 1);
             table.check();
             let left = keys.map(|key| table.find(table.place(key.as_bytes()), key.as_bytes()).is_some());
             assert_eq!(left, keys.map(|key| key == one.as_str().max(&other)));

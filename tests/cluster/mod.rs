@@ -42,5 +42,6 @@ mod scripts;
 mod shards;
 mod slow_network;
 mod snapshots;
+mod streams;
 mod upgrade;
 mod verify;

@@ -104,7 +104,8 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
 
     /// The applied entry and its work are complete. `before` is the log time before it.
     #[inline]
-    pub(super) fn end_entry(&mut self, shared: &Shared, before: Stamp) {
+    pub(super) fn end_entry(&mut self, shared: &mut Shared, before: Stamp) {
+        self.forward_events(shared);
         if self.comparing.next <= self.applier().stamp() {
             self.log_time_passed(shared, before);
         }

@@ -1,6 +1,7 @@
 //! Keeps the agent's groups equal to those that the node's [`Directory`] places on its shard.
 
 use super::catalog::CatalogOffers;
+use super::events::Forwarder;
 use super::hosted::{Hosted, RECLAIMED_PER_TURN};
 use super::intake::refusal;
 use super::replies::{GroupReplies, Losses};
@@ -83,6 +84,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> ApplyAgent<M, S> {
         agent.shared.replies_kept_for = 2 * directory.config().times.answer_within_max();
         agent.shared.compare_interval = directory.config().store.compare_interval;
         agent.shared.catalogs = Some(CatalogOffers::new(directory.clone()));
+        agent.shared.forwarder = Some(Forwarder::new(directory.clone()));
         let nodes = peers.iter().filter(|(node, _)| !is_client(**node));
         let losses = Arc::new(nodes.map(|(node, numbers)| (*node, numbers.lost.clone())).collect());
         let mut seen = 0;

@@ -9,6 +9,7 @@ use quorate_core::catalog::Catalog;
 use quorate_core::machine::{Sessions, StateMachine};
 use quorate_core::wire::hop::{PeerNumbers, SnapshotId};
 use quorate_runtime::meter::Report;
+use quorate_store::resp::events::Events;
 use quorate_store::{ExportStep, Keyspace, Store};
 use std::collections::BTreeMap;
 
@@ -62,8 +63,6 @@ pub struct StoreStatus {
     pub largest_record: Number,
     /// The size bounds of each bucket (`Options::bounds`). If it is empty, none are published.
     pub bounds: Bounds,
-    /// Changes when a model has aggregated a round.
-    pub rounds: Number,
     /// The backups that wait for this store.
     pub captures: Captures,
 }
@@ -84,7 +83,6 @@ impl Observable for Keyspace {
     fn publish(&self, status: &StoreStatus) {
         status.keys.set(self.keys() as u64);
         status.expiring.set(self.expiring() as u64);
-        status.rounds.set(self.rounds());
         let extent = self.extent();
         status.longest_key.set(extent.key);
         status.longest_string.set(extent.string);
@@ -95,6 +93,10 @@ impl Observable for Keyspace {
     }
     fn catalog(&self) -> Option<&Catalog> {
         Keyspace::catalog(self).map(AsRef::as_ref)
+    }
+    #[inline]
+    fn events(&mut self) -> Option<&mut Events> {
+        Some(Keyspace::events(self))
     }
     fn captures(status: &StoreStatus) -> Option<&Captures> {
         Some(&status.captures)

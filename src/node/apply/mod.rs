@@ -7,7 +7,8 @@
 //!   publishes group 1's catalog.
 //! - One group (`hosted`): `commit` has entries and reads, `snapshot` and `restore` have snapshots, `digest` has state digests, and `idle`
 //!   has what a group does when its input stops. `replies` sends replies to other nodes and to native clients. `compare` finds the slots
-//!   at which replicas are compared and repaired. `work` runs the long computation that an entry has left.
+//!   at which replicas are compared and repaired. `work` runs the long computation that an entry has left. `events` passes
+//!   messages and changes of keys to the front ends.
 //! - `pace` spreads snapshots and digests over time, and `permits` limits how many snapshots are written at once.
 //! - `status`: published numbers and metrics. `keyspace` adds those of the Redis store, and is the only file that knows of it.
 
@@ -16,6 +17,7 @@ mod catalog;
 mod commit;
 mod compare;
 mod digest;
+mod events;
 mod follow;
 #[cfg(test)]
 pub(crate) mod group_tests;
@@ -105,6 +107,11 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> ApplyAgent<M, S> {
         group.restart_fingerprint();
         group.comparing.begin_interval(group.applier().stamp(), self.shared.compare_interval);
         group.publish(&mut self.shared);
+        if let (Some(events), Some(forwarder)) =
+            (group.applier_mut().machine_mut().events(), &self.shared.forwarder)
+        {
+            events.listen(forwarder.hub.wanted());
+        }
         self.shared.offer_catalog(group.id, group.applier().machine());
         self.schedule.wake(group.id, &mut group.place);
         self.groups.insert(group.id, Box::new(group));

@@ -67,6 +67,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
                 shared.offer_catalog(self.id, self.applier().machine());
                 let applied = self.applier().applied();
                 self.working = None;
+                self.report_skipped_events(shared);
                 self.snapshots.restart(self.id, shared);
                 self.digests.restart(applied);
                 self.restart_comparing(shared, is_repair);

@@ -1,6 +1,7 @@
 //! [`Shared`]: the rings, the budget of a turn and the totals that all groups of an agent have in common.
 
 use super::catalog::CatalogOffers;
+use super::events::Forwarder;
 use super::idle::Spacing;
 use super::permits::Permits;
 use super::replies::GroupReplies;
@@ -69,6 +70,7 @@ pub(super) struct Shared {
     /// How long after its last input a group keeps replies for retries.
     pub replies_kept_for: Duration,
     pub catalogs: Option<CatalogOffers>,
+    pub forwarder: Option<Forwarder>,
     /// The highest feature level of a group.
     pub level_max: u64,
     /// A log holds batches of a later incarnation of this node.
@@ -106,6 +108,7 @@ impl Shared {
             idle_spacing: Spacing::default(),
             replies_kept_for: Duration::ZERO,
             catalogs: None,
+            forwarder: None,
             level_max: 0,
             is_superseded: false,
             totals: Totals::default(),

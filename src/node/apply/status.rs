@@ -11,6 +11,7 @@ use quorate_core::wire::hop::SnapshotId;
 use quorate_runtime::meter::stages::Stage;
 use quorate_runtime::meter::{Metered, Report};
 use quorate_store::ExportStep;
+use quorate_store::resp::events::Events;
 use std::borrow::BorrowMut;
 
 /// The numbers that are published for every machine. Those that describe a slot are set before `applied` is.
@@ -53,6 +54,11 @@ pub trait Observable: Digestible {
 
     /// The catalog of groups that the state holds. It is called after every entry of group 1, so it must be cheap.
     fn catalog(&self) -> Option<&Catalog> {
+        None
+    }
+
+    /// Where the machine records messages and changes of keys for the Redis front end. It is called after every entry.
+    fn events(&mut self) -> Option<&mut Events> {
         None
     }
 

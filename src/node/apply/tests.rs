@@ -581,12 +581,12 @@ fn an_aggregation_takes_many_turns_and_the_next_read_digest_and_entry_wait_for_i
     bench.decided.push(Decided::Digest { group: GROUP_ONE, slot: Slot(2), keep: false }).unwrap();
     bench.commit(entry(3, ORIGIN, 3, "DEL m"));
     (0..20).for_each(|_| _ = bench.agent.turn(Instant::ZERO));
-    assert_eq!((bench.answers.len(), bench.status.applied.get(), bench.status.rounds.get()), (2, 2, 1));
+    assert_eq!((bench.answers.len(), bench.status.applied.get()), (2, 2));
     assert_eq!(bench.decided.room(), 1024, "the replica is not held back");
     (0..2).for_each(|_| _ = bench.answers.pop());
     let answers = bench.run();
     let Answer::Read { replies, .. } = &answers[0] else { panic!("{answers:?}") };
     assert!(String::from_utf8_lossy(replies).contains("closed"));
-    assert_eq!((&answers[1], bench.status.rounds.get()), (&written(3, ":1\r\n"), 2));
+    assert_eq!(answers[1], written(3, ":1\r\n"));
     assert_eq!(bench.digests.pop().map(|digested| digested.digest), Some(reference.digest()));
 }

@@ -235,7 +235,6 @@ impl Group {
                 longest_key: store.longest_key.clone(),
                 longest_string: store.longest_string.clone(),
                 largest_record: store.largest_record.clone(),
-                rounds: store.rounds.clone(),
                 bounds: store.bounds.clone(),
                 memory: store.memory.clone(),
             },

@@ -4,6 +4,7 @@ mod backlog;
 mod blocking_tests;
 mod group_tests;
 mod large_tests;
+mod pubsub_tests;
 mod span_tests;
 
 use super::gather::Lingering;
@@ -11,10 +12,11 @@ use super::plan::Settled;
 use super::session::tests::view;
 use super::{Options, Reply, Take, TakePorts, View};
 use crate::resp::batch::Reader;
+use crate::resp::events;
 use bytes::Bytes;
 use quorate_core::base::bounds::{Bounds, Class, Classes};
 use quorate_core::base::ring::{Consumer, Producer, ring};
-use quorate_core::base::{Instant, Stamp};
+use quorate_core::base::{GROUP_ONE, Instant, Slot, Stamp};
 use quorate_core::wire::hop::{Answer, Demand, Failure};
 use quorate_runtime::io::driver::{Buffer, BufferId, Doorbell, OpenOptions};
 use quorate_runtime::io::{Agent, Completion, Driver, Fd, FileId, Op, Outcome, Token};
@@ -229,6 +231,23 @@ impl Front {
         front.take.start(TAKE, &mut front.driver).unwrap();
         front.reply.start(REPLY, &mut front.driver).unwrap();
         front
+    }
+    /// A front on a node with a replica. The test answers for the store.
+    fn with_replica(options: Options) -> Front {
+        let front = Front { prompt: false, ..Front::new(options) };
+        front.take.hub().connect(&[Arc::new(Silent) as Arc<dyn Doorbell>], None);
+        front
+    }
+    /// Passes an event of the store to the front.
+    fn happen(&mut self, class: events::Class, subject: &str, body: &str) {
+        let (hub, mut events) = (self.take.hub(), events::Events::default());
+        events.listen(hub.wanted());
+        if events.wants(class) {
+            events.push(class, subject.as_bytes(), [body.as_bytes()]);
+        }
+        let source = super::Source { group: GROUP_ONE, slot: Slot(1), stamp: Stamp(1), needs_relay: false };
+        hub.forward(&events, source, |_| false);
+        self.run();
     }
     fn connect(&mut self) -> Fd {
         self.sockets += 1;

@@ -24,8 +24,6 @@ pub struct Extent {
     pub memory: Number,
     /// The longest string and the largest record by the hash of the key.
     pub bounds: Bounds,
-    /// Changes when a model has aggregated a round. It is 0 where the node has no replica of the store.
-    pub rounds: Number,
 }
 
 /// The numbers of [`Extent`] in one turn, and what may become of them by the writes that are on their way.
@@ -192,6 +190,9 @@ impl Largest {
             Eval | Evalsha | EvalRo | EvalshaRo => {
                 op.keys(args).map(|key| self.string(key)).sum::<u64>() + 8 * SMALL_BYTES
             }
+            Xrange | Xrevrange | Xread | Xreadgroup | Xpending | Xclaim | Xautoclaim | Xinfo => {
+                self.entries(op, args)
+            }
             Randomkey => self.key + SMALL_BYTES,
             Scan => self.scan(args),
             Keys => self.memory + self.growth + SMALL_BYTES,
@@ -222,6 +223,19 @@ impl Largest {
     fn stored_record(&self, key: &[u8]) -> u64 {
         let hash = self.bounds.hash(key).filter(|_| LOOK_UP_ABOVE < self.record);
         hash.map_or(self.record, |hash| self.record.min(self.bounds.of(hash).record.bytes_max()))
+    }
+
+    /// Only an estimate. Most reads of a long stream without `COUNT` return its last few entries, and must not wait for each other.
+    #[inline(never)]
+    fn entries<'a>(&self, op: Op, args: impl Iterator<Item = &'a [u8]> + Clone) -> u64 {
+        const UNCOUNTED: u64 = 1000;
+        let mut after_count = args.clone().skip_while(|arg| !arg.eq_ignore_ascii_case(b"COUNT")).skip(1);
+        let count = after_count.next().and_then(crate::resp::named::decimal).filter(|count| 0 < *count);
+        let is_range = matches!(op, Op::Xrange | Op::Xrevrange);
+        let count = count.unwrap_or(if is_range { u64::MAX } else { UNCOUNTED });
+        let of_stream =
+            |key| (2 * self.record(key)).min(count.saturating_mul(2 * (self.string(key) + SMALL_BYTES)));
+        op.keys(args).map(of_stream).sum::<u64>() + 16 * SMALL_BYTES
     }
 
     fn scan<'a>(&self, args: impl Iterator<Item = &'a [u8]>) -> u64 {

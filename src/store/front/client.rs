@@ -79,7 +79,7 @@ pub(super) fn answer(session: &mut Session, desk: &mut Desk, args: Args) {
         let id = identity(session, desk).map_or(0, |identity| identity.id);
         session.reply(desk, |out| out.integer(id as i64));
     } else if args.is(1, "INFO") {
-        let line = identity(session, desk).cloned().map(|identity| line(&identity, desk));
+        let line = identity(session, desk).cloned().map(|identity| line(session.seat, &identity, desk));
         session.reply(desk, |out| out.verbatim(&line.unwrap_or_default()));
     } else if args.is(1, "LIST") {
         list(session, desk, args);
@@ -145,14 +145,15 @@ fn reply(session: &mut Session, desk: &mut Desk, args: Args) {
 
 fn list(session: &mut Session, desk: &mut Desk, args: Args) {
     let mut wanted: Option<Vec<i64>> = None;
-    let mut none = false;
+    let (mut none, mut subscribers) = (false, None);
     if args.is(2, "TYPE") && args.len() == 4 {
         let kinds = ["NORMAL", "MASTER", "REPLICA", "SLAVE", "PUBSUB"];
         if !kinds.iter().any(|kind| args.is(3, kind)) {
             let kind = String::from_utf8_lossy(&args.at(3)[..args.at(3).len().min(128)]);
             return session.error(desk, &format!("ERR Unknown client type '{kind}'"));
         }
-        none = !args.is(3, "NORMAL");
+        subscribers = Some(args.is(3, "PUBSUB"));
+        none = !args.is(3, "NORMAL") && !args.is(3, "PUBSUB");
     } else if args.is(2, "ID") && 3 < args.len() {
         let ids: Option<Vec<i64>> = args.from(3).map(integer).collect();
         if ids.is_none() {
@@ -164,20 +165,23 @@ fn list(session: &mut Session, desk: &mut Desk, args: Args) {
     }
     compose(session, desk, |desk, out| {
         let shown = |i: &&Identity| !none && wanted.as_ref().is_none_or(|ids| ids.contains(&(i.id as i64)));
-        let lines = desk.directory.iter().flatten().filter(shown).map(|i| line(i, desk));
+        let is_of_type =
+            |seat| subscribers.is_none_or(|wanted| wanted == (desk.subscribers.counts(seat) != [0; 3]));
+        let seats = (0u32..).zip(&desk.directory).filter(|(seat, _)| is_of_type(*seat));
+        let lines = seats.filter_map(|(seat, i)| Some(line(seat, i.as_ref().filter(shown)?, desk)));
         out.verbatim(&lines.collect::<String>());
     });
 }
 
 /// A line of CLIENT LIST. Its names are graphic ASCII.
-fn line(identity: &Identity, desk: &Desk) -> String {
-    let now = desk.now;
+fn line(seat: u32, identity: &Identity, desk: &Desk) -> String {
+    let (now, subscriptions) = (desk.now, desk.subscribers.counts(seat));
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let version = if identity.version == Version::Resp3 { 3 } else { 2 };
     let mut line = String::new();
     let written = writeln!(
         line,
-        "id={} addr={} laddr={} name={} age={} idle={} flags={} db=0 sub=0 psub=0 multi={} cmd={} user=default redir=-1 \
+        "id={} addr={} laddr={} name={} age={} idle={} flags={} db=0 sub={} psub={} multi={} cmd={} user=default redir=-1 \
          resp={} lib-name={} lib-ver={}{}{}",
         identity.id,
         identity.peer,
@@ -185,7 +189,14 @@ fn line(identity: &Identity, desk: &Desk) -> String {
         text(&identity.name),
         now.since(identity.since).as_secs(),
         now.since(identity.active).as_secs(),
-        if identity.queued.is_some() { "x" } else { "N" },
+        match identity.queued {
+            Some(_) => "x",
+            None if desk.waiters.contains(seat) => "b",
+            None if subscriptions != [0; 3] => "P",
+            None => "N",
+        },
+        subscriptions[0],
+        subscriptions[1],
         identity.queued.map_or(-1, |queued| queued as i64),
         if identity.command.is_empty() { "NULL" } else { identity.command },
         version,

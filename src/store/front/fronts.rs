@@ -1,5 +1,6 @@
 //! [`Fronts`]: the few numbers that the front ends of a node's shards share.
 
+use super::Hub;
 use super::latency::Latencies;
 use quorate_core::base::Number;
 use std::sync::Arc;
@@ -19,6 +20,7 @@ pub struct Fronts {
     rate_limited: Number,
     /// By shard, so that no two threads write the same number for each command.
     traffic: Arc<[Traffic]>,
+    hub: Hub,
     latencies: Arc<Latencies>,
 }
 
@@ -39,6 +41,7 @@ impl Fronts {
             reads_stopped: Number::default(),
             rate_limited: Number::default(),
             traffic: (0..shards).map(|_| Traffic::default()).collect(),
+            hub: Hub::new(shards),
             latencies: Arc::default(),
         }
     }
@@ -59,6 +62,12 @@ impl Fronts {
     pub(super) fn latencies(&self) -> &Latencies {
         &self.latencies
     }
+    /// What carries the stores' events to the front ends.
+    #[inline]
+    pub fn hub(&self) -> &Hub {
+        &self.hub
+    }
+
     pub(super) fn shards(&self) -> usize {
         self.traffic.len()
     }

@@ -3,7 +3,7 @@
 /// A subcommand with its arguments, and what it does.
 type Line = (&'static str, &'static str);
 
-const HELPS: [(&str, &[Line]); 8] = [
+const HELPS: [(&str, &[Line]); 9] = [
     ("ACL", &[("WHOAMI", "Return the user of this connection.")]),
     (
         "CLIENT",
@@ -76,6 +76,16 @@ const HELPS: [(&str, &[Line]); 8] = [
         ],
     ),
     ("MODULE", &[("LIST", "Return an empty list: modules are not supported.")]),
+    (
+        "PUBSUB",
+        &[
+            ("CHANNELS [<pattern>]", "Return the channels that have subscribers at this node."),
+            ("NUMPAT", "Return the number of patterns that have subscribers at this node."),
+            ("NUMSUB [<channel> ...]", "Return the number of subscribers of each channel at this node."),
+            ("SHARDCHANNELS [<pattern>]", "Like CHANNELS, for shard channels."),
+            ("SHARDNUMSUB [<channel> ...]", "Like NUMSUB, for shard channels."),
+        ],
+    ),
     (
         "SLOWLOG",
         &[

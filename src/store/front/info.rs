@@ -69,7 +69,7 @@ fn clients(desk: &Desk) -> String {
     lines(&[
         ("connected_clients", desk.fronts.open().to_string()),
         ("maxclients", desk.options.connections_max.to_string()),
-        ("blocked_clients", "0".to_string()),
+        ("blocked_clients", desk.fronts.hub().interests().blocked.to_string()),
     ])
 }
 
@@ -97,12 +97,17 @@ fn persistence(desk: &Desk) -> String {
 
 fn stats(desk: &Desk) -> String {
     let Desk { counters, fronts, .. } = desk;
+    let [channels, patterns, shard_channels] =
+        fronts.hub().interests().subscribed.each_ref().map(|names| names.len());
     let (commands, bytes_in) = fronts.traffic_beside(desk.shard);
     lines(&[
         ("total_connections_received", (fronts.served() + fronts.refused()).to_string()),
         ("total_commands_processed", (counters.commands + commands).to_string()),
         ("total_net_input_bytes", (counters.bytes_in + bytes_in).to_string()),
         ("rejected_connections", fronts.refused().to_string()),
+        ("pubsub_channels", channels.to_string()),
+        ("pubsub_patterns", patterns.to_string()),
+        ("pubsubshard_channels", shard_channels.to_string()),
     ])
 }
 
@@ -226,7 +231,11 @@ const FIXED: &str =
 
 /// A change holds for this node until it restarts. One setting at a time, so that an error leaves nothing half done.
 fn config_set(session: &mut Session, desk: &mut Desk, args: Args) {
-    let outcome = (args.len() == 4).then(|| desk.fronts.latencies().set(args.at(2), args.at(3))).flatten();
+    let outcome = match args.len() {
+        4 if args.is(2, "notify-keyspace-events") => Some(super::pubsub::set_notifications(desk, args.at(3))),
+        4 => desk.fronts.latencies().set(args.at(2), args.at(3)),
+        _ => None,
+    };
     match outcome {
         Some(Ok(())) => session.reply(desk, |out| out.ok()),
         Some(Err(why)) => session.error(desk, &why),
@@ -247,7 +256,7 @@ fn settings(desk: &Desk) -> [(&'static str, String); 13] {
         ("maxclients", desk.options.connections_max.to_string()),
         ("maxmemory", desk.view.memory_max.to_string()),
         ("maxmemory-policy", "noeviction".to_string()),
-        ("notify-keyspace-events", String::new()),
+        ("notify-keyspace-events", desk.fronts.hub().interests().notifications.text()),
         ("port", own.map_or(0, |m| m.port).to_string()),
         ("proto-max-bulk-len", desk.options.limits.bulk_bytes_max.to_string()),
         ("save", String::new()),

@@ -1,7 +1,7 @@
 //! Commands that concern the connection or this node alone: answered here and now, in their place among the others.
 
 use super::session::{Args, Desk, Replies, Session, wrong_number};
-use super::{catalogue, client, cluster, help, info, latency, read_mode};
+use super::{catalogue, client, cluster, help, info, latency, pubsub, read_mode};
 use crate::resp::command::Local;
 use crate::resp::reply::{Version, Writer};
 
@@ -36,7 +36,7 @@ pub(super) fn answer(what: Local, session: &mut Session, desk: &mut Desk, args: 
         | Local::Punsubscribe
         | Local::Ssubscribe
         | Local::Sunsubscribe
-        | Local::Pubsub => session.error(desk, "ERR subscriptions are not available"),
+        | Local::Pubsub => pubsub::answer(what, session, desk, args),
         Local::Time => time(session, desk),
         Local::Wait => wait(session, desk, args),
         Local::Multi => session.multi(desk),
@@ -192,6 +192,11 @@ fn hello(session: &mut Session, desk: &mut Desk, args: Args) {
 
 fn ping(session: &mut Session, desk: &mut Desk, args: Args) {
     match args.len() {
+        1 | 2 if session.is_listening_only() => session.reply(desk, |out| {
+            out.array(2);
+            out.bulk(b"pong");
+            out.bulk(args.get(1).unwrap_or_default());
+        }),
         1 => session.reply(desk, |out| out.simple("PONG")),
         2 => session.reply(desk, |out| out.bulk(args.at(1))),
         _ => session.error(desk, &wrong_number("ping")),
@@ -200,6 +205,7 @@ fn ping(session: &mut Session, desk: &mut Desk, args: Args) {
 
 fn reset(session: &mut Session, desk: &mut Desk) {
     session.end_transaction();
+    session.unsubscribe_all(desk);
     session.version = Version::Resp2;
     session.replies = Replies::On;
     client::set_relaxed(session, desk, false);

@@ -5,6 +5,7 @@
 //!   splits a command that spans groups (`span`), whose replies `Reply` joins (`merge`). A `seat` is what it holds of one connection.
 //! - [`Reply`] puts what the store, the replica and `Take` answer into the order of each connection (`order`) and sends it.
 //! - A command that does not fit a batch goes through the log in chunks (`upload`), and a large value comes back in pieces (`stream`).
+//! - The `hub` brings the stores' events. They wake connections that wait (`blocking`, `waiters`) and become messages (`pubsub`, `subscribers`).
 //!
 //! What flows down is a ring of [`plan::Planned`]: for each connection, in its order, where its next replies will come from. What flows
 //! back is numbers: how much of a connection is answered and unsent ([`plan::Flow`]), which batches are settled ([`plan::Settled`]).
@@ -22,7 +23,7 @@
 //! 3. A write that follows an unanswered read of the other road would overtake it. If that read was parsed in the same burst and has
 //!    not left, it is moved into the log's batch, before the write; otherwise the connection waits until the read is answered.
 //!
-//! `TTL` and `PTTL` count as writes here: time passes with the log.
+//! `TTL`, `PTTL`, `XPENDING` and `XINFO` count as writes here: time passes with the log.
 //!
 //! By 1 and 2 a read takes effect between its arrival and its reply and after everything that was answered before it came, on any
 //! connection of any node: in the log because its place is decided after it came, by the index because the leader proves its
@@ -58,6 +59,7 @@ mod fronts;
 mod gather;
 mod groups;
 mod help;
+mod hub;
 mod info;
 mod latency;
 mod local;
@@ -66,6 +68,7 @@ mod named;
 mod order;
 mod outbox;
 pub mod plan;
+mod pubsub;
 mod read_mode;
 mod reply;
 mod route;
@@ -76,15 +79,18 @@ mod sequence;
 mod session;
 mod span;
 mod stream;
+mod subscribers;
 mod take;
 mod transaction;
 mod upload;
 mod verify;
 mod view;
+mod waiters;
 
 pub use bound::Extent;
 pub use fronts::Fronts;
 pub use gather::Lingering;
+pub use hub::{Hub, Source};
 pub use reply::Reply;
 pub use take::{Take, TakePorts};
 pub use verify::Verification;
@@ -128,6 +134,10 @@ pub struct Options {
     pub backlog_bytes_total_max: usize,
     /// A connection that must wait because of its unsent replies, and takes none of them for so long, is closed.
     pub stall_max: Duration,
+    /// A subscriber is disconnected when a message would take its unread bytes above this.
+    pub subscriber_bytes_max: u64,
+    /// The first value of `notify-keyspace-events`.
+    pub notify_keyspace_events: String,
     /// Reads go the way of writes, so that every replica answers them. With [`Take::routing`], each group decides this itself.
     pub reads_in_log: bool,
 }
@@ -150,6 +160,8 @@ impl Options {
             backlog_bytes_max: 64 << 20,
             backlog_bytes_total_max: 256 << 20,
             stall_max: Duration::from_secs(30),
+            subscriber_bytes_max: 32 << 20,
+            notify_keyspace_events: String::new(),
             reads_in_log: false,
         }
     }

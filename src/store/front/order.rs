@@ -6,7 +6,7 @@
 use super::exchange::Kind;
 use super::merge::Merge;
 use super::outbox::Outbox;
-use super::plan::{Boundary, Flow, InternalPlan, Plan, Purpose, Range, Settled, SpanPlan};
+use super::plan::{Boundary, Dropped, Flow, InternalPlan, Plan, Purpose, Range, Settled, SpanPlan};
 use super::stream;
 use super::upload::ChunkError;
 use crate::resp::blob::UPLOAD_LOST;
@@ -97,11 +97,16 @@ impl Outcome {
     fn is_uncertain(&self) -> bool {
         matches!(self, Outcome::Failed(Failure::Indeterminate | Failure::Unverified))
     }
-    /// Whether the reply to the first command of a range is nil.
-    fn is_nil(&self, range: &Range) -> bool {
-        let Outcome::Replies(replies, ends) = self else { return false };
-        let start = range.first.checked_sub(1).map_or(0, |previous| ends[previous as usize] as usize);
-        replies[start..].starts_with(b"_\r\n") || replies[start..].starts_with(b"$-1\r\n")
+    /// The outcome of a probe, unless it is for the client. An attempt is repeated after nil, a failure, or the refusal of its name.
+    #[cold]
+    fn of_probe(&self, range: &Range, is_attempt: bool) -> Option<Dropped> {
+        const REPEATED: [&[u8]; 5] = [b"_\r\n", b"$-1\r\n", b"*-1\r\n", b"-EXPIRED ", b"-ERR the client id "];
+        if let Outcome::Failed(why) = self {
+            return Some(Dropped::Failed(*why));
+        }
+        let reply = self.first(range);
+        (!is_attempt || REPEATED.iter().any(|start| reply.starts_with(start)))
+            .then_some(Dropped::Reply(reply))
     }
     /// The reply to the first command of a range.
     fn first(&self, range: &Range) -> Bytes {
@@ -110,7 +115,7 @@ impl Outcome {
                 let start = range.first.checked_sub(1).map_or(0, |previous| ends[previous as usize]);
                 replies.slice(start as usize..ends[range.first as usize] as usize)
             }
-            Outcome::Failed(why) => Bytes::from_static(text(*why).as_bytes()),
+            Outcome::Failed(why) => Bytes::from_static(failure_text(*why).as_bytes()),
         }
     }
     /// Notes the first error for a chunk of an upload. `position` is the connection's `answered` before it.
@@ -138,7 +143,7 @@ impl Outcome {
                     outbox.push(replies, start, ends[count - 1] as usize);
                 }
             }
-            Outcome::Failed(why) => (0..count).for_each(|_| outbox.push_small(text(*why).as_bytes())),
+            Outcome::Failed(why) => (0..count).for_each(|_| outbox.push_small(failure_text(*why).as_bytes())),
         }
     }
     /// Adds the replies to a range to a merge. `merging` is the number of bytes that all merges hold.
@@ -150,7 +155,7 @@ impl Outcome {
                     let start = if index == 0 { 0 } else { ends[index - 1] as usize };
                     &replies[start..ends[index] as usize]
                 }
-                Outcome::Failed(why) => text(*why).as_bytes(),
+                Outcome::Failed(why) => failure_text(*why).as_bytes(),
             };
             merge.add(reply, self.is_uncertain(), others);
         }
@@ -159,7 +164,7 @@ impl Outcome {
 }
 
 /// What a client reads when its command has no reply.
-fn text(why: Failure) -> &'static str {
+pub(super) fn failure_text(why: Failure) -> &'static str {
     match why {
         Failure::NoLeader => "-CLUSTERDOWN no leader was available in time; the command was not executed\r\n",
         Failure::Overloaded => "-OVERLOADED too many commands are in flight; try again later\r\n",
@@ -204,8 +209,8 @@ pub(super) struct Line {
     waiting: VecDeque<Plan>,
     /// Set while the ranges at the front of `waiting` are the parts of one command.
     merge: Option<Box<Merge>>,
-    /// The range at the front of `waiting` is a probe.
-    is_probing: bool,
+    /// The range at the front of `waiting` is a probe, and whether that is an attempt.
+    probe: Option<bool>,
     /// The fetches and holds in flight. They are served as their answers come.
     internal: Vec<InternalPlan>,
     pub outbox: Outbox,
@@ -265,7 +270,8 @@ impl Line {
     fn pop_plan(&mut self) {
         match self.waiting.pop_front() {
             Some(Plan::Span(SpanPlan(Boundary::Begin(op)))) => self.merge = Some(Box::new(Merge::new(op))),
-            Some(Plan::Span(SpanPlan(Boundary::Probe))) => self.is_probing = true,
+            Some(Plan::Span(SpanPlan(Boundary::Probe { is_attempt }))) => self.probe = Some(is_attempt),
+            Some(Plan::Local { bytes, count: 0 }) => self.flow.remove_queued(bytes.len() as u64),
             Some(Plan::Close | Plan::Abandon) => self.ending = true,
             _ => {}
         }
@@ -378,7 +384,7 @@ impl Order {
             life: self.lives,
             waiting: VecDeque::new(),
             merge: None,
-            is_probing: false,
+            probe: None,
             internal: Vec::new(),
             outbox: Outbox::default(),
             answered: 0,
@@ -510,8 +516,10 @@ impl Order {
                             if merge.is_decided() {
                                 line.flow.set_last_decisive(answered);
                             }
-                        } else if std::mem::take(&mut line.is_probing) && outcome.is_nil(range) {
-                            line.flow.set_last_nil(answered);
+                        } else if let Some(dropped) =
+                            line.probe.take().and_then(|kind| outcome.of_probe(range, kind))
+                        {
+                            *line.flow.dropped() = Some(dropped);
                             parts += 1;
                         } else if let Some(outbox) = outbox.filter(|_| !range.silent) {
                             outcome.write(range, outbox, &line.flow);

@@ -7,6 +7,7 @@ use super::upload::ChunkError;
 use crate::resp::Op;
 use bytes::Bytes;
 use quorate_core::base::Number;
+use quorate_core::wire::hop::Failure;
 use quorate_runtime::io::Fd;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -34,7 +35,7 @@ pub enum Plan {
     Local {
         /// The replies, encoded as RESP.
         bytes: Bytes,
-        /// How many commands they answer.
+        /// How many commands they answer. With 0 they are messages for a subscriber.
         count: u32,
     },
     /// The replies to commands of a write batch.
@@ -76,8 +77,17 @@ pub struct SpanPlan(pub(super) Boundary);
 pub(super) enum Boundary {
     Begin(Op),
     End(Box<End>),
-    /// The next range is one command, whose reply is dropped if it is nil (`blocking`).
-    Probe,
+    /// The next range is one command of `blocking`. Only an attempt's reply can reach the client.
+    Probe {
+        is_attempt: bool,
+    },
+}
+
+/// The outcome of a probe that the client does not get.
+#[derive(Debug)]
+pub(super) enum Dropped {
+    Reply(Bytes),
+    Failed(Failure),
 }
 
 impl SpanPlan {
@@ -108,7 +118,8 @@ pub struct Flow {
     answered: AtomicU64,
     last_uncertain: AtomicU64,
     last_decisive: AtomicU64,
-    last_nil: AtomicU64,
+    /// Bytes of messages that are planned and not yet in the outbox.
+    queued: AtomicU64,
     unsent: AtomicU64,
     sent: AtomicU64,
     broken: AtomicBool,
@@ -117,6 +128,8 @@ pub struct Flow {
     streams: Mutex<Streams>,
     /// The first error for a chunk, and `answered` before that chunk.
     chunk_error: Mutex<Option<(u64, ChunkError)>>,
+    /// Set before `answered` covers the probe.
+    dropped: Mutex<Option<Dropped>>,
 }
 
 impl Flow {
@@ -155,12 +168,17 @@ impl Flow {
     pub(super) fn set_last_decisive(&self, count: u64) {
         self.last_decisive.store(count, Ordering::Relaxed);
     }
-    /// `answered` after the last probe whose reply was nil; 0 if there was none.
-    pub(super) fn last_nil(&self) -> u64 {
-        self.last_nil.load(Ordering::Relaxed)
+    pub(super) fn dropped(&self) -> MutexGuard<'_, Option<Dropped>> {
+        self.dropped.lock().unwrap_or_else(PoisonError::into_inner)
     }
-    pub(super) fn set_last_nil(&self, count: u64) {
-        self.last_nil.store(count, Ordering::Relaxed);
+    pub(super) fn queued(&self) -> u64 {
+        self.queued.load(Ordering::Relaxed)
+    }
+    pub(super) fn add_queued(&self, bytes: u64) {
+        self.queued.fetch_add(bytes, Ordering::Relaxed);
+    }
+    pub(super) fn remove_queued(&self, bytes: u64) {
+        self.queued.fetch_sub(bytes, Ordering::Relaxed);
     }
     pub(super) fn streams(&self) -> MutexGuard<'_, Streams> {
         self.streams.lock().unwrap_or_else(PoisonError::into_inner)

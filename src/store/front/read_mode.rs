@@ -45,7 +45,7 @@ impl Session {
         answered: u64,
     ) -> Result<(ReadMode, bool), Refusal> {
         // Time passes with the log: where nothing is written, what is left of it would stand still.
-        let is_logged = !op.is_read() || matches!(op, Op::Ttl | Op::Pttl);
+        let is_logged = !op.is_read() || matches!(op, Op::Ttl | Op::Pttl | Op::Xpending | Op::Xinfo);
         // The replica keeps the order of reads only within a mode.
         if answered < self.read_mode_after {
             return Err(Refusal::Wait(Stop::Waiting));

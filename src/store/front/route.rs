@@ -60,7 +60,7 @@ impl Session {
         if op == Op::Scan && scan::is_for_group_one(routes, args.at(1), is_queued) {
             return Ok(Some(GROUP_ONE));
         }
-        if op == Op::Exec || op == Op::Watch && is_queued {
+        if op == Op::Exec || matches!(op, Op::Watch | Op::Publish | Op::Spublish) && is_queued {
             return Ok(self.transaction_group(desk)?.or(Some(GROUP_ONE)));
         }
         let owner = owner(&routes.router, op, args.from(1));

@@ -100,13 +100,17 @@ impl Seat {
             Stop::Unread => {
                 self.answered != self.session.flow.answered() || self.sent != self.session.flow.sent()
             }
+            Stop::Blocked => self.ended,
             Stop::Starved | Stop::Closing => false,
         }
     }
 
     /// Whether take has something to do for it at a later turn, whatever comes.
     pub fn waits(&self) -> bool {
-        self.finished || self.ended || self.session.closing || self.stop != Stop::Starved
+        self.finished
+            || self.ended
+            || self.session.closing
+            || !matches!(self.stop, Stop::Starved | Stop::Blocked)
     }
 
     /// Whether the connection has said all that it will be heard to say.

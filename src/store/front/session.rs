@@ -12,9 +12,11 @@ use super::route::Target;
 use super::routes::Routes;
 use super::sequence::Sequence;
 use super::span::Span;
+use super::subscribers::Subscribers;
 use super::transaction::{Transaction, ends_transaction};
 use super::upload::{self, Upload};
-use super::{Fronts, Options, View, local};
+use super::waiters::Waiters;
+use super::{Fronts, Options, View, local, pubsub};
 use crate::resp::command::{Command, Flags, Kind};
 use crate::resp::parse::{self, Limits, Parsed, Parser};
 use crate::resp::reply::{Version, Writer};
@@ -113,6 +115,10 @@ pub(super) struct Desk {
     pub queued_parts: u64,
     /// Draws the group for `RANDOMKEY`.
     pub random: Prng,
+    pub subscribers: Subscribers,
+    pub waiters: Waiters,
+    /// Numbers the named attempts of blocking commands.
+    pub attempts: u64,
 }
 
 impl Desk {
@@ -144,6 +150,9 @@ impl Desk {
             watches: 0,
             uploads: 0,
             queued_parts: 0,
+            subscribers: Subscribers::default(),
+            waiters: Waiters::default(),
+            attempts: 0,
         }
     }
     /// Why a group does not take this command now.
@@ -157,6 +166,24 @@ impl Desk {
             // `exec` first reports a missing or failed MULTI.
             Op::Exec => None,
             _ => group.level_refusal(command.name, op.level()).map(Cow::Owned),
+        }
+    }
+    /// Describes a command for the store. `args` follow its name.
+    #[inline]
+    pub fn submission<'a>(
+        &self,
+        handle: Handle,
+        op: Op,
+        args: impl Iterator<Item = &'a [u8]> + Clone,
+    ) -> Submission {
+        let (bytes, largest) = (batch_bytes(args.clone()), &self.groups[handle].largest);
+        let growth = largest.growth(op, (bytes, 1 + args.size_hint().0), args.clone());
+        Submission {
+            handle,
+            op,
+            bytes,
+            cost: Cost { growth, reply: largest.reply(op, args) },
+            is_part: false,
         }
     }
     /// Whether one more command, which may close a batch, can be handed on.
@@ -215,6 +242,8 @@ impl Desk {
         (self.shard, self.fronts) = (shard, routes.latest().fronts.clone());
         self.options.divide(self.fronts.shards());
         self.groups = Groups::routed(routes);
+        pubsub::set_notifications(self, self.options.notify_keyspace_events.as_bytes())
+            .expect("the configuration has checked the flags");
     }
     /// Reads what others publish.
     pub fn refresh(&mut self, settled: &Settled) {
@@ -252,6 +281,8 @@ pub(super) enum Stop {
     Budget,
     /// Answers must come first.
     Waiting,
+    /// A blocking command is parked until `waiters` wakes it.
+    Blocked,
     /// The client must first take what it has been answered, or is about to be.
     Unread,
     /// The rings are full.
@@ -325,8 +356,12 @@ pub(super) struct Session {
     pub read_mode_after: u64,
     /// Set while the first command of the input spans groups and is partly submitted.
     pub span: Option<Box<Span>>,
-    /// Set while the first command of the input waits because of its `BLOCK` option.
+    /// Set while the first command of the input is a blocking one that waits.
     pub blocked: Option<Box<Blocked>>,
+    /// Nothing more is received, so a blocking command does not wait.
+    pub is_ending: bool,
+    /// Whether it has a subscription.
+    pub is_subscriber: bool,
     /// Set while the first command of the input is being staged.
     pub upload: Option<Box<Upload>>,
     /// How many chunks its uploads may have in flight.
@@ -395,6 +430,8 @@ impl Session {
             read_mode_after: 0,
             span: None,
             blocked: None,
+            is_ending: false,
+            is_subscriber: false,
             upload: None,
             window: upload::WINDOW_FIRST,
             transaction: None,
@@ -440,7 +477,7 @@ impl Session {
                     if let Taken::Not(stop) = self.take(desk, args, &burst) {
                         break stop;
                     }
-                    self.blocked = None;
+                    self.end_blocking(desk);
                     self.upload = None;
                     used += length;
                     commands += 1;
@@ -529,6 +566,9 @@ impl Session {
             self.reject(desk, Some(command), &wrong_number(command.name));
             return Taken::Yes;
         }
+        if self.is_listening_only() && self.refuse_while_listening(desk, command) {
+            return Taken::Yes;
+        }
         let is_open = command.flags.has(Flags::NO_AUTH);
         match command.kind {
             _ if !self.authenticated && !is_open => self.reject(desk, Some(command), NO_AUTH),
@@ -569,25 +609,27 @@ impl Session {
             Op::Exec => return self.exec(desk, handle, None, burst),
             _ if self.transaction.is_some() => return self.queue(desk, command, handle, args),
             Op::Watch => return self.watch(desk, handle, args, burst),
-            Op::ModelAggregate | Op::ModelParams | Op::ModelInfo => {
-                return self.read_model(desk, (handle, op), args, burst);
-            }
-            _ => {
-                let (arguments, largest) = (args.from(1), &desk.groups[handle].largest);
-                let bytes = batch_bytes(arguments.clone());
-                let growth = largest.growth(op, (bytes, args.len()), arguments.clone());
-                let cost = Cost { growth, reply: largest.reply(op, arguments.clone()) };
-                match self.submit(
-                    desk,
-                    Submission { handle, op, bytes, cost, is_part: false },
-                    arguments,
-                    burst,
-                ) {
-                    Ok(()) => {}
-                    Err(Refusal::Error(error)) => self.error(desk, &error),
-                    Err(Refusal::Wait(stop)) => return Taken::Not(stop),
-                }
-            }
+            Op::Publish | Op::Spublish => return self.publish(desk, (handle, op), args, burst),
+            _ => {}
+        }
+        let may_block = matches!(op, Op::ModelAggregate | Op::ModelParams | Op::ModelInfo);
+        if (may_block || command.flags.has(Flags::BLOCKING))
+            && let Some(taken) = self.take_blocking(desk, (handle, op), args, burst)
+        {
+            return taken;
+        }
+        let submission = desk.submission(handle, op, args.from(1));
+        let outcome = self.submit(desk, submission, args.from(1), burst);
+        self.taken(desk, outcome)
+    }
+
+    /// Answers a command whose submission has failed.
+    #[inline]
+    pub(super) fn taken(&mut self, desk: &mut Desk, outcome: Result<(), Refusal>) -> Taken {
+        match outcome {
+            Ok(()) => {}
+            Err(Refusal::Error(error)) => self.error(desk, self.honest(&error)),
+            Err(Refusal::Wait(stop)) => return Taken::Not(stop),
         }
         Taken::Yes
     }
@@ -597,7 +639,7 @@ impl Session {
         if command.kind == Kind::Data(Op::Watch) {
             self.fail_watch(desk);
         }
-        self.reject(desk, Some(command), error);
+        self.reject(desk, Some(command), self.honest(error));
         Taken::Yes
     }
 

@@ -3,6 +3,8 @@
 //! A receive buffer is parsed in place; only what is cut or cannot go on yet is copied. A connection that cannot go on is looked at
 //! once a turn (`watched`); one that can costs nothing but its own bytes.
 
+mod events;
+
 use super::exchange::Dispatcher;
 use super::plan::{Flow, Plan, Planned, Settled};
 use super::routes::Routes;
@@ -138,6 +140,11 @@ impl Take {
     }
 
     #[cfg(test)]
+    pub(super) fn hub(&self) -> super::Hub {
+        self.desk.fronts.hub().clone()
+    }
+
+    #[cfg(test)]
     pub(super) fn unsent(&self) -> u64 {
         self.ports.settled.unsent.get()
     }
@@ -212,7 +219,11 @@ impl Take {
 
     /// Has a session take what it can: of `fresh` bytes in place, or of those that were left, with the fresh ones behind them.
     fn run(&mut self, index: u32, fresh: &[u8]) {
+        if !self.desk.subscribers.ready.is_empty() {
+            self.plan_messages(index);
+        }
         let Some(seat) = self.seats[index as usize].as_mut() else { return };
+        seat.session.is_ending = seat.ended;
         // Before the run: an answer that comes meanwhile is news.
         (seat.answered, seat.sent) = (seat.session.flow.answered(), seat.session.flow.sent());
         self.desk.plans_room = self.ports.plans.room();
@@ -317,9 +328,7 @@ impl Take {
             driver.submit(Op::StopReceive { fd }, token);
         }
         let live = self.seats[place].as_ref().filter(|seat| !seat.finished);
-        if let Some(until) =
-            live.and_then(|seat| seat.linger.or(seat.session.blocked_deadline(self.desk.now)))
-        {
+        if let Some(until) = live.and_then(|seat| seat.linger) {
             self.wake_by(until);
         }
         if let Some(seat) = self.seats[place].as_mut()
@@ -336,6 +345,9 @@ impl Take {
         let Some(seat) = self.seats[index as usize].as_mut() else { return };
         if self.ports.plans.push(Planned { seat: index, plan }).is_ok() {
             seat.finished = true;
+            seat.session.end_blocking(&mut self.desk);
+            seat.session.unsubscribe_all(&mut self.desk);
+            self.desk.subscribers.failed.remove(&index);
             seat.rest.clear();
             self.recount(index);
         }
@@ -408,7 +420,7 @@ impl Take {
                 freed += 1;
                 continue;
             }
-            if !seat.finished && (seat.session.is_unblocked(self.desk.now, seat.ended) || seat.can_go_on()) {
+            if !seat.finished && seat.can_go_on() {
                 self.run(index, &[]);
             }
             // Stays in the list unless `follow_up` finds nothing to wait for: it stands in line already.
@@ -633,13 +645,15 @@ impl Agent for Take {
         let seated = self.seat_arrivals(driver);
         self.wake = None;
         self.search(driver);
-        let done = self.attend(driver) + self.fetch_values(driver) + self.hand_demands(driver) + seated;
+        let done = self.attend(driver) + self.follow_events(driver) + self.fetch_values(driver);
+        let done = done + self.hand_demands(driver) + seated;
         self.publish();
         done
     }
 
     fn deadline(&self) -> Option<Instant> {
-        self.wake.into_iter().chain(self.desk.groups.due()).chain(self.dispatcher.deadline()).min()
+        let timers = self.wake.into_iter().chain(self.desk.waiters.deadline());
+        timers.chain(self.desk.groups.due()).chain(self.dispatcher.deadline()).min()
     }
 
     fn failure(&self) -> Option<String> {

@@ -10,13 +10,13 @@
 use super::bound::{Largest, batch_bytes};
 use super::gather::Cost;
 use super::groups::{FIRST, Handle};
-use super::local;
 use super::route::{CROSS_TRANSACTION, owner};
 use super::session::{Args, Burst, Desk, OUT_OF_MEMORY, Refusal, Session, Stop, Submission, Taken};
 use super::upload::is_large;
+use super::{local, pubsub};
 use crate::resp::Op;
 use crate::resp::batch::{Frames, write_frame_part};
-use crate::resp::command::{Command, Kind, Local};
+use crate::resp::command::{Command, Group, Kind, Local};
 use crate::resp::named::Name;
 use crate::resp::transaction::{EXEC_OVERHEAD, LITERAL, TIME, Ticket};
 use quorate_core::base::{GroupId, Number, level};
@@ -111,7 +111,7 @@ impl Session {
         };
         if queue.version != version {
             let mut groups = Frames::new(&queue.steps)
-                .filter_map(|step| step.command())
+                .filter_map(|step| step.command().filter(|step| step.op.group() != Group::Pubsub))
                 .map(|step| owner(&routes.router, step.op, step.args()));
             let first = groups.next();
             if first.is_some_and(|first| first.is_none() || groups.any(|other| other != first)) {
@@ -166,6 +166,12 @@ impl Session {
             return Taken::Yes;
         }
         let queued = match command.kind {
+            // Any group can publish, so this does not bind the transaction to one.
+            Kind::Data(op @ (Op::Publish | Op::Spublish)) => {
+                let mut count = String::new();
+                let arguments = pubsub::counted(desk, op, args, &mut count);
+                self.push(desk, op as u8, arguments)
+            }
             Kind::Data(op) => {
                 let (size, group) = ((batch_bytes(args.from(1)), args.len()), &desk.groups[handle]);
                 if let Some(Transaction::Open(queue)) = &mut self.transaction {
@@ -197,10 +203,12 @@ impl Session {
 
     /// The reply to a local command, to be sent as part of the reply to `EXEC`.
     fn rehearse(&mut self, desk: &mut Desk, what: Local, args: Args) -> Result<Vec<u8>, String> {
-        // These change the connection. Only the store knows whether the transaction runs, so they could not be part of it.
+        // These change the connection or its messages. Only the store knows whether the transaction runs, so they could not be part of it.
         let sets_client = ["SETNAME", "SETINFO", "REPLY", "ORDER"].iter().any(|name| args.is(1, name))
             || args.is(1, "READMODE") && 2 < args.len();
-        if matches!(what, Local::Auth | Local::Hello) || what == Local::Client && sets_client {
+        let sets_events = what == Local::Config && args.is(1, "SET") && args.is(2, "notify-keyspace-events");
+        let subscribes = pubsub::change_of(what).is_some() || sets_events;
+        if matches!(what, Local::Auth | Local::Hello) || subscribes || what == Local::Client && sets_client {
             return Err(NOT_ALLOWED.to_string());
         }
         self.captured = Some(Vec::new());

@@ -6,6 +6,7 @@ use super::layout::{Model, Round};
 use super::push::now;
 use super::vectors::{self, CHUNK_VALUES, Vector};
 use crate::blob::{Builder, collect};
+use crate::channels::Class;
 use crate::state::State;
 use quorate_learn::aggregate::{Aggregation, BLOCK, Outcome};
 use quorate_learn::bytes_of;
@@ -24,17 +25,12 @@ const STORING_PAIRS: u64 = 64;
 #[derive(Default)]
 pub(crate) struct Progress {
     job: Option<Box<Job>>,
-    rounds: u64,
 }
 
 impl Progress {
-    /// Rises with each aggregated round and each restored snapshot.
-    pub fn rounds(&self) -> u64 {
-        self.rounds
-    }
     /// A snapshot has replaced the state.
     pub fn restart(&mut self) {
-        *self = Progress { job: None, rounds: self.rounds + 1 };
+        self.job = None;
     }
 }
 
@@ -145,7 +141,7 @@ impl Job {
                 Some(vector) => vectors::remove(state, key, vector),
                 None => {
                     model.close_rounds(state, key);
-                    state.models.rounds += 1;
+                    state.notify(Class::Round, "round", key);
                     return true;
                 }
             },

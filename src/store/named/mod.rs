@@ -130,6 +130,9 @@ fn send(replies: &mut Replies, reply: &[u8], op: Op, version: Version) -> Result
     match version {
         Version::Resp3 => replies.bytes.extend_from_slice(reply),
         Version::Resp2 if op == Op::Exec && reply == b"_\r\n" => replies.bytes.extend_from_slice(b"*-1\r\n"),
+        Version::Resp2 if matches!(op, Op::Xread | Op::Xreadgroup) => {
+            resp2::convert_streams(reply, &mut replies.bytes)
+        }
         Version::Resp2 => resp2::convert(reply, &mut replies.bytes),
     }
     replies.spent += replies.bytes.len() - start;

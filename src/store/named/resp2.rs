@@ -3,7 +3,7 @@
 use crate::resp::named::decimal;
 use crate::resp::reply::{Version, Writer};
 
-/// An upper bound of the converted length. A null grows most, from 3 bytes to 5.
+/// An upper bound of the converted length. A double grows most, from 4 bytes to 7.
 pub(super) fn bytes_max(reply: &[u8]) -> usize {
     2 * reply.len()
 }
@@ -17,6 +17,32 @@ pub(super) fn convert(mut reply: &[u8], out: &mut Vec<u8>) {
     out.raw(reply);
 }
 
+/// Like `convert`, for the reply of `XREAD` or `XREADGROUP`. Its map becomes an array of pairs, and each null stands for an array.
+pub(super) fn convert_streams(mut reply: &[u8], out: &mut Vec<u8>) {
+    let mut out = Writer::new(out, Version::Resp2);
+    // How many elements the current pair still lacks.
+    let mut open = 0;
+    while let Some(end) = reply.iter().position(|byte| *byte == b'\n') {
+        let count = reply.get(1..end.saturating_sub(1)).and_then(decimal).unwrap_or(0) as usize;
+        if open == 0 && reply[0] == b'$' {
+            out.array(2);
+            open = 2;
+        }
+        open = usize::saturating_sub(open, 1) + if reply[0] == b'*' { count } else { 0 };
+        match reply[0] {
+            b'%' => out.array(count),
+            b'_' => out.null_array(),
+            _ => {
+                let Some(rest) = convert_first(reply, &mut out) else { break };
+                reply = rest;
+                continue;
+            }
+        }
+        reply = &reply[end + 1..];
+    }
+    out.raw(reply);
+}
+
 /// Converts one scalar or the header of one aggregate, and returns what follows it.
 fn convert_first<'a>(reply: &'a [u8], out: &mut Writer<'_>) -> Option<&'a [u8]> {
     let (line, mut rest) = reply.split_at(reply.iter().position(|byte| *byte == b'\n')? + 1);
@@ -24,6 +50,7 @@ fn convert_first<'a>(reply: &'a [u8], out: &mut Writer<'_>) -> Option<&'a [u8]> 
     let count = decimal(head).and_then(|count| u32::try_from(count).ok()).map(|count| count as usize);
     match (kind, count) {
         (b'_', _) => out.null(),
+        (b',', _) => out.bulk(head),
         (b'#', _) => out.boolean(head == b"t"),
         (b'%', Some(pairs)) => out.map(pairs),
         (b'~', Some(len)) => out.set(len),

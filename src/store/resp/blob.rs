@@ -53,6 +53,9 @@ pub fn is_value(op: Op, index: usize, previous: &[u8]) -> bool {
         Lset => index == 2,
         Linsert => index == 3,
         ModelPush => index == 3,
+        Publish | Spublish => index == 1,
+        // Options are short, so they need not be told from fields and values.
+        Xadd => 2 <= index,
         ModelCreate => previous.eq_ignore_ascii_case(b"INIT"),
         _ => false,
     }

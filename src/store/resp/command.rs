@@ -44,10 +44,11 @@ impl Op {
     #[inline]
     pub(crate) fn accepts(self, count: usize) -> bool {
         match self {
-            // The front end gives these three other arguments than the client's.
+            // The front end gives these five other arguments than the client's.
             Op::Exec => count == 2,
             Op::Once => 1 <= count,
             Op::Watch => 2 <= count,
+            Op::Publish | Op::Spublish => matches!(count, 2 | 3),
             Op::Mset | Op::Msetnx => 2 <= count && count.is_multiple_of(2),
             Op::Hset | Op::Hmset => 3 <= count && !count.is_multiple_of(2),
             _ => arity_allows(self.arity(), count + 1),

@@ -235,6 +235,8 @@ commands! {
         Staged = 85 "STAGED" 4 [];
         Fetch = 86 "FETCH" 2 [READONLY];
         Hold = 87 "HOLD" 2 [];
+        Peek = 98 "PEEK" -3 [READONLY];
+        Relay = 99 "RELAY" 3 [];
     }
     local {
         Multi "multi" 1 [LOADING FAST] Transactions "1.2.0" "Starts a transaction.";

@@ -10,6 +10,7 @@ mod procedures;
 mod properties;
 mod ranges;
 mod replies;
+mod streams;
 pub(crate) mod support;
 pub(crate) mod transactions;
 mod versions;

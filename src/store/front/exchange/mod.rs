@@ -97,6 +97,7 @@ pub fn connect(
     assert_eq!(doorbells.len(), usize::from(routes.latest().shards), "one doorbell for each shard");
     let verifies = routes.latest().groups.values().any(|view| view.verification.is_some());
     let (caller, calls) = Caller::new(doorbells);
+    routes.latest().fronts.hub().connect(doorbells, Some(caller.clone()));
     let links = mesh(capacity, doorbells).into_iter().zip(mesh(capacity, doorbells));
     let halves = links.zip(calls).zip(0..).map(|(((requests, results), calls), shard)| {
         let (notify, notices) = ring(capacity);

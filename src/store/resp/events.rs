@@ -1,8 +1,28 @@
 //! [`Events`]: what applying an entry leaves for the front ends. These are published messages and changes of keys, and none of them is
 //! replicated state.
+//!
+//! Two internal commands belong here. They need feature level 3. Little endian, no padding.
+//!
+//! ```text
+//! PEEK      [question] [consumer group] [key]...     a read for a blocked client
+//! RELAY     [head] [message...]                      repeats, in group 1, the messages of another group's entry
+//! head      group u32 · slot u64 · part u32 · stamp u64
+//! message   flags u8 (1: shard channel, 2: payload omitted) · length u32 · channel · length u32 · payload
+//! ```
 
-use quorate_core::base::Number;
+use bytes::{Buf, BufMut};
+use quorate_core::base::{GroupId, Number, Slot, Stamp};
 use std::ops::Range;
+
+/// The longest message of `PUBLISH`.
+pub(crate) const MESSAGE_BYTES_MAX: usize = 64 << 20;
+
+/// The questions of `PEEK`. Whether any of the keys exists: 0 or 1.
+pub(crate) const PEEK_KEYS: &[u8] = b"keys";
+/// Whether any of the streams has entries or an error for the consumer group: 0 or 1.
+pub(crate) const PEEK_GROUP: &[u8] = b"group";
+/// The last id of each stream: a simple string, with spaces between the ids.
+pub(crate) const PEEK_IDS: &[u8] = b"ids";
 
 /// The events of one entry may take this many bytes. Further ones are lost.
 const BYTES_MAX: usize = 64 << 20;
@@ -28,6 +48,38 @@ pub enum Class {
     /// `PUBLISH` and `SPUBLISH`.
     Message = 1 << 10,
     ShardMessage = 1 << 11,
+    /// The two arguments of a `RELAY`.
+    Relayed = 1 << 12,
+}
+
+/// The entry that relayed messages come from, and which part of its messages they are.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct RelayHead {
+    pub group: GroupId,
+    pub slot: Slot,
+    pub part: u32,
+    pub stamp: Stamp,
+}
+
+impl RelayHead {
+    const BYTES: usize = 24;
+
+    pub fn encode(self) -> Vec<u8> {
+        let mut out = Vec::with_capacity(Self::BYTES);
+        out.put_u32_le(self.group.0);
+        out.put_u64_le(self.slot.0);
+        out.put_u32_le(self.part);
+        out.put_u64_le(self.stamp.0);
+        out
+    }
+    pub fn decode(mut bytes: &[u8]) -> Option<RelayHead> {
+        (bytes.len() == Self::BYTES).then(|| RelayHead {
+            group: GroupId(bytes.get_u32_le()),
+            slot: Slot(bytes.get_u64_le()),
+            part: bytes.get_u32_le(),
+            stamp: Stamp(bytes.get_u64_le()),
+        })
+    }
 }
 
 /// One event, read in place.

@@ -1,0 +1,85 @@
+//! [`Forwarder`]: passes the events of applied entries to the node's front ends, which deliver messages and wake blocked clients.
+
+use super::Observable;
+use super::hosted::Hosted;
+use super::shared::Shared;
+use crate::groups::{Directory, Group, Groups};
+use quorate_core::base::{GROUP_ONE, GroupId, NodeSet};
+use quorate_core::machine::Applier;
+use quorate_store::front::{Hub, Source};
+use std::borrow::BorrowMut;
+use std::sync::Arc;
+
+pub(super) struct Forwarder {
+    pub hub: Hub,
+    directory: Directory,
+    groups: Arc<Groups>,
+    /// The nodes that serve clients.
+    nodes: NodeSet,
+    /// The versions of `groups` and `nodes`.
+    seen: (u64, u64),
+}
+
+/// Whether the front ends rely on this node's replica. Otherwise they poll, and get the group's messages by relay.
+fn is_local(group: &Group) -> bool {
+    group.id == GROUP_ONE || group.is_settled_member()
+}
+
+impl Forwarder {
+    pub fn new(directory: Directory) -> Forwarder {
+        let (hub, groups) = (directory.routes().latest().fronts.hub().clone(), directory.latest());
+        Forwarder { hub, directory, groups, nodes: NodeSet::default(), seen: (0, 0) }
+    }
+
+    fn refresh(&mut self) {
+        if let Some(groups) = self.directory.news(&mut self.seen.0) {
+            self.groups = groups;
+        }
+        if let Some(roll) = self.directory.roster().news(&mut self.seen.1) {
+            let nodes: NodeSet = roll.membership.members.iter().map(|member| member.id).collect();
+            self.nodes = nodes.without(roll.membership.witnesses);
+        }
+    }
+
+    /// The group, if its events count. Those of a log that is being replayed are long past.
+    fn live(&self, id: GroupId) -> Option<&Group> {
+        self.groups
+            .all
+            .get(&id)
+            .map(Arc::as_ref)
+            .filter(|group| is_local(group) && group.told.loaded.get() != 0)
+    }
+}
+
+impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
+    /// Passes on the events of the entry that was applied last.
+    #[inline]
+    pub(super) fn forward_events(&mut self, shared: &mut Shared) {
+        let (group, slot, stamp) = (self.id, self.applier().applied(), self.applier().stamp());
+        let Some(events) = self.applier_mut().machine_mut().events().filter(|events| !events.is_empty())
+        else {
+            return;
+        };
+        if let Some(forwarder) = &mut shared.forwarder {
+            forwarder.refresh();
+            if let Some(current) = forwarder.live(group).map(|group| &group.placement.current) {
+                let without_replica = forwarder.nodes.without(current.members.without(current.witnesses));
+                let needs_relay = group != GROUP_ONE && !without_replica.is_empty();
+                let is_remote =
+                    |id: GroupId| forwarder.groups.all.get(&id).is_some_and(|group| !is_local(group));
+                forwarder.hub.forward(events, Source { group, slot, stamp, needs_relay }, is_remote);
+            }
+        }
+        events.clear();
+    }
+
+    /// A snapshot has replaced entries whose events this node never saw.
+    pub(super) fn report_skipped_events(&self, shared: &mut Shared) {
+        if let Some(forwarder) = &mut shared.forwarder {
+            forwarder.refresh();
+            if forwarder.live(self.id).is_some() {
+                forwarder.hub.report_gap();
+            }
+        }
+    }
+}

@@ -1,0 +1,230 @@
+//! [`Subscribers`]: the subscriptions of one front end's connections, and the messages on their way to them.
+//!
+//! Messages are gathered per connection during a turn, and then become plans. So they keep their place among its replies.
+
+use super::Options;
+use super::hub::{Hub, Message, Topic};
+use super::outbox::{COPIED_BYTES_MAX, SEND_BYTES_MAX};
+use super::plan::{Flow, Plan};
+use super::session::Identity;
+use crate::resp::glob::Pattern;
+use crate::resp::reply::{Version, Writer};
+use bytes::Bytes;
+use quorate_runtime::config::units::show_size;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+
+/// The memory of all subscriptions of a front end, and what one counts beside its name.
+pub(super) const SUBSCRIBED_BYTES_MAX: usize = 128 << 20;
+const SUBSCRIPTION_BYTES: usize = 192;
+/// A turn delivers no further message after this much work, in bytes copied or compared.
+const WORK_PER_TURN: usize = 1 << 20;
+/// The work of finding a subscriber or of trying a pattern.
+const STEP_WORK: usize = 64;
+
+struct Subscriber {
+    flow: Arc<Flow>,
+    /// By `Topic`. Invariant: not all are empty.
+    names: [BTreeSet<Bytes>; 3],
+    /// Messages that are not yet plans: first `parts`, then `small`. No message is cut.
+    parts: VecDeque<Bytes>,
+    small: Vec<u8>,
+    bytes: u64,
+}
+
+impl Subscriber {
+    fn push(&mut self, message: &Bytes) {
+        self.bytes += message.len() as u64;
+        if message.len() < COPIED_BYTES_MAX {
+            return self.small.extend_from_slice(message);
+        }
+        self.close_small();
+        self.parts.push_back(message.clone());
+    }
+    fn close_small(&mut self) {
+        if !self.small.is_empty() {
+            self.parts.push_back(std::mem::take(&mut self.small).into());
+        }
+    }
+
+    /// Why a message of `len` bytes is one too many. `unsent` is that of all connections. A subscriber that has caught up takes any.
+    fn overflow(&self, len: usize, options: &Options, unsent: u64) -> Option<String> {
+        let behind = self.bytes + self.flow.queued() + self.flow.unsent();
+        if 0 < behind && options.subscriber_bytes_max < behind + len as u64 {
+            let limit = show_size(options.subscriber_bytes_max);
+            return Some(format!("its unread messages exceed client.subscriber_bytes_max ({limit})"));
+        }
+        (options.unsent_bytes_total_max < unsent && (SEND_BYTES_MAX as u64) < behind).then(|| {
+            let limit = show_size(options.unsent_bytes_total_max);
+            format!("it is behind with its messages, and the unread replies of all clients exceed {limit}")
+        })
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Subscribers {
+    by_seat: BTreeMap<u32, Subscriber>,
+    /// The seats that subscribe to each name, by `Topic`.
+    by_name: [BTreeMap<Bytes, BTreeSet<u32>>; 3],
+    bytes: usize,
+    /// Messages from the hub that are not yet delivered.
+    pub messages: VecDeque<Message>,
+    /// The seats that have messages which are not yet plans.
+    pub ready: BTreeSet<u32>,
+    /// The seats that are to be disconnected, and why. They get no further message.
+    pub failed: BTreeMap<u32, String>,
+}
+
+impl Subscribers {
+    /// Whether a turn has nothing to do here.
+    #[inline]
+    pub fn is_idle(&self) -> bool {
+        self.messages.is_empty() && self.ready.is_empty() && self.failed.is_empty()
+    }
+    /// The number of a seat's subscriptions, by `Topic`.
+    pub fn counts(&self, seat: u32) -> [usize; 3] {
+        self.by_seat.get(&seat).map_or([0; 3], |subscriber| subscriber.names.each_ref().map(BTreeSet::len))
+    }
+    pub fn names(&self, seat: u32, topic: Topic) -> Vec<Bytes> {
+        let names = self.by_seat.get(&seat).map(|subscriber| &subscriber.names[topic as usize]);
+        names.into_iter().flatten().cloned().collect()
+    }
+    pub fn has_space<'a>(&self, names: impl Iterator<Item = &'a [u8]>) -> bool {
+        self.bytes + names.map(|name| name.len() + SUBSCRIPTION_BYTES).sum::<usize>() <= SUBSCRIBED_BYTES_MAX
+    }
+
+    pub fn add(
+        &mut self,
+        (hub, shard): (&Hub, u8),
+        (seat, flow): (u32, &Arc<Flow>),
+        topic: Topic,
+        name: &[u8],
+    ) {
+        let subscriber = self.by_seat.entry(seat).or_insert_with(|| Subscriber {
+            flow: flow.clone(),
+            names: Default::default(),
+            parts: VecDeque::new(),
+            small: Vec::new(),
+            bytes: 0,
+        });
+        let name = Bytes::copy_from_slice(name);
+        if subscriber.names[topic as usize].insert(name.clone()) {
+            self.bytes += name.len() + SUBSCRIPTION_BYTES;
+            self.by_name[topic as usize].entry(name.clone()).or_default().insert(seat);
+            *hub.interests().subscribed[topic as usize].entry(name).or_default() += 1;
+            hub.set_has_subscribers(shard, true);
+        }
+    }
+
+    pub fn remove(&mut self, (hub, shard): (&Hub, u8), seat: u32, topic: Topic, name: &[u8]) {
+        let Some(subscriber) = self.by_seat.get_mut(&seat) else { return };
+        if !subscriber.names[topic as usize].remove(name) {
+            return;
+        }
+        if subscriber.names.iter().all(BTreeSet::is_empty) {
+            self.by_seat.remove(&seat);
+            self.ready.remove(&seat);
+            hub.set_has_subscribers(shard, !self.by_seat.is_empty());
+        }
+        self.bytes -= name.len() + SUBSCRIPTION_BYTES;
+        let seats = &mut self.by_name[topic as usize];
+        if seats.get_mut(name).is_some_and(|seats| seats.remove(&seat) && seats.is_empty()) {
+            seats.remove(name);
+        }
+        let counts = &mut hub.interests().subscribed[topic as usize];
+        match counts.get_mut(name) {
+            Some(count @ 2..) => *count -= 1,
+            _ => drop(counts.remove(name)),
+        }
+    }
+
+    pub fn remove_all(&mut self, hub: (&Hub, u8), seat: u32) {
+        for topic in [Topic::Channel, Topic::Pattern, Topic::ShardChannel] {
+            self.names(seat, topic).iter().for_each(|name| self.remove(hub, seat, topic, name));
+        }
+    }
+
+    /// Gives up all subscribers, because they have missed messages.
+    pub fn fail_all(&mut self) {
+        self.messages.clear();
+        let why = "this node has skipped messages, because it fell behind or installed a snapshot";
+        self.failed.extend(self.by_seat.keys().map(|seat| (*seat, why.to_string())));
+    }
+
+    /// Hands a turn's share of `messages` to their subscribers. Returns how many messages that was.
+    pub fn deliver(&mut self, directory: &[Option<Identity>], options: &Options, unsent: u64) -> usize {
+        let Subscribers { by_seat, by_name, messages, ready, failed, .. } = self;
+        let (mut work, before) = (0, messages.len());
+        while work < WORK_PER_TURN
+            && let Some(message) = messages.pop_front()
+        {
+            let mut audiences = Vec::from_iter(
+                by_name[message.topic as usize].get(&message.channel).map(|seats| (None, seats)),
+            );
+            for (name, seats) in
+                by_name[Topic::Pattern as usize].iter().filter(|_| message.topic == Topic::Channel)
+            {
+                let pattern = Pattern::new(name);
+                audiences.extend(pattern.matches(&message.channel).then_some((Some(&name[..]), seats)));
+                work += STEP_WORK + pattern.steps();
+            }
+            work += STEP_WORK;
+            for (pattern, seats) in audiences {
+                let mut encoded = [None, None];
+                for seat in seats {
+                    let Some(subscriber) = by_seat.get_mut(seat).filter(|_| !failed.contains_key(seat))
+                    else {
+                        continue;
+                    };
+                    let Some(payload) = &message.payload else {
+                        failed.insert(
+                            *seat,
+                            "a message for it was too long to be relayed from another group".into(),
+                        );
+                        continue;
+                    };
+                    let version = directory[*seat as usize]
+                        .as_ref()
+                        .map_or(Version::Resp2, |identity| identity.version);
+                    let bytes = encoded[version as usize]
+                        .get_or_insert_with(|| encode(&message, pattern, payload, version));
+                    work += STEP_WORK + bytes.len();
+                    if let Some(why) = subscriber.overflow(bytes.len(), options, unsent) {
+                        failed.insert(*seat, why);
+                    } else {
+                        subscriber.push(bytes);
+                        ready.insert(*seat);
+                    }
+                }
+            }
+        }
+        before - messages.len()
+    }
+
+    /// The next plan of a seat that is `ready`. The caller must hand it on.
+    pub fn next_plan(&mut self, seat: u32) -> Option<Plan> {
+        let subscriber = self.by_seat.get_mut(&seat)?;
+        subscriber.close_small();
+        let bytes = subscriber.parts.pop_front()?;
+        if subscriber.parts.is_empty() {
+            self.ready.remove(&seat);
+        }
+        subscriber.bytes -= bytes.len() as u64;
+        subscriber.flow.add_queued(bytes.len() as u64);
+        Some(Plan::Local { bytes, count: 0 })
+    }
+}
+
+fn encode(message: &Message, pattern: Option<&[u8]>, payload: &[u8], version: Version) -> Bytes {
+    let kind: &[u8] = match (pattern, message.topic) {
+        (Some(_), _) => b"pmessage",
+        (None, Topic::ShardChannel) => b"smessage",
+        (None, _) => b"message",
+    };
+    let texts = [Some(kind), pattern, Some(&message.channel[..]), Some(payload)].into_iter().flatten();
+    let mut bytes = Vec::with_capacity(texts.clone().map(|text| text.len() + 24).sum());
+    let mut out = Writer::new(&mut bytes, version);
+    out.push(texts.clone().count());
+    texts.for_each(|text| out.bulk(text));
+    bytes.into()
+}

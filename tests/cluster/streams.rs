@@ -1,0 +1,170 @@
+//! Blocking pops, consumer groups and subscriptions on real processes: through a leader kill, and across groups and shards.
+
+use super::harness::{Client, Cluster, Reply, await_some};
+use quorate::protocol::ProtocolKind;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+const ELEMENTS: usize = 24;
+
+/// Repeats a command until it has a result, so it must be harmless to repeat.
+fn call(client: &mut Client, line: &str) -> Reply {
+    let words: Vec<&str> = line.split(' ').collect();
+    let is_final = |reply: &Reply| !reply.is_put_off() && !reply.is_error("LOADING");
+    await_some(|| Some(client.command(&words).expect("the node answers")).filter(is_final), || line.into())
+}
+
+/// The strings of a reply, with spaces between them.
+fn text(reply: &Reply) -> String {
+    match reply {
+        Reply::Array(items) => items.iter().map(text).collect::<Vec<_>>().join(" "),
+        Reply::Bulk(Some(bytes)) => String::from_utf8_lossy(bytes).into_owned(),
+        other => format!("{other:?}"),
+    }
+}
+
+/// The number that a reply ends with.
+fn number(reply: &Reply) -> usize {
+    let text = text(reply);
+    text.rsplit(' ').next().and_then(|last| last.parse().ok()).unwrap_or_else(|| panic!("{text}"))
+}
+
+/// Takes elements until it gets one of those that mark the end.
+fn consume(mut client: Client, line: &str) -> Vec<usize> {
+    std::iter::repeat_with(|| number(&call(&mut client, line)))
+        .take_while(|element| *element < ELEMENTS)
+        .collect()
+}
+
+fn subscribe(cluster: &Cluster, node: usize, line: &str) -> Client {
+    let mut client = cluster.client(node);
+    assert!(text(&call(&mut client, line)).ends_with("Integer(1)"));
+    client
+}
+
+fn await_blocked(cluster: &Cluster, node: usize, count: usize) {
+    let (mut client, line) = (cluster.client(node), format!("blocked_clients:{count}\r"));
+    await_some(|| text(&call(&mut client, "INFO clients")).contains(&line).then_some(()), || line.clone());
+}
+
+/// Pushes, adds and publishes each number exactly once.
+fn produce(mut client: Client, count: usize, produced: &AtomicUsize) {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).expect("it is past 1970").as_millis();
+    for element in 0..count {
+        for (index, command) in ["RPUSH q", "XADD s * n", "PUBLISH c"].into_iter().enumerate() {
+            let reply =
+                call(&mut client, &format!("ONCE {now}-test {} {command} {element}", 3 * element + index));
+            assert!(!matches!(reply, Reply::Error(_)), "{reply:?}");
+        }
+        produced.store(element + 1, Ordering::Relaxed);
+    }
+}
+
+fn a_leader_kill_loses_no_element_and_no_message(protocol: &str) {
+    let capabilities = ProtocolKind::named(protocol).expect("it is registered").capabilities();
+    let nodes = if capabilities.is_byzantine() { 4 } else { 3 };
+    let mut cluster =
+        Cluster::init_flags(&format!("streams-{protocol}"), nodes, &["--protocol", protocol]).serving();
+    let victim = if capabilities.is_leaderless() { 1 } else { cluster.await_leader() };
+    let survivors = cluster.others(victim);
+    let created = call(&mut cluster.client(victim), "XGROUP CREATE s g $ MKSTREAM");
+    assert!(created == Reply::ok() || created.is_error("BUSYGROUP"), "{created:?}");
+    let subscribers: Vec<Client> =
+        survivors.iter().map(|node| subscribe(&cluster, *node, "SUBSCRIBE c")).collect();
+    let consumers = |line: &'static str| -> Vec<_> {
+        let clients = survivors.iter().map(|node| cluster.client(*node));
+        clients.map(|client| std::thread::spawn(move || consume(client, line))).collect()
+    };
+    let consumers = ["BLPOP other q 0", "XREADGROUP GROUP g c COUNT 1 BLOCK 0 STREAMS s >"].map(consumers);
+    survivors.iter().for_each(|node| await_blocked(&cluster, *node, 2));
+
+    let (producer, produced) = (cluster.client(survivors[0]), AtomicUsize::new(0));
+    std::thread::scope(|scope| {
+        scope.spawn(|| produce(producer, ELEMENTS + survivors.len(), &produced));
+        await_some(|| (3 <= produced.load(Ordering::Relaxed)).then_some(()), || "some elements".into());
+        cluster.kill(victim);
+    });
+    let expected: Vec<usize> = (0..ELEMENTS).collect();
+    for threads in consumers {
+        let mut taken: Vec<usize> = threads.into_iter().flat_map(|thread| thread.join().unwrap()).collect();
+        taken.sort_unstable();
+        assert_eq!(taken, expected);
+    }
+    // A replica that catches up by a snapshot disconnects its subscribers.
+    let received = subscribers.into_iter().map(|mut client| {
+        let messages: Vec<usize> =
+            (0..ELEMENTS).map_while(|_| client.reply().ok()).map(|reply| number(&reply)).collect();
+        assert!(expected.starts_with(&messages), "{messages:?}");
+        messages.len()
+    });
+    assert_eq!(received.max(), Some(ELEMENTS));
+}
+
+#[test]
+fn a_leader_kill_loses_nothing_under_raft() {
+    a_leader_kill_loses_no_element_and_no_message("raft");
+}
+
+#[test]
+fn a_leader_kill_loses_nothing_under_pbft() {
+    a_leader_kill_loses_no_element_and_no_message("pbft");
+}
+
+#[test]
+fn a_leader_kill_loses_nothing_under_paxos_and_multi_paxos() {
+    ["paxos", "multi-paxos"].into_iter().for_each(a_leader_kill_loses_no_element_and_no_message);
+}
+
+#[test]
+fn a_kill_loses_nothing_under_honeybadger() {
+    a_leader_kill_loses_no_element_and_no_message("honeybadger");
+}
+
+/// Node 3 has no replica of the keys that begin with `a:`.
+#[test]
+fn every_shard_of_every_node_gets_the_messages_and_elements_of_every_group() {
+    let class = "name = 'a'\nprotocol = 'raft'\nprefix = 'a:'\nnodes = [1, 2]";
+    let cluster =
+        Cluster::init_flags("streams-groups", 3, &["--partitions", "3", "--shards", "2"]).with_group(class);
+    let cluster = cluster.patient().serving();
+    for mut client in [1, 2, 3].map(|node| cluster.client(node)) {
+        call(&mut client, "DBSIZE");
+        assert_eq!(call(&mut client, "CONFIG SET notify-keyspace-events E$x"), Reply::ok());
+    }
+    let mut subscribers = [1, 1, 3, 3].map(|node| subscribe(&cluster, node, "PSUBSCRIBE *"));
+    let mut expect = |messages: &[&str]| {
+        for subscriber in &mut subscribers {
+            for message in messages {
+                assert!(
+                    text(&subscriber.reply().unwrap()) == format!("pmessage * {message}"),
+                    "{message:.40}"
+                );
+            }
+        }
+    };
+    let mut client = cluster.client(3);
+    for key in ["a:k", "k0", "k1", "k2"] {
+        for line in ["MULTI", "PUBLISH c first", &format!("SET {key} v PX 1"), "PUBLISH c last"] {
+            call(&mut client, line);
+        }
+        assert_eq!(text(&call(&mut client, "EXEC")), "Integer(2) Simple(\"OK\") Integer(2)");
+        expect(&[
+            "c first",
+            &format!("__keyevent@0__:set {key}"),
+            "c last",
+            &format!("__keyevent@0__:expired {key}"),
+        ]);
+    }
+    let large = "x".repeat(3 << 20);
+    assert_eq!(call(&mut cluster.client(2), &format!("PUBLISH c {large}")), Reply::Integer(0));
+    expect(&[&format!("c {large}")]);
+
+    for (node, key) in [(3, "a:q"), (1, "a:q"), (3, "q0"), (3, "q1")] {
+        let mut blocked = cluster.client(node);
+        blocked.send(&["BLPOP", key, "0"]).unwrap();
+        await_blocked(&cluster, node, 1);
+        call(&mut cluster.client(2), &format!("RPUSH {key} {large}"));
+        assert!(text(&blocked.reply().unwrap()) == format!("{key} {large}"), "{key} at node {node}");
+        await_blocked(&cluster, node, 0);
+    }
+}
