@@ -5,12 +5,14 @@ use super::chosen_group::{ChosenGroup, Listed};
 use super::evidence::{self, EvidenceArgs};
 use super::exit::{Exit, Failure};
 use super::feature_level::{self, LevelArgs};
+use super::features::{self, FeaturesAsk};
 use super::groups::{self, GroupsAsk, Target};
 use super::lineage;
 use super::members::drain::{self, DrainArgs};
 use super::members::{self, KeysAsk, MembersAsk};
 use super::output::{Output, columns};
 use super::settings::read;
+use super::suspects::{self, SuspectsArgs};
 use clap::{Args, Subcommand};
 use quorate_core::base::{GROUP_ONE, GroupId};
 use quorate_core::protocol::ProtocolKind;
@@ -58,6 +60,13 @@ enum Ask {
     },
     /// List and verify evidence of Byzantine behaviour in a PBFT cluster
     Evidence(EvidenceArgs),
+    /// Show the suspected nodes, links, gradient workers and clients, with the reasons
+    Suspects(SuspectsArgs),
+    /// Export the features that fault detection measures, or post the scores of your own model
+    Features {
+        #[command(subcommand)]
+        what: FeaturesAsk,
+    },
     /// Show the cluster's feature level and what each member supports, or raise it without dead members
     FeatureLevel(LevelArgs),
     /// Write a backup of all groups to a file while the cluster serves
@@ -131,6 +140,8 @@ pub fn run(args: &CtlArgs, output: Output) -> Result<(), Failure> {
             args.config.as_deref(),
             output,
         ),
+        Ask::Suspects(what) => suspects::run(what, &nodes.addresses, output),
+        Ask::Features { what } => features::run(what, &nodes.addresses, |file| nodes.token(file), output),
         Ask::FeatureLevel(what) => {
             feature_level::run(what, &nodes.addresses, || nodes.token(what.token_file.as_ref()), output)
         }

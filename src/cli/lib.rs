@@ -15,9 +15,11 @@ pub mod configure;
 pub mod ctl;
 mod dealer;
 pub mod demo;
+mod detect;
 pub mod evidence;
 pub mod exit;
 mod feature_level;
+mod features;
 mod groups;
 mod hosts;
 pub mod init;
@@ -36,6 +38,7 @@ pub mod sim;
 mod sim_runs;
 mod standing;
 pub mod start;
+mod suspects;
 mod topology;
 mod tune;
 pub mod verify;
@@ -107,6 +110,9 @@ enum Command {
     Tune(tune::TuneCommand),
     /// Run the deterministic simulator; exit 7 if a property is violated
     Sim(Box<sim::SimArgs>),
+    /// Evaluate the fault detectors
+    #[command(subcommand)]
+    Detect(detect::DetectCommand),
     /// Worker process of `sim`; reads its jobs from standard input
     #[command(hide = true)]
     SimWorker,
@@ -180,6 +186,7 @@ impl Cli {
             Command::Config(command) => configure::run(command, self.output),
             Command::Tune(command) => tune::run(command, self.output),
             Command::Sim(args) => sim::run(args, self.output),
+            Command::Detect(command) => detect::run(command, self.output),
             Command::SimWorker => sim_runs::work(),
             Command::Check(command) => check::run(command, self.output),
             Command::Completions(args) => completions::run(args),

@@ -236,7 +236,7 @@ fn smaller(finding: &Finding, run: Run<'_>) -> Finding {
     smallest
 }
 
-fn bar(length: u64) -> ProgressBar {
+pub(super) fn bar(length: u64) -> ProgressBar {
     let target = if std::io::stderr().is_terminal() {
         ProgressDrawTarget::stderr()
     } else {

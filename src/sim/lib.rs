@@ -21,6 +21,7 @@ pub mod adversary;
 pub mod asynchronous;
 pub mod check;
 pub mod coverage;
+pub mod detect;
 pub mod disk;
 pub mod full;
 pub mod history;

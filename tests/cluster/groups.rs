@@ -136,14 +136,15 @@ fn idle_groups_are_silent_have_even_leaders_and_outlive_them() {
     const PARTITIONS: u32 = 24;
     let flags = ["--partitions", &PARTITIONS.to_string(), "--shards", "2"];
     let mut cluster = Cluster::init_flags("groups-idle", 4, &flags)
-        .with_group("name = 'rules'\nprotocol = 'pbft'\nprefix = 'rules:'\npartitions = 4")
-        .serving();
+        .with_group("name = 'rules'\nprotocol = 'pbft'\nprefix = 'rules:'\npartitions = 4");
+    (1..=4).for_each(|node| cluster.set(node, "detection", "detector", "off"));
+    cluster = cluster.serving();
     let keys = [keys_of("key", PARTITIONS), keys_of("rules:", 4)].concat();
     all_serve(&cluster, &keys);
     await_counts(&cluster, "led", 7);
     await_counts(&cluster, "awake", 0);
     // Each link carries one report of the log's position a second, whatever the groups do. Metrics lag by up to a second. One Raft group
-    // that is awake would add 120 messages a second.
+    // that is awake would add 120 messages a second. The probes of fault detection would hide that, so it is off.
     let links = f64::from(4 * 3 * 2);
     let received =
         || (1..=4).map(|node| metric(&cluster, node, "quorate_messages_received_total")).sum::<f64>();

@@ -133,6 +133,17 @@ pub struct SuspectClient {
     pub suspicion: Suspicion,
 }
 
+impl SuspectClient {
+    /// Its address without the port.
+    pub fn host(&self) -> &str {
+        host_of(&self.address)
+    }
+}
+
+pub(super) fn host_of(address: &str) -> &str {
+    address.rsplit_once(':').map_or(address, |(host, _)| host)
+}
+
 /// What one observer thinks of one peer.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub struct Opinion {

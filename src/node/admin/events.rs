@@ -186,6 +186,20 @@ pub enum Event {
         /// Of what, in a word.
         kind: Cow<'static, str>,
     },
+    /// Fault detection has a new suspicion, or a new cause for one.
+    Suspected {
+        /// The node, link, worker or client.
+        subject: String,
+        /// The name of the cause.
+        cause: &'static str,
+        /// The measurements behind it.
+        why: String,
+    },
+    /// A suspicion has ended.
+    Cleared {
+        /// The node, link, worker or client.
+        subject: String,
+    },
     /// Somebody was turned away: a peer with a wrong key, a client over a limit.
     Refused {
         /// The peer or client that was refused.
@@ -272,6 +286,10 @@ fn numbers<'e, const N: usize>(all: [(&'static str, u64); N]) -> Vec<(&'static s
     all.map(|(name, number)| (name, Field::Number(number))).into()
 }
 
+fn texts<'e, const N: usize>(all: [(&'static str, &'e str); N]) -> Vec<(&'static str, Field<'e>)> {
+    all.map(|(name, text)| (name, Field::Text(text))).into()
+}
+
 impl Event {
     /// The event's name in a line; the rate of lines is limited by it.
     pub fn kind(&self) -> &'static str {
@@ -302,6 +320,8 @@ impl Event {
             Event::Catalog { .. } => "catalog",
             Event::Convicted { .. } => "convicted",
             Event::Refused { .. } => "refused",
+            Event::Suspected { .. } => "suspected",
+            Event::Cleared { .. } => "cleared",
             Event::Warning { .. } => "warning",
             Event::OfGroup { event, .. } => event.kind(),
         }
@@ -315,7 +335,7 @@ impl Event {
             Event::ConsistencyViolation { .. } | Event::Fenced { .. } => Level::Error,
             Event::LeaderLost { in_order: true, .. } => Level::Info,
             Event::LeaderLost { .. } | Event::PeerDown { .. } | Event::Stall { .. } => Level::Warn,
-            Event::Refused { .. } | Event::Warning { .. } => Level::Warn,
+            Event::Suspected { .. } | Event::Refused { .. } | Event::Warning { .. } => Level::Warn,
             Event::OfGroup { event, .. } => event.level(),
             _ => Level::Info,
         }
@@ -384,6 +404,10 @@ impl Event {
             }
             Event::Convicted { peer, kind } => vec![("peer", (*peer).into()), ("kind", kind.as_ref().into())],
             Event::Refused { who, why } => vec![("who", who.as_str().into()), ("why", why.as_ref().into())],
+            Event::Suspected { subject, cause, why } => {
+                texts([("subject", subject), ("cause", cause), ("why", why)])
+            }
+            Event::Cleared { subject } => texts([("subject", subject)]),
             Event::Warning { what } => vec![("what", what.as_str().into())],
             Event::OfGroup { group, event } => {
                 [vec![("group", u64::from(*group).into())], event.fields()].concat()

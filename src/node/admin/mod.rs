@@ -10,6 +10,7 @@ pub(crate) mod backup;
 pub mod bell;
 pub mod client;
 mod context;
+pub(crate) mod detection;
 pub mod events;
 mod groups;
 pub mod http;

@@ -3,6 +3,7 @@
 use super::backup;
 use super::backup::protocol::{CAPTURE_PATH, SURVEY_PATH};
 use super::context::Context;
+use super::detection;
 use super::groups;
 use super::http::{Method, Request, Response};
 use super::members;
@@ -26,6 +27,8 @@ GET  /livez                   liveness: the event loops are running
 GET  /readyz                  readiness: clients can be served (?verbose lists each check)
 GET  /statusz                 this node's status (?group=ID for another group than 1)
 GET  /evidence                evidence of Byzantine behaviour
+GET  /suspects                suspected nodes, links, workers and clients, and who suspects whom
+GET  /features?kind=peers     recent features of peers, workers or clients as CSV (&since=MS)
 GET  /members                 current membership and its first slot
 GET  /members/progress        the members according to this node's replica, and at the leader their progress
 GET  /charters                epoch certificate chain
@@ -36,6 +39,7 @@ POST /members                 submit a reconfiguration request (bearer token)
 POST /members/leave?id=N      stop serving clients before a removal, for `quorate ctl members` (bearer token)
 POST /drain                   hand over every leadership (?undo ends that; bearer token)
 POST /feature-level?excuse=N  raise the feature level without dead members (bearer token)
+POST /suspects/scores         the scores of your own model, as one more observer (bearer token)
 POST /keys/next               generate this node's next keys (bearer token)
 POST /groups                  create a group from JSON (bearer token)
 DELETE /groups/NAME           drop a group with its keys (bearer token)
@@ -50,6 +54,9 @@ POST /backup/capture          stream the state of groups, for `quorate ctl backu
 /// Answers a request.
 pub async fn answer(context: &Context, request: &Request) -> Response {
     let post = matches!(request.method, Method::Post | Method::Delete);
+    if detection::has_path(&request.path) {
+        return detection::answer(context, request);
+    }
     if groups::has_path(&request.path) {
         return match allowed(context, request) {
             Err(refusal) if post => refusal,

@@ -2,6 +2,7 @@
 
 use super::bell::Bell;
 use super::context::Context;
+use super::detection;
 use super::events::{Event, EventSink};
 use super::keeper::{Keeper, KeeperBell};
 use super::server::{Counts, Limits, serve};
@@ -222,7 +223,10 @@ fn run(
             context.own.push(keeper.counts());
             tasks::detach(keeper.run());
         }
+        // An embedded node has no endpoint to show its suspicions.
+        let detection = endpoint.as_ref().and_then(|_| detection::Driver::new(&mut context, &events));
         let context = Rc::new(context);
+        detection.into_iter().for_each(|driver| driver.start(context.clone()));
         tasks::detach(watch(context.clone(), bells, events));
         let is_embedded = endpoint.is_none();
         if let Some((listener, limits)) = endpoint {

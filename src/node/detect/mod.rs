@@ -4,26 +4,48 @@ mod mail;
 
 pub use mail::{Mail, Topic};
 
-use quorate_core::base::Latest;
-use quorate_learn::detect::Report;
-use std::sync::Arc;
+use crate::admin::Bell;
+use crate::admin::detection::History;
+use quorate_core::base::{Latest, NodeId};
+use quorate_learn::detect::{Activity, Queue, Report, Window};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 /// One per node, in its `Directory`.
 pub struct Detection {
     /// Messages from the admin threads of other nodes.
     pub mail: Mail,
+    /// From the replica agent of shard 0, which rings `measured`. It probes only if the queue has a consumer.
+    pub(crate) windows: Queue<Window>,
+    pub(crate) measured: Bell,
+    pub(crate) activity: Activity,
+    /// A user's scores, and for how long each counts.
+    pub(crate) posted: Queue<(NodeId, f32, Duration)>,
     pub(crate) report: Latest<Report>,
-}
-
-impl Default for Detection {
-    fn default() -> Detection {
-        Detection { mail: Mail::default(), report: Latest::new(Report::default()) }
-    }
+    history: Mutex<History>,
 }
 
 impl Detection {
+    pub(crate) fn new(activity: Activity) -> Detection {
+        let (mail, windows, measured, posted, history) = Default::default();
+        Detection {
+            mail,
+            windows,
+            measured,
+            activity,
+            posted,
+            report: Latest::new(Report::default()),
+            history,
+        }
+    }
+
     /// This node's current suspicions.
     pub fn report(&self) -> Arc<Report> {
         self.report.latest()
+    }
+
+    /// Only the admin thread takes this lock.
+    pub(crate) fn history(&self) -> MutexGuard<'_, History> {
+        self.history.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

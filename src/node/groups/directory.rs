@@ -96,7 +96,8 @@ impl Directory {
         let (groups, routes) = build(Arc::new(config.catalog()), None, BTreeSet::new(), (&config, sizes, 0));
         groups.first().told.replicas.set(certificate.membership.members.len() as u64);
         let (groups, routes) = (Latest::new(groups), Latest::new(routes));
-        let (changing, durable, recovered, detection) = Default::default();
+        let (changing, durable, recovered) = Default::default();
+        let detection = Detection::new(Default::default());
         let shared =
             Shared { config, sizes, roster, groups, routes, changing, durable, recovered, detection };
         Directory(Arc::new(shared))

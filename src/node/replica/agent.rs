@@ -294,6 +294,7 @@ pub struct ReplicaAgent<E> {
     faults: Vec<(Fault, u64)>,
     /// A replica that runs without a node has none.
     monitor: Option<Monitor>,
+    probing: detection::Probing,
     clock_guard: Option<ClockGuard>,
     tap: Option<Box<dyn Tap>>,
     failure: Option<String>,
@@ -350,6 +351,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             queue: latencies(),
             faults: Vec::new(),
             monitor: None,
+            probing: detection::Probing::default(),
             clock_guard: None,
             tap: None,
             failure: None,
@@ -401,6 +403,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             linked.extend((numbers.level.get() != 0).then_some(*peer));
         }
         let before = std::mem::replace(&mut self.linked, linked);
+        before.without(linked).iter().for_each(|peer| self.probing.sensor.count_reset(peer.0));
         self.greet_members(linked.without(before), lost);
         let is_news = self.is_shared() && self.shard.links(now, linked);
         if is_news {
@@ -452,12 +455,13 @@ impl<E: Lead + Send> ReplicaAgent<E> {
                 return self.relay_in(opened.group, opened.from, body.clone());
             }
             Message::Forward(forward::Message::Admin { body }) => {
-                return self.receive_admin(opened.from, body);
+                return self.receive_admin(now, wall, opened.from, body);
             }
             Message::Forward(forward::Message::Catalog { body }) => {
                 return self.receive_catalog(opened.from, body);
             }
-            _ => (),
+            Message::Forward(_) => (),
+            _ => self.probing.sensor.count_received(opened.from.0, 1),
         }
         if self.barred.get(&(opened.group, opened.from)).is_some_and(|until| now < *until) {
             return;
@@ -580,12 +584,13 @@ impl<E: Lead + Send> Agent for ReplicaAgent<E> {
         } else {
             self.take_kept(now) + self.monitor(now, wall, false)
         };
-        let count = count + self.flush_outgoing();
+        let count = count + self.probe(now, wall) + self.flush_outgoing();
         if count == 0 && self.groups_deadline().is_none_or(|at| now < at) {
             return 0;
         }
         self.correct_clock(now, wall);
         self.settle(now, wall, driver);
+        self.time_log(now);
         self.told.drained.set(u64::from(self.draining && self.is_drained()));
         self.publish_members();
         self.end_transfers();
@@ -602,7 +607,7 @@ impl<E: Lead + Send> Agent for ReplicaAgent<E> {
             || self.applying.has_backlog()
             || self.hosting.as_ref().is_some_and(has_backlog);
         let retry = must_retry.then(|| self.now.after(FULL_PAUSE));
-        [self.groups_deadline(), self.monitor.as_ref().map(Monitor::deadline), retry]
+        [self.groups_deadline(), self.monitor.as_ref().map(Monitor::deadline), self.probing.deadline(), retry]
             .into_iter()
             .flatten()
             .min()

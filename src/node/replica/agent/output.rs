@@ -8,6 +8,7 @@ use super::{PROBE, ReplicaAgent};
 use quorate_core::base::GroupId;
 use quorate_core::limits::is_client;
 use quorate_core::protocol::{Fault, FaultKind, Lead};
+use quorate_core::wire::Message;
 use quorate_core::wire::grouped::drain_selected;
 use quorate_core::wire::hop::{Answer, Decided, Keep, LogFetch, Outgoing, Stored};
 use std::collections::VecDeque;
@@ -34,6 +35,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         }
         let ReplicaAgent { effects, waiting, ports, selections, probes, .. } = self;
         let records = effects.records.drain(..).map(|(ticket, record)| record.store(ticket));
+        let records = records.inspect(|stored| self.probing.sensor.count_logged(stored.body.len()));
         pass(records, &mut waiting.records, |record| ports.records.push(record));
         self.counts.decided += effects.decided.len() as u64;
         let decided = effects.decided.drain(..).filter(|d| match d {
@@ -78,6 +80,9 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         let (waiting, ring) = (&mut self.waiting.outgoing, &mut self.ports.outgoing);
         for outgoing in self.effects.outgoing.drain(..) {
             let outgoing = Outgoing { to: node_of(outgoing.group, outgoing.to), ..outgoing };
+            if !matches!(outgoing.message, Message::Forward(_)) {
+                self.probing.sensor.count_sent(outgoing.to.0, 1);
+            }
             match if waiting.is_empty() { ring.push(outgoing) } else { Err(outgoing) } {
                 Ok(()) => (),
                 Err(outgoing) if waiting.len() < waiting_max => waiting.push_back(outgoing),
@@ -109,6 +114,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
                 (FaultKind::Floods { until }, Some((_, numbers))) => numbers.barred.set(until.0),
                 _ => (),
             }
+            self.probing.count_fault(fault.peer, &fault.kind);
             count_fault(&mut self.faults, fault);
         }
     }

@@ -1,0 +1,83 @@
+//! [`Activity`]: bounded queues that carry the features of gradient workers and clients from the data plane to the admin thread.
+
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+
+const WAITING_MAX: usize = 128;
+
+/// How one worker's vector relates to the aggregate of its round.
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub struct WorkerSample {
+    /// The worker's number.
+    pub worker: u16,
+    /// The Euclidean distance from the aggregate.
+    pub distance: f64,
+    /// The vector's factor in the aggregate.
+    pub weight: f64,
+}
+
+/// An aggregated round of a model.
+#[derive(Clone, PartialEq, Debug)]
+pub struct Round {
+    /// The model's key, escaped.
+    pub model: String,
+    /// The workers that had a vector in it.
+    pub workers: Vec<WorkerSample>,
+}
+
+/// What one connection has sent in about a second.
+#[derive(Clone, PartialEq, Debug, Default)]
+pub struct ClientSample {
+    /// Its id in `CLIENT LIST`.
+    pub client: u64,
+    /// Its address.
+    pub address: String,
+    /// The number of commands.
+    pub commands: u64,
+    /// The number of bytes.
+    pub bytes: u64,
+    /// Failed authentications and protocol errors.
+    pub errors: u64,
+}
+
+/// The queues of one node. All clones are the same queues.
+#[derive(Clone, Debug, Default)]
+pub struct Activity {
+    /// From the stores.
+    pub rounds: Queue<Round>,
+    /// From the front ends: the active connections of one shard.
+    pub clients: Queue<Vec<ClientSample>>,
+}
+
+/// A shared queue that drops its oldest value when it is full.
+#[derive(Clone, Debug)]
+pub struct Queue<T>(Arc<(AtomicBool, Mutex<VecDeque<T>>)>);
+
+impl<T> Default for Queue<T> {
+    fn default() -> Queue<T> {
+        Queue(Arc::default())
+    }
+}
+
+impl<T> Queue<T> {
+    /// Whether the queue has a consumer. Otherwise producers need not measure anything.
+    pub fn is_consumed(&self) -> bool {
+        self.0.0.load(Ordering::Relaxed)
+    }
+
+    /// Adds a value.
+    pub fn push(&self, value: T) {
+        let mut waiting = self.0.1.lock().unwrap_or_else(PoisonError::into_inner);
+        if waiting.len() == WAITING_MAX {
+            waiting.pop_front();
+        }
+        waiting.push_back(value);
+    }
+
+    /// Removes all values.
+    pub fn take(&self) -> VecDeque<T> {
+        self.0.0.store(true, Ordering::Relaxed);
+        std::mem::take(&mut *self.0.1.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+}

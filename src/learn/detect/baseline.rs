@@ -1,0 +1,59 @@
+//! [`Baseline`]: the median and the spread of a feature's history.
+
+const SAMPLES_MAX: usize = 61;
+const SAMPLES_MIN: usize = 8;
+/// At most one of this many values is kept, so the samples span about ten minutes.
+const STRIDE_MAX: u32 = 40;
+/// Anomalous values are left out for this many periods in a row, which is ten minutes. After that they are the new normal.
+const ANOMALOUS_MAX: u32 = 2400;
+/// Scales the median absolute deviation to the standard deviation of a normal distribution.
+const MAD_TO_SIGMA: f32 = 1.4826;
+
+#[derive(Default)]
+pub(super) struct Baseline {
+    samples: Vec<f32>,
+    oldest: usize,
+    seen: u32,
+    skipped: u32,
+    anomalous: u32,
+    /// The median and the spread, once there are enough samples.
+    pub summary: Option<(f32, f32)>,
+}
+
+impl Baseline {
+    pub fn add(&mut self, value: f32, is_anomalous: bool) {
+        self.anomalous =
+            if is_anomalous { self.anomalous.saturating_add(1) } else { self.anomalous.saturating_sub(1) };
+        self.anomalous = self.anomalous.min(2 * ANOMALOUS_MAX);
+        if is_anomalous && self.anomalous < ANOMALOUS_MAX {
+            return;
+        }
+        (self.seen, self.skipped) = (self.seen.saturating_add(1), self.skipped + 1);
+        if self.skipped < (self.seen / 16).min(STRIDE_MAX) {
+            return;
+        }
+        self.skipped = 0;
+        if self.samples.len() < SAMPLES_MAX {
+            self.samples.push(value);
+        } else {
+            self.samples[self.oldest] = value;
+            self.oldest = (self.oldest + 1) % SAMPLES_MAX;
+        }
+        if SAMPLES_MIN <= self.samples.len() {
+            self.summary = summarize(self.samples.clone());
+        }
+    }
+}
+
+/// The median, and a robust estimate of the standard deviation.
+pub(super) fn summarize(mut values: Vec<f32>) -> Option<(f32, f32)> {
+    let middle = median(&mut values)?;
+    values.iter_mut().for_each(|value| *value = (*value - middle).abs());
+    Some((middle, MAD_TO_SIGMA * median(&mut values)?))
+}
+
+/// The lower median, so that half of the values cannot raise it.
+pub(super) fn median(values: &mut [f32]) -> Option<f32> {
+    let middle = values.len().checked_sub(1)? / 2;
+    Some(*values.select_nth_unstable_by(middle, f32::total_cmp).1)
+}

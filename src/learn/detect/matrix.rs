@@ -1,0 +1,106 @@
+//! Combines the observers' opinions into verdicts on nodes and links.
+//!
+//! A node's score is the (f + 1)-th largest of its observers' scores. So `f` observers cannot accuse it, and with at least `2f + 1`
+//! observers they cannot acquit it. An accusation that too few observers share points at the link between accuser and accused.
+
+use super::report::{Cause, Opinion, Row, THRESHOLD};
+use super::{contains, nodes_of};
+
+/// The nodes of the cluster. Each set has the bit of a node's position.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Members {
+    /// This node.
+    pub me: u8,
+    /// All members. They are observed.
+    pub nodes: u64,
+    /// The members whose opinions count.
+    pub voters: u64,
+    /// `f`: how many voters may be faulty.
+    pub faulty: usize,
+    /// How many voters may claim to reach a node that nobody reaches.
+    pub byzantine: usize,
+}
+
+/// The combined opinion on a node or a link.
+#[derive(Clone, PartialEq, Debug)]
+pub(super) struct Verdict {
+    pub score: f32,
+    pub cause: Cause,
+    /// The opinions that reach the threshold, with their observers, highest first.
+    pub accusations: Vec<(Option<u8>, Opinion)>,
+}
+
+/// The rows of the observers that count.
+pub(super) struct Matrix<'a> {
+    pub rows: &'a [Row],
+    pub members: &'a Members,
+}
+
+impl Matrix<'_> {
+    /// The opinions of others on a node.
+    fn column(&self, node: u8) -> impl Iterator<Item = (Option<u8>, Opinion)> {
+        let others = self.rows.iter().filter(move |row| row.observer != Some(node));
+        others.filter_map(move |row| Some((row.observer, *row.opinions.iter().find(|one| one.node == node)?)))
+    }
+
+    /// The combined score of a node, and the verdict if that is a suspicion.
+    pub fn judge_node(&self, node: u8) -> (f32, Option<Verdict>) {
+        let mut column: Vec<_> = self.column(node).filter(|(_, opinion)| 0.0 < opinion.score).collect();
+        column.sort_by(|a, b| b.1.score.total_cmp(&a.1.score));
+        let score = column.get(self.members.faulty).map_or(0.0, |(_, opinion)| opinion.score);
+        if score < THRESHOLD {
+            return (score, None);
+        }
+        column.retain(|(_, opinion)| THRESHOLD <= opinion.score);
+        let votes = |cause| column.iter().filter(|(_, opinion)| opinion.cause == cause).count();
+        let cause = if self.members.faulty < votes(Cause::Unreachable) {
+            let reaches = |(observer, one): &(Option<u8>, Opinion)| {
+                observer.is_some() && one.cause != Cause::Unreachable
+            };
+            let is_reached = self.members.byzantine < self.column(node).filter(reaches).count();
+            if is_reached { Cause::Partitioned } else { Cause::Unreachable }
+        } else {
+            // `max_by_key` returns the last of equals.
+            let others = Cause::ALL.into_iter().skip(1).rev();
+            others.max_by_key(|cause| votes(*cause)).unwrap_or(Cause::External)
+        };
+        (score, Some(Verdict { score, cause, accusations: column }))
+    }
+
+    /// The accused links between nodes that are not in `suspects`, each with its lower end first.
+    pub fn judge_links(&self, suspects: u64) -> Vec<([u8; 2], Verdict)> {
+        let (candidates, mut links) = (self.members.nodes & !suspects, Vec::<([u8; 2], Verdict)>::new());
+        for node in nodes_of(candidates) {
+            let accusations =
+                self.column(node).filter(|(_, one)| THRESHOLD <= one.score && can_be_a_link(one.cause));
+            for (observer, opinion) in accusations {
+                let Some(end) = observer.filter(|end| contains(candidates, *end)) else { continue };
+                if self.is_about_to_be_accused(node) {
+                    continue;
+                }
+                let ends = [end.min(node), end.max(node)];
+                let at = links.iter().position(|(known, _)| *known == ends).unwrap_or_else(|| {
+                    links.push((ends, Verdict { score: 0.0, cause: opinion.cause, accusations: Vec::new() }));
+                    links.len() - 1
+                });
+                let verdict = &mut links[at].1;
+                (verdict.score, verdict.cause) =
+                    (verdict.score.max(opinion.score), verdict.cause.min(opinion.cause));
+                verdict.accusations.push((observer, opinion));
+            }
+        }
+        links
+    }
+
+    /// Observers of a faulty node reach the threshold one after another. The first must not blame its link meanwhile.
+    fn is_about_to_be_accused(&self, node: u8) -> bool {
+        self.members.faulty < self.column(node).filter(|(_, opinion)| THRESHOLD / 3.0 < opinion.score).count()
+    }
+}
+
+fn can_be_a_link(cause: Cause) -> bool {
+    matches!(
+        cause,
+        Cause::Unreachable | Cause::Flapping | Cause::SlowResponse | Cause::Silent | Cause::Violations
+    )
+}

@@ -1,0 +1,155 @@
+//! Fault detection on real processes: four kinds of fault, the export of features, and users' scores.
+//!
+//! A busy machine can make any node slow, so these tests wait for the right suspicion and tolerate others.
+
+use super::harness::{Cluster, await_some, http_get, quorate};
+use super::load::Load;
+use super::members::ctl;
+use quorate::load::proxy::{Shape, control};
+use quorate::load::wan::{Site, Wan};
+use serde_json::{Value, json};
+use std::path::Path;
+
+fn view(cluster: &Cluster, node: usize) -> Value {
+    let page = http_get(&cluster.admins[node - 1], "/suspects");
+    page.and_then(|(_, body)| serde_json::from_str(&body).ok()).unwrap_or_default()
+}
+
+/// Waits until a node lists an entry with these fields, and returns it.
+fn await_listed(cluster: &Cluster, node: usize, list: &str, fields: &Value) -> Value {
+    let fits = |one: &&Value| fields.as_object().unwrap().iter().all(|(name, value)| one[name] == *value);
+    let find = || view(cluster, node)[list].as_array()?.iter().find(fits).cloned();
+    await_some(find, || format!("{fields} in {list} of {}", view(cluster, node)))
+}
+
+fn await_cleared(cluster: &Cluster, node: usize, cause: &str) {
+    let is_clear = |view: Value| view["active"] == true && !view.to_string().contains(cause);
+    await_some(
+        || is_clear(view(cluster, node)).then_some(()),
+        || format!("no {cause} in {}", view(cluster, node)),
+    );
+}
+
+/// Waits until every node has measured each peer often enough to know its usual times.
+fn await_baselines(cluster: &Cluster) {
+    let nodes = cluster.running();
+    for node in &nodes {
+        let has_enough = || {
+            let (_, csv) = http_get(&cluster.admins[node - 1], "/features")?;
+            let rows: Vec<Vec<&str>> = csv.lines().skip(1).map(|row| row.split(',').collect()).collect();
+            let count = |peer: &usize| {
+                rows.iter().filter(|row| row[2] == peer.to_string() && !row[4].is_empty()).count()
+            };
+            nodes.iter().all(|peer| peer == node || 12 <= count(peer)).then_some(())
+        };
+        await_some(has_enough, || format!("node {node} measures its peers"));
+    }
+}
+
+/// A cluster in which nothing reacts to a suspicion.
+fn observing(cluster: Cluster) -> Cluster {
+    cluster
+}
+
+#[test]
+fn a_dead_node_and_a_wrong_clock_are_named_among_byzantine_tolerant_nodes() {
+    let mut cluster = observing(Cluster::init_pbft("detect-dead", 4, 0)).serving();
+    cluster.kill(4);
+    let dead = json!({"node": 4, "cause": "unreachable"});
+    await_listed(&cluster, 1, "suspects", &dead);
+    let listed = || {
+        ctl(&cluster, &["suspects"]).1["suspects"].as_array()?.iter().find(|one| one["node"] == 4).cloned()
+    };
+    let suspect = await_some(listed, || "ctl lists node 4".into());
+    assert!(suspect["score"].as_f64() >= Some(0.5) && suspect["since"].as_u64() > Some(0), "{suspect}");
+    assert!(suspect["explanation"].as_str().unwrap().contains("seen by nodes"), "{suspect}");
+    await_some(
+        || cluster.stderr(1).contains("probes have had no answer").then_some(()),
+        || "a log line".into(),
+    );
+
+    cluster.flags[3] = vec!["--clock-skew=5s".into()];
+    cluster.start_node(4);
+    let skewed = await_listed(&cluster, 1, "suspects", &json!({"node": 4, "cause": "clock-skew"}));
+    assert!(skewed["explanation"].as_str().unwrap().contains("ahead"), "{skewed}");
+}
+
+#[test]
+fn a_slow_disk_is_named_and_then_cleared() {
+    let cluster = observing(Cluster::init("detect-disk", 3)).serving();
+    let (load, slow) = (Load::start(&cluster), cluster.others(cluster.await_leader())[0]);
+    let delay = |to: &str| {
+        let token = quorate::admin::Token::read(&cluster.dir.join("admin.token")).expect("init wrote it");
+        let wait = std::time::Duration::from_secs(30);
+        let client = quorate::admin::client::Client::new(&cluster.admins[slow - 1], wait, Some(token));
+        client.post(&format!("/flush-delay?to={to}")).expect("the node accepts it");
+    };
+    delay("300ms");
+    await_listed(&cluster, cluster.others(slow)[0], "suspects", &json!({"node": slow, "cause": "slow-disk"}));
+    delay("0s");
+    await_cleared(&cluster, slow, "slow-disk");
+    load.finish(&cluster);
+}
+
+#[test]
+fn a_slow_link_is_told_from_a_slow_node() {
+    let cluster = observing(Cluster::init("detect-link", 3));
+    let site = |node: usize| Site {
+        id: node as u8,
+        peer: cluster.member(node, "peer"),
+        config: cluster.config_path(node),
+    };
+    let proxy = Wan::start(Path::new(env!("CARGO_BIN_EXE_quorate")), &[1, 2, 3].map(site), &Shape::default())
+        .expect("the proxy starts");
+    let slow_down = |links: &str| {
+        control::ask(proxy.control(), &format!("set {links} latency=400ms")).expect("it answers")
+    };
+    let cluster = cluster.serving();
+    await_baselines(&cluster);
+    slow_down("2>3");
+    await_listed(&cluster, 1, "links", &json!({"nodes": [2, 3], "cause": "slow-response"}));
+    slow_down("2>1");
+    await_listed(&cluster, 1, "suspects", &json!({"node": 2, "cause": "slow-response", "observers": [1, 3]}));
+}
+
+#[test]
+fn features_are_exported_and_posted_scores_count_as_an_observer() {
+    let cluster = Cluster::init("detect-export", 2);
+    (1..=2).for_each(|node| cluster.set(node, "detection", "detector", "autoencoder"));
+    let cluster = observing(cluster).serving();
+    await_baselines(&cluster);
+    let out = quorate()
+        .args(["ctl", "features", "export", "--config"])
+        .arg(cluster.config_path(1))
+        .output()
+        .unwrap();
+    let csv = String::from_utf8(out.stdout).unwrap();
+    assert!(csv.starts_with("time_ms,observer,peer,linked,rtt_ms,"), "{csv}");
+    assert!(
+        csv.lines().all(|row| row.split(',').count() == 13)
+            && csv.contains(",1,2,1,")
+            && csv.contains(",2,1,1,")
+    );
+
+    let (code, _, why) = ctl(&cluster, &["features", "score", "9=1"]);
+    assert!(code != Some(0) && why.contains("node 9 is not a member"), "{why}");
+    assert_eq!(ctl(&cluster, &["features", "score", "2=0.9"]).1["nodes"], 2);
+    // With two nodes f is 0, so one observer is a quorum.
+    await_listed(&cluster, 1, "suspects", &json!({"node": 2, "cause": "external", "score": 0.9}));
+    ctl(&cluster, &["features", "score", "2=0.9", "--ttl", "1"]);
+    await_cleared(&cluster, 1, "external");
+}
+
+#[test]
+fn a_small_evaluation_finds_nearly_every_fault() {
+    let out = quorate()
+        .args(["-o", "json", "detect", "eval", "--runs", "1", "--clean-minutes", "1"])
+        .output()
+        .unwrap();
+    let report: Value = serde_json::from_slice(&out.stdout).expect("JSON");
+    assert!(report["precision"].as_f64() > Some(0.8) && report["recall"].as_f64() > Some(0.8), "{report}");
+    assert_eq!(report["false_alarms_per_node_day"], 0.0);
+    let kinds: Vec<usize> =
+        (0..3).map(|at| report["detectors"][at]["faults"].as_array().unwrap().len()).collect();
+    assert_eq!(kinds, [20; 3]);
+}
