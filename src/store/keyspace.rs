@@ -51,6 +51,7 @@ impl Keyspace {
             table: Table::new(options.key, options.bucket_bits),
             routing: Routing::default(),
             share: None,
+            sandbox: None,
             now: Stamp::ZERO,
             prng: Prng::from_seed(0),
             write_prng: Prng::from_seed(0),

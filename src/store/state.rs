@@ -18,6 +18,8 @@ pub(super) struct State {
     pub routing: Routing,
     /// The keys that the group owns, if not all. It follows from the group's class, and is not stored.
     pub share: Option<super::scripts::Share>,
+    /// The compiled sandbox of scripts, once one has run. No part of the state.
+    pub sandbox: Option<Vec<u8>>,
     /// The stamp of the last applied entry: a record whose deadline it has reached cannot be seen.
     pub now: Stamp,
     /// Picks for RANDOMKEY. No part of the state: for reads that ride in the log it begins anew with each entry, as a function of its slot,

@@ -10,8 +10,7 @@ const TURN: &str = "
     local count = redis.call('JSON.ARRAPPEND', KEYS[1], '.turns', cjson.encode(turn))
     return {count, redis.sha1hex(redis.call('JSON.GET', KEYS[1]))}";
 /// It never ends, so the counter shows where each replica has stopped it.
-const RUNAWAY: &str =
-    "local s = ('x'):rep(1e5) while true do pcall(redis.call, 'INCR', KEYS[1]) s:upper() end";
+const RUNAWAY: &str = "while true do redis.call('INCR', KEYS[1]) pcall(string.rep, 'x', 1e6) end";
 const READ: &str = "return {redis.sha1hex(redis.call('JSON.GET', KEYS[1])), redis.call('GET', KEYS[2])}";
 
 /// Repeats a command that is safe to repeat until it has a result.

@@ -17,11 +17,13 @@ pub(super) const STEP_BYTES: usize = 16;
 pub(super) const HOOK_INSTRUCTIONS: u32 = 100;
 /// Memory grows by at least this much between two collections, unless it is near its limit.
 const GARBAGE_BYTES_MIN: usize = 4 * MIB;
+/// A string that looks like a number for this many bytes adds a step to each instruction.
+const NUMERIC_BYTES: usize = 256;
 
 pub(super) struct Budget {
     steps: Cell<u64>,
-    /// The longest string that the script has had.
-    longest: Cell<usize>,
+    /// What the script's costliest string adds to the price of an instruction.
+    surcharge: Cell<usize>,
     /// The memory of the sandbox itself. The next two exclude it.
     baseline: Cell<usize>,
     /// The memory in use at the last charge, and after the last collection.
@@ -34,7 +36,7 @@ impl Budget {
         let steps = Cell::new(START_STEPS + steps);
         Budget {
             steps,
-            longest: Cell::new(0),
+            surcharge: Cell::new(0),
             baseline: Cell::new(0),
             used: Cell::new(0),
             live: Cell::new(0),
@@ -55,14 +57,22 @@ impl Budget {
     pub fn is_exhausted(&self) -> bool {
         STEPS_MAX < self.steps.get()
     }
-    pub fn note_string(&self, len: usize) {
-        self.longest.set(self.longest.get().max(len));
+    /// The script has got this string.
+    #[inline]
+    pub fn note_string(&self, text: &[u8]) {
+        if NUMERIC_BYTES <= text.len() {
+            self.note_lengths(text.len(), numeric_len(text));
+        }
+    }
+    /// The script has got a string of `len` bytes, of which a conversion to a number may read `numeric`.
+    pub fn note_lengths(&self, len: usize, numeric: usize) {
+        self.surcharge.set(self.surcharge.get().max(len / (8 * KIB) + numeric / NUMERIC_BYTES));
     }
 
-    /// One instruction can compare or convert a whole string, or skip the empty slots of a whole table, and the hook cannot tell
+    /// One instruction can copy or convert a whole string, or skip the empty slots of a whole table, and the hook cannot tell
     /// which instructions do. So all of them cost more in a script that has long strings or much memory.
     pub fn charge_instructions(&self, lua: &Lua) -> mlua::Result<()> {
-        let price = 1 + self.longest.get() / (8 * KIB) + self.live.get() / MIB;
+        let price = 1 + self.surcharge.get() + self.live.get() / MIB;
         self.charge(lua, u64::from(HOOK_INSTRUCTIONS) * price as u64)
     }
 
@@ -84,6 +94,21 @@ impl Budget {
         self.steps.set(self.steps.get().saturating_add(steps));
         if self.is_exhausted() { Err(mlua::Error::runtime("out of steps")) } else { Ok(()) }
     }
+}
+
+/// An upper bound of the bytes that `strtod` reads.
+fn numeric_len(text: &[u8]) -> usize {
+    let len = text
+        .iter()
+        .take_while(
+            |byte| matches!(byte, b'0'..=b'9' | b'\t'..=b'\r' | b' ' | b'+' | b'-' | b'.' | b'e' | b'E'),
+        )
+        .count();
+    let has = |at: usize, word: &[u8]| {
+        text.get(at..at + word.len()).is_some_and(|found| found.eq_ignore_ascii_case(word))
+    };
+    let continues = has(len.saturating_sub(1), b"0x") || has(len, b"nan") || has(len, b"inf");
+    if continues { text.len() } else { len }
 }
 
 /// Collects all garbage. That restarts the incremental collector, so it is stopped again.

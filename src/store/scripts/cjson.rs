@@ -35,7 +35,10 @@ fn to_lua(lua: &Lua, budget: &Budget, json: &Json) -> mlua::Result<Value> {
         Json::Bool(value) => Value::Boolean(*value),
         Json::Integer(number) => Value::Number(*number as f64),
         Json::Float(number) => Value::Number(*number),
-        Json::String(text) => Value::String(lua.create_string(text)?),
+        Json::String(text) => {
+            budget.note_string(text.as_bytes());
+            Value::String(lua.create_string(text)?)
+        }
         Json::Array(elements) => {
             let table = lua.create_table()?;
             for (index, element) in elements.iter().enumerate() {
@@ -46,6 +49,7 @@ fn to_lua(lua: &Lua, budget: &Budget, json: &Json) -> mlua::Result<Value> {
         Json::Object(members) => {
             let table = lua.create_table()?;
             for (name, value) in members.iter() {
+                budget.note_string(name.as_bytes());
                 table.raw_set(name.as_str(), to_lua(lua, budget, value)?)?;
             }
             Value::Table(table)
@@ -56,7 +60,7 @@ fn to_lua(lua: &Lua, budget: &Budget, json: &Json) -> mlua::Result<Value> {
 pub(super) fn encode(lua: &Lua, budget: &Budget, value: &Value) -> Result<Value, Failure> {
     let mut encoder = Encoder { lua, budget, out: Vec::new() };
     encoder.value(value, 0)?;
-    budget.note_string(encoder.out.len());
+    budget.note_string(&encoder.out);
     Ok(Value::String(lua.create_string(encoder.out)?))
 }
 

@@ -70,7 +70,7 @@ impl<'a> Decoder<'a> {
     }
 
     fn string(&self, bytes: &[u8]) -> mlua::Result<Value> {
-        self.budget.note_string(bytes.len());
+        self.budget.note_string(bytes);
         // Lua allocates nothing for a string that it already has, so the growth of memory does not cover this copy.
         self.budget.charge(self.lua, 8 + bytes.len() as u64 / 64)?;
         self.lua.create_string(bytes).map(Value::String)

@@ -24,21 +24,22 @@ use mlua::{
 use quorate_core::base::Prng;
 use std::cell::RefCell;
 use std::rc::Rc;
-use std::sync::LazyLock;
 
 const CHUNK_NAME: &str = "@user_script";
 /// Entering a native function.
 const NATIVE_STEPS: u64 = 32;
+/// The values that a library function of Lua can return.
+const VALUES_MAX: usize = 8000;
 
-/// Compiled once. This is the only bytecode that a state ever loads.
-static SANDBOX: LazyLock<Vec<u8>> = LazyLock::new(|| {
+/// This is the only bytecode that a state ever loads.
+fn compile_sandbox() -> Vec<u8> {
     let lua = Lua::new_with(StdLib::NONE, LuaOptions::new()).expect("a Lua state without libraries");
     lua.load(include_str!("sandbox.lua"))
         .set_name("=sandbox")
         .into_function()
         .expect("the sandbox compiles")
         .dump(false)
-});
+}
 
 /// Refuses bytecode.
 pub(super) fn compile(lua: &Lua, code: &[u8]) -> Result<Function, CommandError> {
@@ -61,11 +62,15 @@ pub(super) fn run(
         .expect("safe libraries");
     budget::collect(&lua).expect("a new state has no finalizers that fail");
     let chunk = compile(&lua, &source.text)?;
+    let sandbox =
+        lua.load(&host.state.sandbox.get_or_insert_with(compile_sandbox)[..]).set_mode(ChunkMode::Binary);
+    let sandbox = sandbox.into_function().expect("the sandbox loads");
+    budget.note_lengths(source.longest_token, source.longest_token);
     let random = RefCell::new(Prng::from_seed(host.state.prng.next_u64()));
     let host = RefCell::new(host);
     let ended: mlua::Result<(bool, Value)> = lua.scope(|scope| {
         let natives = natives(&lua, scope, budget, (&host, &random))?;
-        let main: Function = lua.load(&SANDBOX[..]).set_mode(ChunkMode::Binary).call(natives)?;
+        let main: Function = sandbox.call(natives)?;
         budget.start(&lua)?;
         let keys = strings(&lua, budget, &host.borrow(), args.clone().take(count))?;
         let argv = strings(&lua, budget, &host.borrow(), args.skip(count))?;
@@ -115,7 +120,7 @@ fn strings<'a>(
             large if MEMORY_BYTES_MAX < large.len() => return Err(out_of_memory()),
             large => lua.create_string(large.chunks(&state.table).collect::<Vec<_>>().concat())?,
         };
-        budget.note_string(string.as_bytes().len());
+        budget.note_string(&string.as_bytes());
         table.raw_set(index + 1, string)?;
     }
     Ok(table)
@@ -128,8 +133,12 @@ fn natives<'scope>(
     budget: &'scope Budget,
     (host, random): (&'scope RefCell<&mut Host<'_>>, &'scope RefCell<Prng>),
 ) -> mlua::Result<MultiValue> {
-    let charge = scope.create_function(move |lua, (steps, longest): (f64, Option<f64>)| {
-        budget.note_string(longest.unwrap_or(0.0) as usize);
+    let charge = scope.create_function(move |lua, (steps, text): (f64, Option<LuaString>)| {
+        match text {
+            Some(text) => budget.note_string(&text.as_bytes()),
+            // The steps are for values or table slots, which one instruction can copy again.
+            None => budget.note_lengths((steps as usize).min(VALUES_MAX) * STEP_BYTES, 0),
+        }
         budget.charge(lua, NATIVE_STEPS.saturating_add(steps as u64))
     })?;
     let call = scope.create_function(move |lua, (words, count)| {
@@ -176,7 +185,7 @@ fn natives<'scope>(
 }
 
 fn new_string(lua: &Lua, budget: &Budget, bytes: &[u8]) -> mlua::Result<LuaString> {
-    budget.note_string(bytes.len());
+    budget.note_string(bytes);
     budget.charge(lua, NATIVE_STEPS + (bytes.len() / STEP_BYTES) as u64)?;
     lua.create_string(bytes)
 }

@@ -40,13 +40,13 @@ local function key(value)
 end
 
 local function text(value)
-  if type(value) == "string" and #value > 256 then charge(#value / 16, #value) end
+  if type(value) == "string" and #value > 256 then charge(#value / 16, value) end
   return value
 end
 
 local function counted(...)
   local count = select("#", ...)
-  if count > 32 then charge(count, 16 * count) end
+  if count > 32 then charge(count) end
   return ...
 end
 
@@ -128,7 +128,7 @@ end
 
 -- string
 
-for _, name in next, { "upper", "lower", "reverse", "format", "sub" } do
+for _, name in next, { "upper", "lower", "reverse", "format", "sub", "char" } do
   local original = string[name]
   string[name] = function(...) return text(original(...)) end
 end
@@ -252,7 +252,7 @@ do
   end
   -- The comparison is always a Lua function, so the hook counts it.
   function table.sort(list, less)
-    return sort(list, less and function(a, b) return (less(a, b)) end or function(a, b) return a < b end)
+    return sort(list, less and function(a, b) return (less(a, b)) end or function(a, b) return text(a) < b end)
   end
 end
 

@@ -1,8 +1,8 @@
-//! [`Source`]: a script, rewritten so that the sandbox sees two things for which Lua has no hook.
+//! [`Source`]: a script, rewritten so that the sandbox sees the operations for which Lua has no hook.
 //!
 //! - `t[k] = v` and `{[k] = v}` become `t[KEY(k)] = v` and `{[KEY(k)] = v}`. `KEY` refuses tables, functions and coroutines. Lua hashes
 //!   them by address, which would show in the order of `pairs`, in `#t` and in the memory in use.
-//! - `a .. b` becomes `TEXT(a .. b)`, which charges for the length of the result.
+//! - `a .. b` becomes `TEXT(a .. b)`, and `a < b` becomes `TEXT(a) < b`. `TEXT` charges for the length of a string.
 //!
 //! Lua compiles the original first, so the code here sees only valid programs, of limited depth. Line numbers stay the same.
 
@@ -23,6 +23,8 @@ pub(super) struct Source {
     pub text: Vec<u8>,
     /// It has the flag `no-writes`.
     pub is_read_only: bool,
+    /// An upper bound of the length of its string constants.
+    pub longest_token: usize,
 }
 
 pub(super) fn compile_error(cause: &str) -> CommandError {
@@ -59,7 +61,8 @@ impl Source {
         }
         text.extend_from_slice(&code[copied..]);
         text.extend_from_slice(b"\nend");
-        Ok(Source { text, is_read_only })
+        let longest_token = rewriter.tokens.iter().map(Range::len).max().unwrap_or(0);
+        Ok(Source { text, is_read_only, longest_token })
     }
 }
 
@@ -262,7 +265,7 @@ impl Rewriter<'_> {
                 Role::Concat => concatenates = true,
                 Role::Arithmetic | Role::Minus => {}
                 next => {
-                    if std::mem::take(&mut concatenates) {
+                    if std::mem::take(&mut concatenates) || self.may_order_strings() {
                         self.wrap(first..self.at, TEXT);
                     } else if next != Role::Logical && self.is_returned_call(first) {
                         self.wrap(first..self.at, " (");
@@ -277,6 +280,11 @@ impl Rewriter<'_> {
         }
     }
 
+    /// Whether the next token is `<` or the like, and no number follows it.
+    fn may_order_strings(&self) -> bool {
+        matches!(self.token(self.at), [b'<' | b'>', ..])
+            && !self.token(self.at + 1).first().is_some_and(u8::is_ascii_digit)
+    }
     /// A tail call would take the script's line out of the error message.
     fn is_returned_call(&self, first: usize) -> bool {
         0 < first

@@ -77,6 +77,8 @@ fn nothing_escapes_the_step_budget() {
         "local s = ('a'):rep(1e6) while true do s:upper() end",
         "local t = {} for i = 1, 6e5 do t[i] = -i end while true do table.sort(t) end",
         "table.insert({}, -2^31, 1)",
+        "local s = ('0'):rep(1e5) for i = 1, 1e5 do local number = s + 0 end",
+        "local s = ('\\0'):rep(1e5) local t = s .. 'x' for i = 1, 1e4 do local is_less = s < t end",
         "local t = {} for i = 1, 60 do t = {t, t} end cjson.encode(t)",
     ] {
         assert!(
@@ -137,7 +139,7 @@ fn the_budgets_end_a_script_at_a_fixed_point() {
         "t['k' .. i % 999] = {('x'):rep(i % 5000) .. i, function() return i end} t['k' .. i % 777] = nil";
     assert_eq!(
         [stopped_at(churn), stopped_at("t[i] = cjson.encode({i}):rep(300)")],
-        ["\"19330\"", "\"11590\""]
+        ["\"19350\"", "\"11590\""]
     );
 }
 
