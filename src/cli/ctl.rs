@@ -1,5 +1,6 @@
 //! `quorate ctl`: asks running nodes over their service planes.
 
+use super::audit::{self, AuditAsk, EventsArgs};
 use super::backup::take::{self, BackupArgs};
 use super::chosen_group::{ChosenGroup, Listed};
 use super::evidence::{self, EvidenceArgs};
@@ -7,6 +8,7 @@ use super::exit::{Exit, Failure};
 use super::feature_level::{self, LevelArgs};
 use super::features::{self, FeaturesAsk};
 use super::groups::{self, GroupsAsk, Target};
+use super::healing::{self, HealingAsk};
 use super::lineage;
 use super::members::drain::{self, DrainArgs};
 use super::members::{self, KeysAsk, MembersAsk};
@@ -73,6 +75,18 @@ enum Ask {
     Backup(BackupArgs),
     /// Make a node hand over every leadership, for example before maintenance
     Drain(DrainArgs),
+    /// Show what the cluster is doing about faults, or set how far it may go
+    Healing {
+        #[command(subcommand)]
+        what: Option<HealingAsk>,
+    },
+    /// List or verify the audit trail of anomalies, actions, outcomes and administrative commands
+    Audit {
+        #[command(subcommand)]
+        what: Option<AuditAsk>,
+    },
+    /// Print the newest entries of the audit trail, or follow it
+    Events(EventsArgs),
     /// Show the leader, or transfer leadership
     Leader {
         #[command(subcommand)]
@@ -96,12 +110,7 @@ enum LeaderAsk {
 
 impl From<ClientError> for Failure {
     fn from(error: ClientError) -> Failure {
-        let exit = match error {
-            ClientError::Connect { .. } | ClientError::Broken { .. } => Exit::NoConnection,
-            ClientError::Unknown { .. } => Exit::Unknown,
-            ClientError::Foreign { .. } | ClientError::Refused { .. } => Exit::ServerError,
-        };
-        Failure::new(exit, error.to_string())
+        quorate_node::members::change::Failure::from(error).into()
     }
 }
 
@@ -149,6 +158,11 @@ pub fn run(args: &CtlArgs, output: Output) -> Result<(), Failure> {
             let token = nodes.token(what.token_file.as_ref())?;
             take::run(what, &nodes.addresses, nodes.config.as_ref(), &token, output)
         }
+        Ask::Healing { what } => {
+            healing::run(what.as_ref(), &nodes.addresses, |file| nodes.token(file), output)
+        }
+        Ask::Audit { what } => audit::run(what.as_ref(), &nodes.addresses, output),
+        Ask::Events(what) => audit::events(what, &nodes.addresses, output),
         Ask::Leader { change: None } => leader(&nodes.ask()?, output),
         Ask::Leader { change: Some(LeaderAsk::Transfer { to, token_file }) } => {
             transfer(&nodes, *to, nodes.token(token_file.as_ref())?, output)
@@ -229,8 +243,11 @@ impl Nodes {
         let differ = differ.map(|other| format!("{} reports a different membership", other.address));
         let failed: Vec<String> = failed.iter().map(ClientError::to_string).chain(differ).collect();
         match self.group.as_ref().filter(|group| !group.includes(GROUP_ONE)) {
-            Some(group) => members(&shown.within(&group.first), &failed, output),
-            None => members(shown, &failed, output),
+            Some(group) => members(&shown.within(&group.first), &[], &failed, output),
+            None => {
+                let state = healing::state(std::slice::from_ref(&shown.address)).unwrap_or_default();
+                members(shown, &healing::spares(&state), &failed, output)
+            }
         }
     }
 }
@@ -558,7 +575,12 @@ fn mebibytes(bytes: u64) -> String {
     format!("{:.1} MiB", bytes as f64 / f64::from(1 << 20))
 }
 
-fn members(Told { facts, answer, .. }: &Told, failed: &[String], output: Output) -> Result<(), Failure> {
+fn members(
+    Told { facts, answer, .. }: &Told,
+    spares: &[Value],
+    failed: &[String],
+    output: Output,
+) -> Result<(), Failure> {
     let link = |node: u8| match facts.peers.iter().find(|peer| peer.node == node) {
         _ if node == facts.node => "up (the queried node)".to_owned(),
         Some(peer) if peer.up => "up".to_owned(),
@@ -584,7 +606,10 @@ fn members(Told { facts, answer, .. }: &Told, failed: &[String], output: Output)
         || {
             let head = ["NODE", "PEERS", "CLIENTS", "ADMIN", "LINK", "ROLE"].map(String::from).to_vec();
             let rows = answer["members"].as_array().into_iter().flatten().map(row);
-            let mut text = columns(&std::iter::once(head).chain(rows).collect::<Vec<_>>());
+            let spare = |spare: &Value| [&row(spare)[..4], &["-".into(), "spare".into()]].concat();
+            let mut text = columns(
+                &std::iter::once(head).chain(rows).chain(spares.iter().map(spare)).collect::<Vec<_>>(),
+            );
             if ProtocolKind::named(&facts.protocol)
                 .is_some_and(|protocol| protocol.capabilities().is_byzantine())
             {
@@ -601,7 +626,7 @@ fn members(Told { facts, answer, .. }: &Told, failed: &[String], output: Output)
         },
         || {
             let mut all = json!({"cluster": facts.cluster, "asked": facts.node, "peers": facts.peers});
-            all["failed"] = json!(failed);
+            (all["failed"], all["spares"]) = (json!(failed), json!(spares));
             of_group.iter().for_each(|name| all[*name] = answer[*name].clone());
             all
         },

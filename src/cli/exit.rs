@@ -1,5 +1,6 @@
 //! Exit codes: stable, so that scripts may rely on them.
 
+use quorate_node::members::change::{self, Kind};
 use quorate_runtime::config::ConfigError;
 use std::fmt;
 use std::process::ExitCode;
@@ -93,6 +94,21 @@ impl From<ConfigError> for Failure {
     fn from(error: ConfigError) -> Failure {
         let exit = if matches!(error, ConfigError::Read { .. }) { Exit::Io } else { Exit::Usage };
         Failure::new(exit, error.to_string())
+    }
+}
+
+impl From<change::Failure> for Failure {
+    fn from(change::Failure { kind, message }: change::Failure) -> Failure {
+        let exit = match kind {
+            Kind::Usage => Exit::Usage,
+            Kind::NoConnection => Exit::NoConnection,
+            Kind::ServerError => Exit::ServerError,
+            Kind::Unhealthy => Exit::Unhealthy,
+            Kind::Io => Exit::Io,
+            Kind::CheckFailed => Exit::CheckFailed,
+            Kind::Unknown => Exit::Unknown,
+        };
+        Failure { exit, message }
     }
 }
 

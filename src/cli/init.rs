@@ -3,9 +3,9 @@
 //! It never overwrites: what is there may be the only copy of a key or of data.
 
 use super::exit::{Exit, Failure};
+use super::hosts;
 use super::output::{Output, columns};
 use super::topology::{self, Topology};
-use super::{dealer, hosts};
 use clap::Args;
 use quorate_core::base::NodeId;
 use quorate_core::base::hex::to_hex;
@@ -14,6 +14,7 @@ use quorate_core::crypto::{ClusterId, SecretKey, SigningKey};
 use quorate_core::limits::{CLIENTS_MAX, NODES_MAX};
 use quorate_core::protocol::Capabilities;
 use quorate_node::admin::Token;
+use quorate_node::members::change::dealer;
 use quorate_runtime::config::{self, ProtocolKind, units};
 use quorate_runtime::io::entropy::{Entropy, SystemEntropy};
 use quorate_runtime::log::{Identity, superblock};

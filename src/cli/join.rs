@@ -4,14 +4,14 @@
 
 use super::exit::{Exit, Failure};
 use super::init::{InitArgs, NodeLayout, make_dir, member_toml, member_toml_with_id, write_new};
-use super::members::joint::write_charter;
-use super::members::nodes::Nodes;
 use super::output::Output;
 use super::topology::Topology;
 use quorate_core::crypto::SecretKey;
 use quorate_core::protocol::Capabilities;
 use quorate_core::wire::members::MemberId;
 use quorate_node::admin::Token;
+use quorate_node::members::change::joint::write_charter;
+use quorate_node::members::change::nodes::Nodes;
 use quorate_node::members::{has_learners, plan};
 use quorate_runtime::config::knobs::Knob;
 use quorate_runtime::config::{self, Layers, ProtocolKind, Resolved, groups, units};

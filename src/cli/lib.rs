@@ -3,6 +3,7 @@
 //!
 //! Nothing here is part of the data plane.
 
+mod audit;
 mod backup;
 pub mod bench;
 pub mod check;
@@ -13,7 +14,6 @@ pub mod cluster;
 pub mod completions;
 pub mod configure;
 pub mod ctl;
-mod dealer;
 pub mod demo;
 mod detect;
 pub mod evidence;
@@ -21,6 +21,7 @@ pub mod exit;
 mod feature_level;
 mod features;
 mod groups;
+mod healing;
 mod hosts;
 pub mod init;
 pub mod inspect;
@@ -36,6 +37,7 @@ pub mod proxy;
 pub mod settings;
 pub mod sim;
 mod sim_runs;
+mod standby;
 mod standing;
 pub mod start;
 mod suspects;

@@ -5,15 +5,14 @@
 
 mod class;
 pub(crate) mod drain;
-pub(crate) mod joint;
-pub(crate) mod nodes;
-mod steps;
+mod joint;
+mod spare;
 
 pub(crate) use class::change as change_class;
+pub(crate) use quorate_node::members::change::nodes;
 
 use super::client;
 use super::exit::{Exit, Failure};
-use super::groups::Mover;
 use super::lineage::{self, CharterArgs};
 use super::output::Output;
 use super::standing::Standing;
@@ -27,6 +26,7 @@ use quorate_core::wire::roster::Roll;
 use quorate_node::admin::Token;
 use quorate_node::admin::client::{Client, ClientError, PATIENCE};
 use quorate_node::keys;
+use quorate_node::members::change::{Failure as Stopped, Mover, dealer};
 use quorate_node::members::plan::{self, Goal};
 use quorate_node::members::{self, joining};
 use quorate_node::sizes::Sizes;
@@ -94,7 +94,7 @@ pub struct AddArgs {
     /// With --group: id of the node that joins that group
     #[arg(long, value_name = "N", value_parser = member_id, conflicts_with = "member")]
     id: Option<MemberId>,
-    /// Raft: what the node does
+    /// What the node does; a learner needs Raft or Paxos, and a witness Raft
     #[arg(long, value_enum, default_value_t = Role::Voter)]
     role: Role,
 }
@@ -107,14 +107,20 @@ enum Role {
     Learner,
     /// Votes, holds no data and serves no clients
     Witness,
+    /// Waits outside the cluster, until healing needs it to replace a member or as a read replica
+    Spare,
 }
 
-impl From<Role> for MemberRole {
-    fn from(role: Role) -> MemberRole {
-        match role {
-            Role::Voter => MemberRole::Voter,
-            Role::Learner => MemberRole::Learner,
-            Role::Witness => MemberRole::Witness,
+impl Role {
+    /// The role of a member, which a spare is not.
+    fn of_member(self) -> Result<MemberRole, Failure> {
+        match self {
+            Role::Voter => Ok(MemberRole::Voter),
+            Role::Learner => Ok(MemberRole::Learner),
+            Role::Witness => Ok(MemberRole::Witness),
+            Role::Spare => {
+                Err(usage("a spare serves the whole cluster; leave out --group, and pass --member FILE"))
+            }
         }
     }
 }
@@ -257,17 +263,13 @@ pub fn change(
     let reach = |how, goal, newcomer| {
         let located = located(config, file)?;
         joint::check_flags(how, located.0)?;
-        joint::change(&joint::driver(nodes, located, how, output)?, goal, newcomer)
+        joint::change(&joint::driver(nodes, located, how, output)?, goal, newcomer, output)
     };
     let only_voters = || {
         let titles = ProtocolKind::titles_with(Capabilities::has_learners);
         usage(format!("every member of this cluster votes; learners need {titles}"))
     };
-    let has_witnesses = config.is_none_or(|config| config.group.protocol.capabilities().has_witnesses());
-    if matches!(ask, MembersAsk::Add(AddArgs { role: Role::Witness, .. })) && !has_witnesses {
-        let titles = ProtocolKind::titles_with(Capabilities::has_witnesses);
-        return Err(usage(format!("witnesses need {titles}; add the node as a voter")));
-    }
+    check_witness(ask, config)?;
     let newcomer = match ask {
         MembersAsk::Add(AddArgs { node, .. }) | MembersAsk::Replace(ReplaceArgs { node, .. }) => {
             Some(Newcomer::read(node, located(config, file)?.0)?)
@@ -281,8 +283,16 @@ pub fn change(
             Err(usage("only a Byzantine-tolerant cluster has an epoch certificate chain"))
         }
         MembersAsk::Charter(args) => lineage::write(args, nodes, config, output),
+        MembersAsk::Add(AddArgs { node, role: Role::Spare, .. }) => {
+            spare::add(new(), nodes, located(config, file)?, &node.how, output)
+        }
+        MembersAsk::Remove(args)
+            if spare::remove(args.id, nodes, located(config, file)?.0, &args.how, output)? =>
+        {
+            Ok(())
+        }
         MembersAsk::Add(AddArgs { node, role, .. }) if has_learners => {
-            let role = (*role).into();
+            let role = role.of_member()?;
             reach(&node.how, Goal::Add { id: new().id, member: new().member.clone(), role }, Some(new()))
         }
         MembersAsk::Add(AddArgs { node, role: Role::Voter, .. }) => {
@@ -311,6 +321,15 @@ pub fn change(
             Ok(())
         }
     }
+}
+
+fn check_witness(ask: &MembersAsk, config: Option<&Resolved>) -> Result<(), Failure> {
+    let has_witnesses = config.is_none_or(|config| config.group.protocol.capabilities().has_witnesses());
+    if matches!(ask, MembersAsk::Add(AddArgs { role: Role::Witness, .. })) && !has_witnesses {
+        let titles = ProtocolKind::titles_with(Capabilities::has_witnesses);
+        return Err(usage(format!("witnesses need {titles}; add the node as a voter")));
+    }
+    Ok(())
 }
 
 /// Changes keys.
@@ -579,22 +598,17 @@ impl<'a> Group<'a> {
         &self,
         nodes: &Membership,
         output: Output,
-        work: impl FnOnce(&Mover) -> Result<(), Failure>,
+        work: impl FnOnce(&Mover) -> Result<(), Stopped>,
     ) -> Result<(), Failure> {
         if self.how.force && self.has_one_group() {
             return Ok(());
         }
         self.mover(nodes, output, work)
-            .or_else(|failure| if self.has_one_group() { Ok(()) } else { Err(failure) })
+            .or_else(|failure| if self.has_one_group() { Ok(()) } else { Err(failure.into()) })
     }
 
     /// Runs `work` on the groups other than group 1.
-    fn mover(
-        &self,
-        nodes: &Membership,
-        output: Output,
-        work: impl FnOnce(&Mover) -> Result<(), Failure>,
-    ) -> Result<(), Failure> {
+    fn mover<T>(&self, nodes: &Membership, output: Output, work: impl FnOnce(&Mover) -> T) -> T {
         let (addresses, token, operator) =
             (&nodes::admins(nodes).collect::<Vec<_>>(), self.token.clone(), Some(self.key.clone()));
         work(&Mover {
@@ -605,7 +619,7 @@ impl<'a> Group<'a> {
             operator,
             faulty: self.how.faulty,
             wait: self.how.wait(),
-            output,
+            progress: output.progress(),
         })
     }
 
@@ -617,8 +631,14 @@ impl<'a> Group<'a> {
         let now = self.standing()?;
         self.may_sign(&now.membership)?;
         let change = change(&now)?;
-        let membership =
-            super::dealer::deal_membership(self.config.group.protocol, self.after(&now, &change)?)?;
+        let (membership, signed) = self.sign(self.after(&now, &change)?)?;
+        self.hand_in(&signed.bytes(), &now.membership)?;
+        self.wait_for(membership)
+    }
+
+    /// Gives the next membership its threshold keys, and signs the request for it.
+    fn sign(&self, next: Membership) -> Result<(Membership, Signed), Failure> {
+        let membership = dealer::deal_membership(self.config.group.protocol, next)?;
         // All nodes of a release count alike.
         let Roll { window, checkpoint_every, .. } =
             members::roll(self.config, &Sizes::NODE, &members::first(self.config));
@@ -626,9 +646,7 @@ impl<'a> Group<'a> {
         let amendment = Amendment { cluster, window, checkpoint_every, membership: membership.clone() };
         // Of two amendments for one epoch the one that is made later has the higher number.
         let number = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
-        let signed = Signed::new(&amendment, number, GROUP_ONE, &self.key);
-        self.hand_in(&signed.bytes(), &now.membership)?;
-        self.wait_for(membership)
+        Ok((membership, Signed::new(&amendment, number, GROUP_ONE, &self.key)))
     }
 
     /// Nothing is asked for that the group would not believe.

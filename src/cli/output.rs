@@ -14,6 +14,14 @@ pub enum Output {
 }
 
 impl Output {
+    /// Prints the progress of a change to standard error, unless the output is JSON.
+    pub(crate) fn progress(self) -> fn(&str) {
+        match self {
+            Output::Text => |line| drop(writeln!(std::io::stderr(), "{}", printable(line))),
+            Output::Json => |_| {},
+        }
+    }
+
     /// Prints a result that has both forms.
     pub fn print(self, text: impl FnOnce() -> String, json: impl FnOnce() -> Value) {
         match self {

@@ -19,6 +19,9 @@ use std::io::Read;
 pub struct StartArgs {
     #[command(flatten)]
     settings: Settings,
+    /// For a spare of a PBFT or HoneyBadger cluster: wait until it has become a member, and start then
+    #[arg(long)]
+    standby: bool,
     /// Shut down, as on SIGTERM, when standard input closes, so that the node ends with its parent process
     #[arg(long, hide_short_help = true)]
     stop_with_stdin: bool,
@@ -92,6 +95,9 @@ pub fn run(args: &StartArgs, output: Output) -> Result<(), Failure> {
     args.canary.into_iter().for_each(quorate_core::base::canary::in_new_threads);
     if args.stop_with_stdin {
         stop_with_stdin()?;
+    }
+    if args.standby {
+        super::standby::wait(&config, output)?;
     }
     clock::skew_wall(args.clock_skew);
     node::run(config, lies, |ready| announce(ready, output)).map_err(Failure::from)

@@ -1,5 +1,6 @@
 //! Builds a running node from its recovered shards: the agents of each thread, the admin endpoint and the background threads.
 
+use crate::admin::healing;
 use crate::admin::keeper::{KeeperBell, Limits as SnapshotLimits};
 use crate::admin::server::Limits as HttpLimits;
 use crate::admin::status::{Convicted, Facts, PeerFacts};
@@ -44,6 +45,8 @@ pub(super) struct Node {
     /// Gets a value once this node was removed from the cluster.
     pub removed: Receiver<()>,
     safeguards: Option<Safeguards>,
+    /// Healing and the audit trail run until this is dropped. An embedded node has neither.
+    _healing: Option<Sender<()>>,
     /// The thread that returns free memory runs until this is dropped. An embedded node leaves the heap to its host program.
     _reclaim: Option<Sender<()>>,
 }
@@ -120,9 +123,9 @@ pub(super) fn assemble(
     let (status, probe) = (common.status.clone(), probes[0].clone());
     let all_shards = NodeProbe::new(probes, GroupAccess { directory: directory.clone(), caller });
     let keys = keys.into_iter().reduce(Maker::merge).expect("a node has a shard");
-    let service = common.serve(all_shards, keys, keepers)?;
+    let (service, _healing) = common.serve(all_shards, keys, keepers)?;
     let (removed, safeguards) = (safeguards.removed.clone(), Some(safeguards));
-    Ok(Node { cores, service, status, probe, removed, safeguards, _reclaim })
+    Ok(Node { cores, service, status, probe, removed, safeguards, _healing, _reclaim })
 }
 
 impl Common<'_> {
@@ -190,12 +193,17 @@ impl Common<'_> {
         self.threads.placement.cores.iter().enumerate().map(core).collect()
     }
 
-    fn serve(self, probe: NodeProbe, keys: Maker, keepers: Vec<Keeper>) -> Result<Service, RunError> {
+    fn serve(
+        self,
+        probe: NodeProbe,
+        keys: Maker,
+        keepers: Vec<Keeper>,
+    ) -> Result<(Service, Option<Sender<()>>), RunError> {
         let (options, token) = (!self.is_embedded).then(|| self.endpoint()).transpose()?.unzip();
         let Common { directory, status, board, events, .. } = self;
         let (times, capabilities) =
             (&directory.config().times, directory.config().group.protocol.capabilities());
-        let context = Context {
+        let mut context = Context {
             status,
             board,
             probe: Arc::new(probe),
@@ -210,7 +218,11 @@ impl Common<'_> {
             },
             own: Vec::new(),
         };
-        Ok(Service::start_for_shards(options, context, keepers, events.clone())?)
+        let start = || healing::start(&context.status, context.probe.clone(), context.token.clone(), events);
+        let healing = options.is_some().then(start).transpose();
+        let healing = healing.map_err(machine("cannot start the threads for healing", MORE_PROCESSES))?;
+        context.own.push(Arc::new(healing::Metrics(context.status.clone())));
+        Ok((Service::start_for_shards(options, context, keepers, events.clone())?, healing))
     }
 
     fn endpoint(&self) -> Result<(ServiceOptions, Option<Token>), RunError> {

@@ -10,6 +10,7 @@ pub mod backup;
 pub mod detect;
 pub mod engine;
 pub mod groups;
+pub mod healing;
 pub mod replica;
 
 pub mod agent;

@@ -1,9 +1,10 @@
 //! The members with which a node starts: those that its configuration lists, or those in the charter file of a node that joins later.
 //!
 //! For changes by joint consensus, [`plan`] has the steps, [`approval`] the operator's signature, and [`stored`] the file in which a
-//! node keeps the result.
+//! node keeps the result. [`change`] carries a change out.
 
 pub mod approval;
+pub mod change;
 pub mod stored;
 
 pub use crate::groups::plan;

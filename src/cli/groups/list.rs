@@ -1,10 +1,10 @@
 //! `quorate ctl groups list`: the groups that most nodes report, each with the leader that its members report.
 
-use super::poll::{Answers, object, poll};
 use crate::exit::Failure;
 use crate::output::{Output, columns};
 use quorate_core::catalog::GROUPS_MAX;
 use quorate_node::admin::client::{Client, ClientError, PATIENCE};
+use quorate_node::members::change::poll::{Answers, object, poll};
 use quorate_runtime::config::units::show_size;
 use serde_json::{Value, json};
 

@@ -2,17 +2,9 @@
 //!
 //! - `list` merges the nodes' reports.
 //! - `change` drives a change step by step and signs each version, because no node has the operator's key.
-//! - `mover` moves groups between nodes for `quorate ctl members`, in `rounds`.
-//! - `survey` finds out what a change starts from, and `poll` asks many nodes at once.
 
 mod change;
 mod list;
-mod mover;
-mod poll;
-mod rounds;
-mod survey;
-
-pub(crate) use mover::{ClassChange, Mover};
 
 use super::exit::Failure;
 use super::output::Output;

@@ -2,11 +2,15 @@
 
 use super::{AddArgs, Group, MembersAsk, ReplaceArgs, joint, located, usage};
 use crate::exit::Failure;
-use crate::groups::{ClassChange, Mover};
 use crate::output::Output;
-use quorate_core::wire::members::{MemberId, Membership};
+use quorate_core::catalog::moves::MoveError;
+use quorate_core::catalog::{Catalog, Placement};
+use quorate_core::wire::members::{MemberId, MemberRole, Membership};
+use quorate_node::members::change::joint::mover;
+use quorate_node::members::change::{ClassChange, Failure as Stopped, Mover};
 use quorate_node::members::{self, plan};
 use quorate_runtime::config::Resolved;
+use serde_json::json;
 use std::path::Path;
 
 pub(crate) fn change(
@@ -23,11 +27,16 @@ pub(crate) fn change(
     };
     let work = |mover: &Mover| {
         let (token, operator) = (mover.token.clone(), mover.operator.clone());
-        Mover { faulty: how.faulty, token, operator, ..*mover }.change_class(name, wanted(ask, mover.nodes)?)
+        let change = wanted(ask, mover.nodes)?;
+        print(
+            name,
+            &Mover { faulty: how.faulty, token, operator, ..*mover }.change_class(name, change)?,
+            output,
+        )
     };
     if config.is_some_and(members::has_learners) {
         let driver = joint::driver(endpoints, located(config, file)?, how, output)?;
-        return joint::mover(&driver, &driver.nodes.membership, work);
+        return mover(&driver, &driver.nodes.membership, work);
     }
     let group = Group::new(endpoints, config, file, how)?;
     let now = group.standing()?.membership;
@@ -35,11 +44,38 @@ pub(crate) fn change(
     group.mover(&now, output, work)
 }
 
+fn print(name: &str, catalog: &Catalog, output: Output) -> Result<(), Failure> {
+    let class = catalog.active().find(|class| class.name == name);
+    let placement =
+        catalog.placement(class.ok_or_else(|| Stopped::from(MoveError::NoSuchClass(name.into())))?);
+    let Placement { hosts, current, .. } = &*placement;
+    let members =
+        || hosts.iter().filter_map(|host| Some((host.node, current.role_of(host.node.position())?)));
+    let ids = |wanted: Option<MemberRole>| -> Vec<u32> {
+        members()
+            .filter(|(_, role)| wanted.is_none_or(|wanted| wanted == *role))
+            .map(|(id, _)| id.get())
+            .collect()
+    };
+    let show = |(id, role): (MemberId, MemberRole)| match role {
+        MemberRole::Voter => id.to_string(),
+        _ => format!("{id} ({})", role.name()),
+    };
+    output.print(
+            || format!("{name}: nodes {}", members().map(show).collect::<Vec<_>>().join(", ")),
+            || {
+                json!({ "name": name, "version": catalog.version, "f": current.faulty, "members": ids(None),
+                        "learners": ids(Some(MemberRole::Learner)), "witnesses": ids(Some(MemberRole::Witness)) })
+            },
+        );
+    Ok(())
+}
+
 fn wanted(ask: &MembersAsk, nodes: &Membership) -> Result<ClassChange, Failure> {
     let position = |id: &MemberId| plan::position_of(*id, nodes).map_err(usage);
     Ok(match ask {
         MembersAsk::Add(AddArgs { id: Some(id), role, .. }) => {
-            ClassChange::Add(position(id)?, (*role).into())
+            ClassChange::Add(position(id)?, role.of_member()?)
         }
         MembersAsk::Promote(args) => ClassChange::Promote(position(&args.id)?),
         MembersAsk::Remove(args) => ClassChange::Remove(position(&args.id)?),

@@ -207,6 +207,20 @@ pub enum Event {
         /// The reason for the refusal.
         why: Cow<'static, str>,
     },
+    /// Healing has found an anomaly, or has begun or ended an action.
+    Healing {
+        /// The cause or the action.
+        name: String,
+        /// The same in a sentence.
+        what: String,
+    },
+    /// A person is needed.
+    Alert {
+        /// The kind of alert.
+        name: String,
+        /// What has happened, and what to do.
+        what: String,
+    },
     /// Something that works, but not as wished.
     Warning {
         /// The text of the warning.
@@ -322,6 +336,8 @@ impl Event {
             Event::Refused { .. } => "refused",
             Event::Suspected { .. } => "suspected",
             Event::Cleared { .. } => "cleared",
+            Event::Healing { .. } => "healing",
+            Event::Alert { .. } => "alert",
             Event::Warning { .. } => "warning",
             Event::OfGroup { event, .. } => event.kind(),
         }
@@ -333,6 +349,7 @@ impl Event {
             Event::SnapshotFailed { .. } | Event::DiskError { .. } | Event::Convicted { .. } => Level::Error,
             Event::StateDiverged { .. } | Event::StateDisputed { .. } => Level::Error,
             Event::ConsistencyViolation { .. } | Event::Fenced { .. } => Level::Error,
+            Event::Alert { .. } => Level::Error,
             Event::LeaderLost { in_order: true, .. } => Level::Info,
             Event::LeaderLost { .. } | Event::PeerDown { .. } | Event::Stall { .. } => Level::Warn,
             Event::Suspected { .. } | Event::Refused { .. } | Event::Warning { .. } => Level::Warn,
@@ -408,6 +425,9 @@ impl Event {
                 texts([("subject", subject), ("cause", cause), ("why", why)])
             }
             Event::Cleared { subject } => texts([("subject", subject)]),
+            Event::Healing { name, what } | Event::Alert { name, what } => {
+                texts([("name", name), ("what", what)])
+            }
             Event::Warning { what } => vec![("what", what.as_str().into())],
             Event::OfGroup { group, event } => {
                 [vec![("group", u64::from(*group).into())], event.fields()].concat()

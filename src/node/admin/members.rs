@@ -144,14 +144,15 @@ pub(super) fn leave(context: &Context, request: &Request) -> Response {
 
 /// `POST /drain`: hands over every leadership and takes none, until `?undo` or a restart.
 pub(super) async fn drain(context: &Context, request: &Request) -> Response {
-    let is_eligible = request.parameter("undo").is_some();
+    let is_drained = request.parameter("undo").is_none();
+    let is_eligible = context.status.healing.set_drained(is_drained);
     for shard in 0..context.status.facts().shards {
         let question = |give: Give<_>| Question::Eligible { is_eligible, answer: Box::new(|| give.give(())) };
         if let Err(refusal) = query(context, shard, question).await {
             return refusal;
         }
     }
-    Response::json(202, &json!({ "drained": !is_eligible }))
+    Response::json(202, &json!({ "drained": is_drained }))
 }
 
 /// Asks the replica agent of a shard, and waits a bounded time.

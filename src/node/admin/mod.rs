@@ -6,6 +6,7 @@
 //!
 //! Nothing here is on the way of a command. The data plane hands over values and rings a [`Bell`]; it never waits for this room.
 
+pub mod audit;
 pub(crate) mod backup;
 pub mod bell;
 pub mod client;
@@ -13,6 +14,7 @@ mod context;
 pub(crate) mod detection;
 pub mod events;
 mod groups;
+pub(crate) mod healing;
 pub mod http;
 pub mod keeper;
 pub mod log_lines;

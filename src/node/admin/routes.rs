@@ -34,6 +34,10 @@ GET  /members/progress        the members according to this node's replica, and 
 GET  /charters                epoch certificate chain
 GET  /groups?group=NAME       the groups, or those with one name or id
 GET  /catalog                 the committed catalog of groups, encoded
+GET  /audit?after=SEQ         the audit trail (&limit=N; &local needs no quorum)
+GET  /healing                 the healing mode, incidents and spares
+POST /healing/mode?to=MODE    set the healing mode: off, advise or act (bearer token)
+POST /healing/spares          register a spare, for `quorate ctl members` (bearer token)
 POST /leader/transfer?to=N    transfer leadership (&group=ID for another group than 1; bearer token)
 POST /members                 submit a reconfiguration request (bearer token)
 POST /members/leave?id=N      stop serving clients before a removal, for `quorate ctl members` (bearer token)
@@ -63,6 +67,12 @@ pub async fn answer(context: &Context, request: &Request) -> Response {
             _ => groups::answer(context, request).await,
         };
     }
+    if request.path == "/healing" || request.path.starts_with("/healing/") {
+        return match allowed(context, request) {
+            Err(refusal) if post => refusal,
+            _ => super::healing::routes::answer(context, request).await,
+        };
+    }
     match (request.path.as_str(), post) {
         ("/", false) => Response::text(200, INDEX),
         ("/metrics", false) => metrics(context),
@@ -73,6 +83,8 @@ pub async fn answer(context: &Context, request: &Request) -> Response {
         ("/evidence", false) => Response::json(200, &evidence(&context.status)),
         ("/members", false) => members::show(context, request),
         ("/members/progress", false) => members::progress(context).await,
+        ("/audit", false) => super::audit::routes::list(context, request).await,
+        ("/audit", true) => Response::text(405, "use GET\n"),
         ("/charters", false) => members::charters(context),
         (SURVEY_PATH, true) => match allowed(context, request) {
             Ok(()) => backup::survey(context).await,
@@ -166,6 +178,16 @@ async fn ready(context: &Context, request: &Request) -> Response {
     let groups = context.probe.groups().map(|access| access.directory.latest());
     if let Some(groups) = groups.filter(|groups| 1 < groups.all.len() || 1 < facts.shards) {
         checks.push(("shards", standing::readiness(&context.status, &groups)));
+    }
+    if context
+        .probe
+        .groups()
+        .is_some_and(|access| access.directory.routes().latest().fronts.are_reads_stopped())
+    {
+        checks.push((
+            "healing",
+            Err("this node is isolated and serves no reads; see GET /healing".to_string()),
+        ));
     }
     let ready = checks.iter().all(|(_, outcome)| outcome.is_ok());
     let mut body = String::new();

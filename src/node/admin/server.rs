@@ -154,12 +154,19 @@ async fn converse(
         };
         let response = if request.method == Method::Post && request.path == CAPTURE_PATH {
             match allowed(context, &request).and_then(|()| Captured::begin(context, &request)) {
-                Ok(captured) => return captured.stream(&mut stream).await,
+                Ok(captured) => {
+                    let streamed = captured.stream(&mut stream).await;
+                    context.status.audit.record_command(&request, 200);
+                    return streamed;
+                }
                 Err(refusal) => refusal,
             }
         } else {
             answer(context, &request).await
         };
+        if request.bearer.is_some() && allowed(context, &request).is_ok() {
+            context.status.audit.record_command(&request, response.status);
+        }
         counts.requests.fetch_add(1, Ordering::Relaxed);
         let out = response.to_bytes(request.keep_alive, request.method != Method::Head);
         send(&mut stream, &out, limits.transfer_wait).await?;

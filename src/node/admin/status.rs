@@ -222,6 +222,9 @@ pub struct MemoryFacts {
 pub struct Status {
     /// Gets snapshots of this node's groups on request.
     pub snapshots: super::keeper::Requests,
+    /// Takes events for the audit trail, and alerts.
+    pub audit: super::audit::Audit,
+    pub(crate) healing: super::healing::Local,
     facts: Mutex<Facts>,
     /// Of the shards from 1 on.
     shards: Mutex<Vec<ShardFacts>>,
@@ -245,6 +248,8 @@ impl Status {
         let started = Instant::now();
         Status {
             snapshots: Default::default(),
+            audit: Default::default(),
+            healing: Default::default(),
             shards: Mutex::new((1..facts.shards).map(|_| ShardFacts::default()).collect()),
             facts: Mutex::new(facts),
             proofs: Mutex::default(),

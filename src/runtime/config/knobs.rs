@@ -532,6 +532,48 @@ pub const KNOBS: &[Knob] = &[
         Value("cusum"),
         "How this node scores its peers for `quorate ctl suspects`. It probes each peer four times a second. With `off` it only answers the probes of others. Use the same value on all nodes.",
     ),
+    knob(
+        "healing.mode",
+        OneOf(&super::HealingMode::NAMES),
+        Derived("act, or advise in a cluster that was created by release 0.1.0"),
+        "How far the cluster responds to faults by itself, until `quorate ctl healing mode` overrides it. With advise it only records and alerts.",
+    ),
+    knob(
+        "healing.replace_after",
+        duration(1000, 86_400_000),
+        Value("15s"),
+        "How long a node must be unreachable before a spare replaces it, or an alert is raised. A replacement is permanent.",
+    ),
+    knob(
+        "healing.cooldown",
+        duration(0, 86_400_000),
+        Value("10s"),
+        "The pause between two healing actions, and between a suspect's recovery and the end of its restrictions.",
+    ),
+    knob(
+        "healing.rebalance_after",
+        duration(0, 86_400_000),
+        Value("30s"),
+        "How long members and groups must be unchanged before groups and leaders move onto a new voter; 0s for never.",
+    ),
+    knob(
+        "healing.read_rate_max",
+        integer(0, 1_000_000_000),
+        Value("100000"),
+        "The mean read commands per second and node above which a spare joins as a read replica; 0 for never.",
+    ),
+    knob(
+        "healing.overload_after",
+        duration(0, 86_400_000),
+        Value("60s"),
+        "How long the reads must stay above healing.read_rate_max for that.",
+    ),
+    secret(
+        "healing.webhook",
+        Text,
+        Derived("none"),
+        "An http:// URL to which this node posts each of its alerts as JSON.",
+    ),
     knob("log_lines.format", OneOf(&["text", "json"]), Value("text"), "Format of the log lines on stderr."),
 ];
 

@@ -16,6 +16,7 @@ pub mod cpus;
 pub mod dealings;
 pub mod error;
 pub mod groups;
+mod healing;
 pub mod knobs;
 pub mod layers;
 mod origin;
@@ -32,6 +33,7 @@ mod tests;
 
 pub use cluster::{Cluster, FORMAT_VERSION, Member, NativeClient};
 pub use error::ConfigError;
+pub use healing::{Healing, HealingMode};
 pub use layers::Layers;
 pub use origin::Origin;
 pub use process::{

@@ -40,6 +40,8 @@ pub struct Resolved {
     pub io: Io,
     /// `detection.detector`: the name of a detector, or `off`.
     pub detector: &'static str,
+    /// `[healing]`
+    pub healing: super::Healing,
     /// `[log_lines]`
     pub log_lines: LogLines,
 }

@@ -50,6 +50,7 @@ impl Layers {
                 zero_copy_bytes_min: self.size("io.zero_copy_bytes_min")? as usize,
             },
             detector: self.word("detection.detector")?,
+            healing: self.healing(&cluster)?,
             log_lines: self.log_lines()?,
             cluster,
             node,
@@ -434,7 +435,7 @@ impl Layers {
     // ---- one value --------------------------------------------------------------------------------------------------
 
     /// As written, or the default's text.
-    fn text(&self, key: &str) -> Option<String> {
+    pub(super) fn text(&self, key: &str) -> Option<String> {
         let knob = knobs::find(key).expect("resolve names only knobs of the table");
         match (self.settings.get(key), knob.fallback) {
             (Some(setting), _) => Some(setting.text.trim().to_owned()),
@@ -474,7 +475,7 @@ impl Layers {
             Err(why) => Err(self.bad(key, why.cause, &why.cure)),
         }
     }
-    fn integer(&self, key: &str) -> Result<u64, ConfigError> {
+    pub(super) fn integer(&self, key: &str) -> Result<u64, ConfigError> {
         let text = self.text(key).ok_or_else(|| self.missing(key))?;
         let Some(Kind::Integer { min, max }) = knobs::find(key).map(|k| k.kind) else {
             unreachable!("{key} is an integer")
@@ -488,7 +489,7 @@ impl Layers {
         };
         self.within(key, units::size(&text), min, max, units::show_size)
     }
-    fn duration(&self, key: &str) -> Result<Duration, ConfigError> {
+    pub(super) fn duration(&self, key: &str) -> Result<Duration, ConfigError> {
         let text = self.text(key).ok_or_else(|| self.missing(key))?;
         let Some(Kind::Duration { min_ms, max_ms }) = knobs::find(key).map(|k| k.kind) else {
             unreachable!("{key} is a duration")
@@ -500,7 +501,7 @@ impl Layers {
     fn boolean(&self, key: &str) -> Result<bool, ConfigError> {
         units::boolean(&self.text(key).unwrap_or_default()).map_err(|why| self.bad(key, why.cause, &why.cure))
     }
-    fn word(&self, key: &str) -> Result<&'static str, ConfigError> {
+    pub(super) fn word(&self, key: &str) -> Result<&'static str, ConfigError> {
         let Some(Kind::OneOf(words)) = knobs::find(key).map(|k| k.kind) else {
             unreachable!("{key} is a word")
         };

@@ -1,8 +1,8 @@
 //! [`Survey`]: the catalog and the cluster that a change starts from, as enough nodes report them.
 
-use super::Target;
 use super::poll::{Answers, object, poll};
-use crate::exit::{Exit, Failure};
+use super::{Failure, Kind};
+use crate::admin::client::Client;
 use quorate_core::base::hex::from_hex;
 use quorate_core::base::{NodeId, NodeSet};
 use quorate_core::catalog::Catalog;
@@ -10,7 +10,7 @@ use quorate_core::catalog::change::{Cluster, Nodes, Request};
 use quorate_core::crypto::VerifyingKey;
 use quorate_core::limits::NODES_MAX;
 use quorate_core::wire::members::MemberId;
-use quorate_node::admin::client::Client;
+use quorate_runtime::config::Resolved;
 use serde_json::Value;
 use std::time::Duration;
 
@@ -20,9 +20,21 @@ const GRACE: Duration = Duration::from_secs(2);
 const BYZANTINE_NODES_MIN: usize = 4;
 const AGREED: &[&str] = &["catalog", "nodes", "operator"];
 
-pub(super) struct Survey {
+/// The cluster to survey.
+pub struct Target<'a> {
+    /// The admin endpoints.
+    pub addresses: &'a [String],
+    /// The configuration of any node.
+    pub config: Option<&'a Resolved>,
+}
+
+/// What enough nodes report.
+pub struct Survey {
+    /// The committed catalog.
     pub catalog: Catalog,
+    /// What a new class takes from the cluster.
     pub cluster: Cluster,
+    /// The members of group 1.
     pub nodes: Nodes,
     /// Whether the versions of this change must be signed.
     pub is_signed: bool,
@@ -50,7 +62,7 @@ impl Survey {
             let message = format!(
                 "the nodes belong to cluster {theirs}, but the configuration is of {ours}; check --endpoints"
             );
-            return Err(Failure::new(Exit::Usage, message));
+            return Err(Failure::new(Kind::Usage, message));
         }
         // The value at this rank is at most a correct node's.
         let ranked = |field: &str| {
@@ -131,7 +143,7 @@ pub(super) fn require_all(nodes: NodeSet, addresses: &[String], answers: &Answer
          start or replace it, or add it to --endpoints, and repeat the command",
         nodes.len()
     );
-    Err(Failure::new(Exit::Unhealthy, message))
+    Err(Failure::new(Kind::Unhealthy, message))
 }
 
 /// A node that lacks the operator's key would reject the first signed version and every later one.
@@ -145,7 +157,7 @@ fn check_operators(answers: &Answers) -> Result<(), Failure> {
         "`cluster.operator` is {expected} at {first}, but {} at {address}; set the same key on every node, and restart them one at a time",
         operator(value)
     );
-    Err(Failure::new(Exit::Usage, message))
+    Err(Failure::new(Kind::Usage, message))
 }
 
 /// The key that a node reports for itself. A faulty node could pose as one that is down, so every node must have answered.
@@ -159,7 +171,7 @@ fn own_key(id: NodeId, nodes: NodeSet, answers: &Answers) -> Option<VerifyingKey
 pub(super) fn catalog_in(answer: &Value) -> Result<Catalog, Failure> {
     let catalog = answer["catalog"].as_str().and_then(from_hex).and_then(|bytes| Catalog::decode(&bytes));
     let message = "the nodes sent a catalog that this release cannot read; use the release that they run";
-    catalog.ok_or_else(|| Failure::new(Exit::ServerError, message))
+    catalog.ok_or_else(|| Failure::new(Kind::ServerError, message))
 }
 
 fn listed(answer: &Value) -> impl Iterator<Item = &Value> {

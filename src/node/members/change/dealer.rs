@@ -1,6 +1,6 @@
 //! The operator's commands as the trusted dealer of threshold keys. Each dealing has a fresh seed, which is never stored.
 
-use super::exit::{Exit, Failure};
+use super::{Failure, Kind};
 use quorate_core::catalog::{CATALOG_BYTES_MAX, Catalog};
 use quorate_core::crypto::Signature;
 use quorate_core::crypto::threshold::Dealing;
@@ -9,14 +9,14 @@ use quorate_core::wire::members::Membership;
 use quorate_runtime::io::entropy::{Entropy, SystemEntropy};
 
 /// The secret from which a dealing is made.
-pub(crate) fn seed() -> [u8; 32] {
+pub fn seed() -> [u8; 32] {
     let mut seed = [0; 32];
     SystemEntropy.fill(&mut seed);
     seed
 }
 
 /// Gives the next membership of group 1 new threshold keys, if its protocol needs them.
-pub(crate) fn deal_membership(protocol: ProtocolKind, next: Membership) -> Result<Membership, Failure> {
+pub fn deal_membership(protocol: ProtocolKind, next: Membership) -> Result<Membership, Failure> {
     if !protocol.capabilities().dealt_keys {
         return Ok(next);
     }
@@ -25,14 +25,14 @@ pub(crate) fn deal_membership(protocol: ProtocolKind, next: Membership) -> Resul
 }
 
 /// Gives the new classes and the new targets of a catalog the threshold keys that they need.
-pub(crate) fn deal_catalog(mut next: Catalog) -> Result<Catalog, Failure> {
+pub fn deal_catalog(mut next: Catalog) -> Result<Catalog, Failure> {
     next.deal(&seed()).map_err(|class| invalid_key(&format!("the group {class:?}")))?;
     let bytes = next.encode().len() + size_of::<Signature>();
     if CATALOG_BYTES_MAX < bytes {
         let message = format!(
             "with its threshold keys, the catalog would have {bytes} bytes, above the limit of {CATALOG_BYTES_MAX}; drop a group first"
         );
-        return Err(Failure::new(Exit::ServerError, message));
+        return Err(Failure::new(Kind::ServerError, message));
     }
     Ok(next)
 }
@@ -41,5 +41,5 @@ fn invalid_key(whose: &str) -> Failure {
     let message = format!(
         "threshold keys cannot be dealt, because a member of {whose} has an invalid signing key; replace that node"
     );
-    Failure::new(Exit::CheckFailed, message)
+    Failure::new(Kind::CheckFailed, message)
 }

@@ -2,18 +2,16 @@
 //! If the protocol has no leader, the voter that has committed most stands in for it.
 
 use super::nodes::{self, Nodes, ask, ask_all, membership_in};
-use crate::exit::{Exit, Failure};
-use crate::output::Output;
+use super::{Failure, Kind, Progress};
+use crate::admin::Token;
+use crate::admin::client::{Client, ClientError, PATIENCE};
+use crate::members::approval;
+use crate::members::plan::{Action, Step};
 use quorate_core::base::NodeId;
 use quorate_core::crypto::SigningKey;
 use quorate_core::wire::members::{Amendment, Membership, Signed};
-use quorate_node::admin::Token;
-use quorate_node::admin::client::{Client, ClientError, PATIENCE};
-use quorate_node::members::approval;
-use quorate_node::members::plan::{Action, Step};
 use quorate_runtime::config::Resolved;
 use serde_json::Value;
-use std::io::Write;
 use std::time::{Duration, Instant};
 
 pub(super) const PAUSE: Duration = Duration::from_millis(50);
@@ -38,15 +36,20 @@ pub(super) trait Plan {
     }
 }
 
-pub(super) struct Driver<'a> {
+/// A cluster whose members are to change by joint consensus.
+pub struct Driver<'a> {
+    /// The configuration of any node.
     pub config: &'a Resolved,
+    /// Its nodes before the change.
     pub nodes: Nodes,
+    /// The admin token.
     pub token: Token,
     /// The operator's key, where changes need signatures.
     pub key: Option<SigningKey>,
     /// How long the command waits without progress.
     pub wait: Duration,
-    pub output: Output,
+    /// Receives the progress.
+    pub progress: Progress,
 }
 
 /// The leader's answer to `GET /members/progress`.
@@ -76,7 +79,7 @@ struct Run {
 
 impl Driver<'_> {
     /// Takes steps until the plan is done, and returns the membership then.
-    pub fn reach(&self, plan: &dyn Plan) -> Result<Membership, Failure> {
+    pub(super) fn reach(&self, plan: &dyn Plan) -> Result<Membership, Failure> {
         let (mut run, mut progressed, mut reported) = (Run::default(), Instant::now(), Instant::now());
         let mut refused: Option<Instant> = None;
         loop {
@@ -97,7 +100,7 @@ impl Driver<'_> {
             let why = match pending {
                 Pending::Submitted => "the step is not committed".into(),
                 Pending::Refused(why) if REFUSAL_AFTER <= since.elapsed() => {
-                    return Err(Failure::new(Exit::Unhealthy, why));
+                    return Err(Failure::new(Kind::Unhealthy, why));
                 }
                 Pending::Refused(why) => {
                     refused = Some(since);
@@ -110,7 +113,7 @@ impl Driver<'_> {
                     "no progress for {} s: {why}; the steps so far are kept, so repeat the command to continue",
                     self.wait.as_secs()
                 );
-                return Err(Failure::new(Exit::Unknown, message));
+                return Err(Failure::new(Kind::Unknown, message));
             }
             if REPORT_PERIOD <= reported.elapsed() {
                 reported = Instant::now();
@@ -133,7 +136,7 @@ impl Driver<'_> {
         }
         let matched = Driver::newcomer(plan, run).and_then(|follower| follower["matched"].as_u64());
         run.progress = Some((now.epoch, matched.unwrap_or_default()));
-        let (action, mut next) = match plan.step(now).map_err(|why| Failure::new(Exit::Usage, why))? {
+        let (action, mut next) = match plan.step(now).map_err(|why| Failure::new(Kind::Usage, why))? {
             _ if answer["changing"] == true => return Ok(Err(Pending::Submitted)),
             Step::Wait => return Ok(Err(Pending::Submitted)),
             Step::Done => return Ok(Ok(now.clone())),
@@ -165,7 +168,7 @@ impl Driver<'_> {
             "the leader at {address} reports members of epoch {} that the operator has not signed, so a node of group 1 is faulty",
             now.epoch
         );
-        Err(Failure::new(Exit::CheckFailed, message))
+        Err(Failure::new(Kind::CheckFailed, message))
     }
 
     /// Asks the previous leader, then the node that it names, then everybody.
@@ -236,14 +239,12 @@ impl Driver<'_> {
         })
     }
 
-    pub fn client(&self, address: &str) -> Client {
+    pub(super) fn client(&self, address: &str) -> Client {
         Client::new(address, PATIENCE, Some(self.token.clone()))
     }
 
-    pub fn report(&self, line: &str) {
-        if self.output == Output::Text {
-            let _ = writeln!(std::io::stderr(), "{}", line.replace(char::is_control, "?"));
-        }
+    pub(super) fn report(&self, line: &str) {
+        (self.progress)(line);
     }
 }
 

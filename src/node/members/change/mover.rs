@@ -1,25 +1,22 @@
-//! [`Mover`]: the part of `quorate ctl members` and `quorate ctl keys` that concerns groups other than group 1.
+//! [`Mover`]: the part of a change of members or keys that concerns groups other than group 1.
 //!
 //! It publishes the targets of a [`Move`], lets [`Rounds`] change the members of each group, and publishes the result. It keeps no state
 //! of its own, so a repeated command continues where an interrupted one stopped.
 
-use super::Target;
-use super::change::Driver;
+use super::catalog::Driver;
+use super::dealer::deal_catalog;
 use super::rounds::{Ended, Rounds};
-use super::survey::Survey;
-use crate::dealer::deal_catalog;
-use crate::exit::{Exit, Failure};
-use crate::output::Output;
+use super::survey::{Survey, Target};
+use super::{Failure, Kind, Progress};
+use crate::admin::Token;
+use crate::members::has_learners;
 use quorate_core::base::{GroupId, NodeId, NodeSet, level};
 use quorate_core::catalog::moves::{Move, MoveError};
 use quorate_core::catalog::{Catalog, Class, Configuration, Placement};
 use quorate_core::crypto::{SigningKey, VerifyingKey};
 use quorate_core::protocol::bft::Quorum;
-use quorate_core::wire::members::{MemberId, MemberRole, Membership};
-use quorate_node::admin::Token;
-use quorate_node::members::has_learners;
+use quorate_core::wire::members::{MemberRole, Membership};
 use quorate_runtime::config::Resolved;
-use serde_json::json;
 use std::time::{Duration, Instant};
 
 /// How often a step is planned again because another command has changed the catalog.
@@ -27,12 +24,14 @@ const ATTEMPTS_MAX: usize = 32;
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// A cluster whose groups are to move.
-pub(crate) struct Mover<'a> {
+pub struct Mover<'a> {
     /// The admin endpoints of all nodes, including one that joins.
     pub addresses: &'a [String],
+    /// The configuration of any node.
     pub config: &'a Resolved,
     /// The verified members of group 1, including a node that joins.
     pub nodes: &'a Membership,
+    /// The admin token.
     pub token: Token,
     /// Needed once the catalog is signed.
     pub operator: Option<SigningKey>,
@@ -40,15 +39,20 @@ pub(crate) struct Mover<'a> {
     pub faulty: Option<u8>,
     /// How long to wait without progress.
     pub wait: Duration,
-    pub output: Output,
+    /// Receives the progress.
+    pub progress: Progress,
 }
 
 /// A change of one class. The nodes are members of group 1.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum ClassChange {
+pub enum ClassChange {
+    /// The node joins in this role.
     Add(NodeId, MemberRole),
+    /// The learner becomes a voter.
     Promote(NodeId),
+    /// The node leaves.
     Remove(NodeId),
+    /// The second node takes the role of the first.
     Replace(NodeId, NodeId),
 }
 
@@ -64,8 +68,8 @@ impl Mover<'_> {
         self.run(&Move { key: Some((node, key)), ..self.request(None, None, None) }).map(drop)
     }
 
-    /// Changes the members of one class, and prints them.
-    pub fn change_class(&self, name: &str, change: ClassChange) -> Result<(), Failure> {
+    /// Changes the members of one class, and returns the catalog after that.
+    pub fn change_class(&self, name: &str, change: ClassChange) -> Result<Catalog, Failure> {
         let (from, to) = match change {
             ClassChange::Add(node, role) => (None, Some((node, role))),
             ClassChange::Promote(node) => (None, Some((node, MemberRole::Voter))),
@@ -79,30 +83,7 @@ impl Mover<'_> {
             must_be_member: matches!(change, ClassChange::Promote(_)),
             ..self.request(Some(name), from, to)
         };
-        let catalog = self.run(&request)?;
-        let class = catalog.active().find(|class| class.name == name);
-        let placement = catalog.placement(class.ok_or_else(|| MoveError::NoSuchClass(name.into()))?);
-        let Placement { hosts, current, .. } = &*placement;
-        let members =
-            || hosts.iter().filter_map(|host| Some((host.node, current.role_of(host.node.position())?)));
-        let ids = |wanted: Option<MemberRole>| -> Vec<u32> {
-            members()
-                .filter(|(_, role)| wanted.is_none_or(|wanted| wanted == *role))
-                .map(|(id, _)| id.get())
-                .collect()
-        };
-        let show = |(id, role): (MemberId, MemberRole)| match role {
-            MemberRole::Voter => id.to_string(),
-            _ => format!("{id} ({})", role.name()),
-        };
-        self.output.print(
-            || format!("{name}: nodes {}", members().map(show).collect::<Vec<_>>().join(", ")),
-            || {
-                json!({ "name": name, "version": catalog.version, "f": current.faulty, "members": ids(None),
-                        "learners": ids(Some(MemberRole::Learner)), "witnesses": ids(Some(MemberRole::Witness)) })
-            },
-        );
-        Ok(())
+        self.run(&request)
     }
 
     fn check_joiner(&self, node: NodeId, replaced: Option<NodeId>) -> Result<(), Failure> {
@@ -112,7 +93,7 @@ impl Mover<'_> {
             _ if replaced == Some(node) => format!("node {id} cannot replace itself; name another node"),
             _ => return Ok(()),
         };
-        Err(Failure::new(Exit::Usage, why))
+        Err(Failure::new(Kind::Usage, why))
     }
 
     fn request(&self, class: Option<&str>, from: Option<NodeId>, to: Option<(NodeId, MemberRole)>) -> Move {
@@ -146,7 +127,7 @@ impl Mover<'_> {
     /// A witness, and a node that replays its log, report an old feature level and version 0 of the catalog. A change by joint
     /// consensus proves that the level has risen, so this then waits for an answer from another node.
     fn survey(&self) -> Result<Survey, Failure> {
-        let target = Target { addresses: self.addresses, config: Some(self.config), config_file: None };
+        let target = Target { addresses: self.addresses, config: Some(self.config) };
         let (has_risen, begun) = (has_learners(self.config) && 0 < self.nodes.epoch, Instant::now());
         loop {
             let survey = patiently(self.wait, || Survey::ask(&target, None, self.wait))?;
@@ -155,7 +136,7 @@ impl Mover<'_> {
             }
             if self.wait <= begun.elapsed() {
                 let why = "no node with data could read the catalog of groups; start a majority of the voters, and repeat the command";
-                return Err(Failure::new(Exit::Unhealthy, why));
+                return Err(Failure::new(Kind::Unhealthy, why));
             }
             std::thread::sleep(RETRY_PAUSE);
         }
@@ -163,7 +144,7 @@ impl Mover<'_> {
 
     fn carry_out(&self, request: &Move, survey: Survey) -> Result<Catalog, Failure> {
         let operator = survey.is_signed.then(|| self.operator_key(&survey)).transpose()?;
-        let driver = Driver::new(&survey, self.token.clone(), operator, self.wait, self.output);
+        let driver = Driver::new(&survey, self.token.clone(), operator, self.wait, self.progress);
         let (mut catalog, mut rounds) =
             (driver.believe(survey.catalog)?, Rounds::new(self, &driver, request.from));
         for _ in 0..ATTEMPTS_MAX {
@@ -198,7 +179,7 @@ impl Mover<'_> {
                   pass --operator-key FILE"
                 .to_string(),
         };
-        Err(Failure::new(Exit::Usage, why))
+        Err(Failure::new(Kind::Usage, why))
     }
 }
 
@@ -251,13 +232,13 @@ fn check_quorums(
             let why = format!(
                 "the group {name:?} has no quorum: {why}; start its members, or drop it with its keys"
             );
-            return Err(Failure::new(Exit::Unhealthy, why));
+            return Err(Failure::new(Kind::Unhealthy, why));
         }
         if let Some(why) = short(placement.goal()) {
             let why = format!(
                 "the group {name:?} would lose its quorum: {why}; start or replace the other members first"
             );
-            return Err(Failure::new(Exit::Unhealthy, why));
+            return Err(Failure::new(Kind::Unhealthy, why));
         }
     }
     Ok(())
@@ -279,7 +260,7 @@ fn patiently<T>(wait: Duration, step: impl Fn() -> Result<T, Failure>) -> Result
     let begun = Instant::now();
     loop {
         match step() {
-            Err(why) if matches!(why.exit, Exit::Unhealthy | Exit::Unknown) && begun.elapsed() < wait => {
+            Err(why) if matches!(why.kind, Kind::Unhealthy | Kind::Unknown) && begun.elapsed() < wait => {
                 std::thread::sleep(RETRY_PAUSE);
             }
             result => return result,
@@ -290,13 +271,13 @@ fn patiently<T>(wait: Duration, step: impl Fn() -> Result<T, Failure>) -> Result
 fn contended() -> Failure {
     let message =
         format!("other commands changed the catalog {ATTEMPTS_MAX} times during this one; repeat it");
-    Failure::new(Exit::ServerError, message)
+    Failure::new(Kind::ServerError, message)
 }
 
 impl From<MoveError> for Failure {
     fn from(error: MoveError) -> Failure {
         let is_state =
             matches!(error, MoveError::Creating(_) | MoveError::StillHost { .. } | MoveError::TooLarge(_));
-        Failure::new(if is_state { Exit::ServerError } else { Exit::Usage }, error.to_string())
+        Failure::new(if is_state { Kind::ServerError } else { Kind::Usage }, error.to_string())
     }
 }

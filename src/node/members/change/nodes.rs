@@ -1,14 +1,14 @@
 //! Finds the current nodes of a cluster whose members change by joint consensus. A configuration lists only the initial ones, so the
 //! search starts from the node's own files and follows the newest membership that any node reports.
 
-use crate::exit::{Exit, Failure};
+use super::{Failure, Kind};
+use crate::admin::client::Client;
+use crate::members::{self, approval, stored};
 use quorate_core::base::hex::from_hex;
 use quorate_core::catalog::Catalog;
 use quorate_core::limits::NODES_MAX;
 use quorate_core::wire::members::Membership;
 use quorate_core::wire::roster::Notice;
-use quorate_node::admin::client::Client;
-use quorate_node::members::{self, approval, stored};
 use quorate_runtime::config::Resolved;
 use serde_json::Value;
 use std::time::Duration;
@@ -19,7 +19,7 @@ pub(super) const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 const ASKED_MAX: usize = 3 * NODES_MAX;
 
 /// What the search has found.
-pub(crate) struct Nodes {
+pub struct Nodes {
     /// The newest membership. Where signatures are needed, the newest signed one.
     pub membership: Membership,
     /// Whether any node says that changes need the operator's signature.
@@ -80,7 +80,7 @@ impl Nodes {
                 "no node of this cluster answers at {}; is it running? If its nodes have changed, name one with --endpoints",
                 self.addresses().join(", ")
             );
-            return Err(Failure::new(Exit::NoConnection, message));
+            return Err(Failure::new(Kind::NoConnection, message));
         }
         let Some((address, _)) = self.answers.iter().find(|(_, answer)| answer["joint"].is_null()) else {
             return Ok(());
@@ -89,7 +89,7 @@ impl Nodes {
             "members can change from feature level 3, but the node at {address} runs an older release; upgrade every node, and see \
              `quorate ctl feature-level`"
         );
-        Err(Failure::new(Exit::ServerError, message))
+        Err(Failure::new(Kind::ServerError, message))
     }
 
     /// The newest catalog that the operator has signed, if any.
@@ -104,7 +104,8 @@ impl Nodes {
     }
 }
 
-pub(super) fn admins(membership: &Membership) -> impl Iterator<Item = String> {
+/// The admin addresses that a membership lists.
+pub fn admins(membership: &Membership) -> impl Iterator<Item = String> {
     membership.members.iter().map(|member| member.admin.clone()).filter(|admin| !admin.is_empty())
 }
 
@@ -123,14 +124,14 @@ pub(super) fn membership_in(answer: &Value, config: &Resolved) -> Option<Members
 }
 
 /// The answer of one node, if it belongs to this cluster.
-pub(super) fn ask(address: &str, path: &str, config: &Resolved) -> Option<Value> {
+pub fn ask(address: &str, path: &str, config: &Resolved) -> Option<Value> {
     let reply = Client::new(address, ANSWER_WITHIN, None).get(path).ok()?;
     let answer: Value = serde_json::from_str(&reply.body).ok()?;
     (answer["cluster"] == config.cluster.id.to_string()).then_some(answer)
 }
 
 /// Asks all nodes at once, so that dead hosts cost one timeout together.
-pub(super) fn ask_all(addresses: &[String], path: &str, config: &Resolved) -> Vec<(String, Value)> {
+pub fn ask_all(addresses: &[String], path: &str, config: &Resolved) -> Vec<(String, Value)> {
     std::thread::scope(|scope| {
         let spawn = |address| scope.spawn(move || ask(address, path, config));
         let threads: Vec<_> = addresses.iter().map(String::as_str).map(spawn).collect();

@@ -3,18 +3,18 @@
 //! Each round names the open groups to every node (`POST /catalog/move`). A node takes the next step for those that it leads, or submits
 //! the operator's signed request, and reports which have reached their target.
 
-use super::change::Driver;
+use super::catalog::Driver;
 use super::mover::Mover;
 use super::poll::{object, poll};
-use crate::exit::{Exit, Failure};
+use super::{Failure, Kind};
+use crate::admin::client::{Client, ClientError};
+use crate::groups::amendment;
+use crate::sizes::Sizes;
 use quorate_core::base::hex::to_hex;
 use quorate_core::base::{GroupId, NodeId, NodeSet};
 use quorate_core::catalog::{Catalog, Class, Placement};
 use quorate_core::protocol::bft::{Quorum, signed_batch};
 use quorate_core::wire::members::MemberId;
-use quorate_node::admin::client::{Client, ClientError};
-use quorate_node::groups::amendment;
-use quorate_node::sizes::Sizes;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -82,7 +82,7 @@ impl<'a> Rounds<'a> {
                 let why = format!(
                     "node {id} is to host groups, but does not answer; start it, and repeat the command"
                 );
-                return Err(Failure::new(Exit::Unhealthy, why));
+                return Err(Failure::new(Kind::Unhealthy, why));
             }
             if !std::mem::replace(&mut has_said, true) {
                 self.driver
@@ -125,7 +125,7 @@ impl<'a> Rounds<'a> {
                     self.mover.wait.as_secs(),
                     self.obstacle(&open)
                 );
-                return Err(Failure::new(Exit::Unknown, why));
+                return Err(Failure::new(Kind::Unknown, why));
             }
             let has_news = shown_at < moved_at;
             if moved == total

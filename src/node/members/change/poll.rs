@@ -1,7 +1,7 @@
 //! Sends one request to many nodes, so that a slow or faulty one does not hold up the command.
 
-use crate::exit::{Exit, Failure};
-use quorate_node::admin::client::{ClientError, Reply};
+use super::{Failure, Kind};
+use crate::admin::client::{ClientError, Reply};
 use serde_json::Value;
 use std::sync::Arc;
 use std::sync::mpsc::channel;
@@ -12,13 +12,15 @@ const STAGGER: Duration = Duration::from_secs(2);
 
 /// The answers to one request, each with the node's admin address.
 #[derive(Default)]
-pub(super) struct Answers {
+pub struct Answers {
+    /// The successful ones.
     pub values: Vec<(String, Value)>,
+    /// The failed ones.
     pub errors: Vec<(String, ClientError)>,
 }
 
 /// Asks the first `at_once` addresses, and the others as needed, until `is_enough`. Then it waits `grace` for those that were asked.
-pub(super) fn poll(
+pub fn poll(
     addresses: &[String],
     at_once: usize,
     grace: Duration,
@@ -61,7 +63,7 @@ pub(super) fn poll(
 }
 
 /// The JSON object in a reply.
-pub(super) fn object(address: &str, reply: &Reply) -> Result<Value, ClientError> {
+pub fn object(address: &str, reply: &Reply) -> Result<Value, ClientError> {
     let foreign =
         || ClientError::Foreign { address: address.into(), why: "its answer is not a JSON object".into() };
     serde_json::from_str(&reply.body).ok().filter(Value::is_object).ok_or_else(foreign)
@@ -87,16 +89,16 @@ impl Answers {
 
     /// Why fewer than `needed` nodes gave the same answer.
     pub fn failure(&self, needed: usize) -> Failure {
-        let exit = |error: &ClientError| match error {
-            ClientError::Connect { .. } | ClientError::Broken { .. } => Exit::NoConnection,
-            ClientError::Refused { status: 503, .. } => Exit::Unhealthy,
-            ClientError::Refused { .. } | ClientError::Foreign { .. } => Exit::ServerError,
-            ClientError::Unknown { .. } => Exit::Unknown,
+        let kind = |error: &ClientError| match error {
+            ClientError::Connect { .. } | ClientError::Broken { .. } => Kind::NoConnection,
+            ClientError::Refused { status: 503, .. } => Kind::Unhealthy,
+            ClientError::Refused { .. } | ClientError::Foreign { .. } => Kind::ServerError,
+            ClientError::Unknown { .. } => Kind::Unknown,
         };
         // A node's own reason says more than a missing connection.
-        let reason = self.errors.iter().map(|(_, error)| error).min_by_key(|error| match exit(error) {
-            Exit::NoConnection => 2,
-            Exit::Unknown => 1,
+        let reason = self.errors.iter().map(|(_, error)| error).min_by_key(|error| match kind(error) {
+            Kind::NoConnection => 2,
+            Kind::Unknown => 1,
             _ => 0,
         });
         let count = self.values.len();
@@ -105,10 +107,10 @@ impl Answers {
             if needed <= count { " and differ" } else { "" }
         );
         match reason {
-            Some(error) if count == 0 || exit(error) != Exit::NoConnection => {
-                Failure::new(exit(error), explain(error))
+            Some(error) if count == 0 || kind(error) != Kind::NoConnection => {
+                Failure::new(kind(error), explain(error))
             }
-            _ => Failure::new(Exit::Unhealthy, too_few),
+            _ => Failure::new(Kind::Unhealthy, too_few),
         }
     }
 }
@@ -173,6 +175,6 @@ mod tests {
                 .message
                 .starts_with("2 nodes (f + 1) must give the same answer, but 1 answered;")
         );
-        assert_eq!(polled(&["down", "down"], 1).failure(1).exit, Exit::NoConnection);
+        assert_eq!(polled(&["down", "down"], 1).failure(1).kind, Kind::NoConnection);
     }
 }

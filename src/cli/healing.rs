@@ -1,0 +1,92 @@
+//! `quorate ctl healing`: shows what the cluster is doing about faults, and sets how far it may go.
+
+use super::audit::from_any;
+use super::exit::Failure;
+use super::output::{Output, columns};
+use clap::Subcommand;
+use clap::builder::PossibleValuesParser;
+use quorate_node::admin::Token;
+use quorate_node::admin::client::{Client, PATIENCE};
+use quorate_runtime::config::HealingMode;
+use serde_json::{Value, json};
+use std::path::PathBuf;
+
+/// The subcommands of `quorate ctl healing`.
+#[derive(Subcommand, Debug)]
+pub(super) enum HealingAsk {
+    /// Show the mode, the incidents, the action in progress and the spares
+    Status,
+    /// Set the mode of the whole cluster; it overrides the setting healing.mode
+    Mode {
+        /// off: do nothing; advise: record and alert; act: also take the steps
+        #[arg(value_parser = PossibleValuesParser::new(HealingMode::NAMES))]
+        mode: String,
+        /// The admin token [default: admin.token_file of the configuration]
+        #[arg(long, env = "QUORATE_TOKEN_FILE", value_name = "FILE")]
+        token_file: Option<PathBuf>,
+    },
+}
+
+/// The answer to `GET /healing` of a node that can read the shared state, or else of any node.
+pub(super) fn state(addresses: &[String]) -> Result<Value, Failure> {
+    let ask = |address: &str| {
+        let reply = Client::new(address, PATIENCE, None).get("/healing")?;
+        Ok(serde_json::from_str::<Value>(&reply.body).unwrap_or_default())
+    };
+    let mut answers = addresses.iter().filter_map(|address| ask(address).ok());
+    answers.find(|answer| answer["unavailable"].is_null()).map_or_else(|| from_any(addresses, ask), Ok)
+}
+
+/// The registered spares that are not members.
+pub(super) fn spares(state: &Value) -> Vec<Value> {
+    state["spares"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter(|spare| spare["role"] == "spare")
+        .cloned()
+        .collect()
+}
+
+pub(super) fn run(
+    ask: Option<&HealingAsk>,
+    addresses: &[String],
+    token: impl FnOnce(Option<&PathBuf>) -> Result<Token, Failure>,
+    output: Output,
+) -> Result<(), Failure> {
+    let Some(HealingAsk::Mode { mode, token_file }) = ask else {
+        let state = state(addresses)?;
+        output.print(|| describe(&state), || state.clone());
+        return Ok(());
+    };
+    let (token, path) = (token(token_file.as_ref())?, format!("/healing/mode?to={mode}"));
+    from_any(addresses, |address| Ok(Client::new(address, 2 * PATIENCE, Some(token.clone())).post(&path)?))?;
+    output.print(|| format!("the healing mode is {mode}"), || json!({ "mode": mode }));
+    Ok(())
+}
+
+fn cell(value: &Value) -> String {
+    match value {
+        Value::String(text) => text.clone(),
+        Value::Array(items) if !items.is_empty() => items.iter().map(cell).collect::<Vec<_>>().join(","),
+        Value::Array(_) | Value::Null => "-".into(),
+        other => other.to_string(),
+    }
+}
+
+/// Empty without rows.
+fn table(title: &str, rows: &Value, fields: &[&str]) -> String {
+    let Some(rows) = rows.as_array().filter(|rows| !rows.is_empty()) else { return String::new() };
+    let head = fields.iter().map(|field| field.to_uppercase()).collect();
+    let rows = rows.iter().map(|row| fields.iter().map(|field| cell(&row[*field])).collect());
+    format!("\n{title}:\n{}", columns(&std::iter::once(head).chain(rows).collect::<Vec<_>>()))
+}
+
+fn describe(state: &Value) -> String {
+    let [mode, phase, controller] = ["mode", "state", "controller"].map(|field| cell(&state[field]));
+    let mut text = format!("mode: {mode}\nstate: {phase}\ncontroller: {controller}\n");
+    text.extend(state["action"]["text"].as_str().map(|action| format!("action: {action}\n")));
+    text.extend(state["unavailable"].as_str().map(|why| format!("unavailable: {why}\n")));
+    text += &table("incidents", &state["incidents"], &["node", "cause", "state", "restrictions", "text"]);
+    text + &table("spares", &state["spares"], &["id", "role", "peer", "client", "admin"])
+}

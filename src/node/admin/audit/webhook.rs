@@ -1,0 +1,58 @@
+//! Posts alerts to `healing.webhook`, on a thread of its own so that a slow receiver delays nothing else.
+
+use super::event_to_json;
+use crate::admin::{Event, Status};
+use crossbeam::channel::{Receiver, bounded, select};
+use quorate_runtime::config::Resolved;
+use serde_json::json;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+/// The alerts that may wait. Further ones count as failures.
+const QUEUED_MAX: usize = 64;
+const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+/// The pause before each attempt.
+const PAUSES: [Duration; 3] = [Duration::ZERO, Duration::from_secs(1), Duration::from_secs(4)];
+
+/// Does nothing unless a webhook is configured.
+pub(super) fn start(status: &Arc<Status>, config: &Resolved, stop: &Receiver<()>) -> io::Result<()> {
+    let Some(url) = config.healing.webhook.clone() else { return Ok(()) };
+    let (sender, alerts) = bounded(QUEUED_MAX);
+    let _ = status.audit.outgoing.set(sender);
+    let (cluster, from) = (config.cluster.id.to_string(), config.member_id().get());
+    let (status, stop) = (status.clone(), stop.clone());
+    let run = move || {
+        // An alert goes to the configured address only: not through a proxy from the environment, and not to a redirect.
+        let options =
+            ureq::Agent::config_builder().timeout_global(Some(ANSWER_WITHIN)).proxy(None).max_redirects(0);
+        let agent: ureq::Agent = options.build().into();
+        while let Some(alert) = select! { recv(alerts) -> alert => alert.ok(), recv(stop) -> _ => None } {
+            let mut body = event_to_json(&alert);
+            (body["cluster"], body["from"]) = (json!(cluster), json!(from));
+            if let Err(why) = post(&agent, &url, &body.to_string()) {
+                status.audit.webhook_failures.fetch_add(1, Ordering::Relaxed);
+                let what =
+                    format!("cannot post an alert to healing.webhook: {why}; check the URL and its receiver");
+                status.audit.log(Event::Warning { what });
+            }
+        }
+    };
+    std::thread::Builder::new().name("webhook".into()).spawn(run).map(drop)
+}
+
+fn post(agent: &ureq::Agent, url: &str, body: &str) -> Result<(), String> {
+    let mut why = String::new();
+    for pause in PAUSES {
+        std::thread::sleep(pause);
+        why = match agent.post(url).header("Content-Type", "application/json").send(body) {
+            Ok(response) if response.status().is_success() => return Ok(()),
+            Ok(response) => format!("it answered {}", response.status()),
+            // This error would repeat the URL, which may hold a secret.
+            Err(ureq::Error::BadUri(_)) => "the URL is invalid".into(),
+            Err(error) => error.to_string(),
+        };
+    }
+    Err(why)
+}

@@ -1,0 +1,165 @@
+//! [`Presigned`]: the operator's approval, in advance, of replacing one member of a Byzantine-tolerant cluster with one spare.
+//!
+//! A signed reconfiguration request works for whoever holds it, so no node gets the signature. It is split among the other members by
+//! Shamir's secret sharing, and a quorum of shares restores it. A node releases its share only on evidence of its own, so f faulty nodes
+//! cannot evict a correct one.
+
+use quorate_core::base::hex::{from_hex, to_hex};
+use quorate_core::base::{Digest, NodeId, NodeSet};
+use quorate_core::crypto::{Keyring, Signature, SigningKey, VerifyingKey};
+use quorate_core::wire::members::{OPERATOR, Signed};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+/// Where `Signed::bytes` has the signature.
+const SIGNATURE: Range<usize> = 8..72;
+
+/// Which replacement is approved.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Replacement {
+    /// The epoch that it would begin. Any other change of members makes it void.
+    pub epoch: u64,
+    /// The id of the member that leaves.
+    pub node: u32,
+    /// The id of the spare.
+    pub spare: u32,
+}
+
+/// One member's part of an approval. It is the body of `POST /healing/presigned`, and a file in the member's data directory.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Presigned {
+    pub(crate) replacement: Replacement,
+    /// The request, with zeros for its signature.
+    request: String,
+    /// The number of shares that restore the signature.
+    threshold: usize,
+    /// The digest of each member's share, by position.
+    digests: BTreeMap<u8, String>,
+    /// The operator's signature of the fields above.
+    seal: String,
+    pub(crate) share: String,
+}
+
+impl Presigned {
+    /// Splits a signed request among `holders`. `seed` must be secret and random.
+    pub fn split(
+        replacement: Replacement,
+        request: &Signed,
+        (holders, threshold): (NodeSet, usize),
+        operator: &SigningKey,
+        seed: &[u8; 32],
+    ) -> Vec<(NodeId, Presigned)> {
+        let mut request = request.bytes();
+        // Row k has the coefficients of x^k, one for each byte of the signature.
+        let mut rows = vec![0; threshold * SIGNATURE.len()];
+        blake3::Hasher::new_keyed(seed).finalize_xof().fill(&mut rows);
+        rows[..SIGNATURE.len()].copy_from_slice(&request[SIGNATURE]);
+        request[SIGNATURE].fill(0);
+        let share = |x: NodeId| {
+            let at =
+                |byte| rows.chunks(SIGNATURE.len()).rev().fold(0, |sum, row| multiply(sum, x.0) ^ row[byte]);
+            to_hex(&(0..SIGNATURE.len()).map(at).collect::<Vec<u8>>())
+        };
+        let digests = holders.iter().map(|holder| (holder.0, digest(&share(holder)))).collect();
+        let (request, (seal, none)) = (to_hex(&request), Default::default());
+        let mut common = Presigned { replacement, request, threshold, digests, seal, share: none };
+        common.seal = to_hex(&operator.sign(&common.sealed().0).0);
+        holders.iter().map(|holder| (holder, Presigned { share: share(holder), ..common.clone() })).collect()
+    }
+
+    fn sealed(&self) -> Digest {
+        let fields = ("quorate presigned", self.replacement, &self.request, self.threshold, &self.digests);
+        Digest::of(&serde_json::to_vec(&fields).expect("plain data"))
+    }
+
+    /// Whether the operator has made this part for `holder`.
+    pub(crate) fn is_valid(&self, operator: VerifyingKey, holder: NodeId) -> bool {
+        let seal = from_hex(&self.seal).and_then(|bytes| bytes.try_into().ok()).map(Signature);
+        let keys = Keyring::checking([(OPERATOR, operator)]);
+        self.is_share_of(holder, &self.share)
+            && seal.is_some_and(|seal| keys.verify(OPERATOR, &self.sealed().0, &seal))
+    }
+
+    fn is_share_of(&self, holder: NodeId, share: &str) -> bool {
+        self.digests.get(&holder.0) == Some(&digest(share))
+    }
+
+    /// The signed request, from the genuine ones among `shares`.
+    pub(crate) fn combine(&self, shares: &BTreeMap<NodeId, String>) -> Result<Vec<u8>, String> {
+        let genuine = shares.iter().filter(|(holder, share)| self.is_share_of(**holder, share));
+        let points: Vec<(u8, Vec<u8>)> = genuine
+            .filter_map(|(holder, share)| Some((holder.0, from_hex(share)?)))
+            .take(self.threshold)
+            .collect();
+        if points.len() < self.threshold {
+            let (count, needed) = (points.len(), self.threshold);
+            return Err(format!(
+                "{count} nodes have released their share of the operator's signature, but {needed} must"
+            ));
+        }
+        let mut request = from_hex(&self.request).unwrap_or_default();
+        let signature = request.get_mut(SIGNATURE).ok_or("the presigned request is malformed")?;
+        for (x, share) in &points {
+            let others = points.iter().map(|(other, _)| *other).filter(|other| other != x);
+            let weight = others.fold(1, |weight, other| multiply(weight, multiply(other, invert(other ^ x))));
+            signature.iter_mut().zip(share).for_each(|(byte, part)| *byte ^= multiply(weight, *part));
+        }
+        Ok(request)
+    }
+}
+
+fn digest(share: &str) -> String {
+    to_hex(&Digest::of(share.as_bytes()).0)
+}
+
+/// The product in GF(2^8), modulo x^8 + x^4 + x^3 + x + 1.
+fn multiply(mut a: u8, b: u8) -> u8 {
+    let mut product = 0;
+    for bit in 0..8 {
+        product ^= a * (b >> bit & 1);
+        a = (a << 1) ^ (0x1b * (a >> 7));
+    }
+    product
+}
+
+/// a^254, which is the inverse unless `a` is 0.
+fn invert(a: u8) -> u8 {
+    (0..254).fold(1, |power, _| multiply(power, a))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_core::base::GROUP_ONE;
+    use quorate_core::crypto::ClusterId;
+    use quorate_core::wire::members::{Amendment, Membership};
+
+    #[test]
+    fn only_a_quorum_of_genuine_shares_restores_the_signature() {
+        let (key, holders) = (SigningKey::from_entropy([1; 32]), (2..=7).map(NodeId).collect());
+        let request =
+            Signed::new(&Amendment::immediate(ClusterId([2; 16]), Membership::default()), 5, GROUP_ONE, &key);
+        let parts = Presigned::split(
+            Replacement { epoch: 1, node: 1, spare: 8 },
+            &request,
+            (holders, 5),
+            &key,
+            &[3; 32],
+        );
+        let (holder, part) = &parts[0];
+        assert!(part.is_valid(key.public(), *holder) && !part.is_valid(key.public(), NodeId(3)));
+        assert!(!Presigned { threshold: 1, ..part.clone() }.is_valid(key.public(), *holder));
+        for absent in holders.iter() {
+            let mut shares: BTreeMap<_, _> =
+                parts.iter().map(|(holder, part)| (*holder, part.share.clone())).collect();
+            shares.insert(absent, "00".repeat(64));
+            assert_eq!(part.combine(&shares), Ok(request.bytes()));
+            shares.remove(&absent);
+            shares.pop_first();
+            assert!(part.combine(&shares).unwrap_err().starts_with("4 nodes have released"));
+            let guess = Presigned { threshold: 4, ..part.clone() }.combine(&shares).unwrap();
+            assert_ne!(guess, request.bytes());
+        }
+    }
+}
