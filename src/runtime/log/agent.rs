@@ -2,6 +2,7 @@
 //! read results.
 
 use super::Log;
+use super::flush_delay::FlushDelay;
 use crate::io::driver::Doorbell;
 use crate::io::{Agent, Completion, Driver};
 use crate::meter::stages::Stage;
@@ -58,6 +59,7 @@ pub struct LogAgent {
     is_behind: bool,
     /// Returns the last group that has metrics of its own.
     last_with_metrics: Box<dyn Fn() -> GroupId + Send + Sync>,
+    flush_delay: FlushDelay,
 }
 
 impl LogAgent {
@@ -66,7 +68,15 @@ impl LogAgent {
         rings.durable.set(0);
         rings.told.room.set(log.room_known());
         rings.told.position.set(log.durable_through);
-        LogAgent { log, rings, write_at: None, is_behind: false, last_with_metrics: Box::new(|| GROUP_ONE) }
+        let (last_with_metrics, flush_delay) = (Box::new(|| GROUP_ONE), FlushDelay::default());
+        LogAgent { log, rings, write_at: None, is_behind: false, last_with_metrics, flush_delay }
+    }
+    /// Makes every durable write take `nanos` longer. The number may change while the agent runs.
+    pub fn with_flush_delay(mut self, nanos: Number) -> LogAgent {
+        if self.log.is_durable() {
+            self.flush_delay.nanos = nanos;
+        }
+        self
     }
     /// Reports series for the groups up to the id that `last` returns at each scrape. By default only group 1 has series.
     pub fn with_group_metrics_up_to(
@@ -97,6 +107,10 @@ impl LogAgent {
             self.log.fetch(fetch);
         }
         self.log.run_fetches(driver)
+    }
+    fn pass_on(&mut self, completion: Completion, driver: &mut dyn Driver) {
+        self.log.complete(completion, driver);
+        self.rings.told.position.set(self.log.durable_through);
     }
     /// Publishes what has changed. Returns how much did.
     fn tell(&mut self) -> usize {
@@ -157,14 +171,19 @@ impl Agent for LogAgent {
         self.log.start(slot, driver)
     }
     fn complete(&mut self, completion: Completion, driver: &mut dyn Driver) {
-        self.log.complete(completion, driver);
-        self.rings.told.position.set(self.log.durable_through);
+        if let Some(completion) = self.flush_delay.hold(completion, driver.now()) {
+            self.pass_on(completion, driver);
+        }
     }
     fn work(&mut self, driver: &mut dyn Driver) -> usize {
         if self.log.failed().is_some() {
             return 0;
         }
         let mut done = self.log.retry(driver);
+        while let Some(completion) = self.flush_delay.release(driver.now()) {
+            self.pass_on(completion, driver);
+            done += 1;
+        }
         if !self.lingers(driver.now()) {
             let records = &mut self.rings.records;
             done += self.log.append(driver, &mut || records.pop());
@@ -185,10 +204,16 @@ impl Agent for LogAgent {
         if self.log.failed().is_some() {
             return None;
         }
-        [self.log.seal_at(), self.log.prepare_at(), self.log.retry_at(), self.write_at]
-            .into_iter()
-            .flatten()
-            .min()
+        [
+            self.log.seal_at(),
+            self.log.prepare_at(),
+            self.log.retry_at(),
+            self.write_at,
+            self.flush_delay.deadline(),
+        ]
+        .into_iter()
+        .flatten()
+        .min()
     }
     fn failure(&self) -> Option<String> {
         self.log.failed().map(|fatal| fatal.to_string())
@@ -229,6 +254,8 @@ impl Metered for LogAgent {
             ),
         ];
         gauges.into_iter().for_each(|(name, help, value)| to.gauge(name, help, labels, value));
+        let help = "Time added to every durable write by log.flush_delay.";
+        to.gauge("quorate_log_flush_delay_seconds", help, labels, self.flush_delay.get().as_secs_f64());
         self.report_rewriting(labels, to);
         let last = (self.last_with_metrics)();
         let groups = self.log.index().groups().skip_while(|(group, _)| *group == CATALOG_RECORDS);

@@ -37,6 +37,7 @@ pub mod compact;
 pub mod error;
 pub mod fetch;
 mod files;
+mod flush_delay;
 pub mod index;
 pub mod inspect;
 mod live;
@@ -67,6 +68,9 @@ use std::time::Duration;
 
 /// Version of the bytes on disk: superblock, segments, batches, records.
 pub const FORMAT_VERSION: u32 = 1;
+
+/// The longest `log.flush_delay`, in milliseconds.
+pub const FLUSH_DELAY_MS_MAX: u64 = 10_000;
 
 /// Whose log this is. It is bound into every header and checksum, so that another node's bytes never verify here.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

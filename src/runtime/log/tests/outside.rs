@@ -241,6 +241,32 @@ fn what_need_not_be_durable_is_written_together_after_a_while() {
 }
 
 #[test]
+fn a_flush_delay_holds_the_durable_ticket_back_until_it_is_over_or_lifted() {
+    let World { mut driver, log, .. } = World::new();
+    let (agent, mut ends) = agent(log);
+    let delay = std::time::Duration::from_secs(5);
+    let nanos = Number::new(delay.as_nanos() as u64);
+    let mut agent = agent.with_flush_delay(nanos.clone());
+    agent.start(2, &mut driver).unwrap();
+    let mut world = World::new();
+    (1..=2).for_each(|place| world.entry(G1, place, 900));
+    for (ticket, is_lifted) in [(1, false), (2, true)] {
+        let start = driver.now();
+        ends.records.push(world.history[ticket - 1].clone()).unwrap();
+        while 0 < turn(&mut driver, &mut agent) || driver.outstanding() != 0 {}
+        assert!(ends.durable.get() < ticket as u64);
+        if is_lifted {
+            nanos.set(0);
+        }
+        while ends.durable.get() < ticket as u64 {
+            driver.park(agent.deadline());
+            turn(&mut driver, &mut agent);
+        }
+        assert_eq!(driver.now().since(start) < delay, is_lifted);
+    }
+}
+
+#[test]
 fn the_agent_says_why_the_node_must_end() {
     let World { mut driver, disk, log, .. } = World::new();
     let (mut agent, Ends { mut records, durable, .. }) = agent(log);
