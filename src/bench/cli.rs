@@ -1,14 +1,26 @@
 //! `quorate bench` and the hidden `quorate limit-node`: arguments, progress, files.
 
+mod modes;
+
+pub use modes::{Summary, run_mode};
+
+use super::arrivals::Arrivals;
+use super::check::CASES;
 use super::error::LoadError;
 use super::etcd;
 use super::faults::Faults;
 use super::generator::{Observer, Phase};
+use super::ladder::Announce;
 use super::limit::node::{self, NodeOptions};
-use super::page::page;
+use super::mix::Mix;
+use super::objective::Objective;
 use super::plan::{Distribution, Plan, Preload};
 use super::proxy::{Shape, profile};
+use super::report::SloReport;
 use super::run::{self, AsNative, Options, Outcome, Target};
+use super::saved;
+use super::scenario::Scenario;
+use super::schedule::{Action, Fault};
 use super::topology::Topology;
 use super::witness::Witness;
 use super::words::grouped;
@@ -20,9 +32,10 @@ use quorate_core::protocol::{Capabilities, ProtocolKind};
 use quorate_node::liar::{all_attacks, attack_named, attacks_on};
 use quorate_runtime::config::units;
 use quorate_runtime::io::entropy::{Entropy, SystemEntropy};
+use quorate_runtime::log::FLUSH_DELAY_MS_MAX;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::flag;
-use std::io::{BufWriter, IsTerminal, Read, Write};
+use std::io::{IsTerminal, Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock};
@@ -30,7 +43,10 @@ use std::time::Duration;
 
 /// What to measure, and how.
 #[derive(Args, Clone, Debug)]
+#[command(args_conflicts_with_subcommands = true)]
 pub struct BenchArgs {
+    #[command(subcommand)]
+    tool: Option<modes::Tool>,
     /// Load these RESP servers instead of a local cluster (repeatable or comma-separated). With etcd://HOST:PORT, load etcd with Put
     /// requests
     #[arg(long, value_delimiter = ',', value_name = "HOST:PORT|PATH")]
@@ -38,6 +54,9 @@ pub struct BenchArgs {
     /// Process ids of these servers, if they run on this machine, to report their CPU time and memory
     #[arg(long, value_delimiter = ',', requires = "endpoints", value_name = "PID")]
     pub processes: Vec<u32>,
+    /// Admin endpoints of these servers, to report their time by stage
+    #[arg(long, value_delimiter = ',', requires = "endpoints", value_name = "HOST:PORT")]
+    admins: Vec<String>,
     /// Password for these servers
     #[arg(long, env = "QUORATE_PASSWORD", hide_env_values = true, requires = "endpoints")]
     pub password: Option<String>,
@@ -67,12 +86,37 @@ pub struct BenchArgs {
     /// Override a setting of the local nodes (repeatable)
     #[arg(long = "set", value_name = "KEY=VALUE")]
     pub set: Vec<String>,
+    /// Add this time to every log sync of the local nodes, to imitate slower disks
+    #[arg(long, value_name = "TIME", value_parser = parse_flush_delay, conflicts_with_all = ["endpoints", "limit"])]
+    flush_delay: Option<Duration>,
+    /// Let the leader have only one append in flight to each follower (raft, multi-paxos)
+    #[arg(long, conflicts_with = "endpoints")]
+    no_pipelining: bool,
+    /// Give each command a log entry of its own, and each entry an append of its own
+    #[arg(long, conflicts_with = "endpoints")]
+    no_batching: bool,
     /// Simulate a network between the local nodes: rack, region, continent, world, or a one-way delay such as 50ms (50 ms +- 50 ms)
     #[arg(long, value_name = "NETWORK", value_parser = profile::parse, conflicts_with = "endpoints")]
     pub wan: Option<Shape>,
     /// Commands per second (open loop: latency counts from when a command is due), or `max` (closed loop)
     #[arg(long, default_value = "max", value_parser = parse_rate, value_name = "N|max")]
     pub rate: Rate,
+    /// How commands are spread over time [default: even; bursty for --workload context]
+    #[arg(long, value_enum, value_name = "HOW")]
+    arrivals: Option<Arrivals>,
+    /// A named mix of operations, in place of --reads and --distribution
+    #[arg(long, value_enum, value_name = "NAME", conflicts_with_all = ["reads", "distribution"])]
+    workload: Option<Mix>,
+    /// Raise the rate until --slo is missed, and report the highest rate that meets it
+    #[arg(long, conflicts_with_all = ["rate", "verify", "attack", "kill_leader_at", "schedule", "delay_leader"])]
+    ladder: bool,
+    /// Latency objective, such as p50=2ms,p99=20ms; a miss exits with 7 [default with --ladder: p999=100ms]
+    #[arg(long, value_name = "PERCENTILE=TIME,...", value_parser = Objective::parse, conflicts_with = "attack")]
+    slo: Option<Objective>,
+    /// Test local clusters against the literature's figures, all or those named; a miss exits with 7
+    #[arg(long, value_name = "NAME,...", num_args = 0..=1, value_delimiter = ',', conflicts_with_all = FIXED_BY_CHECK)]
+    #[arg(value_parser = CASES.map(|case| case.protocol))]
+    check: Option<Vec<String>>,
     /// Number of connections
     #[arg(long, short, default_value_t = 64)]
     pub connections: usize,
@@ -97,10 +141,12 @@ pub struct BenchArgs {
     /// Open loop: consecutive commands sent on one connection [default: --in-flight]
     #[arg(long, value_name = "COMMANDS")]
     pub pipeline: Option<usize>,
-    /// Time under load before measuring starts
+    /// Time under load before measuring starts; with --ladder 500ms by default, for each step
+    #[arg(default_value_if("ladder", "true", "500ms"))]
     #[arg(long, default_value = "2s", value_parser = units::duration_or_seconds, value_name = "TIME")]
     pub warm_up: Duration,
-    /// Time to measure
+    /// Time to measure; with --ladder 3s by default, for each step
+    #[arg(default_value_if("ladder", "true", "3s"))]
     #[arg(long, short = 't', default_value = "10s", value_parser = units::duration_or_seconds, value_name = "TIME")]
     pub duration: Duration,
     /// Seed for the commands, and for the variant of an --attack
@@ -112,6 +158,11 @@ pub struct BenchArgs {
     /// Kill the leader of group 1, or without one node 1, this long after measuring starts, and report when writes resume
     #[arg(long, value_parser = units::duration_or_seconds, value_name = "TIME")]
     pub kill_leader_at: Option<Duration>,
+    /// Inject a fault while measuring, such as kill@3s+2s or pause:follower@5s (repeatable). KIND is kill, pause, partition or
+    /// slow-disk[=DELAY]; NODE is leader (the default), follower or an id. Without LENGTH it lasts to the end
+    #[arg(long = "fault", value_name = "KIND[:NODE]@TIME[+LENGTH]", value_parser = Fault::parse, value_delimiter = ',')]
+    #[arg(conflicts_with_all = ["endpoints", "attack", "kill_leader_at", "silent_nodes", "delay_leader"])]
+    schedule: Vec<Fault>,
     #[command(flatten)]
     faults: Faults,
     /// Make f nodes Byzantine during the middle third of the run, while the load goes through the others. With several names or `all`,
@@ -123,7 +174,7 @@ pub struct BenchArgs {
     /// reads
     #[arg(long)]
     pub verify: bool,
-    /// Directory for report.json, latency.hlog, latency.hgrm and report.html
+    /// Directory for report.json, report.html and the HdrHistogram files
     #[arg(long, default_value = "bench-results", value_name = "DIR")]
     pub results: PathBuf,
     /// Do not write result files
@@ -135,6 +186,43 @@ pub struct BenchArgs {
     /// Which of several this is, for its progress
     #[arg(skip)]
     turn: String,
+}
+
+/// The arguments that would change what `--check` tests.
+const FIXED_BY_CHECK: [&str; 25] = [
+    "endpoints",
+    "protocol",
+    "nodes",
+    "groups",
+    "partitions",
+    "durability",
+    "native",
+    "wan",
+    "rate",
+    "arrivals",
+    "workload",
+    "ladder",
+    "slo",
+    "connections",
+    "in_flight",
+    "pipeline",
+    "value_bytes",
+    "reads",
+    "limit",
+    "kill_leader_at",
+    "schedule",
+    "silent_nodes",
+    "delay_leader",
+    "attack",
+    "verify",
+];
+
+fn parse_flush_delay(text: &str) -> Result<Duration, String> {
+    let max = Duration::from_millis(FLUSH_DELAY_MS_MAX);
+    let delay = units::parse_duration(text).filter(|delay| *delay <= max);
+    delay.ok_or_else(|| {
+        format!("it must be a time up to {} with its unit, such as 2ms", units::show_duration(max))
+    })
 }
 
 /// The rate at which commands are offered.
@@ -164,7 +252,15 @@ fn attack_parser() -> PossibleValuesParser {
 impl BenchArgs {
     /// The settings of its own nodes.
     fn settings(&self) -> Vec<String> {
-        let mut set = self.set.clone();
+        let delay = self.flush_delay.map(|delay| format!("log.flush_delay={}", units::show_duration(delay)));
+        let mut set: Vec<String> = delay.into_iter().collect();
+        if self.no_pipelining {
+            set.push("raft.window_appends=1".into());
+        }
+        if self.no_batching {
+            set.extend(["client.batch_bytes_max=0".into(), "raft.max_log_entries_per_append=1".into()]);
+        }
+        set.extend_from_slice(&self.set);
         if self.protocol() != "raft" {
             set.push(format!("group.protocol={}", self.protocol()));
         }
@@ -179,7 +275,37 @@ impl BenchArgs {
     fn needs_byzantine(&self) -> bool {
         self.native || !self.attack.is_empty()
     }
+    fn scenario(&self) -> Scenario {
+        let usual = if self.workload == Some(Mix::Context) { Arrivals::Bursty } else { Arrivals::Even };
+        Scenario {
+            preload: self.preload,
+            topology: self.topology,
+            faults: self.faults,
+            schedule: self.schedule.clone(),
+            mix: self.workload,
+            arrivals: self.arrivals.unwrap_or(usual),
+            admins: self.admins.clone(),
+        }
+    }
+    /// Refuses flags that would have no effect.
+    fn check_effects(&self) -> Result<(), String> {
+        let is_slow_disk = |fault: &Fault| matches!(fault.action, Action::SlowDisk(_));
+        let delays_syncs = self.flush_delay.is_some() || self.schedule.iter().any(is_slow_disk);
+        if self.arrivals == Some(Arrivals::Poisson) && self.rate == Rate::Max && !self.ladder {
+            Err("--arrivals poisson needs an open loop; add --rate N".into())
+        } else if self.no_pipelining && !["raft", "multi-paxos"].contains(&self.protocol()) {
+            Err(format!(
+                "--no-pipelining applies to raft and multi-paxos, not to {}; omit it",
+                self.protocol()
+            ))
+        } else if delays_syncs && self.durability == "none" {
+            Err("a slow disk has no effect with --durability none; omit that".into())
+        } else {
+            Ok(())
+        }
+    }
     fn check(&self) -> Result<(), LoadError> {
+        self.check_effects().map_err(LoadError::Usage)?;
         let is_byzantine =
             ProtocolKind::named(self.protocol()).is_some_and(|kind| kind.capabilities().is_byzantine());
         if self.needs_byzantine() && !is_byzantine {
@@ -214,16 +340,18 @@ impl BenchArgs {
     }
     /// The bench that these arguments mean.
     pub fn options(&self) -> Options {
+        let is_partition = |fault: &Fault| fault.action == Action::Partition;
+        let needs_proxy = self.faults.delay_leader || self.schedule.iter().any(is_partition);
         let target = if self.endpoints.is_empty() {
             Target::Local {
                 protocol: self.protocol().to_string(),
                 nodes: self.nodes,
                 durability: self.durability.clone(),
                 spin: self.spin,
-                spread: self.spread,
+                // Any node may fail, so the load must know the others.
+                spread: self.spread || !self.schedule.is_empty(),
                 set: self.settings(),
-                // The proxy holds the leader's messages back, so it is needed on a plain network too.
-                wan: self.wan.or(self.faults.delay_leader.then(Shape::default)),
+                wan: self.wan.or(needs_proxy.then(Shape::default)),
                 native: self.native,
                 attack: self.attack.first().cloned(),
             }
@@ -242,7 +370,7 @@ impl BenchArgs {
             keys: self.keys,
             key_prefix: self.key_prefix(),
             distribution: self.distribution,
-            read_percent: self.reads,
+            read_percent: self.workload.map_or(self.reads, Mix::read_percent),
             rate: match self.rate {
                 Rate::Max => None,
                 Rate::PerSecond(rate) => Some(rate),
@@ -303,40 +431,19 @@ pub fn run(
 ) -> Result<Outcome, LoadError> {
     args.check()?;
     let mut progress = Progress::new(&args.turn);
-    run::run_preloaded(
-        &args.options(),
-        args.preload,
-        (args.topology, args.faults),
-        &mut progress,
-        witness,
-        as_native,
-    )
+    let mut outcome =
+        run::run_scenario(&args.options(), &args.scenario(), &mut progress, witness, as_native)?;
+    if let Some(objective) = &args.slo {
+        let missed =
+            objective.missed(&outcome.report, args.duration.as_secs_f64(), outcome.measured.succeeded);
+        outcome.report.slo = Some(SloReport { objective: objective.to_string(), missed });
+    }
+    Ok(outcome)
 }
 
 /// Writes the result in all its forms into `dir`.
 pub fn write_files(dir: &Path, outcome: &Outcome) -> Result<(), LoadError> {
-    std::fs::create_dir_all(dir).map_err(|source| LoadError::file(dir, "create it", source))?;
-    let json =
-        serde_json::to_string_pretty(&outcome.report).expect("names are strings and numbers are finite");
-    write_file(dir, "report.json", |to| writeln!(to, "{json}"))?;
-    write_file(dir, "latency.hlog", |to| outcome.measured.recorder.write_hlog(outcome.started, to))?;
-    write_file(dir, "latency.hgrm", |to| outcome.measured.recorder.write_hgrm(to))?;
-    write_file(dir, "report.html", |to| {
-        to.write_all(page(&outcome.report, &outcome.measured.recorder).as_bytes())
-    })
-}
-
-fn write_file(
-    dir: &Path,
-    name: &str,
-    write: impl FnOnce(&mut BufWriter<std::fs::File>) -> std::io::Result<()>,
-) -> Result<(), LoadError> {
-    let path = dir.join(name);
-    let result = std::fs::File::create(&path).map(BufWriter::new).and_then(|mut file| {
-        write(&mut file)?;
-        file.flush()
-    });
-    result.map_err(|source| LoadError::file(&path, "write it", source))
+    saved::write(dir, &outcome.report, &outcome.measured.recorder, outcome.started)
 }
 
 /// A bar on a terminal; nothing elsewhere.
@@ -367,6 +474,12 @@ impl Progress {
         bar.set_message(format!("{turn}starting"));
         LazyLock::force(&INTERRUPTED);
         Progress { bar, turn: turn.to_string() }
+    }
+}
+
+impl Announce for Progress {
+    fn announce(&mut self, name: &str) {
+        self.turn = format!("{name}: ");
     }
 }
 
@@ -499,6 +612,43 @@ mod tests {
     }
 
     #[test]
+    fn switches_become_settings_and_a_ladder_has_short_steps() {
+        let args =
+            parse("bench --no-pipelining --no-batching --flush-delay 2ms --set log.flush_delay=3ms").unwrap();
+        let mut layers = quorate_runtime::config::Layers::default();
+        for setting in args.settings() {
+            let (key, value) = setting.split_once('=').unwrap();
+            layers.add_flag("--set", key, value).unwrap();
+        }
+        let value = |key: &str| layers.all().find(|(knob, ..)| knob.key == key).unwrap().1.unwrap();
+        assert_eq!(["raft.window_appends", "log.flush_delay"].map(value), ["1", "3ms"]);
+        let times = |words| {
+            parse(words).map(|args| [args.warm_up, args.duration].map(|time| time.as_millis())).unwrap()
+        };
+        let cases = ["bench", "bench --ladder", "bench --ladder -t 1s"];
+        assert_eq!(cases.map(times), [[2000, 10_000], [500, 3000], [500, 1000]]);
+        assert_eq!(parse("bench --workload context").unwrap().scenario().arrivals, Arrivals::Bursty);
+        assert_eq!(parse("bench --check").unwrap().check, Some(Vec::new()));
+    }
+
+    #[test]
+    fn flags_that_do_not_fit_together_are_named() {
+        for (flags, expected) in [
+            ("--arrivals poisson", "add --rate"),
+            ("--no-pipelining --protocol pbft", "not to pbft"),
+            ("--fault slow-disk@1s --durability none", "no effect"),
+            ("--fault kill:6@1s", "ids are 1 to 5"),
+            ("--workload context --keys 20 --groups 2", "needs 32"),
+            ("--workload context --verify", "bulk operations"),
+            ("--workload ycsb-a --endpoints etcd://a:1", "omit --workload"),
+        ] {
+            let args = parse(&format!("bench {flags}")).unwrap();
+            let error = args.check().and_then(|()| args.scenario().check(&args.options())).unwrap_err();
+            assert!(error.to_string().contains(expected), "{flags}: {error}");
+        }
+    }
+
+    #[test]
     fn keys_are_preloaded_for_reads_unless_that_would_fill_a_server() {
         for (flags, expected) in [
             ("--reads 0", false),
@@ -543,6 +693,14 @@ mod tests {
             "bench --delay-leader --silent-nodes 1",
             "bench --silent-nodes 1 --endpoints a:1",
             "bench --read-mode bounded",
+            "bench --workload ycsb-e",
+            "bench --workload ycsb-a --reads 5",
+            "bench --ladder --rate 5",
+            "bench --check --nodes 3",
+            "bench --check paxos",
+            "bench --flush-delay 5",
+            "bench --fault kill@1s --endpoints a:1",
+            "bench --nodes 3 diff a b",
         ] {
             assert!(parse(words).is_err(), "{words}");
         }

@@ -2,7 +2,7 @@
 
 use super::etcd::Session;
 use super::reply::{Errors, NotResp, Replies, ReplyReader};
-use super::workload::{Asked, Workload};
+use super::workload::{Asked, Step, Workload};
 use bytes::{BufMut, Bytes, BytesMut};
 use quorate_core::base::{Instant, ReadMode};
 use quorate_runtime::io::driver::Fd;
@@ -26,9 +26,10 @@ pub(super) enum State {
     Ready,
 }
 
-/// Commands that were due at one time.
+/// Like commands that were due at one time.
 struct Run {
     at: Instant,
+    step: Step,
     count: u64,
 }
 
@@ -78,13 +79,17 @@ impl Connection {
         }
     }
 
-    /// Writes the next command; what it asks.
-    pub(super) fn write(&mut self, workload: &mut Workload) -> Asked {
-        match (&mut self.etcd, self.bound_as) {
-            (None, None) => workload.write(&mut self.out),
-            (None, Some(index)) => workload.write_within_group(index, &mut self.out),
-            (Some(session), _) => workload.put(|key, value| session.put(key, value, &mut self.out)),
-        }
+    /// Writes the next command, which was due at `at`, and returns what it asks.
+    pub(super) fn write(&mut self, workload: &mut Workload, at: Instant) -> Asked {
+        let (asked, step) = match &mut self.etcd {
+            None => workload.begin(self.bound_as, &mut self.out),
+            Some(session) => {
+                let asked = workload.put(|key, value| session.put(key, value, &mut self.out));
+                (asked, Step::of(asked))
+            }
+        };
+        self.expect(at, step);
+        asked
     }
 
     /// Takes bytes in; what ended in them.
@@ -95,28 +100,25 @@ impl Connection {
         replies
     }
 
-    /// `count` commands were written that were due at `at`.
-    pub(super) fn expect(&mut self, at: Instant, count: usize) {
-        if count == 0 {
-            return;
-        }
-        self.outstanding += count;
+    /// A command was written whose operation was due at `at`.
+    pub(super) fn expect(&mut self, at: Instant, step: Step) {
+        self.outstanding += 1;
         match self.runs.back_mut() {
-            Some(run) if run.at == at => run.count += count as u64,
-            _ => self.runs.push_back(Run { at, count: count as u64 }),
+            Some(run) if (run.at, run.step) == (at, step) => run.count += 1,
+            _ => self.runs.push_back(Run { at, step, count: 1 }),
         }
     }
 
     /// The oldest `count` commands have their replies: tells of each run since when it was due.
-    pub(super) fn answered(&mut self, count: usize, mut tell: impl FnMut(Instant, u64)) {
+    pub(super) fn answered(&mut self, count: usize, mut tell: impl FnMut(Instant, Step, u64)) {
         // A server that answers what was not asked is not believed.
         let mut left = count.min(self.outstanding) as u64;
         self.outstanding -= left as usize;
         while 0 < left {
             let run = self.runs.front_mut().expect("runs add up to what is outstanding");
-            let step = run.count.min(left);
-            tell(run.at, step);
-            (run.count, left) = (run.count - step, left - step);
+            let taken = run.count.min(left);
+            tell(run.at, run.step, taken);
+            (run.count, left) = (run.count - taken, left - taken);
             if run.count == 0 {
                 self.runs.pop_front();
             }
@@ -160,18 +162,20 @@ impl Connection {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::mix::Kind;
 
     #[test]
     fn replies_belong_to_the_oldest_commands() {
         let mut connection = Connection::new(5, 2);
         assert_eq!(connection.endpoint, 1);
-        connection.expect(Instant(10), 3);
-        connection.expect(Instant(10), 1);
-        connection.expect(Instant(20), 2);
+        let (read, write) = (Step::Last(Kind::Read), Step::Last(Kind::Write));
+        for (at, step) in [(10, read), (10, read), (10, write), (20, write), (20, write)] {
+            connection.expect(Instant(at), step);
+        }
         let mut told = Vec::new();
-        connection.answered(5, |at, count| told.push((at.0, count)));
-        assert_eq!((told, connection.outstanding), (vec![(10, 4), (20, 1)], 1));
-        connection.answered(9, |at, count| assert_eq!((at.0, count), (20, 1)));
+        connection.answered(4, |at, step, count| told.push((at.0, step, count)));
+        assert_eq!((told, connection.outstanding), (vec![(10, read, 2), (10, write, 1), (20, write, 1)], 1));
+        connection.answered(9, |at, _, count| assert_eq!((at.0, count), (20, 1)));
         connection.reset(2, ReplyReader::default());
         assert_eq!((connection.endpoint, connection.outstanding), (0, 0));
     }

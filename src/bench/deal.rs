@@ -1,9 +1,8 @@
-//! Which commands of an open loop are whose, and when each is due. A function of their numbers: what is due needs no queue.
+//! Which connection sends each command of an open loop. `arrivals` says when it is due.
 
 use super::plan::Plan;
-use quorate_core::base::Instant;
 
-/// Command `i` is due at `i / rate`; `pipeline` commands in a row go to one connection, as many to the next, and so on round.
+/// `pipeline` commands in a row go to one connection, as many to the next, and so on round.
 #[derive(Clone, Copy)]
 pub(super) struct Deal {
     /// The number of connections.
@@ -27,11 +26,6 @@ impl Deal {
         let begun = (due % round).saturating_sub(connection * self.pipeline).min(self.pipeline);
         due / round * self.pipeline + begun
     }
-}
-
-/// When the command of this number is due.
-pub(super) fn intended(start: Instant, number: u64, rate: u64) -> Instant {
-    Instant(start.0 + (u128::from(number) * 1_000_000_000 / u128::from(rate)) as u64)
 }
 
 #[cfg(test)]

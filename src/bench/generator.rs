@@ -1,16 +1,18 @@
 //! The load generator: one thread, one ring, many connections. Its principal function is [`generate`].
 //!
 //! Closed loop: each connection keeps `in_flight` commands outstanding and sends as many as were just answered, in one send.
-//! Open loop: command `i` is due at `i / rate`, on connection `i / pipeline mod connections`, and its latency counts from then whether it
-//! could be sent or not - a stalled server is charged for what it kept waiting (no coordinated omission). What is due needs no queue:
+//! Open loop: command `i` is due at `i / rate`, or as its `Timetable` says, on connection `i / pipeline mod connections`, and its latency
+//! counts from then whether it could be sent or not - a stalled server is charged for what it kept waiting (no coordinated omission). What is due needs no queue:
 //! it follows from the clock.
 
 mod account;
 mod preload;
 
+use super::arrivals::{Arrivals, Timetable};
 use super::connection::{Connection, State};
-use super::deal::{Deal, intended};
+use super::deal::Deal;
 use super::etcd::Session;
+use super::mix::Mix;
 use super::plan::Plan;
 use super::record::{Recorder, TICK};
 use super::reply::{Answer, Errors, Replies, ReplyReader};
@@ -154,6 +156,13 @@ pub(super) struct Generator<'a> {
     timeout: Duration,
     relaxed_order: bool,
     read_mode: ReadMode,
+    arrivals: Arrivals,
+    /// `None` in a closed loop.
+    timetable: Option<Timetable>,
+    /// Whether a closed loop is in a burst.
+    is_burst: bool,
+    /// The read-modify-writes whose read was just answered: when each was due, and its key.
+    modifying: Vec<(Instant, u64)>,
 }
 
 /// What a load does before and after its plan.
@@ -171,6 +180,11 @@ pub(super) struct Setup<'a> {
     pub relaxed_order: bool,
     /// Send `CLIENT READMODE` first, unless it is the default.
     pub read_mode: ReadMode,
+    /// A named workload, in place of the plan's reads and distribution.
+    pub mix: Option<Mix>,
+    pub arrivals: Arrivals,
+    /// Record the times without a successful command.
+    pub records_pauses: bool,
 }
 
 impl Setup<'_> {
@@ -181,6 +195,9 @@ impl Setup<'_> {
         is_bound: false,
         relaxed_order: false,
         read_mode: ReadMode::Linearizable,
+        mix: None,
+        arrivals: Arrivals::Even,
+        records_pauses: false,
     };
 }
 
@@ -235,13 +252,21 @@ impl<'a> Generator<'a> {
             connection.replies = reader(&testimony);
             connection.bound_as = setup.is_bound.then_some(index);
         }
+        let workload = match setup.mix {
+            Some(mix) => Workload::named(mix, plan, setup.infixes),
+            None => Workload::over_groups(plan, 0, setup.infixes),
+        };
+        let mut measured = Measured::default();
+        if setup.records_pauses {
+            measured.recorder.record_pauses();
+        }
         Generator {
             driver,
             plan,
             endpoints,
-            workload: Workload::over_groups(plan, 0, setup.infixes),
+            workload,
             connections,
-            measured: Measured::default(),
+            measured,
             killed_at,
             start: Instant(u64::MAX),
             measure: Instant(u64::MAX),
@@ -256,6 +281,10 @@ impl<'a> Generator<'a> {
             timeout: setup.timeout,
             relaxed_order: setup.relaxed_order,
             read_mode: setup.read_mode,
+            arrivals: setup.arrivals,
+            timetable: plan.rate.map(|rate| Timetable::new(setup.arrivals, rate, plan.seed)),
+            is_burst: setup.arrivals.is_burst(Duration::ZERO),
+            modifying: Vec::new(),
         }
     }
 
@@ -319,6 +348,7 @@ impl<'a> Generator<'a> {
         if let Some(testimony) = &self.testimony {
             self.measured.touched = testimony.touched();
         }
+        self.measured.recorder.end_pause(self.plan.duration);
         self.measured.recorder.finish();
         observer.phase(Phase::Done);
         Ok(())
@@ -331,10 +361,10 @@ impl<'a> Generator<'a> {
             Phase::Measure => self.tick_ends.min(self.end),
             _ => self.end.after(self.timeout),
         };
-        let due = match self.plan.rate {
-            Some(rate) if phase != Phase::Drain => {
+        let due = match &self.timetable {
+            Some(timetable) if phase != Phase::Drain => {
                 let paced = self.driver.now().after(PACE);
-                intended(self.start, self.due, rate).max(paced)
+                self.start.after(timetable.due_at(self.due)).max(paced)
             }
             _ => tick,
         };
@@ -419,33 +449,36 @@ impl<'a> Generator<'a> {
             return;
         }
         let (key_bytes, value_bytes) = (self.workload.key_bytes(), self.plan.value_bytes);
-        let free = self.plan.in_flight - connection.outstanding;
+        let window = match self.timetable {
+            None => self.arrivals.window(self.plan.in_flight, index, self.is_burst),
+            Some(_) => self.plan.in_flight,
+        };
+        let free = window.saturating_sub(connection.outstanding);
         let room = connection.etcd.as_ref().map_or(free, |etcd| free.min(etcd.room(key_bytes, value_bytes)));
         let deal = Deal::of(self.plan);
-        match self.plan.rate {
+        match &self.timetable {
             None if self.end <= now && connection.down_since.is_none_or(|since| self.end <= since) => return,
             None => {
+                // After a lost connection, these commands have been waiting for the new one.
+                let due = connection.down_since.take().unwrap_or(now);
                 for _ in 0..room {
-                    let asked = connection.write(&mut self.workload);
+                    let asked = connection.write(&mut self.workload, due);
                     if let Some(testimony) = &mut self.testimony {
                         testimony.asks(index, now, asked);
                     }
                 }
-                // After a lost connection, these commands have been waiting for the new one.
-                let due = connection.down_since.take().unwrap_or(now);
-                connection.expect(due, room);
             }
-            Some(rate) => {
+            Some(timetable) => {
                 for _ in 0..room {
                     let number = deal.number(index as u64, connection.issued);
                     if self.due <= number {
                         break;
                     }
-                    let asked = connection.write(&mut self.workload);
+                    let asked =
+                        connection.write(&mut self.workload, self.start.after(timetable.due_at(number)));
                     if let Some(testimony) = &mut self.testimony {
                         testimony.asks(index, now, asked);
                     }
-                    connection.expect(intended(self.start, number, rate), 1);
                     connection.issued += 1;
                 }
             }
@@ -453,15 +486,20 @@ impl<'a> Generator<'a> {
         self.soil(index);
     }
 
-    /// Open loop: what has fallen due since the last turn is issued.
+    /// Issues what has fallen due since the last turn, or in a closed loop what a burst adds.
     fn fall_due(&mut self, now: Instant) {
-        let Some(rate) = self.plan.rate else { return };
-        // Commands whose time is at or before `now`, and before `end`: `i / rate <= elapsed`.
-        let elapsed = now.min(Instant(self.end.0 - 1)).since(self.start).as_nanos();
-        let due = (elapsed * u128::from(rate) / 1_000_000_000) as u64 + 1;
+        let Some(timetable) = &self.timetable else {
+            let is_burst = self.arrivals.is_burst(now.since(self.start));
+            if std::mem::replace(&mut self.is_burst, is_burst) != is_burst {
+                (0..self.connections.len()).for_each(|index| self.issue(index));
+            }
+            return;
+        };
+        // Commands whose time is at or before `now`, and before `end`.
+        let due = timetable.due_before(Instant(now.0 + 1).min(self.end).since(self.start), self.due);
         let Deal { connections, pipeline } = Deal::of(self.plan);
         let first = self.due / pipeline;
-        self.due = due.max(self.due);
+        self.due = due;
         // Each connection once, however many of its commands are due.
         let last = self.due.div_ceil(pipeline).min(first + connections);
         (first..last).for_each(|turn| self.issue((turn % connections) as usize));

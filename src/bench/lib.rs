@@ -35,11 +35,24 @@ pub mod standstills;
 pub mod ask;
 pub mod error;
 
+mod arrivals;
+mod chart;
+mod check;
 mod connection;
 mod deal;
+mod diff;
 mod faults;
 mod groups;
+mod injector;
+mod ladder;
 mod lines;
+mod merge;
+mod mix;
+mod objective;
+mod saved;
+mod scenario;
+mod schedule;
+mod stages;
 #[cfg(test)]
 mod stall_tests;
 #[cfg(test)]

@@ -6,12 +6,14 @@
 use super::ask;
 use super::error::LoadError;
 use super::lines::lines_of;
-use super::proxy::Shape;
+use super::proxy::{Shape, control};
 use super::topology::Topology;
 use super::wan::{self, Site, Wan};
 use quorate_core::base::Prng;
+use quorate_node::admin::Token;
+use quorate_node::admin::client::{Client, PATIENCE};
 use quorate_runtime::config::cores::Cores;
-use quorate_runtime::config::{Layers, ProtocolKind, groups};
+use quorate_runtime::config::{Layers, ProtocolKind, groups, units};
 use quorate_runtime::io::{clock, process};
 use serde::Deserialize;
 use std::io::Write;
@@ -64,6 +66,8 @@ pub struct Cluster {
     nodes: Vec<Node>,
     /// Ends behind the nodes.
     wan: Option<Wan>,
+    options: ClusterOptions,
+    token_file: PathBuf,
 }
 
 /// The native client that a cluster knows: whoever makes the load is it (`run::AsNative`).
@@ -86,12 +90,16 @@ struct Node {
     admin: String,
     output: Receiver<String>,
     log: PathBuf,
+    /// Starts the node again.
+    command: Command,
+    is_ready: bool,
 }
 
 /// What `init -o json` says.
 #[derive(Deserialize)]
 struct Layout {
     nodes: Vec<NodeLayout>,
+    token_file: PathBuf,
     #[serde(default)]
     clients: Vec<ClientLayout>,
 }
@@ -129,7 +137,8 @@ impl Cluster {
             options.wan.as_ref().map(|shape| Wan::start(&options.program, &sites, shape)).transpose()?;
         let native = |(client, node)| native_client(options, client, node);
         let native = layout.clients.first().zip(layout.nodes.first()).map(native);
-        let mut cluster = Cluster { native, nodes: Vec::new(), wan };
+        let token_file = layout.token_file;
+        let mut cluster = Cluster { native, nodes: Vec::new(), wan, options: options.clone(), token_file };
         for (index, node) in layout.nodes.iter().enumerate() {
             // Each node has cores of its own; the first core is the load's.
             cluster.nodes.push(spawn(options, node, index, pin.then_some(index * threads + 1))?);
@@ -168,6 +177,58 @@ impl Cluster {
     /// Where the links between its nodes are changed, if a proxy stands between them.
     pub fn control(&self) -> Option<&str> {
         self.wan.as_ref().map(Wan::control)
+    }
+
+    /// Starts a killed node again, without waiting until it serves.
+    pub(super) fn restart(&mut self, index: usize) -> Result<(), LoadError> {
+        let (node, program) = (&mut self.nodes[index], &self.options.program);
+        // A dying process still holds the data directory's lock. It is reaped only once it is replaced, because its id is signalled when
+        // the cluster ends.
+        let limit = clock::monotonic().after(READY_WITHIN);
+        while super::machine::resident_bytes(node.child.id()).is_some() && clock::monotonic() < limit {
+            std::thread::sleep(ASK_EVERY);
+        }
+        let child = node.command.spawn().map_err(|source| LoadError::file(program, "run it", source))?;
+        let _ = std::mem::replace(&mut node.child, child).wait();
+        (node.output, node.is_ready) = (lines_of(&mut node.child), false);
+        Ok(())
+    }
+
+    /// Waits until a node serves, if it was restarted.
+    pub(super) fn await_restart(&mut self, index: usize) -> Result<(), LoadError> {
+        self.nodes[index].wait_ready()
+    }
+
+    /// Changes a node's `log.flush_delay`. `None` restores the value with which it started.
+    pub(super) fn set_flush_delay(&mut self, index: usize, delay: Option<Duration>) -> Result<(), LoadError> {
+        self.await_restart(index)?;
+        let failed = |cure: String| LoadError::Child {
+            what: format!("node {} kept its flush delay", index + 1),
+            cure,
+        };
+        let initial = || setting(&self.options.set, "log.flush_delay");
+        let delay = delay.map(units::show_duration).or_else(initial).unwrap_or_default();
+        let token = Token::read(&self.token_file).map_err(|error| failed(error.to_string()))?;
+        let client = Client::new(&self.nodes[index].admin, PATIENCE, Some(token));
+        let path = format!("/flush-delay?to={}", delay.replace(' ', ""));
+        client.post(&path).map(drop).map_err(|error| failed(error.to_string()))
+    }
+
+    /// Makes the proxy hold back all bytes between two nodes, or deliver them again.
+    pub(super) fn stall_links(&self, one: usize, other: usize, stall: bool) -> Result<(), LoadError> {
+        let (control, shape) = self.control().zip(self.options.wan).expect("the cluster has a proxy");
+        for (from, to) in [(one, other), (other, one)] {
+            let request = format!("set {}>{} {}", from + 1, to + 1, Shape { stall, ..shape }.show());
+            let error = match control::ask(control, &request) {
+                Ok(answer) => answer.get("error").map(ToString::to_string),
+                Err(error) => Some(error.to_string()),
+            };
+            if let Some(error) = error {
+                let what = format!("the proxy did not apply `{request}`: {error}");
+                return Err(LoadError::Child { what, cure: "run the bench again".into() });
+            }
+        }
+        Ok(())
     }
 
     /// Which endpoint leads, waiting at most `patience` for one that does.
@@ -210,11 +271,12 @@ impl Drop for Cluster {
 
 impl Node {
     fn wait_ready(&mut self) -> Result<(), LoadError> {
-        loop {
-            let line = self.output.recv_timeout(READY_WITHIN);
-            let what = match line {
-                Ok(line) if line.contains("ready") => return Ok(()),
-                Ok(_) => continue,
+        while !self.is_ready {
+            let what = match self.output.recv_timeout(READY_WITHIN) {
+                Ok(line) => {
+                    self.is_ready = line.contains("ready");
+                    continue;
+                }
                 Err(std::sync::mpsc::RecvTimeoutError::Timeout) => {
                     format!("{} was not ready within {READY_WITHIN:?}", self.endpoint)
                 }
@@ -227,6 +289,7 @@ impl Node {
             let cure = format!("its last output: {}", last.into_iter().rev().collect::<Vec<_>>().join(" | "));
             return Err(LoadError::Child { what, cure });
         }
+        Ok(())
     }
 }
 
@@ -350,7 +413,7 @@ fn spawn(
     let mut child = command.spawn().map_err(|source| LoadError::file(&options.program, "run it", source))?;
     let output = lines_of(&mut child);
     let (endpoint, admin) = (node.client.clone(), node.admin.clone());
-    Ok(Node { child, endpoint, admin, output, log: path })
+    Ok(Node { child, endpoint, admin, output, log: path, command, is_ready: false })
 }
 
 /// The native client, with a socket beside the nodes' files.

@@ -2,12 +2,12 @@
 
 use quorate_runtime::io::driver::{ALIGN, OpenOptions, run_alone};
 use quorate_runtime::io::{Buffer, Driver, Op, Uring, UringOptions, affinity, clock};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// A description of the machine that ran the benchmark.
-#[derive(Clone, Debug, Serialize, PartialEq)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize, PartialEq)]
 pub struct Host {
     /// The kernel release, as `uname -r` prints it.
     pub kernel: String,
@@ -27,7 +27,7 @@ pub struct Host {
 }
 
 /// A file system.
-#[derive(Clone, Debug, Serialize, PartialEq)]
+#[derive(Clone, Debug, Serialize, Deserialize, PartialEq)]
 pub struct Filesystem {
     /// As `mount` says: ext4, xfs, tmpfs.
     pub kind: String,

@@ -1,215 +1,267 @@
-//! The result as a page that needs nothing else: the percentile curve and the timeline as drawings inside it.
+//! Results as HTML pages that need no other file: tables, and charts as inline SVG.
 
-use super::record::Recorder;
-use super::report::{Report, per_second};
+use super::chart::{Axis, Chart};
+use super::ladder::{Climb, Ladder, Step};
+use super::record::{Recorder, TICK, Tick};
+use super::report::{Latency, OperationReport, Report, StageReport, per_second};
 use super::words::{duration, grouped};
-use std::fmt::Write;
+use std::collections::BTreeMap;
 
-/// The width of a chart, in SVG units.
-const WIDTH: f64 = 860.0;
-const HEIGHT: f64 = 300.0;
-/// Left of and below the axes.
-const MARGIN: f64 = 70.0;
+const HEAD: &str = "<!doctype html><html lang=en><head><meta charset=utf-8>\
+<meta name=viewport content=\"width=device-width,initial-scale=1\"><title>quorate bench</title><style>\
+:root{--ink:#222;--paper:#fff;--faint:#666;--rule:#e0e0e0;--a:#1667b7;--b:#c2410c;--c:#888;--d:#17803d}\
+@media(prefers-color-scheme:dark){:root{--ink:#ddd;--paper:#181818;--faint:#aaa;--rule:#363636;--a:#5aa7f0;--b:#f08a54;--d:#4fc07a}}\
+body{font:15px/1.5 system-ui,sans-serif;max-width:900px;margin:2em auto;padding:0 1em;color:var(--ink);background:var(--paper)}\
+h1{margin:0}h2{font-size:18px;margin:1.6em 0 .4em}.lead{font-size:20px;margin:.2em 0}.small{color:var(--faint);font-size:13px}\
+.scroll{overflow-x:auto}table{border-collapse:collapse;width:100%;font-variant-numeric:tabular-nums}\
+th,td{padding:.25em .6em;border-bottom:1px solid var(--rule);text-align:left;vertical-align:top}\
+th{font-weight:500;color:var(--faint);white-space:pre}.numbers td,.numbers thead th+th{text-align:right;white-space:nowrap}\
+.wide td:last-child,.wide thead th:last-child{text-align:left!important;width:36%}.bar{height:.9em;margin-top:.3em;background:var(--a)}\
+svg{width:100%;height:auto}text{font:12px system-ui,sans-serif;fill:var(--faint)}\
+.note{fill:var(--ink);stroke:var(--paper);stroke-width:3;paint-order:stroke}.band{fill:var(--b);opacity:.1}\
+path{fill:none;stroke-width:1.6;stroke-linecap:round;stroke-linejoin:round}circle{fill:var(--paper);stroke-width:1.6}\
+.grid{stroke:var(--rule);stroke-width:1}.a{stroke:var(--a)}.b{stroke:var(--b)}.c{stroke:var(--c)}.d{stroke:var(--d)}\
+.dashed{stroke-dasharray:5 5}circle.missed{fill:var(--b)}</style></head><body><h1>quorate bench</h1>";
 
 /// Renders the report as an HTML page.
 pub fn page(report: &Report, recorder: &Recorder) -> String {
-    let mut page = String::from(HEAD);
-    let mut title = format!("{} commands per second", grouped(report.achieved_per_s));
+    let mut lead = format!("{} commands per second", grouped(report.achieved_per_s));
+    lead += &format!(", p99.9 {}", duration(report.latency_us.p999));
     if 0 < report.unanswered {
-        title += &format!(", {} commands unanswered", grouped(report.unanswered as f64));
+        lead += &format!(", {} commands unanswered", grouped(report.unanswered as f64));
     }
-    if let Some(hit_rate) = report.hit_rate_text() {
-        title += &format!(", hit rate {hit_rate}");
-    }
-    write_all(&mut page, format_args!("<h1>quorate bench</h1><p>{}</p>", escape(&title)));
-    write_all(&mut page, format_args!("<pre>{}</pre>", escape(&report.to_text())));
-    write_all(&mut page, format_args!("<h2>Latency by percentile</h2>{}", curve(recorder)));
-    write_all(&mut page, format_args!("<h2>Throughput over time</h2>{}", throughput(recorder)));
-    write_all(&mut page, format_args!("<h2>Latency over time</h2>{}", latency(recorder)));
-    write_all(&mut page, format_args!("<p class=small>{}</p></body></html>\n", escape(&report.command)));
-    page
+    let sections = [
+        summary(&report.rows(false)),
+        latency_table(report),
+        percentiles(report, recorder),
+        throughput(report, recorder),
+        latency_over_time(report, recorder),
+        fault_table(report),
+        stage_table(&report.stages),
+    ];
+    document(&lead, &sections, &report.command)
 }
 
-const HEAD: &str = "<!doctype html><html lang=en><head><meta charset=utf-8><title>quorate bench</title><style>\
-body{font:15px/1.5 system-ui,sans-serif;max-width:900px;margin:2em auto;padding:0 1em;color:#222;background:#fff}\
-pre{background:#f4f4f4;padding:1em;overflow:auto}svg{width:100%;height:auto}.small{color:#777;font-size:12px}\
-text{font:12px system-ui,sans-serif;fill:#555}.grid{stroke:#ddd}.a{stroke:#1667b7}.b{stroke:#b7410e}.c{stroke:#888}\
-path{fill:none;stroke-width:1.5}@media(prefers-color-scheme:dark){body{background:#181818;color:#ddd}pre{background:#222}\
-.grid{stroke:#333}text{fill:#aaa}}</style></head><body>";
+pub(super) fn ladder_page(ladder: &Ladder) -> String {
+    let lead = match ladder.cluster.max_rate_within_slo {
+        Some(rate) => format!("{} commands per second within {}", grouped(rate as f64), ladder.slo),
+        None => format!("No rate meets {}", ladder.slo),
+    };
+    let rows: Vec<Vec<String>> = ladder.cluster.steps.iter().map(|step| escape_all(step.cells())).collect();
+    let sections = [
+        summary(&[&ladder.result_rows()[..], &ladder.setup[..]].concat()),
+        ladder_chart(ladder),
+        table("Steps, in the order in which they ran", "numbers wide", &Step::COLUMNS, &rows),
+    ];
+    document(&lead, &sections, &ladder.command)
+}
 
-fn write_all(page: &mut String, text: std::fmt::Arguments<'_>) {
-    page.write_fmt(text).expect("strings take everything");
+fn document(lead: &str, sections: &[String], command: &str) -> String {
+    let (lead, body, command) = (escape(lead), sections.join("\n"), escape(command));
+    format!(
+        "{HEAD}<p class=lead>{lead}</p>\n{body}\n<p class=small><code>{command}</code></p></body></html>\n"
+    )
 }
 
 fn escape(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }
 
-/// A drawing's axes: both from 0 to 1.
-struct Chart {
-    body: String,
+fn escape_all(cells: impl IntoIterator<Item = String>) -> Vec<String> {
+    cells.into_iter().map(|cell| escape(&cell)).collect()
 }
 
-impl Chart {
-    fn new() -> Chart {
-        Chart { body: String::new() }
+/// The cells are HTML, and the first of each row is its heading. Without rows there is no table.
+fn table(title: &str, class: &str, columns: &[&str], rows: &[Vec<String>]) -> String {
+    if rows.is_empty() {
+        return String::new();
     }
-
-    fn x(&self, part: f64) -> f64 {
-        MARGIN + part.clamp(0.0, 1.0) * (WIDTH - MARGIN - 20.0)
-    }
-
-    fn y(&self, part: f64) -> f64 {
-        HEIGHT - 40.0 - part.clamp(0.0, 1.0) * (HEIGHT - 60.0)
-    }
-
-    /// A vertical line with a word below it.
-    fn at_x(&mut self, part: f64, label: &str) {
-        let (x, top, bottom) = (self.x(part), self.y(1.0), self.y(0.0));
-        let below = bottom + 18.0;
-        let line = format_args!("<line class=grid x1={x:.1} x2={x:.1} y1={top:.1} y2={bottom:.1} />");
-        write_all(&mut self.body, line);
-        write_all(
-            &mut self.body,
-            format_args!("<text x={x:.1} y={below:.1} text-anchor=middle>{label}</text>"),
-        );
-    }
-
-    /// A horizontal line with a word left of it.
-    fn at_y(&mut self, part: f64, label: &str) {
-        let (y, left, right) = (self.y(part), self.x(0.0), self.x(1.0));
-        let before = left - 6.0;
-        let line = format_args!("<line class=grid x1={left:.1} x2={right:.1} y1={y:.1} y2={y:.1} />");
-        write_all(&mut self.body, line);
-        write_all(
-            &mut self.body,
-            format_args!("<text x={before:.1} y={y:.1} dy=4 text-anchor=end>{label}</text>"),
-        );
-    }
-
-    fn line(&mut self, class: &str, points: impl Iterator<Item = (f64, f64)>) {
-        write_all(&mut self.body, format_args!("<path class={class} d=\""));
-        for (index, (x, y)) in points.enumerate() {
-            let (x, y, step) = (self.x(x), self.y(y), if index == 0 { 'M' } else { 'L' });
-            write_all(&mut self.body, format_args!("{step}{x:.1} {y:.1}"));
-        }
-        write_all(&mut self.body, format_args!("\" />"));
-    }
-
-    fn legend(&mut self, names: &[(&str, &str)]) {
-        for (index, (class, name)) in names.iter().enumerate() {
-            let x = self.x(0.02) + index as f64 * 110.0;
-            write_all(
-                &mut self.body,
-                format_args!(
-                    "<path class={class} d=\"M{x:.0} 12h18\" /><text x={} y=16>{name}</text>",
-                    x + 24.0
-                ),
-            );
-        }
-    }
-
-    fn finish(self) -> String {
-        format!(
-            "<svg viewBox=\"0 0 {WIDTH} {HEIGHT}\" xmlns=\"http://www.w3.org/2000/svg\">{}</svg>",
-            self.body
-        )
-    }
+    let head: String = columns.iter().map(|name| format!("<th>{name}</th>")).collect();
+    let head = if head.is_empty() { head } else { format!("<thead><tr>{head}</tr></thead>") };
+    let row = |cells: &Vec<String>| {
+        let values: String = cells[1..].iter().map(|cell| format!("<td>{cell}</td>")).collect();
+        format!("<tr><th>{}</th>{values}</tr>", cells[0])
+    };
+    let body: String = rows.iter().map(row).collect();
+    format!(
+        "<h2>{title}</h2><div class=scroll><table class=\"{class}\">{head}<tbody>{body}</tbody></table></div>"
+    )
 }
 
-/// A logarithmic axis of nanoseconds, by whole decades.
-struct Decades {
-    low: f64,
-    high: f64,
+fn summary(rows: &[(&str, String)]) -> String {
+    let rows: Vec<Vec<String>> = rows.iter().map(|(name, text)| vec![escape(name), escape(text)]).collect();
+    table("Summary", "summary", &[], &rows)
 }
 
-impl Decades {
-    fn of(least: u64, most: u64) -> Decades {
-        let low = (least.max(1) as f64).log10().floor();
-        Decades { low, high: (most.max(1) as f64).log10().ceil().max(low + 1.0) }
+fn latency_table(report: &Report) -> String {
+    let row = |name: &str, count: Option<u64>, Latency { p50, p90, p99, p999, max }: Latency| {
+        let count = count.map_or(String::new(), |count| grouped(count as f64));
+        escape_all([name.to_string(), count].into_iter().chain([p50, p90, p99, p999, max].map(duration)))
+    };
+    let with_kinds = |name: &str, latency: Latency, kinds: &BTreeMap<String, OperationReport>| {
+        let mut rows = vec![row(name, Some(kinds.values().map(|kind| kind.count).sum()), latency)];
+        let kinds = kinds.iter().filter(|_| 1 < kinds.len());
+        rows.extend(kinds.map(|(name, kind)| row(&format!("    {name}"), Some(kind.count), kind.latency_us)));
+        rows
+    };
+    let mut rows = with_kinds("all operations", report.latency_us, &report.operations);
+    if let Some(twin) = &report.uniform_twin {
+        rows.extend(with_kinds("uniform twin", twin.latency_us, &twin.operations));
     }
-
-    fn part(&self, nanos: u64) -> f64 {
-        ((nanos.max(1) as f64).log10() - self.low) / (self.high - self.low)
-    }
-
-    fn draw(&self, chart: &mut Chart) {
-        for decade in self.low as i32..=self.high as i32 {
-            let nanos = 10f64.powi(decade);
-            chart.at_y(self.part(nanos as u64), &duration_of_nanos(nanos));
-        }
-    }
+    rows.extend(report.limit_latency_at_rate_us.map(|bare| row("bare machine, same rate", None, bare)));
+    rows.extend(report.limit_latency_us.map(|bare| row("bare machine, closed loop", None, bare)));
+    table("Latency", "numbers", &["", "count", "p50", "p90", "p99", "p99.9", "max"], &rows)
 }
 
-fn duration_of_nanos(nanos: f64) -> String {
-    if nanos < 1000.0 { format!("{nanos:.0} ns") } else { duration(nanos / 1000.0) }
+fn fault_table(report: &Report) -> String {
+    let seconds = |ms: f64| format!("{:.2} s", ms / 1e3);
+    let mut rows = Vec::new();
+    for fault in &report.faults {
+        let effect = match fault.node {
+            None => ["none".into(), "-".into(), "-".into(), "-".into(), "did not take place".into()],
+            Some(node) => [
+                node.to_string(),
+                seconds(fault.at_ms),
+                fault.until_ms.map_or("the end".into(), seconds),
+                format!("{:.0} ms", fault.outage_ms),
+                fault.recovery_text(),
+            ],
+        };
+        rows.push(escape_all([fault.kind.clone()].into_iter().chain(effect)));
+    }
+    table("Faults", "numbers", &["fault", "node", "from", "until", "longest outage", "90 % of normal"], &rows)
 }
 
-fn curve(recorder: &Recorder) -> String {
-    let mut chart = Chart::new();
-    let points = recorder.curve();
-    let decades = Decades::of(recorder.total().min(), recorder.total().max());
-    decades.draw(&mut chart);
+fn stage_table(stages: &[StageReport]) -> String {
+    if stages.is_empty() {
+        return String::new();
+    }
+    let longest = stages.iter().map(|stage| stage.mean_us).fold(1e-3, f64::max);
+    let row = |stage: &StageReport| {
+        let at_most = |us: Option<u64>| us.map_or("> 10 s".into(), |us| format!("≤ {}", duration(us as f64)));
+        let figures = [grouped(stage.count as f64), duration(stage.mean_us)];
+        let bounds = [stage.p50_at_most_us, stage.p99_at_most_us].map(at_most);
+        let mut cells = escape_all([stage.stage.clone()].into_iter().chain(figures).chain(bounds));
+        cells.push(format!("<div class=bar style=\"width:{:.1}%\"></div>", stage.mean_us / longest * 100.0));
+        cells
+    };
+    let rows: Vec<Vec<String>> = stages.iter().map(row).collect();
+    table(
+        "Time by stage",
+        "numbers wide",
+        &["stage", "samples", "mean", "p50", "p99", "mean, to scale"],
+        &rows,
+    ) + "<p class=small>Per batch, from the histograms of all nodes, with the warm-up. The stages overlap: quorum contains append, \
+           sync and replicate, and replicate contains a follower's append and sync.</p>"
+}
+
+fn percentiles(report: &Report, recorder: &Recorder) -> String {
+    let own = recorder.curve();
+    let twin = report.uniform_twin.as_ref().map_or(&[][..], |twin| &twin.curve[..]);
+    let curves = [
+        ("a", "cluster", &own[..]),
+        ("d", "uniform twin", twin),
+        ("c", "bare machine", &report.limit_curve[..]),
+    ];
+    let micros = curves.iter().flat_map(|(.., points)| points.iter().map(|(_, nanos)| *nanos as f64 / 1e3));
     // As many nines as there are commands to tell them apart.
-    let nines = (recorder.total().len().max(10) as f64).log10();
-    let names = ["0 %", "90 %", "99 %", "99.9 %", "99.99 %", "99.999 %", "99.9999 %"];
-    for (nine, name) in names.iter().enumerate().take_while(|(nine, _)| *nine as f64 <= nines) {
-        chart.at_x(nine as f64 / nines, name);
+    let nines = (recorder.total().len().max(10) as f64).log10().floor();
+    let mut chart = Chart::new(Axis::nines(nines), Axis::latencies(micros), "percentile");
+    for (class, name, points) in curves.into_iter().filter(|(.., points)| !points.is_empty()) {
+        let points = points.iter().map(|(rest, nanos)| Some((-rest.log10(), *nanos as f64 / 1e3)));
+        chart.line(class, name, points);
     }
-    let place = |rest: f64| if rest <= 0.0 { 1.0 } else { -rest.log10() / nines };
-    chart.line("a", points.iter().map(|(rest, nanos)| (place(*rest), decades.part(*nanos))));
-    chart.finish()
+    let hint = "<p class=small>Run with <code>--limit</code> to add the bare machine's curve.</p>";
+    chart.finish("Latency by percentile") + if report.limit_per_s.is_none() { hint } else { "" }
 }
 
-/// Marks of the time axis.
-fn seconds(chart: &mut Chart, recorder: &Recorder) -> f64 {
-    let total = (super::record::TICK * recorder.ticks().len() as u32).as_secs_f64().max(0.1);
-    for mark in 0..=5 {
-        let part = f64::from(mark) / 5.0;
-        chart.at_x(part, &format!("{:.1} s", part * total));
+/// A chart over the measured time, with the faults shaded.
+fn timeline(report: &Report, recorder: &Recorder, y: Axis) -> Chart {
+    let end = TICK.as_secs_f64() * recorder.ticks().len() as f64;
+    let mut chart = Chart::new(Axis::seconds(end), y, "time");
+    for fault in report.faults.iter().filter(|fault| fault.node.is_some()) {
+        chart.band(fault.at_ms / 1e3, fault.until_ms.map_or(end, |ms| ms / 1e3));
     }
-    total
+    chart
 }
 
-fn throughput(recorder: &Recorder) -> String {
-    let mut chart = Chart::new();
-    let total = seconds(&mut chart, recorder);
-    let most = recorder.ticks().iter().map(per_second).fold(1.0, f64::max) * 1.05;
-    for mark in 0..=4 {
-        let part = f64::from(mark) / 4.0;
-        chart.at_y(part, &grouped(part * most));
-    }
-    let point = |at: f64, rate: f64| (at / total, rate / most);
-    chart.line("a", recorder.ticks().iter().map(|tick| point(tick.at.as_secs_f64(), per_second(tick))));
-    let bad = |count: u64| count as f64 / super::record::TICK.as_secs_f64();
-    chart.line("b", recorder.ticks().iter().map(|tick| point(tick.at.as_secs_f64(), bad(tick.bad))));
-    chart.legend(&[("a", "succeeded"), ("b", "failed")]);
-    chart.finish()
+fn middle(tick: &Tick) -> f64 {
+    (tick.at + TICK / 2).as_secs_f64()
 }
 
-fn latency(recorder: &Recorder) -> String {
-    let mut chart = Chart::new();
-    let total = seconds(&mut chart, recorder);
-    let decades = Decades::of(recorder.total().min(), recorder.total().max());
-    decades.draw(&mut chart);
-    type Value = fn(&super::record::Tick) -> u64;
-    let p50: Value = |tick| tick.p50;
-    let p99: Value = |tick| tick.p99;
-    let max: Value = |tick| tick.max;
-    for (class, value) in [("a", p50), ("b", p99), ("c", max)] {
-        let answered = recorder.ticks().iter().filter(|tick| 0 < tick.max);
-        chart.line(class, answered.map(|tick| (tick.at.as_secs_f64() / total, decades.part(value(tick)))));
+fn throughput(report: &Report, recorder: &Recorder) -> String {
+    let failures = |tick: &Tick| tick.bad as f64 / TICK.as_secs_f64();
+    let bare = report.limit_per_s.filter(|_| report.offered_per_s.is_none());
+    let ticks = recorder.ticks();
+    let max =
+        ticks.iter().flat_map(|tick| [per_second(tick), failures(tick)]).chain(bare).fold(1.0, f64::max);
+    let mut chart = timeline(report, recorder, Axis::rates(max));
+    chart.line("a", "succeeded", ticks.iter().map(|tick| Some((middle(tick), per_second(tick)))));
+    if ticks.iter().any(|tick| 0 < tick.bad) {
+        chart.line("b", "failed", ticks.iter().map(|tick| Some((middle(tick), failures(tick)))));
     }
-    chart.legend(&[("a", "p50"), ("b", "p99"), ("c", "max")]);
-    chart.finish()
+    if let Some(rate) = bare {
+        chart.level("c dashed", "bare machine, mean", rate);
+    }
+    for (place, fault) in report.faults.iter().enumerate() {
+        let Some(node) = fault.node else { continue };
+        if let Some(ms) = fault.recovery_ms.filter(|ms| 0.0 < *ms) {
+            chart.mark("d dashed", (fault.at_ms + ms) / 1e3, 0, "");
+        }
+        let label = format!("{} node {node}: {}", escape(&fault.kind), fault.recovery_text());
+        chart.mark("b dashed", fault.at_ms / 1e3, place % 6, &label);
+    }
+    chart.finish("Commands per second over time")
+}
+
+fn latency_over_time(report: &Report, recorder: &Recorder) -> String {
+    let micros =
+        |tick: &Tick| (0 < tick.max).then(|| [tick.max, tick.p99, tick.p50].map(|nanos| nanos as f64 / 1e3));
+    let ticks = recorder.ticks();
+    let mut chart = timeline(report, recorder, Axis::latencies(ticks.iter().filter_map(micros).flatten()));
+    for (place, (class, name)) in [("c", "max"), ("b", "p99"), ("a", "p50")].into_iter().enumerate() {
+        chart.line(class, name, ticks.iter().map(|tick| Some((middle(tick), micros(tick)?[place]))));
+    }
+    chart.finish("Latency over time")
+}
+
+fn ladder_chart(ladder: &Ladder) -> String {
+    let others = [("d", "uniform twin", &ladder.uniform_twin), ("c", "bare machine", &ladder.baseline)];
+    let others = others.into_iter().filter_map(|(class, name, climb)| Some((class, name, climb.as_ref()?)));
+    let climbs: Vec<(&str, &str, &Climb)> =
+        [("a", "cluster", &ladder.cluster)].into_iter().chain(others).collect();
+    let steps = || climbs.iter().flat_map(|(.., climb)| climb.curve());
+    let limits = || ladder.objective.limits_us();
+    let micros = steps().flat_map(|step| [step.latency_us.p50, step.latency_us.p999]);
+    let x = Axis::rates(steps().map(|step| step.offered_per_s as f64).fold(1.0, f64::max));
+    let y = Axis::latencies(micros.chain(limits().map(|(_, us)| us)));
+    let mut chart = Chart::new(x, y, "commands per second, offered");
+    for (name, us) in limits() {
+        chart.level("b dashed", &format!("limit of {name}"), us);
+    }
+    for (class, name, climb) in &climbs {
+        let curve = climb.curve();
+        let tail = |step: &Step| (step.offered_per_s as f64, step.latency_us.p999);
+        let medians = curve.iter().map(|step| Some((step.offered_per_s as f64, step.latency_us.p50)));
+        chart.line(class, &format!("{name} p99.9"), curve.iter().map(|step| Some(tail(step))));
+        chart.line(&format!("{class} dashed"), "p50", medians);
+        for step in curve {
+            let class = format!("{class}{}", if step.within_slo { "" } else { " missed" });
+            chart.dot(&class, tail(step), &escape(&step.cells().join(" | ")));
+        }
+    }
+    if let Some(rate) = ladder.cluster.max_rate_within_slo.map(|rate| rate as f64) {
+        chart.mark("a dashed", rate, 0, &format!("{}/s", grouped(rate)));
+    }
+    chart.finish("Latency against throughput") + "<p class=small>Filled points missed the objective.</p>"
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::report::sample;
+    use crate::report::{FaultReport, sample};
 
-    fn made(commands: u64) -> String {
+    fn made(report: &Report, commands: u64) -> String {
         let mut recorder = Recorder::default();
         for tick in 0..20 {
             (0..commands).for_each(|i| recorder.latency(100_000 + i * 7_919 * (tick + 1), 1));
@@ -217,24 +269,45 @@ mod tests {
             recorder.end_tick();
         }
         recorder.finish();
-        page(&sample(), &recorder)
+        let page = page(report, &recorder);
+        assert!(!page.contains("NaN") && !page.contains("inf"), "{page}");
+        page
     }
 
     #[test]
     fn the_page_needs_nothing_from_elsewhere() {
-        let page = made(1000);
-        for outside in ["src=", "href=", "url(", "@import", "<script"] {
+        let page = made(&sample(), 1000);
+        for outside in ["src=", "href=", "url(", "@import", "<script", "<pre"] {
             assert!(!page.contains(outside), "{outside}");
         }
-        assert!(page.contains("2 commands unanswered, hit rate 75.0 %"));
+        assert!(page.contains("2 commands unanswered") && page.contains("<th>hit rate</th><td>75.0 %"));
         assert_eq!(page.matches("<svg").count(), 3);
-        assert!(!page.contains("NaN") && !page.contains("inf"));
         assert!(page.contains("ERR no &amp; &lt;why&gt;"), "texts of servers are no markup");
     }
 
     #[test]
     fn a_page_of_nothing_is_drawn_too() {
-        let page = made(0);
-        assert!(!page.contains("NaN") && !page.contains("inf"));
+        assert_eq!(made(&Report::default(), 0).matches("<svg").count(), 3);
+    }
+
+    #[test]
+    fn faults_stages_and_the_bare_machine_are_drawn() {
+        let (kind, recovery_ms) = ("kill".into(), Some(230.0));
+        let fault = FaultReport { kind, node: Some(2), at_ms: 500.0, recovery_ms, ..Default::default() };
+        let stage = StageReport {
+            stage: "sync".into(),
+            count: 9,
+            mean_us: 250.0,
+            p50_at_most_us: Some(200),
+            p99_at_most_us: None,
+        };
+        let limit_curve = vec![(1.0, 50_000), (0.1, 90_000), (0.0, 200_000)];
+        let page = made(&Report { faults: vec![fault], stages: vec![stage], limit_curve, ..sample() }, 100);
+        for part in
+            ["kill node 2: recovered after 230 ms", "<th>sync</th><td>9</td><td>250 us", ">bare machine<"]
+        {
+            assert!(page.contains(part), "{part}");
+        }
+        assert_eq!(page.matches("<rect class=band").count(), 2);
     }
 }

@@ -92,10 +92,13 @@ impl Plan {
             reads => format!("{reads}% read"),
         };
         let keys = if self.distribution == Distribution::Zipf { "zipf" } else { "uniform" };
-        let pace = match self.rate {
+        format!("{mix}, {} {keys} keys, {}", self.keys, self.pace())
+    }
+
+    pub(super) fn pace(&self) -> String {
+        match self.rate {
             Some(_) => format!("open loop in pipelines of {}", self.pipeline),
             None => "closed loop".to_string(),
-        };
-        format!("{mix}, {} {keys} keys, {pace}", self.keys)
+        }
     }
 }

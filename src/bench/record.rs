@@ -1,9 +1,11 @@
 //! What a load has seen: latencies as HDR histograms, in all and by interval, and a timeline.
 
+use super::mix::Kind;
 use hdrhistogram::Histogram;
 use hdrhistogram::serialization::V2DeflateSerializer;
-use hdrhistogram::serialization::interval_log::IntervalLogWriterBuilder;
+use hdrhistogram::serialization::interval_log::{IntervalLogWriterBuilder, Tag};
 use std::io::{self, Write};
+use std::ops::Range;
 use std::time::{Duration, SystemTime};
 
 /// Latencies are nanoseconds, to three digits. A stall can last as long as the longest run, which is a day.
@@ -11,7 +13,9 @@ const NANOS_MAX: u64 = 100_000_000_000_000;
 /// A point of the timeline.
 pub const TICK: Duration = Duration::from_millis(100);
 /// Ticks of an interval of the log.
-const TICKS_AN_INTERVAL: usize = 10;
+pub(super) const TICKS_AN_INTERVAL: usize = 10;
+/// A shorter time without a successful command is not kept as a pause, so there are at most 100 a second.
+const PAUSE_MIN: Duration = Duration::from_millis(10);
 /// Percentile lines of the text form between one and the next halving of the rest.
 const TICKS_PER_HALF: u32 = 5;
 
@@ -42,9 +46,14 @@ pub struct Recorder {
     intervals: Vec<(Duration, Histogram<u64>)>,
     ok: u64,
     bad: u64,
+    /// The latencies of each kind of operation that has occurred, by `Kind`.
+    kinds: [Option<Histogram<u64>>; Kind::ALL.len()],
+    /// When a command last succeeded; `None` unless pauses are recorded.
+    last_success: Option<Duration>,
+    pauses: Vec<Range<Duration>>,
 }
 
-fn histogram() -> Histogram<u64> {
+pub(super) fn histogram() -> Histogram<u64> {
     Histogram::new_with_bounds(1, NANOS_MAX, 3).expect("the bounds are constants that it accepts")
 }
 
@@ -58,6 +67,9 @@ impl Default for Recorder {
             intervals: Vec::new(),
             ok: 0,
             bad: 0,
+            kinds: Default::default(),
+            last_success: None,
+            pauses: Vec::new(),
         }
     }
 }
@@ -66,6 +78,47 @@ impl Recorder {
     /// `count` commands took `nanos` each.
     pub fn latency(&mut self, nanos: u64, count: u64) {
         self.tick.saturating_record_n(nanos.max(1), count);
+    }
+
+    /// The same for operations of a known kind.
+    pub(super) fn latency_of(&mut self, kind: Kind, nanos: u64, count: u64) {
+        self.latency(nanos, count);
+        self.kinds[kind as usize].get_or_insert_with(histogram).saturating_record_n(nanos.max(1), count);
+    }
+
+    /// The latencies of each kind that has occurred.
+    pub(super) fn kinds(&self) -> impl Iterator<Item = (Kind, &Histogram<u64>)> {
+        Kind::ALL.into_iter().zip(&self.kinds).filter_map(|(kind, nanos)| Some((kind, nanos.as_ref()?)))
+    }
+
+    pub(super) fn record_pauses(&mut self) {
+        self.last_success = Some(Duration::ZERO);
+    }
+
+    /// A command succeeded at this point of the measured time, or the measured time ended.
+    pub(super) fn end_pause(&mut self, at: Duration) {
+        let Some(last) = &mut self.last_success else { return };
+        let since = std::mem::replace(last, at);
+        self.pauses.extend((since + PAUSE_MIN <= at).then_some(since..at));
+    }
+
+    /// The parts of the measured time in which no command succeeded.
+    pub(super) fn pauses(&self) -> &[Range<Duration>] {
+        &self.pauses
+    }
+
+    /// A finished recorder with this timeline and these histograms, one for each second. They must fit [`histogram`].
+    pub(super) fn assemble(
+        ticks: Vec<Tick>,
+        intervals: &[Histogram<u64>],
+        kinds: [Option<Histogram<u64>>; Kind::ALL.len()],
+    ) -> Recorder {
+        let mut recorder = Recorder { ticks, kinds, ..Recorder::default() };
+        for interval in intervals {
+            recorder.interval.add(interval).expect("the caller has checked the bounds");
+            recorder.end_interval();
+        }
+        recorder
     }
 
     /// Counts answers, for the timeline.
@@ -122,16 +175,15 @@ impl Recorder {
 
     /// Writes the interval log that HdrHistogram tools read (V2, compressed; values in nanoseconds, the maximum column in milliseconds).
     pub fn write_hlog(&self, start: SystemTime, to: &mut impl Write) -> io::Result<()> {
-        let mut serializer = V2DeflateSerializer::new();
-        let mut builder = IntervalLogWriterBuilder::new();
-        builder.add_comment("[Latencies in nanoseconds, logged with quorate bench]");
-        builder.with_start_time(start).with_base_time(start).with_max_value_divisor(1_000_000.0);
-        let mut log = builder.begin_log_with(to, &mut serializer)?;
-        for (at, histogram) in &self.intervals {
-            log.write_histogram(histogram, *at, TICK * TICKS_AN_INTERVAL as u32, None)
-                .map_err(|error| io::Error::other(format!("{error:?}")))?;
-        }
-        Ok(())
+        let length = TICK * TICKS_AN_INTERVAL as u32;
+        write_log(start, self.intervals.iter().map(|(at, nanos)| (*at, length, None, nanos)), to)
+    }
+
+    /// Writes a log of the same format with one histogram for each kind of operation, which is its tag.
+    pub(super) fn write_kinds_hlog(&self, start: SystemTime, to: &mut impl Write) -> io::Result<()> {
+        let length = TICK * self.ticks.len() as u32;
+        let lines = self.kinds().map(|(kind, nanos)| (Duration::ZERO, length, Tag::new(kind.name()), nanos));
+        write_log(start, lines, to)
     }
 
     /// Writes the percentile table that HdrHistogram's plotter reads, in milliseconds.
@@ -168,6 +220,24 @@ impl Recorder {
     }
 }
 
+/// Each line is a histogram with its start, its length and its tag.
+fn write_log<'a>(
+    start: SystemTime,
+    lines: impl Iterator<Item = (Duration, Duration, Option<Tag<'a>>, &'a Histogram<u64>)>,
+    to: &mut impl Write,
+) -> io::Result<()> {
+    let mut serializer = V2DeflateSerializer::new();
+    let mut builder = IntervalLogWriterBuilder::new();
+    builder.add_comment("[Latencies in nanoseconds, logged with quorate bench]");
+    builder.with_start_time(start).with_base_time(start).with_max_value_divisor(1_000_000.0);
+    let mut log = builder.begin_log_with(to, &mut serializer)?;
+    for (at, length, tag, nanos) in lines {
+        log.write_histogram(nanos, at, length, tag)
+            .map_err(|error| io::Error::other(format!("{error:?}")))?;
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -201,14 +271,13 @@ mod tests {
 
     #[test]
     fn the_log_is_read_back_by_the_library() {
-        use base64_of_tests::decode;
         let recorder = recorded();
         let mut log = Vec::new();
         recorder.write_hlog(SystemTime::UNIX_EPOCH + Duration::from_secs(1000), &mut log).unwrap();
         let mut counts = Vec::new();
         for entry in IntervalLogIterator::new(&log) {
             if let LogEntry::Interval(interval) = entry.unwrap() {
-                let bytes = decode(interval.encoded_histogram());
+                let bytes = crate::saved::decode_base64(interval.encoded_histogram()).unwrap();
                 let histogram: Histogram<u64> = Deserializer::new().deserialize(&mut &bytes[..]).unwrap();
                 counts.push((interval.start_timestamp().as_secs(), histogram.len()));
             }
@@ -225,29 +294,5 @@ mod tests {
         assert!(table.trim_start().starts_with("Value"));
         let curve = recorded().curve();
         assert!(curve.windows(2).all(|pair| pair[1].0 <= pair[0].0 && pair[0].1 <= pair[1].1));
-    }
-
-    /// Base 64 by hand, since nothing else here needs it.
-    mod base64_of_tests {
-        pub fn decode(text: &str) -> Vec<u8> {
-            let value = |byte: u8| match byte {
-                b'A'..=b'Z' => byte - b'A',
-                b'a'..=b'z' => byte - b'a' + 26,
-                b'0'..=b'9' => byte - b'0' + 52,
-                b'+' => 62,
-                b'/' => 63,
-                other => panic!("{other}"),
-            };
-            let digits: Vec<u8> = text.bytes().filter(|byte| *byte != b'=').map(value).collect();
-            let mut bytes = Vec::new();
-            for four in digits.chunks(4) {
-                let bits = four
-                    .iter()
-                    .enumerate()
-                    .fold(0u32, |bits, (i, digit)| bits | u32::from(*digit) << (18 - 6 * i));
-                bytes.extend_from_slice(&bits.to_be_bytes()[1..four.len()]);
-            }
-            bytes
-        }
     }
 }

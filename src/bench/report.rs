@@ -2,15 +2,20 @@
 
 use super::attack::Endured;
 use super::machine::Host;
-use super::record::Tick;
+use super::record::{Recorder, Tick};
 use super::standstills::Standstills;
-use super::words::{duration, grouped};
+use super::words::{duration, grouped, percent_change};
 use hdrhistogram::Histogram;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+pub use super::schedule::FaultReport;
+pub use super::stages::StageReport;
+
 /// The result of a run.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Report {
     /// What the nodes run; `resp` for servers that are not ours.
     pub protocol: String,
@@ -55,6 +60,25 @@ pub struct Report {
     pub preload: Option<Preloaded>,
     /// Latencies; in an open loop from when a command was due.
     pub latency_us: Latency,
+    /// The same for each kind of operation.
+    pub operations: BTreeMap<String, OperationReport>,
+    /// Where the nodes spent the time; empty if their histograms were not read.
+    pub stages: Vec<StageReport>,
+    /// The scheduled faults.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub faults: Vec<FaultReport>,
+    /// For the context workload: the same operations on uniform keys, without bursts.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub uniform_twin: Option<Twin>,
+    /// The verdict of `--slo`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub slo: Option<SloReport>,
+    /// What `bench merge` made this report from.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub merged: Option<Merged>,
+    /// The bare machine's latencies under the same load, as `Recorder::curve` returns them.
+    #[serde(skip)]
+    pub limit_curve: Vec<(f64, u64)>,
     /// What the bare machine reaches with the same load; none if it was not measured.
     pub limit_per_s: Option<f64>,
     /// `achieved_per_s` as a part of it.
@@ -84,7 +108,7 @@ pub struct Report {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub verified: Option<Verified>,
     /// What was still done while nodes lied; none if none was told to.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none", skip_deserializing)]
     pub endured: Option<Endured>,
     /// From the kill of the leader to the first answer to a command sent after it. With several busy groups, until all of them serve.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -100,8 +124,98 @@ pub struct Report {
     pub command: String,
 }
 
+/// The operations of one kind.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize, PartialEq)]
+pub struct OperationReport {
+    /// How many of them are in the latencies.
+    pub count: u64,
+    /// Their latencies.
+    pub latency_us: Latency,
+}
+
+/// The run of a uniform twin.
+#[derive(Clone, Debug, Serialize, Deserialize, PartialEq)]
+pub struct Twin {
+    /// Commands a second that were answered without an error.
+    pub achieved_per_s: f64,
+    /// Commands that failed or have an unknown outcome.
+    pub failed: u64,
+    /// Its latencies.
+    pub latency_us: Latency,
+    /// The same for each kind of operation.
+    pub operations: BTreeMap<String, OperationReport>,
+    /// By how many percent the workload's figures are above the twin's.
+    pub difference_percent: Difference,
+    /// Its latencies as `Recorder::curve` returns them.
+    #[serde(skip)]
+    pub curve: Vec<(f64, u64)>,
+}
+
+/// The difference between two runs, in percent.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize, PartialEq)]
+pub struct Difference {
+    /// In commands a second.
+    pub throughput: f64,
+    /// In the median latency.
+    pub p50: f64,
+    /// In the 99th percentile.
+    pub p99: f64,
+}
+
+/// Whether a run met its objective.
+#[derive(Clone, Debug, Serialize, Deserialize, PartialEq)]
+pub struct SloReport {
+    /// The objective, such as `p999=100ms`.
+    pub objective: String,
+    /// Why the run missed it; none if it was met.
+    pub missed: Option<String>,
+}
+
+/// The runs behind a merged report.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize, PartialEq)]
+pub struct Merged {
+    /// Their number.
+    pub runs: usize,
+    /// The share of the time from the first start to the last end in which all of them ran.
+    pub overlap: f64,
+}
+
+impl OperationReport {
+    pub(super) fn all(recorder: &Recorder) -> BTreeMap<String, OperationReport> {
+        let report =
+            |nanos: &Histogram<u64>| OperationReport { count: nanos.len(), latency_us: Latency::of(nanos) };
+        recorder.kinds().map(|(kind, nanos)| (kind.name().to_string(), report(nanos))).collect()
+    }
+}
+
+impl Twin {
+    pub(super) fn of(twin: &Report, curve: Vec<(f64, u64)>, workload: &Report) -> Twin {
+        let change = |figure: fn(&Report) -> f64| percent_change(figure(workload), figure(twin));
+        Twin {
+            achieved_per_s: twin.achieved_per_s,
+            failed: twin.errors + twin.indeterminate,
+            latency_us: twin.latency_us,
+            operations: twin.operations.clone(),
+            difference_percent: Difference {
+                throughput: change(|report| report.achieved_per_s),
+                p50: change(|report| report.latency_us.p50),
+                p99: change(|report| report.latency_us.p99),
+            },
+            curve,
+        }
+    }
+}
+
+impl Merged {
+    fn to_text(self) -> String {
+        let warning =
+            if self.overlap < 0.9 { "; the sum of their rates overstates the throughput" } else { "" };
+        format!("{} runs, which overlapped for {:.0} % of the time{warning}", self.runs, self.overlap * 100.0)
+    }
+}
+
 /// The groups and shards of a local cluster.
-#[derive(Clone, Copy, Debug, Serialize, PartialEq)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize, PartialEq)]
 pub struct TopologyReport {
     /// The classes of keys under load.
     pub groups: u32,
@@ -124,7 +238,7 @@ pub struct TopologyReport {
 }
 
 /// What nodes use while all groups are idle.
-#[derive(Clone, Copy, Debug, Serialize, PartialEq)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize, PartialEq)]
 pub struct AtRest {
     /// How long they were measured.
     pub seconds: f64,
@@ -162,7 +276,7 @@ impl AtRest {
 }
 
 /// The result of writing every key before a run.
-#[derive(Clone, Debug, Default, Serialize, PartialEq)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize, PartialEq)]
 pub struct Preloaded {
     /// Keys that were written.
     pub written: u64,
@@ -181,7 +295,7 @@ impl Preloaded {
 }
 
 /// What the check of the recorded history said.
-#[derive(Clone, Debug, Serialize, PartialEq)]
+#[derive(Clone, Debug, Serialize, Deserialize, PartialEq)]
 pub struct Verified {
     /// The verdict, as text.
     pub verdict: String,
@@ -210,7 +324,7 @@ impl Verified {
 }
 
 /// A tenth of a second of a run.
-#[derive(Clone, Copy, Debug, Default, Serialize, PartialEq)]
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize, PartialEq)]
 pub struct Moment {
     /// Milliseconds since the measured time began.
     pub at_ms: u64,
@@ -236,7 +350,7 @@ impl Moment {
 }
 
 /// Quantiles in microseconds.
-#[derive(Clone, Copy, Debug, Default, Serialize, PartialEq)]
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize, PartialEq)]
 pub struct Latency {
     /// Half of the commands took at most this.
     pub p50: f64,
@@ -251,7 +365,7 @@ pub struct Latency {
 }
 
 /// CPU microseconds a command.
-#[derive(Clone, Copy, Debug, Default, Serialize, PartialEq)]
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize, PartialEq)]
 pub struct CpuPerOperation {
     /// All nodes together; none for nodes of elsewhere.
     pub nodes: Option<f64>,
@@ -260,7 +374,7 @@ pub struct CpuPerOperation {
 }
 
 /// Before and after the load; none with a single core.
-#[derive(Clone, Copy, Debug, Default, Serialize, PartialEq)]
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize, PartialEq)]
 pub struct RoundTrip {
     /// The round trip before the load, in nanoseconds.
     pub before: Option<f64>,
@@ -293,7 +407,12 @@ impl Report {
 
     /// The table for people.
     pub fn to_text(&self) -> String {
-        let mut rows: Vec<(&str, String)> = vec![
+        table(&self.rows(true))
+    }
+
+    /// The rows that describe the cluster and the load.
+    pub(super) fn setup_rows(&self) -> Vec<(&'static str, String)> {
+        let mut rows = vec![
             ("protocol", format!("{}, {} nodes, durability {}", self.protocol, self.nodes, self.durability)),
             ("workload", format!("{}, {} B values", self.workload, self.value_bytes)),
             ("load", format!("{} connections x {} in flight", self.connections, self.in_flight)),
@@ -308,10 +427,24 @@ impl Report {
         if let Some(preload) = &self.preload {
             rows.push(("preload", preload.to_text()));
         }
+        rows.extend(self.merged.map(|merged| ("merged", merged.to_text())));
+        rows
+    }
+
+    /// The report as rows with names. The HTML page leaves out the details, for which it has tables of their own.
+    pub(super) fn rows(&self, has_details: bool) -> Vec<(&'static str, String)> {
+        let mut rows = self.setup_rows();
         let offered =
             self.offered_per_s.map_or(String::new(), |rate| format!(" of {} offered", grouped(rate as f64)));
         rows.push(("throughput", format!("{}/s{offered}", grouped(self.achieved_per_s))));
-        rows.push(("latency", self.latency_us.to_text()));
+        if has_details {
+            rows.push(("latency", self.latency_us.to_text()));
+            rows.extend(operation_rows(&self.operations));
+        }
+        if let Some(SloReport { objective, missed }) = &self.slo {
+            let verdict = missed.as_ref().map_or("met".to_string(), |why| format!("missed: {why}"));
+            rows.push(("objective", format!("{objective} {verdict}")));
+        }
         if 0 < self.unanswered {
             let count = grouped(self.unanswered as f64);
             rows.push(("unanswered", format!("{count} commands; latency counts the time they had waited")));
@@ -319,11 +452,33 @@ impl Report {
         if let Some(hit_rate) = self.hit_rate_text() {
             rows.push(("hit rate", hit_rate));
         }
-        self.cost_rows(&mut rows);
+        self.twin_rows(has_details, &mut rows);
+        self.cost_rows(has_details, &mut rows);
+        if has_details {
+            let mean = |stage: &StageReport| format!("{} {}", stage.stage, duration(stage.mean_us));
+            let means: Vec<String> = self.stages.iter().map(mean).collect();
+            rows.extend((!means.is_empty()).then(|| ("stage means", means.join(", "))));
+            rows.extend(self.faults.iter().map(|fault| ("fault", fault.to_text())));
+        }
         self.fault_rows(&mut rows);
         rows.push(("machine", self.machine()));
-        let lines = rows.iter().map(|(name, text)| format!("{name:<14} {text}\n"));
-        lines.collect()
+        rows
+    }
+
+    fn twin_rows(&self, has_details: bool, rows: &mut Vec<(&str, String)>) {
+        let Some(twin) = &self.uniform_twin else { return };
+        let failed =
+            if twin.failed == 0 { String::new() } else { format!("; {} commands failed", twin.failed) };
+        let rate = grouped(twin.achieved_per_s);
+        rows.push(("uniform twin", format!("{rate}/s with uniform keys and even arrivals{failed}")));
+        if has_details {
+            rows.push(("  latency", twin.latency_us.to_text()));
+            rows.extend(operation_rows(&twin.operations));
+        }
+        let Difference { throughput, p50, p99 } = twin.difference_percent;
+        let text =
+            format!("throughput {throughput:+.1} %, p50 {p50:+.1} %, p99 {p99:+.1} % against the twin");
+        rows.push(("difference", text));
     }
 
     pub(super) fn hit_rate_text(&self) -> Option<String> {
@@ -337,20 +492,20 @@ impl Report {
         Some(format!("{percent:.1} % ({hits} hits, {misses} misses){hint}"))
     }
 
-    fn cost_rows(&self, rows: &mut Vec<(&str, String)>) {
+    fn cost_rows(&self, has_details: bool, rows: &mut Vec<(&str, String)>) {
         if let (Some(limit), Some(share)) = (self.limit_per_s, self.share_of_limit) {
             rows.push((
                 "baseline",
                 format!("{}/s; the cluster reached {:.1} % of it", grouped(limit), share * 100.0),
             ));
         }
-        if let Some(latency) = &self.limit_latency_us {
+        if let Some(latency) = self.limit_latency_us.filter(|_| has_details) {
             rows.push(("  latency", latency.to_text()));
         }
         if let Some(cpu) = &self.limit_cpu_us_per_op {
             rows.push(("  CPU", cpu.to_text()));
         }
-        if let Some(latency) = &self.limit_latency_at_rate_us {
+        if let Some(latency) = self.limit_latency_at_rate_us.filter(|_| has_details) {
             rows.push(("  at this rate", latency.to_text()));
         }
         rows.push(("CPU/command", self.cpu_us_per_op.to_text()));
@@ -400,7 +555,7 @@ impl Report {
         }
     }
 
-    fn machine(&self) -> String {
+    pub(super) fn machine(&self) -> String {
         let host = &self.host;
         let trip = |nanos: Option<f64>| nanos.map_or("-".to_string(), |nanos| format!("{nanos:.0}"));
         let trips =
@@ -418,10 +573,28 @@ impl Report {
     }
 }
 
+/// Aligns rows with names.
+pub(super) fn table(rows: &[(&str, String)]) -> String {
+    rows.iter().map(|(name, text)| format!("{name:<14} {text}\n")).collect()
+}
+
+/// A row for each kind of operation, if there are several.
+fn operation_rows(operations: &BTreeMap<String, OperationReport>) -> Vec<(&'static str, String)> {
+    let all: u64 = operations.values().map(|operation| operation.count).sum();
+    let width = operations.keys().map(String::len).max().unwrap_or(0);
+    let row = |(name, operation): (&String, &OperationReport)| {
+        let percent = operation.count as f64 * 100.0 / all as f64;
+        ("", format!("{name:<width$} {percent:>5.1} %  {}", operation.latency_us.to_text()))
+    };
+    operations.iter().filter(|_| 1 < operations.len()).map(row).collect()
+}
+
 impl CpuPerOperation {
-    fn to_text(self) -> String {
+    pub(super) fn to_text(self) -> String {
         let nodes = self.nodes.map_or("not measured".to_string(), |us| format!("{us:.2} us"));
-        format!("{nodes} over all nodes, {:.2} us in the load generator", self.load)
+        let share = self.nodes.filter(|us| 0.0 < *us).map(|us| self.load / us * 100.0);
+        let share = share.map_or(String::new(), |share| format!(" ({share:.1} % of the nodes')"));
+        format!("{nodes} over all nodes, {:.2} us in the load generator{share}", self.load)
     }
 }
 
@@ -486,6 +659,7 @@ pub(super) fn sample() -> Report {
             sync_write_us: None,
         },
         command: "quorate bench".into(),
+        ..Report::default()
     }
 }
 
@@ -520,6 +694,7 @@ mod tests {
                 && text.contains("hit rate       75.0 % (3 hits, 1 misses)"),
             "{text}"
         );
+        assert!(text.contains("0.25 us in the load generator (6.0 % of the nodes')"), "{text}");
         assert_eq!([grouped(0.0), grouped(999.0), grouped(1000.0)], ["0", "999", "1,000"]);
     }
 

@@ -1,19 +1,26 @@
 //! A whole bench: make a cluster or take endpoints, measure the machine, the load and the limit, and put the result together.
 
+use super::arrivals::Arrivals;
 use super::attack::{Attack, Group, liars_max};
 use super::error::LoadError;
 use super::etcd;
 use super::faults::{Faults, LeaderDelay, RunningDelay};
 use super::generator::{self, KilledAt, Measured, Observer, Phase, Setup};
 use super::groups::{self, Recovery};
-use super::limit::{self, Bare, BareOptions};
+use super::injector;
+use super::limit::{Bare, BareOptions};
 use super::local::{self, Cluster, ClusterOptions, NativeClient};
 use super::machine::{self, Host};
 use super::place::Place;
 use super::plan::{IN_FLIGHT_MAX, Plan, Preload};
 use super::proxy::Shape;
 use super::readback::read_back_with;
-use super::report::{CpuPerOperation, Latency, Moment, Report, RoundTrip, TopologyReport};
+use super::report::{
+    CpuPerOperation, Latency, Moment, OperationReport, Report, RoundTrip, TopologyReport, Twin,
+};
+use super::scenario::Scenario;
+use super::schedule;
+use super::stages::Scrape;
 use super::standstills::Lookout;
 use super::topology::Topology;
 use super::witness::Witness;
@@ -23,6 +30,7 @@ use quorate_runtime::io::{Driver, Uring, UringOptions, clock, pipe, process};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::thread::JoinHandle;
 use std::time::{Duration, SystemTime};
 
 /// Under this durability nothing need be on a disk.
@@ -100,7 +108,20 @@ pub struct Outcome {
 /// Makes the driver of a load that is a native client itself: behind its socket every node is asked, on the load's own thread.
 pub type AsNative = fn(&NativeClient) -> Result<Box<dyn Driver>, LoadError>;
 
+/// A running cluster, given servers or the bare machine, which can take one load after another.
+pub(super) struct Testbed {
+    options: Options,
+    scenario: Scenario,
+    under: Under,
+    groups: Option<TopologyReport>,
+    /// Whether the next load writes every key first.
+    preload: bool,
+    /// Known after the first load.
+    host: Option<Host>,
+}
+
 /// What is under load, for as long as it is.
+#[derive(Default)]
 struct Under {
     endpoints: Vec<String>,
     /// All nodes that never lie, loaded or not: what was written is read back through each.
@@ -110,6 +131,7 @@ struct Under {
     attack: Option<Attack>,
     // Dropped in this order: the processes end before their directory goes.
     cluster: Option<Cluster>,
+    _bare: Option<Bare>,
     place: Option<Place>,
 }
 
@@ -120,69 +142,192 @@ pub fn run(
     witness: Option<&mut dyn Witness>,
     as_native: AsNative,
 ) -> Result<Outcome, LoadError> {
-    run_preloaded(options, Preload::Auto, (Topology::SINGLE, Faults::default()), observer, witness, as_native)
+    run_scenario(options, &Scenario::default(), observer, witness, as_native)
 }
 
-pub(super) fn run_preloaded(
+pub(super) fn run_scenario(
     options: &Options,
-    preload: Preload,
-    (topology, faults): (Topology, Faults),
+    scenario: &Scenario,
     observer: &mut dyn Observer,
     witness: Option<&mut dyn Witness>,
     as_native: AsNative,
 ) -> Result<Outcome, LoadError> {
-    options.plan.check().map_err(LoadError::Usage)?;
-    options.check()?;
-    topology.check(options).and_then(|()| faults.check(options))?;
-    let (preload, infixes) = (options.preloads(preload)?, topology.infixes());
-    process::sharpen_timers();
+    scenario.check(options)?;
+    options.preloads(scenario.preload)?;
     let before = machine::core_round_trip_ns();
-    let bare = if options.limit { Some(measure_limit(options, observer)?) } else { None };
-    let mut under = Under::start(options, topology, observer)?;
-    let groups = under.prepare_groups(options, topology, faults, observer)?;
-    under.silence(faults.silent_nodes);
-    let is_bound = 1 < infixes.len() && groups.is_some_and(|groups| groups.direct_to_leaders);
-    let (relaxed_order, read_mode) = (1 < infixes.len() || topology.relaxed_order, topology.read_mode);
-    let setup = Setup { preload, infixes: &infixes, is_bound, relaxed_order, read_mode, ..Setup::PLAIN };
-    let mut watch = Watch::new(&under.processes, observer);
-    let killed_at = KilledAt::default();
-    let killer = Killer { armed: options.kill_leader_at, leader: under.leader, killed_at: killed_at.clone() };
-    watch.killer = Some(killer);
-    let recoveries = under.watch_recoveries(options, topology, &killed_at);
-    (watch.attack, watch.delay) = (under.attack.clone(), under.leader_delay(options, faults));
+    let baseline = options.limit.then(|| measure_limit(options, scenario.arrivals, observer, as_native));
+    let baseline = baseline.transpose()?;
     let plan = &options.plan;
-    let mut driver = under.cluster.as_ref().and_then(Cluster::native).map_or_else(own_driver, as_native)?;
-    let disk = under.place.as_ref().and_then(|place| Lookout::of_disk(place.path()));
-    let cores = Lookout::of_cores();
-    let mut load = |witness| {
-        let (driver, killed_at) = (driver.as_mut(), killed_at.clone());
-        generator::generate_with(setup, driver, plan, &under.endpoints, killed_at, &mut watch, witness)
-    };
-    let mut measured = match witness {
-        Some(witness) => {
-            let measured = load(Some(&mut *witness))?;
-            read_back_with(setup, plan, &under.all, &measured.touched, witness)?;
-            measured
+    let mut outcome =
+        Testbed::start(options, scenario, observer)?.load(plan, observer, witness, as_native)?;
+    let report = &mut outcome.report;
+    report.core_round_trip_ns = RoundTrip { before, after: machine::core_round_trip_ns() };
+    if let Some((closed, at_rate)) = baseline {
+        report.limit_per_s = Some(closed.report.achieved_per_s);
+        report.share_of_limit = Some(report.achieved_per_s / closed.report.achieved_per_s.max(1.0));
+        report.limit_latency_us = Some(closed.report.latency_us);
+        report.limit_cpu_us_per_op = Some(closed.report.cpu_us_per_op);
+        report.limit_latency_at_rate_us = at_rate.as_ref().map(|outcome| outcome.report.latency_us);
+        report.limit_curve = at_rate.unwrap_or(closed).measured.recorder.curve();
+    }
+    if let Some(twin) = scenario.uniform_twin() {
+        let twin = Testbed::start(options, &twin, observer)?.load(plan, observer, None, as_native)?;
+        report.uniform_twin = Some(Twin::of(&twin.report, twin.measured.recorder.curve(), report));
+    }
+    Ok(outcome)
+}
+
+/// Loads the bare machine in a closed loop, and then at the rate that the nodes are offered, if there is one.
+fn measure_limit(
+    options: &Options,
+    arrivals: Arrivals,
+    observer: &mut dyn Observer,
+    as_native: AsNative,
+) -> Result<(Outcome, Option<Outcome>), LoadError> {
+    let mut bare = Testbed::bare(options, arrivals)?;
+    let plan = bare.plan().clone();
+    let closed = bare.load(&Plan { rate: None, ..plan.clone() }, observer, None, as_native)?;
+    Ok((closed, plan.rate.map(|_| bare.load(&plan, observer, None, as_native)).transpose()?))
+}
+
+impl Testbed {
+    /// Starts the local cluster, or takes the given servers. The scenario must have been checked.
+    pub fn start(
+        options: &Options,
+        scenario: &Scenario,
+        observer: &dyn Observer,
+    ) -> Result<Testbed, LoadError> {
+        let Scenario { topology, faults, .. } = *scenario;
+        let preload = options.preloads(scenario.preload)?;
+        process::sharpen_timers();
+        let mut under = Under::start(options, topology, observer)?;
+        let groups = under.prepare_groups(options, topology, faults, observer)?;
+        under.silence(faults.silent_nodes);
+        Ok(Testbed {
+            options: options.clone(),
+            scenario: scenario.clone(),
+            under,
+            groups,
+            preload,
+            host: None,
+        })
+    }
+
+    /// Starts the bare machine, which takes the same load with writes only.
+    pub fn bare(options: &Options, arrivals: Arrivals) -> Result<Testbed, LoadError> {
+        let mut plan = Plan { read_percent: 0, password: None, etcd: false, ..options.plan.clone() };
+        if let Target::Local { native: true, .. } = options.target {
+            // What a native client is asked on all of its connections it passes on in one stream.
+            plan.in_flight = IN_FLIGHT_MAX.min(plan.connections * plan.in_flight);
+            plan.connections = 1;
         }
-        None => load(None)?,
-    };
-    let [disk_standstills, core_standstills] = [disk, cores].map(|lookout| lookout?.end());
-    // A native client ends before the nodes do.
-    drop(driver);
-    let [busy_recovery, idle_recovery] =
-        recoveries.map(|recovery| recovery.map(Recovery::finish).transpose());
-    measured.recovery = busy_recovery?.or(measured.recovery);
-    let idle_recovery_ms = idle_recovery?.map(|time| time.as_secs_f64() * 1e3);
-    let topology = groups.map(|groups| TopologyReport { idle_recovery_ms, ..groups });
-    watch.running_delay.take().map(RunningDelay::finish).transpose()?;
-    let (usage, fault) = (watch.usage(), faults.describe(options.is_leaderless()));
-    let endured = under.attack.as_ref().map(|attack| attack.judge(measured.recorder.ticks()));
-    let host = Host::look(under.place.as_ref().map(Place::path));
-    drop(under);
-    let round_trip = RoundTrip { before, after: machine::core_round_trip_ns() };
-    let report = options.report(&measured, &usage, bare, round_trip, host);
-    let report = Report { topology, disk_standstills, core_standstills, endured, fault, ..report };
-    Ok(Outcome { report, measured, started: usage.started })
+        process::sharpen_timers();
+        let durable = options.durability() != VOLATILE;
+        let place = Place::choose(options.dir.as_deref(), !durable)?;
+        let program = options.program.clone().map_or_else(local::own_program, Ok)?;
+        let command_bytes = Workload::new(&plan, 0).write_bytes();
+        let (dir, nodes) = (place.path().to_path_buf(), options.nodes());
+        let pbft = match &options.target {
+            Target::Local { protocol, set, .. } if protocol == "pbft" => Some(local::collect_from(set)),
+            _ => None,
+        };
+        let bare = Bare::start(&BareOptions { program, dir, nodes, pbft, durable, command_bytes })?;
+        let (endpoints, processes) = (vec![bare.endpoint().to_string()], bare.processes());
+        let target = Target::Endpoints { endpoints: endpoints.clone(), processes: processes.clone() };
+        let under = Under { endpoints, processes, _bare: Some(bare), place: Some(place), ..Under::default() };
+        let options = Options { plan, target, kill_leader_at: None, verify: false, ..options.clone() };
+        let scenario = Scenario { arrivals, ..Scenario::default() };
+        Ok(Testbed { options, scenario, under, groups: None, preload: false, host: None })
+    }
+
+    /// The load that the options ask for.
+    pub fn plan(&self) -> &Plan {
+        &self.options.plan
+    }
+
+    /// Runs one load with the scenario's faults.
+    pub fn load(
+        &mut self,
+        plan: &Plan,
+        observer: &mut dyn Observer,
+        mut witness: Option<&mut dyn Witness>,
+        as_native: AsNative,
+    ) -> Result<Outcome, LoadError> {
+        let infixes = self.scenario.topology.infixes();
+        let setup = self.next_setup(&infixes);
+        let Testbed { options, scenario, under, .. } = self;
+        let admins = under.cluster.as_ref().map_or_else(|| scenario.admins.clone(), Cluster::admins);
+        let (mut watch, killed_at) = (Watch::new(&under.processes, &admins, observer), KilledAt::default());
+        let killer =
+            Killer { armed: options.kill_leader_at, leader: under.leader, killed_at: killed_at.clone() };
+        watch.killer = Some(killer);
+        let recoveries = under.watch_recoveries(options, scenario.topology, &killed_at);
+        (watch.attack, watch.delay) = (under.attack.clone(), under.leader_delay(options, scenario.faults));
+        let mut driver =
+            under.cluster.as_ref().and_then(Cluster::native).map_or_else(own_driver, as_native)?;
+        let disk = under.place.as_ref().and_then(|place| Lookout::of_disk(place.path()));
+        let cores = Lookout::of_cores();
+        let generate = |observer: &mut dyn Observer| {
+            let witness = witness.as_mut().map(|witness| &mut **witness as &mut dyn Witness);
+            generator::generate_with(
+                setup,
+                driver.as_mut(),
+                plan,
+                &under.endpoints,
+                killed_at,
+                observer,
+                witness,
+            )
+        };
+        let (measured, injected) =
+            injector::during(under.cluster.as_mut(), &scenario.schedule, &mut watch, generate);
+        let mut measured = measured?;
+        let faults = schedule::assess(&scenario.schedule, &injected?, &measured.recorder);
+        let first_scrape = watch.scrape.take().and_then(|thread| thread.join().ok());
+        let stages = first_scrape.map(|first| Scrape::of(&admins).since(&first)).unwrap_or_default();
+        if let Some(witness) = witness {
+            read_back_with(setup, plan, &under.all, &measured.touched, witness)?;
+        }
+        let [disk_standstills, core_standstills] = [disk, cores].map(|lookout| lookout?.end());
+        // A native client ends before the nodes do.
+        drop(driver);
+        let [busy_recovery, idle_recovery] =
+            recoveries.map(|recovery| recovery.map(Recovery::finish).transpose());
+        measured.recovery = busy_recovery?.or(measured.recovery);
+        let idle_recovery_ms = idle_recovery?.map(|time| time.as_secs_f64() * 1e3);
+        watch.running_delay.take().map(RunningDelay::finish).transpose()?;
+        let mut usage = watch.usage();
+        // The time of a killed node is lost with it.
+        usage.nodes = usage.nodes.filter(|_| !scenario.kills());
+        let host = self.host.get_or_insert_with(|| Host::look(under.place.as_ref().map(Place::path))).clone();
+        let report = Report {
+            workload: scenario.describe(plan),
+            topology: self.groups.map(|groups| TopologyReport { idle_recovery_ms, ..groups }),
+            endured: under.attack.as_ref().map(|attack| attack.judge(measured.recorder.ticks())),
+            fault: scenario.faults.describe(options.is_leaderless()),
+            disk_standstills,
+            core_standstills,
+            faults,
+            stages,
+            ..options.report(plan, &measured, &usage, host)
+        };
+        Ok(Outcome { report, measured, started: usage.started })
+    }
+
+    fn next_setup<'a>(&mut self, infixes: &'a [String]) -> Setup<'a> {
+        let Scenario { topology, mix, arrivals, .. } = self.scenario;
+        Setup {
+            preload: std::mem::take(&mut self.preload),
+            infixes,
+            is_bound: 1 < infixes.len() && self.groups.is_some_and(|groups| groups.direct_to_leaders),
+            relaxed_order: 1 < infixes.len() || topology.relaxed_order,
+            read_mode: topology.read_mode,
+            mix,
+            arrivals,
+            records_pauses: !self.scenario.schedule.is_empty(),
+            ..Setup::PLAIN
+        }
+    }
 }
 
 /// For one load: what is left in it goes with it.
@@ -198,57 +343,6 @@ fn own_driver() -> Result<Box<dyn Driver>, LoadError> {
     Ok(Box::new(Uring::new(options)?))
 }
 
-fn load_bare(plan: &Plan, endpoints: &[String], observer: &mut dyn Observer) -> Result<Measured, LoadError> {
-    let (mut driver, killed_at) = (own_driver()?, KilledAt::default());
-    Ok(generator::generate(driver.as_mut(), plan, endpoints, killed_at, observer, None)?)
-}
-
-/// The bare machine's figures.
-struct BareFigures {
-    per_s: f64,
-    latency: Latency,
-    cpu: CpuPerOperation,
-    /// At the rate that the nodes are offered: how long this host's disk and scheduler alone let a command wait.
-    at_rate: Option<Latency>,
-}
-
-/// Runs the same load, writes only, on the bare machine: in a closed loop, and at the rate that the nodes are offered if there is one.
-fn measure_limit(options: &Options, observer: &mut dyn Observer) -> Result<BareFigures, LoadError> {
-    let mut plan = Plan { rate: None, read_percent: 0, password: None, ..options.plan.clone() };
-    if let Target::Local { native: true, .. } = options.target {
-        // What a native client is asked on all of its connections it passes on in one stream.
-        plan.in_flight = IN_FLIGHT_MAX.min(plan.connections * plan.in_flight);
-        plan.connections = 1;
-    }
-    let durable = options.durability() != VOLATILE;
-    let place = Place::choose(options.dir.as_deref(), !durable)?;
-    let program = options.program.clone().map_or_else(local::own_program, Ok)?;
-    let command_bytes = Workload::new(&plan, 0).write_bytes();
-    let dir = place.path().to_path_buf();
-    let nodes = options.nodes();
-    let pbft = match &options.target {
-        Target::Local { protocol, set, .. } if protocol == "pbft" => Some(local::collect_from(set)),
-        _ => None,
-    };
-    let bare = Bare::start(&BareOptions { program, dir, nodes, pbft, durable, command_bytes })?;
-    let endpoints = [bare.endpoint().to_string()];
-    let mut watch = Watch::new(&bare.processes(), observer);
-    let measured = load_bare(&plan, &endpoints, &mut watch)?;
-    let cpu = watch.usage().per_operation(measured.ok);
-    let at_rate = match options.plan.rate {
-        Some(_) => {
-            let plan = Plan { rate: options.plan.rate, ..plan.clone() };
-            let measured = load_bare(&plan, &endpoints, &mut watch)?;
-            Some(Latency::of(measured.recorder.total()))
-        }
-        None => None,
-    };
-    drop(bare);
-    limit::clean(place.path(), nodes);
-    let per_s = measured.ok as f64 / plan.duration.as_secs_f64();
-    Ok(BareFigures { per_s, latency: Latency::of(measured.recorder.total()), cpu, at_rate })
-}
-
 impl Under {
     fn start(options: &Options, topology: Topology, observer: &dyn Observer) -> Result<Under, LoadError> {
         match &options.target {
@@ -256,10 +350,7 @@ impl Under {
                 endpoints: endpoints.clone(),
                 all: endpoints.clone(),
                 processes: processes.clone(),
-                leader: None,
-                attack: None,
-                cluster: None,
-                place: None,
+                ..Under::default()
             }),
             Target::Local { protocol: _, nodes, durability, spin, spread, set, wan, native, attack } => {
                 let place = Place::choose(options.dir.as_deref(), durability == VOLATILE)?;
@@ -305,6 +396,7 @@ impl Under {
                     leader: Some(leader_process),
                     attack,
                     cluster: Some(cluster),
+                    _bare: None,
                     place: Some(place),
                 })
             }
@@ -402,7 +494,7 @@ impl Options {
         self.capabilities().is_some_and(Capabilities::is_leaderless)
     }
 
-    fn check(&self) -> Result<(), LoadError> {
+    pub(super) fn check(&self) -> Result<(), LoadError> {
         let usage = |text: &str| Err(LoadError::Usage(text.to_string()));
         match &self.target {
             Target::Endpoints { endpoints, .. } if endpoints.is_empty() => usage("--endpoints is empty"),
@@ -480,18 +572,10 @@ impl Options {
         }
     }
 
-    fn report(
-        &self,
-        measured: &Measured,
-        usage: &Usage,
-        bare: Option<BareFigures>,
-        core_round_trip_ns: RoundTrip,
-        host: Host,
-    ) -> Report {
-        let plan = &self.plan;
+    /// The report of a load, without its faults and comparisons.
+    fn report(&self, plan: &Plan, measured: &Measured, usage: &Usage, host: Host) -> Report {
         let achieved_per_s = measured.ok as f64 / plan.duration.as_secs_f64();
         let reads = measured.hits + measured.misses;
-        let limit_per_s = bare.as_ref().map(|bare| bare.per_s);
         Report {
             protocol: match &self.target {
                 Target::Local { protocol, .. } => protocol,
@@ -500,9 +584,7 @@ impl Options {
             }
             .to_string(),
             nodes: self.nodes(),
-            topology: None,
             durability: self.durability().to_string(),
-            workload: plan.workload(),
             links: match &self.target {
                 Target::Local { wan, .. } => wan.map(|shape| shape.show()),
                 Target::Endpoints { .. } => None,
@@ -520,25 +602,16 @@ impl Options {
             hit_rate: (0 < reads).then(|| measured.hits as f64 / reads as f64),
             preload: measured.preloaded.clone(),
             latency_us: Latency::of(measured.recorder.total()),
-            limit_per_s,
-            share_of_limit: limit_per_s.map(|limit| achieved_per_s / limit.max(1.0)),
-            limit_latency_us: bare.as_ref().map(|bare| bare.latency),
-            limit_cpu_us_per_op: bare.as_ref().map(|bare| bare.cpu),
-            limit_latency_at_rate_us: bare.as_ref().and_then(|bare| bare.at_rate),
+            operations: OperationReport::all(&measured.recorder),
             cpu_us_per_op: usage.per_operation(measured.ok),
             memory_bytes_per_node: usage.memory.map(|(mean, _)| mean),
             memory_bytes_of_largest: usage.memory.map(|(_, largest)| largest),
-            core_round_trip_ns,
-            disk_standstills: None,
-            core_standstills: None,
-            verified: None,
-            endured: None,
-            fault: None,
             recovery_ms: measured.recovery.map(|time| time.as_secs_f64() * 1e3),
             error_texts: measured.texts.clone().into_iter().collect(),
             timeline: measured.recorder.ticks().iter().map(Moment::of).collect(),
             host,
             command: self.command.clone(),
+            ..Report::default()
         }
     }
 }
@@ -592,11 +665,14 @@ struct Watch<'a> {
     attack: Option<Attack>,
     delay: Option<LeaderDelay>,
     running_delay: Option<RunningDelay>,
+    admins: Vec<String>,
+    /// Reads the nodes' stages when the warm-up begins. Later it would disturb the measured latencies.
+    scrape: Option<JoinHandle<Scrape>>,
     next: &'a mut dyn Observer,
 }
 
 impl<'a> Watch<'a> {
-    fn new(processes: &[u32], next: &'a mut dyn Observer) -> Watch<'a> {
+    fn new(processes: &[u32], admins: &[String], next: &'a mut dyn Observer) -> Watch<'a> {
         Watch {
             processes: processes.to_vec(),
             begun: Vec::new(),
@@ -608,6 +684,8 @@ impl<'a> Watch<'a> {
             attack: None,
             delay: None,
             running_delay: None,
+            admins: admins.to_vec(),
+            scrape: None,
             next,
         }
     }
@@ -651,7 +729,11 @@ impl Observer for Watch<'_> {
                 let mean = memory.iter().sum::<u64>().checked_div(memory.len() as u64);
                 self.memory = mean.zip(memory.iter().max().copied());
             }
-            Phase::WarmUp | Phase::Done => {}
+            Phase::WarmUp => {
+                let admins = std::mem::take(&mut self.admins);
+                self.scrape = Some(std::thread::spawn(move || Scrape::of(&admins)));
+            }
+            Phase::Done => {}
         }
         self.next.phase(phase);
     }

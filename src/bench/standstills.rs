@@ -4,7 +4,7 @@
 
 use crossbeam::channel::{RecvTimeoutError, Sender, bounded};
 use quorate_runtime::io::clock;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::thread::JoinHandle;
@@ -22,7 +22,7 @@ const STOLEN: usize = 8;
 const STOLEN_TICK: Duration = Duration::from_millis(10);
 
 /// The times of 50 ms and more in which a disk ended none of the requests that it held, or a core did not run.
-#[derive(Clone, Copy, Debug, Default, Serialize, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize, PartialEq, Eq)]
 pub struct Standstills {
     /// The number of stalls.
     pub count: u64,

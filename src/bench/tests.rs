@@ -1,8 +1,9 @@
 //! The generator against a responder of a few lines, and the bare machine as threads.
 
-use super::generator::{Measured, Observer, Phase, generate};
+use super::generator::{Measured, Observer, Phase, Setup, generate, generate_with};
 use super::limit::node::{self, NodeOptions, Stop};
 use super::limit::pbft::MESSAGE_BYTES;
+use super::mix::{Kind, Mix};
 use super::plan::{Distribution, Plan};
 use super::witness::{Ended, Seen, Witness};
 use super::workload::{KEY_PREFIX, Workload};
@@ -118,6 +119,39 @@ fn a_closed_loop_keeps_its_window_and_counts_every_answer() {
     assert!(recorded.abs_diff(measured.ok) <= 2 * 4 * 3, "{recorded} {}", measured.ok);
     assert_eq!(measured.recorder.ticks().len(), 3);
     assert!(measured.recovery.is_none());
+}
+
+#[test]
+fn a_read_modify_write_is_one_operation_and_writes_only_after_its_read_has_succeeded() {
+    for reads_fail in [false, true] {
+        let writes = Arc::new(AtomicU64::new(0));
+        let seen = writes.clone();
+        let endpoint = responder(Box::new(move |name, _| {
+            seen.fetch_add(u64::from(name == "SET"), Ordering::Relaxed);
+            Some(if reads_fail { b"-ERR no\r\n".to_vec() } else { obey(name) })
+        }));
+        let setup = Setup { mix: Some(Mix::YcsbF), ..Setup::PLAIN };
+        let plan = Plan { rate: Some(1000), warm_up: Duration::ZERO, ..plan() };
+        let mut driver = Uring::new(UringOptions { write_buffers: 0, ..UringOptions::NODE }).unwrap();
+        let measured = generate_with(
+            setup,
+            &mut driver,
+            &plan,
+            &[endpoint],
+            Arc::default(),
+            &mut Phases::default(),
+            None,
+        )
+        .unwrap();
+        let writes = writes.load(Ordering::Relaxed);
+        if reads_fail {
+            assert_eq!((measured.errors, writes), (300, 0));
+        } else {
+            let counts: Vec<_> = measured.recorder.kinds().map(|(kind, nanos)| (kind, nanos.len())).collect();
+            assert_eq!(counts, [(Kind::Read, 300 - writes), (Kind::ReadModifyWrite, writes)]);
+            assert!(measured.succeeded == 300 && measured.ok <= 300);
+        }
+    }
 }
 
 #[test]

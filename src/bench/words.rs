@@ -21,3 +21,8 @@ pub fn grouped(number: f64) -> String {
     }
     text
 }
+
+/// By how many percent `value` is above `base`; 0 if there is no base.
+pub fn percent_change(value: f64, base: f64) -> f64 {
+    if 0.0 < base { (value / base - 1.0) * 100.0 } else { 0.0 }
+}

@@ -1,5 +1,7 @@
 //! The commands of a load: which key, read or write, and their bytes. A command is a template with its key written over.
 
+use super::arrivals::fraction;
+use super::mix::{BULK_KEYS, Kind, Mix, Mixer, REGIONS};
 use super::plan::{Distribution, Plan};
 use bytes::{BufMut, BytesMut};
 use quorate_core::base::Prng;
@@ -12,6 +14,8 @@ const KEY_DIGITS: usize = 12;
 const ZIPF_EXPONENT: f64 = 0.99;
 /// Bytes of a value that differ from command to command.
 pub const FRESH_BYTES: usize = 8;
+/// Where the key's length begins in a template.
+const ARGUMENTS_AT: usize = b"*3\r\n$3\r\nSET\r\n".len();
 
 /// What a command asks: enough to hold its answer against.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -20,6 +24,32 @@ pub struct Asked {
     pub key: u64,
     /// The number of the write, which its value carries; none for a read.
     pub write: Option<u64>,
+}
+
+/// What the generator must know of a command when its reply comes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Step {
+    /// The reply ends an operation of this kind.
+    Last(Kind),
+    /// The read of a read-modify-write. The write of this key follows the reply.
+    ReadBeforeWrite(u64),
+    /// The insert of this key, which may be read after the reply.
+    Insert(u64),
+}
+
+impl Step {
+    pub fn kind(self) -> Kind {
+        match self {
+            Step::Last(kind) => kind,
+            Step::ReadBeforeWrite(_) => Kind::ReadModifyWrite,
+            Step::Insert(_) => Kind::Insert,
+        }
+    }
+
+    /// The step of a plain read or write.
+    pub fn of(asked: Asked) -> Step {
+        Step::Last(if asked.write.is_some() { Kind::Write } else { Kind::Read })
+    }
 }
 
 /// Draws commands and writes them down.
@@ -33,6 +63,8 @@ pub struct Workload {
     set: Template,
     get: Template,
     count: u64,
+    /// Draws the commands of a named workload, in place of `keys` and `read_percent`.
+    mixer: Option<Mixer>,
 }
 
 struct Template {
@@ -64,7 +96,65 @@ impl Workload {
             set: Template::set(prefix, &value),
             get: Template::get(prefix),
             count: 0,
+            mixer: None,
         }
+    }
+
+    /// The same for a named workload.
+    pub(super) fn named(mix: Mix, plan: &Plan, infixes: &[String]) -> Workload {
+        let mut infixes = if infixes.is_empty() { vec![String::new()] } else { infixes.to_vec() };
+        let mixer = Some(Mixer::new(mix, plan.keys, infixes.len()));
+        if mix.has_regions() {
+            let of_region = |region| infixes.iter().map(move |group| format!("{group}region-{region:02}:"));
+            infixes = (0..REGIONS).flat_map(of_region).collect();
+        }
+        Workload { mixer, ..Workload::over_groups(plan, 0, &infixes) }
+    }
+
+    /// Appends the first command of the next operation. `connection` is given if it keeps to one group.
+    pub(super) fn begin(&mut self, connection: Option<usize>, out: &mut BytesMut) -> (Asked, Step) {
+        let Some(mixer) = &mut self.mixer else {
+            let asked = match connection {
+                None => self.write(out),
+                Some(index) => self.write_within_group(index, out),
+            };
+            return (asked, Step::of(asked));
+        };
+        let (kind, key) = mixer.draw(&mut self.random, connection);
+        let asked = match kind {
+            Kind::Read | Kind::ReadModifyWrite => self.encode(key, true, out),
+            Kind::Write | Kind::Insert => self.encode(key, false, out),
+            Kind::BulkRead | Kind::BulkWrite => self.encode_bulk(key, kind == Kind::BulkRead, out),
+        };
+        let step = match kind {
+            Kind::ReadModifyWrite => Step::ReadBeforeWrite(key),
+            Kind::Insert => Step::Insert(key),
+            _ => Step::Last(kind),
+        };
+        (asked, step)
+    }
+
+    /// The command of this step was answered or given up.
+    pub(super) fn end(&mut self, step: Step) {
+        if let (Step::Insert(key), Some(mixer)) = (step, &mut self.mixer) {
+            mixer.end_insert(key);
+        }
+    }
+
+    /// Appends an `MGET` or `MSET`, and returns what it asks of its first key.
+    fn encode_bulk(&mut self, first: u64, read: bool, out: &mut BytesMut) -> Asked {
+        const _: () = assert!(BULK_KEYS == 16, "the heads below state it");
+        let mixer = self.mixer.as_ref().expect("only named workloads have bulk operations");
+        self.count += 1;
+        let template = if read { &mut self.get } else { &mut self.set };
+        out.put_slice(if read { b"*17\r\n$4\r\nMGET\r\n" } else { b"*33\r\n$4\r\nMSET\r\n" });
+        let mut key = first;
+        for _ in 0..BULK_KEYS {
+            template.fill(&self.infixes, key, self.count);
+            out.put_slice(&template.bytes[ARGUMENTS_AT..]);
+            key = mixer.next_in_bulk(key, &mut self.random);
+        }
+        Asked { key: first, write: (!read).then_some(self.count) }
     }
 
     /// Appends the next command; what it asks.
@@ -82,6 +172,11 @@ impl Workload {
 
     fn command(&mut self, key: u64, out: &mut BytesMut) -> Asked {
         let read = 0 < self.read_percent && self.random.below(100) < self.read_percent;
+        self.encode(key, read, out)
+    }
+
+    /// Appends a `GET` or `SET`.
+    pub(super) fn encode(&mut self, key: u64, read: bool, out: &mut BytesMut) -> Asked {
         self.count += 1;
         let template = if read { &mut self.get } else { &mut self.set };
         template.fill(&self.infixes, key, self.count);
@@ -216,14 +311,13 @@ impl Keys {
     fn draw(&mut self, random: &mut Prng) -> u64 {
         match self {
             Keys::Uniform { count } => random.below(*count),
-            // Popular keys do not lie side by side.
-            Keys::Zipf(zipf) => Prng::from_seed(zipf.rank(random)).below(zipf.count),
+            Keys::Zipf(zipf) => zipf.scattered(random),
         }
     }
 }
 
 /// Ranks by Gray et al., "Quickly generating billion-record synthetic databases", SIGMOD 1994, section 3.
-struct Zipf {
+pub(super) struct Zipf {
     count: u64,
     alpha: f64,
     zeta: f64,
@@ -231,15 +325,20 @@ struct Zipf {
 }
 
 impl Zipf {
-    fn new(count: u64) -> Zipf {
+    pub fn new(count: u64) -> Zipf {
         let zeta = zeta(count);
         let alpha = 1.0 / (1.0 - ZIPF_EXPONENT);
         let eta = (1.0 - (2.0 / count as f64).powf(1.0 - ZIPF_EXPONENT)) / (1.0 - zeta_of_two() / zeta);
         Zipf { count, alpha, zeta, eta }
     }
 
-    fn rank(&self, random: &mut Prng) -> u64 {
-        let uniform = (random.next_u64() >> 11) as f64 / (1u64 << 53) as f64;
+    /// A key by its rank. Popular keys do not lie side by side.
+    pub fn scattered(&self, random: &mut Prng) -> u64 {
+        Prng::from_seed(self.rank(random)).below(self.count)
+    }
+
+    pub fn rank(&self, random: &mut Prng) -> u64 {
+        let uniform = fraction(random);
         let scaled = uniform * self.zeta;
         if scaled < 1.0 {
             return 0;
@@ -360,6 +459,23 @@ mod tests {
                 seen.insert(key);
             }
             assert_eq!(Vec::from_iter(seen), keys);
+        }
+    }
+
+    #[test]
+    fn a_bulk_operation_is_one_command_with_the_keys_of_one_region() {
+        let mut workload = Workload::named(Mix::Context, &plan(Distribution::Uniform, 70), &[]);
+        for (kind, name, arguments) in [(Kind::BulkRead, "MGET", 17), (Kind::BulkWrite, "MSET", 33)] {
+            let mut out = BytesMut::new();
+            while workload.begin(None, &mut out).1 != Step::Last(kind) {
+                out.clear();
+            }
+            let mut rest = &out[..];
+            assert_eq!((crate::tests::read_command(&mut rest).unwrap().as_str(), rest.len()), (name, 0));
+            let text = String::from_utf8_lossy(&out);
+            let keys: Vec<&str> = text.lines().filter(|line| line.starts_with("key:region-")).collect();
+            assert!(text.starts_with(&format!("*{arguments}\r\n")) && keys.len() == 16, "{text}");
+            assert!(keys.iter().all(|key| key[..14] == keys[0][..14]), "{keys:?}");
         }
     }
 

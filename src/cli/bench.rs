@@ -14,6 +14,10 @@ use std::path::Path;
 
 /// Runs the command.
 pub fn run(args: &BenchArgs, output: Output) -> Result<(), Failure> {
+    if let Some(summary) = cli::run_mode(args, client::beside)? {
+        output.print(|| summary.text, || summary.json);
+        return summary.missed.map_or(Ok(()), |why| Err(Failure::new(Exit::CheckFailed, why)));
+    }
     match args.of_each_attack() {
         None => run_one(args, output),
         Some(each) => endure(&each, output),
@@ -59,7 +63,10 @@ fn run_one(args: &BenchArgs, output: Output) -> Result<(), Failure> {
     }
     output.print(|| outcome.report.to_text(), || outcome.report.to_json());
     let verdict = judgement.and_then(|judgement| judgement.outcome().err());
-    most_severe(most_succeeded(&outcome.measured).err().into_iter().chain(verdict))
+    let missed =
+        outcome.report.slo.and_then(|slo| Some(format!("{} was missed: {}", slo.objective, slo.missed?)));
+    let missed = missed.map(|why| Failure::new(Exit::CheckFailed, why));
+    most_severe(most_succeeded(&outcome.measured).err().into_iter().chain(verdict).chain(missed))
 }
 
 /// One run, and with `--verify` what its history says, which goes to `results`.

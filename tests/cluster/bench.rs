@@ -1,5 +1,7 @@
 //! The small form of the bench harness: a cluster of its own under load, and a report with the names that scripts rely on.
 
+mod modes;
+
 use super::harness::{Cluster, Reply, has, quorate};
 use std::path::Path;
 use std::process::Command;
@@ -44,6 +46,9 @@ fn a_bench_starts_its_own_cluster_and_reports() {
     assert!(0.0 < report["achieved_per_s"].as_f64().expect("a number"), "{report}");
     let latency = |name: &str| report["latency_us"][name].as_f64().expect("a number");
     assert!(0.0 < latency("p50") && latency("p50") <= latency("p99") && latency("p99") <= latency("max"));
+    assert!(report["operations"]["write"]["count"].as_u64() > Some(0), "{report}");
+    let stages: Vec<_> = report["stages"].as_array().unwrap().iter().map(|stage| &stage["stage"]).collect();
+    assert_eq!(stages, ["receive", "queue", "append", "sync", "replicate", "quorum", "apply", "reply"]);
     decode_elsewhere(&turn.dir.join("results"));
 }
 

@@ -4,8 +4,10 @@
 //! latency. Leaving it out would hide a stall that lasts to the end of the run.
 
 use super::{Generator, Measured};
-use crate::deal::{Deal, intended};
+use crate::deal::Deal;
+use crate::mix::Kind;
 use crate::reply::Replies;
+use crate::workload::Step;
 use quorate_core::base::Instant;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -34,14 +36,15 @@ impl Window {
 }
 
 impl Measured {
-    fn waited(&mut self, time: Duration, count: u64) {
+    fn waited(&mut self, kind: Kind, time: Duration, count: u64) {
         if 0 < count {
-            self.recorder.latency(time.as_nanos() as u64, count);
+            self.recorder.latency_of(kind, time.as_nanos() as u64, count);
         }
     }
 
+    /// These commands were never drawn, so they have no kind.
     fn never_sent(&mut self, time: Duration, count: u64) {
-        self.waited(time, count);
+        self.recorder.latency(time.as_nanos() as u64, count);
         self.unanswered += count;
         self.errors += count;
         *self.texts.entry(NEVER_SENT.to_string()).or_default() += count;
@@ -59,35 +62,57 @@ impl Generator<'_> {
         let (connection, measured) = (&mut self.connections[index], &mut self.measured);
         let (hits, misses) = connection.replies.take_hits_and_misses();
         let (mut errors, mut indeterminate) = (replies.errors as u64, replies.indeterminate as u64);
-        if window.measure <= now && now < window.end {
-            measured.ok += replies.ok as u64;
-            measured.hits += hits;
-            measured.misses += misses;
-            measured.recorder.answered(replies.ok as u64, errors + indeterminate);
-        }
+        let (mut ok, bad) = (replies.ok as u64, errors + indeterminate);
         // Where reads are mixed in, only a witness knows which answers are of writes.
         let killed_at = match self.plan.read_percent {
             0 => Instant(self.killed_at.load(Ordering::Relaxed)),
             _ => Instant::ZERO,
         };
-        connection.answered(replies.total(), |at, count| {
+        connection.answered(replies.total(), |at, step, count| {
             let failed = count.min(errors);
             errors -= failed;
             let unknown = (count - failed).min(indeterminate);
             indeterminate -= unknown;
+            let (mut count, mut done) = (count, count - failed - unknown);
+            self.workload.end(step);
+            if let Step::ReadBeforeWrite(key) = step {
+                self.modifying.extend((0..done).map(|_| (at, key)));
+                (ok, count, done) = (ok - done, count - done, 0);
+            }
             if !window.counts(at, now) {
                 return;
             }
-            let done = count - failed - unknown;
             measured.errors += failed;
             measured.indeterminate += unknown;
             measured.succeeded += done;
             let time = now.since(at);
-            measured.waited(time, if SLOW_ERROR <= time { count } else { done });
+            measured.waited(step.kind(), time, if SLOW_ERROR <= time { count } else { done });
             if 0 < done && killed_at != Instant::ZERO && killed_at <= at && measured.recovery.is_none() {
                 measured.recovery = Some(now.since(killed_at));
             }
         });
+        if window.measure <= now && now < window.end {
+            measured.ok += ok;
+            measured.hits += hits;
+            measured.misses += misses;
+            measured.recorder.answered(ok, bad);
+            if 0 < ok {
+                measured.recorder.end_pause(now.since(window.measure));
+            }
+        }
+        self.write_back(index, now);
+    }
+
+    /// Sends the writes of the read-modify-writes whose reads have succeeded. Their latency counts from when the read was due.
+    fn write_back(&mut self, index: usize, now: Instant) {
+        let connection = &mut self.connections[index];
+        for (at, key) in self.modifying.drain(..) {
+            let asked = self.workload.encode(key, false, &mut connection.out);
+            connection.expect(at, Step::Last(Kind::ReadModifyWrite));
+            if let Some(testimony) = &mut self.testimony {
+                testimony.asks(index, now, asked);
+            }
+        }
     }
 
     /// Gives up on the commands that a connection has sent, and returns how many of them count.
@@ -95,9 +120,10 @@ impl Generator<'_> {
         let window = self.window();
         let (connection, measured) = (&mut self.connections[index], &mut self.measured);
         let mut abandoned = 0;
-        connection.answered(connection.outstanding, |at, count| {
+        connection.answered(connection.outstanding, |at, step, count| {
+            self.workload.end(step);
             if window.counts(at, now) {
-                measured.waited(now.since(at), count);
+                measured.waited(step.kind(), now.since(at), count);
                 abandoned += count;
             }
         });
@@ -111,19 +137,19 @@ impl Generator<'_> {
 
     /// At the end of the run, records the commands that a connection should have sent and could not.
     pub(super) fn count_unsent(&mut self, index: usize, now: Instant) {
-        let Some(rate) = self.plan.rate else {
+        let Some(timetable) = &self.timetable else {
             if let Some(since) = self.connections[index].down_since.filter(|since| *since < self.end) {
                 self.measured.never_sent(now.since(since), self.plan.in_flight as u64);
             }
             return;
         };
         let (deal, connection) = (Deal::of(self.plan), index as u64);
-        let warm_up = (self.plan.warm_up.as_nanos() * u128::from(rate)).div_ceil(1_000_000_000) as u64;
+        let warm_up = timetable.due_before(self.plan.warm_up, 0);
         let first = self.connections[index].issued.max(deal.fallen(connection, warm_up));
         let end = deal.fallen(connection, self.due);
         let step = end.saturating_sub(first).div_ceil(BACKLOG_GROUPS_MAX).max(1);
         for nth in (first..end).step_by(step as usize) {
-            let due = intended(self.start, deal.number(connection, nth), rate);
+            let due = self.start.after(timetable.due_at(deal.number(connection, nth)));
             self.measured.never_sent(now.since(due), step.min(end - nth));
         }
     }

@@ -1,0 +1,106 @@
+//! The forms of `quorate bench` that are more than one run: `--ladder`, `--check`, `diff` and `merge`.
+
+use super::{BenchArgs, Progress, Rate, command_line};
+use crate::check::{CASES, Case, Verdict};
+use crate::error::LoadError;
+use crate::proxy::profile;
+use crate::run::AsNative;
+use crate::{diff, ladder, merge, page, saved};
+use clap::Subcommand;
+use serde_json::{Value, json};
+use std::path::PathBuf;
+
+/// The commands that work on saved results.
+#[derive(Subcommand, Clone, Debug)]
+pub(super) enum Tool {
+    /// Compare two results, with confidence intervals
+    Diff {
+        /// The base: a --results directory, or a directory of several
+        a: PathBuf,
+        /// The result to compare with it, in the same form
+        b: PathBuf,
+    },
+    /// Add up the results of several load hosts
+    Merge {
+        /// Their --results directories
+        #[arg(required = true, value_name = "DIR")]
+        inputs: Vec<PathBuf>,
+        /// Directory for the merged files
+        #[arg(long, default_value = "bench-merged", value_name = "DIR")]
+        results: PathBuf,
+        /// Do not write result files
+        #[arg(long, conflicts_with = "results")]
+        no_results: bool,
+    },
+}
+
+/// A result that is ready to print.
+pub struct Summary {
+    /// The form for people.
+    pub text: String,
+    /// The form for programs.
+    pub json: Value,
+    /// The targets that were missed, if any were.
+    pub missed: Option<String>,
+}
+
+/// Runs a ladder, a check, a diff or a merge, and writes its files. `None` if the arguments ask for none of these.
+pub fn run_mode(args: &BenchArgs, as_native: AsNative) -> Result<Option<Summary>, LoadError> {
+    let summary = match (&args.tool, &args.check) {
+        (Some(Tool::Diff { a, b }), _) => {
+            let diff = diff::run(a, b)?;
+            let json = serde_json::to_value(&diff).map_err(|error| LoadError::Usage(error.to_string()))?;
+            Summary { text: diff.to_text(), json, missed: None }
+        }
+        (Some(Tool::Merge { inputs, results, no_results }), _) => {
+            let report = merge::run(inputs, (!no_results).then_some(results.as_path()), command_line())?;
+            Summary { text: report.to_text(), json: report.to_json(), missed: None }
+        }
+        (None, Some(names)) => run_check(args, names, as_native)?,
+        (None, None) if args.ladder => run_ladder(args, as_native)?,
+        (None, None) => return Ok(None),
+    };
+    Ok(Some(summary))
+}
+
+fn run_ladder(args: &BenchArgs, as_native: AsNative) -> Result<Summary, LoadError> {
+    args.check()?;
+    let objective = args.slo.clone().unwrap_or_default();
+    let ladder =
+        ladder::run(&args.options(), &args.scenario(), &objective, &mut Progress::new(""), as_native)?;
+    if !args.no_results {
+        saved::write_report(&args.results, &ladder, &page::ladder_page(&ladder))?;
+    }
+    let missed = ladder.cluster.max_rate_within_slo.is_none().then(|| format!("no rate met {objective}"));
+    Ok(Summary { text: ladder.to_text(), json: json!(ladder), missed })
+}
+
+fn run_check(args: &BenchArgs, names: &[String], as_native: AsNative) -> Result<Summary, LoadError> {
+    let is_chosen = |case: &&Case| names.is_empty() || names.iter().any(|name| name == case.protocol);
+    let of_case = |case: &Case| BenchArgs {
+        protocol: Some(case.protocol.to_string()),
+        nodes: case.nodes,
+        wan: case.wan.map(|name| profile::parse(name).expect("a known network")),
+        rate: Rate::PerSecond(case.offered_per_s),
+        in_flight: case.in_flight,
+        pipeline: Some(16),
+        warm_up: args.warm_up.max(case.warm_up_min),
+        turn: format!("{}: ", case.protocol),
+        ..args.clone()
+    };
+    let mut verdicts: Vec<Verdict> = Vec::new();
+    for case in CASES.iter().filter(is_chosen) {
+        let outcome = super::run(&of_case(case), None, as_native)?;
+        if !args.no_results {
+            super::write_files(&args.results.join(case.protocol), &outcome)?;
+        }
+        verdicts.push(case.judge(&outcome.report, outcome.measured.succeeded));
+    }
+    let miss = |verdict: &Verdict| Some(format!("{}: {}", verdict.name, verdict.missed.as_ref()?));
+    let misses: Vec<String> = verdicts.iter().filter_map(miss).collect();
+    Ok(Summary {
+        text: verdicts.iter().map(Verdict::to_text).collect(),
+        json: json!({ "passed": misses.is_empty(), "checks": verdicts }),
+        missed: (!misses.is_empty()).then(|| misses.join("; ")),
+    })
+}

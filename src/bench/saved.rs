@@ -1,0 +1,211 @@
+//! The files of a result directory: writes them, and reads them back for `bench diff` and `bench merge`.
+
+use super::error::LoadError;
+use super::mix::Kind;
+use super::page::page;
+use super::record::{Recorder, histogram};
+use super::report::Report;
+use hdrhistogram::Histogram;
+use hdrhistogram::serialization::Deserializer;
+use hdrhistogram::serialization::interval_log::{IntervalLogIterator, LogEntry};
+use std::fs::File;
+use std::io::{self, BufWriter, Write};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+const REPORT: &str = "report.json";
+const PAGE: &str = "report.html";
+const LOG: &str = "latency.hlog";
+const PERCENTILES: &str = "latency.hgrm";
+const KINDS_LOG: &str = "operations.hlog";
+
+/// One run, as read from its files.
+pub(super) struct Saved {
+    pub dir: PathBuf,
+    pub report: Report,
+    /// When its measured time began, since the Unix epoch.
+    pub started: Duration,
+    /// The latencies of each second. They fit `record::histogram`.
+    pub seconds: Vec<Histogram<u64>>,
+    /// Empty for a run of release 0.1.0.
+    pub kinds: Vec<(Kind, Histogram<u64>)>,
+}
+
+pub(super) fn write(
+    dir: &Path,
+    report: &Report,
+    recorder: &Recorder,
+    started: SystemTime,
+) -> Result<(), LoadError> {
+    write_report(dir, report, &page(report, recorder))?;
+    write_file(dir, LOG, |to| recorder.write_hlog(started, to))?;
+    write_file(dir, KINDS_LOG, |to| recorder.write_kinds_hlog(started, to))?;
+    write_file(dir, PERCENTILES, |to| recorder.write_hgrm(to))
+}
+
+/// Writes the JSON and HTML forms, and removes the histograms of an earlier run, which would not match them.
+pub(super) fn write_report(dir: &Path, report: &impl serde::Serialize, page: &str) -> Result<(), LoadError> {
+    std::fs::create_dir_all(dir).map_err(|source| LoadError::file(dir, "create it", source))?;
+    let json = serde_json::to_string_pretty(report).expect("names are strings and numbers are finite");
+    write_file(dir, REPORT, |to| writeln!(to, "{json}"))?;
+    for name in [LOG, KINDS_LOG, PERCENTILES] {
+        // Usually there is none.
+        let _ = std::fs::remove_file(dir.join(name));
+    }
+    write_file(dir, PAGE, |to| to.write_all(page.as_bytes()))
+}
+
+fn write_file(
+    dir: &Path,
+    name: &str,
+    write: impl FnOnce(&mut BufWriter<File>) -> io::Result<()>,
+) -> Result<(), LoadError> {
+    let path = dir.join(name);
+    let result = File::create(&path).map(BufWriter::new).and_then(|mut file| {
+        write(&mut file)?;
+        file.flush()
+    });
+    result.map_err(|source| LoadError::file(&path, "write it", source))
+}
+
+/// Reads a run from its directory or its `report.json`, or else the runs in the subdirectories.
+pub(super) fn read(path: &Path) -> Result<Vec<Saved>, LoadError> {
+    if let Some(dir) = path.parent().filter(|_| path.is_file()) {
+        let dir = if dir.as_os_str().is_empty() { Path::new(".") } else { dir };
+        return match path.ends_with(REPORT) || path.ends_with(LOG) {
+            true => Ok(vec![Saved::read(dir)?]),
+            false => Err(invalid(path, "a run is more than one file")),
+        };
+    }
+    if path.join(REPORT).exists() {
+        return Ok(vec![Saved::read(path)?]);
+    }
+    let entries = std::fs::read_dir(path).map_err(|source| LoadError::file(path, "read it", source))?;
+    let mut dirs: Vec<PathBuf> =
+        entries.flatten().map(|entry| entry.path()).filter(|dir| dir.join(REPORT).exists()).collect();
+    dirs.sort();
+    if dirs.is_empty() {
+        return Err(invalid(path, "neither it nor a subdirectory has a report.json"));
+    }
+    dirs.iter().map(|dir| Saved::read(dir)).collect()
+}
+
+fn invalid(path: &Path, why: &str) -> LoadError {
+    let path = path.display();
+    LoadError::Usage(format!(
+        "{path} is not the result of a run: {why}; name a directory that `bench --results` wrote"
+    ))
+}
+
+impl Saved {
+    fn read(dir: &Path) -> Result<Saved, LoadError> {
+        let bytes =
+            |path: &Path| std::fs::read(path).map_err(|source| LoadError::file(path, "read it", source));
+        let [report_path, log_path, kinds_path] = [REPORT, LOG, KINDS_LOG].map(|name| dir.join(name));
+        let report: Report = serde_json::from_slice(&bytes(&report_path)?)
+            .map_err(|error| invalid(&report_path, &error.to_string()))?;
+        if report.timeline.is_empty() {
+            return Err(invalid(&report_path, "it has no timeline, like the report of a ladder"));
+        }
+        let Log { started, lines } =
+            Log::parse(&bytes(&log_path)?).ok_or_else(|| invalid(&log_path, "it is damaged"))?;
+        let seconds: Vec<_> = lines.into_iter().map(|(_, nanos)| nanos).collect();
+        if seconds.len() < report.timeline.len() / super::record::TICKS_AN_INTERVAL {
+            return Err(invalid(&log_path, "it is shorter than the run"));
+        }
+        let mut kinds = Vec::new();
+        if kinds_path.exists() {
+            let log =
+                Log::parse(&bytes(&kinds_path)?).ok_or_else(|| invalid(&kinds_path, "it is damaged"))?;
+            kinds.extend(log.lines.into_iter().filter_map(|(kind, nanos)| Some((kind?, nanos))));
+        }
+        Ok(Saved { dir: dir.to_path_buf(), report, started, seconds, kinds })
+    }
+}
+
+/// An HdrHistogram interval log.
+struct Log {
+    started: Duration,
+    /// Each histogram with the kind that its tag names.
+    lines: Vec<(Option<Kind>, Histogram<u64>)>,
+}
+
+impl Log {
+    fn parse(bytes: &[u8]) -> Option<Log> {
+        let (mut started, mut lines, mut bounds) = (None, Vec::new(), histogram());
+        for entry in IntervalLogIterator::new(bytes) {
+            match entry.ok()? {
+                LogEntry::StartTime(time) => started = Some(time),
+                LogEntry::BaseTime(_) => {}
+                LogEntry::Interval(line) => {
+                    let encoded = decode_base64(line.encoded_histogram())?;
+                    let nanos: Histogram<u64> = Deserializer::new().deserialize(&mut &encoded[..]).ok()?;
+                    bounds.add(&nanos).ok()?;
+                    let tag = line.tag().map(|tag| tag.as_str());
+                    lines.push((Kind::ALL.into_iter().find(|kind| Some(kind.name()) == tag), nanos));
+                }
+            }
+        }
+        // The limit keeps sums of times from overflowing.
+        Some(Log { started: started.filter(|time| time.as_secs() < 1 << 40)?, lines })
+    }
+}
+
+pub(super) fn decode_base64(text: &str) -> Option<Vec<u8>> {
+    const DIGITS: &[u8] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
+    let mut bytes = Vec::new();
+    for four in text.trim_end().trim_end_matches('=').as_bytes().chunks(4) {
+        let mut bits = 0u32;
+        for (place, digit) in four.iter().enumerate() {
+            bits |= (DIGITS.iter().position(|known| known == digit)? as u32) << (18 - 6 * place);
+        }
+        bytes.extend_from_slice(&bits.to_be_bytes()[1..four.len()]);
+    }
+    Some(bytes)
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+    use crate::place::Place;
+    use crate::report::{Latency, Moment, sample};
+
+    /// Writes a run of reads that starts at second `start`. Each of its seconds has this many commands a tick, of this latency.
+    pub fn write_run(dir: &Path, start: u64, seconds: &[(u64, u64)]) -> PathBuf {
+        let mut recorder = Recorder::default();
+        for (count, us) in seconds.iter().flat_map(|second| [second; 10]) {
+            recorder.latency_of(Kind::Read, us * 1000, *count);
+            recorder.answered(*count, 0);
+            recorder.end_tick();
+        }
+        recorder.finish();
+        let report = Report {
+            achieved_per_s: recorder.total().len() as f64 / seconds.len() as f64,
+            latency_us: Latency::of(recorder.total()),
+            timeline: recorder.ticks().iter().map(Moment::of).collect(),
+            ..sample()
+        };
+        write(dir, &report, &recorder, SystemTime::UNIX_EPOCH + Duration::from_secs(start)).unwrap();
+        dir.to_path_buf()
+    }
+
+    #[test]
+    fn runs_are_read_back_and_damage_is_named() {
+        let place = Place::choose(None, true).unwrap();
+        let error = |path: &Path| read(path).err().unwrap().to_string();
+        assert!(error(place.path()).contains("has a report.json"));
+        let [a, _] = ["a", "b"].map(|name| write_run(&place.path().join(name), 1000, &[(5, 100), (7, 200)]));
+        assert_eq!(read(place.path()).unwrap().len(), 2);
+        let run = read(&a.join(REPORT)).unwrap().remove(0);
+        assert_eq!(run.seconds.iter().map(Histogram::len).collect::<Vec<_>>(), [50, 70]);
+        assert_eq!((run.started.as_secs(), run.kinds[0].0, run.report.nodes), (1000, Kind::Read, 5));
+        let log = std::fs::read_to_string(a.join(LOG)).unwrap();
+        let without_last_line = &log[..=log.trim_end().rfind('\n').unwrap()];
+        for damaged in [&log[..log.len() - 9], without_last_line, &log.replace("HIST", "H?ST"), ""] {
+            std::fs::write(a.join(LOG), damaged).unwrap();
+            assert!(error(&a).contains("latency.hlog is not the result of a run"), "{damaged}");
+        }
+        std::fs::write(a.join(REPORT), "{\"max_rate_within_slo\": 5}").unwrap();
+        assert!(error(&a).contains("no timeline"));
+    }
+}

@@ -1,0 +1,169 @@
+//! Workloads, ladders, checks, scheduled faults and comparisons of `quorate bench`, in their smallest forms.
+
+use super::bench;
+use crate::cluster::harness::{Cluster, await_some, has, http_get, quorate};
+use quorate::admin::Token;
+use quorate::admin::client::{Client, PATIENCE};
+use serde_json::{Value, json};
+use std::path::Path;
+use std::process::Command;
+
+/// The exit code and the report of a bench that may miss its target.
+fn judged(turn: &Cluster, args: &str) -> (Option<i32>, Value) {
+    let out = quorate().args(args.split(' ')).current_dir(&turn.dir).output().expect("quorate runs");
+    let report = serde_json::from_slice(&out.stdout);
+    (out.status.code(), report.unwrap_or_else(|_| panic!("{}", String::from_utf8_lossy(&out.stderr))))
+}
+
+fn kinds(report: &Value) -> Vec<&str> {
+    report["operations"].as_object().expect("operations").keys().map(String::as_str).collect()
+}
+
+fn page(turn: &Cluster) -> String {
+    std::fs::read_to_string(turn.dir.join("bench-results/report.html")).expect("the page")
+}
+
+fn metric(cluster: &Cluster, series: &str) -> f64 {
+    let (_, text) = http_get(&cluster.member(1, "admin"), "/metrics").expect("metrics");
+    let lines = text.lines().filter(|line| line.starts_with(series));
+    lines.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).sum()
+}
+
+#[test]
+fn workloads_report_each_kind_and_their_results_can_be_compared_and_merged() {
+    let cluster = Cluster::start("bench-workloads", 1);
+    let endpoint = cluster.member(1, "client");
+    let run = |flags: &str| {
+        let common = format!("--endpoints {endpoint} --keys 500 -c 4 -P 8 -t 1s --warm-up 0 -o json");
+        let report = bench(&cluster, &format!("bench {common} --workload {flags}"));
+        assert_eq!((&report["errors"], &report["hit_rate"]), (&json!(0), &json!(1.0)), "{report}");
+        report
+    };
+    let latest = run("ycsb-d --rate 1000 --arrivals poisson --results d");
+    assert_eq!(kinds(&latest), ["insert", "read"]);
+    let modified = run("ycsb-f --verify --preload always --results f");
+    assert_eq!(kinds(&modified), ["read", "read-modify-write"]);
+    assert_eq!(modified["verified"]["linearizable"], true);
+    let context = run("context --rate 1000");
+    assert_eq!(kinds(&context), ["bulk-read", "bulk-write", "read", "write"]);
+    assert_eq!(kinds(&context["uniform_twin"]), kinds(&context));
+    assert!(context["uniform_twin"]["difference_percent"]["p99"].is_f64(), "{context}");
+    assert!(page(&cluster).contains(">uniform twin</text>"));
+
+    let merged = bench(&cluster, "bench merge d f -o json");
+    let reads = |report: &Value| report["operations"]["read"]["count"].as_u64().unwrap();
+    assert_eq!(reads(&merged), reads(&latest) + reads(&modified));
+    super::decode_elsewhere(&cluster.dir.join("bench-merged"));
+    let diff = bench(&cluster, "bench diff d f/report.json -o json");
+    let rate = diff["figures"][0]["b"].as_f64().unwrap();
+    assert!((rate - modified["achieved_per_s"].as_f64().unwrap()).abs() < 0.01, "{diff}");
+}
+
+#[test]
+fn a_ladder_reports_the_highest_rate_that_met_the_objective() {
+    let turn = Cluster::init("bench-ladder", 1);
+    // The flush delay sets the capacity, so that the ladder needs little CPU.
+    let args =
+        "bench --nodes 1 --flush-delay 5ms -c 2 -P 2 --ladder --slo p50=2s -t 300ms --warm-up 50ms -o json";
+    let (code, ladder) = judged(&turn, args);
+    let steps = ladder["steps"].as_array().expect("steps");
+    let rates = |met: bool| {
+        steps
+            .iter()
+            .filter(move |step| step["within_slo"] == met)
+            .map(|step| step["offered_per_s"].as_u64().unwrap())
+    };
+    let best = rates(true).max();
+    assert_eq!(
+        (ladder["max_rate_within_slo"].as_u64(), code),
+        (best, Some(if best.is_some() { 0 } else { 7 }))
+    );
+    assert!(best < rates(false).max(), "it climbed until a step failed: {ladder}");
+    assert!(page(&turn).contains("Latency against throughput"));
+}
+
+#[test]
+fn a_missed_check_or_objective_exits_with_7() {
+    let turn = Cluster::init("bench-check", 5);
+    let (code, report) = judged(&turn, "bench --check raft --flush-delay 110ms -t 300ms --warm-up 0 -o json");
+    assert_eq!((code, &report["passed"]), (Some(7), &json!(false)), "{report}");
+    assert_eq!(
+        (&report["checks"][0]["target_per_s"], &report["checks"][0]["nodes"]),
+        (&json!(15_000), &json!(5))
+    );
+    let run = "bench --nodes 1 -c 1 -P 1 --flush-delay 20ms -t 1s --warm-up 0 -o json --slo";
+    let codes = ["p50=19ms", "p50=1m"].map(|slo| judged(&turn, &format!("{run} {slo}")).0);
+    assert_eq!(codes, [Some(7), Some(0)]);
+}
+
+#[test]
+fn scheduled_faults_take_place_and_lose_nothing() {
+    let turn = Cluster::init("bench-schedule", 3);
+    let faults = "kill:1@500ms+500ms,pause:2@2s+300ms,partition:3@3s+300ms,slow-disk=30ms:follower@4s";
+    let args = format!(
+        "bench --nodes 3 --rate 300 -c 6 -P 1 --keys 300 -t 5s --warm-up 0 --verify --fault {faults} -o json"
+    );
+    // On a busy host most commands may fail, which is exit code 4.
+    let (code, report) = judged(&turn, &args);
+    assert!(matches!(code, Some(0 | 4)) && report["verified"]["linearizable"] == true, "{report}");
+    let faults = report["faults"].as_array().expect("faults");
+    let names: Vec<&Value> = faults.iter().map(|fault| &fault["kind"]).collect();
+    assert_eq!(names, ["kill", "pause", "partition", "slow-disk"]);
+    assert!(faults[0]["node"] == 1 && faults[0]["until_ms"].is_f64(), "{report}");
+    assert!(page(&turn).contains("kill node 1: "));
+}
+
+#[test]
+fn each_kind_of_fault_stops_a_cluster_that_cannot_tolerate_it() {
+    let turn = Cluster::init("bench-outage", 2);
+    for fault in ["pause:follower", "partition:1", "slow-disk=10s:1"] {
+        let args = format!(
+            "bench --nodes 2 --rate 100 -c 2 -P 1 -t 1500ms --warm-up 0 --fault {fault}@200ms -o json"
+        );
+        let (_, report) = judged(&turn, &args);
+        let last = report["timeline"].as_array().and_then(|timeline| timeline.last()).expect("a timeline");
+        assert!(last["ok"] == 0 && report["faults"][0]["outage_ms"].as_f64() > Some(0.0), "{report}");
+    }
+}
+
+#[test]
+fn batching_can_be_turned_off_and_the_flush_delay_changed_on_a_running_node() {
+    let cluster = Cluster::init("bench-settings", 1);
+    cluster.set(1, "client", "batch_bytes_max", 0);
+    let cluster = cluster.serving();
+    let mut client = cluster.client(1);
+    client.raw(&b"SET a b\r\n".repeat(500)).unwrap();
+    (0..500).for_each(|_| drop(client.reply().unwrap()));
+    let wait_for = |series: &str, least: f64| {
+        await_some(|| (least <= metric(&cluster, series)).then_some(()), || format!("{series} stays low"));
+    };
+    wait_for("quorate_batches_total", 500.0);
+    let admin = |token| Client::new(&cluster.member(1, "admin"), PATIENCE, token);
+    let operator = admin(Some(Token::read(&cluster.dir.join("admin.token")).unwrap()));
+    assert!(admin(None).post("/flush-delay?to=50ms").unwrap_err().to_string().contains("401"));
+    assert!(operator.post("/flush-delay?to=11s").unwrap_err().to_string().contains("from 0s to 10s"));
+    operator.post("/flush-delay?to=50ms").unwrap();
+    assert!(admin(None).get("/flush-delay").unwrap().body.contains("50ms"));
+    wait_for("quorate_log_flush_delay_seconds", 0.05);
+}
+
+#[test]
+fn the_flame_graph_script_folds_stacks_and_escapes_their_names() {
+    if !has("awk") {
+        eprintln!("skipped: awk is not installed");
+        return;
+    }
+    let turn = Cluster::init("bench-flamegraph", 1);
+    let sample = |leaf: &str| format!("shard 0 \n\t 55d0 {leaf}\n\t 55c0 run\n\n");
+    let samples = sample("<Log as Agent>::work").repeat(3) + &sample("reap");
+    std::fs::write(turn.dir.join("stacks.txt"), samples).unwrap();
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts/flamegraph");
+    let run =
+        |args: &[&str]| Command::new(&script).args(args).current_dir(&turn.dir).output().unwrap().status;
+    assert!(run(&["-i", "stacks.txt"]).success());
+    let svg = std::fs::read_to_string(turn.dir.join("flamegraph.svg")).unwrap();
+    for title in ["&lt;Log as Agent&gt;::work (3 samples, 75.0 %)", "run (4 samples", "shard 0 (4 samples"] {
+        assert!(svg.contains(&format!("<title>{title}")), "{title}: {svg}");
+    }
+    assert_eq!(run(&["-t", "soon", "-i", "stacks.txt"]).code(), Some(2));
+}
