@@ -130,6 +130,7 @@ pub(crate) fn client_options(config: &Resolved) -> front::Options {
         connections_max: client.connections_max,
         pipeline_max: client.pipeline_max as u64,
         pending_bytes_max: client.pending_bytes_max as u64,
+        batch_bytes_max: client.batch_bytes_max,
         unsent_bytes_max: client.output_bytes_max as u64,
         backlog_bytes_max: client.input_bytes_max,
         backlog_bytes_total_max: client.input_bytes_total_max,

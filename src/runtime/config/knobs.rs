@@ -238,6 +238,12 @@ pub const KNOBS: &[Knob] = &[
         "Maximum bytes of commands in progress over all connections; beyond it, commands get `-OVERLOADED`. Uses up to this much memory.",
     ),
     knob(
+        "client.batch_bytes_max",
+        size(0, 256 * KIB),
+        Value("256KiB"),
+        "Maximum bytes of commands that share one log entry, not counting the first. 0 turns batching off, which costs most of the throughput; it exists for measurements.",
+    ),
+    knob(
         "peer.listen",
         Address,
         Derived("the member's peer address"),
@@ -385,7 +391,7 @@ pub const KNOBS: &[Knob] = &[
         "raft.window_appends",
         integer(1, 4096),
         Value("256"),
-        "Maximum number of append messages in flight to one follower.",
+        "Maximum number of append messages in flight to one follower. 1 turns pipelining off.",
     ),
     knob(
         "raft.window_bytes",
@@ -446,6 +452,12 @@ pub const KNOBS: &[Knob] = &[
         OneOf(&["quorum-sync", "none"]),
         Value("quorum-sync"),
         "`quorum-sync` acknowledges a write once a quorum has synced it. `none` does not wait for the disk: A CRASH OR A POWER CUT LOSES ACKNOWLEDGED WRITES. Use it for benchmarks only.",
+    ),
+    knob(
+        "log.flush_delay",
+        duration(0, crate::log::FLUSH_DELAY_MS_MAX),
+        Value("0s"),
+        "Time added to every synced log write, to imitate a slower disk in benchmarks and fault drills. `POST /flush-delay` changes it on a running node.",
     ),
     knob(
         "store.maxmemory",

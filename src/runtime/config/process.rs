@@ -96,6 +96,8 @@ pub struct Client {
     pub input_bytes_total_max: usize,
     /// Most bytes of commands of all connections that wait for an answer.
     pub pending_bytes_max: usize,
+    /// The size at which a batch of commands is closed. With 0, each command is a batch.
+    pub batch_bytes_max: usize,
 }
 
 /// A password, that never shows in logs.
@@ -210,6 +212,8 @@ pub struct Log {
     pub segment_bytes: u64,
     /// When a write counts as stored.
     pub durability: Durability,
+    /// Time added to every durable write, to imitate a slower disk.
+    pub flush_delay: Duration,
 }
 
 /// When a write counts as stored.

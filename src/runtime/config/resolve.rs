@@ -176,6 +176,7 @@ impl Layers {
             input_bytes_max: self.size("client.input_bytes_max")? as usize,
             input_bytes_total_max: self.size("client.input_bytes_total_max")? as usize,
             pending_bytes_max: self.size("client.pending_bytes_max")? as usize,
+            batch_bytes_max: self.size("client.batch_bytes_max")? as usize,
             listen,
         };
         if client.password.is_none() && !client.insecure && !is_local(&client.listen) {
@@ -289,7 +290,7 @@ impl Layers {
             "none" => Durability::None,
             _ => Durability::QuorumSync,
         };
-        Ok(Log { segment_bytes, durability })
+        Ok(Log { segment_bytes, durability, flush_delay: self.duration("log.flush_delay")? })
     }
 
     fn times(&self) -> Result<Times, ConfigError> {

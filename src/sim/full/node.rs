@@ -646,6 +646,7 @@ pub fn base_config(cluster: Cluster) -> Resolved {
             input_bytes_max: 64 << 10,
             input_bytes_total_max: 256 << 10,
             pending_bytes_max: 64 << 10,
+            batch_bytes_max: 256 << 10,
         },
         peer: config::Peer {
             listen: own.peer,
@@ -670,7 +671,7 @@ pub fn base_config(cluster: Cluster) -> Resolved {
             request_timeout: Duration::from_millis(400),
         },
         raft: base_raft(),
-        log: config::Log { segment_bytes: 64 << 10, durability: config::Durability::QuorumSync },
+        log: base_log(),
         store: config::Store { maxmemory: 64 << 20, compare_interval: Duration::ZERO },
         times: config::Times {
             write_wait: ms(1000),
@@ -691,6 +692,11 @@ pub fn base_config(cluster: Cluster) -> Resolved {
         log_lines: config::LogLines { format: config::LineFormat::Text },
         cluster,
     }
+}
+
+fn base_log() -> config::Log {
+    let durability = config::Durability::QuorumSync;
+    config::Log { segment_bytes: 64 << 10, durability, flush_delay: Duration::ZERO }
 }
 
 fn base_raft() -> config::Raft {
