@@ -2,7 +2,7 @@
 //!
 //! A busy machine can make any node slow, so these tests wait for the right suspicion and tolerate others.
 
-use super::harness::{Cluster, await_some, http_get, quorate};
+use super::harness::{Cluster, Reply, await_some, http_get, quorate};
 use super::load::Load;
 use super::members::ctl;
 use quorate::load::proxy::{Shape, control};
@@ -48,6 +48,7 @@ fn await_baselines(cluster: &Cluster) {
 
 /// A cluster in which nothing reacts to a suspicion.
 fn observing(cluster: Cluster) -> Cluster {
+    (1..=cluster.nodes.len()).for_each(|node| cluster.set(node, "healing", "mode", "off"));
     cluster
 }
 
@@ -110,6 +111,38 @@ fn a_slow_link_is_told_from_a_slow_node() {
     await_listed(&cluster, 1, "links", &json!({"nodes": [2, 3], "cause": "slow-response"}));
     slow_down("2>1");
     await_listed(&cluster, 1, "suspects", &json!({"node": 2, "cause": "slow-response", "observers": [1, 3]}));
+}
+
+#[test]
+fn a_poisoning_worker_and_a_password_guesser_are_named() {
+    let cluster = Cluster::init("detect-worker", 1);
+    cluster.set(1, "client", "password", "secret");
+    let mut cluster = cluster.patient();
+    cluster.start_node(1);
+    await_some(|| (view(&cluster, 1)["active"] == true).then_some(()), || "detection runs".into());
+    let mut client = cluster.client(1);
+    let mut call = |line: &str| {
+        let words: Vec<&str> = line.split(' ').collect();
+        assert_eq!(client.command(&words).unwrap(), Reply::ok(), "{line}");
+    };
+    call("AUTH secret");
+    call("MODEL.CREATE m DIM 1 WORKERS 5 FAULTY 1 RULE median");
+    // Each is the four bytes of one float. The last byte has the exponent.
+    let vectors = ["aaaa", "aaba", "zzzz", "aaca", "aada"];
+    for round in 0..8 {
+        (0..)
+            .zip(vectors)
+            .for_each(|(worker, vector)| call(&format!("MODEL.PUSH m {round} {worker} {vector}")));
+    }
+    await_listed(&cluster, 1, "workers", &json!({"model": "m", "worker": 2, "cause": "outlier"}));
+    assert_eq!(view(&cluster, 1)["workers"].as_array().map(Vec::len), Some(1));
+
+    let mut guesser = cluster.client(1);
+    let is_named = || {
+        (0..5).for_each(|_| assert!(guesser.command(&["AUTH", "guess"]).unwrap().is_error("WRONGPASS")));
+        (view(&cluster, 1)["clients"][0]["cause"] == "errors").then_some(())
+    };
+    await_some(is_named, || format!("a client in {}", view(&cluster, 1)));
 }
 
 #[test]

@@ -8,6 +8,7 @@ use quorate_core::base::{NodeId, Number, Origin};
 use quorate_core::catalog::Catalog;
 use quorate_core::machine::{Sessions, StateMachine};
 use quorate_core::wire::hop::{PeerNumbers, SnapshotId};
+use quorate_learn::detect::Activity;
 use quorate_runtime::meter::Report;
 use quorate_store::resp::events::Events;
 use quorate_store::{ExportStep, Keyspace, Store};
@@ -63,6 +64,8 @@ pub struct StoreStatus {
     pub largest_record: Number,
     /// The size bounds of each bucket (`Options::bounds`). If it is empty, none are published.
     pub bounds: Bounds,
+    /// Where the rounds of models go for fault detection.
+    pub activity: Activity,
     /// The backups that wait for this store.
     pub captures: Captures,
 }
@@ -76,6 +79,7 @@ impl Observable for Keyspace {
         Progress { applied, memory, due, settled, digest, digest_slot, damaged, level }
     }
     fn attach(&mut self, status: &StoreStatus) {
+        self.publish_rounds(status.activity.rounds.clone());
         if !status.bounds.is_empty() {
             self.publish_bounds(status.bounds.clone());
         }

@@ -97,7 +97,7 @@ impl Directory {
         groups.first().told.replicas.set(certificate.membership.members.len() as u64);
         let (groups, routes) = (Latest::new(groups), Latest::new(routes));
         let (changing, durable, recovered) = Default::default();
-        let detection = Detection::new(Default::default());
+        let detection = Detection::new(routes.latest().fronts.activity.clone());
         let shared =
             Shared { config, sizes, roster, groups, routes, changing, durable, recovered, detection };
         Directory(Arc::new(shared))
@@ -224,6 +224,8 @@ fn build(
     mut retiring: BTreeSet<GroupId>,
     (config, sizes, recovered): (&Arc<Resolved>, Sizes, u8),
 ) -> (Groups, Routes) {
+    let shards = config.cluster.shards;
+    let fronts = previous.map_or_else(|| Fronts::new(shards), |(_, routes)| routes.fronts.clone());
     let (mut all, mut views) = (BTreeMap::new(), BTreeMap::new());
     for class in catalog.active() {
         let (class, placement) = (Arc::new(class.clone()), catalog.placement(class));
@@ -242,13 +244,14 @@ fn build(
             let (group, view) = match known.filter(|(group, _)| is_same(group)) {
                 Some((group, view)) => (group.clone(), view.clone()),
                 None => {
-                    let group = Group::new(
+                    let mut group = Group::new(
                         id,
                         (class.clone(), placement.clone()),
                         replica,
                         before,
                         (config.clone(), sizes),
                     );
+                    group.store.activity = fronts.activity.clone();
                     let view = group.view();
                     (Arc::new(group), Arc::new(view))
                 }
@@ -258,8 +261,6 @@ fn build(
         }
     }
     retiring.retain(|id| all.contains_key(id));
-    let shards = config.cluster.shards;
-    let fronts = previous.map_or_else(|| Fronts::new(shards), |(_, routes)| routes.fronts.clone());
     let routes = Routes { router: Router::new(catalog.clone()), shards, fronts, groups: views };
     (Groups { catalog, all, retiring }, routes)
 }

@@ -3,6 +3,7 @@
 use super::Hub;
 use super::latency::Latencies;
 use quorate_core::base::Number;
+use quorate_learn::detect::Activity;
 use std::sync::Arc;
 
 /// The node-wide state of all front ends. All clones are the same state.
@@ -20,6 +21,8 @@ pub struct Fronts {
     rate_limited: Number,
     /// By shard, so that no two threads write the same number for each command.
     traffic: Arc<[Traffic]>,
+    /// What clients and gradient workers have done, for fault detection.
+    pub activity: Activity,
     hub: Hub,
     latencies: Arc<Latencies>,
 }
@@ -41,6 +44,7 @@ impl Fronts {
             reads_stopped: Number::default(),
             rate_limited: Number::default(),
             traffic: (0..shards).map(|_| Traffic::default()).collect(),
+            activity: Activity::default(),
             hub: Hub::new(shards),
             latencies: Arc::default(),
         }

@@ -49,6 +49,7 @@
 //! Otherwise it waits where it is, and what follows it is buffered only up to a limit (`seat::backlog`). A batch is closed when the replies to it can be long, so that
 //! the store makes them in turns of bounded length.
 
+mod activity;
 mod blocking;
 mod bound;
 mod catalogue;

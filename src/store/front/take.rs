@@ -5,6 +5,7 @@
 
 mod events;
 
+use super::activity::{self, Activity};
 use super::exchange::Dispatcher;
 use super::plan::{Flow, Plan, Planned, Settled};
 use super::routes::Routes;
@@ -78,6 +79,7 @@ pub struct Take {
     deaf: Option<String>,
     /// Nanoseconds from the first command of a write batch to the batch's leaving.
     receive: Histogram<u64>,
+    activity: Activity,
 }
 
 /// The token value that identifies the accept operation.
@@ -121,6 +123,7 @@ impl Take {
             search_at: Instant::ZERO,
             deaf: None,
             receive: latencies(),
+            activity: Activity::default(),
         }
     }
 
@@ -228,6 +231,7 @@ impl Take {
         (seat.answered, seat.sent) = (seat.session.flow.answered(), seat.session.flow.sent());
         self.desk.plans_room = self.ports.plans.room();
         self.desk.demands_room = self.dispatcher.space(&mut self.ports.demands);
+        let before = activity::totals(&self.desk.counters);
         seat.stop = if seat.rejection.is_some() {
             seat.rest.append(fresh);
             let is_crowded = self.desk.options.partial_bytes_max < self.rest_bytes;
@@ -242,6 +246,7 @@ impl Take {
             seat.rest.consume(ran.used);
             ran.stop
         };
+        self.activity.count(&self.desk, index as usize, before, fresh.len());
         self.recount(index);
         self.bound_rest(index);
         self.hand_plans(index);
@@ -648,6 +653,7 @@ impl Agent for Take {
         let done = self.attend(driver) + self.follow_events(driver) + self.fetch_values(driver);
         let done = done + self.hand_demands(driver) + seated;
         self.publish();
+        self.activity.publish(&self.desk);
         done
     }
 

@@ -5,12 +5,14 @@
 use super::layout::{Model, Round};
 use super::push::now;
 use super::vectors::{self, CHUNK_VALUES, Vector};
+use crate::Keyspace;
 use crate::blob::{Builder, collect};
 use crate::channels::Class;
 use crate::state::State;
 use quorate_learn::aggregate::{Aggregation, BLOCK, Outcome};
 use quorate_learn::bytes_of;
 use quorate_learn::descent::Descent;
+use quorate_learn::detect::{self, Queue, WorkerSample};
 use std::mem::take;
 
 /// The work of one step. Each coordinate costs about the square of the number of vectors.
@@ -20,14 +22,33 @@ const INLINE_WORK_MAX: u64 = 8 << 20;
 /// The selection among the vectors costs as much as this many coordinates, and storing a coordinate as much as this many pairs.
 const SELECTION_COORDINATES: u64 = 2048;
 const STORING_PAIRS: u64 = 64;
+const PUBLISHED_KEY_BYTES_MAX: usize = 256;
 
 /// The aggregations of one replica. No part of the state.
 #[derive(Default)]
 pub(crate) struct Progress {
     job: Option<Box<Job>>,
+    rounds: Option<Queue<detect::Round>>,
+}
+
+impl Keyspace {
+    /// From now on, gives the workers' distances in each aggregated round to fault detection.
+    pub fn publish_rounds(&mut self, to: Queue<detect::Round>) {
+        self.state.models.rounds = Some(to);
+    }
 }
 
 impl Progress {
+    fn publish(&self, key: &[u8], members: &[usize], outcome: &Outcome) {
+        let Some(rounds) = self.rounds.as_ref().filter(|rounds| rounds.is_consumed()) else { return };
+        let sample = |(at, worker): (usize, &usize)| WorkerSample {
+            worker: *worker as u16,
+            distance: outcome.distances[at],
+            weight: outcome.weights[at],
+        };
+        let model = key[..key.len().min(PUBLISHED_KEY_BYTES_MAX)].escape_ascii().to_string();
+        rounds.push(detect::Round { model, workers: members.iter().enumerate().map(sample).collect() });
+    }
     /// A snapshot has replaced the state.
     pub fn restart(&mut self) {
         self.job = None;
@@ -132,6 +153,7 @@ impl Job {
                         (worker.distance, worker.weight) = (outcome.distances[at], outcome.weights[at]);
                     }
                     round.save(state, key, number);
+                    state.models.publish(key, members, &storing.outcome);
                     let inputs =
                         members.iter().map(|worker| Vector::Input { round: number, worker: *worker });
                     *phase = Phase::Free(inputs.chain(retire(state, key, model)).collect());
