@@ -219,7 +219,9 @@ fn make_log(
     rings: quorate_runtime::log::Rings,
     directory: Directory,
 ) -> LogAgent {
-    LogAgent::new(log, rings).with_group_metrics_up_to(move || directory.latest().last_with_metrics())
+    LogAgent::new(log, rings)
+        .with_flush_delay(directory.flush_delay_nanos().clone())
+        .with_group_metrics_up_to(move || directory.latest().last_with_metrics())
 }
 
 /// Puts the recovered cores into a shard, and returns their stores.

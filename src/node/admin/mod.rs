@@ -13,6 +13,7 @@ pub mod client;
 mod context;
 pub(crate) mod detection;
 pub mod events;
+mod flush_delay;
 mod groups;
 pub(crate) mod healing;
 pub mod http;

@@ -4,6 +4,7 @@ use super::backup;
 use super::backup::protocol::{CAPTURE_PATH, SURVEY_PATH};
 use super::context::Context;
 use super::detection;
+use super::flush_delay;
 use super::groups;
 use super::http::{Method, Request, Response};
 use super::members;
@@ -44,6 +45,7 @@ POST /members/leave?id=N      stop serving clients before a removal, for `quorat
 POST /drain                   hand over every leadership (?undo ends that; bearer token)
 POST /feature-level?excuse=N  raise the feature level without dead members (bearer token)
 POST /suspects/scores         the scores of your own model, as one more observer (bearer token)
+POST /flush-delay?to=TIME     imitate a slow disk; 0s ends that, and GET shows it (bearer token)
 POST /keys/next               generate this node's next keys (bearer token)
 POST /groups                  create a group from JSON (bearer token)
 DELETE /groups/NAME           drop a group with its keys (bearer token)
@@ -86,6 +88,7 @@ pub async fn answer(context: &Context, request: &Request) -> Response {
         ("/audit", false) => super::audit::routes::list(context, request).await,
         ("/audit", true) => Response::text(405, "use GET\n"),
         ("/charters", false) => members::charters(context),
+        ("/flush-delay", _) => flush_delay::answer(context, request),
         (SURVEY_PATH, true) => match allowed(context, request) {
             Ok(()) => backup::survey(context).await,
             Err(refusal) => refusal,

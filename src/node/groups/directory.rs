@@ -4,7 +4,7 @@ use super::Group;
 use crate::detect::Detection;
 use crate::members;
 use crate::sizes::Sizes;
-use quorate_core::base::{GROUP_ONE, GroupId, Latest};
+use quorate_core::base::{GROUP_ONE, GroupId, Latest, Number};
 use quorate_core::catalog::{Catalog, Router};
 use quorate_core::crypto::VerifyingKey;
 use quorate_core::protocol::bft::EpochCertificate;
@@ -85,6 +85,7 @@ struct Shared {
     durable: AtomicU64,
     /// The number of shards that have built their replicas.
     recovered: AtomicU8,
+    flush_delay_nanos: Number,
     detection: Detection,
 }
 
@@ -98,8 +99,19 @@ impl Directory {
         let (groups, routes) = (Latest::new(groups), Latest::new(routes));
         let (changing, durable, recovered) = Default::default();
         let detection = Detection::new(routes.latest().fronts.activity.clone());
-        let shared =
-            Shared { config, sizes, roster, groups, routes, changing, durable, recovered, detection };
+        let flush_delay_nanos = Number::new(config.log.flush_delay.as_nanos() as u64);
+        let shared = Shared {
+            config,
+            sizes,
+            roster,
+            groups,
+            routes,
+            changing,
+            durable,
+            recovered,
+            flush_delay_nanos,
+            detection,
+        };
         Directory(Arc::new(shared))
     }
 
@@ -130,6 +142,11 @@ impl Directory {
     /// The same for front ends. A version appears here only after `latest` has it.
     pub fn routes(&self) -> Latest<Routes> {
         self.0.routes.clone()
+    }
+
+    /// The current value of `log.flush_delay`, which the admin endpoint can change.
+    pub(crate) fn flush_delay_nanos(&self) -> &Number {
+        &self.0.flush_delay_nanos
     }
 
     /// The version from which the node would continue after a crash.
