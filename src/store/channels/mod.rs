@@ -6,6 +6,7 @@ pub(crate) use crate::resp::events::{Class, Events};
 
 use crate::blob::Value;
 use crate::error::{CommandError, Outcome};
+use crate::keys::kind_name;
 use crate::numbers::integer;
 use crate::reply::Reply;
 use crate::resp::Op;
@@ -50,16 +51,19 @@ pub(crate) fn relay(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>
     Ok(())
 }
 
-/// PEEK question group key...
+/// PEEK question subject key...
 pub(crate) fn peek(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let (question, group) = (next(&mut args)?, next(&mut args)?);
+    let (question, subject) = (next(&mut args)?, next(&mut args)?);
     match question {
         PEEK_IDS => {
             let ids: Vec<String> = args.map(|key| streams::last_id(state, key)).collect();
             reply.simple(&ids.join(" "));
         }
-        PEEK_GROUP => reply.count(args.any(|key| streams::is_readable(state, key, group)).into()),
-        _ => reply.count(args.any(|key| state.look(key).is_some()).into()),
+        PEEK_GROUP => reply.count(args.any(|key| streams::is_readable(state, key, subject)).into()),
+        _ => {
+            let mut records = args.filter_map(|key| state.look(key));
+            reply.count(records.any(|record| kind_name(record.view()).as_bytes() == subject).into());
+        }
     }
     Ok(())
 }

@@ -294,12 +294,12 @@ impl Session {
         if step == Step::Attempt {
             self.attempt(desk, blocked, (handle, op), args, burst)?;
         } else {
-            let question = match op {
-                Op::Xread => PEEK_IDS,
-                Op::Xreadgroup => PEEK_GROUP,
-                _ => PEEK_KEYS,
+            let mut arguments: Vec<&[u8]> = match op {
+                Op::Xread => vec![PEEK_IDS, b""],
+                Op::Xreadgroup => vec![PEEK_GROUP, group],
+                _ if op.group() == Group::List => vec![PEEK_KEYS, b"list"],
+                _ => vec![PEEK_KEYS, b"zset"],
             };
-            let mut arguments = vec![question, group];
             arguments.extend(awaited(op, args).map(|key| -> &[u8] { key }));
             let mut peek = desk.submission(handle, Op::Peek, arguments.iter().copied());
             peek.cost.reply = SMALL_BYTES + ID_BYTES * arguments.len() as u64;

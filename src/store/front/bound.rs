@@ -5,7 +5,7 @@
 //! in that number yet: the store has a last bound of its own (`config::limits::BATCH_REPLIES_MAX`).
 
 use crate::resp::Op;
-use crate::resp::batch::{FLOAT_BYTES_MAX, growth_max, rename_growth};
+use crate::resp::batch::{FLOAT_BYTES_MAX, creates, growth_max, rename_growth};
 use crate::resp::blob::CHUNK_BYTES;
 use quorate_core::base::Number;
 use quorate_core::base::bounds::{Bounds, SMALL_MAX};
@@ -159,6 +159,7 @@ impl Largest {
         let (bytes, count) = size;
         match op {
             Op::Rename | Op::Renamenx => rename_growth(args),
+            Op::Xgroup => u64::from(creates(args)) * growth_max(bytes, count, None),
             Op::Copy => growth_max(bytes, count, None) + self.stored_record(args.next().unwrap_or_default()),
             Op::Setrange => growth_max(bytes, count, args.nth(1).filter(|offset| can_be_reached(offset))),
             _ => growth_max(bytes, count, None),

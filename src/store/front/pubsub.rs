@@ -3,6 +3,7 @@
 use super::groups::Handle;
 use super::hub::{Notifications, Topic};
 use super::local::other_subcommand;
+use super::order::failure_text;
 use super::session::{Args, Burst, Desk, Session, Taken, wrong_number};
 use super::subscribers::SUBSCRIBED_BYTES_MAX;
 use crate::resp::Op;
@@ -10,6 +11,8 @@ use crate::resp::command::{Command, Kind, Local};
 use crate::resp::glob::Pattern;
 use crate::resp::reply::{Version, Writer};
 use bytes::Bytes;
+use quorate_core::wire::hop::Failure;
+use quorate_core::wire::roster::Roster;
 use std::iter::once;
 
 const NO_STORE: &str =
@@ -96,6 +99,11 @@ pub(super) fn answer(what: Local, session: &mut Session, desk: &mut Desk, args: 
     let (hub, seat) = ((desk.fronts.hub(), desk.shard), session.seat);
     if adds && !hub.0.is_connected() {
         return session.error(desk, NO_STORE);
+    }
+    let is_witness =
+        |(roster, _): &(Roster, u64)| roster.latest().membership.witnesses.contains(desk.view.node);
+    if adds && desk.view.roster.as_ref().is_some_and(is_witness) {
+        return session.reply(desk, |out| out.raw(failure_text(Failure::Witness).as_bytes()));
     }
     if adds && !desk.subscribers.has_space(args.from(1)) {
         let error = format!(

@@ -25,6 +25,11 @@ pub(crate) fn rename_growth<'a>(mut args: impl Iterator<Item = &'a [u8]>) -> u64
     to.saturating_sub(from) as u64
 }
 
+/// Whether an `XGROUP` adds something. Its other subcommands must work when memory is full.
+pub(crate) fn creates<'a>(mut args: impl Iterator<Item = &'a [u8]>) -> bool {
+    args.next().and_then(|name| name.get(..6)).is_some_and(|start| start.eq_ignore_ascii_case(b"CREATE"))
+}
+
 /// Upper bound of the logical bytes by which a command of so many bytes and arguments, its name among them, can make a store grow: every
 /// argument may become a record or a field of its own. `offset` is SETRANGE's.
 pub fn growth_max(bytes: usize, count: usize, offset: Option<&[u8]>) -> u64 {
@@ -143,8 +148,9 @@ impl<'a> Command<'a> {
         match self.op {
             Op::Rename | Op::Renamenx => rename_growth(self.args()),
             Op::VersionPublish | Op::VersionMerge => growth + super::versions::GROWTH_MAX,
-            // A sorted set stores each member twice.
-            Op::Zadd | Op::Zincrby => growth + self.args.len() as u64,
+            Op::Xgroup if !creates(self.args()) => 0,
+            // A sorted set stores each member twice, and a stream each consumer's name.
+            Op::Zadd | Op::Zincrby | Op::Xgroup => growth + self.args.len() as u64,
             Op::Incrbyfloat | Op::Hincrbyfloat => growth + FLOAT_BYTES_MAX as u64,
             _ => growth,
         }

@@ -4,7 +4,7 @@
 //! Two internal commands belong here. They need feature level 3. Little endian, no padding.
 //!
 //! ```text
-//! PEEK      [question] [consumer group] [key]...     a read for a blocked client
+//! PEEK      [question] [subject] [key]...            a read for a blocked client
 //! RELAY     [head] [message...]                      repeats, in group 1, the messages of another group's entry
 //! head      group u32 · slot u64 · part u32 · stamp u64
 //! message   flags u8 (1: shard channel, 2: payload omitted) · length u32 · channel · length u32 · payload
@@ -17,9 +17,9 @@ use std::ops::Range;
 /// The longest message of `PUBLISH`.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 64 << 20;
 
-/// The questions of `PEEK`. Whether any of the keys exists: 0 or 1.
+/// The questions of `PEEK`. Whether any of the keys has the type that the subject names: 0 or 1.
 pub(crate) const PEEK_KEYS: &[u8] = b"keys";
-/// Whether any of the streams has entries or an error for the consumer group: 0 or 1.
+/// Whether any of the streams has entries or an error for the consumer group that it names: 0 or 1.
 pub(crate) const PEEK_GROUP: &[u8] = b"group";
 /// The last id of each stream: a simple string, with spaces between the ids.
 pub(crate) const PEEK_IDS: &[u8] = b"ids";

@@ -127,7 +127,7 @@ fn write_full(stream: Stream<'_>, count: usize, reply: &mut Reply<'_>) {
         for pending in all.take(count) {
             reply.array(4);
             pending.id.write(reply);
-            reply.bulk(pending.consumer);
+            reply.bulk(stream.owner(pending));
             reply.integer(pending.delivered_at as i64);
             reply.integer(pending.deliveries as i64);
         }

@@ -7,8 +7,9 @@
 //! 1 items       ms              sequence u64 · index u32       a field or value of a long entry; it may be a large value
 //! 2 groups      0               name                           number u64 · last delivered id u128 · entries read i64, or -1
 //! 3 consumers   group number    name                           number u64 · seen at u64 · active at i64, or -1
-//! 4 pending     group number    id u128                        delivered at u64 · deliveries u64 · consumer number u64 · its name
+//! 4 pending     group number    id u128                        delivered at u64 · deliveries u64 · consumer number u64
 //! 5 owned       group number    consumer number u64 · id u128  nothing
+//! 6 names       consumer number its name                       nothing
 //! ```
 //! Groups and consumers get their numbers from one counter, so that their names are not repeated in keys.
 
@@ -27,6 +28,7 @@ const GROUPS: usize = 2;
 const CONSUMERS: usize = 3;
 const PENDING: usize = 4;
 const OWNED: usize = 5;
+const NAMES: usize = 6;
 
 /// An entry of at most this many bytes is one value of its tree.
 const PACKED_BYTES_MAX: usize = 64 << 10;
@@ -97,18 +99,17 @@ impl<'a> Consumer<'a> {
 
 /// An entry that was delivered and is not acknowledged.
 #[derive(Clone, Copy)]
-pub(super) struct Pending<'s> {
+pub(super) struct Pending {
     pub id: Id,
     pub delivered_at: u64,
     pub deliveries: u64,
     owner: u64,
-    pub consumer: &'s [u8],
 }
 
-impl<'s> Pending<'s> {
-    fn decode(id: Id, mut bytes: &'s [u8]) -> Pending<'s> {
+impl Pending {
+    fn decode(id: Id, mut bytes: &[u8]) -> Pending {
         let [delivered_at, deliveries, owner] = [(); 3].map(|()| take_u64(&mut bytes));
-        Pending { id, delivered_at, deliveries, owner, consumer: bytes }
+        Pending { id, delivered_at, deliveries, owner }
     }
 }
 
@@ -227,7 +228,7 @@ impl<'s> Stream<'s> {
         tree.range(group_ranks(tree, group)).map(|entry| Consumer::decode(entry.key.name, entry.value))
     }
 
-    pub fn pending_entry(self, group: Group, id: Id) -> Option<Pending<'s>> {
+    pub fn pending_entry(self, group: Group, id: Id) -> Option<Pending> {
         let value = self.reader.tree(PENDING).get(Key::new(group.number, &id.0.to_be_bytes()))?;
         Some(Pending::decode(id, value))
     }
@@ -236,11 +237,16 @@ impl<'s> Stream<'s> {
         self,
         group: Group,
         (first, last): (Id, Id),
-    ) -> impl ExactSizeIterator<Item = Pending<'s>> + DoubleEndedIterator {
+    ) -> impl ExactSizeIterator<Item = Pending> + DoubleEndedIterator {
         let tree = self.reader.tree(PENDING);
         let below = |id: Id| tree.rank(Key::new(group.number, &id.0.to_be_bytes()));
         let entries = tree.range(ranks(first, last, below, || group_ranks(tree, group).end));
         entries.map(|entry| Pending::decode(take_id(&mut { entry.key.name }), entry.value))
+    }
+    /// The name of the consumer that has the entry.
+    pub fn owner(self, pending: Pending) -> &'s [u8] {
+        let names = self.reader.tree(NAMES);
+        names.at(names.rank(Key::new(pending.owner, &[]))).map_or(&[], |entry| entry.key.name)
     }
     /// The ids of a consumer's pending entries from `first` to `last`.
     pub fn owned(
@@ -368,6 +374,8 @@ impl<'s> Writer<'s> {
         self.editor.put(GROUPS, Key::new(0, name), value.as_flattened());
     }
     pub fn remove_group(&mut self, name: &[u8], group: Group) {
+        let numbers: Vec<u64> = self.read().consumers(group).map(|consumer| consumer.number).collect();
+        numbers.into_iter().for_each(|number| self.remove_name(number));
         for tree in [CONSUMERS, PENDING, OWNED] {
             let ranks = group_ranks(self.editor.read().tree(tree), group);
             self.editor.remove_range(tree, ranks);
@@ -387,7 +395,13 @@ impl<'s> Writer<'s> {
     pub fn put_consumer(&mut self, group: Group, consumer: Consumer<'_>) {
         let Consumer { name, number, seen_at, active_at } = consumer;
         let value = [number, seen_at, active_at.unwrap_or(u64::MAX)].map(u64::to_be_bytes);
-        self.editor.put(CONSUMERS, Key::new(group.number, name), value.as_flattened());
+        if self.editor.put(CONSUMERS, Key::new(group.number, name), value.as_flattened()) {
+            self.editor.put(NAMES, Key::new(number, name), &[]);
+        }
+    }
+    fn remove_name(&mut self, consumer: u64) {
+        let rank = self.editor.read().tree(NAMES).rank(Key::new(consumer, &[]));
+        self.editor.remove_range(NAMES, rank..rank + 1);
     }
     /// Also removes its pending entries, and returns how many there were.
     pub fn remove_consumer(&mut self, group: Group, consumer: Consumer<'_>) -> usize {
@@ -396,6 +410,7 @@ impl<'s> Writer<'s> {
             self.remove_pending(group, *id);
         }
         self.editor.remove(CONSUMERS, Key::new(group.number, consumer.name));
+        self.remove_name(consumer.number);
         ids.len()
     }
 
@@ -412,9 +427,8 @@ impl<'s> Writer<'s> {
             self.editor.remove(OWNED, Key::new(group.number, &owned_name(owner, id)));
         }
         self.editor.add(OWNED, Key::new(group.number, &owned_name(consumer.number, id)), &[]);
-        let numbers = [at, deliveries, consumer.number].map(u64::to_be_bytes);
-        let value = [numbers.as_flattened(), consumer.name].concat();
-        self.editor.put(PENDING, Key::new(group.number, &id.0.to_be_bytes()), &value);
+        let value = [at, deliveries, consumer.number].map(u64::to_be_bytes);
+        self.editor.put(PENDING, Key::new(group.number, &id.0.to_be_bytes()), value.as_flattened());
     }
     /// Returns whether the entry was pending.
     pub fn remove_pending(&mut self, group: Group, id: Id) -> bool {

@@ -17,7 +17,7 @@ const CLAIMED_MAX: usize = 16 << 10;
 
 const ALL: (Id, Id) = (Id::MIN, Id::MAX);
 
-impl Pending<'_> {
+impl Pending {
     fn idle(&self, now: u64) -> i64 {
         now.saturating_sub(self.delivered_at) as i64
     }
@@ -57,7 +57,7 @@ pub(super) fn list(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -> 
     let (end, count) = (next(&mut args)?, integer(next(&mut args)?)?.max(0) as usize);
     let interval = (Id::parse_start(start)?, Id::parse_end(end)?);
     let ((stream, group), now) = (find_group(state, key, name)?, state.now.0);
-    let candidates: Box<dyn Iterator<Item = Pending<'_>>> = match args.next() {
+    let candidates: Box<dyn Iterator<Item = Pending>> = match args.next() {
         None => Box::new(stream.pending(group, interval)),
         Some(name) => {
             let owned = stream.consumer(group, name).map(|consumer| stream.owned(group, consumer, interval));
@@ -70,7 +70,7 @@ pub(super) fn list(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -> 
     for pending in found {
         reply.array(4);
         pending.id.write(reply);
-        reply.bulk(pending.consumer);
+        reply.bulk(stream.owner(pending));
         reply.integer(pending.idle(now));
         reply.integer(pending.deliveries as i64);
     }

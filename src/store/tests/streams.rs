@@ -2,10 +2,11 @@
 
 use super::support::{OPTIONS, call, tick};
 use super::transactions::{restore, snapshot, transferred};
-use crate::channels::Events;
+use crate::collection::{self, Type};
 use crate::resp::Op;
 use crate::resp::named::{ClientId, NAME_BYTES_MAX, Name};
 use crate::{Keyspace, Store};
+use quorate_core::base::hex::to_hex;
 use quorate_core::base::{Number, Stamp};
 use quorate_core::machine::Applier;
 use std::borrow::BorrowMut;
@@ -15,8 +16,8 @@ fn say_at(store: &mut Store, now: u64, line: &str) -> String {
     call(store, Stamp(now), 0, &line.split(' ').map(Vec::from).collect::<Vec<_>>())
 }
 
-fn events(store: &mut Store) -> &mut Events {
-    BorrowMut::<Applier<Keyspace>>::borrow_mut(store).machine_mut().events()
+fn keyspace(store: &mut Store) -> &mut Keyspace {
+    BorrowMut::<Applier<Keyspace>>::borrow_mut(store).machine_mut()
 }
 
 fn say(store: &mut Store, line: &str) -> String {
@@ -102,7 +103,7 @@ fn a_named_read_or_pop_has_the_reply_of_a_plain_one_and_repeats_it() {
 #[test]
 fn commands_and_expiry_leave_their_events() {
     let mut store = Store::new(OPTIONS);
-    events(&mut store).listen(Number::new(u64::MAX));
+    keyspace(&mut store).events().listen(Number::new(u64::MAX));
     for (now, line, expected) in [
         (1000, "SET k 1 PX 100", "k set, k expire"),
         (1000, "SET k 2 NX", ""),
@@ -119,11 +120,34 @@ fn commands_and_expiry_leave_their_events() {
         (1100, "PUBLISH c hello", "c hello"),
     ] {
         say_at(&mut store, now, line);
-        let events = events(&mut store);
+        let events = keyspace(&mut store).events();
         let texts = events
             .iter()
             .map(|event| format!("{} {}", event.subject.escape_ascii(), event.body.escape_ascii()));
         assert_eq!(texts.collect::<Vec<_>>().join(", "), expected, "{line}");
         events.clear();
     }
+}
+
+#[test]
+fn the_layout_is_fixed() {
+    let mut store = Store::new(OPTIONS);
+    for line in [
+        "XADD s 1-2 f v",
+        "XADD s 3-4 f v",
+        "XDEL s 3-4",
+        "XGROUP CREATE s g 0",
+        "XREADGROUP GROUP g c STREAMS s >",
+    ] {
+        say(&mut store, line);
+    }
+    let stream = collection::read(&keyspace(&mut store).state, b"s", Type::Stream).unwrap().unwrap();
+    let entries = (0..8).flat_map(|tree| stream.tree(tree).iter().map(move |entry| (tree, entry)));
+    let lines = entries.map(|(tree, entry)| {
+        format!("{tree} {} {}={}\n", entry.key.order, to_hex(entry.key.name), to_hex(entry.value))
+    });
+    assert_eq!(
+        format!("{}\n{}", to_hex(stream.meta()), lines.collect::<String>()),
+        include_str!("streams.hex")
+    );
 }

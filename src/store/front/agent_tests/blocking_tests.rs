@@ -87,7 +87,7 @@ fn without_a_replica_it_polls_with_reads_until_the_timeout() {
         assert!(front.waiting.is_empty());
         wait(&mut front, ms);
         assert!(matches!(front.waiting[..], [Demand::Read { .. }]));
-        answer(&mut front, &["PEEK keys  q r"], reply);
+        answer(&mut front, &["PEEK keys list q r"], reply);
     }
     answer(&mut front, &["BLPOP q r 0.1"], NIL);
     assert_eq!(front.heard(fd), "");
@@ -108,7 +108,7 @@ fn a_change_wakes_the_longest_waiting_connection_which_then_wakes_the_next() {
     assert!(front.waiting.is_empty());
     front.happen(Class::List, "q", "rpush");
     answer(&mut front, &["BLPOP q 10"], POPPED);
-    answer(&mut front, &["PEEK keys  q", "PEEK keys  q"], ":0\r\n");
+    answer(&mut front, &["PEEK keys list q", "PEEK keys list q"], ":0\r\n");
     assert_eq!(fds.map(|fd| front.heard(fd)), [POPPED, "", "", ""]);
     front.happen(Class::List, "q", "rpush");
     answer(&mut front, &["BLPOP q 11"], POPPED);
@@ -120,7 +120,7 @@ fn a_change_during_an_attempt_is_not_missed() {
     front.say(fd, b"BZPOPMIN z 0\r\n");
     front.happen(Class::SortedSet, "z", "zadd");
     answer(&mut front, &["BZPOPMIN z 0"], NIL);
-    answer(&mut front, &["PEEK keys  z"], ":1\r\n");
+    answer(&mut front, &["PEEK keys zset z"], ":1\r\n");
     answer(&mut front, &["BZPOPMIN z 0"], POPPED);
     assert_eq!(front.heard(fd), POPPED);
 }
