@@ -132,6 +132,8 @@ pub(crate) fn client_options(config: &Resolved) -> front::Options {
         pending_bytes_max: client.pending_bytes_max as u64,
         batch_bytes_max: client.batch_bytes_max,
         unsent_bytes_max: client.output_bytes_max as u64,
+        subscriber_bytes_max: client.subscriber_bytes_max as u64,
+        notify_keyspace_events: client.notify_keyspace_events.clone(),
         backlog_bytes_max: client.input_bytes_max,
         backlog_bytes_total_max: client.input_bytes_total_max,
         reads_in_log: config.group.verify && config.group.protocol.capabilities().is_byzantine(),

@@ -220,6 +220,18 @@ pub const KNOBS: &[Knob] = &[
         "Maximum bytes of unread or pending replies per connection. A command whose reply might not fit waits; if the client then reads nothing for 30 s, it is disconnected. Each slow connection can use this much memory.",
     ),
     knob(
+        "client.subscriber_bytes_max",
+        size(64 * KIB, 1024 * MIB),
+        Value("32MiB"),
+        "A subscriber is disconnected when a message would take its unread bytes above this. Each slow subscriber can use this much memory.",
+    ),
+    knob(
+        "client.notify_keyspace_events",
+        Text,
+        Derived("none"),
+        "The keyspace notifications that this node publishes, in the flags of Redis, such as `KEA`. Each event costs up to two messages.",
+    ),
+    knob(
         "client.input_bytes_max",
         size(64 * KIB, 16 * 1024 * MIB),
         Value("64MiB"),

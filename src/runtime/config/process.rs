@@ -90,6 +90,10 @@ pub struct Client {
     /// Most bytes of answers that one connection leaves unread before it is no longer read from. One that then takes nothing
     /// for 30 s is closed.
     pub output_bytes_max: usize,
+    /// Most bytes of messages that a subscriber leaves unread before it is disconnected.
+    pub subscriber_bytes_max: usize,
+    /// The flags of Redis's `notify-keyspace-events`.
+    pub notify_keyspace_events: String,
     /// Most bytes of commands buffered for one connection that does not read its replies.
     pub input_bytes_max: usize,
     /// The limit on the bytes of such commands over all connections.

@@ -163,6 +163,19 @@ impl Layers {
         Ok(Node { id, dir, key_file, charter_file })
     }
 
+    fn keyspace_events(&self) -> Result<String, ConfigError> {
+        const KEY: &str = "client.notify_keyspace_events";
+        let flags = self.text(KEY).unwrap_or_default();
+        match flags.chars().find(|flag| !"Ag$lshzxetdKE".contains(*flag)) {
+            Some(flag) => Err(self.bad(
+                KEY,
+                format!("the flag '{flag}' is not supported"),
+                "use flags from Ag$lshzxetdKE",
+            )),
+            None => Ok(flags),
+        }
+    }
+
     fn client(&self, own: &Member) -> Result<Client, ConfigError> {
         let listen = self.address("client.listen")?.unwrap_or_else(|| own.client.clone());
         let client = Client {
@@ -173,6 +186,8 @@ impl Layers {
             arguments_max: self.integer("client.arguments_max")? as usize,
             pipeline_max: self.integer("client.pipeline_max")? as usize,
             output_bytes_max: self.size("client.output_bytes_max")? as usize,
+            subscriber_bytes_max: self.size("client.subscriber_bytes_max")? as usize,
+            notify_keyspace_events: self.keyspace_events()?,
             input_bytes_max: self.size("client.input_bytes_max")? as usize,
             input_bytes_total_max: self.size("client.input_bytes_total_max")? as usize,
             pending_bytes_max: self.size("client.pending_bytes_max")? as usize,

@@ -643,6 +643,8 @@ pub fn base_config(cluster: Cluster) -> Resolved {
             arguments_max: 64,
             pipeline_max: 64,
             output_bytes_max: 64 << 10,
+            subscriber_bytes_max: 64 << 10,
+            notify_keyspace_events: String::new(),
             input_bytes_max: 64 << 10,
             input_bytes_total_max: 256 << 10,
             pending_bytes_max: 64 << 10,
