@@ -222,7 +222,7 @@ fn command_describes_keys_and_filters_names() {
         ("COMMAND LIST FILTERBY PATTERN HGET*", "*2 $4 hget $7 hgetall"),
         (
             "COMMAND LIST FILTERBY ACLCAT transaction",
-            "*6 $5 multi $4 exec $7 discard $5 watch $7 unwatch $4 once",
+            "*6 $4 exec $5 watch $4 once $5 multi $7 discard $7 unwatch",
         ),
         ("COMMAND LIST FILTERBY MODULE json", "*0"),
         ("COMMAND LIST x", "-ERR syntax error"),
