@@ -11,6 +11,7 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+mod collections;
 #[path = "../src/store/transcript.rs"]
 mod transcript;
 
@@ -35,10 +36,27 @@ pub struct Connection<S> {
 impl Redis {
     /// `None` when it is not installed.
     pub fn start(name: &str) -> Option<Redis> {
+        Redis::start_program("redis-server".into(), name)
+    }
+    /// The server that `QUORATE_REDIS_SERVER` names, or else the installed one. `None` unless it is Redis 7.4 or newer.
+    pub fn start_recent(name: &str) -> Option<Redis> {
+        let named = std::env::var("QUORATE_REDIS_SERVER").ok();
+        let redis = Redis::start_program(named.clone().unwrap_or("redis-server".into()), name);
+        // HTTL came with Redis 7.4.
+        let is_recent =
+            |redis: &mut Redis| !redis.connection.call(&words("HTTL")).contains("unknown command");
+        let recent = redis.and_then(|mut redis| is_recent(&mut redis).then_some(redis));
+        if recent.is_none() {
+            assert_eq!(named, None, "QUORATE_REDIS_SERVER must name Redis 7.4 or newer");
+            eprintln!("nothing to compare with: set QUORATE_REDIS_SERVER to Redis 7.4 or newer");
+        }
+        recent
+    }
+    fn start_program(program: String, name: &str) -> Option<Redis> {
         let directory = std::env::temp_dir().join(format!("quorate-{name}-{}", std::process::id()));
         std::fs::create_dir_all(&directory).unwrap();
         let socket = directory.join("socket");
-        let mut command = Command::new("redis-server");
+        let mut command = Command::new(program);
         command
             .args(["--port", "0", "--save", "", "--proto-max-bulk-len", "256mb", "--unixsocket"])
             .arg(&socket);
@@ -207,6 +225,8 @@ fn comparable(words: &[Vec<u8>], reply: String) -> String {
     match (&name[..], reply.as_bytes()) {
         (b"TTL" | b"PTTL", [b':', b'0'..=b'9', ..]) => ":left".to_string(),
         (b"EXPIRETIME" | b"PEXPIRETIME", [b':', b'0'..=b'9', ..]) => ":some time".to_string(),
+        // Redis 7.0 reads a negative cursor as a large one.
+        (b"HSCAN", _) if words.get(2).is_some_and(|cursor| cursor.starts_with(b"-")) => "any".to_string(),
         (b"SCAN", [b'[', ..]) if words[1] != b"0" || words.get(3).is_none_or(|count| count != b"100000") => {
             "some keys".to_string()
         }

@@ -1,6 +1,6 @@
 //! How large what is stored is: what replies can be long by. It is no part of the state, and no two replicas need agree on it.
 
-use super::record::Record;
+use super::record::{Record, View};
 use super::table::{Bucket, bucket_at};
 use quorate_core::base::bounds::{Bounds, CLASSES, Class, Classes};
 
@@ -24,6 +24,10 @@ pub(super) type Lengths = (u64, u64);
 /// Those of a record.
 pub(super) fn lengths(record: &Record) -> Lengths {
     (record.longest() as u64, record.size())
+}
+/// No reply has the key of a page.
+fn key_bytes(record: &Record) -> u64 {
+    if matches!(record.view(), View::Page(_)) { 0 } else { record.key().len() as u64 }
 }
 fn classes((string, record): Lengths) -> Classes {
     Classes { string: Class::of(string), record: Class::of(record) }
@@ -73,9 +77,9 @@ impl Extents {
         let (strings, records) = (self.strings.top().bytes_max(), self.records.top().bytes_max());
         Extent { key, string: string.min(strings), record: record.min(records) }
     }
-    /// A record has come with such a key.
-    pub fn key(&mut self, bytes: usize) {
-        self.most.key = self.most.key.max(bytes as u64);
+    /// The table has gained this record.
+    pub fn key(&mut self, record: &Record) {
+        self.most.key = self.most.key.max(key_bytes(record));
     }
     /// A record has changed, has come (it was nothing before) or gone; `bucket` is what it is now.
     pub fn change(&mut self, at: u32, from: Lengths, to: Lengths, bucket: &Bucket) {
@@ -128,7 +132,7 @@ impl Extents {
             strings[known.string.0 as usize] += 1;
             records[known.record.0 as usize] += 1;
             for record in bucket {
-                assert!(record.key().len() as u64 <= self.most.key);
+                assert!(key_bytes(record) <= self.most.key);
                 assert!(record.longest() as u64 <= self.all().string && record.size() <= self.all().record);
             }
         }

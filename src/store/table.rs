@@ -294,7 +294,7 @@ impl Table {
         self.len += 1;
         self.pages.add(&record);
         self.memory += record.weight();
-        self.extents.key(record.key().len());
+        self.extents.key(&record);
         self.used.insert(place.bucket as usize);
         self.deadlines.change(place, Stamp::ZERO, record.deadline);
         let bucket = &mut self.buckets[place.bucket as usize];

@@ -2,7 +2,8 @@
 //! it is installed, against redis-server.
 //!
 //! `---` begins with an empty store, `resp3` and `resp2` choose the protocol, `@ 1500` sets the clock to so many milliseconds
-//! after the conversation's beginning, `#` comments. Replies: `+OK`, `-ERR ...`, `:1`, `"bulk"`, `nil`, `nil-array`, `null`, `[array]`, `{map}`.
+//! after the conversation's beginning, `#` comments. Replies: `+OK`, `-ERR ...`, `:1`, `"bulk"`, `nil`, `nil-array`, `null`, `[array]`, `{map}`,
+//! `(set)`, `,1.5`.
 
 /// A line that has an effect.
 pub enum Line<'a> {
@@ -73,7 +74,7 @@ pub fn render(bytes: &[u8]) -> Option<(String, &[u8])> {
     let text = std::str::from_utf8(line).expect("lines are text");
     let number = || text[1..].parse::<i64>().expect("a number");
     let text = match line[0] {
-        b'+' | b'-' | b':' => text.to_string(),
+        b'+' | b'-' | b':' | b',' => text.to_string(),
         b'_' => "null".to_string(),
         b'$' if number() < 0 => "nil".to_string(),
         b'*' if number() < 0 => "nil-array".to_string(),
@@ -83,7 +84,7 @@ pub fn render(bytes: &[u8]) -> Option<(String, &[u8])> {
             rest = rest.get(len + 2..)?;
             quote(value)
         }
-        kind @ (b'*' | b'%') => {
+        kind @ (b'*' | b'%' | b'~') => {
             let count = number() * if kind == b'%' { 2 } else { 1 };
             let mut parts = Vec::new();
             for _ in 0..count {
@@ -92,7 +93,11 @@ pub fn render(bytes: &[u8]) -> Option<(String, &[u8])> {
                 rest = after;
             }
             let inside = parts.join(" ");
-            if kind == b'%' { format!("{{{inside}}}") } else { format!("[{inside}]") }
+            match kind {
+                b'%' => format!("{{{inside}}}"),
+                b'~' => format!("({inside})"),
+                _ => format!("[{inside}]"),
+            }
         }
         other => panic!("no reply begins with {other}"),
     };

@@ -43,5 +43,6 @@ mod shards;
 mod slow_network;
 mod snapshots;
 mod streams;
+mod types;
 mod upgrade;
 mod verify;

@@ -21,7 +21,7 @@ fn metric(cluster: &Cluster, node: usize, name: &str) -> f64 {
 }
 
 /// Repeats `work` until the metric is at least `least`.
-fn await_metric(cluster: &Cluster, node: usize, name: &str, least: f64, mut work: impl FnMut()) {
+pub fn await_metric(cluster: &Cluster, node: usize, name: &str, least: f64, mut work: impl FnMut()) {
     let reached = || {
         work();
         (least <= metric(cluster, node, name)).then_some(())
@@ -42,7 +42,7 @@ fn fill(client: &mut Client) {
     }
 }
 
-fn start(mut cluster: Cluster, interval: &str) -> Cluster {
+pub fn start(mut cluster: Cluster, interval: &str) -> Cluster {
     (1..=cluster.nodes.len()).for_each(|node| start_node(&mut cluster, node, interval));
     cluster.await_leader();
     cluster
@@ -57,7 +57,7 @@ fn start_node(cluster: &mut Cluster, node: usize, interval: &str) {
 }
 
 /// Writes until every running node has taken another snapshot, and changes only one small key.
-fn take_snapshots(cluster: &Cluster) {
+pub fn take_snapshots(cluster: &Cluster) {
     let mut client = cluster.client(cluster.await_leader());
     let (padding, applied) =
         ("p".repeat(4 << 10), metric(cluster, cluster.await_leader(), "store_applied_slot"));

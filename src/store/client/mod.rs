@@ -12,7 +12,7 @@
 mod agent;
 mod core;
 mod level;
-mod split;
+pub(crate) mod split;
 
 pub use self::core::{Auth, Core, Settings, WINDOW};
 pub use agent::{ClientAgent, Ports};

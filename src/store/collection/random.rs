@@ -6,7 +6,7 @@ use crate::reply::Reply;
 use crate::resp::batch::Args;
 use quorate_core::base::Prng;
 use quorate_core::limits::REPLY_BYTES_MAX;
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 
 /// A reply counts at least 24 bytes for each element, so more repeated picks cannot fit it.
 const REPEATED_MAX: u64 = REPLY_BYTES_MAX as u64 / 24;
@@ -74,7 +74,7 @@ pub(crate) fn distinct(prng: &mut Prng, len: usize, count: usize) -> Vec<usize> 
     if len <= count {
         return (0..len).collect();
     }
-    let mut moved = HashMap::new();
+    let mut moved = BTreeMap::new();
     let pick = |step: usize| {
         let at = step + prng.below((len - step) as u64) as usize;
         let rank = moved.get(&at).copied().unwrap_or(at);

@@ -4,9 +4,12 @@
 //! value does not make the replies of others look large. A value that another node's client makes larger meanwhile is not
 //! in that number yet: the store has a last bound of its own (`config::limits::BATCH_REPLIES_MAX`).
 
+mod collections;
+
 use crate::resp::Op;
 use crate::resp::batch::{FLOAT_BYTES_MAX, creates, growth_max, rename_growth};
 use crate::resp::blob::CHUNK_BYTES;
+use crate::resp::command::Group;
 use quorate_core::base::Number;
 use quorate_core::base::bounds::{Bounds, SMALL_MAX};
 use quorate_core::limits::{BATCH_BYTES_MAX, LARGE_VALUE_BYTES_MAX, REPLY_BYTES_MAX};
@@ -197,6 +200,9 @@ impl Largest {
             Randomkey => self.key + SMALL_BYTES,
             Scan => self.scan(args),
             Keys => self.memory + self.growth + SMALL_BYTES,
+            _ if op == Hrandfield || matches!(op.group(), Group::List | Group::Set | Group::SortedSet) => {
+                self.collection(op, args)
+            }
             _ => SMALL_BYTES,
         };
         bytes.min(REPLY_BYTES_MAX as u64)

@@ -11,6 +11,7 @@
 
 pub(crate) mod records;
 mod resp2;
+mod shapes;
 
 use self::records::{Lookup, Recorded};
 use super::error::CommandError;
@@ -32,8 +33,8 @@ const SMALL_BYTES: usize = 64;
 /// Executes a `ONCE` and appends one reply to `replies.bytes`.
 #[inline(never)]
 pub(super) fn once(state: &mut State, command: &Command<'_>, mut replies: Option<&mut Replies>) {
-    let outcome = run(state, command, |reply, op| match replies.as_deref_mut() {
-        Some(replies) => send(replies, reply, op, Version::of_flags(command.flags)),
+    let outcome = run(state, command, |reply, inner| match replies.as_deref_mut() {
+        Some(replies) => send(replies, reply, inner, Version::of_flags(command.flags)),
         None => Ok(()),
     });
     if let (Err(error), Some(replies)) = (outcome, replies) {
@@ -44,7 +45,7 @@ pub(super) fn once(state: &mut State, command: &Command<'_>, mut replies: Option
 fn run(
     state: &mut State,
     command: &Command<'_>,
-    send: impl FnOnce(&[u8], Op) -> Result<(), CommandError>,
+    send: impl FnOnce(&[u8], &Command<'_>) -> Result<(), CommandError>,
 ) -> Result<(), CommandError> {
     let name = command.args().next().and_then(Name::decode).ok_or(CommandError::Syntax)?;
     let inner = command.without_first_argument().as_op(name.op, FLAG_RESP3);
@@ -54,7 +55,7 @@ fn run(
             return Err(CommandError::SequenceReused { sequence: name.sequence });
         }
         Lookup::Found(first) if first.reply.is_empty() => return Err(CommandError::ReplyNotKept),
-        Lookup::Found(first) => return send(first.reply, name.op),
+        Lookup::Found(first) => return send(first.reply, &inner),
         Lookup::New if name.is_full => return Err(CommandError::OutOfMemory),
         Lookup::New => {}
     }
@@ -74,7 +75,7 @@ fn run(
     if !is_transient(&made.bytes) {
         records::put(state, &name, Recorded { sequence: name.sequence, fingerprint, reply: &made.bytes });
     }
-    send(&made.bytes, name.op)
+    send(&made.bytes, &inner)
 }
 
 /// Whether the reply says that nothing ran and that a later attempt may succeed. It is not recorded.
@@ -122,18 +123,19 @@ fn fingerprint(command: &Command<'_>) -> u64 {
 }
 
 /// Appends the RESP3 `reply` of a command in the client's version.
-fn send(replies: &mut Replies, reply: &[u8], op: Op, version: Version) -> Result<(), CommandError> {
+fn send(
+    replies: &mut Replies,
+    reply: &[u8],
+    command: &Command<'_>,
+    version: Version,
+) -> Result<(), CommandError> {
     if SMALL_BYTES < reply.len() && BATCH_REPLIES_MAX < replies.spent + resp2::bytes_max(reply) {
         return Err(CommandError::ReplyLost { limit: BATCH_REPLIES_MAX });
     }
     let start = replies.bytes.len();
     match version {
         Version::Resp3 => replies.bytes.extend_from_slice(reply),
-        Version::Resp2 if op == Op::Exec && reply == b"_\r\n" => replies.bytes.extend_from_slice(b"*-1\r\n"),
-        Version::Resp2 if matches!(op, Op::Xread | Op::Xreadgroup) => {
-            resp2::convert_streams(reply, &mut replies.bytes)
-        }
-        Version::Resp2 => resp2::convert(reply, &mut replies.bytes),
+        Version::Resp2 => shapes::convert(command, reply, &mut replies.bytes),
     }
     replies.spent += replies.bytes.len() - start;
     Ok(())

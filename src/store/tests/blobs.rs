@@ -264,3 +264,32 @@ fn the_formats_are_stable() {
     let found = format!("{}\n{}\n", hex(&entries.concat()), hex(&snapshot(&mut store)));
     assert_eq!(found, include_str!("blobs.hex"));
 }
+
+#[test]
+fn large_elements_move_with_their_pages_and_are_freed_with_them() {
+    let (mut store, value) = (Store::new(OPTIONS), bytes(&mut Prng::from_seed(9), 3 * CHUNK_BYTES));
+    let numbers: Vec<[u8; 4]> = (0..400u32).map(u32::to_le_bytes).collect();
+    let many =
+        |key: &'static [u8]| [key].into_iter().chain(numbers.iter().map(|n| &n[..])).collect::<Vec<_>>();
+    run(&mut store, 0, upload(Op::Rpush, &[b"l"], &value));
+    run(&mut store, 0, upload(Op::Hset, &[b"h", b"f"], &value));
+    assert_eq!(
+        [ask(&mut store, Op::Lpush, &many(b"l")), ask(&mut store, Op::Hset, &many(b"h"))],
+        [":401", ":200"]
+    );
+    assert_eq!(ask(&mut store, Op::Lpos, &[b"l", &value]), ":400");
+    ask(&mut store, Op::Copy, &[b"l", b"copy"]);
+    ask(&mut store, Op::Ltrim, &[b"l", b"-2", b"-1"]);
+    ask(&mut store, Op::Rpoplpush, &[b"l", b"moved"]);
+    wait(&mut store, GRACE_MS);
+    let mut store = restore(&snapshot(&mut store));
+    assert!(read(&mut store, Op::Hget, &[b"h", b"f"]) == value);
+    assert!(read(&mut store, Op::Lpop, &[b"moved"]) == value);
+    wait(&mut store, GRACE_MS);
+    assert!(read(&mut store, Op::Lindex, &[b"copy", b"-1"]) == value);
+    let forged = Reference::encode([Part { chunk: 0, len: 3 }]);
+    assert!(ask(&mut store, Op::Lset, &[b"l", b"0", &forged]).contains("must not begin with"));
+    ask(&mut store, Op::Del, &[b"l", b"copy", b"h"]);
+    (0..2).for_each(|_| wait(&mut store, GRACE_MS));
+    assert_eq!(stored_bytes(&mut store), COUNTER_BYTES);
+}

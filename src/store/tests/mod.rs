@@ -1,6 +1,7 @@
 //! Tests of the store as a whole.
 
 mod blobs;
+mod collections;
 mod conversations;
 pub(crate) mod fences;
 mod memory;

@@ -103,6 +103,20 @@ fn a_retry_gets_the_bytes_of_its_own_protocol_version() {
 }
 
 #[test]
+fn replies_of_collections_get_their_resp2_shapes() {
+    let (mut named, mut plain) = (Store::new(OPTIONS), Store::new(OPTIONS));
+    let lines = "ZADD z 1.5 a 2 b 3 c 4 d; HSET h f v; ZRANGE z 0 -1 WITHSCORES; ZRANGE z 0 1; ZRANGE no 0 1; ZPOPMIN z 1; \
+                 ZPOPMAX z; ZMPOP 1 z MIN; ZRANK z no WITHSCORE; ZRANK z no; HRANDFIELD h 1 WITHVALUES; LPOP no 1; \
+                 LPOP no; BLPOP no 0; SADD s a; SMEMBERS s; FLUSHALL";
+    let lines: Vec<&str> = lines.split("; ").collect();
+    let bodies = lines.iter().map(|line| batch_of(&[line])).chain([exec(0, &lines)]);
+    for (sequence, body) in (0..).zip(bodies) {
+        let found = raw(&mut named, wrap(name(CLIENT, sequence), 0, &body));
+        assert_eq!(String::from_utf8(found), String::from_utf8(raw(&mut plain, body)));
+    }
+}
+
+#[test]
 fn a_retry_with_a_broken_watch_settles_a_watched_transaction() {
     let mut store = Store::new(OPTIONS);
     let attempt = |store: &mut Store, sequence, token| {

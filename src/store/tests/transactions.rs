@@ -326,7 +326,7 @@ fn with_opcode(opcode: u8) -> Vec<u8> {
 fn a_transaction_with_a_step_that_cannot_be_read_runs_nothing() {
     let mut store = Store::new(OPTIONS);
     let cut = batch_of(&["INCR n", "INCR n"])[..20].to_vec();
-    for steps in [with_opcode(200), with_opcode(Op::Exec as u8), with_opcode(Op::Watch as u8), cut] {
+    for steps in [with_opcode(250), with_opcode(Op::Exec as u8), with_opcode(Op::Watch as u8), cut] {
         assert!(apply(&mut store, exec(1, 0, &steps)).starts_with("-EXECABORT"));
     }
     assert!(store.is_empty());
@@ -335,13 +335,13 @@ fn a_transaction_with_a_step_that_cannot_be_read_runs_nothing() {
 #[test]
 fn from_level_2_on_an_unknown_opcode_gets_an_error_and_the_batch_continues() {
     let (mut store, mut silent) = (Store::new(OPTIONS), Store::new(OPTIONS));
-    let replies = apply(&mut store, with_opcode(200));
-    assert!(replies.starts_with(":1 | -ERR unknown command (opcode 200) at feature level 3;"), "{replies}");
+    let replies = apply(&mut store, with_opcode(250));
+    assert!(replies.starts_with(":1 | -ERR unknown command (opcode 250) at feature level 3;"), "{replies}");
     assert!(replies.ends_with(" | :2"));
-    silent.apply(&entry_after(&silent, NOW, with_opcode(200)), None);
+    silent.apply(&entry_after(&silent, NOW, with_opcode(250)), None);
     assert_eq!(store.digest(), silent.digest());
     let mut replies = Replies::default();
-    store.read(&with_opcode(200), &mut replies);
+    store.read(&with_opcode(250), &mut replies);
     assert_eq!(replies.ends.len(), 3);
 }
 

@@ -1,0 +1,173 @@
+//! Random commands on lists, sets, sorted sets and hashes get the replies of Redis 7.4 or newer.
+
+use super::{Ours, Redis, pick, shown, words};
+use quorate::base::Prng;
+
+/// Sends the same random commands to the store and to redis-server, in RESP2 and RESP3, and compares the normalized replies.
+pub fn compare(
+    name: &str,
+    seeds: u64,
+    steps: usize,
+    generate: fn(&mut Prng) -> Vec<Vec<u8>>,
+    normalize: fn(&[Vec<u8>], String) -> String,
+) {
+    let Some(mut redis) = Redis::start_recent(name) else { return };
+    let mut failures = Vec::new();
+    for seed in 0..seeds {
+        let (mut prng, resp3) = (Prng::from_seed(seed), seed % 2 == 1);
+        redis.connection.begin(resp3);
+        let (mut ours, mut history) = (Ours::begin(resp3), Vec::new());
+        for _ in 0..steps {
+            let command = generate(&mut prng);
+            history.push(shown(&command[..command.len().min(14)]));
+            let (expected, found) = (call_without_waiting(&mut redis, &command), ours.call(&command));
+            let (expected, found) = (normalize(&command, expected), normalize(&command, found));
+            if expected != found {
+                let recent = history[history.len().saturating_sub(8)..].join("\n");
+                failures.push(format!("seed {seed}\n{recent}\nRedis: {expected:.400}\nfound: {found:.400}"));
+                break;
+            }
+            if command[0] == b"SPOP" && 1 < command.len() {
+                // The two have popped different members.
+                let delete = [b"DEL".to_vec(), command[1].clone()];
+                assert_eq!(ours.call(&delete), redis.connection.call(&delete));
+            }
+        }
+        ours.store.check();
+    }
+    assert!(failures.is_empty(), "{}", failures.join("\n\n"));
+}
+
+/// The store never waits, and neither does Redis within a transaction.
+fn call_without_waiting(redis: &mut Redis, command: &[Vec<u8>]) -> String {
+    if command[0][0] != b'B' {
+        return redis.connection.call(command);
+    }
+    let [_, queued, replies] =
+        [&words("MULTI")[..], command, &words("EXEC")].map(|step| redis.connection.call(step));
+    if queued == "+QUEUED" { replies[1..replies.len() - 1].to_string() } else { queued }
+}
+
+/// `$name` is a word from `word`, `a|b` is one of the two, `?` begins an optional part, and `,` joins the words of one part.
+/// `LSET` gets no huge index, because Redis truncates it to 32 bits in a short list.
+const LISTS: &str = "LPUSH|RPUSH|LPUSHX|RPUSHX $l $e ?$e,$e; LPUSH|RPUSH $l $e $e $e; LPOP|RPOP $l ?$n; LLEN $l; \
+    LRANGE $l $i $i; LINDEX $l $i; LSET $l $j $e; LINSERT $l BEFORE|after $e $e; LREM $l $i $e; LTRIM $l $n $i; \
+    LPOS $l $e ?RANK,$i ?COUNT,$n ?MAXLEN,$n; LMOVE $l $l LEFT|RIGHT left|right; RPOPLPUSH $l $l; \
+    LMPOP 2 $l $l LEFT|RIGHT ?COUNT,$n; BLPOP|BRPOP $l ?$l $t; BLMOVE $l $l LEFT|RIGHT LEFT|RIGHT $t; \
+    BRPOPLPUSH $l $l $t; BLMPOP $t 1 $l LEFT|RIGHT ?COUNT,$n";
+const SETS: &str = "SADD $s $e ?$e,$e; SADD $s $e $e $e; SREM $s $e ?$e; SCARD|SMEMBERS $s; SISMEMBER $s $e; \
+    SMISMEMBER $s $e ?$e; SPOP $s ?$n; SRANDMEMBER $s ?$n|-3; SMOVE $s $s $e; SUNION|SINTER|SDIFF $s ?$s ?$s; \
+    SUNIONSTORE|SINTERSTORE|SDIFFSTORE $s $s ?$s; SINTERCARD 2 $s $s ?LIMIT,$n; SSCAN $s 0 COUNT 99999 ?MATCH,*1*";
+/// Ranges by name are defined only where all scores are equal, which they are in `x`.
+const SORTED_SETS: &str = "ZADD $z ?NX|XX ?GT|LT ?CH ?INCR $f $e; ZADD $z ?CH $f $e $f $e; ZADD $z $f $e $f $e $f $e; \
+    ZINCRBY $z $f $e; ZREM $z $e ?$e; ZCARD $z; ZSCORE $z $e; ZMSCORE $z $e ?$e; ZCOUNT $z $b $b; \
+    ZRANK|ZREVRANK $z $e ?WITHSCORE; ZRANGE|ZREVRANGE $z $i $i ?WITHSCORES; ZRANGE $z $i $i REV ?LIMIT,0,$i; \
+    ZRANGE $z $b $b BYSCORE ?REV ?LIMIT,$i,$i ?WITHSCORES; ZRANGESTORE $z $z $i $i ?REV; \
+    ZRANGEBYSCORE|ZREVRANGEBYSCORE $z $b $b ?WITHSCORES ?LIMIT,$n,$i; ZRANGESTORE $z $z $b $b BYSCORE ?LIMIT,$n,$n; \
+    ZREMRANGEBYRANK $z $i $i; ZREMRANGEBYSCORE $z $b $b; ZPOPMIN|ZPOPMAX $z ?$n; ZMPOP 2 $z $z MIN|max ?COUNT,$n; \
+    BZPOPMIN|BZPOPMAX $z ?$z $t; BZMPOP $t 1 $z MIN|MAX ?COUNT,$n; ZRANDMEMBER $z ?$n|-3 ?WITHSCORES; \
+    ZUNION|ZINTER 2 $z $z|$s ?WEIGHTS,$f,$f ?AGGREGATE,SUM|MIN|MAX ?WITHSCORES; ZDIFF 2 $z $z|$s ?WITHSCORES; \
+    ZUNIONSTORE|ZINTERSTORE $z 2 $z|$s $z ?WEIGHTS,2,-1 ?AGGREGATE,MIN|MAX; ZDIFFSTORE $z 2 $z $z; \
+    ZINTERCARD 2 $z $z|$s ?LIMIT,$n; ZSCAN $z 0 COUNT 99999; \
+    ZADD x 0 $e 0 $e 0 $e; ZLEXCOUNT|ZREMRANGEBYLEX x $x $x; ZRANGEBYLEX|ZREVRANGEBYLEX x $x $x ?LIMIT,$i,$i; \
+    ZRANGE x $x $x BYLEX ?REV ?LIMIT,$n,$n; ZRANGESTORE $z x $x $x BYLEX";
+const OTHERS: &str = "HSET $h $e $e ?$e,$e; HSETNX $h $e $e; HDEL $h $e ?$e; HGET|HEXISTS|HSTRLEN $h $e; HMGET $h $e $e; \
+    HINCRBY $h $e $n; HLEN|HGETALL|HKEYS|HVALS $h; HRANDFIELD $h ?$n|-3 ?WITHVALUES; HSCAN $h 0 COUNT 99999 ?NOVALUES; \
+    TYPE|EXISTS|PEXPIRETIME|GET $k; COPY $k $k ?REPLACE; RENAME|RENAMENX $k $k; PEXPIREAT $k 9000000000000; \
+    DEL $k; SET $k v";
+/// These make collections of several pages.
+const BULK: &str = "RPUSH $l; SADD $s; ZADD $z; ZADD x; HSET $h";
+const KEYS: &[&str] = &["l1", "l2", "s1", "s2", "z1", "z2", "h1"];
+const STRAY: &[&str] =
+    &["", "0", "1", "-1", "2", "1.5", "nan", "(", "(1", "COUNT", "LIMIT", "WITHSCORES", "NX", "1e999"];
+
+fn word(prng: &mut Prng, choices: &str, is_large: bool) -> String {
+    let choice = pick(prng, &choices.split('|').collect::<Vec<_>>());
+    let range = if is_large && prng.chance(3, 4) { 600 } else { 8 };
+    match choice {
+        "$l" | "$s" | "$z" | "$h" if prng.chance(1, 20) => pick(prng, KEYS).into(),
+        "$l" | "$s" | "$z" => format!("{}{}", &choice[1..], 1 + prng.below(2)),
+        "$h" => "h1".into(),
+        "$k" => pick(prng, KEYS).into(),
+        "$e" if prng.chance(1, 40) => {
+            pick(prng, &["", &"long".repeat(if is_large { 700 } else { 1 })]).into()
+        }
+        "$e" => format!("{}{}", pick(prng, &["", "e"]), prng.below(range)),
+        "$n" => prng.below(range / 2).to_string(),
+        "$i" if prng.chance(1, 30) => pick(prng, &["9223372036854775807", "-9223372036854775807"]).into(),
+        "$i" | "$j" => (prng.below(2 * range) as i64 - range as i64).to_string(),
+        "$f" if prng.chance(1, 12) => pick(prng, &["inf", "-inf", "0", "1e3", "0.0625"]).into(),
+        "$f" => ((prng.below(range) as f64 - 3.0) / 2.0).to_string(),
+        "$b" => format!("{}{}", pick(prng, &["", "", "("]), word(prng, "$f|$f|-inf|+inf", is_large)),
+        "$x" if prng.chance(1, 4) => pick(prng, &["-", "+"]).into(),
+        "$x" => format!("{}{}", pick(prng, &["[", "("]), word(prng, "$e", is_large)),
+        "$t" => pick(prng, &["0", "1", "0.25", "0", "1", "-1", "soon"]).into(),
+        literal => literal.into(),
+    }
+}
+
+fn generate(prng: &mut Prng, is_large: bool) -> Vec<Vec<u8>> {
+    let is_bulk = is_large && prng.chance(1, 8);
+    let group =
+        if is_bulk { BULK } else { pick(prng, &[LISTS, LISTS, SETS, SORTED_SETS, SORTED_SETS, OTHERS]) };
+    let template = pick(prng, &group.split("; ").collect::<Vec<_>>());
+    let mut parts: Vec<&str> = template.split(' ').collect();
+    if is_bulk {
+        let element = match template {
+            "ZADD x" => "0,$e",
+            "ZADD $z" => "$f,$e",
+            "HSET $h" => "$e,$e",
+            _ => "$e",
+        };
+        parts.extend(std::iter::repeat_n(element, 1 + prng.below(250) as usize));
+    }
+    parts.retain(|part| !part.starts_with('?') || prng.chance(1, 2));
+    let choices = parts.iter().flat_map(|part| part.trim_start_matches('?').split(','));
+    let mut command: Vec<String> = choices.map(|choices| word(prng, choices, is_large)).collect();
+    // A scan in several steps has cursors of its own.
+    if prng.chance(1, 10) && !command[0].ends_with("SCAN") && !template.starts_with("ZADD x") {
+        let (at, stray) = (2 + prng.below(command.len() as u64) as usize, pick(prng, STRAY).to_string());
+        match command.get_mut(at) {
+            Some(word) => *word = stray,
+            None if prng.chance(1, 2) => command.push(stray),
+            None => drop(command.pop()),
+        }
+    }
+    command.into_iter().map(String::into_bytes).collect()
+}
+
+/// Removes what Redis leaves unspecified: the order in sets and hashes, random choices, and the sign of a score of zero.
+fn normalize(command: &[Vec<u8>], reply: String) -> String {
+    let reply = reply.replace("\"-0\"", "\"0\"").replace(",-0]", ",0]");
+    let reply = if reply == ",-0" { ",0".into() } else { reply };
+    // No element has a quotation mark, so every other piece is a string.
+    let shape =
+        reply.split('"').step_by(2).flat_map(str::chars).filter(|symbol| "[](){}, ".contains(*symbol));
+    let shape: String = shape.collect();
+    let values: Vec<&str> = reply.split('"').skip(1).step_by(2).collect();
+    let (skipped, width) = match &command[0][..] {
+        _ if !reply.contains('"') => return reply,
+        b"SPOP" | b"SRANDMEMBER" | b"ZRANDMEMBER" | b"HRANDFIELD" => {
+            return format!("{shape} {}", values.len());
+        }
+        b"SMEMBERS" | b"SUNION" | b"SINTER" | b"SDIFF" | b"HKEYS" | b"HVALS" => (0, 1),
+        b"HGETALL" => (0, 2),
+        b"SSCAN" => (1, 1),
+        b"HSCAN" if command.last().is_some_and(|last| last == b"NOVALUES") => (1, 1),
+        b"HSCAN" | b"ZSCAN" => (1, 2),
+        _ => return reply,
+    };
+    let mut entries: Vec<_> = values[skipped..].chunks(width).collect();
+    entries.sort_unstable();
+    format!("{shape} {:?} {entries:?}", &values[..skipped])
+}
+
+#[test]
+fn random_commands_on_small_collections_get_the_replies_of_redis() {
+    compare("small-collections", 40, 600, |prng| generate(prng, false), normalize);
+}
+
+#[test]
+fn random_commands_on_paged_collections_get_the_replies_of_redis() {
+    compare("paged-collections", 6, 700, |prng| generate(prng, true), normalize);
+}
