@@ -6,9 +6,10 @@
 use super::exit::{Exit, Failure};
 use super::init::{Layout, NodeLayout};
 use quorate_core::base::NodeId;
+use quorate_runtime::io::process;
 use std::io::{BufRead, BufReader};
 use std::os::unix::process::CommandExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, ExitStatus, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread;
@@ -30,25 +31,57 @@ pub enum Event {
 pub struct Children {
     nodes: Vec<(NodeId, Child)>,
     events: Receiver<Event>,
+    /// For restarts.
+    command: (PathBuf, Vec<String>, Sender<Event>),
+    /// The nodes that `kill` has ended, until their output has closed.
+    killed: Vec<NodeId>,
 }
 
 impl Children {
     /// Starts all nodes of `layout` from `program` with `flags`, and waits until all are ready.
     pub fn start(program: &Path, layout: &Layout, flags: &[String]) -> Result<Children, Failure> {
         let (tell, events) = channel();
-        let mut children = Children { nodes: Vec::new(), events };
-        for node in &layout.nodes {
-            let (child, stdout) = spawn(program, node, flags)?;
-            children.nodes.push((node.id, child));
-            listen(node.id, stdout, tell.clone());
-        }
+        let command = (program.to_owned(), flags.to_vec(), tell);
+        let mut children = Children { nodes: Vec::new(), events, command, killed: Vec::new() };
+        layout.nodes.iter().try_for_each(|node| children.start_node(node))?;
         children.wait_ready()?;
         Ok(children)
+    }
+
+    /// Starts a node that does not run, and does not wait for it.
+    pub(crate) fn start_node(&mut self, node: &NodeLayout) -> Result<(), Failure> {
+        let (program, flags, sender) = &self.command;
+        let (child, stdout) = spawn(program, node, flags)?;
+        self.nodes.push((node.id, child));
+        listen(node.id, stdout, sender.clone());
+        Ok(())
+    }
+
+    /// Ends a node with SIGKILL. `ended` does not report that. Returns false if the node does not run.
+    pub(crate) fn kill(&mut self, id: NodeId) -> bool {
+        let Some(index) = self.nodes.iter().position(|(node, _)| *node == id) else { return false };
+        let (_, mut child) = self.nodes.remove(index);
+        self.killed.push(id);
+        child.kill().and_then(|()| child.wait()).is_ok()
+    }
+
+    /// Stops a node with SIGSTOP. Returns false if the node does not run.
+    pub(crate) fn pause(&self, id: NodeId) -> bool {
+        self.nodes.iter().any(|(node, child)| *node == id && process::pause(child.id()))
+    }
+
+    /// Lets all paused nodes continue.
+    pub(crate) fn resume(&self) {
+        self.nodes.iter().for_each(|(_, child)| _ = process::resume(child.id()));
     }
 
     /// The next node that has ended by itself, waiting at most `patience`.
     pub fn ended(&mut self, patience: Duration) -> Option<(NodeId, ExitStatus)> {
         match self.events.recv_timeout(patience) {
+            Ok(Event::Closed(id)) if self.killed.contains(&id) => {
+                self.killed.retain(|node| *node != id);
+                None
+            }
             Ok(Event::Closed(id)) => {
                 let place = self.nodes.iter().position(|(node, _)| *node == id)?;
                 let (_, mut child) = self.nodes.remove(place);
@@ -69,6 +102,7 @@ impl Children {
 
     /// Ends all of them in order, one after another, and tells how each ended.
     pub fn stop(mut self) -> Vec<(NodeId, ExitStatus)> {
+        self.resume();
         let end = |(id, mut child): (NodeId, Child)| {
             drop(child.stdin.take());
             child.wait().ok().map(|status| (id, status))
@@ -104,6 +138,7 @@ impl Children {
 impl Drop for Children {
     /// Closes every standard input first, then waits: they end side by side.
     fn drop(&mut self) {
+        self.resume();
         self.nodes.iter_mut().for_each(|(_, child)| drop(child.stdin.take()));
         self.nodes.iter_mut().for_each(|(_, child)| drop(child.wait()));
     }

@@ -9,12 +9,14 @@ use super::feature_level::{self, LevelArgs};
 use super::features::{self, FeaturesAsk};
 use super::groups::{self, GroupsAsk, Target};
 use super::healing::{self, HealingAsk};
+use super::latency::{self, LatencyArgs};
 use super::lineage;
 use super::members::drain::{self, DrainArgs};
 use super::members::{self, KeysAsk, MembersAsk};
 use super::output::{Output, columns};
 use super::settings::read;
 use super::suspects::{self, SuspectsArgs};
+use super::top::{self, TopArgs};
 use clap::{Args, Subcommand};
 use quorate_core::base::{GROUP_ONE, GroupId};
 use quorate_core::protocol::ProtocolKind;
@@ -45,6 +47,10 @@ pub struct CtlArgs {
 enum Ask {
     /// Show each node's status; exit 5 unless a majority of the queried nodes agrees on a leader
     Status,
+    /// Show nodes, groups, rates and stages live in the terminal
+    Top(TopArgs),
+    /// Measure the latency of each stage, and name the slowest stage and peer
+    Latency(LatencyArgs),
     /// List the members with their roles and links, or add, promote, remove or replace a node
     Members {
         #[command(subcommand)]
@@ -121,6 +127,8 @@ pub fn run(args: &CtlArgs, output: Output) -> Result<(), Failure> {
         Ask::Evidence(what) => {
             evidence::run_for(what, &nodes.addresses, nodes.config.as_ref(), nodes.group.as_ref(), output)
         }
+        Ask::Top(what) => top::run(what, &nodes.addresses, output),
+        Ask::Latency(what) => latency::run(what, &nodes.addresses, output),
         Ask::Status => status(&nodes.ask()?, nodes.group_id()?, output),
         Ask::Members { what: None | Some(MembersAsk::List) } => nodes.members(output),
         Ask::Members { what: Some(what) } => {

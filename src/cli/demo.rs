@@ -1,11 +1,14 @@
 //! `quorate demo`: a whole cluster on this machine, to be tried and thrown away.
 
+mod chaos;
+
 use super::cluster::Children;
 use super::exit::{Exit, Failure};
 use super::init::{self, InitArgs, Layout};
 use super::lineage;
 use super::output::Output;
 use super::topology::{self, Topology};
+use chaos::Chaos;
 use clap::Args;
 use quorate_core::catalog::Catalog;
 use quorate_core::protocol::ProtocolKind;
@@ -39,6 +42,9 @@ pub struct DemoArgs {
     /// With `none`, writes are acknowledged before they are synced, so a crash can lose them
     #[arg(long, value_name = "WHEN", value_parser = ["quorum-sync", "none"])]
     durability: Option<String>,
+    /// Put a light load on the cluster, and inject one fault after another, each for this long [default: 12s]
+    #[arg(long, value_name = "TIME", num_args = 0..=1, default_missing_value = "12s", value_parser = chaos::parse_period)]
+    chaos: Option<Duration>,
     #[command(flatten)]
     topology: Topology,
 }
@@ -58,6 +64,9 @@ pub fn run(args: &DemoArgs, output: Output) -> Result<(), Failure> {
     let scratch = args.dir.is_none().then(|| Scratch::new("demo"));
     let dir = args.dir.clone().or_else(|| scratch.as_ref().map(|s| s.path().to_owned()));
     let layout = layout(args, dir.expect("one of the two is there"))?;
+    if args.chaos.is_some() {
+        chaos::check(&layout)?;
+    }
     let program = std::env::current_exe()
         .map_err(|e| Failure::new(Exit::Io, format!("cannot find the path of this executable ({e})")))?;
     let flags: Vec<String> =
@@ -71,10 +80,12 @@ pub fn run(args: &DemoArgs, output: Output) -> Result<(), Failure> {
         || {
             let mut json = layout.to_json();
             topology::add_to_json(&mut json, &catalog, shards);
+            json["console"] = json!(console(&layout));
             json
         },
     );
-    let died = watch(&mut children, &stop, output);
+    let chaos = args.chaos.map(|period| Chaos::start(&layout, period)).transpose()?;
+    let died = watch(&mut children, chaos, &stop, output)?;
     for (id, status) in children.stop() {
         tell(
             output,
@@ -162,9 +173,15 @@ fn refuse_changed(layout: &Layout, config: &Resolved) -> Result<(), Failure> {
 }
 
 /// Waits for a signal, telling of each node that dies meanwhile; returns how many did.
-fn watch(children: &mut Children, stop: &AtomicBool, output: Output) -> usize {
+fn watch(
+    children: &mut Children,
+    mut chaos: Option<Chaos>,
+    stop: &AtomicBool,
+    output: Output,
+) -> Result<usize, Failure> {
     let mut died = 0;
     while !stop.load(Ordering::Relaxed) && !children.is_empty() {
+        chaos.iter_mut().try_for_each(|chaos| chaos.tick(children, output))?;
         if let Some((id, status)) = children.ended(LOOK_EVERY) {
             died += 1;
             let text = format!(
@@ -174,18 +191,22 @@ fn watch(children: &mut Children, stop: &AtomicBool, output: Output) -> usize {
             tell(output, &text, json!({"died": id.0, "left": children.len()}));
         }
     }
-    died
+    Ok(died)
 }
 
 fn tell(output: Output, text: &str, json: serde_json::Value) {
     output.print(|| text.to_owned(), || json);
 }
 
+fn console(layout: &Layout) -> String {
+    format!("http://{}/ui", layout.nodes[0].admin)
+}
+
 fn welcome(layout: &Layout, catalog: &Catalog, shards: u8) -> String {
     let first = &layout.nodes[0];
     let port = first.client.rsplit(':').next().unwrap_or_default();
     let mut text = layout.table() + &topology::to_text(catalog, shards);
-    text += &format!("\nFiles: {}\n\nTry this:\n", layout.dir.display());
+    text += &format!("\nFiles: {}\nConsole: {}\n\nTry this:\n", layout.dir.display(), console(layout));
     for line in [
         format!("  redis-cli -p {port} SET greeting hello"),
         format!(
@@ -195,6 +216,7 @@ fn welcome(layout: &Layout, catalog: &Catalog, shards: u8) -> String {
         format!("  redis-benchmark -p {port} -t set -n 100000 -c 64 -P 16 -d 256"),
         format!("  curl -s http://{}/readyz?verbose", first.admin),
         format!("  quorate ctl status --endpoints {}", first.admin),
+        format!("  quorate ctl top --endpoints {}", first.admin),
     ] {
         text += &(line + "\n");
     }

@@ -3,6 +3,7 @@
 //!
 //! Nothing here is part of the data plane.
 
+mod activity;
 mod audit;
 mod backup;
 pub mod bench;
@@ -27,6 +28,7 @@ pub mod init;
 pub mod inspect;
 pub mod join;
 mod keygen;
+mod latency;
 pub mod lineage;
 mod man;
 pub mod members;
@@ -41,6 +43,7 @@ mod standby;
 mod standing;
 pub mod start;
 mod suspects;
+mod top;
 mod topology;
 mod tune;
 pub mod verify;

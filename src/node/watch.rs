@@ -163,11 +163,16 @@ impl Watch {
 
     /// Once a second.
     pub fn report(&mut self, agents: &[Box<dyn NodeAgent>], driver: &dyn Driver) {
-        use quorate_runtime::meter::Metered;
+        use quorate_runtime::meter::{Metered, Report};
         self.figures.clear();
         driver.report(&self.core.to_string(), &mut self.figures);
         agents.iter().for_each(|agent| agent.report(&mut self.figures));
         self.turns.report(&mut self.figures);
+        if self.core == 0 {
+            let (help, uptime) =
+                ("How long the node had run when its metrics were refreshed.", self.status.uptime());
+            self.figures.gauge("quorate_uptime_seconds", help, &[], uptime.as_secs_f64());
+        }
         self.board.publish(self.core, &mut self.figures);
         if let Some((agent, took)) = self.turns.stall(STALL) {
             self.events.emit(Event::Stall { agent: agent.into(), took });

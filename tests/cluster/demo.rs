@@ -1,6 +1,6 @@
 //! `quorate demo`: a whole cluster to be tried and thrown away. What it says is taken at its word.
 
-use super::harness::{Client, Cluster, Reply, await_some, free_base, quorate};
+use super::harness::{Client, Cluster, Reply, await_some, free_base, http_get, quorate};
 use std::io::{BufRead, BufReader, Read};
 use std::path::Path;
 use std::process::{Child, Stdio};
@@ -52,6 +52,12 @@ fn a_demonstration_of_pbft_does_what_it_says_and_leaves_nothing() {
         ["chat", "raft", "chat:*", "1", "1,2,3,4"]
     );
     assert_eq!(type_in(&proposed(" SET greeting").replace("greeting", "chat:greeting")), Reply::ok());
+    let console =
+        proposed("Console: ").trim_start_matches("Console: http://").strip_suffix("/ui").expect("a URL");
+    assert!(
+        http_get(console, "/ui")
+            .is_some_and(|(status, page)| status == 200 && page.contains("<title>Quorate"))
+    );
     let files = Path::new(proposed("Files: ").trim_start_matches("Files: "));
     assert!(files.join("node-4.toml").exists(), "{files:?}");
 
@@ -61,4 +67,51 @@ fn a_demonstration_of_pbft_does_what_it_says_and_leaves_nothing() {
     said.read_to_string(&mut rest).expect("its output");
     assert_eq!(demo.0.wait().expect("it ends").code(), Some(0), "{rest}");
     assert!(!files.exists(), "what lay in {files:?} is thrown away");
+}
+
+#[test]
+fn chaos_injects_each_fault_under_load_and_stops_in_order_while_a_node_is_paused() {
+    let _turn = Cluster::init("demo-chaos", 3);
+    let base = free_base(3);
+    let run = |nodes: &str| {
+        let mut command = quorate();
+        command.args([
+            "-o",
+            "json",
+            "demo",
+            "--chaos=1s",
+            "--nodes",
+            nodes,
+            "--base-port",
+            &base.to_string(),
+        ]);
+        Demo(
+            command
+                .stdin(Stdio::null())
+                .stdout(Stdio::piped())
+                .stderr(Stdio::null())
+                .spawn()
+                .expect("quorate runs"),
+        )
+    };
+    assert_eq!(run("2").0.wait().expect("it ends").code(), Some(2), "two nodes tolerate no fault");
+    let mut demo = run("3");
+    let mut lines = BufReader::new(demo.0.stdout.take().expect("piped")).lines();
+    let mut await_fault = |fault: &str| {
+        let is_it = |line: std::io::Result<String>| {
+            line.expect("its output").contains(&format!("\"chaos\":\"{fault}\""))
+        };
+        assert!(lines.by_ref().take(60).any(is_it), "{fault} is injected");
+    };
+    ["slow-disk", "crash", "ended"].into_iter().for_each(&mut await_fault);
+    let read =
+        || Client::connect(&format!("127.0.0.1:{}", base + 3)).ok()?.command(&["EXISTS", "chaos:9"]).ok();
+    await_some(
+        || read().filter(|reply| *reply == Reply::Integer(1)),
+        || format!("node 3 is back: {:?}", read()),
+    );
+    await_fault("pause");
+    // SAFETY: plain system call on a child of ours that has not been waited for.
+    assert_eq!(unsafe { libc::kill(demo.0.id() as i32, libc::SIGINT) }, 0);
+    assert_eq!(demo.0.wait().expect("it ends").code(), Some(0));
 }

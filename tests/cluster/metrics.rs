@@ -1,6 +1,10 @@
 //! What operators read of a node under load: every stage is timed, and the text is what Prometheus takes.
 
-use super::harness::{Cluster, Reply, await_some, has, http_get, quorate};
+mod console;
+mod prometheus;
+mod safety;
+
+use super::harness::{Cluster, Reply, await_some, http_get, quorate};
 use super::load::Load;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -162,33 +166,6 @@ fn counters_of_faults_and_evidence_start_at_zero() {
             );
         }
     }
-}
-
-/// The alert rules of the manual, with cases for `promtool test rules`.
-#[test]
-fn the_documented_alerts_fire_when_all_nodes_are_down_and_on_the_first_fault() {
-    let page = include_str!("../../docs/METRICS.md");
-    let rules = page
-        .split("```yaml\n")
-        .filter_map(|rest| rest.split("```").next())
-        .find(|block| block.starts_with("groups:"));
-    let rules = rules.expect("the page has a rule file");
-    assert!(rules.contains("absent(quorate_is_leader)"), "an expression over no series never fires");
-    if !has("promtool") {
-        eprintln!("skipped: promtool is not installed");
-        return;
-    }
-    let cluster = Cluster::init("metrics-alerts", 1);
-    std::fs::write(cluster.dir.join("rules.yml"), rules).unwrap();
-    std::fs::write(cluster.dir.join("cases.yml"), include_str!("alert_cases.yml")).unwrap();
-    let mut promtool = std::process::Command::new("promtool");
-    let out = promtool.args(["test", "rules", "cases.yml"]).current_dir(&cluster.dir).output().unwrap();
-    assert!(
-        out.status.success(),
-        "{}{}",
-        String::from_utf8_lossy(&out.stdout),
-        String::from_utf8_lossy(&out.stderr)
-    );
 }
 
 #[test]

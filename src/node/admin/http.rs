@@ -15,6 +15,10 @@ const FIELDS_MAX: usize = 64;
 /// Longest method that anybody has registered, rounded up.
 const METHOD_BYTES_MAX: usize = 20;
 
+/// A page may load only this endpoint's own files, cannot be framed, and cannot turn a string into markup or code.
+const PAGE_POLICY: &str = "Content-Security-Policy: default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
+    connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'\r\n";
+
 /// The HTTP methods that the admin endpoint supports.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Method {
@@ -302,6 +306,9 @@ impl Response {
             self.content_type,
             self.body.len(),
         );
+        if self.content_type.starts_with("text/html") {
+            head.push_str(PAGE_POLICY);
+        }
         match self.status {
             401 => head.push_str("WWW-Authenticate: Bearer\r\n"),
             405 => head.push_str("Allow: GET, HEAD, POST\r\n"),

@@ -10,6 +10,7 @@ pub mod audit;
 pub(crate) mod backup;
 pub mod bell;
 pub mod client;
+pub mod console;
 mod context;
 pub(crate) mod detection;
 pub mod events;

@@ -16,12 +16,14 @@ use bytes::Bytes;
 use quorate_core::base::hex::to_hex;
 use quorate_core::base::{GROUP_ONE, GroupId, NodeId, NodeSet};
 use quorate_core::limits::NODES_MAX;
-use quorate_runtime::meter::Figures;
+use quorate_runtime::meter::{Figures, Metered};
 use serde_json::{Value, json};
 use std::fmt::Write;
 use std::sync::Arc;
 
 const INDEX: &str = "\
+GET  /ui                      the console, for a browser
+GET  /overview                every member's status, rates and latencies, for the console and `quorate ctl top`
 GET  /metrics                 metrics in Prometheus text format
 GET  /metrics.json            metrics as JSON, with quantiles
 GET  /livez                   liveness: the event loops are running
@@ -46,6 +48,7 @@ POST /drain                   hand over every leadership (?undo ends that; beare
 POST /feature-level?excuse=N  raise the feature level without dead members (bearer token)
 POST /suspects/scores         the scores of your own model, as one more observer (bearer token)
 POST /flush-delay?to=TIME     imitate a slow disk; 0s ends that, and GET shows it (bearer token)
+POST /model-quality           report a figure of a model, as JSON with model, metric and value (bearer token)
 POST /keys/next               generate this node's next keys (bearer token)
 POST /groups                  create a group from JSON (bearer token)
 DELETE /groups/NAME           drop a group with its keys (bearer token)
@@ -62,6 +65,9 @@ pub async fn answer(context: &Context, request: &Request) -> Response {
     let post = matches!(request.method, Method::Post | Method::Delete);
     if detection::has_path(&request.path) {
         return detection::answer(context, request);
+    }
+    if let Some(response) = super::console::answer(context, request).await {
+        return response;
     }
     if groups::has_path(&request.path) {
         return match allowed(context, request) {
@@ -130,11 +136,12 @@ async fn change(context: &Context, request: &Request) -> Response {
     }
 }
 
-fn figures(context: &Context) -> Figures {
+pub(super) fn figures(context: &Context) -> Figures {
     let mut figures = context.board.figures();
     let node = context.status.facts().node.to_string();
     let mut own = Figures::new(&[("node", &node)]);
     context.own.iter().for_each(|source| source.report(&mut own));
+    context.status.model_quality.report(&mut own);
     figures.merge(&own);
     figures
 }

@@ -227,6 +227,7 @@ fn run(
         let detection = endpoint.as_ref().and_then(|_| detection::Driver::new(&mut context, &events));
         let context = Rc::new(context);
         detection.into_iter().for_each(|driver| driver.start(context.clone()));
+        tasks::detach(super::console::serve_peers(context.clone()));
         tasks::detach(watch(context.clone(), bells, events));
         let is_embedded = endpoint.is_none();
         if let Some((listener, limits)) = endpoint {

@@ -1,6 +1,7 @@
 //! What the node says of itself: [`Facts`], refreshed by the cores about once a second or on change, and the heartbeats of their
 //! event loops.
 
+use super::console::{ModelQuality, Summaries};
 use bytes::Bytes;
 use crossbeam::utils::CachePadded;
 use quorate_core::base::{GROUP_ONE, GroupId, Reign};
@@ -225,6 +226,8 @@ pub struct Status {
     /// Takes events for the audit trail, and alerts.
     pub audit: super::audit::Audit,
     pub(crate) healing: super::healing::Local,
+    pub(super) summaries: Summaries,
+    pub(super) model_quality: ModelQuality,
     facts: Mutex<Facts>,
     /// Of the shards from 1 on.
     shards: Mutex<Vec<ShardFacts>>,
@@ -251,6 +254,8 @@ impl Status {
             audit: Default::default(),
             healing: Default::default(),
             shards: Mutex::new((1..facts.shards).map(|_| ShardFacts::default()).collect()),
+            summaries: Summaries::default(),
+            model_quality: ModelQuality::default(),
             facts: Mutex::new(facts),
             proofs: Mutex::default(),
             cores: (0..cores).map(|_| CachePadded::new(AtomicU64::new(0))).collect(),

@@ -16,6 +16,7 @@ mod rounds;
 mod tests;
 
 use super::Core;
+use crate::admin::audit::Kind;
 use crate::admin::events::Event;
 use crate::groups::Group;
 pub(super) use checks::Check;
@@ -156,6 +157,13 @@ impl Core {
         let fence = self.fence(group);
         if fence != before {
             self.publish_verdict(group);
+            let (kind, name, text) = match fence {
+                Some(check) => {
+                    (Kind::Action, "fence", format!("group {group} has failed the check {}", check.name()))
+                }
+                None => (Kind::Outcome, "unfence", format!("group {group} serves reads again")),
+            };
+            self.status.audit.record(kind, name, self.own_id(), text);
             self.emit(group, fence.map_or(Event::Unfenced, |check| Event::Fenced { check: check.name() }));
         }
         // With every input, because a fenced replica can still win an election.
@@ -164,8 +172,14 @@ impl Core {
         }
     }
 
+    fn own_id(&self) -> Option<u32> {
+        self.directory.as_ref().map(|directory| directory.config().member_id().get())
+    }
+
     fn violated(&self, group: GroupId, (check, what): Violation) {
         self.counts.of(group, |tally| tally.violations[check as usize] += 1);
+        let text = format!("check {} in group {group}: {what}", check.name());
+        self.status.audit.alert("consistency_violation", self.own_id(), text);
         self.emit(group, Event::ConsistencyViolation { check: check.name(), what });
     }
 

@@ -1,0 +1,68 @@
+// Builds elements and formats numbers. Strings always become text nodes, so no text from the cluster is ever parsed as markup.
+
+/** @typedef {Node | string} Child */
+/** @typedef {Record<string, string | number>} Attributes */
+
+/** @type {(element: Element, attributes: Attributes, children: Child[]) => Element} */
+function fill(element, attributes, children) {
+  for (const [name, value] of Object.entries(attributes)) element.setAttribute(name, String(value));
+  element.append(...children);
+  return element;
+}
+
+/** @type {(tag: string, attributes?: Attributes, ...children: Child[]) => Element} */
+export const html = (tag, attributes = {}, ...children) => fill(document.createElement(tag), attributes, children);
+
+/** @type {(tag: string, attributes?: Attributes, ...children: Child[]) => Element} */
+export const svg = (tag, attributes = {}, ...children) =>
+  fill(document.createElementNS("http://www.w3.org/2000/svg", tag), attributes, children);
+
+/**
+ * Replaces the content of an element. Equal content stays, and with it the selection and any open tooltip.
+ * @type {(id: string, ...children: Child[]) => void}
+ */
+export function show(id, ...children) {
+  const target = document.getElementById(id);
+  if (!target) return;
+  const next = fill(/** @type {Element} */ (target.cloneNode(false)), {}, children);
+  if (!target.isEqualNode(next)) target.replaceChildren(...next.childNodes);
+}
+
+/** @type {(tone: string, text: string) => Element} */
+export const badge = (tone, text) => html("span", { class: `badge ${tone}` }, text);
+
+/** @type {(...children: Child[]) => Element} */
+export const empty = (...children) => html("p", { class: "empty" }, ...children);
+
+/**
+ * Each column is a title and, optionally, the class of its cells.
+ * @type {(columns: [string, string?][], rows: Child[][]) => Element}
+ */
+export function table(columns, rows) {
+  const head = columns.map(([title, kind = ""]) => html("th", { class: kind, scope: "col" }, title));
+  const cells = (/** @type {Child[]} */ row) => columns.map(([, kind = ""], index) => html("td", { class: kind }, row[index] ?? NONE));
+  return html("table", {}, html("thead", {}, html("tr", {}, ...head)), html("tbody", {}, ...rows.map((row) => html("tr", {}, ...cells(row)))));
+}
+
+export const NONE = "–";
+
+/** @type {(value: number | undefined) => string} */
+export const count = (value) => (value === undefined ? NONE : Math.round(value).toLocaleString("en-US"));
+
+/** @type {(seconds: number | undefined) => string} */
+export function duration(seconds) {
+  if (seconds === undefined) return NONE;
+  const rounded = Number(seconds.toPrecision(2));
+  const [scale, unit] = rounded < 1e-3 ? [1e6, "µs"] : rounded < 1 ? [1e3, "ms"] : [1, "s"];
+  return `${Number((rounded * scale).toPrecision(2))} ${unit}`;
+}
+
+/** @type {(milliseconds: number) => string} */
+export function time(milliseconds) {
+  const date = new Date(milliseconds);
+  const clock = date.toLocaleTimeString("en-GB");
+  return date.toDateString() === new Date().toDateString() ? clock : `${date.toLocaleDateString("en-CA")} ${clock}`;
+}
+
+/** @type {(value: number, noun: string) => string} */
+export const counted = (value, noun) => `${count(value)} ${noun}${value === 1 ? "" : "s"}`;

@@ -1,0 +1,90 @@
+// Polls the node that served the page, and redraws the page. It sends only GET requests.
+
+import { HISTORY_MS, stages, throughput } from "./charts.js";
+import { chord, legend } from "./chord.js";
+import { html, show, time } from "./dom.js";
+import { activityOf, sum, summaryOf } from "./model.js";
+import * as panels from "./panels.js";
+
+/** @import { Overview, Point, Sample } from "./types" */
+
+const POLL_MS = 1000;
+const TIMEOUT_MS = 5000;
+/** Rates and histograms cover this time. */
+const WINDOW_MS = 5000;
+
+/** @type {{ at: number, overview: Overview }[]} */
+let recent = [];
+/** @type {Point[]} */
+let points = [];
+let isPaused = false;
+
+/** @type {(path: string) => Promise<any>} */
+async function get(path) {
+  const response = await fetch(path, { signal: AbortSignal.timeout(TIMEOUT_MS) });
+  if (!response.ok) throw new Error(`${path} answered ${response.status}`);
+  return response.json();
+}
+
+/** @returns {Promise<Sample>} */
+async function poll() {
+  const optional = (/** @type {string} */ path) => get(path).catch(() => null);
+  // One after another, so that a tab needs only one of the endpoint's connections.
+  return {
+    overview: await get("/overview"),
+    detection: await optional("/suspects"),
+    healing: await optional("/healing?local"),
+    audit: await optional("/audit?local&limit=100"),
+  };
+}
+
+/** @param {Sample} sample */
+function update(sample) {
+  const [{ overview }, at] = [sample, Date.now()];
+  recent = recent.filter((earlier) => at - earlier.at <= WINDOW_MS + POLL_MS / 2);
+  const activity = activityOf(recent.map((earlier) => earlier.overview), overview);
+  recent.push({ at, overview });
+  const rates = [...activity.nodes.values()];
+  points = points.filter((point) => at - point.at <= HISTORY_MS);
+  if (rates.length > 0) points.push({ at, writes: sum(rates.map((node) => node.writes)), reads: sum(rates.map((node) => node.reads)) });
+  if (isPaused) return;
+
+  const names = summaryOf(overview, overview.node)?.stages.map(({ name }) => name) ?? [];
+  show("verdict", panels.verdict(sample));
+  show("source", `cluster ${overview.cluster.slice(0, 8)}, seen from node ${overview.node} at ${time(at)}`);
+  show("tiles", ...panels.tiles(sample, activity));
+  show("chord", chord(sample));
+  show("legend", ...legend());
+  show("nodes", panels.nodes(sample, activity));
+  show("suspects", ...panels.suspects(sample));
+  show("throughput", ...throughput(points));
+  show("stages", stages(names, activity, overview.bounds));
+  show("classes", panels.classes(overview, activity));
+  show("groups", ...panels.groups(overview));
+  show("evidence", ...panels.evidence(overview));
+  show("audit", panels.audit(sample));
+}
+
+async function tick() {
+  const began = performance.now();
+  try {
+    // A hidden tab costs the cluster nothing.
+    if (!document.hidden) {
+      update(await poll());
+      show("banner");
+      document.body.classList.remove("stale");
+    }
+  } catch (error) {
+    show("banner", html("p", { class: "banner" }, `This page is out of date (${error}). If this node is down, open another node's console.`));
+    document.body.classList.add("stale");
+  }
+  setTimeout(tick, Math.max(100, POLL_MS - (performance.now() - began)));
+}
+
+const button = document.getElementById("pause");
+button?.addEventListener("click", () => {
+  isPaused = !isPaused;
+  button.setAttribute("aria-pressed", String(isPaused));
+  button.textContent = isPaused ? "Resume" : "Pause";
+});
+void tick();

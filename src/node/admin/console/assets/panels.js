@@ -1,0 +1,160 @@
+// The tiles, tables and lists of the page.
+
+import { NONE, badge, count, counted, duration, empty, html, table, time } from "./dom.js";
+import { LABELS, addCounts, lagOf, linkState, nodeState, quantile, sum, summaryOf } from "./model.js";
+
+/** @import { Activity, Group, Overview, Sample, Suspicion } from "./types" */
+
+/** @type {(batches: number, failed: number) => string} */
+const availability = (batches, failed) =>
+  batches + failed > 0 ? `${Math.floor(1e4 * (1 - failed / Math.max(batches, failed))) / 100} %` : NONE;
+
+/** @type {(name: string) => string} */
+const words = (name) => name.replaceAll(/[-_]/g, " ");
+
+/** @type {(overview: Overview) => number} */
+const violations = (overview) => sum(overview.members.map(({ summary }) => summary?.violations ?? 0));
+
+/** @param {Sample} sample */
+export function verdict(sample) {
+  const { members, groups } = sample.overview;
+  const unwell = members.filter((member) => nodeState(sample, member) !== "healthy");
+  const leaderless = groups.filter((group) => group.leader === null && !group.is_leaderless && group.members.includes(sample.overview.node));
+  const links = members.flatMap((a, index) => members.slice(0, index).filter((b) => linkState(sample, a, b) !== "healthy"));
+  if (leaderless.length > 0) return badge("alert", `! ${counted(leaderless.length, "group")} without a leader`);
+  if (unwell.length > 0) return badge("alert", `! ${unwell.length} of ${counted(members.length, "node")} not healthy`);
+  if (links.length > 0) return badge("alert", `! ${counted(links.length, "faulty link")}`);
+  if (violations(sample.overview) > 0) return badge("alert", "! Safety violations were found");
+  if (members.some(({ summary }) => summary?.warnings.length)) return badge("warning", "! There are warnings");
+  return badge("healthy", "✓ All nodes are healthy");
+}
+
+/** @type {(sample: Sample, activity: Activity) => Element[]} */
+export function tiles(sample, activity) {
+  const { overview, healing } = sample;
+  const [nodes, classes] = [[...activity.nodes.values()], [...activity.classes.values()]];
+  const latency = classes.reduce((total, totals) => addCounts(total, totals.latency), /** @type {number[]} */ ([]));
+  const [batches, failed] = [sum(classes.map((totals) => totals.batches)), sum(classes.map((totals) => totals.failed))];
+  const healthy = overview.members.filter((member) => nodeState(sample, member) === "healthy").length;
+  const [writes, reads] = [sum(nodes.map((node) => node.writes)), sum(nodes.map((node) => node.reads))];
+  /** @type {(title: string, value: string, note: string, isAlarm?: boolean) => Element} */
+  const tile = (title, value, note, isAlarm = false) =>
+    html("div", { class: isAlarm ? "tile alarm" : "tile" }, html("small", {}, title), html("strong", {}, value), html("small", {}, note));
+  const percentile = (/** @type {number} */ fraction) => duration(quantile(latency, overview.bounds, fraction));
+  return [
+    tile("Healthy nodes", `${healthy} of ${overview.members.length}`, counted(overview.group_count, "group"), healthy < overview.members.length),
+    tile("Commands per second", nodes.length > 0 ? count(writes + reads) : NONE, `${count(writes)} of them writes`),
+    tile("Commit latency, p50", percentile(0.5), `p99 ${percentile(0.99)}`),
+    tile("Availability", availability(batches, failed), "of batches, last five seconds", failed > 0),
+    tile("Safety violations", count(violations(overview)), "since the nodes started", violations(overview) > 0),
+    tile("Self-healing", healing?.state ?? NONE, healing ? `mode ${healing.mode}, ${counted(healing.spares.length, "spare")}` : "not available", healing?.state === "escalate"),
+  ];
+}
+
+/** @type {(sample: Sample, activity: Activity) => Element} */
+export function nodes(sample, activity) {
+  const { overview } = sample;
+  const rows = overview.members.map((member) => {
+    const { id, summary } = member;
+    const [state, rates] = [nodeState(sample, member), activity.nodes.get(id)];
+    const head = [html("strong", {}, String(id)), badge(state, LABELS[state])];
+    if (!summary) return head;
+    const lags = overview.groups.flatMap((group) => lagOf(overview, group, id) ?? []);
+    const lag = lags.length > 0 ? count(Math.max(...lags)) : NONE;
+    const [leads, memory] = [`${count(summary.groups.led)} of ${count(summary.groups.hosted)}`, `${count(summary.resident_bytes / 2 ** 20)} MiB`];
+    return [...head, summary.role || "recovering", leads, lag, count(rates?.writes), count(rates?.reads), count(summary.connections), memory];
+  });
+  const numbers = ["Leads", "Lag", "Writes/s", "Reads/s", "Clients", "Memory"].map((title) => /** @type {[string, string]} */ ([title, "number"]));
+  return table([["Node"], ["State"], [overview.group_count > 1 ? "Role in group 1" : "Role"], ...numbers], rows);
+}
+
+/** @param {Sample} sample */
+export function suspects({ overview, detection, healing }) {
+  /** @type {(label: Element, ...lines: Element[]) => Element} */
+  const finding = (label, ...lines) => html("div", { class: "finding" }, label, html("div", {}, ...lines));
+  /** @type {(who: string, suspicion: Suspicion, detail?: string) => Element} */
+  const suspect = (who, { cause, score, since, explanation }, detail = "") => {
+    const head = html("p", {}, html("strong", {}, words(cause)), html("small", {}, ` ${detail}since ${time(since)}, score ${score.toFixed(2)}`));
+    return finding(badge("suspect", `! ${who}`), head, html("p", {}, explanation));
+  };
+  const responses = (healing?.incidents ?? []).map(({ node, state, restrictions, text }) => {
+    const steps = restrictions.length > 0 ? ` in force: ${restrictions.map(words).join(", ")}` : "";
+    return finding(badge("action", `→ node ${node}`), html("p", {}, html("strong", {}, `response: ${state}`), html("small", {}, steps)), html("p", {}, text));
+  });
+  const warnings = overview.members.flatMap(({ id, summary }) =>
+    (summary?.warnings ?? []).map((warning) => finding(badge("warning", `! node ${id}`), html("p", {}, warning))),
+  );
+  const all = [
+    ...(detection?.suspects ?? []).map((its) => suspect(`node ${its.node}`, its)),
+    ...(detection?.links ?? []).map((its) => suspect(`link ${its.nodes.join("–")}`, its)),
+    ...responses,
+    ...(detection?.workers ?? []).map((its) => suspect(`worker ${its.worker}`, its, `model ${its.model}, `)),
+    ...(detection?.clients ?? []).map((its) => suspect(`client ${its.client}`, its, `${its.address}, `)),
+    ...warnings,
+  ];
+  if (!detection?.active) all.push(empty("Fault detection is not running. It is switched off, or the cluster is below feature level 3."));
+  return all.length > 0 ? all : [empty("No node, link, worker or client is suspected.")];
+}
+
+/** @type {(overview: Overview, activity: Activity) => Element} */
+export function classes(overview, activity) {
+  const firsts = overview.groups.filter((group, index) => overview.groups[index - 1]?.class !== group.class);
+  const rows = firsts.map((group) => {
+    const totals = activity.classes.get(group.class);
+    const head = [html("span", {}, html("strong", {}, group.class), html("small", {}, ` ${group.prefix}*`)), group.protocol];
+    if (!totals) return head;
+    return [...head, count(totals.commands), availability(totals.batches, totals.failed), duration(quantile(totals.latency, overview.bounds, 0.99))];
+  });
+  return table([["Class and keys"], ["Protocol"], ["Commands/s", "number"], ["Available", "number"], ["Commit p99", "number"]], rows);
+}
+
+/** @param {Overview} overview */
+export function groups(overview) {
+  const replica = (/** @type {Group} */ group, /** @type {number} */ id) => {
+    const [leads, lag] = [group.leader === id, lagOf(overview, group, id)];
+    const attributes = { class: leads ? "replica leader" : "replica", title: `node ${id}${leads ? ", the leader" : ""}, lag ${count(lag)}` };
+    return html("span", attributes, `${leads ? "★ " : ""}${id}`, html("small", {}, lag === undefined ? " ?" : lag > 0 ? ` −${count(lag)}` : ""));
+  };
+  const rows = overview.groups.map((group) => {
+    const isHeadless = group.leader === null && !group.is_leaderless && group.members.includes(overview.node);
+    const replicas = html("span", {}, ...group.members.map((id) => replica(group, id)), isHeadless ? badge("alert", "! no leader") : "");
+    return [String(group.id), group.class, replicas];
+  });
+  const hidden = overview.group_count - rows.length;
+  const rest = hidden > 0 ? [empty(`${count(hidden)} more; quorate ctl groups list shows all.`)] : [];
+  return [table([["Group"], ["Class"], ["Replicas", "prose"]], rows), ...rest];
+}
+
+/** @param {Overview} overview */
+export function evidence(overview) {
+  /** @type {Map<string, { node: number, kind: string, holders: Set<number> }>} */
+  const found = new Map();
+  for (const { id, summary } of overview.members) {
+    for (const [node, kind] of summary?.evidence ?? []) {
+      const row = found.get(`${node} ${kind}`) ?? { node, kind, holders: new Set() };
+      found.set(`${node} ${kind}`, { ...row, holders: row.holders.add(id) });
+    }
+  }
+  if (found.size === 0) return [empty("No node holds evidence of Byzantine behaviour.")];
+  const rows = [...found.values()].map(({ node, kind, holders }) => [
+    holders.has(overview.node) ? badge("compromised", `✕ node ${node}`) : badge("warning", `? node ${node}`),
+    words(kind),
+    `${[...holders].join(", ")}${holders.has(overview.node) ? "" : " (not verified here)"}`,
+  ]);
+  const download = summaryOf(overview, overview.node)?.evidence.length ? [html("a", { href: "/evidence" }, "This node's proofs"), ". "] : [];
+  return [table([["Against"], ["Kind"], ["Held by nodes", "prose"]], rows), empty(...download, "Verify them with quorate ctl evidence.")];
+}
+
+/** @param {Sample} sample */
+export function audit({ audit }) {
+  if (!audit) return empty("This node has no audit trail. It is a witness, or the cluster is below feature level 3.");
+  if (audit.entries.length === 0) return empty("Nothing has been recorded yet.");
+  const tones = ["anomaly", "action", "outcome", "command", "alert"];
+  const rows = [...audit.entries].reverse().map(({ seq, time_ms, by, kind, name, node, text }) => [
+    html("span", { class: "muted", title: `entry ${seq}, recorded by node ${by}` }, time(time_ms)),
+    badge(tones.includes(kind) ? kind : "command", kind),
+    node === null ? NONE : String(node),
+    html("span", {}, html("strong", {}, words(name)), ` ${text}`),
+  ]);
+  return table([["Time"], ["Kind"], ["Node"], ["Event", "prose"]], rows);
+}

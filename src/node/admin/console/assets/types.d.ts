@@ -1,0 +1,43 @@
+// The JSON of the admin endpoint, as far as the console reads it. Only the type checker uses this file.
+
+export interface Histogram { counts: number[]; sum: number }
+export interface ClassTotals { name: string; commands: number; batches: number; failed: number; latency: Histogram }
+export interface Summary {
+  boot: number; uptime: number; role: string; groups: { led: number; hosted: number }; connections: number; resident_bytes: number;
+  unlinked: number[]; is_fenced: boolean; violations: number; warnings: string[]; evidence: [number, string][];
+  writes: number; reads: number; stages: { name: string; latency: Histogram }[]; classes: ClassTotals[];
+  replicas: { group: number; commit: number; applied: number }[];
+}
+export interface Member { id: number; summary: Summary | null }
+export interface Group {
+  id: number; class: string; prefix: string; protocol: string; members: number[]; leader: number | null; is_leaderless: boolean;
+}
+export interface Overview { node: number; cluster: string; bounds: number[]; members: Member[]; groups: Group[]; group_count: number }
+
+export interface Suspicion { score: number; cause: string; since: number; explanation: string }
+export interface Detection {
+  active: boolean;
+  suspects: (Suspicion & { node: number })[];
+  links: (Suspicion & { nodes: [number, number] })[];
+  workers: (Suspicion & { model: string; worker: number })[];
+  clients: (Suspicion & { client: number; address: string })[];
+  matrix: { observer: number | "external"; peers: { node: number; rtt_ms: number | null }[] }[];
+}
+export interface Healing {
+  mode: string; state: string; isolated: number[]; spares: { id: number }[];
+  incidents: { node: number; state: string; restrictions: string[]; text: string }[];
+}
+export interface AuditEntry { seq: number; time_ms: number; by: number; kind: string; name: string; node: number | null; text: string }
+
+/** The answers of one poll. A route that failed is null. */
+export interface Sample { overview: Overview; detection: Detection | null; healing: Healing | null; audit: { entries: AuditEntry[] } | null }
+
+/** Rates are per second. */
+export interface Activity {
+  nodes: Map<number, { writes: number; reads: number }>;
+  stages: Map<string, number[]>;
+  classes: Map<string, { commands: number; batches: number; failed: number; latency: number[] }>;
+}
+export interface Point { at: number; writes: number; reads: number }
+export type NodeState = "healthy" | "suspect" | "compromised" | "isolated" | "unreachable" | "silent";
+export type LinkState = "healthy" | "suspect" | "compromised" | "isolated" | "down" | "silent";

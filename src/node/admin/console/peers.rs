@@ -1,0 +1,127 @@
+//! Exchanges summaries over the peer links, because one node's admin port is often all that an operator can reach.
+//!
+//! A request is the byte 0. A reply is the byte 1, and then a [`Summary`] as JSON.
+
+use super::collect;
+use super::overview::Summary;
+use crate::admin::context::Context;
+use crate::detect::Topic;
+use crate::groups::Directory;
+use quorate_core::base::{NodeId, NodeSet, level};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+const REQUEST: u8 = 0;
+const REPLY: u8 = 1;
+const REPLY_BYTES_MAX: usize = 16 << 10;
+/// However many consoles are open, a node asks at most this often. It answers each peer at most twice as often.
+const ASK_EVERY: Duration = Duration::from_millis(500);
+/// How long a request waits for the peers. Later replies serve the next one.
+const WAIT_MAX: Duration = Duration::from_millis(450);
+const POLL_EVERY: Duration = Duration::from_millis(10);
+/// An older summary is not shown.
+const AGE_MAX: Duration = Duration::from_secs(3);
+
+/// The newest summary of each member.
+#[derive(Default)]
+pub(crate) struct Summaries(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    asked_at: Option<Instant>,
+    answered_at: BTreeMap<NodeId, Instant>,
+    received: BTreeMap<NodeId, (Instant, Summary)>,
+}
+
+fn state(context: &Context) -> MutexGuard<'_, State> {
+    context.status.summaries.0.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The summaries of this node and of the members that answer.
+pub(super) async fn summaries(context: &Context, directory: &Directory) -> BTreeMap<NodeId, Summary> {
+    let facts = context.status.facts();
+    let can_answer =
+        |supported: Option<u64>| level::GROUPS <= supported.unwrap_or(0).min(facts.feature_level);
+    let peers = facts.peers.iter().filter(|peer| peer.up && can_answer(peer.feature_level_supported));
+    let peers: NodeSet = peers.map(|peer| NodeId(peer.node)).collect();
+    let recent = state(context).asked_at.filter(|at| at.elapsed() < ASK_EVERY);
+    let asked_at = recent.unwrap_or_else(|| {
+        let now = Instant::now();
+        context.send_to_peers(peers, Topic::Console, &[REQUEST]);
+        // The own summary is as old as the others, or the peers would seem to lag.
+        let (own, mut state) = (collect::summary(context, &directory.latest()), state(context));
+        state.received.insert(directory.config().node.id, (now, own));
+        *state.asked_at.insert(now)
+    });
+    let has_replied = |peer| state(context).received.get(&peer).is_some_and(|(at, _)| asked_at <= *at);
+    while asked_at.elapsed() < WAIT_MAX && !peers.iter().all(has_replied) {
+        glommio::timer::sleep(POLL_EVERY).await;
+    }
+    let state = state(context);
+    let fresh =
+        state.received.iter().filter(|(_, (at, _))| asked_at.saturating_duration_since(*at) < AGE_MAX);
+    fresh.map(|(node, (_, summary))| (*node, summary.clone())).collect()
+}
+
+/// Answers the peers' requests and keeps their replies, for ever.
+pub(crate) async fn serve_peers(context: Rc<Context>) {
+    let Some(access) = context.probe.groups() else { return };
+    let mail = &access.directory.detection().mail;
+    loop {
+        let (now, mut askers) = (Instant::now(), NodeSet::default());
+        for (from, bytes) in mail.take(Topic::Console) {
+            let mut state = state(&context);
+            if let Some(summary) = decode_reply(&bytes) {
+                state.received.insert(from, (now, summary));
+            } else if bytes == [REQUEST]
+                && state.answered_at.get(&from).is_none_or(|at| *at + ASK_EVERY / 2 <= now)
+            {
+                state.answered_at.insert(from, now);
+                askers.insert(from);
+            }
+        }
+        if !askers.is_empty() {
+            let reply = encode_reply(collect::summary(&context, &access.directory.latest()));
+            context.send_to_peers(askers, Topic::Console, &reply);
+        }
+        mail.bell(Topic::Console).rung().await;
+    }
+}
+
+/// A summary that is too long loses the ends of its lists.
+fn encode_reply(mut summary: Summary) -> Vec<u8> {
+    loop {
+        let mut bytes = vec![REPLY];
+        serde_json::to_writer(&mut bytes, &summary).expect("plain data");
+        if bytes.len() <= REPLY_BYTES_MAX {
+            return bytes;
+        }
+        summary.classes.truncate(summary.classes.len() / 2);
+        summary.evidence.truncate(summary.evidence.len() / 2);
+        summary.warnings.truncate(summary.warnings.len() / 2);
+    }
+}
+
+fn decode_reply(bytes: &[u8]) -> Option<Summary> {
+    serde_json::from_slice(bytes.strip_prefix(&[REPLY])?).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reply_has_a_fixed_format_and_a_bounded_size() {
+        let fixture =
+            b"\x01{\"boot\":2,\"role\":\"leader\",\"unlinked\":[3],\"evidence\":[[4,\"x\"]],\"later\":1}";
+        let (role, evidence) = ("leader".into(), vec![(4, "x".into())]);
+        let summary = Summary { boot: 2, role, unlinked: vec![3], evidence, ..Summary::default() };
+        assert_eq!(decode_reply(fixture).as_ref(), Some(&summary));
+        assert_eq!(decode_reply(&encode_reply(summary.clone())).as_ref(), Some(&summary));
+        assert_eq!([decode_reply(&[REQUEST]), decode_reply(&fixture[..20])], [None, None]);
+        let long = encode_reply(Summary { warnings: vec!["w".repeat(9000); 3], ..summary });
+        assert_eq!(decode_reply(&long).map(|summary| summary.warnings.len()), Some(1));
+    }
+}

@@ -1,0 +1,99 @@
+//! The console in headless Chromium, and the commands that show the same in a terminal.
+
+use crate::cluster::harness::{Cluster, await_some, has, http_get};
+use crate::cluster::load::Load;
+use crate::cluster::members::ctl;
+use serde_json::Value;
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::process::Command;
+
+/// The page after its scripts have run for a few polls. Panics if the browser reports an error, such as a violation of the page's policy.
+fn render(cluster: &Cluster, node: usize) -> String {
+    let profile = tempfile::tempdir_in(&cluster.dir).unwrap();
+    let mut chromium = Command::new("chromium");
+    chromium.args(["--headless", "--disable-gpu", "--disable-quic", "--no-first-run", "--disable-sync"]);
+    chromium.args([
+        "--disable-background-networking",
+        "--disable-component-update",
+        "--enable-logging=stderr",
+    ]);
+    // SAFETY: a system call without arguments. Chromium's sandbox does not start as root.
+    chromium.args((unsafe { libc::geteuid() } == 0).then_some("--no-sandbox"));
+    chromium.arg(format!("--user-data-dir={}", profile.path().display()));
+    chromium.args([
+        "--virtual-time-budget=2500",
+        "--dump-dom",
+        &format!("http://{}/ui", cluster.admins[node - 1]),
+    ]);
+    let out = chromium.output().expect("chromium runs");
+    let log = String::from_utf8_lossy(&out.stderr);
+    assert!(out.status.success() && !log.contains(":CONSOLE"), "{log}");
+    String::from_utf8(out.stdout).expect("the page is UTF-8")
+}
+
+fn await_page(cluster: &Cluster, node: usize, wanted: &[&str]) -> String {
+    let page = || Some(render(cluster, node)).filter(|page| wanted.iter().all(|text| page.contains(text)));
+    await_some(page, || format!("the page has {wanted:?}: {}", render(cluster, node)))
+}
+
+fn exchange(address: &str, request_line: &str) -> String {
+    let (mut stream, mut reply) = (TcpStream::connect(address).unwrap(), String::new());
+    stream.write_all(format!("{request_line} HTTP/1.0\r\n\r\n").as_bytes()).unwrap();
+    stream.read_to_string(&mut reply).unwrap();
+    reply
+}
+
+#[test]
+fn the_console_shows_every_node_and_a_fault_and_keeps_text_as_text() {
+    let mut cluster = Cluster::init_flags("console", 3, &["--group", "chat:raft:<img/src=x>"]).serving();
+    let page = exchange(&cluster.admins[0], "GET /ui");
+    assert!(page.contains("Content-Security-Policy: default-src 'none'; script-src 'self';"), "{page}");
+    for (request, status) in [("POST /ui", 405), ("POST /overview", 405), ("GET /ui/../statusz", 404)] {
+        assert!(
+            exchange(&cluster.admins[0], request).starts_with(&format!("HTTP/1.1 {status}")),
+            "{request}"
+        );
+    }
+    let is_complete = || {
+        let overview: Value = serde_json::from_str(&http_get(&cluster.admins[0], "/overview")?.1).ok()?;
+        (0..3).all(|index| overview["members"][index]["summary"]["replicas"][1]["group"] == 2).then_some(())
+    };
+    await_some(is_complete, || format!("{:?}", http_get(&cluster.admins[0], "/overview")));
+    if !has("chromium") {
+        return eprintln!("skipped: chromium is not installed");
+    }
+    let healthy =
+        ["link 1–2: healthy", "link 2–3: healthy", "node 3: healthy", "&lt;img/src=x&gt;*", ">replicate<"];
+    let page = await_page(&cluster, 1, &healthy);
+    assert_eq!(page.matches("<img").count(), 1, "only the icon: {page}");
+    cluster.kill(3);
+    await_page(
+        &cluster,
+        2,
+        &["node 3: unreachable", "link 1–3: down", "! node 3", "not healthy", "badge anomaly"],
+    );
+}
+
+#[test]
+fn top_shows_the_load_and_latency_names_a_slow_disk() {
+    let mut cluster = Cluster::init("latency", 3).patient();
+    cluster.set(3, "log", "flush_delay", "300ms");
+    (1..=3).for_each(|node| cluster.set(node, "healing", "mode", "off"));
+    (1..=2).for_each(|node| cluster.start_node(node));
+    cluster.await_leader();
+    cluster.start_node(3);
+    let load = Load::through(&cluster, vec![1, 2]);
+    let latency = || ctl(&cluster, &["latency", "--window", "2s"]).1;
+    let names_it = |report: &Value| {
+        report["slowest_peer"]["node"] == 3
+            && report["slowest_stage"]["node"] == 3
+            && report["slowest_stage"]["stage"] == "sync"
+    };
+    await_some(|| Some(latency()).filter(names_it), || latency().to_string());
+    let top = || ctl(&cluster, &["top"]).1;
+    let has_load =
+        |top: &Value| Some(0.0) < top["writes_per_second"].as_f64() && top["nodes"][2]["role"].is_string();
+    await_some(|| Some(top()).filter(has_load), || top().to_string());
+    load.finish(&cluster);
+}

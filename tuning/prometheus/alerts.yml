@@ -1,0 +1,89 @@
+# Alert rules for one cluster that is scraped as the job `quorate`. A node that is down exports nothing, so only the first two rules can
+# fire when all nodes are down. Test changes with `promtool test rules alerts.test.yml`.
+groups:
+  - name: quorate
+    rules:
+      - alert: QuorateClusterDown
+        expr: absent(quorate_is_leader)
+        for: 30s
+        annotations: { summary: "No node reports metrics. All nodes are down or unreachable." }
+      - alert: QuorateNodeDown
+        expr: up{job="quorate"} == 0
+        for: 1m
+        annotations: { summary: "{{ $labels.instance }} is down or unreachable." }
+      - alert: QuorateNoLeader
+        expr: sum by (group) (quorate_is_leader) < 1 unless on (group) quorate_leaderless
+        for: 15s
+        annotations: { summary: "Group {{ $labels.group }} has no leader. Writes wait and then fail with -CLUSTERDOWN." }
+      - alert: QuorateFrequentElections
+        expr: increase(quorate_elections_total[10m]) > 3
+        annotations: { summary: "The leader changes often. Check disks, network and CPU." }
+      - alert: QuoratePeerDown
+        expr: min by (node) (quorate_peer_up) == 0
+        for: 1m
+        annotations: { summary: "Node {{ $labels.node }} cannot reach a peer." }
+      - alert: QuorateFollowerBehind
+        expr: quorate_follower_behind > 100000
+        for: 5m
+        annotations: { summary: "Node {{ $labels.peer }} is not catching up." }
+      - alert: QuorateClockWrong
+        expr: quorate_clock_skew_seconds != 0 or quorate_clock_behind_log_seconds > 0
+        for: 1m
+        annotations: { summary: "The clock of node {{ $labels.node }} disagrees with its peers or with the log." }
+      - alert: QuorateDiskFull
+        expr: quorate_log_disk_full == 1
+        annotations: { summary: "Node {{ $labels.node }} has no space for its log." }
+      - alert: QuorateNoDirectIO
+        expr: quorate_log_buffered == 1
+        annotations: { summary: "The file system does not support direct I/O, so writes are slower." }
+      - alert: QuorateLogStalls
+        expr: rate(quorate_log_stalls_total[5m]) > 0
+        annotations: { summary: "The disk cannot preallocate log segments fast enough." }
+      - alert: QuorateSlowDisk
+        expr: histogram_quantile(0.99, rate(quorate_stage_seconds_bucket{stage="sync"}[5m])) > 0.05
+        annotations: { summary: "The p99 of log writes is above 50 ms." }
+      - alert: QuorateCoreBlocked
+        expr: quorate_turn_longest_seconds > 0.05
+        annotations: { summary: "The task {{ $labels.agent }} held its core for more than 50 ms." }
+      - alert: QuorateReplicasDiffer
+        expr: quorate_shard_states_diverged + quorate_shard_states_disputed > 0 or increase(quorate_shard_state_repairs_total[1h]) > 0
+        annotations: { summary: "A replica's state differs, or differed, from that of the others." }
+      - alert: QuorateSnapshotsFail
+        expr: increase(quorate_snapshots_failed_total[1h]) > 0
+        annotations: { summary: "Snapshots fail, so the log grows and restarts take longer." }
+      - alert: QuorateInvalidFrames
+        expr: rate(quorate_peer_frames_refused_total[5m]) > 0
+        annotations: { summary: "Frames from a peer are corrupt, forged or out of order." }
+      - alert: QuorateOverloaded
+        expr: rate(quorate_commands_refused_overload_total[5m]) > 0
+        annotations: { summary: "Node {{ $labels.node }} refuses commands with -OVERLOADED." }
+      - alert: QuorateProtocolViolation
+        expr: increase(quorate_faults_total[1h]) > 0
+        annotations: { summary: "Node {{ $labels.peer }} violated the protocol ({{ $labels.kind }})." }
+      - alert: QuorateByzantineReplica
+        expr: quorate_evidence_total > 0
+        annotations: { summary: "There is evidence against node {{ $labels.peer }}. Run quorate ctl evidence." }
+      - alert: QuorateConsistencyViolation
+        expr: sum by (node, check) (quorate_consistency_violations_total) > 0
+        annotations: { summary: "Node {{ $labels.node }} has found a violation of the {{ $labels.check }} check. See consistency_violation in its log." }
+      - alert: QuorateReplicaFenced
+        expr: sum by (node) (quorate_replicas_fenced) > 0
+        annotations: { summary: "Node {{ $labels.node }} has failed a safety check and serves no reads of some groups." }
+      - alert: QuorateClassUnavailable
+        expr: sum by (class) (rate(quorate_class_batches_failed_total[5m])) / sum by (class) (rate(quorate_class_batches_total[5m])) > 0.01
+        for: 1m
+        annotations: { summary: "More than 1 % of the batches of class {{ $labels.class }} fail." }
+      - alert: QuorateSlowCommits
+        expr: histogram_quantile(0.99, sum by (class, le) (rate(quorate_class_commit_seconds_bucket[5m]))) > 1
+        for: 5m
+        annotations: { summary: "The p99 of commits in class {{ $labels.class }} is above 1 s. Run quorate ctl latency." }
+      - alert: QuorateSuspect
+        expr: quantile by (peer) (0.5, quorate_suspect_score) >= 0.5
+        for: 1m
+        annotations: { summary: "Node {{ $labels.peer }} is suspected. Run quorate ctl suspects." }
+      - alert: QuorateHealingEscalated
+        expr: quorate_healing_escalated > 0
+        annotations: { summary: "The cluster cannot heal a fault by itself. Run quorate ctl audit list." }
+      - alert: QuorateWebhookFails
+        expr: increase(quorate_webhook_failures_total[1h]) > 0
+        annotations: { summary: "Node {{ $labels.node }} cannot post alerts to its webhook." }
