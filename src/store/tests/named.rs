@@ -251,7 +251,7 @@ fn all_replicas_record_the_same_and_snapshots_and_state_transfer_carry_it() {
 #[test]
 fn malformed_names_and_levels_below_3_get_errors() {
     let (mut store, body) = (Store::new(OPTIONS), wrap(name(CLIENT, 1), 0, &batch_of(&["INCR n"])));
-    for opcode in [Op::Once as u8, Op::Watch as u8, Op::Exec as u8, 200] {
+    for opcode in [Op::Once as u8, Op::Watch as u8, Op::Exec as u8, 250] {
         let mut body = body.clone();
         body[12] = opcode;
         assert!(ask(&mut store, body).contains("syntax error"));
