@@ -681,13 +681,7 @@ pub fn base_config(cluster: Cluster) -> Resolved {
             drain_within: ms(2000),
             asynchronous: [Some(ms(10_000)); 2],
         },
-        placement: config::Placement {
-            cores: Cores::Number(1),
-            first_core: 0,
-            cpus: Vec::new(),
-            pin: false,
-            spin: false,
-        },
+        placement: base_placement(),
         io: config::process::Io { receive_bundles: true, ..Default::default() },
         detector: "off",
         healing: quorate_runtime::config::Healing::OFF,
@@ -699,6 +693,10 @@ pub fn base_config(cluster: Cluster) -> Resolved {
 fn base_log() -> config::Log {
     let durability = config::Durability::QuorumSync;
     config::Log { segment_bytes: 64 << 10, durability, flush_delay: Duration::ZERO }
+}
+
+fn base_placement() -> config::Placement {
+    config::Placement { cores: Cores::Number(1), first_core: 0, cpus: Vec::new(), pin: false, spin: false }
 }
 
 fn base_raft() -> config::Raft {
