@@ -78,7 +78,7 @@ impl Case {
             (achieved_per_s < target_per_s as f64).then(|| format!("{achieved}/s is below {target}/s"))
         };
         let too_late = || Objective::parse(slo?).expect("a constant").exceeded(&latency_us);
-        let missed = too_many_failures(report, succeeded).or_else(too_slow).or_else(too_late);
+        let missed = too_slow().or_else(|| too_many_failures(report, succeeded)).or_else(too_late);
         let passed = missed.is_none();
         Verdict {
             name,

@@ -1,8 +1,9 @@
 //! `bench diff`: the change from one result to another, with 95 % confidence intervals.
 //!
 //! A side's samples are its runs, or if it has only one, up to ten blocks of consecutive seconds. Single commands would not do, because
-//! one stall delays thousands together. A figure's variance comes from the jackknife over the samples, which also works for percentiles.
-//! The interval is Welch's, on the logarithm of the ratio.
+//! one stall delays thousands together. A figure's variance is the larger of two estimates: the jackknife, which misses noise when
+//! several samples share a tail, and the variance of the samples' own figures, which understates a single stall. The interval is Welch's,
+//! on the logarithm of the ratio.
 
 use super::error::LoadError;
 use super::record::{TICK, TICKS_AN_INTERVAL, histogram};
@@ -88,8 +89,9 @@ const FIGURES: [Figure; 6] = [
     },
 ];
 
-/// All samples of a side together, and the same without each sample in turn.
 struct Side {
+    samples: Vec<Sample>,
+    /// All samples together, and the same without each sample in turn.
     whole: Sample,
     without: Vec<Sample>,
     runs: usize,
@@ -182,16 +184,22 @@ impl Side {
             samples[..left_out].iter().chain(&samples[left_out + 1..]).fold(Sample::new(), Sample::plus)
         };
         let whole = samples.iter().fold(Sample::new(), Sample::plus);
-        Side { whole, without: (0..samples.len()).map(without).collect(), runs: runs.len() }
+        let without = (0..samples.len()).map(without).collect();
+        Side { samples, whole, without, runs: runs.len() }
     }
 
     /// The variance of the figure's logarithm, and its degrees of freedom.
     fn variance(&self, figure: &Figure) -> Option<(f64, f64)> {
-        let logs: Vec<f64> = self.without.iter().map(|sample| (figure.value)(sample).ln()).collect();
-        let count = logs.len() as f64;
-        let mean = logs.iter().sum::<f64>() / count;
-        let variance = logs.iter().map(|log| (log - mean).powi(2)).sum::<f64>() * (count - 1.0) / count;
-        let is_known = 1 < logs.len() && variance.is_finite() && (figure.has_blocks || 1 < self.runs);
+        let count = self.samples.len() as f64;
+        let squares = |samples: &[Sample]| {
+            let logs: Vec<f64> = samples.iter().map(|sample| (figure.value)(sample).ln()).collect();
+            let mean = logs.iter().sum::<f64>() / count;
+            logs.iter().map(|log| (log - mean).powi(2)).sum::<f64>()
+        };
+        // A sample without commands makes the second NaN, which `max` ignores.
+        let jackknife = squares(&self.without) * (count - 1.0) / count;
+        let variance = jackknife.max(squares(&self.samples) / (count - 1.0) / count);
+        let is_known = 1.0 < count && variance.is_finite() && (figure.has_blocks || 1 < self.runs);
         is_known.then_some((variance, count - 1.0))
     }
 }

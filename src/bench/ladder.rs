@@ -5,10 +5,10 @@
 
 use super::error::LoadError;
 use super::generator::Observer;
-use super::machine::Host;
+use super::machine::{Host, core_round_trip_ns};
 use super::objective::Objective;
 use super::plan::Plan;
-use super::report::{CpuPerOperation, Latency, Report};
+use super::report::{CpuPerOperation, Latency, Report, RoundTrip};
 use super::run::{AsNative, Options, Outcome, Testbed};
 use super::scenario::Scenario;
 use super::words::{duration, grouped, percent_change};
@@ -84,6 +84,7 @@ pub(super) fn run(
     as_native: AsNative,
 ) -> Result<Ladder, LoadError> {
     scenario.check(options)?;
+    let before = core_round_trip_ns();
     let mut climb_on = |name: &str, start: &dyn Fn(&dyn Observer) -> Result<Testbed, LoadError>| {
         let mut testbed = start(progress)?;
         climb_testbed(&mut testbed, name, objective, progress, as_native)
@@ -95,8 +96,9 @@ pub(super) fn run(
     let uniform_twin = twin.transpose()?.map(|(climb, _)| climb);
     let bare = options.limit.then(|| climb_on("baseline, ", &|_| Testbed::bare(options, scenario.arrivals)));
     let baseline = bare.transpose()?.map(|(climb, _)| climb);
-    let report =
-        Report { workload: scenario.describe(&Plan { rate: Some(1), ..options.plan.clone() }), ..report };
+    let workload = scenario.describe(&Plan { rate: Some(1), ..options.plan.clone() });
+    let core_round_trip_ns = RoundTrip { before, after: core_round_trip_ns() };
+    let report = Report { workload, core_round_trip_ns, ..report };
     let mut setup = report.setup_rows();
     setup.push(("machine", report.machine()));
     let Report { protocol, nodes, workload, host, command, .. } = report;

@@ -99,6 +99,7 @@ struct Node {
 #[derive(Deserialize)]
 struct Layout {
     nodes: Vec<NodeLayout>,
+    #[serde(default)]
     token_file: PathBuf,
     #[serde(default)]
     clients: Vec<ClientLayout>,

@@ -3,7 +3,7 @@
 use super::chart::{Axis, Chart};
 use super::ladder::{Climb, Ladder, Step};
 use super::record::{Recorder, TICK, Tick};
-use super::report::{Latency, OperationReport, Report, StageReport, per_second};
+use super::report::{FaultReport, Latency, OperationReport, Report, StageReport, per_second};
 use super::words::{duration, grouped};
 use std::collections::BTreeMap;
 
@@ -203,11 +203,14 @@ fn throughput(report: &Report, recorder: &Recorder) -> String {
     if let Some(rate) = bare {
         chart.level("c dashed", "bare machine, mean", rate);
     }
-    for (place, fault) in report.faults.iter().enumerate() {
+    let recovered = |fault: &FaultReport| Some((fault.at_ms + fault.recovery_ms.filter(|ms| 0.0 < *ms)?) / 1e3);
+    let recoveries: Vec<f64> = report.faults.iter().filter_map(recovered).collect();
+    if !recoveries.is_empty() {
+        let marks = recoveries.iter().flat_map(|at| [Some((*at, 0.0)), Some((*at, f64::MAX)), None]);
+        chart.line("d dashed", "recovered", marks);
+    }
+    for (place, fault) in report.faults.iter().enumerate().rev() {
         let Some(node) = fault.node else { continue };
-        if let Some(ms) = fault.recovery_ms.filter(|ms| 0.0 < *ms) {
-            chart.mark("d dashed", (fault.at_ms + ms) / 1e3, 0, "");
-        }
         let label = format!("{} node {node}: {}", escape(&fault.kind), fault.recovery_text());
         chart.mark("b dashed", fault.at_ms / 1e3, place % 6, &label);
     }
@@ -259,7 +262,7 @@ fn ladder_chart(ladder: &Ladder) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::report::{FaultReport, sample};
+    use crate::report::sample;
 
     fn made(report: &Report, commands: u64) -> String {
         let mut recorder = Recorder::default();

@@ -476,9 +476,9 @@ impl Report {
             rows.extend(operation_rows(&twin.operations));
         }
         let Difference { throughput, p50, p99 } = twin.difference_percent;
-        let text =
-            format!("throughput {throughput:+.1} %, p50 {p50:+.1} %, p99 {p99:+.1} % against the twin");
-        rows.push(("difference", text));
+        // In an open loop both runs are offered the same rate.
+        let rates = self.offered_per_s.map_or(format!("throughput {throughput:+.1} %, "), |_| String::new());
+        rows.push(("difference", format!("{rates}p50 {p50:+.1} %, p99 {p99:+.1} % against the twin")));
     }
 
     pub(super) fn hit_rate_text(&self) -> Option<String> {
