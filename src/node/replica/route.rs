@@ -133,6 +133,11 @@ impl Route {
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }
+    /// When an outstanding batch was submitted.
+    pub(super) fn submitted_at(&self, sequence: u64) -> Option<Instant> {
+        let index = self.outstanding.binary_search_by_key(&sequence, |p| p.sequence).ok()?;
+        Some(self.outstanding[index].submitted)
+    }
     /// Whether none is outstanding.
     pub fn is_empty(&self) -> bool {
         self.outstanding.is_empty()

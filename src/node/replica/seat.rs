@@ -311,6 +311,15 @@ impl<E: Lead> Seat<E> {
         }
     }
 
+    /// A batch of this node is decided. Without a leader it had no slot before, so `committed` could not time it.
+    pub(super) fn time_own_batch(&mut self, now: Instant, sequence: u64) {
+        if self.submits_locally()
+            && let Some(submitted) = self.route.submitted_at(sequence)
+        {
+            timings::record(&mut self.quorum, now.since(submitted));
+        }
+    }
+
     /// The store has come to `slot`.
     pub(super) fn applied(&mut self, slot: Slot) {
         self.applied = slot;

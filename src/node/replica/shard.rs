@@ -795,6 +795,7 @@ impl<E: Lead> Shard<E> {
             }
             if entry.origin == own {
                 seat.is_forked |= !seat.route.may_have_made(entry.sequence, Some(&entry.body));
+                seat.time_own_batch(now, entry.sequence);
                 let _: Verdict = seat.route.committed(entry.sequence, entry.floor);
             }
             let is_answered = seat.engine.is_answered(&entry);

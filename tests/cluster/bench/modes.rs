@@ -78,6 +78,15 @@ fn a_ladder_reports_the_highest_rate_that_met_the_objective() {
 }
 
 #[test]
+fn a_protocol_without_a_leader_times_its_quorum() {
+    let turn = Cluster::init("bench-leaderless", 1);
+    let report = bench(&turn, "bench --protocol paxos --nodes 1 --rate 100 -c 1 -t 2s --warm-up 0 -o json");
+    let stages = report["stages"].as_array().expect("stages");
+    let has = |name: &str| stages.iter().any(|stage| stage["stage"] == name);
+    assert!(has("quorum") || !has("reply"), "{report}");
+}
+
+#[test]
 fn a_missed_check_or_objective_exits_with_7() {
     let turn = Cluster::init("bench-check", 5);
     let (code, report) = judged(&turn, "bench --check raft --flush-delay 110ms -t 300ms --warm-up 0 -o json");
