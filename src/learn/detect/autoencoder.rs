@@ -60,7 +60,7 @@ impl Network {
         let (encoder, decoder) = self.0.split_at_mut(ENCODER);
         let hidden_errors: [f32; HIDDEN] = std::array::from_fn(|unit| {
             let through =
-                decoder.chunks_exact(HIDDEN + 1).zip(errors).map(|(weights, error)| weights[unit] * error);
+                decoder.chunks(HIDDEN + 1).zip(errors).map(|(weights, error)| weights[unit] * error);
             through.sum::<f32>() * (1.0 - hidden[unit].abs()).powi(2)
         });
         descend(decoder, &hidden, &errors, rate);

@@ -145,7 +145,7 @@ impl Cluster {
             self.nodes[one].sensor.count_reset(other as u8);
             self.nodes[other].sensor.count_reset(one as u8);
         }
-        if self.now % (4 * PERIOD_US) == 0 && !self.conditions.is_idle(self.now) {
+        if self.now.is_multiple_of(4 * PERIOD_US) && !self.conditions.is_idle(self.now) {
             let round = self.workload.round(self.now, &mut self.conditions);
             let clients = self.workload.clients(self.now, &mut self.conditions);
             for analyst in &mut self.nodes[0].analysts {

@@ -60,7 +60,7 @@ impl Conditions {
     /// A third of the clusters each are on one machine, on a LAN, and spread over regions. Half have one smaller node, and a quarter of
     /// those on a LAN have one distant node.
     pub fn draw(nodes: usize, site: u64, injection: Option<Injection>, mut random: Random) -> Conditions {
-        let (is_one_machine, is_wan) = (site % 3 == 0, site % 3 == 2);
+        let (is_one_machine, is_wan) = (site.is_multiple_of(3), site % 3 == 2);
         let (flush_ms, small, far) =
             (random.between(0.2, 3.0), random.below(2 * nodes), random.below(4 * nodes));
         let host = |node| {
