@@ -72,7 +72,10 @@ fn time_runs_and_does_not_leap(cluster: &Cluster) {
 
 #[test]
 fn a_raft_leader_whose_clock_is_wrong_by_a_day_uses_the_time_of_the_majority() {
-    let mut cluster = Cluster::start("clocks", 3);
+    let mut cluster = Cluster::init("clocks", 3);
+    // Healing would take the leadership away from the node with the wrong clock.
+    (1..=3).for_each(|node| cluster.set(node, "healing", "mode", "off"));
+    cluster = cluster.serving();
     let load = Load::start(&cluster);
     assert_eq!(ask(&cluster, 2, &["SET", "long", "v", "EX", "3600"]), Reply::ok());
     for (skew, warning) in [("86400s", "s ahead of the clocks"), ("-86400s", "s behind the clocks")] {
