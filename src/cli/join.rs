@@ -76,12 +76,12 @@ pub fn create(args: &InitArgs, of: &Path) -> Result<NodeLayout, Failure> {
     let host = hosts.first().map_or("127.0.0.1", String::as_str).to_owned();
     let node = NodeLayout::new(&dir, id, &InitArgs { hosts: vec![host; id.into()], ..args.clone() });
     let node = NodeLayout { config: dir.join(format!("node-{member_id}.toml")), ..node };
-    let group_section = group_section(&super::settings::file_and_environment(of)?);
+    let shared_sections = shared_sections(&super::settings::file_and_environment(of)?);
     let present = has_learners(&group).then(|| Nodes::find(&group, &[]));
     present.iter().try_for_each(|nodes| plan::check_free(member_id, &nodes.membership)).map_err(usage)?;
     let catalog = present.as_ref().and_then(|nodes| nodes.signed_catalog(&group));
     let newcomer =
-        Newcomer { id: member_id, group, group_section, node, dir, together: args.hosts.is_empty() };
+        Newcomer { id: member_id, group, shared_sections, node, dir, together: args.hosts.is_empty() };
     let (charter, node) = (newcomer.charter_file(), newcomer.write()?);
     present.iter().try_for_each(|nodes| write_charter(&nodes.membership, catalog.as_ref(), &charter))?;
     Ok(node)
@@ -103,10 +103,16 @@ fn check_can_change(config: &Resolved, file: &Path) -> Result<(), Failure> {
     Err(Failure::new(Exit::Usage, message))
 }
 
-/// The lines under `[group]`, with the values of an existing node.
-fn group_section(layers: &Layers) -> String {
+/// `[group]` with the values of an existing node, and what that node sets under `[healing]`, apart from secrets.
+fn shared_sections(layers: &Layers) -> String {
+    let healing = section(layers, "healing.", |knob| !knob.secret && layers.settings.contains_key(knob.key));
+    let healing = if healing.is_empty() { healing } else { format!("[healing]\n{healing}\n") };
+    format!("[group]\n{}\n{healing}", section(layers, "group.", |_| true))
+}
+
+fn section(layers: &Layers, prefix: &str, is_copied: impl Fn(&Knob) -> bool) -> String {
     let line = |(knob, value, _): (&Knob, Option<String>, _)| {
-        let (key, value) = (knob.key.strip_prefix("group.")?, value?);
+        let (key, value) = (knob.key.strip_prefix(prefix).filter(|_| is_copied(knob))?, value?);
         let value = value.trim();
         let is_bare =
             value.parse::<bool>().is_ok() || value.parse::<u32>().is_ok_and(|n| n.to_string() == value);
@@ -118,7 +124,7 @@ fn group_section(layers: &Layers) -> String {
 struct Newcomer {
     id: MemberId,
     group: Resolved,
-    group_section: String,
+    shared_sections: String,
     node: NodeLayout,
     dir: PathBuf,
     together: bool,
@@ -181,11 +187,11 @@ impl Newcomer {
              [admin]\ntoken_file = \"admin.token\"\n\n\
              [log]\nsegment_bytes = \"{segment}\"\n\n\
              [store]\nmaxmemory = \"{memory}\"\n\n\
-             [group]\n{group}\n",
+             {shared}",
             id = self.id,
             segment = units::show_size(log.segment_bytes),
             memory = units::show_size(store.maxmemory),
-            group = self.group_section,
+            shared = self.shared_sections,
         );
         if self.together {
             text += "[placement]\npin = false\n\n";

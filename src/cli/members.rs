@@ -300,11 +300,10 @@ pub fn change(
         }
         MembersAsk::Promote(args) if has_learners => reach(&args.how, Goal::Promote(args.id), None),
         MembersAsk::Add(_) | MembersAsk::Promote(_) => located(config, file).and_then(|_| Err(only_voters())),
-        MembersAsk::Replace(ReplaceArgs { id: old, node, .. }) if has_learners => reach(
-            &node.how,
-            Goal::Replace { old: *old, id: new().id, member: new().member.clone() },
-            Some(new()),
-        ),
+        MembersAsk::Replace(ReplaceArgs { id: old, node, .. }) if has_learners => {
+            let goal = Goal::Replace { old: *old, id: new().id, member: new().member.clone() };
+            reach(&node.how, goal, Some(new()))
+        }
         MembersAsk::Replace(ReplaceArgs { id, node, .. }) => {
             group(&node.how)?.admit(Some(*id), new(), output)
         }

@@ -155,7 +155,6 @@ pub(super) fn flushall(state: &mut State, mut args: Args<'_>, reply: &mut Reply<
         return Err(CommandError::Syntax);
     }
     flush_others(state);
-    super::search::reload(state);
     reply.ok();
     Ok(())
 }

@@ -14,6 +14,7 @@ mod groups;
 mod groups_admin;
 mod groups_clients;
 pub mod harness;
+mod healing;
 mod identity;
 mod input;
 #[cfg(feature = "byzantine")]

@@ -84,10 +84,15 @@ fn corrupt(cluster: &mut Cluster, node: usize) {
 }
 
 fn start_corrupted(cluster: &mut Cluster, node: usize) {
+    start_altered(cluster, node, b"value of 0007");
+}
+
+/// Starts a node from a snapshot with a valid checksum, in which `text` begins with another letter.
+pub(super) fn start_altered(cluster: &mut Cluster, node: usize, text: &[u8]) {
     let newest = files::newest(&cluster.data_dir(node).join("snapshots"), GROUP_ONE);
     let path = newest.expect("a directory").expect("a snapshot").path;
     let mut bytes = plain(&path);
-    let at = bytes.windows(13).position(|window| window == b"value of 0007").expect("the key is there");
+    let at = bytes.windows(text.len()).position(|window| window == text).expect("the text is there");
     bytes[at] = b'V';
     let (content, checksum) = bytes.split_last_chunk_mut::<32>().expect("it is longer");
     *checksum = *blake3::hash(content).as_bytes();

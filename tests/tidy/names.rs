@@ -173,7 +173,12 @@ fn parts_do_not_name_the_composition(file: &File) -> Vec<String> {
             // The directory of groups is shared state, which every part follows.
             let is_shared =
                 |n: &str| ["crate::node::groups", "crate::node::detect"].iter().any(|m| within(n, m));
-            let is_composition = |n: &str| within(n, "crate::node") && !is_shared(n);
+            // The driver of healing runs its state machine, and changes members as an operator would.
+            let is_driven = |n: &str| {
+                file.path.starts_with("src/node/admin/healing/")
+                    && ["crate::node::healing", "crate::node::members"].iter().any(|m| within(n, m))
+            };
+            let is_composition = |n: &str| within(n, "crate::node") && !is_shared(n) && !is_driven(n);
             names(file, is_composition, "the composition uses its parts, never the reverse")
         }
         _ => Vec::new(),

@@ -8,7 +8,7 @@ mod gram;
 mod job;
 mod kernels;
 mod select;
-pub(crate) mod simd;
+mod simd;
 #[cfg(test)]
 mod tests;
 

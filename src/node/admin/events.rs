@@ -389,9 +389,7 @@ impl Event {
             Event::Snapshotted { slot, bytes, took } => {
                 vec![("slot", (*slot).into()), ("bytes", (*bytes).into()), ("ms", (*took).into())]
             }
-            Event::SnapshotInstalled { slot, bytes } => {
-                vec![("slot", (*slot).into()), ("bytes", (*bytes).into())]
-            }
+            Event::SnapshotInstalled { slot, bytes } => numbers([("slot", *slot), ("bytes", *bytes)]),
             Event::SnapshotFailed { slot, why } => {
                 vec![("slot", (*slot).into()), ("why", why.as_str().into())]
             }
@@ -407,12 +405,8 @@ impl Event {
             Event::Stall { agent, took } => {
                 vec![("agent", agent.as_ref().into()), ("ms", (*took).into())]
             }
-            Event::DiskError { operation, why } => {
-                vec![("operation", operation.as_ref().into()), ("why", why.as_str().into())]
-            }
-            Event::ConsistencyViolation { check, what } => {
-                vec![("check", (*check).into()), ("what", what.as_str().into())]
-            }
+            Event::DiskError { operation, why } => texts([("operation", operation), ("why", why)]),
+            Event::ConsistencyViolation { check, what } => texts([("check", check), ("what", what)]),
             Event::Fenced { check } => vec![("check", (*check).into())],
             Event::DiskRoom | Event::Unfenced => Vec::new(),
             Event::FeatureLevel { level } => vec![("to", (*level).into())],

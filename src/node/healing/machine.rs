@@ -262,8 +262,8 @@ impl Machine<'_> {
                     self.begin(action);
                     continue;
                 }
-                _ if is_escalated => continue,
                 Decision::Wait => continue,
+                Decision::Contained if is_escalated => continue,
                 Decision::Contained => {
                     self.set_phase(Some(id), Phase::Monitor);
                     continue;
@@ -272,7 +272,10 @@ impl Machine<'_> {
                 Decision::Escalate(why) => why,
             };
             let text = format!("node {id} needs attention ({}): {why}", finding.cause);
-            self.record(Kind::Alert, "escalation", Some(id), &text);
+            // The person has been called, so a new reason only updates the incident.
+            if !is_escalated {
+                self.record(Kind::Alert, "escalation", Some(id), &text);
+            }
             self.state.incidents.entry(id).and_modify(|it| (it.phase, it.text) = (Phase::Escalate, text));
         }
     }

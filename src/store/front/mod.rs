@@ -75,7 +75,6 @@ mod reply;
 mod route;
 pub mod routes;
 mod scan;
-mod search;
 mod seat;
 mod sequence;
 mod session;

@@ -23,6 +23,8 @@ use std::time::{Duration, Instant};
 const WAIT: Duration = Duration::from_secs(60);
 /// How long the spare of a Byzantine-tolerant cluster may take to fetch the state.
 const STATE_WITHIN: Duration = Duration::from_secs(600);
+/// A presigned request is submitted again after this time, in case it was lost in a view change.
+const RESUBMIT_AFTER: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(250);
 
 /// Returns the outcome, or why there is none. `drained` are the nodes that must not lead.
@@ -52,14 +54,18 @@ pub(super) fn run(
             (Goal::Add { id: new.id, member: new.member.clone(), role: MemberRole::Learner }, new)
         }
     };
-    joint::change(&driver(host)?, goal, Some(&new))
+    let lost = if let Goal::Replace { old, .. } = goal { Some(old) } else { None };
+    joint::change(&driver(host, lost)?, goal, Some(&new))
         .map(|(_, outcome)| outcome)
         .map_err(|failure| failure.message)
 }
 
-fn driver(host: &Host) -> Result<Driver<'_>, String> {
+fn driver(host: &Host, lost: Option<MemberId>) -> Result<Driver<'_>, String> {
     let token = host.token.clone().ok_or("the controller cannot read admin.token_file")?;
-    let nodes = Nodes::find(host.config(), &[]);
+    let roll = host.directory().roster().latest();
+    let lost =
+        roll.membership.members.iter().find(|member| lost.is_some_and(|id| id.position() == member.id));
+    let nodes = Nodes::find_without(host.config(), &[], lost.map(|member| member.admin.clone()));
     nodes.check_answered().map_err(|failure| failure.message)?;
     Ok(Driver { config: host.config(), nodes, token, key: None, wait: WAIT, progress: |_| {} })
 }
@@ -95,7 +101,12 @@ fn replace_presigned(host: &Host, old: MemberId, new: &Newcomer) -> Result<Strin
             }
             Err(why) => why,
         };
-        std::thread::sleep(4 * PAUSE);
+        let submitted = Instant::now();
+        while submitted.elapsed() < RESUBMIT_AFTER
+            && host.directory().roster().latest().membership.epoch == now.epoch
+        {
+            std::thread::sleep(PAUSE);
+        }
     }
     let serves = |reply: Reply| reply.body.trim_end().ends_with("ready");
     while !host.client(&new.member.admin, PATIENCE).get("/readyz").is_ok_and(serves) {
@@ -125,7 +136,7 @@ fn rebalance(host: &Host, onto: &BTreeSet<u32>, drained: NodeSet) -> Result<Stri
         moves = balance::plan_classes(classes.collect(), onto.without(drained));
     }
     for (name, from, to) in &moves {
-        let moved = joint::mover(&driver(host)?, now, |mover| {
+        let moved = joint::mover(&driver(host, None)?, now, |mover| {
             mover.change_class(name, ClassChange::Replace(*from, *to))
         });
         moved.map_err(|failure| failure.message)?;

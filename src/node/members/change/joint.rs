@@ -97,8 +97,9 @@ pub fn change(
 
 /// Runs `work` on the groups other than group 1.
 pub fn mover<T>(driver: &Driver, nodes: &Membership, work: impl FnOnce(&Mover) -> T) -> T {
+    let admins = nodes::admins(nodes).filter(|address| !driver.nodes.is_lost(address));
     let (addresses, token, operator) =
-        (&nodes::admins(nodes).collect::<Vec<_>>(), driver.token.clone(), driver.key.clone());
+        (&admins.collect::<Vec<_>>(), driver.token.clone(), driver.key.clone());
     work(&Mover {
         addresses,
         config: driver.config,
@@ -215,7 +216,8 @@ pub fn write_charter(membership: &Membership, catalog: Option<&Catalog>, path: &
 
 /// Lets a learner answer its last clients. It may be dead, so nothing here fails.
 fn ask_to_leave(driver: &Driver, id: MemberId, now: &Membership) {
-    let Some(member) = now.members.iter().find(|member| member.id == id.position()) else { return };
+    let member = now.members.iter().find(|member| member.id == id.position());
+    let Some(member) = member.filter(|member| !driver.nodes.is_lost(&member.admin)) else { return };
     let (client, begun) = (driver.client(&member.admin), Instant::now());
     while begun.elapsed() < LEAVE_WITHIN {
         match client.post(&format!("/members/leave?id={id}")) {

@@ -26,6 +26,8 @@ pub struct Nodes {
     pub needs_signature: bool,
     /// The answers to `GET /members`, each with its admin address.
     pub answers: Vec<(String, Value)>,
+    /// The admin address of a node that is known to be lost. A change never asks it, because each request could cost a timeout.
+    lost: Option<String>,
     /// The newest membership in the node's files.
     own: Membership,
 }
@@ -33,18 +35,24 @@ pub struct Nodes {
 impl Nodes {
     /// Asks `seeds`, the members in the files of the node that `config` describes, and the members that they report.
     pub fn find(config: &Resolved, seeds: &[String]) -> Nodes {
+        Nodes::find_without(config, seeds, None)
+    }
+
+    /// The same, but neither the search nor a change that starts from it asks the node at `lost`.
+    pub(crate) fn find_without(config: &Resolved, seeds: &[String], lost: Option<String>) -> Nodes {
         let charter = members::charters(config).ok().and_then(|mut charters| charters.pop());
         let known =
             charter.map(|charter| charter.membership).into_iter().chain(stored::read(&config.node.dir));
         let own = known.max_by_key(|known| known.epoch).unwrap_or_else(|| members::genesis(config));
-        let mut nodes = Nodes { membership: own.clone(), needs_signature: false, answers: Vec::new(), own };
+        let mut nodes =
+            Nodes { membership: own.clone(), needs_signature: false, answers: Vec::new(), lost, own };
         let (mut asked, mut next) = (Vec::new(), seeds.to_vec());
         next.extend(config.own_member().admin.clone());
         loop {
             next.extend(admins(&nodes.membership));
             next.sort();
             next.dedup();
-            next.retain(|address| !asked.contains(address));
+            next.retain(|address| !asked.contains(address) && !nodes.is_lost(address));
             next.truncate(ASKED_MAX - asked.len());
             if next.is_empty() {
                 return nodes;
@@ -53,6 +61,10 @@ impl Nodes {
             asked.append(&mut next);
             nodes.choose(config);
         }
+    }
+
+    pub(super) fn is_lost(&self, address: &str) -> bool {
+        self.lost.as_deref() == Some(address)
     }
 
     fn choose(&mut self, config: &Resolved) {

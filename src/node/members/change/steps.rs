@@ -190,7 +190,7 @@ impl Driver<'_> {
             if let Some(leader) = answer.and_then(|answer| as_leader((address, answer))) {
                 return Some(leader);
             }
-            addresses.extend(nodes::admins(&membership));
+            addresses.extend(nodes::admins(&membership).filter(|address| !self.nodes.is_lost(address)));
         }
         let mut answers = ask_all(&addresses, PATH, self.config);
         // The leader may have started or joined since the search.

@@ -1,0 +1,289 @@
+//! Clusters that heal themselves or call for a person, and the audit trail that records it.
+//!
+//! A busy machine can make any node a suspect, so these tests wait for the entries that they expect and tolerate others.
+
+use super::harness::{Cluster, Reply, await_some, http_get, quorate};
+use super::members::ctl;
+use super::snapshots;
+use quorate::admin::Token;
+use quorate::admin::client::{Client, ClientError};
+use serde_json::{Value, json};
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::TcpListener;
+use std::process::Stdio;
+use std::sync::mpsc::{Receiver, channel};
+use std::time::Duration;
+
+/// Sets `[healing]` on the initial nodes, with short times unless `settings` has others.
+fn with(cluster: Cluster, settings: &[(&str, &str)]) -> Cluster {
+    for node in 1..=cluster.nodes.len() {
+        for (key, value) in [("replace_after", "3s"), ("cooldown", "500ms")].iter().chain(settings) {
+            cluster.set(node, "healing", key, *value);
+        }
+    }
+    cluster.patient()
+}
+
+/// Repeats an idempotent command until it succeeds.
+fn done(cluster: &Cluster, words: &[&str]) -> Value {
+    let run = || Some(ctl(cluster, words)).filter(|(code, ..)| *code == Some(0)).map(|(_, answer, _)| answer);
+    await_some(run, || format!("{words:?}: {:?}", ctl(cluster, words)))
+}
+
+fn get(cluster: &Cluster, node: usize, path: &str) -> Value {
+    let answer = http_get(&cluster.admins[node - 1], path);
+    answer.and_then(|(_, text)| serde_json::from_str(&text).ok()).unwrap_or_default()
+}
+
+fn post(cluster: &Cluster, node: usize, path: &str, body: &Value) -> Result<String, ClientError> {
+    let token = Token::read(&cluster.dir.join("admin.token")).expect("init wrote it");
+    let client = Client::new(&cluster.admins[node - 1], Duration::from_secs(30), Some(token));
+    client.post_body(path, body.to_string().as_bytes()).map(|reply| reply.body)
+}
+
+fn add_spare(cluster: &mut Cluster, id: usize) {
+    cluster.join(id);
+    cluster.flags[id - 1] = vec!["--standby".into()];
+    cluster.start_node(id);
+    let file = cluster.config_path(id).display().to_string();
+    assert_eq!(done(cluster, &["members", "add", "--role", "spare", "--member", &file])["spare"], id);
+}
+
+/// Waits for an entry of the trail whose text contains `text`.
+fn await_entry(cluster: &Cluster, kind: &str, name: &str, text: &str) {
+    let trail = || get(cluster, cluster.running()[0], "/audit?local");
+    let fits = |entry: &Value| {
+        entry["kind"] == kind
+            && entry["name"] == name
+            && entry["text"].as_str().is_some_and(|it| it.contains(text))
+    };
+    let find = || trail()["entries"].as_array()?.iter().any(fits).then_some(());
+    await_some(find, || format!("{kind} {name} {text:?} in {}", trail()));
+}
+
+fn command(cluster: &Cluster, node: usize, words: &[&str]) -> Reply {
+    let ask = || cluster.client(node).command(words).ok();
+    let is_final = |reply: &Reply| !reply.is_put_off() && !reply.is_error("LOADING");
+    await_some(|| ask().filter(is_final), || format!("{words:?}: {:?}", ask()))
+}
+
+fn member_ids(cluster: &Cluster) -> Vec<u64> {
+    let members = done(cluster, &["members"]);
+    members["members"].as_array().expect("a list").iter().filter_map(|member| member["id"].as_u64()).collect()
+}
+
+/// A webhook on loopback. Returns its URL and the bodies that it receives.
+fn webhook() -> (String, Receiver<Value>) {
+    let (listener, (sender, bodies)) = (TcpListener::bind("127.0.0.1:0").expect("a port"), channel());
+    let url = format!("http://{}/alerts", listener.local_addr().expect("it is bound"));
+    std::thread::spawn(move || {
+        for mut stream in listener.incoming().flatten().map(BufReader::new) {
+            let head = stream.by_ref().lines().map_while(Result::ok).take_while(|line| !line.is_empty());
+            let length = head
+                .filter_map(|line| line.to_lowercase().strip_prefix("content-length: ")?.parse().ok())
+                .last();
+            let mut body = vec![0; length.unwrap_or(0)];
+            if stream.read_exact(&mut body).is_ok() {
+                let _ = stream
+                    .get_mut()
+                    .write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\nConnection: close\r\n\r\n");
+                let _ = sender.send(serde_json::from_slice(&body).unwrap_or_default());
+            }
+        }
+    });
+    (url, bodies)
+}
+
+#[test]
+fn a_dead_node_is_escalated_until_a_spare_replaces_it_in_every_group() {
+    let (url, alerts) = webhook();
+    let cluster = Cluster::init_flags("heal-dead", 3, &["--partitions", "2", "--group", "chat:raft:chat:"]);
+    let mut cluster = with(cluster, &[("webhook", &url)]).serving();
+    for key in ["secret-key", "chat:1"] {
+        assert_eq!(command(&cluster, 1, &["SET", key, "secret-value"]), Reply::ok());
+    }
+    // Node 1 is the controller, so another must take over.
+    cluster.kill(1);
+    let is_escalation =
+        |alert: &Value| alert["node"] == 1 && alert["text"].to_string().contains("there is no spare");
+    let alert =
+        await_some(|| alerts.try_iter().find(is_escalation), || get(&cluster, 2, "/healing").to_string());
+    assert_eq!((&alert["kind"], &alert["name"]), (&json!("alert"), &json!("escalation")));
+    assert_eq!(done(&cluster, &["healing"])["mode"], "act");
+
+    done(&cluster, &["healing", "mode", "advise"]);
+    cluster.join(4);
+    let file = cluster.config_path(4).display().to_string();
+    let notes =
+        done(&cluster, &["members", "add", "--role", "spare", "--member", &file])["notes"].to_string();
+    assert!(notes.contains("it does not run") && notes.contains("mode is advise"), "{notes}");
+    cluster.start_node(4);
+    assert_eq!(
+        (done(&cluster, &["members"])["spares"][0]["id"].clone(), member_ids(&cluster)),
+        (json!(4), vec![1, 2, 3])
+    );
+    done(&cluster, &["healing", "mode", "act"]);
+    await_entry(&cluster, "outcome", "replace", "node 4 has replaced node 1");
+    assert_eq!(member_ids(&cluster), [2, 3, 4]);
+    await_entry(&cluster, "anomaly", "unreachable", "node 1");
+    await_entry(&cluster, "command", "healing_mode", "to=act");
+    assert_eq!(done(&cluster, &["audit", "verify"])["ok"], true);
+    assert!(!done(&cluster, &["audit", "list"]).to_string().contains("secret"));
+
+    // Every group needs the spare for its quorum now.
+    cluster.kill(2);
+    for key in ["secret-key", "chat:1"] {
+        assert_eq!(command(&cluster, 4, &["GET", key]), Reply::bulk("secret-value"));
+    }
+    cluster.kill(4);
+    await_some(|| alerts.try_iter().find(|alert| alert["name"] == "no_quorum"), || cluster.stderr(3));
+}
+
+#[test]
+fn leadership_is_kept_off_a_suspect_until_it_recovers() {
+    let mut cluster = with(Cluster::init("heal-suspect", 3), &[("mode", "advise")]);
+    cluster.flags[2] = vec!["--clock-skew=5s".into()];
+    let mut cluster = cluster.serving();
+    let lead = |cluster: &Cluster| {
+        let leads = || {
+            ctl(cluster, &["leader", "transfer", "--to", "3"]);
+            (cluster.leader() == Some(3)).then_some(())
+        };
+        await_some(leads, || "node 3 leads".into());
+    };
+    await_entry(&cluster, "alert", "escalation", "the advice is to keep leadership away from node 3");
+    lead(&cluster);
+    assert_eq!(get(&cluster, 3, "/healing")["restrictions"], json!([]));
+    done(&cluster, &["healing", "mode", "act"]);
+    await_entry(&cluster, "outcome", "move_leadership", "node 3 is contained");
+    await_some(|| cluster.leader_of(&[1, 2]), || "another node leads".into());
+    assert_eq!(member_ids(&cluster), [1, 2, 3]);
+
+    cluster.kill(3);
+    cluster.flags[2].clear();
+    cluster.start_node(3);
+    let is_free = || (get(&cluster, 1, "/healing")["isolated"] == json!([])).then_some(());
+    await_some(is_free, || get(&cluster, 1, "/healing").to_string());
+    lead(&cluster);
+}
+
+#[test]
+fn restrictions_stop_reads_and_pace_clients_and_leave_a_drain_alone() {
+    let cluster = with(Cluster::init("heal-restrict", 3), &[("mode", "off")]).serving();
+    let observe = |steps: Value| {
+        post(&cluster, 2, "/healing/observe", &json!({ "restrictions": steps })).expect("it answers")
+    };
+    done(&cluster, &["drain", "--id", "2"]);
+    observe(json!(["move_leadership", "stop_reads", "rate_limit"]));
+    let mut client = cluster.client(2);
+    let is_refused = |reply: &Reply| reply.is_error("TRYAGAIN this replica is being repaired or is isolated");
+    await_some(|| client.command(&["GET", "k"]).ok().filter(is_refused), || "reads are refused".into());
+    let (status, why) = http_get(&cluster.admins[1], "/readyz").expect("it lives");
+    assert!(status == 503 && why.contains("isolated"), "{why}");
+    (0..20)
+        .for_each(|number| assert_eq!(command(&cluster, 2, &["SET", "k", &number.to_string()]), Reply::ok()));
+    assert!(observe(json!([])).contains(r#""is_drained": true"#));
+    assert_eq!(command(&cluster, 2, &["GET", "k"]), Reply::bulk("19"));
+}
+
+#[test]
+fn a_spare_joins_under_read_overload_and_gets_its_share_when_promoted() {
+    let groups = ["a:raft:a:", "b:raft:b:", "c:raft:c:"].map(|group| ["--group", group]).concat();
+    let cluster = Cluster::init_flags("heal-grow", 3, &[&groups[..], &["--partitions", "5"]].concat());
+    let settings = [
+        ("read_rate_max", "1"),
+        ("overload_after", "0s"),
+        ("rebalance_after", "1s"),
+        ("replace_after", "60s"),
+    ];
+    let mut cluster = with(cluster, &settings).serving();
+    add_spare(&mut cluster, 4);
+    let joined = || {
+        (0..10).for_each(|_| drop(command(&cluster, 1, &["GET", "k"])));
+        (get(&cluster, 1, "/healing?local")["spares"][0]["role"] == "learner").then_some(())
+    };
+    await_some(joined, || get(&cluster, 1, "/audit").to_string());
+    await_entry(&cluster, "outcome", "add_read_replica", "node 4 is a learner");
+    assert_eq!(command(&cluster, 4, &["GET", "harness:probe"]), Reply::bulk("1"));
+
+    done(&cluster, &["members", "promote", "--id", "4"]);
+    await_entry(&cluster, "outcome", "rebalance", "moved 2 classes");
+    let has_its_share = || {
+        let groups = get(&cluster, 4, "/statusz")["groups"].clone();
+        (groups["hosted"] == 7 && groups["led"].as_u64() > Some(0)).then_some(())
+    };
+    await_some(has_its_share, || get(&cluster, 4, "/groups").to_string());
+}
+
+#[test]
+fn a_byzantine_tolerant_cluster_replaces_a_dead_node_by_what_the_operator_has_presigned() {
+    let mut cluster = with(Cluster::init_pbft("heal-presigned", 4, 0), &[]).serving();
+    add_spare(&mut cluster, 5);
+    std::fs::remove_file(cluster.dir.join("operator.key")).expect("init wrote it");
+    let refusal = post(&cluster, 1, "/healing/share", &json!({ "epoch": 1, "node": 2, "spare": 5 }));
+    assert!(refusal.unwrap_err().to_string().contains("has no proof against node 2"));
+    cluster.kill(4);
+    await_entry(&cluster, "outcome", "replace", "node 5 has replaced node 4");
+    cluster.kill(3);
+    assert_eq!(command(&cluster, 5, &["GET", "harness:probe"]), Reply::bulk("1"));
+    await_entry(&cluster, "alert", "escalation", "node 3 needs attention");
+}
+
+#[test]
+#[cfg(feature = "byzantine")]
+fn a_convicted_node_is_replaced() {
+    let mut cluster = with(Cluster::init_pbft("heal-convicted", 4, 0), &[("replace_after", "60s")]);
+    cluster.flags[0] = ["--byzantine", "equivocating", "--byzantine-waits"].map(String::from).to_vec();
+    let mut cluster = cluster.serving();
+    add_spare(&mut cluster, 5);
+    cluster.signal(1, libc::SIGUSR1);
+    let is_convicted = || {
+        // Only a primary can equivocate.
+        if cluster.leader_of(&[2, 3, 4]).is_some() && get(&cluster, 2, "/statusz")["convicted"] == json!([]) {
+            ctl(&cluster, &["leader", "transfer"]);
+        }
+        (2..=4).for_each(|node| drop(cluster.client(node).command(&["INCR", "n"])));
+        (get(&cluster, 2, "/statusz")["convicted"][0]["node"] == 1).then_some(())
+    };
+    await_some(is_convicted, || cluster.stderr(2));
+    let is_replaced =
+        || get(&cluster, 2, "/audit?local").to_string().contains("node 5 has replaced node 1").then_some(());
+    await_some(is_replaced, || get(&cluster, 2, "/audit?local").to_string());
+    assert_eq!(command(&cluster, 5, &["GET", "harness:probe"]), Reply::bulk("1"));
+}
+
+#[test]
+fn verify_finds_a_changed_export_and_a_changed_replica() {
+    let mut cluster = snapshots::start(Cluster::init("heal-audit", 3), "0s");
+    let mut follower = quorate();
+    follower.args(["-o", "json", "ctl", "events", "-f", "--config"]).arg(cluster.config_path(1));
+    done(&cluster, &["healing", "mode", "off"]);
+    let mut follower = follower.stdout(Stdio::piped()).spawn().expect("quorate runs");
+    let mut lines = BufReader::new(follower.stdout.take().expect("piped")).lines().map_while(Result::ok);
+    assert!(lines.any(|line| line.contains("to=off")));
+    done(&cluster, &["drain", "--id", "3"]);
+    assert!(lines.any(|line| line.contains("POST /drain")));
+    follower.kill().and_then(|()| follower.wait()).expect("it is ours");
+    assert_eq!(command(&cluster, 1, &["FLUSHALL"]), Reply::ok());
+    assert_eq!(command(&cluster, 1, &["DBSIZE"]), Reply::Integer(0));
+
+    let (export, file) = (done(&cluster, &["audit", "list"]).to_string(), cluster.dir.join("audit.json"));
+    let verify = |text: &str| {
+        std::fs::write(&file, text).expect("the directory is ours");
+        ctl(&cluster, &["audit", "verify", "--file", &file.display().to_string()])
+    };
+    assert_eq!(verify(&export).0, Some(0));
+    let (code, _, why) = verify(&export.replace("to=off", "to=act"));
+    assert!(
+        code == Some(7) && why.contains("audit.json") && why.contains("does not match its hash"),
+        "{why}"
+    );
+
+    snapshots::take_snapshots(&cluster);
+    cluster.kill(3);
+    snapshots::start_altered(&mut cluster, 3, b"to=off");
+    let found = || Some(ctl(&cluster, &["audit", "verify"])).filter(|(code, ..)| *code == Some(7));
+    let (_, answer, _) = await_some(found, || "verify fails".into());
+    let problems = answer["problems"].as_array().expect("a list");
+    assert!(problems.len() == 1 && problems[0].to_string().contains(&cluster.admins[2]), "{answer}");
+}
