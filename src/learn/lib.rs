@@ -3,6 +3,7 @@
 pub mod aggregate;
 pub mod descent;
 pub mod detect;
+pub mod distance;
 
 const _: () =
     assert!(cfg!(target_endian = "little"), "values in memory are read as their little-endian bytes");

@@ -132,7 +132,6 @@ fn run(state: &mut State, command: &Command<'_>, reply: &mut Reply<'_>) -> Outco
 /// Runs a command of a type whose module dispatches its own commands.
 #[inline(never)]
 fn run_group(state: &mut State, op: Op, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let missing = Err(CommandError::UnknownOpcode { opcode: op as u8, level: state.level });
     match op.group() {
         Group::Model if op < Op::VersionPublish => model::run(state, op, args, reply),
         Group::Model => crate::versions::run(state, op, args, reply),
@@ -143,7 +142,7 @@ fn run_group(state: &mut State, op: Op, args: Args<'_>, reply: &mut Reply<'_>) -
         Group::Stream => crate::streams::run(state, op, args, reply),
         Group::Pubsub => crate::channels::publish(state, op, args, reply),
         Group::Connection | Group::Cluster => Err(CommandError::Syntax),
-        Group::Search => missing,
+        Group::Search => crate::search::run(state, op, args, reply),
         Group::Generic | Group::String | Group::Hash | Group::Server => Err(CommandError::Syntax),
         Group::Scripting => crate::scripts::run(state, op, args, reply),
         Group::Json => crate::json::run(state, op, args, reply),

@@ -155,6 +155,7 @@ pub(super) fn flushall(state: &mut State, mut args: Args<'_>, reply: &mut Reply<
         return Err(CommandError::Syntax);
     }
     flush_others(state);
+    super::search::reload(state);
     reply.ok();
     Ok(())
 }

@@ -12,6 +12,7 @@ use super::model;
 use super::routing::Routing;
 use super::routing::commands::{self, Authority, Internal};
 use super::saving::Saving;
+use super::search;
 use super::state::State;
 use super::store::Options;
 use super::table::Table;
@@ -64,6 +65,7 @@ impl Keyspace {
             upload: None,
             events: Default::default(),
             models: Default::default(),
+            search: Default::default(),
         };
         Keyspace { options, state, authority: None, head_digest: Digest::default() }
     }
@@ -72,6 +74,7 @@ impl Keyspace {
         assert_eq!(genesis.version, 0, "replicas start at different later versions");
         self.state.share = super::scripts::Share::of(class, self.options.group);
         let is_byzantine = class.protocol.capabilities().is_byzantine();
+        self.state.search.is_compared = is_byzantine;
         self.authority = Some(Authority { cluster: genesis.cluster, is_byzantine, operator: class.operator });
         if let Some(class) = genesis.class_of(self.options.group) {
             self.state.routing = Routing::of(genesis, class);
@@ -151,6 +154,7 @@ impl StateMachine for Keyspace {
         if let Some(frame) = audit::commands::only_in(batch, context.level) {
             return audit::commands::execute(&mut self.state, frame, true, replies);
         }
+        search::begin_entry(&mut self.state, batch);
         let mut commands = Commands::of(batch);
         while let Some(command) = self.next_command(&mut commands, replies.as_deref_mut()) {
             if replies.is_some() || !command.op.is_read() {
@@ -170,6 +174,7 @@ impl StateMachine for Keyspace {
         if let Some(frame) = audit::commands::only_in(batch, level) {
             return audit::commands::execute(&mut self.state, frame, false, Some(replies));
         }
+        self.state.search.begin_read();
         let mut reads = Commands::of(batch);
         while let Some(command) = self.next_command(&mut reads, Some(replies)) {
             if command.op.is_read() {
@@ -202,10 +207,14 @@ impl StateMachine for Keyspace {
     }
     #[inline]
     fn has_work(&self) -> bool {
-        model::has_work(&self.state)
+        self.state.search.has_work() || model::has_work(&self.state)
     }
     fn work_step(&mut self) {
-        model::work_step(&mut self.state);
+        if self.state.search.has_work() {
+            search::work_step(&mut self.state);
+        } else {
+            model::work_step(&mut self.state);
+        }
     }
     fn size_bytes(&self) -> u64 {
         self.state.table.used_memory()
@@ -254,6 +263,7 @@ impl StateMachine for Keyspace {
         let mut old = std::mem::replace(&mut self.state.table, loader.into_table());
         self.state.table.extents().succeed(old.extents());
         self.state.table.inherit(old);
+        search::reload(&mut self.state);
     }
     fn discard(&mut self, loader: Loader) {
         self.state.table.inherit(loader.into_table());

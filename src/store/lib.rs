@@ -9,6 +9,7 @@
 //! - `named`: commands that run at most once, and their records.
 //! - `blob`: large values, in chunks. `upload`: commands that do not fit a log entry.
 //! - `model`: rounds of vectors, their robust aggregation, and parameters.
+//! - `search`: indexes over hashes and JSON documents.
 //! - `watches`: the keys that connections watch. `floats`: the arithmetic of `INCRBYFLOAT`. `work`: the work limit of an entry.
 //! - `table`: all records, in buckets. `record`, `fields`: one record. `deadlines`: expiry. `timers`: the models that have work due.
 //!   `graveyard`: deferred freeing. `warm`: prefetching.
@@ -58,6 +59,7 @@ pub mod routing;
 mod saving;
 mod scan;
 mod scripts;
+mod search;
 mod sets;
 mod sorted_sets;
 mod state;
@@ -84,5 +86,6 @@ pub use format::{Header, id_of};
 pub use keyspace::Keyspace;
 pub use load::Damage;
 pub use quorate_core::machine::{Admission, Replies, Sessions};
+pub use search::{BatchKind, Prepared};
 pub use store::{BUCKET_BITS, Loading, Options, Store};
 pub use table::HashKey;

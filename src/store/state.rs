@@ -46,6 +46,8 @@ pub(super) struct State {
     pub events: Events,
     /// The aggregation in progress. No part of the state.
     pub models: super::model::Progress,
+    /// The contents of the indexes. No part of the state.
+    pub search: super::search::Search,
 }
 
 impl State {

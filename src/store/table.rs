@@ -15,6 +15,7 @@ use super::graveyard::Graveyard;
 use super::named::records::Hidden;
 use super::record::Record;
 use super::saving::Saving;
+use super::search::Changes;
 use super::timers::Timers;
 use super::watches::Watches;
 use hashbrown::HashTable;
@@ -98,6 +99,8 @@ pub(super) struct Table {
     used: Bits,
     /// Invariant: no key of a watch has changed since it was added.
     watches: Watches,
+    /// The keys that search indexes have yet to read again.
+    changes: Changes,
     /// Invariant: lists exactly the records of named commands.
     hidden: Hidden,
     /// Invariant: counts exactly the references in the records.
@@ -126,6 +129,7 @@ impl Table {
             graveyard: Graveyard::default(),
             used: Bits::new(1 << bits),
             watches: Watches::default(),
+            changes: Changes::default(),
             hidden: Hidden::default(),
             blobs: Index::default(),
             timers: Timers::default(),
@@ -205,6 +209,10 @@ impl Table {
     pub fn used_memory(&self) -> u64 {
         self.memory - self.hidden.audit.bytes - self.blobs.retired_bytes() - self.pages.orphan_bytes()
     }
+    #[inline]
+    pub fn changes_mut(&mut self) -> &mut Changes {
+        &mut self.changes
+    }
     pub fn watches(&self) -> &Watches {
         &self.watches
     }
@@ -246,6 +254,7 @@ impl Table {
         self.hidden.remove(record);
         self.timers.remove(record);
         let references = self.blobs.before_change(record);
+        self.changes.note(record);
         let result = change(record);
         self.blobs.after_change(references, record);
         self.timers.add(record);
@@ -287,6 +296,7 @@ impl Table {
         self.touch(place.bucket as usize);
         let lengths = lengths(&record);
         self.watches.changed(place);
+        self.changes.note(&record);
         self.hidden.add(&record);
         record.fields_mut().map(Fields::take_changes);
         self.blobs.add(&record);
@@ -519,6 +529,7 @@ impl Table {
         let bucket = self.buckets.get_mut(place.bucket as usize)?;
         let (record, _) = bucket.find_entry(spread(place.mark), which).ok()?.remove();
         self.watches.changed(place);
+        self.changes.note(&record);
         if 16 < bucket.capacity() && bucket.len() < bucket.capacity() / 8 {
             bucket.shrink_to(bucket.len() * 2, |r| spread(r.mark()));
         }

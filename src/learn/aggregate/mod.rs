@@ -8,7 +8,7 @@ mod gram;
 mod job;
 mod kernels;
 mod select;
-mod simd;
+pub(crate) mod simd;
 #[cfg(test)]
 mod tests;
 

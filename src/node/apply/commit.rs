@@ -9,6 +9,7 @@ use quorate_core::limits::is_client;
 use quorate_core::machine::{Admission, Applier, Replies};
 use quorate_core::wire::hop::{Answer, Decided};
 use quorate_core::wire::{Entry, EntryKind};
+use quorate_store::BatchKind;
 use std::borrow::BorrowMut;
 
 /// The most memory that is reserved for replies in advance.
@@ -18,7 +19,7 @@ const REPLIES_HINT_MAX: usize = 256 << 10;
 pub(super) struct Committed {
     pub entry: Entry,
     pub at: Instant,
-    is_answered: bool,
+    pub is_answered: bool,
 }
 
 /// The reply sender, updated to the applier's epoch.
@@ -61,6 +62,11 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
                     self.held = Some(held);
                     break;
                 }
+                shared.spent.decided += 1;
+                if !self.prepare_entry(shared, &held) {
+                    self.held = Some(held);
+                    break;
+                }
                 shared.spent.body_bytes += held.entry.body.len();
                 let before = self.applier().stamp();
                 self.commit(shared, held, clock);
@@ -69,16 +75,17 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
                 } else {
                     self.end_entry(shared, before);
                 }
-                shared.spent.decided += 1;
                 continue;
             }
             match self.next_decided(shared) {
                 Some(Decided::Commit { entry, at, is_answered, .. }) => {
                     self.held = Some(Committed { entry, at, is_answered });
                 }
-                Some(Decided::Ask { origin, id, body, .. }) => {
+                Some(ask @ Decided::Ask { .. }) => {
                     shared.spent.decided += 1;
-                    self.read_unordered(shared, origin, id, &body);
+                    if !self.take_fast_read(shared, ask) {
+                        break;
+                    }
                 }
                 Some(Decided::Again { origin, sequence, .. }) => {
                     shared.spent.decided += 1;
@@ -90,7 +97,10 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
                 Some(Decided::Digest { slot, keep, .. }) => self.digests.requested = Some((slot, keep)),
                 Some(Decided::Read { id, slot, body, .. }) => {
                     shared.spent.decided += 1;
-                    if slot <= self.applier().applied() && self.waiting.is_empty() {
+                    if slot <= self.applier().applied()
+                        && self.waiting.is_empty()
+                        && self.prepare(shared, &body, BatchKind::Read)
+                    {
                         self.read(shared, id, &body);
                     } else {
                         self.waiting.push_back((slot, id, body));
@@ -167,6 +177,18 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         shared.answer(self.id, Answer::Read { id, replies: bytes.into(), ends });
     }
 
+    /// Returns false if the read has to wait for its searches.
+    fn take_fast_read(&mut self, shared: &mut Shared, ask: Decided) -> bool {
+        let Decided::Ask { origin, id, body, .. } = &ask else { return true };
+        let is_ready = self.prepare(shared, body, BatchKind::Entry { has_replies: true });
+        if is_ready {
+            self.read_unordered(shared, *origin, *id, body);
+        } else {
+            self.searching.fast_read = Some(ask);
+        }
+        is_ready
+    }
+
     /// Answers a native client's fast read from the current state, which holds only committed entries.
     fn read_unordered(&mut self, shared: &mut Shared, origin: Origin, id: u64, batch: &[u8]) {
         let sender = sender::<M>(&mut self.replies, self.state.borrow());
@@ -184,9 +206,13 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         let (mut count, applied) = (0, self.applier().applied());
         while !self.waiting.is_empty() && self.working.is_none() && shared.may_answer(self.id) {
             let is_ready = self.waiting.front().is_some_and(|(slot, ..)| *slot <= applied);
-            let Some((_, id, body)) = is_ready.then(|| self.waiting.pop_front()).flatten() else { break };
-            self.read(shared, id, &body);
+            let Some((slot, id, body)) = is_ready.then(|| self.waiting.pop_front()).flatten() else { break };
             count += 1;
+            if !self.prepare(shared, &body, BatchKind::Read) {
+                self.waiting.push_front((slot, id, body));
+                break;
+            }
+            self.read(shared, id, &body);
         }
         count
     }

@@ -46,6 +46,7 @@ pub(super) struct Hosted<M: Observable, S> {
     pub comparing: Comparing,
     pub replies: Option<GroupReplies>,
     pub idle: Idle,
+    pub searching: super::search::Searching,
     /// The ring to the snapshot manager or to other nodes was full in the group's last turn.
     pub is_blocked: bool,
     /// The group was dropped, and its machine has been told to free its state.
@@ -78,6 +79,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
             exporting: None,
             replies,
             idle: Idle::default(),
+            searching: Default::default(),
             is_blocked: false,
             is_disposed: false,
             last_change: Instant::ZERO,
@@ -112,7 +114,8 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         background += self.applier_mut().machine_mut().reclaim(RECLAIMED_PER_TURN + created);
         shared.spent.background_steps += usize::from(0 < background);
         done += background;
-        if done == 0 { self.step_idle(shared) } else { done }
+        let done = if done == 0 { self.step_idle(shared) } else { done };
+        done + self.step_indexes(shared, 0 < done)
     }
 
     pub fn note_change(&mut self, shared: &mut Shared) {

@@ -86,7 +86,7 @@ pub(super) fn refusal(value: &Decided, own: Origin) -> Option<Answer> {
 impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
     /// The group's next input.
     pub(super) fn next_decided(&mut self, shared: &mut Shared) -> Option<Decided> {
-        if let Some(value) = self.backlog.pop(shared) {
+        if let Some(value) = self.searching.fast_read.take().or_else(|| self.backlog.pop(shared)) {
             return Some(value);
         }
         if shared.sole.is_none() || shared.held.is_some() {
@@ -107,7 +107,11 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> ApplyAgent<M, S> {
         for count in 0..TAKEN_PER_TURN {
             let shared = &mut self.shared;
             // A full ring would stop the replica, which carries heartbeats and the repair's messages.
-            let is_working = |id| self.groups.get(&id).is_some_and(|group| group.working.is_some());
+            let is_working = |id| {
+                self.groups
+                    .get(&id)
+                    .is_some_and(|group| group.working.is_some() || group.searching.blocks_entries)
+            };
             let is_sorted = shared.sole.is_none_or(is_working) || 0 < shared.paused;
             let next = shared.held.take().or_else(|| is_sorted.then(|| shared.ports.decided.pop())?);
             let Some(value) = next else { return count };

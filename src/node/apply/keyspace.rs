@@ -114,8 +114,18 @@ impl Observable for Keyspace {
     fn end_export(&mut self) {
         Keyspace::end_export(self);
     }
+    #[inline]
+    fn prepare(&mut self, batch: &[u8], kind: quorate_store::BatchKind) -> quorate_store::Prepared {
+        Keyspace::prepare(self, batch, kind)
+    }
+    #[inline]
+    fn index_step(&mut self, may_be_long: bool) -> bool {
+        super::search::free(self.take_garbage());
+        Keyspace::index_step(self) || (may_be_long && self.graph_step())
+    }
     fn dispose(&mut self) {
         // A keyspace frees the table that it replaces in steps.
         self.install(self.begin_restore(SnapshotId::default()));
+        super::search::free(self.take_garbage());
     }
 }

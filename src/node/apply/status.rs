@@ -62,6 +62,15 @@ pub trait Observable: Digestible {
         None
     }
 
+    /// Does a bounded step of what executing `batch` will need. It is called with the same batch until that is ready.
+    fn prepare(&mut self, _batch: &[u8], _kind: quorate_store::BatchKind) -> quorate_store::Prepared {
+        quorate_store::Prepared { is_ready: true, spent_bytes: 0 }
+    }
+    /// Does a bounded step of updating derived data, and returns false if there was none. It may be a long step if `may_be_long`.
+    fn index_step(&mut self, _may_be_long: bool) -> bool {
+        false
+    }
+
     /// Leaves the whole state to `reclaim`, because the group was dropped. Otherwise the state is freed in one step.
     fn dispose(&mut self) {}
 

@@ -197,6 +197,9 @@ impl Largest {
             Xrange | Xrevrange | Xread | Xreadgroup | Xpending | Xclaim | Xautoclaim | Xinfo => {
                 self.entries(op, args)
             }
+            FtSearch | FtAggregate | FtInfo | FtList => {
+                super::search::reply_bytes(op, args, self.record, self.memory + self.growth)
+            }
             Randomkey => self.key + SMALL_BYTES,
             Scan => self.scan(args),
             Keys => self.memory + self.growth + SMALL_BYTES,

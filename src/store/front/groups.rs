@@ -440,7 +440,9 @@ impl Groups {
     ) -> (u64, u32) {
         let place = self.place(handle, kind);
         let group = &mut self.states[handle.0];
-        let seals = level::FIRST < op.level() && group.view.level.get() == LEVEL_UNKNOWN;
+        // An index is built, or its documents are deleted, in steps between entries.
+        let seals = level::FIRST < op.level()
+            && (group.view.level.get() == LEVEL_UNKNOWN || matches!(op, Op::FtCreate | Op::FtDropindex));
         let road = group.road(kind);
         self.pending_bytes += road.add(op, flags, cost, args) as u64;
         self.pending_reply += cost.reply;

@@ -75,6 +75,7 @@ mod reply;
 mod route;
 pub mod routes;
 mod scan;
+mod search;
 mod seat;
 mod sequence;
 mod session;

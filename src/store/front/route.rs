@@ -63,6 +63,9 @@ impl Session {
         if op == Op::Exec || matches!(op, Op::Watch | Op::Publish | Op::Spublish) && is_queued {
             return Ok(self.transaction_group(desk)?.or(Some(GROUP_ONE)));
         }
+        if op == Op::FtCreate && !super::search::is_within_one_group(&routes.router, args.from(1)) {
+            return Err(super::search::CROSS_INDEX);
+        }
         let owner = owner(&routes.router, op, args.from(1));
         let can_split = op.key_layout() == keys::EVERY || matches!(op, Op::Mget | Op::Exists | Op::Touch);
         match owner {

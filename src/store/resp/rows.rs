@@ -223,12 +223,12 @@ commands! {
         JsonObjkeys = 222 "JSON.OBJKEYS" -2 [READONLY] ONE "RO access" "1.0.0" "Returns the member names of the objects at a path.";
     }
     data Search {
-        FtCreate = 223 "FT.CREATE" -5 [WRITE DENYOOM NOSCRIPT] NONE "" "1.0.0" "Creates an index over hashes or JSON documents.";
-        FtSearch = 224 "FT.SEARCH" -3 [READONLY NOSCRIPT] NONE "" "1.0.0" "Searches an index.";
-        FtAggregate = 225 "FT.AGGREGATE" -3 [READONLY NOSCRIPT] NONE "" "1.1.0" "Searches an index and transforms the results.";
-        FtInfo = 226 "FT.INFO" 2 [READONLY NOSCRIPT] NONE "" "1.0.0" "Describes an index.";
-        FtDropindex = 227 "FT.DROPINDEX" -2 [WRITE NOSCRIPT] NONE "" "2.0.0" "Deletes an index.";
-        FtList = 228 "FT._LIST" 1 [READONLY NOSCRIPT] NONE "" "2.0.0" "Returns the names of all indexes.";
+        FtCreate = 223 "FT.CREATE" -5 [WRITE DENYOOM NOSCRIPT] ONE "" "1.0.0" "Creates an index over hashes or JSON documents.";
+        FtSearch = 224 "FT.SEARCH" -3 [READONLY NOSCRIPT] ONE "" "1.0.0" "Searches an index.";
+        FtAggregate = 225 "FT.AGGREGATE" -3 [READONLY NOSCRIPT] ONE "" "1.1.0" "Searches an index and transforms the results.";
+        FtInfo = 226 "FT.INFO" 2 [READONLY NOSCRIPT] ONE "" "1.0.0" "Describes an index.";
+        FtDropindex = 227 "FT.DROPINDEX" -2 [WRITE NOSCRIPT] ONE "" "2.0.0" "Deletes an index.";
+        FtList = 228 "FT._LIST" 1 [READONLY NOSCRIPT] EVERY "" "2.0.0" "Returns the names of all indexes.";
     }
     internal {
         Stage = 84 "STAGE" 4 [];

@@ -69,7 +69,13 @@ impl Routing {
         }
     }
 
-    fn fence_of(&self, key: &[u8]) -> Option<&String> {
+    /// A fence around some key that begins with `prefix`.
+    pub fn overlapping_fence(&self, prefix: &[u8]) -> Option<&String> {
+        self.fence_of(prefix)
+            .or_else(|| self.fences.iter().find(|fence| fence.as_bytes().starts_with(prefix)))
+    }
+
+    pub fn fence_of(&self, key: &[u8]) -> Option<&String> {
         let after = self.fences.partition_point(|prefix| prefix.as_bytes() <= key);
         self.fences[..after].last().filter(|prefix| key.starts_with(prefix.as_bytes()))
     }

@@ -1,0 +1,73 @@
+//! Gives a machine's searches and indexes their steps, so that neither delays the other groups and agents of the thread.
+
+use super::Observable;
+use super::commit::Committed;
+use super::hosted::Hosted;
+use super::shared::Shared;
+use quorate_core::base::Instant;
+use quorate_core::limits::is_client;
+use quorate_core::machine::Applier;
+use quorate_core::machine::reply_cache::is_cached;
+use quorate_core::wire::EntryKind;
+use quorate_core::wire::hop::Decided;
+use quorate_store::BatchKind;
+use std::borrow::BorrowMut;
+use std::time::Duration;
+
+/// Adding a vector to a graph takes about a millisecond, so a group that has other work does it only this often.
+const GRAPH_PAUSE: Duration = Duration::from_millis(4);
+
+#[derive(Default)]
+pub(super) struct Searching {
+    /// The held entry, or `fast_read`, waits for its searches.
+    pub blocks_entries: bool,
+    /// A [`Decided::Ask`] that has left its queue.
+    pub fast_read: Option<Decided>,
+    graph_step_at: Instant,
+}
+
+impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
+    /// Does a step of the searches in a batch. Returns whether to execute it now.
+    #[inline]
+    pub(super) fn prepare(&mut self, shared: &mut Shared, batch: &[u8], kind: BatchKind) -> bool {
+        let prepared = self.applier_mut().machine_mut().prepare(batch, kind);
+        shared.spent.reply_bytes += prepared.spent_bytes;
+        if kind != BatchKind::Read {
+            self.searching.blocks_entries = !prepared.is_ready;
+        }
+        prepared.is_ready
+    }
+
+    #[inline]
+    pub(super) fn prepare_entry(&mut self, shared: &mut Shared, committed: &Committed) -> bool {
+        let (entry, origin) = (&committed.entry, committed.entry.origin);
+        if entry.kind != EntryKind::Batch || entry.slot <= self.applier().applied() {
+            self.searching.blocks_entries = false;
+            return true;
+        }
+        let is_owed = self.replies.as_ref().is_some_and(|replies| replies.is_owed(origin.node))
+            && !(committed.is_answered && is_client(origin.node));
+        let has_replies = origin == shared.own || is_owed || is_cached(origin);
+        self.prepare(shared, entry.body.bytes(), BatchKind::Entry { has_replies })
+    }
+
+    /// `is_busy` says whether the group has done other work in this turn.
+    #[inline]
+    pub(super) fn step_indexes(&mut self, shared: &mut Shared, is_busy: bool) -> usize {
+        let may_grow_graph = !is_busy || self.searching.graph_step_at <= shared.now;
+        let has_worked = self.applier_mut().machine_mut().index_step(may_grow_graph);
+        if has_worked && may_grow_graph {
+            self.searching.graph_step_at = shared.now.after(GRAPH_PAUSE);
+        }
+        shared.spent.background_steps += usize::from(has_worked);
+        usize::from(has_worked)
+    }
+}
+
+/// Frees the contents of dropped indexes on a thread that then ends. If none can be started, they are freed here.
+#[inline]
+pub(super) fn free(garbage: Vec<Box<dyn Send>>) {
+    if !garbage.is_empty() {
+        let _detached = std::thread::Builder::new().name("free-index".into()).spawn(move || drop(garbage));
+    }
+}

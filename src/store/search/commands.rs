@@ -1,0 +1,190 @@
+//! The `FT.*` commands, and the record that holds the definitions of a group's indexes.
+//!
+//! ```text
+//! blob::PREFIX · "indexes"   a record of `Kind::Index`: index name -> its FT.CREATE command, as in a batch
+//! ```
+
+use super::arguments::{Arguments, Parsed, error, quoted, unsupported};
+use super::evaluate::Evaluator;
+use super::job::Job;
+use super::request::{Output, Request};
+use super::schema::Schema;
+use super::{Budget, info, results};
+use crate::blob::{self, collect};
+use crate::channels::Class;
+use crate::error::{CommandError, Outcome};
+use crate::fields::Fields;
+use crate::record::Kind;
+use crate::reply::Reply;
+use crate::resp::Op;
+use crate::resp::batch::{self, Args, Frames};
+use crate::state::State;
+
+/// The definitions are one record, which is hashed and saved in one step. Changing these limits needs a new feature level.
+const INDEXES_MAX: usize = 1024;
+const DEFINITIONS_BYTES_MAX: u64 = 1 << 20;
+const NAME_BYTES_MAX: usize = 1024;
+/// The documents that one step of `FT.DROPINDEX DD` deletes.
+const DELETED_PER_STEP: usize = 256;
+
+pub(crate) fn run(state: &mut State, op: Op, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let mut rest = args.clone();
+    let name = rest.next().unwrap_or_default();
+    match op {
+        Op::FtCreate => create(state, name, args, reply),
+        Op::FtDropindex => drop_index(state, name, rest, reply),
+        Op::FtList => {
+            let names = state.search.indexes.keys().filter(|name| state.routing.fence_of(name).is_none());
+            reply.array(names.clone().count());
+            names.for_each(|name| reply.bulk(name));
+            Ok(())
+        }
+        Op::FtInfo => {
+            complete(state, name)?;
+            info::write(reply, name, &state.search.indexes[name]);
+            Ok(())
+        }
+        _ => {
+            complete(state, name)?;
+            let prepared = state.search.take_job(op, args);
+            let index = &state.search.indexes[name];
+            check_fences(state, &index.schema)?;
+            let mut job = match prepared.filter(|job| job.index_id == index.id) {
+                Some(job) => job,
+                None => Job::new(Request::parse(op, rest, &index.schema)?, index, state.search.is_exact),
+            };
+            let (total, slots) = job.finish(index);
+            let sources = (Evaluator { index, query: &job.request.query }, &state.table);
+            match &job.request.output {
+                Output::Page(page) => results::write_page(reply, sources, page, (total, &slots)),
+                Output::Pipeline(pipeline) => pipeline.run(reply, sources, (total, &slots))?,
+            }
+            Ok(())
+        }
+    }
+}
+
+fn definitions_key() -> Vec<u8> {
+    [&blob::PREFIX[..], b"indexes"].concat()
+}
+
+fn definitions(state: &State) -> Option<&Fields> {
+    state.look_object(&definitions_key(), Kind::Index).ok()?
+}
+
+/// Discards all indexes, and begins to build those that the records define. Call it after the table was replaced or cleared.
+pub(crate) fn reload(state: &mut State) {
+    let parse = |definition: &[u8]| {
+        let mut args = Frames::new(definition).next()?.args();
+        args.next();
+        Schema::parse(args).ok()
+    };
+    let stored = definitions(state).map_or(&[][..], Fields::items).iter();
+    let schemas: Vec<_> =
+        stored.filter_map(|field| Some((field.name().to_vec(), parse(field.value())?))).collect();
+    state.search.clear();
+    schemas.into_iter().for_each(|(name, schema)| state.search.add(&name, schema));
+    follow_prefixes(state);
+}
+
+fn follow_prefixes(state: &mut State) {
+    let prefixes = state.search.indexes.values().flat_map(|index| index.schema.prefixes.iter().cloned());
+    state.table.changes_mut().follow(prefixes.collect());
+}
+
+/// Does whatever is left to bring an index up to date. After `Keyspace::prepare` that is little.
+fn complete(state: &mut State, name: &[u8]) -> Parsed<()> {
+    let (State { search, table, now, .. }, budget) = (state, &mut Budget::unlimited());
+    let unknown = || error(format_args!("Unknown index name {}: no such index", quoted(name)));
+    search.indexes.get_mut(name).ok_or_else(unknown)?.build(table, *now, budget);
+    search.refresh(table, *now, budget);
+    Ok(())
+}
+
+/// An index must not miss documents that another group holds.
+fn check_fences(state: &State, schema: &Schema) -> Outcome {
+    match schema.prefixes.iter().find_map(|prefix| state.routing.overlapping_fence(prefix)) {
+        Some(fence) => Err(CommandError::text(format!(
+            "CROSSSLOT the index covers keys with the prefix {}, which belong to another group; give it a PREFIX within one group",
+            quoted(fence.as_bytes())
+        ))),
+        None => Ok(()),
+    }
+}
+
+fn create(state: &mut State, name: &[u8], args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let mut definition = Vec::new();
+    batch::write(&mut definition, Op::FtCreate, 0, args.clone());
+    let mut options = args;
+    options.next();
+    if state.search.indexes.contains_key(name) {
+        return Err(error("Index already exists"));
+    }
+    if NAME_BYTES_MAX < name.len() {
+        return Err(error(format_args!(
+            "an index's name may have {NAME_BYTES_MAX} bytes, not {}",
+            name.len()
+        )));
+    }
+    let (count, bytes) = definitions(state).map_or((0, 0), |fields| (fields.len(), fields.weight()));
+    if INDEXES_MAX <= count || DEFINITIONS_BYTES_MAX < bytes + definition.len() as u64 {
+        return Err(error(format_args!(
+            "a group holds at most {INDEXES_MAX} indexes, with {DEFINITIONS_BYTES_MAX} bytes of definitions; drop one"
+        )));
+    }
+    let schema = Schema::parse(options)?;
+    check_fences(state, &schema)?;
+    state.put_object_field(&definitions_key(), Kind::Index, name, &definition);
+    state.search.add(name, schema);
+    follow_prefixes(state);
+    reply.ok();
+    Ok(())
+}
+
+fn drop_index(state: &mut State, name: &[u8], args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let ends_entry =
+        args.clone().last().is_some_and(|last| last.as_ptr_range().end.addr() == state.search.entry_end);
+    let mut args = Arguments(args);
+    let deletes = args.take("DD");
+    if let Some(option) = args.0.next() {
+        return Err(unsupported("the option", option, "DD"));
+    }
+    if deletes || !state.search.indexes.contains_key(name) {
+        complete(state, name)?;
+    }
+    let mut index = state.search.indexes.remove(name).expect("the index exists");
+    if state.search.indexes.is_empty() {
+        state.remove(&definitions_key());
+    } else {
+        state.remove_object_field(&definitions_key(), name);
+    }
+    follow_prefixes(state);
+    state.search.deleting = deletes.then(|| std::mem::take(&mut index.slots).into_keys());
+    state.search.discard(index);
+    // Work that an entry leaves runs after all its commands, and those must not see the documents.
+    while !ends_entry && state.search.deleting.is_some() {
+        delete_some(state);
+    }
+    reply.ok();
+    Ok(())
+}
+
+fn delete_some(state: &mut State) {
+    for _ in 0..DELETED_PER_STEP {
+        let Some(key) = state.search.deleting.as_mut().and_then(Iterator::next) else {
+            state.search.deleting = None;
+            return;
+        };
+        state.remove(&key);
+        state.notify(Class::Generic, "del", &key);
+    }
+}
+
+/// Continues the `FT.DROPINDEX DD` that ended the last entry.
+pub(crate) fn work_step(state: &mut State) {
+    delete_some(state);
+    if !state.search.has_work() {
+        crate::collection::pages::step(&mut state.table);
+        collect::step(state);
+    }
+}

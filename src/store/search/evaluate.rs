@@ -1,0 +1,203 @@
+//! Applies a query to documents. [`Evaluator`] decides whether one matches, and scores it. [`Seek`] skips those that cannot match.
+
+use super::Budget;
+use super::dictionary::Postings;
+use super::index::{Document, Index, Value};
+use super::query::{Node, Query, Word};
+use super::schema::FieldKind;
+use super::text::Pattern;
+use std::ops::RangeBounds;
+
+/// The parameters of BM25.
+const K1: f64 = 1.2;
+const B: f64 = 0.75;
+/// The most posting lists that a seek merges. Beyond it, testing every document is as fast.
+const LISTS_MAX: usize = 512;
+
+#[derive(Clone, Copy)]
+pub(super) struct Evaluator<'a> {
+    pub index: &'a Index,
+    pub query: &'a Query,
+}
+
+impl Evaluator<'_> {
+    /// The score of the document in `slot`, if there is one and it matches.
+    pub fn score(self, slot: u32, budget: &mut Budget) -> Option<f64> {
+        budget.spend(20);
+        let score = self.test(&self.query.root, slot, self.index.document(slot)?, budget)?;
+        Some(score * self.index.schema.score)
+    }
+
+    #[inline]
+    pub fn distance(self, probe: usize, slot: u32, budget: &mut Budget) -> Option<f32> {
+        let probe = &self.query.probes[probe];
+        budget.spend(10 + probe.vector.len() / 3);
+        self.index.vectors(probe.field)?.distance(slot, &probe.vector)
+    }
+
+    fn test(self, node: &Node, slot: u32, document: &Document, budget: &mut Budget) -> Option<f64> {
+        budget.spend(30);
+        let unscored = |matches: bool| matches.then_some(0.0);
+        match node {
+            Node::All => Some(0.0),
+            Node::And(nodes) => {
+                nodes.iter().try_fold(0.0, |sum, node| Some(sum + self.test(node, slot, document, budget)?))
+            }
+            Node::Or(nodes) => {
+                nodes.iter().filter_map(|node| self.test(node, slot, document, budget)).reduce(|a, b| a + b)
+            }
+            Node::Not(node) => unscored(self.test(node, slot, document, budget).is_none()),
+            Node::Optional(node) => self.test(node, slot, document, budget).or(Some(0.0)),
+            // The limit keeps nested weights from making a score infinite, and then NaN.
+            Node::Weighted(weight, node) => {
+                Some((weight * self.test(node, slot, document, budget)?).min(1e100))
+            }
+            Node::Missing { field } => unscored(matches!(document.values[*field], Value::Missing)),
+            Node::Numeric { field, range } => {
+                let Value::Numbers(numbers) = &document.values[*field] else { return None };
+                budget.spend(numbers.len());
+                unscored(numbers.iter().any(|number| range.contains(number)))
+            }
+            Node::Tags { field, tags } => {
+                let terms = document.values[*field].terms();
+                budget.spend(30 * terms.len());
+                unscored(terms.iter().any(|term| tags.binary_search_by(|tag| tag[..].cmp(term)).is_ok()))
+            }
+            Node::Stem { field, stem } => self.test_stem(*field, stem, slot, document, budget),
+            Node::Phrase { field, words } => self.test_phrase(*field, words, slot, document, budget),
+            Node::Pattern { field, pattern } => {
+                let terms = document.values[*field].terms();
+                budget.spend(terms.iter().map(|term| pattern.cost(term.len())).sum());
+                let count = terms.iter().filter(|term| pattern.matches(term)).count();
+                (0 < count).then(|| self.saturated(*field, count, document))
+            }
+            Node::Near { probe, radius } => unscored(self.distance(*probe, slot, budget)? <= *radius),
+        }
+    }
+
+    fn test_stem(
+        self,
+        field: usize,
+        stem: &[u8],
+        slot: u32,
+        document: &Document,
+        budget: &mut Budget,
+    ) -> Option<f64> {
+        budget.spend(200);
+        let postings = self.index.dictionary(field)?.postings(stem)?;
+        let count = *postings.get(&slot)?;
+        let (all, containing) = (self.index.slots.len() as f64, postings.len() as f64);
+        Some(
+            ln(1.0 + (all - containing + 0.5) / (containing + 0.5))
+                * self.saturated(field, count as usize, document),
+        )
+    }
+
+    fn test_phrase(
+        self,
+        field: usize,
+        words: &[Word],
+        slot: u32,
+        document: &Document,
+        budget: &mut Budget,
+    ) -> Option<f64> {
+        let add =
+            |sum: f64, word: &Word| Some(sum + self.test_stem(field, &word.stem, slot, document, budget)?);
+        let score = words.iter().try_fold(0.0, add)?;
+        let terms = document.values[field].terms();
+        budget.spend(10 * terms.len());
+        let mut runs = terms.windows(words.len());
+        runs.any(|run| run.iter().zip(words).all(|(term, word)| **term == *word.text)).then_some(score)
+    }
+
+    /// The part of BM25 that grows with the occurrences in a document. Tags score nothing.
+    fn saturated(self, field: usize, count: usize, document: &Document) -> f64 {
+        let (FieldKind::Text { weight }, Some(dictionary)) =
+            (self.index.schema.fields[field].kind, self.index.dictionary(field))
+        else {
+            return 0.0;
+        };
+        let average = dictionary.length as f64 / self.index.slots.len() as f64;
+        let (count, length) = (count as f64, document.values[field].terms().len() as f64);
+        weight * count * (K1 + 1.0) / (count + K1 * (1.0 - B + B * length / average))
+    }
+}
+
+/// The natural logarithm of a finite number of at least 1. `f64::ln` may differ between systems in its last bit.
+fn ln(number: f64) -> f64 {
+    let exponent = (number.to_bits() >> 52) as f64 - 1023.0;
+    let mantissa = f64::from_bits(number.to_bits() & ((1 << 52) - 1) | 1f64.to_bits());
+    let ratio = (mantissa - 1.0) / (mantissa + 1.0);
+    let series = (0..14).rev().fold(0.0, |sum, term| sum * ratio * ratio + 1.0 / f64::from(2 * term + 1));
+    exponent * std::f64::consts::LN_2 + 2.0 * ratio * series
+}
+
+/// Finds the next slot that may match a query, by its posting lists.
+pub(super) enum Seek<'a> {
+    Any,
+    /// A list, and its first slot that has not been passed.
+    List(&'a Postings, Option<u32>),
+    And(Vec<Seek<'a>>),
+    Or(Vec<Seek<'a>>),
+}
+
+impl<'a> Seek<'a> {
+    /// Also returns the number of its lists.
+    pub fn of(index: &'a Index, node: &'a Node) -> (Seek<'a>, usize) {
+        let mut lists = 0;
+        (Seek::build(index, node, &mut lists), lists)
+    }
+
+    fn build(index: &'a Index, node: &'a Node, lists: &mut usize) -> Seek<'a> {
+        let postings = |field: &usize, stem: &[u8]| index.dictionary(*field)?.postings(stem);
+        let union = |lists: &mut usize, found: &mut dyn Iterator<Item = &'a Postings>| {
+            let found: Vec<_> = found.take(LISTS_MAX + 1).map(|list| Seek::List(list, None)).collect();
+            *lists += found.len();
+            if found.len() <= LISTS_MAX { Seek::Or(found) } else { Seek::Any }
+        };
+        match node {
+            _ if 2 * LISTS_MAX < *lists => Seek::Any,
+            Node::And(nodes) => Seek::And(nodes.iter().map(|node| Seek::build(index, node, lists)).collect()),
+            Node::Or(nodes) => Seek::Or(nodes.iter().map(|node| Seek::build(index, node, lists)).collect()),
+            Node::Weighted(_, node) => Seek::build(index, node, lists),
+            Node::Tags { field, tags } if tags.len() <= LISTS_MAX => {
+                union(lists, &mut tags.iter().filter_map(|tag| postings(field, tag)))
+            }
+            Node::Stem { field, stem } => union(lists, &mut postings(field, stem).into_iter()),
+            Node::Phrase { field, words } => {
+                let first = words.iter().take(8);
+                Seek::And(
+                    first.map(|word| union(lists, &mut postings(field, &word.stem).into_iter())).collect(),
+                )
+            }
+            Node::Pattern { field, pattern: Pattern::Prefix(prefix) } => union(
+                lists,
+                &mut index.dictionary(*field).into_iter().flat_map(|words| words.with_prefix(prefix)),
+            ),
+            _ => Seek::Any,
+        }
+    }
+
+    /// No slot from `from` up to the result matches. `from` must not fall between calls.
+    pub fn next(&mut self, from: u32) -> u32 {
+        match self {
+            Seek::Any => from,
+            Seek::List(_, Some(first)) if from <= *first => *first,
+            Seek::List(list, first) => {
+                *first.insert(list.range(from..).next().map_or(u32::MAX, |(slot, _)| *slot))
+            }
+            Seek::And(seeks) => seeks.iter_mut().fold(from, |from, seek| seek.next(from)),
+            Seek::Or(seeks) => seeks.iter_mut().map(|seek| seek.next(from)).min().unwrap_or(u32::MAX),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_logarithm_is_close_to_that_of_the_system() {
+        for number in [1.0, 1.000_001, 1.5, 1.999_999, 2.0, 10.0, 123_456_789.0] {
+            assert!((super::ln(number) - f64::ln(number)).abs() < 1e-13, "{number}");
+        }
+    }
+}

@@ -1,0 +1,198 @@
+//! Secondary indexes over hashes and JSON documents, and the `FT.*` commands.
+//!
+//! Only the definitions of indexes are replicated. Their contents, in [`Search`], are derived from the records: the table reports changed
+//! keys (`changes`), background steps read them, and a command first reads those that are left. So an index sees every write, and its
+//! replies depend on the records alone. The exception is `graph`, which is never used where replicas compare replies.
+//!
+//! - An index: `schema`, `index`, `dictionary`, `vectors`, `graph`. `source` and `text` turn a record into its values.
+//! - A search: `request`, `parser`, `query`, `evaluate`, `job`, `results`. `aggregate` and `expression` add `FT.AGGREGATE`.
+//! - `prepare` lets the host run searches in bounded steps.
+
+mod aggregate;
+mod arguments;
+mod changes;
+mod commands;
+mod dictionary;
+mod evaluate;
+mod expression;
+mod graph;
+mod index;
+mod info;
+mod job;
+mod parser;
+mod prepare;
+mod query;
+mod request;
+mod results;
+mod schema;
+mod source;
+#[cfg(test)]
+mod tests;
+mod text;
+mod vectors;
+
+pub(crate) use changes::Changes;
+pub(crate) use commands::{reload, run, work_step};
+pub use prepare::{BatchKind, Prepared};
+
+use crate::keyspace::Keyspace;
+use crate::state::State;
+use crate::table::Table;
+use index::{Index, Key};
+use prepare::Preparation;
+use quorate_core::base::Stamp;
+use schema::Schema;
+use std::collections::{BTreeMap, btree_map};
+
+/// About how long a step takes, in nanoseconds.
+const STEP_NANOSECONDS: usize = 256 << 10;
+/// With more changed keys than this, an entry reads some itself. A host that prepares its entries keeps far fewer.
+const CHANGES_MAX: usize = 64 << 10;
+/// An index with more documents than this is left to the host to free.
+const FREED_AT_ONCE_MAX: u32 = 256;
+/// What the host does not take is freed here, beyond this many objects.
+const GARBAGE_MAX: usize = 1024;
+
+/// The indexes of one group.
+#[derive(Default)]
+pub(crate) struct Search {
+    /// Invariant: one for each stored definition.
+    indexes: BTreeMap<Box<[u8]>, Index>,
+    next_id: u64,
+    /// Some index may not have finished its initial scan.
+    is_building: bool,
+    /// Some graph may lack a vector.
+    is_graph_behind: bool,
+    /// Replicas compare their replies to reads too.
+    pub is_compared: bool,
+    /// The searches of the running batch must be exact.
+    is_exact: bool,
+    /// The address after the running entry's body, by which a command can tell that it is the last.
+    entry_end: usize,
+    read: Preparation,
+    entry: Preparation,
+    /// The keys that `FT.DROPINDEX DD` has yet to delete.
+    deleting: Option<btree_map::IntoKeys<Key, u32>>,
+    garbage: Vec<Box<dyn Send>>,
+}
+
+/// Counts estimated nanoseconds. It decides only where work is cut into steps, never a result.
+struct Budget {
+    spent: usize,
+    limit: usize,
+}
+
+impl Budget {
+    fn step() -> Budget {
+        Budget { spent: 0, limit: STEP_NANOSECONDS }
+    }
+    fn unlimited() -> Budget {
+        Budget { spent: 0, limit: usize::MAX }
+    }
+    /// Allows another step.
+    fn renew(&mut self) {
+        self.limit = self.spent + STEP_NANOSECONDS;
+    }
+    #[inline]
+    fn spend(&mut self, nanoseconds: usize) {
+        self.spent += nanoseconds;
+    }
+    #[inline]
+    fn is_spent(&self) -> bool {
+        self.limit <= self.spent
+    }
+}
+
+/// Call it before the commands of an entry.
+#[inline]
+pub(crate) fn begin_entry(state: &mut State, body: &[u8]) {
+    (state.search.is_exact, state.search.entry_end) = (true, body.as_ptr_range().end.addr());
+    while CHANGES_MAX < state.table.changes_mut().keys.len() {
+        state.search.refresh(&mut state.table, state.now, &mut Budget::step());
+    }
+}
+
+impl Search {
+    /// Call it before the commands of a read batch.
+    #[inline]
+    pub fn begin_read(&mut self) {
+        self.is_exact = self.is_compared;
+    }
+
+    /// Whether the last entry has left documents to delete.
+    #[inline]
+    pub fn has_work(&self) -> bool {
+        self.deleting.is_some()
+    }
+
+    fn add(&mut self, name: &[u8], schema: Schema) {
+        self.indexes.insert(name.into(), Index::new(self.next_id, schema));
+        self.next_id += 1;
+        (self.is_building, self.is_graph_behind) = (true, true);
+    }
+
+    fn discard(&mut self, index: Index) {
+        if FREED_AT_ONCE_MAX < index.slot_end() && self.garbage.len() < GARBAGE_MAX {
+            self.garbage.push(Box::new(index));
+        }
+    }
+
+    fn clear(&mut self) {
+        std::mem::take(&mut self.indexes).into_values().for_each(|index| self.discard(index));
+        (self.read, self.entry, self.deleting) = Default::default();
+    }
+
+    /// Reads changed keys into the indexes. Returns true if none is left.
+    fn refresh(&mut self, table: &mut Table, now: Stamp, budget: &mut Budget) -> bool {
+        while !budget.is_spent()
+            && let Some(key) = table.changes_mut().keys.pop_first()
+        {
+            budget.spend(100 + 10 * self.indexes.len());
+            let covering = self.indexes.values_mut().filter(|index| index.schema.covers(&key));
+            covering.for_each(|index| index.update(table, now, &key, budget));
+            self.is_graph_behind = true;
+        }
+        table.changes_mut().keys.is_empty()
+    }
+
+    fn grow_graph(&mut self) -> bool {
+        for vectors in self.indexes.values_mut().flat_map(Index::all_vectors) {
+            self.garbage.extend(vectors.take_stale_graph().map(|graph| Box::new(graph) as Box<dyn Send>));
+            if vectors.grow_graph() {
+                return true;
+            }
+        }
+        // An initial scan adds vectors without reporting changes.
+        self.is_graph_behind = self.is_building;
+        false
+    }
+}
+
+impl Keyspace {
+    /// Does a bounded step of bringing the indexes up to date. Returns false if there was nothing to do.
+    #[inline]
+    pub fn index_step(&mut self) -> bool {
+        let State { search, table, now, .. } = &mut self.state;
+        if !search.is_building && table.changes_mut().keys.is_empty() {
+            return false;
+        }
+        let budget = &mut Budget::step();
+        if search.refresh(table, *now, budget) && search.is_building {
+            search.is_building = !search.indexes.values_mut().all(|index| index.build(table, *now, budget));
+        }
+        true
+    }
+
+    /// Adds one vector to an HNSW graph, which takes about a millisecond. Returns false if there was nothing to do.
+    #[inline]
+    pub fn graph_step(&mut self) -> bool {
+        let search = &mut self.state.search;
+        search.is_graph_behind && !search.is_compared && search.grow_graph()
+    }
+
+    /// Takes the contents of dropped indexes. They can take long to free, so free them on another thread.
+    #[inline]
+    pub fn take_garbage(&mut self) -> Vec<Box<dyn Send>> {
+        std::mem::take(&mut self.state.search.garbage)
+    }
+}

@@ -1,0 +1,177 @@
+//! Runs the searches of a batch in bounded steps before the batch is executed, so that executing it takes little time.
+//!
+//! This is only a cache. A command whose job is missing or outdated does the work itself, and replies the same.
+
+use super::job::Job;
+use super::request::{RESULTS_MAX, Request};
+use super::{Budget, Search};
+use crate::keyspace::Keyspace;
+use crate::resp::Op;
+use crate::resp::batch::{self, Args, Frame, Frames};
+use crate::state::State;
+
+/// An entry waits while the indexes have more changed keys than this to read.
+const BACKLOG_MAX: usize = 1024;
+const TASKS_MAX: usize = 1024;
+/// A host counts work in bytes of replies, which take about an eighth of a nanosecond each.
+const BYTES_PER_NANOSECOND: usize = 8;
+
+/// What a batch is prepared for. One read and one entry can be in preparation at a time.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum BatchKind {
+    /// A read batch. Entries may be applied between the steps.
+    Read,
+    /// An entry, or a read whose replies are compared between replicas.
+    Entry {
+        /// Whether this replica will produce the replies.
+        has_replies: bool,
+    },
+}
+
+/// The result of one step of preparation.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Prepared {
+    /// Whether the batch should be executed now. Otherwise prepare it again.
+    pub is_ready: bool,
+    /// The work of the step, as the bytes of replies that would take as long.
+    pub spent_bytes: usize,
+}
+
+#[derive(Default)]
+pub(super) struct Preparation {
+    /// The commands of the batch that need an index. Those before `next` are done.
+    tasks: Vec<Task>,
+    next: usize,
+    /// The hits that their jobs hold.
+    hit_count: usize,
+    is_running: bool,
+    /// Only changed keys are left to read. Entries wait for that, or they could keep a read waiting for ever.
+    is_draining: bool,
+}
+
+struct Task {
+    op: Op,
+    /// The command, as in a batch.
+    command: Vec<u8>,
+    job: Option<Job>,
+}
+
+impl Task {
+    fn args(&self) -> Args<'_> {
+        Frames::new(&self.command).next().expect("a task has a command").args()
+    }
+
+    /// Returns true when it is done. Errors are left to the command.
+    fn step(&mut self, state: &mut State, job_kind: Option<bool>, budget: &mut Budget) -> bool {
+        let mut args = self.args();
+        let Some(index) = args.next().and_then(|name| state.search.indexes.get_mut(name)) else {
+            return true;
+        };
+        if !index.build(&state.table, state.now, budget) {
+            return false;
+        }
+        let Some(is_exact) = job_kind.filter(|_| matches!(self.op, Op::FtSearch | Op::FtAggregate)) else {
+            return true;
+        };
+        if self.job.as_ref().is_none_or(|job| job.index_id != index.id) {
+            budget.spend(2000 + 10 * self.command.len());
+            self.job = Request::parse(self.op, args, &index.schema)
+                .ok()
+                .map(|request| Job::new(request, index, is_exact));
+        }
+        self.job.as_mut().is_none_or(|job| job.step(index, budget))
+    }
+}
+
+impl Preparation {
+    fn begin(batch: &[u8], has_replies: bool) -> Preparation {
+        let mut tasks = Vec::new();
+        let mut add = |frame: Frame<'_>| {
+            let is_wanted = |op: &Op| frame.opcode == *op as u8 && (has_replies || !op.is_read());
+            let op = [Op::FtSearch, Op::FtAggregate, Op::FtInfo, Op::FtDropindex].into_iter().find(is_wanted);
+            // Without DD, dropping an index does not read it.
+            let op = op.filter(|op| *op != Op::FtDropindex || 1 < frame.args().count());
+            if let Some(op) = op.filter(|_| tasks.len() < TASKS_MAX) {
+                let mut command = Vec::new();
+                batch::write(&mut command, op, 0, frame.args());
+                tasks.push(Task { op, command, job: None });
+            }
+        };
+        for frame in Frames::new(batch) {
+            if frame.opcode == Op::Exec as u8 {
+                Frames::new(frame.args().nth(1).unwrap_or_default()).for_each(&mut add);
+            } else {
+                add(frame);
+            }
+        }
+        Preparation { is_running: !tasks.is_empty(), tasks, ..Preparation::default() }
+    }
+
+    fn step(&mut self, state: &mut State, kind: BatchKind, budget: &mut Budget) {
+        let is_current = state.search.refresh(&mut state.table, state.now, budget);
+        if kind == BatchKind::Read {
+            budget.renew();
+        }
+        let is_exact = kind != BatchKind::Read || state.search.is_compared;
+        while let Some(task) = self.tasks.get_mut(self.next) {
+            if budget.is_spent()
+                || !task.step(state, (self.hit_count < RESULTS_MAX).then_some(is_exact), budget)
+            {
+                return;
+            }
+            self.hit_count += task.job.as_ref().map_or(0, Job::hit_count);
+            self.next += 1;
+        }
+        (self.is_running, self.is_draining) = (!is_current, !is_current);
+    }
+}
+
+impl Search {
+    /// The job that was prepared for this command.
+    pub(super) fn take_job(&mut self, op: Op, args: Args<'_>) -> Option<Job> {
+        let is_exact = self.is_exact;
+        let ready =
+            [&mut self.read, &mut self.entry].into_iter().filter(|preparation| !preparation.is_running);
+        let mut tasks = ready.flat_map(|preparation| &mut preparation.tasks);
+        let is_usable =
+            |task: &Task| task.op == op && task.job.as_ref().is_some_and(|job| job.is_exact || !is_exact);
+        tasks.find(|task| is_usable(task) && task.args().eq(args.clone()))?.job.take()
+    }
+
+    #[cfg(test)]
+    pub(super) fn read_uses_graph(&self) -> bool {
+        self.read.tasks.iter().filter_map(|task| task.job.as_ref()).any(Job::uses_graph)
+    }
+}
+
+impl Keyspace {
+    /// Does a bounded step of what the searches in `batch` need. Call it with the same batch until that is ready, and then execute it.
+    #[inline]
+    pub fn prepare(&mut self, batch: &[u8], kind: BatchKind) -> Prepared {
+        if self.state.search.indexes.is_empty() {
+            return Prepared { is_ready: true, spent_bytes: 0 };
+        }
+        let mut budget = Budget::step();
+        let is_ready = prepare(&mut self.state, batch, kind, &mut budget);
+        Prepared { is_ready, spent_bytes: BYTES_PER_NANOSECOND * budget.spent }
+    }
+}
+
+fn prepare(state: &mut State, batch: &[u8], kind: BatchKind, budget: &mut Budget) -> bool {
+    let is_read = kind == BatchKind::Read;
+    if !is_read && (state.search.read.is_draining || BACKLOG_MAX < state.table.changes_mut().keys.len()) {
+        state.search.read.is_draining &= !state.search.refresh(&mut state.table, state.now, budget);
+        return false;
+    }
+    let mut preparation =
+        std::mem::take(if is_read { &mut state.search.read } else { &mut state.search.entry });
+    if !preparation.is_running {
+        preparation = Preparation::begin(batch, kind != BatchKind::Entry { has_replies: false });
+    }
+    if preparation.is_running {
+        preparation.step(state, kind, budget);
+    }
+    let is_ready = !preparation.is_running;
+    *(if is_read { &mut state.search.read } else { &mut state.search.entry }) = preparation;
+    is_ready
+}

@@ -1,0 +1,193 @@
+//! [`Vectors`]: the vectors of one field, in single precision, and which of them are in the field's HNSW graph.
+//!
+//! A changed vector is *pending* until a background step adds it to the graph. A search compares all pending vectors itself, so it sees
+//! every write. The library cannot delete nodes: stale ones are skipped, and a graph with too many of them is built again.
+
+use super::graph::Graph;
+use super::schema::VectorOptions;
+use quorate_learn::distance::{Kernel, Metric, normalize};
+
+/// Below this many vectors an exact search is as fast as a graph.
+pub(super) const GRAPH_VECTORS_MIN: usize = 1024;
+/// The most values in a page. Pages keep growth from copying all vectors.
+const PAGE_VALUES_MAX: usize = 256 << 10;
+const ABSENT: u32 = u32::MAX;
+const PENDING: u32 = u32::MAX - 1;
+
+/// The type of a vector's values in hashes and query parameters, which are little endian.
+#[derive(Clone, Copy)]
+pub(super) enum Element {
+    Float32,
+    Float64,
+    Float16,
+    Bfloat16,
+    Int8,
+    Uint8,
+}
+
+pub(super) const ELEMENTS: &[(&str, Element)] = &[
+    ("FLOAT32", Element::Float32),
+    ("FLOAT64", Element::Float64),
+    ("FLOAT16", Element::Float16),
+    ("BFLOAT16", Element::Bfloat16),
+    ("INT8", Element::Int8),
+    ("UINT8", Element::Uint8),
+];
+
+impl VectorOptions {
+    pub fn decode(&self, bytes: &[u8]) -> Result<Vec<f32>, String> {
+        match self.element.1 {
+            Element::Float32 => self.convert(bytes, f32::from_le_bytes),
+            Element::Float64 => self.convert(bytes, |bytes| f64::from_le_bytes(bytes) as f32),
+            Element::Float16 => self.convert(bytes, |bytes| from_half(u16::from_le_bytes(bytes))),
+            Element::Bfloat16 => self.convert(bytes, |[low, high]| f32::from_le_bytes([0, 0, low, high])),
+            Element::Int8 => self.convert(bytes, |[byte]| f32::from(byte as i8)),
+            Element::Uint8 => self.convert(bytes, |[byte]| f32::from(byte)),
+        }
+    }
+
+    fn convert<const N: usize>(
+        &self,
+        bytes: &[u8],
+        read: impl Fn([u8; N]) -> f32,
+    ) -> Result<Vec<f32>, String> {
+        let (len, count, element) = (bytes.len(), self.dimensions, self.element.0);
+        if len != N * count {
+            return Err(format!(
+                "the vector has {len} bytes, but {count} values of {element} have {}",
+                N * count
+            ));
+        }
+        self.accept(bytes.as_chunks().0.iter().map(|value| read(*value)).collect())
+    }
+
+    /// Checks a vector, and brings it into the form in which it is compared.
+    pub fn accept(&self, mut vector: Vec<f32>) -> Result<Vec<f32>, String> {
+        if vector.len() != self.dimensions {
+            return Err(format!("the vector has {} values, but DIM is {}", vector.len(), self.dimensions));
+        }
+        if !vector.iter().all(|value| value.is_finite()) {
+            return Err("the vector has a value that is NaN or beyond the range of FLOAT32".into());
+        }
+        if self.metric.1 == Metric::Cosine {
+            normalize(&mut vector);
+        }
+        Ok(vector)
+    }
+}
+
+fn from_half(bits: u16) -> f32 {
+    let (sign, rest) = (u32::from(bits & 0x8000) << 16, u32::from(bits & 0x7fff));
+    // Multiplying by 2^112 corrects the exponent's bias, also for subnormal values.
+    let bias = f32::from_bits((127 + 112) << 23);
+    if 0x7c00 <= rest { f32::NAN } else { f32::from_bits(sign | (rest << 13)) * bias }
+}
+
+pub(super) struct Vectors {
+    pub options: VectorOptions,
+    kernel: Kernel,
+    /// A page holds the vectors of `1 << page_bits` slots.
+    page_bits: u32,
+    pages: Vec<Vec<f32>>,
+    /// For each slot: `ABSENT`, `PENDING`, or its node in the graph.
+    nodes: Vec<u32>,
+    /// Invariant: how many of `nodes` are not `ABSENT`, and how many are `PENDING`.
+    count: usize,
+    pending: usize,
+    /// Where the search for the next pending slot begins.
+    cursor: usize,
+    graph: Option<Graph>,
+    /// For each node of the graph, the slot that it was made for.
+    slots: Vec<u32>,
+}
+
+impl Vectors {
+    pub fn new(options: VectorOptions) -> Vectors {
+        Vectors {
+            options,
+            kernel: Kernel::new(options.metric.1),
+            page_bits: (PAGE_VALUES_MAX / options.dimensions).ilog2(),
+            pages: Vec::new(),
+            nodes: Vec::new(),
+            count: 0,
+            pending: 0,
+            cursor: 0,
+            graph: None,
+            slots: Vec::new(),
+        }
+    }
+
+    #[inline]
+    fn locate(&self, slot: usize) -> (usize, std::ops::Range<usize>) {
+        let start = (slot & ((1 << self.page_bits) - 1)) * self.options.dimensions;
+        (slot >> self.page_bits, start..start + self.options.dimensions)
+    }
+
+    #[inline]
+    fn get(&self, slot: u32) -> Option<&[f32]> {
+        self.nodes.get(slot as usize).filter(|node| **node != ABSENT)?;
+        let (page, range) = self.locate(slot as usize);
+        Some(&self.pages[page][range])
+    }
+
+    #[inline]
+    pub fn distance(&self, slot: u32, query: &[f32]) -> Option<f32> {
+        self.get(slot).map(|vector| self.kernel.distance(query, vector))
+    }
+
+    /// An unchanged vector keeps its node.
+    pub fn set(&mut self, slot: u32, vector: Option<&[f32]>) {
+        if self.get(slot) == vector {
+            return;
+        }
+        let slot = slot as usize;
+        self.nodes.resize(self.nodes.len().max(slot + 1), ABSENT);
+        let old = std::mem::replace(&mut self.nodes[slot], if vector.is_some() { PENDING } else { ABSENT });
+        self.count = self.count + usize::from(vector.is_some()) - usize::from(old != ABSENT);
+        self.pending = self.pending + usize::from(vector.is_some()) - usize::from(old == PENDING);
+        if let Some(vector) = vector {
+            let (page, range) = self.locate(slot);
+            self.pages.resize_with(self.pages.len().max(page + 1), Vec::new);
+            let page = &mut self.pages[page];
+            page.resize(page.len().max(range.end), 0.0);
+            page[range].copy_from_slice(vector);
+        }
+    }
+
+    /// Takes the graph away if most of its nodes are stale.
+    pub fn take_stale_graph(&mut self) -> Option<Graph> {
+        let graph = self.graph.take_if(|_| 2 * self.count < self.slots.len())?;
+        self.nodes.iter_mut().filter(|node| **node != ABSENT).for_each(|node| *node = PENDING);
+        (self.pending, self.slots) = (self.count, Vec::new());
+        Some(graph)
+    }
+
+    /// Adds one pending vector to the graph. Returns false if there is nothing to do.
+    pub fn grow_graph(&mut self) -> bool {
+        if !self.options.is_hnsw || self.count < GRAPH_VECTORS_MIN || self.pending == 0 {
+            return false;
+        }
+        let mut slots = (self.cursor..self.nodes.len()).chain(0..self.cursor);
+        self.cursor = slots.find(|slot| self.nodes[*slot] == PENDING).expect("a vector is pending");
+        let (page, range) = self.locate(self.cursor);
+        let graph = self.graph.get_or_insert_with(|| Graph::new(&self.options));
+        graph.insert(&self.pages[page][range], self.slots.len());
+        self.nodes[self.cursor] = self.slots.len() as u32;
+        self.slots.push(self.cursor as u32);
+        self.pending -= 1;
+        true
+    }
+
+    /// The slots that the graph finds near `query`, and all pending ones. Other vectors are probably no nearer than the returned
+    /// distance. `None` if an exact search is the better choice.
+    pub fn candidates(&self, query: &[f32], breadth: usize) -> Option<(Vec<u32>, f32)> {
+        let graph = self.graph.as_ref().filter(|_| 2 * self.pending <= self.count)?;
+        let is_live = |node: &usize| self.nodes[self.slots[*node] as usize] as usize == *node;
+        let mut slots: Vec<u32> =
+            graph.search(query, breadth).filter(is_live).map(|node| self.slots[node]).collect();
+        let horizon = self.distance(*slots.last()?, query)?;
+        let pending = (0..).zip(&self.nodes).filter(|(_, node)| **node == PENDING).map(|(slot, _)| slot);
+        slots.extend(pending.take(self.pending));
+        Some((slots, horizon))
+    }
+}
