@@ -12,6 +12,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 mod collections;
+mod streams;
 #[path = "../src/store/transcript.rs"]
 mod transcript;
 

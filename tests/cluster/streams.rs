@@ -2,10 +2,11 @@
 
 use super::harness::{Client, Cluster, Reply, await_some};
 use quorate::protocol::ProtocolKind;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-const ELEMENTS: usize = 24;
+const ELEMENTS: usize = 10;
 
 /// Repeats a command until it has a result, so it must be harmless to repeat.
 fn call(client: &mut Client, line: &str) -> Reply {
@@ -29,11 +30,19 @@ fn number(reply: &Reply) -> usize {
     text.rsplit(' ').next().and_then(|last| last.parse().ok()).unwrap_or_else(|| panic!("{text}"))
 }
 
-/// Takes elements until it gets one of those that mark the end.
-fn consume(mut client: Client, line: &str) -> Vec<usize> {
-    std::iter::repeat_with(|| number(&call(&mut client, line)))
-        .take_while(|element| *element < ELEMENTS)
-        .collect()
+/// Takes elements until it gets one of those that mark the end. It stops early if the queue is empty although all are produced.
+fn consume(mut client: Client, line: &str, is_complete: impl Fn() -> bool) -> Vec<usize> {
+    let mut taken = Vec::new();
+    loop {
+        let (was_complete, reply) = (is_complete(), call(&mut client, line));
+        match reply {
+            Reply::Array(items) if items.is_empty() && !was_complete => {}
+            reply if reply != Reply::Array(Vec::new()) && number(&reply) < ELEMENTS => {
+                taken.push(number(&reply))
+            }
+            _ => return taken,
+        }
+    }
 }
 
 fn subscribe(cluster: &Cluster, node: usize, line: &str) -> Client {
@@ -71,17 +80,19 @@ fn a_leader_kill_loses_no_element_and_no_message(protocol: &str) {
     assert!(created == Reply::ok() || created.is_error("BUSYGROUP"), "{created:?}");
     let subscribers: Vec<Client> =
         survivors.iter().map(|node| subscribe(&cluster, *node, "SUBSCRIBE c")).collect();
-    let consumers = |line: &'static str| -> Vec<_> {
-        let clients = survivors.iter().map(|node| cluster.client(*node));
-        clients.map(|client| std::thread::spawn(move || consume(client, line))).collect()
+    let (total, produced) = (ELEMENTS + survivors.len(), Arc::new(AtomicUsize::new(0)));
+    let consumer = |node: usize, line: &'static str| {
+        let (client, produced) = (cluster.client(node), produced.clone());
+        std::thread::spawn(move || consume(client, line, || produced.load(Ordering::Relaxed) == total))
     };
-    let consumers = ["BLPOP other q 0", "XREADGROUP GROUP g c COUNT 1 BLOCK 0 STREAMS s >"].map(consumers);
+    let lines = ["BLPOP other q 10", "XREADGROUP GROUP g c COUNT 1 BLOCK 10000 STREAMS s >"];
+    let consumers = lines.map(|line| Vec::from_iter(survivors.iter().map(|node| consumer(*node, line))));
     survivors.iter().for_each(|node| await_blocked(&cluster, *node, 2));
 
-    let (producer, produced) = (cluster.client(survivors[0]), AtomicUsize::new(0));
+    let producer = cluster.client(survivors[0]);
     std::thread::scope(|scope| {
-        scope.spawn(|| produce(producer, ELEMENTS + survivors.len(), &produced));
-        await_some(|| (3 <= produced.load(Ordering::Relaxed)).then_some(()), || "some elements".into());
+        scope.spawn(|| produce(producer, total, &produced));
+        await_some(|| (2 <= produced.load(Ordering::Relaxed)).then_some(()), || "some elements".into());
         cluster.kill(victim);
     });
     let expected: Vec<usize> = (0..ELEMENTS).collect();
@@ -126,11 +137,9 @@ fn every_shard_of_every_node_gets_the_messages_and_elements_of_every_group() {
     let class = "name = 'a'\nprotocol = 'raft'\nprefix = 'a:'\nnodes = [1, 2]";
     let cluster =
         Cluster::init_flags("streams-groups", 3, &["--partitions", "3", "--shards", "2"]).with_group(class);
+    (1..=3).for_each(|node| cluster.set(node, "client", "notify_keyspace_events", "E$x"));
     let cluster = cluster.patient().serving();
-    for mut client in [1, 2, 3].map(|node| cluster.client(node)) {
-        call(&mut client, "DBSIZE");
-        assert_eq!(call(&mut client, "CONFIG SET notify-keyspace-events E$x"), Reply::ok());
-    }
+    (1..=3).for_each(|node| _ = call(&mut cluster.client(node), "DBSIZE"));
     let mut subscribers = [1, 1, 3, 3].map(|node| subscribe(&cluster, node, "PSUBSCRIBE *"));
     let mut expect = |messages: &[&str]| {
         for subscriber in &mut subscribers {

@@ -497,9 +497,7 @@ impl Order {
             let outbox = (!line.broken).then_some(&mut line.outbox);
             let count = match plan {
                 Plan::Local { bytes, count } => {
-                    if let Some(outbox) = outbox {
-                        outbox.push(bytes, 0, bytes.len());
-                    }
+                    outbox.into_iter().for_each(|outbox| outbox.push(bytes, 0, bytes.len()));
                     *count
                 }
                 Plan::Write(range) | Plan::Read(range) => {

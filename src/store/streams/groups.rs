@@ -60,7 +60,6 @@ pub(super) fn run(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) 
         return Err(CommandError::text(NO_KEY));
     }
     let (meta, group) = (writer.read().meta, writer.read().group(name));
-    let read = read.map(|read| read.min(meta.added));
     match (action, group) {
         ("CREATE", _) => {
             let last = if subject == b"$" { meta.last } else { Id::parse(subject)? };
