@@ -82,7 +82,7 @@ def intervals(lines):
         assert ended <= float(start) + 1e-6, line[:40]
         ended = float(start) + float(length)
         counts = histogram(text)
-        same("the maximum column in milliseconds", max(counts) / 1e6, float(largest))
+        same("the maximum column in milliseconds", max(counts, default=0) / 1e6, float(largest))
         yield counts
 
 
@@ -97,7 +97,10 @@ def main(directory):
         same(name, quantile(total, share) / 1e3, report["latency_us"][name])
     rows = [line.split() for line in open(f"{directory}/latency.hgrm") if line.strip() and line.strip()[0].isdigit()]
     for row in rows:
-        same(f"percentile {row[1]}", quantile(total, float(row[1])) / 1e6, float(row[0]))
+        # The share is printed rounded, so where it falls exactly between two values, either is right.
+        share, said = float(row[1]), float(row[0])
+        near = [quantile(total, min(share + nudge, 1.0)) / 1e6 for nudge in (-1e-11, 1e-11)]
+        same(f"percentile {row[1]}", min(near, key=lambda found: abs(found - said)), said)
     assert int(rows[-1][2]) == sum(total.values()), (rows[-1], sum(total.values()))
     print(f"{number} intervals, {len(rows)} percentiles, {sum(total.values())} values")
 

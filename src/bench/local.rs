@@ -393,8 +393,11 @@ fn spawn(
     }
     command.arg("--set").arg(format!("placement.pin={}", first_core.is_some()));
     command.arg("--set").arg(format!("placement.first_core={}", first_core.unwrap_or(0)));
-    let far = options.wan.as_ref().map(wan::settings).unwrap_or_default();
-    for (key, value) in far {
+    // A vote is synced before it is sent, so a slow disk lengthens an election as a slow network does.
+    let delay = setting(&options.set, "log.flush_delay").and_then(|delay| units::parse_duration(&delay));
+    let mut shape = options.wan.unwrap_or_default();
+    shape.latency += delay.unwrap_or_default();
+    for (key, value) in wan::settings(&shape) {
         command.arg("--set").arg(format!("{key}={value}"));
     }
     for setting in &options.set {

@@ -203,7 +203,8 @@ fn throughput(report: &Report, recorder: &Recorder) -> String {
     if let Some(rate) = bare {
         chart.level("c dashed", "bare machine, mean", rate);
     }
-    let recovered = |fault: &FaultReport| Some((fault.at_ms + fault.recovery_ms.filter(|ms| 0.0 < *ms)?) / 1e3);
+    let recovered =
+        |fault: &FaultReport| Some((fault.at_ms + fault.recovery_ms.filter(|ms| 0.0 < *ms)?) / 1e3);
     let recoveries: Vec<f64> = report.faults.iter().filter_map(recovered).collect();
     if !recoveries.is_empty() {
         let marks = recoveries.iter().flat_map(|at| [Some((*at, 0.0)), Some((*at, f64::MAX)), None]);
