@@ -14,7 +14,7 @@ use std::net::TcpStream;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-const FLUSH_DELAY: &str = "80ms";
+const FLUSH_DELAY: &str = "200ms";
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// Each node's client sends this many commands at once, a third of them writes, and then pauses.
 const PIPELINE: u32 = 12;

@@ -96,7 +96,7 @@ pub(super) fn summary(context: &Context, groups: &Groups) -> Summary {
         warnings: errors.chain(facts.state_warnings()).collect(),
         evidence: facts.convicted.iter().map(|proof| (id(proof.node), proof.kind.clone())).collect(),
         writes: total("quorate_write_commands_total"),
-        reads: total("quorate_read_commands_total"),
+        reads: total("quorate_read_commands_total") + total("quorate_read_commands_in_log_total"),
         stages: Stage::ALL.map(stage).into(),
         classes: classes.into_iter().map(|name| class(&figures, name)).collect(),
         replicas,

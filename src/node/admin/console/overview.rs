@@ -78,9 +78,9 @@ pub struct Summary {
     pub warnings: Vec<String>,
     /// The evidence that it holds: against which node, and of what kind.
     pub evidence: Vec<(u32, String)>,
-    /// Its clients' commands that went through a log.
+    /// Its clients' write commands.
     pub writes: u64,
-    /// Their other reads.
+    /// Their read commands.
     pub reads: u64,
     /// The latency of each stage.
     pub stages: Vec<StageTotals>,

@@ -61,7 +61,7 @@ export function chord(sample) {
   const nodes = members.map((member, index) => {
     const [from, to, state] = [start(index), start(index) + span, nodeState(sample, member)];
     const d = `M${at(OUTER, from)}${arc(OUTER, from, to)}L${at(INNER, to)}${arc(INNER, to, from)}Z`;
-    const [x, y] = point(OUTER + 18, index / size);
+    const [x, y] = point(OUTER + 22, index / size);
     const anchor = Math.abs(x) < 10 ? "middle" : x < 0 ? "end" : "start";
     const text = (/** @type {string} */ kind, /** @type {number} */ down, /** @type {string} */ content) =>
       svg("text", { class: kind, x: x.toFixed(1), y: (y + down).toFixed(1), "text-anchor": anchor }, content);
@@ -72,7 +72,7 @@ export function chord(sample) {
     return svg("g", { class: state, "data-node": member.id }, svg("path", { class: `arc ${state}`, d }, title), ...labels);
   });
   const label = "Nodes and links. The table of nodes and the list of suspects give the same in words.";
-  return svg("svg", { viewBox: "-275 -186 550 372", role: "img", "aria-label": label }, textures(), ...ribbons.map(({ path }) => path), ...nodes);
+  return svg("svg", { viewBox: "-275 -188 550 376", role: "img", "aria-label": label }, textures(), ...ribbons.map(({ path }) => path), ...nodes);
 }
 
 export function legend() {

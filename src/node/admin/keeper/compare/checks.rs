@@ -101,10 +101,6 @@ impl Checks {
     /// Takes this replica's history at `slot`.
     pub fn own(&mut self, electorate: Electorate, slot: Slot, history: History) -> Vec<Violation> {
         self.electorate = Some(electorate);
-        // The wrong entries are behind a repair, or so old that the comparison of states has covered them.
-        if self.log.position <= history.log.after.0 {
-            self.log = Judgement { position: history.log.after.0 + 1, is_wrong: false };
-        }
         self.claim(electorate.me, slot, history)
     }
 
@@ -134,6 +130,11 @@ impl Checks {
     /// The state at `slot` equals a quorum's.
     pub fn state_agreed(&mut self, slot: Slot) {
         self.fell_from.take_if(|from| *from <= slot);
+        // The wrong entries are behind a repair, or two intervals old and without effect on the state.
+        let after = self.history(slot).map(|history| history.log.after.0);
+        if let Some(after) = after.filter(|after| self.log.position <= *after) {
+            self.log = Judgement { position: after + 1, is_wrong: false };
+        }
     }
 
     fn check_leaders(&mut self, electorate: &Electorate) -> Vec<Violation> {
@@ -225,8 +226,11 @@ mod tests {
         let with = |logs: [(u64, u64); 3]| logs.map(|(after, sum)| history(after, sum, &[])).to_vec();
         assert_eq!(round(&mut checks, three, 5, with([(2, 7), (0, 8), (0, 8)])), []);
         assert_eq!(round(&mut checks, three, 9, with([(5, 7), (5, 8), (5, 8)])), [Check::Log]);
-        assert_eq!(checks.fence(), Some(Check::Log));
+        checks.state_agreed(Slot(9));
+        assert_eq!(checks.fence(), Some(Check::Log), "an equal state does not excuse the log");
         assert_eq!(round(&mut checks, three, 9, with([(9, 0), (5, 8), (5, 8)])), []);
+        assert_eq!(checks.fence(), Some(Check::Log), "the repaired state is not confirmed yet");
+        checks.state_agreed(Slot(9));
         assert_eq!(checks.fence(), None);
     }
 
