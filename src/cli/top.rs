@@ -24,8 +24,6 @@ use std::time::Duration;
 const INTERVALS: usize = 3;
 const HISTORY_MAX: usize = 512;
 const KEYS_EVERY: Duration = Duration::from_millis(100);
-/// From this width on, tables stand side by side.
-const WIDE: u16 = 140;
 
 #[derive(Args, Debug)]
 pub(crate) struct TopArgs {
@@ -250,7 +248,7 @@ impl View {
             stages.push(vec![stage.name().into(), mean, p50, p99]);
         }
         let names: BTreeSet<&str> = overview.groups.iter().map(|group| group.class.as_str()).collect();
-        let mut classes = vec![row(["CLASS", "COMMANDS/S", "AVAILABLE", "COMMIT P99"])];
+        let mut classes = vec![row(["CLASS", "CMDS/S", "AVAILABLE", "COMMIT P99"])];
         classes.extend(names.into_iter().map(|name| class_row(&activity, name)));
         let mut groups = vec![row(["GROUP", "CLASS", "PROTOCOL", "LEADER", "NODE:LAG"])];
         groups.extend(overview.groups.iter().map(|group| group_row(later, group)));
@@ -299,12 +297,10 @@ impl View {
         let lines: Vec<Line> =
             self.warnings.iter().map(|warning| Line::styled(warning, Color::Red)).collect();
         frame.render_widget(Paragraph::new(lines), warnings);
-        let [stages, rest] = Layout::horizontal([Constraint::Length(38), Constraint::Fill(1)]).areas(rest);
-        let split = match WIDE <= frame.area().width {
-            true => Layout::horizontal([Constraint::Length(48), Constraint::Fill(1)]),
-            false => Layout::vertical([height(self.classes.len().min(5)), Constraint::Fill(1)]),
-        };
-        let [classes, groups] = split.areas(rest);
+        let rows = [Constraint::Max(self.stages.len() as u16 + 2), Constraint::Min(4)];
+        let [upper, groups] = Layout::vertical(rows).areas(rest);
+        let [stages, classes] =
+            Layout::horizontal([Constraint::Length(38), Constraint::Fill(1)]).areas(upper);
         draw_table(frame, stages, " Stages ", (&self.stages, 0), |_| false);
         draw_table(frame, classes, " Classes ", (&self.classes, 0), |_| false);
         draw_table(frame, groups, " Groups (arrows scroll) ", (&self.groups, scroll), |row| {
