@@ -40,6 +40,7 @@ mod recovery;
 mod rollback;
 mod root;
 mod scripts;
+mod search;
 mod shards;
 mod slow_network;
 mod snapshots;

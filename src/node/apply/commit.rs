@@ -67,14 +67,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
                     self.held = Some(held);
                     break;
                 }
-                shared.spent.body_bytes += held.entry.body.len();
-                let before = self.applier().stamp();
-                self.commit(shared, held, clock);
-                if self.applier().machine().has_work() {
-                    self.working = Some(before);
-                } else {
-                    self.end_entry(shared, before);
-                }
+                self.apply_held(shared, held, clock);
                 continue;
             }
             match self.next_decided(shared) {
@@ -97,10 +90,8 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
                 Some(Decided::Digest { slot, keep, .. }) => self.digests.requested = Some((slot, keep)),
                 Some(Decided::Read { id, slot, body, .. }) => {
                     shared.spent.decided += 1;
-                    if slot <= self.applier().applied()
-                        && self.waiting.is_empty()
-                        && self.prepare(shared, &body, BatchKind::Read)
-                    {
+                    let is_next = slot <= self.applier().applied() && self.waiting.is_empty();
+                    if is_next && self.prepare(shared, &body, BatchKind::Read) {
                         self.read(shared, id, &body);
                     } else {
                         self.waiting.push_back((slot, id, body));
@@ -110,6 +101,18 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
             }
         }
         shared.spent.decided - before
+    }
+
+    #[inline]
+    fn apply_held(&mut self, shared: &mut Shared, held: Committed, clock: &dyn Fn() -> Instant) {
+        shared.spent.body_bytes += held.entry.body.len();
+        let before = self.applier().stamp();
+        self.commit(shared, held, clock);
+        if self.applier().machine().has_work() {
+            self.working = Some(before);
+        } else {
+            self.end_entry(shared, before);
+        }
     }
 
     /// The applied entry and its work are complete. `before` is the log time before it.

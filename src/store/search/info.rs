@@ -12,7 +12,8 @@ pub(super) fn write(reply: &mut Reply<'_>, name: &[u8], index: &Index) {
     reply.simple("index_options");
     reply.array(0);
     reply.simple("index_definition");
-    reply.map(4);
+    // Redis sends a map in RESP3, on which LangChain's chat history fails when it opens an existing index.
+    reply.array(2 * 4);
     text(reply, "key_type", if schema.is_json { b"JSON" } else { b"HASH" });
     reply.simple("prefixes");
     reply.array(schema.prefixes.len());

@@ -38,6 +38,7 @@ pub(super) struct Options<'a> {
     pub is_verbatim: bool,
     pub keeps_stopwords: bool,
     pub is_dialect_2: bool,
+    pub scorer: Option<&'a [u8]>,
     /// The fields of words that name none, instead of all `TEXT` fields.
     pub fields: Option<Vec<&'a [u8]>>,
 }

@@ -70,6 +70,7 @@ impl Request {
             }
         }
         let query = parser::parse(text, schema, &options)?;
+        check_scorer(&options, steps.iter().any(|step| matches!(step, Step::AddScores)))?;
         let output = Output::Pipeline(Pipeline::new(&steps, schema, &query)?);
         Ok(Request { order: default_order(&query), query, output })
     }
@@ -82,6 +83,14 @@ impl Request {
             (None, Output::Page(page)) => page.offset + page.count,
             (None, Output::Pipeline(_)) => ROWS_MAX,
         }
+    }
+}
+
+/// redis-py names `TFIDF` in every aggregation, so a scorer is refused only where it would show.
+fn check_scorer(options: &Options<'_>, uses_scores: bool) -> Parsed<()> {
+    match options.scorer.filter(|_| uses_scores) {
+        Some(scorer) => choose("the SCORER", scorer, &[("BM25STD", ())]).map(drop),
+        None => Ok(()),
     }
 }
 
@@ -102,7 +111,7 @@ fn parse_option<'a>(
         b"DIALECT" => {
             options.is_dialect_2 = choose("DIALECT", args.value("DIALECT")?, &[("1", false), ("2", true)])?.1
         }
-        b"SCORER" => choose("the SCORER", args.value("SCORER")?, &[("BM25STD", ())])?.1,
+        b"SCORER" => options.scorer = Some(args.value("SCORER")?),
         b"LANGUAGE" => {
             _ = choose("in this index, the LANGUAGE", args.value("LANGUAGE")?, &[schema.language])?
         }
@@ -147,6 +156,7 @@ fn parse_search(text: &[u8], mut args: Arguments<'_>, schema: &Schema) -> Parsed
         }
     }
     let query = parser::parse(text, schema, &options)?;
+    check_scorer(&options, page.has_scores || query.is_scored)?;
     page.has_content &= returned.as_ref().is_none_or(|names| !names.is_empty());
     page.columns = returned.map(|names| Column::list(&names, schema, &query)).transpose()?;
     let order = match sort {

@@ -1,1 +1,42 @@
-//! Tests of search.
+//! Tests of search, and what they share.
+
+mod commands;
+mod fuzz;
+mod naive;
+mod steps;
+
+use crate::tests::support::{OPTIONS, call};
+use crate::transcript::words;
+use crate::{Keyspace, Store};
+use quorate_core::machine::Applier;
+use std::borrow::BorrowMut;
+
+fn ask(store: &mut Store, line: &str) -> String {
+    let now = store.stamp();
+    call(store, now, 0, &words(line))
+}
+
+fn store_with(lines: &[&str]) -> Store {
+    let mut store = Store::new(OPTIONS);
+    for line in lines {
+        let reply = ask(&mut store, line);
+        assert!(!reply.starts_with('-'), "{line}: {reply}");
+    }
+    store
+}
+
+fn keyspace(store: &mut Store) -> &mut Keyspace {
+    BorrowMut::<Applier<Keyspace>>::borrow_mut(store).machine_mut()
+}
+
+/// A vector of FLOAT32 as one word of a line.
+fn blob(vector: &[f32]) -> String {
+    vector.iter().flat_map(|value| value.to_le_bytes()).map(|byte| format!("\\x{byte:02x}")).collect()
+}
+
+/// The total and the keys in a reply to a search with `NOCONTENT`.
+fn keys(reply: &str) -> (usize, Vec<String>) {
+    let mut parts =
+        reply.strip_prefix("[:").unwrap_or_else(|| panic!("{reply}")).trim_end_matches(']').split(' ');
+    (parts.next().unwrap().parse().unwrap(), parts.map(|key| key.trim_matches('"').to_string()).collect())
+}
