@@ -287,6 +287,11 @@ impl Cluster {
                 command
             }
         };
+        // On a busy machine a test can last long enough for healing to move the groups that it has placed.
+        let text = std::fs::read_to_string(self.config_path(node)).unwrap_or_default();
+        if self.programs[node - 1].is_none() && !text.contains("rebalance_after") {
+            command.env("QUORATE_HEALING__REBALANCE_AFTER", "0s");
+        }
         // As `docs/OPERATIONS.md` says it: from the directory of the configuration, by its name alone.
         command
             .current_dir(&self.dir)
