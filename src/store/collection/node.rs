@@ -250,9 +250,10 @@ impl Node {
         };
         Key::new(right.order, &right.name[..len.min(right.name.len())])
     }
-    /// Whether it should be merged with a sibling.
+    /// Whether it should be merged with a sibling. A root with one child must be replaced by it, however long that child's key is.
     pub(super) fn is_sparse(&self) -> bool {
-        self.len() <= ENTRIES_MAX / 4 && self.bytes <= BYTES_MAX / 4
+        let has_one_child = !self.is_leaf() && self.len() == 1;
+        has_one_child || (self.len() <= ENTRIES_MAX / 4 && self.bytes <= BYTES_MAX / 4)
     }
     /// Whether both fit one node with space to spare, so that the next insertion does not split it again.
     pub(super) fn can_merge(&self, other: &Node) -> bool {

@@ -330,6 +330,16 @@ fn collections_count_against_the_memory_limit() {
 }
 
 #[test]
+fn a_root_with_one_long_key_is_replaced_by_its_child() {
+    let (mut store, long) = (Store::new(OPTIONS), "p".repeat(5000));
+    assert_eq!(ask(&mut store, &format!("ZADD z 1 {long}a 1 {long}b")), ":2");
+    assert_eq!(ask(&mut store, &format!("ZREM z {long}a")), ":1");
+    store.check();
+    assert_eq!(ask(&mut store, &format!("ZADD z CH 2 {long}b")), ":1");
+    assert_eq!(summary(&mut store).pages, 0);
+}
+
+#[test]
 fn a_backup_is_restored_into_a_cluster_with_another_hash_key() {
     let mut store = filled(400);
     fill(&mut store, "SADD moved:s", "#", 0..400);
