@@ -7,10 +7,13 @@ use crate::reply::Reply;
 use crate::resp::Op;
 use crate::sorted_sets::score;
 use crate::state::State;
+use std::collections::BTreeSet;
 
 /// The logical bytes that a member takes in one tree beside its name, at most, and that a key takes beside its name.
 const MEMBER_BYTES: u64 = 32;
 const KEY_BYTES: u64 = 256;
+/// The members that a command may read again because it repeats keys. Changing it needs a new feature level.
+const REPEATED_MAX: usize = 4 << 20;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Operation {
@@ -64,6 +67,27 @@ impl Source<'_> {
     fn score(self, value: &[u8]) -> f64 {
         self.weight * if value.is_empty() { 1.0 } else { score::decode(value) }
     }
+}
+
+/// The sources at these keys. Without the limit on repeats, a short command could need many times the memory of the store.
+pub(crate) fn sources<'s, 'k>(
+    keys: impl Iterator<Item = &'k [u8]>,
+    members_of: impl Fn(&[u8]) -> Result<Tree<'s>, CommandError>,
+) -> Result<Vec<Source<'s>>, CommandError> {
+    let (mut sources, mut seen, mut repeated) = (Vec::new(), BTreeSet::new(), 0);
+    for key in keys {
+        let members = members_of(key)?;
+        if !seen.insert(key) {
+            repeated += members.len();
+        }
+        sources.push(Source { members, weight: 1.0 });
+    }
+    if REPEATED_MAX < repeated {
+        return Err(CommandError::text(format!(
+            "ERR the repeated keys have {repeated} members, above the limit of {REPEATED_MAX}; name each key once"
+        )));
+    }
+    Ok(sources)
 }
 
 /// The members of the result with their scores, sorted by key. An intersection ends after `limit` members.

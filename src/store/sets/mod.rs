@@ -137,7 +137,7 @@ fn sources<'s, 'k>(
     state: &'s State,
     keys: impl Iterator<Item = &'k [u8]>,
 ) -> Result<Vec<Source<'s>>, CommandError> {
-    keys.map(|key| Ok(Source { members: members(state, key)?, weight: 1.0 })).collect()
+    algebra::sources(keys, |key| members(state, key))
 }
 
 /// SUNION, SINTER or SDIFF key...

@@ -72,11 +72,10 @@ fn sources<'s>(state: &'s State, op: Op, args: &mut Args<'_>) -> Result<Vec<Sour
     if args.clone().count() < count as usize {
         return Err(CommandError::Syntax);
     }
-    let source = |key: &[u8]| {
+    algebra::sources(args.take(count as usize), |key| {
         let set = collection::read(state, key, Type::Set).ok().flatten();
-        Ok(Source { members: set.map_or_else(|| read(state, key), Ok)?.tree(MEMBERS), weight: 1.0 })
-    };
-    args.take(count as usize).map(source).collect()
+        Ok(set.map_or_else(|| read(state, key), Ok)?.tree(MEMBERS))
+    })
 }
 
 /// Replaces `key` with a sorted set of these members, and replies with their number.

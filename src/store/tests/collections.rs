@@ -340,6 +340,16 @@ fn a_root_with_one_long_key_is_replaced_by_its_child() {
 }
 
 #[test]
+fn a_union_cannot_repeat_its_keys_without_limit() {
+    let mut store = filled(1000);
+    assert_eq!(ask(&mut store, "ZUNIONSTORE u 3 z z s"), ":1000");
+    for command in ["SUNIONSTORE u", "ZUNION 5000"] {
+        let reply = ask(&mut store, &format!("{command}{}", " s".repeat(5000)));
+        assert!(reply.starts_with("-ERR the repeated keys have 4999000 members"), "{reply:.80}");
+    }
+}
+
+#[test]
 fn a_backup_is_restored_into_a_cluster_with_another_hash_key() {
     let mut store = filled(400);
     fill(&mut store, "SADD moved:s", "#", 0..400);
