@@ -50,10 +50,11 @@ fn stores_result(op: Op) -> bool {
     matches!(op, Sunionstore | Sinterstore | Sdiffstore | Zunionstore | Zinterstore | Zdiffstore)
 }
 
-/// Whether a command learns its work only while it runs, and then adds it to the entry's: scripts and JSON writes.
+/// Whether a command learns its work only while it runs, and then adds it to the entry's: scripts, JSON writes and `ZRANGESTORE`.
 #[inline]
 fn is_metered(op: Op) -> bool {
-    Op::Eval <= op && matches!(op.group(), Group::Scripting | Group::Json) && !op.is_read()
+    op == Op::Zrangestore
+        || (Op::Eval <= op && matches!(op.group(), Group::Scripting | Group::Json) && !op.is_read())
 }
 
 /// Such a command is refused like others once the entry is at its limit. A transaction was admitted whole, so it needs this second limit.
@@ -62,7 +63,7 @@ pub(super) fn admit_metered(state: &State) -> Outcome {
         return Ok(());
     }
     Err(CommandError::text(
-        "ERR the scripts and JSON commands of this transaction did too much work; this step was not executed",
+        "ERR the scripts, JSON commands and ZRANGESTOREs of this transaction did too much work; this step was not executed",
     ))
 }
 

@@ -12,7 +12,11 @@ use crate::resp::batch::Args;
 use crate::sets::algebra::owned;
 use crate::state::State;
 use crate::strings::next;
+use crate::work;
 use std::ops::Range;
+
+/// The logical bytes of a member, beside the two copies of its name.
+const MEMBER_BYTES: u64 = 40;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum By {
@@ -214,6 +218,8 @@ pub(super) fn select(state: &mut State, op: Op, mut args: Args<'_>, reply: &mut 
         members.for_each(|(key, score)| write_member(reply, key.name, score, has_scores));
         return Ok(());
     };
+    work::admit_metered(state)?;
     let members = owned(members);
+    state.work += members.iter().map(|(name, _)| 2 * name.len() as u64 + MEMBER_BYTES).sum::<u64>();
     combine::store(state, destination, "zrangestore", &members, reply)
 }

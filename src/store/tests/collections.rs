@@ -350,6 +350,17 @@ fn a_union_cannot_repeat_its_keys_without_limit() {
 }
 
 #[test]
+fn stored_ranges_count_against_the_work_of_their_entry() {
+    let mut store = Store::new(OPTIONS);
+    fill(&mut store, "ZADD z", &format!("# #{}", "v".repeat(100_000)), 0..10);
+    for (line, is_refused) in [("ZRANGESTORE r z 0 0", false), ("ZRANGESTORE r z 0 -1", true)] {
+        let (entry, mut replies) = (entry_after(&store, Stamp(1), batch_of(&[line; 40])), Replies::default());
+        store.apply(&entry, Some(&mut replies));
+        assert_eq!(String::from_utf8_lossy(&replies.bytes).contains("-TRYAGAIN"), is_refused, "{line}");
+    }
+}
+
+#[test]
 fn a_backup_is_restored_into_a_cluster_with_another_hash_key() {
     let mut store = filled(400);
     fill(&mut store, "SADD moved:s", "#", 0..400);
