@@ -118,6 +118,50 @@ do
   end
 end
 
+-- Lua's `next` skips empty slots unseen, so each traversal pays for the largest table that the memory in use could hold.
+-- It also finds a removed key by its address, which a new object may have got. So it gets only keys that the table has or has yielded.
+local kibibytes, baseline = collectgarbage, 0
+do
+  local yielded, count, last_table, last_key = {}, 0
+  local function begin(list, name)
+    if type(list) ~= "table" then bad(1, name, "table", list, 4) end
+    local used = kibibytes("count") - baseline
+    if used > 256 then charge(used / 4, "") end
+  end
+  local function check(list, index)
+    if by_address[type(index)] then error("invalid key to 'next'", 3) end
+    if type(index) ~= "string" or rawget(list, index) ~= nil then return end
+    for at = count, 2, -2 do
+      if yielded[at] == index and rawequal(yielded[at - 1], list) then return end
+    end
+    error("invalid key to 'next'", 3)
+  end
+  local function checked_next(list, index)
+    if index == nil or index ~= last_key or not rawequal(list, last_table) then
+      begin(list, "next")
+      check(list, index)
+    end
+    local found, value = next(list, index)
+    last_table, last_key = list, found
+    if found == nil then return nil end
+    if type(found) == "string" then yielded[count + 1], yielded[count + 2], count = list, found, count + 2 end
+    return found, value
+  end
+  G.next = checked_next
+  function G.pairs(list)
+    begin(list, "pairs")
+    local position, value
+    return function(given, index)
+      if index ~= position or not rawequal(given, list) then return checked_next(given, index) end
+      position, value = next(list, index)
+      -- No key equals NaN, so a second traversal pays again.
+      if position == nil then position = 0 / 0 return nil end
+      return position, value
+    end, list, nil
+  end
+end
+local pairs = G.pairs
+
 function G.rawset(target, name, value) return rawset(target, key(name), value) end
 function G.collectgarbage() return 0 end
 
@@ -258,7 +302,7 @@ end
 
 function table.maxn(list)
   local largest = 0
-  for index in next, list do
+  for index in pairs(list) do
     if type(index) == "number" and index > largest then largest = index end
   end
   return largest
@@ -334,7 +378,7 @@ local function describe(failure)
 end
 
 return function(chunk, keys, arguments)
-  G.KEYS, G.ARGV = keys, arguments
+  G.KEYS, G.ARGV, baseline = keys, arguments, kibibytes("count")
   setmetatable(G, {
     __index = function(_, name)
       error("Script attempted to access nonexistent global variable '" .. (type(name) == "string" and name or "?") .. "'", 2)

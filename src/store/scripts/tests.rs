@@ -65,6 +65,17 @@ fn no_address_shows() {
 }
 
 #[test]
+fn next_finds_no_removed_key_by_a_reused_address() {
+    let probe = "local t, n = {}, 0 for j = 1, 32 do t[j] = {['a' .. j] = 1} t[j]['a' .. j] = nil end \
+                 for i = 1, 7e4 do local garbage = {} end \
+                 for i = 1, 200 do for j = 1, 32 do if pcall(next, t[j], 'b' .. i) then n = n + i * j end end end return n";
+    assert_eq!(eval(probe), ":0");
+    let clear = "local t, n = {}, 0 for i = 1, 99 do t['k' .. i] = i end for k, v in next, t do t[k] = nil \
+                 for _ in next, {[k] = 1} do local s = ('x'):rep(1e5) .. k end n = n + v end return {n, next(t) == nil}";
+    assert_eq!(eval(clear), "[:4950 :1]");
+}
+
+#[test]
 fn nothing_escapes_the_step_budget() {
     for script in [
         "while true do pcall(function() while true do end end) end",
@@ -77,6 +88,7 @@ fn nothing_escapes_the_step_budget() {
         "local s = ('a'):rep(1e6) while true do s:upper() end",
         "local t = {} for i = 1, 6e5 do t[i] = -i end while true do table.sort(t) end",
         "table.insert({}, -2^31, 1)",
+        "local t = {} for i = 1, 2e5 do t[i] = 1 end for i = 1, 3e4 do next(t) end",
         "local s = ('0'):rep(1e5) for i = 1, 1e5 do local number = s + 0 end",
         "local s = ('\\0'):rep(1e5) local t = s .. 'x' for i = 1, 1e4 do local is_less = s < t end",
         "local t = {} for i = 1, 60 do t = {t, t} end cjson.encode(t)",
