@@ -57,6 +57,10 @@ impl Budget {
     pub fn is_exhausted(&self) -> bool {
         STEPS_MAX < self.steps.get()
     }
+    /// An estimate for traversing the largest table that the script could have.
+    pub fn traversal_steps(&self) -> u64 {
+        (self.used.get() / 64) as u64
+    }
     /// The script has got this string.
     #[inline]
     pub fn note_string(&self, text: &[u8]) {

@@ -1,6 +1,6 @@
 //! Converts replies to Lua values and back, by the rules of Redis.
 
-use super::budget::{Budget, MEMORY_BYTES_MAX, out_of_memory};
+use super::budget::{Budget, MEMORY_BYTES_MAX, STEPS_MAX, out_of_memory};
 use crate::blob;
 use crate::error::{CommandError, Outcome};
 use crate::reply::Reply;
@@ -8,6 +8,7 @@ use crate::resp::blob::Window;
 use crate::resp::reply::Version;
 use crate::table::Table as Records;
 use mlua::{IntoLua, Lua, LuaString, Table, Value};
+use std::collections::BTreeSet;
 
 /// Tables within each other in a script's result.
 const DEPTH_MAX: usize = 100;
@@ -102,6 +103,11 @@ pub(super) struct Encoder<'a, 'r> {
     /// The script's version (`redis.setresp`).
     pub version: Version,
     pub is_read: bool,
+    /// The addresses of the maps and sets so far. Only their equality matters.
+    pub traversed: BTreeSet<usize>,
+    /// The price of traversing one again, which may skip as many empty slots as the script's memory holds.
+    pub repeat_steps: u64,
+    pub steps: u64,
 }
 
 fn unreadable(_: mlua::Error) -> CommandError {
@@ -133,6 +139,18 @@ impl Encoder<'_, '_> {
         self.reply.whole(self.is_read)
     }
 
+    fn traverse(&mut self, table: &Table) -> Outcome {
+        if !self.traversed.insert(table.to_pointer() as usize) {
+            self.steps += self.repeat_steps;
+        }
+        if STEPS_MAX < self.steps {
+            return Err(CommandError::text(
+                "ERR the script ran, but its result repeats a map or set too often; return each one once",
+            ));
+        }
+        Ok(())
+    }
+
     fn table(&mut self, table: &Table, depth: usize) -> Outcome {
         let field = |name: &str| table.raw_get::<Value>(name).map_err(unreadable);
         if let Some(text) = text_field(table, "err")? {
@@ -142,6 +160,7 @@ impl Encoder<'_, '_> {
         } else if let Some(number) = as_number(&field("double")?) {
             self.reply.double(number);
         } else if let Value::Table(map) = field("map")? {
+            self.traverse(&map)?;
             self.reply.map(map.pairs::<Value, Value>().count());
             for pair in map.pairs::<Value, Value>() {
                 let (name, value) = pair.map_err(unreadable)?;
@@ -149,6 +168,7 @@ impl Encoder<'_, '_> {
                 self.value(&value, depth)?;
             }
         } else if let Value::Table(set) = field("set")? {
+            self.traverse(&set)?;
             self.reply.set(set.pairs::<Value, Value>().count());
             for pair in set.pairs::<Value, Value>() {
                 self.value(&pair.map_err(unreadable)?.0, depth)?;

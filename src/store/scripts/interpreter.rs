@@ -88,7 +88,14 @@ pub(super) fn run(
                 return Err(CommandError::text(text));
             }
             let is_wanted = reply.is_wanted();
-            let mut encoder = Encoder { reply, version: host.version, is_read: !host.has_written };
+            let mut encoder = Encoder {
+                reply,
+                version: host.version,
+                is_read: !host.has_written,
+                traversed: Default::default(),
+                repeat_steps: budget.traversal_steps(),
+                steps: 0,
+            };
             return if is_wanted { encoder.value(&result, 0) } else { Ok(()) };
         }
         Ok((false, Value::Table(failure))) => {

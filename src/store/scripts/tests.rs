@@ -124,6 +124,9 @@ fn extreme_arguments_and_results_are_errors() {
         eval("local t = {('x'):rep(1e6)} for i = 1, 60 do t = {t, t} end return t")
             .contains("the reply exceeds")
     );
+    let emptied = "local e = {} for i = 1, 6e4 do e[i] = 1 end for i = 1, 6e4 do e[i] = nil end \
+                   local t = {map = e} for i = 1, 60 do t = {t, t} end return t";
+    assert!(eval(emptied).contains("repeats a map or set"));
     assert!(eval("return ('a'):rep(300):match(('a?'):rep(300))").contains("pattern too complex"));
     assert_eq!(eval("return (''):rep(2^40)"), "\"\"");
     assert_eq!(
