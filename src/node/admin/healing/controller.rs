@@ -71,6 +71,13 @@ pub(super) fn run(host: Host, stop: &Receiver<()>) {
     }
 }
 
+/// Whether `me` itself gets no answer from an unreachable node. The verdict alone can rest on one broken link and f false accusers.
+fn has_lost(report: &Report, me: NodeId, node: NodeId) -> bool {
+    let own = report.matrix.iter().filter(|row| row.observer == Some(me.0));
+    report.suspects.iter().any(|it| it.node == node.0 && it.suspicion.cause == Cause::Unreachable)
+        && own.flat_map(|row| &row.opinions).any(|it| it.node == node.0 && it.cause == Cause::Unreachable)
+}
+
 impl Controller {
     fn tick(&mut self) {
         let (roll, report) =
@@ -106,8 +113,7 @@ impl Controller {
         let cause =
             |node: NodeId| report.suspects.iter().find(|it| it.node == node.0).map(|it| it.suspicion.cause);
         let is_linked = |node: NodeId| facts.peers.iter().any(|peer| peer.node == node.0 && peer.up);
-        let is_down =
-            |node: &NodeId| *node != me && (!is_linked(*node) || cause(*node) == Some(Cause::Unreachable));
+        let is_down = |node: &NodeId| *node != me && (!is_linked(*node) || has_lost(report, me, *node));
         let is_accused =
             |node: &NodeId| cause(*node).is_some() || facts.convicted.iter().any(|it| it.node == node.0);
         let (down, is_diverged): (NodeSet, _) =
@@ -312,5 +318,31 @@ impl Controller {
             Ok(thread) => self.job = Some((running, thread)),
             Err(error) => self.finished = Some((running, Err(format!("cannot start a thread: {error}")))),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_learn::detect::{Opinion, Row, Suspect, Suspicion};
+
+    /// Node 4 is a suspect for `cause`. Of the nodes 1 to 3, the `observers` accuse it.
+    fn report(cause: Cause, observers: &[u8]) -> Report {
+        let row = |observer: u8| {
+            let (score, cause) =
+                if observers.contains(&observer) { (1.0, cause) } else { (0.0, Cause::SlowResponse) };
+            let opinion =
+                Opinion { node: 4, score, cause, is_forecast: false, value: 0.0, usual: 0.0, rtt_ms: None };
+            Row { observer: Some(observer), opinions: vec![opinion] }
+        };
+        let suspicion = Suspicion { score: 1.0, cause, since: 0, explanation: String::new() };
+        let suspects = vec![Suspect { node: 4, observers: observers.to_vec(), suspicion }];
+        Report { quorum: 2, suspects, matrix: (1..=3).map(row).collect(), ..Report::default() }
+    }
+
+    #[test]
+    fn a_node_that_still_gets_answers_has_not_lost_the_peer() {
+        let report = report(Cause::Unreachable, &[1, 2]);
+        assert_eq!([1, 3].map(|me| has_lost(&report, NodeId(me), NodeId(4))), [true, false]);
     }
 }
