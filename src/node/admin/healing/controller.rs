@@ -78,6 +78,11 @@ fn has_lost(report: &Report, me: NodeId, node: NodeId) -> bool {
         && own.flat_map(|row| &row.opinions).any(|it| it.node == node.0 && it.cause == Cause::Unreachable)
 }
 
+/// Posted scores do not count, because a Byzantine member has the admin token and could vote twice.
+fn is_accused_by_members(report: &Report, node: NodeId) -> bool {
+    report.suspects.iter().any(|it| it.node == node.0 && report.quorum <= it.observers.len())
+}
+
 impl Controller {
     fn tick(&mut self) {
         let (roll, report) =
@@ -121,7 +126,7 @@ impl Controller {
         status.healing.end_expired_lease(&**probe, &access.directory);
         let mut local = status.healing.lock();
         local.look(Instant::now(), down.iter().map(|node| (node, now.id_at(node).get())));
-        if is_diverged || cause(me).is_some() {
+        if is_diverged || is_accused_by_members(report, me) {
             local.suspected = Some(Instant::now());
         }
         // Only this node knows that it has diverged.
@@ -344,5 +349,11 @@ mod tests {
     fn a_node_that_still_gets_answers_has_not_lost_the_peer() {
         let report = report(Cause::Unreachable, &[1, 2]);
         assert_eq!([1, 3].map(|me| has_lost(&report, NodeId(me), NodeId(4))), [true, false]);
+    }
+
+    #[test]
+    fn f_members_and_a_posted_score_are_no_reason_for_a_restriction() {
+        assert!(!is_accused_by_members(&report(Cause::SlowDisk, &[1]), NodeId(4)));
+        assert!(is_accused_by_members(&report(Cause::SlowDisk, &[1, 2]), NodeId(4)));
     }
 }
