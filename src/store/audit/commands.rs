@@ -63,12 +63,7 @@ fn append(state: &mut State, mut args: Args<'_>) -> Result<Vec<u8>, CommandError
         last_session == session.to_le_bytes() && number(Some(last_count)).is_ok_and(|last| count <= last)
     });
     if !is_repeated {
-        state.put_object_field(
-            PREFIX,
-            Kind::Hash,
-            &author,
-            &[session.to_le_bytes(), count.to_le_bytes()].concat(),
-        );
+        put_field(state, PREFIX, &author, &[session.to_le_bytes(), count.to_le_bytes()].concat());
         events.into_iter().for_each(|event| push(state, event));
     }
     Ok(Vec::new())
@@ -80,7 +75,7 @@ fn swap(state: &mut State, mut args: Args<'_>) -> Result<Vec<u8>, CommandError> 
     let events = events(args)?;
     if Register::decode(field(state, PREFIX, REGISTER)).version == version {
         let next = [&version.wrapping_add(1).to_le_bytes()[..], value].concat();
-        state.put_object_field(PREFIX, Kind::Hash, REGISTER, &next);
+        put_field(state, PREFIX, REGISTER, &next);
         events.into_iter().for_each(|event| push(state, event));
     }
     Ok(field(state, PREFIX, REGISTER).to_vec())
@@ -95,8 +90,8 @@ fn push(state: &mut State, event: Event) {
     if let Some(oldest) = page.checked_sub(PAGES_MAX) {
         state.remove(&page_key(oldest));
     }
-    state.put_object_field(&page_key(page), Kind::Hash, &slot, &entry.encode());
-    state.put_object_field(PREFIX, Kind::Hash, HEAD, &[&seq.to_le_bytes()[..], &entry.hash.0].concat());
+    put_field(state, &page_key(page), &slot, &entry.encode());
+    put_field(state, PREFIX, HEAD, &[&seq.to_le_bytes()[..], &entry.hash.0].concat());
 }
 
 fn list(state: &State, mut args: Args<'_>) -> Result<Vec<u8>, CommandError> {
@@ -132,8 +127,16 @@ fn page_key(page: u64) -> Vec<u8> {
 
 /// Empty if the record or the field is missing.
 fn field<'s>(state: &'s State, key: &[u8], name: &[u8]) -> &'s [u8] {
-    let fields = state.look_fields(key).ok().flatten();
+    let fields = state.look_object(key, Kind::Audit).ok().flatten();
     fields.and_then(|fields| fields.get(state.table.field_mark(name), name)).unwrap_or_default()
+}
+
+/// Below feature level 3 a client can store a key with the prefix. It cannot give it this kind, so such a record is ignored and replaced.
+fn put_field(state: &mut State, key: &[u8], name: &[u8], value: &[u8]) {
+    if state.look_object(key, Kind::Audit).is_err() {
+        state.remove(key);
+    }
+    state.put_object_field(key, Kind::Audit, name, value);
 }
 
 fn number(arg: Option<&[u8]>) -> Result<u64, CommandError> {

@@ -91,3 +91,21 @@ fn the_trail_is_bounded_hidden_and_survives_a_flush() {
     assert_eq!((page.entries[0].seq, page.entries.len() as u64), (page.first, LISTED_MAX));
     assert_eq!(verify(&page.entries), Ok(()));
 }
+
+#[test]
+fn records_that_a_client_stored_before_the_upgrade_are_ignored() {
+    let (mut keyspace, page) = (keyspace(), [&PREFIX[..], &[0; 8]].concat());
+    keyspace.state.level = level::GROUPS - 1;
+    let register = vec![&PREFIX[..], &b"register"[..], &b"12345678forged"[..]];
+    for (op, args) in [(Op::Hset, register), (Op::Set, vec![&page[..], &b"string"[..]])] {
+        let mut bytes = Vec::new();
+        batch::write(&mut bytes, op, 0, args.into_iter());
+        crate::execute::execute(&mut keyspace.state, &batch::Reader::new(&bytes).next().unwrap(), None);
+    }
+    assert_eq!(keyspace.state.table.len(), 2);
+    keyspace.state.level = level::GROUPS;
+    assert_eq!(run(&mut keyspace, Request::Get), Ok(Vec::new()));
+    append(&mut keyspace, 1, &[event("a")]);
+    assert_eq!(run(&mut keyspace, Request::Get), Ok(Vec::new()));
+    assert_eq!(list(&mut keyspace, None, 9).entries.len(), 1);
+}
