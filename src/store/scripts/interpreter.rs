@@ -187,8 +187,32 @@ fn natives<'scope>(
         };
         Ok((1..16).find_map(|level| lua.inspect_stack(level, line).flatten()))
     })?;
-    (charge, call, setresp, random, sha1hex, find, join, repeat, encode, decode, line, Value::NULL)
+    let math = scope.create_function(move |lua, (name, x, y): (LuaString, f64, f64)| {
+        budget.charge(lua, NATIVE_STEPS)?;
+        Ok(elementary(&name.as_bytes(), x, y))
+    })?;
+    (charge, call, setresp, random, sha1hex, find, join, repeat, encode, decode, line, math, Value::NULL)
         .into_lua_multi(lua)
+}
+
+/// The functions whose last digit differs between C libraries.
+fn elementary(name: &[u8], x: f64, y: f64) -> f64 {
+    match name {
+        b"acos" => libm::acos(x),
+        b"asin" => libm::asin(x),
+        b"atan" => libm::atan(x),
+        b"cos" => libm::cos(x),
+        b"cosh" => libm::cosh(x),
+        b"exp" => libm::exp(x),
+        b"log" => libm::log(x),
+        b"log10" => libm::log10(x),
+        b"sin" => libm::sin(x),
+        b"sinh" => libm::sinh(x),
+        b"tan" => libm::tan(x),
+        b"tanh" => libm::tanh(x),
+        b"atan2" => libm::atan2(x, y),
+        _ => libm::pow(x, y),
+    }
 }
 
 fn new_string(lua: &Lua, budget: &Budget, bytes: &[u8]) -> mlua::Result<LuaString> {

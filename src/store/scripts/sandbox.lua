@@ -1,6 +1,6 @@
 -- Prepares a new Lua state for one script, and returns the function that runs it.
 -- Its own instructions count against the budget. A library function whose work the hook cannot see is replaced or charged here.
-local charge, call, setresp, random, sha1hex, find, join, repeat_text, encode, decode, line, null = ...
+local charge, call, setresp, random, sha1hex, find, join, repeat_text, encode, decode, line, elementary, null = ...
 
 local G, string, table, math, coroutine = _G, string, table, math, coroutine
 local type, error, select, next, rawget, rawequal, tonumber = type, error, select, next, rawget, rawequal, tonumber
@@ -310,6 +310,24 @@ end
 
 -- math
 
+for _, name in next, { "acos", "asin", "atan", "atan2", "cos", "cosh", "exp", "log", "log10", "pow", "sin", "sinh", "tan", "tanh" } do
+  math[name] = function(x, y)
+    if name ~= "pow" and name ~= "atan2" then y = 0 end
+    return elementary(name, tonumber(x) or bad(1, name, "number", x), tonumber(y) or bad(2, name, "number", y))
+  end
+end
+
+-- `a ^ b` is `base(a) ^ b` in the rewritten script.
+local raise = {
+  __pow = function(box, exponent)
+    local number = tonumber(exponent)
+    if number then return elementary("pow", tonumber(box[1]), number) end
+    return box[1] ^ exponent
+  end,
+}
+local setmetatable = setmetatable
+local function base(value) return tonumber(value) and setmetatable({ value }, raise) or value end
+
 function math.randomseed(seed) random(as_integer(seed, 1, "randomseed")) end
 
 function math.random(low, high)
@@ -386,5 +404,5 @@ return function(chunk, keys, arguments)
     __newindex = function() error("Attempt to modify a readonly table", 2) end,
     __metatable = false,
   })
-  return xpcall(chunk(key, text), describe)
+  return xpcall(chunk(key, text, base), describe)
 end

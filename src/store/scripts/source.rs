@@ -3,6 +3,7 @@
 //! - `t[k] = v` and `{[k] = v}` become `t[KEY(k)] = v` and `{[KEY(k)] = v}`. `KEY` refuses tables, functions and coroutines. Lua hashes
 //!   them by address, which would show in the order of `pairs`, in `#t` and in the memory in use.
 //! - `a .. b` becomes `TEXT(a .. b)`, and `a < b` becomes `TEXT(a) < b`. `TEXT` charges for the length of a string.
+//! - `a ^ b` becomes `BASE(a) ^ b`. The result of `BASE` has a `__pow` that does not use the C library of the host.
 //!
 //! Lua compiles the original first, so the code here sees only valid programs, of limited depth. Line numbers stay the same.
 
@@ -16,10 +17,11 @@ const SCRIPT_BYTES_MAX: usize = 256 * KIB;
 const RESERVED: &[u8] = b"__quorate_";
 const KEY: &str = " __quorate_key(";
 const TEXT: &str = " __quorate_text(";
-const OPENING: &[u8] = b"local __quorate_key, __quorate_text = ...; return function(...) ";
+const BASE: &str = " __quorate_base(";
+const OPENING: &[u8] = b"local __quorate_key, __quorate_text, __quorate_base = ...; return function(...) ";
 
 pub(super) struct Source {
-    /// A chunk that takes `KEY` and `TEXT`, and returns the script as a function.
+    /// A chunk that takes `KEY`, `TEXT` and `BASE`, and returns the script as a function.
     pub text: Vec<u8>,
     /// It has the flag `no-writes`.
     pub is_read_only: bool,
@@ -53,7 +55,8 @@ impl Source {
         let (code, is_read_only) = shebang(script)?;
         let mut rewriter = Rewriter { code, tokens: tokens(code)?, at: 0, insertions: Vec::new() };
         rewriter.block();
-        rewriter.insertions.sort_by_key(|(at, _)| *at);
+        // `BASE` is the innermost call at its position.
+        rewriter.insertions.sort_by_key(|(at, insertion)| (*at, *insertion == BASE));
         let (mut text, mut copied) = (OPENING.to_vec(), 0);
         for (at, insertion) in rewriter.insertions {
             text.extend_from_slice(&code[std::mem::replace(&mut copied, at)..at]);
@@ -298,6 +301,14 @@ impl Rewriter<'_> {
         while matches!(self.peek(), Role::Unary | Role::Minus) {
             self.at += 1;
         }
+        let first = self.at;
+        self.primary();
+        if self.token(self.at) == b"^" {
+            self.wrap(first..self.at, BASE);
+        }
+    }
+
+    fn primary(&mut self) {
         match self.peek() {
             Role::Function => return self.function(),
             Role::Brace => return self.nested(),

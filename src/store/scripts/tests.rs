@@ -65,6 +65,12 @@ fn no_address_shows() {
 }
 
 #[test]
+fn powers_keep_their_precedence() {
+    let script = "local t = {[2^1] = 3} return {-2^2, 2^3^2, 2^-1 * 4, t[2]^2 .. '', '2'^2, math.log10(1000), math.pow(10, 2)}";
+    assert_eq!(eval(script), "[:-4 :512 :2 \"9\" :4 :3 :100]");
+}
+
+#[test]
 fn next_finds_no_removed_key_by_a_reused_address() {
     let probe = "local t, n = {}, 0 for j = 1, 32 do t[j] = {['a' .. j] = 1} t[j]['a' .. j] = nil end \
                  for i = 1, 7e4 do local garbage = {} end \
