@@ -177,9 +177,16 @@ impl Core {
     }
 
     fn violated(&self, group: GroupId, (check, what): Violation) {
-        self.counts.of(group, |tally| tally.violations[check as usize] += 1);
-        let text = format!("check {} in group {group}: {what}", check.name());
-        self.status.audit.alert("consistency_violation", self.own_id(), text);
+        let mut count = 0;
+        self.counts.of(group, |tally| {
+            tally.violations[check as usize] += 1;
+            count = tally.violations[check as usize];
+        });
+        // A Byzantine member can fail a check in every round, which must not flood the webhook and the audit trail.
+        if count.is_power_of_two() {
+            let text = format!("check {} in group {group}: {what}", check.name());
+            self.status.audit.alert("consistency_violation", self.own_id(), text);
+        }
         self.emit(group, Event::ConsistencyViolation { check: check.name(), what });
     }
 
