@@ -172,7 +172,10 @@ pub(super) fn assess(
             let window = &ticks[*tick..ticks.len().min(tick + RECOVERED_TICKS)];
             0.0 < normal && normal / 2.0 <= window[0] && RECOVERED_SHARE * normal <= mean(window)
         };
-        let recovered = (tick_of(from)..ticks.len()).find(is_recovered);
+        // A few good ticks at the end may be noise, so less than a second counts only if no more follows the outage.
+        let has_second = tick_of(from) + RECOVERED_TICKS < ticks.len();
+        let starts_end = if has_second { ticks.len() + 1 - RECOVERED_TICKS } else { ticks.len() };
+        let recovered = (tick_of(from)..starts_end).find(is_recovered);
         FaultReport {
             node: Some(node + 1),
             at_ms: millis(start),
@@ -261,5 +264,17 @@ mod tests {
         let expected =
             [(one, 225.0, Some(230.0)), (one, 0.0, Some(1000.0)), (one, 0.0, Some(0.0)), (one, 0.0, None)];
         assert_eq!((&effects[..4], effects[4]), (&expected[..], (None, 0.0, None)));
+    }
+
+    #[test]
+    fn one_good_tick_at_the_end_is_not_a_recovery() {
+        let mut recorder = Recorder::default();
+        for tick in 0..40 {
+            recorder.answered(if (10..39).contains(&tick) { 70 } else { 100 }, 0);
+            recorder.end_tick();
+        }
+        let injected = Some(Injected { node: 0, start: ms(1000), end: None });
+        let reports = assess(&[Fault::parse("slow-disk@1s").unwrap()], &[injected], &recorder);
+        assert_eq!(reports[0].recovery_ms, None);
     }
 }
