@@ -22,6 +22,8 @@ pub(super) const ROWS_MAX: usize = 10_000;
 const STEPS_MAX: usize = 32;
 const NAMES_MAX: usize = 128;
 const INSTRUCTIONS_MAX: usize = 4096;
+/// An aggregation runs in one step.
+const OPERATIONS_MAX: usize = 1_000_000;
 const LOADED_BYTES_MAX: usize = 32 << 20;
 const REDUCERS: &[(&str, Reducer)] = &[
     ("COUNT", Reducer::Count),
@@ -293,6 +295,13 @@ impl Pipeline {
         if ROWS_MAX < total {
             return Err(error(format_args!(
                 "the query matches {total} documents, and FT.AGGREGATE takes at most {ROWS_MAX}; narrow the query"
+            )));
+        }
+        if OPERATIONS_MAX < slots.len() * self.instructions {
+            return Err(error(format_args!(
+                "{} documents times {} operations in expressions exceed {OPERATIONS_MAX}; narrow the query",
+                slots.len(),
+                self.instructions
             )));
         }
         let (mut rows, mut bytes) = (Vec::with_capacity(slots.len()), 0);

@@ -22,6 +22,8 @@ use std::ops::Bound::{Excluded, Included, Unbounded};
 
 /// A document is tested against the whole query in one step, so these limit a step.
 const CLAUSES_MAX: usize = 4096;
+/// Each pattern is matched against every word of a document, in one step.
+const PATTERNS_MAX: usize = 64;
 const TAGS_MAX: usize = 65_536;
 const PROBES_MAX: usize = 16;
 const PATTERN_BYTES_MAX: usize = 256;
@@ -45,8 +47,18 @@ pub(super) struct Options<'a> {
 
 pub(super) fn parse(text: &[u8], schema: &Schema, options: &Options<'_>) -> Parsed<Query> {
     let query = Query { root: Node::All, probes: Vec::new(), knn: None, is_scored: false };
-    let mut parser =
-        Parser { text, rest: text, schema, options, query, clauses: 0, tags: 0, term_bytes: 0, depth: 0 };
+    let mut parser = Parser {
+        text,
+        rest: text,
+        schema,
+        options,
+        query,
+        clauses: 0,
+        patterns: 0,
+        tags: 0,
+        term_bytes: 0,
+        depth: 0,
+    };
     let fields: Vec<usize> = match &options.fields {
         Some(names) => names.iter().map(|name| parser.field(name, Some("TEXT"))).collect::<Parsed<_>>()?,
         None => {
@@ -72,6 +84,7 @@ struct Parser<'a> {
     options: &'a Options<'a>,
     query: Query,
     clauses: usize,
+    patterns: usize,
     tags: usize,
     term_bytes: usize,
     depth: usize,
@@ -202,6 +215,11 @@ impl<'a> Parser<'a> {
     fn count_bytes(&mut self, bytes: usize) -> Parsed<()> {
         self.term_bytes += bytes;
         within(self.term_bytes, TERM_BYTES_MAX, "bytes of terms and parameters")
+    }
+
+    fn count_pattern(&mut self) -> Parsed<()> {
+        self.patterns += 1;
+        within(self.patterns, PATTERNS_MAX, "prefix, wildcard and fuzzy terms")
     }
 
     fn count_clauses(&mut self, count: usize) -> Parsed<()> {
@@ -452,6 +470,7 @@ impl Parser<'_> {
     }
 
     fn pattern(&mut self, scope: Scope<'_>, pattern: Pattern, bytes: usize) -> Parsed<Clause> {
+        self.count_pattern()?;
         self.in_each(scope, bytes, |field| Node::Pattern { field, pattern: pattern.clone() })
             .map(Clause::from)
     }
@@ -462,7 +481,7 @@ impl Parser<'_> {
             match self.tag(field)? {
                 Tag::Exact(tag) => tags.push(tag),
                 Tag::Pattern(pattern) => {
-                    self.count_clauses(1)?;
+                    self.count_pattern()?;
                     nodes.push(Node::Pattern { field, pattern });
                 }
             }
