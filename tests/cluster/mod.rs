@@ -6,6 +6,7 @@ mod clients;
 mod clocks;
 mod dealing;
 mod demo;
+mod detection;
 mod engine;
 mod faults;
 mod flood;
