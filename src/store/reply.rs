@@ -135,16 +135,9 @@ impl<'a> Reply<'a> {
     pub fn double(&mut self, number: f64) {
         self.write(40, |w| w.double(number));
     }
-    pub fn verbatim(&mut self, text: &str) {
-        self.write(text.len() + 28, |w| w.verbatim(text));
-    }
     /// An error as an element of the reply.
     pub fn error(&mut self, text: &str) {
         self.write(text.len() + 3, |w| w.error(text));
-    }
-    /// Bytes that are already RESP.
-    pub fn raw(&mut self, bytes: &[u8]) {
-        self.write(bytes.len(), |w| w.raw(bytes));
     }
     /// Whether anyone gets the reply. A command's effect must not depend on this.
     pub fn is_wanted(&self) -> bool {

@@ -49,24 +49,11 @@ pub(super) enum Step<'a> {
     AddScores,
     LoadAll,
     Load(Vec<&'a [u8]>),
-    Apply {
-        expression: &'a [u8],
-        name: &'a [u8],
-    },
+    Apply { expression: &'a [u8], name: &'a [u8] },
     Filter(&'a [u8]),
-    /// Each reducer comes with its argument and the name of its result.
-    Group {
-        keys: Vec<&'a [u8]>,
-        reducers: Vec<(Reducer, Option<&'a [u8]>, Vec<u8>)>,
-    },
-    Sort {
-        words: Vec<&'a [u8]>,
-        max: usize,
-    },
-    Limit {
-        offset: usize,
-        count: usize,
-    },
+    Group { keys: Vec<&'a [u8]>, reducers: Vec<Reduction<'a>> },
+    Sort { words: Vec<&'a [u8]>, max: usize },
+    Limit { offset: usize, count: usize },
 }
 
 impl<'a> Step<'a> {
@@ -109,7 +96,10 @@ impl<'a> Step<'a> {
     }
 }
 
-fn parse_reducer<'a>(args: &mut Arguments<'a>) -> Parsed<(Reducer, Option<&'a [u8]>, Vec<u8>)> {
+/// A reducer, its argument, and the name of its result.
+type Reduction<'a> = (Reducer, Option<&'a [u8]>, Vec<u8>);
+
+fn parse_reducer<'a>(args: &mut Arguments<'a>) -> Parsed<Reduction<'a>> {
     let (function, reducer) = choose("the reducer", args.value("REDUCE")?, REDUCERS)?;
     let count = usize::from(reducer != Reducer::Count);
     args.count(&format!("the count after {function}"), count, count)?;
