@@ -202,12 +202,12 @@ fn groups_start_and_stop_with_the_catalog() {
         catalog.classes.push(Class { name, prefix, first_group, ..catalog.default_class().clone() });
         catalog.next_group.0 += 1;
     }));
-    let fields: String = (0..10_000).map(|field| format!(" {field} v")).collect();
-    shard.write(2, 1, &format!("HSET h{fields}"));
+    let pairs: String = (0..10_000).map(|key| format!(" a:{key} v")).collect();
+    shard.write(2, 1, &format!("MSET{pairs}"));
     shard.read(2, 1, 2);
     shard.write(2, 3, "INCR n");
     shard.read(2, 2, 3);
-    assert_eq!(shard.settle(), answers(&[(2, ":10000")]));
+    assert_eq!(shard.settle(), answers(&[(2, "+OK")]));
 
     drop_class(&shard.directory, "a");
     (0..3).for_each(|_| _ = shard.agent.turn(shard.now));

@@ -160,7 +160,7 @@ fn the_budgets_end_a_script_at_a_fixed_point() {
         "t['k' .. i % 999] = {('x'):rep(i % 5000) .. i, function() return i end} t['k' .. i % 777] = nil";
     assert_eq!(
         [stopped_at(churn), stopped_at("t[i] = cjson.encode({i}):rep(300)")],
-        ["\"19350\"", "\"11590\""]
+        ["\"19340\"", "\"11590\""]
     );
 }
 

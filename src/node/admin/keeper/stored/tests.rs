@@ -99,7 +99,7 @@ fn chains_read_back_exactly_and_end_at_their_limits() {
         (0..changes).for_each(|_| bench.change_anything());
         bench.snapshot(5).parts().len()
     };
-    let lengths: Vec<usize> = (0..CHAIN_FILES_MAX + 2).map(|_| files_after(&mut bench, 10)).collect();
+    let lengths: Vec<usize> = (0..CHAIN_FILES_MAX + 2).map(|_| files_after(&mut bench, 2)).collect();
     assert_eq!(lengths, (1..=CHAIN_FILES_MAX).chain(1..=2).collect::<Vec<_>>());
     assert_eq!(files_after(&mut bench, 3000), 1, "most has changed");
     bench.run(Op::Flushall, &[]);
