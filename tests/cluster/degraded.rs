@@ -1,0 +1,1 @@
+//! What a node offers during a partition.

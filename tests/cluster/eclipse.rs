@@ -1,0 +1,1 @@
+//! Strangers that hold connections, and nodes that are cut off from their quorum.

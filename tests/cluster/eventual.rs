@@ -1,0 +1,1 @@
+//! The eventually consistent class.

@@ -1,0 +1,1 @@
+//! Classes that an overlay of regions orders.

@@ -1,0 +1,1 @@
+//! Signing keys behind PKCS#11.

@@ -1,0 +1,1 @@
+//! Clusters with the post-quantum option.

@@ -1,0 +1,1 @@
+//! Key rotation under load, and revoked keys.

@@ -1,0 +1,1 @@
+//! TLS on the client and admin ports, and its certificates.
