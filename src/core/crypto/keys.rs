@@ -7,19 +7,31 @@ use std::fmt;
 use zeroize::{Zeroize, Zeroizing};
 
 /// A node's private key. Wiped from memory when dropped; never printed by accident.
-pub struct SecretKey([u8; 32]);
+pub struct SecretKey(
+    [u8; 32],
+    /// The signing key, if that is external.
+    Option<Box<SigningKey>>,
+);
 
 impl SecretKey {
     /// Makes a key from 32 bytes of the system's entropy.
     pub fn from_entropy(entropy: [u8; 32]) -> SecretKey {
-        SecretKey(entropy)
+        SecretKey(entropy, None)
+    }
+    /// The key of a node whose signing key is external. The link key is derived from it, so no secret is on the disk.
+    pub fn external(signing: SigningKey) -> SecretKey {
+        let link = blake3::derive_key("quorate v1 link key of an external key", signing.seed());
+        SecretKey(link, Some(Box::new(signing)))
     }
     /// Reads 64 hexadecimal digits.
     pub fn parse(text: &str) -> Result<SecretKey, HexError> {
-        read_hex(text).map(SecretKey)
+        read_hex(text).map(SecretKey::from_entropy)
     }
-    /// Hexadecimal digits, for the key file. The text is wiped when dropped.
+    /// The content of the key file: hexadecimal digits, or the reference to an external key. The text is wiped when dropped.
     pub fn to_hex(&self) -> Zeroizing<String> {
+        if let Some(signing) = &self.1 {
+            return signing.to_hex();
+        }
         // The capacity is exact, so that no half-written copy is left behind by growing.
         let mut text = Zeroizing::new(String::with_capacity(2 * self.0.len()));
         write_hex(&self.0, &mut *text).expect("a string takes everything");
@@ -33,6 +45,9 @@ impl SecretKey {
     }
     /// The key that this node signs with: derived, so that a node has one secret to keep.
     pub fn signing(&self) -> SigningKey {
+        if let Some(signing) = &self.1 {
+            return SigningKey::clone(signing);
+        }
         SigningKey::from_entropy(blake3::derive_key("quorate v1 node signing key", &self.0))
     }
     /// Returns the raw secret key, which the Noise handshake needs.
@@ -42,7 +57,7 @@ impl SecretKey {
 }
 impl Clone for SecretKey {
     fn clone(&self) -> SecretKey {
-        SecretKey(self.0)
+        SecretKey(self.0, self.1.clone())
     }
 }
 impl Drop for SecretKey {

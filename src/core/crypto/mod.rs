@@ -10,6 +10,7 @@ pub mod keys;
 pub mod noise;
 pub mod pair;
 pub mod sign;
+pub mod signer;
 pub mod tag;
 pub mod threshold;
 
@@ -19,6 +20,7 @@ pub use keys::{PublicKey, SecretKey};
 pub use noise::{Noise, NoiseError, Side};
 pub use pair::{Authenticator, Mac};
 pub use sign::{Keyring, Signature, Signed, SigningKey, VerifyingKey};
+pub use signer::Signer;
 pub use tag::{DirectionKeys, LinkKeys, Tagger};
 
 use thiserror::Error;

@@ -10,6 +10,7 @@
 //! an X25519 based KEM", 2021). The configuration therefore needs no additional key, and a rotation replaces
 //! both at once.
 
+use super::{SigningKey, VerifyingKey};
 use crate::base::{NodeId, NodeSet};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -77,15 +78,13 @@ pub(super) struct Pair {
 
 impl Pair {
     /// Costs a multiplication on the curve.
-    pub fn of(own: &ed25519_dalek::SigningKey, other: &ed25519_dalek::VerifyingKey) -> Pair {
-        let own_scalar = Zeroizing::new(own.to_scalar_bytes());
-        let product = Zeroizing::new(other.to_montgomery().mul_clamped(*own_scalar).to_bytes());
-        let (me, peer) = (own.verifying_key().to_bytes(), other.to_bytes());
+    pub fn of(own: &SigningKey, other: &VerifyingKey) -> Option<Pair> {
+        let (product, me, peer) = (own.agree(other)?, own.public().0, other.0);
         let key = |from: &[u8; 32], to: &[u8; 32]| {
             let mut hasher = blake3::Hasher::new_derive_key("quorate v1 key of a pair of nodes");
             Zeroizing::new(*hasher.update(&*product).update(from).update(to).finalize().as_bytes())
         };
-        Pair { send: key(&me, &peer), receive: key(&peer, &me) }
+        Some(Pair { send: key(&me, &peer), receive: key(&peer, &me) })
     }
     pub fn mac(&self, message: &[u8]) -> Mac {
         Mac::of(&blake3::keyed_hash(&self.send, message))

@@ -9,13 +9,14 @@
 //! correct replicas reach the same verdict.
 
 use super::pair::{Authenticator, Mac, Pair, Pairs};
-use super::{HexError, read_hex, write_hex};
+use super::{HexError, Signer, read_hex, write_hex};
 use crate::base::{NodeId, NodeSet};
 use ed25519_dalek::Signer as _;
 use ed25519_zebra::{VerificationKey, batch};
 use rand_core::{CryptoRng, RngCore};
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::Arc;
 use zeroize::Zeroizing;
 
 /// An Ed25519 signature (RFC 8032).
@@ -39,31 +40,61 @@ impl fmt::Debug for Signature {
 
 /// A node's private signing key. Wiped from memory when dropped; never printed by accident.
 #[derive(Clone)]
-pub struct SigningKey(ed25519_dalek::SigningKey);
+pub struct SigningKey {
+    /// For an external key, only its seed is used: see [`SigningKey::seed`].
+    memory: ed25519_dalek::SigningKey,
+    external: Option<Arc<dyn Signer>>,
+}
 
 impl SigningKey {
     /// Makes a key from 32 bytes of the system's entropy.
     pub fn from_entropy(entropy: [u8; 32]) -> SigningKey {
-        SigningKey(ed25519_dalek::SigningKey::from_bytes(&entropy))
+        SigningKey { memory: ed25519_dalek::SigningKey::from_bytes(&entropy), external: None }
+    }
+    /// A key that stays in `signer`. `seed` must be secret, and the same whenever this key is opened.
+    pub fn external(signer: Arc<dyn Signer>, seed: &[u8; 32]) -> SigningKey {
+        SigningKey { external: Some(signer), ..SigningKey::from_entropy(*seed) }
+    }
+    /// The secret from which the keys that accompany this one are derived. It is in memory even if the key is external.
+    pub(super) fn seed(&self) -> &[u8; 32] {
+        self.memory.as_bytes()
     }
     /// Reads 64 hexadecimal digits.
     pub fn parse(text: &str) -> Result<SigningKey, HexError> {
         read_hex(text).map(SigningKey::from_entropy)
     }
-    /// Hexadecimal digits, for the key file. The text is wiped when dropped.
+    /// The content of the key file: hexadecimal digits, or the reference to an external key. The text is wiped when dropped.
     pub fn to_hex(&self) -> Zeroizing<String> {
+        if let Some(signer) = &self.external {
+            return Zeroizing::new(signer.reference());
+        }
         // The capacity is exact, so that no half-written copy is left behind by growing.
         let mut text = Zeroizing::new(String::with_capacity(64));
-        write_hex(self.0.as_bytes(), &mut *text).expect("a string takes everything");
+        write_hex(self.seed(), &mut *text).expect("a string takes everything");
         text
     }
     /// The public key that belongs to it.
     pub fn public(&self) -> VerifyingKey {
-        VerifyingKey(self.0.verifying_key().to_bytes())
+        match &self.external {
+            Some(signer) => signer.public(),
+            None => VerifyingKey(self.memory.verifying_key().to_bytes()),
+        }
     }
     /// Signs `message` with this key.
     pub fn sign(&self, message: &[u8]) -> Signature {
-        Signature(self.0.sign(message).to_bytes())
+        match &self.external {
+            Some(signer) => signer.sign(message),
+            None => Signature(self.memory.sign(message).to_bytes()),
+        }
+    }
+    /// The Diffie-Hellman product with `other`. `None` if `other` is not a valid key, or if this key can only sign.
+    pub(super) fn agree(&self, other: &VerifyingKey) -> Option<Zeroizing<[u8; 32]>> {
+        let point = ed25519_dalek::VerifyingKey::from_bytes(&other.0).ok().filter(|key| !key.is_weak())?;
+        if let Some(signer) = &self.external {
+            return signer.agree(&point.to_montgomery().to_bytes());
+        }
+        let scalar = Zeroizing::new(self.memory.to_scalar_bytes());
+        Some(Zeroizing::new(point.to_montgomery().mul_clamped(*scalar).to_bytes()))
     }
 }
 impl fmt::Debug for SigningKey {
@@ -214,10 +245,7 @@ impl Keyring {
         let mut hasher = blake3::Hasher::new_derive_key("quorate v1 shared secret");
         let own = match &self.0 {
             Keys::Real { own, .. } => {
-                let point =
-                    ed25519_dalek::VerifyingKey::from_bytes(&other.0).ok().filter(|key| !key.is_weak())?;
-                let scalar = Zeroizing::new(own.0.to_scalar_bytes());
-                hasher.update(&*Zeroizing::new(point.to_montgomery().mul_clamped(*scalar).to_bytes()));
+                hasher.update(&*own.agree(other)?);
                 own.public()
             }
             Keys::Modelled { own, .. } => *own,
@@ -281,8 +309,7 @@ impl fmt::Debug for Keyring {
 
 fn pairs(own: &SigningKey, others: &BTreeMap<NodeId, VerificationKey>) -> Pairs {
     let pair = |(node, key): (&NodeId, &VerificationKey)| {
-        let key = ed25519_dalek::VerifyingKey::from_bytes(&(*key).into()).ok()?;
-        Some((*node, Pair::of(&own.0, &key)))
+        Some((*node, Pair::of(own, &VerifyingKey((*key).into()))?))
     };
     others.iter().filter_map(pair).collect()
 }
