@@ -36,6 +36,11 @@ impl Capabilities {
     pub const fn is_asynchronous(self) -> bool {
         self.is_byzantine() && self.is_leaderless()
     }
+    /// Whether each replica has a log of its own, and accepts writes without a quorum. Slots, digests and sessions of two replicas are then
+    /// unrelated, so nothing may compare them, and a batch must not be retried at another replica. Group 1 cannot run such a protocol.
+    pub const fn is_eventual(self) -> bool {
+        matches!(self.state_transfer, StateTransfer::Merged)
+    }
     /// Whether members join and leave as learners, in steps that the log orders like writes.
     pub const fn has_learners(self) -> bool {
         matches!(self.reconfiguration, Reconfiguration::Joint | Reconfiguration::Windowed)
@@ -89,6 +94,8 @@ pub enum StateTransfer {
     /// The core requests snapshots at the same slots on all replicas, and a replica checks what it receives against a digest that a
     /// quorum has signed. A node also keeps its previous snapshot, because the newest may not be certified yet.
     Certified,
+    /// Each node takes snapshots on its own schedule, and never sends one. Replicas merge the parts of their states that differ.
+    Merged,
 }
 
 /// How the membership changes.

@@ -12,7 +12,7 @@ const PROPERTY: &str = "bounded-wal";
 /// The most slots above the floor, for a group whose store takes a snapshot every so many slots unless the core decides.
 pub fn slots_max(common: &Common, snapshot_every: u64) -> usize {
     let slots = match common.protocol.capabilities().state_transfer {
-        StateTransfer::Trusted => snapshot_every + common.raft.trailing_entries,
+        StateTransfer::Trusted | StateTransfer::Merged => snapshot_every + common.raft.trailing_entries,
         StateTransfer::Certified => common.pbft.snapshot_every + common.pbft.window,
     };
     slots as usize
