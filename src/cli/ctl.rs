@@ -61,7 +61,7 @@ enum Ask {
         #[command(subcommand)]
         what: Option<GroupsAsk>,
     },
-    /// Rotate a node's keys or the operator key of a PBFT cluster
+    /// Rotate the keys of nodes, or the operator key
     Keys {
         #[command(subcommand)]
         what: KeysAsk,

@@ -1,13 +1,13 @@
-//! `quorate keygen`: an operator key for a cluster that was created without one.
+//! `quorate keygen`: creates one key, in a file or in an HSM.
 
 use super::exit::{Exit, Failure};
 use super::init::{sync_dir, write_new};
 use super::output::Output;
 use clap::Args;
-use quorate_core::crypto::SigningKey;
-use quorate_runtime::io::entropy::{Entropy, SystemEntropy};
+use quorate_node::keys;
+use quorate_runtime::pkcs11::{Purpose, Uri};
 use serde_json::json;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 /// The arguments of `quorate keygen`.
 #[derive(Args, Debug)]
@@ -15,20 +15,32 @@ pub(super) struct KeygenArgs {
     /// The file to write the private key to; `ctl` looks for operator.key beside the configuration
     #[arg(value_name = "FILE")]
     file: PathBuf,
+    /// Create the key of a node or a native client instead of an operator key; a node's next rotation takes it from KEY_FILE.new
+    #[arg(long)]
+    node: bool,
+    /// Create the key in an HSM, and write only its URI to FILE: pkcs11:token=LABEL?module-path=LIBRARY&pin-source=PIN_FILE
+    #[arg(long, value_name = "URI")]
+    pkcs11: Option<String>,
 }
 
-pub(super) fn run(KeygenArgs { file }: &KeygenArgs, output: Output) -> Result<(), Failure> {
+pub(super) fn run(KeygenArgs { file, node, pkcs11 }: &KeygenArgs, output: Output) -> Result<(), Failure> {
     let path = std::path::absolute(file).map_err(|e| Failure::io(file, "resolve the path", &e))?;
     if path.exists() {
         let message = format!("{} exists, and keygen never overwrites; choose another file", file.display());
         return Err(Failure::new(Exit::Usage, message));
     }
-    let mut secret = [0; 32];
-    SystemEntropy.fill(&mut secret);
-    let key = SigningKey::from_entropy(secret);
-    write_new(&path, &format!("{}\n", *key.to_hex()), 0o600)?;
+    let token = pkcs11.as_deref().map(Uri::parse).transpose();
+    let token = token.map_err(|error| Failure::new(Exit::Usage, error.to_string()))?;
+    // Checked first, so that no key is left in the token without a file.
     path.parent().map_or(Ok(()), sync_dir)?;
-    let public = key.public().to_string();
+    let text = keys::generate(token.as_ref(), if *node { Purpose::Node } else { Purpose::Operator })
+        .map_err(|error| Failure::new(Exit::Io, format!("cannot create the key: {error}")))?;
+    write_new(&path, &format!("{}\n", *text), 0o600)?;
+    path.parent().map_or(Ok(()), sync_dir)?;
+    if *node {
+        return print_node_key(&path, output);
+    }
+    let public = super::members::read_key(&path)?.public().to_string();
     output.print(
         || {
             format!(
@@ -38,6 +50,21 @@ pub(super) fn run(KeygenArgs { file }: &KeygenArgs, output: Output) -> Result<()
             )
         },
         || json!({"operator_file": path, "operator": public}),
+    );
+    Ok(())
+}
+
+fn print_node_key(path: &Path, output: Output) -> Result<(), Failure> {
+    let secret = super::client::read_key(path)?;
+    let (key, signing_key) = (secret.public().to_string(), secret.signing().public().to_string());
+    output.print(
+        || {
+            format!(
+                "wrote the key file {}\n  key = \"{key}\"\n  signing_key = \"{signing_key}\"",
+                path.display()
+            )
+        },
+        || json!({"key_file": path, "key": key, "signing_key": signing_key}),
     );
     Ok(())
 }

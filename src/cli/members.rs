@@ -1,4 +1,4 @@
-//! `quorate ctl members` and `quorate ctl keys`: the arguments, and the changes of a cluster whose operator signs each one.
+//! `quorate ctl members`: the arguments, and the changes of a cluster whose operator signs each one.
 //!
 //! Such a change is signed here with the operator's key, which no node has. It starts from the membership that the members have signed
 //! (`standing`), goes to every node, and is complete when enough of them are in the next epoch. Changes by joint consensus are in `joint`.
@@ -6,7 +6,10 @@
 mod class;
 pub(crate) mod drain;
 mod joint;
+mod keys;
 mod spare;
+
+pub use keys::{KeysAsk, OperatorArgs, RotateArgs, change_keys};
 
 pub(crate) use class::change as change_class;
 pub(crate) use quorate_node::members::change::nodes;
@@ -25,13 +28,13 @@ use quorate_core::wire::members::{Amendment, Member, MemberId, MemberRole, Membe
 use quorate_core::wire::roster::Roll;
 use quorate_node::admin::Token;
 use quorate_node::admin::client::{Client, ClientError, PATIENCE};
-use quorate_node::keys;
 use quorate_node::members::change::{Failure as Stopped, Mover, dealer};
 use quorate_node::members::plan::{self, Goal};
 use quorate_node::members::{self, joining};
 use quorate_node::sizes::Sizes;
-use quorate_runtime::config::{NativeClient, ProtocolKind, Resolved, text_file, units};
-use serde_json::{Value, json};
+use quorate_runtime::config::{NativeClient, ProtocolKind, Resolved, units};
+use serde_json::json;
+use std::io::ErrorKind;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -55,15 +58,6 @@ pub enum MembersAsk {
     RemoveClient(RemoveClientArgs),
     /// Export the epoch certificate chain, for a native client that starts after the initial members have left
     Charter(CharterArgs),
-}
-
-/// What to change of the keys.
-#[derive(Subcommand, Debug)]
-pub enum KeysAsk {
-    /// Make a running node generate new keys, and revoke its old ones
-    Rotate(RotateArgs),
-    /// Replace the operator key, and revoke the old one
-    RotateOperator(OperatorArgs),
 }
 
 /// How a change is signed and handed in.
@@ -179,26 +173,6 @@ pub struct RemoveClientArgs {
     /// Id of the client
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(64..128))]
     id: u8,
-    #[command(flatten)]
-    how: HowArgs,
-}
-
-/// The arguments of `quorate ctl keys rotate`.
-#[derive(Args, Debug)]
-pub struct RotateArgs {
-    /// Id of the node
-    #[arg(long, value_name = "N", value_parser = member_id)]
-    id: MemberId,
-    #[command(flatten)]
-    how: HowArgs,
-}
-
-/// Where the operator's next key is to lie.
-#[derive(Args, Debug)]
-pub struct OperatorArgs {
-    /// The new private key; created if missing. Store it as securely as the old one
-    #[arg(long, value_name = "FILE")]
-    to: PathBuf,
     #[command(flatten)]
     how: HowArgs,
 }
@@ -331,29 +305,6 @@ fn check_witness(ask: &MembersAsk, config: Option<&Resolved>) -> Result<(), Fail
     Ok(())
 }
 
-/// Changes keys.
-pub fn change_keys(
-    ask: &KeysAsk,
-    nodes: &[String],
-    config: Option<&Resolved>,
-    file: Option<&Path>,
-    output: Output,
-) -> Result<(), Failure> {
-    let group = |how| Group::new(nodes, config, file, how);
-    match ask {
-        KeysAsk::Rotate(args) => rotate(&group(&args.how)?, args.id, output),
-        KeysAsk::RotateOperator(OperatorArgs { to, how }) => {
-            let (membership, _) = group(how)?.amend(|_| {
-                make_secret(to)?;
-                Ok(Change::Operator(read_key(to)?.public()))
-            })?;
-            let what = format!("the operator key is now {}; the old key is revoked", to.display());
-            tell(&membership, &what, output);
-            Ok(())
-        }
-    }
-}
-
 fn add_client(group: &Group, args: &AddClientArgs, output: Output) -> Result<(), Failure> {
     let id = NodeId(args.id);
     let (membership, charters) = group.amend(|_| {
@@ -376,51 +327,7 @@ fn make_secret(path: &Path) -> Result<(), Failure> {
     if path.exists() {
         return Ok(());
     }
-    keys::make(path).map(drop).map_err(|error| Failure::io(path, "write it", &error))
-}
-
-fn rotate(group: &Group, id: MemberId, output: Output) -> Result<(), Failure> {
-    let (membership, _) = group.amend(|standing| {
-        let position = plan::position_of(id, &standing.membership).map_err(usage)?;
-        let member =
-            standing.membership.members.iter().find(|member| member.id == position).expect("it is a member");
-        let address = [&member.admin].into_iter().find(|address| !address.is_empty());
-        let address = address.ok_or_else(|| {
-            Failure::new(Exit::Usage, format!("node {id} has no admin address in the membership"))
-        })?;
-        // No key is made for a change that could not come into force.
-        group.after(standing, &Change::Rekey(id, member.key, member.signing_key))?;
-        let client = Client::new(address, PATIENCE, Some(group.token.clone()));
-        let until = Instant::now() + CROSSING;
-        loop {
-            let (key, signing_key) = next_keys(&client, address)?;
-            if key != member.key {
-                group.update_groups(&standing.membership, output, |mover| {
-                    mover.rekey(position, signing_key)
-                })?;
-                return Ok(Change::Rekey(id, key, signing_key));
-            }
-            if until <= Instant::now() {
-                let message =
-                    format!("node {id} has not yet applied its previous key rotation; try again in a moment");
-                return Err(Failure::new(Exit::Unhealthy, message));
-            }
-            std::thread::sleep(PAUSE);
-        }
-    })?;
-    tell(&membership, &format!("node {id} has new keys; its old ones are revoked"), output);
-    Ok(())
-}
-
-/// A node makes its next pair itself: the private half never leaves it.
-fn next_keys(client: &Client, address: &str) -> Result<(PublicKey, VerifyingKey), Failure> {
-    let reply = client.post("/keys/next")?;
-    let answer: Value = serde_json::from_str(&reply.body).unwrap_or_default();
-    let text = |name: &str| answer[name].as_str().unwrap_or_default();
-    let foreign =
-        |_| Failure::new(Exit::ServerError, format!("{address} did not return valid keys: {}", reply.body));
-    let key = PublicKey::parse(text("key")).map_err(foreign)?;
-    Ok((key, VerifyingKey::parse(text("signing_key")).map_err(foreign)?))
+    quorate_node::keys::make(path).map(drop).map_err(|error| Failure::io(path, "write it", &error))
 }
 
 fn tell(membership: &Membership, what: &str, output: Output) {
@@ -501,7 +408,7 @@ impl<'a> Group<'a> {
         let is_signed = |protocol: Capabilities| protocol.reconfiguration == Reconfiguration::OperatorSigned;
         if !is_signed(config.group.protocol.capabilities()) {
             return Err(usage(format!(
-                "this command needs a {} cluster, and this one runs {}; to change a node's key, replace the node",
+                "this command needs a {} cluster, and this one runs {}",
                 ProtocolKind::titles_with(is_signed),
                 config.group.protocol.title()
             )));
@@ -817,10 +724,16 @@ pub(super) fn read_key(path: &Path) -> Result<SigningKey, Failure> {
         );
         return Err(Failure::new(Exit::Io, message));
     }
-    let text = text_file::read(path, text_file::SECRET_BYTES_MAX).map_err(io)?;
-    SigningKey::parse(text.trim()).map_err(|error| {
-        Failure::new(Exit::Io, format!("the operator key {} is invalid: {error}", path.display()))
+    quorate_node::keys::read_operator(path, give_up).map_err(|error| {
+        let verdict = if error.kind() == ErrorKind::InvalidData { "is invalid" } else { "cannot be used" };
+        Failure::new(Exit::Io, format!("the operator key {} {verdict}: {error}", path.display()))
     })
+}
+
+/// Ends the command when the operator's HSM has stopped signing. Every change can continue after an interruption.
+fn give_up(why: &str) -> ! {
+    eprintln!("error: {why}; repeat the command when the token works");
+    std::process::exit(Exit::Io as i32)
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@
 use quorate_core::crypto::SecretKey;
 use quorate_node::admin::{Token, service};
 use quorate_node::keys::Secrets;
+use quorate_node::members::plan;
 use quorate_node::{boot, members};
 use quorate_runtime::config::Resolved;
 use quorate_runtime::io::process;
@@ -45,9 +46,18 @@ pub(super) fn examine(config: &Resolved) -> Findings {
 
 fn key(config: &Resolved, notes: &mut Vec<String>) -> Result<(), String> {
     let Secrets { own, next } = Secrets::read(config).map_err(|error| error.to_string())?;
-    let (id, file, listed) = (config.node.id, config.node.key_file.display(), config.own_member().key);
+    let (id, file) = (config.node.id, config.node.key_file.display());
+    let stored =
+        members::stored::read(&config.node.dir).filter(|now| plan::is_member(config.member_id(), now));
+    let stored = stored.and_then(|now| now.members.into_iter().find(|member| member.id == id));
+    let listed = stored.map_or(config.own_member().key, |member| member.key);
     if own.public() == listed || next.as_ref().map(SecretKey::public) == Some(listed) {
         return Ok(());
+    }
+    if listed != config.own_member().key {
+        return Err(format!(
+            "the keys of node {id} were rotated, and neither {file} nor {file}.next has the current one; restore both files, or replace the node"
+        ));
     }
     let cure = format!("set node.key_file to the key that `quorate init` wrote for node {id}");
     if let Some(owner) = config.cluster.members.iter().find(|member| member.key == own.public()) {

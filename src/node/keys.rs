@@ -1,14 +1,18 @@
 //! A node's private keys: the pair that it was made with, and the next, which it makes itself when an operator wants to change its keys.
 //! The next one lies in a second file until it is in force; the first is then worth nothing any more, and makes room when another is made.
+//!
+//! A key file holds the key, or the PKCS#11 URI of a key in an HSM.
 
 use super::{RunError, machine};
 use crate::admin::KeyMaker;
 use crossbeam::channel::{Receiver, Sender, bounded};
 use quorate_core::base::NodeId;
-use quorate_core::crypto::{PublicKey, SecretKey, VerifyingKey};
+use quorate_core::crypto::{PublicKey, SecretKey, SigningKey, VerifyingKey};
 use quorate_core::wire::roster::Roster;
 use quorate_runtime::config::{Resolved, text_file};
 use quorate_runtime::io::{Entropy, SystemEntropy};
+use quorate_runtime::pkcs11::{self, OnFailure, Purpose, Uri};
+use std::fmt::Display;
 use std::fs::{self, OpenOptions};
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::OpenOptionsExt;
@@ -48,31 +52,95 @@ impl From<SecretKey> for Secrets {
 
 /// Where the next key lies: beside the own one.
 fn next_file(own: &Path) -> PathBuf {
+    beside(own, ".next")
+}
+
+/// Where an operator puts a key that the next rotation is to use.
+fn supplied_file(own: &Path) -> PathBuf {
+    beside(own, ".new")
+}
+
+fn beside(own: &Path, suffix: &str) -> PathBuf {
     let mut name = own.as_os_str().to_owned();
-    name.push(".next");
+    name.push(suffix);
     name.into()
 }
 
 /// Reads a private key. A file that holds none is [`ErrorKind::InvalidData`].
 pub fn read(path: &Path) -> io::Result<SecretKey> {
-    let text = text_file::read(path, text_file::SECRET_BYTES_MAX)?;
-    SecretKey::parse(text.trim()).map_err(|error| io::Error::new(ErrorKind::InvalidData, error.to_string()))
+    parse(text_file::read(path, text_file::SECRET_BYTES_MAX)?.trim())
 }
 
-/// Makes a private key. Its file is whole or not there, for one without a key would be in everybody's way, and durable before anybody hears of
-/// the key.
-pub fn make(path: &Path) -> io::Result<SecretKey> {
+fn parse(text: &str) -> io::Result<SecretKey> {
+    match Uri::is_uri(text) {
+        true => open(text, Purpose::Node, OnFailure::Wait).map(SecretKey::external),
+        false => SecretKey::parse(text).map_err(invalid),
+    }
+}
+
+/// Reads an operator's key. If that is in an HSM which later stops signing, the key calls `give_up` with the error.
+pub fn read_operator(path: &Path, give_up: fn(&str) -> !) -> io::Result<SigningKey> {
+    let text = text_file::read(path, text_file::SECRET_BYTES_MAX)?;
+    match Uri::is_uri(text.trim()) {
+        true => open(text.trim(), Purpose::Operator, OnFailure::GiveUp(give_up)),
+        false => SigningKey::parse(text.trim()).map_err(invalid),
+    }
+}
+
+fn open(text: &str, purpose: Purpose, on_failure: OnFailure) -> io::Result<SigningKey> {
+    pkcs11::open(&Uri::parse(text).map_err(invalid)?, purpose, on_failure).map_err(io::Error::other)
+}
+
+fn invalid(error: impl Display) -> io::Error {
+    io::Error::new(ErrorKind::InvalidData, error.to_string())
+}
+
+fn entropy() -> Zeroizing<[u8; 32]> {
     let mut entropy = Zeroizing::new([0; 32]);
     SystemEntropy.fill(&mut *entropy);
-    let key = SecretKey::from_entropy(*entropy);
+    entropy
+}
+
+/// Creates a key, in `token` if there is one, and returns the text of its key file.
+pub fn generate(token: Option<&Uri>, purpose: Purpose) -> io::Result<Zeroizing<String>> {
+    let Some(token) = token else { return Ok(SecretKey::from_entropy(*entropy()).to_hex()) };
+    let label = if purpose == Purpose::Node { "quorate-node" } else { "quorate-operator" };
+    Ok(Zeroizing::new(pkcs11::generate(token, label, purpose).map_err(io::Error::other)?.to_string()))
+}
+
+/// Creates a key of the same kind and in the same place as the one whose key file has this text.
+pub fn successor(text: &str, purpose: Purpose) -> io::Result<Zeroizing<String>> {
+    let token = Uri::is_uri(text).then(|| Uri::parse(text)).transpose().map_err(invalid)?;
+    generate(token.as_ref(), purpose)
+}
+
+/// Makes a private key, and writes its file.
+pub fn make(path: &Path) -> io::Result<SecretKey> {
+    let key = SecretKey::from_entropy(*entropy());
+    write(path, &key.to_hex()).map(|()| key)
+}
+
+/// Writes a key file. It is whole or not there, for one without a key would be in everybody's way, and durable before anybody hears of the key.
+pub fn write(path: &Path, text: &str) -> io::Result<()> {
     let half = path.with_extension("half");
     let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&half)?;
-    writeln!(file, "{}", *key.to_hex())?;
+    writeln!(file, "{text}")?;
     file.sync_all()?;
-    fs::rename(&half, path)?;
-    let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    fs::File::open(directory)?.sync_all()?;
-    Ok(key)
+    rename(&half, path)
+}
+
+fn rename(from: &Path, to: &Path) -> io::Result<()> {
+    fs::rename(from, to)?;
+    let directory = to.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    fs::File::open(directory)?.sync_all()
+}
+
+fn read_if_present(path: &Path) -> io::Result<Option<SecretKey>> {
+    match read(path) {
+        Ok(key) => Ok(Some(key)),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(io::Error::new(error.kind(), format!("{}: {error}", path.display()))),
+    }
 }
 
 /// Makes the next key of a running node.
@@ -114,15 +182,41 @@ impl Maker {
     fn make(&self) -> io::Result<SecretKey> {
         let next = next_file(&self.key_file);
         let listed = self.roster.latest().membership.members.iter().find(|m| m.id == self.me).map(|m| m.key);
-        match read(&next) {
-            // It is in force: the other one is worth nothing any more.
-            Ok(key) if listed == Some(key.public()) => fs::rename(&next, &self.key_file)?,
+        let (own, held) = (read(&self.key_file)?, read_if_present(&next)?);
+        let is_listed = |key: &SecretKey| listed == Some(key.public());
+        let current = match held {
+            Some(ref key) if is_listed(key) => key,
             // It was made and never came into force: it still may.
-            Ok(key) => return Ok(key),
-            Err(error) if error.kind() == ErrorKind::NotFound => (),
-            Err(error) => return Err(error),
+            Some(key) if is_listed(&own) => return Ok(key),
+            None if is_listed(&own) => &own,
+            // Either key may be a revoked one.
+            _ => {
+                return Err(io::Error::other(
+                    "the members that this node knows list none of its keys; let it catch up",
+                ));
+            }
+        };
+        let supplied = read_if_present(&supplied_file(&self.key_file))?;
+        if supplied.as_ref().is_some_and(|key| is_listed(key) || key.public() == own.public()) {
+            let file = supplied_file(&self.key_file);
+            return Err(invalid(format!(
+                "{} has a key that this node has used before; remove it",
+                file.display()
+            )));
         }
-        make(&next)
+        let key = match &supplied {
+            Some(key) => key.clone(),
+            None => parse(&successor(&current.to_hex(), Purpose::Node)?)?,
+        };
+        if !is_listed(&own) {
+            // The next key is in force, so the first is worth nothing any more.
+            rename(&next, &self.key_file)?;
+        }
+        match supplied {
+            Some(_) => rename(&supplied_file(&self.key_file), &next)?,
+            None => write(&next, &key.to_hex())?,
+        }
+        Ok(key)
     }
 }
 
@@ -131,10 +225,8 @@ impl KeyMaker for Maker {
         let _alone =
             self.making.lock().map_err(|_| "an earlier attempt to create a key failed".to_string())?;
         let key = self.make().map_err(|error| {
-            format!(
-                "cannot create the next key beside {}: {error}; check the directory's owner and permissions",
-                self.key_file.display()
-            )
+            let cure = error.raw_os_error().map_or("", |_| "; check the directory's owner and permissions");
+            format!("cannot create the next key beside {}: {error}{cure}", self.key_file.display())
         })?;
         for Holder { give, to_links: (to_links, earlier) } in &self.shards {
             give(key.clone());
@@ -190,5 +282,14 @@ mod tests {
         assert_ne!(another, made);
         assert_eq!(read(&key_file).unwrap().public(), made);
         assert_eq!(read(&next_file(&key_file)).unwrap().public(), another);
+
+        roster.put(roll(first.public()));
+        assert!(maker.next().unwrap_err().contains("list none of its keys"));
+        roster.put(roll(another));
+        fs::copy(&key_file, supplied_file(&key_file)).unwrap();
+        assert!(maker.next().unwrap_err().contains("has used before"));
+        let supplied = make(&supplied_file(&key_file)).unwrap();
+        assert_eq!(maker.next().unwrap().0, supplied.public());
+        assert!(!supplied_file(&key_file).exists() && read(&key_file).unwrap().public() == another);
     }
 }

@@ -97,7 +97,7 @@ impl Safeguards {
         let mut files = Files { data: data.to_path_buf(), superblock, shards, levels, members };
         let (stop, stopped) = bounded(0);
         let body = move || {
-            let (mut is_running, mut has_failed) = (true, false);
+            let (mut is_running, mut has_failed, mut outage) = (true, false, None);
             while is_running {
                 is_running = stopped.recv_timeout(PERIOD) == Err(RecvTimeoutError::Timeout);
                 let error = files.update().err();
@@ -109,6 +109,7 @@ impl Safeguards {
                     events.emit(Event::Warning { what });
                 }
                 has_failed = error.is_some();
+                report_outage(&mut outage, &events);
             }
         };
         let thread = std::thread::Builder::new().name("safeguards".into()).stack_size(128 * 1024).spawn(body);
@@ -125,6 +126,19 @@ impl Safeguards {
         drop(self.stop);
         // A panic has ended the process already.
         let _ = self.thread.join();
+    }
+}
+
+/// Logs that the data plane waits for an HSM, and that it has stopped waiting.
+fn report_outage(reported: &mut Option<String>, events: &EventSink) {
+    let outage = quorate_runtime::pkcs11::outage();
+    if outage != *reported {
+        let what = match &outage {
+            Some(why) => format!("{why}; the node waits until the HSM works"),
+            None => "the HSM works again".into(),
+        };
+        events.emit(Event::Warning { what });
+        *reported = outage;
     }
 }
 

@@ -284,7 +284,15 @@ impl Drop for Threads {
         self.cores.clear();
         self.doorbells.iter().for_each(|doorbell| doorbell.ring());
         // A thread reports its own panic.
-        self.handles.drain(..).for_each(|handle| drop(handle.join()));
+        for handle in self.handles.drain(..) {
+            // A thread that waits for an HSM may never return. To leave it behind is as safe as a crash.
+            while !handle.is_finished() && quorate_runtime::pkcs11::outage().is_none() {
+                std::thread::sleep(Duration::from_millis(1));
+            }
+            if handle.is_finished() {
+                drop(handle.join());
+            }
+        }
     }
 }
 

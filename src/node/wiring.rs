@@ -186,7 +186,7 @@ pub(crate) fn wire_embedded(
     let store_ports = StorePorts { vouching: Some(replies), ..ends.store };
     let replica = ReplicaAgent::new(core, ends.replica, heard, told).monitoring(monitor);
     let replica = replica.with_clock_bounds(config.into());
-    let replica = replica.hosting(directory.clone(), shard, rest.logged, replicas);
+    let replica = replica.hosting(directory.clone(), shard, rest.logged, replicas).with_recovered_members();
     let application = match embedding {
         Some(embedding) => embedding.into_application(directory.clone(), origin, store_ports, &peers),
         None => {

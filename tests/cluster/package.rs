@@ -22,6 +22,13 @@ fn assert_is_complete(installed: &Path, prefix: &str) {
         unit.contains("\nType=notify\n") && unit.contains(&format!("ExecStart={prefix}/bin/quorate ")),
         "{unit}"
     );
+    let read =
+        |name: &str| std::fs::read_to_string(installed.join("lib/systemd/system").join(name)).expect(name);
+    assert!(
+        read("quorate-rotate@.service")
+            .contains(&format!("ExecStart={prefix}/bin/quorate ctl keys rotate --all"))
+    );
+    assert!(read("quorate-rotate@.timer").contains("\nOnCalendar="));
     let page = output_of(Command::new("zcat").arg(installed.join("share/man/man1/quorate-tune-apply.1.gz")));
     assert!(page.contains(r"dry\-run"), "{page}");
     for file in ["share/bash-completion/completions/quorate", "share/doc/quorate/tuning/profiles/cloud.toml"]

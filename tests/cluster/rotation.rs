@@ -1,1 +1,174 @@
-//! Key rotation under load, and revoked keys.
+//! `quorate ctl keys rotate` with every protocol, while clients expect every command to succeed.
+
+use super::groups_admin::{ctl, ctl_json, redis, refused};
+use super::harness::{Client, Cluster, Reply, await_some, http_get, quorate};
+use serde_json::Value;
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+/// Ends the load, also when the test fails.
+struct Stop<'a>(&'a AtomicBool);
+
+impl Drop for Stop<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+/// Runs `work` while one connection to each node increments and reads a counter under each prefix. No command may fail or count twice.
+pub(super) fn under_load(cluster: &Cluster, prefixes: &[&str], work: impl FnOnce()) {
+    let is_over = AtomicBool::new(false);
+    let count = |mut client: Client, keys: Vec<String>| {
+        for round in 1.. {
+            let is_last = is_over.load(Ordering::Relaxed);
+            for key in &keys {
+                assert_eq!(client.command(&["INCR", key]).expect("it is connected"), Reply::Integer(round));
+                assert_eq!(
+                    client.command(&["GET", key]).expect("it is connected"),
+                    Reply::bulk(&round.to_string())
+                );
+            }
+            if is_last {
+                break;
+            }
+            std::thread::sleep(Duration::from_millis(5));
+        }
+    };
+    std::thread::scope(|scope| {
+        let _stop = Stop(&is_over);
+        for node in cluster.running() {
+            let keys: Vec<String> = prefixes.iter().map(|prefix| format!("{prefix}count-{node}")).collect();
+            keys.iter()
+                .for_each(|key| assert_eq!(redis(cluster, node, &format!("SET {key} 0")), Reply::ok()));
+            let client = cluster.client(node);
+            scope.spawn(move || count(client, keys));
+        }
+        work();
+    });
+}
+
+fn get(cluster: &Cluster, node: usize, path: &str) -> Value {
+    serde_json::from_str(&http_get(&cluster.admins[node - 1], path).expect("it runs").1).expect("JSON")
+}
+
+/// The link keys and signing keys that a node accepts.
+fn listed_keys(cluster: &Cluster, node: usize) -> BTreeSet<String> {
+    let members = get(cluster, node, "/members")["members"].as_array().cloned().expect("a list");
+    members.iter().flat_map(|member| [member["key"].to_string(), member["signing_key"].to_string()]).collect()
+}
+
+pub(super) fn restart_all(cluster: &mut Cluster) {
+    let nodes = cluster.running();
+    nodes.iter().for_each(|node| cluster.kill(*node));
+    nodes.iter().for_each(|node| cluster.start_node(*node));
+}
+
+fn check_config(cluster: &Cluster, node: usize) -> (Option<i32>, String) {
+    let out = quorate()
+        .args(["config", "check", "--config"])
+        .arg(cluster.config_path(node))
+        .output()
+        .expect("it runs");
+    (out.status.code(), String::from_utf8_lossy(&[out.stdout, out.stderr].concat()).into())
+}
+
+/// After two rounds, no file has a key of the configuration.
+fn rotate_all(name: &str, nodes: usize, flags: &str, prefixes: &[&str], rounds: usize) {
+    let flags: Vec<&str> = flags.split_whitespace().collect();
+    let mut cluster = Cluster::init_flags(name, nodes, &flags).patient().serving();
+    under_load(&cluster, prefixes, || {
+        for _ in 0..rounds {
+            let before = listed_keys(&cluster, 1);
+            ctl_json(&cluster, "keys rotate --all");
+            (1..=nodes).for_each(|node| assert!(listed_keys(&cluster, node).is_disjoint(&before)));
+        }
+    });
+    let rotated = listed_keys(&cluster, 1);
+    restart_all(&mut cluster);
+    for node in 1..=nodes {
+        assert_eq!(listed_keys(&cluster, node), rotated);
+        prefixes
+            .iter()
+            .for_each(|prefix| assert_eq!(redis(&cluster, node, &format!("SET {prefix}k v")), Reply::ok()));
+    }
+    let (code, said) = check_config(&cluster, 1);
+    assert_eq!(code, Some(0), "{said}");
+}
+
+#[test]
+fn raft_rotates_every_key_and_no_command_fails() {
+    rotate_all("rotate-raft", 3, "", &[""], 2);
+}
+
+#[test]
+fn paxos_rotates_every_key_and_no_command_fails() {
+    rotate_all("rotate-paxos", 3, "--protocol paxos", &[""], 1);
+}
+
+#[test]
+fn multi_paxos_rotates_every_key_and_no_command_fails() {
+    rotate_all("rotate-multi-paxos", 3, "--protocol multi-paxos", &[""], 1);
+}
+
+#[test]
+fn pbft_rotates_every_key_and_no_command_fails() {
+    rotate_all("rotate-pbft", 4, "--protocol pbft", &[""], 1);
+}
+
+#[test]
+fn honeybadger_rotates_every_key_and_no_command_fails() {
+    rotate_all("rotate-honeybadger", 4, "--protocol honeybadger", &[""], 1);
+}
+
+#[test]
+fn several_classes_rotate_every_key_and_no_command_fails() {
+    let flags = "--shards 2 --group a:pbft:a: --group b:honeybadger:b: --group c:multi-paxos:c:";
+    rotate_all("rotate-classes", 4, flags, &["", "a:", "b:", "c:"], 2);
+}
+
+#[test]
+fn a_revoked_key_loses_its_links_and_is_refused_after_a_restart() {
+    let mut cluster = Cluster::start("rotate-revoked", 3);
+    let await_log = |cluster: &Cluster, node, from: usize, text: &str| {
+        let has_it = || cluster.stderr(node)[from..].contains(text).then_some(());
+        await_some(has_it, || format!("node {node} logs {text:?}: {}", cluster.stderr(node)));
+    };
+    ctl_json(&cluster, "keys rotate --id 3");
+    await_log(&cluster, 1, 0, "node 3 has new keys since epoch 1");
+
+    // Node 1 runs without a quorum, so only its own files can tell it that the key is revoked.
+    (1..=3).for_each(|node| cluster.kill(node));
+    std::fs::remove_file(cluster.dir.join("node-3.key.next")).expect("the new key is there");
+    let (code, said) = check_config(&cluster, 3);
+    assert!(code != Some(0) && said.contains("the keys of node 3 were rotated"), "{said}");
+    let logged = cluster.stderr(1).len();
+    [1, 3].into_iter().for_each(|node| cluster.start_node(node));
+    await_log(&cluster, 1, logged, "node 3 presented a key");
+    let (_, metrics) = http_get(&cluster.admins[0], "/metrics").expect("it runs");
+    assert!(metrics.lines().any(|line| line.starts_with("quorate_peer_links_total") && line.ends_with(" 0")));
+}
+
+#[test]
+fn nodes_that_know_only_revoked_keys_are_brought_up_to_date() {
+    let mut cluster = Cluster::start("rotate-missed", 3);
+    cluster.join(4);
+    cluster.start_node(4);
+    cluster.kill(3);
+    refused(
+        &cluster,
+        "keys rotate --all",
+        "node 3 is down or has not reached epoch 0; 0 of 3 nodes have new keys",
+    );
+    refused(&cluster, "keys rotate --id 9", "node 9 is not a member");
+    for id in [1, 2, 1, 2] {
+        let (code, said) = ctl(&cluster, &format!("keys rotate --id {id}"));
+        assert!(code == 0 && said.contains("node 3 is down or behind"), "{said}");
+    }
+    cluster.start_node(3);
+    ctl_json(&cluster, "keys rotate --all");
+    ctl_json(&cluster, "keys rotate --id 3");
+    // A spare's charter file is on its own host, where this command cannot update it.
+    ctl_json(&cluster, "members add --member node-4.toml --charter elsewhere");
+    assert_eq!(redis(&cluster, 4, "SET k v"), Reply::ok());
+}

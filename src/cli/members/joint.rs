@@ -73,7 +73,7 @@ pub(super) fn change(
     Ok(())
 }
 
-fn print(now: &Membership, outcome: &str, output: Output) {
+pub(super) fn print(now: &Membership, outcome: &str, output: Output) {
     let ids = |nodes: quorate_core::base::NodeSet| {
         nodes.iter().map(|node| now.id_at(node).get()).collect::<Vec<_>>()
     };

@@ -6,6 +6,7 @@ use super::context::Context;
 use super::http::{Request, Response};
 use super::probe::Ask;
 use crate::groups::Directory;
+use crate::members::stored;
 use crate::replica::agent::Question;
 use quorate_core::base::NodeId;
 use quorate_core::base::hex::to_hex;
@@ -16,7 +17,7 @@ use quorate_core::wire::roster::Notice;
 use serde_json::{Value, json};
 
 /// Who is in the group: once for people, and once as the bytes that replicas agree on.
-/// `?catalog` adds this node's catalog.
+/// `?catalog` adds this node's catalog, and `?stored` the epoch in its file `members`.
 pub(super) fn show(context: &Context, request: &Request) -> Response {
     let (roll, facts) = (context.roster.latest(), context.status.facts());
     let membership = &roll.membership;
@@ -55,6 +56,10 @@ pub(super) fn show(context: &Context, request: &Request) -> Response {
     if let Some(catalog) = catalog.filter(|_| request.parameter("catalog").is_some()) {
         answer["catalog"] = json!(to_hex(&catalog.encode()));
     }
+    if let Some(directory) = directory.filter(|it| it.has_learners() && request.parameter("stored").is_some())
+    {
+        answer["stored_epoch"] = json!(stored::read(&directory.config().node.dir).map_or(0, |it| it.epoch));
+    }
     Response::json(200, &answer)
 }
 
@@ -68,6 +73,9 @@ pub(super) fn charters(context: &Context) -> Response {
 
 /// Hands an operator's amendment to the replica.
 pub(super) async fn amend(context: &Context, request: &Request) -> Response {
+    if request.parameter("notice").is_some() {
+        return notice(context, &request.body);
+    }
     let Some(batch) = Signed::decode(&request.body) else {
         return error(400, "the body is not a valid reconfiguration request; use `quorate ctl members`");
     };
@@ -77,6 +85,18 @@ pub(super) async fn amend(context: &Context, request: &Request) -> Response {
     match context.ask(Ask::Amend { batch }).await {
         Ok(fact) => Response::json(202, &json!({ "outcome": fact })),
         Err(why) => Response::json(409, &json!({ "error": why })),
+    }
+}
+
+/// `POST /members?notice`: a committed membership, which the node takes as it would from a peer.
+fn notice(context: &Context, body: &[u8]) -> Response {
+    let directory = context.probe.groups().map(|access| &access.directory).filter(|it| it.has_learners());
+    match directory.zip(Notice::decode(body)) {
+        Some((directory, Notice(membership))) if directory.trusts(&membership) => {
+            context.probe.question(0, Question::Notice(Box::new(membership)));
+            Response::json(202, &json!({ "outcome": "the node follows the membership if it is newer" }))
+        }
+        _ => error(400, "the body is not a membership that this node may follow; use `quorate ctl members`"),
     }
 }
 

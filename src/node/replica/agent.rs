@@ -120,6 +120,8 @@ pub enum Question {
     Leave,
     /// Hold another key, to sign with once the members list it.
     Hold(SigningKey),
+    /// Follow a committed membership of group 1, if it is newer.
+    Notice(Box<quorate_core::wire::members::Membership>),
     /// Vote for a higher feature level without waiting for some members.
     Excuse {
         /// The members, which are down.

@@ -2,6 +2,7 @@
 
 use super::Mover;
 use super::nodes::{self, Nodes};
+use super::rekey;
 use super::steps::{Driver, PAUSE, Plan};
 use super::{Failure, Kind, Progress};
 use crate::admin::Token;
@@ -164,6 +165,10 @@ impl Plan for Change<'_> {
         let (old, new) = self.ids();
         if action == Action::Admit {
             self.hand_over_catalog(driver)?;
+            // A spare may have waited through many key rotations. A node that is not running gets the members in its charter file.
+            if let Some(new) = self.newcomer.filter(|_| 0 < now.epoch) {
+                let _ = rekey::hand_over(&new.member.admin, now, &driver.token);
+            }
         } else if let Some(old) = old {
             mover(driver, now, |mover| mover.move_groups(Some(old.position()), new.map(MemberId::position)))?;
             if action == Action::Retire {

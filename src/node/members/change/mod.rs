@@ -4,6 +4,7 @@
 //! - [`nodes`] finds the current members. `steps` submits the steps of [`plan`](super::plan), and [`joint`] is the whole change.
 //! - [`Mover`] moves the groups other than group 1, in `rounds`.
 //! - [`catalog`] publishes versions of the catalog, [`survey`] finds out what a change starts from, and [`dealer`] adds threshold keys.
+//! - [`rekey`] rotates the keys of a node.
 //! - [`poll`] asks many nodes at once.
 
 pub mod catalog;
@@ -12,6 +13,7 @@ pub mod joint;
 mod mover;
 pub mod nodes;
 pub mod poll;
+pub mod rekey;
 mod rounds;
 mod steps;
 pub mod survey;

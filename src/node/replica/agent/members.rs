@@ -130,10 +130,24 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         let received = self.following.received.entry(from).or_default();
         if *received < NOTICES_PER_PERIOD {
             *received += 1;
-            let mut roll = (*latest).clone();
-            self.adopt(&mut roll, membership, Vote::default());
-            self.put_roll(roll);
+            self.follow_members(membership);
         }
+    }
+
+    /// Takes a committed membership from a peer or from the operator.
+    pub(super) fn follow_members(&mut self, membership: Membership) {
+        let mut roll = (*self.ports.roster.latest()).clone();
+        self.adopt(&mut roll, membership, Vote::default());
+        self.put_roll(roll);
+    }
+
+    /// Publishes the recovered epoch before any thread makes a link, or another shard would accept the revoked keys of the initial
+    /// members for a moment. With learners, the file `members` does that.
+    pub(crate) fn with_recovered_members(mut self) -> Self {
+        if !self.has_learners() {
+            self.publish_members();
+        }
+        self
     }
 
     /// Begins a period of the monitor.

@@ -36,6 +36,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             Question::Excuse { nodes, answer } => answer(self.excuse(clock, nodes)),
             Question::Move(request) => self.advance_moves(now, clock, request),
             Question::Hold(key) => self.hold(&key),
+            Question::Notice(membership) => self.follow_members(*membership),
         }
     }
 
