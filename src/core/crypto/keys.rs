@@ -1,9 +1,11 @@
 //! X25519 static keys: a node's identity towards its peers.
 
+use super::hybrid::{self, Cosigner, Holder};
 use super::{HexError, SigningKey, read_hex, write_hex};
 use snow::params::DHChoice;
 use snow::resolvers::{CryptoResolver, DefaultResolver};
 use std::fmt;
+use std::sync::Arc;
 use zeroize::{Zeroize, Zeroizing};
 
 /// A node's private key. Wiped from memory when dropped; never printed by accident.
@@ -11,24 +13,55 @@ pub struct SecretKey(
     [u8; 32],
     /// The signing key, if that is external.
     Option<Box<SigningKey>>,
+    /// The ML-DSA key, in a post-quantum cluster.
+    Option<Arc<Cosigner>>,
 );
 
 impl SecretKey {
     /// Makes a key from 32 bytes of the system's entropy.
     pub fn from_entropy(entropy: [u8; 32]) -> SecretKey {
-        SecretKey(entropy, None)
+        SecretKey(entropy, None, None)
+    }
+    /// Makes a key for a post-quantum or a classical cluster.
+    pub fn generate(entropy: [u8; 32], post_quantum: bool) -> SecretKey {
+        if !post_quantum {
+            return SecretKey::from_entropy(entropy);
+        }
+        let [classical, seed] = hybrid::seeds(&entropy);
+        SecretKey::from_entropy(*classical).with_identity_seed(&seed)
+    }
+    /// Adds the ML-DSA key with this seed, which must not follow from the classical key.
+    #[must_use]
+    pub fn with_identity_seed(mut self, seed: &[u8; 32]) -> SecretKey {
+        self.2 = Some(Arc::new(Cosigner::new(Holder::Node, self.x25519_public(), seed)));
+        self
+    }
+    /// Whether it includes an ML-DSA key.
+    pub fn is_post_quantum(&self) -> bool {
+        self.2.is_some()
+    }
+    pub(super) fn cosigner(&self) -> Option<&Arc<Cosigner>> {
+        self.2.as_ref()
     }
     /// The key of a node whose signing key is external. The link key is derived from it, so no secret is on the disk.
     pub fn external(signing: SigningKey) -> SecretKey {
         let link = blake3::derive_key("quorate v1 link key of an external key", signing.seed());
-        SecretKey(link, Some(Box::new(signing)))
+        SecretKey(link, Some(Box::new(signing)), None)
     }
-    /// Reads 64 hexadecimal digits.
+    /// Reads 64 hexadecimal digits, and the ML-DSA seed if one follows.
     pub fn parse(text: &str) -> Result<SecretKey, HexError> {
-        read_hex(text).map(SecretKey::from_entropy)
+        let (classical, seed) = hybrid::split_secret(text)?;
+        let key = SecretKey::from_entropy(read_hex(classical)?);
+        Ok(match seed {
+            Some(seed) => key.with_identity_seed(&seed),
+            None => key,
+        })
     }
     /// The content of the key file: hexadecimal digits, or the reference to an external key. The text is wiped when dropped.
     pub fn to_hex(&self) -> Zeroizing<String> {
+        hybrid::join_secret(self.classical_text(), self.2.as_deref())
+    }
+    fn classical_text(&self) -> Zeroizing<String> {
         if let Some(signing) = &self.1 {
             return signing.to_hex();
         }
@@ -37,18 +70,22 @@ impl SecretKey {
         write_hex(&self.0, &mut *text).expect("a string takes everything");
         text
     }
-    /// The public key that belongs to it.
+    /// The public key that belongs to it. With an ML-DSA key, this is the fingerprint of both.
     pub fn public(&self) -> PublicKey {
+        PublicKey(self.2.as_ref().map_or_else(|| self.x25519_public(), |cosigner| cosigner.fingerprint))
+    }
+    fn x25519_public(&self) -> [u8; 32] {
         let mut dh = DefaultResolver.resolve_dh(&DHChoice::Curve25519).expect("X25519 is built in");
         dh.set(&self.0);
-        PublicKey(dh.pubkey().try_into().expect("X25519 keys are 32 bytes"))
+        dh.pubkey().try_into().expect("X25519 keys are 32 bytes")
     }
     /// The key that this node signs with: derived, so that a node has one secret to keep.
     pub fn signing(&self) -> SigningKey {
-        if let Some(signing) = &self.1 {
-            return SigningKey::clone(signing);
-        }
-        SigningKey::from_entropy(blake3::derive_key("quorate v1 node signing key", &self.0))
+        let key = match &self.1 {
+            Some(signing) => SigningKey::clone(signing),
+            None => SigningKey::from_entropy(blake3::derive_key("quorate v1 node signing key", &self.0)),
+        };
+        key.with_cosigner(self.2.clone())
     }
     /// Returns the raw secret key, which the Noise handshake needs.
     pub(super) fn bytes(&self) -> &[u8; 32] {
@@ -57,7 +94,7 @@ impl SecretKey {
 }
 impl Clone for SecretKey {
     fn clone(&self) -> SecretKey {
-        SecretKey(self.0, self.1.clone())
+        SecretKey(self.0, self.1.clone(), self.2.clone())
     }
 }
 impl Drop for SecretKey {

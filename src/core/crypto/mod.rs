@@ -5,6 +5,8 @@
 //! derived key serves two purposes.
 
 pub mod check;
+pub mod exchange;
+pub mod hybrid;
 pub mod identity;
 pub mod keys;
 pub mod noise;
@@ -15,6 +17,8 @@ pub mod tag;
 pub mod threshold;
 
 pub use check::Check;
+pub use exchange::Exchange;
+pub use hybrid::{COSIGNATURE_BYTES, Cosignature, HybridSignature};
 pub use identity::{ClusterId, Fingerprint};
 pub use keys::{PublicKey, SecretKey};
 pub use noise::{Noise, NoiseError, Side};

@@ -91,10 +91,15 @@ impl Noise {
         self.state.is_handshake_finished()
     }
     /// The link's keys.
-    pub fn finish(mut self, encrypt: bool) -> LinkKeys {
+    pub fn finish(self, encrypt: bool) -> LinkKeys {
+        self.finish_with(encrypt, |split| *split)
+    }
+    /// The same, where `mix` turns each direction's half of the split into its secret.
+    pub(super) fn finish_with(mut self, encrypt: bool, mix: impl Fn(&[u8; 32]) -> [u8; 32]) -> LinkKeys {
         assert!(self.is_finished());
         let (dialer, acceptor) = self.state.dangerously_get_raw_split();
         let (dialer, acceptor) = (Zeroizing::new(dialer), Zeroizing::new(acceptor));
+        let (dialer, acceptor) = (Zeroizing::new(mix(&dialer)), Zeroizing::new(mix(&acceptor)));
         let (send, receive) = match self.side {
             Side::Dialer => (&dialer, &acceptor),
             Side::Acceptor => (&acceptor, &dialer),

@@ -8,6 +8,7 @@
 //! which multiplies the equations by the cofactor. Single and batch verification therefore agree, and all
 //! correct replicas reach the same verdict.
 
+use super::hybrid::{self, Cosigner, Fingerprints, Holder};
 use super::pair::{Authenticator, Mac, Pair, Pairs};
 use super::{HexError, Signer, read_hex, write_hex};
 use crate::base::{NodeId, NodeSet};
@@ -44,12 +45,34 @@ pub struct SigningKey {
     /// For an external key, only its seed is used: see [`SigningKey::seed`].
     memory: ed25519_dalek::SigningKey,
     external: Option<Arc<dyn Signer>>,
+    /// The ML-DSA key, in a post-quantum cluster.
+    cosigner: Option<Arc<Cosigner>>,
 }
 
 impl SigningKey {
     /// Makes a key from 32 bytes of the system's entropy.
     pub fn from_entropy(entropy: [u8; 32]) -> SigningKey {
-        SigningKey { memory: ed25519_dalek::SigningKey::from_bytes(&entropy), external: None }
+        SigningKey { memory: ed25519_dalek::SigningKey::from_bytes(&entropy), external: None, cosigner: None }
+    }
+    /// Makes the operator's key for a post-quantum or a classical cluster.
+    pub fn generate_operator(entropy: [u8; 32], post_quantum: bool) -> SigningKey {
+        if !post_quantum {
+            return SigningKey::from_entropy(entropy);
+        }
+        let [classical, seed] = hybrid::seeds(&entropy);
+        SigningKey::from_entropy(*classical).with_operator_seed(&seed)
+    }
+    /// Makes it an operator's post-quantum key. The ML-DSA seed must not follow from the classical key.
+    #[must_use]
+    pub fn with_operator_seed(self, seed: &[u8; 32]) -> SigningKey {
+        let cosigner = Cosigner::new(Holder::Operator, self.ed25519_public().0, seed);
+        self.with_cosigner(Some(Arc::new(cosigner)))
+    }
+    pub(super) fn with_cosigner(self, cosigner: Option<Arc<Cosigner>>) -> SigningKey {
+        SigningKey { cosigner, ..self }
+    }
+    pub(super) fn cosigner(&self) -> Option<&Cosigner> {
+        self.cosigner.as_deref()
     }
     /// A key that stays in `signer`. `seed` must be secret, and the same whenever this key is opened.
     pub fn external(signer: Arc<dyn Signer>, seed: &[u8; 32]) -> SigningKey {
@@ -59,12 +82,20 @@ impl SigningKey {
     pub(super) fn seed(&self) -> &[u8; 32] {
         self.memory.as_bytes()
     }
-    /// Reads 64 hexadecimal digits.
+    /// Reads 64 hexadecimal digits, and the operator's ML-DSA seed if one follows.
     pub fn parse(text: &str) -> Result<SigningKey, HexError> {
-        read_hex(text).map(SigningKey::from_entropy)
+        let (classical, seed) = hybrid::split_secret(text)?;
+        let key = SigningKey::from_entropy(read_hex(classical)?);
+        Ok(match seed {
+            Some(seed) => key.with_operator_seed(&seed),
+            None => key,
+        })
     }
     /// The content of the key file: hexadecimal digits, or the reference to an external key. The text is wiped when dropped.
     pub fn to_hex(&self) -> Zeroizing<String> {
+        hybrid::join_secret(self.classical_text(), self.cosigner())
+    }
+    fn classical_text(&self) -> Zeroizing<String> {
         if let Some(signer) = &self.external {
             return Zeroizing::new(signer.reference());
         }
@@ -73,8 +104,12 @@ impl SigningKey {
         write_hex(self.seed(), &mut *text).expect("a string takes everything");
         text
     }
-    /// The public key that belongs to it.
+    /// The public key that belongs to it. For an operator with an ML-DSA key, this is the fingerprint of both.
     pub fn public(&self) -> VerifyingKey {
+        let of_operator = self.cosigner().filter(|cosigner| cosigner.holder == Holder::Operator);
+        of_operator.map_or_else(|| self.ed25519_public(), |cosigner| VerifyingKey(cosigner.fingerprint))
+    }
+    fn ed25519_public(&self) -> VerifyingKey {
         match &self.external {
             Some(signer) => signer.public(),
             None => VerifyingKey(self.memory.verifying_key().to_bytes()),
@@ -133,7 +168,7 @@ pub type Signed = (NodeId, [u8; 32], Signature);
 
 /// The signing keys of a group: the own one whole, the others' public halves.
 #[derive(Clone)]
-pub struct Keyring(Keys);
+pub struct Keyring(Keys, Fingerprints);
 
 #[derive(Clone)]
 enum Keys {
@@ -153,15 +188,33 @@ enum Keys {
 impl Keyring {
     /// Keys that are not valid are left out: nothing signed with them is believed.
     pub fn new(own: SigningKey, members: impl IntoIterator<Item = (NodeId, VerifyingKey)>) -> Keyring {
-        let others = members.into_iter().filter_map(decompressed).collect();
+        let members: Vec<_> = members.into_iter().collect();
+        let others = members.iter().copied().filter_map(decompressed).collect();
         let pairs = pairs(&own, &others);
-        Keyring(Keys::Real { own: Box::new(own), spare: Vec::new(), others, pairs })
+        Keyring(
+            Keys::Real { own: Box::new(own), spare: Vec::new(), others, pairs },
+            Fingerprints::of(&members),
+        )
     }
     /// For whoever only checks, and signs nothing.
     pub fn checking(members: impl IntoIterator<Item = (NodeId, VerifyingKey)>) -> Keyring {
         let own = Box::new(SigningKey::from_entropy([0; 32]));
-        let others = members.into_iter().filter_map(decompressed).collect();
-        Keyring(Keys::Real { own, spare: Vec::new(), others, pairs: Pairs::new() })
+        let members: Vec<_> = members.into_iter().collect();
+        let others = members.iter().copied().filter_map(decompressed).collect();
+        Keyring(
+            Keys::Real { own, spare: Vec::new(), others, pairs: Pairs::new() },
+            Fingerprints::of(&members),
+        )
+    }
+    pub(super) fn fingerprints(&self) -> &Fingerprints {
+        &self.1
+    }
+    /// This node's ML-DSA key, if it has one.
+    pub(super) fn cosigner(&self) -> Option<&Cosigner> {
+        match &self.0 {
+            Keys::Real { own, .. } => own.cosigner(),
+            Keys::Modelled { .. } => None,
+        }
     }
     /// Holds another private key too, to sign with where the own public key is the one that belongs to it.
     #[must_use]
@@ -175,7 +228,8 @@ impl Keyring {
     /// with the key that is listed for `me`, if that is here.
     #[must_use]
     pub fn renewed(&self, me: NodeId, now: impl IntoIterator<Item = (NodeId, VerifyingKey)>) -> Keyring {
-        let mut ring = self.clone();
+        let now: Vec<_> = now.into_iter().collect();
+        let mut ring = Keyring(self.0.clone(), Fingerprints::of(&now));
         match &mut ring.0 {
             Keys::Real { own, spare, others, pairs: shared } => {
                 others.clear();
@@ -199,7 +253,8 @@ impl Keyring {
     /// the simulator makes such a ring, and there only its owner signs with it; anybody else who runs code could (`tests/tidy`).
     pub fn modelled(me: NodeId, members: NodeSet) -> Keyring {
         let key = |node| (node, modelled_key(node, 0));
-        Keyring(Keys::Modelled { me, own: modelled_key(me, 0), members: members.iter().map(key).collect() })
+        let members = members.iter().map(key).collect();
+        Keyring(Keys::Modelled { me, own: modelled_key(me, 0), members }, Fingerprints::default())
     }
     /// As `modelled`, with a key also for one that is no node.
     #[must_use]
