@@ -298,7 +298,7 @@ mod tests {
     fn proof() -> Bytes {
         let word = |value| (Vote { slot: Slot(8), digest: Digest([value; 32]) }, Signature([value; 64]));
         let proof = Proof::Checkpoints(word(1), word(2));
-        Accusation { group: GROUP_ONE, accused: NodeId(3), proof }.encode()
+        Accusation { group: GROUP_ONE, accused: NodeId(3), proof, cosignatures: Vec::new() }.encode()
     }
 
     #[test]
@@ -356,13 +356,14 @@ mod tests {
         let mut membership = first.latest().clone();
         (membership.epoch, membership.members[3].signing_key) = (1, late.public());
         let vote = Vote { slot: Slot(64), digest: Digest([1; 32]) };
-        let mut charter = EpochCertificate { vote, membership, signatures: Vec::new() };
+        let mut charter = EpochCertificate::unsigned(vote, membership);
         let signed = charter.signed(GROUP_ONE);
         let word = |(id, key): (u8, &SigningKey)| (NodeId(id), key.sign(&signed));
         charter.signatures = (1..).zip(&keys).take(3).map(word).collect();
         let mut both = first.clone();
         assert!(both.follow(&charter));
-        let accuse = |proof| Accusation { group: GROUP_ONE, accused: NodeId(4), proof };
+        let accuse =
+            |proof| Accusation { group: GROUP_ONE, accused: NodeId(4), proof, cosignatures: Vec::new() };
         let vote = |slot, value| Vote { slot: Slot(slot), digest: Digest([value; 32]) };
         let checkpoints = |slot, key: &SigningKey| {
             let word = |value| {
@@ -375,7 +376,7 @@ mod tests {
             let words = |value| {
                 let (view, votes) = (View::first_of(epoch), vec![vote(70, value)]);
                 let signature = key.sign(&signed_proposals(GROUP_ONE, view, &votes));
-                Words { view, votes, signature }
+                Words { view, votes, signature, cosignature: Default::default() }
             };
             accuse(Proof::Proposals(words(1), words(2)))
         };
@@ -415,7 +416,9 @@ mod tests {
                 (vote, key.sign(&signed_checkpoint(GroupId(signed_for), &vote)))
             };
             let proof = Proof::Checkpoints(signed(1), signed(2));
-            let proof = Accusation { group: GroupId(claimed), accused: NodeId(1), proof }.encode();
+            let proof =
+                Accusation { group: GroupId(claimed), accused: NodeId(1), proof, cosignatures: Vec::new() }
+                    .encode();
             verify_in(&config.catalog(), group_of(&proof), &config, &proof)
         };
         assert_eq!([verdict(2, 2), verdict(3, 3)], [Verdict::Convicts(0); 2]);

@@ -129,7 +129,7 @@ fn read(body: &str, config: &Resolved) -> Result<(NodeId, EpochCertificate), Str
     };
     let digest = text("base_digest").and_then(from_hex).and_then(|bytes| bytes.try_into().ok()).map(Digest);
     let vote = Vote { slot: Slot(number("base_slot").ok_or_else(odd)?), digest: digest.ok_or_else(odd)? };
-    Ok((NodeId(node as u8), EpochCertificate { vote, membership, signatures: Vec::new() }))
+    Ok((NodeId(node as u8), EpochCertificate::unsigned(vote, membership)))
 }
 
 #[cfg(test)]
@@ -151,7 +151,7 @@ mod tests {
         let members = ids.iter().map(member).collect();
         let membership = Membership { epoch, faulty, members, ..Membership::default() };
         let vote = Vote { slot: Slot(8 * epoch), digest: Digest([epoch as u8; 32]) };
-        EpochCertificate { vote, membership, signatures: Vec::new() }
+        EpochCertificate::unsigned(vote, membership)
     }
     fn judged(told: &[(u8, &EpochCertificate)]) -> Result<Standing, Failure> {
         let found = told.iter().map(|(node, told)| (NodeId(*node), (*told).clone())).collect();

@@ -112,7 +112,7 @@ fn member(member: &config::Member) -> Member {
 
 /// What the group began with.
 pub fn first(config: &Resolved) -> EpochCertificate {
-    EpochCertificate { vote: Vote::default(), membership: genesis(config), signatures: Vec::new() }
+    EpochCertificate::unsigned(Vote::default(), genesis(config))
 }
 
 /// What a node begins with, last, and what came before it as far as it knows: its group's first members, or for one that came later what

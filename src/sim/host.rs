@@ -90,6 +90,7 @@ impl Common {
                 fast_path: pbft.fast_path,
                 request_timeout: pbft.request_timeout,
                 new_view_bytes_max: pbft.new_view_bytes_max,
+                post_quantum: false,
                 sizes: Some(sizes),
             },
         }

@@ -318,7 +318,7 @@ impl World {
         let Epoch { since, membership } = &self.epochs[epoch];
         let strong = quorum_of(&self.epochs[epoch - 1].membership).strong();
         let vote = Vote { slot: *since, digest: Digest([epoch as u8; 32]) };
-        let mut charter = EpochCertificate { vote, membership: membership.clone(), signatures: Vec::new() };
+        let mut charter = EpochCertificate::unsigned(vote, membership.clone());
         let signed = charter.signed(GROUP_ONE);
         let signers = self.ended(epoch - 1, *since).take(strong);
         charter.signatures = signers.map(|signer| (signer.id, key(signer.id).sign(&signed))).collect();

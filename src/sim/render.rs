@@ -135,7 +135,9 @@ fn pbft_text(message: &Pbft) -> String {
         }
         Pbft::Prepare { view, votes } => format!("Prepare view {view} [{}]", votes_text(votes)),
         Pbft::Commit { view, votes } => format!("Commit view {view} [{}]", votes_text(votes)),
-        Pbft::Checkpoint { vote, .. } => format!("Checkpoint {}", votes_text(&[*vote])),
+        Pbft::Checkpoint { vote, .. } | Pbft::CosignedCheckpoint { vote, .. } => {
+            format!("Checkpoint {}", votes_text(&[*vote]))
+        }
         Pbft::ViewChange(change) => {
             let prepared: Vec<Vote> = change.prepared.iter().map(|p| p.vote).collect();
             format!("ViewChange view {} stable {} P [{}]", change.view, change.stable, votes_text(&prepared))
@@ -170,7 +172,7 @@ fn pbft_text(message: &Pbft) -> String {
             Some(Accusation { accused, proof, .. }) => format!("Accuse {accused}: {}", proof.describe()),
             None => "Accuse of nothing".to_string(),
         },
-        Pbft::Succession(word) => {
+        Pbft::Succession(word) | Pbft::CosignedSuccession(word, _) => {
             format!("Succession epoch {} after {}", word.epoch, votes_text(&[word.vote]))
         }
         Pbft::Charter(charter) => {

@@ -109,7 +109,7 @@ impl Replica {
             snapshot: self.machine.id(self.group),
             snapshot_members: self.machine.members.clone(),
             snapshot_sessions: self.machine.head().settled,
-            certificates: vec![EpochCertificate { vote, membership, signatures: Vec::new() }],
+            certificates: vec![EpochCertificate::unsigned(vote, membership)],
             keys: self.keys(),
             seed: &mut || seed,
         })

@@ -1,1 +1,168 @@
-//! Strangers that hold connections, and nodes that are cut off from their quorum.
+//! Strangers that hold connections to the peer port, or handshakes that they never finish.
+
+use super::harness::{Cluster, Reply, await_some, http_get};
+use quorate::base::NodeId;
+use quorate::config::Layers;
+use quorate::crypto::SecretKey;
+use quorate::net::handshake::{Handshake, Identity, Lives};
+use std::collections::VecDeque;
+use std::io::{Read, Write};
+use std::net::{SocketAddrV4, TcpStream};
+use std::os::fd::FromRawFd;
+use std::sync::mpsc::RecvTimeoutError;
+use std::time::Duration;
+
+/// More than a node has places for.
+const FLOOD: usize = 150;
+
+/// The last byte of the source address of each connection.
+type HostOf = fn(usize) -> u8;
+
+/// The sum of a metric over its labels.
+pub(super) fn metric(cluster: &Cluster, node: usize, name: &str) -> u64 {
+    let (_, text) = http_get(&cluster.admins[node - 1], "/metrics").expect("the admin endpoint answers");
+    let lines = text.lines().filter(|line| line.starts_with(name));
+    lines.map(|line| line.rsplit(' ').next().unwrap().parse::<f64>().unwrap() as u64).sum()
+}
+
+fn peer_port(cluster: &Cluster) -> SocketAddrV4 {
+    cluster.member(1, "peer").parse().unwrap()
+}
+
+/// Connects from 127.0.0.`host`.
+fn connect_from(target: SocketAddrV4, host: u8) -> Option<TcpStream> {
+    let raw = |octets: [u8; 4], port: u16| libc::sockaddr_in {
+        sin_family: libc::AF_INET as _,
+        sin_port: port.to_be(),
+        sin_addr: libc::in_addr { s_addr: u32::from_ne_bytes(octets) },
+        sin_zero: [0; 8],
+    };
+    let (from, to) = (raw([127, 0, 0, host], 0), raw(target.ip().octets(), target.port()));
+    let size = size_of::<libc::sockaddr_in>() as libc::socklen_t;
+    // SAFETY: the stream owns the new descriptor, and both addresses outlive the calls.
+    unsafe {
+        let fd = libc::socket(libc::AF_INET, libc::SOCK_STREAM | libc::SOCK_CLOEXEC, 0);
+        assert!(0 <= fd);
+        let stream = TcpStream::from_raw_fd(fd);
+        assert_eq!(libc::bind(fd, (&raw const from).cast(), size), 0);
+        stream.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
+        (libc::connect(fd, (&raw const to).cast(), size) == 0).then_some(stream)
+    }
+}
+
+/// Node 3 with its own key, or a stranger that knows everything but that key.
+fn identity(cluster: &Cluster, is_member: bool) -> Identity {
+    let config = Layers::from_file(&cluster.config_path(3)).unwrap().resolve().unwrap();
+    let own = std::fs::read_to_string(&config.node.key_file).unwrap();
+    Identity {
+        node: NodeId(3),
+        boot: 1,
+        cluster: config.cluster.id,
+        fingerprint: config.fingerprint(),
+        secret: if is_member {
+            SecretKey::parse(own.trim()).unwrap()
+        } else {
+            SecretKey::from_entropy([9; 32])
+        },
+        other: None,
+        other_for: Default::default(),
+        encrypt: false,
+        peers: [(NodeId(1), config.cluster.members[0].key)].into(),
+    }
+}
+
+/// A handshake with node 1 that the test advances by hand.
+struct Dialer<'a> {
+    identity: &'a Identity,
+    stream: TcpStream,
+    handshake: Handshake,
+    to_send: Vec<u8>,
+}
+
+impl<'a> Dialer<'a> {
+    fn connect(target: SocketAddrV4, identity: &'a Identity, host: u8) -> Option<Dialer<'a>> {
+        let mut to_send = Vec::new();
+        let handshake = Handshake::dial(identity, NodeId(1), [host; 32], &mut to_send);
+        Some(Dialer { identity, stream: connect_from(target, host)?, handshake, to_send })
+    }
+    /// One round trip. Returns whether the link is up, or `None` if the connection has ended.
+    fn advance(&mut self) -> Option<bool> {
+        self.stream.write_all(&std::mem::take(&mut self.to_send)).ok()?;
+        while self.to_send.is_empty() {
+            let mut bytes = [0; 1024];
+            let length = self.stream.read(&mut bytes).ok().filter(|length| 0 < *length)?;
+            let outcome =
+                self.handshake.receive(self.identity, &Lives::new(), &bytes[..length], &mut self.to_send);
+            if outcome.ok()?.is_some() {
+                return Some(true);
+            }
+        }
+        Some(false)
+    }
+}
+
+/// A connection that stalls after `rounds` round trips, in the middle of its next packet.
+fn stalled(target: SocketAddrV4, stranger: &Identity, host: u8, rounds: usize) -> Option<TcpStream> {
+    let mut dialer = Dialer::connect(target, stranger, host)?;
+    for _ in 0..rounds {
+        dialer.advance()?;
+    }
+    dialer.stream.write_all(&dialer.to_send[..10]).ok()?;
+    Some(dialer.stream)
+}
+
+#[test]
+fn a_flood_of_strangers_does_not_displace_a_members_slow_handshake() {
+    let mut cluster = Cluster::init("eclipse-slow", 3);
+    cluster.start_node(1);
+    let (member, stranger) = (identity(&cluster, true), identity(&cluster, false));
+    let target = peer_port(&cluster);
+    // The member is at 127.0.0.1, and stalls after one round trip.
+    let floods: [(&str, HostOf, usize); 3] = [
+        ("from one other address, as far as the member", |_| 2, 1),
+        ("from many addresses, further than the member", |number| 2 + number as u8, 2),
+        ("from the member's address, without a hello", |_| 1, 0),
+    ];
+    for (name, host, rounds) in floods {
+        // On a busy machine, the handshake can run into its time limit.
+        let attempt = || {
+            let mut dialer = Dialer::connect(target, &member, 1)?;
+            dialer.advance()?;
+            let held: Vec<_> =
+                (0..FLOOD).filter_map(|number| stalled(target, &stranger, host(number), rounds)).collect();
+            // The node has answered a later connection, so it has seen them all.
+            let _last = stalled(target, &stranger, 2, 1)?;
+            dialer.advance()?;
+            (dialer.advance()? && held.len() == FLOOD).then_some(())
+        };
+        await_some(attempt, || format!("the member outlasts a flood {name}"));
+    }
+    let were_evicted =
+        || (FLOOD as u64 <= metric(&cluster, 1, "quorate_peer_strangers_evicted_total")).then_some(());
+    await_some(were_evicted, || "the floods have overrun the node's places".into());
+}
+
+#[test]
+fn a_quorum_forms_while_strangers_keep_the_peer_port_full() {
+    let mut cluster = Cluster::init("eclipse-quorum", 3).patient();
+    cluster.start_node(1);
+    let (stranger, target) = (identity(&cluster, false), peer_port(&cluster));
+    // The flood ends when the sender is dropped, also by a panic.
+    let (_running, is_running) = std::sync::mpsc::channel::<()>();
+    std::thread::spawn(move || {
+        let mut held = VecDeque::new();
+        let goes_on =
+            |_: &usize| is_running.recv_timeout(Duration::from_millis(1)) == Err(RecvTimeoutError::Timeout);
+        for number in (0..).take_while(goes_on) {
+            held.extend(stalled(target, &stranger, 1 + (number % 2) as u8, number % 3));
+            if FLOOD < held.len() {
+                held.pop_front();
+            }
+        }
+    });
+    let is_full = || (0 < metric(&cluster, 1, "quorate_peer_strangers_evicted_total")).then_some(());
+    await_some(is_full, || "the strangers hold every place".into());
+    cluster.start_node(2);
+    cluster.await_leader();
+    assert_eq!(cluster.client(1).command(&["SET", "k", "v"]).unwrap(), Reply::ok());
+}

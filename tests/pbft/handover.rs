@@ -75,6 +75,7 @@ fn a_primary_that_resigns_towards_one_backup_alone_parts_it_from_nobody() {
         prepared: Vec::new(),
         accepted: Vec::new(),
         signature: Default::default(),
+        cosignature: Default::default(),
     };
     change.signature = key(NodeId(1)).sign(&change.signed(GROUP_ONE));
     group.tell(3, Input::Receive { from: NodeId(1), message: Message::ViewChange(change) });

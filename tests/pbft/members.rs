@@ -491,8 +491,14 @@ fn a_forged_charter_is_not_followed() {
     let next = rotated();
     let word = Succession { epoch: 1, vote, members: next.digest(), signature: Default::default() };
     let signed = |node: u8| (NodeId(node), keys(NodeId(node), 4).sign(&word.signed(GROUP_ONE)));
-    let charter =
-        |signatures| Message::Charter(EpochCertificate { vote, membership: next.clone(), signatures });
+    let charter = |signatures| {
+        Message::Charter(EpochCertificate {
+            vote,
+            membership: next.clone(),
+            signatures,
+            cosignatures: Vec::new(),
+        })
+    };
     let (now, liar) = (table.now, NodeId(4));
     table.seats[0].hear(now, liar, charter(vec![signed(3), signed(4)]));
     assert_eq!(table.seats[0].core.epoch(), 0, "two of four");

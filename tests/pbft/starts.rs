@@ -78,7 +78,7 @@ fn led_astray() -> (Table, Change) {
     let changes = vec![ahead.clone(), lie, changes[&NodeId(3)].clone()];
     let choice = choose(&changes.iter().collect::<Vec<_>>(), table.seats[0].core.quorum(), options().window);
     assert_eq!(choice.map(|choice| (choice.checkpoint.slot, choice.values)), Some((Slot(4), Vec::new())));
-    let new_view = NewView { view, changes, signature: Default::default() };
+    let new_view = NewView { view, changes, signature: Default::default(), cosignature: Default::default() };
     let said = sign(&keys(LIAR, 4), Message::NewView(new_view.into()));
     table.burn();
     for at in [0, 2, 3] {

@@ -492,8 +492,14 @@ pub fn a_new_view_of_forged_view_changes_does_not_begin() {
         prepared: Vec::new(),
         accepted: Vec::new(),
         signature: Signature([node; 64]),
+        cosignature: Default::default(),
     };
-    let new_view = NewView { view, changes: [1, 2, 4].map(forged).into(), signature: Signature::NONE };
+    let new_view = NewView {
+        view,
+        changes: [1, 2, 4].map(forged).into(),
+        signature: Signature::NONE,
+        cosignature: Default::default(),
+    };
     let (now, said) = (table.now, sign(&keys(liar, NODES), Message::NewView(new_view.into())));
     table.seats[2].hear(now, liar, said);
     assert_eq!(table.seats[2].core.new_view(), None, "a view has begun that nobody asked for");
@@ -514,7 +520,12 @@ fn a_forged_new_view_of_a_far_view_takes_nobody_there() {
         let mut table = table();
         order(&mut table, 1);
         let (view, liar) = (View(far), NodeId(4));
-        let new_view = NewView { view, changes: Vec::new(), signature: Signature::NONE };
+        let new_view = NewView {
+            view,
+            changes: Vec::new(),
+            signature: Signature::NONE,
+            cosignature: Default::default(),
+        };
         let (now, said) = (table.now, sign(&keys(liar, NODES), Message::NewView(new_view.into())));
         let victim = &mut table.seats[1];
         victim.hear(now, liar, said);
@@ -581,9 +592,15 @@ fn what_a_later_view_has_decided_is_not_accepted_in_one_that_began_otherwise() {
             prepared: vec![Prepared { vote, view: View(0) }],
             accepted: vec![Accepted { vote, view: View(0) }],
             signature: Signature::NONE,
+            cosignature: Default::default(),
         })
     };
-    let new_view = NewView { view, changes: [1, 3, 4].map(change).to_vec(), signature: Signature::NONE };
+    let new_view = NewView {
+        view,
+        changes: [1, 3, 4].map(change).to_vec(),
+        signature: Signature::NONE,
+        cosignature: Default::default(),
+    };
     let say = |message| sign(&keys(primary, NODES), message);
     table.seats[1].hear(now, primary, say(Message::NewView(new_view.into())));
     assert_eq!((table.seats[1].core.view(), table.seats[1].core.is_active()), (view, true));
@@ -604,6 +621,7 @@ fn a_long_view_change_is_left_out_of_a_new_view_that_would_not_fit() {
         prepared: (1..=slots).map(|slot| Prepared { vote: vote(slot, 1), view: View(0) }).collect(),
         accepted: (1..=slots).map(|slot| Accepted { vote: vote(slot, 1), view: View(0) }).collect(),
         signature: Signature::NONE,
+        cosignature: Default::default(),
     };
     let long = change(4, options().window);
     assert_eq!(long.bytes() / 100, 9, "too long for a new-view with two others");
@@ -618,7 +636,8 @@ fn a_long_view_change_is_left_out_of_a_new_view_that_would_not_fit() {
     // A primary that sends a longer one is no primary.
     let long = |node: u8| signed(Change { view: View(2), ..change(node, options().window) });
     let changes = [1, 2, 4].map(long).to_vec();
-    let new_view = NewView { view: View(2), changes, signature: Signature::NONE };
+    let new_view =
+        NewView { view: View(2), changes, signature: Signature::NONE, cosignature: Default::default() };
     let (now, said) = (table.now, sign(&keys(NodeId(3), NODES), Message::NewView(new_view.into())));
     table.seats[0].hear(now, NodeId(3), said);
     assert_eq!((table.seats[0].core.view(), table.seats[0].faults.len()), (view, 1));

@@ -8,14 +8,25 @@ use zeroize::{Zeroize, Zeroizing};
 /// Bytes that encryption adds to what it hides.
 pub const CIPHER_OVERHEAD: usize = 16;
 
-/// Keys of one direction of one link. They live as long as the link.
+/// Keys of one direction of one link, until they are renewed.
 pub struct DirectionKeys {
     tag: [u8; 32],
     cipher: Option<Cipher>,
+    /// The secret of the next keys. It does not reveal these or earlier ones.
+    chain: Zeroizing<[u8; 32]>,
 }
 
 /// The cipher of one direction. The library keeps the expanded key behind a trait object.
-struct Cipher(Box<dyn snow::types::Cipher>);
+struct Cipher(Box<dyn snow::types::Cipher>, Zeroizing<[u8; 32]>);
+
+impl Cipher {
+    fn new(key: Zeroizing<[u8; 32]>) -> Cipher {
+        let mut cipher =
+            DefaultResolver.resolve_cipher(&CipherChoice::ChaChaPoly).expect("ChaCha20-Poly1305 is built in");
+        cipher.set(&key);
+        Cipher(cipher, key)
+    }
+}
 
 /// Keys of both directions of one link.
 #[derive(Debug)]
@@ -30,15 +41,21 @@ impl DirectionKeys {
     /// Derives them from one direction's half of the handshake's split, never from the handshake hash, which is public.
     pub fn derive(split: &[u8; 32], encrypt: bool) -> DirectionKeys {
         let tag = blake3::derive_key("quorate v1 peer frame tag", split);
-        let cipher = encrypt.then(|| {
-            let key = Zeroizing::new(blake3::derive_key("quorate v1 peer frame cipher", split));
-            let mut cipher = DefaultResolver
-                .resolve_cipher(&CipherChoice::ChaChaPoly)
-                .expect("ChaCha20-Poly1305 is built in");
-            cipher.set(&key);
-            Cipher(cipher)
-        });
-        DirectionKeys { tag, cipher }
+        let key = |purpose| Zeroizing::new(blake3::derive_key(purpose, split));
+        let cipher = encrypt.then(|| Cipher::new(key("quorate v1 peer frame cipher")));
+        DirectionKeys { tag, cipher, chain: key("quorate v1 peer key chain") }
+    }
+    /// The same keys for each lane, with separate successors: an urgent frame can overtake bulk frames that have older keys.
+    pub(crate) fn into_lanes(self) -> [DirectionKeys; 2] {
+        [0, 1].map(|lane| DirectionKeys {
+            tag: self.tag,
+            cipher: self.cipher.as_ref().map(|cipher| Cipher::new(cipher.1.clone())),
+            chain: Zeroizing::new(*blake3::keyed_hash(&self.chain, &[lane]).as_bytes()),
+        })
+    }
+    /// The keys that follow these, as after a key update of TLS 1.3 (RFC 8446, 7.2).
+    pub(crate) fn renewed(&self) -> DirectionKeys {
+        DirectionKeys::derive(&self.chain, self.encrypts())
     }
     /// Whether frames of this direction are hidden too.
     pub fn encrypts(&self) -> bool {
@@ -65,7 +82,7 @@ impl DirectionKeys {
 impl Drop for DirectionKeys {
     fn drop(&mut self) {
         self.tag.zeroize();
-        if let Some(Cipher(cipher)) = &mut self.cipher {
+        if let Some(Cipher(cipher, _)) = &mut self.cipher {
             cipher.set(&[0; 32]);
         }
     }

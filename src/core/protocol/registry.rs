@@ -221,6 +221,7 @@ pub(super) mod tests {
                 fast_path: true,
                 request_timeout: Duration::from_secs(1),
                 new_view_bytes_max: crate::limits::NEW_VIEW_BYTES_MAX,
+                post_quantum: false,
                 sizes: None,
             },
         }
@@ -264,11 +265,7 @@ pub(super) mod tests {
                 snapshot: Default::default(),
                 snapshot_members: Default::default(),
                 snapshot_sessions: Vec::new(),
-                certificates: vec![EpochCertificate {
-                    vote: Default::default(),
-                    membership,
-                    signatures: vec![],
-                }],
+                certificates: vec![EpochCertificate::unsigned(Default::default(), membership)],
                 keys: Keyring::new(key, []),
                 seed: &mut || 1,
             };

@@ -3,12 +3,13 @@
 //! ```text
 //! succession   epoch u64 · slot u64 · digest 32 · members 32 · signature 64
 //! certificate  slot u64 · digest 32 · signatures u8 · (node u8 · signature 64)... · membership      (nodes rise)
+//!              · in a post-quantum cluster, a cosignature for each signature
 //! ```
 
 use super::Batch;
 use super::members::Membership;
 use crate::base::{Body, Digest, GroupId, NodeId, Slot};
-use crate::crypto::{Signature, Signed};
+use crate::crypto::{Cosignature, Signature, Signed};
 use bytes::BufMut;
 
 /// A slot and a digest: of the value that a replica votes for there, or of the state after it.
@@ -65,9 +66,11 @@ pub struct EpochCertificate {
     pub membership: Membership,
     /// Of members of the epoch before, over [`Succession::signed`]; rising by node.
     pub signatures: Vec<(NodeId, Signature)>,
+    /// In a post-quantum cluster, one for each signature, in the same order.
+    pub cosignatures: Vec<Cosignature>,
 }
 
-const SUCCESSION_BYTES: usize = 8 + 40 + 32 + 64;
+pub(crate) const SUCCESSION_BYTES: usize = 8 + 40 + 32 + 64;
 
 fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
     let (head, rest) = bytes.split_first_chunk::<N>()?;
@@ -108,6 +111,10 @@ impl Succession {
 }
 
 impl EpochCertificate {
+    /// A certificate without signatures, for a membership that is trusted for another reason.
+    pub fn unsigned(vote: Vote, membership: Membership) -> EpochCertificate {
+        EpochCertificate { vote, membership, signatures: Vec::new(), cosignatures: Vec::new() }
+    }
     /// What each of its signers has signed.
     pub fn signed(&self, group: GroupId) -> [u8; 32] {
         let (epoch, members) = (self.membership.epoch, self.membership.digest());
@@ -124,6 +131,7 @@ impl EpochCertificate {
             out.put_slice(&signature.0);
         }
         self.membership.encode(&mut out);
+        self.cosignatures.iter().for_each(|cosignature| out.put_slice(cosignature.bytes()));
         Body::new(out.into())
     }
     /// Reads it back. `None` when the bytes are not exactly what `body` gives.
@@ -134,8 +142,10 @@ impl EpochCertificate {
         let mut one = || Some((NodeId(take::<1>(&mut bytes)?[0]), Signature(take(&mut bytes)?)));
         let signatures = (0..count).map(|_| one()).collect::<Option<Vec<_>>>()?;
         let membership = Membership::take(&mut bytes)?;
-        let whole = bytes.is_empty() && signatures.is_sorted_by(|a, b| a.0 < b.0);
-        whole.then_some(EpochCertificate { vote, membership, signatures })
+        let cosignatures = Cosignature::list(bytes)?;
+        let whole =
+            [0, signatures.len()].contains(&cosignatures.len()) && signatures.is_sorted_by(|a, b| a.0 < b.0);
+        whole.then_some(EpochCertificate { vote, membership, signatures, cosignatures })
     }
 }
 
@@ -159,7 +169,12 @@ mod tests {
         let membership =
             Membership { epoch: 3, faulty: 1, retired: NodeSet(1 << 9), members, ..Membership::default() };
         let signatures = (1..=3).map(|node| (NodeId(node), Signature([node; 64]))).collect();
-        EpochCertificate { vote: Vote { slot: Slot(64), digest: Digest([7; 32]) }, membership, signatures }
+        EpochCertificate {
+            vote: Vote { slot: Slot(64), digest: Digest([7; 32]) },
+            membership,
+            signatures,
+            cosignatures: Vec::new(),
+        }
     }
 
     #[test]

@@ -11,7 +11,7 @@ use super::pbft::{
 use super::pbft_ballot::{authenticator_bytes, put_authenticator, take_authenticator};
 use super::{Batch, Entry};
 use crate::base::{Body, Digest, NodeSet, Slot, Stamp, View};
-use crate::crypto::Signature;
+use crate::crypto::{Cosignature, HybridSignature, Signature};
 use rkyv::{Archive, Deserialize, Serialize};
 use std::ops::RangeInclusive;
 
@@ -36,9 +36,11 @@ const BALLOT: u8 = 33;
 const COLLECTED: u8 = 34;
 const IDLE: u8 = 35;
 const IDLE_WANTS_REPLY: u8 = 36;
+const COSIGNED_CHECKPOINT: u8 = 37;
+const COSIGNED_SUCCESSION: u8 = 38;
 
 /// Kinds of this protocol.
-pub(super) const KINDS: RangeInclusive<u8> = PRE_PREPARE..=IDLE_WANTS_REPLY;
+pub(super) const KINDS: RangeInclusive<u8> = PRE_PREPARE..=COSIGNED_SUCCESSION;
 
 #[derive(Archive, Serialize, Deserialize)]
 struct ViewHead {
@@ -220,11 +222,14 @@ pub(super) fn encode(out: &mut Heads, message: &Message) -> u8 {
             COMMIT
         }
         Message::Checkpoint { vote, signature, kept } => {
-            put_vote(out, vote);
-            put_signature(out, signature);
-            put(out, &KeptHead { kept: *kept, zero: [0; 7] });
+            put_checkpoint(out, vote, signature, *kept);
             CHECKPOINT
         }
+        Message::CosignedCheckpoint { vote, signature, kept } => {
+            put_checkpoint(out, vote, &signature.classical, *kept);
+            COSIGNED_CHECKPOINT
+        }
+        Message::CosignedSuccession(..) => COSIGNED_SUCCESSION,
         Message::ViewChange(_) => VIEW_CHANGE,
         Message::NewView(_) => NEW_VIEW,
         Message::Ballot(ballot) => {
@@ -254,6 +259,12 @@ pub(super) fn encode(out: &mut Heads, message: &Message) -> u8 {
         Message::Succession(_) => SUCCESSION,
         Message::Charter(_) => CHARTER,
     }
+}
+
+fn put_checkpoint(out: &mut Heads, vote: &Vote, signature: &Signature, kept: bool) {
+    put_vote(out, vote);
+    put_signature(out, signature);
+    put(out, &KeptHead { kept, zero: [0; 7] });
 }
 
 fn put_status(out: &mut Heads, status: Status) {
@@ -333,11 +344,12 @@ pub(super) fn decode(
             Ballot::decode(bytes, votes).map(Message::Ballot)
         }
         COLLECTED => Collected::decode(count, bytes).map(Message::Collected),
-        CHECKPOINT => {
-            let (vote, signature) = (take_vote(bytes)?, take_signature(bytes)?);
+        CHECKPOINT | COSIGNED_CHECKPOINT => {
+            let (vote, classical) = (take_vote(bytes)?, take_signature(bytes)?);
             let KeptHead { kept, zero } = take(bytes)?;
             codec::all_zero(&zero)?;
-            Ok(Message::Checkpoint { vote, signature, kept })
+            let cosignature = take_cosignature(kind == COSIGNED_CHECKPOINT, bodies)?;
+            Ok(Message::checkpoint(vote, HybridSignature { classical, cosignature }, kept))
         }
         VIEW_CHANGE => {
             let change = Change::decode(body_of(true, bodies)?.bytes());
@@ -360,9 +372,15 @@ pub(super) fn decode(
         PIECE_WANT | PIECE => decode_piece(kind, bytes, bodies),
         SHOWN => Ok(Message::Shown { words: body_of(true, bodies)? }),
         ACCUSE => Ok(Message::Accuse { proof: body_of(true, bodies)? }),
-        SUCCESSION | CHARTER => decode_epoch(kind, bodies),
+        SUCCESSION | COSIGNED_SUCCESSION | CHARTER => decode_epoch(kind, bodies),
         other => Err(CodecError::UnknownKind(other)),
     }
+}
+
+/// A cosignature is a body of its own.
+fn take_cosignature(is_there: bool, bodies: &mut dyn Bodies) -> Result<Cosignature, CodecError> {
+    let cosignature = Cosignature::from_bytes(body_of(is_there, bodies)?.bytes());
+    cosignature.filter(|cosignature| cosignature.is_none() != is_there).ok_or(CodecError::Malformed)
 }
 
 fn take_status(bytes: &mut &[u8]) -> Result<Status, CodecError> {
@@ -375,9 +393,12 @@ fn take_status(bytes: &mut &[u8]) -> Result<Status, CodecError> {
 
 fn decode_epoch(kind: u8, bodies: &mut dyn Bodies) -> Result<Message, CodecError> {
     let body = body_of(true, bodies)?;
+    let cosignature = take_cosignature(kind == COSIGNED_SUCCESSION, bodies)?;
     let read = match kind {
-        SUCCESSION => Succession::decode(body.bytes()).map(Message::Succession),
-        _ => EpochCertificate::decode(body.bytes()).map(Message::Charter),
+        CHARTER => EpochCertificate::decode(body.bytes()).map(Message::Charter),
+        _ => {
+            Succession::decode(body.bytes()).map(|succession| Message::succession((succession, cosignature)))
+        }
     };
     read.ok_or(CodecError::Malformed)
 }
@@ -424,6 +445,11 @@ pub(super) fn for_each_body(message: &Message, f: &mut dyn FnMut(&Body)) {
         Message::ViewChange(change) => f(&change.body()),
         Message::NewView(view) => f(view.body()),
         Message::Succession(word) => f(&word.body()),
+        Message::CosignedCheckpoint { signature, .. } => f(&signature.cosignature.body()),
+        Message::CosignedSuccession(succession, cosignature) => {
+            f(&succession.body());
+            f(&cosignature.body());
+        }
         Message::Charter(charter) => f(&charter.body()),
         Message::Request { batch } => f(&batch.body),
         Message::PieceWant { ranges: body, .. }

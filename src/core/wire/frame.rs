@@ -15,6 +15,9 @@
 //! missing or reordered frame closes the link. Lanes have separate counters because an urgent frame may
 //! overtake queued bulk frames.
 //!
+//! A sender renews the keys of a lane by skipping [`RENEWAL_STEP`] counters. That frame and all later ones of the lane use the next keys.
+//! Only a peer that supports feature level 3 follows.
+//!
 //! On an encrypted link, everything after the header is one ChaCha20-Poly1305 ciphertext that also
 //! authenticates the header's fields.
 
@@ -29,6 +32,9 @@ use thiserror::Error;
 pub const MAGIC: u32 = u32::from_le_bytes(*b"QRF1");
 /// Version of frames and heads. Nodes of different versions do not talk.
 pub const VERSION: u16 = 2;
+
+/// A frame whose counter is this much above the expected one is the first with renewed keys.
+pub const RENEWAL_STEP: u64 = 1 << 24;
 
 /// Bytes of a header.
 pub const HEADER_BYTES: usize = 64;
@@ -101,6 +107,8 @@ impl Lane {
             | pbft::Message::Collected(_)
             | pbft::Message::Checkpoint { .. }
             | pbft::Message::Succession(_)
+            | pbft::Message::CosignedCheckpoint { .. }
+            | pbft::Message::CosignedSuccession(..)
             | pbft::Message::Status(_)
             | pbft::Message::Idle { .. }
             | pbft::Message::Want { .. }

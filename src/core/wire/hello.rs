@@ -5,7 +5,8 @@
 //! is not supported, the rest is not read.
 
 use crate::base::NodeId;
-use crate::crypto::{ClusterId, Fingerprint};
+use crate::crypto::exchange::SHARE_BYTES_MAX;
+use crate::crypto::{COSIGNATURE_BYTES, ClusterId, Cosignature, Fingerprint};
 use thiserror::Error;
 
 /// First bytes of a packet.
@@ -14,13 +15,15 @@ const MAGIC: u32 = u32::from_le_bytes(*b"QRH1");
 pub const VERSION: u16 = super::frame::VERSION;
 /// Bytes of a packet before its content.
 const PREFIX: usize = 8;
-/// Largest content, in bytes.
+/// Largest content, in bytes, except for the packets of the post-quantum handshake.
 pub const CONTENT_MAX: usize = 512;
 /// Bytes of a hello's content.
 const HELLO: usize = 72;
 
 /// The sender wants frames hidden, not only authentic. If either does, both do.
 pub const CAPABILITY_ENCRYPT: u64 = 1;
+/// The sender's keys are post-quantum. Both sides must agree; this bit only gives a mismatch a clear message.
+pub const CAPABILITY_POST_QUANTUM: u64 = 2;
 /// The capability bits from here to bit 15 hold the highest feature level that the sender supports. Release 0.1.0 leaves them zero.
 pub const CAPABILITY_LEVEL_SHIFT: u32 = 8;
 /// The capability bits from here to bit 23 hold the number of the sender's shard.
@@ -87,6 +90,10 @@ pub enum Packet {
     Noise(Vec<u8>),
     /// The acceptor has taken the dialer in: frames follow.
     Ready,
+    /// The sender's part of the ML-KEM key agreement ([`Exchange`](crate::crypto::Exchange)).
+    Share(Vec<u8>),
+    /// The sender's ML-DSA signature of the handshake.
+    Proof(Cosignature),
     /// The sender hangs up.
     Refuse {
         /// Why; `None` for a code of a later version.
@@ -116,6 +123,16 @@ const KIND_HELLO: u8 = 1;
 const KIND_NOISE: u8 = 2;
 const KIND_READY: u8 = 3;
 const KIND_REFUSE: u8 = 4;
+const KIND_SHARE: u8 = 5;
+const KIND_PROOF: u8 = 6;
+
+fn content_max(kind: u8) -> usize {
+    match kind {
+        KIND_SHARE => SHARE_BYTES_MAX,
+        KIND_PROOF => COSIGNATURE_BYTES,
+        _ => CONTENT_MAX,
+    }
+}
 
 impl Packet {
     /// Appends the packet's bytes.
@@ -137,6 +154,14 @@ impl Packet {
                 KIND_NOISE
             }
             Packet::Ready => KIND_READY,
+            Packet::Share(share) => {
+                out.extend_from_slice(share);
+                KIND_SHARE
+            }
+            Packet::Proof(proof) => {
+                out.extend_from_slice(proof.bytes());
+                KIND_PROOF
+            }
             Packet::Refuse { code, text } => {
                 out.push(code.map_or(0, |code| code as u8));
                 // A character cut in two reads as a replacement character.
@@ -145,7 +170,7 @@ impl Packet {
             }
         };
         let length = out.len() - start - PREFIX;
-        assert!(length <= CONTENT_MAX);
+        assert!(length <= content_max(out[start + 4]));
         out[start + 6..start + 8].copy_from_slice(&(length as u16).to_le_bytes());
     }
     /// Takes a packet off the front, if one is there whole. Also says how many bytes it had.
@@ -160,7 +185,7 @@ impl Packet {
         let Some(prefix) = bytes.first_chunk::<PREFIX>() else { return Ok(None) };
         let (kind, length) = (prefix[4], usize::from(u16::from_le_bytes([prefix[6], prefix[7]])));
         let malformed = PacketError::Malformed { kind, length };
-        if prefix[5] != 0 || CONTENT_MAX < length {
+        if prefix[5] != 0 || content_max(kind) < length {
             return Err(malformed);
         }
         let Some(content) = bytes.get(PREFIX..PREFIX + length) else { return Ok(None) };
@@ -168,6 +193,8 @@ impl Packet {
             KIND_HELLO => Hello::decode(content).ok_or(malformed)?,
             KIND_NOISE => Packet::Noise(content.to_vec()),
             KIND_READY if content.is_empty() => Packet::Ready,
+            KIND_SHARE => Packet::Share(content.to_vec()),
+            KIND_PROOF => Packet::Proof(Cosignature::from_bytes(content).ok_or(malformed)?),
             KIND_REFUSE => {
                 let (code, text) = content.split_first().ok_or(malformed)?;
                 let code = CODES.into_iter().find(|known| *known as u8 == *code);
@@ -240,6 +267,8 @@ mod tests {
             Packet::Ready,
             Packet::Refuse { code: Some(RefusalCode::Key), text: "node 3 proved another key".into() },
             Packet::Refuse { code: None, text: String::new() },
+            Packet::Share(vec![5; SHARE_BYTES_MAX]),
+            Packet::Proof(Cosignature::from_bytes(&[6; COSIGNATURE_BYTES]).unwrap()),
         ]
     }
 
@@ -272,7 +301,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_survived(bytes in prop::collection::vec(any::<u8>(), 0..100), which in 0..6usize, at: prop::sample::Index) {
+        fn any_bytes_are_survived(bytes in prop::collection::vec(any::<u8>(), 0..100), which in 0..8usize, at: prop::sample::Index) {
             let _ = Packet::decode(&bytes);
             let mut packet = Vec::new();
             packets()[which].encode(&mut packet);

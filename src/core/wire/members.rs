@@ -7,12 +7,12 @@
 //! epoch 0 are listed in the configuration and not in the state.
 //!
 //! ```text
-//! amendment   cluster 16 · window u64 · checkpoints u64 · membership
+//! amendment   cluster 16 · window u64 · checkpoints u64 · membership · in a post-quantum cluster, the operator's cosignature
 //! membership  epoch u64 · faulty u8 · retired u64 · operator's signing key 32 · members u8 · member... · clients u8 · client...
 //!             · if bit 0 of `retired` is set: count u8 · member id u32...      (positions rise; from feature level 3 on)
 //!             · if bit 7 of `faulty` is set: roles      (from feature level 3 on)
 //!             · if bit 6 of `faulty` is set: length u16 · dealing      (from feature level 3 on)
-//! roles       learners u64 · witnesses u64 · outgoing u64 · leaving u64 · staged u64 · length u8 · approval
+//! roles       learners u64 · witnesses u64 · outgoing u64 · leaving u64 · staged u64 · length u8 (or 255 and length u16) · approval
 //! member      id u8 · key 32 · signing key 32 · (length u8 · address) for peers, clients and the admin endpoint     (ids rise)
 //! client      id u8 · key 32 · signing key 32      (ids rise)
 //! state       1 u8 if a membership is in force, else 0 · (slot u64 · length u32 · membership)... · the same for the next one
@@ -26,7 +26,9 @@ use super::{Batch, member_dealing};
 use crate::base::{Body, Digest, GroupId, NodeId, NodeSet, Origin, Slot};
 use crate::catalog::client_position;
 use crate::crypto::threshold::{DEALING_BYTES_MAX, Dealing};
-use crate::crypto::{ClusterId, PublicKey, Signature, SigningKey, VerifyingKey};
+use crate::crypto::{
+    ClusterId, Cosignature, HybridSignature, Keyring, PublicKey, Signature, SigningKey, VerifyingKey,
+};
 use crate::limits::{CLIENTS_MAX, is_client};
 use bytes::BufMut;
 
@@ -61,7 +63,7 @@ const HAS_ROLES: u8 = 0x80;
 pub struct Member {
     /// Its position. [`Membership::id_at`] gives its id.
     pub id: NodeId,
-    /// Its static key, by which links know it.
+    /// Its static key, by which links know it. In a post-quantum cluster, the fingerprint that includes its ML-DSA key.
     pub key: PublicKey,
     /// The key that it signs with.
     pub signing_key: VerifyingKey,
@@ -111,7 +113,7 @@ pub struct Membership {
     pub leaving: NodeSet,
     /// The learners that the node promotes once they have caught up. The core only carries this field and the next.
     pub staged: NodeSet,
-    /// The operator's approval of the members, at most 255 bytes. The node defines and checks it.
+    /// The operator's approval of the members: at most two signatures. The node defines and checks it.
     pub approval: Vec<u8>,
     /// The threshold keys of the members, if the protocol needs them (`Capabilities::dealt_keys`).
     pub dealing: Option<Dealing>,
@@ -122,6 +124,10 @@ impl Member {
     pub fn bare(id: NodeId) -> Member {
         let (peer, client, admin) = Default::default();
         Member { id, key: PublicKey([0; 32]), signing_key: VerifyingKey::default(), peer, client, admin }
+    }
+    /// Its entries in a list of signing keys: the Ed25519 key and, in a post-quantum cluster, the fingerprint.
+    pub fn listed_keys(&self) -> impl Iterator<Item = (NodeId, VerifyingKey)> + use<> {
+        std::iter::once((self.id, self.signing_key)).chain(self.key.identity_entry(self.id))
     }
 }
 
@@ -224,7 +230,7 @@ impl Membership {
     }
     /// Everybody whose signature counts: members, native clients and the operator.
     pub fn signing_keys(&self) -> impl Iterator<Item = (NodeId, VerifyingKey)> {
-        let members = self.members.iter().map(|member| (member.id, member.signing_key));
+        let members = self.members.iter().flat_map(Member::listed_keys);
         let clients = self.clients.iter().map(|client| (client.id, client.signing_key));
         members.chain(clients).chain([(OPERATOR, self.operator)])
     }
@@ -319,9 +325,12 @@ impl Membership {
         keys.sort_unstable();
         links.sort_unstable();
         let differ = keys.is_sorted_by(|a, b| a < b) && links.is_sorted_by(|a, b| a < b);
+        // One classical key would be the weakest link of a post-quantum cluster.
+        let is_uniform = links.iter().all(|key| key.is_post_quantum() == self.operator.is_post_quantum());
         let is_held =
             |id: &MemberId| self.nodes().contains(id.position()) || self.retired.contains(id.position());
         let known = known
+            && is_uniform
             && self.wide_ids.is_sorted_by(|a, b| a.position() < b.position())
             && self.wide_ids.iter().all(|id| 0 < id.generation() && is_held(id));
         rises && known && differ && 0 < self.epoch && 3 * usize::from(self.faulty) < self.members.len()
@@ -343,6 +352,18 @@ impl Amendment {
         let body = Body::new(self.encode().into());
         Batch { origin, sequence: number, floor: number, body, ..Batch::default() }
     }
+    /// The batch with the operator's signature of [`Amendment::batch`]. A batch has no field for the cosignature, so it ends the body.
+    pub fn batch_with(&self, number: u64, signature: &HybridSignature) -> Batch {
+        let body = Body::new([&self.encode(), signature.cosignature.bytes()].concat().into());
+        Batch { signature: signature.classical, body, ..self.batch(number) }
+    }
+    /// Whether the operator in `keys` has signed a batch for this group.
+    pub fn is_signed(batch: &Batch, group: GroupId, keys: &Keyring) -> bool {
+        let Some((_, cosignature)) = Amendment::split(batch.body.bytes()) else { return false };
+        let length = batch.body.len() - cosignature.bytes().len();
+        let request = Batch { body: Body::new(batch.body.bytes().slice(..length)), ..batch.clone() };
+        keys.verify_both(OPERATOR, &signed_batch(group, &request), &batch.signature, &cosignature)
+    }
     /// Its bytes: the body of the operator's batch.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = self.cluster.0.to_vec();
@@ -352,13 +373,17 @@ impl Amendment {
         out
     }
     /// Reads it back. `None` when no group could be so.
-    pub fn decode(mut bytes: &[u8]) -> Option<Amendment> {
+    pub fn decode(bytes: &[u8]) -> Option<Amendment> {
+        Amendment::split(bytes).map(|(amendment, _)| amendment)
+    }
+    fn split(mut bytes: &[u8]) -> Option<(Amendment, Cosignature)> {
         let cluster = ClusterId(array(&mut bytes)?);
         let window = u64::from_le_bytes(array(&mut bytes)?);
         let checkpoint_every = u64::from_le_bytes(array(&mut bytes)?);
         let membership = Membership::take(&mut bytes)?;
-        let whole = bytes.is_empty() && 0 < checkpoint_every && (window == 0 || !membership.has_roles());
-        whole.then_some(Amendment { cluster, window, checkpoint_every, membership })
+        let cosignature = Cosignature::from_bytes(bytes)?;
+        let whole = 0 < checkpoint_every && (window == 0 || !membership.has_roles());
+        whole.then_some((Amendment { cluster, window, checkpoint_every, membership }, cosignature))
     }
     /// The last slot of the old epoch, if it is ordered at `slot`: the first checkpoint a whole window above. Whoever has not executed
     /// the amendment has its window below that, so nobody takes part in a later slot without knowing of it.
@@ -370,9 +395,9 @@ impl Amendment {
 impl Signed {
     /// Signs an amendment for a group of the cluster that it names.
     pub fn new(amendment: &Amendment, number: u64, group: GroupId, key: &SigningKey) -> Signed {
-        let batch = amendment.batch(number);
-        let signature = key.sign(&signed_batch(group, &batch));
-        Signed { number, signature, amendment: batch.body.bytes().to_vec() }
+        let signature = key.sign_hybrid(&signed_batch(group, &amendment.batch(number)));
+        let batch = amendment.batch_with(number, &signature);
+        Signed { number, signature: batch.signature, amendment: batch.body.bytes().to_vec() }
     }
     /// A request without a signature, for a protocol that needs none.
     pub fn unsigned(amendment: &Amendment, number: u64) -> Signed {
@@ -388,10 +413,11 @@ impl Signed {
     /// Reads the batch that it is to become. `None` when it is no amendment; its signature is not looked at.
     pub fn decode(mut bytes: &[u8]) -> Option<Batch> {
         let number = u64::from_le_bytes(array(&mut bytes)?);
-        let signature = Signature(array(&mut bytes)?);
-        let batch = Amendment::decode(bytes)?.batch(number);
+        let classical = Signature(array(&mut bytes)?);
+        let (amendment, cosignature) = Amendment::split(bytes)?;
+        let batch = amendment.batch_with(number, &HybridSignature { classical, cosignature });
         // One amendment has one form: what is signed is what was sent.
-        (*batch.body.bytes() == *bytes).then_some(Batch { signature, ..batch })
+        (*batch.body.bytes() == *bytes).then_some(batch)
     }
 }
 

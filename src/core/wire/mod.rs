@@ -49,6 +49,8 @@ pub mod sealer;
 pub mod sequence;
 
 #[cfg(test)]
+mod hybrid_tests;
+#[cfg(test)]
 mod tests;
 
 pub use codec_record::RecordError;

@@ -4,7 +4,7 @@
 //! and last the message headers. A frame that fails a check has no effect except the error.
 
 use super::codec::{self, HEAD_ALIGN, Heads};
-use super::frame::{FrameError, HEADER_BYTES, Header, TABLE_LINE};
+use super::frame::{FrameError, HEADER_BYTES, Header, RENEWAL_STEP, TABLE_LINE};
 use super::opened::Opened;
 use crate::base::canary::{self, Canary};
 use crate::base::{Body, Digest, NodeId};
@@ -20,7 +20,8 @@ const SHORT: usize = 4 << 10;
 /// Opens what one peer says over one link.
 pub struct Opener {
     from: NodeId,
-    keys: DirectionKeys,
+    /// By lane.
+    keys: [DirectionKeys; 2],
     /// The next frame's number, by lane.
     counters: [u64; 2],
     /// Of the frame that is being opened; kept for its capacity.
@@ -30,14 +31,12 @@ pub struct Opener {
 impl Opener {
     /// For a link that just came up.
     pub fn new(from: NodeId, keys: DirectionKeys) -> Opener {
-        Opener { from, keys, counters: [0; 2], bodies: Vec::new() }
+        Opener { from, keys: keys.into_lanes(), counters: [0; 2], bodies: Vec::new() }
     }
     /// Opens a whole frame and appends its messages. After an error the link is to be closed: its counters no longer fit.
     pub fn open(&mut self, frame: Bytes, out: &mut Vec<Opened>) -> Result<Header, FrameError> {
         let header = self.header(&frame)?;
-        let payload =
-            if header.encrypted { self.uncover(&header, &frame)? } else { frame.slice(HEADER_BYTES..) };
-        self.authenticate(&header, &payload)?;
+        let payload = self.authenticate(&header, &frame)?;
         let before = out.len();
         let outcome = self.bodies(&header, &payload).and_then(|()| self.messages(&header, &payload, out));
         if outcome.is_err() {
@@ -57,13 +56,13 @@ impl Opener {
         if header.from != self.from {
             return Err(FrameError::Field { field: "sender", found: header.from.0 });
         }
-        if header.encrypted != self.keys.encrypts() {
+        if header.encrypted != self.keys[header.lane as usize].encrypts() {
             return Err(FrameError::Field { field: "flags", found: header.encrypted.into() });
         }
         Ok(header)
     }
     /// Gives table, heads and bodies of an encrypted frame.
-    fn uncover(&self, header: &Header, frame: &[u8]) -> Result<Bytes, FrameError> {
+    fn uncover(&self, keys: &DirectionKeys, header: &Header, frame: &[u8]) -> Result<Bytes, FrameError> {
         let hidden = &frame[HEADER_BYTES..];
         let sections = header.front() + CIPHER_OVERHEAD;
         if hidden.len() < sections {
@@ -77,24 +76,34 @@ impl Opener {
         }
         let mut plain = Heads::new();
         plain.resize(hidden.len() - CIPHER_OVERHEAD, 0);
-        if !self.keys.decrypt(header.nonce(), &header.bound_bytes(), hidden, &mut plain) {
+        if !keys.decrypt(header.nonce(), &header.bound_bytes(), hidden, &mut plain) {
             return Err(FrameError::Tag);
         }
         Ok(Bytes::from_owner(plain))
     }
-    fn authenticate(&mut self, header: &Header, payload: &[u8]) -> Result<(), FrameError> {
-        let mut tagger = self.keys.tagger();
+    /// Returns what follows the header. Renewed keys take effect only with a frame that they authenticate.
+    fn authenticate(&mut self, header: &Header, frame: &Bytes) -> Result<Bytes, FrameError> {
+        let lane = header.lane as usize;
+        let is_renewed = header.counter.checked_sub(self.counters[lane]) == Some(RENEWAL_STEP);
+        let renewed = is_renewed.then(|| self.keys[lane].renewed());
+        let keys = renewed.as_ref().unwrap_or(&self.keys[lane]);
+        let payload =
+            if header.encrypted { self.uncover(keys, header, frame)? } else { frame.slice(HEADER_BYTES..) };
+        let mut tagger = keys.tagger();
         tagger.add(&header.bound_bytes());
         tagger.add(&payload[..header.front()]);
         if !tagger.matches(&header.tag) {
             return Err(FrameError::Tag);
         }
-        let expected = &mut self.counters[header.lane as usize];
+        if let Some(renewed) = renewed {
+            (self.keys[lane], self.counters[lane]) = (renewed, header.counter);
+        }
+        let expected = &mut self.counters[lane];
         if header.counter != *expected && !canary::on(Canary::FrameReplayed) {
             return Err(FrameError::Counter { expected: *expected, found: header.counter });
         }
         *expected += 1;
-        Ok(())
+        Ok(payload)
     }
     /// Cuts the bodies out and hashes each, once for this node.
     fn bodies(&mut self, header: &Header, payload: &Bytes) -> Result<(), FrameError> {

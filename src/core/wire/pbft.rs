@@ -7,7 +7,7 @@
 
 use super::{Batch, Entry, EntryKind};
 use crate::base::{Body, Digest, GroupId, NodeSet, Slot, Stamp, View};
-use crate::crypto::{Authenticator, Signature};
+use crate::crypto::{Authenticator, Cosignature, HybridSignature, Signature};
 
 pub use super::bft::{EpochCertificate, NULL, Succession, Vote, signed_batch, signed_by_origins};
 pub use super::pbft_ballot::{Ballot, Certificate, Collected, Phase, tagged_vote};
@@ -145,6 +145,34 @@ pub enum Message {
     Succession(Succession),
     /// How an epoch began, for those who have not come there.
     Charter(EpochCertificate),
+    /// [`Message::Checkpoint`] in a post-quantum cluster.
+    CosignedCheckpoint {
+        /// The checkpoint's slot and state digest.
+        vote: Vote,
+        /// Over group, slot and digest ([`signed_checkpoint`]).
+        signature: HybridSignature,
+        /// Whether the state has a snapshot.
+        kept: bool,
+    },
+    /// [`Message::Succession`] in a post-quantum cluster.
+    CosignedSuccession(Succession, Cosignature),
+}
+
+impl Message {
+    /// A checkpoint in the form that its signature needs.
+    pub(crate) fn checkpoint(vote: Vote, signature: HybridSignature, kept: bool) -> Message {
+        match signature.cosignature.is_none() {
+            true => Message::Checkpoint { vote, signature: signature.classical, kept },
+            false => Message::CosignedCheckpoint { vote, signature, kept },
+        }
+    }
+    /// A succession in the form that its signature needs.
+    pub(crate) fn succession((succession, cosignature): (Succession, Cosignature)) -> Message {
+        match cosignature.is_none() {
+            true => Message::Succession(succession),
+            false => Message::CosignedSuccession(succession, cosignature),
+        }
+    }
 }
 
 /// Where a replica stands (TOCS 2002, 5.2).

@@ -10,10 +10,12 @@
 //!           signature 64
 //! new view  view u64 · changes u32 · (length u32 · change)... · signature 64
 //! ```
+//!
+//! In a post-quantum cluster, a cosignature follows each signature.
 
 use super::pbft::Vote;
 use crate::base::{Body, Digest, GroupId, NodeId, Slot, View};
-use crate::crypto::Signature;
+use crate::crypto::{Cosignature, Signature};
 use bytes::{BufMut, Bytes};
 
 /// A slot that prepared at the sender, and in which view it did so last: an element of P.
@@ -51,6 +53,8 @@ pub struct Change {
     pub accepted: Vec<Accepted>,
     /// The sender's, over [`Change::signed`].
     pub signature: Signature,
+    /// The ML-DSA signature of the same, in a post-quantum cluster.
+    pub cosignature: Cosignature,
 }
 
 /// A new-view: the view-changes from which every replica computes what the view begins with. The computed choice is not in it, since
@@ -63,6 +67,8 @@ pub struct NewView {
     pub changes: Vec<Change>,
     /// The primary's, over [`NewView::signed`].
     pub signature: Signature,
+    /// The ML-DSA signature of the same, in a post-quantum cluster.
+    pub cosignature: Cosignature,
 }
 
 /// A new-view by its digest: "this view begins so".
@@ -137,7 +143,7 @@ impl Change {
     pub const fn bytes_max(checkpoints: usize, prepared: usize, others: usize) -> usize {
         CHANGE_MIN + VOTE * checkpoints + (PLACED + 1 + 8) * prepared + PLACED * others
     }
-    /// How many bytes it has.
+    /// How many bytes it has without its cosignature.
     pub fn bytes(&self) -> usize {
         let of_prepared = |(at, p): (usize, &Prepared)| {
             let is_later = self.accepted_as(at, &p.vote).is_some_and(|view| view != p.view);
@@ -224,6 +230,7 @@ impl Change {
     pub fn encode(&self) -> Vec<u8> {
         let mut out = self.content();
         out.put_slice(&self.signature.0);
+        out.put_slice(self.cosignature.bytes());
         out
     }
     /// Reads it back. `None` when the bytes are not exactly what `encode` gives.
@@ -254,17 +261,17 @@ impl Change {
             let (vote, view) = at.placed()?;
             others.push(Accepted { vote, view });
         }
-        let signature = Signature(at.bytes()?);
+        let (signature, cosignature) = (Signature(at.bytes()?), Cosignature::from_bytes(at.0)?);
         let rises = checkpoints.is_sorted_by(|a, b| a.slot < b.slot)
             && prepared.is_sorted_by(|a, b| a.vote.slot < b.vote.slot)
             && others.is_sorted_by(|a, b| a.vote < b.vote);
         let is_prepared = |vote: &Vote| prepared.binary_search_by_key(vote, |prepared| prepared.vote).is_ok();
-        if !at.0.is_empty() || !rises || others.iter().any(|other| is_prepared(&other.vote)) {
+        if !rises || others.iter().any(|other| is_prepared(&other.vote)) {
             return None;
         }
         accepted.extend(others);
         accepted.sort_unstable();
-        Some(Change { view, node, stable, checkpoints, prepared, accepted, signature })
+        Some(Change { view, node, stable, checkpoints, prepared, accepted, signature, cosignature })
     }
     /// As the body of a message or record.
     pub fn body(&self) -> Body {
@@ -300,6 +307,7 @@ impl NewView {
     pub fn encode(&self) -> Vec<u8> {
         let mut out = self.content();
         out.put_slice(&self.signature.0);
+        out.put_slice(self.cosignature.bytes());
         out
     }
     /// Reads it back. `None` when the bytes are not exactly what `encode` gives.
@@ -314,9 +322,9 @@ impl NewView {
             changes.push(Change::decode(change)?);
             at.0 = rest;
         }
-        let signature = Signature(at.bytes()?);
-        let whole = at.0.is_empty() && changes.is_sorted_by(|a, b| a.node < b.node);
-        whole.then_some(NewView { view, changes, signature })
+        let (signature, cosignature) = (Signature(at.bytes()?), Cosignature::from_bytes(at.0)?);
+        let whole = changes.is_sorted_by(|a, b| a.node < b.node);
+        whole.then_some(NewView { view, changes, signature, cosignature })
     }
 }
 
@@ -348,13 +356,18 @@ mod tests {
                 Accepted { vote: vote(11), view: View(1) },
             ],
             signature: Signature([node; 64]),
+            cosignature: Default::default(),
         }
     }
 
     #[test]
     fn every_byte_counts_and_every_cut_is_noticed() {
-        let view =
-            NewView { view: View(3), changes: vec![change(1), change(2)], signature: Signature([9; 64]) };
+        let view = NewView {
+            view: View(3),
+            changes: vec![change(1), change(2)],
+            signature: Signature([9; 64]),
+            cosignature: Default::default(),
+        };
         let bytes = view.encode();
         assert_eq!(NewView::decode(&bytes), Some(view));
         assert!((0..bytes.len()).all(|end| NewView::decode(&bytes[..end]).is_none()));

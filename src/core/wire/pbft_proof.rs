@@ -13,10 +13,12 @@
 //! two-new-views     2 parts: view u64 · digest 32 · signature 64
 //! two-successions   2 parts: a succession
 //! ```
+//!
+//! In a post-quantum cluster, a cosignature ends each part of two-proposals. Where a part has no place for one, a third part lists them.
 
 use super::pbft::{Begun, Change, NewView, Succession, Vote};
 use crate::base::{Digest, GroupId, NodeId, Slot, View};
-use crate::crypto::Signature;
+use crate::crypto::{COSIGNATURE_BYTES, Cosignature, Signature};
 use bytes::{BufMut, Bytes};
 
 /// What a primary signed at once: view, assignments, signature.
@@ -28,6 +30,8 @@ pub struct Words {
     pub votes: Vec<Vote>,
     /// The primary's signature over [`super::pbft::signed_proposals`].
     pub signature: Signature,
+    /// The ML-DSA signature of the same, in a post-quantum cluster.
+    pub cosignature: Cosignature,
 }
 
 /// Words of one replica that a correct one would not have signed.
@@ -65,11 +69,15 @@ pub struct Accusation {
     pub accused: NodeId,
     /// The signed statements that prove the violation.
     pub proof: Proof,
+    /// In a post-quantum cluster, one for each of the proof's [`Proof::bare_signatures`], in the same order.
+    pub cosignatures: Vec<Cosignature>,
 }
 
 const MAGIC: &[u8; 16] = b"quorate proof 1\n";
 const VOTE: usize = 40;
 const WORD: usize = VOTE + 64;
+const _: () =
+    assert!(!COSIGNATURE_BYTES.is_multiple_of(VOTE), "the length of `Words` shows whether they are cosigned");
 
 impl Words {
     /// Encodes the view, the signature and the assignments.
@@ -78,16 +86,20 @@ impl Words {
         bytes.put_u64_le(self.view.0);
         bytes.put_slice(&self.signature.0);
         self.votes.iter().for_each(|vote| put_vote(&mut bytes, vote));
+        bytes.put_slice(self.cosignature.bytes());
         bytes.into()
     }
     /// Reads them back. `None` when the bytes are not exactly what `encode` gives.
     pub fn decode(bytes: &[u8]) -> Option<Words> {
         let (view, rest) = bytes.split_first_chunk::<8>()?;
         let (signature, rest) = rest.split_first_chunk::<64>()?;
+        let trailer = if rest.len().is_multiple_of(VOTE) { 0 } else { COSIGNATURE_BYTES };
+        let (rest, cosignature) = rest.split_at(rest.len().checked_sub(trailer)?);
+        let cosignature = Cosignature::from_bytes(cosignature)?;
         let (votes, left) = rest.as_chunks::<VOTE>();
         let votes = votes.iter().map(read_vote).collect();
         let view = View(u64::from_le_bytes(*view));
-        left.is_empty().then_some(Words { view, votes, signature: Signature(*signature) })
+        left.is_empty().then_some(Words { view, votes, signature: Signature(*signature), cosignature })
     }
 }
 
@@ -130,6 +142,14 @@ impl Proof {
             Proof::Checkpoint { .. } => 5,
             Proof::NewViews(..) => 6,
             Proof::Successions(..) => 7,
+        }
+    }
+    /// The number of its signatures that have no cosignature beside them.
+    pub fn bare_signatures(&self) -> usize {
+        match self {
+            Proof::Proposals(..) | Proof::Changes(..) | Proof::NewView(_) => 0,
+            Proof::Checkpoints(..) | Proof::NewViews(..) | Proof::Successions(..) => 2,
+            Proof::Checkpoint { others, .. } => 1 + others.len(),
         }
     }
     /// The view that it is about, where it is about one.
@@ -246,7 +266,8 @@ impl Accusation {
         let mut out = MAGIC.to_vec();
         out.put_u32_le(self.group.0);
         out.put_slice(&[self.accused.0, self.proof.kind()]);
-        for part in self.proof.parts() {
+        let cosignatures = self.cosignatures.iter().map(Cosignature::bytes).collect::<Vec<_>>().concat();
+        for part in self.proof.parts().into_iter().chain(Some(cosignatures).filter(|part| !part.is_empty())) {
             out.put_u32_le(part.len() as u32);
             out.put_slice(&part);
         }
@@ -262,14 +283,21 @@ impl Accusation {
             let (length, behind) = rest.split_first_chunk::<4>()?;
             let (part, behind) = behind.split_at_checked(u32::from_le_bytes(*length) as usize)?;
             // No kind has more.
-            if 2 <= parts.len() {
+            if 3 <= parts.len() {
                 return None;
             }
             parts.push(part);
             rest = behind;
         }
-        let proof = Proof::read(kind, &parts)?;
-        Some(Accusation { group: GroupId(u32::from_le_bytes(*group)), accused: NodeId(accused), proof })
+        let (parts, listed) = parts.split_at(parts.len().min(2));
+        let proof = Proof::read(kind, parts)?;
+        let cosignatures = match listed.first() {
+            Some(list) => Cosignature::list(list)
+                .filter(|list| !list.is_empty() && list.len() == proof.bare_signatures())?,
+            None => Vec::new(),
+        };
+        let (group, accused) = (GroupId(u32::from_le_bytes(*group)), NodeId(accused));
+        Some(Accusation { group, accused, proof, cosignatures })
     }
 }
 
@@ -291,6 +319,7 @@ mod tests {
             view: View(3),
             votes: vec![vote(7, 1), vote(8, value)],
             signature: signature(value),
+            cosignature: Default::default(),
         };
         let change = |slot| Change {
             view: View(4),
@@ -300,8 +329,14 @@ mod tests {
             prepared: Vec::new(),
             accepted: Vec::new(),
             signature: signature(9),
+            cosignature: Default::default(),
         };
-        let view = NewView { view: View(4), changes: vec![change(0)], signature: signature(5) };
+        let view = NewView {
+            view: View(4),
+            changes: vec![change(0)],
+            signature: signature(5),
+            cosignature: Default::default(),
+        };
         let begun = |value| Begun { view: View(4), digest: Digest([value; 32]), signature: signature(value) };
         let succession = |value| Succession {
             epoch: 2,
@@ -339,7 +374,8 @@ mod tests {
         ];
         for (proof, words) in all {
             assert_eq!(proof.describe(), words);
-            let accusation = Accusation { group: GROUP_ONE, accused: NodeId(2), proof };
+            let accusation =
+                Accusation { group: GROUP_ONE, accused: NodeId(2), proof, cosignatures: Vec::new() };
             let bytes = accusation.encode();
             assert_eq!(Accusation::decode(&bytes).as_ref(), Some(&accusation));
             assert!(

@@ -55,8 +55,12 @@ mod tests {
 
     #[test]
     fn clones_share_value_and_bytes() {
-        let one =
-            SharedView::from(NewView { view: View(3), changes: Vec::new(), signature: Signature::NONE });
+        let one = SharedView::from(NewView {
+            view: View(3),
+            changes: Vec::new(),
+            signature: Signature::NONE,
+            cosignature: Default::default(),
+        });
         let other = one.clone();
         assert!(std::ptr::eq(&*one, &*other));
         assert_eq!(one.body().bytes().as_ptr(), other.body().bytes().as_ptr());

@@ -5,11 +5,15 @@
 
 use super::members::{Amendment, Membership, array};
 use crate::base::{NodeId, NodeSet};
-use crate::crypto::ClusterId;
+use crate::crypto::{ClusterId, HybridSignature};
 use bytes::BufMut;
 
+/// An approval has two signatures at most.
+const APPROVAL_BYTES_MAX: usize = 2 * HybridSignature::size(true);
+/// In place of an approval's length, this announces a length of two bytes.
+const LONG_APPROVAL: u8 = u8::MAX;
 /// The most bytes that roles add to an encoded membership.
-pub(super) const ROLES_BYTES_MAX: usize = 5 * 8 + 1 + u8::MAX as usize;
+pub(super) const ROLES_BYTES_MAX: usize = 5 * 8 + 3 + APPROVAL_BYTES_MAX;
 
 /// What a member does in its group.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -97,7 +101,12 @@ impl Membership {
     }
     pub(super) fn encode_roles(&self, out: &mut Vec<u8>) {
         self.role_sets().iter().for_each(|set| out.put_u64_le(set.0));
-        out.put_u8(self.approval.len() as u8);
+        if self.approval.len() < LONG_APPROVAL.into() {
+            out.put_u8(self.approval.len() as u8);
+        } else {
+            out.put_u8(LONG_APPROVAL);
+            out.put_u16_le(self.approval.len() as u16);
+        }
         out.put_slice(&self.approval);
     }
     pub(super) fn take_roles(&mut self, bytes: &mut &[u8]) -> Option<()> {
@@ -105,8 +114,12 @@ impl Membership {
         for set in [learners, witnesses, outgoing, leaving, staged] {
             *set = NodeSet(u64::from_le_bytes(array(bytes)?));
         }
-        let [length] = array(bytes)?;
-        let (approval, rest) = bytes.split_at_checked(length.into())?;
+        let length = match array(bytes)? {
+            [LONG_APPROVAL] => Some(usize::from(u16::from_le_bytes(array(bytes)?)))
+                .filter(|length| (LONG_APPROVAL.into()..=APPROVAL_BYTES_MAX).contains(length))?,
+            [length] => length.into(),
+        };
+        let (approval, rest) = bytes.split_at_checked(length)?;
         (self.approval, *bytes) = (approval.to_vec(), rest);
         let is_sound = self.has_roles()
             && self.role_sets().iter().all(|set| set.without(self.nodes()).is_empty())

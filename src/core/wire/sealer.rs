@@ -4,7 +4,7 @@ use super::Message;
 use super::codec::{self, Heads};
 use super::frame::{
     BODIES_MAX, FRAME_BYTES_AIM, FRAME_BYTES_MAX, HEADER_BOUND, HEADER_BYTES, Header, Lane, MESSAGES_MAX,
-    TABLE_LINE, bytes_max,
+    RENEWAL_STEP, TABLE_LINE, bytes_max,
 };
 use crate::base::{Body, GroupId, NodeId};
 use crate::crypto::DirectionKeys;
@@ -14,7 +14,8 @@ use bytes::Bytes;
 /// Seals what this node says over one link.
 pub struct Sealer {
     from: NodeId,
-    keys: DirectionKeys,
+    /// By lane.
+    keys: [DirectionKeys; 2],
     /// Bytes of the largest frame.
     most: usize,
     drafts: [Draft; 2],
@@ -62,7 +63,14 @@ pub enum NotTaken {
 impl Sealer {
     /// For a link that just came up.
     pub fn new(from: NodeId, keys: DirectionKeys) -> Sealer {
+        let keys = keys.into_lanes();
         Sealer { from, keys, most: FRAME_BYTES_MAX, drafts: Default::default(), bodies: Vec::new() }
+    }
+    /// The same as [`Sealer::seal`], with the lane's next keys from this frame on. The receiver must support feature level 3.
+    pub fn renew_and_seal(&mut self, lane: Lane) -> Sealed {
+        self.keys[lane as usize] = self.keys[lane as usize].renewed();
+        self.drafts[lane as usize].counter += RENEWAL_STEP;
+        self.seal(lane)
     }
     /// Frames may be as long as this one takes them.
     pub fn allow(&mut self, to: NodeId) {
@@ -70,7 +78,7 @@ impl Sealer {
     }
     /// Adds a message to the lane's next frame.
     pub fn push(&mut self, lane: Lane, group: GroupId, message: &Message) -> Result<(), NotTaken> {
-        let overhead = if self.keys.encrypts() { CIPHER_OVERHEAD } else { 0 };
+        let overhead = if self.keys[lane as usize].encrypts() { CIPHER_OVERHEAD } else { 0 };
         let draft = &mut self.drafts[lane as usize];
         // Once only: the body of a view-change is made and hashed for it.
         codec::for_each_body(message, |body| self.bodies.push(body.clone()));
@@ -108,8 +116,8 @@ impl Sealer {
     }
     /// Seals the lane's next frame, with or without messages in it: an empty one says that this node lives.
     pub fn seal(&mut self, lane: Lane) -> Sealed {
-        let draft = &mut self.drafts[lane as usize];
-        let encrypted = self.keys.encrypts();
+        let (draft, keys) = (&mut self.drafts[lane as usize], &self.keys[lane as usize]);
+        let encrypted = keys.encrypts();
         let header = Header {
             length: draft.bytes() + if encrypted { CIPHER_OVERHEAD } else { 0 },
             messages: draft.messages,
@@ -124,11 +132,11 @@ impl Sealer {
         assert!(header.length <= self.most);
         assert_eq!(draft.table.len() + draft.heads.len(), header.front());
         let bound = header.bound_bytes();
-        let mut tagger = self.keys.tagger();
+        let mut tagger = keys.tagger();
         [&bound[..], &draft.table, &draft.heads].iter().for_each(|part| tagger.add(part));
         let tag = tagger.tag();
         let sealed = if encrypted {
-            draft.hidden(&header, &bound, &tag, &self.keys)
+            draft.hidden(&header, &bound, &tag, keys)
         } else {
             draft.open_to_read(&header, &bound, &tag)
         };

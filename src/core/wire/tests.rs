@@ -254,6 +254,7 @@ fn view_change() -> impl Strategy<Value = pbft::Change> {
             accepted: checkpoints.iter().map(|vote| pbft::Accepted { vote: *vote, view }).collect(),
             checkpoints,
             signature: signature(stable),
+            cosignature: Default::default(),
         }
     })
 }
@@ -300,7 +301,15 @@ fn pbft_message() -> impl Strategy<Value = pbft::Message> {
         new_view.prop_map(|(view, changes)| {
             let change = |(node, change)| pbft::Change { node: NodeId(node), ..change };
             let changes = changes.into_iter().map(change).collect();
-            M::NewView(pbft::NewView { view: View(view), changes, signature: signature(view) }.into())
+            M::NewView(
+                pbft::NewView {
+                    view: View(view),
+                    changes,
+                    signature: signature(view),
+                    cosignature: Default::default(),
+                }
+                .into(),
+            )
         }),
         status().prop_map(M::Status),
         (status(), any::<bool>()).prop_map(|(status, wants_reply)| M::Idle { status, wants_reply }),
@@ -336,6 +345,7 @@ fn pbft_message() -> impl Strategy<Value = pbft::Message> {
                     vote: word.vote,
                     membership: membership(word.epoch),
                     signatures,
+                    cosignatures: Vec::new(),
                 })
             }
         ),

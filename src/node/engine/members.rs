@@ -289,11 +289,7 @@ impl<'a> Change<'a> {
         chain.follow_all(roll.charters.iter());
         match chain.latest().epoch == roll.membership.epoch {
             true => chain.charters().to_vec(),
-            false => vec![EpochCertificate {
-                vote: roll.base,
-                membership: roll.membership.clone(),
-                signatures: vec![],
-            }],
+            false => vec![EpochCertificate::unsigned(roll.base, roll.membership.clone())],
         }
     }
 

@@ -54,11 +54,7 @@ impl Replicas {
             snapshot: Default::default(),
             snapshot_members: Default::default(),
             snapshot_sessions: Vec::new(),
-            certificates: vec![EpochCertificate {
-                vote: Vote::default(),
-                membership,
-                signatures: Vec::new(),
-            }],
+            certificates: vec![EpochCertificate::unsigned(Vote::default(), membership)],
             keys: self.keys[1..].iter().cloned().fold(own, Keyring::with_spare),
             seed,
         }

@@ -6,14 +6,19 @@
 
 use quorate_core::base::hex::{from_hex, to_hex};
 use quorate_core::base::{Digest, NodeId, NodeSet};
-use quorate_core::crypto::{Keyring, Signature, SigningKey, VerifyingKey};
-use quorate_core::wire::members::{OPERATOR, Signed};
+use quorate_core::crypto::{HybridSignature, SigningKey, VerifyingKey};
+use quorate_core::wire::members::Signed;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::ops::Range;
 
 /// Where `Signed::bytes` has the signature.
 const SIGNATURE: Range<usize> = 8..72;
+
+/// The positions of a hybrid signature of `size` bytes in a request of `length` bytes. The cosignature ends the request.
+fn signature_positions(length: usize, size: usize) -> impl Iterator<Item = usize> {
+    SIGNATURE.chain(length.saturating_sub(size.saturating_sub(SIGNATURE.len()))..length)
+}
 
 /// Which replacement is approved.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -52,19 +57,20 @@ impl Presigned {
     ) -> Vec<(NodeId, Presigned)> {
         let mut request = request.bytes();
         // Row k has the coefficients of x^k, one for each byte of the signature.
-        let mut rows = vec![0; threshold * SIGNATURE.len()];
+        let size = HybridSignature::size(operator.is_post_quantum());
+        let mut rows = vec![0; threshold * size];
         blake3::Hasher::new_keyed(seed).finalize_xof().fill(&mut rows);
-        rows[..SIGNATURE.len()].copy_from_slice(&request[SIGNATURE]);
-        request[SIGNATURE].fill(0);
+        for (secret, at) in rows.iter_mut().zip(signature_positions(request.len(), size)) {
+            *secret = std::mem::take(&mut request[at]);
+        }
         let share = |x: NodeId| {
-            let at =
-                |byte| rows.chunks(SIGNATURE.len()).rev().fold(0, |sum, row| multiply(sum, x.0) ^ row[byte]);
-            to_hex(&(0..SIGNATURE.len()).map(at).collect::<Vec<u8>>())
+            let at = |byte| rows.chunks(size).rev().fold(0, |sum, row| multiply(sum, x.0) ^ row[byte]);
+            to_hex(&(0..size).map(at).collect::<Vec<u8>>())
         };
         let digests = holders.iter().map(|holder| (holder.0, digest(&share(holder)))).collect();
         let (request, (seal, none)) = (to_hex(&request), Default::default());
         let mut common = Presigned { replacement, request, threshold, digests, seal, share: none };
-        common.seal = to_hex(&operator.sign(&common.sealed().0).0);
+        common.seal = to_hex(&operator.sign_hybrid(&common.sealed().0).to_bytes());
         holders.iter().map(|holder| (holder, Presigned { share: share(holder), ..common.clone() })).collect()
     }
 
@@ -75,10 +81,9 @@ impl Presigned {
 
     /// Whether the operator has made this part for `holder`.
     pub(crate) fn is_valid(&self, operator: VerifyingKey, holder: NodeId) -> bool {
-        let seal = from_hex(&self.seal).and_then(|bytes| bytes.try_into().ok()).map(Signature);
-        let keys = Keyring::checking([(OPERATOR, operator)]);
+        let seal = from_hex(&self.seal).and_then(|bytes| HybridSignature::from_bytes(&bytes));
         self.is_share_of(holder, &self.share)
-            && seal.is_some_and(|seal| keys.verify(OPERATOR, &self.sealed().0, &seal))
+            && seal.is_some_and(|seal| seal.is_by(operator, &self.sealed().0))
     }
 
     fn is_share_of(&self, holder: NodeId, share: &str) -> bool {
@@ -99,11 +104,15 @@ impl Presigned {
             ));
         }
         let mut request = from_hex(&self.request).unwrap_or_default();
-        let signature = request.get_mut(SIGNATURE).ok_or("the presigned request is malformed")?;
+        if request.len() < SIGNATURE.end {
+            return Err("the presigned request is malformed".into());
+        }
         for (x, share) in &points {
             let others = points.iter().map(|(other, _)| *other).filter(|other| other != x);
             let weight = others.fold(1, |weight, other| multiply(weight, multiply(other, invert(other ^ x))));
-            signature.iter_mut().zip(share).for_each(|(byte, part)| *byte ^= multiply(weight, *part));
+            for (at, part) in signature_positions(request.len(), share.len()).zip(share) {
+                request[at] ^= multiply(weight, *part);
+            }
         }
         Ok(request)
     }
@@ -137,7 +146,13 @@ mod tests {
 
     #[test]
     fn only_a_quorum_of_genuine_shares_restores_the_signature() {
-        let (key, holders) = (SigningKey::from_entropy([1; 32]), (2..=7).map(NodeId).collect());
+        [false, true]
+            .into_iter()
+            .for_each(|post_quantum| split_and_combine(SigningKey::generate_operator([1; 32], post_quantum)));
+    }
+
+    fn split_and_combine(key: SigningKey) {
+        let holders = (2..=7).map(NodeId).collect();
         let request =
             Signed::new(&Amendment::immediate(ClusterId([2; 16]), Membership::default()), 5, GROUP_ONE, &key);
         let parts = Presigned::split(
@@ -149,6 +164,11 @@ mod tests {
         );
         let (holder, part) = &parts[0];
         assert!(part.is_valid(key.public(), *holder) && !part.is_valid(key.public(), NodeId(3)));
+        assert_eq!(
+            part.request.ends_with(&"00".repeat(1000)),
+            key.is_post_quantum(),
+            "no node has the cosignature"
+        );
         assert!(!Presigned { threshold: 1, ..part.clone() }.is_valid(key.public(), *holder));
         for absent in holders.iter() {
             let mut shares: BTreeMap<_, _> =

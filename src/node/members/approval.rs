@@ -4,21 +4,22 @@
 //! node follows only the memberships that the operator has signed, whatever group 1's leader has committed.
 
 use quorate_core::base::Digest;
-use quorate_core::crypto::{ClusterId, Keyring, Signature, SigningKey, VerifyingKey};
-use quorate_core::wire::members::{Membership, OPERATOR};
+use quorate_core::crypto::{ClusterId, HybridSignature, SigningKey, VerifyingKey};
+use quorate_core::wire::members::Membership;
 
 /// Signs a membership. A joint one also gets the signature of its target, because the leader copies `approval` into that.
 pub fn sign(membership: &mut Membership, cluster: ClusterId, key: &SigningKey) {
     let target = membership.is_joint().then(|| membership.target());
     let signed = std::iter::once(&*membership).chain(&target);
-    membership.approval = signed.flat_map(|one| key.sign(&digest(one, cluster).0).0).collect();
+    membership.approval =
+        signed.flat_map(|one| key.sign_hybrid(&digest(one, cluster).0).to_bytes()).collect();
 }
 
 /// Whether `operator` has signed exactly this membership.
 pub fn is_signed(membership: &Membership, cluster: ClusterId, operator: VerifyingKey) -> bool {
-    let (keys, digest) = (Keyring::checking([(OPERATOR, operator)]), digest(membership, cluster));
-    let (signatures, _) = membership.approval.as_chunks();
-    signatures.iter().any(|signature| keys.verify(OPERATOR, &digest.0, &Signature(*signature)))
+    let digest = digest(membership, cluster);
+    let signatures = membership.approval.chunks_exact(HybridSignature::size(operator.is_post_quantum()));
+    signatures.filter_map(HybridSignature::from_bytes).any(|signature| signature.is_by(operator, &digest.0))
 }
 
 fn digest(membership: &Membership, cluster: ClusterId) -> Digest {

@@ -12,7 +12,7 @@ use super::shares::Shares;
 use crate::io::{Agent, Driver};
 use crate::meter::{Metered, Report};
 use quorate_core::base::ring::{Consumer, Producer};
-use quorate_core::base::{GROUP_ONE, GroupId, Instant, NodeId};
+use quorate_core::base::{GROUP_ONE, GroupId, Instant, NodeId, level};
 use quorate_core::wire::frame::Lane;
 use quorate_core::wire::hop::{LinkId, Outgoing, PeerNumbers, SealLink, SealedFrame};
 use quorate_core::wire::sealer::{NotTaken, Sealer};
@@ -36,6 +36,15 @@ pub struct Settings {
     pub keep_alive: Duration,
 }
 
+/// When the keys of a link are renewed. Each direction and lane counts separately.
+#[derive(Clone, Copy, Debug)]
+pub struct Renewal {
+    /// The age of the keys. On an idle link it is checked with each keep-alive.
+    pub after: Duration,
+    /// The bytes that they have protected.
+    pub bytes: u64,
+}
+
 /// The agent that packs outgoing messages into authenticated frames.
 pub struct Seal {
     settings: Settings,
@@ -54,6 +63,7 @@ pub struct Seal {
     /// When the next link is to be kept alive, or earlier.
     due: Option<Instant>,
     counters: Counters,
+    renewal: Renewal,
 }
 
 struct Peer {
@@ -66,12 +76,31 @@ struct Peer {
     dropping: bool,
     /// `None` while only group 1 has sent to this peer.
     shares: Option<Shares>,
+    /// The number of times that a lane's keys were renewed, over all links.
+    renewals: u64,
 }
 
 struct Link {
     id: LinkId,
     sealer: Sealer,
     spoke: Instant,
+    /// What is left of the keys of each lane.
+    budgets: [KeyBudget; 2],
+    renewal: Renewal,
+}
+
+#[derive(Clone, Copy)]
+struct KeyBudget {
+    until: Instant,
+    bytes: u64,
+}
+
+impl Renewal {
+    const DEFAULT: Renewal = Renewal { after: Duration::from_secs(3600), bytes: 16 << 30 };
+
+    fn budget(self, now: Instant) -> KeyBudget {
+        KeyBudget { until: now.after(self.after), bytes: self.bytes }
+    }
 }
 
 /// What has been done so far.
@@ -102,7 +131,25 @@ impl Seal {
     ) -> Seal {
         let (places, peers) = ([None; PEERS_MAX], Vec::new());
         let (unfinished, counters) = (false, Counters::default());
-        Seal { settings, outgoing, links, out, numbers, peers, places, unfinished, due: None, counters }
+        let renewal = Renewal::DEFAULT;
+        Seal {
+            settings,
+            outgoing,
+            links,
+            out,
+            numbers,
+            peers,
+            places,
+            unfinished,
+            due: None,
+            counters,
+            renewal,
+        }
+    }
+    /// Sets when the keys of links are renewed.
+    #[must_use]
+    pub fn renewing(self, renewal: Renewal) -> Seal {
+        Seal { renewal, ..self }
     }
     /// What has been done so far.
     pub fn counters(&self) -> Counters {
@@ -135,7 +182,8 @@ impl Seal {
                 SealLink::Up { link, keys, .. } => {
                     let mut sealer = Sealer::new(self.settings.node, keys);
                     sealer.allow(peer.id);
-                    peer.link = Some(Link { id: link, sealer, spoke: now });
+                    let (renewal, budgets) = (self.renewal, [self.renewal.budget(now); 2]);
+                    peer.link = Some(Link { id: link, sealer, spoke: now, budgets, renewal });
                     self.due = Some(now);
                 }
                 SealLink::Down { link, .. } => {
@@ -155,8 +203,10 @@ impl Seal {
         }
         let numbers = self.numbers.get(&id)?.clone();
         let place = self.peers.partition_point(|peer| peer.id < id);
-        self.peers
-            .insert(place, Peer { id, numbers, link: None, sealed_bytes: 0, dropping: false, shares: None });
+        self.peers.insert(
+            place,
+            Peer { id, numbers, link: None, sealed_bytes: 0, dropping: false, shares: None, renewals: 0 },
+        );
         for (place, peer) in self.peers.iter().enumerate() {
             self.places[usize::from(peer.id.0)] = Some(place as u8);
         }
@@ -219,7 +269,7 @@ impl Seal {
             for lane in Lane::ALL {
                 let Some(link) = &peer.link else { continue };
                 let quiet = lane == Lane::Urgent && link.spoke.after(self.settings.keep_alive) <= now;
-                if 0 < link.sealer.waiting(lane) || quiet {
+                if 0 < link.sealer.waiting(lane) || quiet || peer.must_renew(lane, now) {
                     if self.out.room() == 0 {
                         unfinished = true;
                         continue;
@@ -238,8 +288,16 @@ impl Seal {
 
 /// Seals a lane's frame and hands it over. There is room: whoever calls has looked.
 fn seal(peer: &mut Peer, lane: Lane, now: Instant, out: &mut Producer<SealedFrame>, counters: &mut Counters) {
+    let renews = peer.must_renew(lane, now);
     let link = peer.link.as_mut().expect("only links seal");
-    let sealed = link.sealer.seal(lane);
+    let budget = &mut link.budgets[lane as usize];
+    let sealed = if renews {
+        (*budget, peer.renewals) = (link.renewal.budget(now), peer.renewals + 1);
+        link.sealer.renew_and_seal(lane)
+    } else {
+        link.sealer.seal(lane)
+    };
+    budget.bytes = budget.bytes.saturating_sub(sealed.bytes as u64);
     link.spoke = now;
     peer.sealed_bytes += sealed.bytes as u64;
     counters.frames += 1;
@@ -250,6 +308,12 @@ fn seal(peer: &mut Peer, lane: Lane, now: Instant, out: &mut Producer<SealedFram
 }
 
 impl Peer {
+    /// Whether the keys of a lane are used up. A peer below feature level 3 could not follow, so it keeps them for the life of the link.
+    fn must_renew(&self, lane: Lane, now: Instant) -> bool {
+        let budget = self.link.as_ref().map(|link| link.budgets[lane as usize]);
+        budget.is_some_and(|left| left.bytes == 0 || left.until <= now)
+            && level::GROUPS <= self.numbers.level.get()
+    }
     /// Bytes that were sealed and have not left.
     fn waiting_bytes(&self) -> u64 {
         self.sealed_bytes.saturating_sub(self.numbers.left.get())
@@ -298,6 +362,13 @@ impl Metered for Seal {
         to.counter("quorate_peer_frames_sealed_total", "Frames encoded for peers.", &[], frames);
         to.counter("quorate_peer_sealed_bytes_total", "Bytes of frames encoded for peers.", &[], bytes);
         to.counter("quorate_peer_messages_sealed_total", "Messages encoded into frames.", &[], messages);
+        let renewals = self.peers.iter().map(|peer| peer.renewals).sum();
+        to.counter(
+            "quorate_peer_key_renewals_total",
+            "Renewals of the keys with which this node sends to peers.",
+            &[],
+            renewals,
+        );
         for (why, count) in [("no_link", unlinked), ("queue_full", overflowed), ("too_large", too_large)] {
             let help =
                 "Messages for peers that were dropped; the protocol resends those that are still needed.";
@@ -481,6 +552,40 @@ mod tests {
         }
         let bulk = [1, 1, 1].map(|messages| (PEERS[0], Lane::Bulk, messages));
         assert_eq!((rig.frames(), rig.seal.counters().overflowed), (bulk.to_vec(), 1));
+    }
+
+    #[test]
+    fn keys_are_renewed_by_volume_and_age_while_urgent_frames_overtake() {
+        for encrypt in [false, true] {
+            let (mut rig, keys) = (rig(64), || DirectionKeys::derive(&[1; 32], encrypt));
+            rig.seal.renewal = Renewal { after: 10 * KEEP_ALIVE, bytes: 1000 };
+            rig.numbers[&PEERS[0]].level.set(level::GROUPS);
+            rig.numbers[&PEERS[1]].level.set(level::FIRST);
+            rig.rx.push(SealLink::Up { peer: PEERS[0], link: LinkId(2), keys: keys() }).expect("room");
+            for term in 0..4 {
+                PEERS
+                    .into_iter()
+                    .for_each(|peer| [bulk(1000), urgent(term)].into_iter().for_each(|it| rig.say(peer, it)));
+                rig.seal.turn(Instant::ZERO);
+            }
+            let renewals = |rig: &Rig| [0, 1].map(|place| rig.seal.peers[place].renewals);
+            assert_eq!(renewals(&rig), [3, 0]);
+            rig.seal.turn(Instant::ZERO.after(10 * KEEP_ALIVE));
+            assert_eq!(renewals(&rig), [5, 0], "both lanes are renewed, although they are idle");
+            let mut frames: Vec<_> =
+                std::iter::from_fn(|| rig.tx.pop()).filter(|it| it.peer == PEERS[0]).collect();
+            frames.sort_by_key(|frame| frame.lane as u8);
+            let open = |frames: &[SealedFrame]| {
+                let (mut opener, mut out) = (Opener::new(SELF, keys()), Vec::new());
+                let is_ok = frames
+                    .iter()
+                    .all(|frame| opener.open(frame.sealed.parts.concat().into(), &mut out).is_ok());
+                is_ok.then_some(out.len())
+            };
+            assert_eq!(open(&frames), Some(8));
+            frames.remove(3);
+            assert_eq!(open(&frames), None, "a renewal does not hide the loss of the frame before it");
+        }
     }
 
     #[test]

@@ -28,6 +28,7 @@ impl Resolved {
                 fast_path: group.fast_path,
                 request_timeout: group.request_timeout,
                 new_view_bytes_max: NEW_VIEW_BYTES_MAX,
+                post_quantum: self.cluster.operator.is_some_and(|key| key.is_post_quantum()),
                 sizes: None,
             },
         }

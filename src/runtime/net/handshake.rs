@@ -14,15 +14,20 @@
 //! hellos form the Noise prologue, so altering them in transit (another node id or shard, fewer capabilities) fails
 //! the handshake. A static key is accepted only if the configuration lists it for the node named in the
 //! hello. Between members that support feature level 2, Noise messages 2 and 3 carry a greeting
-//! (`continuity`).
+//! (`continuity`). Post-quantum keys add the steps in `hybrid`.
+
+mod hybrid;
 
 use super::continuity::{Continuity, Greeting};
+use super::rx::Source;
 use quorate_core::base::{NodeId, Stamp, level};
-use quorate_core::crypto::{ClusterId, Fingerprint, LinkKeys, Noise, NoiseError, PublicKey, SecretKey, Side};
+use quorate_core::crypto::{
+    ClusterId, Exchange, Fingerprint, LinkKeys, Noise, NoiseError, PublicKey, SecretKey, Side,
+};
 use quorate_core::limits::is_client;
 use quorate_core::wire::hello::{
-    CAPABILITY_ENCRYPT, CAPABILITY_LEVEL_SHIFT, CAPABILITY_SHARD_SHIFT, Hello, Packet, PacketError,
-    RefusalCode, VERSION,
+    CAPABILITY_ENCRYPT, CAPABILITY_LEVEL_SHIFT, CAPABILITY_POST_QUANTUM, CAPABILITY_SHARD_SHIFT, Hello,
+    Packet, PacketError, RefusalCode, VERSION,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use thiserror::Error;
@@ -80,6 +85,7 @@ impl Identity {
             fingerprint: self.fingerprint,
             capabilities: (level::NEWEST << CAPABILITY_LEVEL_SHIFT)
                 | (u64::from(shard) << CAPABILITY_SHARD_SHIFT)
+                | if self.secret.is_post_quantum() { CAPABILITY_POST_QUANTUM } else { 0 }
                 | if self.encrypt { CAPABILITY_ENCRYPT } else { 0 },
             boot: self.boot,
         }
@@ -155,6 +161,14 @@ pub struct Handshake {
     greeting: Option<Greeting>,
     /// The authenticated other side has shown that this node has lost durable state.
     is_contradicted: bool,
+    /// The post-quantum half, once the hellos are known.
+    exchange: Option<Box<Exchange>>,
+    /// Where an accepted connection comes from.
+    source: Source,
+    /// The key of this node that each peer has refused from that source. Without it, `Identity::other_for` chooses the key.
+    refused_keys: Option<BTreeMap<NodeId, PublicKey>>,
+    /// The number of hellos and Noise messages that have been taken.
+    step: u8,
 }
 
 enum State {
@@ -162,6 +176,8 @@ enum State {
     Hello,
     /// Waits for a Noise message.
     Noise(Box<Noise>),
+    /// Waits for the peer's ML-DSA signature.
+    Proof(Box<Noise>),
     /// The dialer has sent its last message and waits for `Ready`.
     Ready(Box<Noise>),
     Over,
@@ -200,7 +216,28 @@ impl Handshake {
             inbox: Vec::new(),
             greeting: None,
             is_contradicted: false,
+            exchange: None,
+            source: None,
+            refused_keys: None,
+            step: 0,
         }
+    }
+    /// For an accepted connection: where it comes from, and which keys have been refused from there.
+    pub(crate) fn coming_from(self, source: Source, refused_keys: BTreeMap<NodeId, PublicKey>) -> Handshake {
+        Handshake { source, refused_keys: Some(refused_keys), ..self }
+    }
+    pub(crate) fn source(&self) -> Source {
+        self.source
+    }
+    /// How far it has come.
+    pub(crate) fn step(&self) -> u8 {
+        self.step
+    }
+    /// The key to show to `peer`.
+    pub(crate) fn secret_for<'a>(&self, identity: &'a Identity, peer: NodeId) -> &'a SecretKey {
+        let Some(refused) = &self.refused_keys else { return identity.secret_for(peer) };
+        let is_refused = refused.get(&peer).is_some_and(|key| *key == identity.secret.public());
+        identity.other.as_ref().filter(|_| is_refused).unwrap_or(&identity.secret)
     }
     /// Who the other side is or says to be.
     pub fn peer(&self) -> Option<NodeId> {
@@ -288,6 +325,14 @@ impl Handshake {
             (State::Noise(noise), Packet::Noise(message)) => {
                 self.take_noise(identity, member, noise, &message, out)
             }
+            (State::Noise(noise), Packet::Share(share)) => {
+                self.take_share(identity, &share)?;
+                self.state = State::Noise(noise);
+                Ok(None)
+            }
+            (State::Proof(noise), Packet::Proof(proof)) => {
+                self.take_proof(identity, member, noise, &proof, out)
+            }
             (State::Ready(noise), Packet::Ready) => Ok(Some(self.finish(identity, *noise))),
             _ => Err(HandshakeError::OutOfTurn),
         }
@@ -295,18 +340,31 @@ impl Handshake {
 
     /// Both hellos are known and fit: begins the cryptographic part.
     fn greet(&mut self, identity: &Identity, hello: Hello, bytes: &[u8], out: &mut Vec<u8>) {
-        self.theirs = Some(hello);
+        (self.theirs, self.step) = (Some(hello), 1);
         let bound = match self.side {
             Side::Dialer => [&self.hello, bytes].concat(),
             Side::Acceptor => [bytes, &self.hello].concat(),
         };
-        let mut noise =
-            Box::new(Noise::new(self.side, identity.secret_for(hello.node), &bound, *self.entropy));
+        let secret = self.secret_for(identity, hello.node);
+        let mut noise = Box::new(Noise::new(self.side, secret, &bound, *self.entropy));
+        self.exchange = Exchange::new(self.side, secret, &bound, &self.entropy).map(Box::new);
         match self.side {
-            Side::Dialer => Packet::Noise(noise.write()).encode(out),
+            Side::Dialer => self.send_noise(&mut noise, &[], out),
             Side::Acceptor => out.extend_from_slice(&self.hello),
         }
         self.state = State::Noise(noise);
+    }
+
+    /// Sends the next Noise message, and before this side's first one its share.
+    fn send_noise(&mut self, noise: &mut Noise, payload: &[u8], out: &mut Vec<u8>) {
+        let message = noise.write_with(payload);
+        if let Some(exchange) = &mut self.exchange {
+            if !noise.is_finished() {
+                Packet::Share(exchange.share()).encode(out);
+            }
+            exchange.record(&message);
+        }
+        Packet::Noise(message).encode(out);
     }
 
     fn fits(&self, identity: &Identity, hello: &Hello) -> Result<(), HandshakeError> {
@@ -320,6 +378,7 @@ impl Handshake {
                 ),
             ));
         }
+        hybrid::check_kind(identity, hello)?;
         if hello.fingerprint != identity.fingerprint {
             return Err(refused(
                 RefusalCode::Fingerprint,
@@ -365,6 +424,13 @@ impl Handshake {
         message: &[u8],
         out: &mut Vec<u8>,
     ) -> Result<Option<Established>, HandshakeError> {
+        self.step += 1;
+        if let Some(exchange) = &mut self.exchange {
+            if !exchange.has_share() {
+                return Err(HandshakeError::OutOfTurn);
+            }
+            exchange.record(message);
+        }
         let payload = noise.read_payload(message).map_err(|NoiseError { message }| {
             let error = NoiseError { message };
             refused(RefusalCode::Handshake, format!("node {}: {error}", identity.node))
@@ -373,29 +439,33 @@ impl Handshake {
         let theirs = self.theirs.expect("a hello came before");
         let member = member.filter(|_| takes_greetings(&theirs));
         // Message 1 is not authenticated.
-        if let Some(member) = member.filter(|_| noise.remote().is_some()) {
+        if member.is_some() && noise.remote().is_some() {
             self.greeting = Greeting::decode(&payload);
-            let judge = |greeting| member.own.contradiction(identity.node, theirs.node, &greeting);
-            if let Some(evidence) = self.greeting.and_then(judge) {
-                self.is_contradicted = true;
-                return Err(refused(RefusalCode::Life, evidence));
-            }
+        }
+        let is_hybrid = self.exchange.is_some();
+        if !is_hybrid {
+            self.judge_greeting(identity, member)?;
         }
         let payload = member.map(|member| (member.greeting)(theirs.node).encode()).unwrap_or_default();
         match (self.side, noise.is_finished()) {
             // Message 2 has come.
             (Side::Dialer, _) => {
-                Packet::Noise(noise.write_with(&payload)).encode(out);
-                self.state = State::Ready(noise);
+                self.send_noise(&mut noise, &payload, out);
+                self.send_proof(out);
+                self.state = if is_hybrid { State::Proof(noise) } else { State::Ready(noise) };
                 Ok(None)
             }
             // Message 1 has come.
             (Side::Acceptor, false) => {
-                Packet::Noise(noise.write_with(&payload)).encode(out);
+                self.send_noise(&mut noise, &payload, out);
                 self.state = State::Noise(noise);
                 Ok(None)
             }
             // Message 3 has come.
+            (Side::Acceptor, true) if is_hybrid => {
+                self.state = State::Proof(noise);
+                Ok(None)
+            }
             (Side::Acceptor, true) => {
                 Packet::Ready.encode(out);
                 Ok(Some(self.finish(identity, *noise)))
@@ -403,12 +473,25 @@ impl Handshake {
         }
     }
 
+    /// Refuses the link if the greeting of the authenticated peer shows that this node has lost durable state.
+    fn judge_greeting(&mut self, identity: &Identity, member: Option<&Member>) -> Result<(), HandshakeError> {
+        let them = self.theirs.expect("a hello came before").node;
+        let judge = |(member, greeting): (&Member, Greeting)| {
+            member.own.contradiction(identity.node, them, &greeting)
+        };
+        let Some(evidence) = member.zip(self.greeting).and_then(judge) else { return Ok(()) };
+        self.is_contradicted = true;
+        Err(refused(RefusalCode::Life, evidence))
+    }
+
     /// The static key, once it is known, must be the one that the configuration lists for the node that the hello named.
     fn key_fits(&self, identity: &Identity, noise: &Noise) -> Result<(), HandshakeError> {
         let them = self.theirs.expect("a hello came before").node;
-        let Some(proved) = noise.remote() else { return Ok(()) };
-        let listed = identity.peers[&them];
-        if proved == listed {
+        let Some(remote) = noise.remote() else { return Ok(()) };
+        let claimed = self.exchange.as_ref().and_then(|exchange| exchange.claimed(remote));
+        let (proved, listed) = (claimed.unwrap_or(remote), identity.peers[&them]);
+        // A fingerprint is also some X25519 key, whose secret a quantum computer could find.
+        if proved == listed && listed.is_post_quantum() == claimed.is_some() {
             return Ok(());
         }
         let us = identity.node;
@@ -428,7 +511,10 @@ impl Handshake {
         Established {
             peer: hello.node,
             boot: hello.boot,
-            keys: noise.finish(encrypt),
+            keys: match &self.exchange {
+                Some(exchange) => exchange.finish(noise, encrypt),
+                None => noise.finish(encrypt),
+            },
             rest: std::mem::take(&mut self.inbox),
             level: hello.level(),
             clock: self.greeting.map(|greeting| greeting.clock),
@@ -480,7 +566,7 @@ mod tests {
     fn secret(node: u8) -> SecretKey {
         SecretKey::from_entropy([node; 32])
     }
-    fn identity(node: u8) -> Identity {
+    pub(super) fn identity(node: u8) -> Identity {
         let others = (1..=3).filter(|other| *other != node);
         Identity {
             node: NodeId(node),
@@ -525,7 +611,7 @@ mod tests {
     type Ended = Result<Established, HandshakeError>;
 
     /// Carries bytes between two sides, in pieces of `step`, until both have ended; says how each ended.
-    fn run(dialer: &Identity, acceptor: &Identity, step: usize) -> (Option<Ended>, Option<Ended>) {
+    pub(super) fn run(dialer: &Identity, acceptor: &Identity, step: usize) -> (Option<Ended>, Option<Ended>) {
         let (mut to_acceptor, mut to_dialer) = (Vec::new(), Vec::new());
         let mut dialing = Handshake::dial(dialer, NodeId(1), [1; 32], &mut to_acceptor);
         let mut accepting = Handshake::accept(acceptor, [2; 32]);
@@ -544,7 +630,7 @@ mod tests {
     }
 
     /// How a handshake ends that the acceptor or the dialer refuses: the code, and the sentence that both sides have seen.
-    fn refusal(dialer: &Identity, acceptor: &Identity) -> (RefusalCode, String) {
+    pub(super) fn refusal(dialer: &Identity, acceptor: &Identity) -> (RefusalCode, String) {
         let (dialed, accepted) = run(dialer, acceptor, usize::MAX);
         let ends = (dialed.expect("it ended").map(|_| ()), accepted.expect("it ended").map(|_| ()));
         let ((

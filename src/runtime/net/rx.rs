@@ -14,9 +14,11 @@ mod ends;
 mod handshakes;
 mod roster;
 mod shards;
+mod strangers;
 mod turn;
 
 pub use roster::Following;
+pub(super) use strangers::Source;
 
 use super::backoff::Backoff;
 use super::connection::{Connection, Stage};
@@ -34,7 +36,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::time::Duration;
 
-/// Connections whose other end has not proved to be anyone. A further one ends the oldest: a flood of strangers costs strangers.
+/// Connections whose other end has not proved to be anyone. A further one displaces one of them (`strangers`).
 const STRANGERS_MAX: usize = 64;
 /// Handshakes that one turn moves on: each costs up to a quarter of a millisecond of arithmetic.
 const TURN_HANDSHAKES_MAX: usize = 4;
@@ -113,6 +115,7 @@ pub struct Rx {
     due: Instant,
     /// The last reason for which a stranger was turned away.
     stranger_refused: String,
+    refused_keys: strangers::RefusedKeys,
     /// Tracks the current membership, in a group whose members can change.
     following: Option<Following>,
     /// Of a member; a native client has none.
@@ -142,6 +145,8 @@ struct Peer {
     connection: Option<u64>,
     /// The last reason for which there was no link; told once.
     refused: String,
+    /// Where its last link came from.
+    source: Source,
 }
 
 impl Peer {
@@ -155,6 +160,7 @@ impl Peer {
             backoff: Backoff::new(settings.reconnect_min, settings.reconnect_max),
             connection: None,
             refused: String::new(),
+            source: None,
         }
     }
     fn barred_until(&self) -> Instant {
@@ -248,6 +254,7 @@ impl Rx {
             announcements: VecDeque::new(),
             due: Instant::ZERO,
             stranger_refused: String::new(),
+            refused_keys: Default::default(),
             following: None,
             continuity: None,
             has_byzantine_group: Box::new(|| false),

@@ -32,7 +32,7 @@ fn membership(epoch: u64, ids: impl IntoIterator<Item = u8>) -> Membership {
 /// How an epoch begins, signed by these.
 fn charter(membership: Membership, signers: &[u8]) -> EpochCertificate {
     let vote = Vote { slot: Slot(64 * membership.epoch), digest: Digest([1; 32]) };
-    let mut charter = EpochCertificate { vote, membership, signatures: Vec::new() };
+    let mut charter = EpochCertificate::unsigned(vote, membership);
     let signed = charter.signed(quorate_core::base::GROUP_ONE);
     charter.signatures = signers.iter().map(|id| (NodeId(*id), key(*id).sign(&signed))).collect();
     charter

@@ -61,5 +61,6 @@ fn change(node: NodeId, view: View, prepared: Option<&Batch>, accepted: &[Batch;
         prepared: prepared.map(|batch| Prepared { vote: vote(batch), view: before }).into_iter().collect(),
         accepted: accepted.iter().map(|batch| Accepted { vote: vote(batch), view: before }).collect(),
         signature: Signature::NONE,
+        cosignature: Default::default(),
     })
 }

@@ -5,8 +5,8 @@
 //! answers from `f + 1` members would not do, because those members may have left, and their answers convince no third party.
 
 use super::{EpochCertificate, Quorum};
-use crate::base::{GroupId, NodeSet, Slot};
-use crate::crypto::Keyring;
+use crate::base::{GroupId, NodeId, NodeSet, Slot};
+use crate::crypto::{Cosignature, Keyring, Signature};
 use crate::wire::members::Membership;
 
 /// The verified memberships of a group, from the first epoch on. It grows only when the operator changes the membership.
@@ -90,11 +90,11 @@ pub(crate) fn is_signed(
 ) -> bool {
     let signed = certificate.signed(group);
     // One invalid signature rejects it, because a correct replica passes on only what it has verified. Signers are sorted and distinct.
-    quorum.strong() <= certificate.signatures.len()
-        && certificate
-            .signatures
-            .iter()
-            .all(|(node, signature)| members.contains(*node) && keys.verify(*node, &signed, signature))
+    let is_valid = |(at, (node, signature)): (usize, &(NodeId, Signature))| {
+        let cosignature = certificate.cosignatures.get(at).cloned().unwrap_or(Cosignature::NONE);
+        members.contains(*node) && keys.verify_both(*node, &signed, signature, &cosignature)
+    };
+    quorum.strong() <= certificate.signatures.len() && certificate.signatures.iter().enumerate().all(is_valid)
 }
 
 #[cfg(test)]
@@ -121,8 +121,7 @@ mod tests {
     }
     fn certificate(membership: &Membership, slot: u64, signers: &[u8]) -> EpochCertificate {
         let vote = Vote { slot: Slot(slot), digest: Digest([slot as u8; 32]) };
-        let mut certificate =
-            EpochCertificate { vote, membership: membership.clone(), signatures: Vec::new() };
+        let mut certificate = EpochCertificate::unsigned(vote, membership.clone());
         let signed = certificate.signed(GROUP_ONE);
         certificate.signatures = signers.iter().map(|id| (NodeId(*id), key(*id).sign(&signed))).collect();
         certificate

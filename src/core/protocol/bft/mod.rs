@@ -26,7 +26,9 @@ pub use chain::{CertificateChain, quorum_of};
 pub(super) use download::{Download, Offer, Piece, PieceRequest, TransferMessages, Uploads, sort_offers};
 pub use evidence::{Claim, Conviction, Verdict};
 pub use quorum::Quorum;
-pub(super) use reconfiguration::{Certificates, Succeeded, Successions, check_ids, check_next};
+pub(super) use reconfiguration::{
+    Certificates, SignedSuccession, Succeeded, Successions, check_ids, check_next,
+};
 pub use replies::{DEFERRAL_MAX, Tally, replies_needed};
 pub use transfer::{Certified, CheckpointSchedule};
 pub(super) use transfer::{SNAPSHOT_BYTES_MIN, SNAPSHOT_EVERY, snapshot_bytes};

@@ -7,7 +7,7 @@
 use super::{EpochCertificate, Quorum, Vote};
 use crate::base::canary::{self, Canary};
 use crate::base::{GroupId, NodeId, NodeSet};
-use crate::crypto::{ClusterId, Keyring, Signature};
+use crate::crypto::{ClusterId, Cosignature, Keyring, Signature};
 use crate::protocol::Unfit;
 use crate::wire::bft::Succession;
 use crate::wire::members::{Amendment, Membership};
@@ -60,45 +60,63 @@ pub(crate) fn check_ids(
     reused.map_or(Ok(()), |node| Err(Unfit::Returns { node }))
 }
 
+/// A succession, and its cosignature in a post-quantum cluster.
+pub(crate) type SignedSuccession = (Succession, Cosignature);
+
 /// The first succession of each member of the current epoch.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Successions(BTreeMap<NodeId, Succession>);
+pub(crate) struct Successions(BTreeMap<NodeId, SignedSuccession>);
 
 /// What [`Successions::add`] has found.
 pub(crate) enum Succeeded {
     Counted,
     BadSignature,
     /// The member has signed this other one before.
-    Contradicts(Succession),
+    Contradicts(SignedSuccession),
 }
 
 impl Successions {
     /// Signs that the epoch ends with the state `vote`, and that `next` follows.
-    pub fn sign(group: GroupId, keys: &Keyring, vote: Vote, next: &Membership) -> Succession {
+    pub fn sign(group: GroupId, keys: &Keyring, vote: Vote, next: &Membership) -> SignedSuccession {
         let unsigned =
             Succession { epoch: next.epoch, vote, members: next.digest(), signature: Signature::NONE };
-        Succession { signature: keys.sign(&unsigned.signed(group)), ..unsigned }
+        let (signature, cosignature) = keys.sign_both(&unsigned.signed(group));
+        (Succession { signature, ..unsigned }, cosignature)
     }
-    pub fn of(&self, member: NodeId) -> Option<&Succession> {
+    pub fn of(&self, member: NodeId) -> Option<&SignedSuccession> {
         self.0.get(&member)
     }
-    pub fn add_own(&mut self, me: NodeId, own: Succession) {
+    pub fn add_own(&mut self, me: NodeId, own: SignedSuccession) {
         self.0.insert(me, own);
     }
     /// Verifies and records the succession of another member.
-    pub fn add(&mut self, group: GroupId, keys: &Keyring, from: NodeId, succession: Succession) -> Succeeded {
-        if !keys.verify(from, &succession.signed(group), &succession.signature) {
+    pub fn add(
+        &mut self,
+        group: GroupId,
+        keys: &Keyring,
+        from: NodeId,
+        signed: &SignedSuccession,
+    ) -> Succeeded {
+        let (succession, cosignature) = signed;
+        if !keys.verify_both(from, &succession.signed(group), &succession.signature, cosignature) {
             return Succeeded::BadSignature;
         }
-        let first = *self.0.entry(from).or_insert(succession);
-        if agree(&first, &succession) { Succeeded::Counted } else { Succeeded::Contradicts(first) }
+        let first = self.0.entry(from).or_insert_with(|| signed.clone());
+        if agree(&first.0, succession) { Succeeded::Counted } else { Succeeded::Contradicts(first.clone()) }
     }
-    /// The state and the signatures of a certificate, once a quorum agrees with the succession of `me`.
-    pub fn certified(&self, me: NodeId, quorum: Quorum) -> Option<(Vote, Vec<(NodeId, Signature)>)> {
-        let own = self.0.get(&me)?;
-        let agreeing = self.0.iter().filter(|(_, other)| agree(own, other));
-        let signatures: Vec<_> = agreeing.map(|(node, succession)| (*node, succession.signature)).collect();
-        (quorum.strong() <= signatures.len()).then_some((own.vote, signatures))
+    /// The certificate of `next`, once a quorum agrees with the succession of `me`.
+    pub fn certified(&self, me: NodeId, quorum: Quorum, next: &Membership) -> Option<EpochCertificate> {
+        let (own, _) = self.0.get(&me)?;
+        let agreeing = || self.0.iter().filter(|(_, (other, _))| agree(own, other));
+        (quorum.strong() <= agreeing().count()).then(|| EpochCertificate {
+            vote: own.vote,
+            membership: next.clone(),
+            signatures: agreeing().map(|(node, (succession, _))| (*node, succession.signature)).collect(),
+            cosignatures: agreeing()
+                .map(|(_, signed)| signed.1.clone())
+                .filter(|one| !one.is_none())
+                .collect(),
+        })
     }
 }
 

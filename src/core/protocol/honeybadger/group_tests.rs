@@ -75,7 +75,7 @@ fn start(me: NodeId, n: usize, log: &[Record], now: Instant) -> HoneyBadger {
         snapshot: Default::default(),
         snapshot_members: Default::default(),
         snapshot_sessions: Vec::new(),
-        certificates: vec![EpochCertificate { vote: Default::default(), membership, signatures: vec![] }],
+        certificates: vec![EpochCertificate::unsigned(Default::default(), membership)],
         keys: ring(me, n),
         seed: &mut || now.0 + u64::from(me.0),
     };

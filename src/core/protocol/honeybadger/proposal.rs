@@ -11,6 +11,7 @@ use crate::crypto::{Keyring, Signature};
 use crate::limits::BATCH_BYTES_MAX;
 use crate::protocol::bft::signed_batch;
 use crate::wire::Batch;
+use crate::wire::members::{Amendment, OPERATOR};
 use bytes::{Buf, BufMut, Bytes};
 use std::cmp::Reverse;
 
@@ -83,9 +84,12 @@ impl Proposal {
     /// Whether each batch is signed by its origin. The broadcast authenticates the proposer, so its own batches need no check.
     pub(super) fn is_authentic(&self, proposer: NodeId, group: GroupId, keys: &Keyring) -> bool {
         let foreign = self.batches.iter().filter(|batch| batch.origin.node != proposer);
-        let signed: Vec<_> =
-            foreign.map(|batch| (batch.origin.node, signed_batch(group, batch), batch.signature)).collect();
-        signed.is_empty() || keys.verify_all(&signed)
+        let is_cosigned = |batch: &&Batch| batch.origin.node == OPERATOR && keys.is_post_quantum();
+        let (requests, others): (Vec<_>, Vec<_>) = foreign.partition(is_cosigned);
+        let signed = |batch: &Batch| (batch.origin.node, signed_batch(group, batch), batch.signature);
+        let signed: Vec<_> = others.into_iter().map(signed).collect();
+        requests.into_iter().all(|batch| Amendment::is_signed(batch, group, keys))
+            && (signed.is_empty() || keys.verify_all(&signed))
     }
 
     /// Merges the valid proposals of an epoch. The batches come in the order of their origins' sequence numbers, each once.

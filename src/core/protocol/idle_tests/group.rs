@@ -59,6 +59,7 @@ impl Group {
             fast_path: true,
             request_timeout: Duration::from_millis(400),
             new_view_bytes_max: crate::limits::NEW_VIEW_BYTES_MAX,
+            post_quantum: false,
             sizes: None,
         };
         let settings = Settings {
@@ -308,7 +309,7 @@ impl Group {
             snapshot: Default::default(),
             snapshot_members: Default::default(),
             snapshot_sessions: Vec::new(),
-            certificates: vec![EpochCertificate { vote: Default::default(), membership, signatures: vec![] }],
+            certificates: vec![EpochCertificate::unsigned(Default::default(), membership)],
             keys,
             seed: &mut || self.prng.next_u64(),
         };

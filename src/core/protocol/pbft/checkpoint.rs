@@ -6,7 +6,7 @@ use super::slots::{Counted, Tally};
 use super::{NUMBER_MAX, Options, Pbft, Spoken};
 use crate::base::canary::{self, Canary};
 use crate::base::{Digest, NodeId, NodeSet, Slot, Stamp, Term, Ticket};
-use crate::crypto::Signature;
+use crate::crypto::HybridSignature;
 use crate::protocol::{FaultKind, Outbox, Target};
 use crate::wire::Record;
 use crate::wire::pbft::{Message, NULL, Note, Proof, Vote, signed_checkpoint};
@@ -32,15 +32,15 @@ pub(super) struct Checkpoints {
     votes: BTreeMap<Slot, Tally>,
     /// The newest words of each about states that can be transferred, signed. Several, for whoever holds an older state may not have made
     /// a snapshot of the newest.
-    snapshots: BTreeMap<NodeId, BTreeMap<Slot, (Digest, Signature)>>,
+    snapshots: BTreeMap<NodeId, BTreeMap<Slot, (Digest, HybridSignature)>>,
     /// Signed words of others about the stable slot and those within the window: what convicts whoever says something else.
-    signed: BTreeMap<Slot, BTreeMap<NodeId, (Digest, Signature)>>,
+    signed: BTreeMap<Slot, BTreeMap<NodeId, (Digest, HybridSignature)>>,
     /// The newest slots of snapshots, and the own state at each once that is known.
     kept: BTreeMap<Slot, Option<Digest>>,
     /// Bytes of the values that were executed since the last slot of a snapshot.
     pub bytes: u64,
     /// What was signed of the own states with the present key: whoever asks again costs no signature.
-    said: BTreeMap<Vote, Signature>,
+    said: BTreeMap<Vote, HybridSignature>,
     /// The newest own snapshot on stable storage.
     pub snapshot: Slot,
     /// The newest that the store was asked for.
@@ -103,10 +103,10 @@ impl Checkpoints {
         self.signed = self.signed.split_off(&self.stable.slot);
     }
     /// What `node` has signed for this slot, as far as that is remembered.
-    fn word(&self, node: NodeId, slot: Slot) -> Option<(Vote, Signature)> {
+    fn word(&self, node: NodeId, slot: Slot) -> Option<(Vote, HybridSignature)> {
         let within = self.signed.get(&slot).and_then(|words| words.get(&node));
         let known = within.or_else(|| self.snapshots.get(&node)?.get(&slot));
-        known.map(|(digest, signature)| (Vote { slot, digest: *digest }, *signature))
+        known.map(|(digest, signature)| (Vote { slot, digest: *digest }, signature.clone()))
     }
     /// An own state.
     pub fn know(&mut self, vote: Vote, stamp: Stamp) {
@@ -130,15 +130,17 @@ impl Checkpoints {
     }
     /// Who has said which state that can be transferred, above `slot`.
     pub fn said_above(&self, slot: Slot) -> impl Iterator<Item = (Vote, NodeId)> {
-        let of = move |(node, words): (&NodeId, &BTreeMap<Slot, (Digest, Signature)>)| {
-            let vote =
-                |(slot, (digest, _)): (&Slot, &(Digest, Signature))| Vote { slot: *slot, digest: *digest };
+        let of = move |(node, words): (&NodeId, &BTreeMap<Slot, (Digest, HybridSignature)>)| {
+            let vote = |(slot, (digest, _)): (&Slot, &(Digest, HybridSignature))| Vote {
+                slot: *slot,
+                digest: *digest,
+            };
             words.range(slot.next()..).map(vote).zip(std::iter::repeat(*node)).collect::<Vec<_>>()
         };
         self.snapshots.iter().flat_map(of)
     }
     /// Remembers a word about a state that can be transferred: as many of each as it vouches for. A snapshot may be long in the making.
-    fn remember(&mut self, node: NodeId, vote: Vote, signature: Signature, said_max: usize) {
+    fn remember(&mut self, node: NodeId, vote: Vote, signature: HybridSignature, said_max: usize) {
         let words = self.snapshots.entry(node).or_default();
         words.insert(vote.slot, (vote.digest, signature));
         while said_max < words.len() {
@@ -223,7 +225,7 @@ impl Pbft {
 
     pub(super) fn say_checkpoint(&mut self, to: Target, vote: Vote, out: &mut Outbox) {
         let (signature, kept) = (self.sign_checkpoint(vote), self.checkpoints.keeps(vote.slot));
-        self.say(to, Message::Checkpoint { vote, signature, kept }, out);
+        self.say(to, Message::checkpoint(vote, signature, kept), out);
     }
 
     /// States that a replica may speak of.
@@ -231,9 +233,9 @@ impl Pbft {
         KEPT_MAX + checkpoints_max(self.options.window, self.options.checkpoint_every)
     }
 
-    fn sign_checkpoint(&mut self, vote: Vote) -> Signature {
-        let sign = || self.keys.sign(&signed_checkpoint(self.group, &vote));
-        let signature = *self.checkpoints.said.entry(vote).or_insert_with(sign);
+    fn sign_checkpoint(&mut self, vote: Vote) -> HybridSignature {
+        let sign = || self.keys.sign_hybrid(&signed_checkpoint(self.group, &vote));
+        let signature = self.checkpoints.said.entry(vote).or_insert_with(sign).clone();
         // The oldest is the first that nobody can ask for any more.
         if self.said_max() < self.checkpoints.said.len() {
             self.checkpoints.said.pop_first();
@@ -246,7 +248,7 @@ impl Pbft {
         &mut self,
         from: NodeId,
         vote: Vote,
-        signature: Signature,
+        signature: HybridSignature,
         kept: bool,
         out: &mut Outbox,
     ) {
@@ -260,23 +262,24 @@ impl Pbft {
         }
         let known = self.checkpoints.word(from, vote.slot);
         // What is not signed convicts nobody, so it is not listened to either; the same word again was checked before.
-        let is_known = known.is_some_and(|(before, _)| before == vote);
-        if !is_known && !self.keys.verify(from, &signed_checkpoint(self.group, &vote), &signature) {
+        let is_known = known.as_ref().is_some_and(|(before, _)| *before == vote);
+        if !is_known && !self.keys.verify_hybrid(from, &signed_checkpoint(self.group, &vote), &signature) {
             // What lies below the epoch may have been said with a key of the last one.
             if self.epochs.number == 0 || self.epochs.base.slot < vote.slot {
                 out.fault(from, FaultKind::BadSignature);
             }
             return;
         }
-        if let Some(one) = known.filter(|(before, _)| *before != vote) {
-            self.convict(from, Proof::Checkpoints(one, (vote, signature)), out);
+        if let Some((before, first)) = known.filter(|(before, _)| *before != vote) {
+            let proof = Proof::Checkpoints((before, first.classical), (vote, signature.classical));
+            self.convict_with(from, proof, vec![first.cosignature, signature.cosignature], out);
             out.fault(from, FaultKind::Contradicts { slot: vote.slot });
             return;
         }
         if is_within {
             // A word that was known keeps the signature that was checked.
             let words = self.checkpoints.signed.entry(vote.slot).or_default();
-            words.entry(from).or_insert((vote.digest, signature));
+            words.entry(from).or_insert((vote.digest, signature.clone()));
         }
         if kept {
             self.checkpoints.remember(from, vote, signature, self.said_max());
@@ -305,13 +308,22 @@ impl Pbft {
         let Some(digest) = agreed.into_iter().find(|d| self.quorum.strong() <= voices(*d).count()) else {
             return;
         };
-        let others: Vec<_> = voices(digest).map(|(node, (_, signature))| (*node, *signature)).collect();
+        let others: Vec<_> =
+            voices(digest).map(|(node, (_, signature))| (*node, signature.classical)).collect();
         let liars = said.iter().filter(|(node, (other, _))| *other != digest && **node != self.me);
-        let liars: Vec<_> = liars.map(|(node, (other, signature))| (*node, *other, *signature)).collect();
+        let liars: Vec<_> =
+            liars.map(|(node, (other, signature))| (*node, *other, signature.clone())).collect();
         for (node, other, signature) in liars {
-            let word = (Vote { slot, digest: other }, signature);
+            let word = (Vote { slot, digest: other }, signature.classical);
+            let of_others = voices(digest).map(|(_, (_, signature))| signature.cosignature.clone());
+            let cosignatures = std::iter::once(signature.cosignature).chain(of_others).collect();
             out.fault(node, FaultKind::Contradicts { slot });
-            self.convict(node, Proof::Checkpoint { word, digest, others: others.clone() }, out);
+            self.convict_with(
+                node,
+                Proof::Checkpoint { word, digest, others: others.clone() },
+                cosignatures,
+                out,
+            );
         }
     }
 

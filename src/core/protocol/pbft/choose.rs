@@ -170,6 +170,7 @@ mod tests {
             prepared: p.iter().map(|(s, d, v)| Prepared { vote: vote(*s, *d), view: View(*v) }).collect(),
             accepted: q.iter().map(|(s, d, v)| Accepted { vote: vote(*s, *d), view: View(*v) }).collect(),
             signature: Signature::NONE,
+            cosignature: Default::default(),
         }
     }
     fn chosen(changes: &[Change]) -> Option<Choice> {

@@ -262,7 +262,8 @@ impl Pbft {
         out: &mut Outbox,
     ) {
         let Collected { phase, view, certificates } = collected;
-        if view != self.view || !self.active || from != self.primary() {
+        // The MACs in it have classical keys.
+        if view != self.view || !self.active || from != self.primary() || self.options.post_quantum {
             return;
         }
         let strong = self.quorum.strong();

@@ -16,10 +16,10 @@ use super::{NUMBER_MAX, Pbft, set};
 use crate::base::canary::{self, Canary};
 use crate::base::{Body, Instant, NodeId, NodeSet, Slot, View};
 use crate::crypto::SigningKey;
-use crate::protocol::bft::{self, Certificates, Quorum, Succeeded, Successions};
+use crate::protocol::bft::{self, Certificates, Quorum, SignedSuccession, Succeeded, Successions};
 use crate::protocol::{FaultKind, Outbox, Target, Unfit};
 use crate::wire::members::{Amendment, Members, Membership, OPERATOR};
-use crate::wire::pbft::{EpochCertificate, Message, Note, Proof, Succession, Vote};
+use crate::wire::pbft::{EpochCertificate, Message, Note, Proof, Vote};
 use crate::wire::{Batch, Entry, EntryKind};
 
 /// In so many steps a primary fills the way from one checkpoint to the next. Each may take as long as a request.
@@ -52,7 +52,7 @@ pub(super) struct Epochs {
     words: Successions,
     /// The own word that the last epoch ended, of who came out of it by a state: others may lack it for a quorum, and there may be no
     /// charter yet to show them.
-    parting: Option<Succession>,
+    parting: Option<SignedSuccession>,
     /// How the epochs that this replica knows of began, the newest few.
     charters: Certificates,
 }
@@ -215,42 +215,43 @@ impl Pbft {
             return;
         }
         let word = self.succession(vote, next);
-        self.epochs.words.add_own(self.me, word);
-        self.say(Target::Others, Message::Succession(word), out);
+        self.epochs.words.add_own(self.me, word.clone());
+        self.say(Target::Others, Message::succession(word), out);
     }
 
-    fn succession(&self, vote: Vote, next: &Membership) -> Succession {
+    fn succession(&self, vote: Vote, next: &Membership) -> SignedSuccession {
         Successions::sign(self.group, &self.keys, vote, next)
     }
 
     /// The own word may have been lost on its way to this one, who is in that epoch.
     pub(super) fn succeed_again(&self, to: NodeId, epoch: u64, out: &mut Outbox) {
         let mut own = self.epochs.words.of(self.me).into_iter().chain(&self.epochs.parting);
-        if let Some(word) = own.find(|word| word.epoch == epoch + 1) {
-            self.say(Target::One(to), Message::Succession(*word), out);
+        if let Some(word) = own.find(|(word, _)| word.epoch == epoch + 1) {
+            self.say(Target::One(to), Message::succession(word.clone()), out);
         }
     }
 
-    pub(super) fn on_succession(&mut self, from: NodeId, word: Succession, out: &mut Outbox) {
+    pub(super) fn on_succession(&mut self, from: NodeId, signed: SignedSuccession, out: &mut Outbox) {
+        let word = signed.0;
         if word.epoch != self.epochs.number + 1 {
             return;
         }
-        match self.epochs.words.add(self.group, &self.keys, from, word) {
+        match self.epochs.words.add(self.group, &self.keys, from, &signed) {
             Succeeded::Counted => (),
             Succeeded::BadSignature => out.fault(from, FaultKind::BadSignature),
-            Succeeded::Contradicts(first) => {
+            Succeeded::Contradicts((first, cosignature)) => {
                 out.fault(from, FaultKind::Contradicts { slot: word.vote.slot });
-                self.convict(from, Proof::Successions(first, word), out);
+                self.convict_with(from, Proof::Successions(first, word), vec![cosignature, signed.1], out);
             }
         }
     }
 
     /// Enters the next epoch once a quorum says what this replica says.
     pub(super) fn cross(&mut self, now: Instant, out: &mut Outbox) {
-        let Some((vote, signatures)) = self.epochs.words.certified(self.me, self.quorum) else { return };
-        let (_, membership) = self.epochs.pending().expect("a word is said about what is pending");
-        let membership = membership.clone();
-        self.enter(now, EpochCertificate { vote, membership, signatures }, out);
+        let Some((_, next)) = self.epochs.pending() else { return };
+        if let Some(certificate) = self.epochs.words.certified(self.me, self.quorum, next) {
+            self.enter(now, certificate, out);
+        }
     }
 
     /// How an epoch began that this replica has not come to: its members of this epoch have signed it.
@@ -282,7 +283,7 @@ impl Pbft {
             if above == vote.slot && membership.epoch == self.epochs.number + 1 && self.is_member() {
                 self.epochs.parting = Some(self.succession(vote, &membership));
             }
-            self.enter(now, EpochCertificate { vote, membership, signatures: Vec::new() }, out);
+            self.enter(now, EpochCertificate::unsigned(vote, membership), out);
         }
     }
 
@@ -294,7 +295,7 @@ impl Pbft {
         let Some(membership) = membership else { return };
         let (vote, epoch) = (self.epochs.base, membership.epoch);
         let kept = self.epochs.charters.get(epoch).cloned();
-        let present = kept.unwrap_or(EpochCertificate { vote, membership, signatures: Vec::new() });
+        let present = kept.unwrap_or(EpochCertificate::unsigned(vote, membership));
         let earlier = self.epochs.charters.iter().filter(|charter| charter.membership.epoch < epoch);
         let bodies: Vec<Body> = earlier.chain([&present]).map(EpochCertificate::body).collect();
         for charter in bodies {

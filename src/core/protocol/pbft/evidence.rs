@@ -21,7 +21,7 @@ use super::peers::Long;
 use super::view_change::is_change_sane;
 use crate::base::canary::{self, Canary};
 use crate::base::{Body, Digest, GroupId, Instant, NodeId, NodeSet, Slot, View};
-use crate::crypto::{Keyring, Signature};
+use crate::crypto::{Cosignature, Keyring, Signature};
 use crate::protocol::bft::Conviction;
 use crate::protocol::bft::Quorum;
 use crate::protocol::{FaultKind, Outbox, Target};
@@ -51,19 +51,23 @@ pub struct Rules<'a> {
 impl Rules<'_> {
     /// Whether the words convict whom they are said to convict.
     pub fn convict(&self, accusation: &Accusation) -> bool {
-        let Accusation { group, accused, proof } = accusation;
+        let Accusation { group, accused, proof, cosignatures } = accusation;
         let node = *accused;
         if *group != self.group {
             return false;
         }
-        let checkpoint = |node, vote: &Vote, signature: &Signature| {
-            self.verify(node, &signed_checkpoint(self.group, vote), signature)
+        // Checks the proof's bare signature number `at`.
+        let bare = |at: usize, node, signed: [u8; 32], signature: &Signature| {
+            self.verify(node, &signed, signature, &cosignatures.get(at).cloned().unwrap_or_default())
+        };
+        let checkpoint = |at, node, vote: &Vote, signature: &Signature| {
+            bare(at, node, signed_checkpoint(self.group, vote), signature)
         };
         match proof {
             Proof::Proposals(one, other) => {
                 let signed = |words: &Words| {
                     let signed = signed_proposals(self.group, words.view, &words.votes);
-                    self.verify(node, &signed, &words.signature)
+                    self.verify(node, &signed, &words.signature, &words.cosignature)
                 };
                 // So many can be compared with each other while somebody waits.
                 let are_few = one.votes.len().max(other.votes.len()) <= PROPOSALS_MAX;
@@ -74,8 +78,9 @@ impl Rules<'_> {
                     && signed(other)
             }
             Proof::Checkpoints(one, other) => {
-                let signed = |(vote, signature): &(Vote, Signature)| checkpoint(node, vote, signature);
-                one.0.slot == other.0.slot && one.0 != other.0 && signed(one) && signed(other)
+                let signed =
+                    |at, (vote, signature): &(Vote, Signature)| checkpoint(at, node, vote, signature);
+                one.0.slot == other.0.slot && one.0 != other.0 && signed(0, one) && signed(1, other)
             }
             Proof::Changes(one, other) => {
                 let same = (one.view, one.node) == (other.view, other.node) && one.node == node;
@@ -95,32 +100,38 @@ impl Rules<'_> {
                 let changes: Vec<&Change> = view.changes.iter().collect();
                 let begins = changes.iter().all(|change| fits(change))
                     && choose(&changes, self.quorum, self.window).is_some();
-                self.verify(node, &view.signed(self.group), &view.signature) && !begins
+                self.verify(node, &view.signed(self.group), &view.signature, &view.cosignature) && !begins
             }
             Proof::Checkpoint { word: (vote, signature), digest, others } => {
                 let truth = Vote { digest: *digest, ..*vote };
                 // The nodes rise, so they are as many as there are signatures.
                 vote.digest != *digest
                     && self.quorum.strong() <= others.len()
-                    && checkpoint(node, vote, signature)
-                    && others.iter().all(|(node, signature)| checkpoint(*node, &truth, signature))
+                    && checkpoint(0, node, vote, signature)
+                    && others.iter().zip(1..).all(|(other, at)| checkpoint(at, other.0, &truth, &other.1))
             }
             Proof::NewViews(one, other) => {
-                let signed = |begun: &Begun| self.verify(node, &begun.signed(self.group), &begun.signature);
-                one.view == other.view && one.digest != other.digest && signed(one) && signed(other)
+                let signed = |at, begun: &Begun| bare(at, node, begun.signed(self.group), &begun.signature);
+                one.view == other.view && one.digest != other.digest && signed(0, one) && signed(1, other)
             }
             Proof::Successions(one, other) => {
-                let signed = |word: &Succession| self.verify(node, &word.signed(self.group), &word.signature);
+                let signed = |at, word: &Succession| bare(at, node, word.signed(self.group), &word.signature);
                 let differ = (one.vote, one.members) != (other.vote, other.members);
-                one.epoch == other.epoch && differ && signed(one) && signed(other)
+                one.epoch == other.epoch && differ && signed(0, one) && signed(1, other)
             }
         }
     }
     fn is_signed(&self, change: &Change) -> bool {
-        self.verify(change.node, &change.signed(self.group), &change.signature)
+        self.verify(change.node, &change.signed(self.group), &change.signature, &change.cosignature)
     }
-    fn verify(&self, member: NodeId, signed: &[u8], signature: &Signature) -> bool {
-        self.members.contains(member) && self.keys.verify(member, signed, signature)
+    fn verify(
+        &self,
+        member: NodeId,
+        signed: &[u8],
+        signature: &Signature,
+        cosignature: &Cosignature,
+    ) -> bool {
+        self.members.contains(member) && self.keys.verify_both(member, signed, signature, cosignature)
     }
 }
 
@@ -166,11 +177,11 @@ pub(super) enum Judged {
 
 impl Evidence {
     /// A primary's words in a form that is kept with the slots they are about, and shared by them.
-    pub fn said(&self, view: View, votes: &[Vote], signature: &Signature) -> Body {
+    pub fn said(&self, view: View, votes: &[Vote], signature: &Signature, cosignature: Cosignature) -> Body {
         if *signature == Signature::NONE {
             return Body::EMPTY;
         }
-        Body::new(Words { view, votes: votes.to_vec(), signature: *signature }.encode())
+        Body::new(Words { view, votes: votes.to_vec(), signature: *signature, cosignature }.encode())
     }
     /// Whether there is proof against this replica.
     pub fn convicts(&self, node: NodeId) -> bool {
@@ -317,8 +328,11 @@ impl Pbft {
     /// signed.
     fn confront(&mut self, primary: NodeId, own: Words, other: Words, out: &mut Outbox) {
         let (signed, signature) = (signed_proposals(self.group, own.view, &own.votes), own.signature);
+        let cosignature = own.cosignature.clone();
         self.convict(primary, Proof::Proposals(own, other), out);
-        if !self.evidence.convicts(primary) && !self.keys.verify(primary, &signed, &signature) {
+        if !self.evidence.convicts(primary)
+            && !self.keys.verify_both(primary, &signed, &signature, &cosignature)
+        {
             self.distrust(primary, FaultKind::BadSignature, out);
         }
     }
@@ -351,7 +365,7 @@ impl Pbft {
             dice.0.chunks(8).map(|bytes| bytes.iter().fold(0, |sum, byte| sum << 8 | u64::from(*byte)));
         let holds = |words: Words| {
             let signed = signed_proposals(self.group, words.view, &words.votes);
-            self.keys.verify(primary, &signed, &words.signature)
+            self.keys.verify_both(primary, &signed, &words.signature, &words.cosignature)
         };
         let mut looked_at = thrown.filter_map(|die: u64| said().nth((die % count) as usize));
         if !looked_at.all(|said| Words::decode(said.bytes()).is_some_and(holds)) {
@@ -361,7 +375,19 @@ impl Pbft {
 
     /// Keeps a proof if it is one, and tells the others.
     pub(super) fn convict(&mut self, accused: NodeId, proof: Proof, out: &mut Outbox) {
-        let accusation = Accusation { group: self.group, accused, proof };
+        self.convict_with(accused, proof, Vec::new(), out);
+    }
+
+    /// The same for a proof with bare signatures. In a classical cluster, `cosignatures` are all empty.
+    pub(super) fn convict_with(
+        &mut self,
+        accused: NodeId,
+        proof: Proof,
+        mut cosignatures: Vec<Cosignature>,
+        out: &mut Outbox,
+    ) {
+        cosignatures.retain(|cosignature| !cosignature.is_none());
+        let accusation = Accusation { group: self.group, accused, proof, cosignatures };
         if !self.evidence.has(&accusation) && self.rules().convict(&accusation) {
             let body = Body::new(accusation.encode());
             self.keep_proof(&accusation, body, out);
@@ -463,5 +489,7 @@ impl Pbft {
     }
 }
 
+#[cfg(test)]
+mod hybrid_tests;
 #[cfg(test)]
 mod tests;

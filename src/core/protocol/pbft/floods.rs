@@ -100,7 +100,9 @@ fn reach(message: &Message, own: View) -> Option<(usize, View, Slot)> {
         Message::Commit { view, votes } => (Phase::Commit, view, votes),
         Message::Ballot(Ballot { phase, view, votes, .. }) => (*phase, view, votes),
         Message::Status(status) | Message::Idle { status, .. } => return Some((2, own, status.executed)),
-        Message::Checkpoint { vote, .. } => return Some((3, own, vote.slot)),
+        Message::Checkpoint { vote, .. } | Message::CosignedCheckpoint { vote, .. } => {
+            return Some((3, own, vote.slot));
+        }
         _ => return None,
     };
     Some((usize::from(phase == Phase::Commit), *view, votes.last()?.slot))
@@ -124,6 +126,9 @@ fn weight(message: &Message) -> usize {
         | Message::PieceWant { ranges: body, .. }
         | Message::Shown { words: body }
         | Message::Accuse { proof: body } => body.len(),
+        Message::CosignedCheckpoint { .. } | Message::CosignedSuccession(..) => {
+            crate::crypto::COSIGNATURE_BYTES
+        }
         Message::ViewChange(change) => size_of_val(&change.accepted[..]),
         Message::NewView(view) => view.changes.iter().map(|change| size_of_val(&change.accepted[..])).sum(),
         _ => 0,

@@ -336,13 +336,19 @@ impl Pbft {
             }
             Message::Shown { words } => self.on_shown(now, from, &words, out),
             Message::Accuse { proof } => self.on_accuse(from, proof, out),
-            Message::Succession(word) => self.on_succession(from, word, out),
+            Message::Succession(word) => self.on_succession(from, (word, Default::default()), out),
+            Message::CosignedSuccession(word, cosignature) => {
+                self.on_succession(from, (word, cosignature), out)
+            }
             Message::Charter(charter) => self.on_charter(now, charter, out),
             Message::Prepare { view, votes } => self.on_votes(now, from, Phase::Prepare, view, &votes, out),
             Message::Commit { view, votes } => self.on_votes(now, from, Phase::Commit, view, &votes, out),
             Message::Ballot(ballot) => self.on_ballot(now, from, ballot, out),
             Message::Collected(collected) => self.on_collected(now, from, collected, out),
             Message::Checkpoint { vote, signature, kept } => {
+                self.on_checkpoint(from, vote, signature.into(), kept, out);
+            }
+            Message::CosignedCheckpoint { vote, signature, kept } => {
                 self.on_checkpoint(from, vote, signature, kept, out);
             }
             Message::ViewChange(change) => self.on_view_change(now, from, change, out),

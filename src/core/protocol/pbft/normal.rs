@@ -6,7 +6,7 @@ use crate::base::canary::{self, Canary};
 use crate::base::{Body, Digest, Instant, NodeId, NodeSet, Origin, Slot, Term, View};
 use crate::crypto::Signature;
 use crate::protocol::{FaultKind, Outbox, RefusalKind, Room};
-use crate::wire::members::OPERATOR;
+use crate::wire::members::{Amendment, OPERATOR};
 use crate::wire::pbft::{self, Message, NULL, Note, Phase, Proposal, Vote};
 use crate::wire::{Batch, Entry, EntryKind};
 
@@ -206,7 +206,7 @@ impl Pbft {
             out.fault(from, FaultKind::Disordered { slot });
             return;
         }
-        let said = self.evidence.said(view, &votes, &signature);
+        let said = self.evidence.said(view, &votes, &signature, Default::default());
         if !said.is_empty() {
             self.signing.newest = said.clone();
         }
@@ -319,8 +319,8 @@ impl Pbft {
 
     /// As `is_authentic`, for a batch that somebody else says is ours.
     pub(super) fn is_signed(&self, batch: &Batch) -> bool {
-        if batch.origin.node == OPERATOR && !self.is_amendment(batch) {
-            return false;
+        if batch.origin.node == OPERATOR {
+            return self.is_amendment(batch) && Amendment::is_signed(batch, self.group, &self.keys);
         }
         self.has_signed(batch.origin.node, &pbft::signed_batch(self.group, batch), &batch.signature)
     }

@@ -2,6 +2,7 @@
 
 use super::normal::PROPOSALS_MAX;
 use super::slots::VALUES_MAX;
+use crate::crypto::COSIGNATURE_BYTES;
 use crate::limits::NEW_VIEW_BYTES_MAX;
 use crate::protocol::bft::{Quorum, SNAPSHOT_BYTES_MIN, SNAPSHOT_EVERY};
 use crate::wire::pbft::{Change, NewView};
@@ -76,6 +77,8 @@ pub struct Options {
     pub piece_bytes_max: usize,
     /// Most bytes of a new-view, which is one record of the log.
     pub new_view_bytes_max: usize,
+    /// Whether the group's keys are post-quantum, so that a new-view needs space for cosignatures.
+    pub post_quantum: bool,
 }
 
 impl Default for Options {
@@ -108,6 +111,7 @@ impl Default for Options {
             cache_bytes_max: 32 << 20,
             piece_bytes_max: 128 << 10,
             new_view_bytes_max: NEW_VIEW_BYTES_MAX,
+            post_quantum: false,
         }
     }
 }
@@ -140,6 +144,11 @@ impl Options {
     pub fn new_view_bytes(&self, quorum: Quorum) -> usize {
         let change = change_bytes_max(self.window, self.checkpoint_every);
         NewView::bytes_of(std::iter::repeat_n(change, quorum.exact()))
+            + self.cosignature_bytes(quorum.exact())
+    }
+    /// The bytes that cosignatures add to a new-view with so many view-changes.
+    pub(super) fn cosignature_bytes(&self, changes: usize) -> usize {
+        if self.post_quantum { (changes + 1) * COSIGNATURE_BYTES } else { 0 }
     }
     /// The same with a window so small that a view can always begin: that new-view fits. Of more than 21 replicas the usual one is
     /// too large.

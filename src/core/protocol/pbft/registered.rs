@@ -119,7 +119,7 @@ impl Registered for Pbft {
         }
     }
     fn read_evidence(proof: &[u8]) -> Option<Claim> {
-        let Accusation { group, accused, proof } = Accusation::decode(proof)?;
+        let Accusation { group, accused, proof, .. } = Accusation::decode(proof)?;
         Some(Claim { group, accused, kind: proof.name(), description: proof.describe() })
     }
     fn verify_evidence(settings: &Settings, chain: &CertificateChain, proof: &[u8]) -> Option<Verdict> {

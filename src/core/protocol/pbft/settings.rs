@@ -9,6 +9,8 @@ const NOTE_PAUSE: Duration = Duration::from_millis(20);
 
 /// See `Options::sign_pause`. With this pause, signing takes less than 1% of the primary's core.
 const SIGN_PAUSE: Duration = Duration::from_millis(10);
+/// The same in a post-quantum cluster, where a signature costs more.
+const SIGN_PAUSE_POST_QUANTUM: Duration = Duration::from_millis(50);
 
 /// The settings that only PBFT has. [`Options`] explains each.
 #[derive(Clone, Copy, Debug)]
@@ -23,6 +25,8 @@ pub struct Settings {
     pub request_timeout: Duration,
     /// The size of the largest new-view message, which is also a log record.
     pub new_view_bytes_max: usize,
+    /// Whether the cluster's keys are post-quantum.
+    pub post_quantum: bool,
     /// Replaces the default sizes. Only the simulator sets it.
     pub sizes: Option<Sizes>,
 }
@@ -56,7 +60,8 @@ impl Options {
             faulty_max: Some(settings.quorum.f()),
             sign_pre_prepares: own.sign_pre_prepares,
             client_tags: settings.client_macs,
-            collect_from: own.collect_from,
+            // Relayed votes carry MACs with keys from X25519, which a quantum computer could forge.
+            collect_from: if own.post_quantum { usize::MAX } else { own.collect_from },
             fast_path: own.fast_path,
             leisure: !settings.fast_reads,
             clock_skew_max_ms: settings.clock_skew_max.as_millis() as u64,
@@ -66,7 +71,8 @@ impl Options {
             piece_bytes_max: settings.snapshot_chunk_bytes,
             new_view_bytes_max: own.new_view_bytes_max,
             note_pause: NOTE_PAUSE,
-            sign_pause: SIGN_PAUSE,
+            sign_pause: if own.post_quantum { SIGN_PAUSE_POST_QUANTUM } else { SIGN_PAUSE },
+            post_quantum: own.post_quantum,
             // Without durability there is no disk write for a pre-prepare to overtake.
             early_pre_prepares: settings.is_durable,
             ..default

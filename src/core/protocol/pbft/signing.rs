@@ -56,9 +56,12 @@ impl Pbft {
     pub(super) fn signs_later(&self) -> bool {
         self.options.sign_pre_prepares && !self.signs_at_once()
     }
-    /// Whether pre-prepares bring their signature along. Among many a message more to each costs more than to wait for it.
+    /// Whether pre-prepares bring their signature along. Among many a message more to each costs more than to wait for it, unless it is an
+    /// ML-DSA signature.
     pub(super) fn signs_at_once(&self) -> bool {
-        self.options.sign_pre_prepares && (self.options.sign_pause.is_zero() || self.collects_votes())
+        self.options.sign_pre_prepares
+            && (self.options.sign_pause.is_zero() || self.collects_votes())
+            && !self.keys.is_post_quantum()
     }
     /// This primary has assigned it.
     pub(super) fn sign_later(&mut self, now: Instant, vote: Vote) {
@@ -80,8 +83,8 @@ impl Pbft {
         }
     }
     fn say_signed(&self, to: Target, votes: Vec<Vote>, out: &mut Outbox) {
-        let signature = self.keys.sign(&signed_proposals(self.group, self.view, &votes));
-        let words = Words { view: self.view, votes, signature };
+        let (signature, cosignature) = self.keys.sign_both(&signed_proposals(self.group, self.view, &votes));
+        let words = Words { view: self.view, votes, signature, cosignature };
         self.say(to, Message::Shown { words: Body::new(words.encode()) }, out);
     }
 
@@ -103,7 +106,7 @@ impl Pbft {
         if votes.is_empty() {
             return;
         }
-        let words = Body::new(Words { view, votes, signature }.encode());
+        let words = Body::new(Words { view, votes, signature, cosignature: Default::default() }.encode());
         self.say(Target::One(self.primary()), Message::Shown { words }, out);
     }
     /// A backup lacks this primary's signature for these.
@@ -122,7 +125,8 @@ impl Pbft {
     /// The primary's signature for what it has assigned. Whoever says that it was assigned something else is shown it.
     pub(super) fn on_signed(&mut self, primary: NodeId, signed: &Words, out: &mut Outbox) {
         // A copy: the message shares its memory with all that came with it.
-        let said = self.evidence.said(signed.view, &signed.votes, &signed.signature);
+        let said =
+            self.evidence.said(signed.view, &signed.votes, &signed.signature, signed.cosignature.clone());
         if said.is_empty() {
             return;
         }

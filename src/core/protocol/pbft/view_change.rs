@@ -118,10 +118,11 @@ impl Pbft {
             prepared,
             accepted,
             signature: Default::default(),
+            cosignature: Default::default(),
         };
         // Fewer cost at most liveness, for condition A2 only ever wants more; what each slot accepted last is never left out.
         change.shorten(change_bytes_max(window, checkpoint_every));
-        change.signature = self.keys.sign(&change.signed(self.group));
+        (change.signature, change.cosignature) = self.keys.sign_both(&change.signed(self.group));
         self.note(Note::View { view: to, active: false, proof: change.body() }, out);
         self.say(Target::Others, Message::ViewChange(change.clone()), out);
         for node in self.members.iter().filter(|node| **node != self.me) {
@@ -282,8 +283,13 @@ impl Pbft {
             return;
         }
         let changes = changes.into_iter().cloned().collect();
-        let mut new_view = NewView { view: self.view, changes, signature: Default::default() };
-        new_view.signature = self.keys.sign(&new_view.signed(self.group));
+        let mut new_view = NewView {
+            view: self.view,
+            changes,
+            signature: Default::default(),
+            cosignature: Default::default(),
+        };
+        (new_view.signature, new_view.cosignature) = self.keys.sign_both(&new_view.signed(self.group));
         let new_view = SharedView::from(new_view);
         self.note(Note::View { view: self.view, active: true, proof: new_view.body().clone() }, out);
         self.begin(now, new_view.clone(), choice, out);
@@ -323,9 +329,7 @@ impl Pbft {
         let mut changes: Vec<&Change> =
             self.changing.changes.values().filter(|c| c.view == self.view).collect();
         let mut choice = choose(&changes)?;
-        let is_short = |changes: &[&Change]| {
-            NewView::bytes_of(changes.iter().map(|change| change.bytes())) <= self.options.new_view_bytes_max
-        };
+        let is_short = |changes: &[&Change]| self.fits_new_view(changes);
         let mut longest = changes.clone();
         longest.sort_by_key(|change| Reverse(change.bytes()));
         for long in longest {
@@ -338,6 +342,11 @@ impl Pbft {
             }
         }
         is_short(&changes).then_some((changes, choice))
+    }
+
+    fn fits_new_view(&self, changes: &[&Change]) -> bool {
+        let bytes = NewView::bytes_of(changes.iter().map(|change| change.bytes()));
+        bytes + self.options.cosignature_bytes(changes.len()) <= self.options.new_view_bytes_max
     }
 
     /// Whether a view-change that has yet to come may let the view begin lower. Correct replicas that have not gone beyond a checkpoint
@@ -371,18 +380,26 @@ impl Pbft {
         {
             return;
         }
-        if !self.keys.verify(primary, &new_view.signed(self.group), &new_view.signature) {
+        if !self.keys.verify_both(
+            primary,
+            &new_view.signed(self.group),
+            &new_view.signature,
+            &new_view.cosignature,
+        ) {
             // From whomever: it proves nothing about the primary.
             return;
         }
         if has_begun {
             // Its primary tells others that it began otherwise, and may convict itself by that.
             if self.evidence.may_judge(Judged::NewView) {
-                let proof = match &self.new_view {
-                    Some(known) => Proof::NewViews(known.begun(), new_view.begun()),
-                    None => Proof::NewView(Box::new(new_view.into_inner())),
+                let (proof, cosignatures) = match &self.new_view {
+                    Some(known) => (
+                        Proof::NewViews(known.begun(), new_view.begun()),
+                        vec![known.cosignature.clone(), new_view.cosignature.clone()],
+                    ),
+                    None => (Proof::NewView(Box::new(new_view.into_inner())), Vec::new()),
                 };
-                self.convict(primary, proof, out);
+                self.convict_with(primary, proof, cosignatures, out);
             }
             return;
         }
@@ -391,9 +408,7 @@ impl Pbft {
             change.view == view && (is_checked || self.is_change_valid(change))
         };
         let changes: Vec<&Change> = new_view.changes.iter().collect();
-        let is_short =
-            NewView::bytes_of(changes.iter().map(|change| change.bytes())) <= self.options.new_view_bytes_max;
-        let are_valid = is_short && changes.iter().all(|change| is_valid(change));
+        let are_valid = self.fits_new_view(&changes) && changes.iter().all(|change| is_valid(change));
         let choice = match canary::on(Canary::NewViewUnchecked) || are_valid {
             true => choose(&changes, self.quorum, self.options.window),
             false => None,
@@ -502,7 +517,12 @@ impl Pbft {
         let Options { window, checkpoint_every, .. } = self.options;
         self.members.contains(&change.node)
             && is_change_sane(change, window, checkpoint_every)
-            && self.keys.verify(change.node, &change.signed(self.group), &change.signature)
+            && self.keys.verify_both(
+                change.node,
+                &change.signed(self.group),
+                &change.signature,
+                &change.cosignature,
+            )
     }
 }
 

@@ -9,7 +9,7 @@ use glommio::timer::timeout;
 use quorate_core::base::GroupId;
 use quorate_core::base::hex::{from_hex, to_hex};
 use quorate_core::catalog::shard_of;
-use quorate_core::crypto::Signature;
+use quorate_core::crypto::HybridSignature;
 use serde::Deserialize;
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -41,7 +41,7 @@ pub(super) async fn advance(context: &Context, access: &GroupAccess, body: &[u8]
     }
     let mut by_shard: BTreeMap<u8, Vec<_>> = BTreeMap::new();
     for (id, signature) in groups {
-        let decode = |text: String| from_hex(&text).and_then(|bytes| bytes.try_into().ok()).map(Signature);
+        let decode = |text: String| from_hex(&text).and_then(|bytes| HybridSignature::from_bytes(&bytes));
         let malformed = || invalid(format!("the signature for group {id} is malformed"));
         let signature = signature.map(|text| decode(text).ok_or_else(malformed)).transpose()?;
         by_shard

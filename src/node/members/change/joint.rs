@@ -204,8 +204,7 @@ impl Plan for Change<'_> {
 
 /// Writes the file from which a new node starts. Epoch 0 is in its configuration.
 pub fn write_charter(membership: &Membership, catalog: Option<&Catalog>, path: &Path) -> Result<(), Failure> {
-    let charter =
-        EpochCertificate { vote: Vote::default(), membership: membership.clone(), signatures: Vec::new() };
+    let charter = EpochCertificate::unsigned(Vote::default(), membership.clone());
     let charters = Vec::from_iter((0 < membership.epoch).then_some(charter));
     if charters.is_empty() && catalog.is_none() {
         return Ok(());

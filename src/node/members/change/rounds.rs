@@ -23,6 +23,8 @@ use std::time::{Duration, Instant};
 const OPEN_MAX: usize = 128;
 /// A group whose change is signed counts as this many, because it fills a whole window of slots and takes a snapshot on every member.
 const SIGNED_WEIGHT: usize = 8;
+/// The same with a post-quantum operator, so that the signatures of a round fit into one request body.
+const COSIGNED_WEIGHT: usize = 32;
 const ROUND_PAUSE: Duration = Duration::from_millis(40);
 /// How long a node may take for a round. One that does not answer in time is left out of the rounds for as long.
 const ANSWER_WITHIN: Duration = Duration::from_secs(4);
@@ -61,7 +63,11 @@ struct Open<'a> {
 
 impl Open<'_> {
     fn weight(&self) -> usize {
-        if self.class.is_changed_by_signature() { SIGNED_WEIGHT } else { 1 }
+        match self.class.is_changed_by_signature() {
+            true if self.class.operator.is_some_and(|key| key.is_post_quantum()) => COSIGNED_WEIGHT,
+            true => SIGNED_WEIGHT,
+            false => 1,
+        }
     }
 }
 
@@ -172,7 +178,7 @@ impl<'a> Rounds<'a> {
             self.driver.operator.as_ref().filter(|_| is_due && group.class.is_changed_by_signature())?;
         group.submitted = Some(Instant::now());
         let request = amendment(self.mover.config, &Sizes::NODE, group.class, group.placement.goal());
-        Some(to_hex(&operator.sign(&signed_batch(id, &request.batch(catalog.version))).0))
+        Some(to_hex(&operator.sign_hybrid(&signed_batch(id, &request.batch(catalog.version))).to_bytes()))
     }
 
     /// The members whose report a group still waits for. Empty once it has moved.

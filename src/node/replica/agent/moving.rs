@@ -10,7 +10,7 @@ use crate::replica::remote::Remote;
 use crate::replica::seat::Seat;
 use quorate_core::base::{GROUP_ONE, GroupId, Instant, NodeId, Stamp};
 use quorate_core::catalog::Configuration;
-use quorate_core::crypto::{Signature, SigningKey};
+use quorate_core::crypto::{HybridSignature, SigningKey};
 use quorate_core::protocol::Lead;
 use quorate_core::wire::hop::{Opened, Outgoing};
 use quorate_core::wire::members::{Amendment, MemberRole, Membership};
@@ -22,7 +22,7 @@ pub struct MoveRequest {
     /// The version of the catalog whose targets are meant. A node with another version does nothing.
     pub(crate) version: u64,
     /// The groups, each with the operator's signature if it is to be submitted in this round.
-    pub(crate) groups: Vec<(GroupId, Option<Signature>)>,
+    pub(crate) groups: Vec<(GroupId, Option<HybridSignature>)>,
     /// Receives a report for each of them that has a replica here.
     pub(crate) answer: Box<dyn FnOnce(Vec<MoveReport>) + Send>,
 }
@@ -164,7 +164,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         now: Instant,
         clock: Stamp,
         id: GroupId,
-        signed: (u64, Option<Signature>),
+        signed: (u64, Option<HybridSignature>),
     ) -> Option<MoveReport> {
         let group = self.find(now, id).filter(|_| id != GROUP_ONE)?;
         let (target, me) = group.placement.target.as_ref().zip(group.replica)?;
@@ -210,7 +210,7 @@ fn signed_step<E: Lead>(
     group: &Group,
     target: &Configuration,
     seat: &Seat<E>,
-    (number, signature): (u64, Option<Signature>),
+    (number, signature): (u64, Option<HybridSignature>),
 ) -> (bool, Option<Batch>) {
     let engine = &seat.engine;
     if target.epoch <= engine.epoch().0 {
@@ -222,7 +222,7 @@ fn signed_step<E: Lead>(
     }
     let is_member = group.replica.is_some_and(|me| seat.members().contains(me.position()));
     let signature = signature.filter(|_| is_member && engine.coming().is_none());
-    (false, signature.map(|signature| Batch { signature, ..group.amendment(target).batch(number) }))
+    (false, signature.map(|signature| group.amendment(target).batch_with(number, &signature)))
 }
 
 /// The same where members join as learners. Only the leader acts, or without one every voter.

@@ -1,5 +1,6 @@
 //! Dials, accepts and reads connections.
 
+use super::strangers::source_of;
 use super::{Announcement, Kind, Rx, STRANGERS_MAX};
 use crate::io::{Driver, Fd, Op, Outcome};
 use crate::net::connection::{BACKLOG_BYTES_MAX, Connection, Receiving, Stage};
@@ -17,12 +18,16 @@ impl Rx {
             <= self.connections.values().filter(|c| c.is_stranger()).count()
         {
             self.counters.evicted += 1;
-            let oldest = self.connections.iter().find(|(_, c)| c.is_stranger()).map(|(id, _)| *id);
-            self.end(oldest.expect("there are many"), "too many unauthenticated connections", driver);
+            self.end(
+                self.stranger_to_evict().expect("there are many"),
+                "too many unauthenticated connections",
+                driver,
+            );
         }
         let entropy = self.fresh_entropy();
         let handshake = Handshake::begin(&self.identity, self.shard(), None, entropy, &mut Vec::new());
-        self.shake(fd, handshake, None, Vec::new(), driver)
+        let source = driver.peer_address(fd).ok().and_then(|address| source_of(&address));
+        self.shake(fd, handshake.coming_from(source, self.refused_keys.of(source)), None, Vec::new(), driver)
     }
 
     pub(super) fn dialled(&mut self, to: NodeId, fd: Fd, driver: &mut dyn Driver) {

@@ -104,6 +104,9 @@ impl Rx {
         if let Some(peer) = handshake.peer().filter(|_| handshake.is_contradicted()) {
             self.contradicted(peer, &error.to_string());
         }
+        if dialled.is_none() {
+            self.note_refused_key(&handshake, error);
+        }
         self.try_other_key(handshake.peer(), error);
         let who = dialled.or(handshake.peer().filter(|peer| self.peers.contains_key(peer)));
         self.tell_refused(who, error.to_string());

@@ -13,10 +13,9 @@ use crate::base::{NodeId, NodeSet, Slot, Term};
 use crate::crypto::threshold::DealtKeys;
 use crate::crypto::{Keyring, SigningKey};
 use crate::protocol::bft::{
-    self, Certificates, EpochCertificate, Quorum, Succeeded, Successions, Vote, quorum_of, signed_batch,
+    self, Certificates, EpochCertificate, Quorum, SignedSuccession, Succeeded, Successions, Vote, quorum_of,
 };
 use crate::protocol::{FaultKind, Outbox, Unfit};
-use crate::wire::bft::Succession;
 use crate::wire::honeybadger::first_epoch;
 use crate::wire::members::{Amendment, Members, Membership, OPERATOR};
 use crate::wire::{Batch, Entry};
@@ -131,7 +130,7 @@ impl Checkpointer {
         let amendment = Amendment::decode(batch.body.bytes()).filter(|_| batch.origin.node == OPERATOR);
         let amendment = amendment.ok_or(Unfit::Malformed)?;
         bft::check_next(&amendment, self.cluster, (epoch, self.members.nodes), PACE)?;
-        if !self.keys().verify(OPERATOR, &signed_batch(self.group, batch), &batch.signature) {
+        if !Amendment::is_signed(batch, self.group, self.keys()) {
             return Err(Unfit::Unsigned { epoch });
         }
         if let Some((boundary, _)) = self.coming() {
@@ -167,20 +166,21 @@ impl Checkpointer {
         let Some(own) = self.members.own_boundary.filter(is_due) else { return };
         if self.members.successions.of(self.me).is_none() {
             let succession = Successions::sign(self.group, self.keys(), own, &next);
-            self.members.successions.add_own(self.me, succession);
+            self.members.successions.add_own(self.me, succession.clone());
             self.send_all(Message::Succession(succession), out);
         }
-        if let Some((vote, signatures)) = self.members.successions.certified(self.me, self.quorum()) {
-            self.enter(EpochCertificate { vote, membership: next, signatures }, out);
+        if let Some(certificate) = self.members.successions.certified(self.me, self.quorum(), &next) {
+            self.enter(certificate, out);
         }
     }
 
-    pub(super) fn on_succession(&mut self, from: NodeId, succession: Succession, out: &mut Outbox) {
+    pub(super) fn on_succession(&mut self, from: NodeId, signed: SignedSuccession, out: &mut Outbox) {
+        let succession = signed.0;
         let Reconfiguration { current, keys, successions, .. } = &mut self.members;
         if succession.epoch != current.epoch + 1 {
             return;
         }
-        match successions.add(self.group, keys, from, succession) {
+        match successions.add(self.group, keys, from, &signed) {
             Succeeded::Counted => (),
             Succeeded::BadSignature => out.fault(from, FaultKind::BadSignature),
             Succeeded::Contradicts(_) => {

@@ -8,15 +8,18 @@
 //!           | 5 · epoch certificate
 //!           | 6 · slot u64 · offset u64 · round u64 · ranges
 //!           | 7 · round u64 · slot u64 · stamp u64 · offset u64 · total u64 · bytes
-//! record      3 · stable  |  5 · epoch certificate
+//!           | 8 · stable, in a post-quantum cluster
+//! record      3 or 8 · stable  |  5 · epoch certificate
 //! checkpoint  term u64 · slot u64 · digest 32
 //! stable      checkpoint · (node u8 · signature 64)...      (nodes rise)
 //! ```
+//!
+//! In a post-quantum cluster, a cosignature follows each signature and each succession.
 
 use crate::base::{Body, Digest, GroupId, NodeId, Slot, Stamp, Term};
-use crate::crypto::Signature;
-use crate::protocol::bft::{EpochCertificate, Piece, PieceRequest, TransferMessages, Vote};
-use crate::wire::bft::Succession;
+use crate::crypto::{Cosignature, HybridSignature};
+use crate::protocol::bft::{EpochCertificate, Piece, PieceRequest, SignedSuccession, TransferMessages, Vote};
+use crate::wire::bft::{SUCCESSION_BYTES, Succession};
 use crate::wire::members::array;
 use crate::wire::{self, Record, honeybadger};
 use bytes::{BufMut, Bytes};
@@ -28,14 +31,15 @@ const SUCCESSION: u8 = 4;
 const CERTIFICATE: u8 = 5;
 const PIECE_REQUEST: u8 = 6;
 const PIECE: u8 = 7;
+const COSIGNED_STABLE: u8 = 8;
 
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Message {
     Status(Status),
-    Checkpoint(Checkpoint, Signature),
+    Checkpoint(Checkpoint, HybridSignature),
     /// The sender has this snapshot, and has compacted its log up to it.
     Stable(Stable),
-    Succession(Succession),
+    Succession(SignedSuccession),
     Certificate(EpochCertificate),
     PieceRequest(PieceRequest),
     Piece(Piece),
@@ -66,7 +70,7 @@ pub(super) struct Checkpoint {
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Stable {
     pub checkpoint: Checkpoint,
-    pub signatures: Vec<(NodeId, Signature)>,
+    pub signatures: Vec<(NodeId, HybridSignature)>,
 }
 
 /// The message with which a native client asks for the certificates after a membership.
@@ -94,17 +98,20 @@ impl Message {
         match self {
             Message::Status(Status { membership, slot }) => numbers(STATUS, &[*membership, slot.0], &[]),
             Message::Checkpoint(checkpoint, signature) => {
-                numbers(CHECKPOINT, &[], &[&checkpoint.encode()[..], &signature.0].concat())
+                numbers(CHECKPOINT, &[], &[&checkpoint.encode()[..], &signature.to_bytes()].concat())
             }
             Message::Stable(Stable { checkpoint, signatures }) => {
                 let mut rest = checkpoint.encode();
                 for (node, signature) in signatures {
                     rest.put_u8(node.0);
-                    rest.put_slice(&signature.0);
+                    rest.put_slice(&signature.to_bytes());
                 }
-                numbers(STABLE, &[], &rest)
+                let is_cosigned = signatures.iter().any(|(_, signature)| !signature.cosignature.is_none());
+                numbers(if is_cosigned { COSIGNED_STABLE } else { STABLE }, &[], &rest)
             }
-            Message::Succession(succession) => numbers(SUCCESSION, &[], succession.body().bytes()),
+            Message::Succession((succession, cosignature)) => {
+                numbers(SUCCESSION, &[], &[&succession.body().bytes()[..], cosignature.bytes()].concat())
+            }
             Message::Certificate(certificate) => numbers(CERTIFICATE, &[], certificate.body().bytes()),
             Message::PieceRequest(PieceRequest { slot, offset, round, ranges }) => {
                 numbers(PIECE_REQUEST, &[slot.0, *offset, *round], ranges.bytes())
@@ -121,9 +128,15 @@ impl Message {
         let rest = |bytes: &mut &[u8]| Body::new(whole.slice_ref(std::mem::take(bytes)));
         let message = match *kind {
             STATUS => Message::Status(Status { membership: number(bytes)?, slot: Slot(number(bytes)?) }),
-            CHECKPOINT => Message::Checkpoint(Checkpoint::take(bytes)?, Signature(array(bytes)?)),
-            STABLE => Message::Stable(Stable::take(bytes)?),
-            SUCCESSION => Message::Succession(Succession::decode(std::mem::take(bytes))?),
+            CHECKPOINT => Message::Checkpoint(
+                Checkpoint::take(bytes)?,
+                HybridSignature::from_bytes(std::mem::take(bytes))?,
+            ),
+            STABLE | COSIGNED_STABLE => Message::Stable(Stable::take(bytes, *kind == COSIGNED_STABLE)?),
+            SUCCESSION => {
+                let (succession, rest) = std::mem::take(bytes).split_at_checked(SUCCESSION_BYTES)?;
+                Message::Succession((Succession::decode(succession)?, Cosignature::from_bytes(rest)?))
+            }
             CERTIFICATE => Message::Certificate(EpochCertificate::decode(std::mem::take(bytes))?),
             PIECE_REQUEST => {
                 let (slot, offset, round) = (Slot(number(bytes)?), number(bytes)?, number(bytes)?);
@@ -174,15 +187,16 @@ impl Checkpoint {
 }
 
 impl Stable {
-    fn take(bytes: &mut &[u8]) -> Option<Stable> {
+    fn take(bytes: &mut &[u8], is_cosigned: bool) -> Option<Stable> {
         let (checkpoint, mut signatures) = (Checkpoint::take(bytes)?, Vec::new());
         while let Some([node]) = array(bytes) {
             if signatures.last().is_some_and(|(last, _)| NodeId(node) <= *last) {
                 return None;
             }
-            signatures.push((NodeId(node), Signature(array(bytes)?)));
+            let signature = bytes.split_off(..HybridSignature::size(is_cosigned))?;
+            signatures.push((NodeId(node), HybridSignature::from_bytes(signature)?));
         }
-        Some(Stable { checkpoint, signatures })
+        (!is_cosigned || !signatures.is_empty()).then_some(Stable { checkpoint, signatures })
     }
 }
 

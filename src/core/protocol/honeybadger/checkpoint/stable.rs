@@ -6,7 +6,7 @@
 use super::Checkpointer;
 use super::message::{Checkpoint, Message, Stable};
 use crate::base::{Digest, NodeId, Slot, Term};
-use crate::crypto::Signature;
+use crate::crypto::HybridSignature;
 use crate::protocol::bft::Vote;
 use crate::protocol::{FaultKind, Outbox};
 use crate::wire::honeybadger::membership_epoch;
@@ -25,7 +25,7 @@ pub(super) struct Checkpoints {
     /// A snapshot from before the restart that is not known to be stable. Its digest has yet to be requested.
     restored: Option<Slot>,
     /// Verified signatures of the current membership above the floor, including this replica's.
-    signed: BTreeMap<NodeId, BTreeMap<Slot, (Checkpoint, Signature)>>,
+    signed: BTreeMap<NodeId, BTreeMap<Slot, (Checkpoint, HybridSignature)>>,
     /// The requested snapshots above the floor.
     snapshots: BTreeMap<Slot, Snapshot>,
     /// The newest slot at which this replica's state is known to be correct.
@@ -136,18 +136,18 @@ impl Checkpoints {
     }
 
     /// The signatures of `me` that a peer may need: on its newest checkpoint, and on its newest snapshot.
-    pub fn to_repeat(&self, me: NodeId) -> impl Iterator<Item = (Checkpoint, Signature)> {
+    pub fn to_repeat(&self, me: NodeId) -> impl Iterator<Item = (Checkpoint, HybridSignature)> {
         let own = self.signed.get(&me);
         let newest = own.and_then(BTreeMap::last_key_value).map(|(_, signed)| signed);
         let of_snapshot = self.snapshots.keys().next_back().and_then(|slot| own?.get(slot));
-        of_snapshot.filter(|signed| Some(*signed) != newest).into_iter().chain(newest).copied()
+        of_snapshot.filter(|signed| Some(*signed) != newest).into_iter().chain(newest).cloned()
     }
 
-    fn signature(&self, member: NodeId, slot: Slot) -> Option<&(Checkpoint, Signature)> {
+    fn signature(&self, member: NodeId, slot: Slot) -> Option<&(Checkpoint, HybridSignature)> {
         self.signed.get(&member)?.get(&slot)
     }
 
-    fn remember(&mut self, member: NodeId, checkpoint: Checkpoint, signature: Signature) {
+    fn remember(&mut self, member: NodeId, checkpoint: Checkpoint, signature: HybridSignature) {
         let signed = self.signed.entry(member).or_default();
         signed.insert(checkpoint.state.slot, (checkpoint, signature));
         if SIGNATURES_MAX < signed.len() {
@@ -160,7 +160,8 @@ impl Checkpoints {
         let all = || self.signed.iter().filter_map(|(member, signed)| Some((*member, signed.get(&slot)?)));
         all().find_map(|(_, (checkpoint, _))| {
             let agreeing = all().filter(|(_, (other, _))| other == checkpoint).take(needed);
-            let signatures: Vec<_> = agreeing.map(|(member, (_, signature))| (member, *signature)).collect();
+            let signatures: Vec<_> =
+                agreeing.map(|(member, (_, signature))| (member, signature.clone())).collect();
             (signatures.len() == needed).then_some(Stable { checkpoint: *checkpoint, signatures })
         })
     }
@@ -180,8 +181,8 @@ impl Checkpointer {
         if term == super::members::boundary_term(membership_epoch(term.0)) {
             self.boundary_digested(checkpoint.state, out);
         } else if self.is_member() && self.is_current(&checkpoint) {
-            let signature = self.keys().sign(&checkpoint.signed(self.group));
-            self.checkpoints.remember(self.me, checkpoint, signature);
+            let signature = self.keys().sign_hybrid(&checkpoint.signed(self.group));
+            self.checkpoints.remember(self.me, checkpoint, signature.clone());
             self.send_all(Message::Checkpoint(checkpoint, signature), out);
             self.count(slot, out);
         }
@@ -195,7 +196,7 @@ impl Checkpointer {
         &mut self,
         from: NodeId,
         checkpoint: Checkpoint,
-        signature: Signature,
+        signature: HybridSignature,
         out: &mut Outbox,
     ) {
         let slot = checkpoint.state.slot;
@@ -203,7 +204,7 @@ impl Checkpointer {
         if !self.is_current(&checkpoint) || earlier == Some(checkpoint) {
             return;
         }
-        if !self.keys().verify(from, &checkpoint.signed(self.group), &signature) {
+        if !self.keys().verify_hybrid(from, &checkpoint.signed(self.group), &signature) {
             out.fault(from, FaultKind::BadSignature);
         } else if earlier.is_some() {
             out.fault(from, FaultKind::Contradicts { slot });
@@ -218,8 +219,8 @@ impl Checkpointer {
         if !self.is_current(&checkpoint) || self.transfer.has_offered(from, checkpoint.state.slot) {
             return;
         }
-        let is_valid = |(member, signature): &(NodeId, Signature)| {
-            self.members.nodes.contains(*member) && self.keys().verify(*member, &signed, signature)
+        let is_valid = |(member, signature): &(NodeId, HybridSignature)| {
+            self.members.nodes.contains(*member) && self.keys().verify_hybrid(*member, &signed, signature)
         };
         if stable.signatures.len() != self.quorum().weak() || !stable.signatures.iter().all(is_valid) {
             return out.fault(from, FaultKind::BadSignature);
@@ -230,7 +231,7 @@ impl Checkpointer {
 
     /// Compares this replica's checkpoint at `slot` with the stable one, once both are known.
     fn count(&mut self, slot: Slot, out: &mut Outbox) {
-        let Some((own, _)) = self.checkpoints.signature(self.me, slot).copied() else { return };
+        let Some(&(own, _)) = self.checkpoints.signature(self.me, slot) else { return };
         let offered = || self.transfer.proof_of(slot).cloned();
         match self.checkpoints.agreed(slot, self.quorum().weak()).or_else(offered) {
             Some(stable) if stable.checkpoint == own => self.checkpoints.stabilize(slot, Some(stable)),

@@ -88,8 +88,7 @@ impl Replica {
     fn start(id: u8, disk: Disk) -> Result<Replica, Hole> {
         let (mut replay, mut out) = (Replay::default(), Outbox::default());
         disk.log.iter().for_each(|record| replay.record(record));
-        let first =
-            EpochCertificate { vote: Vote::default(), membership: first_members(), signatures: vec![] };
+        let first = EpochCertificate::unsigned(Vote::default(), first_members());
         let startup = Startup {
             cluster: ClusterId::default(),
             group: GROUP_ONE,
@@ -348,7 +347,7 @@ fn an_offer_needs_the_signatures_of_more_than_f_members_on_its_epoch_and_state()
     let mut group = Group::new();
     let checkpoint = Checkpoint { term: Term(3), state: Vote { slot: Slot(9), digest: state_at(Slot(9)) } };
     let signed = |ids: &[u8]| {
-        ids.iter().map(|id| (NodeId(*id), key(*id).sign(&checkpoint.signed(GROUP_ONE)))).collect()
+        ids.iter().map(|id| (NodeId(*id), key(*id).sign_hybrid(&checkpoint.signed(GROUP_ONE)))).collect()
     };
     for (checkpoint, signers) in
         [(checkpoint, &[1][..]), (checkpoint, &[1, 5]), (Checkpoint { term: Term(4), ..checkpoint }, &[1, 2])]
@@ -421,7 +420,7 @@ fn a_replica_that_slept_through_changes_follows_the_certificates_and_so_does_a_c
 #[test]
 fn a_certificate_needs_a_quorum() {
     let (mut group, vote) = (Group::new(), Vote { slot: Slot(3), digest: state_at(Slot(3)) });
-    let mut certificate = EpochCertificate { vote, membership: second_members(), signatures: Vec::new() };
+    let mut certificate = EpochCertificate::unsigned(vote, second_members());
     for (signer, epoch) in [(2, 0), (3, 0), (4, 1)] {
         certificate.signatures.push((NodeId(signer), key(signer).sign(&certificate.signed(GROUP_ONE))));
         group.deliver(2, 1, Message::Certificate(certificate.clone()));
@@ -453,10 +452,18 @@ fn messages_keep_their_encoding_and_no_cut_is_misread() {
     let body = Body::new(vec![1, 0, 0, 0].into());
     let messages = [
         Message::Status(Status { membership: 2, slot: Slot(9) }),
-        Message::Checkpoint(checkpoint, signature),
-        Message::Stable(Stable { checkpoint, signatures: signatures.clone() }),
-        Message::Succession(Succession { epoch: 1, vote, members: Digest([8; 32]), signature }),
-        Message::Certificate(EpochCertificate { vote, membership: second_members(), signatures }),
+        Message::Checkpoint(checkpoint, signature.into()),
+        Message::Stable(Stable { checkpoint, signatures: vec![(NodeId(2), signature.into())] }),
+        Message::Succession((
+            Succession { epoch: 1, vote, members: Digest([8; 32]), signature },
+            Default::default(),
+        )),
+        Message::Certificate(EpochCertificate {
+            vote,
+            membership: second_members(),
+            signatures,
+            cosignatures: Vec::new(),
+        }),
         Message::PieceRequest(PieceRequest { slot: Slot(9), offset: 1, round: 2, ranges: body.clone() }),
         Message::Piece(Piece { round: 2, slot: Slot(9), stamp: Stamp(4), offset: 1, total: 5, body }),
     ];

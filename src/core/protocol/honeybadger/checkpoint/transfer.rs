@@ -119,7 +119,7 @@ impl Checkpointer {
                 .to_repeat(self.me)
                 .map(|(checkpoint, signature)| Message::Checkpoint(checkpoint, signature));
             let offer = self.checkpoints.proof.clone().map(Message::Stable);
-            let succession = self.members.successions.of(self.me).copied().map(Message::Succession);
+            let succession = self.members.successions.of(self.me).cloned().map(Message::Succession);
             signed.chain(offer).chain(succession).for_each(|message| out.send(Target::One(peer), message));
         }
     }

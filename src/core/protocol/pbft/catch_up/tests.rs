@@ -98,7 +98,12 @@ fn the_same_charters_are_shown_again_after_a_pause_and_later_ones_at_once() {
     for epoch in 1..=12 {
         let membership = Membership { epoch, ..Membership::default() };
         let signatures = vec![(LIAR, Signature::NONE)];
-        replica.remember(EpochCertificate { vote: Vote::default(), membership, signatures });
+        replica.remember(EpochCertificate {
+            vote: Vote::default(),
+            membership,
+            signatures,
+            cosignatures: Vec::new(),
+        });
     }
     let mut shown = |now: Instant, epoch: u64| {
         replica.say_charters(now, LIAR, epoch, &mut out);

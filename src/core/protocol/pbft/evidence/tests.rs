@@ -28,7 +28,7 @@ fn replica_with(me: u8, nodes: u8, options: Options) -> Pbft {
 }
 
 /// Tells a replica something and ends the burst.
-fn tell(replica: &mut Pbft, from: u8, message: Message) -> Outbox {
+pub(super) fn tell(replica: &mut Pbft, from: u8, message: Message) -> Outbox {
     let mut out = Outbox::default();
     out.enter(GROUP_ONE);
     replica.step(Instant::ZERO, Input::Receive { from: NodeId(from), message }, &mut out);
@@ -37,14 +37,14 @@ fn tell(replica: &mut Pbft, from: u8, message: Message) -> Outbox {
     out
 }
 /// What it says to others, of the kind that `of` picks.
-fn said<T>(out: &Outbox, of: impl Fn(&Message) -> Option<T>) -> Vec<T> {
+pub(super) fn said<T>(out: &Outbox, of: impl Fn(&Message) -> Option<T>) -> Vec<T> {
     let message = |send: &crate::protocol::Send| match &send.message {
         Any::Pbft(message) => of(message),
         _ => None,
     };
     out.sends.iter().filter_map(message).collect()
 }
-fn accusation(out: &Outbox) -> Option<Message> {
+pub(super) fn accusation(out: &Outbox) -> Option<Message> {
     said(out, |message| matches!(message, Message::Accuse { .. }).then(|| message.clone())).pop()
 }
 
@@ -172,13 +172,14 @@ fn slander_convicts_nobody_and_is_heard_once() {
     let words = |stamp| match pre_prepare(stamp) {
         Message::PrePrepare { view, proposals, signature } => {
             let votes = proposals.iter().map(|p| Vote { slot: p.entry.slot, digest: digest(&p.entry) });
-            Words { view, votes: votes.collect(), signature }
+            Words { view, votes: votes.collect(), signature, cosignature: Default::default() }
         }
         _ => unreachable!("it is one"),
     };
     let accuse = |accused, one, other| {
         let proof = Proof::Proposals(one, other);
-        let accusation = Accusation { group: GROUP_ONE, accused: NodeId(accused), proof };
+        let accusation =
+            Accusation { group: GROUP_ONE, accused: NodeId(accused), proof, cosignatures: Vec::new() };
         Message::Accuse { proof: Body::new(accusation.encode()) }
     };
     let forged = Words { signature: words(5).signature, ..words(6) };
@@ -211,7 +212,8 @@ fn what_clients_sign_convicts_neither_them_nor_a_member() {
     for (accused, proof) in [(64, Proof::Checkpoints(word(64, 1), word(64, 2))), (3, of_a_member)] {
         let mut one = replica(1, 4);
         one.keys = Keyring::new(key(1), known.clone());
-        let accusation = Accusation { group: GROUP_ONE, accused: NodeId(accused), proof };
+        let accusation =
+            Accusation { group: GROUP_ONE, accused: NodeId(accused), proof, cosignatures: Vec::new() };
         let out = tell(&mut one, 4, Message::Accuse { proof: Body::new(accusation.encode()) });
         assert_eq!((kinds(&one), faults(out)), (vec![], vec![FaultKind::Slanders]));
     }
@@ -239,7 +241,12 @@ fn lying_checkpoint_is_convicted_by_a_quorum_of_others_in_whatever_order_they_co
 #[test]
 fn a_new_view_that_its_view_changes_do_not_allow_convicts_its_primary() {
     let mut one = replica(1, 4);
-    let mut new_view = NewView { view: View(1), changes: Vec::new(), signature: Signature::NONE };
+    let mut new_view = NewView {
+        view: View(1),
+        changes: Vec::new(),
+        signature: Signature::NONE,
+        cosignature: Default::default(),
+    };
     new_view.signature = key(2).sign(&new_view.signed(GROUP_ONE));
     tell(&mut one, 3, Message::NewView(new_view.into()));
     assert_eq!(kinds(&one), [(2, "bad-new-view")]);
@@ -253,10 +260,24 @@ fn begun_by(nodes: [u8; 3]) -> NewView {
     let change = |node| {
         let (view, stable, checkpoints) = (View(1), Slot::ZERO, vec![EMPTY]);
         let (prepared, accepted, signature) = Default::default();
-        let change = Change { view, node: NodeId(node), stable, checkpoints, prepared, accepted, signature };
+        let change = Change {
+            view,
+            node: NodeId(node),
+            stable,
+            checkpoints,
+            prepared,
+            accepted,
+            signature,
+            cosignature: Default::default(),
+        };
         Change { signature: key(node).sign(&change.signed(GROUP_ONE)), ..change }
     };
-    let new_view = NewView { view: View(1), changes: nodes.map(change).into(), signature: Signature::NONE };
+    let new_view = NewView {
+        view: View(1),
+        changes: nodes.map(change).into(),
+        signature: Signature::NONE,
+        cosignature: Default::default(),
+    };
     NewView { signature: key(2).sign(&new_view.signed(GROUP_ONE)), ..new_view }
 }
 
@@ -289,16 +310,17 @@ fn who_says_two_things_of_who_follows_is_convicted() {
 fn words_of_another_epoch_convict_by_themselves_or_not_at_all_and_are_looked_at_once() {
     let mut one = replica(1, 4);
     let accuse = |one: &mut Pbft, proof| {
-        let accusation = Accusation { group: GROUP_ONE, accused: NodeId(2), proof };
+        let accusation = Accusation { group: GROUP_ONE, accused: NodeId(2), proof, cosignatures: Vec::new() };
         tell(one, 3, Message::Accuse { proof: Body::new(accusation.encode()) }).faults.len()
     };
     let view = View::first_of(1);
-    let mut new_view = NewView { view, changes: Vec::new(), signature: Signature::NONE };
+    let mut new_view =
+        NewView { view, changes: Vec::new(), signature: Signature::NONE, cosignature: Default::default() };
     new_view.signature = key(2).sign(&new_view.signed(GROUP_ONE));
     let words = |value, signer: u8| {
         let votes = vec![Vote { slot: Slot(1), digest: Digest([value; 32]) }];
         let signature = key(signer).sign(&signed_proposals(GROUP_ONE, view, &votes));
-        Words { view, votes, signature }
+        Words { view, votes, signature, cosignature: Default::default() }
     };
     assert_eq!(accuse(&mut one, Proof::NewView(Box::new(new_view))), 0);
     assert!(kinds(&one).is_empty() && one.evidence.untimely.is_empty(), "nobody has looked");
@@ -376,7 +398,9 @@ fn shown(out: &Outbox) -> Vec<Message> {
 fn signed_later(stamp: u64) -> Message {
     let Message::PrePrepare { view, proposals, signature } = pre_prepare(stamp) else { unreachable!() };
     let votes = proposals.iter().map(|p| Vote { slot: p.entry.slot, digest: digest(&p.entry) }).collect();
-    Message::Shown { words: Body::new(Words { view, votes, signature }.encode()) }
+    Message::Shown {
+        words: Body::new(Words { view, votes, signature, cosignature: Default::default() }.encode()),
+    }
 }
 
 #[test]

@@ -75,6 +75,7 @@ impl Lie for FalseChanges {
                 prepared: Vec::new(),
                 accepted: Vec::new(),
                 signature: Signature::NONE,
+                cosignature: Default::default(),
             };
             let from = change.node;
             let lie = if scene.prng.chance(1, 2) {
@@ -93,5 +94,10 @@ fn begun_alone(scene: &Scene, mut change: Change) -> NewView {
     while scene.primary_of(change.view) != change.node {
         change.view = change.view.next();
     }
-    NewView { view: change.view, changes: vec![change], signature: Signature::NONE }
+    NewView {
+        view: change.view,
+        changes: vec![change],
+        signature: Signature::NONE,
+        cosignature: Default::default(),
+    }
 }

@@ -30,7 +30,9 @@ impl Lie for FalseCheckpoints {
     fn twist(&mut self, scene: &mut Scene, mut said: Word, out: &mut Vec<Word>) {
         let to = said.to;
         match &mut said.message {
-            Any::Pbft(Message::Checkpoint { vote, kept, .. }) if self.differs => {
+            Any::Pbft(
+                Message::Checkpoint { vote, kept, .. } | Message::CosignedCheckpoint { vote, kept, .. },
+            ) if self.differs => {
                 let vote = Vote { digest: Digest([to.0; 32]), ..*vote };
                 let lie = Message::Checkpoint { vote, signature: Default::default(), kept: *kept };
                 said.message = scene.signed(said.from, lie).into();
@@ -49,7 +51,9 @@ impl Lie for FalseCheckpoints {
     }
 
     fn overhear(&mut self, scene: &mut Scene, _: NodeId, said: &Message, out: &mut Vec<Word>) {
-        let Message::Checkpoint { vote, .. } = said else { return };
+        let (Message::Checkpoint { vote, .. } | Message::CosignedCheckpoint { vote, .. }) = said else {
+            return;
+        };
         if self.hurries && scene.prng.chance(1, 4) {
             let far = Vote {
                 slot: Slot(vote.slot.0.saturating_add(scene.options.snapshot_every)),

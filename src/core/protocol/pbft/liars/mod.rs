@@ -302,13 +302,12 @@ pub fn sign(keys: &Keyring, message: Message) -> Message {
             let signature = if is_signed { own() } else { Signature::NONE };
             Message::PrePrepare { view, proposals, signature }
         }
-        Message::Checkpoint { vote, kept, .. } => {
-            let signature = keys.sign(&signed_checkpoint(GROUP_ONE, &vote));
-            Message::Checkpoint { vote, signature, kept }
+        Message::Checkpoint { vote, kept, .. } | Message::CosignedCheckpoint { vote, kept, .. } => {
+            Message::checkpoint(vote, keys.sign_hybrid(&signed_checkpoint(GROUP_ONE, &vote)), kept)
         }
         Message::ViewChange(mut change) => {
             order(&mut change);
-            change.signature = keys.sign(&change.signed(GROUP_ONE));
+            (change.signature, change.cosignature) = keys.sign_both(&change.signed(GROUP_ONE));
             Message::ViewChange(change)
         }
         Message::NewView(view) => {
@@ -316,12 +315,12 @@ pub fn sign(keys: &Keyring, message: Message) -> Message {
             view.changes.iter_mut().for_each(order);
             view.changes.sort_by_key(|change| change.node);
             view.changes.dedup_by_key(|change| change.node);
-            view.signature = keys.sign(&view.signed(GROUP_ONE));
+            (view.signature, view.cosignature) = keys.sign_both(&view.signed(GROUP_ONE));
             Message::NewView(view.into())
         }
-        Message::Succession(mut word) => {
-            word.signature = keys.sign(&word.signed(GROUP_ONE));
-            Message::Succession(word)
+        Message::Succession(word) | Message::CosignedSuccession(word, _) => {
+            let (signature, cosignature) = keys.sign_both(&word.signed(GROUP_ONE));
+            Message::succession((crate::wire::pbft::Succession { signature, ..word }, cosignature))
         }
         other => other,
     }

@@ -117,7 +117,7 @@ pub fn mutate(mut message: Message, choice: u64) -> Message {
             _ => list(votes, how, one_vote),
         },
         Message::Ballot(_) | Message::Collected(_) => a_ballot(&mut message, choice),
-        Message::Checkpoint { vote, .. } => one_vote(vote, how),
+        Message::Checkpoint { vote, .. } | Message::CosignedCheckpoint { vote, .. } => one_vote(vote, how),
         Message::ViewChange(change) => a_change(change, choice),
         Message::NewView(shared) => {
             let mut new_view = shared.clone().into_inner();
@@ -144,7 +144,9 @@ pub fn mutate(mut message: Message, choice: u64) -> Message {
             6 => number(&mut batch.growth, how),
             _ => batch.body = Body::new(b"mutated".to_vec().into()),
         },
-        Message::Succession(_) | Message::Charter(_) => an_epoch(&mut message, choice),
+        Message::Succession(_) | Message::CosignedSuccession(..) | Message::Charter(_) => {
+            an_epoch(&mut message, choice)
+        }
         Message::Shown { words: body } | Message::Accuse { proof: body } => {
             let mut bytes = body.bytes().to_vec();
             if !bytes.is_empty() {
@@ -209,7 +211,7 @@ fn a_ballot(message: &mut Message, choice: u64) {
 fn an_epoch(message: &mut Message, choice: u64) {
     let how = choice / 8;
     match message {
-        Message::Succession(word) => match choice % 3 {
+        Message::Succession(word) | Message::CosignedSuccession(word, _) => match choice % 3 {
             0 => number(&mut word.epoch, how),
             1 => one_vote(&mut word.vote, how),
             _ => word.members.0[how as usize % 32] ^= 1,

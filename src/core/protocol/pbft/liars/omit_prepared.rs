@@ -91,7 +91,8 @@ impl Lie for OmitsPrepared {
         }
         if is_news && enough && scene.corrupted.contains(primary) {
             let changes = self.changes(scene, view);
-            let new_view = NewView { view, changes, signature: Signature::NONE };
+            let new_view =
+                NewView { view, changes, signature: Signature::NONE, cosignature: Default::default() };
             let lie = scene.signed(primary, Message::NewView(new_view.into()));
             out.extend(scene.correct().map(|to| word(primary, to, lie.clone())));
         }

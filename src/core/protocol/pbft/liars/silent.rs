@@ -51,12 +51,15 @@ fn kind_of(message: &Any) -> Option<u8> {
         Message::Prepare { .. } => 1,
         Message::Collected(_) => 7,
         Message::Commit { .. } => 2,
-        Message::Checkpoint { .. } => 3,
+        Message::Checkpoint { .. } | Message::CosignedCheckpoint { .. } => 3,
         Message::ViewChange(_) => 4,
         Message::NewView(_) => 5,
         Message::Status(_) | Message::Idle { .. } | Message::Decided { .. } | Message::Have { .. } => 6,
         Message::Want { .. } | Message::Request { .. } | Message::Shown { .. } => return None,
-        Message::Accuse { .. } | Message::Succession(_) | Message::Charter(_) => return None,
+        Message::Accuse { .. }
+        | Message::Succession(_)
+        | Message::CosignedSuccession(..)
+        | Message::Charter(_) => return None,
         Message::PieceWant { .. } | Message::Piece { .. } | Message::Ballot(_) => return None,
     })
 }

@@ -40,11 +40,25 @@ fn new_view(view: View, collected: u8) -> Message {
         let (stable, checkpoints) =
             if has_collected { (reached.slot, vec![reached]) } else { (Slot::ZERO, vec![EMPTY, reached]) };
         let (node, prepared, accepted) = (NodeId(node), Vec::new(), Vec::new());
-        let mut change = Change { view, node, stable, checkpoints, prepared, accepted, signature: none };
+        let mut change = Change {
+            view,
+            node,
+            stable,
+            checkpoints,
+            prepared,
+            accepted,
+            signature: none,
+            cosignature: Default::default(),
+        };
         change.signature = Keyring::modelled(node, members()).sign(&change.signed(GROUP_ONE));
         change
     };
-    let mut new_view = NewView { view, changes: (1..=3).map(change).collect(), signature: none };
+    let mut new_view = NewView {
+        view,
+        changes: (1..=3).map(change).collect(),
+        signature: none,
+        cosignature: Default::default(),
+    };
     let primary = NodeId(1 + view.0 as u8);
     new_view.signature = Keyring::modelled(primary, members()).sign(&new_view.signed(GROUP_ONE));
     Message::NewView(new_view.into())
