@@ -63,8 +63,12 @@ pub struct BenchArgs {
     /// Protocol of the local cluster [default: raft; pbft with --native or --attack]
     #[arg(long, value_name = "NAME", value_parser = ProtocolKind::NAMES)]
     pub protocol: Option<String>,
-    /// Number of nodes in the local cluster
-    #[arg(long, default_value_t = 5)]
+    /// Number of nodes in the local cluster; with --regions, in each region, and 3 by default
+    #[arg(
+        long,
+        default_value_t = 5,
+        default_value_if("regions", clap::builder::ArgPredicate::IsPresent, "3")
+    )]
     pub nodes: usize,
     #[command(flatten)]
     topology: Topology,
@@ -298,6 +302,8 @@ impl BenchArgs {
                 "--no-pipelining applies to raft and multi-paxos, not to {}; omit it",
                 self.protocol()
             ))
+        } else if self.topology.regions.is_some() && (self.faults.delay_leader || !self.schedule.is_empty()) {
+            Err("--fault and --delay-leader do not apply to --regions; use --kill-leader-at".into())
         } else if delays_syncs && self.durability == "none" {
             Err("a slow disk has no effect with --durability none; omit that".into())
         } else {
@@ -344,8 +350,8 @@ impl BenchArgs {
         let needs_proxy = self.faults.delay_leader || self.schedule.iter().any(is_partition);
         let target = if self.endpoints.is_empty() {
             Target::Local {
-                protocol: self.protocol().to_string(),
-                nodes: self.nodes,
+                protocol: self.topology.across.map_or(self.protocol(), |it| it.name()).to_string(),
+                nodes: self.nodes.saturating_mul(self.topology.region_count()),
                 durability: self.durability.clone(),
                 spin: self.spin,
                 // Any node may fail, so the load must know the others.

@@ -5,7 +5,7 @@ use super::generator::{GenerateError, KilledAt, Observer};
 use super::local::Cluster;
 use super::machine;
 use super::report::AtRest;
-use super::topology::Topology;
+use super::topology::{LOAD_CLASS, Topology};
 use quorate_core::base::Instant;
 use quorate_node::admin::client::Client;
 use quorate_runtime::io::{clock, process};
@@ -35,12 +35,25 @@ pub(super) fn await_all(
     is_leaderless: bool,
     observer: &dyn Observer,
 ) -> Result<usize, LoadError> {
+    if topology.regions.is_some() {
+        await_serving(&cluster.endpoints()[0], topology.busy_probes(), &|| observer.is_interrupted())?;
+        return Ok(regional_leader(&cluster.admins(), topology));
+    }
     if topology.busy() + topology.idle() == 1 && !is_leaderless {
         return cluster.wait_leader(Duration::ZERO);
     }
     let probes = [topology.busy_probes(), topology.idle_probes()].concat();
     await_serving(&cluster.endpoints()[0], probes, &|| observer.is_interrupted())?;
     Ok(if is_leaderless { 0 } else { leaders(&cluster.admins(), 1)?[0] })
+}
+
+/// The index of the node that leads the load's class, if that is in the first region; otherwise of the first node.
+fn regional_leader(admins: &[String], topology: Topology) -> usize {
+    let reply = Client::new(&admins[0], REPLY_WITHIN, None).get(&format!("/groups?group={LOAD_CLASS}"));
+    let list: serde_json::Value =
+        reply.ok().and_then(|reply| serde_json::from_str(&reply.body).ok()).unwrap_or_default();
+    let index = list["groups"][0]["leader"].as_u64().and_then(|id| (id as usize).checked_sub(1));
+    index.filter(|index| *index < admins.len() / topology.region_count()).unwrap_or(0)
 }
 
 /// Waits until the group of each key has committed a write. The write deletes that key, so it leaves nothing behind.

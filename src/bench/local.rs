@@ -134,8 +134,12 @@ impl Cluster {
         let site =
             |node: &'_ NodeLayout| Site { id: node.id, peer: node.peer.clone(), config: node.config.clone() };
         let sites: Vec<Site> = layout.nodes.iter().map(site).collect();
-        let wan =
-            options.wan.as_ref().map(|shape| Wan::start(&options.program, &sites, shape)).transpose()?;
+        let region = |id: u8| usize::from(id - 1) * topology.region_count() / options.nodes;
+        let is_far = |one, other| topology.regions.is_none() || region(one) != region(other);
+        let wan = options
+            .wan
+            .map(|shape| Wan::start_between(&options.program, &sites, &shape, is_far))
+            .transpose()?;
         let native = |(client, node)| native_client(options, client, node);
         let native = layout.clients.first().zip(layout.nodes.first()).map(native);
         let token_file = layout.token_file;
@@ -328,7 +332,7 @@ fn init(options: &ClusterOptions, topology: Topology) -> Result<Layout, LoadErro
     let mut command = Command::new(&options.program);
     command.args(["init", "-o", "json", "--segment-bytes", "4MiB"]);
     command.arg("--dir").arg(options.dir.join("cluster"));
-    command.arg("--nodes").arg(options.nodes.to_string());
+    command.arg("--nodes").arg((options.nodes / topology.region_count()).to_string());
     command.arg("--base-port").arg(free_ports(options.nodes)?.to_string());
     command.args(topology.init_flags());
     let protocol = protocol(&options.set);

@@ -373,6 +373,7 @@ impl Under {
                 let processes = cluster.processes();
                 let leader_process = processes[leader];
                 let mut all = endpoints.clone();
+                endpoints.truncate(nodes / topology.region_count());
                 // All are known, for when the leader is gone; the first is where everybody goes at first.
                 endpoints.swap(0, leader);
                 if !spread && options.kill_leader_at.is_none() && !options.is_leaderless() {

@@ -8,6 +8,7 @@ use super::run::{Options, Target};
 use super::workload::KEY_PREFIX;
 use clap::Args;
 use quorate_core::base::ReadMode;
+use quorate_core::catalog::regions::Locality;
 use quorate_core::catalog::{Definition, GROUPS_MAX, SLOTS, key_slot};
 use quorate_core::protocol::ProtocolKind;
 use quorate_runtime::config::cluster::SHARDS_MAX;
@@ -15,6 +16,8 @@ use quorate_runtime::config::groups;
 
 /// More busy classes would not fit the catalog of a large cluster.
 const CLASSES_MAX: u32 = 256;
+/// The class of the load in a cluster with regions.
+pub(super) const LOAD_CLASS: &str = "load";
 
 /// The groups and shards of the local cluster, and how connections use them.
 #[derive(Args, Clone, Copy, Debug)]
@@ -33,6 +36,13 @@ pub(super) struct Topology {
     #[arg(long, value_name = "S", default_value_t = 1, conflicts_with = "endpoints")]
     #[arg(value_parser = clap::value_parser!(u8).range(1..=SHARDS_MAX as i64))]
     pub shards: u8,
+    /// Regions of --nodes nodes each; the clients and their keys are in the first, and --wan slows only the links between regions
+    #[arg(long, value_name = "R", value_parser = clap::value_parser!(u8).range(2..=63))]
+    #[arg(conflicts_with_all = ["endpoints", "groups", "partitions", "idle_groups", "native", "attack"])]
+    pub regions: Option<u8>,
+    /// With --regions: replicate the keys over all regions, with this protocol
+    #[arg(long, value_name = "PROTOCOL", requires = "regions", value_parser = groups::protocol)]
+    pub across: Option<ProtocolKind>,
     /// Send CLIENT ORDER RELAXED on each connection, for --endpoints with several groups
     #[arg(long, requires = "endpoints")]
     pub relaxed_order: bool,
@@ -53,6 +63,8 @@ impl Topology {
         partitions: 1,
         idle_groups: None,
         shards: 1,
+        regions: None,
+        across: None,
         relaxed_order: false,
         read_mode: ReadMode::Linearizable,
     };
@@ -60,6 +72,10 @@ impl Topology {
     /// The number of groups under load. Their ids begin at 1.
     pub fn busy(self) -> u32 {
         self.groups * self.partitions
+    }
+    /// The number of regions, which is 1 in a cluster without any.
+    pub fn region_count(self) -> usize {
+        self.regions.map_or(1, usize::from)
     }
     /// The number of groups without load. Their ids follow those of the busy ones.
     pub fn idle(self) -> u32 {
@@ -104,7 +120,10 @@ impl Topology {
     /// The flags for `init`. Defaults are left out, because `--program` may name a release that lacks these flags.
     pub fn init_flags(self) -> Vec<String> {
         let flags = [("--partitions", self.partitions), ("--shards", self.shards.into())];
-        flags.into_iter().filter(|(_, n)| *n != 1).map(|(flag, n)| format!("{flag}={n}")).collect()
+        let flags = flags.into_iter().chain(self.regions.map(|count| ("--regions", count.into())));
+        let across =
+            self.across.map(|protocol| format!("--group={LOAD_CLASS}:{}:{KEY_PREFIX}", protocol.name()));
+        flags.filter(|(_, n)| *n != 1).map(|(flag, n)| format!("{flag}={n}")).chain(across).collect()
     }
 
     /// The classes besides the default class, which is the first busy one.
@@ -116,7 +135,12 @@ impl Topology {
             nodes: None,
             partitions,
             memory_max: None,
+            locality: Default::default(),
         };
+        if self.regions.is_some() && self.across.is_none() {
+            let load = class(LOAD_CLASS.into(), KEY_PREFIX.to_string(), 1);
+            return vec![Definition { locality: Locality::within("r1"), ..load }];
+        }
         let busy = |n| class(format!("busy-{n}"), format!("{KEY_PREFIX}{}", class_infix(n)), self.partitions);
         let idle = |(n, partitions)| class(format!("idle-{n}"), idle_prefix(n), partitions);
         (2..=self.groups).map(busy).chain(self.idle_classes().map(idle)).collect()
@@ -200,6 +224,7 @@ mod tests {
             operator: None,
             dealing: None,
             state: ClassState::Active,
+            locality: Default::default(),
         };
         Catalog::genesis(Default::default(), default, &topology.definitions(ProtocolKind::DEFAULT))
     }

@@ -50,11 +50,21 @@ struct ReadyDetour {
 impl Wan {
     /// Starts a proxy with every link so shaped, and rewrites the configurations to go through it.
     pub fn start(program: &Path, sites: &[Site], shape: &Shape) -> Result<Wan, LoadError> {
+        Wan::start_between(program, sites, shape, |_, _| true)
+    }
+
+    /// The same for the pairs of node ids that `is_far` selects. The other links stay direct.
+    pub fn start_between(
+        program: &Path,
+        sites: &[Site],
+        shape: &Shape,
+        is_far: impl Fn(u8, u8) -> bool,
+    ) -> Result<Wan, LoadError> {
         let mut command = Command::new(program);
         command.args(["proxy", "run", "--stop-with-stdin", "-o", "json", "--control", "127.0.0.1:0"]);
         command.arg("--shape").arg(format!("* {}", shape.show()));
         for from in sites {
-            for to in sites.iter().filter(|to| to.id < from.id) {
+            for to in sites.iter().filter(|to| to.id < from.id && is_far(from.id, to.id)) {
                 command.arg("--detour").arg(format!("{},{}=127.0.0.1:0,{}", from.id, to.id, to.peer));
             }
         }

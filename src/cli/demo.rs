@@ -10,13 +10,16 @@ use super::output::Output;
 use super::topology::{self, Topology};
 use chaos::Chaos;
 use clap::Args;
+use quorate_bench::proxy::{Shape, profile};
+use quorate_bench::wan::{self, Site, Wan};
+use quorate_core::base::NodeId;
 use quorate_core::catalog::Catalog;
 use quorate_core::protocol::ProtocolKind;
 use quorate_runtime::config::Resolved;
 use quorate_runtime::io::scratch::Scratch;
 use serde_json::json;
 use signal_hook::consts::{SIGINT, SIGTERM};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -45,6 +48,9 @@ pub struct DemoArgs {
     /// Put a light load on the cluster, and inject one fault after another, each for this long [default: 12s]
     #[arg(long, value_name = "TIME", num_args = 0..=1, default_missing_value = "12s", value_parser = chaos::parse_period)]
     chaos: Option<Duration>,
+    /// Slow down the links between nodes, or with --regions those between regions: rack, region, continent, world, or a time like 50ms
+    #[arg(long, value_name = "NETWORK", value_parser = profile::parse)]
+    wan: Option<Shape>,
     #[command(flatten)]
     topology: Topology,
 }
@@ -63,16 +69,19 @@ pub fn run(args: &DemoArgs, output: Output) -> Result<(), Failure> {
     }
     let scratch = args.dir.is_none().then(|| Scratch::new("demo"));
     let dir = args.dir.clone().or_else(|| scratch.as_ref().map(|s| s.path().to_owned()));
-    let layout = layout(args, dir.expect("one of the two is there"))?;
+    let mut layout = layout(args, dir.expect("one of the two is there"))?;
     if args.chaos.is_some() {
         chaos::check(&layout)?;
     }
     let program = std::env::current_exe()
         .map_err(|e| Failure::new(Exit::Io, format!("cannot find the path of this executable ({e})")))?;
-    let flags: Vec<String> =
+    let mut flags: Vec<String> =
         args.durability.iter().flat_map(|when| ["--durability".into(), when.clone()]).collect();
-    let mut children = Children::start(&program, &layout, &flags)?;
     let config = layout.first_config()?;
+    let _proxy = args.wan.map(|shape| slow_down(&program, &mut layout, &config, &shape)).transpose()?;
+    let timeouts = args.wan.iter().flat_map(wan::settings);
+    flags.extend(timeouts.map(|(key, value)| format!("--set={key}={value}")));
+    let mut children = Children::start(&program, &layout, &flags)?;
     refuse_changed(&layout, &config)?;
     let (catalog, shards) = (config.catalog(), config.cluster.shards);
     output.print(
@@ -102,6 +111,21 @@ pub fn run(args: &DemoArgs, output: Output) -> Result<(), Failure> {
     }
 }
 
+/// Starts a proxy, and gives the nodes copies of their configurations that dial through it. Its ports differ from run to run.
+fn slow_down(program: &Path, layout: &mut Layout, config: &Resolved, shape: &Shape) -> Result<Wan, Failure> {
+    let mut sites = Vec::new();
+    for node in &mut layout.nodes {
+        let copy = node.config.with_extension("wan.toml");
+        std::fs::copy(&node.config, &copy).map_err(|e| Failure::io(&copy, "write it", &e))?;
+        node.config.clone_from(&copy);
+        sites.push(Site { id: node.id.0, peer: node.peer.clone(), config: copy });
+    }
+    let region = |id| config.cluster.regions.of(NodeId(id));
+    let is_far = |one, other| region(one).is_none() || region(one) != region(other);
+    Wan::start_between(program, &sites, shape, is_far)
+        .map_err(|error| Failure::new(Exit::Io, error.to_string()))
+}
+
 /// Makes a new cluster, or finds the one that an earlier demonstration left in `dir`.
 fn layout(args: &DemoArgs, dir: PathBuf) -> Result<Layout, Failure> {
     let wanted = InitArgs {
@@ -117,6 +141,10 @@ fn layout(args: &DemoArgs, dir: PathBuf) -> Result<Layout, Failure> {
         id: None,
         segment_bytes: "4MiB".into(),
     };
+    let wanted = match &args.topology.regions {
+        Some(regions) => regions.with_all_nodes(&wanted, args.nodes)?,
+        None => wanted,
+    };
     match wanted.dir.join("node-1.toml").exists() {
         true => init::open(&wanted.dir).and_then(|found| same(args, found)),
         false => init::create_with(&wanted, &args.topology),
@@ -130,14 +158,23 @@ fn same(args: &DemoArgs, found: Layout) -> Result<Layout, Failure> {
     let (wanted, cluster) = (&args.topology, &config.cluster);
     let port = first.client.rsplit(':').next().and_then(|port| port.parse::<u16>().ok());
     let base_port = port.map(|port| port.saturating_sub(first.id.0.into()));
+    let built = Topology::of(cluster);
+    let names = |topology: &Topology| topology.regions.as_ref().map(|names| names.0.join(","));
+    let per_region = found.nodes.len() / cluster.regions.names().len().max(1);
+    let typed = Topology { regions: built.regions.clone(), ..wanted.clone() }.with_regional_classes();
     let rows = [
-        ("--nodes", args.nodes.map(|n| n.to_string()), Some(found.nodes.len().to_string())),
+        ("--regions", names(wanted), names(&built).or(Some("none".into()))),
+        ("--nodes", args.nodes.map(|n| n.to_string()), Some(per_region.to_string())),
         ("--base-port", args.base_port.map(|p| p.to_string()), base_port.map(|p| p.to_string())),
         ("--protocol", args.protocol.clone(), Some(config.group.protocol.name().into())),
         ("--f", args.faulty.map(|f| f.to_string()), Some(config.group.faulty.to_string())),
         ("--shards", wanted.shards.map(|s| s.to_string()), Some(cluster.shards.to_string())),
         ("--partitions", wanted.partitions.map(|k| k.to_string()), Some(cluster.partitions.to_string())),
-        ("--group", wanted.group_flags(), Topology::of(cluster).group_flags().or(Some("none".into()))),
+        (
+            "--group",
+            wanted.group_flags().and(typed.group_flags()),
+            built.group_flags().or(Some("none".into())),
+        ),
     ];
     for (flag, typed, is) in rows {
         if let (Some(typed), Some(is)) = (typed, is)

@@ -136,7 +136,10 @@ pub fn create(args: &InitArgs) -> Result<Layout, Failure> {
 }
 
 pub(super) fn create_with(args: &InitArgs, topology: &Topology) -> Result<Layout, Failure> {
-    let plan = Plan::new(&InitArgs { hosts: hosts::names(args, 1)?, ..args.clone() }, topology.clone())?;
+    let plan = Plan::new(
+        &InitArgs { hosts: hosts::names(args, 1)?, ..args.clone() },
+        topology.with_regional_classes(),
+    )?;
     plan.refuse_to_overwrite()?;
     plan.write()
 }
@@ -413,7 +416,9 @@ impl Plan {
         text += &config::dealings::to_toml(&self.dealings);
         text += &self.topology.to_toml();
         for (member, key) in self.layout.nodes.iter().zip(&self.keys) {
+            let region = self.topology.regions.as_ref().map(|it| it.region_of(member.id, self.keys.len()));
             text += &member_toml("members", &member.as_member(key));
+            text += &config::regions::line("region", region);
         }
         for (client, key) in self.layout.clients.iter().zip(&self.client_keys) {
             text += &format!(
@@ -587,7 +592,7 @@ mod tests {
         let scratch = Scratch::new("init-groups");
         let with = |flags: &[&str]| {
             let groups = flags.iter().map(|flag| topology::definition(flag).unwrap()).collect();
-            Topology { groups, partitions: Some(3), shards: Some(2) }
+            Topology { groups, partitions: Some(3), shards: Some(2), ..Topology::default() }
         };
         for (nodes, flags, part) in [
             (3, &["rules:pbft:rules:"][..], "--group rules: a pbft group needs at least 4"),

@@ -22,7 +22,16 @@ use std::path::{Path, PathBuf};
 
 /// Makes a newcomer's files. Fails before the first write when anything is in the way.
 pub fn run(args: &InitArgs, of: &Path, output: Output) -> Result<(), Failure> {
-    let node = create(args, of)?;
+    run_in(None, args, of, output)
+}
+
+pub(super) fn run_in(
+    region: Option<&str>,
+    args: &InitArgs,
+    of: &Path,
+    output: Output,
+) -> Result<(), Failure> {
+    let node = create_in(region, args, of)?;
     let (config, id) = (node.config.display(), args.member_id.unwrap_or(node.id.0.into()));
     let start = format!("quorate start --config {config}");
     let add = format!("quorate ctl members add --config {} --member {config}", of.display());
@@ -41,9 +50,14 @@ pub fn run(args: &InitArgs, of: &Path, output: Output) -> Result<(), Failure> {
 
 /// As `run`, without a word.
 pub fn create(args: &InitArgs, of: &Path) -> Result<NodeLayout, Failure> {
+    create_in(None, args, of)
+}
+
+fn create_in(region: Option<&str>, args: &InitArgs, of: &Path) -> Result<NodeLayout, Failure> {
     let usage = |message: String| Failure::new(Exit::Usage, message);
     let group = super::settings::read(of)?;
     check_can_change(&group, of)?;
+    let region = check_region(&group, region).map_err(usage)?;
     let number = args.member_id.or(args.id.map(u32::from));
     let number = number.ok_or_else(|| usage("--join needs the id of the new node; pass --id N".into()))?;
     let is_initial = |id: &MemberId| id.generation() == 0 && group.cluster.nodes().contains(id.position());
@@ -80,11 +94,31 @@ pub fn create(args: &InitArgs, of: &Path) -> Result<NodeLayout, Failure> {
     let present = has_learners(&group).then(|| Nodes::find(&group, &[]));
     present.iter().try_for_each(|nodes| plan::check_free(member_id, &nodes.membership)).map_err(usage)?;
     let catalog = present.as_ref().and_then(|nodes| nodes.signed_catalog(&group));
-    let newcomer =
-        Newcomer { id: member_id, group, shared_sections, node, dir, together: args.hosts.is_empty() };
+    let newcomer = Newcomer {
+        id: member_id,
+        region,
+        group,
+        shared_sections,
+        node,
+        dir,
+        together: args.hosts.is_empty(),
+    };
     let (charter, node) = (newcomer.charter_file(), newcomer.write()?);
     present.iter().try_for_each(|nodes| write_charter(&nodes.membership, catalog.as_ref(), &charter))?;
     Ok(node)
+}
+
+fn check_region(config: &Resolved, region: Option<&str>) -> Result<Option<String>, String> {
+    let known = config.cluster.regions.names().join(", ");
+    match region {
+        Some(name) if known.is_empty() => {
+            Err(format!("--region is {name}, but the cluster has no regions; leave it out"))
+        }
+        None if !known.is_empty() => {
+            Err(format!("the cluster has the regions {known}; pass the new node's with --region NAME"))
+        }
+        _ => Ok(region.map(String::from)),
+    }
 }
 
 fn check_can_change(config: &Resolved, file: &Path) -> Result<(), Failure> {
@@ -123,6 +157,7 @@ fn section(layers: &Layers, prefix: &str, is_copied: impl Fn(&Knob) -> bool) -> 
 
 struct Newcomer {
     id: MemberId,
+    region: Option<String>,
     group: Resolved,
     shared_sections: String,
     node: NodeLayout,
@@ -207,6 +242,7 @@ impl Newcomer {
         text += &Topology::of(cluster).to_toml();
         for member in &cluster.members {
             text += &member_toml("members", member);
+            text += &config::regions::line("region", cluster.regions.of(member.id));
         }
         for client in &cluster.clients {
             text += &format!(
@@ -221,7 +257,7 @@ impl Newcomer {
             "joined",
             self.id.get(),
             &config::Member { id, peer, client, admin, key: public, signing_key: signing },
-        )
+        ) + &config::regions::line("region", self.region.as_deref())
     }
 }
 
@@ -241,7 +277,7 @@ mod tests {
     fn a_newcomer_agrees_with_the_first_members_and_names_itself_apart() {
         let scratch = Scratch::new("join");
         let groups = vec![topology::definition("chat:raft:chat:").unwrap()];
-        let topology = Topology { groups, partitions: None, shards: Some(2) };
+        let topology = Topology { regions: None, groups, partitions: None, shards: Some(2) };
         let first = init::create_with(&args(scratch.path(), "pbft", None), &topology).unwrap();
         let text = std::fs::read_to_string(&first.nodes[0].config).unwrap();
         let tuned =

@@ -36,6 +36,7 @@ pub mod output;
 pub mod panic;
 mod preflight;
 pub mod proxy;
+mod regions;
 pub mod settings;
 pub mod sim;
 mod sim_runs;
@@ -75,12 +76,15 @@ pub struct Cli {
 #[derive(Subcommand, Debug)]
 enum Command {
     /// Create the configuration files, keys and data directories for a new cluster
-    #[command(group = ArgGroup::new("topology").args(["groups", "partitions", "shards"]).multiple(true).conflicts_with("join"))]
+    #[command(group = ArgGroup::new("topology").args(["groups", "partitions", "shards", "regions"]).multiple(true).conflicts_with("join"))]
     Init {
         #[command(flatten)]
         args: init::InitArgs,
         #[command(flatten)]
         topology: topology::Topology,
+        /// With --join: the region of the new node, in a cluster with regions
+        #[arg(long, value_name = "NAME", requires = "join", value_parser = quorate_runtime::config::regions::name)]
+        region: Option<String>,
     },
     /// Create a new cluster from a backup
     Restore(backup::restore::RestoreArgs),
@@ -170,12 +174,16 @@ impl Cli {
 
     fn run(&self) -> Result<(), Failure> {
         match &self.command {
-            Command::Init { args, topology } => match &args.join {
-                Some(of) => join::run(args, of, self.output),
-                None if self.has_nodes_flag => {
+            Command::Init { args, topology, region } => match (&args.join, &topology.regions) {
+                (Some(of), _) => join::run_in(region.as_deref(), args, of, self.output),
+                (None, Some(regions)) => {
+                    let args = regions.with_all_nodes(args, self.has_nodes_flag.then_some(args.nodes))?;
+                    init::run_with(&args, topology, self.output)
+                }
+                _ if self.has_nodes_flag => {
                     hosts::check_count(args).and_then(|()| init::run_with(args, topology, self.output))
                 }
-                None => init::run_with(args, topology, self.output),
+                _ => init::run_with(args, topology, self.output),
             },
             Command::Restore(args) => backup::restore::run(args, self.output),
             Command::ForceNewCluster(args) => backup::force::run(args, self.output),

@@ -2,6 +2,7 @@
 
 use super::exit::{Exit, Failure};
 use super::output::columns;
+use super::regions::{self, RegionNames};
 use clap::Args;
 use quorate_core::catalog::{Catalog, Class, Definition};
 use quorate_runtime::config::cluster::SHARDS_MAX;
@@ -21,6 +22,9 @@ pub(super) struct Topology {
     /// Shards per node, each with its own thread, log and links, 1 to 64; cannot be changed later [default: 1]
     #[arg(long, value_name = "S", value_parser = shards)]
     pub shards: Option<u8>,
+    /// Regions of --nodes nodes each [default: 3], as a count or as names like eu,us,ap; each gets a group for the keys that begin with its name and a colon
+    #[arg(long, value_name = "R", value_parser = regions::parse)]
+    pub regions: Option<RegionNames>,
 }
 
 impl Topology {
@@ -30,7 +34,14 @@ impl Topology {
             groups: cluster.groups.clone(),
             partitions: Some(cluster.partitions),
             shards: Some(cluster.shards),
+            regions: RegionNames::of(&cluster.regions),
         }
+    }
+
+    /// The same with the classes that its regions bring.
+    pub fn with_regional_classes(&self) -> Topology {
+        let regional = self.regions.iter().flat_map(RegionNames::classes);
+        Topology { groups: self.groups.iter().cloned().chain(regional).collect(), ..self.clone() }
     }
 
     /// The end of a `[cluster]` section: the settings that differ from their defaults, then the tables of the groups.
@@ -96,12 +107,21 @@ pub(super) fn definition(text: &str) -> Result<Definition, String> {
         nodes: None,
         partitions: 1,
         memory_max: None,
+        locality: Default::default(),
     })
 }
 
 /// A table of the classes and a line on the shards, each after an empty line. Empty for one group on one shard.
 pub(super) fn to_text(catalog: &Catalog, shards: u8) -> String {
     let mut text = String::new();
+    for region in catalog.regions.names() {
+        let nodes: Vec<String> = catalog.regions.nodes(region).iter().map(|id| id.to_string()).collect();
+        text += &format!(
+            "{}Region {region}: nodes {}\n",
+            if text.is_empty() { "\n" } else { "" },
+            nodes.join(",")
+        );
+    }
     if 1 < catalog.group_count() {
         let head = ["group", "protocol", "keys", "partitions", "nodes"].map(String::from).to_vec();
         let row = |class: &Class| {
@@ -130,6 +150,8 @@ pub(super) fn add_to_json(object: &mut Value, catalog: &Catalog, shards: u8) {
             "partitions": class.partitions, "members": class.members.iter().map(|id| id.0).collect::<Vec<_>>(),
         })
     };
+    let region = |name| json!({"name": name, "nodes": catalog.regions.nodes(name).iter().map(|id| id.0).collect::<Vec<_>>()});
+    object["regions"] = catalog.regions.names().into_iter().map(region).collect();
     object["shards"] = json!(shards);
     object["groups"] = catalog.active().map(group).collect();
 }

@@ -103,6 +103,10 @@ impl Cluster {
 
     /// The files of one more node, which is not a member yet.
     pub fn join(&mut self, id: usize) {
+        self.join_with(id, &[]);
+    }
+    /// The same with more flags for `init`.
+    pub fn join_with(&mut self, id: usize, flags: &[&str]) {
         let (_, port) = self.clients[0].rsplit_once(':').expect("a port");
         let base = port.parse::<u16>().expect("a number") - 1;
         let out = quorate()
@@ -110,6 +114,7 @@ impl Cluster {
             .arg(self.config_path(1))
             .args(["--id", &id.to_string(), "--base-port", &base.to_string(), "--dir"])
             .arg(&self.dir)
+            .args(flags)
             .output()
             .expect("quorate runs");
         assert!(out.status.success(), "init --join: {}", String::from_utf8_lossy(&out.stderr));
@@ -155,11 +160,13 @@ impl Cluster {
         let dir = std::env::temp_dir().join(format!("quorate-test-{}-{name}", std::process::id()));
         let _ = std::fs::remove_dir_all(&dir);
         let base = free_base(count as u16);
+        let regions = more.iter().skip_while(|flag| **flag != "--regions").nth(1);
+        let regions = regions.map_or(1, |text| text.parse().unwrap_or(text.split(',').count()));
         let out = program
             .args([
                 "init",
                 "--nodes",
-                &count.to_string(),
+                &(count / regions).to_string(),
                 "--base-port",
                 &base.to_string(),
                 "--segment-bytes",

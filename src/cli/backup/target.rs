@@ -122,6 +122,7 @@ impl<'a> Target<'a> {
         }
         let definition = |class| definition(class, manifest.nodes(), init.nodes);
         let topology = Topology {
+            regions: None,
             groups: manifest.classes[1..].iter().map(definition).collect::<Result<_, _>>()?,
             partitions: Some(default_class.partitions),
             shards: Some(args.shards.unwrap_or(manifest.shards)),
@@ -218,6 +219,7 @@ fn definition(class: &ClassShape, old_nodes: &[u8], nodes: usize) -> Result<Defi
         nodes: (!is_everywhere && members.len() < nodes).then_some(members),
         partitions: class.partitions,
         memory_max: class.maxmemory,
+        locality: Default::default(),
     })
 }
 

@@ -28,6 +28,7 @@ pub(super) fn run(
         Some(&request),
         wait,
     )?;
+    let request = request.placed(&survey.catalog, &survey.nodes).map_err(Stopped::from)?;
     let change =
         Change::new(request, survey.cluster.clone()).and_then(|change| change.among(survey.nodes.clone()));
     let mut change = change.map_err(Stopped::from)?;

@@ -12,9 +12,10 @@ use clap::{Args, Subcommand};
 use quorate_core::base::NodeSet;
 use quorate_core::catalog::Definition;
 use quorate_core::catalog::change::Request;
+use quorate_core::catalog::regions::Locality;
 use quorate_core::protocol::ProtocolKind;
 use quorate_node::admin::Token;
-use quorate_runtime::config::{Resolved, groups, units};
+use quorate_runtime::config::{Resolved, groups, regions, units};
 use std::path::{Path, PathBuf};
 
 /// The subcommands of `quorate ctl groups`.
@@ -49,6 +50,15 @@ pub(super) struct CreateArgs {
     /// Memory quota of all its partitions together, like 512MiB; 0 for no limit [default: store.maxmemory]
     #[arg(long, value_name = "SIZE", value_parser = units::size)]
     maxmemory: Option<u64>,
+    /// Keep its data in these regions, comma-separated; their nodes are the default members
+    #[arg(long, value_name = "NAMES", value_delimiter = ',', value_parser = regions::name)]
+    regions: Vec<String>,
+    /// Add a witness in this region, which votes and holds no data; needs --regions
+    #[arg(long, value_name = "NAME", requires = "regions", value_parser = regions::name)]
+    witness_region: Option<String>,
+    /// Keep its leaders in this region while a member there is up
+    #[arg(long, value_name = "NAME", value_parser = regions::name)]
+    leader_region: Option<String>,
     #[command(flatten)]
     access: AccessArgs,
 }
@@ -102,6 +112,12 @@ pub(super) fn run(
                 nodes: args.nodes,
                 partitions: args.partitions,
                 memory_max: args.maxmemory,
+                locality: Locality {
+                    regions: args.regions.iter().cloned().collect(),
+                    witness_region: args.witness_region.clone(),
+                    leader_region: args.leader_region.clone(),
+                    ..Locality::default()
+                },
             };
             (Request::Create(definition), &args.access)
         }

@@ -214,9 +214,18 @@ mod tests {
             operator: None,
             dealing: None,
             state: ClassState::Active,
+            locality: Default::default(),
         };
         let (name, prefix, partitions) = ("chat".into(), "chat:".into(), GROUPS - 1);
-        let chat = Definition { name, protocol, prefix, nodes: None, partitions, memory_max };
+        let chat = Definition {
+            name,
+            protocol,
+            prefix,
+            nodes: None,
+            partitions,
+            memory_max,
+            locality: Default::default(),
+        };
         Catalog::genesis(Default::default(), default, &[chat])
     }
 

@@ -147,6 +147,8 @@ pub enum ChangeError {
     Leaving(MemberId),
     #[error("the nodes of the cluster have changed since this command began; repeat it")]
     NodesChanged,
+    #[error(transparent)]
+    Region(#[from] super::regions::RegionError),
 }
 
 /// What an operator asks for at run time.
@@ -301,7 +303,7 @@ pub fn check_name(name: &str) -> Result<(), ChangeError> {
 
 /// The checks that do not depend on other classes.
 fn check_settings(definition: &Definition, cluster: &Cluster) -> Result<(), ChangeError> {
-    let Definition { name, protocol, prefix, nodes, partitions, memory_max } = definition;
+    let Definition { name, protocol, prefix, nodes, partitions, memory_max, .. } = definition;
     check_name(name)?;
     if !(1..=NAME_BYTES_MAX).contains(&prefix.len()) {
         return Err(ChangeError::PrefixLength(prefix.len()));
@@ -346,6 +348,16 @@ fn check_keys(protocol: &'static str, members: NodeSet, cluster: &Cluster) -> Re
 }
 
 impl Request {
+    /// The same with the members of a new class chosen by its regions.
+    pub fn placed(self, catalog: &Catalog, nodes: &Nodes) -> Result<Request, ChangeError> {
+        Ok(match self {
+            Request::Create(definition) => {
+                Request::Create(definition.placed(&catalog.regions, nodes.voters)?)
+            }
+            other => other,
+        })
+    }
+
     /// The name of the class.
     pub fn name(&self) -> &str {
         match self {
@@ -500,9 +512,10 @@ impl Change {
     }
 
     fn defines(&self, definition: &Definition, class: &Class, placement: &Placement) -> bool {
-        let Definition { name: _, protocol, prefix, nodes, partitions, memory_max } = definition;
+        let Definition { name: _, protocol, prefix, nodes, partitions, memory_max, locality } = definition;
         let inherits = self.cluster.memory_max.is_some() && protocol.capabilities().is_byzantine();
         (protocol, prefix, partitions) == (&class.protocol, &class.prefix, &class.partitions)
+            && *locality == class.locality
             && nodes.unwrap_or(self.cluster.nodes) == placement.goal().members
             && (*memory_max == class.memory_max || memory_max.is_none() && inherits)
     }

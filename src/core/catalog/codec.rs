@@ -3,6 +3,7 @@
 //! ```text
 //! catalog   "QUOCAT01" · cluster 16 · version u64 · next group u32 · classes u16 · class... · optional signature 64
 //!           "QUOCAT02" has `moves` before the signature. It is written only if `moves` holds anything
+//!           "QUOCAT03" has `moves`, then the nodes' regions and each class's locality (see `regions`). It is written only with regions
 //! moves     nodes changed u64 · ids (departed) · placements u16 · (placement · classes u16 · first group u32...)...
 //! placement hosts u8 · (node id u32 · member id u32)... · members (current) · 0 u8, or 1 u8 and members (target)
 //! members   epoch u64 · faulty u8 · members u64 · learners u64 · witnesses u64 · retired u64 · ids (wide) · keys · dealing
@@ -13,6 +14,7 @@
 //! text      length u8 · UTF-8                 optional   0 u8, or 1 u8 and the value
 //! ```
 
+use super::regions::{Locality, Regions};
 use super::{
     CATALOG_BYTES_MAX, Catalog, Class, ClassState, Configuration, GROUPS_MAX, Host, Placement, SLOTS,
 };
@@ -27,6 +29,7 @@ use std::sync::Arc;
 
 const MAGIC: [u8; 8] = *b"QUOCAT01";
 const MAGIC_WITH_MOVES: [u8; 8] = *b"QUOCAT02";
+const MAGIC_WITH_REGIONS: [u8; 8] = *b"QUOCAT03";
 const STATES: [ClassState; 3] = [ClassState::Creating, ClassState::Active, ClassState::Dropping];
 
 impl Catalog {
@@ -41,7 +44,8 @@ impl Catalog {
     pub fn decode(mut bytes: &[u8]) -> Option<Catalog> {
         let (whole, bytes) = (bytes, &mut bytes);
         let magic = array(bytes)?;
-        if CATALOG_BYTES_MAX < whole.len() || ![MAGIC, MAGIC_WITH_MOVES].contains(&magic) {
+        if CATALOG_BYTES_MAX < whole.len() || ![MAGIC, MAGIC_WITH_MOVES, MAGIC_WITH_REGIONS].contains(&magic)
+        {
             return None;
         }
         let (cluster, version) = (ClusterId(array(bytes)?), u64::from_le_bytes(array(bytes)?));
@@ -57,10 +61,14 @@ impl Catalog {
             placements,
             departed,
             nodes_changed: 0,
+            regions: Regions::default(),
             signature,
         };
-        if magic == MAGIC_WITH_MOVES {
+        if magic != MAGIC {
             catalog.take_moves(bytes)?;
+        }
+        if magic == MAGIC_WITH_REGIONS {
+            catalog.take_regions(bytes)?;
         }
         catalog.signature = take_optional(bytes)?.map(Signature);
         // A catalog has one encoding, so what is signed is what was sent.
@@ -84,14 +92,22 @@ impl Catalog {
 
     fn content(&self) -> Vec<u8> {
         let has_moves = self.nodes_changed != 0 || !self.departed.is_empty() || !self.placements.is_empty();
-        let mut out = if has_moves { MAGIC_WITH_MOVES } else { MAGIC }.to_vec();
+        let magic = match () {
+            _ if self.has_regions() => MAGIC_WITH_REGIONS,
+            _ if has_moves => MAGIC_WITH_MOVES,
+            _ => MAGIC,
+        };
+        let mut out = magic.to_vec();
         out.put_slice(&self.cluster.0);
         out.put_u64_le(self.version);
         out.put_u32_le(self.next_group.0);
         out.put_u16_le(self.classes.len() as u16);
         self.classes.iter().for_each(|class| class.put(&mut out));
-        if has_moves {
+        if magic != MAGIC {
             self.put_moves(&mut out);
+        }
+        if magic == MAGIC_WITH_REGIONS {
+            self.put_regions(&mut out);
         }
         out
     }
@@ -188,6 +204,7 @@ impl Class {
             operator,
             dealing,
             state,
+            locality: Locality::default(),
         };
         class.is_valid().then_some(class)
     }

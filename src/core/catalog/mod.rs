@@ -8,6 +8,7 @@ mod codec;
 mod dealings;
 pub mod moves;
 mod placement;
+pub mod regions;
 mod router;
 mod slot;
 
@@ -21,6 +22,7 @@ use crate::crypto::{ClusterId, Signature, VerifyingKey};
 use crate::limits::NODES_MAX;
 use crate::protocol::ProtocolKind;
 use crate::wire::members::{MemberId, Membership};
+use regions::{Locality, Regions};
 use std::collections::BTreeMap;
 use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
@@ -52,6 +54,8 @@ pub struct Definition {
     pub partitions: u32,
     /// The memory quota of the whole class in bytes, 0 for no limit; `None` for `store.maxmemory`.
     pub memory_max: Option<u64>,
+    /// Its regions. [`Definition::placed`] derives `nodes` from them.
+    pub locality: Locality,
 }
 
 /// Where a class is in its life. Only an active class has groups on the nodes and receives commands.
@@ -94,6 +98,8 @@ pub struct Class {
     pub dealing: Option<Dealing>,
     /// Whether it serves keys.
     pub state: ClassState,
+    /// The regions of its data, its witness and its leaders.
+    pub locality: Locality,
 }
 
 /// All classes of a cluster.
@@ -113,6 +119,8 @@ pub struct Catalog {
     pub departed: Vec<MemberId>,
     /// The last version that added a node to the cluster, removed one or changed its key.
     pub nodes_changed: u64,
+    /// The region of each node.
+    pub regions: Regions,
     /// The operator's signature over [`Catalog::digest`].
     pub signature: Option<Signature>,
 }
@@ -174,6 +182,7 @@ impl Catalog {
             placements,
             departed,
             nodes_changed: 0,
+            regions: Regions::default(),
             signature,
         };
         catalog.classes.push(Class { keys: keys_for(default.protocol, &default.keys), ..default.clone() });
@@ -185,7 +194,8 @@ impl Catalog {
 
     /// Appends a class, without checking the definition. `cluster` supplies all nodes, their keys, the operator and the level.
     fn push(&mut self, definition: &Definition, cluster: &Class, state: ClassState) {
-        let Definition { name, protocol, prefix, nodes, partitions, memory_max } = definition.clone();
+        let Definition { name, protocol, prefix, nodes, partitions, memory_max, locality } =
+            definition.clone();
         let members = nodes.unwrap_or(cluster.members);
         let tolerated = if protocol.capabilities().is_byzantine() { (members.len() - 1) / 3 } else { 0 };
         self.classes.push(Class {
@@ -202,6 +212,7 @@ impl Catalog {
             operator: cluster.operator,
             dealing: None,
             state,
+            locality,
         });
         self.next_group.0 += partitions;
     }

@@ -25,6 +25,8 @@ pub struct Move {
     pub from: Option<MemberId>,
     /// The node that joins or gets another role. If it replaces a node, it takes that one's role instead.
     pub to: Option<(MemberId, MemberRole)>,
+    /// The region of `to`, if it joins the cluster and has reported one.
+    pub region: Option<String>,
     /// Whether `to` must be a member of the class already, as for a promotion.
     pub must_be_member: bool,
     /// A node's signing key, which every affected Byzantine-tolerant class is to have.
@@ -91,6 +93,10 @@ pub enum MoveError {
         "version {0} of the catalog is too high to give a new member an id; restore the data into a new cluster"
     )]
     Exhausted(u64),
+    #[error(
+        "node {node} is in {found}, but the group {class:?} can have this member only in {allowed}; use a running node from there"
+    )]
+    Region { class: String, node: MemberId, found: String, allowed: String },
 }
 
 impl Class {
@@ -191,11 +197,16 @@ impl Move {
                 next.departed.retain(|last| last.position() != node.position());
                 next.departed.push(node);
                 next.departed.sort_by_key(|last| last.position());
+                next.regions.set(node.position(), None);
+            }
+            if let Some(((node, _), region)) = self.to.zip(self.region.clone()) {
+                next.regions.set(node.position(), Some(region));
             }
         }
         for class in self.classes(catalog)? {
             let before = catalog.placement(class);
             let after = self.place(class, &before, next.version)?;
+            check_regions(&next, class, &before, &after)?;
             if after != *before {
                 next.placements.insert(class.first_group, Arc::new(after));
             }
@@ -277,6 +288,25 @@ impl Move {
         hosts.sort_by_key(|host| host.node.position());
         Ok(Placement { hosts, current: before.current.clone(), target: Some(goal) })
     }
+}
+
+/// Refuses a new host outside the regions of its class.
+fn check_regions(
+    next: &Catalog,
+    class: &Class,
+    before: &Placement,
+    after: &Placement,
+) -> Result<(), MoveError> {
+    for Host { node, .. } in after.hosts.iter().filter(|host| before.host(host.node).is_none()) {
+        let role = after.goal().role_of(node.position()).unwrap_or(MemberRole::Voter);
+        let (allowed, region) = (class.locality.allowed(role), next.regions.of(node.position()));
+        if !allowed.is_empty() && !region.is_some_and(|region| allowed.contains(&region)) {
+            let found = region.map_or("no known region".into(), |region| format!("the region {region}"));
+            let (class, allowed) = (class.name.clone(), allowed.join(" or "));
+            return Err(MoveError::Region { class, node: *node, found, allowed });
+        }
+    }
+    Ok(())
 }
 
 impl Configuration {

@@ -106,7 +106,8 @@ impl Placement {
 impl Configuration {
     pub(super) fn initial(class: &Class) -> Configuration {
         let (members, faulty, keys) = (class.members, class.faulty, class.keys.clone());
-        Configuration { members, faulty, keys, dealing: class.dealing.clone(), ..Configuration::default() }
+        let (witnesses, dealing) = (class.locality.witnesses, class.dealing.clone());
+        Configuration { members, faulty, keys, witnesses, dealing, ..Configuration::default() }
     }
 
     /// The members that vote, including witnesses.

@@ -19,6 +19,7 @@ mod groups;
 pub(crate) mod healing;
 pub mod http;
 pub mod keeper;
+mod leader_regions;
 pub mod log_lines;
 mod members;
 pub mod probe;

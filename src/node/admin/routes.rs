@@ -265,6 +265,7 @@ fn status(context: &Context, request: &Request) -> Response {
         Ok(None) => status.facts(),
         Err(refusal) => return refusal,
     });
+    value["region"] = json!(context.probe.groups().and_then(|access| access.directory.config().region()));
     value["uptime_seconds"] = json!(status.uptime().as_secs());
     let stalled = status.stalled();
     let cores = stalled.iter().map(|(core, still)| json!({ "core": core, "seconds": still.as_secs() }));

@@ -228,6 +228,7 @@ fn run(
         let context = Rc::new(context);
         detection.into_iter().for_each(|driver| driver.start(context.clone()));
         tasks::detach(super::console::serve_peers(context.clone()));
+        tasks::detach(super::leader_regions::run(context.clone()));
         tasks::detach(watch(context.clone(), bells, events));
         let is_embedded = endpoint.is_none();
         if let Some((listener, limits)) = endpoint {

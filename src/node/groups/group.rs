@@ -179,11 +179,18 @@ impl Group {
     /// of the default class, which elects whichever member is first to ask.
     fn leader_offset(&self) -> Option<usize> {
         let is_alone = self.id == GROUP_ONE && self.class.partitions == 1;
-        (!is_alone).then(|| (self.id.0 - GROUP_ONE.0) as usize % self.class.members.len())
+        let (turn, locality) = ((self.id.0 - GROUP_ONE.0) as usize, &self.class.locality);
+        let with_data = self.class.members.without(locality.witnesses);
+        let pinned = locality.leader_region.as_deref().and_then(|region| {
+            let there = with_data.and(self.config.cluster.regions.nodes(region));
+            let chosen = there.iter().nth(turn.checked_rem(there.len())?)?;
+            with_data.iter().position(|member| member == chosen)
+        });
+        pinned.or((!is_alone).then(|| turn % with_data.len()))
     }
     /// The member that leads when all members are up.
     pub fn preferred_leader(&self) -> Option<NodeId> {
-        let members = self.placement.current.voters();
+        let members = self.placement.current.voters().without(self.placement.current.witnesses);
         members.iter().nth(self.leader_offset()?.checked_rem(members.len())?)
     }
 

@@ -28,6 +28,10 @@ impl Resolved {
             settings.extend_from_slice(&self.cluster.initial_level.to_le_bytes());
         }
         self.put_topology(&mut settings);
+        if !self.cluster.regions.is_empty() {
+            self.cluster.regions.put(&mut settings);
+            self.cluster.groups.iter().for_each(|group| group.locality.put(&mut settings));
+        }
         self.cluster.dealings.iter().for_each(|dealing| settings.extend_from_slice(dealing.bytes()));
         Fingerprint::of(&settings)
     }

@@ -14,7 +14,8 @@ impl Resolved {
     }
 
     pub(super) fn undealt_catalog(&self) -> Catalog {
-        Catalog::genesis(self.cluster.id, self.default_class(), &self.cluster.groups)
+        let regions = self.cluster.regions.clone();
+        Catalog { regions, ..Catalog::genesis(self.cluster.id, self.default_class(), &self.cluster.groups) }
     }
 
     /// The default class with the keys of all nodes, from which the other classes take theirs.
@@ -42,6 +43,7 @@ impl Resolved {
             operator: cluster.operator,
             dealing: None,
             state: ClassState::Active,
+            locality: Default::default(),
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use quorate_core::base::{NodeId, NodeSet};
 use quorate_core::catalog::Definition;
+use quorate_core::catalog::regions::Regions;
 use quorate_core::crypto::threshold::Dealing;
 use quorate_core::crypto::{ClusterId, PublicKey, VerifyingKey};
 pub use quorate_core::wire::members::NativeClient;
@@ -42,6 +43,10 @@ pub struct Cluster {
     pub joined: Option<Member>,
     /// The generation of this node's id (`MemberId`), of which `joined` holds the position. 0 for an initial member.
     pub joined_generation: u32,
+    /// The region of `joined`.
+    pub joined_region: Option<String>,
+    /// The regions of the initial members.
+    pub regions: Regions,
     /// The public half of the key that changes members and keys; without one they stay as they are.
     pub operator: Option<VerifyingKey>,
     /// The feature level at which the cluster began.

@@ -9,14 +9,25 @@ use super::resolve::bad_of;
 use super::{ConfigError, units};
 use quorate_core::base::{NodeId, NodeSet, level};
 use quorate_core::catalog::change::{self, ChangeError};
+use quorate_core::catalog::regions::Regions;
 use quorate_core::catalog::{Definition, SLOTS};
 use quorate_core::limits::NODES_MAX;
 use quorate_core::protocol::ProtocolKind;
 
 impl Layers {
     /// Reads each table on its own. `check_groups` checks them against each other and the cluster.
-    pub(super) fn definitions(&self) -> Result<Vec<Definition>, ConfigError> {
-        self.groups.iter().map(definition).collect()
+    pub(super) fn definitions(
+        &self,
+        regions: &Regions,
+        nodes: NodeSet,
+    ) -> Result<Vec<Definition>, ConfigError> {
+        let placed = |table: &WrittenMember| {
+            definition(table)?.placed(regions, nodes).map_err(|error| {
+                let why = super::regions::invalid(&error);
+                bad_of(GROUPS_KEY, "name", &table.keys["name"], &why.cause, &why.cure)
+            })
+        };
+        self.groups.iter().map(placed).collect()
     }
 
     pub(super) fn check_groups(&self, config: &Resolved) -> Result<(), ConfigError> {
@@ -73,10 +84,11 @@ fn definition(table: &WrittenMember) -> Result<Definition, ConfigError> {
         nodes: optional(table, "nodes", nodes)?,
         partitions: optional(table, "partitions", partitions)?.unwrap_or(1),
         memory_max: optional(table, "maxmemory", memory_max)?,
+        locality: super::regions::locality(table)?,
     })
 }
 
-fn optional<T>(
+pub(super) fn optional<T>(
     table: &WrittenMember,
     key: &str,
     parse: fn(&str) -> Result<T, Invalid>,
@@ -129,7 +141,7 @@ fn memory_max(text: &str) -> Result<u64, Invalid> {
 
 /// A definition as a `[[cluster.groups]]` table, with an empty line before it.
 pub fn to_toml(definition: &Definition) -> String {
-    let Definition { name, protocol, prefix, nodes, partitions, memory_max } = definition;
+    let Definition { name, protocol, prefix, nodes, partitions, memory_max, locality } = definition;
     let (name, protocol, prefix) = (quoted(name), protocol.name(), quoted(prefix));
     let mut text =
         format!("\n[[{GROUPS_KEY}]]\nname = {name}\nprotocol = \"{protocol}\"\nprefix = {prefix}\n");
@@ -142,7 +154,7 @@ pub fn to_toml(definition: &Definition) -> String {
     if let Some(bytes) = memory_max {
         text += &format!("maxmemory = \"{}\"\n", units::show_size(*bytes));
     }
-    text
+    text + &super::regions::locality_toml(locality)
 }
 
 /// A TOML basic string.

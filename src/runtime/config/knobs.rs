@@ -90,7 +90,7 @@ use quorate_core::protocol::ProtocolKind;
 /// The array of tables that names the members; not a knob, because it has a shape of its own.
 pub const MEMBERS_KEY: &str = "cluster.members";
 /// The keys of one member.
-pub const MEMBER_KEYS: &[&str] = &["id", "peer", "client", "admin", "key", "signing_key"];
+pub const MEMBER_KEYS: &[&str] = &["id", "peer", "client", "admin", "region", "key", "signing_key"];
 
 /// The array of tables that names this node itself where it came later; as those of members.
 pub const JOINED_KEY: &str = "cluster.joined";
@@ -103,7 +103,17 @@ pub const CLIENT_KEYS: &[&str] = &["id", "key", "signing_key"];
 /// The array of tables that defines the classes of keys with which the cluster begins.
 pub const GROUPS_KEY: &str = "cluster.groups";
 /// The keys of one class.
-pub const GROUP_KEYS: &[&str] = &["name", "protocol", "prefix", "nodes", "partitions", "maxmemory"];
+pub const GROUP_KEYS: &[&str] = &[
+    "name",
+    "protocol",
+    "prefix",
+    "nodes",
+    "partitions",
+    "maxmemory",
+    "regions",
+    "witness_region",
+    "leader_region",
+];
 
 /// The largest memory quota.
 pub(super) const MEMORY_BYTES_MAX: u64 = 1 << 44;

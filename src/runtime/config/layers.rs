@@ -225,7 +225,7 @@ impl Source<'_> {
                     return Err(ConfigError::UnknownKey { origin, nearest, key });
                 }
                 let scalar = |value| self.scalar(&format!("{array}.{key}"), value);
-                let text = match value.get_ref().as_array().filter(|_| key == "nodes") {
+                let text = match value.get_ref().as_array().filter(|_| key == "nodes" || key == "regions") {
                     Some(items) => items.iter().map(scalar).collect::<Result<Vec<_>, _>>()?.join(", "),
                     None => scalar(value)?,
                 };

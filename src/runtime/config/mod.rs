@@ -22,6 +22,7 @@ pub mod layers;
 mod origin;
 pub mod process;
 mod protocols;
+pub mod regions;
 mod resolve;
 pub mod text_file;
 pub mod units;

@@ -368,6 +368,8 @@ impl Layers {
             members.iter().try_for_each(|other| written.differs_from(&member, other))?;
             members.push(member);
         }
+        let (regions, joined_region) = self.regions(&members)?;
+        let groups = self.definitions(&regions, members.iter().map(|member| member.id).collect())?;
         members.sort_by_key(|m| m.id);
         let clients = self.native_clients(&members)?;
         let (joined, operator) = (self.joined(&members)?, self.operator()?);
@@ -384,7 +386,9 @@ impl Layers {
             initial_level,
             shards: self.integer("cluster.shards")? as u8,
             partitions: self.integer("cluster.partitions")? as u32,
-            groups: self.definitions()?,
+            groups,
+            regions,
+            joined_region,
             dealings: self.dealings()?,
         })
     }

@@ -320,6 +320,7 @@ pub(super) mod tests {
             nodes,
             partitions: 2,
             memory_max: None,
+            locality: Default::default(),
         };
         let classes = vec![class("a", Some([NodeId(1), NodeId(2)].into_iter().collect())), class("z", None)];
         let mut swarm = Swarm::calm(nodes);

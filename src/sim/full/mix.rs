@@ -76,6 +76,7 @@ impl GroupMix {
             nodes: is_subset.then(|| members.into_iter().collect::<NodeSet>()),
             partitions: [1, 1, 1, 2, 3][prng.below(5) as usize],
             memory_max: None,
+            locality: Default::default(),
         }
     }
 

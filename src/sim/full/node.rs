@@ -156,6 +156,8 @@ impl Common {
             clients: Vec::new(),
             joined: None,
             joined_generation: 0,
+            joined_region: None,
+            regions: Default::default(),
             operator: mix.map(|_| operator_key().public()),
             initial_level: quorate_core::base::level::NEWEST,
             shards: mix.map_or(1, |mix| mix.shards),

@@ -33,6 +33,7 @@ pub(super) fn definition(text: &str) -> Definition {
         nodes: None,
         partitions: 1,
         memory_max: None,
+        locality: Default::default(),
     }
 }
 
@@ -51,6 +52,7 @@ pub(super) fn default_class(protocol: &str, partitions: u32) -> Class {
         operator: Some(operator().public()),
         dealing: None,
         state: ClassState::Active,
+        locality: Default::default(),
     }
 }
 

@@ -20,7 +20,15 @@ fn key(node: u32) -> (NodeId, VerifyingKey) {
 }
 fn definition(name: &str, protocol: &str, nodes: Option<&[u8]>) -> Definition {
     let (protocol, prefix) = (ProtocolKind::named(protocol).unwrap(), format!("{name}:"));
-    Definition { name: name.into(), protocol, prefix, nodes: nodes.map(set), partitions: 1, memory_max: None }
+    Definition {
+        name: name.into(),
+        protocol,
+        prefix,
+        nodes: nodes.map(set),
+        partitions: 1,
+        memory_max: None,
+        locality: Default::default(),
+    }
 }
 fn cluster() -> Cluster {
     let (nodes, keys) = (set(&[1, 2, 3, 4, 5]), (1..=5).map(key).collect());
@@ -46,6 +54,7 @@ fn genesis_with(more: &[Definition]) -> Catalog {
         operator,
         dealing: None,
         state,
+        locality: Default::default(),
     };
     let classes =
         [definition("chat", "raft", Some(&[2, 3])), definition("rules", "pbft", Some(&[1, 2, 3, 4]))];

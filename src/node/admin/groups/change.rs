@@ -4,14 +4,15 @@ use super::{Answer, GroupAccess, error, refusal};
 use crate::admin::http::Response;
 use quorate_core::catalog::Definition;
 use quorate_core::catalog::change::{Change, Request};
+use quorate_core::catalog::regions::{Locality, region_name};
 use quorate_runtime::config::error::Invalid;
 use quorate_runtime::config::{groups, units};
 use quorate_store::routing::{Outcome, Procedure, ProcedureError};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-const FIELDS: &str =
-    "`name`, `protocol` and `prefix`, and optionally `nodes` (a list of ids), `partitions` and `maxmemory`";
+const FIELDS: &str = "`name`, `protocol` and `prefix`, and optionally `nodes` (a list of ids), `partitions`, `maxmemory`, \
+     `regions` (a list of names), `witness_region` and `leader_region`";
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -23,6 +24,10 @@ struct Body {
     partitions: Option<u32>,
     /// Bytes, or a size with a unit.
     maxmemory: Option<Value>,
+    #[serde(default)]
+    regions: Vec<String>,
+    witness_region: Option<String>,
+    leader_region: Option<String>,
 }
 
 /// Creates a class, and answers when its groups serve: 201, or 200 if an equal class existed.
@@ -60,8 +65,9 @@ async fn carry_out(access: &GroupAccess, request: Request) -> Result<Outcome, Re
     if known.needs_signature(&known) {
         return Err(refusal(&ProcedureError::Unsigned));
     }
+    let nodes = access.nodes(known.version);
     let change =
-        Change::new(request, access.cluster()).and_then(|change| change.among(access.nodes(known.version)));
+        request.placed(&known, &nodes).and_then(|it| Change::new(it, access.cluster())?.among(nodes));
     let change = change.map_err(|why| refusal(&why.into()))?;
     access.run(Procedure::change(change, access.genesis())).await
 }
@@ -79,7 +85,15 @@ fn definition(body: &[u8]) -> Result<Definition, String> {
         let text = value.as_str().map_or_else(|| value.to_string(), String::from);
         units::size(&text).map_err(|why| invalid("maxmemory", &text, why))
     };
+    let region = |name: &str| region_name(name).map_err(|error| error.to_string());
+    let locality = Locality {
+        regions: body.regions.iter().map(|name| region(name)).collect::<Result<_, _>>()?,
+        witness_region: body.witness_region.as_deref().map(region).transpose()?,
+        leader_region: body.leader_region.as_deref().map(region).transpose()?,
+        ..Locality::default()
+    };
     Ok(Definition {
+        locality,
         protocol: groups::protocol(&body.protocol).map_err(|why| invalid("protocol", &body.protocol, why))?,
         name: body.name,
         prefix: body.prefix,

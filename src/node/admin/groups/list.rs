@@ -6,6 +6,7 @@ use crate::groups::{Directory, Groups};
 use quorate_core::base::{GROUP_ONE, GroupId, NodeSet, Number};
 use quorate_core::catalog::{Class, shard_of};
 use serde::Serialize;
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 #[derive(Serialize)]
@@ -25,6 +26,9 @@ struct Row<'a> {
     members: Vec<u8>,
     learners: Vec<u8>,
     witnesses: Vec<u8>,
+    regions: &'a BTreeSet<String>,
+    witness_region: Option<&'a str>,
+    leader_region: Option<&'a str>,
     /// The members after the move in progress.
     moving_to: Option<Vec<u8>>,
     leader: Option<u64>,
@@ -99,6 +103,9 @@ fn row<'a>(directory: &Directory, groups: &Groups, class: &'a Class, id: GroupId
         members: positions(members),
         learners: positions(learners),
         witnesses: positions(witnesses),
+        regions: &class.locality.regions,
+        witness_region: class.locality.witness_region.as_deref(),
+        leader_region: class.locality.leader_region.as_deref(),
         moving_to: placement
             .target
             .as_ref()

@@ -172,6 +172,7 @@ fn refusal(why: &ProcedureError) -> Response {
             | PrefixLength(_)
             | Partitions(_)
             | NoNodes
+            | Region(_)
             | UnknownNode { .. }
             | Memory(_),
         ) => 400,

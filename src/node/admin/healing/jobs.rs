@@ -125,7 +125,8 @@ fn rebalance(host: &Host, onto: &BTreeSet<u32>, drained: NodeSet) -> Result<Stri
     // Any other cluster needs the operator's signature to move a class.
     if has_learners(host.config()) && !host.directory().needs_signed_nodes() {
         let catalog = host.directory().latest().catalog.clone();
-        let classes = catalog.active().map(|class| {
+        // The operator has chosen the regions of these classes, and with them their nodes.
+        let classes = catalog.active().filter(|class| !class.locality.is_set()).map(|class| {
             let (current, is_default) =
                 (catalog.placement(class).current.clone(), class.first_group == GROUP_ONE);
             // The default class is on every node, so it adds the same load to each.
@@ -165,6 +166,7 @@ fn led_by(host: &Host, member: &Member, drained: NodeSet) -> Vec<(u32, NodeId, N
         members: Vec<u8>,
         learners: Vec<u8>,
         witnesses: Vec<u8>,
+        leader_region: Option<String>,
     }
     let reply = host.client(&member.admin, PATIENCE).get("/groups").ok();
     let rows = reply
@@ -173,6 +175,7 @@ fn led_by(host: &Host, member: &Member, drained: NodeSet) -> Vec<(u32, NodeId, N
     let nodes = host.directory().roster().latest().membership.nodes().without(drained);
     let is_movable = |row: &Row| {
         row.leader == Some(member.id.0)
+            && row.leader_region.is_none()
             && ProtocolKind::named(&row.protocol).is_some_and(|kind| !kind.capabilities().is_byzantine())
     };
     let candidates = |row: Row| {

@@ -269,12 +269,18 @@ fn replacement(host: &Host, state: &State, now: &Membership, old: NodeId) -> Res
     let mut why = format!(
         "there is no spare; start the node, add a spare with `quorate ctl members add --role spare`, or {by_hand}"
     );
+    // A replacement that has begun has removed the node from the catalog, and its spare was checked then.
+    let region = host.directory().latest().catalog.regions.of(old).map(String::from);
+    let is_elsewhere = |spare: &Spare| region.is_some() && nodes::region(&spare.admin, config) != region;
     for (id, spare) in spares {
         let approval = Replacement { epoch: now.epoch + 1, node, spare: spare.id };
         why = match () {
             _ if is_presigned && shares::read(&config.node.dir, approval).is_none() => format!(
                 "the operator has not approved the spare {id} for the present members; repeat `quorate ctl members add --role spare`, or {by_hand}"
             ),
+            _ if is_running(host, spare) && is_elsewhere(spare) => {
+                format!("the spare {id} is not in the region of node {node}; add a spare there, or {by_hand}")
+            }
             _ if is_running(host, spare) => return Ok(spare.id),
             _ => format!("the spare {id} does not answer at {}; start it", spare.admin),
         };

@@ -7,7 +7,7 @@ use super::catalog::Driver;
 use super::dealer::deal_catalog;
 use super::rounds::{Ended, Rounds};
 use super::survey::{Survey, Target};
-use super::{Failure, Kind, Progress};
+use super::{Failure, Kind, Progress, nodes};
 use crate::admin::Token;
 use crate::members::has_learners;
 use quorate_core::base::{GroupId, NodeId, NodeSet, level};
@@ -60,7 +60,9 @@ impl Mover<'_> {
     /// Takes `from` out of every class, and puts `to` in its place. Without `from`, `to` joins the default class in its role in group 1.
     pub fn move_groups(&self, from: Option<NodeId>, to: Option<NodeId>) -> Result<(), Failure> {
         let role = |node| self.nodes.role_of(node).unwrap_or(MemberRole::Voter);
-        self.run(&self.request(None, from, to.map(|node| (node, role(node))))).map(drop)
+        let joiner = self.nodes.members.iter().find(|member| to == Some(member.id));
+        let region = joiner.and_then(|member| nodes::region(&member.admin, self.config));
+        self.run(&Move { region, ..self.request(None, from, to.map(|node| (node, role(node)))) }).map(drop)
     }
 
     /// Gives every Byzantine-tolerant class the next signing key of a node.

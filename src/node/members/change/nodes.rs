@@ -6,6 +6,7 @@ use crate::admin::client::Client;
 use crate::members::{self, approval, stored};
 use quorate_core::base::hex::from_hex;
 use quorate_core::catalog::Catalog;
+use quorate_core::catalog::regions::region_name;
 use quorate_core::limits::NODES_MAX;
 use quorate_core::wire::members::Membership;
 use quorate_core::wire::roster::Notice;
@@ -140,6 +141,12 @@ pub fn ask(address: &str, path: &str, config: &Resolved) -> Option<Value> {
     let reply = Client::new(address, ANSWER_WITHIN, None).get(path).ok()?;
     let answer: Value = serde_json::from_str(&reply.body).ok()?;
     (answer["cluster"] == config.cluster.id.to_string()).then_some(answer)
+}
+
+/// The region of a node; `None` if it has none or does not answer.
+pub fn region(address: &str, config: &Resolved) -> Option<String> {
+    config.region()?;
+    region_name(ask(address, "/statusz", config)?["region"].as_str()?).ok()
 }
 
 /// Asks all nodes at once, so that dead hosts cost one timeout together.

@@ -30,6 +30,7 @@ pub(super) fn catalog(partitions: u32, prefixes: &[&str]) -> Catalog {
         operator: None,
         dealing: None,
         state: ClassState::Active,
+        locality: Default::default(),
     };
     let define = |prefix: &&str| Definition {
         name: prefix.to_string(),
@@ -38,6 +39,7 @@ pub(super) fn catalog(partitions: u32, prefixes: &[&str]) -> Catalog {
         nodes: None,
         partitions: 1,
         memory_max: None,
+        locality: Default::default(),
     };
     Catalog::genesis(ClusterId([1; 16]), default, &prefixes.iter().map(define).collect::<Vec<_>>())
 }

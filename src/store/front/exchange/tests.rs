@@ -46,6 +46,7 @@ fn routes(shards: u8, groups: u32) -> Routes {
         operator: None,
         dealing: None,
         state: ClassState::Active,
+        locality: Default::default(),
     };
     let first = Voices { epoch: 0, nodes: NodeSet(0b11110), faulty: 1 };
     let view = |group| GroupView {
