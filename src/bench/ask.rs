@@ -1,5 +1,6 @@
 //! Asking a node one thing, in the way of any Redis client: who leads.
 
+use quorate_node::admin::client::Access;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
 use std::os::unix::net::UnixStream;
@@ -13,13 +14,21 @@ const REPLY_MAX: usize = 1 << 20;
 pub(super) trait Stream: Read + Write {}
 impl<T: Read + Write> Stream for T {}
 
-/// A connection that waits at most `PATIENCE` for an answer.
+/// A plaintext connection that waits at most `PATIENCE` for an answer.
 pub(super) fn connect(endpoint: &str) -> io::Result<Box<dyn Stream>> {
-    connect_with(endpoint, PATIENCE)
+    connect_plain(endpoint, PATIENCE)
 }
 
-/// A connection that waits at most `timeout` for an answer.
+/// A connection to a server under test, over TLS if the bench uses that. It waits at most `timeout` for an answer.
 pub(super) fn connect_with(endpoint: &str, timeout: Duration) -> io::Result<Box<dyn Stream>> {
+    let stream = connect_plain(endpoint, timeout)?;
+    match Access::current().tls {
+        Some(connector) => Ok(Box::new(connector.connect(endpoint, stream)?)),
+        None => Ok(stream),
+    }
+}
+
+fn connect_plain(endpoint: &str, timeout: Duration) -> io::Result<Box<dyn Stream>> {
     if endpoint.contains('/') {
         let stream = UnixStream::connect(endpoint)?;
         stream.set_read_timeout(Some(timeout))?;
@@ -29,6 +38,7 @@ pub(super) fn connect_with(endpoint: &str, timeout: Duration) -> io::Result<Box<
     for address in endpoint.to_socket_addrs()? {
         match TcpStream::connect_timeout(&address, PATIENCE) {
             Ok(stream) => {
+                stream.set_nodelay(true)?;
                 stream.set_read_timeout(Some(timeout))?;
                 return Ok(Box::new(stream));
             }
@@ -40,7 +50,7 @@ pub(super) fn connect_with(endpoint: &str, timeout: Duration) -> io::Result<Box<
 
 /// The text of `INFO` from an endpoint.
 pub fn info(endpoint: &str, password: Option<&str>) -> io::Result<String> {
-    let mut stream = connect(endpoint)?;
+    let mut stream = connect_with(endpoint, PATIENCE)?;
     if let Some(password) = password {
         write!(stream, "*2\r\n$4\r\nAUTH\r\n${}\r\n{password}\r\n", password.len())?;
     }

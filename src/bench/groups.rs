@@ -10,7 +10,6 @@ use quorate_core::base::Instant;
 use quorate_node::admin::client::Client;
 use quorate_runtime::io::{clock, process};
 use std::io::{self, BufRead, BufReader, Write};
-use std::net::TcpStream;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
@@ -81,18 +80,16 @@ fn await_serving(endpoint: &str, mut keys: Vec<String>, stop: &dyn Fn() -> bool)
 }
 
 fn probe(endpoint: &str, keys: &[String], served: &mut [bool], last_error: &mut String) -> io::Result<()> {
-    let stream = TcpStream::connect(endpoint)?;
-    stream.set_nodelay(true)?;
-    stream.set_read_timeout(Some(REPLY_WITHIN))?;
-    let mut replies = BufReader::new(&stream).lines();
-    let mut reply = || replies.next().unwrap_or(Err(io::ErrorKind::UnexpectedEof.into()));
-    (&stream).write_all(super::connection::RELAXED_ORDER)?;
-    reply()?;
+    let mut stream = BufReader::new(super::ask::connect_with(endpoint, REPLY_WITHIN)?);
+    let reply =
+        |stream: &mut BufReader<_>| stream.lines().next().unwrap_or(Err(io::ErrorKind::UnexpectedEof.into()));
+    stream.get_mut().write_all(super::connection::RELAXED_ORDER)?;
+    reply(&mut stream)?;
     for (keys, served) in keys.chunks(PIPELINE).zip(served.chunks_mut(PIPELINE)) {
         let delete = |key: &String| format!("*2\r\n$3\r\nDEL\r\n${}\r\n{key}\r\n", key.len());
-        (&stream).write_all(keys.iter().map(delete).collect::<String>().as_bytes())?;
+        stream.get_mut().write_all(keys.iter().map(delete).collect::<String>().as_bytes())?;
         for is_served in served {
-            let line = reply()?;
+            let line = reply(&mut stream)?;
             *is_served = line.starts_with(':');
             if !*is_served {
                 *last_error = line;

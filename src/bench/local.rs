@@ -342,6 +342,9 @@ fn init(options: &ClusterOptions, topology: Topology) -> Result<Layout, LoadErro
     } else if options.native {
         command.args(["--protocol", "pbft"]);
     }
+    if setting(&options.set, "cluster.post_quantum").is_some_and(|value| value == "true") {
+        command.arg("--post-quantum");
+    }
     if options.native {
         command.args(["--clients", "1"]);
     }

@@ -26,7 +26,9 @@ use super::topology::Topology;
 use super::witness::Witness;
 use super::workload::{FRESH_BYTES, Workload};
 use quorate_core::protocol::{Capabilities, ProtocolKind};
+use quorate_node::admin::client::Access;
 use quorate_runtime::io::{Driver, Uring, UringOptions, clock, pipe, process};
+use quorate_runtime::tls::Layer;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -267,17 +269,14 @@ impl Testbed {
             under.cluster.as_ref().and_then(Cluster::native).map_or_else(own_driver, as_native)?;
         let disk = under.place.as_ref().and_then(|place| Lookout::of_disk(place.path()));
         let cores = Lookout::of_cores();
+        let mut tls = under.tls();
         let generate = |observer: &mut dyn Observer| {
+            let driver: &mut dyn Driver = match &mut tls {
+                Some(layer) => &mut layer.over(driver.as_mut()),
+                None => driver.as_mut(),
+            };
             let witness = witness.as_mut().map(|witness| &mut **witness as &mut dyn Witness);
-            generator::generate_with(
-                setup,
-                driver.as_mut(),
-                plan,
-                &under.endpoints,
-                killed_at,
-                observer,
-                witness,
-            )
+            generator::generate_with(setup, driver, plan, &under.endpoints, killed_at, observer, witness)
         };
         let (measured, injected) =
             injector::during(under.cluster.as_mut(), &scenario.schedule, &mut watch, generate);
@@ -344,6 +343,12 @@ fn own_driver() -> Result<Box<dyn Driver>, LoadError> {
 }
 
 impl Under {
+    /// The baseline of `--limit` and the native client speak plaintext.
+    fn tls(&self) -> Option<Layer> {
+        let is_plain = self._bare.is_some() || self.cluster.as_ref().and_then(Cluster::native).is_some();
+        Access::current().tls.filter(|_| !is_plain).map(Layer::client)
+    }
+
     fn start(options: &Options, topology: Topology, observer: &dyn Observer) -> Result<Under, LoadError> {
         match &options.target {
             Target::Endpoints { endpoints, processes } => Ok(Under {

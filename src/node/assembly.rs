@@ -1,5 +1,7 @@
 //! Builds a running node from its recovered shards: the agents of each thread, the admin endpoint and the background threads.
 
+use crate::admin::client::Access;
+use crate::admin::guard::Guard;
 use crate::admin::healing;
 use crate::admin::keeper::{KeeperBell, Limits as SnapshotLimits};
 use crate::admin::server::Limits as HttpLimits;
@@ -26,6 +28,7 @@ use quorate_runtime::config::cores::Role;
 use quorate_runtime::config::{Member, Resolved};
 use quorate_runtime::io::{SystemEntropy, listener};
 use quorate_runtime::meter::Board;
+use quorate_runtime::tls::Credentials;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -70,6 +73,7 @@ struct Common<'a> {
     snapshot_limits: SnapshotLimits,
     /// The node runs inside another program, so it has no admin endpoint and takes no signals.
     is_embedded: bool,
+    tls: Option<Credentials>,
 }
 
 pub(super) fn assemble(
@@ -79,6 +83,7 @@ pub(super) fn assemble(
     (begun, booted): (Vec<Begun>, Vec<BootedShard>),
     events: &EventSink,
     mut embedding: Option<Embedding>,
+    tls: Option<Credentials>,
 ) -> Result<Node, RunError> {
     let config = directory.config();
     let common = Common {
@@ -90,6 +95,7 @@ pub(super) fn assemble(
         events,
         snapshot_limits: keeping::limits(config),
         is_embedded: embedding.is_some(),
+        tls,
     };
     let mut liars = lies.map(|lies| common.lying(&lies)).transpose()?;
     // Only the last shard's copy says that the logs exist.
@@ -200,7 +206,7 @@ impl Common<'_> {
         keepers: Vec<Keeper>,
     ) -> Result<(Service, Option<Sender<()>>), RunError> {
         let (options, token) = (!self.is_embedded).then(|| self.endpoint()).transpose()?.unzip();
-        let Common { directory, status, board, events, .. } = self;
+        let Common { directory, status, board, events, tls, .. } = self;
         let (times, capabilities) =
             (&directory.config().times, directory.config().group.protocol.capabilities());
         let mut context = Context {
@@ -218,6 +224,7 @@ impl Common<'_> {
             },
             own: Vec::new(),
         };
+        context.own.extend(tls.map(|tls| Arc::new(tls) as _));
         let start = || healing::start(&context.status, context.probe.clone(), context.token.clone(), events);
         let healing = options.is_some().then(start).transpose();
         let healing = healing.map_err(machine("cannot start the threads for healing", MORE_PROCESSES))?;
@@ -225,7 +232,7 @@ impl Common<'_> {
         Ok((Service::start_for_shards(options, context, keepers, events.clone())?, healing))
     }
 
-    fn endpoint(&self) -> Result<(ServiceOptions, Option<Token>), RunError> {
+    fn endpoint(&self) -> Result<((ServiceOptions, Guard), Option<Token>), RunError> {
         let admin = &self.directory.config().admin;
         let cure = "set admin.listen to a host:port of this machine";
         let address = listener::resolve(&admin.listen)
@@ -234,7 +241,12 @@ impl Common<'_> {
         let token = Token::read(&admin.token_file)
             .inspect_err(|error| self.events.emit(Event::Warning { what: error.to_string() }))
             .ok();
-        Ok((ServiceOptions { address, limits: HttpLimits::default() }, token))
+        let guard = Guard::new(self.directory.config(), self.tls.clone(), |what| {
+            self.events.emit(Event::Warning { what })
+        });
+        Access { tls: self.tls.as_ref().map(Credentials::connector), read_token: guard.read_token() }
+            .install();
+        Ok(((ServiceOptions { address, limits: HttpLimits::default() }, guard), token))
     }
 
     /// The attacks of a node that was started with `--byzantine`, and the number of the current one.

@@ -33,6 +33,7 @@ mod shard_sight;
 mod signals;
 pub mod sizes;
 mod threads;
+mod tls;
 mod watch;
 pub mod wiring;
 
@@ -208,7 +209,7 @@ const SHARD_FILES: usize = 192;
 pub fn run(mut config: Resolved, lies: Option<Lies>, announce: impl FnOnce(&Ready)) -> Result<(), RunError> {
     // Clients must not take what log, snapshots and links need.
     let own = OWN_FILES + SHARD_FILES * (usize::from(config.cluster.shards) - 1);
-    let for_clients = process::open_files_max().saturating_sub(own).max(1);
+    let for_clients = tls::files_for_clients(&config, process::open_files_max().saturating_sub(own)).max(1);
     config.client.connections_max = config.client.connections_max.min(for_clients);
     let _alone = superblock::lock(&config.node.dir)?;
     safeguards::check_not_rolled_back(&config.node.dir)?;
@@ -241,6 +242,7 @@ fn live(
     announce: impl FnOnce(&Ready),
 ) -> Result<(), RunError> {
     let signals = signals(events, lies.is_some())?;
+    let tls = tls::Reloading::start(config, true, events)?;
     let mut threads = Threads::start(config, None)?;
     for what in threads.remarks.drain(..) {
         events.emit(Event::Warning { what });
@@ -251,7 +253,9 @@ fn live(
     let (mut begun, mut ahead) = (begin_shards(&directory, origin, &fronts), Vec::new());
     for (begun, shard) in begun.iter_mut().zip(0..) {
         let places = [Role::Take, Role::Reply].map(|role| threads.place_of(shard, role));
-        ahead.extend(places.into_iter().zip(begun.clients.take().into_iter().flatten()));
+        let agents =
+            begun.clients.take().map(|agents| tls::secure(tls.as_ref(), &config.client.listen, agents));
+        ahead.extend(places.into_iter().zip(agents.into_iter().flatten()));
     }
     threads.run_ahead(ahead);
     let endings: Vec<Ending> = begun.iter().map(|shard| shard.ending.clone()).collect();
@@ -263,7 +267,9 @@ fn live(
         return Ok(());
     };
     log_recovery(&booted, events);
-    let mut node = assembly::assemble(&directory, lies, &threads, (begun, booted), events, None)?;
+    let credentials = tls.as_ref().map(|tls| tls.credentials.clone());
+    let mut node =
+        assembly::assemble(&directory, lies, &threads, (begun, booted), events, None, credentials)?;
     threads.hand_out(std::mem::take(&mut node.cores))?;
     let ready = Ready {
         node: config.node.id,

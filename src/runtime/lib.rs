@@ -9,3 +9,4 @@ pub mod log;
 pub mod meter;
 pub mod net;
 pub mod pkcs11;
+pub mod tls;

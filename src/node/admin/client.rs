@@ -4,8 +4,11 @@
 use super::http::HEAD_BYTES_MAX;
 use super::status::Facts;
 use super::token::Token;
+use quorate_runtime::tls::{self, Certificate, Connector};
+use rustls::{ClientConnection, StreamOwned};
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
+use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 /// How long each step of an operator's request may take.
@@ -14,8 +17,32 @@ pub const PATIENCE: Duration = Duration::from_secs(5);
 /// The maximum size of a response, in bytes.
 const RESPONSE_BYTES_MAX: u64 = 16 << 20;
 
+/// What it takes to reach the admin endpoints of a cluster, apart from the token for changes.
+#[derive(Clone, Default, Debug)]
+pub struct Access {
+    /// `None` for plain HTTP.
+    pub tls: Option<Connector>,
+    /// The token for reads, where they need one.
+    pub read_token: Option<Token>,
+}
+
+/// A node or a command talks to one cluster, from many places.
+static ACCESS: Mutex<Access> = Mutex::new(Access { tls: None, read_token: None });
+
+impl Access {
+    /// Makes this the access of every [`Client`] that the process creates from now on.
+    pub fn install(self) {
+        *ACCESS.lock().unwrap_or_else(PoisonError::into_inner) = self;
+    }
+    /// The one that was installed last.
+    pub fn current() -> Access {
+        ACCESS.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+}
+
 /// Talks to one node's service plane.
 pub struct Client {
+    access: Access,
     address: String,
     wait: Duration,
     token: Option<Token>,
@@ -87,7 +114,18 @@ impl Client {
     /// For `host:port`, with or without `http://` before it. A request may take `wait`.
     pub fn new(address: &str, wait: Duration, token: Option<Token>) -> Client {
         let address = address.strip_prefix("http://").unwrap_or(address).trim_end_matches('/');
-        Client { address: address.to_string(), wait, token }
+        Client { access: Access::current(), address: address.to_string(), wait, token }
+    }
+
+    /// Replaces the process's access, for a program that talks to several clusters.
+    pub fn with_access(self, access: Access) -> Client {
+        Client { access, ..self }
+    }
+
+    /// The certificate that the node presents, once it is verified. `None` without TLS.
+    pub fn certificate(&self) -> Result<Option<Certificate>, ClientError> {
+        let Stream::Tls(stream) = self.open()? else { return Ok(None) };
+        Ok(stream.conn.peer_certificates().and_then(|chain| Certificate::parse(chain.first()?)))
     }
 
     /// Fetches the node's status.
@@ -122,17 +160,16 @@ impl Client {
 
     /// `POST path` with the token, for a response whose body ends with the connection. Each read of the body may take `wait`.
     pub fn post_streaming(&self, path: &str, body: &[u8]) -> Result<impl Read + Send + use<>, ClientError> {
-        let broken = |error| ClientError::Broken { address: self.address.clone(), error };
-        let mut reader = BufReader::new(self.send("POST", path, body)?);
+        let broken = |error| self.broken(error);
+        let mut reader = BufReader::new(self.send("POST", path, body, self.token.as_ref())?);
         let (mut head, mut limited) = (Vec::new(), (&mut reader).take(HEAD_BYTES_MAX as u64));
         while !head.ends_with(b"\r\n\r\n") && 0 < limited.read_until(b'\n', &mut head).map_err(broken)? {}
         if !head.starts_with(b"HTTP/1.1 200 ") {
             self.accept(self.reply(head.as_slice().chain(reader))?)?;
             return Err(self.foreign("its reply is not a stream".into()));
         }
-        let (buffered, stream) = (io::Cursor::new(reader.buffer().to_vec()), reader.into_inner().stream);
-        stream.set_read_timeout(Some(self.wait)).map_err(broken)?;
-        Ok(buffered.chain(BufReader::new(stream)))
+        reader.get_mut().timed().each_read = Some(self.wait);
+        Ok(reader)
     }
 
     fn accept(&self, reply: Reply) -> Result<Reply, ClientError> {
@@ -144,27 +181,77 @@ impl Client {
     }
 
     fn exchange(&self, method: &str, path: &str, body: &[u8]) -> Result<Reply, ClientError> {
-        self.reply(self.send(method, path, body)?)
+        let attempt = |token| self.reply(self.send(method, path, body, token)?);
+        if method != "GET" {
+            return attempt(self.token.as_ref());
+        }
+        let token = self.access.read_token.as_ref().or(self.token.as_ref());
+        if self.access.tls.is_some() {
+            return attempt(token);
+        }
+        // In plaintext, a read shows a token only to an endpoint that asks for one.
+        match attempt(None)? {
+            Reply { status: 401, .. } if token.is_some() => attempt(token),
+            reply => Ok(reply),
+        }
     }
 
-    fn send(&self, method: &str, path: &str, body: &[u8]) -> Result<Timed, ClientError> {
-        let broken = |error| ClientError::Broken { address: self.address.clone(), error };
-        let mut stream = self.connect(Instant::now() + self.wait)?;
-        let bearer = match &self.token {
-            Some(token) if method == "POST" => format!("Authorization: Bearer {}\r\n", token.reveal()),
-            _ => String::new(),
-        };
+    fn open(&self) -> Result<Stream, ClientError> {
+        let stream = self.connect(Instant::now() + self.wait)?;
+        let Some(connector) = &self.access.tls else { return Ok(Stream::Plain(stream)) };
+        let failed = |error| ClientError::Connect { address: self.address.clone(), error };
+        stream.stream.set_nodelay(true).map_err(failed)?;
+        Ok(Stream::Tls(Box::new(connector.connect(&self.address, stream).map_err(failed)?)))
+    }
+
+    /// In TLS 1.3 a client learns only from its first read that its certificate was refused. The request was then not served.
+    fn broken(&self, error: io::Error) -> ClientError {
+        let (address, cause) = (self.address.clone(), error.get_ref().and_then(|cause| cause.downcast_ref()));
+        match cause {
+            Some(rustls::Error::AlertReceived(_)) => {
+                ClientError::Connect { address, error: tls::describe(error) }
+            }
+            _ => ClientError::Broken { address, error },
+        }
+    }
+
+    fn send(
+        &self,
+        method: &str,
+        path: &str,
+        body: &[u8],
+        token: Option<&Token>,
+    ) -> Result<Stream, ClientError> {
+        let broken = |error| self.broken(error);
+        let mut stream = self.open()?;
+        let bearer =
+            token.map(|token| format!("Authorization: Bearer {}\r\n", token.reveal())).unwrap_or_default();
         let head = format!(
             "{method} {path} HTTP/1.1\r\nHost: {}\r\nConnection: close\r\nContent-Length: {}\r\n{bearer}\r\n",
             self.address,
             body.len()
         );
-        stream.write_all(&[head.as_bytes(), body].concat()).map_err(broken)?;
+        let request = [head.as_bytes(), body].concat();
+        let written = match &mut stream {
+            Stream::Plain(stream) => stream.write_all(&request),
+            Stream::Tls(stream) => stream.write_all(&request).and_then(|()| stream.flush()),
+        };
+        // An endpoint that refuses a certificate may close before the request is written, and has then said why.
+        let explain = |error| match &mut stream {
+            Stream::Tls(stream) => stream
+                .conn
+                .read_tls(&mut stream.sock)
+                .ok()
+                .and_then(|_| stream.conn.process_new_packets().err())
+                .map_or(error, io::Error::other),
+            Stream::Plain(_) => error,
+        };
+        written.map_err(explain).map_err(broken)?;
         Ok(stream)
     }
 
     fn reply(&self, stream: impl Read) -> Result<Reply, ClientError> {
-        let broken = |error| ClientError::Broken { address: self.address.clone(), error };
+        let broken = |error| self.broken(error);
         let mut bytes = Vec::new();
         stream.take(RESPONSE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(broken)?;
         if bytes.is_empty() {
@@ -178,7 +265,7 @@ impl Client {
         let mut last = io::Error::new(io::ErrorKind::NotFound, "the host name resolves to no address");
         for address in self.address.to_socket_addrs().map_err(failed)? {
             match left(until).and_then(|left| TcpStream::connect_timeout(&address, left)) {
-                Ok(stream) => return Ok(Timed { stream, until }),
+                Ok(stream) => return Ok(Timed { stream, until, each_read: None }),
                 Err(error) => last = error,
             }
         }
@@ -190,15 +277,44 @@ impl Client {
     }
 }
 
+enum Stream {
+    Plain(Timed),
+    Tls(Box<StreamOwned<ClientConnection, Timed>>),
+}
+
+impl Stream {
+    fn timed(&mut self) -> &mut Timed {
+        match self {
+            Stream::Plain(stream) => stream,
+            Stream::Tls(stream) => &mut stream.sock,
+        }
+    }
+}
+
+impl Read for Stream {
+    fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
+        match self {
+            Stream::Plain(stream) => stream.read(bytes),
+            // Replies and backups carry their own lengths, so a cut is noticed without close_notify.
+            Stream::Tls(stream) => match stream.read(bytes) {
+                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(0),
+                other => other,
+            },
+        }
+    }
+}
+
 /// A connection for one request, which ends in time even if the other side sends a byte now and then.
 struct Timed {
     stream: TcpStream,
     until: Instant,
+    /// For a streamed body: the time for each read, in place of `until`.
+    each_read: Option<Duration>,
 }
 
 impl Read for Timed {
     fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
-        self.stream.set_read_timeout(Some(left(self.until)?))?;
+        self.stream.set_read_timeout(Some(self.each_read.map_or_else(|| left(self.until), Ok)?))?;
         self.stream.read(bytes)
     }
 }

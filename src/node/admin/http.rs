@@ -41,7 +41,7 @@ pub struct Request {
     pub path: String,
     /// The part after `?`; empty without one.
     pub query: String,
-    /// The token of `Authorization: Bearer`.
+    /// The token of `Authorization: Bearer`. For GET and HEAD, the password of `Authorization: Basic` counts too.
     pub bearer: Option<String>,
     /// How many bytes follow the head.
     pub body_bytes: usize,
@@ -120,8 +120,9 @@ pub fn parse(bytes: &[u8]) -> Result<Option<(Request, usize)>, Malformed> {
     if BODY_BYTES_MAX < body_bytes && !matches!(&path[..], "/catalog" | "/catalog/adopt") {
         return Err(Malformed::BodyTooLarge);
     }
-    let request =
-        Request { method, path, query, bearer: fields.bearer, body_bytes, body: Vec::new(), keep_alive };
+    // A browser repeats Basic credentials even in a request that another site has caused, so they must change nothing.
+    let bearer = fields.bearer.or(fields.password.filter(|_| matches!(method, Method::Get | Method::Head)));
+    let request = Request { method, path, query, bearer, body_bytes, body: Vec::new(), keep_alive };
     Ok(Some((request, end + 4)))
 }
 
@@ -198,6 +199,7 @@ struct Fields {
     close: bool,
     keep_alive: bool,
     bearer: Option<String>,
+    password: Option<String>,
 }
 
 impl Fields {
@@ -240,10 +242,10 @@ impl Fields {
                 }
             }
             b"authorization" => {
-                if self.bearer.is_some() {
+                if self.bearer.is_some() || self.password.is_some() {
                     return Err(Malformed::Syntax("duplicate Authorization header"));
                 }
-                self.bearer = bearer(value);
+                (self.bearer, self.password) = (bearer(value), basic_password(value));
             }
             _ => {}
         }
@@ -264,6 +266,23 @@ fn bearer(value: &[u8]) -> Option<String> {
     let (scheme, token) = value.split_at_checked(7)?;
     let token = std::str::from_utf8(token.trim_ascii_start()).ok()?;
     scheme.eq_ignore_ascii_case(b"bearer ").then(|| token.to_string())
+}
+
+/// The password of `Basic base64(user:password)` (RFC 7617). The user is ignored.
+fn basic_password(value: &[u8]) -> Option<String> {
+    const DIGITS: &[u8] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
+    let (_, encoded) =
+        value.split_at_checked(6).filter(|(scheme, _)| scheme.eq_ignore_ascii_case(b"basic "))?;
+    let (mut decoded, mut bits, mut count) = (Vec::new(), 0usize, 0);
+    for digit in encoded.trim_ascii_start().iter().take_while(|digit| **digit != b'=') {
+        bits = (bits & 0xff) << 6 | DIGITS.iter().position(|known| known == digit)?;
+        count += 6;
+        if 8 <= count {
+            count -= 8;
+            decoded.push((bits >> count) as u8);
+        }
+    }
+    Some(String::from_utf8(decoded).ok()?.split_once(':')?.1.trim().to_string())
 }
 
 /// A character of a token (RFC 9110, 5.6.2).
@@ -310,7 +329,7 @@ impl Response {
             head.push_str(PAGE_POLICY);
         }
         match self.status {
-            401 => head.push_str("WWW-Authenticate: Bearer\r\n"),
+            401 => head.push_str("WWW-Authenticate: Bearer\r\nWWW-Authenticate: Basic realm=\"Quorate\"\r\n"),
             405 => head.push_str("Allow: GET, HEAD, POST\r\n"),
             _ => {}
         }
@@ -370,6 +389,18 @@ mod tests {
         for end in 0..text.find("\r\n\r\n").unwrap() + 3 {
             assert_eq!(parse(&text.as_bytes()[..end]), Ok(None), "at {end}");
         }
+    }
+
+    #[test]
+    fn a_browsers_password_is_a_token_for_reads_only() {
+        let shown = |method, encoded| {
+            request(&format!("{method} / HTTP/1.0\r\nAuthorization: Basic {encoded}\r\n\r\n")).bearer
+        };
+        for encoded in ["OnMzY3JldA==", "YTpzM2NyZXQ=", "YWI6czNjcmV0"] {
+            assert_eq!(shown("GET", encoded).as_deref(), Some("s3cret"));
+            assert_eq!(shown("POST", encoded), None);
+        }
+        assert_eq!([shown("GET", "czNjcmV0"), shown("GET", "!"), shown("GET", "Ov8=")], [None, None, None]);
     }
 
     #[test]

@@ -16,6 +16,7 @@ pub(crate) mod detection;
 pub mod events;
 mod flush_delay;
 mod groups;
+pub mod guard;
 pub(crate) mod healing;
 pub mod http;
 pub mod keeper;

@@ -50,6 +50,8 @@ POST /suspects/scores         the scores of your own model, as one more observer
 POST /flush-delay?to=TIME     imitate a slow disk; 0s ends that, and GET shows it (bearer token)
 POST /model-quality           report a figure of a model, as JSON with model, metric and value (bearer token)
 POST /keys/next               generate this node's next keys (bearer token)
+POST /tls/key                 generate this node's next TLS key, for a renewal (bearer token)
+POST /tls/certificate         install the certificate for that key (bearer token)
 POST /groups                  create a group from JSON (bearer token)
 DELETE /groups/NAME           drop a group with its keys (bearer token)
 POST /catalog                 publish the next catalog, for `quorate ctl groups` (bearer token)

@@ -2,18 +2,23 @@
 
 use super::backup::Captured;
 use super::backup::protocol::CAPTURE_PATH;
+use super::bell::Bell;
 use super::context::Context;
+use super::guard::{Guard, TLS_CERTIFICATE_PATH, TLS_KEY_PATH};
 use super::http::{self, HEAD_BYTES_MAX, Malformed, Method, Request, Response};
 use super::routes::{allowed, answer};
-use futures_lite::{AsyncReadExt, AsyncWriteExt};
+use futures_lite::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, future};
+use futures_rustls::TlsAcceptor;
 use glommio::GlommioError;
 use glommio::net::{TcpListener, TcpStream};
 use glommio::timer::{sleep, timeout};
 use quorate_core::catalog::CATALOG_BYTES_MAX;
+use quorate_runtime::io::driver::Doorbell;
+use quorate_runtime::io::strangers::Strangers;
 use quorate_runtime::meter::{Metered, Report};
-use std::cell::Cell;
+use quorate_runtime::tls::HANDSHAKE_RECORD;
+use std::cell::RefCell;
 use std::io;
-use std::net::Shutdown;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -60,7 +65,7 @@ impl Metered for Counts {
         );
         let help = "Admin connections closed because of a malformed request.";
         to.counter("quorate_admin_malformed_total", help, &[], read(&self.malformed));
-        let help = "Admin connections rejected at the connection limit.";
+        let help = "Admin connections rejected or displaced at the connection limit.";
         to.counter("quorate_admin_turned_away_total", help, &[], read(&self.turned_away));
         let open = read(&self.connections) as f64;
         to.gauge("quorate_admin_connections", "Open admin connections.", &[], open);
@@ -72,40 +77,68 @@ const CROWDED_WAIT: Duration = Duration::from_secs(1);
 /// Reads after the last response to a connection, of 200 ms at most.
 const LAST_READS: usize = 16;
 
-/// Accepts for ever.
+/// A connection, with or without TLS.
+pub(super) trait Stream: AsyncRead + AsyncWrite + Unpin {}
+impl<T: AsyncRead + AsyncWrite + Unpin> Stream for T {}
+
+/// What all connections share.
+struct Server {
+    context: Rc<Context>,
+    counts: Arc<Counts>,
+    guard: Guard,
+    /// The connections that have shown no token. Ringing its bell ends one.
+    strangers: RefCell<Strangers<Bell>>,
+}
+
+/// Accepts for ever, without TLS and with open reads.
 pub async fn serve(listener: TcpListener, context: Rc<Context>, counts: Arc<Counts>, limits: Limits) {
-    let open = Rc::new(Cell::new(0usize));
-    loop {
-        let stream = match listener.accept().await {
-            Ok(stream) => stream,
-            Err(_) => {
-                // Out of descriptors or a connection that was gone again: a pause lets others finish.
-                sleep(Duration::from_millis(50)).await;
-                continue;
-            }
-        };
-        if limits.connections_max <= open.get() {
-            counts.turned_away.fetch_add(1, Ordering::Relaxed);
-            // The answer fits the socket's buffer; one that does not take it at once gets none.
-            let body = format!("too many connections; the limit is {}\n", limits.connections_max);
-            let refusal = Response::text(503, body).to_bytes(false, true);
-            glommio::spawn_local(async move {
-                let mut stream = stream;
-                let _ = send(&mut stream, &refusal, Duration::from_millis(100)).await;
-            })
-            .detach();
+    serve_guarded(listener, context, counts, limits, Guard::default()).await;
+}
+
+/// Accepts for ever. At the limit, a new connection displaces one that has shown no token.
+pub(super) async fn serve_guarded(
+    listener: TcpListener,
+    context: Rc<Context>,
+    counts: Arc<Counts>,
+    limits: Limits,
+    guard: Guard,
+) {
+    let server = Rc::new(Server { context, counts, guard, strangers: RefCell::default() });
+    for id in 0u64.. {
+        // Connections that were displaced end now, and those that were accepted get to read their request.
+        glommio::executor().yield_task_queue_now().await;
+        let Ok(mut stream) = listener.accept().await else {
+            // Out of descriptors or a connection that was gone again: a pause lets others finish.
+            sleep(Duration::from_millis(50)).await;
             continue;
+        };
+        let open = server.counts.connections.load(Ordering::Relaxed) as usize;
+        if limits.connections_max <= open {
+            server.counts.turned_away.fetch_add(1, Ordering::Relaxed);
+            let victim = server.strangers.borrow_mut().evict();
+            let Some((_, bell)) = victim else {
+                // The answer fits the socket's buffer; one that does not take it at once gets none.
+                let body = format!("too many connections; the limit is {}\n", limits.connections_max);
+                let refusal = Response::text(503, body).to_bytes(false, true);
+                glommio::spawn_local(
+                    async move { send(&mut stream, &refusal, Duration::from_millis(100)).await },
+                )
+                .detach();
+                continue;
+            };
+            bell.ring();
         }
         // Whoever forgets connections must not keep others from asking whether the node lives.
-        let is_crowded = limits.connections_max / 2 <= open.get();
+        let is_crowded = limits.connections_max / 2 <= open;
         let idle_wait = if is_crowded { limits.idle_wait.min(CROWDED_WAIT) } else { limits.idle_wait };
-        let limits = Limits { idle_wait, ..limits };
-        let place = Place::take(&open, &counts);
-        let (context, counts) = (context.clone(), counts.clone());
+        let (peer, bell) = (stream.peer_addr().map(|peer| peer.to_string()).unwrap_or_default(), Bell::new());
+        server.strangers.borrow_mut().insert(id, &peer, bell.clone());
+        server.counts.connections.fetch_add(1, Ordering::Relaxed);
+        let place = Place { server: server.clone(), id };
         glommio::spawn_local(async move {
-            let _place = place;
             // An error is the client's connection breaking, which is no news.
-            let _ = converse(stream, &context, &counts, limits).await;
+            let served = async { drop(begin(stream, &place, Limits { idle_wait, ..limits }).await) };
+            future::or(served, bell.rung()).await;
         })
         .detach();
     }
@@ -113,66 +146,88 @@ pub async fn serve(listener: TcpListener, context: Rc<Context>, counts: Arc<Coun
 
 /// A connection's place among the allowed ones; given back when dropped.
 struct Place {
-    open: Rc<Cell<usize>>,
-    counts: Arc<Counts>,
+    server: Rc<Server>,
+    id: u64,
 }
-impl Place {
-    fn take(open: &Rc<Cell<usize>>, counts: &Arc<Counts>) -> Place {
-        open.set(open.get() + 1);
-        counts.connections.store(open.get() as u64, Ordering::Relaxed);
-        Place { open: open.clone(), counts: counts.clone() }
-    }
-}
+
 impl Drop for Place {
     fn drop(&mut self) {
-        self.open.set(self.open.get() - 1);
-        self.counts.connections.store(self.open.get() as u64, Ordering::Relaxed);
+        self.server.strangers.borrow_mut().remove(self.id);
+        self.server.counts.connections.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
-/// Answers one connection's requests, one after another.
-async fn converse(
-    mut stream: TcpStream,
-    context: &Context,
-    counts: &Counts,
-    limits: Limits,
-) -> io::Result<()> {
+/// Runs the TLS handshake, if there is one, and then the requests.
+async fn begin(mut stream: TcpStream, place: &Place, limits: Limits) -> io::Result<()> {
     let _ = stream.set_nodelay(true);
+    let Some(credentials) = &place.server.guard.tls else {
+        return converse(&mut stream, place, limits).await;
+    };
+    let mut first = [0];
+    within(limits.transfer_wait, stream.read_exact(&mut first)).await?;
+    if first != [HANDSHAKE_RECORD] {
+        let why = "this endpoint requires TLS: use https://, and pass --cacert or --config to quorate\n";
+        return refuse(&mut stream, &Response::text(400, why), limits).await;
+    }
+    // The byte that was looked at belongs to the handshake.
+    let unread = |session: &mut rustls::ServerConnection| drop(session.read_tls(&mut &first[..]));
+    let handshake = TlsAcceptor::from(credentials.for_admin()).accept_with(stream, unread);
+    let mut stream = Box::new(within(limits.transfer_wait, handshake).await?);
+    converse(&mut stream, place, limits).await?;
+    within(limits.transfer_wait, stream.close()).await
+}
+
+/// Answers one connection's requests, one after another.
+async fn converse(stream: &mut dyn Stream, place: &Place, limits: Limits) -> io::Result<()> {
+    let Server { context, counts, guard, strangers } = &*place.server;
     let mut bytes = Vec::new();
     loop {
-        let request = match take_request(&mut stream, &mut bytes, limits).await? {
+        let request = match take_request(stream, &mut bytes, limits).await? {
             Taken::Request(request) => request,
             Taken::End => return Ok(()),
             Taken::Late => {
                 let late = Response::text(408, "the request did not arrive in time\n");
-                return refuse(&mut stream, &late, limits).await;
+                return refuse(stream, &late, limits).await;
             }
             Taken::Malformed(why) => {
                 counts.malformed.fetch_add(1, Ordering::Relaxed);
-                return refuse(&mut stream, &Response::text(why.status(), format!("{why}\n")), limits).await;
+                return refuse(stream, &Response::text(why.status(), format!("{why}\n")), limits).await;
             }
         };
-        let response = if request.method == Method::Post && request.path == CAPTURE_PATH {
+        let is_admin = request.bearer.is_some() && allowed(context, &request).is_ok();
+        if is_admin || guard.knows(&request) {
+            strangers.borrow_mut().remove(place.id);
+        }
+        let response = if let Err(refusal) = guard.check(&request) {
+            refusal
+        } else if request.method == Method::Post && request.path == CAPTURE_PATH {
             match allowed(context, &request).and_then(|()| Captured::begin(context, &request)) {
                 Ok(captured) => {
-                    let streamed = captured.stream(&mut stream).await;
+                    let streamed = captured.stream(stream).await;
                     context.status.audit.record_command(&request, 200);
                     return streamed;
                 }
                 Err(refusal) => refusal,
             }
+        } else if [TLS_KEY_PATH, TLS_CERTIFICATE_PATH].contains(&request.path.as_str()) {
+            match allowed(context, &request) {
+                Ok(()) => guard.renew(&request).await,
+                Err(refusal) => refusal,
+            }
         } else {
             answer(context, &request).await
         };
-        if request.bearer.is_some() && allowed(context, &request).is_ok() {
+        if is_admin {
             context.status.audit.record_command(&request, response.status);
         }
         counts.requests.fetch_add(1, Ordering::Relaxed);
         let out = response.to_bytes(request.keep_alive, request.method != Method::Head);
-        send(&mut stream, &out, limits.transfer_wait).await?;
+        send(stream, &out, limits.transfer_wait).await?;
         if !request.keep_alive {
             return Ok(());
         }
+        // A client that pipelines its requests would never let other tasks run.
+        future::yield_now().await;
     }
 }
 
@@ -189,7 +244,7 @@ enum Taken {
 }
 
 /// Takes the next request off the connection. What follows it stays in `bytes`.
-async fn take_request(stream: &mut TcpStream, bytes: &mut Vec<u8>, limits: Limits) -> io::Result<Taken> {
+async fn take_request(stream: &mut dyn Stream, bytes: &mut Vec<u8>, limits: Limits) -> io::Result<Taken> {
     if bytes.is_empty() && read_some(stream, bytes, limits.idle_wait).await? == Some(0) {
         return Ok(Taken::End);
     }
@@ -204,7 +259,7 @@ async fn take_request(stream: &mut TcpStream, bytes: &mut Vec<u8>, limits: Limit
     }
 }
 
-async fn read_whole(stream: &mut TcpStream, bytes: &mut Vec<u8>) -> io::Result<Taken> {
+async fn read_whole(stream: &mut dyn Stream, bytes: &mut Vec<u8>) -> io::Result<Taken> {
     loop {
         match http::parse(bytes) {
             Err(why) => return Ok(Taken::Malformed(why)),
@@ -228,7 +283,7 @@ async fn read_whole(stream: &mut TcpStream, bytes: &mut Vec<u8>) -> io::Result<T
 }
 
 /// Reads what is there, at most a chunk. `bytes` stays bounded: it grows only while a request is not whole.
-async fn read_more(stream: &mut TcpStream, bytes: &mut Vec<u8>) -> io::Result<usize> {
+async fn read_more(stream: &mut dyn Stream, bytes: &mut Vec<u8>) -> io::Result<usize> {
     let mut chunk = [0; 4096];
     let room = (HEAD_BYTES_MAX + CATALOG_BYTES_MAX).saturating_sub(bytes.len());
     let want = chunk.len().min(room);
@@ -238,7 +293,11 @@ async fn read_more(stream: &mut TcpStream, bytes: &mut Vec<u8>) -> io::Result<us
 }
 
 /// As `read_more`, with a time limit; `None` when it has passed.
-async fn read_some(stream: &mut TcpStream, bytes: &mut Vec<u8>, wait: Duration) -> io::Result<Option<usize>> {
+async fn read_some(
+    stream: &mut dyn Stream,
+    bytes: &mut Vec<u8>,
+    wait: Duration,
+) -> io::Result<Option<usize>> {
     let read = async { Ok::<_, GlommioError<()>>(read_more(stream, bytes).await) };
     match timeout(wait, read).await {
         Ok(outcome) => outcome.map(Some),
@@ -246,19 +305,24 @@ async fn read_some(stream: &mut TcpStream, bytes: &mut Vec<u8>, wait: Duration) 
     }
 }
 
-pub(super) async fn send(stream: &mut TcpStream, bytes: &[u8], wait: Duration) -> io::Result<()> {
-    let write = async { Ok::<_, GlommioError<()>>(stream.write_all(bytes).await) };
-    match timeout(wait, write).await {
-        Ok(outcome) => outcome,
-        Err(_) => Err(io::ErrorKind::TimedOut.into()),
-    }
+pub(super) async fn send(stream: &mut dyn Stream, bytes: &[u8], wait: Duration) -> io::Result<()> {
+    let write = async {
+        stream.write_all(bytes).await?;
+        stream.flush().await
+    };
+    within(wait, write).await
+}
+
+async fn within<T>(wait: Duration, step: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    let step = async { Ok::<_, GlommioError<()>>(step.await) };
+    timeout(wait, step).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
 }
 
 /// Sends a last response, then reads what is still under way for a moment: closing on unread bytes resets the connection, and the
 /// client would never see why.
-async fn refuse(stream: &mut TcpStream, response: &Response, limits: Limits) -> io::Result<()> {
+async fn refuse(stream: &mut dyn Stream, response: &Response, limits: Limits) -> io::Result<()> {
     send(stream, &response.to_bytes(false, true), limits.transfer_wait).await?;
-    stream.shutdown(Shutdown::Write).await?;
+    within(limits.transfer_wait, stream.close()).await?;
     let mut rest = Vec::new();
     for _ in 0..LAST_READS {
         match read_some(stream, &mut rest, Duration::from_millis(200)).await? {

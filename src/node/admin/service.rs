@@ -4,8 +4,9 @@ use super::bell::Bell;
 use super::context::Context;
 use super::detection;
 use super::events::{Event, EventSink};
+use super::guard::Guard;
 use super::keeper::{Keeper, KeeperBell};
-use super::server::{Counts, Limits, serve};
+use super::server::{Counts, Limits, serve_guarded};
 use super::tasks;
 use glommio::{GlommioError, LocalExecutorBuilder, Placement, PoolPlacement};
 use quorate_runtime::io::driver::Doorbell;
@@ -141,12 +142,17 @@ impl Service {
         keeper: Option<Keeper>,
         events: EventSink,
     ) -> Result<Service, ServiceError> {
-        Service::start_for_shards(Some(options), context, keeper.into_iter().collect(), events)
+        Service::start_for_shards(
+            Some((options, Guard::default())),
+            context,
+            keeper.into_iter().collect(),
+            events,
+        )
     }
 
     /// Like `start`, with one snapshot manager for each shard. Without `options` it does not listen, and its port is 0.
     pub(crate) fn start_for_shards(
-        options: Option<ServiceOptions>,
+        options: Option<(ServiceOptions, Guard)>,
         context: Context,
         keepers: Vec<Keeper>,
         events: EventSink,
@@ -189,7 +195,7 @@ impl Service {
 }
 
 fn run(
-    options: Option<ServiceOptions>,
+    options: Option<(ServiceOptions, Guard)>,
     mut context: Context,
     keepers: Vec<Keeper>,
     events: EventSink,
@@ -206,8 +212,9 @@ fn run(
         Err(error) => return drop(started.send(Err(error))),
     };
     executor.run(async move {
-        let bind = |ServiceOptions { address, limits }| {
-            let bound = listen(address).and_then(|listener| Ok((listener.local_addr()?, (listener, limits))));
+        let bind = |(ServiceOptions { address, limits }, guard)| {
+            let bound =
+                listen(address).and_then(|listener| Ok((listener.local_addr()?, (listener, limits, guard))));
             bound.map_err(|error| ServiceError::Bind { address, error })
         };
         let (address, endpoint) = match options.map(bind).transpose() {
@@ -231,8 +238,8 @@ fn run(
         tasks::detach(super::leader_regions::run(context.clone()));
         tasks::detach(watch(context.clone(), bells, events));
         let is_embedded = endpoint.is_none();
-        if let Some((listener, limits)) = endpoint {
-            glommio::spawn_local(serve(listener, context, counts, limits)).detach();
+        if let Some((listener, limits, guard)) = endpoint {
+            glommio::spawn_local(serve_guarded(listener, context, counts, limits, guard)).detach();
         }
         // Whoever waits for the start may be gone; then so is the wish for a service.
         if started.send(Ok(address)).is_err() {

@@ -278,7 +278,7 @@ fn hostile_bytes_are_refused_and_the_service_goes_on() {
 }
 
 #[test]
-fn a_slow_client_is_sent_away_and_a_crowd_is_turned_away() {
+fn a_slow_client_is_sent_away_and_only_a_crowd_with_the_token_fills_the_endpoint() {
     let quick = Duration::from_millis(100);
     let limits = Limits { connections_max: 2, idle_wait: quick, transfer_wait: quick };
     let house = house(limits);
@@ -297,15 +297,21 @@ fn a_slow_client_is_sent_away_and_a_crowd_is_turned_away() {
     let limits = Limits { connections_max: 2, ..Limits::default() };
     let house = self::house(limits);
     let address = house.service.address();
-    let crowd: Vec<TcpStream> = (0..2)
-        .map(|_| {
-            let mut stream = TcpStream::connect(address).unwrap();
-            stream.write_all(b"GET /livez HTTP/1.1\r\nHost: a\r\n\r\n").unwrap();
-            stream.read_exact(&mut [0; 16]).unwrap();
-            stream
-        })
-        .collect();
-    assert!(raw(address, b"GET /livez HTTP/1.1\r\nHost: a\r\n\r\n").starts_with("HTTP/1.1 503 "));
+    let hold = |token: &str| {
+        let mut stream = TcpStream::connect(address).unwrap();
+        write!(stream, "GET /livez HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer {}\r\n\r\n", token.trim())
+            .unwrap();
+        let mut status = [0; 12];
+        stream.read_exact(&mut status).unwrap();
+        assert_eq!(&status, b"HTTP/1.1 200");
+        stream
+    };
+    let mut crowd = ["wrong", "wrong", "wrong", TOKEN, TOKEN].map(hold);
+    for displaced in &mut crowd[..3] {
+        displaced.set_read_timeout(Some(WAIT)).unwrap();
+        displaced.read_to_end(&mut Vec::new()).unwrap();
+    }
+    assert!(raw(address, b"").starts_with("HTTP/1.1 503 "));
     drop(crowd);
     house.service.stop();
 }

@@ -131,7 +131,7 @@ impl EmbeddedNode {
         let embedding = Embedding::new(parts, &directory, (&mut begun[0], &mut booted[0]))?;
         let (ending, lies) = (begun[0].ending.clone(), run.config.attacks()?);
         let mut node =
-            assembly::assemble(&directory, lies, &threads, (begun, booted), &sink, Some(embedding))?;
+            assembly::assemble(&directory, lies, &threads, (begun, booted), &sink, Some(embedding), None)?;
         for (.., address) in directory.roster().latest().linked().filter(|(.., address)| !address.is_empty())
         {
             Keys(&run.config).check_address(&address)?;

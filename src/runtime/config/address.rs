@@ -117,7 +117,10 @@ fn authority(text: &str) -> Result<(String, &str), Invalid> {
     match scheme.as_str() {
         "" | "redis" | "valkey" | "http" | "tcp" | "etcd" => (),
         "rediss" | "valkeys" | "https" => {
-            return Err(Invalid::new("TLS is not supported", format!("leave out {scheme}://")));
+            return Err(Invalid::new(
+                "a scheme does not turn on TLS here",
+                format!("leave out {scheme}://, and configure [tls]"),
+            ));
         }
         _ => return Err(Invalid::new("its scheme is not supported", "use redis://, http:// or no scheme")),
     }
@@ -211,7 +214,7 @@ mod tests {
             ("7001", "no host"),
             (":7001", "no host"),
             ("a:70001", "up to 65535"),
-            ("rediss://a:1", "TLS is not supported"),
+            ("rediss://a:1", "does not turn on TLS"),
             ("ftp://a:1", "scheme"),
             ("redis://a:1/3", "only database 0"),
             ("http://a:1/metrics", "a path after the host"),

@@ -49,6 +49,8 @@ pub struct Cluster {
     pub regions: Regions,
     /// The public half of the key that changes members and keys; without one they stay as they are.
     pub operator: Option<VerifyingKey>,
+    /// Whether key exchanges and signatures are hybrid.
+    pub post_quantum: bool,
     /// The feature level at which the cluster began.
     pub initial_level: u64,
     /// The number of shards on every node.

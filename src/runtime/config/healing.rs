@@ -70,7 +70,7 @@ impl Layers {
             if cluster.initial_level < level::GROUPS { HealingMode::Advise } else { HealingMode::Act };
         let webhook = self.text("healing.webhook").filter(|url| !url.is_empty());
         let is_url = |url: &String| {
-            let rest = url.strip_prefix("http://").unwrap_or_default();
+            let rest = url.strip_prefix("http://").or(url.strip_prefix("https://")).unwrap_or_default();
             !rest.is_empty()
                 && !rest.starts_with(['/', ':'])
                 && rest.bytes().all(|byte| byte.is_ascii_graphic())
@@ -78,8 +78,8 @@ impl Layers {
         if !webhook.iter().all(is_url) {
             return Err(self.bad(
                 "healing.webhook",
-                "it must be a URL like http://HOST:PORT/PATH, without spaces".into(),
-                "correct it; a receiver that needs https must be reached through a relay",
+                "it must be a URL like http://HOST:PORT/PATH or https://HOST/PATH, without spaces".into(),
+                "correct it",
             ));
         }
         Ok(Healing {

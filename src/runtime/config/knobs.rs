@@ -139,6 +139,12 @@ pub const KNOBS: &[Knob] = &[
         "The threshold keys that `quorate init` dealt to the initial members of HoneyBadgerBFT groups. Each secret share is encrypted to its member, so the value is public. Do not edit it after a change of members. Must be equal on all nodes.",
     ),
     knob(
+        "cluster.post_quantum",
+        Boolean,
+        Value("false"),
+        "Hybrid key exchange (X25519 with ML-KEM-768) on peer links and in TLS, and ML-DSA-65 beside Ed25519. Written by `quorate init --post-quantum`, and cannot be changed later. Must be equal on all nodes.",
+    ),
+    knob(
         "cluster.initial_level",
         integer(level::FIRST as usize, level::NEWEST as usize),
         Value("1"),
@@ -274,7 +280,7 @@ pub const KNOBS: &[Knob] = &[
     knob(
         "peer.encrypt",
         Boolean,
-        Value("false"),
+        Derived("true with tls.cert_file or cluster.post_quantum, else false"),
         "Encrypt traffic between nodes. It is always authenticated. Costs about 1 us per KiB on each side.",
     ),
     knob(
@@ -306,6 +312,55 @@ pub const KNOBS: &[Knob] = &[
         Path,
         Derived("`admin.token` beside node.dir"),
         "The bearer token for admin requests that change anything, mode 0600.",
+    ),
+    knob(
+        "admin.read_token_file",
+        Path,
+        Derived("none"),
+        "A token that allows only reads, for Prometheus and the console, mode 0600. Use the same on all nodes.",
+    ),
+    knob(
+        "admin.open_reads",
+        Boolean,
+        Derived("false with tls.cert_file, else true"),
+        "Serve metrics, status and the console without a token. /livez and /readyz never need one.",
+    ),
+    knob(
+        "tls.cert_file",
+        Path,
+        Derived("none: no TLS"),
+        "The node's certificate in PEM, followed by any intermediate ones. It turns on TLS for the client and admin ports. All files of [tls] are reloaded within a second of a change.",
+    ),
+    knob(
+        "tls.key_file",
+        Path,
+        Derived("tls.cert_file"),
+        "The key of that certificate in PEM, without a passphrase.",
+    ),
+    knob(
+        "tls.ca_file",
+        Path,
+        Derived("the system's CAs"),
+        "The CAs of the nodes' certificates in PEM. Nodes and `quorate ctl` verify admin endpoints with them.",
+    ),
+    knob("tls.client_ca_file", Path, Derived("tls.ca_file"), "The CAs of clients' certificates in PEM."),
+    knob(
+        "tls.crl_file",
+        Path,
+        Derived("none"),
+        "Revocation lists in PEM, for the certificates of clients and of other nodes.",
+    ),
+    knob(
+        "tls.client_certs",
+        OneOf(&super::ClientCerts::NAMES),
+        Value("off"),
+        "Whether the client port asks for a certificate. A valid one logs in the user whose name is its common name.",
+    ),
+    knob(
+        "tls.admin_certs",
+        OneOf(&super::ClientCerts::NAMES),
+        Value("off"),
+        "Whether the admin endpoint asks for a certificate, in addition to the token. With `required`, health probes need one too.",
     ),
     knob(
         "group.protocol",
@@ -606,7 +661,7 @@ pub const KNOBS: &[Knob] = &[
         "healing.webhook",
         Text,
         Derived("none"),
-        "An http:// URL to which this node posts each of its alerts as JSON.",
+        "An http:// or https:// URL to which this node posts each of its alerts as JSON.",
     ),
     knob("log_lines.format", OneOf(&["text", "json"]), Value("text"), "Format of the log lines on stderr."),
 ];

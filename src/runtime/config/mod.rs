@@ -25,6 +25,7 @@ mod protocols;
 pub mod regions;
 mod resolve;
 pub mod text_file;
+mod tls;
 pub mod units;
 
 #[cfg(test)]
@@ -42,3 +43,4 @@ pub use process::{
     ProtocolKind, Raft, Resolved, Store, Times,
 };
 pub use resolve::is_local;
+pub use tls::{ClientCerts, Tls};

@@ -24,6 +24,8 @@ pub struct Resolved {
     pub peer: Peer,
     /// `[admin]`
     pub admin: Admin,
+    /// `[tls]`; `None` if the client and admin ports are plaintext.
+    pub tls: Option<super::Tls>,
     /// `[group]`
     pub group: Group,
     /// `[raft]`
@@ -136,6 +138,10 @@ pub struct Admin {
     pub listen: String,
     /// Holds the token that changes ask for, mode 0600.
     pub token_file: PathBuf,
+    /// Holds a token that allows only reads, mode 0600.
+    pub read_token_file: Option<PathBuf>,
+    /// Whether reads need no token.
+    pub open_reads: bool,
 }
 
 /// `[group]`: the group that this node hosts.

@@ -34,6 +34,7 @@ impl Layers {
             client: self.client(own)?,
             peer: self.peer(own)?,
             admin: self.admin(own, &node)?,
+            tls: self.tls()?,
             group: self.group(&cluster)?,
             raft: self.raft()?,
             log: self.log()?,
@@ -194,7 +195,9 @@ impl Layers {
             batch_bytes_max: self.size("client.batch_bytes_max")? as usize,
             listen,
         };
-        if client.password.is_none() && !client.insecure && !is_local(&client.listen) {
+        let needs_certificate =
+            self.tls()?.is_some_and(|tls| tls.client_certs == super::ClientCerts::Required);
+        if client.password.is_none() && !client.insecure && !needs_certificate && !is_local(&client.listen) {
             return Err(BadValue {
                 origin: self.origin("client.listen"),
                 key: "client.listen".into(),
@@ -234,7 +237,8 @@ impl Layers {
     fn peer(&self, own: &Member) -> Result<Peer, ConfigError> {
         let peer = Peer {
             listen: self.address("peer.listen")?.unwrap_or_else(|| own.peer.clone()),
-            encrypt: self.boolean("peer.encrypt")?,
+            encrypt: self
+                .boolean_or("peer.encrypt", self.has_tls() || self.boolean("cluster.post_quantum")?)?,
             queue_bytes_max: self.size("peer.queue_bytes_max")? as usize,
             reconnect_min: self.duration("peer.reconnect_min")?,
             reconnect_max: self.duration("peer.reconnect_max")?,
@@ -252,6 +256,8 @@ impl Layers {
                 .address("admin.listen")?
                 .map_or_else(|| Ok(default()), |listen| self.not_a_path("admin.listen", listen))?,
             token_file: self.path("admin.token_file")?.unwrap_or_else(above),
+            read_token_file: self.path("admin.read_token_file")?,
+            open_reads: self.boolean_or("admin.open_reads", !self.has_tls())?,
         })
     }
 
@@ -383,6 +389,7 @@ impl Layers {
             joined,
             joined_generation,
             operator,
+            post_quantum: self.boolean("cluster.post_quantum")?,
             initial_level,
             shards: self.integer("cluster.shards")? as u8,
             partitions: self.integer("cluster.partitions")? as u32,
@@ -518,7 +525,7 @@ impl Layers {
         let show = |nanos| units::show_duration(Duration::from_nanos(nanos));
         self.within(key, nanos, min_ms * 1_000_000, max_ms * 1_000_000, show).map(Duration::from_nanos)
     }
-    fn boolean(&self, key: &str) -> Result<bool, ConfigError> {
+    pub(super) fn boolean(&self, key: &str) -> Result<bool, ConfigError> {
         units::boolean(&self.text(key).unwrap_or_default()).map_err(|why| self.bad(key, why.cause, &why.cure))
     }
     pub(super) fn word(&self, key: &str) -> Result<&'static str, ConfigError> {
@@ -531,7 +538,7 @@ impl Layers {
             self.bad(key, format!("it must be one of {}", words.join(", ")), "write one of them")
         })
     }
-    fn path(&self, key: &str) -> Result<Option<PathBuf>, ConfigError> {
+    pub(super) fn path(&self, key: &str) -> Result<Option<PathBuf>, ConfigError> {
         match self.settings.get(key) {
             Some(s) if s.text.is_empty() => {
                 Err(self.bad(key, "a path cannot be empty".into(), "name a file or remove the setting"))

@@ -264,6 +264,11 @@ pub trait Driver {
     /// The address of the other side of a connection.
     fn peer_address(&self, fd: Fd) -> io::Result<String>;
 
+    /// The common name in the verified TLS certificate of the other side, if it has presented one.
+    fn peer_name(&self, _fd: Fd) -> Option<String> {
+        None
+    }
+
     /// Bytes in a socket's send queue that the other side has not taken yet, if the driver can tell. Costs a system call.
     fn unacknowledged(&self, _fd: Fd) -> Option<u64> {
         None

@@ -20,6 +20,7 @@ pub mod port;
 pub mod process;
 pub mod progress;
 pub mod scratch;
+pub mod strangers;
 pub mod uring;
 
 pub use agent::Agent;

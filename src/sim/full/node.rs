@@ -159,6 +159,7 @@ impl Common {
             joined_region: None,
             regions: Default::default(),
             operator: mix.map(|_| operator_key().public()),
+            post_quantum: false,
             initial_level: quorate_core::base::level::NEWEST,
             shards: mix.map_or(1, |mix| mix.shards),
             partitions: mix.map_or(1, |mix| mix.partitions),
@@ -659,7 +660,13 @@ pub fn base_config(cluster: Cluster) -> Resolved {
             reconnect_min: ms(20),
             reconnect_max: ms(500),
         },
-        admin: config::Admin { listen: "here:3".into(), token_file: dir.join("token") },
+        admin: config::Admin {
+            listen: "here:3".into(),
+            token_file: dir.join("token"),
+            read_token_file: None,
+            open_reads: true,
+        },
+        tls: None,
         group: config::Group {
             protocol: config::ProtocolKind::Raft,
             verify: false,

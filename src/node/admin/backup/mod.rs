@@ -7,10 +7,9 @@ use super::GroupAccess;
 use super::bell::once;
 use super::context::Context;
 use super::http::{Request, Response};
-use super::server::send;
+use super::server::{Stream, send};
 use crate::apply::{Capture, Captures, Marker, Piece};
 use crate::groups::Group;
-use glommio::net::TcpStream;
 use glommio::timer::{sleep, timeout};
 use manifest::Manifest;
 use protocol::{
@@ -114,7 +113,7 @@ impl Captured {
     }
 
     /// Writes the whole response.
-    pub async fn stream(mut self, stream: &mut TcpStream) -> io::Result<()> {
+    pub(super) async fn stream(mut self, stream: &mut dyn Stream) -> io::Result<()> {
         send(stream, RESPONSE_HEAD, STALL_MAX).await?;
         let mut out = Output { stream, last_sent: Instant::now() };
         out.send(Frame::Alive).await?;
@@ -145,7 +144,7 @@ impl Captured {
 }
 
 struct Output<'a> {
-    stream: &'a mut TcpStream,
+    stream: &'a mut dyn Stream,
     last_sent: Instant,
 }
 

@@ -1,0 +1,86 @@
+//! [`Guard`]: what protects the admin endpoint before a request reaches a route: TLS, and the token for reads.
+
+use super::http::{Method, Request, Response};
+use super::token::Token;
+use quorate_runtime::config::Resolved;
+use quorate_runtime::tls::{Credentials, TlsError};
+use serde_json::json;
+
+/// The paths that need no token even where reads do. Load balancers and supervisors call them.
+const PROBES: [&str; 2] = ["/livez", "/readyz"];
+/// Returns the public half of a new TLS key.
+pub const TLS_KEY_PATH: &str = "/tls/key";
+/// Takes the certificate for that key.
+pub const TLS_CERTIFICATE_PATH: &str = "/tls/certificate";
+
+/// The protection of one admin endpoint. The default is none.
+#[derive(Clone, Default)]
+pub struct Guard {
+    /// What it serves TLS with.
+    pub tls: Option<Credentials>,
+    /// Whether reads need a token.
+    closes_reads: bool,
+    /// The admin token and the read-only token, as far as they exist.
+    tokens: Vec<Token>,
+}
+
+impl Guard {
+    /// Reads the tokens. One that cannot be read is reported to `warn`, and opens nothing.
+    pub fn new(config: &Resolved, tls: Option<Credentials>, mut warn: impl FnMut(String)) -> Guard {
+        let read_only = config.admin.read_token_file.as_deref().map(Token::read);
+        let read_only = read_only.and_then(|token| token.inspect_err(|error| warn(error.to_string())).ok());
+        let tokens = read_only.into_iter().chain(Token::read(&config.admin.token_file).ok()).collect();
+        Guard { tls, closes_reads: !config.admin.open_reads, tokens }
+    }
+
+    /// The weakest token that lets this node read from other nodes, if they ask for one.
+    pub fn read_token(&self) -> Option<Token> {
+        self.tokens.first().filter(|_| self.closes_reads).cloned()
+    }
+
+    /// Whether a request shows one of the tokens.
+    pub(super) fn knows(&self, request: &Request) -> bool {
+        request.bearer.as_ref().is_some_and(|shown| self.tokens.iter().any(|token| token.matches(shown)))
+    }
+
+    /// Refuses a request that may not even read. Routes that change something check the admin token themselves.
+    pub fn check(&self, request: &Request) -> Result<(), Response> {
+        let is_probe =
+            matches!(request.method, Method::Get | Method::Head) && PROBES.contains(&request.path.as_str());
+        if !self.closes_reads || is_probe || self.knows(request) {
+            return Ok(());
+        }
+        Err(Response::text(
+            401,
+            match request.bearer {
+                Some(_) => "wrong token\n",
+                None => {
+                    "this endpoint needs a token: pass --token-file to quorate, send Authorization: Bearer, or enter it as the password in a browser\n"
+                }
+            },
+        ))
+    }
+
+    /// The two steps of a certificate's renewal. The caller has checked the admin token.
+    pub(super) async fn renew(&self, request: &Request) -> Response {
+        let Some(credentials) = self.tls.clone() else {
+            return Response::text(409, "this node does not use TLS\n");
+        };
+        if request.method != Method::Post {
+            return Response::text(405, "use POST\n");
+        }
+        let (is_first, pem) =
+            (request.path == TLS_KEY_PATH, String::from_utf8_lossy(&request.body).into_owned());
+        let step = move || -> Result<_, TlsError> {
+            if is_first {
+                return Ok(json!({ "public_key": credentials.begin_renewal()? }));
+            }
+            credentials.finish_renewal(&pem)?;
+            Ok(json!({ "expires": credentials.certificate().expiry_date() }))
+        };
+        match glommio::executor().spawn_blocking(step).await {
+            Ok(value) => Response::json(200, &value),
+            Err(error) => Response::text(409, format!("{error}\n")),
+        }
+    }
+}

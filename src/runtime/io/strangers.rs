@@ -1,0 +1,101 @@
+//! [`Strangers`]: connections that have not authenticated, and which of them to close when a listener is full.
+//!
+//! The victim is the oldest connection of the source that has the most. A flood from one host therefore displaces only its own
+//! connections, and a flood from many hosts displaces those that have had the longest time to authenticate.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+
+/// An IPv4 address or an IPv6 /64 network, because one host often has all of the latter. `None` for a Unix socket.
+pub(crate) type Source = Option<IpAddr>;
+
+/// The source of `host:port`, if the host is an IP address.
+pub(crate) fn source_of(address: &str) -> Source {
+    Some(match address.parse::<SocketAddr>().ok()?.ip().to_canonical() {
+        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
+        address => address,
+    })
+}
+
+/// Unauthenticated connections, each with a value. Ids must rise with the time of arrival.
+#[derive(Debug)]
+pub struct Strangers<T> {
+    connections: BTreeMap<u64, (Source, T)>,
+    sources: BTreeMap<Source, BTreeSet<u64>>,
+    /// For each source, the number of its connections and the id of its oldest.
+    ranking: BTreeSet<(usize, Reverse<u64>)>,
+}
+
+impl<T> Default for Strangers<T> {
+    fn default() -> Strangers<T> {
+        Strangers { connections: BTreeMap::new(), sources: BTreeMap::new(), ranking: BTreeSet::new() }
+    }
+}
+
+impl<T> Strangers<T> {
+    /// The number of connections.
+    pub fn len(&self) -> usize {
+        self.connections.len()
+    }
+    /// Whether there is none.
+    pub fn is_empty(&self) -> bool {
+        self.connections.is_empty()
+    }
+
+    /// Adds a connection from `peer`, which is `ip:port` or anything else for a Unix socket.
+    pub fn insert(&mut self, id: u64, peer: &str, value: T) {
+        let source = source_of(peer);
+        self.remove(id);
+        self.connections.insert(id, (source, value));
+        self.update(source, |ids| ids.insert(id));
+    }
+
+    /// Forgets a connection that has authenticated or ended.
+    pub fn remove(&mut self, id: u64) -> Option<T> {
+        let (source, value) = self.connections.remove(&id)?;
+        self.update(source, |ids| ids.remove(&id));
+        Some(value)
+    }
+
+    /// Removes the connection that should be closed first.
+    pub fn evict(&mut self) -> Option<(u64, T)> {
+        let &(_, Reverse(id)) = self.ranking.last()?;
+        Some((id, self.remove(id)?))
+    }
+
+    /// The connection that arrived first.
+    pub fn oldest(&self) -> Option<(u64, &T)> {
+        self.connections.first_key_value().map(|(id, (_, value))| (*id, value))
+    }
+
+    fn update(&mut self, source: Source, change: impl FnOnce(&mut BTreeSet<u64>) -> bool) {
+        let rank = |ids: &BTreeSet<u64>| Some((ids.len(), Reverse(*ids.first()?)));
+        let mut ids = self.sources.remove(&source).unwrap_or_default();
+        if let Some(before) = rank(&ids) {
+            self.ranking.remove(&before);
+        }
+        change(&mut ids);
+        if let Some(after) = rank(&ids) {
+            self.ranking.insert(after);
+            self.sources.insert(source, ids);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_flood_from_one_source_displaces_its_own_connections_first() {
+        let mut strangers = Strangers::default();
+        let peers = ["10.0.0.1:1", "[fd00::1]:1", "[fd00::2]:1", "[fd00::3]:1", "", "[::ffff:10.0.0.1]:2"];
+        (1..).zip(peers).for_each(|(id, peer)| strangers.insert(id, peer, ()));
+        assert_eq!(strangers.remove(6), Some(()));
+        assert_eq!((strangers.len(), strangers.oldest()), (5, Some((1, &()))));
+        let order: Vec<u64> = std::iter::from_fn(|| strangers.evict()).map(|(id, ())| id).collect();
+        assert_eq!(order, [2, 3, 1, 4, 5]);
+        assert!(strangers.is_empty() && strangers.sources.is_empty() && strangers.ranking.is_empty());
+    }
+}

@@ -1,0 +1,222 @@
+//! [`Credentials`]: a node's certificate, key and trust anchors, and their reload and renewal while it runs.
+
+use super::connector::host_of;
+use super::files::{self, Certificate};
+use super::{Connector, TlsError, Trust, provider, versions};
+use crate::config::{ClientCerts, Tls};
+use crate::meter::{Metered, Report};
+use quorate_core::base::{Latest, Number};
+use rustls::client::danger::ServerCertVerifier;
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
+use rustls::sign::SingleCertAndKey;
+use rustls::{ServerConfig, ServerConnection, StreamOwned};
+use std::io::{self, Read, Write};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use zeroize::Zeroizing;
+
+/// What a node serves TLS with. All clones are the same state.
+#[derive(Clone)]
+pub struct Credentials {
+    settings: Arc<Tls>,
+    post_quantum: bool,
+    loaded: Latest<Loaded>,
+    /// Held while the files are read or written, so that a reload sees no half of a renewal.
+    files: Arc<Mutex<()>>,
+    reloads: Number,
+    /// 1 while the files differ from what is served, because they cannot be used.
+    is_stale: Number,
+}
+
+struct Loaded {
+    clients: Arc<ServerConfig>,
+    admin: Arc<ServerConfig>,
+    connector: Connector,
+    certificate: Certificate,
+    /// Of the files from which this was built.
+    digest: blake3::Hash,
+}
+
+impl Credentials {
+    /// Reads the files.
+    pub fn load(settings: &Tls, post_quantum: bool) -> Result<Credentials, TlsError> {
+        Ok(Credentials {
+            loaded: Latest::new(Loaded::read(settings, post_quantum)?),
+            settings: Arc::new(settings.clone()),
+            post_quantum,
+            files: Arc::default(),
+            reloads: Number::default(),
+            is_stale: Number::default(),
+        })
+    }
+
+    /// Reads the files again, and returns whether they had changed. After an error, the previous ones stay in use.
+    pub fn reload(&self) -> Result<bool, TlsError> {
+        let _files = self.lock();
+        let has_changed = digest(&self.settings) != self.loaded.latest().digest;
+        let next = has_changed.then(|| Loaded::read(&self.settings, self.post_quantum)).transpose();
+        self.is_stale.set(next.is_err().into());
+        if let Some(next) = next? {
+            self.loaded.put(next);
+            self.reloads.add(1);
+        }
+        Ok(has_changed)
+    }
+
+    pub(super) fn for_clients(&self) -> Arc<ServerConfig> {
+        self.loaded.latest().clients.clone()
+    }
+    /// For the next connection to the admin endpoint.
+    pub fn for_admin(&self) -> Arc<ServerConfig> {
+        self.loaded.latest().admin.clone()
+    }
+    /// The same on a blocking stream. The handshake runs with the first read.
+    pub fn accept_admin<S: Read + Write>(&self, stream: S) -> io::Result<StreamOwned<ServerConnection, S>> {
+        Ok(StreamOwned::new(ServerConnection::new(self.for_admin()).map_err(io::Error::other)?, stream))
+    }
+    /// For calls to the admin endpoints of other nodes.
+    pub fn connector(&self) -> Connector {
+        self.loaded.latest().connector.clone()
+    }
+    /// The certificate that new connections get.
+    pub fn certificate(&self) -> Certificate {
+        self.loaded.latest().certificate.clone()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, ()> {
+        self.files.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The first step of a renewal: adds a new key to the key file, and returns its public half as PEM.
+    ///
+    /// The file holds both keys until the certificate is replaced, so the node can restart after a crash at any point.
+    pub fn begin_renewal(&self) -> Result<String, TlsError> {
+        let (_files, Tls { cert_file, key_file, .. }) = (self.lock(), &*self.settings);
+        if cert_file == key_file {
+            return Err(files::invalid(
+                cert_file,
+                "a renewal needs the key in a file of its own; set tls.key_file",
+            ));
+        }
+        let current = self.key_of(&files::text(cert_file)?)?;
+        let next = super::authority::generate_key()?;
+        let both = Zeroizing::new(format!("{}{}", *current, *Zeroizing::new(next.serialize_pem())));
+        files::replace(key_file, &both, 0o600)?;
+        Ok(next.public_key_pem())
+    }
+
+    /// The second step: installs a certificate for that key, and deletes the old key. A trusted CA must have issued it for the same hosts.
+    pub fn finish_renewal(&self, pem: &str) -> Result<(), TlsError> {
+        let (lock, Tls { cert_file, key_file, .. }) = (self.lock(), &*self.settings);
+        let refused = |why: String| TlsError(format!("the new certificate was refused: {why}"));
+        let chain = files::certificates_in(Path::new("it"), pem).map_err(|why| refused(why.0))?;
+        let hosts = self.certificate().hosts;
+        if hosts.is_empty() {
+            return Err(refused("the current one names no host; replace the files by hand".into()));
+        }
+        hosts.iter().try_for_each(|host| self.verify(&chain, host)).map_err(refused)?;
+        let key =
+            self.key_of(pem).map_err(|_| refused("this node does not have its key; renew again".into()))?;
+        files::replace(cert_file, pem, 0o644)?;
+        files::replace(key_file, &key, 0o600)?;
+        drop(lock);
+        self.reload().map(drop)
+    }
+
+    /// Checks the certificate file as a node would that calls this node's admin endpoint at `address`.
+    pub fn verify_own(&self, address: &str) -> Result<(), TlsError> {
+        let file = &self.settings.cert_file;
+        let cure = "other nodes and `quorate ctl` would refuse it; replace it, or correct tls.ca_file";
+        self.verify(&files::certificates(file)?, host_of(address))
+            .map_err(|why| files::invalid(file, format!("{why}; {cure}")))
+    }
+
+    fn verify(&self, chain: &[CertificateDer<'_>], host: &str) -> Result<(), String> {
+        let verifier = Trust::of(&self.settings, self.post_quantum).verifier().map_err(|error| error.0)?;
+        let name = ServerName::try_from(host).map_err(|error| format!("{host}: {error}"))?;
+        let verified = verifier.verify_server_cert(&chain[0], &chain[1..], &name, &[], UnixTime::now());
+        verified.map(drop).map_err(|error| error.to_string())
+    }
+
+    /// The section of the key file that belongs to a certificate.
+    fn key_of(&self, pem: &str) -> Result<Zeroizing<String>, TlsError> {
+        let Tls { cert_file, key_file, .. } = &*self.settings;
+        let chain = files::certificates_in(cert_file, pem)?;
+        let (_, index) = files::identity(&chain, (cert_file, key_file), &provider(self.post_quantum))?;
+        let text = files::text(key_file)?;
+        let section = text.split("-----BEGIN ").filter(|rest| rest.contains("PRIVATE KEY-----")).nth(index);
+        let section = section.ok_or_else(|| files::invalid(key_file, "it changed while it was read"))?;
+        Ok(Zeroizing::new(format!("-----BEGIN {}\n", section.trim_end())))
+    }
+}
+
+impl Loaded {
+    fn read(settings: &Tls, post_quantum: bool) -> Result<Loaded, TlsError> {
+        // First, so that a file that changes from here on is read again.
+        let digest = digest(settings);
+        let Tls { cert_file, key_file, ca_file, client_ca_file, crl_file, .. } = settings;
+        let (provider, chain) = (provider(post_quantum), files::certificates(cert_file)?);
+        let certificate = Certificate::parse(&chain[0])
+            .ok_or_else(|| files::invalid(cert_file, "its first certificate is not valid X.509"))?;
+        let identity =
+            Arc::new(SingleCertAndKey::from(files::identity(&chain, (cert_file, key_file), &provider)?.0));
+        let server = |mode: ClientCerts, authorities: &[Option<&PathBuf>]| {
+            let verifier = if mode == ClientCerts::Off {
+                WebPkiClientVerifier::no_client_auth()
+            } else {
+                let roots = files::roots(authorities.iter().flatten().map(|path| path.as_path()))?;
+                let builder = WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone())
+                    .with_crls(files::revocations(crl_file.as_deref())?)
+                    .allow_unknown_revocation_status();
+                let builder =
+                    if mode == ClientCerts::Optional { builder.allow_unauthenticated() } else { builder };
+                builder.build().map_err(|error| TlsError(format!("cannot use tls.crl_file: {error}")))?
+            };
+            let mut config = ServerConfig::builder_with_provider(provider.clone())
+                .with_protocol_versions(&versions(post_quantum))
+                .expect("the provider supports these versions")
+                .with_client_cert_verifier(verifier)
+                .with_cert_resolver(identity.clone());
+            // A resumed session would skip the checks of expiry and revocation.
+            (config.session_storage, config.send_tls13_tickets) = (Arc::new(NoServerSessionStorage {}), 0);
+            Ok::<_, TlsError>(Arc::new(config))
+        };
+        Ok(Loaded {
+            clients: server(settings.client_certs, &[client_ca_file.as_ref().or(ca_file.as_ref())])?,
+            // Nodes call each other's admin endpoints with their own certificates.
+            admin: server(settings.admin_certs, &[client_ca_file.as_ref(), ca_file.as_ref()])?,
+            connector: Connector::new(&Trust::of(settings, post_quantum))?,
+            certificate,
+            digest,
+        })
+    }
+}
+
+/// Changes when any of the files does. Contents are compared, because mounts and copies do not keep times reliably.
+fn digest(settings: &Tls) -> blake3::Hash {
+    let Tls { cert_file, key_file, ca_file, client_ca_file, crl_file, .. } = settings;
+    let mut hasher = blake3::Hasher::new();
+    for path in
+        [cert_file, key_file].into_iter().chain([ca_file, client_ca_file, crl_file].into_iter().flatten())
+    {
+        hasher.update(blake3::hash(files::text(path).unwrap_or_default().as_bytes()).as_bytes());
+    }
+    hasher.finalize()
+}
+
+impl Metered for Credentials {
+    fn report(&self, to: &mut dyn Report) {
+        let help = "When the node's TLS certificate expires, in seconds since 1970.";
+        let expires = self.loaded.latest().certificate.expires as f64;
+        to.gauge("quorate_tls_certificate_expiry_seconds", help, &[], expires);
+        to.counter(
+            "quorate_tls_reloads_total",
+            "Times that changed TLS files were loaded.",
+            &[],
+            self.reloads.get(),
+        );
+        let help = "1 while the TLS files cannot be used and the previous ones are served.";
+        to.gauge("quorate_tls_reload_failing", help, &[], self.is_stale.get() as f64);
+    }
+}

@@ -1,0 +1,449 @@
+//! [`Layer`]: TLS between a `Driver` and its user.
+//!
+//! The user submits socket operations to the layer and gets completions from it, with the driver's contract and in plaintext.
+//! `Accepted` and `Connected` come only after the handshake, so a half-finished handshake never holds one of the user's connections.
+//! The layer bounds those itself, in number, in time and in CPU per turn.
+
+use super::link::{Link, Phase, Receive, Sender};
+use super::{Connector, Credentials, HANDSHAKE_RECORD, Layered};
+use crate::io::strangers::Strangers;
+use crate::io::{BufferId, Completion, Driver, Fd, Op, Outcome, Token};
+use crate::meter::{Metered, Report};
+use bytes::Bytes;
+use quorate_core::base::Instant;
+use rustls::{Connection, ServerConnection};
+use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::io;
+use std::time::Duration;
+
+const HANDSHAKE_WITHIN: Duration = Duration::from_secs(10);
+/// How long the last record of a closed connection may take to leave.
+const CLOSE_WITHIN: Duration = Duration::from_secs(1);
+/// A step costs up to a key exchange and a signature, and consensus shares the thread.
+const HANDSHAKE_STEPS_PER_TURN: usize = 4;
+/// More handshake bytes than this do not wait for their turn, which bounds their memory.
+const INPUT_BYTES_MAX: usize = 16 << 10;
+const NOT_TLS: &[u8] =
+    b"-ERR this port requires TLS; connect with redis-cli --tls, or with a rediss:// URL\r\n";
+
+/// The token of one of the layer's own operations is the id of its link or origin, shifted left, and this bit for a send.
+const SEND: u64 = 1;
+
+/// TLS for all sockets of one user of a driver.
+pub struct Layer {
+    side: Side,
+    /// Ids rise, and are never used twice.
+    last_id: u64,
+    links: HashMap<u64, Link>,
+    /// The links that the user knows.
+    open: HashMap<Fd, u64>,
+    /// The user's outstanding `Accept` and `Connect` operations; the latter with their address.
+    origins: BTreeMap<u64, (Token, String)>,
+    /// The links in the phase `Handshake`, with their deadlines.
+    handshakes: Strangers<Instant>,
+    /// The links that have `input`.
+    waiting: VecDeque<u64>,
+    /// The links in the phase `Closing`, by deadline. Some may be gone.
+    closing: VecDeque<(Instant, u64)>,
+    /// What the user's agents have yet to be told, by `Token::agent`.
+    events: BTreeMap<u8, VecDeque<(Token, Event)>>,
+    /// The buffers that the user has not recycled, by `BufferId`.
+    lent: Vec<Vec<u8>>,
+    free: Vec<u16>,
+    counts: Counts,
+}
+
+enum Side {
+    Server { credentials: Credentials, handshakes_max: usize },
+    Client(Connector),
+}
+
+enum Event {
+    Data(Vec<u8>),
+    /// An outcome, and whether it is the operation's last.
+    Other(Outcome, bool),
+}
+
+#[derive(Default)]
+struct Counts {
+    completed: u64,
+    failed: u64,
+    evicted: u64,
+}
+
+impl Layer {
+    /// For accepting Redis clients. At most `handshakes_max` sockets are in a handshake, and as many are being closed.
+    pub fn server(credentials: Credentials, handshakes_max: usize) -> Layer {
+        Layer::new(Side::Server { credentials, handshakes_max })
+    }
+
+    /// For connecting to servers.
+    pub fn client(connector: Connector) -> Layer {
+        Layer::new(Side::Client(connector))
+    }
+
+    fn new(side: Side) -> Layer {
+        Layer {
+            side,
+            last_id: 0,
+            links: HashMap::new(),
+            open: HashMap::new(),
+            origins: BTreeMap::new(),
+            handshakes: Strangers::default(),
+            waiting: VecDeque::new(),
+            closing: VecDeque::new(),
+            events: BTreeMap::new(),
+            lent: Vec::new(),
+            free: Vec::new(),
+            counts: Counts::default(),
+        }
+    }
+
+    /// The driver for the layer's user, who must submit only socket operations.
+    pub fn over<'a>(&'a mut self, driver: &'a mut dyn Driver) -> Layered<'a> {
+        Layered { layer: self, driver }
+    }
+
+    // ---- from the user ------------------------------------------------------------------------------------------
+
+    pub(super) fn submit(&mut self, op: Op, token: Token, driver: &mut dyn Driver) {
+        let (Op::Receive { fd } | Op::StopReceive { fd } | Op::Send { fd, .. } | Op::Close { fd }) = op
+        else {
+            let address = if let Op::Connect { address } = &op { address.clone() } else { String::new() };
+            self.last_id += 1;
+            self.origins.insert(self.last_id, (token, address));
+            return driver.submit(op, Token { agent: token.agent, value: self.last_id << 1 });
+        };
+        let Some((id, link)) = self.open.get(&fd).and_then(|id| Some((*id, self.links.get_mut(id)?))) else {
+            return match op {
+                // A listener.
+                Op::Close { .. } => driver.submit(op, token),
+                Op::StopReceive { .. } => {}
+                _ => self.emit(token, failed(io::ErrorKind::NotConnected.into())),
+            };
+        };
+        match op {
+            Op::Receive { .. } => link.receiver = Some(token),
+            Op::StopReceive { .. } => {
+                if let Some(receiver) = link.receiver.take() {
+                    self.emit(receiver, Outcome::Closed { stopped: true });
+                }
+            }
+            Op::Send { mut parts, .. } => match link.encrypt(&parts) {
+                Ok(bytes) => {
+                    parts.clear();
+                    link.sender = Some(Sender { token, bytes, parts, is_submitted: false });
+                }
+                Err(error) => self.emit(token, failed(error)),
+            },
+            _ => {
+                link.notify_close();
+                return self.close(id, driver);
+            }
+        }
+        self.advance(id, driver);
+    }
+
+    /// The next completion for one of the user's agents.
+    pub fn completion(&mut self, agent: u8) -> Option<Completion> {
+        // No id is left for a buffer until the user recycles one.
+        if self.free.is_empty() && usize::from(u16::MAX) <= self.lent.len() {
+            return None;
+        }
+        let (token, event) = self.events.get_mut(&agent)?.pop_front()?;
+        Some(match event {
+            Event::Other(outcome, last) => Completion { token, outcome, last },
+            Event::Data(bytes) => {
+                let index = self.free.pop().unwrap_or_else(|| {
+                    self.lent.push(Vec::new());
+                    self.lent.len() as u16 - 1
+                });
+                let outcome = Outcome::Received { buffer: BufferId(index), len: bytes.len() };
+                self.lent[usize::from(index)] = bytes;
+                Completion { token, outcome, last: false }
+            }
+        })
+    }
+
+    pub(super) fn agent_with_events(&self) -> Option<u8> {
+        self.events.iter().find(|(_, events)| !events.is_empty()).map(|(agent, _)| *agent)
+    }
+
+    /// Whether there is something to do without waiting for the driver.
+    pub fn has_work(&self) -> bool {
+        !self.waiting.is_empty() || self.agent_with_events().is_some()
+    }
+
+    pub(super) fn received(&self, buffer: BufferId, len: usize) -> &[u8] {
+        &self.lent[usize::from(buffer.0)][..len]
+    }
+    pub(super) fn recycle(&mut self, buffer: BufferId) {
+        self.lent[usize::from(buffer.0)] = Vec::new();
+        self.free.push(buffer.0);
+    }
+    pub(super) fn peer_name(&self, fd: Fd) -> Option<String> {
+        self.links.get(self.open.get(&fd)?)?.peer_name()
+    }
+
+    fn emit(&mut self, token: Token, outcome: Outcome) {
+        let last = !matches!(outcome, Outcome::Accepted(_));
+        self.events.entry(token.agent).or_default().push_back((token, Event::Other(outcome, last)));
+    }
+
+    // ---- from the driver ----------------------------------------------------------------------------------------
+
+    /// Takes a completion of the driver.
+    pub fn complete(&mut self, completion: Completion, driver: &mut dyn Driver) {
+        let (id, is_send) = (completion.token.value >> 1, completion.token.value & SEND != 0);
+        let Some(link) = self.links.get_mut(&id) else { return self.complete_origin(id, completion, driver) };
+        if is_send {
+            link.is_sending = false;
+        } else if completion.last {
+            link.receive = Receive::Idle;
+        }
+        match completion.outcome {
+            Outcome::Received { buffer, len } => {
+                self.take_in(id, driver.received(buffer, len));
+                driver.recycle(buffer);
+            }
+            Outcome::Sent { .. } => {
+                if let Some(Sender { token, bytes, parts, .. }) =
+                    link.sender.take_if(|sender| sender.is_submitted)
+                {
+                    self.emit(token, Outcome::Sent { bytes, parts });
+                }
+            }
+            Outcome::Closed { stopped: true } => {}
+            Outcome::Failed { error, .. } if is_send => {
+                link.ciphertext.clear();
+                match link.sender.take() {
+                    Some(sender) => self.emit(sender.token, failed(error)),
+                    None => drop(link.end.get_or_insert(Err(error))),
+                }
+            }
+            outcome => {
+                // What came before the end may complete the handshake, and may hold commands.
+                let input = std::mem::take(&mut link.input);
+                link.decrypt(&input);
+                link.end.get_or_insert(if let Outcome::Failed { error, .. } = outcome {
+                    Err(error)
+                } else {
+                    Ok(())
+                });
+            }
+        }
+        self.advance(id, driver);
+    }
+
+    fn take_in(&mut self, id: u64, bytes: &[u8]) {
+        let link = self.links.get_mut(&id).expect("the caller found it");
+        let is_first = !std::mem::replace(&mut link.has_input, true);
+        match link.phase {
+            Phase::Open => link.decrypt(bytes),
+            Phase::Closing => {}
+            Phase::Handshake
+                if is_first
+                    && matches!(self.side, Side::Server { .. })
+                    && bytes.first() != Some(&HANDSHAKE_RECORD) =>
+            {
+                link.ciphertext.extend_from_slice(NOT_TLS);
+                link.end = Some(Err(io::ErrorKind::InvalidData.into()));
+            }
+            Phase::Handshake => {
+                self.waiting.extend(link.input.is_empty().then_some(id));
+                link.input.extend_from_slice(bytes);
+                if INPUT_BYTES_MAX < link.input.len() {
+                    let input = std::mem::take(&mut link.input);
+                    link.decrypt(&input);
+                    self.waiting.retain(|other| *other != id);
+                }
+            }
+        }
+    }
+
+    /// A completion of `Accept` or `Connect`, or of a link that is gone.
+    fn complete_origin(&mut self, id: u64, completion: Completion, driver: &mut dyn Driver) {
+        if let Outcome::Received { buffer, .. } = completion.outcome {
+            return driver.recycle(buffer);
+        }
+        let origin = if completion.last { self.origins.remove(&id) } else { self.origins.get(&id).cloned() };
+        let Some((origin, address)) = origin else { return };
+        let (Outcome::Accepted(fd) | Outcome::Connected(fd)) = completion.outcome else {
+            let event = Event::Other(completion.outcome, completion.last);
+            return self.events.entry(origin.agent).or_default().push_back((origin, event));
+        };
+        let session: io::Result<Connection> = match &self.side {
+            Side::Client(connector) => connector.session(&address).map(Connection::Client),
+            Side::Server { credentials, .. } => ServerConnection::new(credentials.for_clients())
+                .map(Connection::Server)
+                .map_err(io::Error::other),
+        };
+        let session = match session {
+            Ok(session) => session,
+            Err(error) => {
+                driver.submit(Op::Close { fd }, origin);
+                return self.fail_handshake(origin, error);
+            }
+        };
+        self.last_id += 1;
+        let (id, peer) = (self.last_id, driver.peer_address(fd).unwrap_or_default());
+        self.links.insert(id, Link::new(fd, origin, session));
+        self.handshakes.insert(id, &peer, driver.now().after(HANDSHAKE_WITHIN));
+        self.advance(id, driver);
+        if self.handshakes_max() < self.handshakes.len()
+            && let Some((victim, _)) = self.handshakes.evict()
+        {
+            self.counts.evicted += 1;
+            self.waiting.retain(|other| *other != victim);
+            self.remove(victim, driver);
+        }
+    }
+
+    fn handshakes_max(&self) -> usize {
+        if let Side::Server { handshakes_max, .. } = self.side { handshakes_max } else { usize::MAX }
+    }
+
+    /// Runs some handshake steps, and closes the sockets whose time is up. Returns how much was done.
+    pub fn work(&mut self, driver: &mut dyn Driver) -> usize {
+        let (mut done, now) = (0, driver.now());
+        while done < HANDSHAKE_STEPS_PER_TURN
+            && let Some(id) = self.waiting.pop_front()
+        {
+            let Some(link) = self.links.get_mut(&id) else { continue };
+            let input = std::mem::take(&mut link.input);
+            link.decrypt(&input);
+            self.advance(id, driver);
+            done += 1;
+        }
+        while let Some((id, _)) = self.handshakes.oldest().filter(|(_, deadline)| **deadline <= now) {
+            self.handshakes.remove(id);
+            if let Some(link) = self.remove(id, driver) {
+                self.fail_handshake(link.origin, io::ErrorKind::TimedOut.into());
+            }
+            done += 1;
+        }
+        while let Some(&(_, id)) = self.closing.front().filter(|(deadline, _)| *deadline <= now) {
+            self.closing.pop_front();
+            done += usize::from(self.remove(id, driver).is_some());
+        }
+        done
+    }
+
+    /// When `work` must be called although nothing has come.
+    pub fn deadline(&self) -> Option<Instant> {
+        let handshake = self.handshakes.oldest().map(|(_, deadline)| *deadline);
+        handshake.into_iter().chain(self.closing.front().map(|(deadline, _)| *deadline)).min()
+    }
+
+    // ---- what follows from the state of a link ------------------------------------------------------------------
+
+    /// Called after anything has happened to a link.
+    fn advance(&mut self, id: u64, driver: &mut dyn Driver) {
+        let Some(link) = self.links.get_mut(&id) else { return };
+        if link.phase == Phase::Handshake && !link.is_handshaking() {
+            link.phase = Phase::Open;
+            let (fd, origin) = (link.fd, link.origin);
+            self.handshakes.remove(id);
+            self.open.insert(fd, id);
+            self.counts.completed += 1;
+            let is_server = matches!(self.side, Side::Server { .. });
+            self.emit(origin, if is_server { Outcome::Accepted(fd) } else { Outcome::Connected(fd) });
+            return self.advance(id, driver);
+        }
+        if link.phase == Phase::Handshake
+            && let Some(end) = link.end.as_mut().map(|end| std::mem::replace(end, Ok(())))
+        {
+            let origin = link.origin;
+            self.fail_handshake(origin, end.err().unwrap_or(io::ErrorKind::UnexpectedEof.into()));
+            return self.close(id, driver);
+        }
+        if let Some(receiver) = link.receiver {
+            let events = self.events.entry(receiver.agent).or_default();
+            if !link.plaintext.is_empty() {
+                events.push_back((receiver, Event::Data(std::mem::take(&mut link.plaintext))));
+            }
+            if let Some(end) = &mut link.end {
+                let outcome = std::mem::replace(end, Ok(()))
+                    .map_or_else(failed, |()| Outcome::Closed { stopped: false });
+                events.push_back((receiver, Event::Other(outcome, true)));
+                link.receiver = None;
+            }
+        }
+        let (fd, token) = (link.fd, Token { agent: link.origin.agent, value: id << 1 });
+        if !link.is_sending && !link.ciphertext.is_empty() {
+            link.is_sending = true;
+            link.sender.iter_mut().for_each(|sender| sender.is_submitted = true);
+            let parts = vec![Bytes::from(std::mem::take(&mut link.ciphertext))];
+            driver.submit(Op::Send { fd, parts }, Token { value: token.value | SEND, ..token });
+        } else if !link.is_sending && link.phase == Phase::Closing {
+            return drop(self.remove(id, driver));
+        } else if let Some(Sender { token, bytes, parts, .. }) =
+            link.sender.take_if(|sender| sender.bytes == 0)
+        {
+            let event = Event::Other(Outcome::Sent { bytes, parts }, true);
+            self.events.entry(token.agent).or_default().push_back((token, event));
+        }
+        // While the user does not receive, TCP must hold the peer back.
+        let wants_input = link.end.is_none() && link.plaintext.is_empty();
+        if wants_input && link.receive == Receive::Idle {
+            link.receive = Receive::Running;
+            driver.submit(Op::Receive { fd }, token);
+        } else if !wants_input && link.receive == Receive::Running && link.phase == Phase::Open {
+            link.receive = Receive::Stopping;
+            driver.submit(Op::StopReceive { fd }, token);
+        }
+    }
+
+    fn fail_handshake(&mut self, origin: Token, error: io::Error) {
+        self.counts.failed += 1;
+        if matches!(self.side, Side::Client(_)) {
+            self.emit(origin, failed(error));
+        }
+    }
+
+    /// Ends the user's operations, and closes the socket after its last record.
+    fn close(&mut self, id: u64, driver: &mut dyn Driver) {
+        let Some(link) = self.links.get_mut(&id) else { return };
+        link.phase = Phase::Closing;
+        let (fd, receiver, sender) =
+            (link.fd, link.receiver.take(), link.sender.take().map(|sender| sender.token));
+        self.open.remove(&fd);
+        self.handshakes.remove(id);
+        for token in [receiver, sender].into_iter().flatten() {
+            self.emit(token, failed(io::ErrorKind::ConnectionAborted.into()));
+        }
+        // A user that closes during a send has given up on a peer that does not read.
+        if sender.is_some() {
+            return drop(self.remove(id, driver));
+        }
+        self.closing.push_back((driver.now().after(CLOSE_WITHIN), id));
+        if self.handshakes_max() < self.closing.len()
+            && let Some((_, oldest)) = self.closing.pop_front()
+        {
+            self.remove(oldest, driver);
+        }
+        self.advance(id, driver);
+    }
+
+    fn remove(&mut self, id: u64, driver: &mut dyn Driver) -> Option<Link> {
+        let link = self.links.remove(&id)?;
+        driver.submit(Op::Close { fd: link.fd }, link.origin);
+        Some(link)
+    }
+}
+
+fn failed(error: io::Error) -> Outcome {
+    Outcome::Failed { error, buffer: None }
+}
+
+impl Metered for Layer {
+    fn report(&self, to: &mut dyn Report) {
+        let Counts { completed, failed, evicted } = self.counts;
+        for (outcome, count) in [("completed", completed), ("failed", failed), ("evicted", evicted)] {
+            let help = "TLS handshakes on the client port, by outcome.";
+            to.counter("quorate_tls_handshakes_total", help, &[("outcome", outcome)], count);
+        }
+        let help = "Unfinished TLS handshakes on the client port.";
+        to.gauge("quorate_tls_handshakes", help, &[], self.handshakes.len() as f64);
+    }
+}

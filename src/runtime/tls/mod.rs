@@ -1,0 +1,51 @@
+//! TLS for the client and admin ports, on rustls. Peer links have their own handshake (`net`).
+//!
+//! - [`Credentials`] are a node's certificate and trust anchors, which can be reloaded. A [`Connector`] is a client's.
+//! - [`Layer`] puts TLS under any user of a `Driver`, which then sees only plaintext.
+//! - [`Authority`] is the CA that `quorate init --tls` creates.
+
+mod authority;
+mod connector;
+mod credentials;
+mod files;
+mod layer;
+mod layered;
+mod link;
+
+pub use authority::{Authority, Issued, Subject};
+pub use connector::{Connector, Trust, describe, system_roots};
+pub use credentials::Credentials;
+pub use files::{Certificate, certificates, replace};
+pub use layer::Layer;
+pub use layered::Layered;
+
+use rustls::SupportedProtocolVersion;
+use rustls::crypto::CryptoProvider;
+use rustls::crypto::aws_lc_rs::{self, kx_group};
+use std::sync::Arc;
+
+/// What is wrong with a certificate, a key or their files, and the cure.
+#[derive(thiserror::Error, Clone, PartialEq, Eq, Debug)]
+#[error("{0}")]
+pub struct TlsError(pub String);
+
+/// The algorithms. With `post_quantum`, X25519MLKEM768 is the only key exchange, so there is nothing to downgrade to.
+pub fn provider(post_quantum: bool) -> Arc<CryptoProvider> {
+    let mut provider = aws_lc_rs::default_provider();
+    provider.kx_groups = vec![kx_group::X25519MLKEM768];
+    if !post_quantum {
+        provider.kx_groups.extend([kx_group::X25519, kx_group::SECP256R1, kx_group::SECP384R1]);
+    }
+    Arc::new(provider)
+}
+
+fn versions(post_quantum: bool) -> Vec<&'static SupportedProtocolVersion> {
+    let older = (!post_quantum).then_some(&rustls::version::TLS12);
+    [&rustls::version::TLS13].into_iter().chain(older).collect()
+}
+
+/// The first byte of a connection that begins with a TLS handshake.
+pub const HANDSHAKE_RECORD: u8 = 0x16;
+
+#[cfg(test)]
+mod tests;
