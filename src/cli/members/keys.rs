@@ -168,7 +168,7 @@ impl Rotation<'_> {
             group.after(standing, &Change::Rekey(id, old.key, old.signing_key))?;
             let new = rekey::with_next_keys(id, old, &group.token)?;
             group.update_groups(&standing.membership, self.output, |mover| {
-                mover.rekey(new.id, new.signing_key)
+                mover.rekey(new.id, (new.key, new.signing_key))
             })?;
             Ok(Change::Rekey(id, new.key, new.signing_key))
         })?;

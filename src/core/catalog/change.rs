@@ -12,7 +12,7 @@
 
 use super::{
     CATALOG_BYTES_MAX, Catalog, Class, ClassState, DEFAULT_CLASS, Definition, GROUPS_MAX, NAME_BYTES_MAX,
-    Placement, SIGNATURE_BYTES, SLOTS,
+    Placement, SLOTS,
 };
 use crate::base::{GroupId, NodeId, NodeSet, level};
 use crate::crypto::VerifyingKey;
@@ -276,7 +276,7 @@ pub fn check(catalog: &Catalog, definition: &Definition, cluster: &Cluster) -> R
     if catalog.next_group.0.checked_add(*partitions).is_none() {
         return Err(ChangeError::IdsExhausted(u32::MAX - catalog.next_group.0));
     }
-    let bytes = catalog.with_class(definition, cluster, ClassState::Active).encode().len() + SIGNATURE_BYTES;
+    let bytes = catalog.with_class(definition, cluster, ClassState::Active).signed_len();
     if CATALOG_BYTES_MAX < bytes { Err(ChangeError::TooLarge(bytes)) } else { Ok(()) }
 }
 

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! catalog   "QUOCAT01" · cluster 16 · version u64 · next group u32 · classes u16 · class... · optional signature 64
+//!           · in a post-quantum cluster, its cosignature
 //!           "QUOCAT02" has `moves` before the signature. It is written only if `moves` holds anything
 //!           "QUOCAT03" has `moves`, then the nodes' regions and each class's locality (see `regions`). It is written only with regions
 //! moves     nodes changed u64 · ids (departed) · placements u16 · (placement · classes u16 · first group u32...)...
@@ -19,10 +20,10 @@ use super::{
     CATALOG_BYTES_MAX, Catalog, Class, ClassState, Configuration, GROUPS_MAX, Host, Placement, SLOTS,
 };
 use crate::base::{Digest, GROUP_ONE, GroupId, NodeId, NodeSet};
-use crate::crypto::{ClusterId, Keyring, Signature, SigningKey, VerifyingKey};
+use crate::crypto::{ClusterId, Cosignature, HybridSignature, Signature, SigningKey, VerifyingKey};
 use crate::protocol::ProtocolKind;
 use crate::wire::member_dealing;
-use crate::wire::members::{MemberId, OPERATOR, array, text};
+use crate::wire::members::{MemberId, array, text};
 use bytes::BufMut;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -36,7 +37,8 @@ impl Catalog {
     /// Its bytes, with the signature.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = self.content();
-        put_optional(&mut out, self.signature.map(|signature| signature.0));
+        put_optional(&mut out, self.signature.as_ref().map(|signature| signature.classical.0));
+        self.signature.iter().for_each(|signature| out.put_slice(signature.cosignature.bytes()));
         out
     }
 
@@ -70,7 +72,10 @@ impl Catalog {
         if magic == MAGIC_WITH_REGIONS {
             catalog.take_regions(bytes)?;
         }
-        catalog.signature = take_optional(bytes)?.map(Signature);
+        if let Some(classical) = take_optional(bytes)?.map(Signature) {
+            let cosignature = Cosignature::from_bytes(std::mem::take(bytes))?;
+            catalog.signature = Some(HybridSignature { classical, cosignature });
+        }
         // A catalog has one encoding, so what is signed is what was sent.
         let is_canonical = || magic == MAGIC || catalog.encode() == whole;
         (bytes.is_empty() && catalog.is_valid() && is_canonical()).then_some(catalog)
@@ -82,12 +87,15 @@ impl Catalog {
     }
     /// Adds the operator's signature.
     pub fn sign(&mut self, operator: &SigningKey) {
-        self.signature = Some(operator.sign(&self.digest().0));
+        self.signature = Some(operator.sign_hybrid(&self.digest().0));
     }
     /// Whether it carries a valid signature of `operator`.
     pub fn is_signed_by(&self, operator: VerifyingKey) -> bool {
-        let keys = Keyring::checking([(OPERATOR, operator)]);
-        self.signature.is_some_and(|signature| keys.verify(OPERATOR, &self.digest().0, &signature))
+        self.signature.as_ref().is_some_and(|signature| signature.is_by(operator, &self.digest().0))
+    }
+    /// The length of its encoding once it is signed. It must not be signed yet.
+    pub fn signed_len(&self) -> usize {
+        self.encode().len() + HybridSignature::size(self.default_class().is_post_quantum())
     }
 
     fn content(&self) -> Vec<u8> {
@@ -163,6 +171,11 @@ impl Catalog {
 }
 
 impl Class {
+    /// Whether its cluster has post-quantum keys.
+    pub fn is_post_quantum(&self) -> bool {
+        self.operator.is_some_and(|key| key.is_post_quantum())
+    }
+
     fn put(&self, out: &mut Vec<u8>) {
         for text in [&self.name[..], self.protocol.name(), &self.prefix] {
             out.put_u8(text.len() as u8);

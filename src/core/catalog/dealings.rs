@@ -46,7 +46,7 @@ impl Catalog {
 
 impl Configuration {
     pub(super) fn recipients(&self) -> Recipients {
-        let keys = self.keys.iter().copied().filter(|(node, _)| self.members.contains(*node));
+        let keys = self.node_keys().filter(|(node, _)| self.members.contains(*node));
         Recipients { faulty: self.faulty, keys: keys.collect() }
     }
 }

@@ -18,7 +18,7 @@ pub use slot::{SLOTS, key_slot};
 
 use crate::base::{GROUP_ONE, GroupId, NodeId, NodeSet};
 use crate::crypto::threshold::Dealing;
-use crate::crypto::{ClusterId, Signature, VerifyingKey};
+use crate::crypto::{ClusterId, HybridSignature, VerifyingKey};
 use crate::limits::NODES_MAX;
 use crate::protocol::ProtocolKind;
 use crate::wire::members::{MemberId, Membership};
@@ -37,7 +37,6 @@ pub const CATALOG_BYTES_MAX: usize = 256 << 10;
 pub const GROUPS_MAX: u32 = 65_536;
 /// The length of a class's name, and of its prefix, in bytes.
 pub const NAME_BYTES_MAX: usize = 255;
-const SIGNATURE_BYTES: usize = 64;
 
 /// What an operator asks for, in the configuration or at run time.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -91,6 +90,7 @@ pub struct Class {
     /// The feature level at which its groups start.
     pub level: u64,
     /// The initial signing keys of all nodes, members or not, by rising id. Empty under a crash-tolerant protocol.
+    /// In a post-quantum cluster their fingerprints follow ([`crate::crypto::hybrid::identity_slot`]).
     pub keys: Vec<(NodeId, VerifyingKey)>,
     /// The operator's key when the class was created.
     pub operator: Option<VerifyingKey>,
@@ -122,7 +122,7 @@ pub struct Catalog {
     /// The region of each node.
     pub regions: Regions,
     /// The operator's signature over [`Catalog::digest`].
-    pub signature: Option<Signature>,
+    pub signature: Option<HybridSignature>,
 }
 
 impl ClassState {

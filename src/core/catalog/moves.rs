@@ -8,9 +8,10 @@
 
 use super::change::list;
 use super::placement::{Configuration, Host, Placement};
-use super::{CATALOG_BYTES_MAX, Catalog, Class, ClassState, SIGNATURE_BYTES};
+use super::{CATALOG_BYTES_MAX, Catalog, Class, ClassState};
 use crate::base::{GROUP_ONE, GroupId, NodeId, NodeSet};
-use crate::crypto::VerifyingKey;
+use crate::crypto::hybrid::slot_owner;
+use crate::crypto::{PublicKey, VerifyingKey};
 use crate::protocol::Reconfiguration;
 use crate::wire::members::{MemberId, MemberRole};
 use std::ops::Range;
@@ -31,6 +32,8 @@ pub struct Move {
     pub must_be_member: bool,
     /// A node's signing key, which every affected Byzantine-tolerant class is to have.
     pub key: Option<(NodeId, VerifyingKey)>,
+    /// That node's link key. The classes of a post-quantum cluster list it too.
+    pub link_key: Option<PublicKey>,
     /// Whether they only forget any other key at that position. See [`Move::preceding`].
     pub vacates: bool,
     /// The number of Byzantine members that the named class, or else the default class, is to tolerate.
@@ -211,7 +214,7 @@ impl Move {
                 next.placements.insert(class.first_group, Arc::new(after));
             }
         }
-        let bytes = next.encode().len() + SIGNATURE_BYTES;
+        let bytes = next.signed_len();
         if CATALOG_BYTES_MAX < bytes { Err(MoveError::TooLarge(bytes)) } else { Ok(next) }
     }
 
@@ -274,14 +277,17 @@ impl Move {
                 Some((node, key)) if self.vacates => {
                     goal.keys.retain(|listed| listed.0 != node || listed.1 == key)
                 }
-                Some((node, key)) => goal.set_key(node, key),
+                Some((node, key)) => {
+                    let identity = self.link_key.and_then(|link_key| link_key.identity_entry(node));
+                    [(node, key)].into_iter().chain(identity).for_each(|(id, key)| goal.set_key(id, key));
+                }
                 None => (),
             }
         }
         if goal == *before.goal() {
             return Ok(before.clone());
         }
-        goal.keys.retain(|(node, _)| self.nodes.or(goal.members).contains(*node));
+        goal.keys.retain(|(node, _)| self.nodes.or(goal.members).contains(slot_owner(*node)));
         goal.epoch = before.current.epoch + 1;
         goal.dealing = None;
         goal.check(class)?;
@@ -364,8 +370,9 @@ impl Configuration {
         let has_own_key = |node: &NodeId| {
             let is_unique = |key| self.keys.iter().filter(|(_, other)| *other == key).count() == 1;
             self.key_of(*node).is_some_and(|key| key.is_valid() && is_unique(key))
+                && self.has_identity(class, *node)
         };
-        let signers: NodeSet = self.members.iter().chain(self.keys.iter().map(|(node, _)| *node)).collect();
+        let signers: NodeSet = self.members.iter().chain(self.node_keys().map(|(node, _)| node)).collect();
         if !capabilities.is_reconfigurable() {
             Err(MoveError::Fixed { class: name, protocol: class.protocol.name() })
         } else if data == 0 {

@@ -7,6 +7,7 @@
 
 use super::{Catalog, Class, client_position};
 use crate::base::{NodeId, NodeSet};
+use crate::crypto::hybrid::{identity_slot, slot_owner};
 use crate::crypto::threshold::Dealing;
 use crate::crypto::{PublicKey, VerifyingKey};
 use crate::wire::members::{Member, MemberId, MemberRole, Membership, NativeClient};
@@ -49,7 +50,7 @@ pub struct Configuration {
     pub retired: NodeSet,
     /// See [`Membership::wide_ids`].
     pub wide_ids: Vec<MemberId>,
-    /// The signing keys of all nodes, by rising position. Empty under a crash-tolerant protocol.
+    /// The signing keys of all nodes, as in [`Class::keys`].
     pub keys: Vec<(NodeId, VerifyingKey)>,
     /// The threshold keys of the members, if the protocol needs them.
     pub dealing: Option<Dealing>,
@@ -132,12 +133,27 @@ impl Configuration {
         self.keys.iter().find(|(node, _)| *node == position).map(|(_, key)| *key)
     }
 
-    /// The same as a membership of a group of `class`. Links belong to the nodes, so link keys and addresses are empty.
+    /// The signing keys of all nodes, without the fingerprints of a post-quantum cluster.
+    pub fn node_keys(&self) -> impl Iterator<Item = (NodeId, VerifyingKey)> {
+        self.keys.iter().copied().filter(|(id, _)| slot_owner(*id) == *id)
+    }
+    /// Whether the fingerprint of a node is listed, or need not be.
+    pub(super) fn has_identity(&self, class: &Class, position: NodeId) -> bool {
+        !class.is_post_quantum()
+            || self.key_of(identity_slot(position)).is_some_and(|key| key.is_post_quantum())
+    }
+
+    /// The same as a membership of a group of `class`. Links belong to the nodes, so addresses are empty, and so are link keys unless
+    /// they are post-quantum fingerprints.
     ///
     /// Every node is also a client ([`client_position`]), so that it can send batches while it joins or leaves.
     pub fn membership(&self, class: &Class) -> Membership {
-        let member = |id| Member { signing_key: self.key_of(id).unwrap_or_default(), ..Member::bare(id) };
-        let client = |&(id, signing_key): &(NodeId, VerifyingKey)| NativeClient {
+        let member = |id| Member {
+            key: PublicKey(self.key_of(identity_slot(id)).unwrap_or_default().0),
+            signing_key: self.key_of(id).unwrap_or_default(),
+            ..Member::bare(id)
+        };
+        let client = |(id, signing_key): (NodeId, VerifyingKey)| NativeClient {
             id: client_position(id),
             key: PublicKey([0; 32]),
             signing_key,
@@ -149,7 +165,7 @@ impl Configuration {
             wide_ids: self.wide_ids.clone(),
             operator: class.operator.unwrap_or_default(),
             members: self.members.iter().map(member).collect(),
-            clients: self.keys.iter().map(client).collect(),
+            clients: self.node_keys().map(client).collect(),
             learners: self.learners,
             witnesses: self.witnesses,
             dealing: self.dealing.clone(),
@@ -199,7 +215,11 @@ impl Configuration {
             && 3 * usize::from(self.faulty) < self.members.len()
             && self.learners.or(self.witnesses).without(self.members).is_empty()
             && self.keys.is_sorted_by(|a, b| a.0 < b.0)
-            && self.keys.iter().all(|(node, _)| is_position(*node))
-            && (!is_byzantine || self.members.iter().all(|member| self.key_of(member).is_some()))
+            && self.keys.iter().all(|(node, _)| is_position(slot_owner(*node)))
+            && (!is_byzantine
+                || self
+                    .members
+                    .iter()
+                    .all(|member| self.key_of(member).is_some() && self.has_identity(class, member)))
     }
 }

@@ -226,7 +226,7 @@ fn the_catalog_of_group_one_reaches_the_directory_and_a_rejection_is_reported_on
     for is_valid in [true, false] {
         let mut shard = Shard::new(&[], 64);
         let catalog: Catalog = next_catalog(&shard.directory, |catalog| {
-            catalog.signature = (!is_valid).then_some(quorate_core::crypto::Signature([0; 64]));
+            catalog.signature = (!is_valid).then_some(quorate_core::crypto::Signature([0; 64]).into());
         });
         // The internal command that sets the catalog.
         let mut body = Vec::new();

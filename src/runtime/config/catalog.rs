@@ -39,6 +39,7 @@ impl Resolved {
                 .members
                 .iter()
                 .filter_map(|member| Some((member.id, member.signing_key?)))
+                .chain(cluster.members.iter().filter_map(|member| member.key.identity_entry(member.id)))
                 .collect(),
             operator: cluster.operator,
             dealing: None,

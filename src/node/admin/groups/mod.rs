@@ -119,6 +119,8 @@ impl GroupAccess {
     fn cluster(&self) -> Cluster {
         let (roll, config) = (self.directory.roster().latest(), self.directory.config());
         let keys = roll.membership.members.iter().map(|member| (member.id, member.signing_key));
+        let keys = keys
+            .chain(roll.membership.members.iter().filter_map(|member| member.key.identity_entry(member.id)));
         // Nodes compare this setting when they connect only if the default class is Byzantine-tolerant.
         let may_differ = !config.group.protocol.capabilities().is_byzantine();
         Cluster {

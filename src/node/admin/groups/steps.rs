@@ -47,7 +47,8 @@ pub(super) async fn read(access: &GroupAccess) -> Answer {
     let Nodes { ids, voters, .. } = access.nodes(catalog.version);
     let node = |id: &MemberId| {
         let (position, is_voter) = (id.position(), voters.contains(id.position()));
-        json!({ "id": position.0, "member_id": id.get(), "data_voter": is_voter, "signing_key": listed(position) })
+        json!({ "id": position.0, "member_id": id.get(), "data_voter": is_voter, "signing_key": listed(position),
+                "fingerprint": listed(quorate_core::crypto::hybrid::identity_slot(position)) })
     };
     answer["nodes"] = ids.iter().map(node).collect();
     answer["operator"] = json!(operator.map(|key| key.to_string()));

@@ -2,7 +2,6 @@
 
 use super::{Failure, Kind};
 use quorate_core::catalog::{CATALOG_BYTES_MAX, Catalog};
-use quorate_core::crypto::Signature;
 use quorate_core::crypto::threshold::Dealing;
 use quorate_core::protocol::ProtocolKind;
 use quorate_core::wire::members::Membership;
@@ -27,7 +26,7 @@ pub fn deal_membership(protocol: ProtocolKind, next: Membership) -> Result<Membe
 /// Gives the new classes and the new targets of a catalog the threshold keys that they need.
 pub fn deal_catalog(mut next: Catalog) -> Result<Catalog, Failure> {
     next.deal(&seed()).map_err(|class| invalid_key(&format!("the group {class:?}")))?;
-    let bytes = next.encode().len() + size_of::<Signature>();
+    let bytes = next.signed_len();
     if CATALOG_BYTES_MAX < bytes {
         let message = format!(
             "with its threshold keys, the catalog would have {bytes} bytes, above the limit of {CATALOG_BYTES_MAX}; drop a group first"

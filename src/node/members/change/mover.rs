@@ -13,7 +13,7 @@ use crate::members::has_learners;
 use quorate_core::base::{GroupId, NodeId, NodeSet, level};
 use quorate_core::catalog::moves::{Move, MoveError};
 use quorate_core::catalog::{Catalog, Class, Configuration, Placement};
-use quorate_core::crypto::{SigningKey, VerifyingKey};
+use quorate_core::crypto::{PublicKey, SigningKey, VerifyingKey};
 use quorate_core::protocol::bft::Quorum;
 use quorate_core::wire::members::{MemberRole, Membership};
 use quorate_runtime::config::Resolved;
@@ -65,9 +65,10 @@ impl Mover<'_> {
         self.run(&Move { region, ..self.request(None, from, to.map(|node| (node, role(node)))) }).map(drop)
     }
 
-    /// Gives every Byzantine-tolerant class the next signing key of a node.
-    pub fn rekey(&self, node: NodeId, key: VerifyingKey) -> Result<(), Failure> {
-        self.run(&Move { key: Some((node, key)), ..self.request(None, None, None) }).map(drop)
+    /// Gives every Byzantine-tolerant class the next keys of a node.
+    pub fn rekey(&self, node: NodeId, (link_key, key): (PublicKey, VerifyingKey)) -> Result<(), Failure> {
+        self.run(&Move { key: Some((node, key)), link_key: Some(link_key), ..self.request(None, None, None) })
+            .map(drop)
     }
 
     /// Changes the members of one class, and returns the catalog after that.
@@ -107,6 +108,7 @@ impl Mover<'_> {
             from: from.map(|node| self.nodes.id_at(node)),
             to: to.map(|(node, role)| (self.nodes.id_at(node), role)),
             key: key.filter(|(_, key)| *key != VerifyingKey::default()),
+            link_key: joiner.map(|member| member.key),
             faulty: self.faulty,
             nodes: self.nodes.nodes(),
             ..Move::default()

@@ -59,7 +59,7 @@ pub fn rotate(driver: &Driver, id: MemberId) -> Result<Membership, Failure> {
     let old = member(id, &now)?;
     let new = with_next_keys(id, old, &driver.token)?;
     // The node keeps its old key until the next rotation, so the classes can change one after another.
-    mover(driver, &now, |mover| mover.rekey(new.id, new.signing_key))?;
+    mover(driver, &now, |mover| mover.rekey(new.id, (new.key, new.signing_key)))?;
     driver.reach(&Rekey { id, change: Some((old.key, new)) })
 }
 

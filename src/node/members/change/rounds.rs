@@ -64,7 +64,7 @@ struct Open<'a> {
 impl Open<'_> {
     fn weight(&self) -> usize {
         match self.class.is_changed_by_signature() {
-            true if self.class.operator.is_some_and(|key| key.is_post_quantum()) => COSIGNED_WEIGHT,
+            true if self.class.is_post_quantum() => COSIGNED_WEIGHT,
             true => SIGNED_WEIGHT,
             false => 1,
         }

@@ -76,9 +76,16 @@ impl Survey {
             let listed = listed(agreed).find(|node| id_in(&node["id"]) == Some(id));
             listed.and_then(|node| key_in(&node["signing_key"])).or_else(|| own_key(id, nodes, answers))
         };
+        let identity = |node: &Value| {
+            Some((
+                quorate_core::crypto::hybrid::identity_slot(id_in(&node["id"])?),
+                key_in(&node["fingerprint"])?,
+            ))
+        };
+        let identities: std::collections::BTreeMap<_, _> = listed(agreed).filter_map(identity).collect();
         let cluster = Cluster {
             nodes,
-            keys: nodes.iter().filter_map(|id| Some((id, key(id)?))).collect(),
+            keys: nodes.iter().filter_map(|id| Some((id, key(id)?))).chain(identities).collect(),
             operator: key_in(&agreed["operator"]),
             level: ranked("feature_level").unwrap_or_default(),
             memory_max: default_quota(answers, needed),
