@@ -42,7 +42,7 @@ use quorate_core::limits::NODES_MAX;
 use quorate_core::protocol::Engine;
 use quorate_core::wire::hop::{LinkEvent, Outgoing, PeerNumbers, SealLink, SealedFrame};
 use quorate_core::wire::roster::{Roll, Roster};
-use quorate_runtime::auth::seal::Settings as SealSettings;
+use quorate_runtime::auth::seal::{Renewal, Settings as SealSettings};
 use quorate_runtime::auth::{Judge, Open, Seal};
 use quorate_runtime::config::Resolved;
 use quorate_runtime::config::cores::Role;
@@ -314,7 +314,8 @@ pub(super) fn make_seal(
 ) -> Seal {
     let settings =
         SealSettings { node, queue_bytes_max: config.peer.queue_bytes_max, keep_alive: KEEP_ALIVE };
-    Seal::new(settings, outgoing, links, out, numbers.clone())
+    let renewal = Renewal { after: config.peer.rekey_after, bytes: config.peer.rekey_bytes };
+    Seal::new(settings, outgoing, links, out, numbers.clone()).renewing(renewal)
 }
 
 /// As what a node, or a native client, shakes hands.

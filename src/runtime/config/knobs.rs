@@ -302,6 +302,18 @@ pub const KNOBS: &[Knob] = &[
         "Maximum delay before reconnecting to a peer.",
     ),
     knob(
+        "peer.rekey_after",
+        duration(1000, 86_400_000),
+        Value("1h"),
+        "Age at which the keys of a peer link are renewed. The connection stays up.",
+    ),
+    knob(
+        "peer.rekey_bytes",
+        size(64 * limits::KIB, 1024 * 1024 * MIB),
+        Value("16GiB"),
+        "Bytes after which the keys of a peer link are renewed.",
+    ),
+    knob(
         "admin.listen",
         Address,
         Derived("the member's admin address, else 127.0.0.1:0"),

@@ -20,6 +20,7 @@ mod healing;
 pub mod knobs;
 pub mod layers;
 mod origin;
+mod post_quantum;
 pub mod process;
 mod protocols;
 pub mod regions;

@@ -129,6 +129,10 @@ pub struct Peer {
     pub reconnect_min: Duration,
     /// Longest pause before dialling again.
     pub reconnect_max: Duration,
+    /// The age at which link keys are renewed.
+    pub rekey_after: Duration,
+    /// The bytes after which link keys are renewed.
+    pub rekey_bytes: u64,
 }
 
 /// `[admin]`: the service plane.

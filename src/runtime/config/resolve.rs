@@ -242,6 +242,8 @@ impl Layers {
             queue_bytes_max: self.size("peer.queue_bytes_max")? as usize,
             reconnect_min: self.duration("peer.reconnect_min")?,
             reconnect_max: self.duration("peer.reconnect_max")?,
+            rekey_after: self.duration("peer.rekey_after")?,
+            rekey_bytes: self.size("peer.rekey_bytes")?,
         };
         self.at_most("peer.reconnect_min", peer.reconnect_min, "peer.reconnect_max", peer.reconnect_max)?;
         Ok(peer)
@@ -382,7 +384,7 @@ impl Layers {
         let (joined, joined_generation) =
             joined.map_or((None, 0), |(member, generation)| (Some(member), generation));
         let initial_level = self.integer("cluster.initial_level")?;
-        Ok(Cluster {
+        self.checked_post_quantum(Cluster {
             id,
             members,
             clients,
@@ -428,7 +430,7 @@ impl Layers {
         let cure = "copy it from another node's configuration; `quorate init` wrote it";
         let key = VerifyingKey::parse(&text)
             .map_err(|error| self.bad("cluster.operator", error.to_string(), cure))?;
-        match key.is_valid() {
+        match key.is_valid() || key.is_post_quantum() {
             true => Ok(Some(key)),
             false => Err(self.bad("cluster.operator", "it is not a valid Ed25519 public key".into(), cure)),
         }

@@ -659,6 +659,8 @@ pub fn base_config(cluster: Cluster) -> Resolved {
             queue_bytes_max: 256 << 10,
             reconnect_min: ms(20),
             reconnect_max: ms(500),
+            rekey_after: ms(3_600_000),
+            rekey_bytes: 16 << 30,
         },
         admin: config::Admin {
             listen: "here:3".into(),
