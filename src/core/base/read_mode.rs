@@ -16,11 +16,13 @@ pub enum ReadMode {
     Bounded(Duration),
     /// The read sees whatever this node has applied.
     Local,
+    /// Linearizable while a quorum answers in time. Otherwise like [`ReadMode::Bounded`].
+    Degrade(Duration),
 }
 
 impl ReadMode {
     /// The names of the modes, in the order of [`ReadMode::index`].
-    pub const NAMES: [&'static str; 4] = ["linearizable", "lease", "bounded", "local"];
+    pub const NAMES: [&'static str; 5] = ["linearizable", "lease", "bounded", "local", "degrade"];
     /// The largest staleness bound that can be parsed, in milliseconds: one day.
     pub const BOUND_MS_MAX: u64 = 86_400_000;
 
@@ -32,6 +34,7 @@ impl ReadMode {
             ReadMode::Lease => 1,
             ReadMode::Bounded(_) => 2,
             ReadMode::Local => 3,
+            ReadMode::Degrade(_) => 4,
         }
     }
     /// The mode's name, without its bound.
@@ -41,43 +44,50 @@ impl ReadMode {
     /// Whether the read may miss a write that was acknowledged before it began.
     #[inline]
     pub fn allows_stale(self) -> bool {
-        matches!(self, ReadMode::Bounded(_) | ReadMode::Local)
+        matches!(self, ReadMode::Bounded(_) | ReadMode::Local | ReadMode::Degrade(_))
     }
 
-    /// Parses a name in either case, and the bound in milliseconds that only `bounded` takes.
+    /// Parses a name in either case, and the bound in milliseconds that only `bounded` and `degrade` take.
     pub fn parse(name: &str, bound_ms: Option<&str>) -> Result<ReadMode, String> {
         let (name, max) = (name.to_ascii_lowercase(), Self::BOUND_MS_MAX);
         let mode = match (name.as_str(), bound_ms) {
             ("linearizable", _) => ReadMode::Linearizable,
             ("lease", _) => ReadMode::Lease,
             ("local", _) => ReadMode::Local,
-            ("bounded", None) => {
-                return Err(format!("the read mode 'bounded' needs a bound of 1 to {max} milliseconds"));
+            ("bounded" | "degrade", None) => {
+                return Err(format!("the read mode '{name}' needs a bound of 1 to {max} milliseconds"));
             }
-            ("bounded", Some(text)) => {
+            ("bounded" | "degrade", Some(text)) => {
+                let mode = if name == "bounded" { ReadMode::Bounded } else { ReadMode::Degrade };
                 let millis = text.parse().ok().filter(|millis| (1..=max).contains(millis));
-                return millis.map(|millis| ReadMode::Bounded(Duration::from_millis(millis))).ok_or_else(|| {
+                return millis.map(|millis| mode(Duration::from_millis(millis))).ok_or_else(|| {
                     let text = text.escape_debug();
-                    format!("the staleness bound '{text}' is not a whole number of milliseconds from 1 to {max}")
+                    format!(
+                        "the staleness bound '{text}' is not a whole number of milliseconds from 1 to {max}"
+                    )
                 });
             }
             _ => {
                 let name = name.escape_debug();
-                return Err(format!("unknown read mode '{name}'; use linearizable, lease, bounded or local"));
+                return Err(format!(
+                    "unknown read mode '{name}'; use linearizable, lease, degrade, bounded or local"
+                ));
             }
         };
         match bound_ms {
-            Some(_) => Err(format!("the read mode '{name}' takes no bound; only 'bounded' does")),
+            Some(_) => Err(format!("the read mode '{name}' takes no bound; only 'bounded' and 'degrade' do")),
             None => Ok(mode),
         }
     }
 }
 
-/// Writes `linearizable`, `lease`, `bounded:MILLISECONDS` or `local`.
+/// Writes `linearizable`, `lease`, `degrade:MILLISECONDS`, `bounded:MILLISECONDS` or `local`.
 impl fmt::Display for ReadMode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            ReadMode::Bounded(bound) => write!(f, "bounded:{}", bound.as_millis()),
+            ReadMode::Bounded(bound) | ReadMode::Degrade(bound) => {
+                write!(f, "{}:{}", self.name(), bound.as_millis())
+            }
             mode => f.write_str(mode.name()),
         }
     }
@@ -100,7 +110,7 @@ mod tests {
 
     #[test]
     fn modes_round_trip_and_errors_name_the_value() {
-        for text in ["linearizable", "lease", "bounded:1", "bounded:86400000", "local"] {
+        for text in ["linearizable", "lease", "bounded:1", "bounded:86400000", "local", "degrade:5"] {
             assert_eq!(text.to_uppercase().parse::<ReadMode>().unwrap().to_string(), text);
         }
         for (text, part) in [

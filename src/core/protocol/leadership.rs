@@ -5,6 +5,9 @@
 //!
 //! [`Placement`]: leadership returns to the preferred member, so that the leaders stay spread over the nodes. That member asks for the
 //! transfer, because only it knows whether its disk has space and its store has caught up.
+//!
+//! [`Renewal`]: delayed messages can leave one member in a later term than a leader that a majority still follows. That member cannot
+//! follow the leader, so the term must rise. The leader runs for the next term itself, instead of stepping down for an open election.
 
 use super::raft::Options;
 use crate::base::{Instant, NodeId, NodeSet, Prng, Term};
@@ -110,6 +113,32 @@ impl Pacing {
     pub fn quorum_timeout(&self, now: Instant, has_linked_majority: bool, options: &Options) -> Duration {
         options.election_max
             * if has_linked_majority { self.factor(now).max(LINKED_QUORUM_TIMEOUT) } else { 1 }
+    }
+}
+
+/// A leader has seen members in a later term, and checks whether the others still follow it.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Renewal {
+    /// The members in a later term.
+    pub ahead: NodeSet,
+    since: Instant,
+}
+
+impl Renewal {
+    pub fn new(now: Instant) -> Renewal {
+        Renewal { ahead: NodeSet::default(), since: now }
+    }
+    /// Whether a follower that last answered at `heard` may still follow the leader.
+    pub fn may_confirm(&self, follower: NodeId, heard: Instant, now: Instant, options: &Options) -> bool {
+        !self.ahead.contains(follower) && now.since(heard) < options.election_min
+    }
+    /// Whether it has answered well after the later term was seen. Earlier answers may have waited while the leader was paused.
+    pub fn has_confirmed(&self, follower: NodeId, heard: Instant, options: &Options) -> bool {
+        !self.ahead.contains(follower) && self.since.after(options.heartbeat / 2) < heard
+    }
+    /// Whether the followers have had time to answer.
+    pub fn is_due(&self, now: Instant, options: &Options) -> bool {
+        options.election_min <= now.since(self.since)
     }
 }
 

@@ -38,7 +38,7 @@ const _: () = assert!(size_of::<ArchivedNoteHead>() + size_of::<codec::ArchivedE
 fn head_of(message: &Message) -> (u8, Head) {
     let (kind, numbers, flags): (u8, &[u64], &[bool]) = match &message.kind {
         Kind::Prepare { slot } => (96, &[slot.0], &[]),
-        Kind::PrepareFrom { slot } => (97, &[slot.0], &[]),
+        Kind::PrepareFrom { slot, is_handed_over } => (97, &[slot.0], &[*is_handed_over]),
         Kind::Promise { slot, accepted, has_more, .. } => (98, &[slot.0, accepted.0], &[*has_more]),
         Kind::Accept { .. } => (99, &[], &[]),
         Kind::Accepted { first, last } => (100, &[first.0, last.0], &[]),
@@ -95,7 +95,7 @@ pub(super) fn decode(
     let mut entries = || codec::take_entries(count, bytes, bodies);
     let kind = match code {
         96 => Kind::Prepare { slot: Slot(a) },
-        97 => Kind::PrepareFrom { slot: Slot(a) },
+        97 => Kind::PrepareFrom { slot: Slot(a), is_handed_over: flag },
         98 => Kind::Promise { slot: Slot(a), accepted: Ballot(b), entries: entries()?, has_more: flag },
         99 => Kind::Accept { entries: entries()? },
         100 => Kind::Accepted { first: Slot(a), last: Slot(b) },
@@ -197,7 +197,7 @@ mod tests {
         let (slot, entries, body) = (Slot(7), || vec![entry()], entry().body);
         let kinds = [
             Kind::Prepare { slot },
-            Kind::PrepareFrom { slot },
+            Kind::PrepareFrom { slot, is_handed_over: false },
             Kind::Promise { slot, accepted: Ballot(8), entries: entries(), has_more: true },
             Kind::Accept { entries: entries() },
             Kind::Accepted { first: slot, last: Slot(8) },

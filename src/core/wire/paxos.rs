@@ -59,6 +59,8 @@ pub enum Kind {
     PrepareFrom {
         /// The first slot whose accepted value the proposer asks for.
         slot: Slot,
+        /// The last leader has asked the proposer to take over, so acceptors that still hear that leader promise too.
+        is_handed_over: bool,
     },
     /// Phase 1b.
     Promise {

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use quorate_core::base::{GroupId, Instant, ReadMode, Slot};
 use quorate_core::protocol::{Input, Lead, LeaseCounts, Outbox, ReadClock};
 use quorate_core::wire::hop::{Answer, Decided, Demand, Failure};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// Marks the rounds of lease reads. They are numbered apart, because an index that rests on a lease must serve no other read.
@@ -14,7 +15,7 @@ const LEASED: u64 = 1 << 62;
 /// How old a replica's newest read index may get while its group takes writes.
 pub(super) const REFRESH_AFTER: Duration = Duration::from_secs(1);
 
-/// Whether a batch holds bounded or local reads.
+/// Whether a batch holds bounded, local or degrading reads.
 #[inline]
 pub(super) fn allows_stale(demand: &Demand) -> bool {
     matches!(demand, Demand::ReadAs { mode, .. } if mode.allows_stale())
@@ -33,6 +34,8 @@ pub(super) struct ReadPolicy {
     pub leases: LeaseCounts,
     /// Batches of bounded reads that were refused.
     pub refused: u64,
+    /// The groups in which a degrading read has fallen back in this burst. The agent empties it.
+    pub degraded: BTreeSet<GroupId>,
 }
 
 /// Reads the monotonic clock anew, and returns it with [`ReadClock::trusted_since`].
@@ -82,6 +85,7 @@ impl ReadModes {
 
 impl<E: Lead> Seat<E> {
     pub(super) fn submit_read(&mut self, now: Instant, id: u64, body: Bytes, mode: ReadMode) {
+        let may_read = self.may_read();
         let ReadModes { options, has_leases, leased, stale, .. } = &mut self.modes;
         match mode {
             // Its store is empty, and its core refuses a read index.
@@ -92,6 +96,7 @@ impl<E: Lead> Seat<E> {
             ReadMode::Linearizable | ReadMode::Lease => self.reads.submit(now, id, body),
             ReadMode::Bounded(bound) => stale.submit(now, id, body, Some(bound)),
             ReadMode::Local => stale.submit(now, id, body, None),
+            ReadMode::Degrade(bound) => stale.submit_degrading(now, (id, body), bound, may_read),
         }
     }
 
@@ -180,7 +185,9 @@ impl<E: Lead> Seat<E> {
         self.modes.stale.note_commit(commit, || self.engine.last());
         if !self.modes.stale.is_empty() {
             let mut failed = Vec::new();
-            self.modes.stale.serve(now, serve, &mut failed);
+            if self.modes.stale.serve(now, serve, &mut failed) {
+                policy.degraded.insert(group);
+            }
             policy.refused += failed.iter().filter(|(_, why)| *why == Failure::Stale).count() as u64;
             answers.extend(failed.into_iter().map(|(id, why)| (group, Answer::ReadFailed { id, why })));
         }

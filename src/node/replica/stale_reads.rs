@@ -1,8 +1,11 @@
-//! [`StaleReads`]: the bounded and local reads of one group.
+//! [`StaleReads`]: the bounded, local and degrading reads of one group.
 //!
 //! A read index that was requested at time t covers every write that was acknowledged before t. So a replica that has committed up to
 //! that index is at most `now - t` stale, measured on its own monotonic clock alone. This holds for every protocol, and for a group
 //! without writes. Heartbeats prove nothing of the kind: they may have been delayed, or come from a deposed leader.
+//!
+//! A degrading read first waits for an index that is requested after it, which makes it linearizable. It falls back to a bounded read
+//! after half of `Options::wait`, and at once if no leader is known or an earlier request has been unanswered for that long.
 //!
 //! Reads with the same mode leave in the order of their arrival, so the reads of a connection never go back in time.
 
@@ -27,6 +30,10 @@ struct Waiting {
     bound: Option<Duration>,
     /// The earliest request whose read index keeps the bound. Set by `note_clock`.
     since: Instant,
+    /// Of a degrading read: the newest round that was requested before it. The index of any later round is linearizable for it.
+    after_round: Option<u64>,
+    /// It is a degrading read that has not fallen back.
+    is_strict: bool,
 }
 
 impl Waiting {
@@ -52,6 +59,9 @@ pub(super) struct StaleReads {
     requests: VecDeque<Request>,
     /// The time and the index of the newest request whose index is committed here.
     confirmed: Option<(Instant, Slot)>,
+    /// The rounds of that request, and of the newest one.
+    confirmed_round: u64,
+    asked_round: u64,
     /// The end of the log at the start. A restart forgets the commit index, so the store then lacks entries that it had applied.
     logged: Slot,
     /// The least that a local read must see, once the replica has committed it.
@@ -70,6 +80,8 @@ impl StaleReads {
             unclocked: 0,
             requests: VecDeque::new(),
             confirmed: None,
+            confirmed_round: 0,
+            asked_round: 0,
             logged,
             recovered: None,
             wants_refresh: false,
@@ -78,8 +90,39 @@ impl StaleReads {
     }
 
     pub fn submit(&mut self, now: Instant, id: u64, body: Bytes, bound: Option<Duration>) {
-        self.waiting.push_back(Waiting { id, body, submitted: now, bound, since: Instant::ZERO });
+        let (since, after_round, is_strict) = (Instant::ZERO, None, false);
+        self.waiting.push_back(Waiting { id, body, submitted: now, bound, since, after_round, is_strict });
         self.unclocked += usize::from(bound.is_some() || 0 < self.unclocked);
+    }
+
+    /// Takes a degrading read. Without `may_read` nobody can be asked for an index.
+    pub fn submit_degrading(
+        &mut self,
+        now: Instant,
+        (id, body): (u64, Bytes),
+        bound: Duration,
+        may_read: bool,
+    ) {
+        // A request that nothing has followed may have been lost in a partition that has since healed.
+        let is_stalled = self.requests.front().zip(self.requests.back()).is_some_and(|(oldest, newest)| {
+            self.patience() <= now.since(oldest.asked) && now.since(newest.asked) < self.options.wait
+        });
+        self.submit(now, id, body, Some(bound));
+        let read = self.waiting.back_mut().expect("it was just added");
+        (read.after_round, read.is_strict) = (Some(self.asked_round), true);
+        if is_stalled || !may_read || self.options.demands_max < self.waiting.len() {
+            // The earlier reads fall back too, or this one would overtake them.
+            self.waiting.iter_mut().for_each(|read| read.is_strict = false);
+            self.wants_refresh = true;
+        }
+    }
+    /// How long a degrading read waits for a linearizable index.
+    fn patience(&self) -> Duration {
+        self.options.wait / 2
+    }
+    /// When the newest index that is committed here was requested.
+    pub fn confirmed_at(&self) -> Option<Instant> {
+        self.confirmed.map(|(asked, _)| asked)
     }
 
     pub fn needs_clock(&self) -> bool {
@@ -123,7 +166,11 @@ impl StaleReads {
     }
     fn next_request_at(&self) -> Option<Instant> {
         let unserved = self.waiting.iter().filter(|read| self.slot_for(read).is_none());
-        unserved.map(|read| read.since).max().map(|since| self.request_at(since))
+        let request_at = |read: &Waiting| match read.is_strict && read.after_round == Some(self.asked_round) {
+            true => read.submitted.max(self.pause_until),
+            false => self.request_at(read.since),
+        };
+        unserved.map(request_at).min()
     }
 
     /// A read index that does not rest on a lease is being requested, for whichever reason.
@@ -132,6 +179,7 @@ impl StaleReads {
         // The oldest are the first to be answered.
         self.requests.truncate(REQUESTS_MAX - 1);
         self.requests.push_back(Request { round, asked: now, slot: None });
+        self.asked_round = round;
     }
     /// The index of a round also covers the earlier ones.
     pub fn granted(&mut self, now: Instant, round: u64, slot: Slot) {
@@ -155,10 +203,10 @@ impl StaleReads {
     /// Takes the core's commit index and the end of its log.
     #[inline]
     pub fn note_commit(&mut self, commit: Slot, last: impl FnOnce() -> Slot) {
-        while let Some(&Request { asked, slot: Some(slot), .. }) = self.requests.front()
+        while let Some(&Request { round, asked, slot: Some(slot) }) = self.requests.front()
             && slot <= commit
         {
-            self.confirmed = Some((asked, slot));
+            (self.confirmed, self.confirmed_round) = (Some((asked, slot)), round);
             self.requests.pop_front();
         }
         // A new leader may have cut the log. A replica that has committed nothing may have just joined.
@@ -170,28 +218,37 @@ impl StaleReads {
     }
 
     fn slot_for(&self, read: &Waiting) -> Option<Slot> {
+        let slot = self.confirmed.map(|(_, slot)| slot);
         match read.bound {
-            Some(_) => self.confirmed.filter(|(asked, _)| read.since <= *asked).map(|(_, slot)| slot),
-            None => self.recovered,
+            _ if self.is_linearizable(read) => slot,
+            _ if read.is_strict => None,
+            Some(_) => slot.filter(|_| Some(read.since) <= self.confirmed_at()),
+            // The staleness that clients are told counts from the confirmed index.
+            None => self.recovered.max(slot),
         }
+    }
+    fn is_linearizable(&self, read: &Waiting) -> bool {
+        read.after_round.is_some_and(|round| round < self.confirmed_round)
     }
 
     pub fn is_empty(&self) -> bool {
         self.waiting.is_empty()
     }
     /// Hands out the reads that can be answered once the store has applied a slot. Fails those that have waited too long, or exceed the
-    /// limit.
+    /// limit. Returns whether it has served a degrading read that is not linearizable.
     pub fn serve(
         &mut self,
         now: Instant,
         mut serve: impl FnMut(u64, Slot, Bytes),
         failed: &mut Vec<(u64, Failure)>,
-    ) {
+    ) -> bool {
         assert_eq!(self.unclocked, 0, "`note_clock` comes first");
-        let mut kept = 0;
+        let (mut kept, mut has_degraded) = (0, false);
         for _ in 0..self.waiting.len() {
-            let read = self.waiting.pop_front().expect("it was counted");
+            let mut read = self.waiting.pop_front().expect("it was counted");
+            read.is_strict &= now.since(read.submitted) < self.patience();
             if let Some(slot) = self.slot_for(&read) {
+                has_degraded |= read.after_round.is_some() && !self.is_linearizable(&read);
                 serve(read.id, slot, read.body);
             } else if self.options.wait <= now.since(read.submitted) || self.options.demands_max <= kept {
                 failed.push(read.failure());
@@ -200,6 +257,7 @@ impl StaleReads {
                 self.waiting.push_back(read);
             }
         }
+        has_degraded
     }
 
     /// Removes all reads and returns their ids.
@@ -208,11 +266,16 @@ impl StaleReads {
         self.waiting.drain(..).map(|read| read.id)
     }
 
-    /// When a read fails, or a request is due. Nobody can be asked unless `may_read`.
+    /// When a read fails or falls back, or a request is due. Nobody can be asked unless `may_read`.
     #[inline]
     pub fn deadline(&self, may_read: bool) -> Option<Instant> {
         let fails_at = self.waiting.front()?.submitted.after(self.options.wait);
-        Some(self.next_request_at().filter(|_| may_read).map_or(fails_at, |at| at.min(fails_at)))
+        let strict = self.waiting.iter().find(|read| read.is_strict);
+        let falls_back_at = strict.map(|read| read.submitted.after(self.patience()));
+        [Some(fails_at), falls_back_at, self.next_request_at().filter(|_| may_read)]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     /// Frees what an idle group does not need.
@@ -260,6 +323,34 @@ mod tests {
         assert_eq!(serve(&mut reads, 5_901, 7).0, [2, 3, 5], "a tight bound does not hold up a loose one");
         assert_eq!(reads.deadline(false), Some(at(6_901)));
         assert_eq!(serve(&mut reads, 6_901, 7), (vec![], vec![(4, Failure::Stale)]));
+    }
+
+    #[test]
+    fn a_degrading_read_is_linearizable_until_a_request_stalls() {
+        let mut reads = StaleReads::new(Options::default(), Slot::ZERO);
+        let degrade = |reads: &mut StaleReads, ms, id| {
+            reads.submit_degrading(at(ms), (id, Bytes::new()), Duration::from_secs(2), true);
+            reads.note_clock(ReadClock { now: at(ms), trusted_since: Instant::ZERO, drift_percent: 0 });
+        };
+        reads.asked(at(5_000), 1);
+        degrade(&mut reads, 5_000, 1);
+        reads.granted(at(5_000), 1, Slot(1));
+        assert_eq!(serve(&mut reads, 5_000, 1).0, [0; 0], "the index was requested before the read");
+        assert!(reads.take_wish(at(5_000)));
+        reads.asked(at(5_000), 2);
+        reads.granted(at(5_001), 2, Slot(1));
+        assert_eq!(serve(&mut reads, 5_001, 1).0, [1]);
+
+        degrade(&mut reads, 6_000, 2);
+        reads.asked(at(6_000), 3);
+        degrade(&mut reads, 6_400, 3);
+        reads.asked(at(6_400), 4);
+        assert_eq!((serve(&mut reads, 6_499, 1).0, reads.deadline(false)), (vec![], Some(at(6_500))));
+        assert_eq!(serve(&mut reads, 6_500, 1).0, [2]);
+        degrade(&mut reads, 6_600, 4);
+        assert_eq!(serve(&mut reads, 6_600, 1).0, [3, 4], "later reads neither wait nor overtake");
+        degrade(&mut reads, 7_001, 5);
+        assert_eq!(serve(&mut reads, 8_001, 1), (vec![], vec![(5, Failure::Stale)]));
     }
 
     #[test]

@@ -32,9 +32,9 @@ pub(super) struct Node {
     /// The mode of each open read, and the slot that it must see.
     open: BTreeMap<u64, (ReadMode, Slot)>,
     /// Reads that were answered, by `ReadMode::index`.
-    pub served: [u64; 4],
+    pub served: [u64; ReadMode::NAMES.len()],
     /// Reads that were answered in the burst in which they arrived.
-    pub at_once: [u64; 4],
+    pub at_once: [u64; ReadMode::NAMES.len()],
     pub refused_stale: u64,
 }
 
@@ -59,11 +59,14 @@ pub(super) struct Cluster {
 
 impl Cluster {
     pub fn new(size: usize, seed: u64) -> Cluster {
+        Cluster::running(ProtocolName::Raft, size, seed)
+    }
+    pub fn running(protocol: ProtocolName, size: usize, seed: u64) -> Cluster {
         // A narrow range lets the next leader appear as early as the promises allow.
         let raft = raft::Options { election_max: Duration::from_millis(180), ..raft::Options::default() };
         let common = Common {
             nodes: size,
-            protocol: ProtocolName::Raft,
+            protocol,
             raft,
             pbft: pbft::Options::default(),
             route: route::Options::default(),
@@ -105,6 +108,11 @@ impl Cluster {
     /// The nodes that believe that they lead.
     pub fn leaders(&self) -> impl Iterator<Item = usize> {
         (0..self.hosts.len()).filter(|node| self.hosts[*node].engine().is_leader())
+    }
+    /// The term of a node, or the short form of its ballot.
+    #[cfg(test)]
+    pub fn term(&self, node: usize) -> u64 {
+        self.hosts[node].engine().standing().term
     }
     /// Loses everything between two nodes, also what is under way.
     pub fn cut(&mut self, a: usize, b: usize) {
@@ -186,7 +194,7 @@ impl Cluster {
         }
         let invoked = match mode {
             ReadMode::Linearizable | ReadMode::Lease => self.checks.linearizability.invoked(),
-            ReadMode::Bounded(bound) => self.staleness.invoked(self.now, bound),
+            ReadMode::Bounded(bound) | ReadMode::Degrade(bound) => self.staleness.invoked(self.now, bound),
             ReadMode::Local => Slot::ZERO,
         };
         state.read += 1;

@@ -2,6 +2,8 @@
 //! reads for their staleness bound. Each public scenario finds one canary.
 
 mod cluster;
+#[cfg(test)]
+mod timing;
 
 use cluster::{Cluster, SLOWEST};
 use quorate_core::base::ReadMode;
@@ -100,6 +102,7 @@ pub fn a_follower_is_far_behind() {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use cluster::Node;
     use quorate_core::base::Prng;
 
     const LOCAL: usize = 3;
@@ -136,6 +139,30 @@ mod tests {
         let node = &cluster.nodes[alone];
         assert!(0 < node.refused_stale && node.served[BOUNDED] <= before[BOUNDED] + 125);
         assert_eq!(node.served[LOCAL], before[LOCAL] + 600);
+    }
+
+    #[test]
+    fn degrading_reads_outlast_a_partition_until_their_bound() {
+        let mode = ReadMode::Degrade(Duration::from_millis(2500));
+        for is_leader in [false, true] {
+            let (mut cluster, [leader, follower, _]) = leased(0);
+            let alone = if is_leader { leader } else { follower };
+            cluster.modes = vec![mode];
+            cluster.run(100);
+            assert_eq!(cluster.nodes[alone].at_once[mode.index()], 0, "each read waits for a quorum");
+            cluster.isolate(alone);
+            let before = cluster.nodes[alone].served[mode.index()];
+            cluster.run(1000);
+            let node = &cluster.nodes[alone];
+            assert!(before + 250 <= node.served[mode.index()] && node.refused_stale == 0);
+            cluster.run(2000);
+            assert!(0 < cluster.nodes[alone].refused_stale);
+            cluster.heal();
+            cluster.run(1500);
+            let Node { served, at_once, .. } = cluster.nodes[alone];
+            cluster.run(200);
+            assert!(served < cluster.nodes[alone].served && at_once == cluster.nodes[alone].at_once);
+        }
     }
 
     #[test]

@@ -53,7 +53,7 @@ fn a_batch_has_one_mode_and_a_change_waits_for_earlier_commands() {
     answer_all(&mut client);
     assert_eq!(client.run(b"GET a\r\nGET b\r\n").stop, Stop::Starved);
     assert_eq!(batches(&mut client), ["linearizable", "local"]);
-    assert_eq!(client.desk.counters.reads_by_mode, [1, 0, 0, 2]);
+    assert_eq!(client.desk.counters.reads_by_mode, [1, 0, 0, 2, 0]);
 }
 
 #[test]

@@ -101,7 +101,7 @@ impl<C: Core> Cluster<C> {
         state.committed.extend(effects.committed);
         for mail in effects.sent {
             let may_arrive = match &mail.message.kind {
-                Kind::Prepare { slot } | Kind::PrepareFrom { slot } | Kind::Promise { slot, .. } => {
+                Kind::Prepare { slot } | Kind::PrepareFrom { slot, .. } | Kind::Promise { slot, .. } => {
                     slot.0 <= self.0.slots
                 }
                 Kind::Accept { entries } => entries[0].slot.0 <= self.0.slots,

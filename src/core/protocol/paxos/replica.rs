@@ -371,7 +371,7 @@ impl Replica {
 fn is_sane(message: &Message) -> bool {
     let entries = message.kind.entries();
     let (slot, number) = match message.kind {
-        Kind::Prepare { slot } | Kind::PrepareFrom { slot } | Kind::Chosen { slot } => (slot, 0),
+        Kind::Prepare { slot } | Kind::PrepareFrom { slot, .. } | Kind::Chosen { slot } => (slot, 0),
         Kind::ReadReply { slot, .. } | Kind::Accepted { last: slot, .. } => (slot, 0),
         Kind::Fetch { from, offset, .. } => (from, offset),
         Kind::Piece { slot, offset, total, .. } => (slot, offset.max(total)),

@@ -4,6 +4,7 @@ use super::progress::Progress;
 use super::{Raft, Role};
 use crate::base::canary::{self, Canary};
 use crate::base::{Instant, NodeId, NodeSet, Slot, Term};
+use crate::protocol::leadership::Renewal;
 use crate::protocol::{Cause, Outbox, Target};
 use crate::wire::raft::Message;
 use crate::wire::{Entry, EntryKind};
@@ -213,6 +214,60 @@ impl Raft {
         if self.options.check_quorum && !self.has_quorum(is_heard) && !canary::on(Canary::NoCheckQuorum) {
             self.cause = Cause::Doubt;
             self.follow(now, None, out);
+        }
+    }
+
+    /// Whether a leader drops a message of a later term, because its sender does not lead and a quorum may still follow this replica.
+    pub(super) fn postpones_term(
+        &mut self,
+        now: Instant,
+        from: NodeId,
+        term: Term,
+        message: &Message,
+    ) -> bool {
+        use Message::{AppendReply, HeartbeatReply, PieceReply, ReadIndex, Signal, VoteReply};
+        let is_from_follower = matches!(
+            message,
+            AppendReply { .. }
+                | HeartbeatReply { .. }
+                | PieceReply { .. }
+                | ReadIndex { .. }
+                | Signal { .. }
+                | VoteReply { granted: false, .. }
+        );
+        let is_guarded = self.options.pre_vote && self.options.check_quorum;
+        if self.role != Role::Leader || !is_from_follower || !is_guarded || self.transfer.is_wanted() {
+            return false;
+        }
+        let (seen, mut renewal) = self.renewal.unwrap_or((term, Renewal::new(now)));
+        renewal.ahead.insert(from);
+        let may_confirm = |p: &Progress| {
+            let heard = if self.quiescence.has_quiesced(p.id) { now } else { p.heard };
+            renewal.may_confirm(p.id, heard, now, &self.options)
+        };
+        if !self.has_quorum(may_confirm) {
+            return false;
+        }
+        self.renewal = Some((seen.max(term), renewal));
+        self.note_request(now);
+        true
+    }
+
+    /// Enters the postponed term, and runs for the next one if a quorum has kept answering. Followers vote for their own leader at once.
+    pub(super) fn renew(&mut self, now: Instant, out: &mut Outbox) {
+        let Some((term, renewal)) = self.renewal.filter(|(_, renewal)| renewal.is_due(now, &self.options))
+        else {
+            return;
+        };
+        let is_confirmed = self.has_quorum(|p| renewal.has_confirmed(p.id, p.heard, &self.options));
+        let (is_kept, is_pinned) = (is_confirmed && !self.transfer.is_wanted(), self.is_pinned());
+        self.cause = Cause::LaterTerm;
+        self.enter_term(now, term, None, out);
+        if is_kept && self.may_campaign() && !self.abstains() {
+            self.campaign(now, false, out);
+            if is_pinned {
+                self.placement.pin(self.term);
+            }
         }
     }
 

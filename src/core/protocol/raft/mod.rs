@@ -58,7 +58,7 @@ pub use tail::Mark;
 use crate::base::canary::{self, Canary};
 use crate::base::{Instant, JobId, NodeId, NodeSet, Prng, Slot, Stamp, Term};
 use crate::crypto::ClusterId;
-use crate::protocol::leadership::{Pacing, Placement};
+use crate::protocol::leadership::{Pacing, Placement, Renewal};
 use crate::protocol::{Cause, FaultKind, Fetched, Input, Outbox, Protocol, RefusalKind, Refused};
 use crate::wire::members::OPERATOR;
 use crate::wire::raft::Message;
@@ -174,6 +174,8 @@ pub struct Raft {
     quiescence: Quiescence,
     pacing: Pacing,
     placement: Placement,
+    /// At the leader: the highest term that another member has shown, until the leader has decided how to answer it.
+    renewal: Option<(Term, Renewal)>,
 }
 
 impl Protocol for Raft {
@@ -292,7 +294,7 @@ impl Protocol for Raft {
 
 impl Raft {
     /// Takes a peer's message: terms first (3.3), then by kind.
-    fn receive(&mut self, now: Instant, from: NodeId, message: Message, out: &mut Outbox) {
+    fn receive(&mut self, now: Instant, from: NodeId, mut message: Message, out: &mut Outbox) {
         if self.awaits_welcome(&message) {
             return;
         }
@@ -308,8 +310,15 @@ impl Raft {
             return;
         }
         let term = term_of(&message);
+        if let Message::Vote { pre: false, transfer, .. } = &mut message {
+            // A leader that campaigns has given up its term and its lease, as in a transfer.
+            *transfer |= self.term < term && self.leader == Some(from);
+        }
         if self.linked.is_some() {
             self.note_message(now, from, &message, out);
+        }
+        if self.term < term && self.postpones_term(now, from, term, &message) {
+            return;
         }
         if self.term < term && self.believes_term(now, &message) {
             let is_handed_over = matches!(message, Message::Vote { transfer: true, .. });
@@ -396,7 +405,7 @@ impl Raft {
             self.arm_election(now);
             self.refuse_rounds(out);
             self.peers.clear();
-            (self.request, self.departure_ends) = (None, None);
+            (self.request, self.departure_ends, self.renewal) = (None, None, None);
             self.transfer.cease();
             self.beat = false;
         }
@@ -480,6 +489,7 @@ impl Raft {
                 self.heartbeat_at = now.after(self.heartbeat_interval(now));
                 self.beat = true;
                 self.check_quorum(now, out);
+                self.renew(now, out);
             }
             Role::Follower | Role::PreCandidate | Role::Candidate if self.election_at <= now => {
                 if !self.defer_election(now) && !self.park(now, out) {

@@ -14,6 +14,7 @@ impl Raft {
         (self.commit, self.delivered, self.applied, self.verified, self.owes_reset).hash(to);
         (self.staging.as_ref().map(Staging::outline), self.round_echoed).hash(to);
         (self.transfer.is_under_way(), self.catch_up.job.is_some()).hash(to);
+        self.renewal.iter().for_each(|(term, renewal)| (term, renewal.ahead.0).hash(to));
         outline_of_log(&self.tail, to);
         self.writes.outline(to);
         self.peers.iter().for_each(|peer| peer.outline(to));

@@ -256,6 +256,7 @@ impl Raft {
             quiescence: Default::default(),
             pacing: Default::default(),
             placement: Default::default(),
+            renewal: None,
             options,
             prng,
         };

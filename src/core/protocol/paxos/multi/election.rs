@@ -1,7 +1,8 @@
 //! How a replica becomes the leader: a pre-vote, then phase 1 for all undecided slots. Also the timer of a replica that does not lead.
 //!
 //! Any voter can lead, however short its log. It fetches the values that a promising acceptor knows to be chosen, and proposes the others
-//! again. The pre-vote only keeps a replica that was cut off from deposing a live leader.
+//! again. The pre-vote keeps a replica that was cut off from deposing a live leader. Its answers can be old, so an acceptor that hears
+//! a leader also ignores phase 1.
 
 use super::super::proposer::is_majority;
 use super::leader::Leader;
@@ -25,12 +26,17 @@ pub(super) struct Candidacy {
     asked: BTreeMap<NodeId, Slot>,
     /// The highest commit index of an acceptor that has promised. It reports no values up to there.
     needed: Slot,
+    /// The last leader has asked for it.
+    is_handed_over: bool,
 }
 
 impl Candidacy {
+    fn prepare(&self, slot: Slot) -> Kind {
+        Kind::PrepareFrom { slot, is_handed_over: self.is_handed_over }
+    }
     pub fn outline(&self, to: &mut impl Hasher) {
         self.proposer.outline(to);
-        (self.epoch, &self.asked, self.needed).hash(to);
+        (self.epoch, &self.asked, self.needed, self.is_handed_over).hash(to);
     }
 }
 
@@ -95,7 +101,7 @@ impl MultiPaxos {
             Role::Leader(leader) => leader.on_lost(&self.replica, peer, out),
             Role::Candidate(candidacy) => {
                 if let Some(&slot) = candidacy.asked.get(&peer).filter(|_| peer != self.replica.me) {
-                    self.replica.send(peer, candidacy.proposer.ballot(), Kind::PrepareFrom { slot }, out);
+                    self.replica.send(peer, candidacy.proposer.ballot(), candidacy.prepare(slot), out);
                 }
             }
             _ if self.is_stopped && self.leader.or(self.informant) == Some(peer) => {
@@ -142,7 +148,7 @@ impl MultiPaxos {
         self.informant = None;
         let (replica, may_campaign) = (&self.replica, self.may_campaign());
         if may_campaign && (!replica.options.pre_vote || replica.voters().len() == 1) {
-            return self.campaign(out);
+            return self.campaign(false, out);
         }
         // A replica that cannot campaign may have missed its promotion or its removal.
         let question = if may_campaign { Kind::PreVote } else { Kind::Status { wants_reply: true } };
@@ -158,13 +164,28 @@ impl MultiPaxos {
         replica.is_member() && replica.voters().contains(replica.me) && !replica.is_draining
     }
 
+    /// Whether this replica leads, or has recently heard a leader.
+    fn has_live_leader(&self) -> bool {
+        let replica = &self.replica;
+        let is_recent = self.is_stopped || replica.now.since(self.heard) < replica.options.election_min;
+        self.leader.is_some_and(|leader| leader == replica.me || is_recent)
+    }
+
+    /// Whether a promise of `ballot` would depose a live leader other than its proposer.
+    pub(super) fn would_disrupt(&self, from: NodeId, ballot: Ballot) -> bool {
+        let options = &self.replica.options;
+        options.pre_vote
+            && options.check_quorum
+            && self.replica.acceptor.promised() < ballot
+            && self.leader != Some(from)
+            && self.has_live_leader()
+    }
+
     pub(super) fn on_pre_vote(&mut self, from: NodeId, commit: Slot, is_member: bool, out: &mut Outbox) {
         if self.leader == Some(from) {
             self.step_down(Cause::Silence, out);
         }
-        let replica = &self.replica;
-        let is_recent = self.is_stopped || replica.now.since(self.heard) < replica.options.election_min;
-        let has_leader = self.leader.is_some_and(|leader| leader == replica.me || is_recent);
+        let (replica, has_leader) = (&self.replica, self.has_live_leader());
         // A candidate that is far behind would have to catch up before it serves, and a removed member is always behind.
         let lag_max = if is_member { replica.options.catch_up_entries_max as u64 } else { 0 };
         let is_granted = !has_leader && replica.commit().0 <= commit.0 + lag_max;
@@ -190,7 +211,7 @@ impl MultiPaxos {
         }
         granted.extend(is_granted.then_some(from));
         if is_majority(self.replica.voters(), *granted) && self.may_campaign() {
-            self.campaign(out);
+            self.campaign(false, out);
         }
     }
 }
@@ -198,7 +219,7 @@ impl MultiPaxos {
 /// Phase 1.
 impl MultiPaxos {
     /// Begins phase 1 with a ballot above all known ones.
-    pub(super) fn campaign(&mut self, out: &mut Outbox) {
+    pub(super) fn campaign(&mut self, is_handed_over: bool, out: &mut Outbox) {
         self.step_down(self.cause, out);
         self.elections += 1;
         let replica = &mut self.replica;
@@ -209,7 +230,7 @@ impl MultiPaxos {
             ballot = Some(replica.ballot(promised.round())).filter(|own| *own == promised).unwrap_or(ballot);
         }
         let mut proposer = Proposer::new(ballot, voters, slot);
-        replica.broadcast(voters, ballot, &Kind::PrepareFrom { slot }, out);
+        replica.broadcast(voters, ballot, &Kind::PrepareFrom { slot, is_handed_over }, out);
         replica.promise_all(ballot, out);
         for (accepted, entry) in replica.acceptor.accepted_from(slot) {
             proposer.report(accepted, vec![entry.clone()]);
@@ -217,7 +238,8 @@ impl MultiPaxos {
         let promise = Kind::Promise { slot, accepted: Ballot::ZERO, entries: Vec::new(), has_more: false };
         replica.reply(replica.me, ballot, promise, out);
         let (epoch, asked) = (replica.roles.current().epoch, voters.iter().map(|id| (id, slot)).collect());
-        self.role = Role::Candidate(Box::new(Candidacy { proposer, epoch, asked, needed: Slot::ZERO }));
+        let candidacy = Candidacy { proposer, epoch, asked, needed: Slot::ZERO, is_handed_over };
+        self.role = Role::Candidate(Box::new(candidacy));
     }
 
     /// Promises `ballot` and gives way to its proposer, or rejects it. Returns which.
@@ -270,7 +292,7 @@ impl MultiPaxos {
         candidacy.proposer.report(accepted, entries);
         if let Some(slot) = rest {
             candidacy.asked.insert(from, slot);
-            self.replica.send(from, ballot, Kind::PrepareFrom { slot }, out);
+            self.replica.send(from, ballot, candidacy.prepare(slot), out);
         } else {
             candidacy.asked.remove(&from);
             candidacy.proposer.on_promise(from);
@@ -283,7 +305,12 @@ impl MultiPaxos {
         let (Role::Candidate(candidacy), replica) = (&self.role, &self.replica) else { return };
         if (candidacy.epoch, candidacy.proposer.voters()) != (replica.roles.current().epoch, replica.voters())
         {
-            return if self.may_campaign() { self.campaign(out) } else { self.step_down(self.cause, out) };
+            let is_handed_over = candidacy.is_handed_over;
+            return if self.may_campaign() {
+                self.campaign(is_handed_over, out)
+            } else {
+                self.step_down(self.cause, out)
+            };
         }
         if !candidacy.proposer.is_prepared(replica.me) || replica.commit() < candidacy.needed {
             return;

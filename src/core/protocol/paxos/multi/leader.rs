@@ -11,6 +11,7 @@ use super::transfer::Transfer;
 use super::{MultiPaxos, Proposer, Replica, Role};
 use crate::base::canary::{self, Canary};
 use crate::base::{Instant, NodeId, NodeSet, Slot, Stamp};
+use crate::protocol::leadership::Renewal;
 use crate::protocol::{Cause, FollowerStanding, Outbox, RefusalKind, Refused, Unfit};
 use crate::wire::Batch;
 use crate::wire::members::OPERATOR;
@@ -54,6 +55,7 @@ pub(super) struct Leader {
     /// It had nothing to do at the end of the last burst.
     is_idle: bool,
     pub transfer: Option<Transfer>,
+    renewal: Option<Renewal>,
 }
 
 impl Follower {
@@ -94,6 +96,7 @@ impl Leader {
             is_beat_due: false,
             is_idle: false,
             transfer: None,
+            renewal: None,
         };
         leader.add_followers(replica);
         leader
@@ -122,6 +125,7 @@ impl Leader {
     pub fn outline(&self, to: &mut impl Hasher) {
         self.proposer.outline(to);
         (self.recovery_end, self.queue.len(), self.transfer.is_some()).hash(to);
+        self.renewal.iter().for_each(|renewal| renewal.ahead.0.hash(to));
         self.queue.iter().for_each(|(batch, _)| (batch.origin, batch.sequence).hash(to));
         for Follower { next, in_flight, probe, told, wanted, .. } in &self.followers {
             (next, in_flight, probe.map(|(_, next)| next), told < wanted).hash(to);
@@ -349,12 +353,54 @@ impl MultiPaxos {
         if replica.options.check_quorum && !is_majority(leader.proposer.voters(), alive) {
             return self.step_down(Cause::Doubt, out);
         }
+        if let Some(renewal) = leader.renewal.filter(|renewal| renewal.is_due(replica.now, &replica.options))
+        {
+            return self.renew(renewal, out);
+        }
         for follower in leader.followers.iter_mut().filter(|it| !it.is_quiescent && replica.is_linked(it.id))
         {
             follower.send_probe(replica, &leader.proposer, &mut leader.probes, out);
         }
         leader.is_beat_due = true;
         self.timer = replica.now.after(replica.options.heartbeat);
+    }
+
+    /// Whether this replica keeps leading although `from` has promised a higher ballot, because a majority may still follow it.
+    pub(super) fn postpones_ballot(&mut self, from: NodeId) -> bool {
+        let is_leaving = self.is_leaving();
+        let (Role::Leader(leader), replica) = (&mut self.role, &mut self.replica) else { return false };
+        let (now, options) = (replica.now, &replica.options);
+        let mut renewal = leader.renewal.unwrap_or(Renewal::new(now));
+        renewal.ahead.insert(from);
+        let may_confirm = |it: &&Follower| {
+            renewal.may_confirm(it.id, if it.is_quiescent { now } else { it.heard }, now, options)
+        };
+        let timely =
+            leader.followers.iter().filter(may_confirm).map(|it| it.id).chain([replica.me]).collect();
+        let is_guarded = options.pre_vote && options.check_quorum;
+        if is_leaving || !is_guarded || !is_majority(leader.proposer.voters(), timely) {
+            return false;
+        }
+        leader.renewal = Some(renewal);
+        replica.note_request();
+        true
+    }
+
+    /// Runs phase 1 above the postponed ballot if a majority has kept answering. Followers promise their own leader at once.
+    fn renew(&mut self, renewal: Renewal, out: &mut Outbox) {
+        let (Some(leader), replica) = (self.leading(), &self.replica) else { return };
+        let has_confirmed = |it: &&Follower| renewal.has_confirmed(it.id, it.heard, &replica.options);
+        let confirmed =
+            leader.followers.iter().filter(has_confirmed).map(|it| it.id).chain([replica.me]).collect();
+        let is_kept = is_majority(leader.proposer.voters(), confirmed) && self.may_campaign();
+        let is_pinned = self.placement.is_pinned(replica.acceptor.promised().term());
+        self.step_down(Cause::LaterTerm, out);
+        if is_kept {
+            self.campaign(false, out);
+            if is_pinned {
+                self.placement.pin(self.replica.acceptor.promised().term());
+            }
+        }
     }
 
     /// Ends the burst of a leader.

@@ -180,11 +180,17 @@ impl MultiPaxos {
             Kind::PreVoteReply { is_granted, has_leader } => {
                 self.on_pre_vote_reply(from, ballot, is_granted && counts, has_leader, out);
             }
-            Kind::PrepareFrom { slot } => self.on_prepare(from, ballot, slot, out),
+            Kind::PrepareFrom { slot, is_handed_over } => {
+                if is_handed_over || !self.would_disrupt(from, ballot) {
+                    self.on_prepare(from, ballot, slot, out);
+                }
+            }
             Kind::Promise { .. } if counts => self.on_promise(from, ballot, commit, kind, out),
             Kind::Reject { .. } => {
                 self.rival = self.rival.max(ballot);
-                if self.proposer().is_some_and(|proposer| proposer.ballot() < ballot) {
+                if self.proposer().is_some_and(|proposer| proposer.ballot() < ballot)
+                    && !self.postpones_ballot(from)
+                {
                     self.step_down(Cause::LaterTerm, out);
                 }
             }

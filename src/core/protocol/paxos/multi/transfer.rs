@@ -124,7 +124,7 @@ impl MultiPaxos {
         let successor = successor.map(|follower| follower.id);
         self.step_down(Cause::HandedOver, out);
         if self.may_campaign() {
-            self.campaign(out);
+            self.campaign(true, out);
             if self.placement.is_pinned(ballot.term()) {
                 self.placement.pin(self.replica.acceptor.promised().term());
             }
@@ -136,7 +136,7 @@ impl MultiPaxos {
     pub(super) fn on_hand_over(&mut self, is_pinned: bool, out: &mut Outbox) {
         if self.may_campaign() && self.is_eligible && self.replica.room != Room::None {
             self.cause = Cause::HandedOver;
-            self.campaign(out);
+            self.campaign(true, out);
             if is_pinned {
                 self.placement.pin(self.replica.acceptor.promised().term());
             }
