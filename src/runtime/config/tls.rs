@@ -45,8 +45,9 @@ impl Layers {
         let missing = |key: &str, cure: &str| ConfigError::Missing { key: key.into(), cure: cure.into() };
         let (client_certs, admin_certs) =
             (self.client_certs("tls.client_certs")?, self.client_certs("tls.admin_certs")?);
+        let asks = [client_certs, admin_certs] != [ClientCerts::Off; 2];
         let Some(cert_file) = self.path("tls.cert_file")? else {
-            return match self.settings.keys().any(|key| key.starts_with("tls.")) {
+            return match asks || self.settings.keys().any(|key| key.starts_with("tls.") && key.ends_with("_file")) {
                 true => Err(missing("tls.cert_file", "set it to turn TLS on, or remove all of [tls]")),
                 false => Ok(None),
             };
@@ -61,7 +62,6 @@ impl Layers {
             admin_certs,
         };
         // The system's CAs are never used for clients: anyone can get a certificate from them.
-        let asks = [client_certs, admin_certs] != [ClientCerts::Off; 2];
         if asks && tls.ca_file.is_none() && tls.client_ca_file.is_none() {
             let cure =
                 "name the CA of clients' certificates, or set tls.client_certs and tls.admin_certs to off";
