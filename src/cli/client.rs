@@ -13,7 +13,7 @@ use quorate_core::crypto::SecretKey;
 use quorate_node::keys;
 use quorate_node::members;
 use quorate_node::outside::Outside;
-use quorate_runtime::config::address;
+use quorate_runtime::config::{ClientCerts, address};
 use quorate_runtime::io::clock::wall;
 use quorate_runtime::io::{Driver, process};
 use serde_json::json;
@@ -34,6 +34,9 @@ pub struct ClientArgs {
     /// Address for Redis clients: host:port, or the path of a Unix socket
     #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:6379", value_parser = address::endpoint)]
     listen: String,
+    /// Serve TLS with the configured certificate, also on loopback [default: on other addresses, if there is one]
+    #[arg(long)]
+    tls: bool,
     /// Shut down cleanly when standard input closes
     #[arg(long, hide_short_help = true)]
     stop_with_stdin: bool,
@@ -41,7 +44,15 @@ pub struct ClientArgs {
 
 /// Runs the command.
 pub fn run(args: &ClientArgs, output: Output) -> Result<(), Failure> {
-    let config = args.settings.resolve()?;
+    let mut config = args.settings.resolve()?;
+    if args.tls && config.tls.is_none() {
+        return Err(Failure::new(
+            Exit::Usage,
+            "--tls needs a certificate; set tls.cert_file and tls.key_file",
+        ));
+    }
+    config.tls.take_if(|_| !args.tls && quorate_runtime::config::is_local(&args.listen));
+    let needs_certificate = config.tls.as_ref().is_some_and(|tls| tls.client_certs == ClientCerts::Required);
     if 1 < config.cluster.partitions {
         let message = format!(
             "cluster.partitions is {}, but a native client reaches only group 1; connect Redis clients to the nodes instead",
@@ -52,6 +63,7 @@ pub fn run(args: &ClientArgs, output: Output) -> Result<(), Failure> {
     let secret = read_key(&args.key_file)?;
     if config.client.password.is_none()
         && !config.client.insecure
+        && !needs_certificate
         && !quorate_runtime::config::is_local(&args.listen)
     {
         let message = format!(

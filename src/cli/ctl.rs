@@ -38,6 +38,8 @@ pub struct CtlArgs {
     /// The group to query or change, for status, leader, members and evidence [default: group 1; for evidence, all]
     #[arg(long, global = true, value_name = "NAME[/PARTITION]|ID")]
     group: Option<String>,
+    #[command(flatten)]
+    connect: crate::init::tls::ConnectArgs,
     #[command(subcommand)]
     what: Ask,
 }
@@ -193,9 +195,13 @@ type Answered = (String, Result<Facts, ClientError>);
 impl Nodes {
     fn of(args: &CtlArgs) -> Result<Nodes, Failure> {
         args.check_group()?;
-        let mut addresses = admin_endpoints(&args.endpoints)?;
+        let (endpoints, wants_tls) = crate::init::tls::without_scheme(&args.endpoints);
+        let mut addresses = admin_endpoints(&endpoints)?;
         let config = args.config.as_ref().map(|path| read(path)).transpose()?;
         let is_offline = matches!(&args.what, Ask::Evidence(what) if what.is_offline());
+        if !is_offline {
+            args.connect.install(config.as_ref(), wants_tls)?;
+        }
         if let Some(config) = config.as_ref().filter(|_| addresses.is_empty() && !is_offline) {
             addresses = present(config);
         }
@@ -428,7 +434,8 @@ fn no_leader(answers: &[Answered]) -> Failure {
         let names: Vec<&str> = answers.iter().map(|(address, _)| address.as_str()).collect();
         // Something that accepted the connection is running, and is most likely a client or peer port.
         let mut errors = answers.iter().filter_map(|(_, answer)| answer.as_ref().err());
-        let cause = match errors.find(|error| !matches!(error, ClientError::Connect { .. })) {
+        let is_silent = |error: &ClientError| matches!(error, ClientError::Connect { error, .. } if error.kind() != std::io::ErrorKind::InvalidData);
+        let cause = match errors.find(|error| !is_silent(error)) {
             Some(error @ ClientError::Broken { .. }) => {
                 format!("{error}; is this an admin endpoint, and is its node healthy?")
             }

@@ -8,6 +8,7 @@ use super::init::{self, InitArgs, Layout};
 use super::lineage;
 use super::output::Output;
 use super::topology::{self, Topology};
+use crate::init::tls::{self, Security};
 use chaos::Chaos;
 use clap::Args;
 use quorate_bench::proxy::{Shape, profile};
@@ -53,6 +54,8 @@ pub struct DemoArgs {
     wan: Option<Shape>,
     #[command(flatten)]
     topology: Topology,
+    #[command(flatten)]
+    security: Security,
 }
 
 /// How often it looks whether it should end.
@@ -78,6 +81,7 @@ pub fn run(args: &DemoArgs, output: Output) -> Result<(), Failure> {
     let mut flags: Vec<String> =
         args.durability.iter().flat_map(|when| ["--durability".into(), when.clone()]).collect();
     let config = layout.first_config()?;
+    tls::install_for(&config)?;
     let _proxy = args.wan.map(|shape| slow_down(&program, &mut layout, &config, &shape)).transpose()?;
     let timeouts = args.wan.iter().flat_map(wan::settings);
     flags.extend(timeouts.map(|(key, value)| format!("--set={key}={value}")));
@@ -85,11 +89,11 @@ pub fn run(args: &DemoArgs, output: Output) -> Result<(), Failure> {
     refuse_changed(&layout, &config)?;
     let (catalog, shards) = (config.catalog(), config.cluster.shards);
     output.print(
-        || welcome(&layout, &catalog, shards),
+        || welcome(&layout, &config, &catalog),
         || {
             let mut json = layout.to_json();
             topology::add_to_json(&mut json, &catalog, shards);
-            json["console"] = json!(console(&layout));
+            json["console"] = json!(console(&layout, &config));
             json
         },
     );
@@ -139,6 +143,8 @@ fn layout(args: &DemoArgs, dir: PathBuf) -> Result<Layout, Failure> {
         join: None,
         member_id: None,
         id: None,
+        ca_key: None,
+        security: args.security,
         segment_bytes: "4MiB".into(),
     };
     let wanted = match &args.topology.regions {
@@ -176,7 +182,13 @@ fn same(args: &DemoArgs, found: Layout) -> Result<Layout, Failure> {
             built.group_flags().or(Some("none".into())),
         ),
     ];
-    for (flag, typed, is) in rows {
+    let switch =
+        |flag, typed: bool, is: bool| (flag, typed.then(|| "on".into()), (!is).then(|| "it off".into()));
+    let switches = [
+        switch("--tls", args.security.tls, config.tls.is_some()),
+        switch("--post-quantum", args.security.post_quantum, cluster.post_quantum),
+    ];
+    for (flag, typed, is) in rows.into_iter().chain(switches) {
         if let (Some(typed), Some(is)) = (typed, is)
             && typed != is
         {
@@ -235,30 +247,45 @@ fn tell(output: Output, text: &str, json: serde_json::Value) {
     output.print(|| text.to_owned(), || json);
 }
 
-fn console(layout: &Layout) -> String {
-    format!("http://{}/ui", layout.nodes[0].admin)
+fn console(layout: &Layout, config: &Resolved) -> String {
+    format!("{}://{}/ui", tls::scheme(config), layout.nodes[0].admin)
 }
 
-fn welcome(layout: &Layout, catalog: &Catalog, shards: u8) -> String {
-    let first = &layout.nodes[0];
+fn welcome(layout: &Layout, config: &Resolved, catalog: &Catalog) -> String {
+    let (first, shards) = (&layout.nodes[0], config.cluster.shards);
+    let ca = config.tls.as_ref().and_then(|tls| tls.ca_file.as_ref());
+    let ca = ca.map(|file| format!(" --cacert {}", file.display())).unwrap_or_default();
+    let (redis, ctl) = match config.tls {
+        Some(_) => (format!(" --tls{ca}"), format!("--config {}", first.config.display())),
+        None => (String::new(), format!("--endpoints {}", first.admin)),
+    };
+    let password = config
+        .admin
+        .read_token_file
+        .as_ref()
+        .map(|file| format!(" (any user; the password is in {})", file.display()));
     let port = first.client.rsplit(':').next().unwrap_or_default();
     let mut text = layout.table() + &topology::to_text(catalog, shards);
-    text += &format!("\nFiles: {}\nConsole: {}\n\nTry this:\n", layout.dir.display(), console(layout));
+    text += &format!(
+        "\nFiles: {}\nConsole: {}\n\nTry this:\n",
+        layout.dir.display(),
+        console(layout, config) + &password.unwrap_or_default()
+    );
     for line in [
-        format!("  redis-cli -p {port} SET greeting hello"),
+        format!("  redis-cli{redis} -p {port} SET greeting hello"),
         format!(
-            "  redis-cli -p {} GET greeting",
+            "  redis-cli{redis} -p {} GET greeting",
             layout.nodes.last().map_or(port, |n| n.client.rsplit(':').next().unwrap_or(port))
         ),
-        format!("  redis-benchmark -p {port} -t set -n 100000 -c 64 -P 16 -d 256"),
-        format!("  curl -s http://{}/readyz?verbose", first.admin),
-        format!("  quorate ctl status --endpoints {}", first.admin),
-        format!("  quorate ctl top --endpoints {}", first.admin),
+        format!("  redis-benchmark{redis} -p {port} -t set -n 100000 -c 64 -P 16 -d 256"),
+        format!("  curl -s{ca} {}://{}/readyz?verbose", tls::scheme(config), first.admin),
+        format!("  quorate ctl status {ctl}"),
+        format!("  quorate ctl top {ctl}"),
     ] {
         text += &(line + "\n");
     }
     if 1 < catalog.group_count() {
-        text += &format!("  quorate ctl groups list --endpoints {}\n", first.admin);
+        text += &format!("  quorate ctl groups list {ctl}\n");
     }
     text + "\nPress Ctrl-C to stop."
 }

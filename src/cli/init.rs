@@ -2,6 +2,9 @@
 //!
 //! It never overwrites: what is there may be the only copy of a key or of data.
 
+#[path = "tls/mod.rs"]
+pub mod tls;
+
 use super::exit::{Exit, Failure};
 use super::hosts;
 use super::output::{Output, columns};
@@ -23,6 +26,7 @@ use std::fs::{self, OpenOptions};
 use std::io::Write;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use tls::Security;
 
 /// What kind of cluster is wanted.
 #[derive(Args, Debug, Clone)]
@@ -60,6 +64,12 @@ pub struct InitArgs {
     /// Size of each log segment file
     #[arg(long, value_name = "SIZE", default_value = "64MiB")]
     pub segment_bytes: String,
+    /// With --join, in a cluster that uses TLS: the CA's key [default: ca.key beside tls.ca_file]
+    #[arg(long, value_name = "FILE", requires = "join")]
+    pub ca_key: Option<PathBuf>,
+    /// TLS and post-quantum cryptography. A node that joins takes both from the cluster.
+    #[command(flatten)]
+    pub security: Security,
 }
 
 /// A cluster on disk: where its files are and where its nodes will listen.
@@ -114,16 +124,21 @@ pub(super) fn run_with(args: &InitArgs, topology: &Topology, output: Output) -> 
     let layout = create_with(args, topology)?;
     let first = layout.first_config()?;
     let (catalog, shards) = (first.catalog(), first.cluster.shards);
-    let warnings = hosts::warnings(&hosts::names(args, 1)?);
+    let names = hosts::names(args, 1)?;
+    let warnings: Vec<String> =
+        hosts::warnings(&names).into_iter().chain(args.security.warning(&names)).collect();
     output.print(
         || {
             layout.to_text(&topology::to_text(&catalog, shards))
+                + &args.security.advice(&layout.dir)
                 + &warnings.iter().map(|text| format!("\nWarning: {text}.")).collect::<String>()
         },
         || {
             let mut json = layout.to_json();
             topology::add_to_json(&mut json, &catalog, shards);
             json["warnings"] = json!(warnings);
+            json["ca_file"] = json!(first.tls.as_ref().map(|tls| &tls.ca_file));
+            json["read_token_file"] = json!(first.admin.read_token_file);
             json
         },
     );
@@ -236,6 +251,7 @@ struct Plan {
     segment_bytes: u64,
     /// All nodes are on this machine.
     together: bool,
+    security: Security,
 }
 
 /// How many of `count` nodes may be Byzantine; `None` if the protocol tolerates only crashes.
@@ -294,10 +310,10 @@ impl Plan {
             entropy.fill(&mut secret);
             secret
         };
-        let operator = SigningKey::from_entropy(random());
+        let operator = SigningKey::generate_operator(random(), args.security.post_quantum);
         let token_file = dir.join("admin.token");
         let layout = Layout { cluster, token_file, dir, nodes, clients, faulty, operator_file };
-        let mut key = || SecretKey::from_entropy(random());
+        let mut key = || SecretKey::generate(random(), args.security.post_quantum);
         let keys = (0..count).map(|_| key()).collect();
         let client_keys = (0..args.clients).map(|_| key()).collect();
         let together = args.hosts.is_empty();
@@ -311,6 +327,7 @@ impl Plan {
             dealings,
             segment_bytes,
             together,
+            security: args.security,
             layout,
         };
         plan.dealings = plan.layers(0)?.deal(&dealer::seed()).map_err(Topology::blame)?;
@@ -339,6 +356,7 @@ impl Plan {
         let files = self.layout.nodes.iter().flat_map(|n| [n.config.clone(), n.key_file(), n.data_dir()]);
         let files = files.chain(self.layout.clients.iter().map(|client| client.key_file.clone()));
         let files = files.chain(self.layout.operator_file.clone());
+        let files = files.chain(self.security.files(&self.layout.dir, &self.layout.nodes));
         match files.chain([self.layout.token_file.clone(), self.password_file()]).find(|f| f.exists()) {
             None => Ok(()),
             Some(file) => Err(Failure::new(
@@ -374,6 +392,7 @@ impl Plan {
             write_new(&client.key_file, &format!("{}\n", *key.to_hex()), 0o600)?;
         }
         write_new(&operator_file(&self.layout.dir), &format!("{}\n", *self.operator.to_hex()), 0o600)?;
+        self.security.write(&self.layout.dir, &self.layout.nodes)?;
         sync_dir(&self.layout.dir)?;
         Ok(self.layout)
     }
@@ -394,9 +413,10 @@ impl Plan {
         let mut text = format!(
             "# Written by `quorate init`. Run `quorate config show --config FILE` on this file to list all settings.\n\n\
              [node]\nid = {id}\ndir = \"node-{id}\"\nkey_file = \"node-{id}.key\"\n\n\
-             [admin]\ntoken_file = \"admin.token\"\n\n\
+             [admin]\ntoken_file = \"admin.token\"\n{tls}\n\
              [log]\nsegment_bytes = \"{segment}\"\n\n",
             id = node.id,
+            tls = self.security.to_toml(node),
             segment = units::show_size(self.segment_bytes),
         );
         if !self.protocol.is_default() {
@@ -412,6 +432,7 @@ impl Plan {
         }
         text += &format!("[cluster]\nid = \"{}\"\n", self.layout.cluster);
         text += &format!("initial_level = {}\n", quorate_core::base::level::NEWEST);
+        text += self.security.cluster_toml();
         text += &format!("operator = \"{}\"\n", self.operator.public());
         text += &config::dealings::to_toml(&self.dealings);
         text += &self.topology.to_toml();
@@ -463,6 +484,8 @@ impl InitArgs {
             join: None,
             member_id: None,
             id: None,
+            ca_key: None,
+            security: Security::default(),
             segment_bytes,
         }
     }

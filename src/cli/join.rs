@@ -6,6 +6,7 @@ use super::exit::{Exit, Failure};
 use super::init::{InitArgs, NodeLayout, make_dir, member_toml, member_toml_with_id, write_new};
 use super::output::Output;
 use super::topology::Topology;
+use crate::init::tls::{self, Joining, Security};
 use quorate_core::crypto::SecretKey;
 use quorate_core::protocol::Capabilities;
 use quorate_core::wire::members::MemberId;
@@ -35,15 +36,18 @@ pub(super) fn run_in(
     let (config, id) = (node.config.display(), args.member_id.unwrap_or(node.id.0.into()));
     let start = format!("quorate start --config {config}");
     let add = format!("quorate ctl members add --config {} --member {config}", of.display());
-    let next = match has_learners(&super::settings::read(of)?) {
+    let cluster = super::settings::read(of)?;
+    let warning = Joining { config: &cluster, node: &node, dir: &args.dir }.warning();
+    let next = match has_learners(&cluster) {
         true => format!(
             "Start it, then add it to the cluster (or use `members replace --id OLD`):\n  {start}\n  {add}"
         ),
         false => format!("Add it to the cluster, then start it:\n  {add}\n  {start}"),
     };
+    let next = warning.iter().fold(next, |text, warning| format!("{text}\n\nWarning: {warning}."));
     output.print(
         || format!("created node {id} with the configuration {config}\n\n{next}"),
-        || json!({"id": id, "position": node.id.0, "config": node.config, "client": node.client, "peer": node.peer, "admin": node.admin}),
+        || json!({"id": id, "position": node.id.0, "config": node.config, "client": node.client, "peer": node.peer, "admin": node.admin, "warnings": warning.as_slice()}),
     );
     Ok(())
 }
@@ -57,6 +61,8 @@ fn create_in(region: Option<&str>, args: &InitArgs, of: &Path) -> Result<NodeLay
     let usage = |message: String| Failure::new(Exit::Usage, message);
     let group = super::settings::read(of)?;
     check_can_change(&group, of)?;
+    args.security.check_joins(&group)?;
+    tls::install_for(&group)?;
     let region = check_region(&group, region).map_err(usage)?;
     let number = args.member_id.or(args.id.map(u32::from));
     let number = number.ok_or_else(|| usage("--join needs the id of the new node; pass --id N".into()))?;
@@ -103,7 +109,7 @@ fn create_in(region: Option<&str>, args: &InitArgs, of: &Path) -> Result<NodeLay
         dir,
         together: args.hosts.is_empty(),
     };
-    let (charter, node) = (newcomer.charter_file(), newcomer.write()?);
+    let (charter, node) = (newcomer.charter_file(), newcomer.write(args.ca_key.as_deref())?);
     present.iter().try_for_each(|nodes| write_charter(&nodes.membership, catalog.as_ref(), &charter))?;
     Ok(node)
 }
@@ -166,10 +172,10 @@ struct Newcomer {
 }
 
 impl Newcomer {
-    fn write(self) -> Result<NodeLayout, Failure> {
+    fn write(self, ca_key: Option<&Path>) -> Result<NodeLayout, Failure> {
         let mut entropy = [0; 32];
         SystemEntropy.fill(&mut entropy);
-        let key = SecretKey::from_entropy(entropy);
+        let key = SecretKey::generate(entropy, self.group.cluster.post_quantum);
         let text = self.toml(&key);
         let mut layers = config::Layers::from_text(&text, &self.node.config)?;
         layers.add_flag("(a password will be there)", "client.insecure", "true")?;
@@ -185,6 +191,7 @@ impl Newcomer {
             return Err(Failure::new(Exit::Usage, message));
         }
         make_dir(&self.dir)?;
+        self.joining().write(self.id.get(), ca_key)?;
         self.share_secrets()?;
         write_new(&self.node.key_file(), &format!("{}\n", *key.to_hex()), 0o600)?;
         make_dir(&self.node.data_dir())?;
@@ -193,6 +200,10 @@ impl Newcomer {
             .map_err(|error| Failure::new(Exit::Io, error.to_string()))?;
         write_new(&self.node.config, &text, 0o644)?;
         Ok(self.node)
+    }
+
+    fn joining(&self) -> Joining<'_> {
+        Joining { config: &self.group, node: &self.node, dir: &self.dir }
     }
 
     fn charter_file(&self) -> PathBuf {
@@ -219,11 +230,12 @@ impl Newcomer {
         let mut text = format!(
             "# Written by `quorate init --join`. [[cluster.members]] lists the initial members, not the current ones.\n\n\
              [node]\nid = {id}\ndir = \"node-{id}\"\nkey_file = \"node-{id}.key\"\ncharter_file = \"node-{id}.charter\"\n\n\
-             [admin]\ntoken_file = \"admin.token\"\n\n\
+             [admin]\ntoken_file = \"admin.token\"\n{tls}\n\
              [log]\nsegment_bytes = \"{segment}\"\n\n\
              [store]\nmaxmemory = \"{memory}\"\n\n\
              {shared}",
             id = self.id,
+            tls = self.joining().to_toml(),
             segment = units::show_size(log.segment_bytes),
             memory = units::show_size(store.maxmemory),
             shared = self.shared_sections,
@@ -235,6 +247,7 @@ impl Newcomer {
             text += "[client]\npassword_file = \"client.password\"\n\n";
         }
         text += &format!("[cluster]\nid = \"{}\"\ninitial_level = {}\n", cluster.id, cluster.initial_level);
+        text += Security::of(&self.group).cluster_toml();
         if let Some(operator) = &cluster.operator {
             text += &format!("operator = \"{operator}\"\n");
         }

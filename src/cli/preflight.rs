@@ -33,6 +33,13 @@ pub(super) fn examine(config: &Resolved) -> Findings {
     let results = [
         key(config, &mut notes),
         Token::read(&config.admin.token_file).map(drop).map_err(|error| error.to_string()),
+        config
+            .admin
+            .read_token_file
+            .iter()
+            .try_for_each(|file| Token::read(file).map(drop))
+            .map_err(|error| error.to_string()),
+        crate::init::tls::check(config, &mut notes),
         members::charters(config).map(drop).map_err(|error| error.to_string()),
         data(config, &mut notes),
         listener("client.listen", &config.client.listen),

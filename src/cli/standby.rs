@@ -1,20 +1,22 @@
 //! `quorate start --standby`: a spare of a Byzantine-tolerant cluster waits here, because a node cannot start before it is a member.
 
+mod endpoint;
+
 use super::exit::{Exit, Failure};
 use super::lineage;
 use super::output::Output;
+use quorate_node::admin::guard::Guard;
 use quorate_node::members::change::nodes::admins;
 use quorate_node::members::{self, plan};
 use quorate_runtime::config::Resolved;
+use quorate_runtime::tls::Credentials;
 use sd_notify::NotifyState;
 use serde_json::json;
-use std::io::{Read, Write};
 use std::net::TcpListener;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 const POLL_PAUSE: Duration = Duration::from_millis(500);
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// Returns once the node has its epoch certificate chain. Any other node can start at once.
 pub(super) fn wait(config: &Resolved, output: Output) -> Result<(), Failure> {
@@ -22,6 +24,10 @@ pub(super) fn wait(config: &Resolved, output: Output) -> Result<(), Failure> {
     if members::has_learners(config) || config.cluster.joined.is_none() || path.exists() {
         return Ok(());
     }
+    let tls =
+        config.tls.as_ref().map(|tls| Credentials::load(tls, config.cluster.post_quantum)).transpose()?;
+    let guard = Guard::new(config, tls, |why| eprintln!("quorate: {why}"));
+    crate::init::tls::install_for(config)?;
     let listener =
         TcpListener::bind(admin).and_then(|listener| listener.set_nonblocking(true).map(|()| listener));
     let listener = listener.map_err(|error| {
@@ -37,7 +43,7 @@ pub(super) fn wait(config: &Resolved, output: Output) -> Result<(), Failure> {
     let _ = sd_notify::notify(&[NotifyState::Ready, NotifyState::Status("waiting as a spare")]);
     let is_member = AtomicBool::new(false);
     let chain = std::thread::scope(|scope| {
-        scope.spawn(|| answer(&listener, config, &is_member));
+        scope.spawn(|| endpoint::serve(&listener, config, &guard, &is_member));
         let mut addresses: Vec<String> = admins(&members::genesis(config)).collect();
         loop {
             // The chain is verified from the initial members on, so it does not matter who shows it.
@@ -50,32 +56,14 @@ pub(super) fn wait(config: &Resolved, output: Output) -> Result<(), Failure> {
                 addresses = admins(chain.latest()).collect();
             }
             std::thread::sleep(POLL_PAUSE);
+            // A spare can wait for longer than a certificate lasts. Files that cannot be used leave the previous ones in place.
+            if guard.tls.as_ref().is_some_and(|tls| tls.reload() == Ok(true)) {
+                let _ = crate::init::tls::install_for(config);
+            }
         }
     });
     let next = path.with_extension("next");
     let written =
         members::write(chain.charters(), &next).and_then(|()| std::fs::File::open(&next)?.sync_all());
     written.and_then(|()| std::fs::rename(&next, path)).map_err(|error| Failure::io(path, "write it", &error))
-}
-
-/// Tells the healing controller and health checks that the spare lives. It is not ready, and has nothing else to show.
-fn answer(listener: &TcpListener, config: &Resolved, is_done: &AtomicBool) {
-    let body =
-        json!({ "cluster": config.cluster.id.to_string(), "id": config.member_id().get(), "standby": true })
-            .to_string();
-    while !is_done.load(Ordering::Relaxed) {
-        let Ok((mut stream, _)) = listener.accept() else {
-            std::thread::sleep(ACCEPT_PAUSE);
-            continue;
-        };
-        let mut head = [0; 4096];
-        let count =
-            stream.set_read_timeout(Some(POLL_PAUSE)).and_then(|()| stream.read(&mut head)).unwrap_or(0);
-        let is_known =
-            [&b"GET /members "[..], b"GET /livez "].iter().any(|start| head[..count].starts_with(start));
-        let status = if is_known { "200 OK" } else { "503 Service Unavailable" };
-        let fields =
-            format!("Content-Type: application/json\r\nContent-Length: {}\r\nConnection: close", body.len());
-        let _ = stream.write_all(format!("HTTP/1.1 {status}\r\n{fields}\r\n\r\n{body}").as_bytes());
-    }
 }

@@ -100,14 +100,15 @@ pub fn run(args: &StartArgs, output: Output) -> Result<(), Failure> {
         super::standby::wait(&config, output)?;
     }
     clock::skew_wall(args.clock_skew);
-    node::run(config, lies, |ready| announce(ready, output)).map_err(Failure::from)
+    let scheme = crate::init::tls::scheme(&config);
+    node::run(config, lies, |ready| announce(ready, scheme, output)).map_err(Failure::from)
 }
 
 /// The one line on standard output that supervisors and people wait for.
-fn announce(Ready { node, clients, peers, admin }: &Ready, output: Output) {
+fn announce(Ready { node, clients, peers, admin }: &Ready, scheme: &str, output: Output) {
     output.print(
         || {
-            format!("quorate node {node} ready: clients {clients}, peers {peers}, service plane http://{admin}")
+            format!("quorate node {node} ready: clients {clients}, peers {peers}, service plane {scheme}://{admin}")
         },
         || json!({"ready": true, "node": node.0, "clients": clients, "peers": peers, "admin": admin.to_string()}),
     );

@@ -6,6 +6,7 @@ use super::count;
 use super::progress::Progress;
 use crate::exit::{Exit, Failure};
 use crate::hosts;
+use crate::init::tls::{self, Security};
 use crate::init::{self, InitArgs, Layout, sync_dir};
 use crate::output::Output;
 use crate::topology::{self, Topology};
@@ -49,6 +50,8 @@ pub(super) struct TargetArgs {
     /// Size of each log segment file
     #[arg(long, value_name = "SIZE", default_value = "64MiB")]
     segment_bytes: String,
+    #[command(flatten)]
+    security: Security,
 }
 
 /// A new cluster that is checked, but not written yet.
@@ -76,6 +79,7 @@ impl TargetArgs {
         };
         let is_of_cluster = |name: &String| {
             [PARTIAL, "admin.token", "operator.key", "client.password", "superblock"].contains(&name.as_str())
+                || tls::is_file_of_tls(name)
                 || is_numbered(name, "node-")
                 || is_numbered(name, "client-")
         };
@@ -110,6 +114,8 @@ impl<'a> Target<'a> {
             join: None,
             member_id: None,
             id: None,
+            ca_key: None,
+            security: args.security,
             segment_bytes: args.segment_bytes.clone(),
         };
         if args.nodes.is_some() {
@@ -128,7 +134,8 @@ impl<'a> Target<'a> {
             shards: Some(args.shards.unwrap_or(manifest.shards)),
         };
         init::check(&init, &topology)?;
-        Ok(Target { manifest, init, topology, warnings: hosts::warnings(&names) })
+        let warnings = hosts::warnings(&names).into_iter().chain(args.security.warning(&names)).collect();
+        Ok(Target { manifest, init, topology, warnings })
     }
 
     pub fn nodes(&self) -> usize {
@@ -178,7 +185,7 @@ impl<'a> Target<'a> {
             || {
                 format!(
                     "{done}\n{}\nThe id, the keys and the admin token are new, and all other settings have their defaults.{}",
-                    layout.to_text(&topology::to_text(&catalog, shards)),
+                    layout.to_text(&topology::to_text(&catalog, shards)) + &self.init.security.advice(&layout.dir),
                     super::warning_lines(&self.warnings)
                 )
             },

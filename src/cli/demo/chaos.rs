@@ -6,7 +6,7 @@ use crate::exit::{Exit, Failure};
 use crate::init::{Layout, NodeLayout};
 use crate::output::Output;
 use quorate_node::admin::Token;
-use quorate_node::admin::client::Client;
+use quorate_node::admin::client::{Access, Client};
 use quorate_runtime::config::units::{duration_or_seconds, show_duration};
 use serde_json::json;
 use std::io::{self, BufRead, BufReader, Write};
@@ -136,8 +136,15 @@ impl<'a> Chaos<'a> {
 
 /// Every reply is one line, because the commands are `INCR` and `EXISTS`.
 fn send_load(address: &str, running: &Weak<()>) -> io::Result<()> {
-    let mut stream = BufReader::new(TcpStream::connect(address)?);
-    stream.get_ref().set_nodelay(true)?;
+    let stream = TcpStream::connect(address)?;
+    stream.set_nodelay(true)?;
+    match Access::current().tls {
+        Some(connector) => send_on(BufReader::new(connector.connect(address, stream)?), running),
+        None => send_on(BufReader::new(stream), running),
+    }
+}
+
+fn send_on(mut stream: BufReader<impl io::Read + Write>, running: &Weak<()>) -> io::Result<()> {
     let (mut key, mut line) = (0, String::new());
     while 0 < running.strong_count() {
         let mut commands = String::new();

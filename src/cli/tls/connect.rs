@@ -1,0 +1,140 @@
+//! How commands reach a cluster that uses TLS: their flags, and what they take from a node's configuration.
+
+use super::{CA_CERT, create_authority, files_of, node_subject, write_issued};
+use crate::exit::{Exit, Failure};
+use clap::Args;
+use quorate_bench::cli::BenchArgs;
+use quorate_node::admin::Token;
+use quorate_node::admin::client::Access;
+use quorate_runtime::config::Resolved;
+use quorate_runtime::io::scratch::Scratch;
+use quorate_runtime::tls::{Connector, Trust};
+use std::path::PathBuf;
+
+/// The flags of `ctl` and `bench` that concern TLS and tokens.
+#[derive(Args, Debug, Clone, Default)]
+#[command(next_help_heading = "TLS")]
+pub(crate) struct ConnectArgs {
+    /// Connect with TLS, and trust the CAs in this PEM file [default: tls.ca_file of --config, else the system's]
+    #[arg(long, global = true, env = "QUORATE_CACERT", value_name = "FILE")]
+    cacert: Option<PathBuf>,
+    /// Present this client certificate
+    #[arg(id = "tls_cert", long = "cert", global = true, env = "QUORATE_CERT", value_name = "FILE")]
+    cert: Option<PathBuf>,
+    /// The key of --cert [default: in the same file]
+    #[arg(id = "tls_key", long = "key", global = true, env = "QUORATE_KEY", value_name = "FILE")]
+    key: Option<PathBuf>,
+    /// The admin token, or for reads the read-only token [default: that of --config]
+    #[arg(long, global = true, env = "QUORATE_TOKEN_FILE", value_name = "FILE")]
+    token_file: Option<PathBuf>,
+}
+
+impl ConnectArgs {
+    /// Makes all later connections of this process follow the flags, and else `config`. `wants_tls` is what the endpoints or flags imply.
+    pub fn install(&self, config: Option<&Resolved>, wants_tls: bool) -> Result<(), Failure> {
+        if self.key.is_some() && self.cert.is_none() {
+            return Err(Failure::new(Exit::Usage, "--key needs its certificate; pass --cert FILE"));
+        }
+        let configured =
+            config.and_then(|config| Some(Trust::of(config.tls.as_ref()?, config.cluster.post_quantum)));
+        let is_asked = wants_tls || self.cacert.is_some() || self.cert.is_some();
+        let connector = |trust: Trust| {
+            let identity =
+                self.cert.as_ref().map(|cert| (cert.clone(), self.key.as_ref().unwrap_or(cert).clone()));
+            Connector::new(&Trust {
+                ca_file: self.cacert.clone().or(trust.ca_file),
+                identity: identity.or(trust.identity),
+                ..trust
+            })
+        };
+        let tls = configured.or_else(|| is_asked.then(Trust::default)).map(connector).transpose()?;
+        let closed = config.map(|config| &config.admin).filter(|admin| !admin.open_reads);
+        let configured = closed.map(|admin| {
+            admin.read_token_file.as_ref().filter(|file| file.exists()).unwrap_or(&admin.token_file)
+        });
+        let read_token = match self.token_file.as_ref().or(configured).map(|file| Token::read(file)) {
+            // Otherwise reads may be open, and a command that needs the token reads it itself.
+            Some(Err(error)) if tls.is_some() || closed.is_some() => {
+                return Err(Failure::new(Exit::Io, error.to_string()));
+            }
+            token => token.and_then(Result::ok),
+        };
+        if tls.is_some() || read_token.is_some() {
+            Access { tls, read_token }.install();
+        }
+        Ok(())
+    }
+}
+
+/// The same for a command that has only a node's configuration.
+pub(crate) fn install_for(config: &Resolved) -> Result<(), Failure> {
+    ConnectArgs::default().install(Some(config), false)
+}
+
+/// The values of `--endpoints` with each TLS scheme replaced by its plain form, and whether there was one.
+pub(crate) fn without_scheme(values: &[String]) -> (Vec<String>, bool) {
+    let plain = |value: &String| {
+        let mut value = value.clone();
+        for scheme in ["rediss://", "valkeys://", "https://"] {
+            while let Some(at) = value.to_ascii_lowercase().find(scheme) {
+                value.remove(at + scheme.len() - "s://".len());
+            }
+        }
+        value
+    };
+    let plain: Vec<String> = values.iter().map(plain).collect();
+    let has_changed = plain != values;
+    (plain, has_changed)
+}
+
+/// The flags of `bench` that concern TLS.
+#[derive(Args, Debug)]
+pub(crate) struct BenchSecurity {
+    /// Connect with TLS. The local cluster then also encrypts its peer links
+    #[arg(long, conflicts_with = "check")]
+    tls: bool,
+    /// Create the local cluster with `init --post-quantum`
+    #[arg(long, conflicts_with_all = ["endpoints", "check"])]
+    post_quantum: bool,
+    #[command(flatten)]
+    connect: ConnectArgs,
+}
+
+impl BenchSecurity {
+    /// The arguments with what these flags imply, and the directory of the local cluster's certificates.
+    pub fn apply(&self, args: &BenchArgs) -> Result<(BenchArgs, Option<Scratch>), Failure> {
+        let (mut args, (endpoints, wants_tls)) = (args.clone(), without_scheme(&args.endpoints));
+        if !endpoints.is_empty() {
+            args.endpoints = endpoints;
+            return self.connect.install(None, wants_tls || self.tls).map(|()| (args, None));
+        }
+        let (scratch, settings) = self.tls.then(|| local_bench(self.post_quantum)).transpose()?.unzip();
+        let post_quantum = self.post_quantum.then(|| "cluster.post_quantum=true".into());
+        args.set.splice(..0, settings.into_iter().flatten().chain(post_quantum));
+        Ok((args, scratch))
+    }
+}
+
+/// A throw-away CA for the local cluster of `bench --tls`. Returns its directory and the nodes' settings.
+fn local_bench(post_quantum: bool) -> Result<(Scratch, Vec<String>), Failure> {
+    let scratch = Scratch::new("bench-tls");
+    let (ca, [cert, key]) = (scratch.path().join(CA_CERT), files_of(scratch.path(), "node"));
+    write_issued(&create_authority(scratch.path())?.issue(&node_subject(0, []))?, &cert, &key)?;
+    let trust = Trust { ca_file: Some(ca.clone()), post_quantum, ..Trust::default() };
+    Access { tls: Some(Connector::new(&trust)?), read_token: None }.install();
+    let files = [("ca_file", ca), ("cert_file", cert), ("key_file", key)];
+    let settings = files.map(|(key, path)| format!("tls.{key}={}", path.display()));
+    Ok((scratch, settings.into_iter().chain(["admin.open_reads=true".into()]).collect()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_tls_scheme_asks_for_tls_and_leaves_a_plain_endpoint() {
+        let of = |typed: &str| without_scheme(&[typed.into()]);
+        assert_eq!(of("HTTPS://a:1 rediss://b"), (vec!["HTTP://a:1 redis://b".into()], true));
+        assert_eq!(of("http://a:1,/run/https"), (vec!["http://a:1,/run/https".into()], false));
+    }
+}
