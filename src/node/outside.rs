@@ -200,7 +200,10 @@ impl Outside {
         let agents: Vec<Box<dyn NodeAgent>> = vec![
             Box::new(wiring::make_rx(config, identified, &numbers, rings, &roll).following(following)),
             Box::new(Open::new(incoming.1, opened.0, numbers.clone())),
-            Box::new(Take::new(options, self.view(id, origin.boot, shared), take_ports)),
+            Box::new(
+                Take::new(options, self.view(id, origin.boot, shared), take_ports)
+                    .with_users(front::UserSource::Remote),
+            ),
             Box::new(ClientAgent::new(core, ports).publishing_level(shared.level.clone())),
             Box::new(wiring::make_seal(config, id, outgoing, seal_links.1, sealed.0, &numbers)),
             Box::new(Tx::new(wiring::SEND_STALL_MAX, sealed.1, send_links.1, numbers)),

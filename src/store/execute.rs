@@ -71,6 +71,9 @@ fn run(state: &mut State, command: &Command<'_>, reply: &mut Reply<'_>) -> Outco
     state.routing.admit(command)?;
     named::records::admit(state, command)?;
     blob::admit(state, command)?;
+    if state.access.scope.is_some() {
+        crate::quota::admit(state, command)?;
+    }
     if state.is_full_for(command) {
         return Err(CommandError::OutOfMemory);
     }
@@ -121,16 +124,24 @@ fn run(state: &mut State, command: &Command<'_>, reply: &mut Reply<'_>) -> Outco
         Stage => upload::stage(state, args, reply),
         Fetch => blob::fetch(state, args, reply),
         Hold => blob::collect::hold(state, args, reply),
-        Peek => crate::channels::peek(state, args, reply),
-        Relay => crate::channels::relay(state, args, reply),
-        // `execute` handles these, and a transaction cannot contain them.
-        Exec | Once | Staged => Err(CommandError::Syntax),
+        _ => run_rare(state, op, args, reply),
+    }
+}
+
+#[inline(never)]
+fn run_rare(state: &mut State, op: Op, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    match op {
+        Op::Peek => crate::channels::peek(state, args, reply),
+        Op::Relay => crate::channels::relay(state, args, reply),
+        Op::Users => crate::acl::read(state, args, reply),
+        Op::SetAcl => crate::acl::change(state, args, reply),
+        // The callers handle these, and a transaction cannot contain them.
+        Op::Exec | Op::Once | Op::Staged | Op::Scope => Err(CommandError::Syntax),
         _ => run_group(state, op, args, reply),
     }
 }
 
 /// Runs a command of a type whose module dispatches its own commands.
-#[inline(never)]
 fn run_group(state: &mut State, op: Op, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     match op.group() {
         Group::Model if op < Op::VersionPublish => model::run(state, op, args, reply),

@@ -192,7 +192,9 @@ impl Sink for Counter {
     }
     fn hash(&mut self, key: &[u8], kind: Kind, deadline: Stamp) -> Result<(), Damage> {
         *match kind {
-            Kind::Hash | Kind::Counter | Kind::Script | Kind::Index | Kind::Audit => &mut self.summary.hashes,
+            Kind::Hash | Kind::Counter | Kind::Script | Kind::Index | Kind::Audit | Kind::Users => {
+                &mut self.summary.hashes
+            }
             Kind::Json => &mut self.summary.documents,
             Kind::Model => &mut self.summary.models,
             Kind::Versions => &mut self.summary.histories,

@@ -1,5 +1,6 @@
 //! Commands on keys of any type.
 
+use super::acl::scope::is_listed;
 use super::channels::Class;
 use super::collection::pages;
 use super::error::{CommandError, Outcome};
@@ -12,7 +13,8 @@ use super::strings::next;
 use super::table::{Bucket, Table, in_order};
 use crate::resp::Op;
 use crate::resp::batch::Args;
-use quorate_core::base::{Prng, Stamp};
+use quorate_core::base::Prng;
+use std::cell::Cell;
 
 /// DEL key..., UNLINK key...: large values are dropped in later steps either way.
 pub(super) fn del(state: &mut State, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
@@ -106,36 +108,46 @@ const DRAWS_MAX: usize = 1024;
 /// RANDOMKEY: draws places, as Redis does, until one holds a key to be seen. Where keys are few and buckets many that may take long: then
 /// the key of a drawn number is looked for.
 pub(super) fn randomkey(state: &mut State, reply: &mut Reply<'_>) -> Outcome {
-    let State { table, now, prng, .. } = state;
-    let (table, now): (&Table, Stamp) = (table, *now);
-    let drawn = (0..DRAWS_MAX).find_map(|_| draw(table, now, prng));
-    match drawn.or_else(|| count_off(table, now, prng)) {
+    let (table, mut prng, looked_at) = (&state.table, state.prng.clone(), Cell::new(0));
+    let visible = |record: &&Record| {
+        looked_at.set(looked_at.get() + 1);
+        is_listed(state, record)
+    };
+    let drawn = (0..DRAWS_MAX).find_map(|_| draw(table, &mut prng).filter(visible));
+    match drawn.or_else(|| count_off(table, visible, &mut prng)) {
         Some(record) => reply.bulk(record.key()),
         None => reply.null(),
     }
+    // A user who may see few keys makes it read many.
+    if state.access.scope.is_some() {
+        reply.looked_at(looked_at.get());
+    }
+    state.prng = prng;
     Ok(())
 }
 
 /// One try. A bucket has places for three times as many records as buckets hold on average, and some: so a record that has its bucket
 /// for itself is drawn no more often than others.
-fn draw<'t>(table: &'t Table, now: Stamp, prng: &mut Prng) -> Option<&'t Record> {
+fn draw<'t>(table: &'t Table, prng: &mut Prng) -> Option<&'t Record> {
     let buckets = table.bucket_count();
     let bucket = table.bucket(prng.below(buckets as u64) as usize);
     let places = (2 + 3 * table.len() / buckets).max(bucket.len());
     let place = prng.below(places as u64) as usize;
-    let record = if place < bucket.len() { in_order(bucket)[place] } else { return None };
-    record.is_listed(now).then_some(record)
+    (place < bucket.len()).then(|| in_order(bucket)[place])
 }
 
 /// From the record of a drawn number on, the first that can be seen.
-fn count_off<'t>(table: &'t Table, now: Stamp, prng: &mut Prng) -> Option<&'t Record> {
+fn count_off<'t>(
+    table: &'t Table,
+    visible: impl Fn(&&Record) -> bool + Copy,
+    prng: &mut Prng,
+) -> Option<&'t Record> {
     let mut left = prng.below(table.len().max(1) as u64) as usize;
     let first = table.used().position(|bucket| {
         let is_here = left < bucket.len();
         left -= if is_here { 0 } else { bucket.len() };
         is_here
     })?;
-    let visible = |record: &&Record| record.is_listed(now);
     let found = table.used().nth(first).and_then(|b| in_order(b).into_iter().skip(left).find(visible));
     let mut later = table.used().skip(first + 1).chain(table.used().take(first + 1));
     let least = |bucket: &'t Bucket| bucket.iter().filter(visible).min_by_key(|record| record.key());

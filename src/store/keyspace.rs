@@ -1,5 +1,6 @@
 //! The Redis keyspace as a state machine: [`Keyspace`] executes commands, and saves, restores and hashes its records and watches.
 
+use super::acl;
 use super::audit;
 use super::blob::collect;
 use super::collection::pages;
@@ -18,6 +19,7 @@ use super::store::Options;
 use super::table::Table;
 use super::warm::Commands;
 use super::watches::Watches;
+use crate::resp::Op;
 use crate::resp::batch::Command;
 use bytes::Bytes;
 use quorate_core::base::bounds::Bounds;
@@ -66,6 +68,7 @@ impl Keyspace {
             events: Default::default(),
             models: Default::default(),
             search: Default::default(),
+            access: Default::default(),
         };
         Keyspace { options, state, authority: None, head_digest: Digest::default() }
     }
@@ -157,7 +160,10 @@ impl StateMachine for Keyspace {
         search::begin_entry(&mut self.state, batch);
         let mut commands = Commands::of(batch);
         while let Some(command) = self.next_command(&mut commands, replies.as_deref_mut()) {
-            if replies.is_some() || !command.op.is_read() {
+            if command.op == Op::Scope {
+                let next = self.next_command(&mut commands, replies.as_deref_mut());
+                acl::scope::run(&mut self.state, (&command, next), true, replies.as_deref_mut());
+            } else if replies.is_some() || !command.op.is_read() {
                 execute(&mut self.state, &command, replies.as_deref_mut());
             }
         }
@@ -177,7 +183,10 @@ impl StateMachine for Keyspace {
         self.state.search.begin_read();
         let mut reads = Commands::of(batch);
         while let Some(command) = self.next_command(&mut reads, Some(replies)) {
-            if command.op.is_read() {
+            if command.op == Op::Scope {
+                let next = self.next_command(&mut reads, Some(replies));
+                acl::scope::run(&mut self.state, (&command, next), false, Some(replies));
+            } else if command.op.is_read() {
                 execute(&mut self.state, &command, Some(replies));
             } else {
                 refuse(replies, &CommandError::WriteAmongReads(command.op.name()));
@@ -264,6 +273,7 @@ impl StateMachine for Keyspace {
         self.state.table.extents().succeed(old.extents());
         self.state.table.inherit(old);
         search::reload(&mut self.state);
+        acl::publish(&self.state);
     }
     fn discard(&mut self, loader: Loader) {
         self.state.table.inherit(loader.into_table());

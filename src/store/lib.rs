@@ -6,6 +6,7 @@
 //! - `streams`: streams and consumer groups. `channels`: `PUBLISH`.
 //! - `versions`: histories of named versions, ordered by version vectors.
 //! - `json`: JSON documents. `scripts`: Lua scripts.
+//! - `acl`: users, and their rules within a command. `quota`: a user's memory quota.
 //! - `named`: commands that run at most once, and their records.
 //! - `blob`: large values, in chunks. `upload`: commands that do not fit a log entry.
 //! - `model`: rounds of vectors, their robust aggregation, and parameters.
@@ -23,6 +24,7 @@ pub mod client;
 pub mod front;
 pub mod resp;
 
+mod acl;
 mod bits;
 mod blob;
 mod channels;
@@ -52,6 +54,7 @@ mod model;
 mod named;
 mod numbers;
 pub mod pieces;
+mod quota;
 pub mod ranges;
 mod record;
 mod reply;

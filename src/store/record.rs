@@ -50,6 +50,7 @@ pub(super) enum Kind {
     Script = 21,
     Index = 22,
     Audit = 23,
+    Users = 24,
 }
 
 impl Kind {
@@ -63,6 +64,7 @@ impl Kind {
             Kind::Script,
             Kind::Index,
             Kind::Audit,
+            Kind::Users,
         ]
         .into_iter()
         .find(|kind| *kind as u8 == number)
@@ -70,7 +72,7 @@ impl Kind {
     /// The reply of `TYPE`.
     pub fn name(self) -> &'static str {
         match self {
-            Kind::Hash | Kind::Counter | Kind::Script | Kind::Index | Kind::Audit => "hash",
+            Kind::Hash | Kind::Counter | Kind::Script | Kind::Index | Kind::Audit | Kind::Users => "hash",
             Kind::Json => "ReJSON-RL",
             Kind::Model => "model",
             Kind::Versions => "versions",

@@ -6,6 +6,7 @@
 //! For HSCAN of a large hash that is not yet a collection, the cursor falls from the number of fields to 0: a removal moves a
 //! field downwards only, so what has not been returned stays below the cursor (`fields` says how removal moves).
 
+use super::acl::scope::is_listed;
 use super::collection::{self, Entry, Key, Tree, Type};
 use super::error::{CommandError, Outcome};
 use super::fields::{Field, ORDERED_MAX};
@@ -102,7 +103,7 @@ pub(super) fn scan(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -> 
         end += 1;
     }
     let records = buckets[start.min(end)..end].iter().flat_map(in_order);
-    let found: Vec<_> = records.filter(|r| r.is_listed(state.now) && options.wants(r)).collect();
+    let found: Vec<_> = records.filter(|r| is_listed(state, r) && options.wants(r)).collect();
     // Most of a small store's buckets are empty, and take less time. The charge must not depend on whether they are allocated.
     let passed = if buckets.is_empty() { state.table.bucket_count() } else { end };
     options.charge(visited + passed.saturating_sub(start) / 32, reply)?;
@@ -117,7 +118,7 @@ pub(super) fn keys(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -> 
     let options = Options { pattern, ..Options::new() };
     // Sorted before they are matched: whether a pattern runs out of steps depends on the order.
     let records = state.table.used().flat_map(in_order);
-    let found: Vec<_> = records.filter(|r| r.is_listed(state.now) && options.wants(r)).collect();
+    let found: Vec<_> = records.filter(|r| is_listed(state, r) && options.wants(r)).collect();
     // `used` can hold emptied buckets. Their number differs after a snapshot load, so all buckets are charged, as in SCAN.
     options.charge(state.table.len() + state.table.bucket_count() / 32, reply)?;
     reply.array(found.len());

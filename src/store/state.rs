@@ -48,6 +48,8 @@ pub(super) struct State {
     pub models: super::model::Progress,
     /// The contents of the indexes. No part of the state.
     pub search: super::search::Search,
+    /// The rules of the running command's user. No part of the state.
+    pub access: super::acl::Access,
 }
 
 impl State {
@@ -73,9 +75,12 @@ impl State {
         let copied = if command.op == Op::Copy { self.source_weight(command) } else { 0 };
         self.is_full_by(command.growth() + copied)
     }
-    /// Whether this many more logical bytes would pass a bound that is not 0.
+    /// Whether this many more logical bytes would pass a bound that is not 0, or the quota of the command's user.
     pub fn is_full_by(&self, growth: u64) -> bool {
-        0 < growth && self.memory_max < self.table.used_memory().saturating_add(growth)
+        let quota = self.access.scope.as_ref().and_then(|scope| scope.memory.as_ref());
+        0 < growth
+            && (self.memory_max < self.table.used_memory().saturating_add(growth)
+                || quota.is_some_and(|quota| quota.is_full_by(self, growth)))
     }
     /// Logical bytes of the record that the command's first argument names.
     pub fn source_weight(&self, command: &Command<'_>) -> u64 {

@@ -13,6 +13,7 @@ use super::extents::{Extent, Extents, lengths};
 use super::fields::{Fields, spread};
 use super::graveyard::Graveyard;
 use super::named::records::Hidden;
+use super::quota::Usage;
 use super::record::Record;
 use super::saving::Saving;
 use super::search::Changes;
@@ -101,6 +102,8 @@ pub(super) struct Table {
     watches: Watches,
     /// The keys that search indexes have yet to read again.
     changes: Changes,
+    /// Invariant: each sum covers exactly the records with its prefix.
+    usage: Usage,
     /// Invariant: lists exactly the records of named commands.
     hidden: Hidden,
     /// Invariant: counts exactly the references in the records.
@@ -130,6 +133,7 @@ impl Table {
             used: Bits::new(1 << bits),
             watches: Watches::default(),
             changes: Changes::default(),
+            usage: Usage::default(),
             hidden: Hidden::default(),
             blobs: Index::default(),
             timers: Timers::default(),
@@ -213,6 +217,13 @@ impl Table {
     pub fn changes_mut(&mut self) -> &mut Changes {
         &mut self.changes
     }
+    pub fn usage(&self) -> &Usage {
+        &self.usage
+    }
+    /// Makes `usage` know these prefixes.
+    pub fn track_usage(&mut self, prefixes: &[Vec<u8>]) {
+        self.usage.track(prefixes, self.buckets.iter().flatten());
+    }
     pub fn watches(&self) -> &Watches {
         &self.watches
     }
@@ -255,7 +266,9 @@ impl Table {
         self.timers.remove(record);
         let references = self.blobs.before_change(record);
         self.changes.note(record);
+        self.usage.count(record, -1);
         let result = change(record);
+        self.usage.count(record, 1);
         self.blobs.after_change(references, record);
         self.timers.add(record);
         self.hidden.add(record);
@@ -298,6 +311,7 @@ impl Table {
         self.watches.changed(place);
         self.changes.note(&record);
         self.hidden.add(&record);
+        self.usage.count(&record, 1);
         record.fields_mut().map(Fields::take_changes);
         self.blobs.add(&record);
         self.timers.add(&record);
@@ -368,6 +382,7 @@ impl Table {
         self.extents.clear();
         self.watches.flushed();
         self.hidden = Hidden::default();
+        self.usage.clear();
         self.blobs = Index::default();
         self.timers = Timers::default();
         self.pages = pages::Index::default();
@@ -488,6 +503,7 @@ impl Table {
         let mut hidden = Hidden::default();
         records().for_each(|(_, record)| hidden.add(record));
         assert_eq!(self.hidden, hidden);
+        self.usage.check(records().map(|(_, record)| record));
         self.blobs.check(records().map(|(_, record)| record));
         pages::check(self, records().map(|(_, record)| record));
         let mut timers = Timers::default();
@@ -535,6 +551,7 @@ impl Table {
         }
         let lengths = lengths(&record);
         self.hidden.remove(&record);
+        self.usage.count(&record, -1);
         self.blobs.remove(&record);
         self.timers.remove(&record);
         self.len -= 1;

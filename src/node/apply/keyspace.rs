@@ -10,6 +10,7 @@ use quorate_core::machine::{Sessions, StateMachine};
 use quorate_core::wire::hop::{PeerNumbers, SnapshotId};
 use quorate_learn::detect::Activity;
 use quorate_runtime::meter::Report;
+use quorate_store::front::Users;
 use quorate_store::resp::events::Events;
 use quorate_store::{ExportStep, Keyspace, Store};
 use std::collections::BTreeMap;
@@ -68,6 +69,8 @@ pub struct StoreStatus {
     pub activity: Activity,
     /// The backups that wait for this store.
     pub captures: Captures,
+    /// Where the store reports the users.
+    pub users: Option<Users>,
 }
 
 impl Observable for Keyspace {
@@ -80,6 +83,9 @@ impl Observable for Keyspace {
     }
     fn attach(&mut self, status: &StoreStatus) {
         self.publish_rounds(status.activity.rounds.clone());
+        if let Some(users) = &status.users {
+            self.publish_users(users.listener());
+        }
         if !status.bounds.is_empty() {
             self.publish_bounds(status.bounds.clone());
         }

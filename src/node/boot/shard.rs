@@ -10,7 +10,7 @@ use crate::replica::agent::Logged;
 use quorate_core::base::incarnation::History;
 use quorate_core::base::{Body, GROUP_ONE, GroupId, Instant, Origin, Slot};
 use quorate_core::catalog::{CATALOG_BYTES_MAX, Catalog, shard_of};
-use quorate_core::protocol::registry::Recovery;
+use quorate_core::protocol::registry::{Recovery, logged_entry};
 use quorate_core::protocol::{Engine, Hole, Lead, ProtocolKind};
 use quorate_core::wire::Record;
 use quorate_core::wire::hop::{SnapshotId, Stored};
@@ -198,6 +198,9 @@ impl Replay<'_> {
                 self.dropped.remove(&id);
             }
             record => {
+                if let Some(entry) = logged_entry(&record).filter(|_| id == GROUP_ONE) {
+                    self.directory.routes().latest().fronts.users().note_logged(entry);
+                }
                 let shards = self.directory.config().cluster.shards;
                 match self.groups.all.get(&id).filter(|group| group.is_member && group.shard == self.shard) {
                     Some(group) => {

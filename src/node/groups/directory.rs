@@ -269,6 +269,7 @@ fn build(
                         (config.clone(), sizes),
                     );
                     group.store.activity = fronts.activity.clone();
+                    group.store.users = Some(fronts.users().clone());
                     let view = group.view();
                     (Arc::new(group), Arc::new(view))
                 }

@@ -95,7 +95,10 @@ pub fn begin_shards(directory: &Directory, origin: Origin, doorbells: &[Arc<dyn 
         let settled = Settled::default();
         let ports = TakePorts { plans, demands: demand, settled: settled.clone() };
         let take = Take::new(client_options(config), view.clone(), ports);
-        let take = take.routing(directory.routes(), shard).dispatching(dispatcher);
+        let take = take
+            .routing(directory.routes(), shard)
+            .dispatching(dispatcher)
+            .with_users(front::UserSource::Replica);
         let take = client_port.into_iter().fold(take, Take::sharing);
         let reply = Reply::new(planned, answered, refused, settled, None).collecting(collector);
         Begun {

@@ -2,12 +2,12 @@
 
 use super::local::{compose, other_subcommand};
 use super::session::{Args, Desk, Session, wrong_number};
-use crate::resp::Op;
-use crate::resp::command::{Command, Flags, Group, Keys, Kind, Local};
+use crate::resp::command::{Command, Flags, Group, Keys, Kind};
 use crate::resp::glob::Pattern;
 use crate::resp::keys::{self, KeyLayout};
 use crate::resp::reply::Writer;
 use crate::resp::table::{self, COMMANDS};
+use crate::resp::{Op, acl};
 
 pub(super) fn answer(session: &mut Session, desk: &mut Desk, args: Args) {
     if args.len() == 1 {
@@ -180,35 +180,7 @@ fn key_spec(layout: KeyLayout, index: i64, is_last: bool, out: &mut Writer) {
 
 /// The ACL categories that Redis gives the command, in its order.
 fn categories(command: &Command) -> impl Iterator<Item = &'static str> {
-    let has = |flag| command.flags.has(flag);
-    let is_data = matches!(command.kind, Kind::Data(_));
-    let is_dangerous = matches!(
-        command.kind,
-        Kind::Data(Op::Flushall | Op::Flushdb | Op::Keys) | Kind::Local(Local::Info | Local::Role)
-    );
-    let all = [
-        ("keyspace", is_data && matches!(command.group, Group::Generic | Group::Server)),
-        ("read", has(Flags::READONLY)),
-        ("write", has(Flags::WRITE)),
-        ("set", command.group == Group::Set),
-        ("sortedset", command.group == Group::SortedSet),
-        ("list", command.group == Group::List),
-        ("hash", command.group == Group::Hash),
-        ("string", command.group == Group::String),
-        ("stream", command.group == Group::Stream),
-        ("pubsub", command.group == Group::Pubsub),
-        ("json", command.group == Group::Json),
-        ("search", command.group == Group::Search),
-        ("admin", has(Flags::ADMIN)),
-        ("fast", has(Flags::FAST)),
-        ("slow", !has(Flags::FAST)),
-        ("blocking", has(Flags::BLOCKING)),
-        ("dangerous", is_dangerous || has(Flags::ADMIN)),
-        ("connection", command.group == Group::Connection),
-        ("transaction", command.group == Group::Transactions),
-        ("scripting", command.group == Group::Scripting),
-    ];
-    all.into_iter().filter_map(|(name, applies)| applies.then_some(name))
+    acl::categories::names(acl::categories::of(command, None))
 }
 
 /// A name that is not known is left out.

@@ -173,15 +173,15 @@ fn list(session: &mut Session, desk: &mut Desk, args: Args) {
     });
 }
 
-/// A line of CLIENT LIST. Its names are graphic ASCII.
-fn line(seat: u32, identity: &Identity, desk: &Desk) -> String {
+/// A line of CLIENT LIST. None of its names has a space.
+pub(super) fn line(seat: u32, identity: &Identity, desk: &Desk) -> String {
     let (now, subscriptions) = (desk.now, desk.subscribers.counts(seat));
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let version = if identity.version == Version::Resp3 { 3 } else { 2 };
     let mut line = String::new();
     let written = writeln!(
         line,
-        "id={} addr={} laddr={} name={} age={} idle={} flags={} db=0 sub={} psub={} multi={} cmd={} user=default redir=-1 \
+        "id={} addr={} laddr={} name={} age={} idle={} flags={} db=0 sub={} psub={} multi={} cmd={} user={} redir=-1 \
          resp={} lib-name={} lib-ver={}{}{}",
         identity.id,
         identity.peer,
@@ -199,6 +199,7 @@ fn line(seat: u32, identity: &Identity, desk: &Desk) -> String {
         subscriptions[1],
         identity.queued.map_or(-1, |queued| queued as i64),
         if identity.command.is_empty() { "NULL" } else { identity.command },
+        identity.account.as_ref().map_or("default", |account| &account.user.name),
         version,
         text(&identity.library),
         text(&identity.library_version),

@@ -1,7 +1,7 @@
 //! [`Fronts`]: the few numbers that the front ends of a node's shards share.
 
-use super::Hub;
 use super::latency::Latencies;
+use super::{Hub, Users};
 use quorate_core::base::Number;
 use quorate_learn::detect::Activity;
 use std::sync::Arc;
@@ -24,6 +24,7 @@ pub struct Fronts {
     /// What clients and gradient workers have done, for fault detection.
     pub activity: Activity,
     hub: Hub,
+    users: Users,
     latencies: Arc<Latencies>,
 }
 
@@ -46,6 +47,7 @@ impl Fronts {
             traffic: (0..shards).map(|_| Traffic::default()).collect(),
             activity: Activity::default(),
             hub: Hub::new(shards),
+            users: Users::default(),
             latencies: Arc::default(),
         }
     }
@@ -70,6 +72,12 @@ impl Fronts {
     #[inline]
     pub fn hub(&self) -> &Hub {
         &self.hub
+    }
+
+    /// The users, as far as this node knows them.
+    #[inline]
+    pub fn users(&self) -> &Users {
+        &self.users
     }
 
     pub(super) fn shards(&self) -> usize {

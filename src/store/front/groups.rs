@@ -452,17 +452,18 @@ impl Groups {
         place
     }
 
-    /// Moves the reads after `mark` to the write batch. Returns the number of the read batch, their new place, and their count.
-    pub fn demote(&mut self, handle: Handle, mark: &Mark) -> (u64, (u64, u32), u32) {
+    /// Moves the reads after `mark` to the write batch. Returns the number of the read batch and their new place.
+    pub fn demote(&mut self, handle: Handle, mark: &Mark) -> (u64, (u64, u32)) {
         let place = self.place(handle, Kind::Write);
         let (group, reads) = (&mut self.states[handle.0], Kind::Read as usize);
-        let (id, moved) = (group.numbers[reads], group.gather.demote(mark));
+        let id = group.numbers[reads];
+        group.gather.demote(mark);
         if group.gather.reads.count() == 0 {
             // The number is free again unless another group has taken a later one. So an only group's numbers have no holes.
             group.numbers[reads] = 0;
             self.numbered[reads] -= u64::from(self.numbered[reads] == id);
         }
-        (id, place, moved)
+        (id, place)
     }
 
     // ---- batches leave ------------------------------------------------------------------------------------------

@@ -4,7 +4,23 @@
 type Line = (&'static str, &'static str);
 
 const HELPS: [(&str, &[Line]); 9] = [
-    ("ACL", &[("WHOAMI", "Return the user of this connection.")]),
+    (
+        "ACL",
+        &[
+            ("CAT [<category>]", "List the categories, or the commands of one."),
+            ("DELUSER <user> [<user> ...]", "Delete users and close their connections."),
+            ("DRYRUN <user> <command> [<arg> ...]", "Return whether a user may run a command."),
+            ("GENPASS [<bits>]", "Return a random password of 256 or the given number of bits."),
+            ("GETUSER <user>", "Return the rules and quotas of a user."),
+            ("GROUPS", "List the quotas of classes."),
+            ("LIST", "List the users with their rules."),
+            ("LOG [<count>|RESET]", "Return or delete the denied commands and failed logins of this node."),
+            ("SETGROUP <class> <quota> [<quota> ...]", "Change the quotas of a class."),
+            ("SETUSER <user> [<rule> ...]", "Create or change a user on all nodes."),
+            ("USERS", "List the names of the users."),
+            ("WHOAMI", "Return the user of this connection."),
+        ],
+    ),
     (
         "CLIENT",
         &[

@@ -1,14 +1,15 @@
 //! Commands that concern the connection or this node alone: answered here and now, in their place among the others.
 
-use super::session::{Args, Desk, Replies, Session, wrong_number};
-use super::{catalogue, client, cluster, help, info, latency, pubsub, read_mode};
+use super::session::{Args, Burst, Desk, Replies, Session, Taken, wrong_number};
+use super::{acl, catalogue, client, cluster, help, info, latency, pubsub, read_mode};
+use crate::resp::acl::DEFAULT;
 use crate::resp::command::Local;
 use crate::resp::reply::{Version, Writer};
 
 /// Answers a command of the node's own.
 pub(super) fn answer(what: Local, session: &mut Session, desk: &mut Desk, args: Args) {
     match what {
-        Local::Acl => acl(session, desk, args),
+        Local::Acl => acl::commands::answer(session, desk, args),
         Local::Auth => auth(session, desk, args),
         Local::Client => client::answer(session, desk, args),
         Local::Cluster => cluster::answer(session, desk, args),
@@ -80,36 +81,50 @@ pub(super) fn integer(arg: &[u8]) -> Option<i64> {
 }
 
 const NOT_AN_INTEGER: &str = "ERR value is not an integer or out of range";
-const WRONG_PASSWORD: &str = "WRONGPASS invalid username-password pair or user is disabled.";
 const NO_PASSWORD_SET: &str = "ERR AUTH <password> called without any password configured for the default user. Are \
                                you sure your configuration is correct?";
 const HELLO_NEEDS_AUTH: &str = "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO \
                                 <proto> AUTH <user> <pass> option can be used to authenticate the client and select the \
                                 RESP protocol version at the same time";
 
-/// Whether the password opens this port. Digests are compared, in constant time: how long it takes tells nothing of the password.
-fn is_password(desk: &mut Desk, user: &[u8], password: &[u8]) -> bool {
-    let right = match desk.secret {
-        Some(secret) => blake3::hash(password) == secret,
-        None => true,
+/// Takes `AUTH` or `HELLO`, which wait if they carry a password that cannot be checked yet.
+#[inline(never)]
+pub(super) fn log_in(
+    what: Local,
+    session: &mut Session,
+    desk: &mut Desk,
+    args: Args,
+    burst: &Burst,
+) -> Taken {
+    let given = if what == Local::Auth {
+        credentials(args)
+    } else {
+        greeting(args).ok().and_then(|it| it.credentials)
     };
-    let right = right && user == b"default";
-    desk.counters.authentications_failed += u64::from(!right);
-    right
+    if let Some(Err(stop)) = given.map(|given| session.await_login(desk, given, burst)) {
+        return Taken::Not(stop);
+    }
+    answer(what, session, desk, args);
+    Taken::Yes
+}
+
+/// The user and the password of `AUTH`.
+fn credentials<'a>(args: Args<'a>) -> Option<(&'a [u8], &'a [u8])> {
+    match args.len() {
+        2 => Some((DEFAULT.as_bytes(), args.at(1))),
+        3 => Some((args.at(1), args.at(2))),
+        _ => None,
+    }
 }
 
 fn auth(session: &mut Session, desk: &mut Desk, args: Args) {
-    let (user, password) = match args.len() {
-        2 if desk.secret.is_none() => return session.error(desk, NO_PASSWORD_SET),
-        2 => (&b"default"[..], args.at(1)),
-        3 => (args.at(1), args.at(2)),
-        _ => return session.error(desk, "ERR syntax error"),
-    };
-    if is_password(desk, user, password) {
-        session.authenticated = true;
-        session.reply(desk, |out| out.ok());
-    } else {
-        session.error(desk, WRONG_PASSWORD);
+    if args.len() == 2 && Session::is_default_open(desk) {
+        return session.error(desk, NO_PASSWORD_SET);
+    }
+    let Some((user, password)) = credentials(args) else { return session.error(desk, "ERR syntax error") };
+    match session.log_in(desk, user, password) {
+        Ok(()) => session.reply(desk, |out| out.ok()),
+        Err(error) => session.error(desk, &error),
     }
 }
 
@@ -152,11 +167,10 @@ fn hello(session: &mut Session, desk: &mut Desk, args: Args) {
             return session.error(desk, &format!("ERR Syntax error in HELLO option '{option}'"));
         }
     };
-    if let Some((user, password)) = greeting.credentials {
-        if !is_password(desk, user, password) {
-            return session.error(desk, WRONG_PASSWORD);
-        }
-        session.authenticated = true;
+    if let Some((user, password)) = greeting.credentials
+        && let Err(error) = session.log_in(desk, user, password)
+    {
+        return session.error(desk, &error);
     }
     if !session.authenticated {
         return session.error(desk, HELLO_NEEDS_AUTH);
@@ -210,7 +224,7 @@ fn reset(session: &mut Session, desk: &mut Desk) {
     session.replies = Replies::On;
     client::set_relaxed(session, desk, false);
     read_mode::set(session, desk, Default::default());
-    session.authenticated = desk.secret.is_none();
+    session.log_out(desk);
     if let Some(identity) = client::identity(session, desk) {
         identity.name.clear();
         identity.version = Version::Resp2;
@@ -243,13 +257,6 @@ fn wait(session: &mut Session, desk: &mut Desk, args: Args) {
         (_, None) => session.error(desk, "ERR timeout is not an integer or out of range"),
         (None, _) => session.error(desk, NOT_AN_INTEGER),
     }
-}
-
-fn acl(session: &mut Session, desk: &mut Desk, args: Args) {
-    if args.is(1, "WHOAMI") && args.len() == 2 {
-        return session.reply(desk, |out| out.bulk(b"default"));
-    }
-    other_subcommand(session, desk, args);
 }
 
 fn module(session: &mut Session, desk: &mut Desk, args: Args) {

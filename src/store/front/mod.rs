@@ -5,6 +5,7 @@
 //!   splits a command that spans groups (`span`), whose replies `Reply` joins (`merge`). A `seat` is what it holds of one connection.
 //! - [`Reply`] puts what the store, the replica and `Take` answer into the order of each connection (`order`) and sends it.
 //! - A command that does not fit a batch goes through the log in chunks (`upload`), and a large value comes back in pieces (`stream`).
+//! - `acl` knows the user of each connection and checks its rules, and `quota` its quotas.
 //! - The `hub` brings the stores' events. They wake connections that wait (`blocking`, `waiters`) and become messages (`pubsub`, `subscribers`).
 //!
 //! What flows down is a ring of [`plan::Planned`]: for each connection, in its order, where its next replies will come from. What flows
@@ -49,6 +50,7 @@
 //! Otherwise it waits where it is, and what follows it is buffered only up to a limit (`seat::backlog`). A batch is closed when the replies to it can be long, so that
 //! the store makes them in turns of bounded length.
 
+mod acl;
 mod activity;
 mod blocking;
 mod bound;
@@ -70,6 +72,7 @@ mod order;
 mod outbox;
 pub mod plan;
 mod pubsub;
+mod quota;
 mod read_mode;
 mod reply;
 mod route;
@@ -89,6 +92,7 @@ mod verify;
 mod view;
 mod waiters;
 
+pub use acl::{UserSource, Users};
 pub use bound::Extent;
 pub use fronts::Fronts;
 pub use gather::Lingering;
@@ -107,7 +111,7 @@ use std::time::Duration;
 pub struct Options {
     /// `host:port`, or a path (Unix socket).
     pub address: String,
-    /// Asked of every client, by AUTH or HELLO; none for an open port.
+    /// The password of the user `default`; none for an open port.
     pub password: Option<String>,
     /// Of one command. Passing them costs the connection, as in Redis: the stream has lost its place.
     pub limits: Limits,

@@ -162,7 +162,12 @@ fn describe(session: &mut Session, desk: &mut Desk, args: Args) {
         }),
         ("CHANNELS", 2 | 3) => {
             let pattern = Pattern::new(args.get(2).unwrap_or(b"*"));
-            let channels: Vec<&Bytes> = counts.keys().filter(|channel| pattern.matches(channel)).collect();
+            let account =
+                super::client::identity(session, desk).and_then(|identity| identity.account.clone());
+            let is_allowed =
+                |channel: &[u8]| account.as_ref().is_none_or(|it| it.user.may_subscribe(channel, false));
+            let channels: Vec<&Bytes> =
+                counts.keys().filter(|channel| pattern.matches(channel) && is_allowed(channel)).collect();
             if pattern.is_too_costly() {
                 return session.error(desk, "ERR comparing this pattern takes too long; use a shorter one");
             }

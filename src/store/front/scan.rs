@@ -9,6 +9,7 @@
 
 use super::routes::Routes;
 use super::session::Args;
+use crate::resp::glob::literal_prefix;
 use quorate_core::base::{GROUP_ONE, GroupId};
 use quorate_core::catalog::{Class, ClassState};
 
@@ -33,15 +34,6 @@ pub(super) fn is_for_group_one(routes: &Routes, cursor: &[u8], is_queued: bool) 
         None => is_single || !is_queued,
         Some(cursor) => is_single && (cursor >> 32 == 0 || is_queued || routes.router.catalog().version == 0),
     }
-}
-
-/// The bytes with which every match of a glob pattern begins.
-pub(super) fn literal_prefix(pattern: &[u8]) -> Vec<u8> {
-    let (mut prefix, mut bytes) = (Vec::new(), pattern.iter().copied());
-    while let Some(byte) = bytes.next().filter(|byte| !b"*?[".contains(byte)) {
-        prefix.push(if byte == b'\\' { bytes.next().unwrap_or(byte) } else { byte });
-    }
-    prefix
 }
 
 /// The classes that can hold keys which begin with `prefix`, by rising id. It includes those that are being created.

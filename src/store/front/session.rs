@@ -2,6 +2,7 @@
 //!
 //! No socket and no ring is named here: [`Session::run`] is given bytes and the [`Desk`], on which it leaves what is to be handed on.
 
+use super::acl::{Access, Login};
 use super::blocking::Blocked;
 use super::bound::batch_bytes;
 use super::exchange::Kind as Road;
@@ -17,7 +18,8 @@ use super::transaction::{Transaction, ends_transaction};
 use super::upload::{self, Upload};
 use super::waiters::Waiters;
 use super::{Fronts, Options, View, local, pubsub};
-use crate::resp::command::{Command, Flags, Kind};
+use crate::resp::acl::{Account, PasswordHash, hash_password};
+use crate::resp::command::{Command, Flags, Kind, Local};
 use crate::resp::parse::{self, Limits, Parsed, Parser};
 use crate::resp::reply::{Version, Writer};
 use crate::resp::{Op, table};
@@ -27,6 +29,7 @@ use quorate_core::limits::BULK_BYTES_MAX;
 use quorate_core::wire::hop::Demand;
 use std::borrow::Cow;
 use std::collections::VecDeque;
+use std::iter::once;
 use std::sync::Arc;
 
 /// Who a connection says it is: what CLIENT LIST shows. Kept apart from the session, for any connection may ask about all.
@@ -49,6 +52,8 @@ pub(super) struct Identity {
     /// Whether it has asked for `CLIENT ORDER RELAXED`.
     pub is_relaxed: bool,
     pub read_mode: ReadMode,
+    /// Its user, once it is authenticated.
+    pub account: Option<Arc<Account>>,
 }
 
 /// What take has counted since the start.
@@ -70,14 +75,17 @@ pub(super) struct Counters {
     pub protocol_errors: u64,
     pub refused_memory: u64,
     pub refused_overload: u64,
+    pub refused_permission: u64,
+    pub refused_quota: u64,
     pub authentications_failed: u64,
 }
 
 /// What all sessions of a take share: what they read, and where they leave their work.
 pub(super) struct Desk {
     pub options: Options,
-    /// Digest of the password, so that comparing takes the same time whatever was sent.
-    pub secret: Option<blake3::Hash>,
+    /// The hash of `Options::password`.
+    pub secret: Option<PasswordHash>,
+    pub access: Access,
     pub view: View,
     pub shard: u8,
     pub fronts: Fronts,
@@ -124,7 +132,8 @@ pub(super) struct Desk {
 impl Desk {
     pub fn new(options: Options, view: View) -> Desk {
         Desk {
-            secret: options.password.as_ref().map(|p| blake3::hash(p.as_bytes())),
+            secret: options.password.as_ref().map(|p| hash_password(p.as_bytes())),
+            access: Access::new(),
             groups: Groups::alone(&options, &view),
             random: Prng::from_seed(view.generation << 8 | u64::from(view.node.0)),
             options,
@@ -251,6 +260,7 @@ impl Desk {
         for (body, latency) in self.groups.answered.drain(..) {
             self.fronts.latencies().record(&body, latency, self.clock);
         }
+        self.access.refresh(self.fronts.users());
         self.unsent = settled.unsent.get();
         self.loading = self.view.facts.loaded.get() == 0;
     }
@@ -337,6 +347,7 @@ pub(super) struct Session {
     pub flow: Arc<Flow>,
     pub version: Version,
     pub authenticated: bool,
+    pub login: Login,
     pub replies: Replies,
     /// The last command that was known.
     last_command: &'static str,
@@ -418,6 +429,7 @@ impl Session {
             flow,
             version: Version::Resp2,
             authenticated,
+            login: Login::default(),
             replies: Replies::On,
             last_command: "",
             closing: false,
@@ -452,9 +464,10 @@ impl Session {
         let burst = Burst { planned: self.planned, answered };
         let (mut used, mut commands) = (0, 0);
         desk.composed = 0;
+        let mut stop = if bytes.is_empty() { None } else { self.prepare_login(desk, &burst) };
         let stop = loop {
-            if self.closing {
-                break Stop::Closing;
+            if let Some(stop) = stop.take().or(self.closing.then_some(Stop::Closing)) {
+                break stop;
             }
             if !desk.has_room() {
                 break Stop::Full;
@@ -478,7 +491,7 @@ impl Session {
                         break stop;
                     }
                     self.end_blocking(desk);
-                    self.upload = None;
+                    (self.upload, self.login.is_charged) = (None, false);
                     used += length;
                     commands += 1;
                 }
@@ -569,6 +582,11 @@ impl Session {
         if self.is_listening_only() && self.refuse_while_listening(desk, command) {
             return Taken::Yes;
         }
+        if self.login.is_guarded
+            && let Some(taken) = self.guard(desk, command, args, burst)
+        {
+            return taken;
+        }
         let is_open = command.flags.has(Flags::NO_AUTH);
         match command.kind {
             _ if !self.authenticated && !is_open => self.reject(desk, Some(command), NO_AUTH),
@@ -582,6 +600,10 @@ impl Session {
             }
             _ if self.transaction.is_some() && !ends_transaction(command) => {
                 return self.queue(desk, command, FIRST, args);
+            }
+            Kind::Local(Local::Acl) => return self.take_acl(desk, args, burst),
+            Kind::Local(what @ (Local::Auth | Local::Hello)) => {
+                return local::log_in(what, self, desk, args, burst);
             }
             Kind::Local(what) => local::answer(what, self, desk, args),
         }
@@ -635,7 +657,7 @@ impl Session {
     }
 
     #[cold]
-    fn refuse(&mut self, desk: &mut Desk, command: &Command, error: &str) -> Taken {
+    pub(super) fn refuse(&mut self, desk: &mut Desk, command: &Command, error: &str) -> Taken {
         if command.kind == Kind::Data(Op::Watch) {
             self.fail_watch(desk);
         }
@@ -652,11 +674,13 @@ impl Session {
         args: impl Iterator<Item = &'a [u8]> + Clone,
         burst: &Burst,
     ) -> Result<(), Refusal> {
-        if upload::is_large(submission.bytes, &args) {
+        let scope_bytes =
+            self.login.scope.as_ref().map_or(0, |account| batch_bytes(once(&account.scope[..])));
+        if upload::is_large(submission.bytes + scope_bytes, &args) {
             return self.submit_large(desk, submission, &args.collect::<Vec<_>>(), burst);
         }
         let Submission { handle, op, bytes, cost, is_part } = submission;
-        let (is_read, reply) = (op.is_read(), cost.reply);
+        let (is_read, reply, bytes) = (op.is_read(), cost.reply, bytes + scope_bytes);
         if !self.sequence.enter(desk.groups[handle].id, burst.answered, is_part) {
             return Err(Refusal::Wait(Stop::Waiting));
         }
@@ -699,6 +723,10 @@ impl Session {
         };
         self.promised += reply;
         self.planned += 1;
+        if let Some(account) = &self.login.scope {
+            // No plan refers to its reply.
+            desk.groups.add((handle, road), (Op::Scope, 0, Cost::default()), once(&account.scope[..]));
+        }
         let (batch, first) = desk.groups.add((handle, road), (op, self.version.flags(), cost), args);
         let range = Range { batch, first, count: 1, silent: !is_part && self.is_silent() };
         match road {
@@ -716,12 +744,13 @@ impl Session {
             return Err(Refusal::Wait(Stop::Waiting));
         };
         desk.make_space((handle, Road::Write), reads.len(), reads.reply())?;
-        let (id, (batch, first), moved) = desk.groups.demote(handle, &mark);
+        let ((id, (batch, first)), mut moved) = (desk.groups.demote(handle, &mark), 0);
         for plan in &mut desk.plans {
             if let Plan::Read(range) = *plan
                 && range.batch == id
             {
                 assert!(mark.count() <= range.first);
+                moved += range.count;
                 *plan = Plan::Write(Range { batch, first: first + (range.first - mark.count()), ..range });
             }
         }
@@ -786,7 +815,7 @@ pub(super) const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory
 /// A browser that a page has talk to this port would carry the page's commands in the body of its request.
 const WEB: &str = "ERR this port speaks the Redis protocol, not HTTP; closing the connection";
 const NO_AUTH: &str = "NOAUTH Authentication required.";
-const LOADING: &str = "LOADING this node is loading the dataset; the command was not executed";
+pub(super) const LOADING: &str = "LOADING this node is loading the dataset; the command was not executed";
 const REPAIRING: &str = "TRYAGAIN this replica is being repaired or is isolated; read from another node";
 const DRAINING: &str = "CLUSTERDOWN this node is shutting down; the command was not executed";
 

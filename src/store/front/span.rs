@@ -15,6 +15,7 @@ use super::scan::{self, Step};
 use super::session::{Args, Burst, Desk, Refusal, Session, Stop, Submission, Taken};
 use crate::resp::Op;
 use crate::resp::command::Command;
+use crate::resp::glob::literal_prefix;
 use quorate_core::base::{GROUP_ONE, GroupId, Prng};
 use quorate_core::catalog::ClassState;
 use std::borrow::Cow;
@@ -72,7 +73,7 @@ impl Work {
 
     /// The groups of `routes` that the command concerns and that `visited` lacks.
     fn groups(routes: &Routes, visited: Option<&Routes>, op: Op, args: Args) -> Work {
-        let prefix = if op == Op::Keys { scan::literal_prefix(args.at(1)) } else { Vec::new() };
+        let prefix = if op == Op::Keys { literal_prefix(args.at(1)) } else { Vec::new() };
         let is_visited = |group| visited.is_some_and(|routes| routes.groups.contains_key(&group));
         let classes = scan::classes(routes, &prefix);
         let new = classes.filter(|class| class.state == ClassState::Active && !is_visited(class.first_group));

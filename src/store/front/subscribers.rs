@@ -169,6 +169,7 @@ impl Subscribers {
                 work += STEP_WORK + pattern.steps();
             }
             work += STEP_WORK;
+            let key = message.notified_key();
             for (pattern, seats) in audiences {
                 let mut encoded = [None, None];
                 for seat in seats {
@@ -183,9 +184,13 @@ impl Subscribers {
                         );
                         continue;
                     };
-                    let version = directory[*seat as usize]
-                        .as_ref()
-                        .map_or(Version::Resp2, |identity| identity.version);
+                    let identity = directory[*seat as usize].as_ref();
+                    let account = identity.and_then(|identity| identity.account.as_ref());
+                    if key.zip(account).is_some_and(|(key, account)| !account.user.may_read(key)) {
+                        work += STEP_WORK;
+                        continue;
+                    }
+                    let version = identity.map_or(Version::Resp2, |identity| identity.version);
                     let bytes = encoded[version as usize]
                         .get_or_insert_with(|| encode(&message, pattern, payload, version));
                     work += STEP_WORK + bytes.len();

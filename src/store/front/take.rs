@@ -4,6 +4,7 @@
 //! once a turn (`watched`); one that can costs nothing but its own bytes.
 
 mod events;
+mod users;
 
 use super::activity::{self, Activity};
 use super::exchange::Dispatcher;
@@ -80,6 +81,8 @@ pub struct Take {
     /// Nanoseconds from the first command of a write batch to the batch's leaving.
     receive: Histogram<u64>,
     activity: Activity,
+    /// The `Access::epoch` that all seats have followed.
+    users_epoch: u64,
 }
 
 /// The token value that identifies the accept operation.
@@ -124,6 +127,7 @@ impl Take {
             deaf: None,
             receive: latencies(),
             activity: Activity::default(),
+            users_epoch: 0,
         }
     }
 
@@ -212,7 +216,8 @@ impl Take {
             active: self.desk.now,
             ..Identity::default()
         });
-        let session = Session::new(index, flow, self.desk.secret.is_none());
+        let mut session = Session::new(index, flow, false);
+        session.follow_users(&mut self.desk);
         self.seats[place] = Some(Seat::new(session, fd, self.lives));
         self.open += 1;
         self.follow_up(index, driver);
@@ -333,7 +338,8 @@ impl Take {
             driver.submit(Op::StopReceive { fd }, token);
         }
         let live = self.seats[place].as_ref().filter(|seat| !seat.finished);
-        if let Some(until) = live.and_then(|seat| seat.linger) {
+        let paused = live.and_then(|seat| seat.session.paused_until()).filter(|until| self.desk.now < *until);
+        if let Some(until) = live.and_then(|seat| seat.linger).or(paused) {
             self.wake_by(until);
         }
         if let Some(seat) = self.seats[place].as_mut()
@@ -350,6 +356,7 @@ impl Take {
         let Some(seat) = self.seats[index as usize].as_mut() else { return };
         if self.ports.plans.push(Planned { seat: index, plan }).is_ok() {
             seat.finished = true;
+            seat.session.release_quotas();
             seat.session.end_blocking(&mut self.desk);
             seat.session.unsubscribe_all(&mut self.desk);
             self.desk.subscribers.failed.remove(&index);
@@ -417,6 +424,7 @@ impl Take {
             let index = self.watched[position];
             let Some(seat) = self.seats[index as usize].as_mut() else { continue };
             if seat.finished && seat.session.flow.is_gone() {
+                seat.session.charge_replies(self.desk.now);
                 self.seats[index as usize] = None;
                 self.desk.directory[index as usize] = None;
                 self.free.push(index);
@@ -425,7 +433,9 @@ impl Take {
                 freed += 1;
                 continue;
             }
-            if !seat.finished && seat.can_go_on() {
+            let is_due = seat.stop == Stop::Waiting
+                && seat.session.paused_until().is_some_and(|until| until <= self.desk.now);
+            if !seat.finished && (seat.can_go_on() || is_due) {
                 self.run(index, &[]);
             }
             // Stays in the list unless `follow_up` finds nothing to wait for: it stands in line already.
@@ -649,6 +659,7 @@ impl Agent for Take {
         }
         let seated = self.seat_arrivals(driver);
         self.wake = None;
+        self.follow_users(driver);
         self.search(driver);
         let done = self.attend(driver) + self.follow_events(driver) + self.fetch_values(driver);
         let done = done + self.hand_demands(driver) + seated;
@@ -723,6 +734,7 @@ impl Metered for Take {
         for (name, help, value) in counters {
             to.counter(name, help, &[], value);
         }
+        self.report_users(to);
         for (mode, count) in ReadMode::NAMES.into_iter().zip(c.reads_by_mode) {
             let help = "Read commands served without the log, by read mode.";
             to.counter("quorate_read_mode_commands_total", help, &[("mode", mode)], count);

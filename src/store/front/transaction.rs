@@ -7,6 +7,7 @@
 //!
 //! A transaction runs in one group: that of its watched keys and queued commands, or group 1 if it has no keys.
 
+use super::acl::commands::is_change;
 use super::bound::{Largest, batch_bytes};
 use super::gather::Cost;
 use super::groups::{FIRST, Handle};
@@ -208,7 +209,8 @@ impl Session {
             || args.is(1, "READMODE") && 2 < args.len();
         let sets_events = what == Local::Config && args.is(1, "SET") && args.is(2, "notify-keyspace-events");
         let subscribes = pubsub::change_of(what).is_some() || sets_events;
-        if matches!(what, Local::Auth | Local::Hello) || subscribes || what == Local::Client && sets_client {
+        let sets_user = matches!(what, Local::Auth | Local::Hello) || what == Local::Acl && is_change(args);
+        if sets_user || subscribes || what == Local::Client && sets_client {
             return Err(NOT_ALLOWED.to_string());
         }
         self.captured = Some(Vec::new());

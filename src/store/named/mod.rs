@@ -49,7 +49,9 @@ fn run(
 ) -> Result<(), CommandError> {
     let name = command.args().next().and_then(Name::decode).ok_or(CommandError::Syntax)?;
     let inner = command.without_first_argument().as_op(name.op, FLAG_RESP3);
-    let fingerprint = fingerprint(&inner) ^ state.staged.unwrap_or(0);
+    // A reply can hold more than the command names, so a restricted user must not get one that was made for somebody else.
+    let user = state.access.scope.as_ref().map_or(0, |scope| scope.fingerprint);
+    let fingerprint = fingerprint(&inner) ^ state.staged.unwrap_or(0) ^ user;
     match records::look_up(state, &name)? {
         Lookup::Found(first) if first.fingerprint != fingerprint => {
             return Err(CommandError::SequenceReused { sequence: name.sequence });

@@ -45,6 +45,15 @@ impl<'a> Pattern<'a> {
     }
 }
 
+/// The bytes with which every match of a glob pattern begins.
+pub(crate) fn literal_prefix(pattern: &[u8]) -> Vec<u8> {
+    let (mut prefix, mut bytes) = (Vec::new(), pattern.iter().copied());
+    while let Some(byte) = bytes.next().filter(|byte| !b"*?[".contains(byte)) {
+        prefix.push(if byte == b'\\' { bytes.next().unwrap_or(byte) } else { byte });
+    }
+    prefix
+}
+
 /// Whether all of `text` matches `pattern`; not if that takes more steps than are left.
 fn matches(pattern: &[u8], text: &[u8], left: &mut usize) -> bool {
     let (mut p, mut t) = (0, 0);

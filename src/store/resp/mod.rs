@@ -4,10 +4,12 @@
 //!   all commands, whose lines are in `rows`. `keys`: which arguments are keys.
 //! - [`batch`]: the encoding of commands from a front end through the log to every store.
 //! - [`parse`]: the command parser. [`reply`]: the reply writer.
+//! - [`acl`]: users, their rules and quotas.
 //! - [`events`]: the messages and changes of keys that go from a store to the front ends.
 //! - `transaction`: `WATCH` and `EXEC` in a batch. `named`: `ONCE` in a batch. `blob`: large values.
 //!   `glob`: the patterns of `KEYS` and `SCAN`.
 
+pub mod acl;
 pub mod batch;
 pub(crate) mod blob;
 pub mod command;

@@ -237,12 +237,15 @@ commands! {
         Hold = 87 "HOLD" 2 [];
         Peek = 98 "PEEK" -3 [READONLY];
         Relay = 99 "RELAY" 3 [];
+        Scope = 229 "SCOPE" 2 [READONLY];
+        Users = 230 "USERS" -1 [READONLY];
+        SetAcl = 231 "SETACL" -3 [];
     }
     local {
         Multi "multi" 1 [LOADING FAST] Transactions "1.2.0" "Starts a transaction.";
         Discard "discard" 1 [LOADING FAST] Transactions "2.0.0" "Discards a transaction.";
         Unwatch "unwatch" 1 [LOADING FAST] Transactions "2.2.0" "Stops watching all keys.";
-        Acl "acl" -2 [LOADING ADMIN] Server "6.0.0" "Returns the user of the connection.";
+        Acl "acl" -2 [LOADING ADMIN] Server "6.0.0" "Manages users, their rules and quotas.";
         Auth "auth" -2 [LOADING NO_AUTH FAST] Connection "1.0.0" "Authenticates the connection.";
         Client "client" -2 [LOADING] Connection "2.4.0" "Lists connections and sets the name and reply mode of this one.";
         Cluster "cluster" -2 [LOADING] Cluster "3.0.0" "Describes the nodes and hash slots.";

@@ -10,7 +10,7 @@ use crate::resp::reply::{Version, Writer};
 use crate::resp::{Op, keys, table};
 use crate::state::State;
 use quorate_core::base::GroupId;
-use quorate_core::catalog::{Class, key_slot};
+use quorate_core::catalog::{Class, SLOTS, key_slot};
 use quorate_core::limits::BULK_BYTES_MAX;
 use quorate_core::machine::Replies;
 use std::borrow::Cow;
@@ -36,6 +36,10 @@ impl Share {
     pub fn of(class: &Class, group: GroupId) -> Option<Share> {
         let is_partial = !class.prefix.is_empty() || 1 < class.partitions;
         is_partial.then(|| Share { prefix: class.prefix.clone(), slots: class.slots(group) })
+    }
+    /// The group's share of a quota, by its hash slots.
+    pub fn part_of(&self, bytes: u64) -> u64 {
+        (u128::from(bytes) * self.slots.len() as u128).div_ceil(SLOTS.into()) as u64
     }
     fn contains(&self, key: &[u8]) -> bool {
         key.starts_with(self.prefix.as_bytes()) && self.slots.contains(&key_slot(key))
@@ -78,6 +82,7 @@ impl<'s> Host<'s> {
         if !command.accepts(words.len()) {
             return Err(WRONG_NUMBER.into());
         }
+        crate::acl::scope::check_call(self.state, command, args)?;
         let mut out = Writer::new(&mut replies.bytes, self.version);
         match (command.kind, args) {
             (Kind::Data(op), _) if !command.flags.has(Flags::NOSCRIPT) => return self.run(op, args, replies),

@@ -10,6 +10,7 @@ use super::job::Job;
 use super::request::{Output, Request};
 use super::schema::Schema;
 use super::{Budget, info, results};
+use crate::acl::scope::check_index;
 use crate::blob::{self, collect};
 use crate::channels::Class;
 use crate::error::{CommandError, Outcome};
@@ -17,6 +18,7 @@ use crate::fields::Fields;
 use crate::record::Kind;
 use crate::reply::Reply;
 use crate::resp::Op;
+use crate::resp::acl::{READ, WRITE};
 use crate::resp::batch::{self, Args, Frames};
 use crate::state::State;
 
@@ -30,11 +32,19 @@ const DELETED_PER_STEP: usize = 256;
 pub(crate) fn run(state: &mut State, op: Op, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let mut rest = args.clone();
     let name = rest.next().unwrap_or_default();
+    if let Some(index) = state.search.indexes.get(name).filter(|_| !matches!(op, Op::FtCreate | Op::FtList)) {
+        check_index(state, op, &index.schema.prefixes, if op == Op::FtDropindex { WRITE } else { READ })?;
+    }
     match op {
         Op::FtCreate => create(state, name, args, reply),
         Op::FtDropindex => drop_index(state, name, rest, reply),
         Op::FtList => {
-            let names = state.search.indexes.keys().filter(|name| state.routing.fence_of(name).is_none());
+            let readable = state
+                .search
+                .indexes
+                .iter()
+                .filter(|(_, index)| check_index(state, op, &index.schema.prefixes, READ).is_ok());
+            let names = readable.map(|(name, _)| name).filter(|name| state.routing.fence_of(name).is_none());
             reply.array(names.clone().count());
             names.for_each(|name| reply.bulk(name));
             Ok(())
@@ -133,6 +143,7 @@ fn create(state: &mut State, name: &[u8], args: Args<'_>, reply: &mut Reply<'_>)
         )));
     }
     let schema = Schema::parse(options)?;
+    check_index(state, Op::FtCreate, &schema.prefixes, READ)?;
     check_fences(state, &schema)?;
     state.put_object_field(&definitions_key(), Kind::Index, name, &definition);
     state.search.add(name, schema);

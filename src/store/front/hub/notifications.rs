@@ -9,6 +9,17 @@ const KEYEVENT: u64 = 1 << 33;
 /// Keys are never evicted, so this class has no events.
 const EVICTED: u64 = 1 << 34;
 
+const KEYSPACE_PREFIX: &[u8] = b"__keyspace@0__:";
+const KEYEVENT_PREFIX: &[u8] = b"__keyevent@0__:";
+
+impl Message {
+    /// The key that it is about, if it is a notification.
+    pub fn notified_key(&self) -> Option<&[u8]> {
+        let in_payload = self.payload.as_deref().filter(|_| self.channel.starts_with(KEYEVENT_PREFIX));
+        in_payload.or_else(|| self.channel.strip_prefix(KEYSPACE_PREFIX))
+    }
+}
+
 /// The flags in Redis's order. `A` stands for all but the last two.
 const FLAGS: [(u8, u64); 12] = [
     (b'g', Class::Generic as u64),
@@ -67,10 +78,10 @@ impl Notifications {
         Event { class, subject: key, body: name }: Event<'_>,
         out: &mut Vec<Message>,
     ) {
-        let forms = [(KEYSPACE, b"__keyspace@0__:", key, name), (KEYEVENT, b"__keyevent@0__:", name, key)];
+        let forms = [(KEYSPACE, KEYSPACE_PREFIX, key, name), (KEYEVENT, KEYEVENT_PREFIX, name, key)];
         for (form, prefix, suffix, payload) in forms {
             if self.0 & form != 0 && self.0 & class as u64 != 0 {
-                let channel = Bytes::from([&prefix[..], suffix].concat());
+                let channel = Bytes::from([prefix, suffix].concat());
                 out.push(Message {
                     topic: Topic::Channel,
                     channel,

@@ -1,0 +1,99 @@
+//! A user's memory quota: a limit on the logical size of the keys that begin like the patterns which the user may write to.
+//!
+//! Keys have no owner, so it does not matter who wrote or deleted them. The front end enforces the other quotas.
+
+mod usage;
+
+pub(crate) use usage::Usage;
+
+use crate::error::{CommandError, Outcome};
+use crate::resp::acl::{Quota, User};
+use crate::resp::batch::Command;
+use crate::resp::blob::{CHUNK_BYTES, is_reference, mark_values};
+use crate::resp::command::Group;
+use crate::scripts::Share;
+use crate::state::State;
+use crate::upload::running_chunks;
+use quorate_core::machine::Replies;
+use std::cell::Cell;
+
+/// Stands for a group without a memory limit while a quota applies, because commands check nothing if `State::memory_max` is 0.
+pub(crate) const UNLIMITED: u64 = u64::MAX;
+
+pub(crate) struct MemoryQuota {
+    /// This group's share of the quota.
+    bytes: u64,
+    prefixes: Vec<Vec<u8>>,
+    /// Whether the quota has refused something of the running command.
+    is_exceeded: Cell<bool>,
+}
+
+impl MemoryQuota {
+    /// As with the quota of a class, partitions get equal shares.
+    pub fn of(user: &User, share: Option<&Share>) -> Option<MemoryQuota> {
+        (user.quota.memory != 0).then(|| MemoryQuota {
+            bytes: share.map_or(user.quota.memory, |share| share.part_of(user.quota.memory)),
+            prefixes: user.written_prefixes(),
+            is_exceeded: Cell::new(false),
+        })
+    }
+
+    /// Call it before a command that may write. The caller restores `State::memory_max` afterwards.
+    pub fn begin(&self, state: &mut State) {
+        state.table.track_usage(&self.prefixes);
+        if state.memory_max == 0 {
+            state.memory_max = UNLIMITED;
+        }
+    }
+
+    /// Whether this many more bytes would pass the quota. The large values of a staged command are not part of `growth`.
+    #[inline(never)]
+    pub fn is_full_by(&self, state: &State, growth: u64) -> bool {
+        let used: u64 = self.prefixes.iter().map(|prefix| state.table.usage().of(prefix)).sum();
+        let is_full = self.bytes < (used + running_chunks(state).len() as u64).saturating_add(growth);
+        self.is_exceeded.set(self.is_exceeded.get() || is_full);
+        is_full
+    }
+
+    /// Makes an error that the quota has caused name it. `reply` is the batch's replies, and where the last one starts.
+    pub fn end(&self, user: &User, reply: Option<(&mut Replies, usize)>) {
+        let (true, Some((replies, start))) = (self.is_exceeded.take(), reply) else { return };
+        let Ok(text) = std::str::from_utf8(&replies.bytes[start..]) else { return };
+        if !text.starts_with('-') {
+            return;
+        }
+        let named = format!(
+            "QUOTA user '{}' would exceed its quota {}={} ({} bytes in this group); delete keys, or raise the quota",
+            user.name,
+            Quota::MEMORY,
+            user.quota.memory,
+            self.bytes
+        );
+        let text = text.replace(&CommandError::OutOfMemory.to_string(), &named);
+        replies.bytes.truncate(start);
+        replies.bytes.extend_from_slice(text.as_bytes());
+        replies.ends.pop();
+        replies.ends.push(replies.bytes.len() as u32);
+    }
+}
+
+/// A collection does not know the size of its values that are stored in chunks, so a user with a quota cannot store such values in one.
+#[inline(never)]
+pub(crate) fn admit(state: &State, command: &Command<'_>) -> Outcome {
+    let Some(scope) = state.access.scope.as_ref().filter(|scope| scope.memory.is_some()) else {
+        return Ok(());
+    };
+    let is_collection = matches!(command.op.group(), Group::Hash | Group::List | Group::Stream);
+    if is_collection
+        && mark_values(command.op, command.args()).any(|(arg, is_value)| is_value && is_reference(arg))
+    {
+        return Err(CommandError::text(format!(
+            "QUOTA user '{}' has the quota {}={}, so a large command cannot store a value of more than {CHUNK_BYTES} bytes in a hash, \
+             list or stream; store it as a string",
+            scope.user.name,
+            Quota::MEMORY,
+            scope.user.quota.memory
+        )));
+    }
+    Ok(())
+}

@@ -1,0 +1,128 @@
+//! Users, their access rules and the quotas, as the front ends and the store share them. All of this needs feature level 3.
+//!
+//! ```text
+//! SETACL   ["user"] [name] [rule]...  |  ["group"] [class] [rule]...  |  ["delete"] [name]...
+//! USERS    [version u64]?     returns +OK, or the list of all fields if a version is given and the stored one differs
+//! SCOPE    [list of a user's name and rules]     restricts the next command of the batch
+//! fields   "version" -> u64  |  "u" · name -> version at its creation u64 · list of rules  |  "g" · class -> list of rules
+//! ```
+//! A list is encoded like a command of a batch, with opcode 0. No rule holds a password, only its hash. The version is the log's time
+//! of the last change in milliseconds, or one more than the version before.
+
+pub(crate) mod categories;
+mod selector;
+mod user;
+
+pub(crate) use selector::{Denial, READ, Reason, Selector, WRITE};
+pub(crate) use user::{DEFAULT, PasswordHash, Quota, User, hash_password, rule_error};
+
+use super::batch::{Args, Frames, write_frame};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+pub(crate) const SET_USER: &[u8] = b"user";
+pub(crate) const SET_GROUP: &[u8] = b"group";
+pub(crate) const DELETE_USERS: &[u8] = b"delete";
+
+pub(crate) const VERSION_FIELD: &[u8] = b"version";
+pub(crate) const USER_FIELD: u8 = b'u';
+pub(crate) const GROUP_FIELD: u8 = b'g';
+
+/// Learns what a store knows about users. Its methods run on the store's thread, and must not block.
+pub trait Listener: Send + Sync {
+    /// Group 1 holds this table. The call precedes the reply to the command that made it.
+    fn changed(&self, table: Table);
+    /// A rule has stopped a command that a script called, at this time of the log.
+    fn denied_in_script(&self, user: &str, reason: &'static str, object: &[u8], time_ms: u64);
+}
+
+/// A user of the table.
+#[derive(Debug)]
+pub(crate) struct Account {
+    pub user: User,
+    /// Tells it from an earlier user of the same name.
+    pub created: u64,
+    /// The argument of `SCOPE`.
+    pub scope: Vec<u8>,
+    /// Whether some command, key or channel may be refused.
+    pub is_restricted: bool,
+}
+
+impl Account {
+    fn new(user: User, created: u64) -> Arc<Account> {
+        let rules = [vec![user.name.clone().into_bytes()], user.permission_rules()].concat();
+        Arc::new(Account { scope: encode_list(&rules), is_restricted: user.is_restricted(), user, created })
+    }
+}
+
+/// One version of all users and of the quotas of classes.
+#[derive(Debug)]
+pub struct Table {
+    /// 0 before the first change.
+    pub(crate) version: u64,
+    /// Invariant: has the user `default`.
+    pub(crate) users: BTreeMap<String, Arc<Account>>,
+    pub(crate) groups: BTreeMap<String, Quota>,
+}
+
+impl Default for Table {
+    fn default() -> Table {
+        let users = BTreeMap::from([(DEFAULT.to_string(), Account::new(User::initial(DEFAULT), 0))]);
+        Table { version: 0, users, groups: BTreeMap::new() }
+    }
+}
+
+impl Table {
+    pub(crate) fn of_fields<'a>(fields: impl Iterator<Item = (&'a [u8], &'a [u8])>) -> Table {
+        let mut table = Table::default();
+        for (field, value) in fields {
+            let name = String::from_utf8_lossy(field.get(1..).unwrap_or_default()).into_owned();
+            match field.first() {
+                Some(&USER_FIELD) => {
+                    let (created, user) = decode_user(&name, value);
+                    table.users.insert(name, Account::new(user, created));
+                }
+                Some(&GROUP_FIELD) => _ = table.groups.insert(name, decode_quota(value)),
+                _ if field == VERSION_FIELD => table.version = decode_number(value),
+                _ => {}
+            }
+        }
+        table
+    }
+
+    /// Reads the list that `USERS` returns.
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Table> {
+        let mut list = decode_list(bytes)?;
+        Some(Table::of_fields(std::iter::from_fn(|| list.next().zip(list.next()))))
+    }
+
+    pub(crate) fn find(&self, name: &[u8]) -> Option<&Arc<Account>> {
+        self.users.get(std::str::from_utf8(name).ok()?)
+    }
+}
+
+pub(crate) fn encode_list(items: &[impl AsRef<[u8]>]) -> Vec<u8> {
+    let mut out = Vec::new();
+    write_frame(&mut out, 0, 0, items.iter().map(AsRef::as_ref));
+    out
+}
+
+pub(crate) fn decode_list(bytes: &[u8]) -> Option<Args<'_>> {
+    Frames::new(bytes).next().map(|frame| frame.args())
+}
+
+pub(crate) fn decode_number(bytes: &[u8]) -> u64 {
+    bytes.first_chunk().map_or(0, |number| u64::from_le_bytes(*number))
+}
+
+/// The version at which a stored user was created, and the user. One that cannot be read is off and may do nothing.
+pub(crate) fn decode_user(name: &str, value: &[u8]) -> (u64, User) {
+    let user = value.get(8..).and_then(decode_list).and_then(|rules| User::of_rules(name, rules));
+    (decode_number(value), user.unwrap_or_else(|| User::blank(name)))
+}
+
+pub(crate) fn decode_quota(value: &[u8]) -> Quota {
+    let mut quota = Quota::default();
+    decode_list(value).into_iter().flatten().for_each(|rule| _ = quota.apply(rule));
+    quota
+}
