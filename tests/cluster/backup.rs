@@ -146,6 +146,7 @@ fn a_raft_cluster_is_backed_up_beside_writes_and_restored_under_a_new_id() {
     }
     let large = "0123456789".repeat(300_000);
     assert_eq!(redis(&cluster, 1, &format!("SET large {large}")), Reply::ok());
+    assert_eq!(redis(&cluster, 1, "ACL SETUSER kept on >secret"), Reply::ok());
     let acknowledged = beside_writes(&cluster, || assert_eq!(json(here, &backup)["groups"], 1));
     refused(here, &backup, 2, "pass --force");
     // The copy has the mode that a token file needs.
@@ -163,6 +164,7 @@ fn a_raft_cluster_is_backed_up_beside_writes_and_restored_under_a_new_id() {
     let mut cluster = serve(cluster, &layout);
     check_filled(&cluster, 3, "k");
     check_writes(&cluster, acknowledged);
+    assert_eq!(redis(&cluster, 2, "AUTH kept secret"), Reply::ok());
     assert_eq!(redis(&cluster, 2, "GETRANGE long5 400000 -1"), Reply::bulk("end5"));
     assert!(redis(&cluster, 2, "GET large") == Reply::bulk(&large));
     (1..=3).for_each(|node| cluster.kill(node));

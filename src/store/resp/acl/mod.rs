@@ -13,7 +13,7 @@ pub(crate) mod categories;
 mod selector;
 mod user;
 
-pub(crate) use selector::{Denial, READ, Reason, Selector, WRITE};
+pub(crate) use selector::{READ, Selector, WRITE};
 pub(crate) use user::{DEFAULT, PasswordHash, Quota, User, hash_password, rule_error};
 
 use super::batch::{Args, Frames, write_frame};
