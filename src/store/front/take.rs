@@ -217,6 +217,9 @@ impl Take {
             ..Identity::default()
         });
         let mut session = Session::new(index, flow, false);
+        if let Some(name) = driver.peer_name(fd) {
+            session.set_certificate_user(name.as_bytes());
+        }
         session.follow_users(&mut self.desk);
         self.seats[place] = Some(Seat::new(session, fd, self.lives));
         self.open += 1;
