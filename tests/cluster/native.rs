@@ -22,6 +22,8 @@ fn count_up(client: &mut Client, key: &str, last: &mut i64, goal: i64) {
                 assert!(*last < now && now <= *last + 1 + unknown, "{now} after {last}, {unknown} unknown");
                 (*last, unknown) = (now, 0);
             }
+            // The client could not read the users, so it did not submit the command.
+            reply if reply.is_error("CLUSTERDOWN") => {}
             reply => {
                 assert!(reply.is_error("INDETERMINATE"), "{reply:?}");
                 unknown += 1;
@@ -91,7 +93,7 @@ fn a_client_whom_no_operator_has_let_in_is_told_so() {
     std::fs::copy(&key, cluster.dir.join("client-64.key")).unwrap();
     let outside = cluster.start_client(64);
     let refused =
-        || outside.client().command(&["SET", "key", "value"]).ok().filter(|r| r.is_error("INDETERMINATE"));
+        || outside.client().command(&["SET", "key", "value"]).ok().filter(|r| r.is_error("CLUSTERDOWN"));
     await_some(refused, || "nobody hears it".to_string());
 }
 
@@ -109,7 +111,7 @@ fn fast_reads_see_what_was_acknowledged_anywhere_and_go_on_without_f_replicas() 
         let write = || writer.command(&["SET", "key", &text]).ok().filter(|reply| *reply == Reply::ok());
         await_some(write, || format!("round {round} is written"));
         // Asked after the write was acknowledged, to this client or to a node's.
-        let read = || native.command(&["GET", "key"]).ok().filter(|reply| !reply.is_error("INDETERMINATE"));
+        let read = || native.command(&["GET", "key"]).ok().filter(|reply| !reply.is_put_off());
         assert_eq!(await_some(read, || format!("round {round} is read")), Reply::bulk(&text));
     }
 }

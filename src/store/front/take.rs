@@ -728,11 +728,6 @@ impl Metered for Take {
                 "Commands refused with -OVERLOADED before replication.",
                 c.refused_overload,
             ),
-            (
-                "quorate_authentications_failed_total",
-                "Failed authentication attempts.",
-                c.authentications_failed,
-            ),
         ];
         for (name, help, value) in counters {
             to.counter(name, help, &[], value);

@@ -29,6 +29,8 @@ impl Take {
 
     pub(super) fn report_users(&self, to: &mut dyn Report) {
         let counters = &self.desk.counters;
+        let help = "Failed authentication attempts.";
+        to.counter("quorate_authentications_failed_total", help, &[], counters.authentications_failed);
         let help = "Commands refused with -NOPERM before replication.";
         to.counter("quorate_commands_refused_permission_total", help, &[], counters.refused_permission);
         let help = "Commands and logins refused by a quota of commands, bytes or connections.";
