@@ -30,7 +30,8 @@ fn a_class_with_a_witness_outlives_its_leader_region_and_returns_to_it() {
     await_leader_among(&cluster, 1, "orders", [3, 4]);
     assert_eq!(redis(&cluster, 5, "SET o:1 before"), Reply::ok());
 
-    [3, 4].into_iter().for_each(|node| cluster.kill(node));
+    [3, 4, 5].into_iter().for_each(|node| cluster.kill(node));
+    cluster.start_node(5);
     await_leader_among(&cluster, 1, "orders", [1, 2]);
     assert_eq!(redis(&cluster, 1, "GET o:1"), Reply::bulk("before"));
     assert_eq!(redis(&cluster, 1, "SET o:2 during"), Reply::ok());
@@ -39,6 +40,9 @@ fn a_class_with_a_witness_outlives_its_leader_region_and_returns_to_it() {
     [3, 4].into_iter().for_each(|node| cluster.start_node(node));
     await_leader_among(&cluster, 1, "orders", [3, 4]);
     assert_eq!(redis(&cluster, 3, "GET o:2"), Reply::bulk("during"));
+
+    ctl_json(&cluster, "members replace --group orders --id 5 --with 6");
+    assert_eq!(class(&cluster, 1, "orders")["witnesses"], json!([6]));
 
     // A region's own keys need no other region.
     assert_eq!(redis(&cluster, 1, "SET eu:1 x"), Reply::ok());

@@ -21,7 +21,7 @@ pub(super) struct Configuration {
     /// The old voters while it is joint, else empty.
     pub outgoing: NodeSet,
     pub witnesses: NodeSet,
-    /// `None` in epoch 0.
+    /// `None` in epoch 0, unless the group began with a witness.
     pub membership: Option<Arc<Membership>>,
 }
 

@@ -20,10 +20,11 @@ pub(super) struct Configurations {
 }
 
 impl Configurations {
-    /// The configurations of a replica before its first entry. An anchor is a later, committed membership.
+    /// The configurations of a replica before its first entry. An anchor is a later, committed membership, or the initial one.
     pub fn new(initial: NodeSet, anchor: Option<Membership>) -> Configurations {
-        let anchor = anchor.filter(|anchor| 0 < anchor.epoch).map(|it| Configuration::new(Slot::ZERO, it));
-        let is_ahead_of_log = anchor.is_some();
+        let is_ahead_of_log = anchor.as_ref().is_some_and(|anchor| 0 < anchor.epoch);
+        let anchor = anchor.filter(|anchor| is_ahead_of_log || !anchor.witnesses.is_empty());
+        let anchor = anchor.map(|it| Configuration::new(Slot::ZERO, it));
         let committed = anchor.unwrap_or_else(|| Configuration::initial(initial));
         Configurations { committed, pending: None, is_ahead_of_log }
     }
