@@ -238,7 +238,8 @@ pub enum Rate {
     PerSecond(u64),
 }
 
-fn parse_rate(text: &str) -> Result<Rate, String> {
+/// Reads the value of `--rate`.
+pub fn parse_rate(text: &str) -> Result<Rate, String> {
     if text.eq_ignore_ascii_case("max") {
         return Ok(Rate::Max);
     }

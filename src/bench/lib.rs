@@ -58,9 +58,11 @@ mod stall_tests;
 #[cfg(test)]
 mod tests;
 mod topology;
-mod words;
+pub mod words;
 
 pub use error::LoadError;
+pub use mix::Mix;
+pub use objective::Objective;
 pub use plan::{Distribution, Plan};
 pub use report::Report;
 pub use run::{Options, Outcome, Target, run};

@@ -17,7 +17,7 @@ const RECENT_MAX: usize = 4096;
 
 /// A named workload.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
-pub(super) enum Mix {
+pub enum Mix {
     /// 50 % reads, 50 % writes, Zipf keys
     YcsbA,
     /// 95 % reads, 5 % writes, Zipf keys
@@ -68,6 +68,20 @@ struct GroupKeys {
     recent: VecDeque<u64>,
 }
 
+impl Mix {
+    /// The share of its commands that are reads, from 0 to 1.
+    pub fn read_share(self) -> f64 {
+        match self {
+            Mix::YcsbA => 0.5,
+            Mix::YcsbB | Mix::YcsbD => 0.95,
+            Mix::YcsbC => 1.0,
+            // A read-modify-write is two commands.
+            Mix::YcsbF => 2.0 / 3.0,
+            Mix::Context | Mix::UniformTwin => 0.725,
+        }
+    }
+}
+
 impl Kind {
     pub const ALL: [Kind; 6] =
         [Kind::Read, Kind::Write, Kind::Insert, Kind::ReadModifyWrite, Kind::BulkRead, Kind::BulkWrite];
@@ -85,7 +99,7 @@ impl Kind {
 }
 
 impl Mix {
-    pub fn name(self) -> &'static str {
+    pub(super) fn name(self) -> &'static str {
         match self {
             Mix::YcsbA => "ycsb-a",
             Mix::YcsbB => "ycsb-b",

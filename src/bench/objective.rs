@@ -21,9 +21,9 @@ const PERCENTILES: [Percentile; 5] = [
     ("max", |latency| latency.max),
 ];
 
-/// Each limit with the index of its percentile in `PERCENTILES`.
+/// Limits on latency percentiles.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Objective(Vec<(usize, Duration)>);
+pub struct Objective(Vec<(usize, Duration)>);
 
 impl Default for Objective {
     fn default() -> Objective {

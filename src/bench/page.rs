@@ -56,6 +56,47 @@ pub(super) fn ladder_page(ladder: &Ladder) -> String {
     document(&lead, &sections, &ladder.command)
 }
 
+/// The predicted throughput of one protocol.
+pub struct Curve {
+    /// The protocol's name.
+    pub name: &'static str,
+    /// Numbers of nodes, each with its commands per second.
+    pub points: Vec<(f64, f64)>,
+}
+
+/// The page of `quorate plan`: throughput against the number of nodes, and a table with its columns.
+pub fn scaling_page(
+    note: &str,
+    curves: &[Curve],
+    (columns, rows): (&[&str], &[Vec<String>]),
+    command: &str,
+) -> String {
+    let points = || curves.iter().flat_map(|curve| &curve.points);
+    let (nodes, rate) = points().fold((1.0f64, 1.0f64), |(x, y), point| (x.max(point.0), y.max(point.1)));
+    let mut chart = Chart::new(Axis::linear(nodes, 1.0, grouped), Axis::rates(rate), "nodes");
+    for (curve, class) in curves.iter().zip(["a", "b", "c", "a dashed", "d"].into_iter().cycle()) {
+        chart.line(class, curve.name, curve.points.iter().copied().map(Some));
+        for (nodes, rate) in &curve.points {
+            chart.dot(
+                &class[..1],
+                (*nodes, *rate),
+                &format!("{}, {nodes} nodes: {}/s", curve.name, grouped(*rate)),
+            );
+        }
+    }
+    let rows: Vec<Vec<String>> = rows.iter().cloned().map(escape_all).collect();
+    let sections = [
+        format!("<p class=small>{}</p>", escape(note)),
+        chart.finish("Commands per second, in a closed loop"),
+        table("Predictions", "numbers", columns, &rows),
+    ];
+    document("Predicted throughput by cluster size", &sections, command).replacen(
+        "quorate bench",
+        "quorate plan",
+        2,
+    )
+}
+
 fn document(lead: &str, sections: &[String], command: &str) -> String {
     let (lead, body, command) = (escape(lead), sections.join("\n"), escape(command));
     format!(

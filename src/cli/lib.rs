@@ -34,6 +34,7 @@ mod man;
 pub mod members;
 pub mod output;
 pub mod panic;
+mod plan;
 mod preflight;
 pub mod proxy;
 mod regions;
@@ -98,6 +99,8 @@ enum Command {
     Demo(demo::DemoArgs),
     /// Benchmark a temporary local cluster, or any Redis-compatible server
     Bench(Box<BenchArgs>),
+    /// Predict throughput and latency before deploying, or list the clusters that meet a target
+    Plan(Box<plan::PlanArgs>),
     /// Worker process of `bench --limit`
     #[command(hide = true)]
     LimitNode(LimitNodeArgs),
@@ -191,6 +194,7 @@ impl Cli {
             Command::Start(args) => start::run(args, self.output),
             Command::Demo(args) => demo::run(args, self.output),
             Command::Bench(args) => bench::run(&with_plain_endpoints(args)?, self.output),
+            Command::Plan(args) => plan::run(args, self.output),
             Command::LimitNode(args) => bench::run_limit_node(args),
             Command::Proxy(command) => proxy::run(command, self.output),
             Command::Client(args) => client::run(args, self.output),

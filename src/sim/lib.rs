@@ -7,6 +7,7 @@
 //! - [`asynchronous`]: the adversarial scheduler and the Byzantine replicas of HoneyBadgerBFT.
 //! - [`twins`]: two replicas with one identity, in hundreds of thousands of short scenarios.
 //! - [`reads`]: scenarios for lease reads and bounded staleness, under clock drift.
+//! - [`capacity`]: the planner, which predicts throughput and latency from a cost model.
 //! - [`Script`]: the scenario language, in which every step is explicit.
 //! - [`Swarm`]: the faults and limits that a seed selects.
 //! - [`history`]: checks that what clients saw, here or on a real cluster, is linearizable.
@@ -19,6 +20,7 @@ mod shard_tests;
 
 pub mod adversary;
 pub mod asynchronous;
+pub mod capacity;
 pub mod check;
 pub mod coverage;
 pub mod detect;

@@ -37,6 +37,8 @@ pub struct Replica {
     pub(crate) joined: Option<(Vote, Membership)>,
     /// The position of the member that should lead, in a run with several groups.
     pub(crate) leader_offset: Option<usize>,
+    /// Whether its core has the limits of a real node, and not the small ones that a run needs to reach them.
+    pub(crate) has_node_limits: bool,
     shard: u8,
     /// The group's initial members.
     pub(crate) members: NodeSet,
@@ -69,6 +71,7 @@ impl Replica {
             group,
             joined: None,
             leader_offset: None,
+            has_node_limits: false,
             shard,
             members,
             generation: 0,
@@ -94,7 +97,9 @@ impl Replica {
     }
 
     fn recover_registered(&self, common: &Common, now: Instant, seed: u64) -> Result<Engine, Hole> {
-        let mut recovery = Recovery::new(common.protocol.kind(), common.settings(self.leader_offset));
+        let mut settings = common.settings(self.leader_offset);
+        settings.paxos_alpha.take_if(|_| self.has_node_limits);
+        let mut recovery = Recovery::new(common.protocol.kind(), settings);
         self.disk.records().into_iter().try_for_each(|record| recovery.record(record))?;
         let (vote, membership) =
             self.joined.clone().unwrap_or_else(|| (Vote::default(), common.genesis(self.members)));

@@ -40,6 +40,7 @@ mod package;
 mod partitions;
 mod pbft;
 mod placement;
+mod plan;
 mod planes;
 mod post_quantum;
 mod protocols;

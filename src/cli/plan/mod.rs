@@ -1,0 +1,200 @@
+//! `quorate plan`: predicts what a cluster achieves, or lists the clusters that meet a target.
+//!
+//! - `calibrate` fits the cost model to this host.
+//! - `target` searches the configurations.
+//! - `report` prints predictions, and draws them against the cluster's size.
+
+mod calibrate;
+mod report;
+mod target;
+
+use super::exit::{Exit, Failure};
+use super::output::Output;
+use clap::{Args, Subcommand, ValueEnum};
+use quorate_bench::cli::{Rate, parse_rate};
+use quorate_bench::proxy::{Shape, profile};
+use quorate_bench::{Mix, Objective};
+use quorate_core::limits::NODES_MAX;
+use quorate_runtime::config::units;
+use quorate_sim::ProtocolName;
+use quorate_sim::capacity::{Link, Setup};
+use std::path::PathBuf;
+use std::time::Duration;
+
+/// The commands in flight that a simulation holds.
+const WINDOW_MAX: usize = 1 << 20;
+/// The longest one-way delay and the slowest disk that are simulated.
+const DELAY_MAX: Duration = Duration::from_secs(2);
+
+/// The arguments of `quorate plan`.
+#[derive(Args, Debug)]
+#[command(args_conflicts_with_subcommands = true)]
+pub(super) struct PlanArgs {
+    #[command(subcommand)]
+    tool: Option<Tool>,
+    /// Consensus protocol [default: raft; with a target, each that fits]
+    #[arg(long, value_name = "NAME", value_enum)]
+    protocol: Option<ProtocolName>,
+    /// Number of nodes; with --regions, in each region [default: 5; 3 with --regions]
+    #[arg(long, value_parser = clap::value_parser!(u8).range(1..=NODES_MAX as i64))]
+    nodes: Option<u8>,
+    /// Number of regions. The clients and their keys are in the first, and --wan slows only the links between regions
+    #[arg(long, value_name = "R", value_parser = clap::value_parser!(u8).range(2..=NODES_MAX as i64))]
+    #[arg(conflicts_with_all = ["tolerate", "tolerate_byzantine"])]
+    regions: Option<u8>,
+    /// With --regions: replicate the keys over all regions, with this protocol
+    #[arg(long, value_name = "PROTOCOL", value_enum, requires = "regions")]
+    across: Option<ProtocolName>,
+    /// The network between nodes: rack, region, continent, world, or a one-way delay such as 50ms (50 ms +- 50 ms)
+    #[arg(long, value_name = "NETWORK", value_parser = profile::parse)]
+    wan: Option<Shape>,
+    /// Give each node a host of its own with this many cores [default: all nodes and the load share this host, as in `bench`]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=64))]
+    cores: Option<u8>,
+    /// Shards per node, each with one group [default: one for each of --cores]
+    #[arg(long, value_name = "S", value_parser = clap::value_parser!(u8).range(1..=64))]
+    shards: Option<u8>,
+    /// The median time of a synced write [default: the calibrated one]
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    disk_latency: Option<Duration>,
+    /// When a write is acknowledged: after a quorum has synced it, or without syncing
+    #[arg(long, value_name = "WHEN", default_value = "quorum-sync", value_parser = ["quorum-sync", "none"])]
+    durability: String,
+    /// Commands per second (open loop), or `max` (closed loop)
+    #[arg(long, default_value = "max", value_parser = parse_rate, value_name = "N|max")]
+    rate: Rate,
+    /// Number of connections [default: 64, or 16 for each shard]
+    #[arg(long, short, value_parser = clap::value_parser!(u32).range(1..))]
+    connections: Option<u32>,
+    /// Commands in flight per connection [default: 16; with a target, as many as its rate needs]
+    #[arg(long, short = 'P', value_parser = clap::value_parser!(u32).range(1..))]
+    in_flight: Option<u32>,
+    /// Size of a value in bytes
+    #[arg(long, short = 'd', default_value_t = 256, value_parser = clap::value_parser!(u32).range(..=1 << 20))]
+    value_bytes: u32,
+    /// Number of distinct keys
+    #[arg(long, default_value_t = 100_000)]
+    keys: u64,
+    /// Percentage of commands that are reads
+    #[arg(long, default_value_t = 0, value_name = "PERCENT", value_parser = clap::value_parser!(u8).range(..=100))]
+    reads: u8,
+    /// A named mix of operations, of which only the share of reads is modelled
+    #[arg(long, value_enum, value_name = "NAME", conflicts_with = "reads")]
+    workload: Option<Mix>,
+    /// Target: latency limits at --rate, such as p999=100ms. Exits with 7 if no configuration meets the target
+    #[arg(long, value_name = "PERCENTILE=TIME,...", value_parser = Objective::parse)]
+    slo: Option<Objective>,
+    /// Target: the number of nodes that may crash [default: 1]
+    #[arg(long, value_name = "F", value_parser = clap::value_parser!(u8).range(..=31), conflicts_with = "nodes")]
+    tolerate: Option<u8>,
+    /// Target: the number of nodes that may be Byzantine
+    #[arg(long, value_name = "F", value_parser = clap::value_parser!(u8).range(1..=20))]
+    #[arg(conflicts_with_all = ["nodes", "tolerate"])]
+    tolerate_byzantine: Option<u8>,
+    /// Also write a page that draws the throughput against the number of nodes
+    #[arg(long, value_name = "FILE")]
+    html: Option<PathBuf>,
+    /// The cost model [default: the one that `plan calibrate` has saved, or else the built-in one]
+    #[arg(long, value_name = "FILE", env = "QUORATE_CALIBRATION")]
+    calibration: Option<PathBuf>,
+}
+
+#[derive(Subcommand, Debug)]
+enum Tool {
+    /// Fit the cost model to this host with a few short benchmarks; run it on an idle host
+    Calibrate(calibrate::CalibrateArgs),
+}
+
+fn parse_time(text: &str) -> Result<Duration, String> {
+    units::parse_duration(text).ok_or_else(|| "write a time with its unit, such as 200us or 2ms".into())
+}
+
+fn usage(message: impl Into<String>) -> Failure {
+    Failure::new(Exit::Usage, message.into())
+}
+
+/// Runs the command.
+pub(super) fn run(args: &PlanArgs, output: Output) -> Result<(), Failure> {
+    if let Some(Tool::Calibrate(args)) = &args.tool {
+        return calibrate::run(args, output);
+    }
+    let model = calibrate::load(args.calibration.as_deref())?;
+    let setup = args.setup(args.named_protocol().unwrap_or_default(), None, args.cores)?;
+    if let Some(file) = &args.html {
+        report::write_page(args, &model, file, output)?;
+    }
+    if args.slo.is_some() || args.tolerate.is_some() || args.tolerate_byzantine.is_some() {
+        return target::run(args, &model, output);
+    }
+    let prediction = setup.predict(&model.calibration);
+    output.print(
+        || report::to_text(&setup, &prediction, &model),
+        || report::to_json(&setup, &prediction, &model),
+    );
+    Ok(())
+}
+
+impl PlanArgs {
+    fn named_protocol(&self) -> Option<ProtocolName> {
+        self.across.or(self.protocol)
+    }
+    /// The named protocol, or all that the model runs.
+    fn protocols(&self) -> Vec<ProtocolName> {
+        let all =
+            ProtocolName::value_variants().iter().copied().filter(|protocol| Setup::supports(*protocol));
+        self.named_protocol().map_or_else(|| all.collect(), |named| vec![named])
+    }
+    /// The regions that hold replicas of the clients' keys.
+    fn replicating_regions(&self) -> usize {
+        self.regions.filter(|_| self.across.is_some()).map_or(1, usize::from)
+    }
+
+    /// `nodes` replaces `--nodes`.
+    fn setup(
+        &self,
+        protocol: ProtocolName,
+        nodes: Option<usize>,
+        cores: Option<u8>,
+    ) -> Result<Setup, Failure> {
+        let (regions, usual) = (self.replicating_regions(), if self.regions.is_some() { 3 } else { 5 });
+        let shards = usize::from(self.shards.or(cores).unwrap_or(1));
+        let wan = self.wan.filter(|_| self.regions.is_none() || 1 < regions);
+        let setup = Setup {
+            protocol,
+            nodes: nodes.or(self.nodes.map(usize::from)).unwrap_or(usual) * regions,
+            regions,
+            shards,
+            cores: cores.map(usize::from),
+            wan: wan.map(|Shape { latency, jitter, bandwidth, .. }| Link { latency, jitter, bandwidth }),
+            is_durable: self.durability != "none",
+            disk_latency: self.disk_latency,
+            rate: if let Rate::PerSecond(rate) = self.rate { Some(rate) } else { None },
+            connections: self.connections.map_or(64.max(16 * shards), |count| count as usize),
+            in_flight: self.in_flight.map_or(16, |count| count as usize),
+            value_bytes: self.value_bytes as usize,
+            reads: self.workload.map_or(f64::from(self.reads) / 100.0, Mix::read_share),
+            keys: self.keys,
+        };
+        let slowest = wan.map(|shape| shape.latency).max(self.disk_latency).unwrap_or_default();
+        Err(usage(match setup.connections.saturating_mul(setup.in_flight) {
+            _ if !Setup::supports(protocol) => format!(
+                "the planner has no model of {}; measure it with `quorate bench`",
+                protocol.kind().name()
+            ),
+            _ if NODES_MAX < setup.nodes => format!(
+                "these flags make {} nodes, but a cluster has at most {NODES_MAX}; lower --nodes",
+                setup.nodes
+            ),
+            _ if setup.rate == Some(0) => "--rate is 0; give at least 1, or `max`".into(),
+            _ if DELAY_MAX < slowest => format!(
+                "a delay of {slowest:?} is above the planner's limit of {DELAY_MAX:?}; lower --wan or --disk-latency"
+            ),
+            window if WINDOW_MAX < window => {
+                format!(
+                    "{window} commands in flight are above the planner's limit of {WINDOW_MAX}; lower --connections or --in-flight"
+                )
+            }
+            _ => return Ok(setup),
+        }))
+    }
+}

@@ -1,0 +1,150 @@
+//! Predictions as text, as JSON and as a page.
+
+use super::PlanArgs;
+use super::calibrate::Model;
+use crate::exit::Failure;
+use crate::output::{Output, columns};
+use quorate_bench::page::{Curve, scaling_page};
+use quorate_bench::report::Latency;
+use quorate_bench::words::{duration, grouped};
+use quorate_core::limits::NODES_MAX;
+use quorate_sim::ProtocolName;
+use quorate_sim::capacity::{Prediction, Setup};
+use serde_json::{Value, json};
+use std::path::Path;
+
+pub(super) const COLUMNS: [&str; 7] =
+    ["protocol", "nodes", "cores", "commands/s", "p50", "p99.9", "bottleneck"];
+
+pub(super) fn latency(prediction: &Prediction) -> Latency {
+    let [p50, p90, p99, p999, max] = prediction.latency_us;
+    Latency { p50, p90, p99, p999, max }
+}
+
+pub(super) fn describe(setup: &Setup) -> String {
+    let regions = if setup.regions == 1 { String::new() } else { format!(" in {} regions", setup.regions) };
+    let hosts = match setup.cores {
+        Some(1) => "each with 1 core".into(),
+        Some(cores) => format!("each with {cores} cores"),
+        None => "on one host with the load generator".to_string(),
+    };
+    let shards = if setup.shards == 1 { String::new() } else { format!(", {} shards", setup.shards) };
+    format!("{}, {} nodes{regions}, {hosts}{shards}", setup.protocol.kind().name(), setup.nodes)
+}
+
+pub(super) fn caveat(model: &Model) -> String {
+    match &model.file {
+        Some(file) => format!("These are predictions, not measurements. Calibration: {}", file.display()),
+        None => "These are predictions, not measurements. They use the built-in calibration; `quorate plan calibrate` fits one to this host.".into(),
+    }
+}
+
+/// The cells under [`COLUMNS`].
+pub(super) fn row(setup: &Setup, prediction: &Prediction) -> Vec<String> {
+    let (name, latency) = (setup.protocol.kind().name().to_owned(), latency(prediction));
+    let cores = setup.cores.map_or("shared".into(), |cores| cores.to_string());
+    let (rate, bottleneck) = (grouped(prediction.per_second), prediction.bottleneck.into());
+    vec![
+        name,
+        setup.nodes.to_string(),
+        cores,
+        rate,
+        duration(latency.p50),
+        duration(latency.p999),
+        bottleneck,
+    ]
+}
+
+fn explain(bottleneck: &str) -> &'static str {
+    match bottleneck {
+        "cpu" => "the cores of a host are busy; add cores",
+        "thread" => "one thread is busy; spread the keys over more shards",
+        "disk" => "a disk's bandwidth is used up",
+        "network" => "a link's bandwidth is used up",
+        "generator" => "the load generator's thread is busy",
+        "latency" => {
+            "nothing is busy; the clients wait for round trips and syncs, so put more commands in flight"
+        }
+        _ => "the cluster keeps up with the offered rate",
+    }
+}
+
+pub(super) fn to_text(setup: &Setup, prediction: &Prediction, model: &Model) -> String {
+    let (latency, used) = (latency(prediction), prediction.utilization);
+    let megabytes = |bytes: f64| format!("{:.1} MB", bytes / 1e6);
+    let shares = [("cpu", used.cpu), ("thread", used.thread), ("disk", used.disk), ("network", used.network)];
+    let rows = [
+        ("cluster", describe(setup)),
+        ("throughput", format!("{} commands/s", grouped(prediction.per_second))),
+        ("latency", format!("p50 {}, p99.9 {}", duration(latency.p50), duration(latency.p999))),
+        (
+            "bandwidth",
+            format!(
+                "{}/s to peers, {}/s of log, on the busiest node",
+                megabytes(prediction.peer_bytes_per_s),
+                megabytes(prediction.log_bytes_per_s)
+            ),
+        ),
+        ("memory", format!("{} per node", megabytes(prediction.memory_bytes as f64))),
+        ("utilization", shares.map(|(name, share)| format!("{name} {:.0} %", share * 100.0)).join(", ")),
+        ("bottleneck", format!("{}: {}", prediction.bottleneck, explain(prediction.bottleneck))),
+    ];
+    format!("{}\n{}", columns(&rows.map(|(name, text)| vec![name.to_owned(), text])), caveat(model))
+}
+
+pub(super) fn to_json(setup: &Setup, prediction: &Prediction, model: &Model) -> Value {
+    json!({
+        "is_prediction": true,
+        "calibration": model.file,
+        "protocol": setup.protocol.kind().name(),
+        "nodes": setup.nodes,
+        "regions": setup.regions,
+        "cores": setup.cores,
+        "shards": setup.shards,
+        "connections": setup.connections,
+        "in_flight": setup.in_flight,
+        "predicted_per_s": prediction.per_second,
+        "latency_us": latency(prediction),
+        "bandwidth_bytes_per_s": {"peers": prediction.peer_bytes_per_s, "log": prediction.log_bytes_per_s},
+        "memory_bytes_per_node": prediction.memory_bytes,
+        "cpu_us_per_op": prediction.cpu_us_per_op,
+        "utilization": prediction.utilization,
+        "bottleneck": prediction.bottleneck,
+    })
+}
+
+/// The values of `--nodes` that the page shows.
+fn sizes(args: &PlanArgs, protocol: ProtocolName) -> Vec<usize> {
+    let mut sizes = match protocol.capabilities() {
+        _ if 1 < args.replicating_regions() => vec![1, 3, 5, 7],
+        // Its messages grow with the cube of the size, and so does the time to simulate it.
+        capabilities if capabilities.is_asynchronous() => vec![4, 7, 10, 16],
+        capabilities if capabilities.is_byzantine() => vec![4, 7, 10, 16, 25, 37, 49],
+        _ => vec![3, 5, 7, 11, 15],
+    };
+    sizes.extend(args.nodes.map(usize::from));
+    sizes.retain(|size| size * args.replicating_regions() <= NODES_MAX);
+    sizes.sort_unstable();
+    sizes.dedup();
+    sizes
+}
+
+/// Draws the throughput of a closed loop against the number of nodes.
+pub(super) fn write_page(args: &PlanArgs, model: &Model, file: &Path, output: Output) -> Result<(), Failure> {
+    let (mut curves, mut rows) = (Vec::new(), Vec::new());
+    for protocol in args.protocols() {
+        let mut points = Vec::new();
+        for nodes in sizes(args, protocol) {
+            let setup = Setup { rate: None, ..args.setup(protocol, Some(nodes), args.cores)? };
+            output.progress()(&format!("simulating {}", describe(&setup)));
+            let prediction = setup.predict(&model.calibration);
+            points.push((setup.nodes as f64, prediction.per_second));
+            rows.push(row(&setup, &prediction));
+        }
+        curves.push(Curve { name: protocol.kind().name(), points });
+    }
+    let command =
+        ["quorate".to_owned()].into_iter().chain(std::env::args().skip(1)).collect::<Vec<_>>().join(" ");
+    let page = scaling_page(&caveat(model), &curves, (&COLUMNS, &rows), &command);
+    std::fs::write(file, page).map_err(|error| Failure::io(file, "write it", &error))
+}

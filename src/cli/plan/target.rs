@@ -1,0 +1,102 @@
+//! The configurations that meet a target: for each protocol that tolerates the faults, the smallest hosts that carry the rate.
+
+use super::calibrate::Model;
+use super::{PlanArgs, WINDOW_MAX, report, usage};
+use crate::exit::{Exit, Failure};
+use crate::output::{Output, columns};
+use quorate_bench::Objective;
+use quorate_bench::cli::Rate;
+use quorate_bench::words::grouped;
+use quorate_sim::ProtocolName;
+use quorate_sim::capacity::{Prediction, Setup};
+use serde_json::{Value, json};
+
+/// The sizes of host that are tried.
+const CORES: [u8; 5] = [1, 2, 4, 8, 16];
+
+struct Candidate {
+    setup: Setup,
+    prediction: Prediction,
+    /// Why it misses the target.
+    miss: Option<String>,
+}
+
+pub(super) fn run(args: &PlanArgs, model: &Model, output: Output) -> Result<(), Failure> {
+    let Rate::PerSecond(rate) = args.rate else {
+        return Err(usage("a target needs a rate; add --rate N"));
+    };
+    let slo = args.slo.clone().unwrap_or_default();
+    let mut protocols = args.protocols();
+    if args.named_protocol().is_none() || args.tolerate_byzantine.is_some() {
+        protocols
+            .retain(|protocol| protocol.capabilities().is_byzantine() == args.tolerate_byzantine.is_some());
+    }
+    if protocols.is_empty() {
+        return Err(usage(
+            "this protocol tolerates no Byzantine node; leave out --protocol or --tolerate-byzantine",
+        ));
+    }
+    let search = |protocol| smallest(args, protocol, (rate, &slo), model, output);
+    let candidates = protocols.into_iter().map(search).collect::<Result<Vec<_>, _>>()?;
+    let (met, missed): (Vec<_>, Vec<_>) = candidates.iter().partition(|candidate| candidate.miss.is_none());
+    let text = || {
+        let head = report::COLUMNS.iter().chain(&["target"]).map(|name| name.to_uppercase()).collect();
+        let row = |it: &&Candidate| {
+            let verdict = it.miss.as_ref().map_or("met".into(), |why| format!("missed: {why}"));
+            [report::row(&it.setup, &it.prediction), vec![verdict]].concat()
+        };
+        let table =
+            columns(&std::iter::once(head).chain(met.iter().chain(&missed).map(row)).collect::<Vec<_>>());
+        format!("Target: {}/s within {slo}\n\n{table}\n{}", grouped(rate as f64), report::caveat(model))
+    };
+    let to_json = |it: &&Candidate| {
+        let mut object = report::to_json(&it.setup, &it.prediction, model);
+        object["missed"] = json!(it.miss);
+        object
+    };
+    let list = |candidates: &[&Candidate]| candidates.iter().map(to_json).collect::<Value>();
+    output.print(text, || json!({"rate": rate, "slo": slo.to_string(), "configurations": list(&met), "rejected": list(&missed)}));
+    match met.is_empty() {
+        true => Err(Failure::new(
+            Exit::CheckFailed,
+            "no configuration meets the target; relax it, or change the network or the disks",
+        )),
+        false => Ok(()),
+    }
+}
+
+/// The smallest hosts that meet the target, or else the last that were tried.
+fn smallest(
+    args: &PlanArgs,
+    protocol: ProtocolName,
+    (rate, slo): (u64, &Objective),
+    model: &Model,
+    output: Output,
+) -> Result<Candidate, Failure> {
+    let faults = usize::from(args.tolerate_byzantine.or(args.tolerate).unwrap_or(1));
+    let needed = if protocol.capabilities().is_byzantine() { 3 * faults + 1 } else { 2 * faults + 1 };
+    let nodes = (args.nodes.is_none() && args.regions.is_none()).then_some(needed);
+    let mut last = None;
+    for cores in args.cores.map_or(CORES.to_vec(), |cores| vec![cores]) {
+        let mut setup = args.setup(protocol, nodes, Some(cores))?;
+        if args.in_flight.is_none() {
+            // By Little's law, this many are in flight when every command takes as long as the objective allows.
+            let window = rate as f64 * slo.limits_us().map(|(_, us)| us).fold(0.0, f64::max) / 1e6;
+            setup.in_flight = ((window as usize).min(WINDOW_MAX) / setup.connections).max(setup.in_flight);
+        }
+        output.progress()(&format!("simulating {}", report::describe(&setup)));
+        let prediction = setup.predict(&model.calibration);
+        let behind = || {
+            (prediction.per_second < rate as f64)
+                .then(|| format!("only {}/s", grouped(prediction.per_second)))
+        };
+        let miss = behind().or_else(|| slo.exceeded(&report::latency(&prediction)));
+        // More cores shorten no round trip.
+        let needs_cores = miss.is_some() && 0.5 < prediction.utilization.thread;
+        last = Some(Candidate { setup, prediction, miss });
+        if !needs_cores {
+            break;
+        }
+    }
+    Ok(last.expect("one size was tried"))
+}

@@ -1,0 +1,115 @@
+//! Fits a [`Calibration`] to benchmarks. The model counts each benchmark's work per command, and least squares finds the costs that
+//! explain the measured CPU times. Batch sizes depend on the costs, so this is repeated.
+
+use super::{Calibration, Prediction, Setup, Work};
+use crate::options::ProtocolName;
+
+const ROUNDS: usize = 3;
+/// How strongly a cost is held near its built-in value, scaled to this host. It decides where the benchmarks cannot tell two costs apart.
+const PRIOR_WEIGHT: f64 = 0.02;
+/// The one-way delays over loopback in one replicated write.
+const HOPS: f64 = 4.0;
+
+/// What `bench` has measured for a [`Setup`].
+#[derive(Clone, Debug)]
+pub struct Sample {
+    /// The configuration, on one shared host and in a closed loop.
+    pub setup: Setup,
+    /// Commands per second.
+    pub per_second: f64,
+    /// The CPU time of all nodes per command.
+    pub nodes_us: f64,
+    /// That of the load generator.
+    pub generator_us: f64,
+    /// The resident memory of a node.
+    pub memory_bytes: u64,
+}
+
+/// The configurations to measure. Each stresses other costs.
+pub fn probes() -> Vec<Setup> {
+    use ProtocolName::{Honeybadger, Pbft, Raft};
+    let probe = |(protocol, nodes, connections, in_flight, value_bytes)| Setup {
+        connections,
+        in_flight,
+        value_bytes,
+        ..Setup::new(protocol, nodes)
+    };
+    let probes = [
+        (Raft, 1, 64, 16, 16),
+        (Raft, 3, 64, 16, 16),
+        (Raft, 3, 64, 16, 1024),
+        (Raft, 3, 1, 1, 256),
+        (Raft, 5, 64, 1, 256),
+        (Pbft, 4, 64, 16, 256),
+        (Pbft, 4, 8, 1, 256),
+        (Honeybadger, 4, 64, 4, 256),
+        (Honeybadger, 4, 64, 128, 256),
+    ];
+    probes.map(probe).into()
+}
+
+/// `host` has this host's cores and disk, and the costs from which the fit starts.
+pub fn fit(host: &Calibration, samples: &[Sample]) -> Calibration {
+    let mut fitted = host.clone();
+    for round in 0..=ROUNDS {
+        let runs: Vec<(&Sample, Prediction)> =
+            samples.iter().map(|it| (it, it.setup.predict(&fitted))).collect();
+        if 0 < round {
+            fit_delays(&mut fitted, &runs);
+        }
+        if round < ROUNDS {
+            let nodes: Vec<_> =
+                runs.iter().map(|(sample, run)| (run.work.to_array(), sample.nodes_us)).collect();
+            fitted.cpu_us = Work::from_array(least_squares(&nodes, host.cpu_us.to_array()));
+            let generator: Vec<_> =
+                runs.iter().map(|(sample, run)| ([1.0, run.pipelines], sample.generator_us)).collect();
+            fitted.generator_us = least_squares(&generator, host.generator_us);
+        }
+    }
+    // Only a run that writes every key many times has a known amount of data.
+    let filled = samples.iter().filter(|sample| sample.setup.keys as f64 <= sample.per_second);
+    let process = |it: &Sample| {
+        it.memory_bytes.saturating_sub(it.setup.keys * (it.setup.value_bytes as u64 + host.key_bytes))
+    };
+    let mut sizes: Vec<u64> = filled.map(process).collect();
+    sizes.sort_unstable();
+    Calibration { process_bytes: sizes.get(sizes.len() / 2).copied().unwrap_or(host.process_bytes), ..fitted }
+}
+
+/// Explains the throughput that CPU time does not: by `slowdown` under load, and by `loopback_us` with one command in flight.
+fn fit_delays(fitted: &mut Calibration, runs: &[(&Sample, Prediction)]) {
+    let is_alone = |sample: &Sample| sample.setup.window() == 1;
+    let loaded = runs.iter().filter(|(sample, _)| !is_alone(sample));
+    let excess = geometric_mean(loaded.map(|(sample, run)| run.per_second / sample.per_second));
+    fitted.slowdown = (fitted.slowdown * excess).clamp(0.5, 4.0);
+    for (sample, run) in runs.iter().filter(|(sample, run)| is_alone(sample) && 0.0 < run.per_second) {
+        let missing_us = 1e6 / sample.per_second - 1e6 / run.per_second;
+        fitted.loopback_us = (fitted.loopback_us + missing_us / HOPS).clamp(1.0, 1000.0);
+    }
+}
+
+fn geometric_mean(ratios: impl Iterator<Item = f64>) -> f64 {
+    let logarithms: Vec<f64> = ratios.map(f64::ln).filter(|logarithm| logarithm.is_finite()).collect();
+    (logarithms.iter().sum::<f64>() / logarithms.len().max(1) as f64).exp()
+}
+
+/// The positive costs that minimise the squared relative errors of `rows`, each with its counts and its total. By coordinate descent.
+pub(super) fn least_squares<const N: usize>(rows: &[([f64; N], f64)], prior: [f64; N]) -> [f64; N] {
+    let total = |counts: &[f64; N], costs: &[f64; N]| {
+        counts.iter().zip(costs).map(|(count, cost)| count * cost).sum::<f64>()
+    };
+    let speed = geometric_mean(rows.iter().map(|(counts, measured)| measured / total(counts, &prior)));
+    let prior = prior.map(|cost| cost * speed);
+    let mut costs = prior;
+    for kind in (0..N).cycle().take(1000 * N) {
+        // The unknown is the cost as a multiple of its prior.
+        let (mut slope, mut curvature) = (PRIOR_WEIGHT * (1.0 - costs[kind] / prior[kind]), PRIOR_WEIGHT);
+        for (counts, measured) in rows {
+            let share = counts[kind] * prior[kind] / measured;
+            slope += share * (1.0 - total(counts, &costs) / measured);
+            curvature += share * share;
+        }
+        costs[kind] = (costs[kind] + prior[kind] * slope / curvature).max(prior[kind] / 10.0).max(0.001);
+    }
+    costs
+}

@@ -1,0 +1,169 @@
+//! The capacity planner: a discrete-event simulation that runs the real shards and protocol cores on modelled cores, disks and links.
+//!
+//! - `costs`: what each kind of work costs on one kind of host. `fit` derives that from benchmarks.
+//! - `load`: the load generator. `node`: one thread of a node, which counts its work.
+//! - `model`: the event loop, which turns that work into time.
+
+mod costs;
+pub mod fit;
+mod load;
+mod model;
+mod node;
+#[cfg(test)]
+mod tests;
+
+pub use costs::{Calibration, Work};
+
+use crate::options::ProtocolName;
+use quorate_core::crypto::threshold;
+use serde::Serialize;
+use std::time::Duration;
+
+/// The bytes that a command adds to a batch besides its value, with a key as `bench` makes it.
+const COMMAND_BYTES: f64 = 24.0;
+
+/// A cluster and its load.
+#[derive(Clone, Debug)]
+pub struct Setup {
+    /// The protocol of its groups.
+    pub protocol: ProtocolName,
+    /// The members of each group.
+    pub nodes: usize,
+    /// The regions over which the members are spread evenly. The clients are in the first.
+    pub regions: usize,
+    /// The threads of each node. Each runs one group, with an equal share of the keys.
+    pub shards: usize,
+    /// The cores of each node's own host. With `None`, all nodes and the load generator share the calibrated host, as in `bench`.
+    pub cores: Option<usize>,
+    /// The links between regions; with one region, between all nodes.
+    pub wan: Option<Link>,
+    /// Whether a write waits for the disks.
+    pub is_durable: bool,
+    /// Replaces the calibrated median time of a sync.
+    pub disk_latency: Option<Duration>,
+    /// Commands per second; `None` for a closed loop.
+    pub rate: Option<u64>,
+    /// The client connections.
+    pub connections: usize,
+    /// The commands in flight on each.
+    pub in_flight: usize,
+    /// The size of a value.
+    pub value_bytes: usize,
+    /// The share of reads, from 0 to 1.
+    pub reads: f64,
+    /// The number of stored keys.
+    pub keys: u64,
+}
+
+/// One direction of a network link.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Link {
+    /// The mean one-way delay.
+    pub latency: Duration,
+    /// How far a delay lies above or below the mean at most.
+    pub jitter: Duration,
+    /// Bytes per second; `None` for no limit.
+    pub bandwidth: Option<u64>,
+}
+
+/// What a [`Setup`] is expected to achieve.
+#[derive(Clone, Debug)]
+pub struct Prediction {
+    /// Commands that succeed per second.
+    pub per_second: f64,
+    /// The 50th, 90th, 99th and 99.9th percentile of the latency, and its maximum, in microseconds.
+    pub latency_us: [f64; 5],
+    /// The bytes per second that the busiest node sends to its peers.
+    pub peer_bytes_per_s: f64,
+    /// The bytes per second that the busiest node logs.
+    pub log_bytes_per_s: f64,
+    /// The memory of each node.
+    pub memory_bytes: u64,
+    /// The CPU time of all nodes per command.
+    pub cpu_us_per_op: f64,
+    /// How busy each kind of resource is.
+    pub utilization: Utilization,
+    /// What limits the throughput: `cpu`, `thread`, `disk`, `network`, `generator`, `latency`, or `none` if the offered rate is met.
+    pub bottleneck: &'static str,
+    /// The work of all nodes per command.
+    work: Work,
+    /// The pipelines that clients send per command.
+    pipelines: f64,
+}
+
+/// The share of the time for which the busiest resource of each kind is in use.
+#[derive(Clone, Copy, Debug, Default, Serialize)]
+pub struct Utilization {
+    /// All cores of a host.
+    pub cpu: f64,
+    /// One thread of a node.
+    pub thread: f64,
+    /// A disk's bandwidth.
+    pub disk: f64,
+    /// A link's or a network card's bandwidth.
+    pub network: f64,
+    /// The load generator's thread.
+    pub generator: f64,
+}
+
+impl Setup {
+    /// What `bench` does by default, with this protocol and size.
+    pub fn new(protocol: ProtocolName, nodes: usize) -> Setup {
+        Setup {
+            protocol,
+            nodes,
+            regions: 1,
+            shards: 1,
+            cores: None,
+            wan: None,
+            is_durable: true,
+            disk_latency: None,
+            rate: None,
+            connections: 64,
+            in_flight: 16,
+            value_bytes: 256,
+            reads: 0.0,
+            keys: 100_000,
+        }
+    }
+
+    /// Whether the planner can run a protocol.
+    pub fn supports(protocol: ProtocolName) -> bool {
+        use ProtocolName::{Honeybadger, MultiPaxos, Paxos, Pbft, Raft};
+        [Raft, Pbft, Paxos, MultiPaxos, Honeybadger].contains(&protocol)
+    }
+
+    /// Simulates steady load. Equal arguments give equal results.
+    pub fn predict(&self, calibration: &Calibration) -> Prediction {
+        threshold::with_stand_in(|| model::Model::new(self, calibration).run())
+    }
+
+    fn window(&self) -> u64 {
+        (self.connections * self.in_flight) as u64
+    }
+    /// The mean size of a command in a write batch. Reads travel there too when they share a pipeline with a write.
+    fn command_bytes(&self) -> f64 {
+        COMMAND_BYTES + (1.0 - self.reads) * self.value_bytes as f64
+    }
+    fn farthest(&self) -> Duration {
+        self.wan.map_or(Duration::ZERO, |link| link.latency + link.jitter)
+    }
+}
+
+impl Utilization {
+    /// The share from which a resource limits the throughput. A closed loop moves in large batches, so it leaves gaps even then.
+    const SATURATED: f64 = 0.7;
+
+    fn saturated(&self) -> Option<&'static str> {
+        let Utilization { cpu, thread, disk, network, generator } = *self;
+        let all = [
+            ("thread", thread),
+            ("cpu", cpu),
+            ("disk", disk),
+            ("network", network),
+            ("generator", generator),
+        ];
+        let (name, share) = all.into_iter().max_by(|a, b| a.1.total_cmp(&b.1))?;
+        (Utilization::SATURATED <= share).then_some(name)
+    }
+}

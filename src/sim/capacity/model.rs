@@ -1,0 +1,360 @@
+//! [`Model`]: threads take turns on the cores of their hosts. A turn takes all inputs that wait, and its outputs leave when it ends.
+
+use super::load::{Generator, Pipeline};
+use super::node::{self, Input, Node, Turn};
+use super::{Calibration, Link, Prediction, Setup, Utilization, Work};
+use quorate_core::base::{Instant, Prng};
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+/// A link between two hosts of one region.
+const LOCAL: Link =
+    Link { latency: Duration::from_micros(100), jitter: Duration::from_micros(50), bandwidth: None };
+/// A host's network card sends 10 Gbit/s.
+const CARD_BYTES_PER_S: f64 = 1.25e9;
+/// A phase of a run ends after this much simulated time, whatever it has completed.
+const PHASE_MAX: Duration = Duration::from_secs(30);
+/// An open loop has kept up if it achieves this share of its rate.
+const KEPT_UP: f64 = 0.95;
+
+enum Event {
+    Arrival(Input),
+    Timer,
+    TurnEnds(Turn),
+}
+
+#[derive(Default)]
+struct Thread {
+    host: usize,
+    inbox: Vec<Input>,
+    /// It runs, or waits for a core.
+    is_awake: bool,
+    /// The earliest timer in the agenda.
+    timer: Option<Instant>,
+    busy_ns: u64,
+}
+
+/// A resource that passes bytes in order.
+#[derive(Clone, Copy, Default)]
+struct Channel {
+    free_at: Instant,
+    busy_ns: u64,
+}
+
+#[derive(Default)]
+struct Machine {
+    cores: usize,
+    running: usize,
+    waiting: VecDeque<usize>,
+    disk: Channel,
+    card: Channel,
+}
+
+pub(super) struct Model<'a> {
+    setup: &'a Setup,
+    calibration: &'a Calibration,
+    now: Instant,
+    begins: Instant,
+    prng: Prng,
+    /// By time and order of scheduling, each with its thread.
+    agenda: BTreeMap<(Instant, u64), (usize, Event)>,
+    scheduled: u64,
+    /// Shard by shard. `threads` has the same order, and then the generator.
+    nodes: Vec<Node<'a>>,
+    generator: Generator<'a>,
+    threads: Vec<Thread>,
+    machines: Vec<Machine>,
+    /// By the sending and the receiving member.
+    links: BTreeMap<(usize, usize), Channel>,
+    /// When the last frame between two threads arrives. TCP keeps their order.
+    arrivals: BTreeMap<(usize, usize), Instant>,
+    work: Work,
+    /// The bytes that each member has sent and logged.
+    bytes: Vec<[u64; 2]>,
+}
+
+fn nanos(us: f64) -> Duration {
+    Duration::from_nanos((us * 1000.0) as u64)
+}
+
+impl Channel {
+    /// Returns when the last of the bytes has passed.
+    fn pass(&mut self, now: Instant, bytes: usize, bytes_per_s: f64) -> Instant {
+        let takes = Duration::from_secs_f64(bytes as f64 / bytes_per_s);
+        self.busy_ns += takes.as_nanos() as u64;
+        self.free_at = self.free_at.max(now).after(takes);
+        self.free_at
+    }
+}
+
+impl<'a> Model<'a> {
+    pub fn new(setup: &'a Setup, calibration: &'a Calibration) -> Model<'a> {
+        let common = node::settings(setup, setup.disk_latency.unwrap_or_default());
+        let begins = Instant::ZERO.after(4 * common.raft.election_max);
+        let count = setup.nodes * setup.shards;
+        let machine = |cores| Machine { cores, ..Machine::default() };
+        let mut model = Model {
+            setup,
+            calibration,
+            now: Instant::ZERO,
+            begins,
+            prng: Prng::from_seed(1),
+            agenda: BTreeMap::new(),
+            scheduled: 0,
+            nodes: (0..count).map(|it| Node::new(setup, &common, it % setup.nodes, it as u64)).collect(),
+            generator: Generator::new(setup, begins),
+            threads: Vec::new(),
+            machines: match setup.cores {
+                Some(cores) => (0..=setup.nodes).map(|_| machine(cores)).collect(),
+                None => vec![machine(calibration.cores)],
+            },
+            links: BTreeMap::new(),
+            arrivals: BTreeMap::new(),
+            work: Work::default(),
+            bytes: vec![[0; 2]; setup.nodes],
+        };
+        for thread in 0..=count {
+            let host = if setup.cores.is_some() { model.member(thread) } else { 0 };
+            model.threads.push(Thread { host, ..Thread::default() });
+            model.set_timer(thread, Some(if thread == count { begins } else { Instant::ZERO }));
+        }
+        model
+    }
+
+    /// The node that runs a thread. Each shard's leader is on the next node of its region. The generator comes after all nodes.
+    fn member(&self, thread: usize) -> usize {
+        let (size, index, shard) =
+            (self.setup.nodes / self.setup.regions, thread % self.setup.nodes, thread / self.setup.nodes);
+        if thread == self.nodes.len() {
+            self.setup.nodes
+        } else {
+            index / size * size + (index + shard) % size
+        }
+    }
+
+    pub fn run(mut self) -> Prediction {
+        let trips = self.setup.farthest() + self.setup.disk_latency.unwrap_or_default();
+        let (windows, least) = match self.setup.rate {
+            Some(rate) => {
+                (0, Duration::from_millis(500).max(Duration::from_secs(100) / rate.min(1000) as u32))
+            }
+            None => (self.setup.window(), Duration::from_millis(200)),
+        };
+        self.advance(self.begins, Duration::from_millis(50) + 20 * trips, 3 * windows);
+        self.generator.reset();
+        (self.work, self.bytes) = (Work::default(), vec![[0; 2]; self.setup.nodes]);
+        self.threads.iter_mut().for_each(|thread| thread.busy_ns = 0);
+        let of_machines = self.machines.iter_mut().flat_map(|machine| [&mut machine.disk, &mut machine.card]);
+        of_machines.chain(self.links.values_mut()).for_each(|channel| channel.busy_ns = 0);
+        let since = self.now;
+        self.advance(since, least + 40 * trips, 8 * windows);
+        self.prediction(self.now.since(since))
+    }
+
+    /// Runs until so much time has passed since `from`, and so many commands have succeeded since the last reset.
+    fn advance(&mut self, from: Instant, least: Duration, commands: u64) {
+        let (earliest, latest) = (from.after(least), from.after(least + PHASE_MAX));
+        while self.now < earliest || (self.generator.latencies.len() < commands && self.now < latest) {
+            let Some(((at, _), (thread, event))) = self.agenda.pop_first() else { return self.now = latest };
+            self.now = at;
+            match event {
+                Event::Arrival(input) => self.threads[thread].inbox.push(input),
+                Event::Timer if self.threads[thread].timer != Some(at) => continue,
+                Event::Timer => self.threads[thread].timer = None,
+                Event::TurnEnds(turn) => {
+                    self.end_turn(thread, turn);
+                    continue;
+                }
+            }
+            self.wake(thread);
+        }
+    }
+
+    fn schedule(&mut self, at: Instant, thread: usize, event: Event) {
+        self.scheduled += 1;
+        self.agenda.insert((at, self.scheduled), (thread, event));
+    }
+
+    fn set_timer(&mut self, thread: usize, at: Option<Instant>) {
+        let set = self.threads[thread].timer;
+        if let Some(at) = at.map(|at| at.max(self.now)).filter(|at| set.is_none_or(|set| *at < set)) {
+            self.threads[thread].timer = Some(at);
+            self.schedule(at, thread, Event::Timer);
+        }
+    }
+
+    fn wake(&mut self, thread: usize) {
+        let host = self.threads[thread].host;
+        if !std::mem::replace(&mut self.threads[thread].is_awake, true) {
+            self.machines[host].waiting.push_back(thread);
+        }
+        self.dispatch(host);
+    }
+
+    fn dispatch(&mut self, host: usize) {
+        while self.machines[host].running < self.machines[host].cores {
+            let Some(thread) = self.machines[host].waiting.pop_front() else { return };
+            self.machines[host].running += 1;
+            let inputs = std::mem::take(&mut self.threads[thread].inbox);
+            let (turn, us) =
+                if thread == self.nodes.len() { self.generate(inputs) } else { self.serve(thread, inputs) };
+            let takes = nanos(us * self.calibration.slowdown);
+            self.threads[thread].busy_ns += takes.as_nanos() as u64;
+            self.schedule(self.now.after(takes), thread, Event::TurnEnds(turn));
+        }
+    }
+
+    fn serve(&mut self, thread: usize, inputs: Vec<Input>) -> (Turn, f64) {
+        let (turn, costs) = (self.nodes[thread].turn(self.now, inputs), self.calibration.cpu_us);
+        self.work = self.work.plus(turn.work);
+        // On one host, a proxy receives and sends each frame that crosses the WAN.
+        let is_proxied = |to: usize| self.setup.cores.is_none() && self.is_far(thread % self.setup.nodes, to);
+        let proxied = turn.frames.iter().filter(|(to, _)| is_proxied(**to));
+        let proxy: f64 = proxied
+            .map(|(_, (_, bytes))| costs.turn + 2.0 * costs.frame + costs.kilobyte * *bytes as f64 / 1000.0)
+            .sum();
+        let us = turn.work.at(costs) + proxy;
+        (turn, us)
+    }
+
+    fn generate(&mut self, inputs: Vec<Input>) -> (Turn, f64) {
+        let replies = inputs
+            .into_iter()
+            .filter_map(|input| if let Input::Pipeline(it) = input { Some(it) } else { None });
+        let pipelines = self.generator.turn(self.now, replies);
+        let [per_command, per_pipeline] = self.calibration.generator_us;
+        // Clients of a real deployment have as many hosts as they need.
+        let charged = pipelines.iter().filter(|_| self.setup.cores.is_none());
+        let us = charged.map(|pipeline| per_pipeline + per_command * pipeline.commands as f64).sum();
+        (Turn { pipelines, ..Turn::default() }, us)
+    }
+
+    fn end_turn(&mut self, thread: usize, turn: Turn) {
+        let (generator, index, host) =
+            (self.nodes.len(), thread % self.setup.nodes, self.threads[thread].host);
+        for (to, (messages, bytes)) in turn.frames {
+            let receiver = thread - index + to;
+            let at = self.send(thread, receiver, bytes);
+            self.schedule(at, receiver, Event::Arrival(Input::Frame { from: index, messages, bytes }));
+        }
+        let bytes = turn.writes.iter().map(|(_, bytes)| bytes).sum();
+        if let Some(at) = (!turn.writes.is_empty()).then(|| self.write(thread, bytes)) {
+            turn.writes
+                .into_iter()
+                .for_each(|(ticket, _)| self.schedule(at, thread, Event::Arrival(Input::Durable(ticket))));
+        }
+        let arrives =
+            self.now.after(self.setup.cores.map_or(nanos(self.calibration.loopback_us), |_| LOCAL.latency));
+        for pipeline in turn.pipelines {
+            let to = if thread == generator { self.entry(&pipeline) } else { generator };
+            self.schedule(arrives, to, Event::Arrival(Input::Pipeline(pipeline)));
+        }
+        self.set_timer(
+            thread,
+            self.nodes.get(thread).map_or_else(|| self.generator.deadline(self.now), Node::deadline),
+        );
+        self.machines[host].running -= 1;
+        self.threads[thread].is_awake = false;
+        if self.threads[thread].inbox.is_empty() { self.dispatch(host) } else { self.wake(thread) }
+    }
+
+    /// Clients connect to the leader, or without one to all nodes of the first region.
+    fn entry(&self, pipeline: &Pipeline) -> usize {
+        let Setup { nodes, regions, shards, protocol, .. } = *self.setup;
+        let choices = if protocol.capabilities().is_leaderless() { nodes / regions } else { 1 };
+        pipeline.connection % shards * nodes + pipeline.connection / shards % choices
+    }
+
+    fn is_far(&self, one: usize, other: usize) -> bool {
+        let size = self.setup.nodes / self.setup.regions;
+        self.setup.wan.is_some() && (self.setup.regions == 1 || one / size != other / size)
+    }
+
+    /// Returns when a frame arrives.
+    fn send(&mut self, from: usize, to: usize, bytes: usize) -> Instant {
+        let members = (self.member(from), self.member(to));
+        self.bytes[members.0][0] += bytes as u64;
+        let (mut at, mut link) = match self.setup.cores {
+            Some(_) => (self.machines[members.0].card.pass(self.now, bytes, CARD_BYTES_PER_S), LOCAL),
+            None => (self.now.after(nanos(self.calibration.loopback_us)), Link::default()),
+        };
+        link = self.setup.wan.filter(|_| self.is_far(members.0, members.1)).unwrap_or(link);
+        if let Some(bandwidth) = link.bandwidth {
+            at = self.links.entry(members).or_default().pass(at, bytes, bandwidth as f64);
+        }
+        let jitter = Duration::from_nanos(self.prng.below(2 * link.jitter.as_nanos() as u64 + 1));
+        let last = self.arrivals.entry((from, to)).or_default();
+        *last = at.after((link.latency + jitter).saturating_sub(link.jitter)).max(*last);
+        *last
+    }
+
+    /// Returns when a write of the log is durable.
+    fn write(&mut self, thread: usize, bytes: usize) -> Instant {
+        let member = self.member(thread);
+        self.bytes[member][1] += bytes as u64;
+        if !self.setup.is_durable {
+            return self.now;
+        }
+        let disk = &mut self.machines[self.threads[thread].host].disk;
+        let written = disk.pass(self.now, bytes, self.calibration.disk_bytes_per_s);
+        // Another disk keeps the calibrated spread around its own median.
+        let (median, drawn) = (self.calibration.sync_us[1], self.calibration.draw_sync_us(&mut self.prng));
+        let wanted = self.setup.disk_latency.map_or(median, |latency| latency.as_secs_f64() * 1e6);
+        written.after(nanos(if wanted < median { drawn * wanted / median } else { drawn - median + wanted }))
+    }
+
+    fn utilization(&self, elapsed: Duration) -> Utilization {
+        let highest = |busy: &mut dyn Iterator<Item = u64>| {
+            (busy.max().unwrap_or(0) as f64 / elapsed.as_nanos() as f64).min(1.0)
+        };
+        let (nodes, generator) = self.threads.split_at(self.nodes.len());
+        let per_core = |(host, machine): (usize, &Machine)| {
+            self.threads.iter().filter(|it| it.host == host).map(|it| it.busy_ns).sum::<u64>()
+                / machine.cores as u64
+        };
+        Utilization {
+            cpu: highest(&mut self.machines.iter().enumerate().map(per_core)),
+            thread: highest(&mut nodes.iter().map(|thread| thread.busy_ns)),
+            disk: highest(&mut self.machines.iter().map(|machine| machine.disk.busy_ns)),
+            network: highest(
+                &mut self.machines.iter().map(|it| &it.card).chain(self.links.values()).map(|it| it.busy_ns),
+            ),
+            generator: highest(&mut generator.iter().map(|thread| thread.busy_ns)),
+        }
+    }
+
+    fn prediction(&self, elapsed: Duration) -> Prediction {
+        let (latencies, seconds) = (&self.generator.latencies, elapsed.as_secs_f64());
+        let (counted, commands) = (latencies.len() as f64 / seconds, latencies.len().max(1) as f64);
+        let per_second = match self.setup.rate {
+            Some(rate) if KEPT_UP * rate as f64 <= counted => rate as f64,
+            // Little's law does not depend on where the run cuts through a large batch.
+            None if 0.0 < counted && self.generator.failed == 0 => {
+                self.setup.window() as f64 / latencies.mean() * 1e9
+            }
+            _ => counted,
+        };
+        let utilization = self.utilization(elapsed);
+        let work = Work::from_array(self.work.to_array().map(|count| count / commands));
+        let busiest =
+            |kind: usize| self.bytes.iter().map(|bytes| bytes[kind]).max().unwrap_or(0) as f64 / seconds;
+        let data = self.setup.keys.saturating_mul(self.setup.value_bytes as u64 + self.calibration.key_bytes);
+        let caches = (self.setup.shards - 1) * node::TAIL_BYTES;
+        Prediction {
+            per_second,
+            latency_us: [0.5, 0.9, 0.99, 0.999, 1.0]
+                .map(|rank| latencies.value_at_quantile(rank) as f64 / 1000.0),
+            peer_bytes_per_s: busiest(0),
+            log_bytes_per_s: busiest(1),
+            memory_bytes: data.saturating_add(self.calibration.process_bytes).saturating_add(caches as u64),
+            cpu_us_per_op: work.at(self.calibration.cpu_us),
+            bottleneck: match self.setup.rate {
+                Some(rate) if per_second == rate as f64 => "none",
+                _ => utilization.saturated().unwrap_or("latency"),
+            },
+            utilization,
+            work,
+            pipelines: self.generator.answered_pipelines as f64 / commands,
+        }
+    }
+}

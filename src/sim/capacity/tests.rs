@@ -1,0 +1,96 @@
+//! The model obeys the laws that hold for any real cluster, and the fit finds costs that are known.
+
+use super::fit::least_squares;
+use super::*;
+use quorate_runtime::config::knobs::{self, Fallback};
+use quorate_runtime::config::units;
+
+fn small(protocol: ProtocolName, nodes: usize) -> Setup {
+    Setup {
+        connections: 4,
+        in_flight: 4,
+        cores: Some(1),
+        disk_latency: Some(Duration::from_millis(2)),
+        ..Setup::new(protocol, nodes)
+    }
+}
+
+fn far(setup: Setup, bandwidth: Option<u64>) -> Prediction {
+    let wan = Some(Link { latency: Duration::from_millis(20), jitter: Duration::ZERO, bandwidth });
+    Setup { wan, ..setup }.predict(&Calibration::default())
+}
+
+#[test]
+fn each_protocol_takes_its_message_delays() {
+    use ProtocolName::{Honeybadger, MultiPaxos, Paxos, Pbft, Raft};
+    for (protocol, nodes, delays) in
+        [(Raft, 3, 2..3), (MultiPaxos, 3, 2..3), (Paxos, 3, 2..20), (Pbft, 4, 2..5), (Honeybadger, 4, 6..60)]
+    {
+        let run = far(small(protocol, nodes), None);
+        assert!(delays.contains(&(run.latency_us[0] as u64 / 20_000)), "{protocol:?}: {run:?}");
+        assert_eq!(run.bottleneck, "latency", "{protocol:?}");
+    }
+}
+
+#[test]
+fn a_narrow_link_bounds_the_throughput_and_is_named() {
+    let run =
+        far(Setup { connections: 64, value_bytes: 1000, ..small(ProtocolName::Raft, 3) }, Some(1_000_000));
+    assert!((800.0..1000.0).contains(&run.per_second) && run.bottleneck == "network", "{run:?}");
+}
+
+#[test]
+fn an_open_loop_meets_its_rate_until_the_leader_is_saturated() {
+    let mut slow = Calibration::default();
+    slow.cpu_us.execution = 1000.0 / slow.slowdown;
+    let run = |rate, shards| {
+        Setup {
+            rate: Some(rate),
+            connections: 16,
+            shards,
+            cores: Some(shards),
+            ..small(ProtocolName::Raft, 3)
+        }
+        .predict(&slow)
+    };
+    assert_eq!((run(300, 1).per_second, run(300, 1).bottleneck), (300.0, "none"));
+    let saturated = run(2000, 1);
+    assert!(
+        saturated.per_second < 1100.0 && ["cpu", "thread"].contains(&saturated.bottleneck),
+        "{saturated:?}"
+    );
+    assert_eq!(run(2000, 4).bottleneck, "none");
+}
+
+#[test]
+fn reads_alone_skip_the_log() {
+    let run = Setup { reads: 1.0, ..small(ProtocolName::Raft, 3) }.predict(&Calibration::default());
+    assert!(run.log_bytes_per_s == 0.0 && run.latency_us[0] < 2000.0 && 0.0 < run.per_second, "{run:?}");
+}
+
+#[test]
+fn least_squares_finds_known_costs() {
+    let rows = [[1.0, 0.0], [1.0, 10.0], [5.0, 1.0], [0.0, 3.0]].map(|[a, b]| ([a, b], 6.0 * a + 2.0 * b));
+    let [a, b] = least_squares(&rows, [1.0, 1.0]);
+    assert!((a - 6.0).abs() < 0.3 && (b - 2.0).abs() < 0.1, "{a} {b}");
+}
+
+#[test]
+fn a_calibration_that_would_stop_the_clock_is_refused() {
+    let zero = Calibration { loopback_us: 0.0, ..Calibration::default() };
+    assert!(Calibration::parse(&serde_json::to_string(&zero).unwrap()).unwrap_err().contains("0 us"));
+}
+
+#[test]
+fn the_model_has_the_defaults_of_a_node() {
+    for (key, value) in [
+        ("client.batch_bytes_max", node::BATCH_BYTES_MAX),
+        ("raft.tail_bytes", node::TAIL_BYTES),
+        ("group.collect_from", node::COLLECT_FROM),
+        ("raft.window_appends", node::WINDOW_APPENDS),
+        ("raft.window_bytes", node::WINDOW_BYTES),
+    ] {
+        let Fallback::Value(text) = knobs::find(key).unwrap().fallback else { panic!("{key}") };
+        assert_eq!(units::size(text).unwrap(), value as u64, "{key}");
+    }
+}

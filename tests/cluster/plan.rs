@@ -1,0 +1,46 @@
+//! `quorate plan`: its reports, its search for a target, and its calibration on real processes.
+
+use super::harness::{Cluster, quorate};
+use serde_json::Value;
+
+/// The exit code and the JSON of `plan`. A calibration is saved in the cluster's directory.
+fn plan(turn: &Cluster, flags: &str) -> (i32, Value) {
+    let mut command = quorate();
+    command.env("XDG_STATE_HOME", &turn.dir).env_remove("QUORATE_CALIBRATION").current_dir(&turn.dir);
+    let out = command.arg("plan").args(flags.split(' ')).args(["-o", "json"]).output().expect("quorate runs");
+    let report = serde_json::Deserializer::from_slice(&out.stdout).into_iter().next().and_then(Result::ok);
+    (out.status.code().expect("it exits"), report.unwrap_or_default())
+}
+
+#[test]
+fn a_plan_reports_draws_and_searches() {
+    let turn = Cluster::init("plan", 1);
+    let far = "--protocol raft --regions 5 --across raft --cores 1 --wan world -c 4";
+    let (code, report) = plan(&turn, &format!("{far} --html page.html"));
+    assert!(code == 0 && report["nodes"] == 15 && report["bottleneck"] == "latency", "{report}");
+    // Each of 64 commands in flight takes a round trip of about 150 ms.
+    assert!((350.0..500.0).contains(&report["predicted_per_s"].as_f64().unwrap()), "{report}");
+    let page = std::fs::read_to_string(turn.dir.join("page.html")).unwrap();
+    assert!(page.contains("raft, 35 nodes") && page.contains("not measurements"));
+
+    let (code, found) = plan(&turn, "--rate 100 --slo p50=200ms --tolerate-byzantine 1 --wan continent");
+    let protocols =
+        |list: &Value| list.as_array().unwrap().iter().map(|it| it["protocol"].clone()).collect::<Vec<_>>();
+    assert!(code == 0 && protocols(&found["configurations"]).contains(&"pbft".into()), "{found}");
+    assert_eq!(found["configurations"][0]["nodes"], 4);
+    let (code, found) = plan(&turn, "--rate 100 --slo p50=10ms --protocol raft --wan continent");
+    assert!(code == 7 && protocols(&found["rejected"]) == ["raft"], "{found}");
+
+    for flags in ["--slo p50=1ms", "--rate 0", "--regions 22 --across raft", "-c 4000000000 -P 4000000000"] {
+        assert_eq!(plan(&turn, flags).0, 2, "{flags}");
+    }
+}
+
+#[test]
+fn calibration_is_saved_and_then_used() {
+    let turn = Cluster::init("plan-calibrate", 5);
+    assert_eq!(plan(&turn, "-c 1 -P 1").1["calibration"], Value::Null);
+    let (code, fitted) = plan(&turn, "calibrate");
+    assert!(code == 0 && fitted["file"].is_string(), "{fitted}");
+    assert_eq!(plan(&turn, "-c 1 -P 1").1["calibration"], fitted["file"]);
+}
