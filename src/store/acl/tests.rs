@@ -39,7 +39,7 @@ fn the_stored_form_stays_readable_and_survives_a_flush() {
     assert!(run(&mut store, "", "SETACL user app off nonsense").starts_with(b"-ERR Error in ACL SETUSER"));
     assert_eq!((store.len(), store.memory()), (0, 0));
     let reply = run(&mut store, "", "USERS 00000000");
-    let list = reply.splitn(2, |byte| *byte == b'\n').nth(1).unwrap();
+    let list = reply.splitn(2, |byte| *byte == b'\n').nth(1).unwrap().strip_suffix(b"\r\n").unwrap();
     assert_eq!(to_hex(list), include_str!("users.hex").trim());
     let table = Table::decode(list).unwrap();
     let user = &table.users["app"].user;
