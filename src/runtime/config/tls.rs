@@ -47,7 +47,9 @@ impl Layers {
             (self.client_certs("tls.client_certs")?, self.client_certs("tls.admin_certs")?);
         let asks = [client_certs, admin_certs] != [ClientCerts::Off; 2];
         let Some(cert_file) = self.path("tls.cert_file")? else {
-            return match asks || self.settings.keys().any(|key| key.starts_with("tls.") && key.ends_with("_file")) {
+            return match asks
+                || self.settings.keys().any(|key| key.starts_with("tls.") && key.ends_with("_file"))
+            {
                 true => Err(missing("tls.cert_file", "set it to turn TLS on, or remove all of [tls]")),
                 false => Ok(None),
             };

@@ -16,6 +16,9 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use zeroize::Zeroizing;
 
+/// rustls has no words for this error, which every certificate of a plain `openssl req -x509` gets.
+const IS_CA: &str = "it is marked as a CA, and needs basicConstraints=CA:FALSE";
+
 /// What a node serves TLS with. All clones are the same state.
 #[derive(Clone)]
 pub struct Credentials {
@@ -136,7 +139,7 @@ impl Credentials {
         let verifier = Trust::of(&self.settings, self.post_quantum).verifier().map_err(|error| error.0)?;
         let name = ServerName::try_from(host).map_err(|error| format!("{host}: {error}"))?;
         let verified = verifier.verify_server_cert(&chain[0], &chain[1..], &name, &[], UnixTime::now());
-        verified.map(drop).map_err(|error| error.to_string())
+        verified.map(drop).map_err(|error| error.to_string().replace("Other(OtherError(CaUsedAsEndEntity))", IS_CA))
     }
 
     /// The section of the key file that belongs to a certificate.
