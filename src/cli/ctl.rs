@@ -39,7 +39,7 @@ pub struct CtlArgs {
     #[arg(long, global = true, value_name = "NAME[/PARTITION]|ID")]
     group: Option<String>,
     #[command(flatten)]
-    connect: crate::init::tls::ConnectArgs,
+    connect: crate::tls::ConnectArgs,
     #[command(subcommand)]
     what: Ask,
 }
@@ -195,7 +195,7 @@ type Answered = (String, Result<Facts, ClientError>);
 impl Nodes {
     fn of(args: &CtlArgs) -> Result<Nodes, Failure> {
         args.check_group()?;
-        let (endpoints, wants_tls) = crate::init::tls::without_scheme(&args.endpoints);
+        let (endpoints, wants_tls) = crate::tls::without_scheme(&args.endpoints);
         let mut addresses = admin_endpoints(&endpoints)?;
         let config = args.config.as_ref().map(|path| read(path)).transpose()?;
         let is_offline = matches!(&args.what, Ask::Evidence(what) if what.is_offline());

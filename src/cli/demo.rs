@@ -8,7 +8,7 @@ use super::init::{self, InitArgs, Layout};
 use super::lineage;
 use super::output::Output;
 use super::topology::{self, Topology};
-use crate::init::tls::{self, Security};
+use crate::tls::{self, Security};
 use chaos::Chaos;
 use clap::Args;
 use quorate_bench::proxy::{Shape, profile};

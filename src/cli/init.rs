@@ -2,12 +2,10 @@
 //!
 //! It never overwrites: what is there may be the only copy of a key or of data.
 
-#[path = "tls/mod.rs"]
-pub mod tls;
-
 use super::exit::{Exit, Failure};
 use super::hosts;
 use super::output::{Output, columns};
+use super::tls::Security;
 use super::topology::{self, Topology};
 use clap::Args;
 use quorate_core::base::NodeId;
@@ -26,7 +24,6 @@ use std::fs::{self, OpenOptions};
 use std::io::Write;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use tls::Security;
 
 /// What kind of cluster is wanted.
 #[derive(Args, Debug, Clone)]

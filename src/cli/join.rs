@@ -6,7 +6,7 @@ use super::exit::{Exit, Failure};
 use super::init::{InitArgs, NodeLayout, make_dir, member_toml, member_toml_with_id, write_new};
 use super::output::Output;
 use super::topology::Topology;
-use crate::init::tls::{self, Joining, Security};
+use crate::tls::{self, Joining, Security};
 use quorate_core::crypto::SecretKey;
 use quorate_core::protocol::Capabilities;
 use quorate_core::wire::members::MemberId;

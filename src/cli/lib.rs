@@ -45,12 +45,14 @@ mod standby;
 mod standing;
 pub mod start;
 mod suspects;
+pub mod tls;
 mod top;
 mod topology;
 mod tune;
 pub mod verify;
 pub mod version;
 
+pub use backup::verify::verify_backup;
 pub use exit::{Exit, Failure};
 pub use output::Output;
 
@@ -93,12 +95,20 @@ enum Command {
     ForceNewCluster(backup::force::ForceArgs),
     /// Create an operator key, which a cluster needs before it can get PBFT groups
     Keygen(keygen::KeygenArgs),
+    /// Create a CA, and issue, renew or revoke TLS certificates
+    #[command(subcommand)]
+    Tls(tls::TlsCommand),
     /// Run one node until SIGTERM or SIGINT
     Start(start::StartArgs),
     /// Run a whole cluster on this machine until Ctrl-C
     Demo(demo::DemoArgs),
     /// Benchmark a temporary local cluster, or any Redis-compatible server
-    Bench(Box<BenchArgs>),
+    Bench {
+        #[command(flatten)]
+        args: Box<BenchArgs>,
+        #[command(flatten)]
+        security: tls::BenchSecurity,
+    },
     /// Predict throughput and latency before deploying, or list the clusters that meet a target
     Plan(Box<plan::PlanArgs>),
     /// Worker process of `bench --limit`
@@ -191,9 +201,13 @@ impl Cli {
             Command::Restore(args) => backup::restore::run(args, self.output),
             Command::ForceNewCluster(args) => backup::force::run(args, self.output),
             Command::Keygen(args) => keygen::run(args, self.output),
+            Command::Tls(command) => tls::run(command, self.output),
             Command::Start(args) => start::run(args, self.output),
             Command::Demo(args) => demo::run(args, self.output),
-            Command::Bench(args) => bench::run(&with_plain_endpoints(args)?, self.output),
+            Command::Bench { args, security } => {
+                let (args, _certificates) = security.apply(args)?;
+                bench::run(&with_plain_endpoints(&args)?, self.output)
+            }
             Command::Plan(args) => plan::run(args, self.output),
             Command::LimitNode(args) => bench::run_limit_node(args),
             Command::Proxy(command) => proxy::run(command, self.output),
@@ -269,7 +283,7 @@ mod tests {
         assert!(matches!(cli.command, Command::Init { args, .. } if args.protocol == "pbft"));
         let cli =
             parse("quorate bench --durability None --distribution Uniform --rate MAX --wan Region").unwrap();
-        assert!(matches!(cli.command, Command::Bench(args) if args.durability == "none"));
+        assert!(matches!(cli.command, Command::Bench { args, .. } if args.durability == "none"));
         assert!(parse("quorate init --dir d --protocol zab").unwrap_err().to_string().contains("raft, pbft"));
     }
 
@@ -277,7 +291,7 @@ mod tests {
     fn a_bench_gets_plain_endpoints_and_never_an_empty_list() {
         let endpoints = |typed: &str| {
             let cli = Cli::from_words(["quorate", "bench", "--endpoints", typed].map(Into::into)).unwrap();
-            let Command::Bench(args) = cli.command else { panic!("{typed}") };
+            let Command::Bench { args, .. } = cli.command else { panic!("{typed}") };
             with_plain_endpoints(&args).map(|args| args.endpoints)
         };
         assert_eq!(endpoints("redis://a:1, b:2,").unwrap(), ["a:1", "b:2"]);

@@ -39,7 +39,7 @@ pub(super) fn examine(config: &Resolved) -> Findings {
             .iter()
             .try_for_each(|file| Token::read(file).map(drop))
             .map_err(|error| error.to_string()),
-        crate::init::tls::check(config, &mut notes),
+        crate::tls::check(config, &mut notes),
         members::charters(config).map(drop).map_err(|error| error.to_string()),
         data(config, &mut notes),
         listener("client.listen", &config.client.listen),

@@ -27,7 +27,7 @@ pub(super) fn wait(config: &Resolved, output: Output) -> Result<(), Failure> {
     let tls =
         config.tls.as_ref().map(|tls| Credentials::load(tls, config.cluster.post_quantum)).transpose()?;
     let guard = Guard::new(config, tls, |why| eprintln!("quorate: {why}"));
-    crate::init::tls::install_for(config)?;
+    crate::tls::install_for(config)?;
     let listener =
         TcpListener::bind(admin).and_then(|listener| listener.set_nonblocking(true).map(|()| listener));
     let listener = listener.map_err(|error| {
@@ -58,7 +58,7 @@ pub(super) fn wait(config: &Resolved, output: Output) -> Result<(), Failure> {
             std::thread::sleep(POLL_PAUSE);
             // A spare can wait for longer than a certificate lasts. Files that cannot be used leave the previous ones in place.
             if guard.tls.as_ref().is_some_and(|tls| tls.reload() == Ok(true)) {
-                let _ = crate::init::tls::install_for(config);
+                let _ = crate::tls::install_for(config);
             }
         }
     });

@@ -100,7 +100,7 @@ pub fn run(args: &StartArgs, output: Output) -> Result<(), Failure> {
         super::standby::wait(&config, output)?;
     }
     clock::skew_wall(args.clock_skew);
-    let scheme = crate::init::tls::scheme(&config);
+    let scheme = crate::tls::scheme(&config);
     node::run(config, lies, |ready| announce(ready, scheme, output)).map_err(Failure::from)
 }
 

@@ -18,6 +18,7 @@ use super::{RunError, STALL_AFTER, machine, signals};
 use crate::admin::status::Facts as StatusFacts;
 use crate::admin::{Event, EventSink, LogFormat, LogLines, Status};
 use crate::sizes::Sizes;
+use crate::tls::{Reloading, secure};
 use crossbeam::channel::{Receiver, never};
 use quorate_core::base::bounds::Bounds;
 use quorate_core::base::ring::{Consumer, ring};
@@ -98,7 +99,7 @@ impl Outside {
 
     /// Runs on the calling thread, for whoever uses the driver; there is no orderly end. Its events are told to nobody.
     pub fn beside(&self) -> Result<Beside, RunError> {
-        let core = self.core(self.listed()?, &EventSink::new().0, &Shared::default());
+        let core = self.core(self.listed()?, &EventSink::new().0, &Shared::default(), None);
         Ok(Beside::begin(core, self.driver()?)?)
     }
 
@@ -115,7 +116,8 @@ impl Outside {
     fn live(&self, id: NodeId, events: &EventSink, announce: impl FnOnce(NodeId)) -> Result<(), RunError> {
         let (signals, shared) = (signals(events, false)?, Shared::default());
         let mut driver = self.driver()?;
-        let core = self.core(id, events, &shared);
+        let tls = Reloading::start(&self.config, false, events)?;
+        let core = self.core(id, events, &shared, tls.as_ref());
         let doorbell = quorate_runtime::io::Driver::doorbell(&driver);
         let within = self.config.times.drain_within;
         let end = move || end_in_order(&signals, &shared, doorbell.as_ref(), within);
@@ -129,12 +131,12 @@ impl Outside {
     }
 
     /// Creates and connects all agents of the client's core.
-    fn core(&self, id: NodeId, events: &EventSink, shared: &Shared) -> Agents {
+    fn core(&self, id: NodeId, events: &EventSink, shared: &Shared, tls: Option<&Reloading>) -> Agents {
         let beginning =
             || EpochCertificate { membership: self.lineage.latest().clone(), ..members::first(&self.config) };
         let known = self.lineage.charters().last().cloned().unwrap_or_else(beginning);
         let roster = Roster::new(members::roll(&self.config, &Sizes::NODE, &known));
-        let (agents, links) = self.wire(id, &roster, shared);
+        let (agents, links) = self.wire(id, &roster, shared, tls);
         let watch = self.watch(id, events, &agents, links, roster);
         Agents { agents, begun: Vec::new(), neighbours: Vec::new(), watch, stop: shared.stop.clone() }
     }
@@ -161,6 +163,7 @@ impl Outside {
         id: NodeId,
         roster: &Roster,
         shared: &Shared,
+        tls: Option<&Reloading>,
     ) -> (Vec<Box<dyn NodeAgent>>, Consumer<LinkEvent>) {
         let (config, sizes) = (&self.config, Sizes::NODE);
         let origin = Origin { node: id, lane: 0, boot: self.life };
@@ -197,17 +200,20 @@ impl Outside {
             ..wiring::client_options(config)
         };
         let outgoing = [outgoing.1, ring(1).1];
+        let take = Box::new(
+            Take::new(options, self.view(id, origin.boot, shared), take_ports)
+                .with_users(front::UserSource::Remote),
+        );
+        let reply = Box::new(Reply::new(planned.1, answers.1, ring(1).1, settled, None));
+        let [take, reply] = secure(tls, &self.listen, [take, reply]);
         let agents: Vec<Box<dyn NodeAgent>> = vec![
             Box::new(wiring::make_rx(config, identified, &numbers, rings, &roll).following(following)),
             Box::new(Open::new(incoming.1, opened.0, numbers.clone())),
-            Box::new(
-                Take::new(options, self.view(id, origin.boot, shared), take_ports)
-                    .with_users(front::UserSource::Remote),
-            ),
+            take,
             Box::new(ClientAgent::new(core, ports).publishing_level(shared.level.clone())),
             Box::new(wiring::make_seal(config, id, outgoing, seal_links.1, sealed.0, &numbers)),
             Box::new(Tx::new(wiring::SEND_STALL_MAX, sealed.1, send_links.1, numbers)),
-            Box::new(Reply::new(planned.1, answers.1, ring(1).1, settled, None)),
+            reply,
         ];
         (agents, events.1)
     }

@@ -35,6 +35,11 @@ pub(crate) fn run(args: &VerifyArgs, output: Output) -> Result<(), Failure> {
     Ok(())
 }
 
+/// What `quorate inspect backup` checks, without output.
+pub fn verify_backup(path: &Path) -> Result<(), Failure> {
+    verify(path, Output::Json).map(drop)
+}
+
 /// Checks every checksum, and parses every snapshot.
 pub(super) fn verify(path: &Path, output: Output) -> Result<Contents, Failure> {
     let mut reader = Reader::open(path)?;

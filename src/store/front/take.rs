@@ -4,6 +4,7 @@
 //! once a turn (`watched`); one that can costs nothing but its own bytes.
 
 mod events;
+mod strangers;
 mod users;
 
 use super::activity::{self, Activity};
@@ -21,6 +22,7 @@ use quorate_core::base::{Instant, Latest, ReadMode};
 use quorate_core::wire::hop::Demand;
 use quorate_runtime::io::driver::listen_for;
 use quorate_runtime::io::port::SharedPort;
+use quorate_runtime::io::strangers::Strangers;
 use quorate_runtime::io::{Agent, Completion, Driver, Fd, Op, Outcome, Token};
 use quorate_runtime::meter::stages::Stage;
 use quorate_runtime::meter::{Metered, Report, latencies};
@@ -51,6 +53,8 @@ pub struct Take {
     arrivals: VecDeque<Fd>,
     seats: Vec<Option<Seat>>,
     free: Vec<u32>,
+    /// The seats that were not authenticated when they were taken, by client id.
+    strangers: Strangers<u32>,
     /// Number of seats taken.
     open: usize,
     /// This shard's part of `Facts::connections`.
@@ -111,6 +115,7 @@ impl Take {
             arrivals: VecDeque::new(),
             seats: Vec::new(),
             free: Vec::new(),
+            strangers: Strangers::default(),
             open: 0,
             open_published: 0,
             is_drained: false,
@@ -173,7 +178,7 @@ impl Take {
         if self.desk.draining {
             return driver.submit(Op::Close { fd }, Token { agent: self.slot, value: REFUSAL });
         }
-        if !self.desk.fronts.admit(self.desk.options.connections_max) {
+        if !self.admit(driver) {
             self.desk.counters.connections_refused += 1;
             let token = Token { agent: self.slot, value: REFUSAL | u64::from(fd.0) };
             return driver.submit(Op::Send { fd, parts: vec![Bytes::from_static(TOO_MANY)] }, token);
@@ -221,6 +226,9 @@ impl Take {
             session.set_certificate_user(name.as_bytes());
         }
         session.follow_users(&mut self.desk);
+        if let Some(identity) = self.desk.directory[place].as_ref().filter(|_| !session.authenticated) {
+            self.strangers.insert(identity.id, &identity.peer, index);
+        }
         self.seats[place] = Some(Seat::new(session, fd, self.lives));
         self.open += 1;
         self.follow_up(index, driver);
@@ -429,7 +437,9 @@ impl Take {
             if seat.finished && seat.session.flow.is_gone() {
                 seat.session.charge_replies(self.desk.now);
                 self.seats[index as usize] = None;
-                self.desk.directory[index as usize] = None;
+                if let Some(identity) = self.desk.directory[index as usize].take() {
+                    self.strangers.remove(identity.id);
+                }
                 self.free.push(index);
                 self.open -= 1;
                 self.desk.fronts.release();
