@@ -14,5 +14,6 @@ mod peers;
 mod scenario;
 mod store;
 mod sweep;
+mod switching;
 mod tidy;
 mod tune;

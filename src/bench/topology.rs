@@ -223,6 +223,7 @@ mod tests {
             keys: Vec::new(),
             operator: None,
             dealing: None,
+            era: Default::default(),
             state: ClassState::Active,
             locality: Default::default(),
         };

@@ -55,6 +55,9 @@ pub struct SimArgs {
     /// group 1
     #[arg(long, conflicts_with = "twins")]
     groups: bool,
+    /// Switch those groups between all protocols under faults. Needs --level 2
+    #[arg(long, requires = "groups")]
+    switch: bool,
     /// Add, promote and remove the members of a Raft or Paxos group under faults
     #[arg(long, conflicts_with = "twins")]
     members: bool,
@@ -102,6 +105,7 @@ impl SimArgs {
             nodes: self.nodes.map(|nodes| nodes as usize),
             twins: self.twins,
             groups: self.groups,
+            switches: self.switch,
             members: self.members,
             canary: self.canary,
         }
@@ -128,6 +132,9 @@ pub fn run(args: &SimArgs, output: Output) -> Result<(), Failure> {
     {
         let why = "--members needs --protocol raft, paxos or multi-paxos, and with --groups also --level 1; the other protocols change members without it";
         return Err(Failure::new(Exit::Usage, why));
+    }
+    if args.switch && args.level == Level::One {
+        return Err(Failure::new(Exit::Usage, "--switch needs --level 2, which runs whole nodes"));
     }
     happens(args)?;
     if args.trace { trace(args, output) } else { sweep(args, output) }

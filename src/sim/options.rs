@@ -214,6 +214,8 @@ pub struct Options {
     pub twins: bool,
     /// The nodes host several groups of mixed protocols on several shards, and `protocol` is that of group 1.
     pub groups: bool,
+    /// An operator switches the protocols of those groups. Level 2 only.
+    pub switches: bool,
     /// Group 1, which is crash-tolerant, changes its members. It has spare nodes besides `nodes`: three at level 1, and up to four at level 2.
     pub members: bool,
     /// A bug that is put in on purpose. Only builds with the feature `canaries` can.
@@ -272,6 +274,7 @@ impl Options {
             nodes: None,
             twins: false,
             groups: false,
+            switches: false,
             members: false,
             canary: None,
         }
@@ -279,7 +282,8 @@ impl Options {
 
     /// The command that runs this seed.
     pub fn command(&self, seed: u64) -> String {
-        let Options { protocol, level, events, faults, nodes, twins, groups, members, canary } = *self;
+        let Options { protocol, level, events, faults, nodes, twins, groups, switches, members, canary } =
+            *self;
         let mut text = format!("quorate sim --seed {seed} --events {events}");
         if protocol != ProtocolName::default() {
             text += &format!(" --protocol {}", protocol.name());
@@ -289,6 +293,9 @@ impl Options {
         }
         if groups {
             text += " --groups";
+        }
+        if switches {
+            text += " --switch";
         }
         if members {
             text += " --members";

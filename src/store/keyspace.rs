@@ -83,6 +83,13 @@ impl Keyspace {
             self.state.routing = Routing::of(genesis, class);
         }
     }
+    /// Takes the fault model of a class whose protocol may differ from that of the class which the group has joined.
+    pub fn follow_protocol(&mut self, class: &Class) {
+        let is_byzantine = class.protocol.capabilities().is_byzantine();
+        self.state.search.is_compared = is_byzantine;
+        self.authority =
+            self.authority.map(|old| Authority { is_byzantine, operator: class.operator, ..old });
+    }
     /// The newest committed catalog. Only group 1 holds one, from version 1 on. Compare its `version` to notice a change.
     #[inline]
     pub fn catalog(&self) -> Option<&Arc<Catalog>> {

@@ -5,6 +5,7 @@ use super::Finder::{self, Ballots, Epochs, Liars, Members, Nodes, Room, Scenario
 use super::{disk, rooms};
 use crate::model::paxos::scenarios;
 use crate::pbft::{collectors, early, fast, members, primary, starts, stories};
+use crate::switching;
 use quorate::base::NodeId;
 use quorate::base::canary::Canary;
 use quorate::protocol::bft::Attack;
@@ -30,6 +31,7 @@ pub const FINDERS: &[(Canary, Finder)] = &[
     (Canary::VoteReplyAnyTerm, Scenario("late_vote_of_an_earlier_term")),
     (Canary::NoPreVote, Scenario("pre_vote_rejoiner_does_not_disturb")),
     (Canary::NoCheckQuorum, Scenario("leader_that_hears_nobody_steps_down")),
+    (Canary::AppliedAfterSeal, room!(switching::calm_switches)),
     (Canary::AckBeforeDurable, Seeds { typical: 1, property: "promises" }),
     (Canary::CountOwnUndurable, Seeds { typical: 2, property: "durability" }),
     (Canary::SingleNodeUndurable, Seeds { typical: 9, property: "durability" }),

@@ -56,6 +56,7 @@ mod shards;
 mod slow_network;
 mod snapshots;
 mod streams;
+mod switching;
 mod tls;
 mod types;
 mod upgrade;

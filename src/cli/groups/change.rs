@@ -11,9 +11,8 @@ use quorate_node::admin::Token;
 use quorate_node::members::change::Failure as Stopped;
 use quorate_node::members::change::catalog::Driver;
 use quorate_node::members::change::joint::sign_present;
-use quorate_node::members::change::survey::{self, Survey};
+use quorate_node::members::change::survey::Survey;
 use serde_json::json;
-use std::time::Duration;
 
 pub(super) fn run(
     request: Request,
@@ -22,23 +21,32 @@ pub(super) fn run(
     token: Token,
     output: Output,
 ) -> Result<(), Failure> {
-    let wait = Duration::from_secs(access.wait.clamp(1, u32::MAX.into()));
-    let survey = Survey::ask(
-        &survey::Target { addresses: target.addresses, config: target.config },
-        Some(&request),
-        wait,
-    )?;
+    let adds_byzantine =
+        matches!(&request, Request::Create(new) if new.protocol.capabilities().is_byzantine());
+    let survey = target.survey(adds_byzantine, access)?;
     let request = request.placed(&survey.catalog, &survey.nodes).map_err(Stopped::from)?;
     let change =
         Change::new(request, survey.cluster.clone()).and_then(|change| change.among(survey.nodes.clone()));
     let mut change = change.map_err(Stopped::from)?;
-    let operator = survey.is_signed.then(|| operator_key(target, access, &survey)).transpose()?;
+    let driver = connect(&survey, target, access, token, output)?;
+    let catalog = driver.carry_out(&mut change, driver.believe(survey.catalog)?)?;
+    finish(&driver, &survey.addresses, &change, &catalog, output)
+}
+
+/// The driver for a change, with the operator's key if that is needed.
+pub(super) fn connect(
+    survey: &Survey,
+    target: &Target<'_>,
+    access: &AccessArgs,
+    token: Token,
+    output: Output,
+) -> Result<Driver, Failure> {
+    let wait = access.wait();
+    let operator = survey.is_signed.then(|| operator_key(target, access, survey)).transpose()?;
     if let Some(key) = &operator {
         sign_present((target.addresses, target.config), &token, key, wait, output.progress())?;
     }
-    let driver = Driver::new(&survey, token, operator, wait, output.progress());
-    let catalog = driver.carry_out(&mut change, driver.believe(survey.catalog)?)?;
-    finish(&driver, &survey.addresses, &change, &catalog, output)
+    Ok(Driver::new(survey, token, operator, wait, output.progress()))
 }
 
 fn operator_key(target: &Target<'_>, access: &AccessArgs, survey: &Survey) -> Result<SigningKey, Failure> {

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 /// So many groups fit one response, even with the longest names and prefixes.
 const PAGE_GROUPS: usize = 4096;
 /// The fields of a group that all nodes with the same catalog report alike.
-const DEFINED: [&str; 6] = ["id", "name", "protocol", "prefix", "members", "state"];
+const DEFINED: [&str; 7] = ["id", "name", "protocol", "switching_from", "prefix", "members", "state"];
 
 pub(super) fn run(addresses: &[String], output: Output) -> Result<(), Failure> {
     let answers = poll(addresses, usize::MAX, PATIENCE, fetch, |_| false);
@@ -107,6 +107,9 @@ fn table(groups: &[Value]) -> String {
     let row = |group: &Value| {
         let mut row: Vec<String> =
             ["id", "name", "protocol", "prefix"].map(|field| cell(&group[field])).into();
+        if let Some(from) = group["switching_from"].as_str() {
+            row[2] = format!("{from}->{}", row[2]);
+        }
         row.extend([joined(&group["slots"], "-"), cell(&group["shard"]), members(group)]);
         let protocol = group["protocol"].as_str().and_then(quorate_core::protocol::ProtocolKind::named);
         let absent =

@@ -1,10 +1,11 @@
-//! `quorate ctl groups`: lists, creates and drops groups.
+//! `quorate ctl groups`: lists, creates and drops groups, and switches their protocols.
 //!
 //! - `list` merges the nodes' reports.
 //! - `change` drives a change step by step and signs each version, because no node has the operator's key.
 
 mod change;
 mod list;
+mod switch;
 
 use super::exit::Failure;
 use super::output::Output;
@@ -15,8 +16,10 @@ use quorate_core::catalog::change::Request;
 use quorate_core::catalog::regions::Locality;
 use quorate_core::protocol::ProtocolKind;
 use quorate_node::admin::Token;
+use quorate_node::members::change::survey::{self, Survey};
 use quorate_runtime::config::{Resolved, groups, regions, units};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 /// The subcommands of `quorate ctl groups`.
 #[derive(Subcommand, Debug)]
@@ -27,6 +30,8 @@ pub(super) enum GroupsAsk {
     Create(CreateArgs),
     /// Drop a group and delete all its keys
     Drop(DropArgs),
+    /// Switch a group to another consensus protocol while it serves
+    SetProtocol(switch::SwitchArgs),
 }
 
 /// The arguments of `quorate ctl groups create`.
@@ -94,6 +99,20 @@ pub(super) struct Target<'a> {
     pub config_file: Option<&'a Path>,
 }
 
+impl AccessArgs {
+    fn wait(&self) -> Duration {
+        Duration::from_secs(self.wait.clamp(1, u32::MAX.into()))
+    }
+}
+
+impl Target<'_> {
+    /// What a change starts from. `adds_byzantine` says whether it makes a class Byzantine-tolerant.
+    fn survey(&self, adds_byzantine: bool, access: &AccessArgs) -> Result<Survey, Failure> {
+        let target = survey::Target { addresses: self.addresses, config: self.config };
+        Ok(Survey::ask_before(&target, adds_byzantine, access.wait())?)
+    }
+}
+
 /// Runs the command. `token` reads the admin token from the given file or the configured one.
 pub(super) fn run(
     ask: Option<&GroupsAsk>,
@@ -103,6 +122,9 @@ pub(super) fn run(
 ) -> Result<(), Failure> {
     let (request, access) = match ask {
         None | Some(GroupsAsk::List) => return list::run(target.addresses, output),
+        Some(GroupsAsk::SetProtocol(args)) => {
+            return switch::run(args, target, token(args.access.token_file.as_ref())?, output);
+        }
         Some(GroupsAsk::Drop(DropArgs { name, access })) => (Request::Drop(name.clone()), access),
         Some(GroupsAsk::Create(args)) => {
             let definition = Definition {

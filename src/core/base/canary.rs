@@ -54,6 +54,10 @@ canaries! {
     /// A quiescent follower stays quiescent after the link to its leader is lost.
     QuiescentWithoutLeader = "quiescent-without-leader", "Raft thesis 3.4: a follower must notice a failed leader";
 
+    // Switching protocols.
+    /// Entries after the seal of a log still take effect.
+    AppliedAfterSeal = "applied-after-seal", "Lamport, Malkhi and Zhou, Reconfiguring a State Machine: the stop command";
+
     // Raft: the log.
     /// Entries are acknowledged before they are durable.
     AckBeforeDurable = "ack-before-durable", "hazard R3; NATS 2.12.1, lazy fsync";

@@ -273,8 +273,9 @@ pub fn check(catalog: &Catalog, definition: &Definition, cluster: &Cluster) -> R
     if u64::from(GROUPS_MAX) < groups {
         return Err(ChangeError::TooManyGroups(groups));
     }
-    if catalog.next_group.0.checked_add(*partitions).is_none() {
-        return Err(ChangeError::IdsExhausted(u32::MAX - catalog.next_group.0));
+    let ids_left = super::switch::GROUP_IDS_END.saturating_sub(catalog.next_group.0);
+    if ids_left < *partitions {
+        return Err(ChangeError::IdsExhausted(ids_left));
     }
     let bytes = catalog.with_class(definition, cluster, ClassState::Active).signed_len();
     if CATALOG_BYTES_MAX < bytes { Err(ChangeError::TooLarge(bytes)) } else { Ok(()) }
@@ -328,7 +329,11 @@ fn check_settings(definition: &Definition, cluster: &Cluster) -> Result<(), Chan
     }
 }
 
-fn check_keys(protocol: &'static str, members: NodeSet, cluster: &Cluster) -> Result<(), ChangeError> {
+pub(super) fn check_keys(
+    protocol: &'static str,
+    members: NodeSet,
+    cluster: &Cluster,
+) -> Result<(), ChangeError> {
     if members.len() < BYZANTINE_MEMBERS_MIN {
         return Err(ChangeError::TooFewMembers { protocol, count: members.len() });
     }

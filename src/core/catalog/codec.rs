@@ -10,12 +10,14 @@
 //! members   epoch u64 · faulty u8 · members u64 · learners u64 · witnesses u64 · retired u64 · ids (wide) · keys · dealing
 //! ids       count u8 · id u32...              keys       count u8 · (node u8 · key 32)...
 //! class     name · protocol · prefix · first group u32 · partitions u32 · members u64 · faulty u8 · optional quota u64 · level u64
-//!           · keys · optional operator 32 · state u8 · dealing
+//!           · keys · optional operator 32 · state u8 · dealing · era
+//! era       if bit 7 of `state` is set: number u32 · epoch u64 · retired u64 · ids (wide) · 0 u8, or 1 u8, class and locality (previous)
 //! dealing   if bit 6 of `faulty` is set: length u16 · bytes
 //! text      length u8 · UTF-8                 optional   0 u8, or 1 u8 and the value
 //! ```
 
 use super::regions::{Locality, Regions};
+use super::switch::{Era, GROUP_IDS_END};
 use super::{
     CATALOG_BYTES_MAX, Catalog, Class, ClassState, Configuration, GROUPS_MAX, Host, Placement, SLOTS,
 };
@@ -31,6 +33,8 @@ use std::sync::Arc;
 const MAGIC: [u8; 8] = *b"QUOCAT01";
 const MAGIC_WITH_MOVES: [u8; 8] = *b"QUOCAT02";
 const MAGIC_WITH_REGIONS: [u8; 8] = *b"QUOCAT03";
+/// The bit of the encoded state that announces an era.
+const HAS_ERA: u8 = 0x80;
 const STATES: [ClassState; 3] = [ClassState::Creating, ClassState::Active, ClassState::Dropping];
 
 impl Catalog {
@@ -53,7 +57,7 @@ impl Catalog {
         let (cluster, version) = (ClusterId(array(bytes)?), u64::from_le_bytes(array(bytes)?));
         let next_group = GroupId(u32::from_le_bytes(array(bytes)?));
         let count = u16::from_le_bytes(array(bytes)?);
-        let classes = (0..count).map(|_| Class::take(bytes)).collect::<Option<Vec<Class>>>()?;
+        let classes = (0..count).map(|_| Class::take(bytes, true)).collect::<Option<Vec<Class>>>()?;
         let (placements, departed, signature) = Default::default();
         let mut catalog = Catalog {
             cluster,
@@ -189,11 +193,14 @@ impl Class {
         out.put_u64_le(self.level);
         put_keys(out, &self.keys);
         put_optional(out, self.operator.map(|key| key.0));
-        out.put_u8(self.state as u8);
+        out.put_u8(self.state as u8 | if 0 < self.era.number { HAS_ERA } else { 0 });
         member_dealing::put(out, self.dealing.as_ref());
+        if 0 < self.era.number {
+            self.era.put(out);
+        }
     }
 
-    fn take(bytes: &mut &[u8]) -> Option<Class> {
+    fn take(bytes: &mut &[u8], may_be_switching: bool) -> Option<Class> {
         let (name, protocol, prefix) = (text(bytes)?, ProtocolKind::named(&text(bytes)?)?, text(bytes)?);
         let first_group = GroupId(u32::from_le_bytes(array(bytes)?));
         let partitions = u32::from_le_bytes(array(bytes)?);
@@ -201,8 +208,10 @@ impl Class {
         let memory_max = take_optional(bytes)?.map(u64::from_le_bytes);
         let (level, keys) = (u64::from_le_bytes(array(bytes)?), take_keys(bytes)?);
         let operator = take_optional(bytes)?.map(VerifyingKey);
-        let state = *STATES.get(usize::from(array::<1>(bytes)?[0]))?;
+        let [flagged] = array(bytes)?;
+        let state = *STATES.get(usize::from(flagged & !HAS_ERA))?;
         let (faulty, dealing) = member_dealing::take(bytes, faulty)?;
+        let era = if flagged & HAS_ERA == 0 { Era::default() } else { Era::take(bytes, may_be_switching)? };
         let class = Class {
             name,
             protocol,
@@ -218,15 +227,50 @@ impl Class {
             dealing,
             state,
             locality: Locality::default(),
+            era,
         };
         class.is_valid().then_some(class)
     }
 
     fn is_valid(&self) -> bool {
         (1..=u32::from(SLOTS)).contains(&self.partitions)
-            && self.first_group.0.checked_add(self.partitions).is_some()
+            && self.first_group.0.checked_add(self.partitions).is_some_and(|end| end <= GROUP_IDS_END)
+            && (self.era.number == 0 || self.first_group != GROUP_ONE)
+            && self.era.previous.iter().all(|previous| {
+                previous.era.number == self.era.number - 1 && self.has_switched_from(previous)
+            })
             && self.memory_max.is_none_or(|bytes| u32::try_from(bytes.div_ceil(1 << 20)).is_ok())
             && Configuration::initial(self).is_valid(self)
+    }
+}
+
+impl Era {
+    fn put(&self, out: &mut Vec<u8>) {
+        out.put_u32_le(self.number);
+        out.put_u64_le(self.epoch);
+        out.put_u64_le(self.retired.0);
+        put_ids(out, &self.wide_ids);
+        out.put_u8(self.previous.is_some().into());
+        if let Some(previous) = &self.previous {
+            previous.put(out);
+            previous.locality.put(out);
+        }
+    }
+
+    fn take(bytes: &mut &[u8], may_be_switching: bool) -> Option<Era> {
+        let (number, epoch) = (u32::from_le_bytes(array(bytes)?), u64::from_le_bytes(array(bytes)?));
+        let (retired, wide_ids) = (NodeSet(u64::from_le_bytes(array(bytes)?)), take_ids(bytes)?);
+        let previous = match take_optional::<0>(bytes)? {
+            None => None,
+            Some([]) if !may_be_switching => return None,
+            Some([]) => {
+                let class = Class::take(bytes, false)?;
+                Some(Arc::new(Class { locality: Locality::take(bytes)?, ..class }))
+            }
+        };
+        // Each switch begins an epoch.
+        let is_valid = 0 < number && u64::from(number) <= epoch && epoch < u32::MAX.into();
+        is_valid.then_some(Era { number, epoch, retired, wide_ids, previous })
     }
 }
 

@@ -1,6 +1,6 @@
 //! The threshold keys of the classes whose protocol needs them (`Capabilities::dealt_keys`).
 //!
-//! A new class and a new target of a move lack their dealing until the operator's command adds it. No node accepts such a catalog.
+//! A new class, a switched class and a new target of a move lack their dealing until the operator's command adds it. No node accepts such a catalog.
 //! Classes with the same members may share a dealing, because every use of a key names the group.
 
 use super::{Catalog, Configuration};

@@ -11,6 +11,7 @@ mod placement;
 pub mod regions;
 mod router;
 mod slot;
+pub mod switch;
 
 pub use placement::{Configuration, Host, Placement};
 pub use router::Router;
@@ -26,6 +27,7 @@ use regions::{Locality, Regions};
 use std::collections::BTreeMap;
 use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
+use switch::Era;
 
 /// The name of the class that owns all keys without a matching prefix.
 pub const DEFAULT_CLASS: &str = "default";
@@ -68,7 +70,7 @@ pub enum ClassState {
     Dropping,
 }
 
-/// The keys with one prefix, and the groups that replicate them. Only `state` changes during its life.
+/// The keys with one prefix, and the groups that replicate them. Only `state` changes, except by a switch of its protocol.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Class {
     /// Unique in the catalog.
@@ -100,6 +102,8 @@ pub struct Class {
     pub state: ClassState,
     /// The regions of its data, its witness and its leaders.
     pub locality: Locality,
+    /// Its switches of protocol. The fields that describe its initial members refer to the start of this era.
+    pub era: Era,
 }
 
 /// All classes of a cluster.
@@ -213,6 +217,7 @@ impl Catalog {
             dealing: None,
             state,
             locality,
+            era: Era::default(),
         });
         self.next_group.0 += partitions;
     }
@@ -249,10 +254,12 @@ impl Catalog {
         self.active().map(|class| class.partitions).sum()
     }
 
-    /// Whether this catalog can be a later version of `earlier`: it keeps each class as it was or drops it, and revives no group.
+    /// Whether this catalog can be a later version of `earlier`: it keeps, switches or drops each class, and revives no group.
     pub fn continues(&self, earlier: &Catalog) -> bool {
         let is_kept = |class: &Class| {
-            let is_same = |old: &Class| *old == Class { state: old.state, ..class.clone() };
+            let is_same = |old: &Class| {
+                *old == Class { state: old.state, ..class.clone() } || class.has_switched_from(old)
+            };
             let same = earlier
                 .classes
                 .iter()

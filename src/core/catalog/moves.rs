@@ -54,6 +54,10 @@ pub enum MoveError {
         "the group {0:?} is being created; wait for that command, repeat it, or run `quorate ctl groups drop --name {0}`"
     )]
     Creating(String),
+    #[error(
+        "the group {class:?} is switching to {protocol}; complete that with `quorate ctl groups set-protocol --name {class} --to {protocol}`"
+    )]
+    Switching { class: String, protocol: &'static str },
     #[error("the members of the {protocol} group {class:?} cannot change; drop the group first")]
     Fixed { class: String, protocol: &'static str },
     #[error("node {node} is not a member of the group {class:?}, whose members are {}; name one of them", list(*.members))]
@@ -122,9 +126,10 @@ impl Catalog {
         })
     }
 
-    /// Whether a class whose changes the operator signs is moving.
+    /// Whether a class whose changes the operator signs is moving, or the operator has signed a switch that has not ended.
     pub fn has_signed_move(&self) -> bool {
         self.moving().any(|(class, _)| class.is_changed_by_signature())
+            || (self.signature.is_some() && self.active().any(Class::is_switching))
     }
 
     /// Whether the removal of this node from the cluster has begun or ended.
@@ -373,7 +378,9 @@ impl Configuration {
                 && self.has_identity(class, *node)
         };
         let signers: NodeSet = self.members.iter().chain(self.node_keys().map(|(node, _)| node)).collect();
-        if !capabilities.is_reconfigurable() {
+        if class.is_switching() {
+            Err(MoveError::Switching { class: name, protocol: class.protocol.name() })
+        } else if !capabilities.is_reconfigurable() {
             Err(MoveError::Fixed { class: name, protocol: class.protocol.name() })
         } else if data == 0 {
             Err(MoveError::NoVoter(name))

@@ -36,7 +36,7 @@ pub struct Host {
 /// The members of a class and their roles.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Configuration {
-    /// The number of moves that lead to it. Where the operator signs changes, this is the epoch of every group.
+    /// The number of moves and switches that lead to it. Where the operator signs changes, this is the epoch of every group.
     pub epoch: u64,
     /// How many members may be Byzantine.
     pub faulty: u8,
@@ -108,7 +108,9 @@ impl Configuration {
     pub(super) fn initial(class: &Class) -> Configuration {
         let (members, faulty, keys) = (class.members, class.faulty, class.keys.clone());
         let (witnesses, dealing) = (class.locality.witnesses, class.dealing.clone());
-        Configuration { members, faulty, keys, witnesses, dealing, ..Configuration::default() }
+        let (epoch, retired, wide_ids) = (class.era.epoch, class.era.retired, class.era.wide_ids.clone());
+        let learners = NodeSet::default();
+        Configuration { epoch, faulty, members, learners, witnesses, retired, wide_ids, keys, dealing }
     }
 
     /// The members that vote, including witnesses.

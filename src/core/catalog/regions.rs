@@ -161,7 +161,7 @@ impl Locality {
         out.put_u64_le(self.witnesses.0);
     }
 
-    fn take(bytes: &mut &[u8]) -> Option<Locality> {
+    pub(super) fn take(bytes: &mut &[u8]) -> Option<Locality> {
         let [count] = array(bytes)?;
         Some(Locality {
             regions: (0..count).map(|_| take_name(bytes)?).collect::<Option<_>>()?,

@@ -1,11 +1,12 @@
 //! The [`Applier`]: applies a group's committed entries to its state machine, each batch at most once.
 
+use super::era::{self, EraState};
 use super::level::Genesis;
 use super::{Admission, Context, Digestible, Replies, Sessions, StateMachine, reply_cache};
 use crate::base::canary::{self, Canary};
-use crate::base::{Digest, GroupId, NodeSet, Slot, Stamp, Term};
+use crate::base::{Digest, GROUP_ONE, GroupId, NodeSet, Slot, Stamp, Term};
 use crate::wire::hop::SnapshotId;
-use crate::wire::members::OPERATOR;
+use crate::wire::members::{Members, Membership, OPERATOR};
 use crate::wire::{self, Entry, EntryKind};
 use bytes::Bytes;
 
@@ -19,6 +20,8 @@ pub struct Applier<M> {
     genesis: Genesis,
     /// Invariant: equals `genesis.level(&sessions)`.
     level: u64,
+    /// Invariant: equals `EraState::of(&sessions)`.
+    era: EraState,
     applied: Slot,
     term: Term,
     /// The highest timestamp of an applied entry.
@@ -55,6 +58,7 @@ impl<M: StateMachine> Applier<M> {
             sessions: Sessions::default(),
             genesis,
             level: genesis.level,
+            era: EraState::default(),
             applied: Slot::ZERO,
             term: Term::ZERO,
             now: Stamp::ZERO,
@@ -72,8 +76,8 @@ impl<M: StateMachine> Applier<M> {
 
     /// Puts another machine in the place of this one. It must have the same replicated state.
     pub fn map_machine<N>(self, map: impl FnOnce(M) -> N) -> Applier<N> {
-        let Applier { group, machine, sessions, genesis, level, applied, term, now, digesting } = self;
-        Applier { group, machine: map(machine), sessions, genesis, level, applied, term, now, digesting }
+        let Applier { group, machine, sessions, genesis, level, era, applied, term, now, digesting } = self;
+        Applier { group, machine: map(machine), sessions, genesis, level, era, applied, term, now, digesting }
     }
 
     /// The group whose entries are applied.
@@ -92,6 +96,11 @@ impl<M: StateMachine> Applier<M> {
     pub fn level(&self) -> u64 {
         self.level
     }
+    /// The era of the state, and whether its log is sealed.
+    #[inline]
+    pub fn era(&self) -> EraState {
+        self.era
+    }
     /// The session table, the reply cache and the membership.
     pub fn sessions(&self) -> &Sessions {
         &self.sessions
@@ -109,6 +118,11 @@ impl<M: StateMachine> Applier<M> {
     pub fn apply(&mut self, entry: &Entry, replies: Option<&mut Replies>) -> Admission {
         assert_eq!(entry.slot, self.applied.next(), "entries come in the order of the log");
         self.finish_work();
+        if self.era.seal.is_some() && !canary::on(Canary::AppliedAfterSeal) {
+            // Not even the time advances, so the state is the same at every later slot.
+            (self.applied, self.term) = (entry.slot, entry.term);
+            return Admission::Gap;
+        }
         (self.applied, self.term, self.now) = (entry.slot, entry.term, self.now.max(entry.stamp));
         self.machine.advance(self.now, entry.body.len());
         let admission = if entry.kind == EntryKind::Empty {
@@ -125,7 +139,28 @@ impl<M: StateMachine> Applier<M> {
             self.genesis.count_votes(&mut self.sessions);
             self.level = self.genesis.level(&self.sessions);
         }
+        if entry.origin.lane == era::LANE && self.group != GROUP_ONE {
+            self.count_era_votes();
+        }
         admission
+    }
+
+    #[cold]
+    fn count_era_votes(&mut self) {
+        let members = self.sessions.members().now().map_or(self.genesis.members, |(_, now)| now.nodes());
+        if self.era.seal.is_none() && self.era.is_outvoted(&self.sessions, members) {
+            self.era = EraState { seal: Some(self.applied), ..self.era }.record(&mut self.sessions);
+        }
+    }
+
+    /// Makes a sealed state the one from which the next era begins, at `base`. The sessions stay, so a batch that is submitted again
+    /// takes effect once. No snapshot or digest may be in progress.
+    pub fn begin_era(&mut self, base: Slot, term: Term, membership: Membership) {
+        assert!(self.era.seal.is_some() && self.digesting.is_none());
+        self.finish_work();
+        (self.applied, self.term) = (base, term);
+        *self.sessions.members_mut() = Members::at(base, membership);
+        self.era = EraState { number: self.era.number + 1, base, seal: None }.record(&mut self.sessions);
     }
 
     /// Does all [work](StateMachine::has_work) that the last entry has left. The methods that need it call this themselves, so a caller
@@ -218,6 +253,7 @@ impl<M: StateMachine> Applier<M> {
         self.machine.install(restore);
         (self.applied, self.term, self.now) = (id.slot, id.term, id.stamp);
         self.level = self.genesis.level(&sessions);
+        self.era = EraState::of(&sessions);
         self.sessions = sessions;
         self.digesting = None;
         if canary::on(Canary::LastRepliesForgotten) {

@@ -11,6 +11,7 @@
 //! | state transfer that fetches and verifies only the differing ranges | [`Ranged`] |
 
 mod applier;
+pub mod era;
 mod level;
 pub mod reply_cache;
 pub mod sessions;
@@ -78,7 +79,7 @@ pub trait StateMachine {
     ///
     /// With `replies`, append one reply per command. Without, no client waits at this replica; the state must change in the same way.
     ///
-    /// A vote for a feature level arrives as an empty batch in the lane [`crate::wire::level::LANE`]. It must have no effect.
+    /// A vote arrives as an empty batch in the lane [`crate::wire::level::LANE`] or [`era::LANE`]. It must have no effect.
     fn apply(&mut self, batch: &[u8], context: &Context, replies: Option<&mut Replies>);
 
     /// Executes a read-only batch at feature level `level`, and appends one reply per command.

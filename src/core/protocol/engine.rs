@@ -139,6 +139,9 @@ impl Lead for Engine {
     fn vouch(&self, batch: &mut Batch) {
         dispatch!(self, core => Lead::vouch(core.as_ref(), batch));
     }
+    fn log_decisions(&mut self, out: &mut Outbox) {
+        dispatch!(self, core => Lead::log_decisions(core.as_mut(), out));
+    }
     fn last(&self) -> Slot {
         dispatch!(self, core => Lead::last(core.as_ref()))
     }

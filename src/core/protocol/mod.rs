@@ -284,6 +284,9 @@ pub trait Lead<M = crate::wire::Message>: Protocol<Message = M> {
     }
     /// Signs a batch of this node's clients, where replicas ask for that.
     fn vouch(&self, _batch: &mut Batch) {}
+    /// Writes the records of decisions that the core has put off. With `StateTransfer::Certified`, a restart then commits all that
+    /// is committed now, without any peer.
+    fn log_decisions(&mut self, _out: &mut Outbox) {}
     /// The newest entry's slot.
     fn last(&self) -> Slot;
     /// The newest decided slot.

@@ -19,6 +19,12 @@ pub fn seed_position(protocol: ProtocolKind, settings: &Settings) -> (Slot, Term
     }
 }
 
+/// The same for a group that switches to `protocol` with the members of `epoch`: a number that the slot must be a multiple of, and the term.
+pub fn era_position(protocol: ProtocolKind, settings: &Settings, epoch: u64) -> (u64, Term) {
+    let (slot, term) = seed_position(protocol, settings);
+    (slot.0, if protocol == ProtocolKind::HoneyBadger { Term(honeybadger::first_epoch(epoch)) } else { term })
+}
+
 /// The log of a replica that has that snapshot, whose state has `digest`. With it, a replica that lacks the snapshot refuses to start.
 pub fn seed_records(protocol: ProtocolKind, id: SnapshotId, digest: Digest) -> Vec<Record> {
     let SnapshotId { group, slot, term, stamp } = id;
@@ -32,9 +38,13 @@ pub fn seed_records(protocol: ProtocolKind, id: SnapshotId, digest: Digest) -> V
             Record::Paxos { group, note: paxos::Note::Promised { ballot: paxos::Ballot::ZERO } }
         }
         ProtocolKind::HoneyBadger => {
-            Record::HoneyBadger { group, note: honeybadger::Note::Retired { place: slot.next(), epoch: 1 } }
+            let note = honeybadger::Note::Retired { place: slot.next(), epoch: term.0 + 1 };
+            Record::HoneyBadger { group, note }
         }
     };
+    // After a switch a member may lack the snapshot. HoneyBadger certifies and offers a snapshot only if it lies above the floor.
+    let is_uncertified = protocol == ProtocolKind::HoneyBadger && 0 < honeybadger::membership_epoch(term.0);
+    let slot = Slot(slot.0 - u64::from(is_uncertified));
     vec![first, Record::Floor { group, slot, term, stamp, reset: false }]
 }
 

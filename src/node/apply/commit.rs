@@ -159,6 +159,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         self.replies_hint = (bytes.len().min(REPLIES_HINT_MAX), ends.len());
         let (sequence, replies) = (entry.sequence, bytes.into());
         if is_own {
+            let voices = self.sole_voter().or(voices);
             shared.answer(self.id, Answer::Write { sequence, replies, ends, made, voices });
         } else if let Some(sender) = &mut self.replies {
             sender.replied(entry.origin, sequence, replies);

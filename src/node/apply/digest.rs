@@ -53,10 +53,16 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
     /// Begins the requested digest. Returns false if it has to wait; no entry is applied meanwhile.
     pub(super) fn begin_requested_digest(
         &mut self,
-        shared: &Shared,
+        shared: &mut Shared,
         slot: Slot,
         with_snapshot: bool,
     ) -> bool {
+        if let Some(seal) = self.applier().era().seal {
+            let is_taken = self.prepare_sealed(shared, seal, slot);
+            if !is_taken || self.digests.requested.is_none() {
+                return is_taken;
+            }
+        }
         let applied = self.applier().applied();
         // Either a snapshot must first fill a gap, or the previous digest is unfinished and the protocol must not run ahead of it.
         if applied < slot || self.applier().digesting().is_some() {
@@ -123,6 +129,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
     fn is_digest_on_schedule(&self, now: Instant) -> bool {
         let (applied, remaining) = (self.applier().applied(), self.applier().machine().digest_remaining());
         let is_urgent = self.digests.requested.is_some_and(|(slot, _)| slot <= applied)
+            || self.is_switching()
             || self.comparing.blocks_entries();
         !is_urgent && self.digests.pace.is_some_and(|pace| pace.may_pause(now, applied.0, remaining as u64))
     }

@@ -1,6 +1,7 @@
 //! Keeps the agent's groups equal to those that the node's [`Directory`] places on its shard.
 
 use super::catalog::CatalogOffers;
+use super::era::Eras;
 use super::events::Forwarder;
 use super::hosted::{Hosted, RECLAIMED_PER_TURN};
 use super::intake::refusal;
@@ -44,10 +45,17 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Follower<M, S> {
     }
     /// Starts a hosted group from `state`, or else empty.
     fn start(&self, id: GroupId, state: Option<S>) -> Option<Hosted<M, S>> {
-        let group = self.hosted(id)?;
-        let state = state.unwrap_or_else(|| (self.factory.state)(group));
-        let replies = GroupReplies::of(group, self.directory.config().node.id, &self.losses);
-        Some(Hosted::new(state, (self.factory.status)(group), group.triggers(), replies))
+        let (newest, me) = (self.hosted(id)?, self.directory.config().node.id);
+        let state = state.unwrap_or_else(|| (self.factory.state)(newest.earliest()));
+        let group = newest.in_era(state.borrow().era().number);
+        let replies = GroupReplies::of(group, me, &self.losses);
+        let mut hosted = Hosted::new(state, (self.factory.status)(group), group.triggers(), replies);
+        if id != GROUP_ONE {
+            hosted.eras = Some(Box::new(Eras::new(group, me, self.losses.clone())));
+            hosted.applier_mut().machine_mut().follow_class(&group.class);
+            hosted.learn_eras(&self.groups.all[&id]);
+        }
+        Some(hosted)
     }
     /// Whether a message to a member may have been lost since the last call.
     fn has_new_losses(&mut self) -> bool {
@@ -155,6 +163,11 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> ApplyAgent<M, S> {
             group.set_paused(&mut self.shared, false);
             self.shared.totals.memory -= group.counts.memory;
             self.dropped.push_back(group);
+        }
+        for (id, group) in &mut self.groups {
+            if group.learn_eras(&follower.groups.all[id]) {
+                self.schedule.wake(*id, &mut group.place);
+            }
         }
         let hosted = || follower.groups.hosted(follower.shard);
         let unstarted = hosted().map(|group| group.id).filter(|id| !self.groups.contains_key(id)).collect();

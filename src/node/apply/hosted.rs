@@ -45,6 +45,7 @@ pub(super) struct Hosted<M: Observable, S> {
     pub digests: Digests,
     pub comparing: Comparing,
     pub replies: Option<GroupReplies>,
+    pub eras: Option<Box<super::era::Eras>>,
     pub idle: Idle,
     pub searching: super::search::Searching,
     /// The ring to the snapshot manager or to other nodes was full in the group's last turn.
@@ -78,6 +79,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
             restoring: None,
             exporting: None,
             replies,
+            eras: None,
             idle: Idle::default(),
             searching: Default::default(),
             is_blocked: false,

@@ -5,7 +5,7 @@ use super::{ApplyAgent, Captures, Observable, Ports, Progress};
 use crate::groups::{Directory, Group};
 use quorate_core::base::bounds::Bounds;
 use quorate_core::base::{NodeId, Number, Origin};
-use quorate_core::catalog::Catalog;
+use quorate_core::catalog::{Catalog, Class};
 use quorate_core::machine::{Sessions, StateMachine};
 use quorate_core::wire::hop::{PeerNumbers, SnapshotId};
 use quorate_learn::detect::Activity;
@@ -89,6 +89,9 @@ impl Observable for Keyspace {
         if !status.bounds.is_empty() {
             self.publish_bounds(status.bounds.clone());
         }
+    }
+    fn follow_class(&mut self, class: &Class) {
+        self.follow_protocol(class);
     }
     fn publish(&self, status: &StoreStatus) {
         status.keys.set(self.keys() as u64);

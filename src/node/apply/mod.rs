@@ -9,6 +9,7 @@
 //!   has what a group does when its input stops. `replies` sends replies to other nodes and to native clients. `compare` finds the slots
 //!   at which replicas are compared and repaired. `work` runs the long computation that an entry has left. `events` passes
 //!   messages and changes of keys to the front ends.
+//! - `era` takes a group's state from one protocol to the next.
 //! - `search` gives searches and indexes their steps.
 //! - `pace` spreads snapshots and digests over time, and `permits` limits how many snapshots are written at once.
 //! - `status`: published numbers and metrics. `keyspace` adds those of the Redis store, and is the only file that knows of it.
@@ -18,6 +19,7 @@ mod catalog;
 mod commit;
 mod compare;
 mod digest;
+mod era;
 mod events;
 mod follow;
 #[cfg(test)]

@@ -185,6 +185,12 @@ impl GroupReplies {
         let replies = GroupReplies::new(group.id, leader, (me, group.class.members), losses);
         (is_byzantine || group.id != GROUP_ONE).then_some(GroupReplies { is_byzantine, ..replies })
     }
+    /// Keeps the replies of the previous era, for the clients that retry across a switch of protocols.
+    pub fn continuing(self, previous: Option<GroupReplies>) -> GroupReplies {
+        let (peers, clients) =
+            previous.map(|previous| (previous.peers, previous.clients)).unwrap_or_default();
+        GroupReplies { peers, clients, ..self }
+    }
     /// Whether a loss on a link would cause digests to be sent again.
     pub fn has_digests(&self) -> bool {
         !self.peers.is_empty()

@@ -69,6 +69,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
                 self.working = None;
                 self.report_skipped_events(shared);
                 self.snapshots.restart(self.id, shared);
+                self.follow_era(shared);
                 self.digests.restart(applied);
                 self.restart_comparing(shared, is_repair);
                 self.progress.damaged.set(0);

@@ -220,6 +220,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         let (applied, machine) = (self.applier().applied(), self.applier().machine());
         let is_urgent = self.digests.requested.is_some_and(|(slot, snapshot)| snapshot && slot <= applied)
             || self.comparing.blocks_entries()
+            || self.is_switching()
             || READY_BYTES_MAX < machine.snapshot_ready_bytes()
             || shared.permits.is_contended(&self.snapshots.claim);
         let Snapshots { triggers, pace, entries_since, bytes_since, .. } = &self.snapshots;

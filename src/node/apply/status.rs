@@ -5,7 +5,7 @@ use super::capture::Captures;
 use super::hosted::Hosted;
 use super::shared::Shared;
 use quorate_core::base::{GroupId, Number};
-use quorate_core::catalog::Catalog;
+use quorate_core::catalog::{Catalog, Class};
 use quorate_core::machine::{Admission, Applier, Buffered, Digestible, Sessions, SimpleMachine};
 use quorate_core::wire::hop::SnapshotId;
 use quorate_runtime::meter::stages::Stage;
@@ -45,6 +45,9 @@ pub trait Observable: Digestible {
 
     /// Is called once before the first entry, for numbers that the machine updates as it applies commands.
     fn attach(&mut self, _status: &Self::Status) {}
+
+    /// Is called with the class that applies to the state, which changes when the group switches protocols.
+    fn follow_class(&mut self, _class: &Class) {}
 
     /// Updates the machine's own numbers. It is called after every turn that applied entries, so it must be cheap.
     fn publish(&self, _status: &Self::Status) {}
@@ -136,6 +139,7 @@ impl Counts {
 
 impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
     pub(super) fn publish(&mut self, shared: &mut Shared) {
+        self.publish_era();
         let memory = self.applier().machine().size_bytes();
         shared.totals.memory =
             shared.totals.memory - std::mem::replace(&mut self.counts.memory, memory) + memory;

@@ -4,12 +4,16 @@ use super::Known;
 use super::snapshot_files::{Loaded, PassedOver, Snapshots, load_newest};
 use crate::RunError;
 use crate::admin::keeper::files::{Found, KEEP_NONE};
-use crate::groups::{Directory, Group, Groups, Replicas};
+use crate::groups::{Directory, Group, Groups, Replicas, Start};
 use crate::keys::Secrets;
 use crate::replica::agent::Logged;
 use quorate_core::base::incarnation::History;
 use quorate_core::base::{Body, GROUP_ONE, GroupId, Instant, Origin, Slot};
+use quorate_core::catalog::switch::{tagged, untagged};
 use quorate_core::catalog::{CATALOG_BYTES_MAX, Catalog, shard_of};
+use quorate_core::machine::Applier;
+use quorate_core::machine::era::EraState;
+use quorate_core::protocol::offline::seed_records;
 use quorate_core::protocol::registry::{Recovery, logged_entry};
 use quorate_core::protocol::{Engine, Hole, Lead, ProtocolKind};
 use quorate_core::wire::Record;
@@ -18,7 +22,8 @@ use quorate_runtime::config::Durability;
 use quorate_runtime::io::{Driver, Entropy};
 use quorate_runtime::log::superblock::Superblock;
 use quorate_runtime::log::{self, Log};
-use quorate_store::Store;
+use quorate_store::{Keyspace, Store};
+use std::borrow::Borrow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -88,23 +93,27 @@ pub fn boot_shard(
     if is_last {
         known.superblock.recovered(driver, &config.node.dir)?;
     }
-    let (groups, mut found) =
-        (directory.recover_shard(&replay.dropped), files.survey_groups().map_err(unreadable)?);
+    let stale = replay.dropped.iter().copied().map(untagged).collect();
+    let (groups, mut found) = (directory.recover_shard(&stale), files.survey_groups().map_err(unreadable)?);
     let (now, replicas) = (driver.now(), Replicas::new(config.cluster.id, known.origin, secrets));
-    let mut loader = Loader { known, replicas, now, entropy, files, snapshots: vec![], passed_over: vec![] };
+    let (snapshots, passed_over, logged) = Default::default();
+    let mut loader = Loader { known, replicas, now, entropy, files, snapshots, passed_over, logged };
     let (mut recovered, mut keep) = (Vec::new(), BTreeMap::new());
     for group in groups.hosted(shard) {
-        let recovery = replay.recoveries.remove(&group.id).unwrap_or_else(|| Ok(begin_recovery(group)));
         let (first, found) = (loader.snapshots.len(), found.remove(&group.id).unwrap_or_default());
-        let replica = recovery.and_then(|recovery| loader.finish(group, recovery, found));
+        let replica = loader.finish(group, &mut replay.recoveries, found);
         recovered.push(replica.map_err(|error| in_group(group.id, error))?);
         keep.insert(group.id, loader.snapshots.get(first).map(|(id, _)| id.slot));
     }
-    let Loader { snapshots, passed_over, .. } = loader;
+    let Loader { snapshots, passed_over, mut logged, .. } = loader;
     let is_here = |group: &GroupId| shard_of(*group, config.cluster.shards) == shard;
-    replay.dropped.extend(replay.recoveries.into_keys().chain(found.into_keys().filter(is_here)));
-    let leftovers: Vec<GroupId> =
-        replay.dropped.into_iter().filter(|group| groups.has_left(*group)).collect();
+    replay.dropped.extend(replay.recoveries.into_keys().chain(replay.passed));
+    // The agent drops a group that has left under its own id. The logs of all other eras go here.
+    let is_old_era = |id: &&GroupId| untagged(**id) != **id || !groups.has_left(**id);
+    logged.owed.extend(replay.dropped.iter().filter(is_old_era).map(|id| Record::Drop { group: *id }));
+    let known_here = replay.dropped.into_iter().map(untagged).chain(found.into_keys().filter(is_here));
+    let leftovers =
+        Vec::from_iter(known_here.filter(|group| groups.has_left(*group)).collect::<BTreeSet<_>>());
     keep.extend(leftovers.iter().map(|group| (*group, Some(KEEP_NONE))));
     known.oldest_snapshots.append(&mut keep);
     if is_last {
@@ -113,7 +122,7 @@ pub fn boot_shard(
     if recovered.iter().any(|replica| replica.engine.capabilities().is_byzantine()) {
         restore_evidence(files, &mut recovered)?;
     }
-    let logged = Logged { version: replay.version, leftovers };
+    let logged = Logged { version: replay.version, leftovers, ..logged };
     let rest = Rest {
         superblock: known.superblock,
         history,
@@ -128,9 +137,16 @@ fn in_group(group: GroupId, error: RunError) -> RunError {
     if group == GROUP_ONE { error } else { RunError::Group { group, error: Box::new(error) } }
 }
 
+fn log_id(group: &Group) -> GroupId {
+    tagged(group.id, group.class.era.number)
+}
+
 fn begin_recovery(group: &Group) -> Recovery {
     Recovery::new(group.class.protocol, group.protocol_settings())
 }
+
+/// By the ids of the log, which have the tags of their eras.
+type Recoveries = BTreeMap<GroupId, Result<Recovery, RunError>>;
 
 /// The state of a replay.
 struct Replay<'a> {
@@ -140,9 +156,11 @@ struct Replay<'a> {
     /// The version of the newest catalog in this log.
     version: u64,
     /// An error counts only if a later catalog does not drop the group: part of a dropped group's records may be gone.
-    recoveries: BTreeMap<GroupId, Result<Recovery, RunError>>,
+    recoveries: Recoveries,
     /// Groups that were dropped or have moved away, and whose drop is not in this log.
     dropped: BTreeSet<GroupId>,
+    /// Eras that the catalog has left behind, and whose drop is not in this log.
+    passed: BTreeSet<GroupId>,
 }
 
 fn replay_log<'a>(
@@ -163,8 +181,9 @@ fn replay_log<'a>(
     let largest = ProtocolKind::ALL.map(|protocol| protocol.record_bytes_max(&settings));
     options.body_max = largest.into_iter().fold(sizes.body_max, usize::max);
     options.batch_bytes = sizes.log_batch_bytes;
-    let (recoveries, dropped) = (BTreeMap::new(), BTreeSet::new());
-    let mut replay = Replay { directory, shard, groups: directory.latest(), version: 0, recoveries, dropped };
+    let (recoveries, dropped, passed) = Default::default();
+    let mut replay =
+        Replay { directory, shard, groups: directory.latest(), version: 0, recoveries, dropped, passed };
     let (mut outcome, mut history) = (Ok(()), superblock.history_of(shard));
     let log = Log::recover_after(driver, options, Some(&mut history), &mut |stored| {
         if let Some(observer) = &mut known.observer {
@@ -196,23 +215,29 @@ impl Replay<'_> {
             Record::Drop { .. } => {
                 self.recoveries.remove(&id);
                 self.dropped.remove(&id);
+                self.passed.remove(&id);
             }
             record => {
                 if let Some(entry) = logged_entry(&record).filter(|_| id == GROUP_ONE) {
                     self.directory.routes().latest().fronts.users().note_logged(entry);
                 }
-                let shards = self.directory.config().cluster.shards;
-                match self.groups.all.get(&id).filter(|group| group.is_member && group.shard == self.shard) {
+                let (shards, own) = (self.directory.config().cluster.shards, untagged(id));
+                match self.groups.all.get(&own).filter(|group| group.is_member && group.shard == self.shard) {
                     Some(group) => {
+                        let mut eras = [&**group, group.earliest()].into_iter();
+                        let Some(group) = eras.find(|group| log_id(group) == id) else {
+                            self.passed.insert(id);
+                            return Ok(());
+                        };
                         let recovery = self.recoveries.entry(id).or_insert_with(|| Ok(begin_recovery(group)));
                         if let Ok(Err(hole)) = recovery.as_mut().map(|recovery| recovery.record(record)) {
                             *recovery = Err(hole.into());
                         }
                     }
-                    None if self.groups.has_left(id) && shard_of(id, shards) == self.shard => {
+                    None if self.groups.has_left(own) && shard_of(own, shards) == self.shard => {
                         self.dropped.insert(id);
                     }
-                    None => return Err(RunError::UnknownGroup { shard: self.shard, group: id }),
+                    None => return Err(RunError::UnknownGroup { shard: self.shard, group: own }),
                 }
             }
         }
@@ -229,23 +254,39 @@ struct Loader<'a> {
     files: &'a mut dyn Snapshots,
     snapshots: Vec<(SnapshotId, PathBuf)>,
     passed_over: Vec<String>,
+    logged: Logged,
 }
 
 impl Loader<'_> {
     fn finish(
         &mut self,
         group: &Group,
-        recovery: Recovery,
+        recoveries: &mut Recoveries,
         found: Vec<Found>,
     ) -> Result<Recovered, RunError> {
-        let mut store = group.empty_store();
+        let mut store = group.earliest().empty_store();
         let Loaded { snapshots, mut passed_over } =
             load_newest(self.files, found, &mut store, group.keeps_previous_snapshot());
+        let snapshot = snapshots.last().map(|(id, _)| *id).unwrap_or_default();
+        let applier: &Applier<Keyspace> = store.borrow();
+        let state = applier.era();
+        // A replica has entered an era with its first snapshot or record there.
+        let group = if recoveries.contains_key(&log_id(group)) { group } else { group.in_era(state.number) };
+        let era = group.class.era.number;
+        let start = if state.number < era { Start::default() } else { Start::of(snapshot, applier) };
+        let recovery = match recoveries.remove(&log_id(group)) {
+            Some(recovery) => recovery?,
+            None if 0 < era && start.id.slot != Slot::ZERO && snapshot.slot == state.base => {
+                self.seed(group, snapshot, &mut store)?
+            }
+            None => begin_recovery(group),
+        };
+        group.handover.set_state(state);
+        group.handover.set_core_era(era);
+        group.handover.note_saved(snapshot.slot);
+        self.logged.eras.extend((0 < era || state != EraState::default()).then_some((group.id, era, state)));
         let mut seed = || self.entropy.seed();
-        let mut startup = self.replicas.startup(group, self.now, &mut seed);
-        startup.snapshot = snapshots.last().map(|(id, _)| *id).unwrap_or_default();
-        startup.snapshot_members = store.sessions().members().clone();
-        startup.snapshot_sessions = store.sessions().lanes().collect();
+        let mut startup = start.complete(self.replicas.startup(group, self.now, &mut seed));
         if group.id == GROUP_ONE {
             startup.certificates.clone_from(&self.known.charters);
         }
@@ -260,6 +301,16 @@ impl Loader<'_> {
         self.snapshots.extend(snapshots);
         self.passed_over.extend(passed_over.iter().map(PassedOver::remark));
         Ok(Recovered { group: group.id, engine, store })
+    }
+
+    /// Begins the log of an era whose first snapshot is all that a crash has left.
+    fn seed(&mut self, group: &Group, snapshot: SnapshotId, store: &mut Store) -> Result<Recovery, RunError> {
+        let mut recovery = begin_recovery(group);
+        for record in seed_records(group.class.protocol, snapshot, store.digest()) {
+            recovery.record(record.clone())?;
+            self.logged.owed.push(record);
+        }
+        Ok(recovery)
     }
 }
 

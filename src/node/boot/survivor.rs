@@ -8,13 +8,16 @@ use crate::sizes::Sizes;
 use crate::{RunError, members};
 use quorate_core::base::{GROUP_ONE, GroupId, Slot, Term};
 use quorate_core::catalog::Catalog;
+use quorate_core::catalog::switch::tagged;
+use quorate_core::machine::Applier;
 use quorate_core::protocol::offline::LogTail;
 use quorate_core::wire::Record;
 use quorate_core::wire::hop::Stored;
 use quorate_runtime::config::Resolved;
 use quorate_runtime::log::superblock::{self, SuperblockError};
 use quorate_runtime::log::{self, Identity};
-use quorate_store::Store;
+use quorate_store::{Keyspace, Store};
+use std::borrow::BorrowMut;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::ErrorKind;
@@ -107,20 +110,25 @@ impl Survivor {
             group.placement.goal().witnesses
         };
         let is_witness = witnesses.contains(self.directory.config().node.id);
-        if is_witness || self.logs.get(&id).is_some_and(LogTail::is_witness) {
+        if is_witness || self.logs.get(&tagged(id, group.class.era.number)).is_some_and(LogTail::is_witness) {
             return Ok(None);
         }
         let (mut store, mut files) =
-            (group.empty_store(), SnapshotFiles::of(&self.directory.config().node.dir));
+            (group.earliest().empty_store(), SnapshotFiles::of(&self.directory.config().node.dir));
         let found = self.snapshots.get(&id).cloned().unwrap_or_default();
         let mut loaded = load_newest(&mut files, found, &mut store, false);
         let snapshot = loaded.snapshots.last().map(|(id, _)| *id).unwrap_or_default();
-        let tail =
-            match self.logs.get(&id).unwrap_or(&LogTail::default()).after(group.class.protocol, snapshot) {
-                Ok(tail) => tail,
-                Err(_) if !loaded.passed_over.is_empty() => return Err(loaded.passed_over.remove(0).error()),
-                Err(hole) => return Err(RunError::Group { group: id, error: Box::new(hole.into()) }),
-            };
+        let applier: &mut Applier<Keyspace> = store.borrow_mut();
+        let era = applier.era().number;
+        let group = group.in_era(era);
+        applier.machine_mut().follow_protocol(&group.class);
+        // The state of an older era is valid, but no log continues it.
+        let log = self.logs.get(&tagged(id, era)).filter(|_| era == group.class.era.number);
+        let tail = match log.unwrap_or(&LogTail::default()).after(group.class.protocol, snapshot) {
+            Ok(tail) => tail,
+            Err(_) if !loaded.passed_over.is_empty() => return Err(loaded.passed_over.remove(0).error()),
+            Err(hole) => return Err(RunError::Group { group: id, error: Box::new(hole.into()) }),
+        };
         for entry in &tail.entries {
             store.apply(entry, None);
             store.drop_step(usize::MAX);

@@ -246,6 +246,9 @@ fn build(
     let (mut all, mut views) = (BTreeMap::new(), BTreeMap::new());
     for class in catalog.active() {
         let (class, placement) = (Arc::new(class.clone()), catalog.placement(class));
+        let has_same_era = |group: &Group| {
+            group.class.era.number == class.era.number && group.class.is_switching() == class.is_switching()
+        };
         let wanted = placement.host(config.member_id()).map(|host| host.member);
         for id in class.groups() {
             let known = previous.and_then(|(groups, routes)| groups.all.get(&id).zip(routes.groups.get(&id)));
@@ -256,8 +259,10 @@ fn build(
                 retiring.insert(id);
             }
             let replica = wanted.filter(|_| id != GROUP_ONE && !retiring.contains(&id));
-            let is_same =
-                |group: &Group| id == GROUP_ONE || (group.replica == replica && group.placement == placement);
+            let is_same = |group: &Group| {
+                id == GROUP_ONE
+                    || (group.replica == replica && group.placement == placement && has_same_era(group))
+            };
             let (group, view) = match known.filter(|(group, _)| is_same(group)) {
                 Some((group, view)) => (group.clone(), view.clone()),
                 None => {
@@ -271,7 +276,7 @@ fn build(
                     group.store.activity = fronts.activity.clone();
                     group.store.users = Some(fronts.users().clone());
                     let view = group.view();
-                    (Arc::new(group), Arc::new(view))
+                    (Arc::new(group.with_previous()), Arc::new(view))
                 }
             };
             all.insert(id, group);

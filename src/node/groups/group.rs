@@ -1,15 +1,18 @@
 //! [`Group`]: one group on one node, with the settings that follow from its class and the numbers that its agents publish.
 
+use super::Handover;
 use crate::apply::{StoreStatus, Triggers};
 use crate::boot::store_options;
 use crate::members;
 use crate::replica::agent::Told;
 use crate::sizes::Sizes;
-use quorate_core::base::{GROUP_ONE, GroupId, NodeId, Number};
+use quorate_core::base::{GROUP_ONE, GroupId, NodeId, Number, Slot, Term};
 use quorate_core::catalog::{Class, Configuration, Placement, shard_of};
 use quorate_core::crypto::ClusterId;
 use quorate_core::limits::is_client;
+use quorate_core::machine::era;
 use quorate_core::protocol::bft::{CertificateChain, CheckpointSchedule, Quorum};
+use quorate_core::protocol::offline::era_position;
 use quorate_core::protocol::registry::Settings;
 use quorate_core::protocol::{Communication, StateTransfer};
 use quorate_core::wire::members::{Amendment, MemberId};
@@ -28,7 +31,8 @@ const SNAPSHOT_BYTES_MIN: u64 = 1 << 20;
 /// A partition has at least 2^this buckets.
 const BUCKET_BITS_MIN: u32 = 4;
 
-/// One group on this node. The directory replaces the value when the placement of its class changes.
+/// One group on this node. The directory replaces the value when its class or the placement of that changes.
+#[derive(Clone)]
 pub struct Group {
     /// The group's id.
     pub id: GroupId,
@@ -47,6 +51,10 @@ pub struct Group {
     pub told: Told,
     /// The numbers that the state machine publishes.
     pub store: StoreStatus,
+    /// During a switch, the same group with the previous protocol. Its replica here runs that one until the group's log is sealed.
+    pub previous: Option<Arc<Group>>,
+    /// How far that replica has come.
+    pub handover: Handover,
     config: Arc<Resolved>,
     sizes: Sizes,
 }
@@ -85,8 +93,22 @@ impl Group {
         told.replicas.set(placement.current.members.len() as u64);
         told.leaderless.set(class.protocol.capabilities().is_leaderless().into());
         let store = kept.map(|group| group.store.clone()).unwrap_or_default();
-        let mut group =
-            Group { id, class, placement, shard, is_member, replica, forwarded, told, store, config, sizes };
+        let handover = kept.map(|group| group.handover.clone()).unwrap_or_default();
+        let mut group = Group {
+            id,
+            class,
+            placement,
+            shard,
+            is_member,
+            replica,
+            forwarded,
+            told,
+            store,
+            previous: None,
+            handover,
+            config,
+            sizes,
+        };
         if kept.is_none() {
             group.store.level.set(if id == GROUP_ONE { 0 } else { group.class.level });
             group.store.due.set(u64::MAX);
@@ -95,6 +117,26 @@ impl Group {
             }
         }
         group
+    }
+
+    /// Adds the group of the previous protocol, if the class is switching.
+    pub(super) fn with_previous(self) -> Group {
+        let previous = self.class.era.previous.clone().map(|class| Arc::new(Group { class, ..self.clone() }));
+        Group { previous, ..self }
+    }
+    /// The group in the oldest era that a replica may still run.
+    pub(crate) fn earliest(&self) -> &Group {
+        self.previous.as_deref().unwrap_or(self)
+    }
+    /// The group with the settings for a state or a core in the era `number`.
+    pub(crate) fn in_era(&self, number: u32) -> &Group {
+        if number < self.class.era.number { self.earliest() } else { self }
+    }
+    /// The slot and the term at which its era begins, after a log that is sealed at `seal`.
+    pub(crate) fn era_start(&self, seal: Slot) -> (Slot, Term) {
+        let (alignment, term) =
+            era_position(self.class.protocol, &self.protocol_settings(), self.class.era.epoch);
+        (era::base_after(seal, alignment), term)
     }
 
     /// Whether this node's replica has the group's data and was a member when the last move ended.
@@ -139,7 +181,9 @@ impl Group {
     }
     /// Whether the previous snapshot is kept too. The newest may not be certified yet, and then no peer would accept it.
     pub fn keeps_previous_snapshot(&self) -> bool {
-        self.class.protocol.capabilities().state_transfer == StateTransfer::Certified
+        let is_certified =
+            |group: &Group| group.class.protocol.capabilities().state_transfer == StateTransfer::Certified;
+        is_certified(self) || is_certified(self.earliest())
     }
 
     /// The settings of its store. The partitions of a class share the buckets of one store.

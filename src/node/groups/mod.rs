@@ -4,6 +4,7 @@
 
 mod directory;
 mod group;
+mod handover;
 mod nodes;
 mod per_class;
 pub mod plan;
@@ -11,5 +12,7 @@ mod replicas;
 
 pub use directory::{Directory, Groups, Rejection};
 pub use group::{Group, amendment};
+pub use handover::Handover;
+pub(crate) use handover::Start;
 pub(crate) use per_class::PerClass;
 pub(crate) use replicas::Replicas;

@@ -1,12 +1,14 @@
 //! [`Replicas`]: builds the protocol cores of a node's groups, from their logs or from nothing.
 
-use super::Group;
+use super::{Group, Start};
 use crate::keys::Secrets;
-use quorate_core::base::{Digest, Instant, Origin};
+use quorate_core::base::{Digest, Instant, Origin, Slot, Stamp, Term};
 use quorate_core::crypto::{ClusterId, Keyring, SigningKey};
 use quorate_core::protocol::bft::{EpochCertificate, Vote};
+use quorate_core::protocol::offline::seed_records;
 use quorate_core::protocol::registry::Recovery;
 use quorate_core::protocol::{Engine, Startup};
+use quorate_core::wire::Record;
 
 /// What every core of this node needs besides its group and its log.
 #[derive(Clone)]
@@ -39,10 +41,14 @@ impl Replicas {
         // Members keep only their newest certificates, so a joiner starts from the members that the signed catalog names. Later it
         // finds its epoch in its own log.
         let is_joining = group.replica.is_some() && !group.is_settled_member();
-        let membership = match is_joining && group.class.is_changed_by_signature() {
+        let mut membership = match is_joining && group.class.is_changed_by_signature() {
             true => group.placement.current.membership(&group.class),
             false => group.class.membership(),
         };
+        // From a later epoch, a member without a state would not vote, and so could block the election of the leader that gives it one.
+        if !group.class.is_changed_by_signature() {
+            membership.epoch = 0;
+        }
         Startup {
             cluster: self.cluster,
             group: group.id,
@@ -62,12 +68,41 @@ impl Replicas {
 
     /// The core of a group that has no records yet.
     pub fn start(&self, group: &Group, now: Instant) -> Engine {
+        self.start_from(group, now, Start::default(), &[])
+    }
+
+    /// The first core of an era and its first records: at the snapshot with which the era begins, or else without a state.
+    pub fn start_era(
+        &self,
+        group: &Group,
+        now: Instant,
+        start: Option<(Start, Digest)>,
+    ) -> (Engine, Vec<Record>) {
+        let Some((start, digest)) = start else {
+            // This record only shows a restart that the replica has entered the era.
+            let (slot, term, stamp) = (Slot::ZERO, Term::ZERO, Stamp::ZERO);
+            return (
+                self.start(group, now),
+                vec![Record::Floor { group: group.id, slot, term, stamp, reset: false }],
+            );
+        };
+        let records = seed_records(group.class.protocol, start.id, digest);
+        (self.start_from(group, now, start, &records), records)
+    }
+
+    fn start_from(&self, group: &Group, now: Instant, start: Start, records: &[Record]) -> Engine {
         // The incarnation has random bits, so the seed differs between nodes, starts and groups.
         let named = [self.origin.boot, self.origin.node.0.into(), group.id.0.into()].map(u64::to_le_bytes);
         let seed = u64::from_le_bytes(
             *Digest::of(named.as_flattened()).0.first_chunk().expect("a digest is longer"),
         );
-        let recovery = Recovery::new(group.class.protocol, group.protocol_settings());
-        recovery.finish(self.startup(group, now, &mut || seed)).expect("an empty log has no holes")
+        let mut recovery = Recovery::new(group.class.protocol, group.protocol_settings());
+        records
+            .iter()
+            .try_for_each(|record| recovery.record(record.clone()))
+            .expect("they are the protocol's own");
+        recovery
+            .finish(start.complete(self.startup(group, now, &mut || seed)))
+            .expect("a new log has no holes")
     }
 }

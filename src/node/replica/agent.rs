@@ -15,6 +15,7 @@ mod questions;
 mod read_clock;
 mod relay;
 mod requests;
+mod switching;
 #[cfg(test)]
 mod tests;
 
@@ -36,6 +37,7 @@ use output::Waiting;
 use progress::Progress;
 use quorate_core::base::ring::{Consumer, Producer};
 use quorate_core::base::{Body, GROUP_ONE, GroupId, Instant, NodeId, NodeSet, Number, Slot, Stamp, Ticket};
+use quorate_core::catalog::switch::untagged;
 use quorate_core::crypto::SigningKey;
 use quorate_core::protocol::{Fault, Fetched, FollowerStanding, Lead, registry};
 use quorate_core::wire::grouped::Selection;
@@ -259,6 +261,7 @@ pub struct ReplicaAgent<E> {
     applying: Applying,
     /// A replica that runs without a node has only the groups that it was given.
     hosting: Option<Hosting<E>>,
+    switches: switching::Switches,
     backlogs: BTreeMap<GroupId, VecDeque<Demand>>,
     /// Until when a group ignores a peer that has flooded it.
     barred: BTreeMap<(GroupId, NodeId), Instant>,
@@ -328,6 +331,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             applying: Applying::new(progress.keys().copied()),
             progress,
             hosting: None,
+            switches: switching::Switches::default(),
             backlogs: BTreeMap::new(),
             barred: BTreeMap::new(),
             effects: Effects::default(),
@@ -366,7 +370,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
 
     /// Takes in the numbers that have moved. Returns how many.
     fn hear(&mut self, now: Instant, wall: Stamp) -> usize {
-        let mut count = 0;
+        let mut count = self.advance_switches(now, wall);
         let durable = self.heard.durable.get();
         if self.durable_seen < durable {
             self.durable_seen = durable;
@@ -430,11 +434,13 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         }
         count += self.take_requests(now, fresh);
         while let Some(LogFetched { job, group, records }) = self.ports.fetched.pop() {
-            self.shard.fetched(now, group, job, entries(records));
+            if self.shard.log_id(untagged(group)) == group {
+                self.shard.fetched(now, untagged(group), job, entries(records));
+            }
             count += 1;
         }
         while let Some(digested) = self.ports.digested.pop() {
-            self.shard.digested(now, digested);
+            self.take_digest(now, digested);
             count += 1;
         }
         count += self.take_kept(now) + self.shard.take_results();
@@ -446,6 +452,8 @@ impl<E: Lead + Send> ReplicaAgent<E> {
     }
 
     fn receive(&mut self, now: Instant, wall: Stamp, opened: Opened) {
+        let opened = if opened.group == GROUP_ONE { Some(opened) } else { self.sort_by_era(now, opened) };
+        let Some(opened) = opened else { return };
         match &opened.message {
             Message::Forward(forward::Message::Report { clock, position }) => {
                 return self.note_report(now, opened.from, *clock, *position);
@@ -486,6 +494,11 @@ impl<E: Lead + Send> ReplicaAgent<E> {
     }
 
     fn kept(&mut self, now: Instant, kept: Kept) {
+        if let Kept::Snapshotted { id, .. } | Kept::Installed { id, .. } = &kept
+            && let Some(progress) = self.progress.get(&id.group)
+        {
+            progress.handover.note_saved(id.slot);
+        }
         match kept {
             Kept::Snapshotted { id, bytes } => self.shard.snapshotted(now, id, bytes),
             Kept::Installed { id, bytes, head } => self.begin_install(now, id, bytes, head),
@@ -536,7 +549,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
 
     fn groups_deadline(&self) -> Option<Instant> {
         let of_remotes = self.hosting.as_ref().and_then(|hosting| hosting.remotes.deadline());
-        self.shard.deadline().into_iter().chain(of_remotes).min()
+        self.shard.deadline().into_iter().chain(of_remotes).chain(self.switches.deadline()).min()
     }
 
     /// Everything up to this ticket counts as durable. Whether that is news.

@@ -1,6 +1,6 @@
 //! Holds each message that speaks of a write until that write is durable: one rule for all protocols.
 
-use quorate_core::base::Ticket;
+use quorate_core::base::{GroupId, Ticket};
 use quorate_core::protocol::Send;
 use std::collections::VecDeque;
 
@@ -37,6 +37,11 @@ impl Gate {
         while self.held.front().is_some_and(|(ticket, _)| *ticket <= durable) {
             free.extend(self.held.pop_front().map(|(_, send)| send));
         }
+    }
+
+    /// Discards the messages of a group whose core was replaced.
+    pub(super) fn forget(&mut self, group: GroupId) {
+        self.held.retain(|(_, send)| send.group != group);
     }
 
     /// Whether what would add to it should wait.

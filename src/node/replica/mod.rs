@@ -27,6 +27,7 @@ pub mod route;
 pub mod seat;
 pub mod shard;
 mod stale_reads;
+mod switch;
 mod timings;
 mod trips;
 

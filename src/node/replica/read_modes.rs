@@ -58,6 +58,11 @@ impl ReadModes {
         let stale = StaleReads::new(options, logged);
         ReadModes { options, has_leases: false, leased: None, stale, has_written: false }
     }
+    /// Continues the reads of an earlier core.
+    pub fn take_over(&mut self, earlier: ReadModes) {
+        self.leased = earlier.leased;
+        self.stale.take_over(earlier.stale);
+    }
     pub fn has_room(&self) -> bool {
         self.leased.as_ref().is_none_or(|leased| leased.has_room())
     }

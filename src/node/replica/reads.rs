@@ -76,6 +76,10 @@ impl Reads {
             begun: None,
         }
     }
+    /// Continues the reads of an earlier core, under these time limits.
+    pub(super) fn take_over(&mut self, earlier: Reads) {
+        *self = Reads { options: self.options, ..earlier };
+    }
     /// Whether more may be submitted.
     pub fn has_room(&self) -> bool {
         self.len() < self.options.demands_max

@@ -12,71 +12,127 @@ use quorate_core::wire::hop::{Answer, Demand, Failure, Outgoing};
 use quorate_store::client::{Core, WINDOW, reply_ends};
 use std::collections::BTreeMap;
 
-/// The client of one group.
-pub(super) enum Remote {
+/// The client of one group. It numbers writes and reads in one sequence, which continues when the group switches protocols.
+pub(super) struct Remote {
+    pub link: Link,
+    sequence: u64,
+    /// The outstanding batches, each with its growth.
+    open: BTreeMap<u64, (Request, Body, u64)>,
+    /// The answers that an earlier link had not handed over.
+    answers: Vec<Answer>,
+}
+
+/// How batches reach the members. To a link, every batch is a write.
+pub(super) enum Link {
     /// The members can only crash, so the leader's reply is enough.
     Trusting(Box<Forwarder>),
     /// The members may be Byzantine, so f + 1 of them must send the same reply.
     Voting(Box<Core>),
 }
 
-impl Remote {
-    pub fn has_room(&self) -> bool {
+/// The front end's name for a batch.
+#[derive(Clone, Copy)]
+enum Request {
+    Write(u64),
+    Read(u64),
+}
+
+impl Link {
+    fn submit(&mut self, now: Instant, sequence: u64, body: Body, growth: u64) {
         match self {
-            Remote::Trusting(forwarder) => forwarder.route.has_room(),
-            Remote::Voting(core) => core.has_room(),
+            Link::Trusting(forwarder) => forwarder.submit(now, sequence, body, growth),
+            Link::Voting(core) => core.demand(now, Demand::Write { sequence, body, growth, left: now }),
+        }
+    }
+    fn answers(&mut self) -> &mut Vec<Answer> {
+        match self {
+            Link::Trusting(forwarder) => &mut forwarder.answers,
+            Link::Voting(core) => &mut core.answers,
+        }
+    }
+}
+
+impl Remote {
+    pub fn new(link: Link) -> Remote {
+        Remote { link, sequence: 0, open: BTreeMap::new(), answers: Vec::new() }
+    }
+    pub fn has_room(&self) -> bool {
+        match &self.link {
+            Link::Trusting(forwarder) => forwarder.route.has_room(),
+            Link::Voting(core) => core.has_room(),
         }
     }
     pub fn is_idle(&self) -> bool {
-        match self {
-            Remote::Trusting(forwarder) => forwarder.route.is_empty(),
-            Remote::Voting(core) => core.is_empty(),
+        match &self.link {
+            Link::Trusting(forwarder) => forwarder.route.is_empty(),
+            Link::Voting(core) => core.is_empty(),
         }
     }
     /// The leader, if a member has named one.
     pub fn leader(&self) -> Option<NodeId> {
-        match self {
-            Remote::Trusting(forwarder) => forwarder.is_confirmed.then_some(forwarder.target),
-            Remote::Voting(core) => core.leader(),
+        match &self.link {
+            Link::Trusting(forwarder) => forwarder.is_confirmed.then_some(forwarder.target),
+            Link::Voting(core) => core.leader(),
         }
     }
     pub fn submit(&mut self, now: Instant, demand: Demand) {
-        match self {
-            Remote::Trusting(forwarder) => forwarder.submit(now, demand),
-            Remote::Voting(core) => core.demand(now, demand),
-        }
+        let (request, body, growth) = match demand {
+            Demand::Write { sequence, body, growth, .. } => (Request::Write(sequence), body, growth),
+            Demand::Read { id, body } | Demand::ReadAs { id, body, .. } => {
+                (Request::Read(id), Body::new(body), 0)
+            }
+            Demand::Group(_) => unreachable!("the caller removes selectors"),
+        };
+        self.sequence += 1;
+        self.open.insert(self.sequence, (request, body.clone(), growth));
+        self.link.submit(now, self.sequence, body, growth);
     }
     pub fn receive(&mut self, now: Instant, from: NodeId, message: Message) {
-        match self {
-            Remote::Trusting(forwarder) => forwarder.receive(now, from, message),
-            Remote::Voting(core) => core.receive(now, from, message),
+        match &mut self.link {
+            Link::Trusting(forwarder) => forwarder.receive(now, from, message),
+            Link::Voting(core) => core.receive(now, from, message),
         }
     }
     /// A member has shown how an epoch began.
     pub fn certified(&mut self, now: Instant, certificate: &EpochCertificate) {
-        if let Remote::Voting(core) = self {
+        if let Link::Voting(core) = &mut self.link {
             core.chartered(now, certificate);
         }
     }
     /// The placement of the group has changed.
     pub fn follow(&mut self, now: Instant, group: &Group) {
-        match self {
-            Remote::Trusting(forwarder) => forwarder.set_members(group.placement.positions()),
-            Remote::Voting(core) => core.skip_to(now, group.certificate_chain()),
+        match &mut self.link {
+            Link::Trusting(forwarder) => forwarder.set_members(group.placement.positions()),
+            Link::Voting(core) => core.skip_to(now, group.certificate_chain()),
+        }
+    }
+    /// The group has another protocol. The outstanding batches go again under their numbers, because the old one may have applied them.
+    pub fn switch(&mut self, now: Instant, link: Link) {
+        let answers = std::mem::take(self.link.answers());
+        self.answers.extend(answers.into_iter().filter_map(|answer| rename(&mut self.open, answer)));
+        self.link = link;
+        for (sequence, (_, body, growth)) in &self.open {
+            self.link.submit(now, *sequence, body.clone(), *growth);
+        }
+        match &mut self.link {
+            Link::Trusting(forwarder) => {
+                self.open.keys().for_each(|sequence| forwarder.route.loosen(*sequence))
+            }
+            Link::Voting(core) => core.send_to_all(now),
         }
     }
     /// Messages to or from `peer` may have been lost.
     pub fn lost(&mut self, peer: NodeId) {
-        if let Remote::Trusting(forwarder) = self {
+        if let Link::Trusting(forwarder) = &mut self.link {
             forwarder.route.lost(peer);
         }
     }
     /// An idle client has no deadline and sends nothing.
     pub fn deadline(&self) -> Option<Instant> {
-        match self {
+        match &self.link {
             _ if self.is_idle() => None,
-            Remote::Trusting(forwarder) => forwarder.deadline(),
-            Remote::Voting(core) => Some(core.deadline()),
+            Link::Trusting(forwarder) => forwarder.deadline(),
+            Link::Voting(core) => Some(core.deadline()),
         }
     }
     /// Ends a burst: runs the timeouts that are due, and hands over messages and answers.
@@ -87,38 +143,49 @@ impl Remote {
         out: &mut Vec<Outgoing>,
         answers: &mut Vec<Answer>,
     ) {
-        match self {
-            Remote::Trusting(forwarder) => {
-                forwarder.settle(now, linked, out);
-                answers.append(&mut forwarder.answers);
-            }
-            Remote::Voting(core) => {
+        match &mut self.link {
+            Link::Trusting(forwarder) => forwarder.settle(now, linked, out),
+            Link::Voting(core) => {
                 if !core.is_empty() && core.deadline() <= now {
                     core.timeout(now);
                 }
                 out.append(&mut core.outgoing);
-                answers.append(&mut core.answers);
             }
         }
+        answers.append(&mut self.answers);
+        answers.extend(self.link.answers().drain(..).filter_map(|answer| rename(&mut self.open, answer)));
     }
     /// Fails everything outstanding, because the group was dropped.
     pub fn abandon(self) -> Vec<Answer> {
-        match self {
-            Remote::Trusting(mut forwarder) => {
+        let Remote { link, mut open, mut answers, .. } = self;
+        let last = match link {
+            Link::Trusting(mut forwarder) => {
                 let failed: Vec<_> = forwarder.route.abandon().collect();
                 failed.into_iter().for_each(|(sequence, why)| forwarder.fail(sequence, why));
                 forwarder.answers
             }
-            Remote::Voting(core) => core.abandon(),
-        }
+            Link::Voting(core) => core.abandon(),
+        };
+        answers.extend(last.into_iter().filter_map(|answer| rename(&mut open, answer)));
+        answers
     }
 }
 
-/// The front end's name for a batch.
-#[derive(Clone, Copy)]
-enum Request {
-    Write(u64),
-    Read(u64),
+/// Turns a link's answer into the one that the front end waits for.
+fn rename(open: &mut BTreeMap<u64, (Request, Body, u64)>, answer: Answer) -> Option<Answer> {
+    Some(match answer {
+        Answer::Write { sequence, replies, ends, made, voices } => match open.remove(&sequence)?.0 {
+            Request::Write(sequence) => Answer::Write { sequence, replies, ends, made, voices },
+            Request::Read(id) => Answer::Read { id, replies, ends },
+        },
+        Answer::WriteFailed { sequence, why } => match (open.remove(&sequence)?.0, why) {
+            (Request::Write(sequence), why) => Answer::WriteFailed { sequence, why },
+            // A read has no effect, so it can always be retried.
+            (Request::Read(id), Failure::Indeterminate) => Answer::ReadFailed { id, why: Failure::NoLeader },
+            (Request::Read(id), why) => Answer::ReadFailed { id, why },
+        },
+        _ => unreachable!("a link gets only writes"),
+    })
 }
 
 /// Finds the leader of a crash-tolerant group by trying its members in turn, and forwards batches to it.
@@ -134,9 +201,8 @@ pub(super) struct Forwarder {
     waiting_since: Instant,
     /// Nothing is sent before this time, because the previous target has just refused.
     paused_until: Option<Instant>,
-    sequence: u64,
     /// The same batches as in `route`.
-    open: BTreeMap<u64, (Request, Body)>,
+    open: BTreeMap<u64, Body>,
     answers: Vec<Answer>,
     dispatches: Vec<Dispatch>,
 }
@@ -160,7 +226,6 @@ impl Forwarder {
             is_confirmed: false,
             waiting_since: Instant::ZERO,
             paused_until: None,
-            sequence: 0,
             open: BTreeMap::new(),
             answers: Vec::new(),
             dispatches: Vec::new(),
@@ -174,20 +239,12 @@ impl Forwarder {
         }
     }
 
-    fn submit(&mut self, now: Instant, demand: Demand) {
-        let (request, body, growth) = match demand {
-            Demand::Write { sequence, body, growth, .. } => (Request::Write(sequence), body, growth),
-            Demand::Read { id, body } | Demand::ReadAs { id, body, .. } => {
-                (Request::Read(id), Body::new(body), 0)
-            }
-            Demand::Group(_) => unreachable!("the caller removes selectors"),
-        };
+    fn submit(&mut self, now: Instant, sequence: u64, body: Body, growth: u64) {
         if self.route.is_empty() {
             self.waiting_since = now;
         }
-        self.sequence += 1;
-        self.open.insert(self.sequence, (request, body.clone()));
-        self.route.submit(now, self.sequence, body, growth);
+        self.open.insert(sequence, body.clone());
+        self.route.submit(now, sequence, body, growth);
     }
 
     fn receive(&mut self, now: Instant, from: NodeId, message: Message) {
@@ -211,14 +268,11 @@ impl Forwarder {
     }
 
     fn replied(&mut self, now: Instant, from: NodeId, reply: &Reply) {
-        let Some((request, batch)) = self.open.get(&reply.sequence) else { return };
+        let Some(batch) = self.open.get(&reply.sequence) else { return };
         // A reply without its body is only a digest.
         let Some(ends) = reply_ends(batch.bytes(), reply.body.bytes()) else { return };
-        let replies = reply.body.bytes().clone();
-        self.answers.push(match *request {
-            Request::Write(sequence) => Answer::Write { sequence, replies, ends, made: now, voices: None },
-            Request::Read(id) => Answer::Read { id, replies, ends },
-        });
+        let (sequence, replies) = (reply.sequence, reply.body.bytes().clone());
+        self.answers.push(Answer::Write { sequence, replies, ends, made: now, voices: None });
         self.open.remove(&reply.sequence);
         // Earlier batches were applied before this one, and their replies were lost.
         while let Some(earlier) = self.open.keys().next().copied().filter(|earlier| *earlier < reply.sequence)
@@ -233,12 +287,7 @@ impl Forwarder {
     }
 
     fn fail(&mut self, sequence: u64, why: Failure) {
-        self.answers.extend(self.open.remove(&sequence).map(|(request, _)| match (request, why) {
-            (Request::Write(sequence), why) => Answer::WriteFailed { sequence, why },
-            // A read has no effect, so it can always be retried.
-            (Request::Read(id), Failure::Indeterminate) => Answer::ReadFailed { id, why: Failure::NoLeader },
-            (Request::Read(id), why) => Answer::ReadFailed { id, why },
-        }));
+        self.answers.extend(self.open.remove(&sequence).map(|_| Answer::WriteFailed { sequence, why }));
     }
 
     fn settle(&mut self, now: Instant, linked: NodeSet, out: &mut Vec<Outgoing>) {
@@ -288,13 +337,13 @@ mod tests {
     const MS: u64 = 1_000_000;
 
     fn remote() -> Remote {
-        Remote::Trusting(Box::new(Forwarder::new(
+        Remote::new(Link::Trusting(Box::new(Forwarder::new(
             GroupId(2),
             ORIGIN,
             ALL,
             NodeId(2),
             route::Options::default(),
-        )))
+        ))))
     }
     fn write(remote: &mut Remote, sequence: u64) {
         let mut body = Vec::new();

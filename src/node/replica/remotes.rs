@@ -1,7 +1,7 @@
 //! [`Remotes`]: a shard's clients of the groups that its node does not host, or is joining or leaving.
 
 use super::deadlines::Deadlines;
-use super::remote::{Forwarder, Remote};
+use super::remote::{Forwarder, Link, Remote};
 use super::seat;
 use super::shard::{Effects, Shard};
 use crate::groups::{Group, Groups};
@@ -33,7 +33,8 @@ impl Remotes {
     /// `node` is this node's own origin.
     pub fn new(node: Origin) -> Remotes {
         Remotes {
-            origin: Origin { node: client_position(node.node), ..node },
+            // Both kinds of link use lane 0, and a group has its client on one shard only.
+            origin: Origin { node: client_position(node.node), lane: 0, ..node },
             clients: BTreeMap::new(),
             busy: BTreeSet::new(),
             touched: Vec::new(),
@@ -47,7 +48,7 @@ impl Remotes {
     pub fn client(&mut self, group: &Arc<Group>, keys: &[SigningKey]) -> &mut Remote {
         self.touched.push(group.id);
         let origin = self.origin;
-        let create = || (group.clone(), connect(group, origin, keys));
+        let create = || (group.clone(), Remote::new(connect(group, origin, keys)));
         &mut self.clients.entry(group.id).or_insert_with(create).1
     }
     /// The same, if it exists.
@@ -65,7 +66,7 @@ impl Remotes {
     /// Gives the clients the key of a rotation.
     pub fn hold(&mut self, key: &SigningKey) {
         for (_, remote) in self.clients.values_mut() {
-            if let Remote::Voting(core) = remote {
+            if let Link::Voting(core) = &mut remote.link {
                 core.hold(key.clone());
             }
         }
@@ -79,14 +80,17 @@ impl Remotes {
         self.touched.extend(&self.busy);
     }
 
-    /// Follows changed placements. Removes the clients of groups that no longer exist, and fails their batches.
-    pub fn follow(&mut self, now: Instant, groups: &Groups, effects: &mut Effects) {
+    /// Follows changed placements and protocols. Removes the clients of groups that no longer exist, and fails their batches.
+    pub fn follow(&mut self, now: Instant, groups: &Groups, keys: &[SigningKey], effects: &mut Effects) {
         let mut gone = Vec::new();
         for (id, (known, remote)) in &mut self.clients {
             match groups.all.get(id) {
                 Some(group) if Arc::ptr_eq(group, known) => (),
                 Some(group) => {
-                    remote.follow(now, group);
+                    match group.class.era.number == known.class.era.number {
+                        true => remote.follow(now, group),
+                        false => remote.switch(now, connect(group, self.origin, keys)),
+                    }
                     *known = group.clone();
                     self.touched.push(*id);
                 }
@@ -115,7 +119,7 @@ impl Remotes {
             let Some((group, remote)) = self.clients.get_mut(&id) else { continue };
             // The members would take this node's request for certificates for its replica's, so the client gets them from that replica.
             let replica = shard.seat(id).map(|seat| &seat.engine);
-            if let (Some(replica), Remote::Voting(core)) = (replica, &mut *remote)
+            if let (Some(replica), Link::Voting(core)) = (replica, &mut remote.link)
                 && core.lineage().latest().epoch < replica.epoch().0
             {
                 replica.charters().iter().for_each(|certificate| core.chartered(now, certificate));
@@ -151,13 +155,13 @@ impl Remotes {
     }
 }
 
-fn connect(group: &Group, origin: Origin, keys: &[SigningKey]) -> Remote {
+fn connect(group: &Group, origin: Origin, keys: &[SigningKey]) -> Link {
     let (class, hosts) = (&group.class, group.placement.positions());
     let (write_wait, answer_within) = group.waits();
     let (options, _) = seat::waits(write_wait, answer_within);
     let first = group.preferred_leader().or(hosts.iter().next()).expect("a class has hosts");
     if !class.protocol.capabilities().is_byzantine() {
-        return Remote::Trusting(Box::new(Forwarder::new(group.id, origin, hosts, first, options)));
+        return Link::Trusting(Box::new(Forwarder::new(group.id, origin, hosts, first, options)));
     }
     let settings = client::Settings {
         group: group.id,
@@ -172,7 +176,7 @@ fn connect(group: &Group, origin: Origin, keys: &[SigningKey]) -> Remote {
     let core = Core::new(settings, group.certificate_chain(), keys[0].clone());
     let mut core = core.with_protocol(class.protocol).with_primary(first);
     keys[1..].iter().for_each(|key| core.hold(key.clone()));
-    Remote::Voting(Box::new(core))
+    Link::Voting(Box::new(core))
 }
 
 /// Without a replica, the longest reply so far is the front end's only estimate of how long the next ones can be.

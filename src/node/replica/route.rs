@@ -117,6 +117,12 @@ impl Route {
         }
     }
 
+    /// Continues the route of an earlier core, under this one's time limits. Its outstanding batches go again.
+    pub(super) fn take_over(&mut self, earlier: Route) {
+        *self = Route { options: self.options, ..earlier };
+        self.follow(None);
+    }
+
     /// Returns the origin of the batches that this route carries.
     pub fn origin(&self) -> Origin {
         self.origin

@@ -2,6 +2,7 @@
 
 use super::log_time::LogTime;
 use super::read_modes::ReadModes;
+use super::shard::SeatEra;
 use super::timings::{self, Timings};
 use super::{reads, reads::Reads, route, route::Route, trips::Trips};
 use hdrhistogram::Histogram;
@@ -111,6 +112,7 @@ pub struct Seat<E> {
     pub(super) voted: Option<Vote>,
     /// The log holds a batch of this incarnation that this process did not make: it was resumed from a snapshot of its memory.
     pub(super) is_forked: bool,
+    pub(super) era: SeatEra,
 }
 
 impl<E: Lead> Seat<E> {
@@ -143,7 +145,18 @@ impl<E: Lead> Seat<E> {
             vote: None,
             voted: None,
             is_forked: false,
+            era: SeatEra::new(0),
         }
+    }
+
+    /// Takes over this node's requests from the seat of the previous era. Whatever its core has not answered is asked again.
+    pub(super) fn take_requests_of(&mut self, earlier: Seat<E>) {
+        self.route.take_over(earlier.route);
+        self.reads.take_over(earlier.reads);
+        self.modes.take_over(earlier.modes);
+        self.reads.follow();
+        self.modes.follow();
+        (self.time, self.voted) = (earlier.time, earlier.voted);
     }
 
     /// Gives the core one input. `out` has entered this group.
@@ -204,15 +217,19 @@ impl<E: Lead> Seat<E> {
     }
     /// The node that gets this node's batches, if there is one now.
     pub(super) fn proposer(&self) -> Option<NodeId> {
-        if self.submits_locally() { Some(self.route.origin().node) } else { self.leader }
+        match () {
+            _ if self.era.is_sealed || self.era.is_empty => None,
+            _ if self.submits_locally() => Some(self.route.origin().node),
+            _ => self.leader,
+        }
     }
     /// Whether the own core takes batches now.
     fn may_propose(&self) -> bool {
-        self.submits_locally() || self.engine.is_leader()
+        (self.submits_locally() || self.engine.is_leader()) && !self.era.is_empty
     }
     /// Whether the core can be asked for a read index now.
     pub(super) fn may_read(&self) -> bool {
-        self.capabilities.reads == ReadOrdering::Local || self.leader.is_some()
+        (self.capabilities.reads == ReadOrdering::Local || self.leader.is_some()) && !self.era.is_empty
     }
 
     /// Looks who leads. After a change the route and the reads begin anew.

@@ -3,6 +3,10 @@
 //!
 //! Feed it any number of facts, then call [`Shard::settle`] once: that ends the burst.
 
+mod eras;
+
+pub(super) use eras::SeatEra;
+
 use super::deadlines::Deadlines;
 use super::gate::Gate;
 use super::offload::Offload;
@@ -81,6 +85,8 @@ pub struct Shard<E> {
     /// If set, each group's time limits follow from these and its protocol, instead of from `options`.
     times: Option<Times>,
     seats: BTreeMap<GroupId, Seat<E>>,
+    /// The eras of the groups that have switched protocols. A dropped group stays until its last records are handed over.
+    eras: BTreeMap<GroupId, u32>,
     out: Outbox,
     /// Without it, each core runs its own tasks.
     offload: Option<Offload>,
@@ -127,6 +133,7 @@ impl<E: Lead> Shard<E> {
             options,
             times: None,
             seats: BTreeMap::new(),
+            eras: BTreeMap::new(),
             out: Outbox::default(),
             offload: None,
             gate: Gate::default(),
@@ -220,7 +227,7 @@ impl<E: Lead> Shard<E> {
         self.awake.remove(&group);
         self.writing.remove(&group);
         self.deadlines.set(group, None);
-        self.out.append(Record::Drop { group })
+        self.out.append(Record::Drop { group: self.log_id(group) })
     }
     /// Logs a new version of the catalog. Call it before adding the groups that are new in it.
     pub fn log_catalog(&mut self, body: Body) -> Ticket {
@@ -408,26 +415,28 @@ impl<E: Lead> Shard<E> {
     /// The store has applied everything up to `slot`; it holds `memory` logical bytes and next expires a key at `due`.
     pub fn applied(&mut self, now: Instant, group: GroupId, slot: Slot, memory: u64, due: Option<Stamp>) {
         place::enter_slot(group, slot);
-        if let Some(seat) = self.seats.get_mut(&group) {
-            seat.applied(slot);
-            seat.store_says(memory, due);
-        }
+        let Some(seat) = self.seats.get_mut(&group).filter(|seat| seat.era.has(slot)) else { return };
+        seat.applied(slot);
+        seat.store_says(memory, due);
         self.step(now, group, |_| Input::Applied { slot });
     }
 
     /// The store's digest that a core asked for.
     pub fn digested(&mut self, now: Instant, Digested { group, slot, digest }: Digested) {
-        self.step(now, group, |_| Input::Digested { slot, digest });
+        self.step_at(now, group, slot, Input::Digested { slot, digest });
     }
 
     /// What was fetched for the core.
     pub fn fetched(&mut self, now: Instant, group: GroupId, job: JobId, found: Fetched) {
-        self.step(now, group, |_| Input::Fetched { job, found });
+        match found {
+            Fetched::Piece { slot, .. } => self.step_at(now, group, slot, Input::Fetched { job, found }),
+            _ => self.step(now, group, |_| Input::Fetched { job, found }),
+        }
     }
 
     /// A snapshot of the own store is durable.
     pub fn snapshotted(&mut self, now: Instant, id: SnapshotId, bytes: u64) {
-        self.step(now, id.group, |_| Input::Snapshotted { slot: id.slot, bytes });
+        self.step_at(now, id.group, id.slot, Input::Snapshotted { slot: id.slot, bytes });
     }
 
     /// A leader's snapshot has become the store's state, in which this front's batches up to `sequence` are settled.
@@ -437,7 +446,7 @@ impl<E: Lead> Shard<E> {
             seat.route.settle(sequence);
         }
         let SnapshotId { slot, term, stamp, .. } = id;
-        self.step(now, id.group, |_| Input::Installed { slot, term, stamp, bytes, head });
+        self.step_at(now, id.group, slot, Input::Installed { slot, term, stamp, bytes, head });
     }
 
     /// Pieces of a leader's snapshot are wanted again from `next` on.
@@ -567,6 +576,13 @@ impl<E: Lead> Shard<E> {
             let input = input(&seat.engine);
             seat.step(now, input, &mut self.out);
             self.touched.push(group);
+        }
+    }
+
+    /// Gives the core an input about the state at `slot`, unless that is of another era.
+    fn step_at(&mut self, now: Instant, group: GroupId, slot: Slot, input: Input<Message>) {
+        if self.seats.get(&group).is_some_and(|seat| seat.era.has(slot)) {
+            self.step(now, group, |_| input);
         }
     }
 
@@ -739,7 +755,10 @@ impl<E: Lead> Shard<E> {
         if let Some(linked) = self.linked.filter(|_| !std::mem::replace(&mut seat.knows_links, true)) {
             seat.step(now, Input::Links { linked }, &mut self.out);
         }
+        let may_lease = self.read_policy.may_lease;
+        self.read_policy.may_lease &= seat.era.allows_leases();
         seat.ask_for_reads(now, &mut self.read_policy, fresh, &mut self.out);
+        self.read_policy.may_lease = may_lease;
         seat.settle(now, &mut self.out);
         if let Some(offload) = &mut self.offload
             && let Some(tasks) = seat.engine.tasks()
@@ -750,6 +769,9 @@ impl<E: Lead> Shard<E> {
         let mut output = std::mem::take(&mut seat.output);
         Self::deliver(now, clock, (group, seat), &mut output, effects);
         seat.output = output;
+        if group != GROUP_ONE {
+            seat.note_backlog();
+        }
         seat.serve_reads(now, group, &mut self.read_policy, &mut effects.decided, &mut self.answers);
         // Leadership may have changed in this burst: what waits goes to the new leader in the next, which is due at once.
         seat.follow();
@@ -778,7 +800,9 @@ impl<E: Lead> Shard<E> {
     ) {
         let own = seat.route.origin();
         let mut digests = output.digests.drain(..).peekable();
-        for commit in output.commits.drain(..) {
+        // Entries that do not follow the start of the era belong to no state.
+        let has_state = !seat.era.is_empty;
+        for commit in output.commits.drain(..).filter(|_| has_state) {
             let mut entry = commit.entry;
             // The digest after a slot is asked for behind that slot and before the next.
             while let Some(d) = digests.next_if(|d| d.slot < entry.slot) {
@@ -788,6 +812,9 @@ impl<E: Lead> Shard<E> {
                 entry.stamp = clock;
             }
             seat.committed(now, entry.slot);
+            if group != GROUP_ONE {
+                seat.era.note_delivered(&entry, own.node);
+            }
             seat.modes.has_written |= entry.kind == EntryKind::Batch;
             seat.time.committed(now, entry.stamp);
             if entry.origin.node == own.node {
@@ -796,7 +823,9 @@ impl<E: Lead> Shard<E> {
             if entry.origin == own {
                 seat.is_forked |= !seat.route.may_have_made(entry.sequence, Some(&entry.body));
                 seat.time_own_batch(now, entry.sequence);
-                let _: Verdict = seat.route.committed(entry.sequence, entry.floor);
+                if seat.era.is_open() {
+                    let _: Verdict = seat.route.committed(entry.sequence, entry.floor);
+                }
             }
             let is_answered = seat.engine.is_answered(&entry);
             effects.decided.push(Decided::Commit { group, entry, at: now, is_answered });
@@ -821,6 +850,7 @@ impl<E: Lead> Shard<E> {
         let is_signed = seat.capabilities.is_byzantine() || seat.rebroadcasts();
         let vote = seat.vote.take().zip(seat.proposer());
         dispatches.extend(vote.map(|(vote, to)| Dispatch { to, attempt: 1, batch: vote.batch() }));
+        dispatches.extend(seat.take_era_vote());
         for Dispatch { to, attempt, mut batch } in dispatches.drain(..) {
             if is_signed {
                 self.sign_and_share(now, group, (to, attempt), &mut batch, effects);

@@ -89,6 +89,11 @@ impl StaleReads {
         }
     }
 
+    /// Continues the reads of an earlier core, under these time limits.
+    pub fn take_over(&mut self, earlier: StaleReads) {
+        *self = StaleReads { options: self.options, ..earlier };
+    }
+
     pub fn submit(&mut self, now: Instant, id: u64, body: Bytes, bound: Option<Duration>) {
         let (since, after_round, is_strict) = (Instant::ZERO, None, false);
         self.waiting.push_back(Waiting { id, body, submitted: now, bound, since, after_round, is_strict });

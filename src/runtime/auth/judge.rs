@@ -56,14 +56,15 @@ impl Judge {
     /// Notes what holds, up to the first signature that does not: whoever sent that shall not have more of them looked at. Gives back how
     /// many there are.
     pub fn judge(&mut self, opened: &mut Opened) -> usize {
+        let group = quorate_core::catalog::switch::untagged(opened.group);
         let found = match &mut self.find_group {
-            Some(find_group) => find_group(opened.group).map(|(class, leader)| (Some(class), leader)),
+            Some(find_group) => find_group(group).map(|(class, leader)| (Some(class), leader)),
             None => (opened.group == GROUP_ONE).then(|| (None, NodeId(self.leader.get() as u8))),
         };
         let Some((class, leader)) = found else { return 0 };
         // Group 1 changes its members, so its keys are the roster's.
         let class = class.filter(|_| opened.group != GROUP_ONE);
-        let signed = registry::signatures(opened.group, &opened.message, opened.from == leader);
+        let signed = registry::signatures(group, &opened.message, opened.from == leader);
         if signed.is_empty() || self.is_unseen(opened.from) {
             return 0;
         }

@@ -43,6 +43,7 @@ impl Resolved {
                 .collect(),
             operator: cluster.operator,
             dealing: None,
+            era: Default::default(),
             state: ClassState::Active,
             locality: Default::default(),
         }

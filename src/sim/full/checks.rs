@@ -9,12 +9,14 @@
 //! - No correct node is accused, and against none is there proof (hazard A1).
 
 use super::node::{Life, Node};
+use super::switcher::Seals;
 use crate::coverage::{Coverage, Reached};
 use crate::history::{History, Limits, Model, Verdict, check};
 use crate::violation::{fail, hold};
 use hdrhistogram::Histogram;
 use quorate_core::base::{GroupId, NodeId, NodeSet};
 use quorate_core::limits::FRAME_BYTES_AIM;
+use quorate_core::machine::era;
 use quorate_core::wire::hop::SnapshotId;
 use quorate_node::groups::Group;
 use quorate_runtime::meter::Report;
@@ -52,8 +54,9 @@ const BOUNDED: &[(&str, f64)] = &[
 /// The checkers of a whole-node run, with what they have observed so far.
 pub struct Checks {
     liars: NodeSet,
-    /// Who led in each term.
-    leaders: BTreeMap<(GroupId, u64), u64>,
+    /// Who led in each term of each era.
+    leaders: BTreeMap<(GroupId, u32, u64), u64>,
+    pub(super) seals: Seals,
     /// The digest at each slot, and who made it first.
     digests: BTreeMap<(GroupId, u64), (u64, usize)>,
     /// The newest slot of each group that any node has applied.
@@ -69,15 +72,16 @@ impl Checks {
         Checks {
             liars,
             leaders: BTreeMap::new(),
+            seals: Seals::new(liars.len()),
             digests: BTreeMap::new(),
             applied: BTreeMap::new(),
             looked: 0,
             lenient: false,
         }
     }
-    /// The slots that were applied, summed over all groups.
+    /// The slots that were applied, summed over all groups, without the gaps between eras.
     pub fn applied(&self) -> u64 {
-        self.applied.values().sum()
+        self.applied.values().map(|slot| slot % era::GAP).sum()
     }
 
     /// Checks the properties after a turn of `node`.
@@ -118,10 +122,21 @@ impl Checks {
         }
     }
 
-    fn replica(&mut self, Group { id, class, told, store, .. }: &Group, node: usize) {
-        if told.leader.get() != 0 && !class.protocol.capabilities().is_byzantine() {
-            self.leads(*id, told.term.get(), told.leader.get());
+    fn replica(&mut self, group: &Group, node: usize) {
+        let Group { id, told, store, handover, .. } = group;
+        let era = handover.core_era();
+        let running = group
+            .previous
+            .iter()
+            .map(|previous| &previous.class)
+            .chain([&group.class])
+            .find(|class| class.era.number == era);
+        if told.leader.get() != 0
+            && running.is_some_and(|class| !class.protocol.capabilities().is_byzantine())
+        {
+            self.leads((*id, era), told.term.get(), told.leader.get());
         }
+        self.seals.check(group, node, self.lenient);
         let applied = self.applied.entry(*id).or_default();
         *applied = store.applied.get().max(*applied);
         if store.digest_slot.get() != 0 {
@@ -129,8 +144,8 @@ impl Checks {
         }
     }
 
-    fn leads(&mut self, group: GroupId, term: u64, leader: u64) {
-        let known = *self.leaders.entry((group, term)).or_insert(leader);
+    fn leads(&mut self, (group, era): (GroupId, u32), term: u64, leader: u64) {
+        let known = *self.leaders.entry((group, era, term)).or_insert(leader);
         let is_one = known == leader || self.lenient;
         hold!(ELECTION_SAFETY, is_one, "term {term} of group {group} has leaders {known} and {leader}");
     }
@@ -251,10 +266,12 @@ mod tests {
     #[test]
     fn a_second_leader_of_a_term_is_told_but_where_a_device_has_lied() {
         let mut checks = Checks::new(liars());
-        [(1, 1), (1, 1), (2, 3)].into_iter().for_each(|(term, leader)| checks.leads(GROUP_ONE, term, leader));
-        violates("election safety", || checks.leads(GROUP_ONE, 2, 1));
+        [(1, 1), (1, 1), (2, 3)]
+            .into_iter()
+            .for_each(|(term, leader)| checks.leads((GROUP_ONE, 0), term, leader));
+        violates("election safety", || checks.leads((GROUP_ONE, 0), 2, 1));
         checks.lenient = true;
-        checks.leads(GROUP_ONE, 2, 1);
+        checks.leads((GROUP_ONE, 0), 2, 1);
     }
 
     #[test]

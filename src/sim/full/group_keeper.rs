@@ -53,7 +53,7 @@ pub(super) struct GroupKeeper {
     /// When a piece of the newest was asked for last.
     newest_asked: Option<Instant>,
     /// Holds the snapshot before the newest too: of a PBFT group the newest may not be stable yet.
-    keeps_previous: bool,
+    pub keeps_previous: bool,
     /// It, and when a piece of it was asked for last.
     previous: Option<(SnapshotId, Bytes, Option<Instant>)>,
     /// Replaced while somebody took them; when a piece was asked for last.

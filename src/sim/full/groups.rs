@@ -161,6 +161,7 @@ fn has_quorum(class: &Class, nodes: &[usize]) -> bool {
     let count = class.members.len();
     let capabilities = class.protocol.capabilities();
     let needed = match capabilities.is_byzantine() {
+        _ if class.is_switching() => class.switch_quorum(),
         true if capabilities.is_asynchronous() => count - usize::from(class.faulty),
         true => Quorum::new(count, class.faulty.into()).expect("a class is validated").exact(),
         false => count / 2 + 1,
@@ -177,7 +178,11 @@ impl World {
     pub(super) fn heal_groups(&mut self, live: &[usize]) -> bool {
         let Some(groups) = &mut self.groups else { return true };
         let is_changing = groups.operators.iter().any(Operator::is_busy)
-            || groups.catalog.classes.iter().any(|class| class.state != ClassState::Active);
+            || groups
+                .catalog
+                .classes
+                .iter()
+                .any(|class| class.state != ClassState::Active || class.is_switching());
         // A change cannot complete while a group lacks its quorum. The prefix then stays fenced.
         if is_changing && groups.have_quorums(live) && !matches!(groups.stage, Stage::Isolated(_)) {
             groups.enter(Stage::Changes);
@@ -333,6 +338,7 @@ pub(super) mod tests {
             operators: 1,
             pause_us: 100_000,
             relaxed: false,
+            switches: false,
         });
         swarm
     }

@@ -116,7 +116,9 @@ impl SimKeeper {
                 group.keeps_previous_snapshot(),
             )
         };
-        Some(self.groups.entry(id).or_insert_with(new))
+        let keeper = self.groups.entry(id).or_insert_with(new);
+        keeper.keeps_previous = group.keeps_previous_snapshot();
+        Some(keeper)
     }
 
     /// When it has something to do although nothing has come.

@@ -25,6 +25,8 @@ pub struct GroupMix {
     pub pause_us: u64,
     /// Clients ask for relaxed order, although the check of order stays on. It then has to fail.
     pub relaxed: bool,
+    /// Another operator switches the classes of the configuration between all protocols.
+    pub switches: bool,
 }
 
 impl GroupMix {
@@ -45,6 +47,7 @@ impl GroupMix {
             operators: often(&[0, 1, 1, 2]) as usize,
             pause_us: often(&[20_000, 200_000, 1_000_000]),
             relaxed: false,
+            switches: options.switches,
         };
         let prefixes: &[&str] =
             [&["a:", "z:"][..], &["a:", "b:", "z:"], &["a:", "a:b:", "z:"]][often(&[0, 1, 2]) as usize];

@@ -30,6 +30,7 @@ pub mod pbft;
 mod rollback;
 pub mod sockets;
 pub mod swarm;
+mod switcher;
 mod tamper;
 mod trace;
 mod traffic;

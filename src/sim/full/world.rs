@@ -73,6 +73,8 @@ pub(super) enum Event {
     Operator { index: usize },
     /// The pause of the operator who changes the members ends.
     Members,
+    /// The pause of the operator who switches protocols ends.
+    Switcher,
     /// The trainer's pause ends.
     Trainer,
 }
@@ -184,6 +186,10 @@ pub struct Outcome {
     pub lied: u64,
     /// Keys whose history the search left undecided.
     pub undecided: u64,
+    /// Groups that switched their protocol.
+    pub switches: u64,
+    /// Replicas that missed the seal of a switch, and needed a state transfer.
+    pub left_behind: u64,
     /// What happened along the way.
     pub coverage: Coverage,
 }
@@ -205,6 +211,7 @@ pub struct World {
     pub(super) is_healing: bool,
     pub(super) groups: Option<GroupRun>,
     pub(super) members: Option<MemberRun>,
+    pub(super) publication: Option<super::switcher::Publication>,
     pub(super) trainer: Option<Trainer>,
     pub(super) streams: Streams,
     pub(super) clients: Vec<Client>,
@@ -280,6 +287,7 @@ impl World {
             is_healing: false,
             groups,
             members: swarm.members.map(|_| MemberRun::new(common.genesis())),
+            publication: None,
             trainer: swarm.trains.then(|| Trainer::new(seed)),
             streams: Streams::default(),
             clients: (0..swarm.clients).map(Client::new).collect(),
@@ -328,6 +336,9 @@ impl World {
         }
         if self.trainer.is_some() {
             self.plan_within(100_000, Event::Trainer);
+        }
+        if self.swarm.groups.as_ref().is_some_and(|mix| mix.switches) {
+            self.plan_within(500_000, Event::Switcher);
         }
         if self.members.is_some() {
             self.plan_within(500_000, Event::Members);
@@ -427,6 +438,7 @@ impl World {
             }
             Event::Operator { index } => self.operate(index),
             Event::Members => self.change_members(),
+            Event::Switcher => self.switch_protocols(),
             Event::Trainer => self.train(),
             Event::DiskWell { node } => {
                 self.outside[node].slow = false;
@@ -724,6 +736,8 @@ impl World {
             events: self.events,
             simulated: self.now,
             committed: self.checks.applied(),
+            switches: self.checks.seals.begun.len() as u64,
+            left_behind: self.checks.seals.left_behind.len() as u64,
             acknowledged,
             reads,
             refused,

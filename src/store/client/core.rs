@@ -474,6 +474,12 @@ impl Core {
         }
     }
 
+    /// Sends all outstanding batches to every replica. One that has applied a batch before repeats its reply.
+    pub fn send_to_all(&mut self, now: Instant) {
+        self.writes.open.values_mut().for_each(|pending| pending.sent = None);
+        self.flush(now);
+    }
+
     /// Holds another key, to sign with in the epochs that list it.
     pub fn hold(&mut self, key: SigningKey) {
         self.keys =

@@ -292,6 +292,7 @@ impl Groups {
         for group in &mut self.states {
             // A group gets another view when it moves to this node or away from it.
             if let Some(view) = routes.groups.get(&group.id).filter(|view| !Arc::ptr_eq(view, &group.view)) {
+                group.reads_in_log = view.verification.is_some();
                 (group.largest, group.view) = (Largest::of(&view.extent), view.clone());
             }
             group.limit_batches(&routes);

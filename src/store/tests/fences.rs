@@ -51,6 +51,7 @@ pub(super) fn default_class(protocol: &str, partitions: u32) -> Class {
         keys: (1..=4).map(|id| (NodeId(id), key(id).public())).collect(),
         operator: Some(operator().public()),
         dealing: None,
+        era: Default::default(),
         state: ClassState::Active,
         locality: Default::default(),
     }

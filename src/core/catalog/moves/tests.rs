@@ -53,6 +53,7 @@ fn genesis_with(more: &[Definition]) -> Catalog {
         keys,
         operator,
         dealing: None,
+        era: Default::default(),
         state,
         locality: Default::default(),
     };

@@ -45,6 +45,7 @@ fn catalog() -> Catalog {
         keys: Vec::new(),
         operator: None,
         dealing: None,
+        era: Default::default(),
         state: ClassState::Active,
         locality: Locality::default(),
     };

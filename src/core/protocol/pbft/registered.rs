@@ -10,8 +10,8 @@ use crate::protocol::bft::{
 use crate::protocol::registered::{Registered, Startup};
 use crate::protocol::registry::Settings;
 use crate::protocol::{
-    Capabilities, Communication, FaultModel, FollowerStanding, Hole, Lead, ReadOrdering, Reconfiguration,
-    Room, Standing, StateTransfer, Submission, Unfit,
+    Capabilities, Communication, FaultModel, FollowerStanding, Hole, Lead, Outbox, ReadOrdering,
+    Reconfiguration, Room, Standing, StateTransfer, Submission, Unfit,
 };
 use crate::wire::members::Membership;
 use crate::wire::pbft::{self, Accusation, Note, Status};
@@ -188,6 +188,9 @@ impl Lead<pbft::Message> for Pbft {
     }
     fn vouch(&self, batch: &mut Batch) {
         self.vouch(batch);
+    }
+    fn log_decisions(&mut self, out: &mut Outbox) {
+        self.write_late(out);
     }
     fn last(&self) -> Slot {
         self.last()

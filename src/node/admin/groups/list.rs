@@ -22,6 +22,12 @@ struct Row<'a> {
     name: &'a str,
     id: u32,
     protocol: &'static str,
+    /// The number of switches of its protocol.
+    era: u32,
+    /// The previous protocol, until the last switch has ended.
+    switching_from: Option<&'static str>,
+    /// Whether this node's replica runs `protocol`, and has the state.
+    switched: Option<bool>,
     prefix: &'a str,
     members: Vec<u8>,
     learners: Vec<u8>,
@@ -75,6 +81,17 @@ pub(super) fn list(directory: &Directory, request: &Request) -> Answer {
     Ok(Response { status: 200, content_type: "application/json", body })
 }
 
+/// `GET /catalog/switch?group=NAME`: the era of a class, and how many of its groups this node runs in that era.
+pub(super) fn switched(directory: &Directory, request: &Request) -> Answer {
+    let (groups, name) = (directory.latest(), request.parameter("group").unwrap_or_default());
+    let class = groups.catalog.active().find(|class| class.name == name);
+    let class = class.ok_or_else(|| error(404, format!("no active group is named {name:?}")))?;
+    let replicas = class.groups().map(|id| &groups.all[&id]).filter(|group| group.is_member);
+    let switched = replicas.filter(|group| group.handover.has_entered(class.era.number)).count();
+    let (node, era) = (directory.config().node.id.0, class.era.number);
+    Ok(Response::json(200, &serde_json::json!({ "node": node, "era": era, "switched": switched })))
+}
+
 fn select(classes: &[Class], text: &str) -> Option<Range<u32>> {
     match text.parse::<u32>() {
         Ok(id) => classes.iter().any(|class| class.ids().contains(&id)).then(|| id..id + 1),
@@ -99,6 +116,9 @@ fn row<'a>(directory: &Directory, groups: &Groups, class: &'a Class, id: GroupId
         name: &class.name,
         id: id.0,
         protocol: class.protocol.name(),
+        era: class.era.number,
+        switching_from: class.era.previous.as_ref().map(|previous| previous.protocol.name()),
+        switched: replica.map(|group| group.handover.has_entered(class.era.number)),
         prefix: &class.prefix,
         members: positions(members),
         learners: positions(learners),

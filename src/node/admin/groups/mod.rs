@@ -1,6 +1,6 @@
 //! The routes that list, create and drop groups.
 //!
-//! - `list`: `GET /groups`.
+//! - `list`: `GET /groups`, and `GET /catalog/switch`, with which `quorate ctl groups set-protocol` follows a switch.
 //! - `change`: `POST /groups` and `DELETE /groups/NAME`. The node carries out the whole change, so it cannot need a signature.
 //! - `steps`: the routes under `/catalog`. Each is one step of a change that `quorate ctl groups` drives and signs.
 //! - `moves`: `POST /catalog/move`, with which `quorate ctl members` changes the members of groups other than group 1.
@@ -39,8 +39,10 @@ type Answer = Result<Response, Response>;
 
 /// Whether the path is one of these routes.
 pub(super) fn has_path(path: &str) -> bool {
-    matches!(path, "/groups" | "/catalog" | "/catalog/prepare" | "/catalog/adopt" | "/catalog/move")
-        || path.starts_with("/groups/")
+    matches!(
+        path,
+        "/groups" | "/catalog" | "/catalog/prepare" | "/catalog/adopt" | "/catalog/move" | "/catalog/switch"
+    ) || path.starts_with("/groups/")
 }
 
 /// Answers a request for such a path. The caller has checked the token of a `POST` or `DELETE`.
@@ -53,6 +55,7 @@ pub(super) async fn answer(context: &Context, request: &Request) -> Response {
         (Method::Post, "/catalog/adopt") => steps::adopt(access, request).await,
         (Method::Post, "/catalog/move") => moves::advance(context, access, &request.body).await,
         (_, "/groups") => list::list(&access.directory, request),
+        (_, "/catalog/switch") => list::switched(&access.directory, request),
         (_, "/catalog") => steps::read(access).await,
         (method, path) => match path.strip_prefix("/groups/") {
             Some(name) if method == Method::Delete => change::drop(access, name).await,

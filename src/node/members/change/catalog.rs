@@ -60,6 +60,13 @@ impl Driver {
         Ok((committed, has_won))
     }
 
+    /// Commits a signed version without a change, unless another has followed `current`. Returns the committed catalog.
+    pub(super) fn publish_signed(&self, current: &Catalog) -> Result<Catalog, Failure> {
+        let mut next = Catalog { version: current.version + 1, ..current.clone() };
+        next.sign(self.operator.as_ref().expect("a change that adds a Byzantine-tolerant class has the key"));
+        Ok(self.publish(current, next)?.0)
+    }
+
     /// The committed catalog, which is `current` or a later one.
     pub fn reread(&self, current: &Catalog) -> Result<Catalog, Failure> {
         // This compare-and-set loses, and its answer has the catalog.
@@ -88,7 +95,7 @@ impl Driver {
 
     /// Makes every node store a signed version before the first Byzantine-tolerant class serves. A node that had only unsigned
     /// versions would accept a forged one from a faulty leader of group 1, and route the keys of that class elsewhere.
-    fn store_everywhere(&self, signed: &Catalog) -> Result<(), Failure> {
+    pub(super) fn store_everywhere(&self, signed: &Catalog) -> Result<(), Failure> {
         self.progress(&format!("waiting until every node has stored the signed version {}", signed.version));
         let answers = self.hand_out(signed, "?durable", self.addresses.len());
         require_all(self.nodes, &self.addresses, &answers)

@@ -5,6 +5,7 @@
 //! - [`Mover`] moves the groups other than group 1, in `rounds`.
 //! - [`catalog`] publishes versions of the catalog, [`survey`] finds out what a change starts from, and [`dealer`] adds threshold keys.
 //! - [`rekey`] rotates the keys of a node.
+//! - [`switch`] changes the protocol of a class.
 //! - [`poll`] asks many nodes at once.
 
 pub mod catalog;
@@ -17,6 +18,7 @@ pub mod rekey;
 mod rounds;
 mod steps;
 pub mod survey;
+pub mod switch;
 
 pub use mover::{ClassChange, Mover};
 pub use steps::Driver;

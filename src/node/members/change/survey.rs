@@ -47,14 +47,19 @@ pub struct Survey {
 impl Survey {
     /// `request` is `None` for a move.
     pub fn ask(target: &Target<'_>, request: Option<&Request>, wait: Duration) -> Result<Survey, Failure> {
-        let ask = move |address: &str| object(address, &Client::new(address, wait, None).get("/catalog")?);
-        let is_enough =
-            |answers: &Answers| answers.agreed(needed(target, request, answers).0, AGREED).is_some();
-        Survey::of(target, request, &poll(target.addresses, usize::MAX, GRACE, ask, is_enough))
+        Survey::ask_before(target, is_byzantine(request), wait)
     }
 
-    fn of(target: &Target<'_>, request: Option<&Request>, answers: &Answers) -> Result<Survey, Failure> {
-        let (needed, is_signed) = needed(target, request, answers);
+    /// The same before any change. `adds_byzantine` says whether it makes a class Byzantine-tolerant.
+    pub fn ask_before(target: &Target<'_>, adds_byzantine: bool, wait: Duration) -> Result<Survey, Failure> {
+        let ask = move |address: &str| object(address, &Client::new(address, wait, None).get("/catalog")?);
+        let is_enough =
+            |answers: &Answers| answers.agreed(needed(target, adds_byzantine, answers).0, AGREED).is_some();
+        Survey::of(target, adds_byzantine, &poll(target.addresses, usize::MAX, GRACE, ask, is_enough))
+    }
+
+    fn of(target: &Target<'_>, adds_byzantine: bool, answers: &Answers) -> Result<Survey, Failure> {
+        let (needed, is_signed) = needed(target, adds_byzantine, answers);
         let agreed = answers.agreed(needed, AGREED).ok_or_else(|| answers.failure(needed))?;
         let catalog = catalog_in(agreed)?;
         if let Some(config) = target.config.filter(|config| config.cluster.id != catalog.cluster) {
@@ -94,7 +99,7 @@ impl Survey {
             check_operators(answers)?;
         }
         // Failing here leaves no half-created class behind. A node that is merely slow gets its chance later.
-        if is_byzantine(request) && !catalog.has_byzantine_group() && !answers.errors.is_empty() {
+        if adds_byzantine && !catalog.has_byzantine_group() && !answers.errors.is_empty() {
             require_all(nodes, target.addresses, answers)?;
         }
         let mut addresses = target.addresses.to_vec();
@@ -118,9 +123,9 @@ fn default_quota(answers: &Answers, needed: usize) -> Option<u64> {
 }
 
 /// The number of nodes that must agree, and whether the change is signed. A faulty node can only make both stricter.
-fn needed(target: &Target<'_>, request: Option<&Request>, answers: &Answers) -> (usize, bool) {
+fn needed(target: &Target<'_>, adds_byzantine: bool, answers: &Answers) -> (usize, bool) {
     let needs_signature = |catalog: Catalog| catalog.needs_signature(&catalog);
-    let is_signed = is_byzantine(request)
+    let is_signed = adds_byzantine
         || target.config.is_some_and(|config| needs_signature(config.catalog()))
         || answers.values.iter().any(|(_, value)| catalog_in(value).is_ok_and(needs_signature));
     if !is_signed {
@@ -190,5 +195,5 @@ fn id_in(value: &Value) -> Option<NodeId> {
 }
 
 fn key_in(value: &Value) -> Option<VerifyingKey> {
-    VerifyingKey::parse(value.as_str()?).ok().filter(VerifyingKey::is_valid)
+    VerifyingKey::parse(value.as_str()?).ok().filter(|key| key.is_valid() || key.is_post_quantum())
 }

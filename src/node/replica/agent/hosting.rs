@@ -7,9 +7,10 @@ use crate::replica::remotes::Remotes;
 use quorate_core::base::{Body, GROUP_ONE, GroupId, Instant, NodeId, NodeSet, Ticket, level};
 use quorate_core::catalog::{Catalog, client_position, node_at};
 use quorate_core::limits::is_client;
+use quorate_core::machine::era::EraState;
 use quorate_core::protocol::{Engine, Lead};
 use quorate_core::wire::hop::{Keep, Opened, Outgoing};
-use quorate_core::wire::{Message, forward};
+use quorate_core::wire::{Message, Record, forward};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,6 +29,10 @@ pub(crate) struct Logged {
     pub version: u64,
     /// Groups that were dropped or have moved away, and still have records or snapshots.
     pub leftovers: Vec<GroupId>,
+    /// The era of each core and of its state, unless both are the first and that is not sealed.
+    pub eras: Vec<(GroupId, u32, EraState)>,
+    /// What an interrupted switch has left to log: the first records of new eras, then the drops of old ones.
+    pub owed: Vec<Record>,
 }
 
 /// The part of the replica agent that follows the directory.
@@ -40,7 +45,7 @@ pub(super) struct Hosting<E> {
     /// The record of the version in `logged`, until it is durable.
     unsynced: Option<Ticket>,
     pub replicas: Replicas,
-    into_core: fn(Engine) -> E,
+    pub into_core: fn(Engine) -> E,
     /// Groups of this shard whose replicas have not started yet.
     starting: BTreeSet<GroupId>,
     /// Dropped groups whose snapshots are deleted once the ticket is durable.
@@ -70,6 +75,10 @@ impl<E> Hosting<E> {
     pub fn is_in_transition(&self, group: GroupId) -> bool {
         self.transitions.groups.contains(&group) || self.remotes.is_busy(group)
     }
+    /// Whether this shard's log durably holds the catalog that it follows.
+    pub fn is_catalog_durable(&self) -> bool {
+        self.unsynced.is_none()
+    }
     fn has_deletions(&self, durable: u64) -> bool {
         self.dropping.front().is_some_and(|(ticket, _)| ticket.0 <= durable)
     }
@@ -81,9 +90,12 @@ impl ReplicaAgent<Engine> {
         mut self,
         directory: Directory,
         shard: u8,
-        logged: Logged,
+        mut logged: Logged,
         replicas: Replicas,
     ) -> Self {
+        for (group, number, state) in std::mem::take(&mut logged.eras) {
+            self.shard.set_era(group, number, state);
+        }
         let groups = directory.latest();
         directory.set_durable(logged.version);
         self.hosting = Some(Hosting {
@@ -157,6 +169,8 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             hosting.logged.version = catalog.version;
             hosting.unsynced = Some(self.shard.log_catalog(encoded));
         }
+        self.shard.log(std::mem::take(&mut hosting.logged.owed));
+        self.switches.follow(&groups);
         let exists = |group: GroupId| groups.all.contains_key(&group);
         let mut gone: BTreeSet<GroupId> = hosting.logged.leftovers.drain(..).collect();
         gone.extend(self.shard.seats().map(|(group, _)| group).filter(|id| !exists(*id)));
@@ -168,7 +182,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             self.progress.remove(&group);
             self.applying.remove(&group);
         }
-        hosting.remotes.follow(now, &groups, &mut self.effects);
+        hosting.remotes.follow(now, &groups, hosting.replicas.keys(), &mut self.effects);
         hosting.transitions.follow(&groups, hosting.shard);
         self.barred.retain(|(group, _), _| exists(*group));
         hosting.starting.clear();
@@ -195,10 +209,15 @@ impl<E: Lead + Send> ReplicaAgent<E> {
     fn start_replica(&mut self, now: Instant, id: GroupId) {
         let Some(hosting) = self.hosting.as_mut() else { return };
         if hosting.starting.remove(&id) {
-            let group = &hosting.groups.all[&id];
+            let (newest, group) = (&hosting.groups.all[&id], hosting.groups.all[&id].earliest());
             let core = (hosting.into_core)(hosting.replicas.start(group, now));
             self.progress.insert(id, Progress::of(group, core.last()));
             self.shard.add_with(id, core, group.class.members, group.memory_max());
+            self.shard.set_era(id, group.class.era.number, EraState::default());
+            group.handover.set_core_era(group.class.era.number);
+            if newest.class.is_switching() {
+                self.switches.queue(id);
+            }
         }
     }
 

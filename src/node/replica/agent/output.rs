@@ -10,7 +10,7 @@ use quorate_core::limits::is_client;
 use quorate_core::protocol::{Fault, FaultKind, Lead};
 use quorate_core::wire::Message;
 use quorate_core::wire::grouped::drain_selected;
-use quorate_core::wire::hop::{Answer, Decided, Keep, LogFetch, Outgoing, Stored};
+use quorate_core::wire::hop::{Answer, Decided, Keep, LogFetch, Outgoing, RecordKind, Stored};
 use std::collections::VecDeque;
 
 /// The messages per hosted group that may wait for space in the ring. When a node fails, all its groups send at once.
@@ -33,8 +33,15 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         if !self.effects.faults.is_empty() {
             self.relay_divergence();
         }
-        let ReplicaAgent { effects, waiting, ports, selections, probes, .. } = self;
-        let records = effects.records.drain(..).map(|(ticket, record)| record.store(ticket));
+        let ReplicaAgent { effects, waiting, ports, selections, probes, shard, .. } = self;
+        let records = effects.records.drain(..).map(|(ticket, record)| {
+            let mut stored = record.store(ticket);
+            // A drop names the log of an era by itself.
+            if stored.kind != RecordKind::Drop {
+                stored.group = shard.log_id(stored.group);
+            }
+            stored
+        });
         let records = records.inspect(|stored| self.probing.sensor.count_logged(stored.body.len()));
         pass(records, &mut waiting.records, |record| ports.records.push(record));
         self.counts.decided += effects.decided.len() as u64;
@@ -57,7 +64,9 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         pass(answers, &mut waiting.answers, |(group, answer)| {
             selections.answers.push(&mut ports.answers, group, answer).map_err(|answer| (group, answer))
         });
-        pass(effects.fetches.drain(..), &mut waiting.fetches, |fetch| ports.fetches.push(fetch));
+        let fetches =
+            effects.fetches.drain(..).map(|fetch| LogFetch { group: shard.log_id(fetch.group), ..fetch });
+        pass(fetches, &mut waiting.fetches, |fetch| ports.fetches.push(fetch));
         if !effects.keeps.is_empty() {
             for (group, keep) in drain_selected(&mut effects.keeps) {
                 // The snapshot manager asks for a dropped chunk again, so a slow disk does not stop this replica.
@@ -76,6 +85,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
     }
 
     fn send(&mut self) {
+        self.tag_outgoing();
         let waiting_max = if self.is_shared() { OUTGOING_PER_GROUP * self.progress.len() } else { 0 };
         let (waiting, ring) = (&mut self.waiting.outgoing, &mut self.ports.outgoing);
         for outgoing in self.effects.outgoing.drain(..) {

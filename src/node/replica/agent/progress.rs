@@ -1,11 +1,11 @@
 //! The numbers that the replica agent exchanges with other agents for each group.
 
 use super::{Heard, ReplicaAgent, Told};
-use crate::groups::Group;
+use crate::groups::{Group, Handover};
 use crate::replica::catch_up::CatchUp;
 use crate::replica::invariants::{self, Observer};
 use quorate_core::base::{GROUP_ONE, GroupId, Instant, Number, Slot, Stamp};
-use quorate_core::protocol::Lead;
+use quorate_core::protocol::{Lead, Standing};
 use quorate_core::wire::grouped::append_selected;
 use quorate_core::wire::hop::{Keep, SnapshotId, StateHead};
 use std::time::Duration;
@@ -16,6 +16,7 @@ const FOLLOWERS_PERIOD: Duration = Duration::from_millis(50);
 /// One hosted group's numbers.
 pub(super) struct Progress {
     pub told: Told,
+    pub handover: Handover,
     /// The store's numbers; see [`Heard`].
     applied: Number,
     memory: Number,
@@ -34,14 +35,20 @@ impl Progress {
     pub fn of_first(heard: &Heard, told: Told, last: Slot) -> Progress {
         Progress::new(told, [&heard.applied, &heard.memory, &heard.due, &heard.settled], last)
     }
-    pub fn of(Group { told, store, .. }: &Group, last: Slot) -> Progress {
-        Progress::new(told.clone(), [&store.applied, &store.memory, &store.due, &store.settled], last)
+    pub fn of(Group { told, store, handover, .. }: &Group, last: Slot) -> Progress {
+        let numbers = [&store.applied, &store.memory, &store.due, &store.settled];
+        Progress { handover: handover.clone(), ..Progress::new(told.clone(), numbers, last) }
+    }
+    /// The group has the core of another era, which hears of the store's state anew.
+    pub fn restart(&mut self) {
+        (self.applied_seen, self.observer, self.installing) = (Slot::ZERO, Observer::default(), None);
     }
     fn new(told: Told, numbers: [&Number; 4], last: Slot) -> Progress {
         let [applied, memory, due, settled] = numbers.map(Number::clone);
         let (catch_up, observer) = (CatchUp::new(last), Observer::default());
         Progress {
             told,
+            handover: Handover::default(),
             applied,
             memory,
             due,
@@ -64,6 +71,9 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             if progress.applied_seen < applied {
                 progress.applied_seen = applied;
                 let due = Some(Stamp(progress.due.get())).filter(|due| due.0 != u64::MAX);
+                if group != GROUP_ONE {
+                    shard.follow_store(group, progress.handover.state(), progress.settled.get());
+                }
                 shard.applied(now, group, applied, progress.memory.get(), due);
                 count += 1;
             }
@@ -119,7 +129,11 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         };
         let standing = invariants::with_canaries(seat.engine.standing(), self.shard.origin().node);
         let (told, is_changing) = (&progress.told, || seat.engine.is_transferring());
-        if let Some(report) = progress.observer.observe(&standing, is_changing, &told.leaders) {
+        // Each era counts its terms anew, and replicas compare the leaders of equal terms.
+        let term = standing.term.wrapping_add(u64::from(seat.era.number) << 48);
+        if let Some(report) =
+            progress.observer.observe(&Standing { term, ..standing }, is_changing, &told.leaders)
+        {
             append_selected(&mut self.effects.keeps, std::iter::once((group, Keep::Report(report))));
         }
         told.leader.set(standing.leader.map_or(0, |n| u64::from(n.0)));

@@ -29,6 +29,7 @@ pub(super) fn catalog(partitions: u32, prefixes: &[&str]) -> Catalog {
         keys: Vec::new(),
         operator: None,
         dealing: None,
+        era: Default::default(),
         state: ClassState::Active,
         locality: Default::default(),
     };

@@ -45,6 +45,7 @@ fn routes(shards: u8, groups: u32) -> Routes {
         keys: Vec::new(),
         operator: None,
         dealing: None,
+        era: Default::default(),
         state: ClassState::Active,
         locality: Default::default(),
     };

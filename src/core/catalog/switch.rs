@@ -1,0 +1,210 @@
+//! Switching a class to another protocol: the two versions of the catalog, and the ids that keep eras apart. Nothing here does I/O.
+//!
+//! 1. [`Catalog::begin_switch`] gives the class its new protocol and the next [`Era`]. The nodes then switch each group by themselves.
+//! 2. [`Catalog::end_switch`] forgets the previous protocol, once a quorum of every group has the state of the new era.
+
+use super::change::{ChangeError, Cluster, check_keys};
+use super::placement::{Configuration, Placement};
+use super::{CATALOG_BYTES_MAX, Catalog, Class};
+use crate::base::{GROUP_ONE, GroupId, NodeSet, level};
+use crate::protocol::ProtocolKind;
+use crate::wire::members::MemberId;
+use std::sync::Arc;
+
+/// Group ids are below this. The bits above hold the tag of an era.
+pub const GROUP_IDS_END: u32 = 1 << 24;
+
+/// The protocols that can continue from each other's state.
+pub const SWITCHABLE: [ProtocolKind; 5] = [
+    ProtocolKind::Raft,
+    ProtocolKind::Paxos,
+    ProtocolKind::MultiPaxos,
+    ProtocolKind::Pbft,
+    ProtocolKind::HoneyBadger,
+];
+
+/// The time in which a class runs one protocol. The default is that of a class which has never switched.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Era {
+    /// The number of switches so far.
+    pub number: u32,
+    /// The epoch of its initial members. It is above all earlier ones, so no signature of an earlier era counts in this one.
+    pub epoch: u64,
+    /// See [`Configuration::retired`].
+    pub retired: NodeSet,
+    /// See [`Configuration::wide_ids`].
+    pub wide_ids: Vec<MemberId>,
+    /// During a switch, the class as it was before. Invariant: that one has no previous class.
+    pub previous: Option<Arc<Class>>,
+}
+
+/// Why a switch does not begin.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[allow(missing_docs)]
+pub enum SwitchError {
+    #[error(transparent)]
+    Change(#[from] ChangeError),
+    #[error(
+        "the default group cannot switch, because its protocol is part of every node's identity; put the keys into a group with a \
+         prefix, or restore a backup into a cluster of the other protocol"
+    )]
+    DefaultClass,
+    #[error(
+        "a group cannot switch from or to {0}; it can switch between {names}",
+        names = SWITCHABLE.map(ProtocolKind::name).join(", ")
+    )]
+    Protocol(&'static str),
+    #[error(
+        "the group {name:?} is still switching to {protocol}; complete that with `quorate ctl groups set-protocol --name {name} --to {protocol}`"
+    )]
+    Switching { name: String, protocol: &'static str },
+    #[error("the members of the group {0:?} are changing; wait for `quorate ctl members`, or repeat it")]
+    Moving(String),
+    #[error(
+        "the group {0:?} has a learner or a witness, but only voters with data can switch; promote or remove it with `quorate ctl members`"
+    )]
+    Roles(String),
+    #[error(
+        "the leaders of the group {name:?} are pinned to a region, which {protocol} cannot do; choose another protocol"
+    )]
+    Pinned { name: String, protocol: &'static str },
+}
+
+/// The id under which a group's messages travel and its records are logged in an era. In era 0 it is the group's own.
+#[inline]
+pub fn tagged(group: GroupId, era: u32) -> GroupId {
+    let tag = era.checked_sub(1).map_or(0, |earlier| earlier % 255 + 1);
+    GroupId(group.0 | (tag * GROUP_IDS_END))
+}
+
+/// The group of a [`tagged`] id.
+#[inline]
+pub fn untagged(id: GroupId) -> GroupId {
+    GroupId(id.0 % GROUP_IDS_END)
+}
+
+impl Class {
+    /// Whether a switch has begun and not ended.
+    pub fn is_switching(&self) -> bool {
+        self.era.previous.is_some()
+    }
+
+    /// The most Byzantine members that either protocol of a switch tolerates.
+    pub fn switch_faulty(&self) -> usize {
+        self.era.previous.as_ref().map_or(0, |previous| previous.faulty).max(self.faulty).into()
+    }
+
+    /// The number of members that must have a group's state before a switch goes on. The others, even with the Byzantine ones, are then
+    /// no quorum of the new protocol.
+    pub fn switch_quorum(&self) -> usize {
+        match self.switch_faulty() {
+            0 => self.members.len() / 2 + 1,
+            faulty => self.members.len() - faulty,
+        }
+    }
+
+    /// Whether this class can be what `earlier` has become by switches.
+    pub(super) fn has_switched_from(&self, earlier: &Class) -> bool {
+        let identity = |class: &Class| (class.name.clone(), class.prefix.clone(), class.ids(), class.level);
+        let has_ended = || *self == Class { state: self.state, ..earlier.settled() };
+        identity(self) == identity(earlier) && (earlier.era.number < self.era.number || has_ended())
+    }
+
+    fn settled(&self) -> Class {
+        Class { era: Era { previous: None, ..self.era.clone() }, ..self.clone() }
+    }
+
+    /// Refuses what no switch of this class to `protocol` could get past.
+    fn check_switch(&self, protocol: ProtocolKind, placement: &Placement) -> Result<(), SwitchError> {
+        let (name, current) = (self.name.clone(), &placement.current);
+        let is_pinned = self.locality.leader_region.is_some();
+        if let Some(other) = [self.protocol, protocol].into_iter().find(|one| !SWITCHABLE.contains(one)) {
+            Err(SwitchError::Protocol(other.name()))
+        } else if self.is_switching() {
+            Err(SwitchError::Switching { name, protocol: self.protocol.name() })
+        } else if placement.target.is_some() {
+            Err(SwitchError::Moving(name))
+        } else if !current.learners.or(current.witnesses).is_empty() {
+            Err(SwitchError::Roles(name))
+        } else if is_pinned && !super::regions::can_pin_leaders(protocol.capabilities()) {
+            Err(SwitchError::Pinned { name, protocol: protocol.name() })
+        } else {
+            Ok(())
+        }
+    }
+
+    /// The class at the start of a switch, with the members in `current`.
+    fn switched(
+        &self,
+        protocol: ProtocolKind,
+        current: &Configuration,
+        cluster: &Cluster,
+    ) -> Result<Class, SwitchError> {
+        let era = Era {
+            number: self.era.number + 1,
+            epoch: current.epoch + 1,
+            retired: current.retired,
+            wide_ids: current.wide_ids.clone(),
+            previous: Some(Arc::new(self.clone())),
+        };
+        let (members, keys) = (current.members, Vec::new());
+        let mut next = Class { protocol, members, faulty: 0, keys, dealing: None, era, ..self.clone() };
+        next.locality.witnesses = NodeSet::default();
+        match (self.protocol.capabilities().is_byzantine(), protocol.capabilities().is_byzantine()) {
+            (_, false) => (),
+            (true, true) => (next.faulty, next.keys) = (current.faulty, current.keys.clone()),
+            (false, true) => {
+                check_keys(protocol.name(), members, cluster)?;
+                (next.faulty, next.keys) = (((members.len() - 1) / 3) as u8, cluster.keys.clone());
+                (next.operator, next.memory_max) = (cluster.operator, self.memory_max.or(cluster.memory_max));
+            }
+        }
+        Ok(next)
+    }
+}
+
+impl Catalog {
+    /// The next version, unsigned, in which the class `name` runs `protocol`; `None` if it has that protocol. Complete it with
+    /// [`Catalog::deal`].
+    pub fn begin_switch(
+        &self,
+        name: &str,
+        protocol: ProtocolKind,
+        cluster: &Cluster,
+    ) -> Result<Option<Catalog>, SwitchError> {
+        let class = self.active().find(|class| class.name == name);
+        let class = class.ok_or_else(|| ChangeError::NoSuchClass(name.into()))?;
+        if class.protocol == protocol {
+            return Ok(None);
+        } else if class.first_group == GROUP_ONE {
+            return Err(SwitchError::DefaultClass);
+        } else if cluster.level < level::GROUPS {
+            return Err(ChangeError::Level { level: cluster.level }.into());
+        }
+        let before = self.placement(class);
+        class.check_switch(protocol, &before)?;
+        let class = class.switched(protocol, &before.current, cluster)?;
+        let (hosts, current) = (before.hosts.clone(), Configuration::initial(&class));
+        let mut next = self.with_replaced(class.clone());
+        next.placements.insert(class.first_group, Arc::new(Placement { hosts, current, target: None }));
+        let bytes = next.signed_len();
+        if CATALOG_BYTES_MAX < bytes { Err(ChangeError::TooLarge(bytes).into()) } else { Ok(Some(next)) }
+    }
+
+    /// The next version, unsigned, in which the switch of `class` has ended. A replica that is still in the previous era then gives up
+    /// its log, so publish it only when [`Class::switch_quorum`] members of every group have the state of the new era.
+    pub fn end_switch(&self, class: &Class) -> Catalog {
+        self.with_replaced(class.settled())
+    }
+
+    fn with_replaced(&self, class: Class) -> Catalog {
+        let mut next = self.successor();
+        if let Some(old) = next.classes.iter_mut().find(|old| old.first_group == class.first_group) {
+            *old = class;
+        }
+        next
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,86 @@
+//! The versions of a switch, what is refused, and the bytes of an era.
+
+use super::*;
+use crate::base::NodeId;
+use crate::base::hex::to_hex;
+use crate::catalog::moves::{Move, MoveError};
+use crate::catalog::{ClassState, Definition};
+
+fn catalog() -> Catalog {
+    let default = Class {
+        name: "default".into(),
+        protocol: ProtocolKind::Raft,
+        prefix: String::new(),
+        first_group: GROUP_ONE,
+        partitions: 1,
+        members: (1..=3).map(NodeId).collect(),
+        faulty: 0,
+        memory_max: None,
+        level: level::GROUPS,
+        keys: Vec::new(),
+        operator: None,
+        dealing: None,
+        state: ClassState::Active,
+        locality: Default::default(),
+        era: Era::default(),
+    };
+    let (name, prefix, protocol) = ("x".into(), "x:".into(), ProtocolKind::Raft);
+    let locality = Default::default();
+    let class = Definition { name, protocol, prefix, nodes: None, partitions: 2, memory_max: None, locality };
+    Catalog::genesis(Default::default(), default, &[class])
+}
+
+fn begin(catalog: &Catalog, name: &str, protocol: ProtocolKind) -> Result<Option<Catalog>, SwitchError> {
+    catalog.begin_switch(name, protocol, &Cluster::of(catalog.default_class()))
+}
+
+fn switching() -> Catalog {
+    begin(&catalog(), "x", ProtocolKind::Paxos).unwrap().unwrap()
+}
+
+#[test]
+fn a_switch_takes_two_versions_and_nothing_else_changes_the_class_meanwhile() {
+    let begun = switching();
+    let class = begun.named("x").unwrap();
+    assert_eq!((class.protocol, class.era.number, class.switch_quorum()), (ProtocolKind::Paxos, 1, 2));
+    assert!(matches!(begin(&begun, "x", ProtocolKind::Raft), Err(SwitchError::Switching { .. })));
+    let removal = Move { class: Some("x".into()), from: MemberId::new(3), ..Move::default() };
+    assert!(matches!(removal.begin(&begun), Err(MoveError::Switching { .. })));
+
+    let ended = begun.end_switch(class);
+    assert_eq!(begin(&ended, "x", ProtocolKind::Paxos), Ok(None));
+    let back = begin(&ended, "x", ProtocolKind::Raft).unwrap().unwrap();
+    let (first, second) = (class, back.named("x").unwrap());
+    assert!(second.has_switched_from(first) && !first.has_switched_from(second));
+    assert!(first.era.epoch < second.era.epoch);
+}
+
+#[test]
+fn a_switch_that_cannot_work_is_refused() {
+    for (name, protocol, expected) in [
+        ("default", ProtocolKind::Paxos, "the default group cannot switch"),
+        ("y", ProtocolKind::Paxos, "no group named"),
+        ("x", ProtocolKind::Pbft, "at least 4 members"),
+    ] {
+        let error = begin(&catalog(), name, protocol).unwrap_err().to_string();
+        assert!(error.contains(expected), "{error}");
+    }
+}
+
+#[test]
+fn the_tag_of_an_era_differs_from_its_neighbours_and_from_none() {
+    let group = GroupId(GROUP_IDS_END - 1);
+    assert_eq!(tagged(group, 0), group);
+    for era in 1..600 {
+        assert!(![group, tagged(group, era + 1)].contains(&tagged(group, era)));
+        assert_eq!(untagged(tagged(group, era)), group);
+    }
+}
+
+#[test]
+fn a_catalog_with_a_switch_keeps_its_bytes() {
+    let bytes = switching().encode();
+    assert_eq!(to_hex(&bytes), include_str!("catalog_with_era.hex").trim());
+    assert_eq!(Catalog::decode(&bytes), Some(switching()));
+    assert!((0..bytes.len()).all(|length| Catalog::decode(&bytes[..length]).is_none()));
+}

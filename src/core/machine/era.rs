@@ -1,0 +1,66 @@
+//! The rule by which a group's log is sealed, so that another protocol can continue from its state.
+//!
+//! An *era* is the time in which a group runs one protocol. A member votes for the next era once its catalog asks for it. The vote that
+//! completes a majority is the *seal*: later entries of that log change nothing. A majority holds a correct member, so Byzantine members
+//! cannot seal a log on their own.
+//!
+//! Like those for a feature level, the votes are empty batches in a lane of their own, and rows of the session table. The era is a row
+//! too, under the operator's id, so snapshots and digests cover it.
+
+use super::sessions::Sessions;
+use crate::base::{NodeId, NodeSet, Origin, Slot};
+use crate::wire::Batch;
+use crate::wire::members::OPERATOR;
+
+/// The lane of the votes. Their incarnation field holds the era.
+pub const LANE: u8 = 253;
+/// The least distance from a seal to the start of the next era. A sealed log still grows until its core stops, and must stay below.
+pub const GAP: u64 = 1 << 36;
+
+/// What a state says about its era.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct EraState {
+    /// The number of switches that lead to it.
+    pub number: u32,
+    /// The slot of the state from which the era began. It reads zero again once the era is sealed.
+    pub base: Slot,
+    /// The slot of the seal.
+    pub seal: Option<Slot>,
+}
+
+/// A member's vote for beginning the era `number`, as an unsigned batch.
+pub fn vote(voter: NodeId, number: u32) -> Batch {
+    let origin = Origin { node: voter, lane: LANE, boot: number.into() };
+    Batch { origin, sequence: 1, floor: 1, ..Batch::default() }
+}
+
+/// The slot at which the era after `seal` begins, for a protocol whose snapshots lie at multiples of `alignment`.
+pub fn base_after(seal: Slot, alignment: u64) -> Slot {
+    Slot((seal.0 + GAP).next_multiple_of(alignment))
+}
+
+impl EraState {
+    pub(super) fn of(sessions: &Sessions) -> EraState {
+        let row = sessions.lanes().find(|(origin, _)| (origin.node, origin.lane) == (OPERATOR, LANE));
+        let Some((origin, slot)) = row else { return EraState::default() };
+        let number = (origin.boot / 2) as u32;
+        match origin.boot % 2 {
+            0 => EraState { number, base: Slot(slot), seal: None },
+            _ => EraState { number, base: Slot::ZERO, seal: Some(Slot(slot)) },
+        }
+    }
+
+    /// Writes the row, and returns the state that it stands for.
+    pub(super) fn record(self, sessions: &mut Sessions) -> EraState {
+        let boot = 2 * u64::from(self.number) + u64::from(self.seal.is_some());
+        let slot = self.seal.unwrap_or(self.base).0;
+        sessions.admit(Origin { node: OPERATOR, lane: LANE, boot }, slot, slot);
+        EraState::of(sessions)
+    }
+
+    /// Whether a majority of `members` has voted for the next era.
+    pub(super) fn is_outvoted(self, sessions: &Sessions, members: NodeSet) -> bool {
+        let has_voted = |member: &NodeId| 0 < sessions.last(vote(*member, self.number + 1).origin);
+        members.len() < 2 * members.iter().filter(has_voted).count()
+    }
+}

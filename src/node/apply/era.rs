@@ -1,0 +1,109 @@
+//! The store's part in switching protocols (`replica::agent::switching`): it publishes the seal, and begins the next era from it.
+//!
+//! The replica asks for both steps as for a checkpoint. A request at the slot of the seal means a snapshot of the sealed state. A request
+//! at the base of the next era moves the state there first.
+
+use super::Observable;
+use super::hosted::Hosted;
+use super::replies::{GroupReplies, Losses};
+use super::shared::Shared;
+use super::snapshot::Snapshots;
+use crate::groups::{Group, Handover, Start};
+use quorate_core::base::{NodeId, Slot};
+use quorate_core::machine::Applier;
+use quorate_core::machine::era::EraState;
+use quorate_core::wire::hop::SnapshotId;
+use quorate_core::wire::members::Voices;
+use std::borrow::BorrowMut;
+use std::sync::Arc;
+
+/// The eras of a group other than group 1.
+pub(super) struct Eras {
+    handover: Handover,
+    published: EraState,
+    me: NodeId,
+    losses: Losses,
+    /// The group in each era that the state has yet to reach. There are at most two.
+    later: Vec<Arc<Group>>,
+    /// Whether other replicas confirm replies in the era of the state.
+    is_verified: bool,
+}
+
+impl Eras {
+    /// `group` is in the era of the state.
+    pub fn new(group: &Group, me: NodeId, losses: Losses) -> Eras {
+        let (handover, is_verified) = (group.handover.clone(), group.verifies());
+        Eras { published: handover.state(), handover, me, losses, later: Vec::new(), is_verified }
+    }
+}
+
+impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
+    /// Takes the eras that the catalog names. Returns whether the state has yet to reach one.
+    pub(super) fn learn_eras(&mut self, group: &Arc<Group>) -> bool {
+        let number = self.applier().era().number;
+        let Some(eras) = &mut self.eras else { return false };
+        let named = group.previous.iter().chain([group]);
+        eras.later = named.filter(|group| number < group.class.era.number).cloned().collect();
+        !eras.later.is_empty()
+    }
+
+    #[inline]
+    pub(super) fn publish_era(&mut self) {
+        let state = self.applier().era();
+        if let Some(eras) = self.eras.as_mut().filter(|eras| eras.published != state) {
+            eras.published = state;
+            eras.handover.set_state(state);
+        }
+    }
+
+    /// Whether writes wait for this store's snapshot and digest, which are then not paced.
+    pub(super) fn is_switching(&self) -> bool {
+        let EraState { number, base, seal } = self.applier().era();
+        seal.is_some() || (0 < number && base == self.applier().applied())
+    }
+
+    /// A front end may wait for confirmations because of the other protocol of a switch. In an era without any, this node's reply is enough.
+    #[inline]
+    pub(super) fn sole_voter(&self) -> Option<Voices> {
+        let eras = self.eras.as_ref().filter(|eras| !eras.is_verified)?;
+        let has_switch = 0 < eras.published.number || !eras.later.is_empty();
+        has_switch.then(|| Voices { epoch: 0, nodes: [eras.me].into_iter().collect(), faulty: 0 })
+    }
+
+    /// Takes a request for a checkpoint while the state is sealed at `seal`. Returns false if the request has to wait.
+    pub(super) fn prepare_sealed(&mut self, shared: &mut Shared, seal: Slot, slot: Slot) -> bool {
+        if slot == seal && self.snapshots.is_scheduled_here() {
+            self.snapshots.request();
+            self.digests.requested = None;
+        }
+        let number = self.applier().era().number + 1;
+        let mut later = self.eras.iter().flat_map(|eras| &eras.later);
+        let next = later.find(|group| group.class.era.number == number && group.era_start(seal).0 == slot);
+        let Some(next) = next.cloned() else { return true };
+        if !self.snapshots.is_idle() || self.applier().digesting().is_some() {
+            return false;
+        }
+        let (base, term) = next.era_start(seal);
+        self.applier_mut().begin_era(base, term, next.class.membership());
+        let id = SnapshotId { group: self.id, slot: base, term, stamp: self.applier().stamp() };
+        next.handover.set_start(Start::of(id, self.applier()));
+        self.digests.restart(base);
+        self.restart_comparing(shared, false);
+        self.follow_era(shared);
+        true
+    }
+
+    /// Takes the settings of the state's era, if it has just reached one.
+    pub(super) fn follow_era(&mut self, shared: &mut Shared) {
+        let number = self.applier().era().number;
+        let Some(eras) = &mut self.eras else { return };
+        let reached = eras.later.extract_if(.., |group| group.class.era.number <= number).last();
+        let Some(group) = reached else { return };
+        eras.is_verified = group.verifies();
+        let replies = GroupReplies::of(&group, eras.me, &eras.losses);
+        self.replies = replies.map(|replies| replies.continuing(self.replies.take()));
+        self.snapshots.restart(self.id, shared);
+        self.snapshots = Snapshots::new(group.triggers());
+        self.applier_mut().machine_mut().follow_class(&group.class);
+    }
+}

@@ -1,0 +1,380 @@
+//! The replica agent's part in switching a group to the protocol that the catalog gives it.
+//!
+//! 1. The members vote for the next era in the group's log. The vote that completes a majority seals it (`machine::era`).
+//! 2. Each replica makes sure that it would reach the sealed state again after a restart, and says so.
+//! 3. The members agree that a quorum has done that (`replica::switch`).
+//! 4. A replica with the sealed state saves it as the first snapshot of the new era, and starts the new core from that. Any other starts
+//!    the new core without a state, and gets one by that protocol's state transfer.
+//!
+//! Messages and log records carry the tag of their era in the group id, so no core sees those of another.
+
+use super::ReplicaAgent;
+use crate::groups::{Group, Groups, Start};
+use crate::replica::shard::Shard;
+use crate::replica::switch::{Agreement, Stage};
+use quorate_core::base::{Digest, GROUP_ONE, GroupId, Instant, NodeId, NodeSet, Slot, Stamp, Ticket};
+use quorate_core::catalog::switch::{tagged, untagged};
+use quorate_core::limits::is_client;
+use quorate_core::protocol::{Lead, StateTransfer};
+use quorate_core::wire::hop::{Decided, Digested, Opened, Outgoing};
+use quorate_core::wire::{Message, codec, forward};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The switches that a shard begins on its own at one time. Writes pause only in those groups, and their snapshots share the disk.
+const ACTIVE_MAX: usize = 16;
+/// How often a replica repeats its stage, its vote, and its request for a snapshot.
+const REPORT_EVERY: Duration = Duration::from_millis(100);
+const VOTE_EVERY: Duration = Duration::from_millis(500);
+const SNAPSHOT_EVERY: Duration = Duration::from_secs(5);
+/// How long a replica that may leave still tries to reach the seal.
+const SEAL_WAIT: Duration = Duration::from_millis(100);
+/// The messages of next eras that a shard holds, and their bytes.
+const EARLY_MAX: usize = 1024;
+const EARLY_BYTES_MAX: usize = 16 << 20;
+
+/// The switches of a shard.
+#[derive(Default)]
+pub(super) struct Switches {
+    /// Some group has switched, or is to.
+    has_eras: bool,
+    /// The directory has changed since the last turn.
+    has_news: bool,
+    active: BTreeMap<GroupId, Switch>,
+    queued: BTreeSet<GroupId>,
+    /// Messages for the next era of their groups, oldest first, each with its size.
+    early: VecDeque<(Opened, usize)>,
+    early_bytes: usize,
+}
+
+/// One replica's way into the next era.
+struct Switch {
+    /// The group in that era.
+    next: Arc<Group>,
+    agreement: Agreement,
+    /// The stage that the members were told last, and when they are told again.
+    reported: (Option<Stage>, Instant),
+    /// The votes so far, and when the next is due.
+    votes: (u32, Instant),
+    /// When the store is next asked for the snapshot that the replica waits for.
+    snapshot_at: Instant,
+    /// The ticket from which on the log reaches the seal.
+    decisions: Option<Ticket>,
+    /// Since when the replica may leave.
+    free_since: Option<Instant>,
+    /// Where the era begins, once the store was asked to go there, and the digest of that state.
+    base: Option<Slot>,
+    digest: Option<Digest>,
+}
+
+impl Switches {
+    /// The directory has changed.
+    pub fn follow(&mut self, groups: &Groups) {
+        self.has_eras |= groups.catalog.classes.iter().any(|class| 0 < class.era.number);
+        self.has_news = self.has_eras;
+    }
+    /// A new replica has started in an era that its group is leaving.
+    pub fn queue(&mut self, id: GroupId) {
+        self.queued.insert(id);
+    }
+    pub fn deadline(&self) -> Option<Instant> {
+        let news = self.has_news.then_some(Instant::ZERO);
+        self.active.values().map(|switch| switch.reported.1).chain(news).min()
+    }
+
+    /// Begins the queued switch of a group, if it has one.
+    fn activate<E: Lead>(&mut self, id: GroupId, groups: &Groups, shard: &Shard<E>) {
+        if self.queued.remove(&id)
+            && let Some(next) = next_era(id, groups, shard)
+        {
+            self.active.insert(id, Switch::new(next.clone(), shard.origin().node));
+        }
+    }
+
+    fn hold(&mut self, opened: Opened) {
+        let mut bytes = codec::heads_bound(&opened.message);
+        codec::for_each_body(&opened.message, |body| bytes += body.len());
+        self.early_bytes += bytes;
+        self.early.push_back((opened, bytes));
+        while EARLY_MAX < self.early.len() || EARLY_BYTES_MAX < self.early_bytes {
+            self.early_bytes -= self.early.pop_front().map_or(0, |(_, bytes)| bytes);
+        }
+    }
+    fn release(&mut self, tagged: GroupId) -> Vec<Opened> {
+        let (released, kept) = self.early.drain(..).partition(|(opened, _)| opened.group == tagged);
+        self.early = kept;
+        self.early_bytes = self.early.iter().map(|(_, bytes)| bytes).sum();
+        released.into_iter().map(|(opened, _)| opened).collect()
+    }
+}
+
+impl Switch {
+    fn new(next: Arc<Group>, me: NodeId) -> Switch {
+        let class = &next.class;
+        Switch {
+            agreement: Agreement::new(me, class.members, class.switch_quorum(), class.switch_faulty()),
+            next,
+            reported: (None, Instant::ZERO),
+            votes: (0, Instant::ZERO),
+            snapshot_at: Instant::ZERO,
+            decisions: None,
+            free_since: None,
+            base: None,
+            digest: None,
+        }
+    }
+    fn era(&self) -> u32 {
+        self.next.class.era.number
+    }
+    /// Whether the catalog has ended the switch, which proves that a quorum has entered the era.
+    fn has_ended(&self) -> bool {
+        !self.next.class.is_switching()
+    }
+    /// The seal that the store has reached, if the next era follows it.
+    fn seal(&self) -> Option<Slot> {
+        let state = self.next.handover.state();
+        state.seal.filter(|_| state.number + 1 == self.era())
+    }
+    fn request_snapshot(&mut self, now: Instant, slot: Slot, decided: &mut Vec<Decided>) -> bool {
+        let is_due = self.snapshot_at <= now;
+        if is_due {
+            self.snapshot_at = now.after(SNAPSHOT_EVERY);
+            decided.push(Decided::Digest { group: self.next.id, slot, keep: true });
+        }
+        is_due
+    }
+}
+
+/// The group in the era that its replica is to enter next. One that has missed whole switches goes to the last that has ended.
+fn next_era<'a, E: Lead>(id: GroupId, groups: &'a Groups, shard: &Shard<E>) -> Option<&'a Arc<Group>> {
+    let (group, era) = (groups.all.get(&id)?, shard.seat(id)?.era.number);
+    group.previous.iter().chain([group]).find(|group| era < group.class.era.number)
+}
+
+/// Whether a message means something in one era only. Replies and comparisons are about the state, which outlives its era.
+fn has_era(message: &Message) -> bool {
+    match message {
+        Message::Forward(message) => {
+            matches!(message, forward::Message::Batch { .. } | forward::Message::Refused { .. })
+        }
+        _ => true,
+    }
+}
+
+fn report(group: GroupId, era: u32, stage: Stage, to: NodeSet) -> impl Iterator<Item = Outgoing> {
+    let message = Message::from(forward::Message::Admin { body: stage.encode(era) });
+    to.iter().map(move |to| Outgoing { to, group, message: message.clone() })
+}
+
+impl<E: Lead + Send> ReplicaAgent<E> {
+    /// The era in which this node talks to a group, as a replica or as a client.
+    #[inline]
+    fn era_of(&self, id: GroupId) -> u32 {
+        let Some(hosting) = self.hosting.as_ref().filter(|_| self.switches.has_eras) else { return 0 };
+        match (self.shard.seat(id), hosting.groups.all.get(&id)) {
+            (Some(seat), _) => seat.era.number,
+            (None, Some(group)) if group.is_member => group.earliest().class.era.number,
+            (None, group) => group.map_or(0, |group| group.class.era.number),
+        }
+    }
+
+    /// Tags the messages of a burst with the eras of their groups.
+    #[inline]
+    pub(super) fn tag_outgoing(&mut self) {
+        if self.switches.has_eras {
+            let mut outgoing = std::mem::take(&mut self.effects.outgoing);
+            for sent in outgoing.iter_mut().filter(|sent| has_era(&sent.message)) {
+                sent.group = tagged(sent.group, self.era_of(sent.group));
+            }
+            self.effects.outgoing = outgoing;
+        }
+    }
+
+    /// Takes a message about a group other than group 1. Returns it without its tag if it is for the present era.
+    pub(super) fn sort_by_era(&mut self, now: Instant, mut opened: Opened) -> Option<Opened> {
+        let id = untagged(opened.group);
+        if let Message::Forward(forward::Message::Admin { body }) = &opened.message {
+            let (era, stage) = Stage::decode(body.bytes()).filter(|_| !is_client(opened.from))?;
+            self.receive_stage(now, id, opened.from, (era, stage));
+            return None;
+        }
+        if !has_era(&opened.message) {
+            return Some(opened);
+        }
+        let era = self.era_of(id);
+        if opened.group == tagged(id, era) {
+            opened.group = id;
+            return Some(opened);
+        }
+        if opened.group == tagged(id, era + 1) && id != GROUP_ONE && !is_client(opened.from) {
+            self.switches.hold(opened);
+        }
+        None
+    }
+
+    fn receive_stage(&mut self, now: Instant, id: GroupId, from: NodeId, (era, stage): (u32, Stage)) {
+        let Some((hosting, seat)) = self.hosting.as_ref().zip(self.shard.seat(id)) else { return };
+        let own = seat.era.number;
+        if own < era {
+            self.switches.activate(id, &hosting.groups, &self.shard);
+            if let Some(switch) = self.switches.active.get_mut(&id).filter(|switch| switch.era() == era) {
+                switch.agreement.report(from, stage);
+            }
+        } else if stage < Stage::Entered {
+            self.effects.outgoing.extend(report(id, era, Stage::Entered, [from].into_iter().collect()));
+        } else if own == era {
+            self.shard.note_entered(now, id, from);
+        }
+    }
+
+    /// Takes a digest from the store, which may be that of the start of an era.
+    pub(super) fn take_digest(&mut self, now: Instant, digested: Digested) {
+        match self.switches.active.get_mut(&digested.group) {
+            Some(switch) if switch.base == Some(digested.slot) => switch.digest = Some(digested.digest),
+            _ => self.shard.digested(now, digested),
+        }
+    }
+
+    /// Takes each switch as far as it can go. Call it first in a turn, when no output of a core is waiting.
+    #[inline]
+    pub(super) fn advance_switches(&mut self, now: Instant, wall: Stamp) -> usize {
+        let Switches { has_news, active, queued, .. } = &self.switches;
+        if *has_news || !active.is_empty() || !queued.is_empty() { self.advance_active(now, wall) } else { 0 }
+    }
+
+    fn advance_active(&mut self, now: Instant, wall: Stamp) -> usize {
+        let Some(hosting) = &self.hosting else { return 0 };
+        let (groups, switches, shard) = (&hosting.groups, &mut self.switches, &mut self.shard);
+        if std::mem::take(&mut switches.has_news) {
+            shard.forget_dropped_eras();
+            switches.active.retain(|id, switch| {
+                let next = next_era(*id, groups, shard).filter(|next| next.class.era.number == switch.era());
+                next.map(|next| switch.next = next.clone()).is_some()
+            });
+            let is_queued =
+                |id: &GroupId| !switches.active.contains_key(id) && next_era(*id, groups, shard).is_some();
+            switches.queued = shard.seats().map(|(id, _)| id).filter(is_queued).collect();
+        }
+        while switches.active.len() < ACTIVE_MAX
+            && let Some(id) = switches.queued.first().copied()
+        {
+            switches.activate(id, groups, shard);
+        }
+        let mut count = 0;
+        for id in self.switches.active.keys().copied().collect::<Vec<_>>() {
+            let mut switch = self.switches.active.remove(&id).expect("it was just listed");
+            // Either one or the other, because the old core's output must leave under the old tag.
+            match self.start_of_era(now, &switch) {
+                Some(start) => {
+                    self.enter_era(now, wall, &switch, start);
+                    count += 1;
+                }
+                None => {
+                    count += usize::from(self.advance_switch(now, &mut switch));
+                    self.switches.active.insert(id, switch);
+                }
+            }
+        }
+        count
+    }
+
+    /// Returns whether it has done anything.
+    fn advance_switch(&mut self, now: Instant, switch: &mut Switch) -> bool {
+        let (id, me, seal) = (switch.next.id, self.shard.origin().node, switch.seal());
+        let mut has_acted = match (switch.base, seal) {
+            (Some(base), _) => switch.request_snapshot(now, base, &mut self.effects.decided),
+            (None, _) if switch.has_ended() => false,
+            (None, Some(seal)) => self.keep_seal(now, switch, seal),
+            (None, None) if switch.votes.1 <= now => {
+                switch.votes = (switch.votes.0 + 1, now.after(VOTE_EVERY));
+                self.shard.vote_for_era(now, id, switch.votes.0);
+                true
+            }
+            (None, None) => false,
+        };
+        let stage = switch.agreement.advance(now, self.linked);
+        if switch.reported.0 != Some(stage) || switch.reported.1 <= now {
+            switch.reported = (Some(stage), now.after(REPORT_EVERY));
+            let others = switch.next.class.members.and(self.linked).without([me].into_iter().collect());
+            self.effects.outgoing.extend(report(id, switch.era(), stage, others));
+            has_acted = true;
+        }
+        // A restart must find the era of each snapshot and record in the catalog.
+        let is_logged = self.hosting.as_ref().is_some_and(|hosting| hosting.is_catalog_durable());
+        if is_logged && (switch.has_ended() || switch.agreement.may_leave()) {
+            switch.free_since.get_or_insert(now);
+            if let Some(seal) = seal.filter(|_| switch.base.is_none()) {
+                let base = switch.next.era_start(seal).0;
+                (switch.base, switch.snapshot_at) = (Some(base), Instant::ZERO);
+                self.shard.end_era_before(id, base);
+                has_acted |= switch.request_snapshot(now, base, &mut self.effects.decided);
+            }
+        }
+        has_acted
+    }
+
+    /// Makes sure that the replica would reach the seal again without its peers. Returns whether it has done anything.
+    fn keep_seal(&mut self, now: Instant, switch: &mut Switch, seal: Slot) -> bool {
+        let (id, me) = (switch.next.id, self.shard.origin().node);
+        let replays_alone = |transfer| transfer == StateTransfer::Certified;
+        let is_kept = match switch.decisions {
+            _ if seal <= switch.next.handover.saved() => true,
+            Some(ticket) => self.shard.is_durable(ticket),
+            None if self
+                .shard
+                .seat(id)
+                .is_some_and(|seat| replays_alone(seat.capabilities.state_transfer)) =>
+            {
+                switch.decisions = Some(self.shard.log_decisions(id));
+                return true;
+            }
+            // After a restart this core would need a quorum to learn what is committed.
+            None => return switch.request_snapshot(now, seal, &mut self.effects.decided),
+        };
+        if is_kept {
+            switch.agreement.report(me, Stage::Sealed);
+        }
+        false
+    }
+
+    /// `Some` once the new core can start: from the snapshot at the base of its era, or without a state.
+    fn start_of_era(&self, now: Instant, switch: &Switch) -> Option<Option<(Start, Digest)>> {
+        let (next, free_since) = (&switch.next, switch.free_since?);
+        if let Some(base) = switch.base {
+            let digest = switch.digest.filter(|_| base <= next.handover.saved())?;
+            return Some(Some((next.handover.take_start(base)?, digest)));
+        }
+        // Before a restart this replica may have reported the seal, so it first applies all that its log shows as decided.
+        let seat = self.shard.seat(next.id)?;
+        let decided =
+            if seat.capabilities.is_asynchronous() { seat.engine.last() } else { seat.engine.commit() };
+        let has_replayed = switch.has_ended() || decided.0 <= next.store.applied.get();
+        (has_replayed && switch.seal().is_none() && SEAL_WAIT <= now.since(free_since)).then_some(None)
+    }
+
+    fn enter_era(&mut self, now: Instant, wall: Stamp, switch: &Switch, start: Option<(Start, Digest)>) {
+        let Some(hosting) = &self.hosting else { return };
+        let (next, id, era) = (&switch.next, switch.next.id, switch.era());
+        let (engine, records) = hosting.replicas.start_era(next, now, start);
+        self.shard.follow_store(id, next.handover.state(), next.store.settled.get());
+        self.shard.replace_core(id, ((hosting.into_core)(engine), records), next.memory_max());
+        self.shard.set_era(id, era, next.handover.state());
+        next.handover.set_core_era(era);
+        if let Some(progress) = self.progress.get_mut(&id) {
+            progress.restart();
+            self.applying.insert(id);
+        }
+        if next_era(id, &hosting.groups, &self.shard).is_some() {
+            self.switches.queued.insert(id);
+        }
+        self.shard.wake(now, id);
+        let others =
+            next.class.members.and(self.linked).without([self.shard.origin().node].into_iter().collect());
+        self.effects.outgoing.extend(report(id, era, Stage::Entered, others));
+        switch.agreement.at(Stage::Entered).iter().for_each(|peer| self.shard.note_entered(now, id, peer));
+        for opened in self.switches.release(tagged(id, era)) {
+            self.receive(now, wall, opened);
+        }
+    }
+}

@@ -1,0 +1,132 @@
+//! [`Agreement`]: when a replica may leave a sealed era. It does no I/O.
+//!
+//! A replica that leaves stops helping others to reach the seal, and one that has not reached it starts the next era without a state. So
+//! none may leave before a quorum can get the sealed state from their own disks, and once one has left, all must. That is Bracha's
+//! reliable broadcast ("Asynchronous Byzantine Agreement Protocols", 1987), in which [`Stage::Sealed`] is the echo.
+
+use quorate_core::base::{Body, Instant, NodeId, NodeSet};
+use std::time::Duration;
+
+/// How long a quorum waits for the other linked members. One that is left behind needs a state transfer.
+const GRACE: Duration = Duration::from_millis(200);
+
+/// How far a replica has come towards an era.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum Stage {
+    /// It runs the previous era.
+    Open,
+    /// It has the sealed state, and would reach it again after a restart.
+    Sealed,
+    /// It knows that a quorum has.
+    Ready,
+    /// It runs the era.
+    Entered,
+}
+
+impl Stage {
+    const ALL: [Stage; 4] = [Stage::Open, Stage::Sealed, Stage::Ready, Stage::Entered];
+
+    /// The message to the other members: era u32, little endian · stage u8.
+    pub fn encode(self, era: u32) -> Body {
+        Body::new([&era.to_le_bytes()[..], &[self as u8]].concat().into())
+    }
+    pub fn decode(bytes: &[u8]) -> Option<(u32, Stage)> {
+        let (era, &[stage]) = bytes.split_first_chunk()? else { return None };
+        Some((u32::from_le_bytes(*era), *Stage::ALL.get(usize::from(stage))?))
+    }
+}
+
+/// One replica's view of one switch. It starts empty after a restart, and the members repeat their stages.
+pub(super) struct Agreement {
+    me: NodeId,
+    members: NodeSet,
+    quorum: usize,
+    faulty: usize,
+    /// The members that have reported each stage, or a later one.
+    reached: [NodeSet; 4],
+    /// When a quorum was first known to be sealed.
+    quorum_at: Option<Instant>,
+}
+
+impl Agreement {
+    /// See `Class::switch_quorum` and `Class::switch_faulty`.
+    pub fn new(me: NodeId, members: NodeSet, quorum: usize, faulty: usize) -> Agreement {
+        Agreement { me, members, quorum, faulty, reached: Default::default(), quorum_at: None }
+    }
+
+    /// Takes the stage of a member, which may be this replica.
+    pub fn report(&mut self, from: NodeId, stage: Stage) {
+        if self.members.contains(from) {
+            self.reached[..=stage as usize].iter_mut().for_each(|nodes| nodes.extend([from]));
+        }
+    }
+    /// The members that are at least at `stage`.
+    pub fn at(&self, stage: Stage) -> NodeSet {
+        self.reached[stage as usize]
+    }
+
+    /// This replica's stage, after all reports so far.
+    pub fn advance(&mut self, now: Instant, linked: NodeSet) -> Stage {
+        let sealed = self.at(Stage::Sealed);
+        let has_waited = self.quorum <= sealed.len() && {
+            let since = *self.quorum_at.get_or_insert(now);
+            let is_missed = |node| !sealed.contains(node) && (node == self.me || linked.contains(node));
+            GRACE <= now.since(since) || !self.members.iter().any(is_missed)
+        };
+        if has_waited || self.faulty < self.at(Stage::Ready).len() {
+            self.report(self.me, Stage::Ready);
+        }
+        Stage::ALL.into_iter().rfind(|stage| self.at(*stage).contains(self.me)).unwrap_or(Stage::Open)
+    }
+
+    /// Whether enough correct members are ready to make all the others so.
+    pub fn may_leave(&self) -> bool {
+        2 * self.faulty < self.at(Stage::Ready).len()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const FOUR: NodeSet = NodeSet(0b11110);
+
+    fn after(reports: &[(u8, Stage)]) -> Agreement {
+        let mut agreement = Agreement::new(NodeId(1), FOUR, 3, 1);
+        reports.iter().for_each(|(from, stage)| agreement.report(NodeId(*from), *stage));
+        agreement
+    }
+
+    #[test]
+    fn one_byzantine_member_and_a_stranger_move_nobody() {
+        let mut agreement = after(&[(1, Stage::Sealed), (2, Stage::Entered), (9, Stage::Entered)]);
+        assert_eq!(agreement.advance(Instant::ZERO.after(GRACE), NodeSet::default()), Stage::Sealed);
+        assert!(!agreement.may_leave());
+    }
+
+    #[test]
+    fn a_quorum_waits_for_a_linked_member_but_not_for_long() {
+        let sealed = [1, 2, 3].map(|node| (node, Stage::Sealed));
+        assert_eq!(after(&sealed).advance(Instant::ZERO, NodeSet(0b01100)), Stage::Ready);
+        let mut agreement = after(&sealed);
+        assert_eq!(agreement.advance(Instant::ZERO, FOUR), Stage::Sealed);
+        assert_eq!(agreement.advance(Instant::ZERO.after(GRACE), FOUR), Stage::Ready);
+        assert!(!agreement.may_leave(), "the others may never learn of the quorum");
+    }
+
+    #[test]
+    fn a_replica_without_the_seal_follows_more_than_f_members() {
+        let mut agreement = after(&[(2, Stage::Ready), (3, Stage::Entered)]);
+        assert_eq!(agreement.advance(Instant::ZERO, FOUR), Stage::Ready);
+        assert!(agreement.may_leave());
+    }
+
+    #[test]
+    fn the_message_has_one_form() {
+        assert_eq!(&Stage::Ready.encode(258).bytes()[..], [2, 1, 0, 0, 2]);
+        assert_eq!(Stage::decode(&[2, 1, 0, 0, 2]), Some((258, Stage::Ready)));
+        for bytes in [&[2, 1, 0, 0][..], &[2, 1, 0, 0, 4], &[2, 1, 0, 0, 2, 0]] {
+            assert_eq!(Stage::decode(bytes), None);
+        }
+    }
+}

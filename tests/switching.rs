@@ -1,0 +1,39 @@
+//! Whole simulated nodes switch the protocols of their groups under random faults. `quorate sim --level 2 --groups --switch` runs more.
+
+use quorate::crypto::threshold::with_stand_in;
+use quorate::sim::full::{Outcome, Swarm, World};
+use quorate::sim::violation::catch;
+use quorate::sim::{Faults, Level, Options};
+
+fn run(seed: u64, nodes: usize, faults: Faults, events: u64) -> Outcome {
+    let options = Options {
+        level: Level::Two,
+        groups: true,
+        switches: true,
+        nodes: Some(nodes),
+        faults,
+        ..Options::of(events)
+    };
+    let outcome = catch(|| with_stand_in(|| World::run_swarm(seed, Swarm::of(seed, &options), events)));
+    outcome.unwrap_or_else(|violation| panic!("{}: {violation}", options.command(seed)))
+}
+
+/// Also the finder of the canary `applied-after-seal`.
+pub fn calm_switches() {
+    assert_ne!(run(1, 3, Faults::NONE, 10_000).switches, 0);
+}
+
+#[test]
+fn groups_switch_without_faults() {
+    calm_switches();
+}
+
+#[test]
+fn groups_switch_under_all_faults() {
+    let outcomes: Vec<Outcome> =
+        (1..=4).map(|seed| run(seed, 3 + seed as usize % 2, Faults::ALL, 6_000)).collect();
+    let sum = |what: fn(&Outcome) -> u64| outcomes.iter().map(what).sum::<u64>();
+    println!("{} switches, {} replicas left behind", sum(|one| one.switches), sum(|one| one.left_behind));
+    assert_ne!(sum(|one| one.switches), 0);
+    assert_ne!(sum(|one| one.left_behind), 0, "no replica has missed a seal");
+}
