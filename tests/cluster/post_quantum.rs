@@ -1,1 +1,93 @@
-//! Clusters with the post-quantum option.
+//! Clusters with the post-quantum option, and the renewal of link keys.
+
+use super::eclipse::metric;
+use super::groups_admin::{ctl_json, redis};
+use super::harness::{Cluster, Reply, await_some, quorate};
+use quorate::crypto::SecretKey;
+
+fn init(name: &str, nodes: usize, flags: &[&str]) -> Cluster {
+    Cluster::init_flags(name, nodes, &[&["--post-quantum"], flags].concat()).patient()
+}
+
+fn write(cluster: &Cluster, node: usize, key: &str) {
+    let written = || (redis(cluster, node, &format!("SET {key} v")) == Reply::ok()).then_some(());
+    await_some(written, || format!("node {node} writes {key}: {}", cluster.stderr(node)));
+}
+
+fn restart_all(cluster: &mut Cluster) {
+    let running = cluster.running();
+    running.iter().for_each(|node| cluster.kill(*node));
+    running.iter().for_each(|node| cluster.start_node(*node));
+}
+
+#[test]
+fn post_quantum_pbft_changes_its_view_and_keys_and_serves_a_native_client() {
+    let mut cluster = init("pq-pbft", 4, &["--protocol", "pbft", "--clients", "1"]).serving();
+    ctl_json(&cluster, "keys rotate --id 2");
+    let key = std::fs::read_to_string(cluster.dir.join("node-2.key.next")).unwrap();
+    assert!(SecretKey::parse(key.trim()).unwrap().is_post_quantum());
+    let primary = cluster.await_leader();
+    cluster.kill(primary);
+    let survivor = cluster.running()[0];
+    write(&cluster, survivor, "after-view-change");
+    restart_all(&mut cluster);
+    write(&cluster, survivor, "after-restart");
+    // The client starts from the initial members, so it must verify the certificate of the rotation.
+    let outside = cluster.start_client(64);
+    let read =
+        || outside.client().command(&["GET", "after-view-change"]).ok().filter(|it| *it == Reply::bulk("v"));
+    await_some(read, || "the native client reads".into());
+}
+
+#[test]
+fn post_quantum_raft_hosts_byzantine_groups_and_moves_them_to_a_new_node() {
+    let mut cluster = init("pq-groups", 4, &["--group", "old:honeybadger:old:"]).serving();
+    ctl_json(&cluster, "groups create --name new --protocol pbft --prefix new:");
+    write(&cluster, 1, "new:k");
+    write(&cluster, 1, "old:k");
+    cluster.join(5);
+    cluster.start_node(5);
+    ctl_json(&cluster, "members replace --id 4 --member node-5.toml --wait 120s");
+    cluster.kill(4);
+    // Both groups now need node 5 for a quorum.
+    cluster.kill(3);
+    write(&cluster, 5, "new:later");
+    write(&cluster, 5, "old:later");
+}
+
+#[test]
+fn post_quantum_keys_and_the_setting_must_agree() {
+    let check = |cluster: &Cluster, post_quantum: bool| {
+        cluster.set(1, "cluster", "post_quantum", post_quantum);
+        let out =
+            quorate().args(["config", "show", "--config"]).arg(cluster.config_path(1)).output().unwrap();
+        assert!(!out.status.success());
+        String::from_utf8_lossy(&out.stderr).into_owned()
+    };
+    let why = check(&init("pq-off", 1, &[]), false);
+    assert!(why.contains("the key of node 1 is post-quantum"), "{why}");
+    let why = check(&Cluster::init("pq-on", 1), true);
+    assert!(why.contains("the key of node 1 is classical"), "{why}");
+}
+
+#[test]
+fn link_keys_are_renewed_under_load_without_a_failed_command() {
+    let cluster = Cluster::init("rekey", 3).patient();
+    for node in 1..=3 {
+        cluster.set(node, "peer", "encrypt", true);
+        cluster.set(node, "peer", "rekey_bytes", "64KiB");
+    }
+    let cluster = cluster.serving();
+    let (mut client, value) = (cluster.client(1), "v".repeat(16 << 10));
+    for round in 1..=100 {
+        client.send(&["SET", "k", &value]).unwrap();
+        client.send(&["INCR", "count"]).unwrap();
+        assert_eq!([client.reply().unwrap(), client.reply().unwrap()], [Reply::ok(), Reply::Integer(round)]);
+    }
+    let total = |name| (1..=3).map(|node| metric(&cluster, node, name)).sum::<u64>();
+    await_some(
+        || (20 <= total("quorate_peer_key_renewals_total")).then_some(()),
+        || "keys are renewed".into(),
+    );
+    assert_eq!(total("quorate_peer_frames_refused_total"), 0);
+}

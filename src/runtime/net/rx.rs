@@ -18,7 +18,6 @@ mod strangers;
 mod turn;
 
 pub use roster::Following;
-pub(super) use strangers::Source;
 
 use super::backoff::Backoff;
 use super::connection::{Connection, Stage};
@@ -26,6 +25,7 @@ use super::continuity::Continuity;
 use super::handshake::{Identity, Lives};
 use crate::io::driver::listen_for;
 use crate::io::port::SharedPort;
+use crate::io::strangers::Source;
 use crate::io::{Agent, Completion, Driver, Entropy, Fd, Op, Outcome, Token};
 use crate::meter::{Metered, Report};
 use bytes::Bytes;

@@ -126,9 +126,6 @@ fn weight(message: &Message) -> usize {
         | Message::PieceWant { ranges: body, .. }
         | Message::Shown { words: body }
         | Message::Accuse { proof: body } => body.len(),
-        Message::CosignedCheckpoint { .. } | Message::CosignedSuccession(..) => {
-            crate::crypto::COSIGNATURE_BYTES
-        }
         Message::ViewChange(change) => size_of_val(&change.accepted[..]),
         Message::NewView(view) => view.changes.iter().map(|change| size_of_val(&change.accepted[..])).sum(),
         _ => 0,

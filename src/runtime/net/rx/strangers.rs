@@ -4,6 +4,7 @@
 //! a flood displaces only itself. Within one address, the step of the handshake with the most connections pays.
 
 use super::Rx;
+use crate::io::strangers::{Source, source_of};
 use crate::net::connection::{Connection, Stage};
 use crate::net::handshake::{Handshake, HandshakeError};
 use quorate_core::base::NodeId;
@@ -11,15 +12,12 @@ use quorate_core::crypto::PublicKey;
 use quorate_core::wire::hello::RefusalCode;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::net::IpAddr;
 
 /// A connection from an unknown address counts as this many from a peer's, so that a flood from many addresses cannot displace a peer.
 const UNKNOWN_SOURCE_WEIGHT: usize = 64;
 /// The number of refusals that [`RefusedKeys`] remembers.
 const REFUSALS_MAX: usize = 1024;
-
-/// Where a connection comes from. `None` for a Unix socket.
-pub(crate) type Source = Option<IpAddr>;
 
 /// An accepted connection during its handshake.
 #[derive(Clone, Copy)]
@@ -36,14 +34,6 @@ struct Stranger {
 /// wrong key for ever.
 #[derive(Default)]
 pub(super) struct RefusedKeys(VecDeque<(Source, NodeId, PublicKey)>);
-
-/// The source of `host:port`, if the host is an IP address. One IPv6 host can use a whole /64.
-pub(super) fn source_of(address: &str) -> Source {
-    Some(match address.parse::<SocketAddr>().ok()?.ip().to_canonical() {
-        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
-        address => address,
-    })
-}
 
 impl RefusedKeys {
     /// The refusals from one source.

@@ -132,7 +132,7 @@ impl Rx {
         state.refused.clear();
         state.numbers.lost.add(1);
         let address = driver.peer_address(fd).unwrap_or_default();
-        state.source = super::strangers::source_of(&address);
+        state.source = crate::io::strangers::source_of(&address);
         self.tell(LinkEvent::Up { peer, address });
     }
 
