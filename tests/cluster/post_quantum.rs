@@ -6,7 +6,10 @@ use super::harness::{Cluster, Reply, await_some, quorate};
 use quorate::crypto::SecretKey;
 
 fn init(name: &str, nodes: usize, flags: &[&str]) -> Cluster {
-    Cluster::init_flags(name, nodes, &[&["--post-quantum"], flags].concat()).patient()
+    let cluster = Cluster::init_flags(name, nodes, &[&["--post-quantum"], flags].concat()).patient();
+    // Without optimisation, the signatures of a view change can take longer than the default timeout.
+    (1..=nodes).for_each(|node| cluster.set(node, "group", "request_timeout", "5s"));
+    cluster
 }
 
 fn write(cluster: &Cluster, node: usize, key: &str) {
@@ -60,7 +63,7 @@ fn post_quantum_keys_and_the_setting_must_agree() {
     let check = |cluster: &Cluster, post_quantum: bool| {
         cluster.set(1, "cluster", "post_quantum", post_quantum);
         let out =
-            quorate().args(["config", "show", "--config"]).arg(cluster.config_path(1)).output().unwrap();
+            quorate().args(["config", "check", "--config"]).arg(cluster.config_path(1)).output().unwrap();
         assert!(!out.status.success());
         String::from_utf8_lossy(&out.stderr).into_owned()
     };
