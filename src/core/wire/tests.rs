@@ -301,15 +301,8 @@ fn pbft_message() -> impl Strategy<Value = pbft::Message> {
         new_view.prop_map(|(view, changes)| {
             let change = |(node, change)| pbft::Change { node: NodeId(node), ..change };
             let changes = changes.into_iter().map(change).collect();
-            M::NewView(
-                pbft::NewView {
-                    view: View(view),
-                    changes,
-                    signature: signature(view),
-                    cosignature: Default::default(),
-                }
-                .into(),
-            )
+            let (view, signature, cosignature) = (View(view), signature(view), Default::default());
+            M::NewView(pbft::NewView { view, changes, signature, cosignature }.into())
         }),
         status().prop_map(M::Status),
         (status(), any::<bool>()).prop_map(|(status, wants_reply)| M::Idle { status, wants_reply }),

@@ -139,7 +139,9 @@ impl Credentials {
         let verifier = Trust::of(&self.settings, self.post_quantum).verifier().map_err(|error| error.0)?;
         let name = ServerName::try_from(host).map_err(|error| format!("{host}: {error}"))?;
         let verified = verifier.verify_server_cert(&chain[0], &chain[1..], &name, &[], UnixTime::now());
-        verified.map(drop).map_err(|error| error.to_string().replace("Other(OtherError(CaUsedAsEndEntity))", IS_CA))
+        verified
+            .map(drop)
+            .map_err(|error| error.to_string().replace("Other(OtherError(CaUsedAsEndEntity))", IS_CA))
     }
 
     /// The section of the key file that belongs to a certificate.

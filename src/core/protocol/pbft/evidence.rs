@@ -51,9 +51,8 @@ pub struct Rules<'a> {
 impl Rules<'_> {
     /// Whether the words convict whom they are said to convict.
     pub fn convict(&self, accusation: &Accusation) -> bool {
-        let Accusation { group, accused, proof, cosignatures } = accusation;
-        let node = *accused;
-        if *group != self.group {
+        let &Accusation { group, accused: node, ref proof, ref cosignatures } = accusation;
+        if group != self.group {
             return false;
         }
         // Checks the proof's bare signature number `at`.
@@ -367,6 +366,8 @@ impl Pbft {
             let signed = signed_proposals(self.group, words.view, &words.votes);
             self.keys.verify_both(primary, &signed, &words.signature, &words.cosignature)
         };
+        // An ML-DSA verification costs several times as much, and one a round still finds a primary that signs badly.
+        let thrown = thrown.take(if self.keys.is_post_quantum() { 1 } else { usize::MAX });
         let mut looked_at = thrown.filter_map(|die: u64| said().nth((die % count) as usize));
         if !looked_at.all(|said| Words::decode(said.bytes()).is_some_and(holds)) {
             self.distrust(primary, FaultKind::BadSignature, out);
