@@ -4,6 +4,7 @@
 mod canaries;
 mod cluster;
 mod full;
+mod fuzz;
 mod histories;
 mod honeybadger;
 #[cfg(feature = "canaries")]

@@ -1,0 +1,3 @@
+//! The checks, as a library for the fuzz targets. `docs/internals/TESTING.md` says how to run them.
+
+pub mod checks;
