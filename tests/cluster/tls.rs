@@ -1,1 +1,257 @@
-//! TLS on the client and admin ports, and its certificates.
+//! TLS on the client and admin ports, its certificates, and strangers who hold connections.
+
+use super::harness::{Client, Cluster, Reply, await_some, has, http_get, quorate};
+use quorate_node::admin::Token;
+use quorate_node::admin::client::{self as admin, Access};
+use quorate_runtime::config::Layers;
+use quorate_runtime::tls::{Connector, Credentials, Trust};
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::process::Command;
+use std::time::Duration;
+
+const WAIT: Duration = Duration::from_secs(60);
+
+/// Whether a command succeeds, and what it prints. It runs in the cluster's directory.
+fn run(cluster: &Cluster, mut program: Command, words: &str) -> (bool, String) {
+    let out = program.current_dir(&cluster.dir).args(words.split(' ')).output().expect("it runs");
+    (out.status.success(), String::from_utf8_lossy(&[out.stdout, out.stderr].concat()).into_owned())
+}
+
+fn ok(cluster: &Cluster, words: &str) -> String {
+    let (is_ok, said) = run(cluster, quorate(), words);
+    assert!(is_ok, "{words}: {said}");
+    said
+}
+
+/// For a command that fails while there is no leader.
+fn eventually(cluster: &Cluster, words: &str) -> String {
+    let attempt = || run(cluster, quorate(), words);
+    await_some(|| Some(attempt()).filter(|(is_ok, _)| *is_ok), || format!("{words}: {}", attempt().1)).1
+}
+
+fn connector(cluster: &Cluster, stem: Option<&str>) -> Connector {
+    let identity =
+        stem.map(|stem| ["crt", "tls.key"].map(|end| cluster.dir.join(format!("{stem}.{end}"))).into());
+    Connector::new(&Trust { ca_file: Some(cluster.dir.join("ca.crt")), identity, ..Trust::default() })
+        .unwrap()
+}
+
+fn dial(address: &str) -> TcpStream {
+    let stream = TcpStream::connect(address).unwrap();
+    stream.set_read_timeout(Some(WAIT)).unwrap();
+    stream
+}
+
+fn open(connector: &Connector, address: &str) -> io::Result<BufReader<impl Read + Write + use<>>> {
+    Ok(BufReader::new(connector.connect(address, dial(address))?))
+}
+
+/// The first line of the reply to an inline command.
+fn ask(stream: &mut BufReader<impl Read + Write>, command: &str) -> io::Result<String> {
+    let mut line = String::new();
+    stream.get_mut().write_all(format!("{command}\r\n").as_bytes())?;
+    stream.read_line(&mut line).map(|_| line.trim_end().into())
+}
+
+fn reader(cluster: &Cluster, node: usize, token: Option<&str>) -> admin::Client {
+    let token = token.map(|name| Token::read(&cluster.dir.join(name)).unwrap());
+    let access = Access { tls: Some(connector(cluster, None)), read_token: None };
+    admin::Client::new(&cluster.admins[node - 1], WAIT, token).with_access(access)
+}
+
+fn started(mut cluster: Cluster) -> Cluster {
+    (1..=cluster.nodes.len()).for_each(|node| cluster.start_node(node));
+    for node in cluster.running() {
+        await_some(|| reader(&cluster, node, None).get("/readyz").ok(), || cluster.stderr(node));
+    }
+    cluster
+}
+
+#[test]
+fn every_client_and_tool_works_over_tls_and_none_without() {
+    let mut cluster = started(Cluster::init_flags("tls", 3, &["--tls", "--shards", "2"]).patient());
+    let (client, endpoint) = (cluster.clients[0].clone(), cluster.admins[0].clone());
+    let (mut stream, value) = (open(&connector(&cluster, None), &client).unwrap(), "v".repeat(3 << 20));
+    let set = format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${}\r\n{value}", value.len());
+    assert_eq!(ask(&mut stream, &set).unwrap(), "+OK");
+    assert_eq!(ask(&mut stream, "GET k\r\nQUIT").unwrap(), format!("${}", value.len()));
+    let mut rest = String::new();
+    stream.read_to_string(&mut rest).expect("the node ends with close_notify");
+    assert!(rest == value + "\r\n+OK\r\n");
+    assert!(
+        Client::connect(&client).unwrap().command(&["PING"]).unwrap().is_error("ERR this port requires TLS")
+    );
+    assert!(
+        http_get(&endpoint, "/livez")
+            .is_some_and(|(status, body)| status == 400 && body.contains("https://"))
+    );
+
+    assert!(ok(&cluster, "config check -c node-1.toml").contains("valid until"));
+    assert!(Layers::from_file(&cluster.config_path(1)).unwrap().resolve().unwrap().peer.encrypt);
+    eventually(&cluster, "ctl status -c node-1.toml");
+    eventually(
+        &cluster,
+        &format!("ctl members --endpoints https://{endpoint} --cacert ca.crt --token-file read.token"),
+    );
+    for (flags, cause) in
+        [("", "requires TLS"), (" --cacert ca.crt", "needs a token"), (" --cacert node-2.crt", "--cacert")]
+    {
+        let (is_ok, said) = run(&cluster, quorate(), &format!("ctl status --endpoints {endpoint}{flags}"));
+        assert!(!is_ok && said.contains(cause), "{flags}: {said}");
+    }
+    eventually(&cluster, "ctl backup -c node-1.toml --to backup --force");
+    assert!(
+        ok(&cluster, "restore --from backup --dir restored --tls --segment-bytes 4MiB").contains("ca.crt")
+    );
+    let load = "-c 8 -t 500ms --warm-up 0s --keys 50 --reads 50 --verify --no-results";
+    eventually(&cluster, &format!("bench --endpoints rediss://{client} --cacert ca.crt {load}"));
+    if has("redis-cli") && run(&cluster, Command::new("redis-cli"), "--help").1.contains("--tls") {
+        let words = format!("-u rediss://{client} --cacert ca.crt STRLEN k");
+        assert_eq!(run(&cluster, Command::new("redis-cli"), &words).1.trim(), (3 << 20).to_string());
+    }
+
+    cluster.join(4);
+    cluster.start_node(4);
+    ok(&cluster, "ctl members add -c node-1.toml --member node-4.toml");
+    let mut newcomer = open(&connector(&cluster, None), &cluster.clients[3]).unwrap();
+    await_some(|| ask(&mut newcomer, "EXISTS k").ok().filter(|reply| reply == ":1"), || cluster.stderr(4));
+    assert_eq!(cluster.stop(4), Some(0));
+}
+
+#[test]
+fn reads_of_the_admin_endpoint_need_a_token_and_the_read_only_one_changes_nothing() {
+    let cluster = started(Cluster::init_flags("tls-tokens", 1, &["--tls"]));
+    let status = |token, path| reader(&cluster, 1, token).look(path).unwrap().status;
+    assert_eq!(status(None, "/livez"), 200);
+    for path in
+        ["/", "/metrics", "/statusz", "/ui", "/overview", "/audit?local", "/catalog", "/livez/../metrics"]
+    {
+        assert_eq!(status(None, path), 401, "{path}");
+    }
+    assert_eq!([Some("read.token"), Some("admin.token")].map(|token| status(token, "/metrics")), [200, 200]);
+    for path in ["/drain", "/tls/key", "/backup/capture", "/healing/mode?to=off", "/flush-delay?to=1s"] {
+        let refused = reader(&cluster, 1, Some("read.token")).post(path).unwrap_err();
+        assert!(matches!(refused, admin::ClientError::Refused { status: 401, .. }), "{path}: {refused}");
+    }
+    if has("curl") {
+        let token = Token::read(&cluster.dir.join("read.token")).unwrap();
+        let words = format!(
+            "-sf --noproxy * --cacert ca.crt -u any:{} https://{}/ui",
+            token.reveal(),
+            cluster.admins[0]
+        );
+        assert!(run(&cluster, Command::new("curl"), &words).1.contains("Quorate console"));
+    }
+}
+
+#[test]
+fn certificates_are_required_renewed_and_revoked_without_a_restart() {
+    let mut cluster = Cluster::init_flags("tls-certs", 1, &["--tls"]).patient();
+    cluster.set(1, "tls", "client_certs", "required");
+    cluster.set(1, "client", "password", "secret");
+    cluster = started(cluster);
+    ok(&cluster, "tls issue --dir . --user alice");
+    let (alice, address) = (connector(&cluster, Some("user-alice")), &cluster.clients[0]);
+    let answer = |connector: &Connector, command| {
+        open(connector, address).and_then(|mut it| ask(&mut it, command)).unwrap_or_default()
+    };
+    assert_eq!(answer(&connector(&cluster, None), "PING"), "");
+    assert!(answer(&alice, "PING").starts_with("-NOAUTH"));
+    let mut kept = open(&alice, address).unwrap();
+    assert_eq!(ask(&mut kept, "AUTH secret").unwrap(), "+OK");
+    assert_eq!(ask(&mut kept, "ACL SETUSER alice on ~a:* +set").unwrap(), "+OK");
+    await_some(
+        || (answer(&alice, "SET a:1 1") == "+OK").then_some(()),
+        || "the certificate logs alice in".into(),
+    );
+    assert!(answer(&alice, "SET b:1 1").starts_with("-NOPERM"));
+
+    let served = || reader(&cluster, 1, None).certificate().unwrap().unwrap();
+    let first = served();
+    ok(&cluster, "tls renew -c node-1.toml --days 3");
+    let second = await_some(|| Some(served()).filter(|now| *now != first), || cluster.stderr(1));
+    await_some(|| cluster.stderr(1).contains("certificate expires on").then_some(()), || cluster.stderr(1));
+    ok(&cluster, "ctl keys rotate -c node-1.toml --id 1");
+    let third = served();
+    assert!(second.expires < third.expires && third.hosts == first.hosts);
+
+    ok(&cluster, "tls revoke --dir . --cert user-alice.crt");
+    await_some(|| answer(&alice, "PING").is_empty().then_some(()), || "the certificate is refused".into());
+    std::fs::write(cluster.dir.join("node-1.crt"), "garbage").unwrap();
+    await_some(|| cluster.stderr(1).contains("previous TLS files stay").then_some(()), || cluster.stderr(1));
+    assert_eq!((served(), ask(&mut kept, "PING").unwrap()), (third, "+PONG".into()));
+}
+
+#[test]
+fn a_post_quantum_cluster_with_mutual_tls_alerts_an_https_webhook() {
+    let cluster = Cluster::init_flags("tls-hook", 3, &["--tls", "--post-quantum"]);
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let settings = Layers::from_file(&cluster.config_path(1)).unwrap().resolve().unwrap().tls.unwrap();
+    let credentials = Credentials::load(&settings, false).unwrap();
+    for node in 1..=3 {
+        cluster.set(node, "healing", "webhook", format!("https://{}/hook", listener.local_addr().unwrap()));
+        cluster.set(node, "healing", "replace_after", "1s");
+        cluster.set(node, "tls", "admin_certs", "required");
+    }
+    let mut cluster = cluster;
+    (1..=3).for_each(|node| cluster.start_node(node));
+    eventually(&cluster, "ctl status -c node-1.toml");
+    let refused = reader(&cluster, 1, Some("admin.token")).post("/drain").unwrap_err().to_string();
+    assert!(refused.contains("--cert and --key"), "{refused}");
+    cluster.kill(3);
+    listener.set_nonblocking(true).unwrap();
+    let alert = || {
+        let mut lines = BufReader::new(credentials.accept_admin(listener.accept().ok()?.0).unwrap()).lines();
+        lines.next()?.ok()
+    };
+    assert_eq!(await_some(alert, || cluster.stderr(1)), "POST /hook HTTP/1.1");
+}
+
+#[test]
+fn strangers_cannot_keep_clients_or_operators_out() {
+    let cluster = Cluster::init_flags("tls-strangers", 1, &["--tls"]);
+    cluster.set(1, "client", "connections_max", 8);
+    cluster.set(1, "client", "password", "secret");
+    let cluster = started(cluster);
+    let (connector, address) = (connector(&cluster, None), &cluster.clients[0]);
+    let mut early = open(&connector, address).unwrap();
+    assert_eq!(ask(&mut early, "AUTH secret").unwrap(), "+OK");
+    let half_finished = |address: &String| {
+        let mut stream = dial(address);
+        let _ = stream.write_all(&[0x16, 3, 1, 2, 0, 1]);
+        stream
+    };
+    let _handshakes: Vec<_> =
+        (0..100).flat_map(|_| [address, &cluster.admins[0]].map(half_finished)).collect();
+    let without_password = |_| {
+        let mut stream = open(&connector, address).unwrap();
+        assert!(ask(&mut stream, "PING").unwrap().starts_with("-NOAUTH"));
+        stream
+    };
+    let _silent: Vec<_> = (0..20).map(without_password).collect();
+    assert_eq!(ask(&mut open(&connector, address).unwrap(), "AUTH secret").unwrap(), "+OK");
+    assert_eq!(ask(&mut early, "PING").unwrap(), "+PONG");
+    reader(&cluster, 1, Some("read.token")).status().unwrap();
+}
+
+#[test]
+fn only_authenticated_clients_fill_a_plaintext_port() {
+    let mut cluster = Cluster::init("plain-strangers", 1);
+    cluster.set(1, "client", "connections_max", 4);
+    cluster.set(1, "client", "password", "secret");
+    cluster.start_node(1);
+    let hold = |password| {
+        let mut client = cluster.client(1);
+        let reply = client.command(&["AUTH", password]).unwrap();
+        (client, reply)
+    };
+    let mut strangers = [(); 4].map(|()| cluster.client(1));
+    strangers
+        .iter_mut()
+        .for_each(|stranger| assert!(stranger.command(&["PING"]).unwrap().is_error("NOAUTH")));
+    let clients = ["secret"; 4].map(hold);
+    assert!(clients.iter().all(|(_, reply)| *reply == Reply::ok()));
+    assert!(strangers.iter_mut().all(|stranger| stranger.reply().is_err()));
+    assert!(cluster.client(1).reply().unwrap().is_error("ERR max number of clients"));
+}
