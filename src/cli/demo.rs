@@ -144,6 +144,7 @@ fn layout(args: &DemoArgs, dir: PathBuf) -> Result<Layout, Failure> {
         member_id: None,
         id: None,
         ca_key: None,
+        operator_key: None,
         security: args.security,
         segment_bytes: "4MiB".into(),
     };

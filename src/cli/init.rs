@@ -64,6 +64,9 @@ pub struct InitArgs {
     /// With --join, in a cluster that uses TLS: the CA's key [default: ca.key beside tls.ca_file]
     #[arg(long, value_name = "FILE", requires = "join")]
     pub ca_key: Option<PathBuf>,
+    /// Use this operator key from `quorate keygen`, such as one in an HSM, and write no operator.key
+    #[arg(long, value_name = "FILE", conflicts_with = "join")]
+    pub operator_key: Option<PathBuf>,
     /// TLS and post-quantum cryptography. A node that joins takes both from the cluster.
     #[command(flatten)]
     pub security: Security,
@@ -244,6 +247,7 @@ struct Plan {
     topology: Topology,
     /// Every cluster gets one, because any cluster may get a Byzantine-tolerant group later.
     operator: SigningKey,
+    is_operator_new: bool,
     dealings: Vec<Dealing>,
     segment_bytes: u64,
     /// All nodes are on this machine.
@@ -301,13 +305,13 @@ impl Plan {
         let nodes = (1..=count as u8).map(|id| NodeLayout::new(&dir, id, args)).collect();
         let client = |place| ClientLayout::new(&dir, NodeId((NODES_MAX + 1 + place) as u8));
         let clients = (0..args.clients).map(client).collect();
-        let operator_file = Some(operator_file(&dir));
+        let operator_file = Some(args.operator_key.clone().unwrap_or_else(|| operator_file(&dir)));
         let mut random = || {
             let mut secret = [0; 32];
             entropy.fill(&mut secret);
             secret
         };
-        let operator = SigningKey::generate_operator(random(), args.security.post_quantum);
+        let operator = operator_key(args, random())?;
         let token_file = dir.join("admin.token");
         let layout = Layout { cluster, token_file, dir, nodes, clients, faulty, operator_file };
         let mut key = || SecretKey::generate(random(), args.security.post_quantum);
@@ -321,6 +325,7 @@ impl Plan {
             keys,
             client_keys,
             operator,
+            is_operator_new: args.operator_key.is_none(),
             dealings,
             segment_bytes,
             together,
@@ -352,7 +357,7 @@ impl Plan {
     fn refuse_to_overwrite(&self) -> Result<(), Failure> {
         let files = self.layout.nodes.iter().flat_map(|n| [n.config.clone(), n.key_file(), n.data_dir()]);
         let files = files.chain(self.layout.clients.iter().map(|client| client.key_file.clone()));
-        let files = files.chain(self.layout.operator_file.clone());
+        let files = files.chain(self.layout.operator_file.clone().filter(|_| self.is_operator_new));
         let files = files.chain(self.security.files(&self.layout.dir, &self.layout.nodes));
         match files.chain([self.layout.token_file.clone(), self.password_file()]).find(|f| f.exists()) {
             None => Ok(()),
@@ -388,7 +393,9 @@ impl Plan {
         for (client, key) in self.layout.clients.iter().zip(&self.client_keys) {
             write_new(&client.key_file, &format!("{}\n", *key.to_hex()), 0o600)?;
         }
-        write_new(&operator_file(&self.layout.dir), &format!("{}\n", *self.operator.to_hex()), 0o600)?;
+        if self.is_operator_new {
+            write_new(&operator_file(&self.layout.dir), &format!("{}\n", *self.operator.to_hex()), 0o600)?;
+        }
         self.security.write(&self.layout.dir, &self.layout.nodes)?;
         sync_dir(&self.layout.dir)?;
         Ok(self.layout)
@@ -450,6 +457,16 @@ impl Plan {
     }
 }
 
+fn operator_key(args: &InitArgs, entropy: [u8; 32]) -> Result<SigningKey, Failure> {
+    let post_quantum = args.security.post_quantum;
+    let Some(file) = &args.operator_key else {
+        return Ok(SigningKey::generate_operator(entropy, post_quantum));
+    };
+    let key = super::members::read_key(file)?;
+    let checked = quorate_node::keys::check_kind(file, key.is_post_quantum(), post_quantum);
+    checked.map(|()| key).map_err(|why| Failure::new(Exit::Usage, why))
+}
+
 /// Where the operator's key is written.
 fn operator_file(dir: &Path) -> PathBuf {
     dir.join("operator.key")
@@ -482,6 +499,7 @@ impl InitArgs {
             member_id: None,
             id: None,
             ca_key: None,
+            operator_key: None,
             security: Security::default(),
             segment_bytes,
         }

@@ -5,7 +5,7 @@ use super::init::{sync_dir, write_new};
 use super::output::Output;
 use clap::Args;
 use quorate_node::keys;
-use quorate_runtime::pkcs11::{Purpose, Uri};
+use quorate_runtime::io::pkcs11::{Purpose, Uri};
 use serde_json::json;
 use std::path::{Path, PathBuf};
 
@@ -21,9 +21,15 @@ pub(super) struct KeygenArgs {
     /// Create the key in an HSM, and write only its URI to FILE: pkcs11:token=LABEL?module-path=LIBRARY&pin-source=PIN_FILE
     #[arg(long, value_name = "URI")]
     pkcs11: Option<String>,
+    /// Add an ML-DSA-65 key, for a cluster created with --post-quantum; its seed is in FILE even with --pkcs11
+    #[arg(long)]
+    post_quantum: bool,
 }
 
-pub(super) fn run(KeygenArgs { file, node, pkcs11 }: &KeygenArgs, output: Output) -> Result<(), Failure> {
+pub(super) fn run(
+    KeygenArgs { file, node, pkcs11, post_quantum }: &KeygenArgs,
+    output: Output,
+) -> Result<(), Failure> {
     let path = std::path::absolute(file).map_err(|e| Failure::io(file, "resolve the path", &e))?;
     if path.exists() {
         let message = format!("{} exists, and keygen never overwrites; choose another file", file.display());
@@ -33,8 +39,9 @@ pub(super) fn run(KeygenArgs { file, node, pkcs11 }: &KeygenArgs, output: Output
     let token = token.map_err(|error| Failure::new(Exit::Usage, error.to_string()))?;
     // Checked first, so that no key is left in the token without a file.
     path.parent().map_or(Ok(()), sync_dir)?;
-    let text = keys::generate(token.as_ref(), if *node { Purpose::Node } else { Purpose::Operator })
-        .map_err(|error| Failure::new(Exit::Io, format!("cannot create the key: {error}")))?;
+    let text =
+        keys::generate(token.as_ref(), if *node { Purpose::Node } else { Purpose::Operator }, *post_quantum)
+            .map_err(|error| Failure::new(Exit::Io, format!("cannot create the key: {error}")))?;
     write_new(&path, &format!("{}\n", *text), 0o600)?;
     path.parent().map_or(Ok(()), sync_dir)?;
     if *node {

@@ -21,18 +21,20 @@ use super::output::Output;
 use super::standing::Standing;
 use clap::{Args, Subcommand, ValueEnum};
 use quorate_core::base::{GROUP_ONE, NodeId, NodeSet};
-use quorate_core::crypto::{PublicKey, SigningKey, VerifyingKey};
+use quorate_core::crypto::{PublicKey, SecretKey, SigningKey, VerifyingKey};
 use quorate_core::protocol::bft::{EpochCertificate, Quorum};
 use quorate_core::protocol::{Capabilities, Reconfiguration};
 use quorate_core::wire::members::{Amendment, Member, MemberId, MemberRole, Membership, Signed};
 use quorate_core::wire::roster::Roll;
 use quorate_node::admin::Token;
 use quorate_node::admin::client::{Client, ClientError, PATIENCE};
+use quorate_node::keys::{check_kind, generate, read_operator, write};
 use quorate_node::members::change::{Failure as Stopped, Mover, dealer};
 use quorate_node::members::plan::{self, Goal};
 use quorate_node::members::{self, joining};
 use quorate_node::sizes::Sizes;
 use quorate_runtime::config::{NativeClient, ProtocolKind, Resolved, units};
+use quorate_runtime::io::pkcs11::Purpose;
 use serde_json::json;
 use std::io::ErrorKind;
 use std::os::unix::fs::PermissionsExt;
@@ -308,8 +310,7 @@ fn check_witness(ask: &MembersAsk, config: Option<&Resolved>) -> Result<(), Fail
 fn add_client(group: &Group, args: &AddClientArgs, output: Output) -> Result<(), Failure> {
     let id = NodeId(args.id);
     let (membership, charters) = group.amend(|_| {
-        make_secret(&args.key_file)?;
-        let secret = client::read_key(&args.key_file)?;
+        let secret = client_key(&args.key_file, group.key.is_post_quantum())?;
         let (key, signing_key) = (secret.public(), secret.signing().public());
         Ok(Change::AddClient(NativeClient { id, key, signing_key }))
     })?;
@@ -322,12 +323,15 @@ fn add_client(group: &Group, args: &AddClientArgs, output: Output) -> Result<(),
     Ok(())
 }
 
-/// Makes a private key unless it is there: an attempt that is repeated finds it.
-fn make_secret(path: &Path) -> Result<(), Failure> {
-    if path.exists() {
-        return Ok(());
+/// Reads a native client's key, and creates it if it is missing. A repeated command finds the key of its first attempt.
+fn client_key(path: &Path, post_quantum: bool) -> Result<SecretKey, Failure> {
+    if !path.exists() {
+        let written = generate(None, Purpose::Node, post_quantum).and_then(|text| write(path, &text));
+        written.map_err(|error| Failure::io(path, "write it", &error))?;
     }
-    quorate_node::keys::make(path).map(drop).map_err(|error| Failure::io(path, "write it", &error))
+    let key = client::read_key(path)?;
+    check_kind(path, key.is_post_quantum(), post_quantum).map_err(usage)?;
+    Ok(key)
 }
 
 fn tell(membership: &Membership, what: &str, output: Output) {
@@ -724,7 +728,7 @@ pub(super) fn read_key(path: &Path) -> Result<SigningKey, Failure> {
         );
         return Err(Failure::new(Exit::Io, message));
     }
-    quorate_node::keys::read_operator(path, give_up).map_err(|error| {
+    read_operator(path, give_up).map_err(|error| {
         let verdict = if error.kind() == ErrorKind::InvalidData { "is invalid" } else { "cannot be used" };
         Failure::new(Exit::Io, format!("the operator key {} {verdict}: {error}", path.display()))
     })
@@ -732,7 +736,7 @@ pub(super) fn read_key(path: &Path) -> Result<SigningKey, Failure> {
 
 /// Ends the command when the operator's HSM has stopped signing. Every change can continue after an interruption.
 fn give_up(why: &str) -> ! {
-    eprintln!("error: {why}; repeat the command when the token works");
+    eprintln!("quorate: {why}; repeat the command when the token works");
     std::process::exit(Exit::Io as i32)
 }
 

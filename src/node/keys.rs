@@ -7,11 +7,12 @@ use super::{RunError, machine};
 use crate::admin::KeyMaker;
 use crossbeam::channel::{Receiver, Sender, bounded};
 use quorate_core::base::NodeId;
+use quorate_core::crypto::hybrid::split_secret;
 use quorate_core::crypto::{PublicKey, SecretKey, SigningKey, VerifyingKey};
 use quorate_core::wire::roster::Roster;
 use quorate_runtime::config::{Resolved, text_file};
+use quorate_runtime::io::pkcs11::{self, OnFailure, Purpose, Uri};
 use quorate_runtime::io::{Entropy, SystemEntropy};
-use quorate_runtime::pkcs11::{self, OnFailure, Purpose, Uri};
 use std::fmt::Display;
 use std::fs::{self, OpenOptions};
 use std::io::{self, ErrorKind, Write};
@@ -35,7 +36,13 @@ impl Secrets {
         let (own, next) = (&config.node.key_file, next_file(&config.node.key_file));
         let cure =
             "check node.key_file and the file's permissions, or restore the key that `quorate init` wrote";
-        let failed = |path: &Path| machine(format!("cannot use the key file {}", path.display()), cure);
+        let failed = |path: &Path| {
+            let what = format!("cannot use the key file {}", path.display());
+            move |error: io::Error| {
+                let is_token = error.get_ref().is_some_and(|inner| inner.is::<pkcs11::Error>());
+                machine(what, if is_token { "check the HSM that the file names" } else { cure })(error)
+            }
+        };
         let next = match read(&next) {
             Err(error) if error.kind() == ErrorKind::NotFound => None,
             found => Some(found.map_err(failed(&next))?),
@@ -72,19 +79,23 @@ pub fn read(path: &Path) -> io::Result<SecretKey> {
 }
 
 fn parse(text: &str) -> io::Result<SecretKey> {
-    match Uri::is_uri(text) {
-        true => open(text, Purpose::Node, OnFailure::Wait).map(SecretKey::external),
-        false => SecretKey::parse(text).map_err(invalid),
+    if !Uri::is_uri(text) {
+        return SecretKey::parse(text).map_err(invalid);
     }
+    let (uri, seed) = split_secret(text).map_err(invalid)?;
+    let key = SecretKey::external(open(uri, Purpose::Node, OnFailure::Wait)?);
+    Ok(seed.iter().fold(key, |key, seed| key.with_identity_seed(seed)))
 }
 
 /// Reads an operator's key. If that is in an HSM which later stops signing, the key calls `give_up` with the error.
 pub fn read_operator(path: &Path, give_up: fn(&str) -> !) -> io::Result<SigningKey> {
     let text = text_file::read(path, text_file::SECRET_BYTES_MAX)?;
-    match Uri::is_uri(text.trim()) {
-        true => open(text.trim(), Purpose::Operator, OnFailure::GiveUp(give_up)),
-        false => SigningKey::parse(text.trim()).map_err(invalid),
+    if !Uri::is_uri(text.trim()) {
+        return SigningKey::parse(text.trim()).map_err(invalid);
     }
+    let (uri, seed) = split_secret(text.trim()).map_err(invalid)?;
+    let key = open(uri, Purpose::Operator, OnFailure::GiveUp(give_up))?;
+    Ok(seed.iter().fold(key, |key, seed| key.with_operator_seed(seed)))
 }
 
 fn open(text: &str, purpose: Purpose, on_failure: OnFailure) -> io::Result<SigningKey> {
@@ -101,17 +112,33 @@ fn entropy() -> Zeroizing<[u8; 32]> {
     entropy
 }
 
-/// Creates a key, in `token` if there is one, and returns the text of its key file.
-pub fn generate(token: Option<&Uri>, purpose: Purpose) -> io::Result<Zeroizing<String>> {
-    let Some(token) = token else { return Ok(SecretKey::from_entropy(*entropy()).to_hex()) };
+/// Creates a key, in `token` if there is one, and returns the text of its key file. An ML-DSA seed is always in that text.
+pub fn generate(token: Option<&Uri>, purpose: Purpose, post_quantum: bool) -> io::Result<Zeroizing<String>> {
+    // The key files of nodes and operators have the same form.
+    let Some(token) = token else { return Ok(SecretKey::generate(*entropy(), post_quantum).to_hex()) };
     let label = if purpose == Purpose::Node { "quorate-node" } else { "quorate-operator" };
-    Ok(Zeroizing::new(pkcs11::generate(token, label, purpose).map_err(io::Error::other)?.to_string()))
+    let uri = pkcs11::generate(token, label, purpose).map_err(io::Error::other)?;
+    let key = SecretKey::external(open(&uri.to_string(), purpose, OnFailure::Wait)?);
+    Ok(if post_quantum { key.with_identity_seed(&entropy()) } else { key }.to_hex())
 }
 
 /// Creates a key of the same kind and in the same place as the one whose key file has this text.
 pub fn successor(text: &str, purpose: Purpose) -> io::Result<Zeroizing<String>> {
-    let token = Uri::is_uri(text).then(|| Uri::parse(text)).transpose().map_err(invalid)?;
-    generate(token.as_ref(), purpose)
+    let (classical, seed) = split_secret(text).map_err(invalid)?;
+    let token = Uri::is_uri(classical).then(|| Uri::parse(classical)).transpose().map_err(invalid)?;
+    generate(token.as_ref(), purpose, seed.is_some())
+}
+
+/// Fails unless the key in `path` is of the cluster's kind. A membership cannot mix post-quantum and classical keys.
+pub fn check_kind(path: &Path, is_post_quantum: bool, is_needed: bool) -> Result<(), String> {
+    let (kind, flag) = if is_needed { ("post-quantum", "with") } else { ("classical", "without") };
+    match is_post_quantum == is_needed {
+        true => Ok(()),
+        false => Err(format!(
+            "the cluster needs a {kind} key in {}; create one with `quorate keygen`, {flag} --post-quantum",
+            path.display()
+        )),
+    }
 }
 
 /// Makes a private key, and writes its file.
@@ -205,7 +232,11 @@ impl Maker {
             )));
         }
         let key = match &supplied {
-            Some(key) => key.clone(),
+            Some(key) => {
+                check_kind(&supplied_file(&self.key_file), key.is_post_quantum(), own.is_post_quantum())
+                    .map_err(invalid)?;
+                key.clone()
+            }
             None => parse(&successor(&current.to_hex(), Purpose::Node)?)?,
         };
         if !is_listed(&own) {
@@ -288,6 +319,8 @@ mod tests {
         roster.put(roll(another));
         fs::copy(&key_file, supplied_file(&key_file)).unwrap();
         assert!(maker.next().unwrap_err().contains("has used before"));
+        write(&supplied_file(&key_file), &generate(None, Purpose::Node, true).unwrap()).unwrap();
+        assert!(maker.next().unwrap_err().contains("needs a classical key"));
         let supplied = make(&supplied_file(&key_file)).unwrap();
         assert_eq!(maker.next().unwrap().0, supplied.public());
         assert!(!supplied_file(&key_file).exists() && read(&key_file).unwrap().public() == another);

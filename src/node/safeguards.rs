@@ -131,7 +131,7 @@ impl Safeguards {
 
 /// Logs that the data plane waits for an HSM, and that it has stopped waiting.
 fn report_outage(reported: &mut Option<String>, events: &EventSink) {
-    let outage = quorate_runtime::pkcs11::outage();
+    let outage = quorate_runtime::io::pkcs11::outage();
     if outage != *reported {
         let what = match &outage {
             Some(why) => format!("{why}; the node waits until the HSM works"),

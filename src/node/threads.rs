@@ -286,7 +286,7 @@ impl Drop for Threads {
         // A thread reports its own panic.
         for handle in self.handles.drain(..) {
             // A thread that waits for an HSM may never return. To leave it behind is as safe as a crash.
-            while !handle.is_finished() && quorate_runtime::pkcs11::outage().is_none() {
+            while !handle.is_finished() && quorate_runtime::io::pkcs11::outage().is_none() {
                 std::thread::sleep(Duration::from_millis(1));
             }
             if handle.is_finished() {

@@ -8,5 +8,4 @@ pub mod io;
 pub mod log;
 pub mod meter;
 pub mod net;
-pub mod pkcs11;
 pub mod tls;

@@ -1,9 +1,10 @@
 //! `quorate ctl keys rotate` with every protocol, while clients expect every command to succeed.
 
 use super::groups_admin::{ctl, ctl_json, redis, refused};
-use super::harness::{Client, Cluster, Reply, await_some, http_get, quorate};
+use super::harness::{Client, Cluster, Reply, await_some, has, http_get, quorate};
 use serde_json::Value;
 use std::collections::BTreeSet;
+use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -80,7 +81,7 @@ fn rotate_all(name: &str, nodes: usize, flags: &str, prefixes: &[&str], rounds: 
     under_load(&cluster, prefixes, || {
         for _ in 0..rounds {
             let before = listed_keys(&cluster, 1);
-            ctl_json(&cluster, "keys rotate --all");
+            ctl_json(&cluster, "keys rotate --all --wait 5m");
             (1..=nodes).for_each(|node| assert!(listed_keys(&cluster, node).is_disjoint(&before)));
         }
     });
@@ -166,9 +167,41 @@ fn nodes_that_know_only_revoked_keys_are_brought_up_to_date() {
         assert!(code == 0 && said.contains("node 3 is down or behind"), "{said}");
     }
     cluster.start_node(3);
-    ctl_json(&cluster, "keys rotate --all");
+    ctl_json(&cluster, "keys rotate --all --wait 5m");
     ctl_json(&cluster, "keys rotate --id 3");
     // A spare's charter file is on its own host, where this command cannot update it.
     ctl_json(&cluster, "members add --member node-4.toml --charter elsewhere");
     assert_eq!(redis(&cluster, 4, "SET k v"), Reply::ok());
+}
+
+#[test]
+fn certificates_are_renewed_with_the_keys_while_a_client_writes() {
+    if !has("redis-cli") {
+        return eprintln!("skipped: redis-cli is not installed");
+    }
+    let mut cluster = Cluster::init_flags("rotate-tls", 3, &["--tls"]).patient();
+    (1..=3).for_each(|node| cluster.start_node(node));
+    let ask = |words: &[&str]| {
+        let (host, port) = cluster.clients[0].rsplit_once(':').expect("a port");
+        let mut client = Command::new("redis-cli");
+        client.current_dir(&cluster.dir).args(["--tls", "--cacert", "ca.crt", "-h", host, "-p", port]);
+        let out = client.args(words).output().expect("it runs");
+        String::from_utf8_lossy(&[out.stdout, out.stderr].concat()).trim().to_owned()
+    };
+    await_some(|| (ask(&["SET", "count", "0"]) == "OK").then_some(()), || ask(&["PING"]));
+    let names = ["node-1.crt", "node-1.tls.key", "node-3.crt", "node-3.tls.key"];
+    let files = || names.map(|name| std::fs::read(cluster.dir.join(name)).expect("it exists"));
+    let before = files();
+    std::thread::scope(|scope| {
+        let rotation = scope.spawn(|| ctl_json(&cluster, "keys rotate --all --wait 5m"));
+        for count in (1_u64..).take_while(|_| !rotation.is_finished()) {
+            assert_eq!(ask(&["INCR", "count"]), format!("{count}"));
+        }
+    });
+    assert!(files().iter().all(|file| !before.contains(file)));
+    assert_eq!(ask(&["PING"]), "PONG");
+
+    std::fs::rename(cluster.dir.join("ca.key"), cluster.dir.join("moved.key")).expect("it is ours");
+    assert!(ctl(&cluster, "keys rotate --id 2").1.contains("no certificate was renewed"));
+    assert!(ctl(&cluster, "keys rotate --id 2 --ca-key moved.key").1.contains("new certificate expires"));
 }

@@ -115,6 +115,7 @@ impl<'a> Target<'a> {
             member_id: None,
             id: None,
             ca_key: None,
+            operator_key: None,
             security: args.security,
             segment_bytes: args.segment_bytes.clone(),
         };

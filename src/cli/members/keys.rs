@@ -10,7 +10,7 @@ use quorate_node::keys;
 use quorate_node::members::change::{Driver, rekey};
 use quorate_node::members::has_learners;
 use quorate_runtime::config::Resolved;
-use quorate_runtime::pkcs11::Purpose;
+use quorate_runtime::io::pkcs11::Purpose;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -36,6 +36,9 @@ pub struct RotateArgs {
     /// Every node, one after another; all must be running
     #[arg(long)]
     all: bool,
+    /// With TLS: the key of the CA that renews the certificates [default: ca.key beside tls.ca_file]
+    #[arg(long, value_name = "FILE")]
+    ca_key: Option<PathBuf>,
     #[command(flatten)]
     how: HowArgs,
 }
@@ -75,7 +78,9 @@ pub fn change_keys(
                     made.and_then(|text| keys::write(to, &text))
                         .map_err(|error| Failure::io(to, "create it", &error))?;
                 }
-                Ok(Change::Operator(read_key(to)?.public()))
+                let key = read_key(to)?;
+                keys::check_kind(to, key.is_post_quantum(), group.key.is_post_quantum()).map_err(usage)?;
+                Ok(Change::Operator(key.public()))
             })?;
             let what = format!("the operator key is now {}; the old key is revoked", to.display());
             tell(&membership, &what, output);
@@ -116,6 +121,10 @@ impl Rotation<'_> {
     fn rotate_one(&self, id: MemberId) -> Result<(Membership, String), Failure> {
         let now = self.rotate(id)?;
         let mut outcome = format!("node {id} has new keys; its old ones are revoked");
+        outcome += &match self.renew_certificate(id, &now)? {
+            Some(expiry) => format!("; its new certificate expires on {expiry}"),
+            None => self.unrenewed().into(),
+        };
         for behind in self.lagging(&now, self.args.how.wait().min(LAG_MAX))? {
             outcome += &format!(
                 "\nnote: node {behind} is down or behind, and accepts the old keys until it has caught up"
@@ -131,13 +140,32 @@ impl Rotation<'_> {
         };
         let ids: Vec<MemberId> = now.nodes().iter().map(|position| now.id_at(position)).collect();
         self.require_all(&now, 0)?;
+        let mut expiry = None;
         for (index, id) in ids.iter().enumerate() {
             now = self.rotate(*id)?;
+            expiry = self.renew_certificate(*id, &now)?;
             self.require_all(&now, index + 1)?;
             rekey::await_links(rekey::member(*id, &now)?, self.config);
             self.output.progress()(&format!("node {id} has new keys ({} of {})", index + 1, ids.len()));
         }
-        Ok((now, format!("all {} nodes have new keys; their old ones are revoked", ids.len())))
+        let renewed = expiry
+            .map_or(self.unrenewed().into(), |expiry| format!("; their new certificates expire on {expiry}"));
+        Ok((now, format!("all {} nodes have new keys; their old ones are revoked{renewed}", ids.len())))
+    }
+
+    /// Returns the new expiry, or `None` without TLS or without the CA's key.
+    fn renew_certificate(&self, id: MemberId, now: &Membership) -> Result<Option<String>, Failure> {
+        let (address, token) = (&rekey::member(id, now)?.admin, self.args.how.token(self.config)?);
+        crate::tls::renew_node(self.config, address, &token, self.args.ca_key.as_deref()).map_err(|why| {
+            let message =
+                format!("node {id} has new keys, but its certificate was not renewed: {}", why.message);
+            Failure::new(why.exit, message)
+        })
+    }
+
+    fn unrenewed(&self) -> &'static str {
+        let note = "\nnote: no certificate was renewed; pass --ca-key FILE, unless another CA renews them";
+        if self.config.tls.is_some() { note } else { "" }
     }
 
     /// A node that misses two rotations of all its peers knows none of their keys, and can link to nobody.

@@ -6,7 +6,6 @@ use super::context::Context;
 use super::http::{Request, Response};
 use super::probe::Ask;
 use crate::groups::Directory;
-use crate::members::stored;
 use crate::replica::agent::Question;
 use quorate_core::base::NodeId;
 use quorate_core::base::hex::to_hex;
@@ -58,7 +57,7 @@ pub(super) fn show(context: &Context, request: &Request) -> Response {
     }
     if let Some(directory) = directory.filter(|it| it.has_learners() && request.parameter("stored").is_some())
     {
-        answer["stored_epoch"] = json!(stored::read(&directory.config().node.dir).map_or(0, |it| it.epoch));
+        answer["stored_epoch"] = json!(directory.stored_epoch());
     }
     Response::json(200, &answer)
 }

@@ -17,6 +17,10 @@ impl Directory {
     pub(crate) fn waiting_to_join(&self, membership: &Membership) -> Option<Member> {
         members::waiting_to_join(self.config(), membership)
     }
+    /// The epoch with which this node would start after a crash. Reads a file.
+    pub(crate) fn stored_epoch(&self) -> u64 {
+        members::stored::read(&self.config().node.dir).map_or(0, |membership| membership.epoch)
+    }
     /// Whether this node follows only memberships that the operator has signed.
     pub(crate) fn needs_signed_nodes(&self) -> bool {
         let catalog = &self.latest().catalog;

@@ -16,6 +16,7 @@ pub mod memory;
 pub mod page_cache;
 pub mod patience;
 pub mod pipe;
+pub mod pkcs11;
 pub mod port;
 pub mod process;
 pub mod progress;
