@@ -14,6 +14,7 @@ use super::lineage;
 use super::members::drain::{self, DrainArgs};
 use super::members::{self, KeysAsk, MembersAsk};
 use super::output::{Output, columns};
+use super::partition::{self, MonitorArgs};
 use super::settings::read;
 use super::suspects::{self, SuspectsArgs};
 use super::top::{self, TopArgs};
@@ -72,6 +73,8 @@ enum Ask {
     Evidence(EvidenceArgs),
     /// Show the suspected nodes, links, gradient workers and clients, with the reasons
     Suspects(SuspectsArgs),
+    /// Observe the cluster from outside, and tell each node what the others reach
+    Monitor(MonitorArgs),
     /// Export the features that fault detection measures, or post the scores of your own model
     Features {
         #[command(subcommand)]
@@ -159,6 +162,9 @@ pub fn run(args: &CtlArgs, output: Output) -> Result<(), Failure> {
             args.config.as_deref(),
             output,
         ),
+        Ask::Monitor(what) => {
+            partition::monitor(what, &nodes.addresses, &nodes.token(what.token_file.as_ref())?, output)
+        }
         Ask::Suspects(what) => suspects::run(what, &nodes.addresses, output),
         Ask::Features { what } => features::run(what, &nodes.addresses, |file| nodes.token(file), output),
         Ask::FeatureLevel(what) => {
@@ -462,10 +468,12 @@ fn status(answers: &[Answered], group: Option<GroupId>, output: Output) -> Resul
                 .map_or_else(|| table(answers), |groups| format!("group 1:\n{}\n{groups}", table(answers)))
         }
     };
+    let view = partition::merged(answers.iter().filter_map(|(_, answer)| answer.as_ref().ok()));
+    let text = text + &partition::section(view.as_ref());
     let nodes: Vec<Value> = answers.iter().map(as_json).collect();
     output.print(
         || warnings.iter().fold(text, |text, warning| format!("{text}warning: {warning}\n")),
-        || json!({"group": group.unwrap_or(GROUP_ONE).0, "leader": agreed(answers), "nodes": nodes, "warnings": warnings}),
+        || json!({"group": group.unwrap_or(GROUP_ONE).0, "leader": agreed(answers), "nodes": nodes, "partition": view, "warnings": warnings}),
     );
     match answers.iter().find_map(|(_, facts)| facts.as_ref().ok().filter(|facts| facts.is_leaderless())) {
         Some(facts) => check_quorum(answers, &facts.protocol),
@@ -495,6 +503,7 @@ fn warnings(answers: &[Answered]) -> Vec<String> {
     for facts in answers.iter().filter_map(|(_, answer)| answer.as_ref().ok()) {
         warnings.extend(facts.clock_warning.iter().map(|warning| format!("node {}: {warning}", facts.node)));
         warnings.extend(facts.state_warnings().map(|warning| format!("node {}: {warning}", facts.node)));
+        warnings.extend(partition::warnings(facts));
         for follower in &facts.followers {
             // Under load, a follower that is being replicated to is always a few entries behind.
             if 0 < follower.behind && ["probe", "snapshot"].contains(&follower.state.as_str()) {

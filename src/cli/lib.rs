@@ -34,6 +34,7 @@ mod man;
 pub mod members;
 pub mod output;
 pub mod panic;
+mod partition;
 mod plan;
 mod preflight;
 pub mod proxy;

@@ -48,8 +48,8 @@ pub(super) struct Node {
     /// Gets a value once this node was removed from the cluster.
     pub removed: Receiver<()>,
     safeguards: Option<Safeguards>,
-    /// Healing and the audit trail run until this is dropped. An embedded node has neither.
-    _healing: Option<Sender<()>>,
+    /// Healing, the audit trail and the threads for partitions run until these are dropped. An embedded node has none.
+    _healing: Vec<Sender<()>>,
     /// The thread that returns free memory runs until this is dropped. An embedded node leaves the heap to its host program.
     _reclaim: Option<Sender<()>>,
 }
@@ -204,7 +204,7 @@ impl Common<'_> {
         probe: NodeProbe,
         keys: Maker,
         keepers: Vec<Keeper>,
-    ) -> Result<(Service, Option<Sender<()>>), RunError> {
+    ) -> Result<(Service, Vec<Sender<()>>), RunError> {
         let (options, token) = (!self.is_embedded).then(|| self.endpoint()).transpose()?.unzip();
         let Common { directory, status, board, events, tls, .. } = self;
         let (times, capabilities) =
@@ -229,7 +229,10 @@ impl Common<'_> {
         let healing = options.is_some().then(start).transpose();
         let healing = healing.map_err(machine("cannot start the threads for healing", MORE_PROCESSES))?;
         context.own.push(Arc::new(healing::Metrics(context.status.clone())));
-        Ok((Service::start_for_shards(options, context, keepers, events.clone())?, healing))
+        let partition =
+            options.is_some().then(|| crate::partition::start(&mut context, events)).transpose()?;
+        let running = healing.into_iter().chain(partition).collect();
+        Ok((Service::start_for_shards(options, context, keepers, events.clone())?, running))
     }
 
     fn endpoint(&self) -> Result<((ServiceOptions, Guard), Option<Token>), RunError> {

@@ -24,6 +24,7 @@ pub mod keys;
 pub mod liar;
 pub mod members;
 pub mod outside;
+mod partition;
 pub mod placement;
 mod probe;
 mod reclaim;

@@ -18,6 +18,7 @@ pub(super) fn execute(state: &mut State, command: &Command<'_>, mut replies: Opt
         Op::Staged => return upload::run(state, command, replies),
         Op::Exec => transaction::exec(state, command, replies.as_deref_mut()),
         Op::Once => named::once(state, command, replies.as_deref_mut()),
+        Op::Deferred => crate::deferred::run(state, command, replies.as_deref_mut()),
         op if work::is_counted(op) => match (work::charge(state, command), replies.as_deref_mut()) {
             (Ok(()), replies) => answer(state, command, replies, REPLY_BYTES_MAX),
             (Err(error), Some(replies)) => write_error(replies, &error),
@@ -131,6 +132,7 @@ fn run(state: &mut State, command: &Command<'_>, reply: &mut Reply<'_>) -> Outco
 #[inline(never)]
 fn run_rare(state: &mut State, op: Op, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     match op {
+        Op::Keyversion => crate::deferred::keyversion(state, args, reply),
         Op::Peek => crate::channels::peek(state, args, reply),
         Op::Relay => crate::channels::relay(state, args, reply),
         Op::Users => crate::acl::read(state, args, reply),

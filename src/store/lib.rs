@@ -7,7 +7,7 @@
 //! - `versions`: histories of named versions, ordered by version vectors.
 //! - `json`: JSON documents. `scripts`: Lua scripts.
 //! - `acl`: users, and their rules within a command. `quota`: a user's memory quota.
-//! - `named`: commands that run at most once, and their records.
+//! - `named`: commands that run at most once, and their records. `deferred`: the writes that a node has queued.
 //! - `blob`: large values, in chunks. `upload`: commands that do not fit a log entry.
 //! - `model`: rounds of vectors, their robust aggregation, and parameters.
 //! - `search`: indexes over hashes and JSON documents.
@@ -30,6 +30,7 @@ mod blob;
 mod channels;
 mod collection;
 mod deadlines;
+pub mod deferred;
 mod digesting;
 mod error;
 mod execute;

@@ -1,1 +1,278 @@
-//! What a node offers during a partition.
+//! What a node offers during a partition: the sides, degrading reads and queued writes.
+
+use super::harness::{Client, Cluster, Reply, await_some, http_get, quorate};
+use super::root::Network;
+use serde_json::{Value, json};
+
+fn ask(client: &mut Client, line: &str) -> Reply {
+    client.command(&line.split(' ').collect::<Vec<_>>()).expect("the node answers")
+}
+
+/// Repeats a command that may run twice until it has a result.
+fn insist(client: &mut Client, line: &str) -> Reply {
+    let has_result =
+        |reply: &Reply| !reply.is_put_off() && !reply.is_error("LOADING") && !reply.is_error("STALE");
+    await_some(|| Some(ask(client, line)).filter(has_result), || format!("{line} has a result"))
+}
+
+fn deferring(cluster: &Cluster, node: usize) -> Client {
+    let mut client = cluster.client(node);
+    assert_eq!(ask(&mut client, "CLIENT WRITEMODE DEFERRED"), Reply::ok());
+    client
+}
+
+/// Returns the receipt.
+fn defer(client: &mut Client, line: &str) -> String {
+    match ask(client, line) {
+        Reply::Simple(text) if text.starts_with("DEFERRED ") => text["DEFERRED ".len()..].to_string(),
+        other => panic!("{line}: {other:?}"),
+    }
+}
+
+fn pending() -> Reply {
+    Reply::Array(vec![Reply::bulk("pending"), Reply::Bulk(None)])
+}
+
+/// The status and the reply of a queued write, once it has them.
+fn outcome(client: &mut Client, receipt: &str) -> (String, Reply) {
+    let look = || Some(ask(client, &format!("RECEIPT {receipt}"))).filter(|reply| *reply != pending());
+    match await_some(look, || format!("receipt {receipt} has a result")) {
+        Reply::Array(parts) => (text(&parts[0]), parts[1].clone()),
+        other => panic!("{receipt}: {other:?}"),
+    }
+}
+
+fn text(reply: &Reply) -> String {
+    let Reply::Bulk(Some(bytes)) = reply else { panic!("{reply:?}") };
+    String::from_utf8_lossy(bytes).into_owned()
+}
+
+fn view(cluster: &Cluster, node: usize) -> Value {
+    let body = http_get(&cluster.admins[node - 1], "/partition").map(|(_, body)| body).unwrap_or_default();
+    serde_json::from_str(&body).unwrap_or_default()
+}
+
+/// Waits until a node's view has these fields.
+fn await_view(cluster: &Cluster, node: usize, wanted: &Value) {
+    let matches = |view: &Value| wanted.as_object().unwrap().iter().all(|(name, value)| view[name] == *value);
+    await_some(
+        || Some(view(cluster, node)).filter(matches),
+        || format!("node {node} sees {wanted}, not {}", view(cluster, node)),
+    );
+}
+
+fn await_whole(cluster: &Cluster) {
+    let whole = json!({"sides": [{"nodes": cluster.running(), "has_quorum": true}], "cut_links": []});
+    cluster.running().into_iter().for_each(|node| await_view(cluster, node, &whole));
+}
+
+fn ctl(cluster: &Cluster, words: &[&str]) -> String {
+    let out = quorate()
+        .args(["ctl", "--config"])
+        .arg(cluster.config_path(1))
+        .args(words)
+        .output()
+        .expect("it runs");
+    String::from_utf8_lossy(&[out.stdout, out.stderr].concat()).into_owned()
+}
+
+fn await_status(cluster: &Cluster, lines: &str) {
+    let status = || ctl(cluster, &["status"]);
+    await_some(|| status().contains(lines).then_some(()), || format!("{lines} in {}", status()));
+}
+
+#[test]
+fn cut_links_sides_and_dead_nodes_are_told_apart() {
+    let Some(network) = Network::make(3) else { return };
+    let mut cluster = Cluster::start_apart("sides", 3, &network, &[]);
+    await_whole(&cluster);
+    network.drop_packets(1, 2);
+    let one_way = json!({"cut_links": [{"from": 1, "to": 2, "is_one_way": true}], "unreachable": [], "has_quorum": true});
+    (1..=3).for_each(|node| await_view(&cluster, node, &one_way));
+    await_status(&cluster, "one-way cut: packets from node 1 do not reach node 2");
+    network.drop_packets(2, 1);
+    await_status(&cluster, "cut link: nodes 1 and 2 are running, but not connected");
+
+    network.part(&[1], &[3]);
+    await_view(&cluster, 2, &json!({"unreachable": [1], "has_quorum": true}));
+    await_view(&cluster, 1, &json!({"unreachable": [2, 3], "has_quorum": false}));
+    await_status(&cluster, "side 1: nodes 2, 3 (quorum)\nside 2: node 1 (no quorum)\n");
+    let sides = json!([{"nodes": [2, 3], "has_quorum": true}, {"nodes": [1], "has_quorum": false}]);
+    let reported = || {
+        ctl(&cluster, &["monitor", "--once", "--name", "outside"]);
+        (1..=3).all(|node| view(&cluster, node)["sides"] == sides).then_some(())
+    };
+    await_some(reported, || ctl(&cluster, &["monitor", "--once"]));
+    let (_, overview) = http_get(&cluster.admins[0], "/overview").expect("the console's data");
+    assert!(overview.contains(r#""monitors":["outside"]"#), "{overview}");
+
+    network.mend();
+    await_whole(&cluster);
+    cluster.kill(3);
+    await_status(&cluster, "side 1: nodes 1, 2 (quorum)\nnobody reaches node 3\n");
+}
+
+/// The prefix of each class. The first is that of the default class, which runs Raft.
+const PREFIXES: [&str; 5] = ["raft:", "paxos:", "multi-paxos:", "pbft:", "honeybadger:"];
+
+#[test]
+fn a_minority_degrades_reads_and_queues_writes_in_every_consensus_class() {
+    let Some(network) = Network::make(4) else { return };
+    let classes: Vec<String> =
+        PREFIXES[1..].iter().map(|prefix| format!("--group={prefix}{prefix}{prefix}")).collect();
+    let mut cluster = Cluster::start_apart(
+        "degraded",
+        4,
+        &network,
+        &classes.iter().map(String::as_str).collect::<Vec<_>>(),
+    );
+    let (mut majority, mut minority) = (cluster.client(1), deferring(&cluster, 4));
+    await_whole(&cluster);
+    assert_eq!(ask(&mut minority, "CLIENT READMODE DEGRADE 3600000"), Reply::ok());
+    let versions = PREFIXES.map(|prefix| {
+        assert_eq!(insist(&mut majority, &format!("MSET {prefix}a old {prefix}b old")), Reply::ok());
+        let is_fresh = || {
+            let value = insist(&mut minority, &format!("GET {prefix}a"));
+            (ask(&mut minority, "CLIENT STALENESS") == Reply::Integer(0)).then_some(value)
+        };
+        assert_eq!(await_some(is_fresh, || format!("a linearizable read of {prefix}")), Reply::bulk("old"));
+        ["a", "b"].map(|key| text(&ask(&mut minority, &format!("KEYVERSION {prefix}{key}"))))
+    });
+
+    network.part(&[4], &[1, 2, 3]);
+    await_view(&cluster, 4, &json!({"has_quorum": false}));
+    let (code, body) = http_get(&cluster.admins[3], "/readyz").expect("an answer");
+    assert!(code == 503 && body.contains("[-] quorum: this node is cut off from a quorum"), "{body}");
+    let mut strict = PREFIXES.map(|prefix| {
+        let mut client = cluster.client(4);
+        client.send(&["GET", &format!("{prefix}a")]).expect("the node listens");
+        client
+    });
+    let mut receipts = Vec::new();
+    for (prefix, [a, b]) in PREFIXES.into_iter().zip(versions) {
+        assert_eq!(insist(&mut majority, &format!("SET {prefix}a new")), Reply::ok());
+        let writes = [
+            format!("RPUSH {prefix}list 1"),
+            format!("IFVERSION {a} SET {prefix}a mine"),
+            format!("IFVERSION {b} SET {prefix}b mine"),
+            format!("RPUSH {prefix}list 2"),
+        ];
+        receipts.push(writes.map(|line| defer(&mut minority, &line)));
+    }
+    let values =
+        ask(&mut minority, &format!("MGET {}", PREFIXES.map(|prefix| format!("{prefix}a")).join(" ")));
+    assert_eq!(values, Reply::Array(vec![Reply::bulk("old"); PREFIXES.len()]));
+    assert!(matches!(ask(&mut minority, "CLIENT STALENESS"), Reply::Integer(1..=3_600_000)));
+    ask(&mut minority, "CLIENT READMODE DEGRADE 1");
+    assert!(ask(&mut minority, "GET raft:a").is_error("STALE"));
+    for reply in strict.iter_mut().map(|client| client.reply().expect("the node answers")) {
+        assert!(matches!(&reply, Reply::Error(text) if text.contains("cut off from a quorum")), "{reply:?}");
+    }
+
+    cluster.kill(4);
+    cluster.start_node(4);
+    await_view(&cluster, 4, &json!({"has_quorum": false}));
+    let mut minority = deferring(&cluster, 4);
+    assert_eq!(ask(&mut minority, &format!("RECEIPT {}", receipts[0][0])), pending());
+    let last = PREFIXES.map(|prefix| defer(&mut minority, &format!("RPUSH {prefix}list 3")));
+    network.mend();
+    for ((prefix, receipts), last) in PREFIXES.into_iter().zip(receipts).zip(last) {
+        let applied = |reply| ("applied".to_string(), reply);
+        let [first, a, b, second] = receipts.map(|receipt| outcome(&mut minority, &receipt));
+        assert!(a.0 == "conflict" && a.1.is_error("CONFLICT"), "{prefix} {a:?}");
+        assert_eq!(
+            [first, b, second],
+            [Reply::Integer(1), Reply::ok(), Reply::Integer(2)].map(applied),
+            "{prefix}"
+        );
+        assert_eq!(outcome(&mut minority, &last), applied(Reply::Integer(3)));
+        let all = |values: &[&str]| Reply::Array(values.iter().map(|value| Reply::bulk(value)).collect());
+        assert_eq!(insist(&mut majority, &format!("LRANGE {prefix}list 0 -1")), all(&["1", "2", "3"]));
+        assert_eq!(insist(&mut majority, &format!("MGET {prefix}a {prefix}b")), all(&["new", "mine"]));
+    }
+}
+
+/// Kills nodes 2 and 3, and waits until node 1 knows.
+fn lose_quorum(cluster: &mut Cluster) {
+    await_whole(cluster);
+    [2, 3].into_iter().for_each(|node| cluster.kill(node));
+    await_view(cluster, 1, &json!({"has_quorum": false}));
+}
+
+#[test]
+fn a_full_queue_refuses_and_writes_run_once_although_their_results_were_lost() {
+    let cluster = Cluster::init("queue", 3);
+    cluster.set(1, "client", "deferred_bytes_max", "16KiB");
+    let mut cluster = cluster.serving();
+    lose_quorum(&mut cluster);
+    let mut client = deferring(&cluster, 1);
+    let receipts: Vec<String> = (0..50).map(|_| defer(&mut client, "INCR n")).collect();
+    let refusal = ask(&mut client, &format!("SET big {}", "v".repeat(10_000)));
+    assert!(
+        matches!(&refusal, Reply::Error(text) if text.contains("client.deferred_bytes_max")),
+        "{refusal:?}"
+    );
+    let transaction = ["MULTI", "INCR n", "EXEC"].map(|line| ask(&mut client, line));
+    assert!(
+        transaction[1].is_error("CLUSTERDOWN") && transaction[2].is_error("EXECABORT"),
+        "{transaction:?}"
+    );
+    assert!(ask(&mut client, "RECEIPT 1-00000000-1").is_error("ERR this node has not given"));
+    await_status(&cluster, "queued writes that wait for a quorum: 50");
+
+    let path = cluster.data_dir(1).join("deferred.log");
+    let without_results = std::fs::read(&path).expect("the queue");
+    [2, 3].into_iter().for_each(|node| cluster.start_node(node));
+    assert_eq!(outcome(&mut client, &receipts[49]).1, Reply::Integer(50));
+    // As if it had crashed between the commit and storing the results.
+    cluster.kill(1);
+    std::fs::write(&path, without_results).expect("the file is ours");
+    cluster.start_node(1);
+    let mut client = cluster.client(1);
+    for (receipt, count) in receipts.iter().zip(1..) {
+        assert_eq!(outcome(&mut client, receipt).1, Reply::Integer(count));
+    }
+    let mut other = cluster.client(2);
+    assert_eq!(insist(&mut other, "MGET n big"), Reply::Array(vec![Reply::bulk("50"), Reply::Bulk(None)]));
+    assert!(ask(&mut other, &format!("RECEIPT {}", receipts[0])).is_error("ERR receipt"));
+}
+
+#[test]
+fn queued_writes_obey_the_rules_at_queueing_and_at_submission() {
+    let mut cluster = Cluster::start("queue-users", 3);
+    let mut admin = cluster.client(2);
+    assert_eq!(insist(&mut admin, "ACL SETUSER ann on >secret ~a:* ~b:* +@all"), Reply::ok());
+    let mut ann = deferring(&cluster, 1);
+    assert_eq!(insist(&mut ann, "AUTH ann secret"), Reply::ok());
+    lose_quorum(&mut cluster);
+    for line in ["SET c:1 v", "IFVERSION 0 SET c:1 v"] {
+        assert!(ask(&mut ann, line).is_error("NOPERM"), "{line}");
+    }
+    let receipts = ["SET a:1 v", "SET b:1 v"].map(|line| defer(&mut ann, line));
+    assert!(
+        ask(&mut cluster.client(1), &format!("RECEIPT {}", receipts[0]))
+            .is_error("ERR this node has not given")
+    );
+
+    // Node 1 queues a write for the open user `default`, which has meanwhile got a password.
+    cluster.kill(1);
+    [2, 3].into_iter().for_each(|node| cluster.start_node(node));
+    let mut admin = cluster.client(2);
+    assert_eq!(insist(&mut admin, "ACL SETUSER ann resetkeys ~a:*"), Reply::ok());
+    assert_eq!(insist(&mut admin, "ACL SETUSER default >hidden"), Reply::ok());
+    [2, 3].into_iter().for_each(|node| cluster.kill(node));
+    cluster.start_node(1);
+    let stranger = defer(&mut deferring(&cluster, 1), "SET c:1 v");
+    [2, 3].into_iter().for_each(|node| cluster.start_node(node));
+    let log_in = |line| {
+        let mut client = cluster.client(1);
+        await_some(|| (ask(&mut client, line) == Reply::ok()).then_some(()), || format!("{line} succeeds"));
+        client
+    };
+    let (mut ann, mut admin) = (log_in("AUTH ann secret"), log_in("AUTH default hidden"));
+    assert_eq!(outcome(&mut ann, &receipts[0]).1, Reply::ok());
+    for (status, reply) in [outcome(&mut ann, &receipts[1]), outcome(&mut admin, &stranger)] {
+        assert!(status == "failed" && reply.is_error("NOPERM"), "{reply:?}");
+    }
+    assert_eq!(insist(&mut admin, "EXISTS a:1 b:1 c:1"), Reply::Integer(1));
+}

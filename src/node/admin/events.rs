@@ -214,6 +214,13 @@ pub enum Event {
         /// The same in a sentence.
         what: String,
     },
+    /// The network is partitioned, or this node is cut off from a quorum.
+    Partitioned {
+        /// The sides, the cut links and the unreachable members.
+        what: String,
+    },
+    /// That has ended.
+    Reconnected,
     /// A person is needed.
     Alert {
         /// The kind of alert.
@@ -337,6 +344,8 @@ impl Event {
             Event::Suspected { .. } => "suspected",
             Event::Cleared { .. } => "cleared",
             Event::Healing { .. } => "healing",
+            Event::Partitioned { .. } => "partitioned",
+            Event::Reconnected => "reconnected",
             Event::Alert { .. } => "alert",
             Event::Warning { .. } => "warning",
             Event::OfGroup { event, .. } => event.kind(),
@@ -353,6 +362,7 @@ impl Event {
             Event::LeaderLost { in_order: true, .. } => Level::Info,
             Event::LeaderLost { .. } | Event::PeerDown { .. } | Event::Stall { .. } => Level::Warn,
             Event::Suspected { .. } | Event::Refused { .. } | Event::Warning { .. } => Level::Warn,
+            Event::Partitioned { .. } => Level::Warn,
             Event::OfGroup { event, .. } => event.level(),
             _ => Level::Info,
         }
@@ -408,7 +418,7 @@ impl Event {
             Event::DiskError { operation, why } => texts([("operation", operation), ("why", why)]),
             Event::ConsistencyViolation { check, what } => texts([("check", check), ("what", what)]),
             Event::Fenced { check } => vec![("check", (*check).into())],
-            Event::DiskRoom | Event::Unfenced => Vec::new(),
+            Event::DiskRoom | Event::Unfenced | Event::Reconnected => Vec::new(),
             Event::FeatureLevel { level } => vec![("to", (*level).into())],
             Event::Catalog { version, classes, groups } => {
                 numbers([("version", *version), ("classes", *classes), ("groups", *groups)])
@@ -422,7 +432,7 @@ impl Event {
             Event::Healing { name, what } | Event::Alert { name, what } => {
                 texts([("name", name), ("what", what)])
             }
-            Event::Warning { what } => vec![("what", what.as_str().into())],
+            Event::Warning { what } | Event::Partitioned { what } => vec![("what", what.as_str().into())],
             Event::OfGroup { group, event } => {
                 [vec![("group", u64::from(*group).into())], event.fields()].concat()
             }

@@ -23,6 +23,7 @@ pub mod keeper;
 mod leader_regions;
 pub mod log_lines;
 mod members;
+mod partition;
 pub mod probe;
 mod routes;
 pub mod server;

@@ -31,6 +31,7 @@ GET  /readyz                  readiness: clients can be served (?verbose lists e
 GET  /statusz                 this node's status (?group=ID for another group than 1)
 GET  /evidence                evidence of Byzantine behaviour
 GET  /suspects                suspected nodes, links, workers and clients, and who suspects whom
+GET  /partition               the sides of a partition, cut links and unreachable members
 GET  /features?kind=peers     recent features of peers, workers or clients as CSV (&since=MS)
 GET  /members                 current membership and its first slot
 GET  /members/progress        the members according to this node's replica, and at the leader their progress
@@ -47,6 +48,7 @@ POST /members/leave?id=N      stop serving clients before a removal, for `quorat
 POST /drain                   hand over every leadership (?undo ends that; bearer token)
 POST /feature-level?excuse=N  raise the feature level without dead members (bearer token)
 POST /suspects/scores         the scores of your own model, as one more observer (bearer token)
+POST /partition/reports       what an outside monitor reaches, for `quorate ctl monitor` (bearer token)
 POST /flush-delay?to=TIME     imitate a slow disk; 0s ends that, and GET shows it (bearer token)
 POST /model-quality           report a figure of a model, as JSON with model, metric and value (bearer token)
 POST /keys/next               generate this node's next keys (bearer token)
@@ -69,6 +71,9 @@ pub async fn answer(context: &Context, request: &Request) -> Response {
         return detection::answer(context, request);
     }
     if let Some(response) = super::console::answer(context, request).await {
+        return response;
+    }
+    if let Some(response) = super::partition::answer(context, request) {
         return response;
     }
     if groups::has_path(&request.path) {
@@ -202,6 +207,9 @@ async fn ready(context: &Context, request: &Request) -> Response {
         ));
     }
     let ready = checks.iter().all(|(_, outcome)| outcome.is_ok());
+    // It explains a failed check. On its own it could be out of date.
+    let cut_off = facts.partition.as_ref().and_then(|view| view.cut_off()).filter(|_| !ready);
+    checks.extend(cut_off.map(|why| ("quorum", Err(why))));
     let mut body = String::new();
     for (name, outcome) in &checks {
         match outcome {

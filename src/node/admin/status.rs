@@ -2,6 +2,7 @@
 //! event loops.
 
 use super::console::{ModelQuality, Summaries};
+use crate::detect::{Connectivity, Reports};
 use bytes::Bytes;
 use crossbeam::utils::CachePadded;
 use quorate_core::base::{GROUP_ONE, GroupId, Reign};
@@ -83,6 +84,8 @@ pub struct Facts {
     pub catalog_version: u64,
     /// The numbers of groups.
     pub groups: GroupCounts,
+    /// Who reaches whom, as far as this node knows.
+    pub partition: Option<Connectivity>,
 }
 
 /// The numbers of groups, as one node sees them.
@@ -226,6 +229,7 @@ pub struct Status {
     /// Takes events for the audit trail, and alerts.
     pub audit: super::audit::Audit,
     pub(crate) healing: super::healing::Local,
+    pub(crate) monitors: Reports,
     pub(super) summaries: Summaries,
     pub(super) model_quality: ModelQuality,
     facts: Mutex<Facts>,
@@ -253,6 +257,7 @@ impl Status {
             snapshots: Default::default(),
             audit: Default::default(),
             healing: Default::default(),
+            monitors: Reports::default(),
             shards: Mutex::new((1..facts.shards).map(|_| ShardFacts::default()).collect()),
             summaries: Summaries::default(),
             model_quality: ModelQuality::default(),

@@ -23,10 +23,13 @@ pub enum Topic {
     Healing = 2,
     /// The console.
     Console = 3,
+    /// Heartbeats that say who reaches whom.
+    Partition = 4,
 }
 
 impl Topic {
-    const ALL: [Topic; 4] = [Topic::Probe, Topic::Detection, Topic::Healing, Topic::Console];
+    const ALL: [Topic; 5] =
+        [Topic::Probe, Topic::Detection, Topic::Healing, Topic::Console, Topic::Partition];
 
     /// The body of a message with this payload.
     pub(crate) fn wrap(self, payload: &[u8]) -> Body {
@@ -101,7 +104,7 @@ mod tests {
         let body = Topic::Healing.wrap(b"x");
         assert_eq!(body.bytes()[..], [2, b'x']);
         assert_eq!(Topic::unwrap(&body), Some((Topic::Healing, &b"x"[..])));
-        for bytes in [vec![], vec![4, 0], vec![1; PAYLOAD_BYTES_MAX + 2]] {
+        for bytes in [vec![], vec![255, 0], vec![1; PAYLOAD_BYTES_MAX + 2]] {
             assert_eq!(Topic::unwrap(&Body::new(bytes.into())), None);
         }
     }

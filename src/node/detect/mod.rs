@@ -1,8 +1,12 @@
 //! What the data plane and the admin thread share for fault detection. The algorithms are in `quorate_learn::detect`.
 
 mod mail;
+mod monitors;
+mod sides;
 
 pub use mail::{Mail, Topic};
+pub(crate) use monitors::Reports;
+pub use sides::{Connectivity, CutLink, Observation, Side};
 
 use crate::admin::Bell;
 use crate::admin::detection::History;

@@ -17,6 +17,7 @@ use quorate_core::protocol::registry::Settings;
 use quorate_core::protocol::{Communication, StateTransfer};
 use quorate_core::wire::members::{Amendment, MemberId};
 use quorate_runtime::config::Resolved;
+use quorate_store::front::partition::Availability;
 use quorate_store::front::routes::GroupView;
 use quorate_store::front::{Extent, Verification};
 use quorate_store::{self as store, Store};
@@ -262,6 +263,18 @@ impl Group {
         Triggers { entries, bytes, ahead, beside: u64::MAX, every: entries, within }
     }
 
+    fn availability(&self) -> Availability {
+        let (members, capabilities) = (&self.placement.current, self.class.protocol.capabilities());
+        Availability {
+            voters: members.voters(),
+            quorum: crate::partition::quorum(capabilities, members.voters().len(), members.faulty),
+            is_eventual: capabilities.is_eventual(),
+            drift_percent: self.config.group.clock_drift_percent,
+            confirmed: self.told.confirmed.clone(),
+            degraded: self.told.degraded.clone(),
+        }
+    }
+
     /// What the front ends see of it.
     pub(crate) fn view(&self) -> GroupView {
         let (Group { told, store, config, .. }, capabilities) = (self, self.class.protocol.capabilities());
@@ -295,6 +308,7 @@ impl Group {
             expiring: store.expiring.clone(),
             loaded: told.loaded.clone(),
             repairing: told.repairing.clone(),
+            availability: self.availability(),
             // Also without a replica, because a move can hand a batch to a local replica before the front end learns of it.
             verification: self.verifies().then(verification),
         };

@@ -235,6 +235,10 @@ pub struct Told {
     pub quiescent: Number,
     /// 1 while the replica is being repaired, and must serve no reads. Whoever repairs it sets this.
     pub repairing: Number,
+    /// When the newest read index that is committed here was requested (`base::Instant`); 0 for never.
+    pub confirmed: Number,
+    /// Rises before degrading reads that have fallen back are answered.
+    pub degraded: Number,
     /// Who led the newest terms.
     pub leaders: LeaderHistory,
 }

@@ -242,6 +242,12 @@ pub const KNOBS: &[Knob] = &[
         "A subscriber is disconnected when a message would take its unread bytes above this. Each slow subscriber can use this much memory.",
     ),
     knob(
+        "client.deferred_bytes_max",
+        size(0, 512 * MIB),
+        Value("64MiB"),
+        "The most bytes of writes that this node queues while it has no quorum (CLIENT WRITEMODE DEFERRED). With their results they can take three times as much memory, and nine times as much disk.",
+    ),
+    knob(
         "client.notify_keyspace_events",
         Text,
         Derived("none"),

@@ -94,6 +94,8 @@ pub struct Client {
     pub output_bytes_max: usize,
     /// Most bytes of messages that a subscriber leaves unread before it is disconnected.
     pub subscriber_bytes_max: usize,
+    /// Most bytes of writes that the node queues while it has no quorum.
+    pub deferred_bytes_max: usize,
     /// The flags of Redis's `notify-keyspace-events`.
     pub notify_keyspace_events: String,
     /// Most bytes of commands buffered for one connection that does not read its replies.

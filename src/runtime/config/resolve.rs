@@ -188,6 +188,7 @@ impl Layers {
             pipeline_max: self.integer("client.pipeline_max")? as usize,
             output_bytes_max: self.size("client.output_bytes_max")? as usize,
             subscriber_bytes_max: self.size("client.subscriber_bytes_max")? as usize,
+            deferred_bytes_max: self.size("client.deferred_bytes_max")? as usize,
             notify_keyspace_events: self.keyspace_events()?,
             input_bytes_max: self.size("client.input_bytes_max")? as usize,
             input_bytes_total_max: self.size("client.input_bytes_total_max")? as usize,

@@ -29,7 +29,7 @@ use crate::resp::blob::Reference;
 use crate::state::State;
 use bytes::{Buf, BufMut};
 
-const TREES_MAX: usize = 8;
+pub(crate) const TREES_MAX: usize = 8;
 /// The bytes of an encoded collection before its meta.
 const HEADER_BYTES: usize = 24;
 

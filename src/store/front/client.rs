@@ -1,8 +1,8 @@
 //! CLIENT: who is connected, and what this connection is called and sent.
 
 use super::local::{compose, integer, other_subcommand};
-use super::read_mode;
 use super::session::{Args, Desk, Identity, Replies, Session, wrong_number};
+use super::{deferred, degrade, read_mode};
 use crate::resp::reply::Version;
 use quorate_core::base::ReadMode;
 use std::fmt::Write;
@@ -44,7 +44,7 @@ fn checked(what: &str, name: &[u8]) -> Result<Vec<u8>, String> {
 }
 
 /// The subcommands that take no more and no fewer than so many arguments, CLIENT and their name included.
-const ARITIES: [(&str, usize); 10] = [
+const ARITIES: [(&str, usize); 11] = [
     ("GETNAME", 2),
     ("GETREDIR", 2),
     ("ID", 2),
@@ -55,6 +55,7 @@ const ARITIES: [(&str, usize); 10] = [
     ("REPLY", 3),
     ("SETINFO", 4),
     ("SETNAME", 3),
+    ("STALENESS", 2),
 ];
 
 pub(super) fn answer(session: &mut Session, desk: &mut Desk, args: Args) {
@@ -87,6 +88,10 @@ pub(super) fn answer(session: &mut Session, desk: &mut Desk, args: Args) {
         reply(session, desk, args);
     } else if args.is(1, "READMODE") {
         read_mode::answer(session, desk, args);
+    } else if args.is(1, "STALENESS") {
+        degrade::staleness(session, desk);
+    } else if args.is(1, "WRITEMODE") {
+        deferred::write_mode(session, desk, args);
     } else if args.is(1, "ORDER") {
         if !args.is(2, "RELAXED") && !args.is(2, "STRICT") {
             return session.error(desk, "ERR syntax error; use CLIENT ORDER STRICT or CLIENT ORDER RELAXED");

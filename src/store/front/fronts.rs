@@ -1,6 +1,7 @@
 //! [`Fronts`]: the few numbers that the front ends of a node's shards share.
 
 use super::latency::Latencies;
+use super::partition::Partition;
 use super::{Hub, Users};
 use quorate_core::base::Number;
 use quorate_learn::detect::Activity;
@@ -26,6 +27,7 @@ pub struct Fronts {
     hub: Hub,
     users: Users,
     latencies: Arc<Latencies>,
+    partition: Arc<Partition>,
 }
 
 #[derive(Debug, Default)]
@@ -49,6 +51,7 @@ impl Fronts {
             hub: Hub::new(shards),
             users: Users::default(),
             latencies: Arc::default(),
+            partition: Arc::default(),
         }
     }
 
@@ -65,6 +68,10 @@ impl Fronts {
         self.rate_limited.get() != 0
     }
 
+    /// Which groups this node is cut off from, and the way to its queue of writes.
+    pub fn partition(&self) -> &Partition {
+        &self.partition
+    }
     pub(super) fn latencies(&self) -> &Latencies {
         &self.latencies
     }

@@ -180,6 +180,7 @@ impl Groups {
             expiring: facts.expiring.clone(),
             loaded: facts.loaded.clone(),
             repairing: Default::default(),
+            availability: Default::default(),
             verification: None,
         };
         Groups::of(Group { reads_in_log: options.reads_in_log, ..Group::new(GROUP_ONE, Arc::new(only)) })

@@ -36,7 +36,7 @@ const HELPS: [(&str, &[Line]); 9] = [
             ("NO-TOUCH ON|OFF", "No effect: keys have no access time."),
             ("ORDER STRICT|RELAXED", "Keep the order of commands across groups, or only within each group."),
             (
-                "READMODE [LINEARIZABLE|LEASE|BOUNDED <milliseconds>|LOCAL]",
+                "READMODE [LINEARIZABLE|LEASE|DEGRADE <milliseconds>|BOUNDED <milliseconds>|LOCAL]",
                 "Set or return how recent the data must be that this connection reads.",
             ),
             ("REPLY ON|OFF|SKIP", "Turn replies on this connection on or off, or skip the next one."),
@@ -45,6 +45,11 @@ const HELPS: [(&str, &[Line]); 9] = [
                 "Set the client library name or version of this connection.",
             ),
             ("SETNAME <name>", "Set the name of this connection."),
+            ("STALENESS", "Return how stale the last read of this connection was at most, in milliseconds."),
+            (
+                "WRITEMODE [IMMEDIATE|DEFERRED]",
+                "Set or return whether writes are queued while this node has no quorum.",
+            ),
         ],
     ),
     (

@@ -17,6 +17,7 @@ pub(super) fn answer(what: Local, session: &mut Session, desk: &mut Desk, args: 
         Local::Config => info::config(session, desk, args),
         Local::Echo => session.reply(desk, |out| out.bulk(args.at(1))),
         Local::Hello => hello(session, desk, args),
+        Local::Ifversion | Local::Receipt => unreachable!("they wait for the queue, so `take` handles them"),
         Local::Info => info::answer(session, desk, args),
         Local::Latency => latency::latency(session, desk, args),
         Local::Module => module(session, desk, args),
@@ -224,6 +225,7 @@ fn reset(session: &mut Session, desk: &mut Desk) {
     session.replies = Replies::On;
     client::set_relaxed(session, desk, false);
     read_mode::set(session, desk, Default::default());
+    session.set_deferring(false);
     session.log_out(desk);
     if let Some(identity) = client::identity(session, desk) {
         identity.name.clear();

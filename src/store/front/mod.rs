@@ -7,6 +7,7 @@
 //! - A command that does not fit a batch goes through the log in chunks (`upload`), and a large value comes back in pieces (`stream`).
 //! - `acl` knows the user of each connection and checks its rules, and `quota` its quotas.
 //! - The `hub` brings the stores' events. They wake connections that wait (`blocking`, `waiters`) and become messages (`pubsub`, `subscribers`).
+//! - During a [`partition`], a connection can have its writes queued (`deferred`) and ask how stale its reads were (`degrade`).
 //!
 //! What flows down is a ring of [`plan::Planned`]: for each connection, in its order, where its next replies will come from. What flows
 //! back is numbers: how much of a connection is answered and unsent ([`plan::Flow`]), which batches are settled ([`plan::Settled`]).
@@ -57,6 +58,8 @@ mod bound;
 mod catalogue;
 mod client;
 mod cluster;
+mod deferred;
+mod degrade;
 pub mod exchange;
 mod fronts;
 mod gather;
@@ -70,6 +73,7 @@ mod merge;
 mod named;
 mod order;
 mod outbox;
+pub mod partition;
 pub mod plan;
 mod pubsub;
 mod quota;

@@ -128,7 +128,7 @@ impl Outcome {
         let may_retry = matches!(self, Outcome::Failed(Failure::Indeterminate | Failure::NoLeader));
         flow.chunk_error().get_or_insert((position, ChunkError { text, may_retry }));
     }
-    fn write(&self, range: &Range, outbox: &mut Outbox, flow: &Flow) {
+    fn write(&self, range: &Range, outbox: &mut Outbox, flow: &Flow, is_cut_off: bool) {
         let (first, count) = (range.first as usize, range.count as usize);
         match self {
             Outcome::Replies(replies, ends) => {
@@ -142,6 +142,9 @@ impl Outcome {
                 } else {
                     outbox.push(replies, start, ends[count - 1] as usize);
                 }
+            }
+            Outcome::Failed(Failure::NoLeader) if is_cut_off => {
+                (0..count).for_each(|_| outbox.push_small(CUT_OFF.as_bytes()))
             }
             Outcome::Failed(why) => (0..count).for_each(|_| outbox.push_small(failure_text(*why).as_bytes())),
         }
@@ -162,6 +165,10 @@ impl Outcome {
         *merging = others + merge.len();
     }
 }
+
+/// The text of `Failure::NoLeader` with its likely cause.
+const CUT_OFF: &str = "-CLUSTERDOWN no leader was available in time; the command was not executed; \
+                       this node is cut off from a quorum, so try another node\r\n";
 
 /// What a client reads when its command has no reply.
 pub(super) fn failure_text(why: Failure) -> &'static str {
@@ -309,6 +316,7 @@ pub(super) struct Order {
     streaming: Vec<u32>,
     /// How many fetches have been answered since then.
     fetched: usize,
+    is_cut_off: bool,
 }
 
 impl Order {
@@ -326,12 +334,14 @@ impl Order {
             early: Vec::new(),
             streaming: Vec::new(),
             fetched: 0,
+            is_cut_off: false,
         }
     }
 
     /// Tells `take` how far things are. Returns how much has changed: `take`, which works before `reply`, must look again.
     pub fn publish(&mut self, settled: &Settled) -> usize {
-        let Settled { writes, reads, unsent, broken, early, streaming } = settled;
+        let Settled { writes, reads, unsent, broken, cut_off, early, streaming } = settled;
+        self.is_cut_off = cut_off.get() != 0;
         let mut changed = self.early.len() + self.streaming.len() + std::mem::take(&mut self.fetched);
         if 0 < changed {
             early.append(&mut self.early);
@@ -520,7 +530,7 @@ impl Order {
                             *line.flow.dropped() = Some(dropped);
                             parts += 1;
                         } else if let Some(outbox) = outbox.filter(|_| !range.silent) {
-                            outcome.write(range, outbox, &line.flow);
+                            outcome.write(range, outbox, &line.flow, self.is_cut_off);
                         }
                     });
                     if !is_served {

@@ -212,6 +212,8 @@ pub struct Settled {
     pub unsent: Number,
     /// How many connections have broken (`Flow::is_broken`) since the start.
     pub broken: Number,
+    /// From take: 1 while the node is cut off from a quorum, so that errors can say so.
+    pub(super) cut_off: Number,
     /// Batches that were answered before one with a lower number. No more than are in flight.
     pub(super) early: Arc<Mailbox<(Kind, u64)>>,
     /// Seats that have large values to be fetched. No more than are open.

@@ -29,6 +29,8 @@ pub(super) fn answer(session: &mut Session, desk: &mut Desk, args: Args) {
 pub(super) fn set(session: &mut Session, desk: &mut Desk, mode: ReadMode) {
     if std::mem::replace(&mut session.read_mode, mode) != mode {
         session.read_mode_after = session.sequence.last();
+        session.partition.last_read.begin(desk.now);
+        session.review_fallback();
     }
     if let Some(identity) = identity(session, desk) {
         identity.read_mode = mode;
@@ -39,7 +41,7 @@ impl Session {
     /// The mode of a command in `group`, and whether the command must go through the log. `answered` counts the connection's replies.
     #[inline]
     pub(super) fn choose_way(
-        &self,
+        &mut self,
         group: &Group,
         op: Op,
         answered: u64,
@@ -52,6 +54,9 @@ impl Session {
         }
         if self.read_mode == ReadMode::Linearizable || !group.view.is_member || group.reads_in_log {
             return Ok((ReadMode::Linearizable, is_logged));
+        }
+        if self.read_mode.allows_stale() && op.is_read() && (!is_logged || group.view.leader.get() == 0) {
+            self.partition.last_read.note(group, self.read_mode);
         }
         if !self.read_mode.allows_stale() || group.view.leader.get() != 0 {
             return Ok((self.read_mode, is_logged));

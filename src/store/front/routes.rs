@@ -1,5 +1,6 @@
 //! [`Routes`]: what the front end knows about the groups of its node. The node publishes a new value for each version of the catalog.
 
+use super::partition::Availability;
 use super::{Extent, Fronts, Verification};
 use quorate_core::base::{GroupId, Number};
 use quorate_core::catalog::Router;
@@ -42,6 +43,8 @@ pub struct GroupView {
     pub loaded: Number,
     /// 1 while the local replica is being repaired, and serves no reads.
     pub repairing: Number,
+    /// What decides how it is served during a partition.
+    pub availability: Availability,
     /// Set if replies wait for confirmation by other replicas. Reads then go through the log.
     pub verification: Option<Verification>,
 }

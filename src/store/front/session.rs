@@ -5,6 +5,7 @@
 use super::acl::{Access, Login};
 use super::blocking::Blocked;
 use super::bound::batch_bytes;
+use super::deferred::Fallback;
 use super::exchange::Kind as Road;
 use super::gather::Cost;
 use super::groups::{FIRST, Groups, Handle};
@@ -262,6 +263,7 @@ impl Desk {
         }
         self.access.refresh(self.fronts.users());
         self.unsent = settled.unsent.get();
+        settled.cut_off.set(self.fronts.partition().is_node_cut_off().into());
         self.loading = self.view.facts.loaded.get() == 0;
     }
 }
@@ -365,6 +367,7 @@ pub(super) struct Session {
     pub read_mode: ReadMode,
     /// The last command for a group before `read_mode` was set.
     pub read_mode_after: u64,
+    pub partition: Fallback,
     /// Set while the first command of the input spans groups and is partly submitted.
     pub span: Option<Box<Span>>,
     /// Set while the first command of the input is a blocking one that waits.
@@ -440,6 +443,7 @@ impl Session {
             sequence: Sequence::new(),
             read_mode: ReadMode::default(),
             read_mode_after: 0,
+            partition: Fallback::default(),
             span: None,
             blocked: None,
             is_ending: false,
@@ -558,6 +562,11 @@ impl Session {
         {
             return self.continue_span(desk, span, args, burst);
         }
+        if self.partition.waiting.is_some()
+            && let Some(taken) = self.resume_queued(desk)
+        {
+            return taken;
+        }
         match self.probe_outcome(burst.answered) {
             None => return Taken::Not(Stop::Waiting),
             Some(true) => return Taken::Yes,
@@ -590,6 +599,14 @@ impl Session {
         let is_open = command.flags.has(Flags::NO_AUTH);
         match command.kind {
             _ if !self.authenticated && !is_open => self.reject(desk, Some(command), NO_AUTH),
+            _ if self.partition.is_on
+                && let Some(taken) = self.take_with_fallback(desk, command, args, burst) =>
+            {
+                return taken;
+            }
+            Kind::Local(what @ (Local::Ifversion | Local::Receipt)) => {
+                return self.take_for_queue(desk, what, args, burst);
+            }
             Kind::Data(Op::Once) => return self.take_named(desk, command, args, burst),
             Kind::Data(op) => return self.take_data(desk, (command, op), args, burst),
             _ if desk.loading && !command.flags.has(Flags::LOADING) && !is_open => {

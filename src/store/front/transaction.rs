@@ -206,7 +206,7 @@ impl Session {
     fn rehearse(&mut self, desk: &mut Desk, what: Local, args: Args) -> Result<Vec<u8>, String> {
         // These change the connection or its messages. Only the store knows whether the transaction runs, so they could not be part of it.
         let sets_client = ["SETNAME", "SETINFO", "REPLY", "ORDER"].iter().any(|name| args.is(1, name))
-            || args.is(1, "READMODE") && 2 < args.len();
+            || (args.is(1, "READMODE") || args.is(1, "WRITEMODE")) && 2 < args.len();
         let sets_events = what == Local::Config && args.is(1, "SET") && args.is(2, "notify-keyspace-events");
         let subscribes = pubsub::change_of(what).is_some() || sets_events;
         let sets_user = matches!(what, Local::Auth | Local::Hello) || what == Local::Acl && is_change(args);

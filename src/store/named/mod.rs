@@ -11,7 +11,7 @@
 
 pub(crate) mod records;
 mod resp2;
-mod shapes;
+pub(crate) mod shapes;
 
 use self::records::{Lookup, Recorded};
 use super::error::CommandError;

@@ -8,7 +8,7 @@ use crate::resp::named::decimal;
 use crate::resp::reply::{Version, Writer};
 
 /// Appends the RESP3 `reply` of `command` in RESP2.
-pub(super) fn convert(command: &Command<'_>, reply: &[u8], out: &mut Vec<u8>) {
+pub(crate) fn convert(command: &Command<'_>, reply: &[u8], out: &mut Vec<u8>) {
     use Op::*;
     let is_null = reply == b"_\r\n";
     match command.op {

@@ -13,6 +13,7 @@ pub mod acl;
 pub mod batch;
 pub(crate) mod blob;
 pub mod command;
+pub mod deferred;
 mod define;
 pub mod events;
 pub(crate) mod glob;

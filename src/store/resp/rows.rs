@@ -59,6 +59,7 @@ commands! {
         Renamenx = 77 "RENAMENX" 3 [WRITE FAST] TWO "RW access delete, OW insert" "1.0.0" "Renames a key if the destination does not exist.";
         Copy = 78 "COPY" -3 [WRITE DENYOOM] TWO "RO access, OW update" "6.2.0" "Copies the value and expiry of a key to another key.";
         Touch = 79 "TOUCH" -2 [READONLY FAST] ALL "RO" "3.2.1" "Returns how many of the keys exist.";
+        Keyversion = 236 "KEYVERSION" 2 [READONLY] ONE "RO access" "1.0.0" "Returns the version of a key, for IFVERSION.";
     }
     data Server {
         Dbsize = 32 "DBSIZE" 1 [READONLY FAST] EVERY "" "1.0.0" "Returns the number of keys.";
@@ -237,6 +238,7 @@ commands! {
         Hold = 87 "HOLD" 2 [];
         Peek = 98 "PEEK" -3 [READONLY];
         Relay = 99 "RELAY" 3 [];
+        Deferred = 238 "DEFERRED" 3 [];
         Scope = 229 "SCOPE" 2 [READONLY];
         Users = 230 "USERS" -1 [READONLY];
         SetAcl = 231 "SETACL" -3 [];
@@ -253,6 +255,7 @@ commands! {
         Config "config" -2 [LOADING ADMIN] Server "2.0.0" "Returns settings under their Redis names.";
         Echo "echo" 2 [LOADING FAST] Connection "1.0.0" "Returns its argument.";
         Hello "hello" -1 [LOADING NO_AUTH FAST] Connection "6.0.0" "Selects the protocol version, authenticates and names the connection.";
+        Ifversion "ifversion" -4 [LOADING WRITE] Generic "1.0.0" "Queues a write that runs only if its key has this version.";
         Info "info" -1 [LOADING] Server "1.0.0" "Returns information and statistics about the server.";
         Latency "latency" -2 [LOADING ADMIN] Server "2.8.13" "Returns or resets latency reports.";
         Module "module" -2 [LOADING ADMIN] Server "4.0.0" "Returns an empty list of modules.";
@@ -260,6 +263,7 @@ commands! {
         Quit "quit" -1 [LOADING NO_AUTH FAST] Connection "1.0.0" "Closes the connection after all pending replies.";
         Readonly "readonly" 1 [LOADING FAST] Cluster "3.0.0" "Has no effect: every node serves linearizable reads.";
         Readwrite "readwrite" 1 [LOADING FAST] Cluster "3.0.0" "Has no effect: every node serves every command.";
+        Receipt "receipt" 2 [LOADING FAST] Connection "1.0.0" "Returns the result of a queued write.";
         Reset "reset" 1 [LOADING NO_AUTH FAST] Connection "6.2.0" "Resets the connection to its initial state.";
         Role "role" 1 [LOADING FAST] Server "2.8.12" "Returns the replication role of this node.";
         Select "select" 2 [LOADING FAST] Connection "1.0.0" "Accepts database 0.";

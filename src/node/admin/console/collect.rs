@@ -33,6 +33,7 @@ pub(super) async fn overview(context: &Context) -> Response {
         members,
         groups: shown(&groups).map(|group| view(group, membership)).collect(),
         group_count: groups.all.len() as u64,
+        partition: context.status.facts().partition,
     };
     let body = serde_json::to_string(&overview).expect("plain data") + "\n";
     Response { status: 200, content_type: "application/json", body }
@@ -93,7 +94,10 @@ pub(super) fn summary(context: &Context, groups: &Groups) -> Summary {
         unlinked: facts.peers.iter().filter(|peer| !peer.up).map(|peer| id(peer.node)).collect(),
         is_fenced: 0 < total("quorate_replicas_fenced"),
         violations: total("quorate_consistency_violations_total"),
-        warnings: errors.chain(facts.state_warnings()).collect(),
+        warnings: errors
+            .chain(facts.state_warnings())
+            .chain(facts.partition.as_ref().and_then(|view| view.cut_off()))
+            .collect(),
         evidence: facts.convicted.iter().map(|proof| (id(proof.node), proof.kind.clone())).collect(),
         writes: total("quorate_write_commands_total"),
         reads: total("quorate_read_commands_total") + total("quorate_read_commands_in_log_total"),

@@ -1,6 +1,7 @@
 //! [`Overview`]: the JSON of `GET /overview`. Nodes are named by their member ids, and counters run from a node's start.
 
 use crate::admin::status::GroupCounts;
+use crate::detect::Connectivity;
 use quorate_runtime::meter::Buckets;
 use serde::{Deserialize, Serialize};
 
@@ -20,6 +21,8 @@ pub struct Overview {
     pub groups: Vec<GroupView>,
     /// The number of all groups.
     pub group_count: u64,
+    /// Who reaches whom, as far as the answering node knows.
+    pub partition: Option<Connectivity>,
 }
 
 /// One member.

@@ -33,6 +33,10 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         if !self.effects.faults.is_empty() {
             self.relay_divergence();
         }
+        // Before the store can answer those reads.
+        while let Some(group) = self.shard.read_policy.degraded.pop_first() {
+            self.progress.get(&group).into_iter().for_each(|progress| _ = progress.told.degraded.add(1));
+        }
         let ReplicaAgent { effects, waiting, ports, selections, probes, shard, .. } = self;
         let records = effects.records.drain(..).map(|(ticket, record)| {
             let mut stored = record.store(ticket);

@@ -142,6 +142,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         told.last.set(standing.last.0);
         told.elections.set(standing.elections);
         told.cause.set(standing.cause as u64);
+        told.confirmed.set(seat.modes.stale.confirmed_at().map_or(0, |at| at.0));
         told.quiescent.set(seat.engine.is_quiescent().into());
         let can_serve = standing.leader.is_some() || seat.capabilities.is_leaderless();
         // A witness has nothing to apply.

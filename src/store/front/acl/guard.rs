@@ -16,11 +16,14 @@ const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_STEP: Duration = Duration::from_millis(1);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 
-/// The command that counts, and the position of its first argument. For `ONCE` that is the command which it names.
+/// The command that counts, and the position of its first argument. For `ONCE` and `IFVERSION` that is the command within.
 pub(super) fn named<'c, 'a>(
     command: &'c Command,
     mut args: impl Iterator<Item = &'a [u8]>,
 ) -> (&'c Command, usize) {
+    if command.kind == Kind::Local(Local::Ifversion) {
+        return args.nth(1).and_then(table::find).map_or((command, 1), |inner| (inner, 3));
+    }
     let inner = (command.kind == Kind::Data(Op::Once)).then(|| table::find(args.nth(2)?)).flatten();
     match inner {
         // It returns the reply of an earlier `EXEC`.

@@ -1,7 +1,7 @@
 //! Users in the front end. Each shard holds a copy of the table of users, and decides about every command before it is submitted.
 //!
 //! - `login`: who a connection is. `guard`: its rules and quotas, for each command. `sync`: when the copy is recent enough to decide by.
-//! - `commands`: `ACL`. `log`: `ACL LOG`. `throttle`: slows down wrong passwords.
+//! - `commands`: `ACL`. `log`: `ACL LOG`. `throttle`: slows down wrong passwords. `queued`: writes that were queued in a partition.
 //!
 //! A connection that no rule or quota restricts skips all of this with one branch.
 
@@ -9,6 +9,7 @@ pub(super) mod commands;
 mod guard;
 mod log;
 mod login;
+mod queued;
 mod sync;
 #[cfg(test)]
 mod tests;

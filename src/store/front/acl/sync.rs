@@ -58,6 +58,9 @@ impl Session {
         (command, args, first): (&Command, Args, usize),
         burst: &Burst,
     ) -> Result<(), Refusal> {
+        if !desk.access.is_confirmed && self.commits_to_queue(desk, command, args, first) {
+            return Ok(());
+        }
         let access = &desk.access;
         let is_recent = access.fetched_at.is_none_or(|at| desk.now < at.after(REFETCH_AFTER));
         if access.is_confirmed && is_recent || !needs_users(command, args) {

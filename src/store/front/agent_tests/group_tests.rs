@@ -49,6 +49,7 @@ pub(super) fn catalog(partitions: u32, prefixes: &[&str]) -> Catalog {
 pub(super) fn routes(catalog: Catalog, earlier: Option<&Routes>) -> Routes {
     let new = || GroupView {
         repairing: Default::default(),
+        availability: Default::default(),
         is_member: true,
         leader: Number::new(1),
         replicas: Number::default(),

@@ -52,6 +52,7 @@ fn routes(shards: u8, groups: u32) -> Routes {
     let first = Voices { epoch: 0, nodes: NodeSet(0b11110), faulty: 1 };
     let view = |group| GroupView {
         repairing: Default::default(),
+        availability: Default::default(),
         is_member: true,
         leader: Number::default(),
         replicas: Number::default(),

@@ -250,8 +250,14 @@ impl Hub {
         write(&mut mail);
         inbox.has_mail.store(true, Ordering::Release);
         drop(mail);
-        if let Some(doorbells) = self.0.doorbells.get() {
-            doorbells[shard].ring();
+        self.ring(shard as u8);
+    }
+
+    /// Gives a shard's front end a turn.
+    pub(super) fn ring(&self, shard: u8) {
+        if let Some(doorbell) = self.0.doorbells.get().and_then(|doorbells| doorbells.get(usize::from(shard)))
+        {
+            doorbell.ring();
         }
     }
 

@@ -53,6 +53,7 @@ function update(sample) {
   show("verdict", panels.verdict(sample));
   show("source", `cluster ${overview.cluster.slice(0, 8)}, seen from node ${overview.node} at ${time(at)}`);
   show("tiles", ...panels.tiles(sample, activity));
+  show("partition", ...panels.partition(overview));
   show("chord", chord(sample));
   show("legend", ...legend());
   show("nodes", panels.nodes(sample, activity));

@@ -21,6 +21,9 @@ export function verdict(sample) {
   const unwell = members.filter((member) => nodeState(sample, member) !== "healthy");
   const leaderless = groups.filter((group) => group.leader === null && !group.is_leaderless && group.members.includes(sample.overview.node));
   const links = members.flatMap((a, index) => members.slice(0, index).filter((b) => linkState(sample, a, b) !== "healthy"));
+  const { partition } = sample.overview;
+  if (partition?.has_quorum === false) return badge("alert", "! This node is cut off from a quorum");
+  if (partition && partition.sides.length > 1) return badge("alert", `! The network is split into ${partition.sides.length} sides`);
   if (leaderless.length > 0) return badge("alert", `! ${counted(leaderless.length, "group")} without a leader`);
   if (unwell.length > 0) return badge("alert", `! ${unwell.length} of ${counted(members.length, "node")} not healthy`);
   if (links.length > 0) return badge("alert", `! ${counted(links.length, "faulty link")}`);
@@ -49,6 +52,28 @@ export function tiles(sample, activity) {
     tile("Safety violations", count(violations(overview)), "since the nodes started", violations(overview) > 0),
     tile("Self-healing", healing?.state ?? NONE, healing ? `mode ${healing.mode}, ${counted(healing.spares.length, "spare")}` : "not available", healing?.state === "escalate"),
   ];
+}
+
+/**
+ * A section that exists only while a link or a member is missing.
+ * @type {(overview: Overview) => Element[]}
+ */
+export function partition({ node, partition: view }) {
+  if (!view || view.sides.length + view.cut_links.length + view.unreachable.length === 1) return [];
+  const list = (/** @type {number[]} */ ids) => `${ids.length === 1 ? "node" : "nodes"} ${ids.join(", ")}`;
+  const sides = view.sides.map(({ nodes, has_quorum }, index) => [
+    has_quorum ? badge("healthy", `✓ side ${index + 1}`) : badge("alert", `! side ${index + 1}`),
+    `${list(nodes)}: ${has_quorum ? "quorum" : "no quorum"}${nodes.includes(node) ? "; this node is here" : ""}`,
+  ]);
+  const links = view.cut_links.map(({ from, to, is_one_way }) =>
+    is_one_way
+      ? [badge("suspect", `! ${from} → ${to}`), `packets from node ${from} do not reach node ${to}; the other direction works`]
+      : [badge("suspect", `! ${from} – ${to}`), `nodes ${from} and ${to} are running, but not connected`],
+  );
+  const unreachable = view.unreachable.length > 0 ? [[badge("unreachable", LABELS.unreachable), `nobody reaches ${list(view.unreachable)}`]] : [];
+  const note = `${counted(view.monitors.length, "outside monitor")}, ${counted(view.queued_writes, "queued write")} on this node`;
+  const heading = html("h2", {}, "Sides of the network ", html("small", {}, note));
+  return [html("section", {}, heading, html("div", { class: "scroll short" }, table([["Part"], ["Finding", "prose"]], [...sides, ...links, ...unreachable])))];
 }
 
 /** @type {(sample: Sample, activity: Activity) => Element} */

@@ -12,7 +12,13 @@ export interface Member { id: number; summary: Summary | null }
 export interface Group {
   id: number; class: string; prefix: string; protocol: string; members: number[]; leader: number | null; is_leaderless: boolean;
 }
-export interface Overview { node: number; cluster: string; bounds: number[]; members: Member[]; groups: Group[]; group_count: number }
+export interface Partition {
+  sides: { nodes: number[]; has_quorum: boolean }[]; cut_links: { from: number; to: number; is_one_way: boolean }[];
+  unreachable: number[]; has_quorum: boolean; monitors: string[]; queued_writes: number;
+}
+export interface Overview {
+  node: number; cluster: string; bounds: number[]; members: Member[]; groups: Group[]; group_count: number; partition: Partition | null;
+}
 
 export interface Suspicion { score: number; cause: string; since: number; explanation: string }
 export interface Detection {

@@ -1,0 +1,118 @@
+//! The sides of a partition in `quorate ctl status`, and `quorate ctl monitor`, which observes a cluster from outside.
+
+use super::activity::parse_window;
+use super::exit::{Exit, Failure};
+use super::output::Output;
+use clap::Args;
+use quorate_node::admin::client::{Client, ClientError};
+use quorate_node::admin::{Facts, Token};
+use quorate_node::detect::{Connectivity, Observation};
+use serde_json::json;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+/// A node that takes longer counts as not reached. Nodes keep a report for 10 s, and a round has two such waits.
+const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+const INTERVAL_MAX: Duration = Duration::from_secs(5);
+
+#[derive(Args, Debug)]
+pub(super) struct MonitorArgs {
+    /// The name under which the nodes list this monitor; give each monitor its own
+    #[arg(long, default_value = "monitor")]
+    name: String,
+    /// The time between two rounds, up to 5s
+    #[arg(long, value_name = "TIME", default_value = "1s", value_parser = parse_window)]
+    interval: Duration,
+    /// Report once and exit
+    #[arg(long)]
+    once: bool,
+    /// The admin token [default: admin.token_file of the configuration]
+    #[arg(long, env = "QUORATE_TOKEN_FILE", value_name = "FILE")]
+    pub token_file: Option<PathBuf>,
+}
+
+/// What the answering nodes know together.
+pub(super) fn merged<'a>(facts: impl Iterator<Item = &'a Facts> + Clone) -> Option<Connectivity> {
+    Connectivity::merged(facts.filter_map(|facts| facts.partition.as_ref()))
+}
+
+/// The section of `ctl status`. It is empty while all members are linked.
+pub(super) fn section(view: Option<&Connectivity>) -> String {
+    let lines = view.map(Connectivity::lines).unwrap_or_default();
+    lines.iter().fold(String::new(), |text, line| format!("{text}{line}\n"))
+}
+
+/// The warnings about one node.
+pub(super) fn warnings(facts: &Facts) -> impl Iterator<Item = String> {
+    let (node, view) = (facts.node, facts.partition.as_ref());
+    let cut_off = view.and_then(Connectivity::cut_off).map(|why| format!("node {node}: {why}"));
+    let queued = view.map(|view| view.queued_writes).filter(|count| 0 < *count);
+    cut_off
+        .into_iter()
+        .chain(queued.map(|count| format!("node {node}: queued writes that wait for a quorum: {count}")))
+}
+
+/// Asks all nodes at once, so that silent ones cost one timeout together.
+fn ask_all<T: Send>(addresses: &[&String], ask: impl Fn(&str) -> T + Sync) -> Vec<T> {
+    let ask = &ask;
+    std::thread::scope(|scope| {
+        let threads: Vec<_> = addresses.iter().map(|address| scope.spawn(move || ask(address))).collect();
+        threads.into_iter().map(|thread| thread.join().expect("a request does not panic")).collect()
+    })
+}
+
+/// Tells each node what the others observe, until it is interrupted. Prints each change.
+pub(super) fn monitor(
+    args: &MonitorArgs,
+    addresses: &[String],
+    token: &Token,
+    output: Output,
+) -> Result<(), Failure> {
+    if INTERVAL_MAX < args.interval {
+        let message =
+            format!("--interval is {:?}, but nodes keep a report for 10s; use 5s or less", args.interval);
+        return Err(Failure::new(Exit::Usage, message));
+    }
+    let (addresses, mut shown): (Vec<&String>, _) = (addresses.iter().collect(), None);
+    loop {
+        let began = Instant::now();
+        let answers = ask_all(&addresses, |address| Client::new(address, ANSWER_WITHIN, None).status());
+        let reached: Vec<_> = addresses
+            .iter()
+            .zip(&answers)
+            .filter_map(|(at, answer)| Some((*at, answer.as_ref().ok()?)))
+            .collect();
+        let views = reached.iter().filter_map(|(_, facts)| facts.partition.as_ref());
+        let observations: Vec<&Observation> = views.filter_map(Connectivity::own).collect();
+        let body = json!({ "monitor": args.name, "observations": observations }).to_string();
+        let post = |address: &str| {
+            Client::new(address, ANSWER_WITHIN, Some(token.clone()))
+                .post_body("/partition/reports", body.as_bytes())
+        };
+        let posted = ask_all(&reached.iter().map(|(address, _)| *address).collect::<Vec<_>>(), post);
+        let is_refusal =
+            |error: &ClientError| !matches!(error, ClientError::Connect { .. } | ClientError::Unknown { .. });
+        if !posted.iter().any(Result::is_ok)
+            && let Some(error) = posted.into_iter().filter_map(Result::err).find(is_refusal)
+        {
+            return Err(error.into());
+        }
+        let view = merged(reached.iter().map(|(_, facts)| *facts));
+        let text = match &view {
+            None if args.once => {
+                return Err(Failure::new(Exit::NoConnection, "no node answers; is the cluster running?"));
+            }
+            None => "no node answers\n".to_string(),
+            Some(view) if view.is_whole() => "all members are linked\n".to_string(),
+            Some(view) => section(Some(view)),
+        };
+        if shown.as_ref() != Some(&text) {
+            output.print(|| text.clone(), || json!({ "partition": view }));
+        }
+        if args.once {
+            return Ok(());
+        }
+        shown = Some(text);
+        std::thread::sleep(args.interval.saturating_sub(began.elapsed()));
+    }
+}

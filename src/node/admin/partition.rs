@@ -1,0 +1,61 @@
+//! `GET /partition`, and `POST /partition/reports` for outside monitors.
+
+use super::context::Context;
+use super::http::{Method, Request, Response};
+use super::routes::allowed;
+use crate::detect::Observation;
+use quorate_core::limits::NODES_MAX;
+use serde::Deserialize;
+use serde_json::json;
+
+const NAME_BYTES_MAX: usize = 64;
+const EXAMPLE: &str = r#"{"monitor": "site-c", "observations": [{"node": 1, "linked": [2]}, {"node": 3}]}"#;
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct MonitorReport {
+    monitor: String,
+    observations: Vec<Observation>,
+}
+
+/// Answers a request for one of these routes. `None` for other paths.
+pub(super) fn answer(context: &Context, request: &Request) -> Option<Response> {
+    let error = |status, error: String| Response::json(status, &json!({ "error": error }));
+    Some(match (request.path.as_str(), request.method) {
+        ("/partition", Method::Get | Method::Head) => match context.status.facts().partition {
+            Some(view) => Response::json(200, &json!(view)),
+            None => error(503, "this node has just started; try again in a moment".into()),
+        },
+        ("/partition", _) => Response::text(405, "use GET\n"),
+        ("/partition/reports", Method::Post) => {
+            match allowed(context, request).map(|()| report(context, request)) {
+                Ok(Ok(())) => Response::json(200, &json!({ "outcome": "recorded" })),
+                Ok(Err((status, why))) => error(status, why),
+                Err(refusal) => refusal,
+            }
+        }
+        ("/partition/reports", _) => Response::text(405, "use POST\n"),
+        _ => return None,
+    })
+}
+
+fn report(context: &Context, request: &Request) -> Result<(), (u16, String)> {
+    let MonitorReport { monitor, observations } = serde_json::from_slice(&request.body)
+        .map_err(|error| (400, format!("{error}; send JSON like {EXAMPLE}")))?;
+    if !(1..=NAME_BYTES_MAX).contains(&monitor.len()) {
+        return Err((400, format!("`monitor` has {} bytes; use 1 to {NAME_BYTES_MAX}", monitor.len())));
+    }
+    let longest = observations
+        .iter()
+        .map(|row| row.linked.len().max(row.hears.len()))
+        .fold(observations.len(), usize::max);
+    if NODES_MAX < longest || observations.iter().any(|row| row.node == 0) {
+        return Err((
+            400,
+            format!(
+                "each observation needs a `node`, and a list has at most {NODES_MAX} entries; send JSON like {EXAMPLE}"
+            ),
+        ));
+    }
+    context.status.monitors.put(monitor, observations).map_err(|why| (409, why))
+}
