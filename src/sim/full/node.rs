@@ -654,15 +654,7 @@ pub fn base_config(cluster: Cluster) -> Resolved {
             pending_bytes_max: 64 << 10,
             batch_bytes_max: 256 << 10,
         },
-        peer: config::Peer {
-            listen: own.peer,
-            encrypt: false,
-            queue_bytes_max: 256 << 10,
-            reconnect_min: ms(20),
-            reconnect_max: ms(500),
-            rekey_after: ms(3_600_000),
-            rekey_bytes: 16 << 30,
-        },
+        peer: base_peer(own.peer),
         admin: config::Admin {
             listen: "here:3".into(),
             token_file: dir.join("token"),
@@ -709,6 +701,19 @@ fn base_log() -> config::Log {
 
 fn base_placement() -> config::Placement {
     config::Placement { cores: Cores::Number(1), first_core: 0, cpus: Vec::new(), pin: false, spin: false }
+}
+
+fn base_peer(listen: String) -> config::Peer {
+    let ms = Duration::from_millis;
+    config::Peer {
+        listen,
+        encrypt: false,
+        queue_bytes_max: 256 << 10,
+        reconnect_min: ms(20),
+        reconnect_max: ms(500),
+        rekey_after: ms(3_600_000),
+        rekey_bytes: 16 << 30,
+    }
 }
 
 fn base_raft() -> config::Raft {
