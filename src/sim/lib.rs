@@ -8,6 +8,7 @@
 //! - [`twins`]: two replicas with one identity, in hundreds of thousands of short scenarios.
 //! - [`reads`]: scenarios for lease reads and bounded staleness, under clock drift.
 //! - [`capacity`]: the planner, which predicts throughput and latency from a cost model.
+//! - [`eventual`]: the eventual class with its real store, checked for convergence and causality.
 //! - [`Script`]: the scenario language, in which every step is explicit.
 //! - [`Swarm`]: the faults and limits that a seed selects.
 //! - [`history`]: checks that what clients saw, here or on a real cluster, is linearizable.
@@ -25,6 +26,7 @@ pub mod check;
 pub mod coverage;
 pub mod detect;
 pub mod disk;
+pub mod eventual;
 pub mod full;
 pub mod history;
 pub mod host;

@@ -53,6 +53,7 @@ pub fn brief(message: &Message) -> String {
         }
         Message::Paxos(message) => paxos::message_text(message),
         Message::HoneyBadger(message) => honeybadger::message_text(message),
+        Message::Eventual(packet) => format!("{packet:?}"),
     }
 }
 

@@ -64,8 +64,7 @@ pub(super) fn write_error(replies: &mut Replies, error: &CommandError) {
 }
 
 fn run(state: &mut State, command: &Command<'_>, reply: &mut Reply<'_>) -> Outcome {
-    use Op::*;
-    let (op, args) = (command.op, command.args());
+    let op = command.op;
     if !op.accepts(command.argument_count()) {
         return Err(CommandError::Arity(op.name().to_ascii_lowercase()));
     }
@@ -78,6 +77,17 @@ fn run(state: &mut State, command: &Command<'_>, reply: &mut Reply<'_>) -> Outco
     if state.is_full_for(command) {
         return Err(CommandError::OutOfMemory);
     }
+    if state.crdt.is_some() {
+        return crate::crdt::run(state, command, reply, dispatch);
+    }
+    dispatch(state, command, reply)
+}
+
+/// Runs a command that has been admitted.
+#[inline(always)]
+fn dispatch(state: &mut State, command: &Command<'_>, reply: &mut Reply<'_>) -> Outcome {
+    use Op::*;
+    let (op, args) = (command.op, command.args());
     match op {
         Get => strings::get(state, args, reply),
         Set => strings::set(state, args, reply),
@@ -146,6 +156,9 @@ fn run_rare(state: &mut State, op: Op, args: Args<'_>, reply: &mut Reply<'_>) ->
 /// Runs a command of a type whose module dispatches its own commands.
 fn run_group(state: &mut State, op: Op, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     match op.group() {
+        _ if matches!(op, Op::ConflictList | Op::ConflictResolve) => {
+            crate::crdt::conflicts(state, op, args, reply)
+        }
         Group::Model if op < Op::VersionPublish => model::run(state, op, args, reply),
         Group::Model => crate::versions::run(state, op, args, reply),
         Group::List => crate::lists::run(state, op, args, reply),

@@ -4,6 +4,7 @@ use super::acl;
 use super::audit;
 use super::blob::collect;
 use super::collection::pages;
+use super::crdt;
 use super::error::CommandError;
 use super::execute::{execute, refuse};
 use super::extents::Extent;
@@ -66,6 +67,7 @@ impl Keyspace {
             staged: None,
             upload: None,
             events: Default::default(),
+            crdt: None,
             models: Default::default(),
             search: Default::default(),
             access: Default::default(),
@@ -79,7 +81,9 @@ impl Keyspace {
         let is_byzantine = class.protocol.capabilities().is_byzantine();
         self.state.search.is_compared = is_byzantine;
         self.authority = Some(Authority { cluster: genesis.cluster, is_byzantine, operator: class.operator });
-        if let Some(class) = genesis.class_of(self.options.group) {
+        if class.protocol.capabilities().is_eventual() {
+            self.state.crdt = Some(crdt::Replica::load(&self.state));
+        } else if let Some(class) = genesis.class_of(self.options.group) {
             self.state.routing = Routing::of(genesis, class);
         }
     }
@@ -155,6 +159,11 @@ impl StateMachine for Keyspace {
         self.state.level = context.level;
         self.state.origin = context.origin;
         (self.state.work, self.state.named_reply_bytes) = (0, 0);
+        if self.state.crdt.is_some()
+            && crdt::apply_internal(&mut self.state, batch, true, replies.as_deref_mut())
+        {
+            return;
+        }
         if let Some(frame) = commands::only_in(batch, context.level) {
             let in_force =
                 |first: Authority| Authority { operator: context.operator.or(first.operator), ..first };
@@ -174,11 +183,15 @@ impl StateMachine for Keyspace {
                 execute(&mut self.state, &command, replies.as_deref_mut());
             }
         }
+        crdt::end_entry(&mut self.state);
         pages::step(&mut self.state.table);
         collect::step(&mut self.state);
     }
     fn query(&mut self, batch: &[u8], level: u64, replies: &mut Replies) {
         self.state.level = level;
+        if self.state.crdt.is_some() && crdt::apply_internal(&mut self.state, batch, false, Some(replies)) {
+            return;
+        }
         if let Some(frame) = commands::only_in(batch, level) {
             let command =
                 Internal { frame, group: self.options.group, authority: self.authority, may_write: false };
@@ -223,11 +236,13 @@ impl StateMachine for Keyspace {
     }
     #[inline]
     fn has_work(&self) -> bool {
-        self.state.search.has_work() || model::has_work(&self.state)
+        self.state.search.has_work() || model::has_work(&self.state) || crdt::has_work(&self.state)
     }
     fn work_step(&mut self) {
         if self.state.search.has_work() {
             search::work_step(&mut self.state);
+        } else if crdt::has_work(&self.state) {
+            crdt::work_step(&mut self.state);
         } else {
             model::work_step(&mut self.state);
         }
@@ -279,6 +294,7 @@ impl StateMachine for Keyspace {
         let mut old = std::mem::replace(&mut self.state.table, loader.into_table());
         self.state.table.extents().succeed(old.extents());
         self.state.table.inherit(old);
+        crdt::reload(&mut self.state);
         search::reload(&mut self.state);
         acl::publish(&self.state);
     }

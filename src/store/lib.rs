@@ -10,6 +10,7 @@
 //! - `named`: commands that run at most once, and their records. `deferred`: the writes that a node has queued.
 //! - `blob`: large values, in chunks. `upload`: commands that do not fit a log entry.
 //! - `model`: rounds of vectors, their robust aggregation, and parameters.
+//! - [`crdt`]: the replicated data types of an eventual class.
 //! - `search`: indexes over hashes and JSON documents.
 //! - `watches`: the keys that connections watch. `floats`: the arithmetic of `INCRBYFLOAT`. `work`: the work limit of an entry.
 //! - `table`: all records, in buckets. `record`, `fields`: one record. `deadlines`: expiry. `timers`: the models that have work due.
@@ -21,6 +22,7 @@
 
 pub mod audit;
 pub mod client;
+pub mod crdt;
 pub mod front;
 pub mod resp;
 

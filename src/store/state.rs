@@ -44,6 +44,8 @@ pub(super) struct State {
     pub upload: Option<Vec<u8>>,
     /// What the front ends have yet to learn of that entry. No part of the state.
     pub events: Events,
+    /// Set if the group is eventual. It is a function of the records.
+    pub crdt: Option<Box<super::crdt::Replica>>,
     /// The aggregation in progress. No part of the state.
     pub models: super::model::Progress,
     /// The contents of the indexes. No part of the state.
@@ -64,6 +66,9 @@ impl State {
     }
     /// Removes up to `count` expired records.
     pub fn purge(&mut self, count: usize) {
+        if self.crdt.is_some() {
+            return super::crdt::purge(self, count);
+        }
         let events = &mut self.events;
         self.table.purge(self.now, count, |key| record(events, Class::Expired, "expired", key));
     }

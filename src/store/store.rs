@@ -62,6 +62,14 @@ impl Store {
         self.0.machine_mut().join_class(genesis, class);
         self
     }
+    /// The empty store of an eventual group that belongs to no class. It passes the packets for its core to `packets`.
+    #[must_use]
+    pub fn merging(mut self, packets: quorate_core::wire::crdt::Packets) -> Store {
+        let keyspace = self.0.machine_mut();
+        keyspace.state.crdt = Some(crate::crdt::Replica::load(&keyspace.state));
+        keyspace.send_packets_to(&packets);
+        self
+    }
     /// The newest committed catalog. Only group 1 holds one, from version 1 on. Compare its `version` to notice a change.
     pub fn catalog(&self) -> Option<&Arc<Catalog>> {
         self.0.machine().catalog()

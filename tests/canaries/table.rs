@@ -165,6 +165,8 @@ pub const FINDERS: &[(Canary, Finder)] = &[
     (Canary::ProposalsNotDeduplicated, Scheduled(Strategy::Censor(NodeId(2)), &[], "hb-once-per-epoch")),
     (Canary::HaltAtDecision, Epochs(Strategy::LoneDecision, &[], "hb-termination")),
     (Canary::KeepFutureEpochs, Scheduled(Strategy::Random, &[Attack::Flooding], "hb-bounded-epochs")),
+    (Canary::TombstoneCollectedEarly, Room("eventual::runs", quorate::sim::eventual::runs)),
+    (Canary::DeliveryNotCausal, Room("eventual::runs", quorate::sim::eventual::runs)),
 ];
 
 /// Found by whole nodes too (level 2). Counted over 100 to 250 seeds.

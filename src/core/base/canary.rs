@@ -304,6 +304,12 @@ canaries! {
     /// A restarted replica forgets the values that it accepted.
     ForgetWhatWasSaid = "pbft-forget-what-was-said", "Bessani and others, USENIX ATC 2013";
 
+    // The eventual class.
+    /// A tombstone is collected before every replica has it.
+    TombstoneCollectedEarly = "tombstone-collected-early", "Demers and others, PODC 1987: death certificates";
+    /// An update is delivered before the updates of other replicas that it depends on.
+    DeliveryNotCausal = "delivery-not-causal", "Birman, Schiper and Stephenson, TOCS 1991";
+
     // HoneyBadgerBFT.
     /// H1: binary agreement has no CONF step.
     NoConf = "hb-no-conf", "MacBrough, amiller/HoneyBadgerBFT#59";

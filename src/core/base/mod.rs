@@ -11,6 +11,7 @@ pub mod incarnation;
 pub mod latency;
 pub mod latest;
 pub mod level;
+pub mod mailbox;
 pub mod number;
 pub mod place;
 pub mod prng;

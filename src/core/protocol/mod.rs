@@ -15,6 +15,7 @@ pub mod bft;
 mod capabilities;
 mod configuration;
 pub mod engine;
+pub mod eventual;
 pub mod hole;
 pub mod honeybadger;
 mod leadership;

@@ -29,7 +29,7 @@ pub fn era_position(protocol: ProtocolKind, settings: &Settings, epoch: u64) -> 
 pub fn seed_records(protocol: ProtocolKind, id: SnapshotId, digest: Digest) -> Vec<Record> {
     let SnapshotId { group, slot, term, stamp } = id;
     let first = match protocol {
-        ProtocolKind::Raft => Record::Vote { group, term, vote: None },
+        ProtocolKind::Raft | ProtocolKind::Eventual => Record::Vote { group, term, vote: None },
         ProtocolKind::Pbft => Record::Pbft {
             group,
             note: Note::Checkpoint { vote: Vote { slot, digest }, stable: true, kept: true },

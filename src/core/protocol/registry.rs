@@ -23,6 +23,8 @@ macro_rules! with_protocols {
             MultiPaxos(crate::protocol::paxos::MultiPaxos),
             /// HoneyBadgerBFT: Byzantine faults, no leader and no time-outs.
             HoneyBadger(crate::protocol::honeybadger::HoneyBadger),
+            /// Eventual consistency: crash faults, no quorum, and replicas that merge their writes.
+            Eventual(crate::protocol::eventual::Eventual),
         }
     };
 }

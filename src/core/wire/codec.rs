@@ -7,7 +7,7 @@
 //! the same bytes again.
 
 use super::entry::{Entry, EntryKind};
-use super::{Message, codec_forward, codec_honeybadger, codec_paxos, codec_pbft, codec_raft};
+use super::{Message, codec_crdt, codec_forward, codec_honeybadger, codec_paxos, codec_pbft, codec_raft};
 use crate::base::{Body, GroupId, NodeId, Origin, Slot, Stamp, Term};
 use crate::limits::BATCH_BYTES_MAX;
 use rkyv::api::low::{LowDeserializer, LowSerializer, LowValidator, access, deserialize};
@@ -201,7 +201,7 @@ pub fn heads_bound(message: &Message) -> usize {
         Message::Pbft(message) => codec_pbft::bound(message),
         Message::HoneyBadger(message) => codec_honeybadger::bound(message),
         Message::Forward(message) => codec_forward::bound(message),
-        Message::Raft(_) | Message::Paxos(_) => 0,
+        Message::Raft(_) | Message::Paxos(_) | Message::Eventual(_) => 0,
     };
     PREFIX
         + own
@@ -228,6 +228,7 @@ pub fn encode(out: &mut Heads, group: GroupId, message: &Message) {
         Message::Pbft(message) => codec_pbft::encode(out, message),
         Message::Paxos(message) => codec_paxos::encode(out, message),
         Message::HoneyBadger(message) => codec_honeybadger::encode(out, message),
+        Message::Eventual(_) => codec_crdt::KIND,
         Message::Forward(message) => codec_forward::encode(out, message),
     };
     for entry in entries {
@@ -258,6 +259,8 @@ pub fn decode(bytes: &mut &[u8], bodies: &mut dyn Bodies) -> Result<(GroupId, Me
         Message::Paxos(codec_paxos::decode(prefix.kind, prefix.entries, &mut own, bodies)?)
     } else if codec_honeybadger::KINDS.contains(&prefix.kind) {
         Message::HoneyBadger(codec_honeybadger::decode(prefix.kind, prefix.entries, &mut own, bodies)?)
+    } else if prefix.kind == codec_crdt::KIND {
+        Message::Eventual(codec_crdt::decode(prefix.entries, bodies)?)
     } else if codec_pbft::KINDS.contains(&prefix.kind) {
         Message::Pbft(codec_pbft::decode(prefix.kind, prefix.entries, &mut own, bodies)?)
     } else {
@@ -278,6 +281,7 @@ pub fn for_each_body(message: &Message, mut f: impl FnMut(&Body)) {
         Message::Pbft(message) => codec_pbft::for_each_body(message, &mut each),
         Message::Paxos(message) => codec_paxos::for_each_body(message, &mut each),
         Message::HoneyBadger(message) => codec_honeybadger::for_each_body(message, &mut each),
+        Message::Eventual(packet) => each(&packet.0),
         Message::Forward(message) => codec_forward::for_each_body(message, &mut each),
     }
 }

@@ -79,6 +79,8 @@ impl Lane {
                 | super::forward::Message::Compare { .. },
             ) => Lane::Bulk,
             Message::Forward(super::forward::Message::Replied(reply)) if !reply.body.is_empty() => Lane::Bulk,
+            // A status must not overtake the updates that it counts.
+            Message::Eventual(_) => Lane::Bulk,
             Message::Pbft(message) => Lane::of_pbft(message),
             Message::HoneyBadger(message) if message.is_bulk() => Lane::Bulk,
             Message::Paxos(message) if message.kind.is_bulk() => Lane::Bulk,

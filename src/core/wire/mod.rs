@@ -13,6 +13,7 @@
 
 pub mod bft;
 pub mod codec;
+mod codec_crdt;
 mod codec_forward;
 mod codec_honeybadger;
 mod codec_paxos;
@@ -20,6 +21,7 @@ mod codec_pbft;
 mod codec_raft;
 mod codec_record;
 pub mod compare;
+pub mod crdt;
 pub mod entry;
 pub mod forward;
 pub mod frame;
@@ -69,6 +71,8 @@ pub enum Message {
     Paxos(paxos::Message),
     /// A message between the replicas of a HoneyBadgerBFT group.
     HoneyBadger(honeybadger::Message),
+    /// A message between the replicas of an eventual group, or from such a replica's store to its core.
+    Eventual(crdt::Packet),
     /// Between fronts and leaders, whatever the protocol.
     Forward(forward::Message),
 }
@@ -84,6 +88,7 @@ impl Message {
             },
             Message::Paxos(message) => message.kind.takes_room(),
             Message::HoneyBadger(message) => message.takes_room(),
+            Message::Eventual(packet) => packet.takes_room(),
             Message::Raft(_) | Message::Forward(_) => false,
         }
     }

@@ -121,7 +121,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         self.comparing.begin_interval(now, shared.compare_interval);
         self.comparing.log =
             [self.comparing.log[1], LogFingerprint { after: self.applier().applied(), sum: 0 }];
-        if before == Stamp::ZERO || self.applier().level() < level::GROUPS {
+        if before == Stamp::ZERO || !self.is_comparable() {
             return;
         }
         if !self.snapshots.is_scheduled_here() {
@@ -203,10 +203,14 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
     }
 
     pub(super) fn report_digest(&self, shared: &mut Shared, slot: Slot, digest: Digest, is_due: bool) {
-        if !shared.compare_interval.is_zero() && level::GROUPS <= self.applier().level() {
+        if !shared.compare_interval.is_zero() && self.is_comparable() {
             let (log, holders) = (self.comparing.digested_log, self.holders());
             shared.report(self.id, Report::Digest { slot, digest, log, holders, is_due });
         }
+    }
+
+    fn is_comparable(&self) -> bool {
+        level::GROUPS <= self.applier().level() && !self.applier().machine().has_own_log()
     }
 
     fn holders(&self) -> Option<StateHolders> {

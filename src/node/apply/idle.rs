@@ -72,7 +72,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
     fn idle_digest_at(&self) -> Option<Instant> {
         let is_outdated =
             self.digests.is_uncompared || self.progress.digest_slot.get() < self.applier().applied().0;
-        (is_outdated && self.applier().digesting().is_none())
+        (is_outdated && self.applier().digesting().is_none() && !self.applier().machine().has_own_log())
             .then(|| self.last_entry.after(IDLE_BEFORE_DIGEST))
     }
 

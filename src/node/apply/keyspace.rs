@@ -67,6 +67,8 @@ pub struct StoreStatus {
     pub bounds: Bounds,
     /// Where the rounds of models go for fault detection.
     pub activity: Activity,
+    /// What the store of an eventual group has for its core.
+    pub packets: quorate_core::wire::crdt::Packets,
     /// The backups that wait for this store.
     pub captures: Captures,
     /// Where the store reports the users.
@@ -82,6 +84,7 @@ impl Observable for Keyspace {
         Progress { applied, memory, due, settled, digest, digest_slot, damaged, level }
     }
     fn attach(&mut self, status: &StoreStatus) {
+        self.send_packets_to(&status.packets);
         self.publish_rounds(status.activity.rounds.clone());
         if let Some(users) = &status.users {
             self.publish_users(users.listener());
@@ -103,6 +106,11 @@ impl Observable for Keyspace {
     }
     fn report(&self, labels: &[(&'static str, &str)], to: &mut dyn Report) {
         to.gauge("quorate_store_keys", "Keys in the store.", labels, self.keys() as f64);
+        self.merge_statistics().iter().for_each(|statistics| super::merging::report(statistics, labels, to));
+    }
+    #[inline]
+    fn has_own_log(&self) -> bool {
+        self.merge_statistics().is_some()
     }
     fn catalog(&self) -> Option<&Catalog> {
         Keyspace::catalog(self).map(AsRef::as_ref)

@@ -13,6 +13,7 @@
 //! - `search` gives searches and indexes their steps.
 //! - `pace` spreads snapshots and digests over time, and `permits` limits how many snapshots are written at once.
 //! - `status`: published numbers and metrics. `keyspace` adds those of the Redis store, and is the only file that knows of it.
+//!   `merging` has the metrics of eventual groups.
 
 mod capture;
 mod catalog;
@@ -28,6 +29,7 @@ mod hosted;
 mod idle;
 mod intake;
 mod keyspace;
+mod merging;
 mod pace;
 mod permits;
 mod replies;

@@ -60,6 +60,11 @@ pub trait Observable: Digestible {
         None
     }
 
+    /// Whether each replica has a log of its own (`Capabilities::is_eventual`). Its digests are then not compared.
+    fn has_own_log(&self) -> bool {
+        false
+    }
+
     /// Where the machine records messages and changes of keys for the Redis front end. It is called after every entry.
     fn events(&mut self) -> Option<&mut Events> {
         None
@@ -150,7 +155,9 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         self.progress.settled.set(applier.sessions().last(shared.own));
         self.progress.level.set(applier.level());
         machine.publish(&self.status);
-        self.progress.applied.set(applier.applied().0);
+        // Such a core collects an entry's packets when it sees the slot, and the entry's work makes them.
+        let is_unfinished = self.working.is_some() && machine.has_own_log();
+        self.progress.applied.set(applier.applied().0 - u64::from(is_unfinished));
     }
 
     fn report(&self, to: &mut dyn Report) {

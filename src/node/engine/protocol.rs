@@ -81,7 +81,7 @@ mod tests {
 
     #[test]
     fn every_registered_protocol_parses_under_its_registered_name() {
-        for kind in ProtocolKind::ALL {
+        for kind in ProtocolKind::with(|protocol| !protocol.is_eventual()) {
             assert_eq!(kind.name().parse::<ConsensusProtocol>().unwrap().kind(), kind);
         }
         assert!("zab".parse::<ConsensusProtocol>().unwrap_err().to_string().contains("raft, pbft"));

@@ -197,6 +197,8 @@ pub(super) struct Forwarder {
     /// The member that is tried now, and whether it has shown that it leads.
     target: NodeId,
     is_confirmed: bool,
+    /// Whether the members have a common session table, so that a batch may be retried at another one.
+    pub may_retry_elsewhere: bool,
     /// Since when the target owes a reply.
     waiting_since: Instant,
     /// Nothing is sent before this time, because the previous target has just refused.
@@ -224,6 +226,7 @@ impl Forwarder {
             route: Route::new(origin, options),
             target: first,
             is_confirmed: false,
+            may_retry_elsewhere: true,
             waiting_since: Instant::ZERO,
             paused_until: None,
             open: BTreeMap::new(),
@@ -300,6 +303,11 @@ impl Forwarder {
             let mut others =
                 self.members.iter().chain(self.members.iter()).skip_while(|id| *id != self.target).skip(1);
             let next = others.find(|id| linked.contains(*id)).unwrap_or(self.target);
+            if next != self.target && !self.may_retry_elsewhere {
+                let mut failed = Vec::new();
+                self.route.give_up_sent(&mut failed);
+                failed.into_iter().for_each(|(sequence, why)| self.fail(sequence, why));
+            }
             (self.target, self.is_confirmed, self.waiting_since) = (next, false, now);
         }
         // During a pause the refusals of the batches in flight arrive, which shows that they were not appended.
@@ -402,6 +410,18 @@ mod tests {
         assert!(matches!(answers[0], Answer::Write { sequence: 8, .. }));
         assert_eq!(answers[1..], [Answer::WriteFailed { sequence: 7, why: Failure::Indeterminate }]);
         assert_eq!((remote.leader(), remote.is_idle()), (Some(NodeId(3)), true));
+    }
+
+    #[test]
+    fn a_batch_is_not_retried_at_a_member_with_another_log() {
+        let mut remote = remote();
+        let Link::Trusting(forwarder) = &mut remote.link else { unreachable!() };
+        forwarder.may_retry_elsewhere = false;
+        write(&mut remote, 7);
+        assert_eq!(settle(&mut remote, 0, ALL).0, [(2, 1, 1)]);
+        write(&mut remote, 8);
+        let failed = Answer::WriteFailed { sequence: 7, why: Failure::Indeterminate };
+        assert_eq!(settle(&mut remote, 1, NodeSet(0b1010)), (vec![(3, 2, 1)], vec![failed]));
     }
 
     #[test]

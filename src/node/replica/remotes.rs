@@ -161,7 +161,9 @@ fn connect(group: &Group, origin: Origin, keys: &[SigningKey]) -> Link {
     let (options, _) = seat::waits(write_wait, answer_within);
     let first = group.preferred_leader().or(hosts.iter().next()).expect("a class has hosts");
     if !class.protocol.capabilities().is_byzantine() {
-        return Link::Trusting(Box::new(Forwarder::new(group.id, origin, hosts, first, options)));
+        let mut forwarder = Box::new(Forwarder::new(group.id, origin, hosts, first, options));
+        forwarder.may_retry_elsewhere = !class.protocol.capabilities().is_eventual();
+        return Link::Trusting(forwarder);
     }
     let settings = client::Settings {
         group: group.id,

@@ -305,6 +305,14 @@ impl Route {
         }
     }
 
+    /// Fails every batch that may have been appended, so that no other replica gets it.
+    pub(super) fn give_up_sent(&mut self, failed: &mut Vec<(u64, Failure)>) {
+        while let Some(index) = self.outstanding.iter().position(|p| !p.certainly_not_appended()) {
+            failed.push((self.outstanding[index].sequence, Failure::Indeterminate));
+            self.give_up(index);
+        }
+    }
+
     /// Fails every outstanding batch, because the group was dropped.
     pub(super) fn abandon(&mut self) -> impl Iterator<Item = (u64, Failure)> {
         self.bytes = 0;

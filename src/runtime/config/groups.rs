@@ -36,6 +36,12 @@ impl Layers {
             let limit = "native clients reach only group 1".to_owned();
             return Err(self.bad("cluster.partitions", limit, "use one partition, or no native clients"));
         }
+        let eventual = config.cluster.groups.iter().find(|group| group.protocol.capabilities().is_eventual());
+        if let Some(group) = eventual.filter(|_| !config.protocol_settings().is_durable) {
+            let limit =
+                format!("the replicas of the class {} would differ for good after a crash", group.name);
+            return Err(self.bad("log.durability", limit, "leave it out"));
+        }
         change::check_genesis(&config.default_class(), &config.cluster.groups).map_err(|(index, error)| {
             let text = error.to_string();
             let (cause, cure) = text.split_once("; ").unwrap_or((&text, "change it"));

@@ -132,6 +132,14 @@ impl Layers {
     fn protocol(&self, cluster: &Cluster) -> Result<ProtocolKind, ConfigError> {
         let protocol =
             ProtocolKind::named(self.word("group.protocol")?).expect("`word` returns a listed name");
+        if protocol.capabilities().is_eventual() {
+            let cure = format!("give it a class of its own, like `--group recs:{}:recs:`", protocol.name());
+            return Err(self.bad(
+                "group.protocol",
+                "the default class holds the catalog, which needs consensus".into(),
+                &cure,
+            ));
+        }
         let keyless =
             cluster.members.iter().chain(&cluster.joined).find(|member| member.signing_key.is_none());
         match keyless.filter(|_| protocol.capabilities().is_byzantine()) {

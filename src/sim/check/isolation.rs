@@ -23,6 +23,7 @@ pub fn message(node: NodeId, sent: &Outgoing, protocol: ProtocolName, members: N
         Message::Pbft(_) => protocol == ProtocolName::Pbft,
         Message::Paxos(_) => protocol.is_paxos(),
         Message::HoneyBadger(_) => protocol == ProtocolName::Honeybadger,
+        Message::Eventual(_) => false,
         Message::Forward(_) => true,
     };
     hold!(PROPERTY, is_own, "node {node} sends a message of another protocol in group {group}");

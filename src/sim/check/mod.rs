@@ -134,6 +134,7 @@ impl Checks {
                 self.raft.burst(host, core, effects, &mut self.coverage);
             }
             Engine::Pbft(core) => self.pbft.burst(hosts, host, core, effects, &mut self.coverage),
+            Engine::Eventual(_) => unreachable!("`sim::eventual` runs it"),
             Engine::Paxos(core) => self.paxos_burst(host, core.replica(), effects),
             Engine::MultiPaxos(core) => self.paxos_burst(host, core.replica(), effects),
             Engine::HoneyBadger(core) => {
@@ -192,7 +193,7 @@ impl Checks {
                 self.reached(verdict);
                 match engine {
                     Engine::Raft(core) => self.raft.committed(core, entry, &mut self.coverage),
-                    Engine::Pbft(_) => (),
+                    Engine::Pbft(_) | Engine::Eventual(_) => (),
                     Engine::Paxos(_) | Engine::MultiPaxos(_) => self.check_chosen(hosts, entry),
                     Engine::HoneyBadger(_) => self.honeybadger.committed(entry),
                 }

@@ -183,6 +183,8 @@ impl Largest {
             Mget => args.map(|key| self.string(key) + SMALL_BYTES).sum(),
             Hgetall | Hkeys | Hvals | Hscan => self.record(key()) + SMALL_BYTES,
             ModelAggregate | ModelParams => string() + 8 * SMALL_BYTES,
+            // Only an estimate: a key can have a value from each member.
+            ConflictList => 2 * string() + 8 * SMALL_BYTES,
             ModelInfo => string() + MODEL_INFO_BYTES,
             VersionPublish | VersionMerge | VersionCompare | VersionHeads | VersionGet | VersionList => {
                 crate::resp::versions::reply_bytes_max(op)

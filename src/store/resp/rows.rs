@@ -37,6 +37,8 @@ commands! {
         Setnx = 68 "SETNX" 3 [WRITE DENYOOM FAST] ONE "OW insert" "1.0.0" "Sets the string value of a key if the key does not exist.";
         Getset = 69 "GETSET" 3 [WRITE DENYOOM FAST] ONE "RW access update" "1.0.0" "Sets the string value of a key and returns the previous one.";
         Incrbyfloat = 70 "INCRBYFLOAT" 3 [WRITE DENYOOM FAST] ONE "RW access update" "2.6.0" "Adds a number to the floating-point value of a key.";
+        ConflictList = 232 "CONFLICT.LIST" 2 [READONLY FAST NOSCRIPT] ONE "RO access" "1.0.0" "Returns a token and the concurrent values of a string.";
+        ConflictResolve = 233 "CONFLICT.RESOLVE" 4 [WRITE DENYOOM NOSCRIPT] ONE "OW update" "1.0.0" "Replaces the values that a token covers.";
     }
     data Generic {
         Del = 20 "DEL" -2 [WRITE] ALL "RM delete" "1.0.0" "Deletes keys.";

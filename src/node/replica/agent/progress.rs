@@ -6,8 +6,9 @@ use crate::replica::catch_up::CatchUp;
 use crate::replica::invariants::{self, Observer};
 use quorate_core::base::{GROUP_ONE, GroupId, Instant, Number, Slot, Stamp};
 use quorate_core::protocol::{Lead, Standing};
+use quorate_core::wire::crdt::Packets;
 use quorate_core::wire::grouped::append_selected;
-use quorate_core::wire::hop::{Keep, SnapshotId, StateHead};
+use quorate_core::wire::hop::{Keep, Opened, SnapshotId, StateHead};
 use std::time::Duration;
 
 /// How often a leader publishes its followers' progress: about as often as they reply.
@@ -22,6 +23,8 @@ pub(super) struct Progress {
     memory: Number,
     due: Number,
     settled: Number,
+    /// What the store has for the core, if the group is eventual.
+    packets: Option<Packets>,
     /// The last applied slot that the core knows of.
     pub applied_seen: Slot,
     catch_up: CatchUp,
@@ -35,9 +38,10 @@ impl Progress {
     pub fn of_first(heard: &Heard, told: Told, last: Slot) -> Progress {
         Progress::new(told, [&heard.applied, &heard.memory, &heard.due, &heard.settled], last)
     }
-    pub fn of(Group { told, store, handover, .. }: &Group, last: Slot) -> Progress {
+    pub fn of(Group { told, store, handover, class, .. }: &Group, last: Slot) -> Progress {
+        let packets = class.protocol.capabilities().is_eventual().then(|| store.packets.clone());
         let numbers = [&store.applied, &store.memory, &store.due, &store.settled];
-        Progress { handover: handover.clone(), ..Progress::new(told.clone(), numbers, last) }
+        Progress { handover: handover.clone(), packets, ..Progress::new(told.clone(), numbers, last) }
     }
     /// The group has the core of another era, which hears of the store's state anew.
     pub fn restart(&mut self) {
@@ -53,6 +57,7 @@ impl Progress {
             memory,
             due,
             settled,
+            packets: None,
             applied_seen: Slot::ZERO,
             catch_up,
             observer,
@@ -70,6 +75,13 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             let applied = Slot(progress.applied.get());
             if progress.applied_seen < applied {
                 progress.applied_seen = applied;
+                for packet in progress.packets.iter().flat_map(Packets::take) {
+                    shard.receive(
+                        now,
+                        Stamp::ZERO,
+                        Opened::assumed(shard.origin().node, group, packet.into()),
+                    );
+                }
                 let due = Some(Stamp(progress.due.get())).filter(|due| due.0 != u64::MAX);
                 if group != GROUP_ONE {
                     shard.follow_store(group, progress.handover.state(), progress.settled.get());

@@ -1,0 +1,27 @@
+//! [`Mailbox`]: values that flow upstream between two agents. It never blocks, so it cannot close a cycle of full rings.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+/// A shared list. Its users must bound it, by making only a few values for each one that flows downstream.
+#[derive(Clone)]
+pub struct Mailbox<T>(Arc<Mutex<Vec<T>>>);
+
+impl<T> Default for Mailbox<T> {
+    fn default() -> Mailbox<T> {
+        Mailbox(Arc::default())
+    }
+}
+
+impl<T> Mailbox<T> {
+    /// Appends a value.
+    pub fn push(&self, value: T) {
+        self.lock().push(value);
+    }
+    /// Takes all values, in order.
+    pub fn take(&self) -> Vec<T> {
+        std::mem::take(&mut self.lock())
+    }
+    fn lock(&self) -> MutexGuard<'_, Vec<T>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

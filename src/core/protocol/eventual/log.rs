@@ -1,0 +1,235 @@
+//! [`Log`]: one replica's own log. It commits each entry once it is durable, and after a start replays the entries above the snapshot.
+
+use crate::base::{JobId, NodeId, Origin, Slot, Stamp, Term, Ticket};
+use crate::limits::MIB;
+use crate::protocol::{Fetch, Fetched, Hole, Outbox};
+use crate::wire::crdt::{LANE, Packet};
+use crate::wire::hop::SnapshotId;
+use crate::wire::{Batch, Entry, EntryKind, Record};
+use std::collections::VecDeque;
+
+/// The term of all entries. A restored backup begins in it too.
+const TERM: Term = Term(1);
+/// With this many entries or bytes not yet applied, the updates of peers wait, so that they leave room for clients.
+const CONGESTED: (usize, usize) = (1024, 32 * MIB);
+/// With this many, batches are refused.
+const FULL: (usize, usize) = (4096, 128 * MIB);
+/// The entries and bytes of one read during the replay.
+const FETCHED: (usize, usize) = (256, MIB);
+
+/// What the records of a log add up to.
+#[derive(Default)]
+pub struct Replay {
+    floor: Slot,
+    /// The log has all entries after `gap` up to `last`.
+    gap: Slot,
+    last: Slot,
+    stamp: Stamp,
+}
+
+impl Replay {
+    pub(super) fn record(&mut self, record: Record) -> Result<(), Hole> {
+        match record {
+            Record::Entry { entry, .. } => {
+                if entry.slot != self.last.next() {
+                    self.gap = Slot(entry.slot.0.saturating_sub(1));
+                }
+                (self.last, self.stamp) = (entry.slot, entry.stamp);
+            }
+            Record::Floor { slot, .. } => self.floor = self.floor.max(slot),
+            Record::Vote { .. } => {}
+            _ => return Err(Hole::OtherProtocol),
+        }
+        Ok(())
+    }
+}
+
+/// Invariant: `applied <= commit <= last`, and `recovered <= last`.
+pub(super) struct Log {
+    me: NodeId,
+    memory_mib_max: u32,
+    floor: Slot,
+    /// The last slot of earlier incarnations.
+    recovered: Slot,
+    last: Slot,
+    stamp: Stamp,
+    commit: Slot,
+    applied: Slot,
+    durable: Ticket,
+    /// The entries above `recovered` that are not committed.
+    uncommitted: VecDeque<(Ticket, Entry)>,
+    /// The slot and size of the entries above `recovered` that are not applied, and the sum of the sizes.
+    unapplied: VecDeque<(Slot, usize)>,
+    unapplied_bytes: usize,
+    /// The first slot of the last read, which is also its job's id.
+    fetch_from: Slot,
+    fetch: FetchState,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum FetchState {
+    Idle,
+    Pending,
+    Failed,
+}
+
+impl Log {
+    pub fn recover(
+        replay: &Replay,
+        snapshot: SnapshotId,
+        me: NodeId,
+        memory_mib_max: u32,
+    ) -> Result<Log, Hole> {
+        if snapshot.slot < replay.floor {
+            return Err(Hole::Snapshot { floor: replay.floor, snapshot: snapshot.slot });
+        }
+        if snapshot.slot < replay.gap {
+            return Err(Hole::Entries { expected: snapshot.slot.next(), found: replay.gap.next() });
+        }
+        let last = replay.last.max(snapshot.slot);
+        Ok(Log {
+            me,
+            memory_mib_max,
+            floor: replay.floor,
+            recovered: last,
+            last,
+            stamp: replay.stamp.max(snapshot.stamp),
+            commit: snapshot.slot,
+            applied: snapshot.slot,
+            durable: Ticket::ZERO,
+            uncommitted: VecDeque::new(),
+            unapplied: VecDeque::new(),
+            unapplied_bytes: 0,
+            fetch_from: Slot::ZERO,
+            fetch: FetchState::Idle,
+        })
+    }
+
+    /// A crash may have come between a snapshot and its record.
+    pub fn start(&mut self, out: &mut Outbox) {
+        self.compact(self.commit, out);
+    }
+    pub fn last(&self) -> Slot {
+        self.last
+    }
+    pub fn commit(&self) -> Slot {
+        self.commit
+    }
+    /// Every write that this replica has acknowledged or shown is at or below this slot.
+    pub fn read_index(&self) -> Slot {
+        self.commit.max(self.recovered)
+    }
+    pub fn is_applied(&self, slot: Slot) -> bool {
+        slot <= self.applied
+    }
+    pub fn is_replaying(&self) -> bool {
+        self.commit < self.recovered
+    }
+    pub fn is_congested(&self) -> bool {
+        self.exceeds(CONGESTED)
+    }
+    pub fn is_full(&self) -> bool {
+        self.exceeds(FULL)
+    }
+    fn exceeds(&self, (entries, bytes): (usize, usize)) -> bool {
+        entries <= self.unapplied.len() || bytes <= self.unapplied_bytes
+    }
+
+    pub fn append_batch(&mut self, batch: Batch, clock: Stamp, out: &mut Outbox) {
+        let Batch { origin, sequence, floor, body, .. } = batch;
+        let kind = if sequence == 0 && body.is_empty() { EntryKind::Empty } else { EntryKind::Batch };
+        self.stamp = self.stamp.max(clock);
+        let memory_mib_max = self.memory_mib_max;
+        self.append(Entry { kind, origin, sequence, floor, memory_mib_max, body, ..Entry::default() }, out);
+    }
+
+    /// The slot serves as the sequence number, so the session table admits every packet.
+    pub fn append_packet(&mut self, Packet(body): Packet, out: &mut Outbox) -> Slot {
+        let (origin, sequence) = (Origin { node: self.me, lane: LANE, boot: 0 }, self.last.next().0);
+        let kind = EntryKind::Batch;
+        self.append(Entry { kind, origin, sequence, floor: sequence, body, ..Entry::default() }, out);
+        self.last
+    }
+
+    fn append(&mut self, entry: Entry, out: &mut Outbox) {
+        self.last = self.last.next();
+        let entry = Entry { term: TERM, slot: self.last, stamp: self.stamp, ..entry };
+        self.unapplied.push_back((entry.slot, entry.body.len()));
+        self.unapplied_bytes += entry.body.len();
+        let ticket = out.append(Record::Entry { group: out.group(), entry: entry.clone() });
+        self.uncommitted.push_back((ticket, entry));
+    }
+
+    pub fn durable(&mut self, ticket: Ticket) {
+        self.durable = ticket;
+    }
+
+    pub fn applied(&mut self, slot: Slot) {
+        self.applied = self.applied.max(slot);
+        while let Some(&(_, bytes)) = self.unapplied.front().filter(|(first, _)| *first <= slot) {
+            self.unapplied_bytes -= bytes;
+            self.unapplied.pop_front();
+        }
+    }
+
+    /// Peers never read this log, so it need not keep anything that a snapshot holds.
+    pub fn compact(&mut self, slot: Slot, out: &mut Outbox) {
+        if self.floor < slot {
+            self.floor = slot;
+            out.append(Record::Floor {
+                group: out.group(),
+                slot,
+                term: TERM,
+                stamp: Stamp::ZERO,
+                reset: false,
+            });
+        }
+    }
+
+    pub fn fetched(&mut self, job: JobId, found: Fetched, out: &mut Outbox) {
+        if self.fetch != FetchState::Pending || job.0 != self.fetch_from.0 {
+            return;
+        }
+        self.fetch = FetchState::Failed;
+        let Fetched::Entries(entries) = found else { return };
+        for entry in entries {
+            if entry.slot == self.commit.next() && self.is_replaying() {
+                (self.commit, self.fetch) = (entry.slot, FetchState::Idle);
+                out.commit(entry);
+            }
+        }
+    }
+
+    pub fn retry_fetch(&mut self) {
+        if self.fetch == FetchState::Failed {
+            self.fetch = FetchState::Idle;
+        }
+    }
+
+    pub fn settle(&mut self, out: &mut Outbox) {
+        if self.is_replaying() {
+            // One read is applied while the next is under way.
+            if self.fetch == FetchState::Idle && self.fetch_from <= self.applied.next() {
+                (self.fetch_from, self.fetch) = (self.commit.next(), FetchState::Pending);
+                let count = FETCHED.0.min((self.recovered.0 - self.commit.0) as usize);
+                out.ship(
+                    JobId(self.fetch_from.0),
+                    Fetch::Entries { from: self.fetch_from, count, bytes: FETCHED.1 },
+                );
+            }
+            return;
+        }
+        while self.uncommitted.front().is_some_and(|(ticket, _)| *ticket <= self.durable)
+            && let Some((_, entry)) = self.uncommitted.pop_front()
+        {
+            self.commit = entry.slot;
+            out.commit(entry);
+        }
+    }
+
+    pub fn check(&self) {
+        assert!(self.applied <= self.commit);
+        assert_eq!(self.read_index().0 + self.uncommitted.len() as u64, self.last.0);
+        assert_eq!(self.unapplied_bytes, self.unapplied.iter().map(|(_, bytes)| bytes).sum::<usize>());
+    }
+}

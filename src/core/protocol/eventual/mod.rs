@@ -1,0 +1,205 @@
+//! [`Eventual`]: the core of a class whose replicas accept writes without a quorum. `docs/internals/EVENTUAL.md` has the design.
+//!
+//! Each replica has a log of its own (`log`), which holds its clients' batches and the packets that its store must merge or answer. An
+//! entry is committed as soon as it is durable. The store sends packets back, which the host delivers as messages from this replica itself.
+//!
+//! - `delivery`: the updates of peers enter the log in causal order.
+//! - `peers`: replicas exchange version vectors, which show who lags and which writes are stable.
+//! - `repair`: a replica that lags fetches the difference from a peer.
+
+mod delivery;
+mod log;
+mod peers;
+mod registered;
+mod repair;
+
+use super::{FaultKind, Input, Outbox, Protocol, RefusalKind, Refused, Room, Target};
+use crate::base::{Instant, NodeId, NodeSet, Slot};
+use crate::wire::crdt::{Message, Packet, Report, VersionVector};
+use delivery::Delivery;
+use log::Log;
+use peers::Peers;
+use repair::Repair;
+use std::time::Duration;
+
+/// The period of all background work. The timer runs only while there is some.
+const TICK: Duration = Duration::from_millis(100);
+
+/// One replica of an eventual group.
+pub struct Eventual {
+    me: NodeId,
+    boot: u64,
+    members: NodeSet,
+    log: Log,
+    has_started: bool,
+    /// The store's last report; `None` until it has applied the log of earlier incarnations.
+    store: Option<Report>,
+    delivery: Delivery,
+    peers: Peers,
+    repair: Option<Box<Repair>>,
+    answer_bytes_max: usize,
+    /// The number of the last request of a repair.
+    request: u64,
+    /// The stable writes of the last collection, and its slot.
+    collected: (VersionVector, Slot),
+    has_room: bool,
+    tick: Option<Instant>,
+}
+
+impl Protocol for Eventual {
+    type Message = Packet;
+
+    fn step(&mut self, now: Instant, input: Input<Packet>, out: &mut Outbox) {
+        self.start(out);
+        match input {
+            Input::Propose { batch, .. } if self.log.is_full() => {
+                out.refuse(Refused::Batch(batch), RefusalKind::Overloaded);
+            }
+            Input::Propose { batch, clock } => self.log.append_batch(batch, clock, out),
+            Input::Read { id } => out.read_at(id, self.log.read_index()),
+            Input::Receive { from, message } if from == self.me => self.receive_from_store(message, out),
+            Input::Receive { from, .. } if !self.members.contains(from) => {
+                out.fault(from, FaultKind::NotMember)
+            }
+            Input::Receive { from, message } => self.receive(from, &message, out),
+            Input::Durable { ticket } => self.log.durable(ticket),
+            Input::Applied { slot } => self.log.applied(slot),
+            Input::Fetched { job, found } => self.log.fetched(job, found, out),
+            Input::Snapshotted { slot, .. } => self.log.compact(slot, out),
+            Input::Links { linked } => self.peers.set_links(linked),
+            Input::Lost { peer } => self.peers.lost(peer),
+            Input::Timeout if self.tick.is_some_and(|tick| tick <= now) => {
+                self.tick = None;
+                self.on_tick(now, out);
+            }
+            _ => {}
+        }
+    }
+
+    fn settle(&mut self, now: Instant, out: &mut Outbox) {
+        self.start(out);
+        if let Some(store) = &self.store {
+            while self.has_room
+                && !self.log.is_congested()
+                && let Some(update) = self.delivery.next()
+            {
+                self.log.append_packet(update, out);
+            }
+            self.peers.confirm(&store.vector);
+            if store.is_collecting {
+                self.collect(out);
+            }
+            self.continue_repair(now, out);
+        }
+        self.log.settle(out);
+        if self.tick.is_none() && self.has_background_work() {
+            self.tick = Some(now.after(TICK));
+        }
+    }
+
+    fn deadline(&self) -> Option<Instant> {
+        self.tick
+    }
+
+    fn check(&self) {
+        self.log.check();
+        self.delivery.check();
+        assert!(self.store.as_ref().is_none_or(|store| self.delivery.vector().covers(&store.vector)));
+    }
+}
+
+impl Eventual {
+    fn start(&mut self, out: &mut Outbox) {
+        if !std::mem::replace(&mut self.has_started, true) {
+            self.log.start(out);
+            self.reset_store(out);
+        }
+    }
+
+    fn reset_store(&mut self, out: &mut Outbox) {
+        self.log.append_packet(Message::Start { me: self.me, boot: self.boot }.packet(), out);
+    }
+
+    fn receive_from_store(&mut self, packet: Packet, out: &mut Outbox) {
+        let to = match Message::decode(packet.0.bytes()) {
+            Some(Message::Report(report)) if report.boot == self.boot => {
+                self.delivery.include(&report.vector);
+                self.store = Some(report);
+                return;
+            }
+            // The store is replaying the log, and an earlier incarnation has sent these.
+            _ if self.store.is_none() => return,
+            Some(Message::Differences { id, nodes, are_leaves }) => {
+                return self.receive_differences(id, nodes, are_leaves);
+            }
+            Some(Message::Update(_)) => Target::Others,
+            Some(Message::Hashes { id, .. }) => Target::One(id.node),
+            Some(Message::Changes(changes)) => Target::One(changes.id.node),
+            _ => return,
+        };
+        out.send(to, packet);
+    }
+
+    fn receive(&mut self, from: NodeId, packet: &Packet, out: &mut Outbox) {
+        match Message::decode(packet.0.bytes()) {
+            Some(Message::Status { vector, acknowledged, wants_reply }) => {
+                self.peers.receive_status(from, &vector, acknowledged, wants_reply);
+            }
+            Some(Message::Update(update)) if update.last.node == from => {
+                self.delivery.hold(update, packet.clone());
+            }
+            Some(Message::HashRequest(id, _)) if id.node == from => self.serve(packet, out),
+            Some(Message::ChangeRequest(request)) if request.id.node == from => self.serve(packet, out),
+            Some(answer @ (Message::Hashes { .. } | Message::Changes(_))) => {
+                self.receive_answer(from, answer, packet, out);
+            }
+            _ => out.fault(from, FaultKind::Malformed),
+        }
+    }
+
+    /// Passes a peer's request to the store. The peer repeats one that is dropped.
+    fn serve(&mut self, request: &Packet, out: &mut Outbox) {
+        if self.store.is_some() && !self.log.is_full() {
+            self.log.append_packet(request.clone(), out);
+        }
+    }
+
+    fn on_tick(&mut self, now: Instant, out: &mut Outbox) {
+        self.log.retry_fetch();
+        let Some(store) = &self.store else { return };
+        self.peers.send_statuses(now, &store.vector, out);
+        let source = self.peers.source(now, self.delivery.vector());
+        match source.filter(|_| self.repair.is_none() && self.has_room && !self.log.is_congested()) {
+            Some(source) => self.begin_repair(source),
+            None => self.retry_repair(now, out),
+        }
+        self.collect(out);
+    }
+
+    /// The stable writes, if the store may be able to collect tombstones with them.
+    fn collectable(&self) -> Option<VersionVector> {
+        let store = self.store.as_ref().filter(|store| 0 < store.tombstones && self.has_room)?;
+        let stable = self.peers.stable(&store.vector);
+        (store.is_collecting || stable != self.collected.0).then_some(stable)
+    }
+
+    fn collect(&mut self, out: &mut Outbox) {
+        if self.log.is_applied(self.collected.1)
+            && let Some(stable) = self.collectable()
+        {
+            let slot = self.log.append_packet(Message::Collect(stable.clone()).packet(), out);
+            self.collected = (stable, slot);
+        }
+    }
+
+    fn has_background_work(&self) -> bool {
+        let Some(store) = &self.store else { return self.log.is_replaying() };
+        self.repair.is_some()
+            || self.peers.have_work(&store.vector, self.delivery.vector())
+            || self.collectable().is_some()
+    }
+
+    fn set_room(&mut self, room: Room) {
+        self.has_room = room != Room::None;
+    }
+}

@@ -1,0 +1,143 @@
+//! [`Repair`]: fetches the writes that a peer has and this replica lacks. One request is open at a time, and the source keeps no state.
+//!
+//! 1. Descend both Merkle trees, a level per request, to the leaves that differ.
+//! 2. Fetch the missing versions in those leaves. The store stages them.
+//! 3. The source has accepted writes meanwhile. Fetch the leaves that have changed since the previous round began, until one answer holds
+//!    a whole round. The staged versions then add up to one state of the source, and the store merges them in one entry. So readers
+//!    never see a write without the writes that it depends on.
+
+use super::Eventual;
+use crate::base::{Instant, NodeId, Slot};
+use crate::protocol::{Outbox, Target};
+use crate::wire::crdt::{ChangeRequest, Message, Nodes, Packet, RequestId, Scope, VersionVector};
+use std::time::Duration;
+
+/// The wait for the first answer to a request. It doubles with each attempt.
+const ANSWER_WITHIN: Duration = Duration::from_millis(500);
+const ATTEMPTS_MAX: u32 = 4;
+
+pub(super) struct Repair {
+    source: NodeId,
+    step: Step,
+    /// The store must apply this slot, the last answer, before the repair continues.
+    logged: Slot,
+    /// The source's vector when the current round began.
+    round_start: Option<VersionVector>,
+    /// The writes that earlier rounds have covered.
+    covered: VersionVector,
+    /// The scope of the current round, once the descent has ended.
+    scope: Option<Scope>,
+    has_staged: bool,
+}
+
+enum Step {
+    /// Ask for the children of these nodes.
+    Descend(Nodes),
+    /// Ask for changes from this cursor on.
+    Fetch(Vec<u8>),
+    AwaitSource {
+        request: Packet,
+        attempts: u32,
+        until: Instant,
+    },
+    /// The store compares hashes.
+    AwaitStore,
+    Merge,
+}
+
+impl Eventual {
+    pub(super) fn begin_repair(&mut self, source: NodeId) {
+        self.repair = Some(Box::new(Repair {
+            source,
+            step: Step::Descend(Nodes { level: 0, numbers: vec![0] }),
+            logged: Slot::ZERO,
+            round_start: None,
+            covered: VersionVector::default(),
+            scope: None,
+            has_staged: false,
+        }));
+    }
+
+    /// Sends the next request, or ends the repair.
+    pub(super) fn continue_repair(&mut self, now: Instant, out: &mut Outbox) {
+        let Some(repair) = self.repair.as_mut().filter(|repair| self.log.is_applied(repair.logged)) else {
+            return;
+        };
+        let id = RequestId { node: self.me, number: self.request.wrapping_add(1) };
+        let request = match (&repair.step, &repair.scope) {
+            (Step::Descend(nodes), _) => Message::HashRequest(id, nodes.clone()).packet(),
+            (Step::Fetch(cursor), Some(scope)) => {
+                let (mut known, is_first) = (repair.covered.clone(), !repair.has_staged);
+                known.merge(self.delivery.vector());
+                let (bytes_max, scope) = (self.answer_bytes_max as u64, scope.clone());
+                Message::ChangeRequest(ChangeRequest { id, is_first, bytes_max, known, scope, cursor })
+                    .packet()
+            }
+            (Step::Merge, _) => {
+                self.repair = None;
+                return;
+            }
+            _ => return,
+        };
+        self.request = id.number;
+        out.send(Target::One(repair.source), request.clone());
+        repair.step = Step::AwaitSource { request, attempts: 1, until: now.after(ANSWER_WITHIN) };
+    }
+
+    /// Repeats a request that has no answer, or gives the repair up.
+    pub(super) fn retry_repair(&mut self, now: Instant, out: &mut Outbox) {
+        let Some(repair) = &mut self.repair else { return };
+        let Step::AwaitSource { request, attempts, until } = &mut repair.step else { return };
+        if !self.peers.is_linked(repair.source) || (*until <= now && ATTEMPTS_MAX <= *attempts) {
+            self.peers.postpone_source(now, repair.source);
+            if self.repair.take().is_some_and(|repair| repair.has_staged) {
+                self.reset_store(out);
+            }
+        } else if *until <= now {
+            *until = now.after(ANSWER_WITHIN * (1 << *attempts));
+            *attempts += 1;
+            out.send(Target::One(repair.source), request.clone());
+        }
+    }
+
+    pub(super) fn receive_answer(
+        &mut self,
+        from: NodeId,
+        answer: Message<'_>,
+        packet: &Packet,
+        out: &mut Outbox,
+    ) {
+        let is_awaited = |repair: &&mut Box<Repair>| {
+            repair.source == from && matches!(repair.step, Step::AwaitSource { .. })
+        };
+        let Some(repair) = self.repair.as_mut().filter(is_awaited) else { return };
+        let open = RequestId { node: self.me, number: self.request };
+        repair.step = match answer {
+            Message::Hashes { id, vector, .. } if id == open && repair.scope.is_none() => {
+                repair.round_start.get_or_insert(vector);
+                Step::AwaitStore
+            }
+            Message::Changes(changes) if changes.id == open && repair.scope.is_some() => {
+                repair.has_staged = true;
+                let start = repair.round_start.take().unwrap_or(changes.vector);
+                if changes.cursor.is_empty() {
+                    (repair.scope, repair.covered) = (Some(Scope::Since(start.total())), start);
+                } else {
+                    repair.round_start = Some(start);
+                }
+                if changes.is_last { Step::Merge } else { Step::Fetch(changes.cursor.to_vec()) }
+            }
+            _ => return,
+        };
+        repair.logged = self.log.append_packet(packet.clone(), out);
+    }
+
+    pub(super) fn receive_differences(&mut self, id: RequestId, nodes: Nodes, are_leaves: bool) {
+        let Some(repair) = self.repair.as_mut().filter(|_| id.number == self.request) else { return };
+        if are_leaves || nodes.numbers.is_empty() {
+            (repair.scope, repair.step) = (Some(Scope::Leaves(nodes)), Step::Fetch(Vec::new()));
+        } else {
+            repair.step = Step::Descend(nodes);
+        }
+    }
+}

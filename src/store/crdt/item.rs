@@ -1,0 +1,258 @@
+//! The data type of an eventual class. An *item* is a string, a field, a member or a key's deadline. Its state is the set of its
+//! [`Version`]s that no write has superseded, so it has several only after concurrent writes.
+//!
+//! ```text
+//! name      key length u16 (big endian) · key · kind u8 · field or member
+//! version   dot · time u64 · resets u8 · (dot · run u64 · total i64)... · 0 | 1 length u32 value | 2 run u64 total i64
+//! change    name length u32 · name · versions u16 · dot... · version
+//! ```
+
+use crate::numbers::parse_i64;
+use bytes::{Buf, BufMut};
+use quorate_core::base::NodeId;
+use quorate_core::wire::crdt::{Dot, VersionVector};
+use std::borrow::Cow;
+
+/// What an item is. If concurrent writes give a key several types, clients see the first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum Kind {
+    String,
+    Field,
+    Member,
+    Deadline,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Name<'a> {
+    pub key: &'a [u8],
+    pub kind: Kind,
+    /// Empty for a string and a deadline.
+    pub element: &'a [u8],
+}
+
+impl<'a> Name<'a> {
+    pub fn of(key: &'a [u8], kind: Kind) -> Name<'a> {
+        Name { key, kind, element: &[] }
+    }
+    /// The names of one key sort together, by kind.
+    pub fn encode(self) -> Vec<u8> {
+        [&(self.key.len() as u16).to_be_bytes(), self.key, &[self.kind as u8], self.element].concat()
+    }
+    pub fn decode(mut bytes: &'a [u8]) -> Option<Name<'a>> {
+        let length = bytes.try_get_u16().ok()?;
+        let key = bytes.split_off(..usize::from(length))?;
+        let kinds = [Kind::String, Kind::Field, Kind::Member, Kind::Deadline];
+        let kind = *kinds.get(usize::from(bytes.try_get_u8().ok()?))?;
+        Some(Name { key, kind, element: bytes })
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct Version {
+    pub dot: Dot,
+    /// The hybrid logical clock of the write; 0 for a deletion that loses against every concurrent write.
+    pub time: u64,
+    /// The increments that this write has overwritten: for each replica, the last one that it knew of.
+    pub resets: Vec<(Dot, Count)>,
+    pub content: Content,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) enum Content {
+    /// A tombstone.
+    Deleted,
+    Value(Vec<u8>),
+    Count(Count),
+}
+
+/// The sum of one replica's increments since it last saw the item overwritten.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct Count {
+    /// The counter of the first increment's dot.
+    pub run: u64,
+    pub total: i64,
+}
+
+impl Count {
+    fn encode(self, out: &mut Vec<u8>) {
+        out.put_u64_le(self.run);
+        out.put_i64_le(self.total);
+    }
+    fn decode(bytes: &mut &[u8]) -> Option<Count> {
+        Some(Count { run: bytes.try_get_u64_le().ok()?, total: bytes.try_get_i64_le().ok()? })
+    }
+}
+
+impl Version {
+    /// The higher priority wins.
+    pub fn priority(&self) -> (u64, Dot) {
+        (self.time, self.dot)
+    }
+    pub fn value(&self) -> Option<&[u8]> {
+        if let Content::Value(value) = &self.content { Some(value) } else { None }
+    }
+    pub fn count(&self) -> Option<Count> {
+        if let Content::Count(count) = self.content { Some(count) } else { None }
+    }
+    pub fn is_tombstone(&self) -> bool {
+        self.content == Content::Deleted
+    }
+    /// Whether this is a deletion that has won against the concurrent value `other`.
+    pub fn shadows(&self, other: &Version) -> bool {
+        self.is_tombstone() && other.value().is_some() && other.priority() < self.priority()
+    }
+
+    fn encode(&self, out: &mut Vec<u8>) {
+        self.dot.encode(out);
+        out.put_u64_le(self.time);
+        out.put_u8(self.resets.len() as u8);
+        for (dot, count) in &self.resets {
+            dot.encode(out);
+            count.encode(out);
+        }
+        match &self.content {
+            Content::Deleted => out.put_u8(0),
+            Content::Value(value) => {
+                out.put_u8(1);
+                put_bytes(out, value);
+            }
+            Content::Count(count) => {
+                out.put_u8(2);
+                count.encode(out);
+            }
+        }
+    }
+    fn decode(bytes: &mut &[u8]) -> Option<Version> {
+        let (dot, time) = (Dot::decode(bytes)?, bytes.try_get_u64_le().ok()?);
+        let resets = (0..bytes.try_get_u8().ok()?)
+            .map(|_| Some((Dot::decode(bytes)?, Count::decode(bytes)?)))
+            .collect::<Option<_>>()?;
+        let content = match bytes.try_get_u8().ok()? {
+            0 => Content::Deleted,
+            1 => Content::Value(take_bytes(bytes)?.to_vec()),
+            2 => Content::Count(Count::decode(bytes)?),
+            _ => return None,
+        };
+        Some(Version { dot, time, resets, content })
+    }
+}
+
+pub(super) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
+    out.put_u32_le(bytes.len() as u32);
+    out.put_slice(bytes);
+}
+
+pub(super) fn take_bytes<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let length = bytes.try_get_u32_le().ok()?;
+    bytes.split_off(..length as usize)
+}
+
+/// Invariant: the dots of the versions rise.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(super) struct Item(pub Vec<Version>);
+
+impl Item {
+    pub fn encode(&self) -> Vec<u8> {
+        let mut out = Vec::new();
+        self.0.iter().for_each(|version| version.encode(&mut out));
+        out
+    }
+    pub fn decode(mut bytes: &[u8]) -> Item {
+        Item(std::iter::from_fn(|| Version::decode(&mut bytes)).collect())
+    }
+    pub fn dots(&self) -> impl Iterator<Item = Dot> {
+        self.0.iter().map(|version| version.dot)
+    }
+    /// Whether a deletion would change nothing.
+    pub fn is_deleted(&self) -> bool {
+        self.0.iter().all(Version::is_tombstone)
+    }
+    pub fn is_shadowed(&self, version: &Version) -> bool {
+        self.0.iter().any(|other| other.shadows(version))
+    }
+    /// The concurrent values, the last writer's first.
+    pub fn values(&self) -> Vec<&Version> {
+        let mut values: Vec<_> =
+            self.0.iter().filter(|one| one.value().is_some() && !self.is_shadowed(one)).collect();
+        values.sort_unstable_by_key(|version| std::cmp::Reverse(version.priority()));
+        values
+    }
+
+    /// What clients read: the last writer's value plus the increments that no write has overwritten. They are ignored if that value is
+    /// not an integer.
+    pub fn visible(&self) -> Option<Cow<'_, [u8]>> {
+        let base = self.values().into_iter().next().and_then(Version::value);
+        let increments = self.0.iter().filter_map(|version| {
+            let count = version.count()?;
+            Some(count.total.wrapping_sub(self.reset_of(version.dot.node, count.run)))
+        });
+        match increments.reduce(i64::wrapping_add).zip(base.map_or(Some(0), parse_i64)) {
+            Some((sum, base)) => Some(base.wrapping_add(sum).to_string().into_bytes().into()),
+            None => base.map(Cow::Borrowed),
+        }
+    }
+
+    /// How much of a run of increments has been overwritten.
+    fn reset_of(&self, node: NodeId, run: u64) -> i64 {
+        let resets = self.0.iter().flat_map(|version| &version.resets);
+        let of_run = resets.filter(|(dot, count)| dot.node == node && count.run == run);
+        of_run.max_by_key(|(dot, _)| *dot).map_or(0, |(_, count)| count.total)
+    }
+
+    /// The resets of a write that overwrites this item. An increment that is still on its way includes the total before it.
+    pub fn resets(&self) -> Vec<(Dot, Count)> {
+        let earlier = self.0.iter().flat_map(|version| version.resets.iter().copied());
+        let mut resets: Vec<_> =
+            earlier.chain(self.0.iter().filter_map(|one| Some((one.dot, one.count()?)))).collect();
+        resets.sort_unstable_by_key(|(dot, _)| std::cmp::Reverse(*dot));
+        resets.dedup_by_key(|(dot, _)| dot.node);
+        resets
+    }
+
+    /// The tombstones that await collection. One that resets a live count is still needed, until the next write overwrites both.
+    pub fn tombstones(&self) -> impl Iterator<Item = &Version> {
+        let is_live = |(dot, reset): &(Dot, Count)| {
+            self.0
+                .iter()
+                .any(|one| one.dot.node == dot.node && one.count().is_some_and(|c| c.run == reset.run))
+        };
+        self.0.iter().filter(move |version| version.is_tombstone() && !version.resets.iter().any(is_live))
+    }
+
+    pub fn insert(&mut self, version: Version) {
+        if let Err(at) = self.0.binary_search_by_key(&version.dot, |other| other.dot) {
+            self.0.insert(at, version);
+        }
+    }
+
+    /// Merges a change from a replica that had the writes in `theirs`, into a replica that has those in `ours`. A version that one of
+    /// them has seen and no longer holds was superseded there.
+    pub fn merge(&mut self, change: Change<'_>, theirs: &VersionVector, ours: &VersionVector) {
+        self.0.retain(|version| !theirs.contains(version.dot) || change.dots.contains(&version.dot));
+        if !ours.contains(change.version.dot) {
+            self.insert(change.version);
+        }
+    }
+}
+
+/// One version of an item, as it travels to another replica.
+pub(super) struct Change<'a> {
+    pub name: Name<'a>,
+    /// All versions that the item has at the sender.
+    pub dots: Vec<Dot>,
+    pub version: Version,
+}
+
+impl<'a> Change<'a> {
+    pub fn encode(out: &mut Vec<u8>, name: &[u8], item: &Item, version: &Version) {
+        put_bytes(out, name);
+        out.put_u16_le(item.0.len() as u16);
+        item.dots().for_each(|dot| dot.encode(out));
+        version.encode(out);
+    }
+    pub fn decode(bytes: &mut &'a [u8]) -> Option<Change<'a>> {
+        let name = Name::decode(take_bytes(bytes)?)?;
+        let dots = (0..bytes.try_get_u16_le().ok()?).map(|_| Dot::decode(bytes)).collect::<Option<_>>()?;
+        Some(Change { name, dots, version: Version::decode(bytes)? })
+    }
+}
