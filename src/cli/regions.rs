@@ -12,6 +12,10 @@ use quorate_runtime::config::regions;
 /// The nodes of each region, unless `--nodes` or `--hosts` says otherwise.
 pub(super) const NODES_PER_REGION: usize = 3;
 
+/// The class that all regions order together, and the fewest regions that tolerate a faulty one.
+const GLOBAL_CLASS: &str = "global";
+const GLOBAL_REGIONS_MIN: usize = 4;
+
 /// The regions of a new cluster, in the order of their nodes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct RegionNames(pub Vec<String>);
@@ -54,7 +58,7 @@ impl RegionNames {
         &self.0[usize::from(node.0 - 1) * self.0.len() / nodes]
     }
 
-    /// One class for each region, which never leaves it.
+    /// One class for each region, which never leaves it, and the global class if it can tolerate a faulty region.
     pub fn classes(&self) -> Vec<Definition> {
         let regional = |region: &String| Definition {
             name: region.clone(),
@@ -65,6 +69,12 @@ impl RegionNames {
             memory_max: None,
             locality: Locality::within(region),
         };
-        self.0.iter().map(regional).collect()
+        let global = ProtocolKind::ALL.into_iter().find(|protocol| protocol.capabilities().needs_regions());
+        let global = global.filter(|_| GLOBAL_REGIONS_MIN <= self.0.len()).map(|protocol| Definition {
+            protocol,
+            locality: Locality::default(),
+            ..regional(&GLOBAL_CLASS.to_owned())
+        });
+        self.0.iter().map(regional).chain(global).collect()
     }
 }

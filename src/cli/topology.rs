@@ -22,7 +22,7 @@ pub(super) struct Topology {
     /// Shards per node, each with its own thread, log and links, 1 to 64; cannot be changed later [default: 1]
     #[arg(long, value_name = "S", value_parser = shards)]
     pub shards: Option<u8>,
-    /// Regions of --nodes nodes each [default: 3], as a count or as names like eu,us,ap; each gets a group for the keys that begin with its name and a colon
+    /// Regions of --nodes nodes each [default: 3], as a count or as names like eu,us,ap; each gets a group for the keys that begin with its name and a colon, and four or more share a hierarchical one for global:
     #[arg(long, value_name = "R", value_parser = regions::parse)]
     pub regions: Option<RegionNames>,
 }

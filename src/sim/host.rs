@@ -81,6 +81,7 @@ impl Common {
             verify: false,
             fast_reads: false,
             client_macs: pbft.client_tags,
+            regions: Vec::new(),
             paxos_alpha: Some(self.alpha()),
             leader_offset,
             raft: self.raft.clone(),

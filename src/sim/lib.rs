@@ -9,6 +9,7 @@
 //! - [`reads`]: scenarios for lease reads and bounded staleness, under clock drift.
 //! - [`capacity`]: the planner, which predicts throughput and latency from a cost model.
 //! - [`eventual`]: the eventual class with its real store, checked for convergence and causality.
+//! - [`regions`]: hierarchical consensus, under faults of nodes and of whole regions.
 //! - [`Script`]: the scenario language, in which every step is explicit.
 //! - [`Swarm`]: the faults and limits that a seed selects.
 //! - [`history`]: checks that what clients saw, here or on a real cluster, is linearizable.
@@ -37,6 +38,7 @@ pub mod options;
 pub mod outside;
 pub mod ranges;
 pub mod reads;
+pub mod regions;
 pub mod render;
 pub mod replica;
 pub mod script;

@@ -12,7 +12,7 @@ use quorate::protocol::bft::Attack;
 use quorate::sim::ProtocolName::{MultiPaxos, Paxos};
 use quorate::sim::asynchronous::Strategy;
 use quorate::sim::full::Swarm;
-use quorate::sim::reads;
+use quorate::sim::{reads, regions};
 
 /// A room test and its name.
 macro_rules! room {
@@ -165,6 +165,8 @@ pub const FINDERS: &[(Canary, Finder)] = &[
     (Canary::ProposalsNotDeduplicated, Scheduled(Strategy::Censor(NodeId(2)), &[], "hb-once-per-epoch")),
     (Canary::HaltAtDecision, Epochs(Strategy::LoneDecision, &[], "hb-termination")),
     (Canary::KeepFutureEpochs, Scheduled(Strategy::Random, &[Attack::Flooding], "hb-bounded-epochs")),
+    (Canary::RegionSendsBeforeCommit, room!(regions::leaders_change)),
+    (Canary::RegionSpeaksBeforeReplay, room!(regions::leaders_change)),
     (Canary::TombstoneCollectedEarly, Room("eventual::runs", quorate::sim::eventual::runs)),
     (Canary::DeliveryNotCausal, Room("eventual::runs", quorate::sim::eventual::runs)),
 ];

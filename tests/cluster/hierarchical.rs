@@ -1,1 +1,97 @@
-//! Classes that an overlay of regions orders.
+//! Hierarchical consensus in real processes: the loss of regional leaders, of a whole region and of all nodes, and a region that is cut off.
+
+use super::groups_admin::{ctl_json, redis, refused};
+use super::harness::{Cluster, Reply, await_some, quorate};
+use super::load::Load;
+use super::root::Network;
+
+/// Writes after a fault that show that the cluster has recovered.
+const ENOUGH: usize = 30;
+
+/// Writes a global key through each of these nodes, and reads it through the next.
+fn all_serve(cluster: &Cluster, nodes: &[usize]) {
+    let served = |node: usize, line: &str| {
+        let reply = || Some(redis(cluster, node, line)).filter(|reply| !reply.is_error("LOADING"));
+        await_some(reply, || format!("node {node} serves {line}"))
+    };
+    for (writer, reader) in nodes.iter().zip(nodes.iter().cycle().skip(1)) {
+        // A write with an unknown outcome may take effect later, so each has a key of its own.
+        let value = format!("{:?}", std::time::Instant::now()).replace(' ', "");
+        assert_eq!(served(*writer, &format!("SET global:{value} {value}")), Reply::ok());
+        assert_eq!(served(*reader, &format!("GET global:{value}")), Reply::bulk(&value));
+    }
+}
+
+#[test]
+fn global_keys_lose_nothing_when_leaders_a_region_and_all_nodes_are_killed() {
+    let mut cluster = Cluster::init_flags("hierarchical", 12, &["--regions", "4"]).serving();
+    let list = ctl_json(&cluster, "groups list");
+    let prefixes: Vec<_> = list["groups"].as_array().unwrap().iter().map(|it| it["prefix"].clone()).collect();
+    assert_eq!(prefixes, ["", "r1:", "r2:", "r3:", "r4:", "global:"]);
+    all_serve(&cluster, &cluster.running());
+
+    let load = Load::with_prefixes(&cluster, &["global:"]);
+    load.await_more(ENOUGH);
+    // The region of the first primary.
+    let region = [4, 5, 6];
+    for node in region {
+        let fault = load.fault(&format!("kill -9 of node {node}, which may represent its region"));
+        cluster.kill(node);
+        all_serve(&cluster, &region.into_iter().filter(|other| *other != node).collect::<Vec<_>>());
+        fault.recovered(ENOUGH);
+        cluster.start_node(node);
+    }
+    let fault = load.fault("kill -9 of a whole region");
+    region.into_iter().for_each(|node| cluster.kill(node));
+    all_serve(&cluster, &[1, 7, 10]);
+    fault.recovered(ENOUGH);
+
+    let mut fault = load.fault("kill -9 of all nodes of all regions");
+    cluster.running().into_iter().for_each(|node| cluster.kill(node));
+    (1..=12).for_each(|node| cluster.start_node(node));
+    fault.majority_is_back();
+    fault.recovered(ENOUGH);
+    all_serve(&cluster, &cluster.running());
+    load.finish(&cluster);
+}
+
+#[test]
+fn a_region_that_is_cut_off_serves_its_own_keys_and_catches_up_on_the_global_ones() {
+    let Some(network) = Network::make(8) else { return };
+    let cluster = Cluster::start_apart("hierarchical-parted", 8, &network, &["--regions", "4"]);
+    all_serve(&cluster, &cluster.running());
+    assert_eq!(redis(&cluster, 3, "SET global:k before"), Reply::ok());
+
+    network.part(&[3, 4], &[1, 2, 5, 6, 7, 8]);
+    assert_eq!(redis(&cluster, 1, "SET global:k during"), Reply::ok());
+    assert_eq!(redis(&cluster, 7, "GET global:k"), Reply::bulk("during"));
+    let mut isolated = cluster.client(4);
+    isolated.send(&["GET", "global:k"]).expect("it reads");
+    assert_eq!(redis(&cluster, 3, "SET r2:k alone"), Reply::ok());
+    assert_eq!(redis(&cluster, 4, "GET r2:k"), Reply::bulk("alone"));
+    let reply = isolated.reply().expect("it answers");
+    assert!(reply.is_put_off(), "a region alone cannot know the value, but replies {reply:?}");
+
+    network.mend();
+    assert_eq!(redis(&cluster, 4, "GET global:k"), Reply::bulk("during"));
+    assert_eq!(redis(&cluster, 1, "GET r2:k"), Reply::bulk("alone"));
+    all_serve(&cluster, &cluster.running());
+}
+
+#[test]
+fn a_class_created_later_serves_non_members_and_refuses_unfit_members() {
+    let cluster = Cluster::init_flags("hierarchical-create", 8, &["--regions", "4"]).serving();
+    let create = "groups create --name facts --protocol hierarchical --prefix facts:";
+    refused(&cluster, &format!("{create} --regions r1,r2,r3"), "at least 4 regions");
+    refused(&cluster, &format!("{create} --nodes 1,2,3,5,7"), "more evenly");
+    ctl_json(&cluster, &format!("{create} --nodes 1,3,5,7"));
+    assert_eq!(redis(&cluster, 2, "SET facts:k 1"), Reply::ok());
+    assert_eq!(redis(&cluster, 5, "GET facts:k"), Reply::bulk("1"));
+    assert_eq!(redis(&cluster, 8, "GET facts:k"), Reply::bulk("1"));
+    refused(&cluster, "members remove --group facts --id 1", "facts");
+
+    let init = ["init", "--protocol", "hierarchical", "--regions", "4", "--dir"];
+    let out = quorate().args(init).arg(cluster.dir.join("other")).output().expect("quorate runs");
+    let said = String::from_utf8_lossy(&out.stderr);
+    assert!(!out.status.success() && said.contains("default class"), "{said}");
+}

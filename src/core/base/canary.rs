@@ -341,6 +341,12 @@ canaries! {
     HaltAtDecision = "hb-halt-at-decision", "poanetwork/hbbft, the TERM message";
     /// H14: messages of future epochs are buffered without a limit.
     KeepFutureEpochs = "hb-keep-future-epochs", "hazard H14";
+
+    // Hierarchical consensus.
+    /// A message of the overlay leaves a region before the region has committed its records.
+    RegionSendsBeforeCommit = "region-sends-before-commit", "hazard R3, with the regional log as the disk";
+    /// A new regional leader recovers the overlay before its whole log is committed.
+    RegionSpeaksBeforeReplay = "region-speaks-before-replay", "hazard R22; Raft thesis 6.4";
 }
 
 impl Canary {

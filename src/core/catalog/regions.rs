@@ -54,6 +54,17 @@ pub enum RegionError {
     NoPinning(&'static str),
     #[error("no member with data is in the leader region {0:?}; choose one of the group's regions")]
     NoLeader(String),
+    #[error(
+        "a {protocol} group needs members in at least 4 regions, but has them in {count}; add regions, or choose pbft"
+    )]
+    TooFewRegions { protocol: &'static str, count: usize },
+    #[error(
+        "{faulty} faulty region(s) could hold {held} of the group's {members} members, but must hold less than a third; \
+         spread the members more evenly"
+    )]
+    Uneven { faulty: usize, held: usize, members: usize },
+    #[error("node {0} has no region yet; repeat `ctl members add` for it while it runs")]
+    NoRegion(NodeId),
 }
 
 /// Reads a region's name, in any case. The name also fits a class's name and a key prefix.
@@ -122,6 +133,28 @@ impl Regions {
         (0..count).map(|_| entry(bytes)).collect::<Option<_>>().map(Regions)
     }
 
+    /// Checks the members of a class that tolerates Byzantine regions. Without regions, each node counts as one.
+    fn check_spread(&self, protocol: &'static str, members: NodeSet) -> Result<(), RegionError> {
+        if self.is_empty() {
+            return Ok(());
+        }
+        if let Some(node) = members.iter().find(|node| self.of(*node).is_none()) {
+            return Err(RegionError::NoRegion(node));
+        }
+        let mut sizes: Vec<usize> = self.split(members).into_iter().map(NodeSet::len).collect();
+        sizes.sort_unstable();
+        let faulty = sizes.len().saturating_sub(1) / 3;
+        // Outside the core, replies and digests are believed when more than a third of the members agree.
+        let (held, members) = (sizes.iter().rev().take(faulty).sum(), members.len());
+        if faulty == 0 {
+            Err(RegionError::TooFewRegions { protocol, count: sizes.len() })
+        } else if members <= 3 * held {
+            Err(RegionError::Uneven { faulty, held, members })
+        } else {
+            Ok(())
+        }
+    }
+
     fn among(&self, region: &str, nodes: NodeSet) -> Result<NodeSet, RegionError> {
         match self.nodes(region).and(nodes) {
             _ if self.is_empty() => Err(RegionError::NoRegions),
@@ -174,7 +207,15 @@ impl Locality {
 
 impl Definition {
     /// Chooses the members that its locality asks for from `voters`, or checks those that it names. A second call changes nothing.
-    pub fn placed(mut self, regions: &Regions, voters: NodeSet) -> Result<Definition, RegionError> {
+    pub fn placed(self, regions: &Regions, voters: NodeSet) -> Result<Definition, RegionError> {
+        let placed = self.with_members(regions, voters)?;
+        if placed.protocol.capabilities().needs_regions() {
+            regions.check_spread(placed.protocol.name(), placed.nodes.unwrap_or(voters))?;
+        }
+        Ok(placed)
+    }
+
+    fn with_members(mut self, regions: &Regions, voters: NodeSet) -> Result<Definition, RegionError> {
         if !self.locality.is_set() {
             return Ok(self);
         }

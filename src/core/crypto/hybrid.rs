@@ -281,11 +281,14 @@ impl Keyring {
         if !self.is_post_quantum() {
             return cosignature.is_none() && self.verify(node, message, signature);
         }
-        let Some(listed) = self.fingerprints().0.get(&node) else { return false };
         if node != OPERATOR {
-            return self.verify(node, message, signature)
-                && cosignature.verify(Holder::Node, listed, message).is_some();
+            let is_cosigned = |listed| cosignature.verify(Holder::Node, listed, message).is_some();
+            return self.is_signed_for(node, |signer| {
+                self.verify_own(signer, message, signature)
+                    && self.fingerprints().0.get(&signer).is_some_and(is_cosigned)
+            });
         }
+        let Some(listed) = self.fingerprints().0.get(&node) else { return false };
         let classical = cosignature.verify(Holder::Operator, listed, message).map(VerifyingKey);
         classical.is_some_and(|key| Keyring::checking([(node, key)]).verify(node, message, signature))
     }

@@ -168,7 +168,7 @@ pub type Signed = (NodeId, [u8; 32], Signature);
 
 /// The signing keys of a group: the own one whole, the others' public halves.
 #[derive(Clone)]
-pub struct Keyring(Keys, Fingerprints);
+pub struct Keyring(Keys, Fingerprints, Vec<NodeSet>);
 
 #[derive(Clone)]
 enum Keys {
@@ -194,6 +194,7 @@ impl Keyring {
         Keyring(
             Keys::Real { own: Box::new(own), spare: Vec::new(), others, pairs },
             Fingerprints::of(&members),
+            Vec::new(),
         )
     }
     /// For whoever only checks, and signs nothing.
@@ -204,6 +205,7 @@ impl Keyring {
         Keyring(
             Keys::Real { own, spare: Vec::new(), others, pairs: Pairs::new() },
             Fingerprints::of(&members),
+            Vec::new(),
         )
     }
     pub(super) fn fingerprints(&self) -> &Fingerprints {
@@ -229,7 +231,7 @@ impl Keyring {
     #[must_use]
     pub fn renewed(&self, me: NodeId, now: impl IntoIterator<Item = (NodeId, VerifyingKey)>) -> Keyring {
         let now: Vec<_> = now.into_iter().collect();
-        let mut ring = Keyring(self.0.clone(), Fingerprints::of(&now));
+        let mut ring = Keyring(self.0.clone(), Fingerprints::of(&now), self.2.clone());
         match &mut ring.0 {
             Keys::Real { own, spare, others, pairs: shared } => {
                 others.clear();
@@ -254,7 +256,7 @@ impl Keyring {
     pub fn modelled(me: NodeId, members: NodeSet) -> Keyring {
         let key = |node| (node, modelled_key(node, 0));
         let members = members.iter().map(key).collect();
-        Keyring(Keys::Modelled { me, own: modelled_key(me, 0), members }, Fingerprints::default())
+        Keyring(Keys::Modelled { me, own: modelled_key(me, 0), members }, Fingerprints::default(), Vec::new())
     }
     /// As `modelled`, with a key also for one that is no node.
     #[must_use]
@@ -324,6 +326,22 @@ impl Keyring {
     }
     /// Whether `node` signed `message`. Keys of small order are not in the ring; an R of small order is the key's owner's own affair.
     pub fn verify(&self, node: NodeId, message: &[u8], signature: &Signature) -> bool {
+        self.is_signed_for(node, |signer| self.verify_own(signer, message, signature))
+    }
+    /// Lets every node of each set sign for the set's lowest node, as the nodes of a region do for that region.
+    #[must_use]
+    pub(crate) fn with_delegates(self, sets: &[NodeSet]) -> Keyring {
+        Keyring(self.0, self.1, sets.to_vec())
+    }
+    /// Whether `has_signed` holds for `node` or for one of its delegates.
+    pub(super) fn is_signed_for(&self, node: NodeId, has_signed: impl Fn(NodeId) -> bool) -> bool {
+        match self.2.iter().find(|set| set.iter().next() == Some(node)) {
+            Some(delegates) => delegates.iter().any(has_signed),
+            None => has_signed(node),
+        }
+    }
+    /// Whether the key of `node` itself has signed `message`.
+    pub(super) fn verify_own(&self, node: NodeId, message: &[u8], signature: &Signature) -> bool {
         match &self.0 {
             Keys::Real { others, .. } => {
                 let signature = ed25519_zebra::Signature::from_bytes(&signature.0);
@@ -482,6 +500,16 @@ mod tests {
             assert!(!one.is_from(NodeId(2), b"x", &mac), "it does not come back as the other's word");
             assert_eq!(one.mac(NodeId(4), b"x"), None);
         }
+    }
+
+    #[test]
+    fn a_delegate_signs_only_for_the_lowest_node_of_its_own_set() {
+        let key = |node| SigningKey::from_entropy([node; 32]);
+        let ring = Keyring::checking((1..=4).map(|node| (NodeId(node), key(node).public())))
+            .with_delegates(&[NodeSet(0b110), NodeSet(0b11000)]);
+        let signers =
+            |node| (1..=4).filter(|by| ring.verify(NodeId(node), b"x", &key(*by).sign(b"x"))).collect();
+        assert_eq!([1, 2, 3, 4].map::<_, Vec<u8>>(signers), [vec![1, 2], vec![2], vec![3, 4], vec![4]]);
     }
 
     #[test]

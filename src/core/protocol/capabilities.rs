@@ -41,6 +41,10 @@ impl Capabilities {
     pub const fn is_eventual(self) -> bool {
         matches!(self.state_transfer, StateTransfer::Merged)
     }
+    /// Whether it counts faults in regions instead of nodes. Group 1 cannot run such a protocol.
+    pub const fn needs_regions(self) -> bool {
+        matches!(self.communication, Communication::ByRegion)
+    }
     /// Whether members join and leave as learners, in steps that the log orders like writes.
     pub const fn has_learners(self) -> bool {
         matches!(self.reconfiguration, Reconfiguration::Joint | Reconfiguration::Windowed)
@@ -119,4 +123,6 @@ pub enum Communication {
     Star,
     /// Every replica with every other, which makes small batches expensive.
     AllToAll,
+    /// One replica of each region with the others of its region, and with one replica of every other region.
+    ByRegion,
 }

@@ -16,6 +16,7 @@ mod capabilities;
 mod configuration;
 pub mod engine;
 pub mod eventual;
+pub mod hierarchical;
 pub mod hole;
 pub mod honeybadger;
 mod leadership;

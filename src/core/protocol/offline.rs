@@ -4,7 +4,7 @@
 
 use super::pbft::READ_LANE;
 use super::registry::Settings;
-use super::{Hole, ProtocolKind};
+use super::{Hole, ProtocolKind, hierarchical};
 use crate::base::{Digest, Slot, Term};
 use crate::wire::hop::SnapshotId;
 use crate::wire::pbft::{self, NULL, Note, Vote};
@@ -30,6 +30,10 @@ pub fn seed_records(protocol: ProtocolKind, id: SnapshotId, digest: Digest) -> V
     let SnapshotId { group, slot, term, stamp } = id;
     let first = match protocol {
         ProtocolKind::Raft | ProtocolKind::Eventual => Record::Vote { group, term, vote: None },
+        // The floor is the overlay's, and its slot is no position of the regional log.
+        ProtocolKind::Hierarchical => {
+            return hierarchical::seed_entries(group, seed_records(ProtocolKind::Pbft, id, digest));
+        }
         ProtocolKind::Pbft => Record::Pbft {
             group,
             note: Note::Checkpoint { vote: Vote { slot, digest }, stable: true, kept: true },
@@ -135,6 +139,13 @@ impl LogTail {
 
     /// The entries after `snapshot`. It fails if the log was compacted beyond that snapshot.
     pub fn after(&self, protocol: ProtocolKind, snapshot: SnapshotId) -> Result<Continuation, Hole> {
+        if protocol == ProtocolKind::Hierarchical {
+            let (entries, mut overlay) =
+                (self.slots.values().filter_map(|it| it.values.last()), LogTail::default());
+            hierarchical::overlay_records(snapshot.group, entries.map(|(_, entry)| entry.clone()))
+                .for_each(|record| overlay.record(record));
+            return overlay.after(ProtocolKind::Pbft, snapshot);
+        }
         if snapshot.slot < self.floor {
             return Err(Hole::Snapshot { floor: self.floor, snapshot: snapshot.slot });
         }

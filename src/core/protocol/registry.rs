@@ -25,6 +25,8 @@ macro_rules! with_protocols {
             HoneyBadger(crate::protocol::honeybadger::HoneyBadger),
             /// Eventual consistency: crash faults, no quorum, and replicas that merge their writes.
             Eventual(crate::protocol::eventual::Eventual),
+            /// Hierarchical consensus: Raft within each region, and PBFT among the regions.
+            Hierarchical(crate::protocol::hierarchical::Hierarchical),
         }
     };
 }
@@ -51,6 +53,8 @@ pub struct Settings {
     pub client_macs: bool,
     /// The member that should lead, counted from the lowest id, so that the leaders of many groups are spread over the nodes.
     pub leader_offset: Option<usize>,
+    /// The members by region, for a protocol that [needs regions](Capabilities::needs_regions).
+    pub regions: Vec<crate::base::NodeSet>,
     /// Replaces the window of both Paxos protocols, for tests. It must be equal on all nodes.
     pub paxos_alpha: Option<u64>,
     /// The timeouts and limits of Raft, which both Paxos protocols use too.
@@ -182,9 +186,10 @@ impl ProtocolKind {
     pub fn named(name: &str) -> Option<ProtocolKind> {
         Self::ALL.into_iter().find(|protocol| protocol.name() == name)
     }
-    /// The protocols that have a capability.
+    /// The protocols that have a capability, among those that the default class can run.
     pub fn with(capability: fn(Capabilities) -> bool) -> impl Iterator<Item = ProtocolKind> {
-        Self::ALL.into_iter().filter(move |protocol| capability(protocol.capabilities()))
+        let is_usual = |protocol: &ProtocolKind| !protocol.capabilities().needs_regions();
+        Self::ALL.into_iter().filter(is_usual).filter(move |protocol| capability(protocol.capabilities()))
     }
     /// Their names, joined by "or", for an error message.
     pub fn names_with(capability: fn(Capabilities) -> bool) -> String {
@@ -214,6 +219,7 @@ pub(super) mod tests {
             verify: false,
             fast_reads: false,
             client_macs: false,
+            regions: Vec::new(),
             paxos_alpha: None,
             leader_offset: None,
             raft: raft::Options::default(),

@@ -59,7 +59,7 @@ impl Embedding {
             CoreError::Failed { agent: "store", why }
         })?;
         let lingering = match config.group.protocol.capabilities().communication {
-            Communication::Star => Lingering::LEADER,
+            Communication::Star | Communication::ByRegion => Lingering::LEADER,
             Communication::AllToAll => Lingering::all_to_all(config.cluster.members.len()),
         };
         Ok(Embedding {

@@ -274,6 +274,9 @@ fn build(
                         (config.clone(), sizes),
                     );
                     group.store.activity = fronts.activity.clone();
+                    if class.protocol.capabilities().needs_regions() {
+                        group.regions = catalog.regions.split(class.members);
+                    }
                     group.store.users = Some(fronts.users().clone());
                     let view = group.view();
                     (Arc::new(group.with_previous()), Arc::new(view))

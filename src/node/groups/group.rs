@@ -56,6 +56,8 @@ pub struct Group {
     pub previous: Option<Arc<Group>>,
     /// How far that replica has come.
     pub handover: Handover,
+    /// Its members by region, if its protocol needs that.
+    pub(super) regions: Vec<quorate_core::base::NodeSet>,
     config: Arc<Resolved>,
     sizes: Sizes,
 }
@@ -107,6 +109,7 @@ impl Group {
             store,
             previous: None,
             handover,
+            regions: Vec::new(),
             config,
             sizes,
         };
@@ -216,6 +219,7 @@ impl Group {
             fast_reads: whole.fast_reads && is_first,
             client_macs: whole.client_macs && is_first,
             leader_offset: self.leader_offset(),
+            regions: self.regions.clone(),
             ..whole
         }
     }
@@ -292,7 +296,7 @@ impl Group {
                 false => told.leader.clone(),
             },
             replicas: match capabilities.communication {
-                Communication::Star => Number::default(),
+                Communication::Star | Communication::ByRegion => Number::default(),
                 Communication::AllToAll => told.replicas.clone(),
             },
             extent: Extent {

@@ -32,6 +32,14 @@ impl Layers {
 
     pub(super) fn check_groups(&self, config: &Resolved) -> Result<(), ConfigError> {
         self.check_level(&config.cluster)?;
+        if config.group.protocol.capabilities().needs_regions() {
+            let limit = format!("the default class cannot run {}", config.group.protocol.title());
+            let cure = format!(
+                "give it a class of its own, with `--group NAME:{}:PREFIX`",
+                config.group.protocol.name()
+            );
+            return Err(self.bad("group.protocol", limit, &cure));
+        }
         if 1 < config.cluster.partitions && !config.cluster.clients.is_empty() {
             let limit = "native clients reach only group 1".to_owned();
             return Err(self.bad("cluster.partitions", limit, "use one partition, or no native clients"));

@@ -19,6 +19,7 @@ impl Resolved {
             verify: group.verify,
             fast_reads: group.fast_reads,
             client_macs: group.client_auth == ClientAuth::Mac,
+            regions: Vec::new(),
             paxos_alpha: None,
             leader_offset: None,
             raft: self.raft_options(),

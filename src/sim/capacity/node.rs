@@ -95,7 +95,7 @@ impl<'a> Node<'a> {
         (host.is_up, host.leader_offset, host.has_node_limits) = (false, Some(0), true);
         host.start(common, Instant::ZERO, seed);
         let lingering = match setup.protocol.capabilities().communication {
-            Communication::Star => Lingering::LEADER,
+            Communication::Star | Communication::ByRegion => Lingering::LEADER,
             Communication::AllToAll => Lingering::all_to_all(setup.nodes),
         };
         let (gathered, gathering_since, gathered_reads, writes, reads, bodies) = Default::default();

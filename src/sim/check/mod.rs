@@ -137,6 +137,7 @@ impl Checks {
             Engine::Eventual(_) => unreachable!("`sim::eventual` runs it"),
             Engine::Paxos(core) => self.paxos_burst(host, core.replica(), effects),
             Engine::MultiPaxos(core) => self.paxos_burst(host, core.replica(), effects),
+            Engine::Hierarchical(_) => unreachable!("`regions` has its own checkers"),
             Engine::HoneyBadger(core) => {
                 self.pbft.convictions(host.id(), seat.engine.convicted(), &mut self.coverage);
                 self.honeybadger.burst(host.id(), core, effects);
@@ -193,7 +194,7 @@ impl Checks {
                 self.reached(verdict);
                 match engine {
                     Engine::Raft(core) => self.raft.committed(core, entry, &mut self.coverage),
-                    Engine::Pbft(_) | Engine::Eventual(_) => (),
+                    Engine::Pbft(_) | Engine::Eventual(_) | Engine::Hierarchical(_) => (),
                     Engine::Paxos(_) | Engine::MultiPaxos(_) => self.check_chosen(hosts, entry),
                     Engine::HoneyBadger(_) => self.honeybadger.committed(entry),
                 }

@@ -71,6 +71,7 @@ impl Group {
             verify: false,
             fast_reads: false,
             client_macs: false,
+            regions: Vec::new(),
             paxos_alpha: None,
             leader_offset,
             raft: raft::Options::default(),

@@ -35,6 +35,8 @@ pub(super) struct Delivery {
     given_bytes: usize,
     /// Up to where the store has come.
     applied: Slot,
+    /// The entries up to here reach the store by another way (`recover::takeover`), and are not handed over.
+    pub skipped: Slot,
     /// When execution last waited for it.
     pub lagged_at: Instant,
 }
@@ -52,6 +54,9 @@ impl Due {
 impl Delivery {
     /// The next slot's entry. If the log alone has its body, `stored` is the digest of the value that has it.
     pub fn push(&mut self, entry: Entry, stored: Option<Digest>) {
+        if entry.slot <= self.skipped {
+            return;
+        }
         // What carries a stamp alone has none.
         let stored = stored.filter(|_| entry.kind == EntryKind::Batch);
         self.due_bytes += entry.body.len();
@@ -79,7 +84,8 @@ impl Delivery {
     }
     /// The store has a state that came whole, of a slot above all that is due.
     pub fn clear(&mut self) {
-        *self = Delivery { applied: self.applied, lagged_at: self.lagged_at, ..Delivery::default() };
+        let Delivery { applied, skipped, lagged_at, .. } = *self;
+        *self = Delivery { applied, skipped, lagged_at, ..Delivery::default() };
     }
     /// What the log has given back, if it is next.
     fn fill(&mut self, read: Entry) {

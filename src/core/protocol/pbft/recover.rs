@@ -1,6 +1,8 @@
 //! A start from what was stored: the newest durable snapshot, and the notes above it in the order of their writing. A replica that
 //! comes back says nothing that contradicts what it said before.
 
+mod takeover;
+
 use super::Pbft;
 use super::checkpoint::{Checkpoints, EMPTY};
 use super::choose::{choose, is_certified};
@@ -55,6 +57,7 @@ pub struct Setup {
 }
 
 /// What the notes add up to, as they are read.
+#[derive(Clone)]
 pub struct Replay {
     floor: Slot,
     view: View,

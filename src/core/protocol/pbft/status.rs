@@ -48,6 +48,10 @@ impl Pbft {
     pub fn stable(&self) -> Vote {
         self.checkpoints.stable
     }
+    /// The slot above which this replica still votes. It need not have the state at that slot.
+    pub fn low_watermark(&self) -> Slot {
+        self.slots.low()
+    }
     /// The newest slot, while primary, once all who wait for one have theirs; else the newest executed.
     pub fn last(&self) -> Slot {
         if self.is_primary() { Slot(self.newest().0 + self.schedule.len() as u64) } else { self.executed }

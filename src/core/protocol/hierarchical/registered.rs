@@ -1,0 +1,169 @@
+//! The entry of hierarchical consensus in the registry, and its answers to the node's questions.
+
+use super::Hierarchical;
+use super::delivery::Delivery;
+use super::journal::Journal;
+use super::options::{Layout, Options, overlay_settings};
+use super::requests::Requests;
+use crate::base::{NodeId, Slot, Stamp};
+use crate::crypto::Check;
+use crate::protocol::bft::CheckpointSchedule;
+use crate::protocol::pbft::Pbft;
+use crate::protocol::raft::{self, Mark, Raft};
+use crate::protocol::registered::{Registered, Startup};
+use crate::protocol::registry::Settings;
+use crate::protocol::{
+    Capabilities, Communication, FaultModel, FollowerStanding, Hole, Lead, ReadOrdering, Reconfiguration,
+    Room, Standing, StateTransfer, Submission,
+};
+use crate::wire::members::OPERATOR;
+use crate::wire::{Batch, Entry, Message, Record};
+
+/// The regional log, as far as it has been read. The overlay's records are decoded later, when Raft commits them again.
+pub struct Replay {
+    raft: raft::Replay,
+    /// The newest floor, which stands for the regional snapshot.
+    floor: Mark,
+}
+
+impl Registered for Hierarchical {
+    const NAME: &'static str = "hierarchical";
+    const TITLE: &'static str = "hierarchical consensus";
+    /// No one node leads the group, so every node takes batches and reads, and its core passes them on.
+    const CAPABILITIES: Capabilities = Capabilities {
+        fault_model: FaultModel::Byzantine,
+        submission: Submission::Local,
+        reads: ReadOrdering::Local,
+        state_transfer: StateTransfer::Certified,
+        reconfiguration: Reconfiguration::Fixed,
+        communication: Communication::ByRegion,
+        native_clients: false,
+        dealt_keys: false,
+    };
+    type Replay = Replay;
+
+    fn own_message(message: Message) -> Option<Message> {
+        matches!(message, Message::Raft(_) | Message::Pbft(_)).then_some(message)
+    }
+    fn begin_replay(settings: &Settings) -> Replay {
+        Replay { raft: raft::Replay::new(&settings.raft), floor: Mark::ZERO }
+    }
+    fn replay(replay: &mut Replay, record: Record) -> Result<(), Hole> {
+        if let Record::Floor { slot, term, stamp, .. } = record {
+            replay.floor = Mark { slot, term, stamp };
+        }
+        replay.raft.record(record)
+    }
+    fn restore(replay: Replay, settings: &Settings, startup: Startup) -> Result<Hierarchical, Hole> {
+        let Startup { cluster, group, me, boot, now, snapshot, .. } = startup;
+        let (options, layout) =
+            (Options::from_settings(settings), Layout::new(settings, startup.members, me));
+        let membership = &startup.certificates.last().expect("it is never empty").membership;
+        // Without the operator's key, the overlay orders no reconfiguration request.
+        let signers = membership.signing_keys().filter(|(node, _)| *node != OPERATOR);
+        let setup = raft::Setup {
+            me,
+            members: layout.local(),
+            options: settings.raft.clone(),
+            seed: (startup.seed)(),
+        };
+        let (mut delivery, mut requests) = (Delivery::default(), Requests::new(options.retry_after));
+        delivery.jump_to(snapshot.slot, snapshot.stamp);
+        startup.snapshot_sessions.iter().for_each(|(origin, last)| requests.recall(now, *origin, *last));
+        Ok(Hierarchical {
+            cluster,
+            group,
+            me,
+            boot,
+            keys: startup.keys.renewed(me, signers).with_delegates(&layout.regions),
+            raft: Raft::recover(setup, now, replay.floor, replay.raft)?,
+            journal: Journal::new(&options, replay.floor.slot),
+            representative: None,
+            failed_term: None,
+            delivery,
+            requests,
+            transfer: Default::default(),
+            snapshot: (snapshot.slot, snapshot.stamp),
+            jobs: Default::default(),
+            last_job: Default::default(),
+            reset_ticket: None,
+            clock: Stamp::ZERO,
+            linked: None,
+            room: Room::Enough,
+            is_eligible: true,
+            options,
+            layout,
+        })
+    }
+    fn logged_entry(record: &Record) -> Option<&Entry> {
+        Raft::logged_entry(record)
+    }
+    fn checkpoints(settings: &Settings) -> Option<CheckpointSchedule> {
+        Pbft::checkpoints(&overlay_settings(settings))
+    }
+}
+
+impl Lead<Message> for Hierarchical {
+    fn leader(&self) -> Option<NodeId> {
+        None
+    }
+    fn is_leader(&self) -> bool {
+        false
+    }
+    fn checked(&mut self, checks: Vec<Check>) {
+        if let Some(representative) = &mut self.representative {
+            Lead::checked(&mut representative.core, checks);
+        }
+    }
+    fn vouch(&self, batch: &mut Batch) {
+        self.sign(batch);
+    }
+    fn last(&self) -> Slot {
+        self.delivery.delivered
+    }
+    fn commit(&self) -> Slot {
+        self.delivery.delivered
+    }
+    /// The term is the overlay's view. The elections are those of the region.
+    fn standing(&self) -> Standing {
+        let (term, delivered) = (self.journal.view().0.0, self.delivery.delivered);
+        Standing { leader: None, term, commit: delivered, last: delivered, ..self.raft.standing() }
+    }
+    /// On a representative: the representatives of the other regions.
+    fn followers(&self) -> Vec<FollowerStanding> {
+        let Some(representative) = &self.representative else { return Vec::new() };
+        let of_node = |standing: FollowerStanding| {
+            Some(FollowerStanding {
+                id: representative.peers[self.layout.region_of(standing.id)?]?,
+                ..standing
+            })
+        };
+        representative.core.followers().into_iter().filter_map(of_node).collect()
+    }
+    fn is_transferring(&self) -> bool {
+        self.raft.is_transferring()
+    }
+    fn set_room(&mut self, room: Room) {
+        self.room = room;
+        self.raft.set_room(room);
+        self.representative.iter_mut().for_each(|representative| representative.core.set_room(room));
+    }
+    fn set_eligible(&mut self, is_eligible: bool) {
+        self.is_eligible = is_eligible;
+        self.review_eligibility();
+    }
+    fn is_quiescent(&self) -> bool {
+        self.raft.is_quiescent()
+            && self.representative.as_ref().is_none_or(|representative| representative.is_quiescent())
+            && self.requests.is_empty()
+            && self.delivery.is_idle()
+            && self.transfer.retry_at.is_none()
+            && self.reset_ticket.is_none()
+    }
+    fn has_lost_entries(&self) -> bool {
+        self.raft.has_lost_entries()
+    }
+    fn is_drained(&self) -> bool {
+        self.raft.is_drained()
+    }
+}

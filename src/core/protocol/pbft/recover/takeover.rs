@@ -1,0 +1,39 @@
+//! A start from a log that several nodes have written in turn, as the representatives of a region do (`hierarchical`).
+//!
+//! A node's own snapshot may be older than such a log assumes: an earlier writer may have fetched a state that this node lacks.
+
+use super::{EMPTY, Pbft, Replay, Setup};
+use crate::base::{Instant, Slot, Stamp};
+use crate::protocol::Hole;
+
+impl Replay {
+    /// Forgets all that a floor at this slot removes from a log, so that a replay can run for as long as the node does.
+    pub(crate) fn compact(&mut self, floor: Slot) {
+        self.floor = self.floor.max(floor);
+        self.forget(floor);
+        self.decided.retain(|slot| floor < *slot);
+        self.states = self.states.split_off(&floor);
+    }
+}
+
+impl Pbft {
+    /// Like `recover`. The store already has, or will get, the entries up to `committed`, so they are not committed again.
+    pub(crate) fn take_over(
+        setup: Setup,
+        now: Instant,
+        snapshot: (Slot, Stamp),
+        mut replay: Replay,
+        committed: Slot,
+    ) -> Result<Pbft, Hole> {
+        let reachable = Slot(snapshot.0.0 + replay.decided(snapshot.0).len() as u64);
+        replay.floor = replay.floor.min(snapshot.0);
+        replay.states.retain(|slot, _| *slot <= reachable);
+        if reachable < replay.stable.slot {
+            // The low watermark must not fall. The replica is then one that knows of a stable state and has yet to fetch it.
+            replay.passed = replay.passed.max(std::mem::replace(&mut replay.stable, EMPTY));
+        }
+        let mut pbft = Pbft::recover(setup, now, snapshot, replay)?;
+        pbft.delivery.skipped = committed;
+        Ok(pbft)
+    }
+}
