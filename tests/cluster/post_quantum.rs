@@ -26,7 +26,7 @@ fn restart_all(cluster: &mut Cluster) {
 #[test]
 fn post_quantum_pbft_changes_its_view_and_keys_and_serves_a_native_client() {
     let mut cluster = init("pq-pbft", 4, &["--protocol", "pbft", "--clients", "1"]).serving();
-    ctl_json(&cluster, "keys rotate --id 2");
+    ctl_json(&cluster, "keys rotate --id 2 --wait 120s");
     let key = std::fs::read_to_string(cluster.dir.join("node-2.key.next")).unwrap();
     assert!(SecretKey::parse(key.trim()).unwrap().is_post_quantum());
     let primary = cluster.await_leader();

@@ -166,7 +166,8 @@ impl Pbft {
                 some.push(proposal);
             }
             let votes = || some.iter().map(vote_of).collect::<Vec<Vote>>();
-            let signature = match is_signed {
+            // A pre-prepare has no place for a cosignature, so the backup must ask for the signature (`signing`).
+            let signature = match is_signed && !self.keys.is_post_quantum() {
                 true => self.keys.sign(&pbft::signed_proposals(self.group, self.view, &votes())),
                 false => Signature::NONE,
             };

@@ -127,3 +127,11 @@ fn a_change_of_members_needs_the_cosignatures_of_the_operator_and_of_a_quorum() 
     assert!(!chain.follow(&EpochCertificate { cosignatures: Vec::new(), ..certificate.clone() }));
     assert!(chain.follow(&EpochCertificate::decode(certificate.body().bytes()).unwrap()));
 }
+
+/// A backup would find that signature invalid, and distrust a correct primary.
+#[test]
+fn a_repeated_pre_prepare_has_no_lone_ed25519_signature() {
+    let (primary, proposal) = (replica(1), crate::wire::pbft::Proposal::default());
+    let repeated = primary.pre_prepares(std::iter::once(proposal), true).next();
+    assert!(matches!(repeated, Some(Message::PrePrepare { signature: Signature::NONE, .. })));
+}
