@@ -64,10 +64,11 @@ impl Pbft {
         self.assigned.max(self.executed).max(self.slots.base())
     }
 
-    /// An origin over its share may have another slot now if its last one is at most this. `None` while such origins wait for others.
+    /// Whoever has got no later slot than this may have another now; `None`: nobody, for the log has no room.
     fn newest_max(&self) -> Option<Slot> {
-        let joins_others = self.schedule.origins().any(|node| !self.requests.is_over_share(node));
-        (joins_others || !self.requests.has_any_within_share()).then(|| self.executed.max(self.slots.base()))
+        let newest_max =
+            if self.requests.are_modest() { Slot(u64::MAX) } else { self.executed.max(self.slots.base()) };
+        (self.room != Room::None).then_some(newest_max)
     }
 
     /// The next slot for whoever is next, if there is room in the window: "the primary does not assign beyond H".
@@ -78,9 +79,7 @@ impl Pbft {
         if !self.is_primary() || is_decided || !self.slots.contains(slot) || self.is_ahead_of_log() {
             return None;
         }
-        let (has_room, requests) = (self.room != Room::None, &self.requests);
-        let may_go = |node, newest| has_room && (Some(newest) <= newest_max || !requests.is_over_share(node));
-        let batch = self.schedule.next(slot, may_go)?;
+        let batch = self.schedule.next(slot, newest_max)?;
         let stamp = self.assigned_stamp.max(self.stamp).max(self.clock).max(self.log_time.proposed);
         let is_empty = batch == Batch::default();
         let kind = if is_empty { EntryKind::Empty } else { EntryKind::Batch };
