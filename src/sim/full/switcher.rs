@@ -57,38 +57,44 @@ impl Seals {
         let (id, state, era) = (group.id, group.handover.state(), group.handover.core_era());
         let data = (group.store.keys.get(), group.store.memory.get());
         if let Some(slot) = state.seal {
-            let seal = self.seals.entry((id, state.number + 1)).or_insert((slot.0, data, BTreeSet::new()));
-            seal.2.insert(node);
-            let is_equal = (seal.0, seal.1) == (slot.0, data) || is_lenient;
-            hold!(
-                SEALED_STATE,
-                is_equal,
-                "node {} has {data:?} after slot {slot} of group {id}: {seal:?}",
-                node + 1
-            );
+            self.reached((id, state.number + 1), node, (slot.0, data), is_lenient);
         } else if state.base.0 == group.store.applied.get()
-            && let Some(seal) = self.seals.get_mut(&(id, state.number))
+            && let Some(slot) = self.seals.get(&(id, state.number)).map(|seal| seal.0)
         {
-            seal.2.insert(node);
-            hold!(
-                SEALED_STATE,
-                seal.1 == data || is_lenient,
-                "node {} begins with {data:?}: {seal:?}",
-                node + 1
-            );
+            self.reached((id, state.number), node, (slot, data), is_lenient);
         }
         if state.number < era {
             self.left_behind.insert((id, era, node));
         }
-        if 0 < era && self.begun.insert((id, era)) && group.class.era.number == era {
-            let sealed = self.seals.get(&(id, era)).map_or(0, |seal| seal.2.len());
-            let needed = group.class.switch_quorum().saturating_sub(self.liars);
-            hold!(
-                SEALED_QUORUM,
-                needed <= sealed || is_lenient,
-                "{sealed} replicas of group {id} were sealed"
-            );
+        if 0 < era && self.begun.insert((id, era)) && group.class.era.number == era && !is_lenient {
+            self.check_quorum((id, era), group.class.switch_quorum());
         }
+    }
+
+    /// A node has `data` at the seal, or at the start of the era that follows it.
+    fn reached(
+        &mut self,
+        era: (GroupId, u32),
+        node: usize,
+        (slot, data): (u64, (u64, u64)),
+        is_lenient: bool,
+    ) {
+        let seal = self.seals.entry(era).or_insert((slot, data, BTreeSet::new()));
+        seal.2.insert(node);
+        let is_equal = (seal.0, seal.1) == (slot, data) || is_lenient;
+        hold!(
+            SEALED_STATE,
+            is_equal,
+            "node {} has {data:?} after slot {slot} of group {}: {seal:?}",
+            node + 1,
+            era.0
+        );
+    }
+
+    fn check_quorum(&self, era: (GroupId, u32), quorum: usize) {
+        let sealed = self.seals.get(&era).map_or(0, |seal| seal.2.len());
+        let needed = quorum.saturating_sub(self.liars);
+        hold!(SEALED_QUORUM, needed <= sealed, "{sealed} replicas of group {} were sealed", era.0);
     }
 }
 
@@ -163,5 +169,27 @@ impl World {
             self.plan_within(100, Event::GoOn { node: *node, life: *life });
         }
         procedure.outcome().is_none().then_some(publication)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::violation::violates;
+
+    const ERA: (GroupId, u32) = (GroupId(2), 1);
+
+    fn sealed_once() -> Seals {
+        let mut seals = Seals::new(0);
+        seals.reached(ERA, 0, (7, (1, 10)), false);
+        seals
+    }
+
+    #[test]
+    fn another_state_and_an_early_start_are_detected() {
+        violates("an era begins with the sealed state", || {
+            sealed_once().reached(ERA, 1, (7, (2, 20)), false)
+        });
+        violates("an era begins after a quorum is sealed", || sealed_once().check_quorum(ERA, 2));
     }
 }
