@@ -92,7 +92,7 @@ fn with_echo<T: Send>(credentials: &Credentials, client: impl FnOnce(&str) -> T 
                         driver.submit(Op::StopReceive { fd }, token(fd));
                     }
                     Outcome::Sent { .. } | Outcome::Closed { stopped: true } => {
-                        drop(sockets.entry(fd.0).and_modify(|(_, busy)| *busy -= 1))
+                        _ = sockets.entry(fd.0).and_modify(|(_, busy)| *busy -= 1);
                     }
                     _ => sockets
                         .remove(&fd.0)

@@ -60,6 +60,10 @@ use trace::Trace;
 /// With several groups, an event happens at least this often.
 const TICK_US_MAX: u64 = 50_000;
 
+#[allow(
+    clippy::large_enum_variant,
+    reason = "most events are deliveries, which would each need an allocation"
+)]
 enum Event {
     Deliver {
         from: usize,

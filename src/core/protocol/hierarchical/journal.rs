@@ -97,10 +97,7 @@ impl Journal {
                 }
             }
             Item { record: Record::Pbft { note: Note::View { view, .. }, .. }, .. }
-                if view < self.view().0 =>
-            {
-                ()
-            }
+                if view < self.view().0 => {}
             Item { record: Record::Pbft { note, .. }, .. } => {
                 self.index(&note, position);
                 self.replay.record(Record::Pbft { group, note }).expect("it is a record of PBFT");

@@ -45,6 +45,7 @@ pub(super) enum Message {
     Piece(Piece),
 }
 
+#[allow(clippy::large_enum_variant, reason = "a note is decoded and matched at once, never stored")]
 pub(super) enum Note {
     Stable(Stable),
     Certificate(EpochCertificate),
