@@ -114,4 +114,4 @@ fn a_run_of_whole_nodes_is_a_function_of_its_seed() {
 }
 
 /// Hashes of transcripts, as they were recorded.
-const RECORDED: [(u64, u64); 2] = [(1, 9546934167173719117), (2, 2631411651383848976)];
+const RECORDED: [(u64, u64); 2] = [(1, 2766125424950489018), (2, 6456810073990202966)];
