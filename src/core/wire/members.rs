@@ -333,7 +333,9 @@ impl Membership {
             && is_uniform
             && self.wide_ids.is_sorted_by(|a, b| a.position() < b.position())
             && self.wide_ids.iter().all(|id| 0 < id.generation() && is_held(id));
-        rises && known && differ && 0 < self.epoch && 3 * usize::from(self.faulty) < self.members.len()
+        // Epoch 0 is encoded only in the markers of a group that began with a witness.
+        let is_encoded = 0 < self.epoch || !self.witnesses.is_empty();
+        rises && known && differ && is_encoded && 3 * usize::from(self.faulty) < self.members.len()
     }
 }
 
