@@ -209,7 +209,7 @@ impl<'a> Model<'a> {
         self.work = self.work.plus(turn.work);
         // On one host, a proxy receives and sends each frame that crosses the WAN.
         let is_proxied = |to: usize| self.setup.cores.is_none() && self.is_far(thread % self.setup.nodes, to);
-        let proxied = turn.frames.iter().filter(|(to, _)| is_proxied(**to));
+        let proxied = turn.frames.iter().filter(|(to, _)| is_proxied(*to));
         let proxy: f64 = proxied
             .map(|(_, (_, bytes))| costs.turn + 2.0 * costs.frame + costs.kilobyte * *bytes as f64 / 1000.0)
             .sum();

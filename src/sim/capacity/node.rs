@@ -20,6 +20,8 @@ pub(super) const TAIL_BYTES: usize = 32 << 20;
 pub(super) const COLLECT_FROM: usize = 7;
 pub(super) const WINDOW_APPENDS: usize = 256;
 pub(super) const WINDOW_BYTES: usize = 16 << 20;
+/// A longer burst travels as several frames, so its receiver can begin before the last has arrived.
+const FRAME_BYTES: usize = 128 << 10;
 /// The header of a log record.
 const RECORD_BYTES: usize = 64;
 /// Longer than a run, so that overload shows as latency.
@@ -36,11 +38,11 @@ pub(super) enum Input {
     Pipeline(Pipeline),
 }
 
-/// What a turn has done. The messages are grouped by the index of their receiver, with their size.
+/// What a turn has done. Each frame has the index of its receiver, its messages and its size.
 #[derive(Default)]
 pub(super) struct Turn {
     pub work: Work,
-    pub frames: BTreeMap<usize, (Vec<Message>, usize)>,
+    pub frames: Vec<(usize, (Vec<Message>, usize))>,
     pub writes: Vec<(Ticket, usize)>,
     pub pipelines: Vec<Pipeline>,
 }
@@ -116,8 +118,8 @@ impl<'a> Node<'a> {
         }
         let bytes: usize = turn
             .frames
-            .values()
-            .map(|(_, bytes)| bytes)
+            .iter()
+            .map(|(_, (_, bytes))| bytes)
             .chain(turn.writes.iter().map(|(_, bytes)| bytes))
             .sum();
         turn.work.kilobyte += bytes as f64 / 1000.0;
@@ -217,7 +219,13 @@ impl<'a> Node<'a> {
         self.host.shard.settle(now, Stamp(now.millis()), &mut effects);
         self.count(&effects, &mut turn.work);
         for Outgoing { to, message, .. } in effects.outgoing {
-            let (messages, bytes) = turn.frames.entry(usize::from(to.0) - 1).or_default();
+            let to = usize::from(to.0) - 1;
+            let last = turn.frames.iter().rposition(|(receiver, _)| *receiver == to);
+            let open = last.filter(|last| turn.frames[*last].1.1 < FRAME_BYTES).unwrap_or_else(|| {
+                turn.frames.push((to, Default::default()));
+                turn.frames.len() - 1
+            });
+            let (messages, bytes) = &mut turn.frames[open].1;
             *bytes += codec::heads_bound(&message);
             codec::for_each_body(&message, |body| *bytes += body.len());
             messages.push(message);

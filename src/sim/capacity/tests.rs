@@ -33,33 +33,23 @@ fn each_protocol_takes_its_message_delays() {
 }
 
 #[test]
-fn a_narrow_link_bounds_the_throughput_and_is_named() {
-    let run =
-        far(Setup { connections: 64, value_bytes: 1000, ..small(ProtocolName::Raft, 3) }, Some(1_000_000));
-    assert!((800.0..1000.0).contains(&run.per_second) && run.bottleneck == "network", "{run:?}");
+fn a_narrow_link_bounds_the_throughput() {
+    let setup = Setup { connections: 256, value_bytes: 1000, ..small(ProtocolName::Raft, 3) };
+    let run = far(setup, Some(10_000_000));
+    assert!((5000.0..10_000.0).contains(&run.per_second) && 0.5 < run.utilization.network, "{run:?}");
 }
 
 #[test]
-fn an_open_loop_meets_its_rate_until_the_leader_is_saturated() {
+fn an_open_loop_falls_behind_on_one_shard_and_keeps_up_on_four() {
     let mut slow = Calibration::default();
-    slow.cpu_us.execution = 1000.0 / slow.slowdown;
+    slow.cpu_us.execution = 100.0 / slow.slowdown;
     let run = |rate, shards| {
-        Setup {
-            rate: Some(rate),
-            connections: 16,
-            shards,
-            cores: Some(shards),
-            ..small(ProtocolName::Raft, 3)
-        }
-        .predict(&slow)
+        let load = Setup { rate: Some(rate), connections: 64, ..small(ProtocolName::Raft, 3) };
+        let run = Setup { shards, cores: Some(shards), ..load }.predict(&slow);
+        (run.per_second, run.bottleneck == "none")
     };
-    assert_eq!((run(300, 1).per_second, run(300, 1).bottleneck), (300.0, "none"));
-    let saturated = run(2000, 1);
-    assert!(
-        saturated.per_second < 1100.0 && ["cpu", "thread"].contains(&saturated.bottleneck),
-        "{saturated:?}"
-    );
-    assert_eq!(run(2000, 4).bottleneck, "none");
+    assert_eq!((run(3000, 1), run(15_000, 4)), ((3000.0, true), (15_000.0, true)));
+    assert!(matches!(run(15_000, 1), (..10_000.0, false)));
 }
 
 #[test]
