@@ -64,6 +64,7 @@ pub struct Checks {
     looked: u64,
     /// A device has lied: nothing is promised but that nobody panics.
     pub lenient: bool,
+    changes_members: bool,
 }
 
 impl Checks {
@@ -77,7 +78,12 @@ impl Checks {
             applied: BTreeMap::new(),
             looked: 0,
             lenient: false,
+            changes_members: false,
         }
+    }
+    /// While members change, a replica that lags can get a message from a member that it does not know yet.
+    pub(super) fn with_changing_members(self, changes_members: bool) -> Checks {
+        Checks { changes_members, ..self }
     }
     /// The slots that were applied, summed over all groups, without the gaps between eras.
     pub fn applied(&self) -> u64 {
@@ -117,8 +123,8 @@ impl Checks {
         }
         if self.looked + LOOK_EVERY <= events {
             self.looked = events;
-            let (liars, lenient) = (self.liars, self.lenient);
-            life.report(&mut Look { index, liars, lenient, coverage });
+            let Checks { liars, lenient, changes_members, .. } = *self;
+            life.report(&mut Look { index, liars, lenient, changes_members, coverage });
         }
     }
 
@@ -231,6 +237,7 @@ impl Report for Lies<'_> {
 struct Look<'a> {
     index: usize,
     lenient: bool,
+    changes_members: bool,
     liars: NodeSet,
     coverage: &'a mut Coverage,
 }
@@ -242,7 +249,8 @@ impl Report for Look<'_> {
         }
         let is_liar = |text: &str| text.parse().is_ok_and(|id| self.liars.contains(NodeId(id)));
         let accused = labels.iter().find(|(label, _)| *label == "peer").map(|(_, peer)| *peer);
-        let is_right = accused.is_some_and(is_liar) || self.lenient;
+        let may_lag = self.changes_members && labels.contains(&("kind", "NotMember"));
+        let is_right = accused.is_some_and(is_liar) || self.lenient || may_lag;
         hold!(ACCUSATION, is_right, "node {} accuses {labels:?}", self.index + 1);
         self.coverage.saw(Reached::Accused);
     }
@@ -286,7 +294,13 @@ mod tests {
     #[test]
     fn a_figure_beyond_its_limit_is_told() {
         let mut coverage = Coverage::default();
-        let mut look = Look { index: 0, lenient: false, liars: liars(), coverage: &mut coverage };
+        let mut look = Look {
+            index: 0,
+            lenient: false,
+            changes_members: false,
+            liars: liars(),
+            coverage: &mut coverage,
+        };
         look.gauge("quorate_client_connections", "", &[], 64.0);
         look.gauge("quorate_store_keys", "", &[], 1e9);
         violates("bounded memory", || look.gauge("quorate_client_connections", "", &[], 65.0));
@@ -295,7 +309,13 @@ mod tests {
     #[test]
     fn a_correct_node_that_is_accused_is_told() {
         let mut coverage = Coverage::default();
-        let mut look = Look { index: 0, lenient: false, liars: liars(), coverage: &mut coverage };
+        let mut look = Look {
+            index: 0,
+            lenient: false,
+            changes_members: false,
+            liars: liars(),
+            coverage: &mut coverage,
+        };
         let mut accuse = |peer| look.counter("quorate_faults_total", "", &[("peer", peer)], 1);
         accuse("4");
         violates("no correct node is accused", || accuse("2"));

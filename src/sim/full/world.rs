@@ -302,7 +302,7 @@ impl World {
             wanted: None,
             queue: BinaryHeap::new(),
             serial: 0,
-            checks: Checks::new(swarm.liars()),
+            checks: Checks::new(swarm.liars()).with_changing_members(swarm.members.is_some()),
             events: 0,
             transcript: seed,
             failures: 0,
