@@ -195,10 +195,6 @@ impl Swarm {
     /// Raises the limits that are too small for PBFT.
     fn fit(&mut self, pbft: &Pbft) {
         self.sizes.pbft = Some(pbft.sizes);
-        // While a slow disk installs a state, the peers compact hundreds of slots past it, and only their caches can bridge those.
-        if let Some(sizes) = self.sizes.pbft.as_mut().filter(|_| 100 <= self.keeper_delay.as_millis()) {
-            sizes.cache_entries_max += 1024;
-        }
         // Frames are long: in segments of a few bytes most of what happens would be their arriving.
         self.segment_bytes = self.segment_bytes.max(100);
         // What a replica says at once fits, as it does in a real node: else the same messages are dropped each time.
