@@ -145,6 +145,8 @@ def test_replies_and_errors_are_those_of_redis_py(nodes: list[str]) -> None:
 def test_exactly_the_writes_are_named(nodes: list[str]) -> None:
     commands: Any = Redis(nodes=nodes).command()
     writes = {name.upper() for name, command in commands.items() if "write" in command["flags"]} - {"ONCE"}
+    # Redis does not flag these as writes, but a repetition would have an effect.
+    writes |= {"EVAL", "EVALSHA", "PUBLISH", "SPUBLISH"}
     assert {name.upper() for name in commands} - _UNNAMED - _TRANSACTION == writes
 
 
