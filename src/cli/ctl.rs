@@ -91,6 +91,11 @@ enum Ask {
         #[command(subcommand)]
         what: Option<HealingAsk>,
     },
+    /// Show what adaptation has chosen, or permit it to switch a group's protocol
+    Adapt {
+        #[command(subcommand)]
+        what: Option<groups::adapt::AdaptAsk>,
+    },
     /// List or verify the audit trail of anomalies, actions, outcomes and administrative commands
     Audit {
         #[command(subcommand)]
@@ -151,9 +156,10 @@ pub fn run(args: &CtlArgs, output: Output) -> Result<(), Failure> {
             drain::run(what, id, &nodes.addresses, nodes.token(what.token_file.as_ref())?, output)
         }
         Ask::Groups { what } => {
-            let (addresses, config) = (&nodes.addresses, nodes.config.as_ref());
-            let target = Target { addresses, config, config_file: args.config.as_deref() };
-            groups::run(what.as_ref(), &target, |file| nodes.token(file), output)
+            groups::run(what.as_ref(), &nodes.target(args), |file| nodes.token(file), output)
+        }
+        Ask::Adapt { what } => {
+            groups::adapt::run(what.as_ref(), &nodes.target(args), |file| nodes.token(file), output)
         }
         Ask::Keys { what } => members::change_keys(
             what,
@@ -199,6 +205,14 @@ struct Nodes {
 type Answered = (String, Result<Facts, ClientError>);
 
 impl Nodes {
+    fn target<'a>(&'a self, args: &'a CtlArgs) -> Target<'a> {
+        Target {
+            addresses: &self.addresses,
+            config: self.config.as_ref(),
+            config_file: args.config.as_deref(),
+        }
+    }
+
     fn of(args: &CtlArgs) -> Result<Nodes, Failure> {
         args.check_group()?;
         let (endpoints, wants_tls) = crate::tls::without_scheme(&args.endpoints);

@@ -143,11 +143,14 @@ fn check_can_change(config: &Resolved, file: &Path) -> Result<(), Failure> {
     Err(Failure::new(Exit::Usage, message))
 }
 
-/// `[group]` with the values of an existing node, and what that node sets under `[healing]`, apart from secrets.
+/// `[group]` with the values of an existing node, and what that node sets under `[healing]` and `[adapt]`, apart from secrets.
 fn shared_sections(layers: &Layers) -> String {
-    let healing = section(layers, "healing.", |knob| !knob.secret && layers.settings.contains_key(knob.key));
-    let healing = if healing.is_empty() { healing } else { format!("[healing]\n{healing}\n") };
-    format!("[group]\n{}\n{healing}", section(layers, "group.", |_| true))
+    let copy = |name: &str| {
+        let is_set = |knob: &Knob| !knob.secret && layers.settings.contains_key(knob.key);
+        let lines = section(layers, &format!("{name}."), is_set);
+        if lines.is_empty() { lines } else { format!("[{name}]\n{lines}\n") }
+    };
+    format!("[group]\n{}\n{}{}", section(layers, "group.", |_| true), copy("healing"), copy("adapt"))
 }
 
 fn section(layers: &Layers, prefix: &str, is_copied: impl Fn(&Knob) -> bool) -> String {

@@ -1,5 +1,6 @@
 //! Numerical computation for replicated models. It does no I/O, and equal inputs give equal bits on every processor.
 
+pub mod adapt;
 pub mod aggregate;
 pub mod descent;
 pub mod detect;

@@ -231,7 +231,9 @@ impl Common<'_> {
         context.own.push(Arc::new(healing::Metrics(context.status.clone())));
         let partition =
             options.is_some().then(|| crate::partition::start(&mut context, events)).transpose()?;
-        let running = healing.into_iter().chain(partition).collect();
+        let adapt = options.is_some().then(|| crate::admin::adapt::start(&context)).transpose();
+        let adapt = adapt.map_err(machine("cannot start the thread for adaptation", MORE_PROCESSES))?;
+        let running = healing.into_iter().chain(partition).chain(adapt.flatten()).collect();
         Ok((Service::start_for_shards(options, context, keepers, events.clone())?, running))
     }
 

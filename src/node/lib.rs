@@ -30,6 +30,7 @@ mod probe;
 mod reclaim;
 pub mod run;
 pub mod safeguards;
+mod shamir;
 mod shard_sight;
 mod signals;
 pub mod sizes;

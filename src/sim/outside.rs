@@ -353,6 +353,7 @@ impl World {
         replica.vouching.heed(replica.store.sessions().members());
         match message {
             Message::Compare { .. } => unreachable!("a client compares no state"),
+            Message::StaleRead { .. } => unreachable!("a native client has no read modes"),
             Message::Admin { .. } => unreachable!("a client has no admin thread"),
             Message::Catalog { .. } => unreachable!("a client sends no catalog"),
             Message::Members { .. } => unreachable!("a client sends no membership"),

@@ -46,6 +46,7 @@ pub fn brief(message: &Message) -> String {
         Message::Forward(Forward::Refused { boot, sequence, attempt, why, .. }) => {
             format!("Refused boot {boot} {sequence} attempt {attempt}: {why:?}")
         }
+        Message::Forward(Forward::StaleRead { boot, id, .. }) => format!("StaleRead boot {boot} {id}"),
         Message::Forward(Forward::Read { boot, id, .. }) => format!("Read boot {boot} {id}"),
         Message::Forward(Forward::Report { clock, position }) => format!("Report {clock}, batch {position}"),
         Message::Forward(Forward::Replied(reply)) => {

@@ -69,6 +69,7 @@ pub const FINDERS: &[(Canary, Finder)] = &[
     (Canary::LeaseFromAcknowledgement, room!(reads::promises_arrive_late)),
     (Canary::LeaseSurvivesTransfer, room!(reads::a_transfer_takes_effect_late)),
     (Canary::LeasePromiseForgotten, room!(reads::a_voter_restarts)),
+    (Canary::LeaseOutlastsRestart, room!(reads::a_voter_with_a_longer_timeout_restarts)),
     (Canary::StalenessFromReply, room!(reads::a_follower_is_far_behind)),
     (Canary::DuplicateApplied, Seeds { typical: 2, property: "exactly-once" }),
     (Canary::ForwardRenumbered, Seeds { typical: 2, property: "exactly-once" }),

@@ -146,6 +146,41 @@ fn reads_of_the_admin_endpoint_need_a_token_and_the_read_only_one_changes_nothin
 }
 
 #[test]
+fn a_client_certificate_logs_in_the_user_with_its_common_name() {
+    let mut cluster = Cluster::init_flags("tls-users", 1, &["--tls"]).patient();
+    cluster.set(1, "tls", "client_certs", "optional");
+    cluster.set(1, "client", "password", "secret");
+    cluster = started(cluster);
+    for user in ["alice", "bob", "carol"] {
+        ok(&cluster, &format!("tls issue --dir . --user {user}"));
+    }
+    let connect = |stem: Option<&str>| open(&connector(&cluster, stem), &cluster.clients[0]).unwrap();
+    let mut operator = connect(None);
+    assert!(ask(&mut operator, "PING").unwrap().starts_with("-NOAUTH"));
+    assert_eq!(ask(&mut operator, "AUTH secret").unwrap(), "+OK");
+    assert_eq!(ask(&mut operator, "ACL SETUSER bob off ~* +@all").unwrap(), "+OK");
+    assert_eq!(ask(&mut operator, "ACL SETUSER alice on >unused ~a:* +@all -del").unwrap(), "+OK");
+
+    let logged_in = || {
+        let mut stream = connect(Some("user-alice"));
+        (ask(&mut stream, "PING").unwrap() == "+PONG").then_some(stream)
+    };
+    let mut alice = await_some(logged_in, || "the certificate logs alice in".into());
+    assert_eq!(ask(&mut alice, "ACL WHOAMI").unwrap(), "$5");
+    assert_eq!((&mut alice).lines().next().unwrap().unwrap(), "alice");
+    assert_eq!(ask(&mut alice, "SET a:1 1").unwrap(), "+OK");
+    for command in ["SET b:1 1", "DEL a:1"] {
+        assert!(ask(&mut alice, command).unwrap().starts_with("-NOPERM"), "{command}");
+    }
+    // The user bob is off, and there is no user carol.
+    for stem in ["user-bob", "user-carol"] {
+        let mut stream = connect(Some(stem));
+        assert!(ask(&mut stream, "PING").unwrap().starts_with("-NOAUTH"), "{stem}");
+        assert_eq!(ask(&mut stream, "AUTH secret").unwrap(), "+OK", "{stem}");
+    }
+}
+
+#[test]
 fn certificates_are_required_renewed_and_revoked_without_a_restart() {
     let mut cluster = Cluster::init_flags("tls-certs", 1, &["--tls"]).patient();
     cluster.set(1, "tls", "client_certs", "required");

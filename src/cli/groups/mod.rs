@@ -1,8 +1,10 @@
 //! `quorate ctl groups`: lists, creates and drops groups, and switches their protocols.
 //!
+//! - `adapt` is `quorate ctl adapt`, which prepares switches.
 //! - `list` merges the nodes' reports.
 //! - `change` drives a change step by step and signs each version, because no node has the operator's key.
 
+pub(super) mod adapt;
 mod change;
 mod list;
 mod switch;

@@ -139,6 +139,8 @@ canaries! {
     LeaseSurvivesTransfer = "lease-survives-transfer", "Raft thesis 6.4.1";
     /// A restart forgets the promise on which a lease rests.
     LeasePromiseForgotten = "lease-promise-forgotten", "Raft thesis 4.2.3, 6.4.1";
+    /// A follower whose election timeout has grown promises for longer than a restart would honour.
+    LeaseOutlastsRestart = "lease-outlasts-restart", "Raft thesis 6.4.1";
     /// Staleness is counted from the reply to a read-index request instead of the request.
     StalenessFromReply = "staleness-from-reply", "hazard R24";
 

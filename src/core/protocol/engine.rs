@@ -172,6 +172,12 @@ impl Lead for Engine {
     fn set_eligible(&mut self, is_eligible: bool) {
         dispatch!(self, core => Lead::set_eligible(core.as_mut(), is_eligible));
     }
+    fn set_timeout(&mut self, timeout: std::time::Duration) {
+        dispatch!(self, core => Lead::set_timeout(core.as_mut(), timeout));
+    }
+    fn take_failed_primaries(&mut self) -> NodeSet {
+        dispatch!(self, core => Lead::take_failed_primaries(core.as_mut()))
+    }
     fn is_quiescent(&self) -> bool {
         dispatch!(self, core => Lead::is_quiescent(core.as_ref()))
     }

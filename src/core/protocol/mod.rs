@@ -317,6 +317,13 @@ pub trait Lead<M = crate::wire::Message>: Protocol<Message = M> {
     fn set_room(&mut self, _room: Room) {}
     /// Whether this replica should lead. While it should not, it hands leadership over if another can take it, and campaigns late.
     fn set_eligible(&mut self, _is_eligible: bool) {}
+    /// Replaces the minimum election timeout, or the view-change timeout, from the next start of its timer on. It must be above twice the
+    /// heartbeat interval. Safety never depends on it.
+    fn set_timeout(&mut self, _timeout: std::time::Duration) {}
+    /// The other replicas whose views have ended against their will since the last call.
+    fn take_failed_primaries(&mut self) -> NodeSet {
+        NodeSet::default()
+    }
     /// Whether the core has stopped its timers because it has nothing to do (see [`Input::Links`]).
     fn is_quiescent(&self) -> bool {
         false

@@ -18,9 +18,10 @@ const CATALOG: u8 = 69;
 const MEMBERS: u8 = 70;
 const COMPARE: u8 = 71;
 const ADMIN: u8 = 72;
+const STALE_READ: u8 = 73;
 
 /// Kinds of this protocol.
-pub(super) const KINDS: RangeInclusive<u8> = BATCH..=ADMIN;
+pub(super) const KINDS: RangeInclusive<u8> = BATCH..=STALE_READ;
 
 #[derive(Archive, Serialize, Deserialize)]
 pub(super) struct BatchHead {
@@ -66,6 +67,15 @@ struct ReadHead {
     lane: u8,
     has_body: bool,
     zero: [u8; 6],
+}
+#[derive(Archive, Serialize, Deserialize)]
+struct StaleReadHead {
+    boot: u64,
+    id: u64,
+    after: u64,
+    bound_ms: u32,
+    has_body: bool,
+    zero: [u8; 3],
 }
 #[derive(Archive, Serialize, Deserialize)]
 struct ReportHead {
@@ -189,6 +199,10 @@ pub(super) fn encode(out: &mut Heads, message: &Message) -> u8 {
             put(out, &ReadHead { boot, id, lane, has_body: !body.is_empty(), zero: [0; 6] });
             READ
         }
+        &Message::StaleRead { boot, id, after, bound_ms, ref body } => {
+            put(out, &StaleReadHead { boot, id, after, bound_ms, has_body: !body.is_empty(), zero: [0; 3] });
+            STALE_READ
+        }
         Message::Replied(Reply { boot, lane, sequence, leader, epoch, digest, body }) => {
             let (boot, sequence, digest, lane, leader) = (*boot, *sequence, digest.0, *lane, leader.0);
             let (epoch, has_body) = (*epoch, !body.is_empty());
@@ -251,6 +265,12 @@ pub(super) fn decode(
             }
             Ok(Message::Read { boot, lane, id, body: body_of(has_body, bodies)? })
         }
+        STALE_READ => match take(bytes)? {
+            StaleReadHead { boot, id, after, bound_ms, has_body, zero: [0, 0, 0] } => {
+                Ok(Message::StaleRead { boot, id, after, bound_ms, body: body_of(has_body, bodies)? })
+            }
+            _ => Err(CodecError::Malformed),
+        },
         REPORT => {
             let ReportHead { clock, position } = take(bytes)?;
             Ok(Message::Report { clock: Stamp(clock), position })
@@ -268,6 +288,7 @@ pub(super) fn for_each_body(message: &Message, f: &mut dyn FnMut(&Body)) {
         Message::Batch { batch, .. } => f(&batch.body),
         Message::Replied(reply) => f(&reply.body),
         Message::Read { body, .. }
+        | Message::StaleRead { body, .. }
         | Message::Catalog { body }
         | Message::Members { body }
         | Message::Admin { body }

@@ -4,6 +4,9 @@
 use super::Batch;
 use crate::base::{Body, Digest, NodeId, Stamp};
 
+/// The lane of replies to [`Message::StaleRead`]. No shard has this number.
+pub const STALE_READ_LANE: u8 = u8::MAX;
+
 /// A message between the routes of two nodes.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Message {
@@ -35,6 +38,19 @@ pub enum Message {
         lane: u8,
         /// The sequence that its reply will name.
         id: u64,
+        /// The commands, in `resp::batch` form.
+        body: Body,
+    },
+    /// Bounded or local reads of a node that is not a member, from feature level 3 on. The reply names [`STALE_READ_LANE`].
+    StaleRead {
+        /// The sender's incarnation.
+        boot: u64,
+        /// The sequence that its reply will name.
+        id: u64,
+        /// The receiver must have applied the sender's batch with this sequence.
+        after: u64,
+        /// The staleness bound; 0 for local reads.
+        bound_ms: u32,
         /// The commands, in `resp::batch` form.
         body: Body,
     },

@@ -76,6 +76,7 @@ impl Lane {
             Message::Forward(
                 super::forward::Message::Batch { .. }
                 | super::forward::Message::Read { .. }
+                | super::forward::Message::StaleRead { .. }
                 | super::forward::Message::Compare { .. },
             ) => Lane::Bulk,
             Message::Forward(super::forward::Message::Replied(reply)) if !reply.body.is_empty() => Lane::Bulk,

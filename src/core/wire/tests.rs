@@ -193,6 +193,9 @@ fn forward_message() -> impl Strategy<Value = forward::Message> {
             id: n[1],
             body
         }),
+        (any::<([u64; 3], u32)>(), body()).prop_map(|(([boot, id, after], bound_ms), body)| {
+            forward::Message::StaleRead { boot, id, after, bound_ms, body }
+        }),
         (any::<([u64; 3], u8, u8, [u8; 32])>(), body()).prop_map(|((n, lane, leader, digest), body)| {
             forward::Message::Replied(forward::Reply {
                 boot: n[0],

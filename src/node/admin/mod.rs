@@ -6,6 +6,7 @@
 //!
 //! Nothing here is on the way of a command. The data plane hands over values and rings a [`Bell`]; it never waits for this room.
 
+pub(crate) mod adapt;
 pub mod audit;
 pub(crate) mod backup;
 pub mod bell;

@@ -40,6 +40,8 @@ GET  /groups?group=NAME       the groups, or those with one name or id
 GET  /catalog                 the committed catalog of groups, encoded
 GET  /audit?after=SEQ         the audit trail (&limit=N; &local needs no quorum)
 GET  /healing                 the healing mode, incidents and spares
+GET  /adapt                   what adaptation has chosen on this node
+POST /adapt/permit            store a share of a permitted switch, for `quorate ctl adapt` (bearer token)
 POST /healing/mode?to=MODE    set the healing mode: off, advise or act (bearer token)
 POST /healing/spares          register a spare, for `quorate ctl members` (bearer token)
 POST /leader/transfer?to=N    transfer leadership (&group=ID for another group than 1; bearer token)
@@ -87,6 +89,9 @@ pub async fn answer(context: &Context, request: &Request) -> Response {
             Err(refusal) if post => refusal,
             _ => super::healing::routes::answer(context, request).await,
         };
+    }
+    if matches!(request.path.as_str(), "/adapt" | "/adapt/permit") {
+        return super::adapt::routes::answer(context, request, allowed(context, request)).await;
     }
     match (request.path.as_str(), post) {
         ("/", false) => Response::text(200, INDEX),

@@ -229,6 +229,7 @@ pub struct Status {
     /// Takes events for the audit trail, and alerts.
     pub audit: super::audit::Audit,
     pub(crate) healing: super::healing::Local,
+    pub(crate) adapt: super::adapt::Shared,
     pub(crate) monitors: Reports,
     pub(super) summaries: Summaries,
     pub(super) model_quality: ModelQuality,
@@ -257,6 +258,7 @@ impl Status {
             snapshots: Default::default(),
             audit: Default::default(),
             healing: Default::default(),
+            adapt: Default::default(),
             monitors: Reports::default(),
             shards: Mutex::new((1..facts.shards).map(|_| ShardFacts::default()).collect()),
             summaries: Summaries::default(),

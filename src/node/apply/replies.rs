@@ -277,10 +277,13 @@ impl GroupReplies {
         client.fast_read_bytes < FAST_READ_BYTES_MAX
     }
     /// Queues the replies to a fast read. They are not retained, because the client can read again.
-    pub fn answered(&mut self, origin: Origin, id: u64, replies: Replies) {
+    pub fn answered(&mut self, origin: Origin, id: u64, mut replies: Replies) {
         let (leader, epoch) = (NodeId(self.leader.get() as u8), self.epoch);
         let Origin { boot, lane, .. } = origin;
         let sends_in_full = self.sends_in_full(lane, id);
+        if self.group != GROUP_ONE && FORWARDED_REPLIES_MAX < replies.bytes.len() {
+            replies.bytes = shorten_replies(&replies.bytes, FORWARDED_REPLIES_MAX);
+        }
         let Some(client) = self.client(origin.node) else { return };
         client.fast_read_bytes += replies.spent;
         let digest = Digest::of(&replies.bytes);

@@ -25,11 +25,13 @@ pub enum Topic {
     Console = 3,
     /// Heartbeats that say who reaches whom.
     Partition = 4,
+    /// Measurements for adaptation, and shares of permitted switches.
+    Adapt = 5,
 }
 
 impl Topic {
-    const ALL: [Topic; 5] =
-        [Topic::Probe, Topic::Detection, Topic::Healing, Topic::Console, Topic::Partition];
+    const ALL: [Topic; 6] =
+        [Topic::Probe, Topic::Detection, Topic::Healing, Topic::Console, Topic::Partition, Topic::Adapt];
 
     /// The body of a message with this payload.
     pub(crate) fn wrap(self, payload: &[u8]) -> Body {

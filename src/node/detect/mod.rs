@@ -21,6 +21,8 @@ pub struct Detection {
     pub mail: Mail,
     /// From the replica agent of shard 0, which rings `measured`. It probes only if the queue has a consumer.
     pub(crate) windows: Queue<Window>,
+    /// The same for adaptation.
+    pub(crate) adapt_windows: Queue<Window>,
     pub(crate) measured: Bell,
     pub(crate) activity: Activity,
     /// A user's scores, and for how long each counts.
@@ -35,12 +37,17 @@ impl Detection {
         Detection {
             mail,
             windows,
+            adapt_windows: Queue::default(),
             measured,
             activity,
             posted,
             report: Latest::new(Report::default()),
             history,
         }
+    }
+
+    pub(crate) fn wants_windows(&self) -> bool {
+        self.windows.is_consumed() || self.adapt_windows.is_consumed()
     }
 
     /// This node's current suspicions.

@@ -19,7 +19,7 @@ use quorate_core::wire::members::{Amendment, MemberId};
 use quorate_runtime::config::Resolved;
 use quorate_store::front::partition::Availability;
 use quorate_store::front::routes::GroupView;
-use quorate_store::front::{Extent, Verification};
+use quorate_store::front::{Extent, Tuning, Verification};
 use quorate_store::{self as store, Store};
 use std::sync::Arc;
 use std::time::Duration;
@@ -48,6 +48,8 @@ pub struct Group {
     /// The id of that replica in the group, unless this is group 1.
     pub(crate) replica: Option<MemberId>,
     pub(crate) forwarded: Forwarded,
+    /// Set if the node adapts. It stays the same for the life of the group.
+    pub(crate) tuning: Option<Arc<Tuning>>,
     /// The numbers that the replica publishes.
     pub told: Told,
     /// The numbers that the state machine publishes.
@@ -84,6 +86,8 @@ impl Group {
     ) -> Group {
         let (is_member, shard) = (id == GROUP_ONE || replica.is_some(), shard_of(id, config.cluster.shards));
         let forwarded = previous.map(|group| group.forwarded.clone()).unwrap_or_default();
+        let new_tuning = || Arc::new(Tuning { routes_reads: config.adapt.reads, ..Tuning::default() });
+        let tuning = previous.map_or_else(|| config.adapt.is_on().then(new_tuning), |it| it.tuning.clone());
         let kept = previous.filter(|group| group.replica == replica);
         let told = match kept {
             Some(group) => group.told.clone(),
@@ -105,6 +109,7 @@ impl Group {
             is_member,
             replica,
             forwarded,
+            tuning,
             told,
             store,
             previous: None,
@@ -313,6 +318,7 @@ impl Group {
             loaded: told.loaded.clone(),
             repairing: told.repairing.clone(),
             availability: self.availability(),
+            tuning: self.tuning.clone(),
             // Also without a replica, because a move can hand a batch to a local replica before the front end learns of it.
             verification: self.verifies().then(verification),
         };
@@ -323,6 +329,8 @@ impl Group {
         let extent = Extent { longest_string, largest_record, ..Extent::default() };
         GroupView {
             is_member: false,
+            // Another replica answers, so the age of a joining one says nothing.
+            availability: Availability { confirmed: Number::default(), ..self.availability() },
             extent,
             keys: Number::default(),
             expiring: Number::default(),

@@ -4,6 +4,7 @@
 //! Shamir's secret sharing, and a quorum of shares restores it. A node releases its share only on evidence of its own, so f faulty nodes
 //! cannot evict a correct one.
 
+use crate::shamir::{self, digest};
 use quorate_core::base::hex::{from_hex, to_hex};
 use quorate_core::base::{Digest, NodeId, NodeSet};
 use quorate_core::crypto::{HybridSignature, SigningKey, VerifyingKey};
@@ -56,17 +57,10 @@ impl Presigned {
         seed: &[u8; 32],
     ) -> Vec<(NodeId, Presigned)> {
         let mut request = request.bytes();
-        // Row k has the coefficients of x^k, one for each byte of the signature.
         let size = HybridSignature::size(operator.is_post_quantum());
-        let mut rows = vec![0; threshold * size];
-        blake3::Hasher::new_keyed(seed).finalize_xof().fill(&mut rows);
-        for (secret, at) in rows.iter_mut().zip(signature_positions(request.len(), size)) {
-            *secret = std::mem::take(&mut request[at]);
-        }
-        let share = |x: NodeId| {
-            let at = |byte| rows.chunks(size).rev().fold(0, |sum, row| multiply(sum, x.0) ^ row[byte]);
-            to_hex(&(0..size).map(at).collect::<Vec<u8>>())
-        };
+        let positions = signature_positions(request.len(), size);
+        let signature: Vec<u8> = positions.map(|at| std::mem::take(&mut request[at])).collect();
+        let share = |holder: NodeId| to_hex(&shamir::share(&signature, threshold, seed, holder.0));
         let digests = holders.iter().map(|holder| (holder.0, digest(&share(holder)))).collect();
         let (request, (seal, none)) = (to_hex(&request), Default::default());
         let mut common = Presigned { replacement, request, threshold, digests, seal, share: none };
@@ -107,34 +101,12 @@ impl Presigned {
         if request.len() < SIGNATURE.end {
             return Err("the presigned request is malformed".into());
         }
-        for (x, share) in &points {
-            let others = points.iter().map(|(other, _)| *other).filter(|other| other != x);
-            let weight = others.fold(1, |weight, other| multiply(weight, multiply(other, invert(other ^ x))));
-            for (at, part) in signature_positions(request.len(), share.len()).zip(share) {
-                request[at] ^= multiply(weight, *part);
-            }
+        let signature = shamir::combine(&points);
+        for (at, byte) in signature_positions(request.len(), signature.len()).zip(signature) {
+            request[at] = byte;
         }
         Ok(request)
     }
-}
-
-fn digest(share: &str) -> String {
-    to_hex(&Digest::of(share.as_bytes()).0)
-}
-
-/// The product in GF(2^8), modulo x^8 + x^4 + x^3 + x + 1.
-fn multiply(mut a: u8, b: u8) -> u8 {
-    let mut product = 0;
-    for bit in 0..8 {
-        product ^= a * (b >> bit & 1);
-        a = (a << 1) ^ (0x1b * (a >> 7));
-    }
-    product
-}
-
-/// a^254, which is the inverse unless `a` is 0.
-fn invert(a: u8) -> u8 {
-    (0..254).fold(1, |power, _| multiply(power, a))
 }
 
 #[cfg(test)]

@@ -474,6 +474,11 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             Message::Forward(forward::Message::Catalog { body }) => {
                 return self.receive_catalog(opened.from, body);
             }
+            Message::Forward(forward::Message::StaleRead { .. })
+                if self.progress.get(&opened.group).is_some_and(|it| it.told.repairing.get() != 0) =>
+            {
+                return;
+            }
             Message::Forward(_) => (),
             _ => self.probing.sensor.count_received(opened.from.0, 1),
         }

@@ -1,13 +1,15 @@
 //! [`Remote`]: how a node submits batches to a group without using a replica of its own.
 //!
 //! The node is a client of the group, under the id `catalog::client_position`. Its batches carry sequence numbers, so a retry takes effect
-//! once, and the members keep the replies to the last [`WINDOW`] batches. Reads go through the log.
+//! once, and the members keep the replies to the last [`WINDOW`] batches. Reads go through the log, except those that a
+//! [`ReadRouter`] takes.
 
+use super::read_router::{Read, ReadRouter};
 use super::route::{self, Dispatch, Route};
 use crate::groups::Group;
 use quorate_core::base::{Body, GroupId, Instant, NodeId, NodeSet, Origin};
 use quorate_core::protocol::bft::EpochCertificate;
-use quorate_core::wire::forward::{Message, Refusal, Reply};
+use quorate_core::wire::forward::{Message, Refusal, Reply, STALE_READ_LANE};
 use quorate_core::wire::hop::{Answer, Demand, Failure, Outgoing};
 use quorate_store::client::{Core, WINDOW, reply_ends};
 use std::collections::BTreeMap;
@@ -20,6 +22,7 @@ pub(super) struct Remote {
     open: BTreeMap<u64, (Request, Body, u64)>,
     /// The answers that an earlier link had not handed over.
     answers: Vec<Answer>,
+    pub router: ReadRouter,
 }
 
 /// How batches reach the members. To a link, every batch is a write.
@@ -54,17 +57,25 @@ impl Link {
 
 impl Remote {
     pub fn new(link: Link) -> Remote {
-        Remote { link, sequence: 0, open: BTreeMap::new(), answers: Vec::new() }
+        Remote {
+            link,
+            sequence: 0,
+            open: BTreeMap::new(),
+            answers: Vec::new(),
+            router: ReadRouter::default(),
+        }
     }
     pub fn has_room(&self) -> bool {
         match &self.link {
-            Link::Trusting(forwarder) => forwarder.route.has_room(),
+            Link::Trusting(forwarder) => {
+                forwarder.route.has_room() && forwarder.route.len() + self.router.len() < WINDOW
+            }
             Link::Voting(core) => core.has_room(),
         }
     }
     pub fn is_idle(&self) -> bool {
         match &self.link {
-            Link::Trusting(forwarder) => forwarder.route.is_empty(),
+            Link::Trusting(forwarder) => forwarder.route.is_empty() && self.router.len() == 0,
             Link::Voting(core) => core.is_empty(),
         }
     }
@@ -77,17 +88,37 @@ impl Remote {
     }
     pub fn submit(&mut self, now: Instant, demand: Demand) {
         let (request, body, growth) = match demand {
+            Demand::ReadAs { id, body, mode } if ReadRouter::takes(mode) => {
+                let may_route = matches!(&self.link, Link::Trusting(it) if it.may_retry_elsewhere);
+                let logged = self.router.submit(now, Read { id, body: Body::new(body), mode }, may_route);
+                return self.log_reads(now, logged);
+            }
             Demand::Write { sequence, body, growth, .. } => (Request::Write(sequence), body, growth),
             Demand::Read { id, body } | Demand::ReadAs { id, body, .. } => {
                 (Request::Read(id), Body::new(body), 0)
             }
             Demand::Group(_) => unreachable!("the caller removes selectors"),
         };
+        self.log(now, request, body, growth);
+    }
+    fn log(&mut self, now: Instant, request: Request, body: Body, growth: u64) {
         self.sequence += 1;
         self.open.insert(self.sequence, (request, body.clone(), growth));
         self.link.submit(now, self.sequence, body, growth);
     }
+    /// Sends reads through the log that the router has given back.
+    fn log_reads(&mut self, now: Instant, reads: Vec<Read>) {
+        for Read { id, body, .. } in reads {
+            self.log(now, Request::Read(id), body, 0);
+            self.router.must_follow(self.sequence);
+        }
+    }
     pub fn receive(&mut self, now: Instant, from: NodeId, message: Message) {
+        if let (Message::Replied(reply), Link::Trusting(forwarder)) = (&message, &self.link)
+            && reply.lane == STALE_READ_LANE
+        {
+            return self.answers.extend(self.router.receive(from, forwarder.route.origin().boot, reply));
+        }
         match &mut self.link {
             Link::Trusting(forwarder) => forwarder.receive(now, from, message),
             Link::Voting(core) => core.receive(now, from, message),
@@ -120,6 +151,8 @@ impl Remote {
             }
             Link::Voting(core) => core.send_to_all(now),
         }
+        let reads = self.router.recall();
+        self.log_reads(now, reads);
     }
     /// Messages to or from `peer` may have been lost.
     pub fn lost(&mut self, peer: NodeId) {
@@ -131,7 +164,7 @@ impl Remote {
     pub fn deadline(&self) -> Option<Instant> {
         match &self.link {
             _ if self.is_idle() => None,
-            Link::Trusting(forwarder) => forwarder.deadline(),
+            Link::Trusting(forwarder) => forwarder.deadline().into_iter().chain(self.router.deadline()).min(),
             Link::Voting(core) => Some(core.deadline()),
         }
     }
@@ -143,8 +176,13 @@ impl Remote {
         out: &mut Vec<Outgoing>,
         answers: &mut Vec<Answer>,
     ) {
+        let overdue = self.router.expire(now, linked);
+        self.log_reads(now, overdue);
         match &mut self.link {
-            Link::Trusting(forwarder) => forwarder.settle(now, linked, out),
+            Link::Trusting(forwarder) => {
+                forwarder.settle(now, linked, out);
+                self.router.send(forwarder.group, forwarder.route.origin().boot, out);
+            }
             Link::Voting(core) => {
                 if !core.is_empty() && core.deadline() <= now {
                     core.timeout(now);
@@ -153,11 +191,19 @@ impl Remote {
             }
         }
         answers.append(&mut self.answers);
+        for answer in self.link.answers().iter() {
+            if let Answer::Write { sequence, .. } = answer {
+                self.router.must_follow(*sequence);
+            }
+        }
         answers.extend(self.link.answers().drain(..).filter_map(|answer| rename(&mut self.open, answer)));
     }
     /// Fails everything outstanding, because the group was dropped.
     pub fn abandon(self) -> Vec<Answer> {
-        let Remote { link, mut open, mut answers, .. } = self;
+        let Remote { link, mut open, mut answers, mut router, .. } = self;
+        answers.extend(
+            router.recall().iter().map(|read| Answer::ReadFailed { id: read.id, why: Failure::NoGroup }),
+        );
         let last = match link {
             Link::Trusting(mut forwarder) => {
                 let failed: Vec<_> = forwarder.route.abandon().collect();

@@ -48,7 +48,11 @@ impl Remotes {
     pub fn client(&mut self, group: &Arc<Group>, keys: &[SigningKey]) -> &mut Remote {
         self.touched.push(group.id);
         let origin = self.origin;
-        let create = || (group.clone(), Remote::new(connect(group, origin, keys)));
+        let create = || {
+            let mut remote = Remote::new(connect(group, origin, keys));
+            remote.router.tuning.clone_from(&group.tuning);
+            (group.clone(), remote)
+        };
         &mut self.clients.entry(group.id).or_insert_with(create).1
     }
     /// The same, if it exists.

@@ -113,6 +113,9 @@ pub struct Seat<E> {
     /// The log holds a batch of this incarnation that this process did not make: it was resumed from a snapshot of its memory.
     pub(super) is_forked: bool,
     pub(super) era: SeatEra,
+    pub(super) routed: super::routed_reads::RoutedReads,
+    /// The timeout that adaptation has given the core; zero for none.
+    pub(super) timeout: Duration,
 }
 
 impl<E: Lead> Seat<E> {
@@ -146,6 +149,8 @@ impl<E: Lead> Seat<E> {
             voted: None,
             is_forked: false,
             era: SeatEra::new(0),
+            routed: Default::default(),
+            timeout: Duration::ZERO,
         }
     }
 

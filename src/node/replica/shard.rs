@@ -529,6 +529,17 @@ impl<E: Lead> Shard<E> {
         self.step(now, group, |_| Input::Transfer { to });
     }
 
+    /// Replaces a group's election or view-change timeout (see [`Lead::set_timeout`]).
+    pub fn set_timeout(&mut self, group: GroupId, timeout: std::time::Duration) {
+        if let Some(seat) = self.seats.get_mut(&group).filter(|seat| seat.timeout != timeout) {
+            seat.timeout = timeout;
+            seat.engine.set_timeout(timeout);
+        }
+    }
+    pub(super) fn take_failed_primaries(&mut self, group: GroupId) -> NodeSet {
+        self.seats.get_mut(&group).map(|seat| seat.engine.take_failed_primaries()).unwrap_or_default()
+    }
+
     /// Its number on its node.
     pub fn number(&self) -> u8 {
         self.options.lane
@@ -636,6 +647,12 @@ impl<E: Lead> Shard<E> {
                 if !self.members(group).contains(from) {
                     let (origin, body) = (Origin { node: from, lane, boot }, body.bytes().clone());
                     self.ask(now, group, Decided::Ask { group, origin, id, body });
+                }
+            }
+            forward::Message::StaleRead { boot, id, after, bound_ms, body } => {
+                if let Some(seat) = self.seats.get_mut(&group).filter(|_| group != GROUP_ONE) {
+                    seat.take_routed_read(now, (from, boot), (id, after, bound_ms), body);
+                    self.touched.push(group);
                 }
             }
             forward::Message::Replied(reply) => {
@@ -773,6 +790,7 @@ impl<E: Lead> Shard<E> {
             seat.note_backlog();
         }
         seat.serve_reads(now, group, &mut self.read_policy, &mut effects.decided, &mut self.answers);
+        seat.serve_routed_reads(group, &self.read_policy, fresh, &mut effects.decided);
         // Leadership may have changed in this burst: what waits goes to the new leader in the next, which is due at once.
         seat.follow();
         self.deadlines.set(group, seat.deadline(now, seat.clock(clock, self.corrected)));
@@ -814,6 +832,7 @@ impl<E: Lead> Shard<E> {
             seat.committed(now, entry.slot);
             if group != GROUP_ONE {
                 seat.era.note_delivered(&entry, own.node);
+                seat.note_client_entry(&entry);
             }
             seat.modes.has_written |= entry.kind == EntryKind::Batch;
             seat.time.committed(now, entry.stamp);

@@ -227,10 +227,14 @@ impl StaleReads {
         match read.bound {
             _ if self.is_linearizable(read) => slot,
             _ if read.is_strict => None,
-            Some(_) => slot.filter(|_| Some(read.since) <= self.confirmed_at()),
-            // The staleness that clients are told counts from the confirmed index.
-            None => self.recovered.max(slot),
+            bound => self.slot_since(bound.map(|_| read.since)),
         }
+    }
+    /// The slot that a read must see, if the replica is recent enough. `since` is `None` for a local read.
+    pub fn slot_since(&self, since: Option<Instant>) -> Option<Slot> {
+        let slot = self.confirmed.map(|(_, slot)| slot);
+        // The staleness that clients are told counts from the confirmed index, so a local read sees that too.
+        if since.is_some() { slot.filter(|_| since <= self.confirmed_at()) } else { self.recovered.max(slot) }
     }
     fn is_linearizable(&self, read: &Waiting) -> bool {
         read.after_round.is_some_and(|round| round < self.confirmed_round)

@@ -79,6 +79,11 @@ impl Agreement {
         Stage::ALL.into_iter().rfind(|stage| self.at(*stage).contains(self.me)).unwrap_or(Stage::Open)
     }
 
+    /// When the quorum stops waiting for the other linked members.
+    pub fn grace_end(&self) -> Option<Instant> {
+        self.quorum_at.map(|since| since.after(GRACE))
+    }
+
     /// Whether enough correct members are ready to make all the others so.
     pub fn may_leave(&self) -> bool {
         2 * self.faulty < self.at(Stage::Ready).len()

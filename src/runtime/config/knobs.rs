@@ -681,6 +681,73 @@ pub const KNOBS: &[Knob] = &[
         Derived("none"),
         "An http:// or https:// URL to which this node posts each of its alerts as JSON.",
     ),
+    knob(
+        "adapt.enabled",
+        Boolean,
+        Value("false"),
+        "Adapt timeouts, leaders, read routing and permitted protocols to what the nodes measure. `adapt = true` is short for it. Use the same values under [adapt] on all nodes.",
+    ),
+    knob(
+        "adapt.timeouts",
+        Boolean,
+        Derived("adapt.enabled"),
+        "Election and view-change timeouts follow the measured round trips and log syncs.",
+    ),
+    knob(
+        "adapt.election_timeout_min",
+        duration(2, 60_000),
+        Derived("2.5 times raft.heartbeat"),
+        "The lower bound of an adapted raft.election_min. Must be above twice raft.heartbeat.",
+    ),
+    knob(
+        "adapt.view_timeout_min",
+        duration(10, 60_000),
+        Value("300ms"),
+        "The lower bound of an adapted group.request_timeout.",
+    ),
+    knob("adapt.timeout_max", duration(10, 60_000), Value("5s"), "The upper bound of both adapted timeouts."),
+    knob(
+        "adapt.leaders",
+        Boolean,
+        Derived("adapt.enabled"),
+        "Raft and Multi-Paxos leaders move to the member that gives the clients the lowest forecast latency.",
+    ),
+    knob(
+        "adapt.forecast",
+        OneOf(&["average", "trend"]),
+        Value("average"),
+        "How adapt.leaders forecasts the load: by a moving average, or by that and a damped trend.",
+    ),
+    knob(
+        "adapt.cooldown",
+        duration(0, 86_400_000),
+        Value("5s"),
+        "How long a node leads a group before adapt.leaders moves it again. Each move pauses writes for a few round trips.",
+    ),
+    knob(
+        "adapt.reads",
+        Boolean,
+        Derived("adapt.enabled"),
+        "A node that is not a member of a crash-tolerant group sends bounded and local reads to the nearest replica instead of through the log.",
+    ),
+    knob(
+        "adapt.batching",
+        OneOf(&["plain", "eager", "patient", "shallow", "small", "bandit"]),
+        Value("plain"),
+        "The linger, pipeline depth and size of write batches. `bandit` tries the five fixed settings under load, which costs throughput, and keeps the best.",
+    ),
+    knob(
+        "adapt.protocol",
+        Boolean,
+        Derived("adapt.enabled"),
+        "Take part in the protocol switches that `quorate ctl adapt permit` has prepared.",
+    ),
+    knob(
+        "adapt.protocol_window",
+        duration(1000, 86_400_000),
+        Value("60s"),
+        "The time over which adapt.protocol counts failed primaries, and for which the network must be calm before it switches back.",
+    ),
     knob("log_lines.format", OneOf(&["text", "json"]), Value("text"), "Format of the log lines on stderr."),
 ];
 

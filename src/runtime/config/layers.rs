@@ -51,6 +51,10 @@ pub struct Layers {
 /// The prefix of environment variables: `QUORATE_RAFT__HEARTBEAT=20ms`.
 const PREFIX: &str = "QUORATE_";
 
+/// `adapt = true` is short for `adapt.enabled = true`.
+const ADAPT: &str = "adapt";
+const ADAPT_KEY: &str = "adapt.enabled";
+
 impl Layers {
     /// Reads a file, the lowest layer above the defaults.
     pub fn from_file(path: &Path) -> Result<Layers, ConfigError> {
@@ -70,6 +74,10 @@ impl Layers {
         let source = Source { text, path };
         let table = DeTable::parse(text).map_err(|error| source.syntax(&error))?;
         for (section, content) in table.get_ref() {
+            if section.get_ref() == ADAPT && content.get_ref().as_table().is_none() {
+                layers.take_from_file(&source, ADAPT_KEY.into(), section.span(), content)?;
+                continue;
+            }
             let DeValue::Table(keys) = content.get_ref() else {
                 return Err(source.unknown(section.get_ref().to_string(), section.span()));
             };
@@ -116,7 +124,7 @@ impl Layers {
     }
 
     fn put(&mut self, key: String, text: String, origin: Origin) -> Result<(), ConfigError> {
-        match knobs::find(&key) {
+        match knobs::find(if key == ADAPT { ADAPT_KEY } else { &key }) {
             Some(knob) => {
                 self.settings.insert(knob.key, Setting { text, origin });
                 Ok(())

@@ -7,6 +7,7 @@
 //!
 //! Whoever runs with a [`Resolved`] never meets a missing or contradictory value.
 
+mod adapt;
 pub mod address;
 mod agreement;
 mod catalog;
@@ -34,6 +35,7 @@ mod group_tests;
 #[cfg(test)]
 mod tests;
 
+pub use adapt::Adapt;
 pub use cluster::{Cluster, FORMAT_VERSION, Member, NativeClient};
 pub use error::ConfigError;
 pub use healing::{Healing, HealingMode};

@@ -44,6 +44,8 @@ pub struct Resolved {
     pub detector: &'static str,
     /// `[healing]`
     pub healing: super::Healing,
+    /// `[adapt]`
+    pub adapt: super::Adapt,
     /// `[log_lines]`
     pub log_lines: LogLines,
 }

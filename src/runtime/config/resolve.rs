@@ -52,6 +52,7 @@ impl Layers {
             },
             detector: self.word("detection.detector")?,
             healing: self.healing(&cluster)?,
+            adapt: self.adapt()?,
             log_lines: self.log_lines()?,
             cluster,
             node,

@@ -3,7 +3,7 @@
 use quorate_core::base::Prng;
 use serde::{Deserialize, Serialize};
 
-/// The built-in calibration, a rough estimate for the 2-core host of `docs/MEASURED.md`.
+/// The built-in calibration, which `plan calibrate` has fitted on the 2-core host of `docs/MEASURED.md`.
 const DEFAULT: &str = include_str!("default.json");
 /// The ranks of `Calibration::sync_us`, in thousandths.
 const RANKS: [u64; 5] = [0, 500, 900, 990, 999];
@@ -30,7 +30,7 @@ pub struct Work {
     pub signature: f64,
     /// The threshold cryptography for one proposal on one replica.
     pub decryption: f64,
-    /// Encrypting and erasure-coding 1,000 bytes on one replica.
+    /// Encrypting and erasure-coding on one replica, per 1,000 bytes of the coded batch.
     pub coded_kilobyte: f64,
 }
 

@@ -6,7 +6,7 @@ use quorate_core::base::{Instant, Prng};
 use std::time::Duration;
 
 /// An open loop sends what has fallen due at most this often.
-const TICK: Duration = Duration::from_micros(50);
+pub(super) const TICK: Duration = Duration::from_micros(50);
 
 /// Commands that one connection sends together.
 #[derive(Clone, Copy, Debug)]
@@ -85,8 +85,8 @@ impl<'a> Generator<'a> {
             let returned = free.pop().filter(|_| self.setup.rate.is_none());
             let connection = returned.unwrap_or(self.pipelines % self.setup.connections);
             let due = self.due_at(self.sent + (commands - 1) / 2).unwrap_or(now).min(now);
-            let is_read_only = (self.prng.below(1 << 32) as f64)
-                < self.setup.reads.powi(commands as i32) * (1u64 << 32) as f64;
+            let is_read_only =
+                (self.prng.below(1 << 32) as f64) < self.setup.read_only_share() * (1u64 << 32) as f64;
             sends.push(Pipeline { connection, commands, is_read_only, has_failed: false, due });
             (self.sent, self.in_flight, self.pipelines) =
                 (self.sent + commands, self.in_flight + commands, self.pipelines + 1);

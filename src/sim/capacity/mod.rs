@@ -141,9 +141,23 @@ impl Setup {
     fn window(&self) -> u64 {
         (self.connections * self.in_flight) as u64
     }
+    /// The share of the pipelines that hold no write. In an open loop, a pipeline has what falls due in one tick.
+    fn read_only_share(&self) -> f64 {
+        let due = self.rate.map_or(f64::INFINITY, |rate| rate as f64 * load::TICK.as_secs_f64());
+        self.reads.powf(due.min(self.in_flight as f64).max(1.0))
+    }
+    /// The share of writes in the other pipelines, which carry all of them.
+    fn write_share(&self) -> f64 {
+        let others = 1.0 - self.read_only_share();
+        if 0.0 < others { (1.0 - self.reads) / others } else { 1.0 }
+    }
+    /// How many times larger the erasure code makes a batch: `n / (n - 2f)`.
+    fn expansion(&self) -> f64 {
+        self.nodes as f64 / (self.nodes - 2 * ((self.nodes - 1) / 3)) as f64
+    }
     /// The mean size of a command in a write batch. Reads travel there too when they share a pipeline with a write.
     fn command_bytes(&self) -> f64 {
-        COMMAND_BYTES + (1.0 - self.reads) * self.value_bytes as f64
+        COMMAND_BYTES + self.write_share() * self.value_bytes as f64
     }
     fn farthest(&self) -> Duration {
         self.wan.map_or(Duration::ZERO, |link| link.latency + link.jitter)

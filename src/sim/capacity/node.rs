@@ -150,7 +150,8 @@ impl<'a> Node<'a> {
                 work.request += commands;
                 // A value travels once between client and node, in the request or in the reply.
                 work.kilobyte += commands * (super::COMMAND_BYTES + self.setup.value_bytes as f64) / 1000.0;
-                work.execution += commands * if pipeline.is_read_only { 1.0 } else { self.setup.reads };
+                let reads = if pipeline.is_read_only { 1.0 } else { 1.0 - self.setup.write_share() };
+                work.execution += commands * reads;
                 // Most connections end on another shard than their group, and that shard wakes this one.
                 work.turn += (shards - 1.0) / shards;
                 match pipeline.is_read_only {
@@ -263,9 +264,10 @@ impl<'a> Node<'a> {
                 && entry.kind == EntryKind::Batch
             {
                 let bytes = entry.body.len() as f64;
-                work.execution += (1.0 - self.setup.reads) * bytes / self.setup.command_bytes();
+                work.execution += self.setup.write_share() * bytes / self.setup.command_bytes();
                 work.signature += f64::from(capabilities.is_byzantine());
-                work.coded_kilobyte += f64::from(capabilities.dealt_keys) * bytes / 1000.0;
+                work.coded_kilobyte +=
+                    f64::from(capabilities.dealt_keys) * self.setup.expansion() * bytes / 1000.0;
             }
         }
     }

@@ -84,3 +84,14 @@ fn the_model_has_the_defaults_of_a_node() {
         assert_eq!(units::size(text).unwrap(), value as u64, "{key}");
     }
 }
+
+#[test]
+fn pipelines_without_a_write_leave_all_writes_to_the_others() {
+    for (reads, in_flight, rate) in
+        [(0.0, 16, None), (0.5, 1, None), (0.95, 16, None), (0.9, 16, Some(100)), (1.0, 16, None)]
+    {
+        let setup = Setup { reads, in_flight, rate, ..small(ProtocolName::Raft, 3) };
+        let writes = (1.0 - setup.read_only_share()) * setup.write_share();
+        assert!((writes + reads - 1.0).abs() < 1e-9, "{setup:?}");
+    }
+}

@@ -689,6 +689,7 @@ pub fn base_config(cluster: Cluster) -> Resolved {
         io: config::process::Io { receive_bundles: true, ..Default::default() },
         detector: "off",
         healing: quorate_runtime::config::Healing::OFF,
+        adapt: quorate_runtime::config::Adapt::OFF,
         log_lines: config::LogLines { format: config::LineFormat::Text },
         cluster,
     }

@@ -144,6 +144,10 @@ impl Cluster {
         state.open.clear();
         self.settle(node);
     }
+    /// Changes a node's election timeout, as adaptation does.
+    pub fn set_timeout(&mut self, node: usize, millis: u64) {
+        self.hosts[node].shard.set_timeout(GROUP_ONE, Duration::from_millis(millis));
+    }
     pub fn transfer(&mut self, from: usize, to: usize) {
         self.hosts[from].shard.transfer(self.nodes[from].clock, GROUP_ONE, Some(NodeId(to as u8 + 1)));
         self.settle(from);

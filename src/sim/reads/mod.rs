@@ -89,6 +89,20 @@ pub fn a_voter_restarts() {
     }
 }
 
+/// The same after adaptation has raised the election timeouts of the leader and that follower. The restart forgets that.
+pub fn a_voter_with_a_longer_timeout_restarts() {
+    let (mut cluster, [leader, a, b]) = leased(0);
+    cluster.writes = false;
+    [leader, a].into_iter().for_each(|node| cluster.set_timeout(node, 1500));
+    cluster.run(10);
+    cluster.cut(leader, b);
+    cluster.run(200);
+    cluster.isolate(leader);
+    cluster.restart(a);
+    cluster.writes = true;
+    replace(&mut cluster, leader);
+}
+
 /// Everything reaches one follower late, the replies to its read-index requests included.
 pub fn a_follower_is_far_behind() {
     let (mut cluster, [leader, far, _]) = leased(0);
@@ -111,11 +125,12 @@ mod tests {
     #[cfg(feature = "canaries")]
     fn each_scenario_finds_its_canary_by_the_right_property() {
         use quorate_core::base::canary::{self, Canary};
-        let scenarios: [(Canary, fn(), &str); 5] = [
+        let scenarios: [(Canary, fn(), &str); 6] = [
             (Canary::LeaseIgnoresDrift, a_slow_leader_is_cut_off, "linearizability"),
             (Canary::LeaseFromAcknowledgement, promises_arrive_late, "linearizability"),
             (Canary::LeaseSurvivesTransfer, a_transfer_takes_effect_late, "linearizability"),
             (Canary::LeasePromiseForgotten, a_voter_restarts, "linearizability"),
+            (Canary::LeaseOutlastsRestart, a_voter_with_a_longer_timeout_restarts, "linearizability"),
             (Canary::StalenessFromReply, a_follower_is_far_behind, "bounded-staleness"),
         ];
         for (bug, scenario, property) in scenarios {
@@ -219,13 +234,14 @@ mod tests {
                 let other = dice.below(size) as usize;
                 let leader = cluster.leaders().last().filter(|_| dice.chance(2, 3));
                 let node = leader.unwrap_or(dice.below(size) as usize);
-                match dice.below(9) {
+                match dice.below(10) {
                     0 => cluster.isolate(node),
                     1 => cluster.delays[other][node] = dice.chance(2, 3).then(|| 1 + dice.below(150)),
                     2 => cluster.nodes[node].is_paused = true,
                     3 => cluster.restart(other),
                     4 if !cluster.nodes[node].is_paused => cluster.transfer(node, other),
                     5 => cluster.nodes[node].rate = SLOWEST + dice.below(101 - SLOWEST),
+                    6 => cluster.set_timeout(other, 110 + dice.below(140)),
                     _ => cluster.heal(),
                 }
                 cluster.run(dice.below(300));

@@ -391,6 +391,7 @@ impl Core {
             Message::Refused { .. }
             | Message::Batch { .. }
             | Message::Read { .. }
+            | Message::StaleRead { .. }
             | Message::Report { .. }
             | Message::Members { .. }
             | Message::Admin { .. }

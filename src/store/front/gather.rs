@@ -67,6 +67,8 @@ impl Lingering {
 pub(super) struct Road {
     bytes: Vec<u8>,
     count: u32,
+    /// The commands of the batch that left last.
+    last_count: u32,
     cost: Cost,
     /// The batch takes no further command.
     is_sealed: bool,
@@ -120,6 +122,7 @@ impl Road {
         Road {
             bytes: Vec::new(),
             count: 0,
+            last_count: 0,
             cost: Cost::default(),
             is_sealed: false,
             number: 1,
@@ -137,6 +140,9 @@ impl Road {
     #[inline]
     pub fn count(&self) -> u32 {
         self.count
+    }
+    pub fn last_count(&self) -> u32 {
+        self.last_count
     }
     /// How many batches have left and are not answered.
     #[inline]
@@ -204,7 +210,7 @@ impl Road {
         self.pending_bytes += bytes.len() as u64;
         self.pending_cost += cost;
         self.number += 1;
-        (self.count, self.is_sealed) = (0, false);
+        (self.last_count, self.count, self.is_sealed) = (self.count, 0, false);
         Some((number, Bytes::from(bytes), cost.growth))
     }
     /// Accounts for the answer to a batch in flight, and returns its bytes and cost. A failure can overtake earlier answers.

@@ -69,6 +69,8 @@ struct InFlight {
     number: u64,
     body: Bytes,
     begun: Instant,
+    commands: u32,
+    left: Instant,
 }
 
 /// The groups in recent use, and the routes to all groups.
@@ -122,6 +124,7 @@ impl Group {
     fn refresh(&mut self, turn: (u64, Instant), are_reads_stopped: bool) {
         let Group { view, gather, .. } = self;
         let lingering = Lingering::of(view.replicas.get());
+        let lingering = view.tuning.as_ref().map_or(lingering, |tuning| tuning.lingering(lingering));
         gather.lingering = Lingering { open_max: lingering.open_max.min(self.batches_max), ..lingering };
         self.memory = view.extent.memory.get();
         let writes = &gather.writes;
@@ -181,6 +184,7 @@ impl Groups {
             loaded: facts.loaded.clone(),
             repairing: Default::default(),
             availability: Default::default(),
+            tuning: None,
             verification: None,
         };
         Groups::of(Group { reads_in_log: options.reads_in_log, ..Group::new(GROUP_ONE, Arc::new(only)) })
@@ -277,10 +281,14 @@ impl Groups {
         }
     }
 
-    fn settle(&mut self, kind: Kind, InFlight { group, number, body, begun }: InFlight) {
+    fn settle(&mut self, kind: Kind, InFlight { group, number, body, begun, commands, left }: InFlight) {
         self.answered.push((body, self.turn.1.since(begun)));
         let handle = self.find(group).expect("a group with batches in flight keeps its state");
         let (bytes, cost) = self[handle].road(kind).settle(number);
+        if let Some(tuning) = self[handle].view.tuning.as_ref().filter(|_| kind == Kind::Write) {
+            // The average command has waited for half of the time that its batch was open.
+            tuning.count_answered(commands, bytes, self.turn.1.since(left) + left.since(begun) / 2);
+        }
         self.pending_bytes -= bytes as u64;
         self.pending_reply -= cost.reply;
     }
@@ -500,6 +508,7 @@ impl Groups {
     #[inline]
     fn send(&mut self, handle: Handle, demand: Option<Demand>, demands: &mut Vec<(GroupId, Demand)>) {
         let Some(mut demand) = demand else { return };
+        let is_stale = matches!(&demand, Demand::ReadAs { mode, .. } if mode.allows_stale());
         let (kind, number, body, begun) = match &mut demand {
             Demand::Write { sequence, body, left, .. } => {
                 (Kind::Write, sequence, body.bytes().clone(), *left)
@@ -511,7 +520,12 @@ impl Groups {
         };
         let group = &mut self.states[handle.0];
         let own = std::mem::replace(number, std::mem::take(&mut group.numbers[kind as usize]));
-        self.in_flight[kind as usize].insert(*number, InFlight { group: group.id, number: own, body, begun });
+        let (commands, left) = (group.road(kind).last_count(), self.turn.1.max(begun));
+        if let Some(tuning) = &group.view.tuning {
+            tuning.count_sent(commands, is_stale);
+        }
+        let batch = InFlight { group: group.id, number: own, body, begun, commands, left };
+        self.in_flight[kind as usize].insert(*number, batch);
         demands.push((group.id, demand));
     }
 }

@@ -52,7 +52,14 @@ impl Session {
         if answered < self.read_mode_after {
             return Err(Refusal::Wait(Stop::Waiting));
         }
-        if self.read_mode == ReadMode::Linearizable || !group.view.is_member || group.reads_in_log {
+        let is_routed = || {
+            matches!(self.read_mode, ReadMode::Bounded(_) | ReadMode::Local)
+                && group.view.tuning.as_ref().is_some_and(|tuning| tuning.routes_reads)
+        };
+        if self.read_mode == ReadMode::Linearizable
+            || group.reads_in_log
+            || !(group.view.is_member || is_routed())
+        {
             return Ok((ReadMode::Linearizable, is_logged));
         }
         if self.read_mode.allows_stale() && op.is_read() && (!is_logged || group.view.leader.get() == 0) {

@@ -45,6 +45,8 @@ pub struct GroupView {
     pub repairing: Number,
     /// What decides how it is served during a partition.
     pub availability: Availability,
+    /// Set if the node adapts.
+    pub tuning: Option<Arc<super::Tuning>>,
     /// Set if replies wait for confirmation by other replicas. Reads then go through the log.
     pub verification: Option<Verification>,
 }

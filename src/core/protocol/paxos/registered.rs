@@ -166,6 +166,9 @@ impl Lead<paxos::Message> for Paxos {
     fn set_room(&mut self, room: Room) {
         self.replica.room = room;
     }
+    fn set_timeout(&mut self, timeout: std::time::Duration) {
+        self.replica.options.set_election_timeout(timeout);
+    }
     /// A slot that it leaves undecided would block the others for a back-off.
     fn is_drained(&self) -> bool {
         self.replica.is_draining && (self.proposers().next().is_none() || !self.is_connected())
@@ -198,6 +201,9 @@ impl Lead<paxos::Message> for MultiPaxos {
     }
     fn set_room(&mut self, room: Room) {
         self.set_fitness(None, room);
+    }
+    fn set_timeout(&mut self, timeout: std::time::Duration) {
+        self.replace_timeout(timeout);
     }
     fn set_eligible(&mut self, is_eligible: bool) {
         self.set_fitness(Some(is_eligible), self.replica.room);

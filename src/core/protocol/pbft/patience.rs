@@ -42,6 +42,11 @@ impl Patience {
         let (left, change) = (None, Duration::ZERO);
         Patience { span: usual, usual, longest, proven: usual, is_fruitful: true, since: now, left, change }
     }
+    /// Replaces the usual timeout, which must not exceed the longest. What was doubled stays until it is taken back.
+    pub fn set_usual(&mut self, usual: Duration) {
+        let adjusted = |span: Duration| if span == self.usual { usual } else { span.max(usual) };
+        (self.span, self.proven, self.usual) = (adjusted(self.span), adjusted(self.proven), usual);
+    }
     /// Returns the current view-change timeout.
     pub fn span(&self) -> Duration {
         self.span

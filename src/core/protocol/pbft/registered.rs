@@ -219,6 +219,13 @@ impl Lead<pbft::Message> for Pbft {
     fn set_room(&mut self, room: Room) {
         self.set_room(room);
     }
+    fn set_timeout(&mut self, timeout: std::time::Duration) {
+        self.options.request_timeout = timeout.min(self.options.request_timeout_max);
+        self.changing.patience.set_usual(self.options.request_timeout);
+    }
+    fn take_failed_primaries(&mut self) -> crate::base::NodeSet {
+        std::mem::take(&mut self.changing.failed)
+    }
     fn is_quiescent(&self) -> bool {
         self.is_quiescent()
     }

@@ -36,6 +36,8 @@ pub(super) struct Changing {
     pub entered: Instant,
     /// Views that this replica has asked for since its start.
     pub count: u64,
+    /// See `Lead::take_failed_primaries`.
+    pub failed: crate::base::NodeSet,
 }
 
 impl Changing {
@@ -51,6 +53,7 @@ impl Changing {
             patience,
             entered: now,
             count: 0,
+            failed: Default::default(),
             is_deserted: false,
         }
     }
@@ -96,6 +99,9 @@ impl Pbft {
             _ => self.changing.patience.fail(now),
         }
         self.changing.count += 1;
+        let primary = self.primary();
+        let has_resigned = self.changing.changes.get(&primary).is_some_and(|change| self.view < change.view);
+        self.changing.failed.extend((primary != self.me && !has_resigned).then_some(primary));
         (self.changing.deadline, self.changing.hopes_until) = (None, None);
         self.quit_view(now, to);
         let (prepared, accepted) = match canary::on(Canary::OmitPrepared) {

@@ -77,7 +77,7 @@ impl Raft {
     pub(super) fn start_promising(&mut self, now: Instant) {
         self.reads.lease.is_allowed = true;
         if self.term != Term::ZERO && !canary::on(Canary::LeasePromiseForgotten) {
-            self.reads.lease.promised_until = now.after(self.options.election_min);
+            self.reads.lease.promised_until = now.after(self.promise_max);
         }
     }
 
@@ -114,8 +114,12 @@ impl Raft {
     pub(super) fn promise(&mut self, now: Instant, out: &mut Outbox) {
         let requested = self.reads.lease.requested.take().filter(|(term, _)| *term == self.term);
         if let Some(((_, asked), leader)) = requested.zip(self.leader) {
-            let duration = self.options.election_min;
-            self.reads.lease.promised_until = now.after(duration);
+            let duration = match canary::on(Canary::LeaseOutlastsRestart) {
+                true => self.options.election_min,
+                false => self.options.election_min.min(self.promise_max),
+            };
+            // An earlier promise may have been longer.
+            self.reads.lease.promised_until = self.reads.lease.promised_until.max(now.after(duration));
             let millis = u32::try_from(duration.as_millis()).unwrap_or(u32::MAX);
             self.signal(leader, Signal::Promise { asked, millis }, out);
         }

@@ -141,6 +141,8 @@ pub struct Raft {
     election_at: Instant,
     /// The time-out drawn last.
     patience: Duration,
+    /// The configured `Options::election_min`. No promise is longer, because a restart knows no other duration.
+    promise_max: Duration,
     /// When the present leader was heard last.
     heard: Option<Instant>,
     /// Running while leader.

@@ -88,6 +88,10 @@ impl Default for Options {
 }
 
 impl Options {
+    /// Draws election timeouts between `min` and twice that.
+    pub(crate) fn set_election_timeout(&mut self, min: Duration) {
+        (self.election_min, self.election_max) = (min, 2 * min);
+    }
     /// Panics when the options contradict each other. `config` says it more kindly before.
     pub fn check(&self) {
         assert!(self.heartbeat < self.election_min, "a heartbeat must come before a follower loses patience");

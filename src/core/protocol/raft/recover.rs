@@ -237,6 +237,7 @@ impl Raft {
             lacked: (Term::ZERO, Slot::ZERO),
             election_at: now,
             patience: options.election_min,
+            promise_max: options.election_min,
             heard: None,
             heartbeat_at: now,
             peers: Vec::new(),

@@ -83,6 +83,10 @@ impl Lead<raft::Message> for Raft {
     fn set_eligible(&mut self, is_eligible: bool) {
         self.set_eligible(is_eligible);
     }
+    fn set_timeout(&mut self, timeout: std::time::Duration) {
+        self.options.set_election_timeout(timeout);
+        self.patience = timeout + self.draw(timeout);
+    }
     fn last(&self) -> Slot {
         self.last()
     }

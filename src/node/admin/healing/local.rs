@@ -107,6 +107,11 @@ impl Local {
         lock(&self.0)
     }
 
+    /// Whether the node is neither drained nor restricted.
+    pub fn may_lead(&self) -> bool {
+        self.lock().may_lead()
+    }
+
     /// Notes the operator's `drain`, and returns whether the node may lead now. Healing and the operator never undo each other.
     pub fn set_drained(&self, is_drained: bool) -> bool {
         let mut inner = self.lock();

@@ -29,7 +29,7 @@ pub struct Driver {
     nodes: NodeSet,
     /// See [`Survey::needed`].
     pub needed: usize,
-    token: Token,
+    pub(super) token: Token,
     pub(super) operator: Option<SigningKey>,
     pub(super) wait: Duration,
     progress: Progress,

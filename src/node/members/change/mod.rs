@@ -5,7 +5,7 @@
 //! - [`Mover`] moves the groups other than group 1, in `rounds`.
 //! - [`catalog`] publishes versions of the catalog, [`survey`] finds out what a change starts from, and [`dealer`] adds threshold keys.
 //! - [`rekey`] rotates the keys of a node.
-//! - [`switch`] changes the protocol of a class.
+//! - [`switch`] changes the protocol of a class, and [`permit`] lets the nodes do so later.
 //! - [`poll`] asks many nodes at once.
 
 pub mod catalog;
@@ -13,6 +13,7 @@ pub mod dealer;
 pub mod joint;
 mod mover;
 pub mod nodes;
+pub mod permit;
 pub mod poll;
 pub mod rekey;
 mod rounds;

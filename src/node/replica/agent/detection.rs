@@ -41,7 +41,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
     /// Once in each period of the monitor.
     pub(super) fn review_probing(&mut self) {
         let first = self.hosting.as_ref().filter(|hosting| hosting.shard == 0);
-        let is_wanted = first.is_some_and(|hosting| hosting.directory.detection().windows.is_consumed());
+        let is_wanted = first.is_some_and(|hosting| hosting.directory.detection().wants_windows());
         self.probing.is_on = is_wanted && self.has_admin_messages();
     }
 
@@ -62,6 +62,9 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         let (window, probe) = self.probing.sensor.tick(now, peers.0, self.linked.0);
         self.send_admin(peers, &Topic::Probe.wrap(&probe));
         if let Some(detection) = self.hosting.as_ref().map(|hosting| hosting.directory.detection()) {
+            if detection.adapt_windows.is_consumed() {
+                detection.adapt_windows.push(window.clone());
+            }
             detection.windows.push(window);
             detection.measured.ring();
         }

@@ -190,7 +190,9 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             group.forwarded.is_ready.set(1);
             match self.shard.seat(group.id) {
                 _ if !group.is_member => group.told.loaded.set(1),
-                Some(_) if self.progress.contains_key(&group.id) => (),
+                Some(_) if self.progress.contains_key(&group.id) => {
+                    self.progress.entry(group.id).and_modify(|it| it.tuning.clone_from(&group.tuning));
+                }
                 Some(seat) => {
                     self.progress.insert(group.id, Progress::of(group, seat.engine.last()));
                     self.applying.insert(group.id);

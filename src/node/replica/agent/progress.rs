@@ -9,6 +9,9 @@ use quorate_core::protocol::{Lead, Standing};
 use quorate_core::wire::crdt::Packets;
 use quorate_core::wire::grouped::append_selected;
 use quorate_core::wire::hop::{Keep, Opened, SnapshotId, StateHead};
+use quorate_store::front::Tuning;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 /// How often a leader publishes its followers' progress: about as often as they reply.
@@ -18,6 +21,7 @@ const FOLLOWERS_PERIOD: Duration = Duration::from_millis(50);
 pub(super) struct Progress {
     pub told: Told,
     pub handover: Handover,
+    pub tuning: Option<Arc<Tuning>>,
     /// The store's numbers; see [`Heard`].
     applied: Number,
     memory: Number,
@@ -38,10 +42,15 @@ impl Progress {
     pub fn of_first(heard: &Heard, told: Told, last: Slot) -> Progress {
         Progress::new(told, [&heard.applied, &heard.memory, &heard.due, &heard.settled], last)
     }
-    pub fn of(Group { told, store, handover, class, .. }: &Group, last: Slot) -> Progress {
+    pub fn of(Group { told, store, handover, class, tuning, .. }: &Group, last: Slot) -> Progress {
         let packets = class.protocol.capabilities().is_eventual().then(|| store.packets.clone());
         let numbers = [&store.applied, &store.memory, &store.due, &store.settled];
-        Progress { handover: handover.clone(), packets, ..Progress::new(told.clone(), numbers, last) }
+        Progress {
+            handover: handover.clone(),
+            tuning: tuning.clone(),
+            packets,
+            ..Progress::new(told.clone(), numbers, last)
+        }
     }
     /// The group has the core of another era, which hears of the store's state anew.
     pub fn restart(&mut self) {
@@ -53,6 +62,7 @@ impl Progress {
         Progress {
             told,
             handover: Handover::default(),
+            tuning: None,
             applied,
             memory,
             due,
@@ -136,6 +146,12 @@ impl<E: Lead + Send> ReplicaAgent<E> {
     }
 
     fn publish_group(&mut self, group: GroupId) {
+        if let Some(tuning) = self.progress.get(&group).and_then(|progress| progress.tuning.as_ref()) {
+            tuning.failed_primaries.fetch_or(self.shard.take_failed_primaries(group).0, Relaxed);
+            if let millis @ 1.. = tuning.timeout_ms.load(Relaxed) {
+                self.shard.set_timeout(group, Duration::from_millis(millis));
+            }
+        }
         let Some((seat, progress)) = self.shard.seat(group).zip(self.progress.get_mut(&group)) else {
             return;
         };

@@ -23,7 +23,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The switches that a shard begins on its own at one time. Writes pause only in those groups, and their snapshots share the disk.
-const ACTIVE_MAX: usize = 16;
+/// More than there are snapshot permits (`apply::permits`) would only wait with their logs sealed.
+const ACTIVE_MAX: usize = 4;
 /// How often a replica repeats its stage, its vote, and its request for a snapshot.
 const REPORT_EVERY: Duration = Duration::from_millis(100);
 const VOTE_EVERY: Duration = Duration::from_millis(500);
@@ -63,6 +64,8 @@ struct Switch {
     decisions: Option<Ticket>,
     /// Since when the replica may leave.
     free_since: Option<Instant>,
+    /// When the next wait ends, be it the agreement's or `SEAL_WAIT`.
+    expiry: Option<Instant>,
     /// Where the era begins, once the store was asked to go there, and the digest of that state.
     base: Option<Slot>,
     digest: Option<Digest>,
@@ -80,7 +83,8 @@ impl Switches {
     }
     pub fn deadline(&self) -> Option<Instant> {
         let news = self.has_news.then_some(Instant::ZERO);
-        self.active.values().map(|switch| switch.reported.1).chain(news).min()
+        let expiries = self.active.values().filter_map(|switch| switch.expiry);
+        self.active.values().map(|switch| switch.reported.1).chain(expiries).chain(news).min()
     }
 
     /// Begins the queued switch of a group, if it has one.
@@ -120,6 +124,7 @@ impl Switch {
             snapshot_at: Instant::ZERO,
             decisions: None,
             free_since: None,
+            expiry: None,
             base: None,
             digest: None,
         }
@@ -311,6 +316,10 @@ impl<E: Lead + Send> ReplicaAgent<E> {
                 has_acted |= switch.request_snapshot(now, base, &mut self.effects.decided);
             }
         }
+        // A wait that has ended must not wake the thread again.
+        let seal_wait = switch.free_since.map(|since| since.after(SEAL_WAIT));
+        switch.expiry =
+            switch.agreement.grace_end().into_iter().chain(seal_wait).filter(|at| now < *at).min();
         has_acted
     }
 

@@ -60,7 +60,7 @@ impl SeatEra {
     }
     /// Whether a committed batch certainly reaches the state machine.
     #[inline]
-    pub(super) fn is_open(&self) -> bool {
+    pub fn is_open(&self) -> bool {
         !self.is_closing
     }
 

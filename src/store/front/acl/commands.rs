@@ -1,6 +1,6 @@
 //! `ACL`. Changes go through the log of group 1, with their passwords hashed. The other subcommands are answered from the shard's table.
 
-use super::guard::named;
+use super::guard::{checked_outer, named};
 use super::lock;
 use crate::front::groups::FIRST;
 use crate::front::local::{compose, integer, other_subcommand};
@@ -300,8 +300,9 @@ fn dry_run(desk: &Desk, args: Args, out: &mut Writer) {
     if !command.accepts(args.len() - 3) {
         return out.error(&wrong_number(command.name));
     }
+    let outer = checked_outer(command).map_or(Ok(()), |once| account.user.check(once, std::iter::empty()));
     let (command, first) = named(command, args.from(4));
-    match account.user.check(command, args.from(3 + first)) {
+    match outer.and_then(|()| account.user.check(command, args.from(3 + first))) {
         Ok(()) => out.ok(),
         Err(denial) => out.bulk(denial.text(&account.user.name, true).as_bytes()),
     }

@@ -35,6 +35,11 @@ pub(super) fn named<'c, 'a>(
     }
 }
 
+/// `ONCE` writes a record whatever it names, so it needs a permission of its own. `outer` is the command as it was sent.
+pub(super) fn checked_outer(outer: &Command) -> Option<&Command> {
+    (outer.kind == Kind::Data(Op::Once)).then_some(outer)
+}
+
 /// Whether the store needs the user's rules to run the command.
 fn needs_scope(account: &Account, command: &Command) -> bool {
     let Kind::Data(op) = command.kind else { return false };
@@ -50,19 +55,19 @@ impl Session {
     pub(in crate::front) fn guard(
         &mut self,
         desk: &mut Desk,
-        command: &Command,
+        outer: &Command,
         args: Args,
         burst: &Burst,
     ) -> Option<Taken> {
         if burst.answered < self.login.resume_at {
             return Some(Taken::Not(Stop::Waiting));
         }
-        let (command, first) = named(command, args.from(1));
+        let (command, first) = named(outer, args.from(1));
         self.login.scope = None;
         if !self.authenticated || command.flags.has(Flags::NO_AUTH) {
             return None;
         }
-        match self.admit(desk, (command, args, first), burst) {
+        match self.admit(desk, outer, (command, args, first), burst) {
             Ok(()) => None,
             Err(Refusal::Wait(stop)) => Some(Taken::Not(stop)),
             Err(Refusal::Error(error)) => Some(self.refuse(desk, command, &error)),
@@ -72,6 +77,7 @@ impl Session {
     fn admit(
         &mut self,
         desk: &mut Desk,
+        outer: &Command,
         (command, args, first): (&Command, Args, usize),
         burst: &Burst,
     ) -> Result<(), Refusal> {
@@ -90,7 +96,9 @@ impl Session {
         }
         let account = self.login.account.as_ref().expect("the connection is authenticated");
         if account.is_restricted
-            && let Err(denial) = account.user.check(command, args.from(first))
+            && let Err(denial) = checked_outer(outer)
+                .map_or(Ok(()), |once| account.user.check(once, std::iter::empty()))
+                .and_then(|()| account.user.check(command, args.from(first)))
         {
             let (name, context) =
                 (&account.user.name, if self.transaction.is_some() { "multi" } else { "toplevel" });

@@ -110,6 +110,21 @@ fn only_commands_that_reach_beyond_their_keys_carry_the_rules() {
 }
 
 #[test]
+fn once_needs_a_permission_of_its_own() {
+    for (rules, is_refused) in [
+        ("+@read", true),
+        ("+@all -once", true),
+        ("+once", true),
+        ("+@read +once", false),
+        ("+@read +@write", false),
+    ] {
+        let mut client = Client::new();
+        publish(&client, 1, "default", &format!("on nopass ~* {rules}"));
+        assert_eq!(client.ask("ONCE 0-c 1 GET a").starts_with("-NOPERM"), is_refused, "{rules}");
+    }
+}
+
+#[test]
 fn a_connection_over_its_quota_is_refused_and_then_paused() {
     let mut client = Client::new();
     publish(&client, 1, "default", "on nopass +@all commands-per-second=2");

@@ -50,6 +50,7 @@ pub(super) fn routes(catalog: Catalog, earlier: Option<&Routes>) -> Routes {
     let new = || GroupView {
         repairing: Default::default(),
         availability: Default::default(),
+        tuning: None,
         is_member: true,
         leader: Number::new(1),
         replicas: Number::default(),

@@ -53,6 +53,7 @@ fn routes(shards: u8, groups: u32) -> Routes {
     let view = |group| GroupView {
         repairing: Default::default(),
         availability: Default::default(),
+        tuning: None,
         is_member: true,
         leader: Number::default(),
         replicas: Number::default(),

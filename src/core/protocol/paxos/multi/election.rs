@@ -47,6 +47,10 @@ impl MultiPaxos {
             self.replica.draw(self.replica.options.election_min, self.replica.options.election_max);
         self.restart_timer();
     }
+    pub(in crate::protocol::paxos) fn replace_timeout(&mut self, min: Duration) {
+        self.replica.options.set_election_timeout(min);
+        self.timeout = self.replica.draw(min, 2 * min);
+    }
     pub(super) fn restart_timer(&mut self) {
         let now = self.replica.now;
         self.timer = now.after((self.timeout + self.reluctance()) * self.pacing.factor(now));

@@ -1,0 +1,295 @@
+//! [`Tuner`]: a contextual bandit that chooses the linger, pipeline depth and size of write batches.
+//!
+//! The cost of a setting is its mean latency divided by its throughput, which suits open and closed loops alike. A host's speed drifts, so
+//! a trial counts only relative to the best setting just before and after it. The context is the order of magnitude of rate, command size and
+//! latency.
+
+use std::collections::BTreeMap;
+
+/// A change of a protocol's plain batching rule.
+pub struct Setting {
+    /// Its name in `adapt.batching`.
+    pub name: &'static str,
+    /// How long commands wait for a batch, relative to the plain rule.
+    pub linger_percent: u32,
+    /// With this many batches in flight, the next leaves only when it is full.
+    pub depth_max: usize,
+    /// The size at which a batch is full.
+    pub bytes_max: usize,
+}
+
+const PLAIN: Setting =
+    Setting { name: "plain", linger_percent: 100, depth_max: usize::MAX, bytes_max: usize::MAX };
+/// The arms. The first is the default.
+pub const SETTINGS: [Setting; 5] = [
+    PLAIN,
+    Setting { name: "eager", linger_percent: 20, ..PLAIN },
+    Setting { name: "patient", linger_percent: 400, ..PLAIN },
+    Setting { name: "shallow", depth_max: 2, ..PLAIN },
+    Setting { name: "small", bytes_max: 32 << 10, ..PLAIN },
+];
+
+/// A period with fewer commands says too little.
+const COMMANDS_MIN: u64 = 50;
+/// Gains are logarithms of cost ratios. A setting must win by `MARGIN`, and one trial is off by about `NOISE`.
+const MARGIN: f32 = 0.1;
+const NOISE: f32 = 0.25;
+const TRIALS_MIN: u32 = 3;
+/// The periods between two trials, each of which lasts one period. The first is skipped, because batches of the trial are still in flight.
+const PAUSE: u32 = 4;
+/// A new setting is reverted if latency exceeds its earlier value by this factor twice within so many periods.
+const HARM: f32 = 1.5;
+const PROBATION: u32 = 16;
+/// What was learned in a context is tested again after this many periods in it, which is an hour.
+const FORGET_AFTER: u32 = 14_400;
+
+/// The write commands that were answered in one period.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Period {
+    /// Its length.
+    pub seconds: f32,
+    /// Their number.
+    pub commands: u64,
+    /// Their size.
+    pub bytes: u64,
+    /// The sum of their latencies.
+    pub latency_us: u64,
+}
+
+impl Period {
+    fn mean_us(self) -> f32 {
+        (self.latency_us as f32 / self.commands as f32).max(1.0)
+    }
+    fn cost(self) -> f32 {
+        (self.mean_us() * self.seconds / self.commands as f32).ln()
+    }
+    /// Each feature as a logarithm to base 8.
+    fn features(self) -> [f32; 3] {
+        let commands = self.commands as f32;
+        [commands / self.seconds, self.bytes as f32 / commands, self.mean_us()]
+            .map(|it| it.max(1.0).log2() / 3.0)
+    }
+}
+
+/// What the tuner has decided.
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub enum Decision {
+    /// A setting has won.
+    Adopted {
+        /// By how much it lowers the cost.
+        gain_percent: f32,
+        /// In so many trials.
+        trials: u32,
+    },
+    /// The new setting did harm, and the last good one is back.
+    Reverted {
+        /// The mean latency under the good one.
+        before_ms: f32,
+        /// Under the new one.
+        after_ms: f32,
+    },
+    /// No other setting is worth another trial.
+    Kept {
+        /// The trials that showed it.
+        trials: u32,
+    },
+    /// The load has changed to a kind for which another setting had won.
+    Recalled,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Arm {
+    trials: u32,
+    gains: f32,
+}
+
+impl Arm {
+    /// The mean gain over the best setting, plus so many standard errors.
+    fn bound(self, errors: f32) -> f32 {
+        let trials = self.trials as f32;
+        if self.trials == 0 {
+            errors * f32::MAX
+        } else {
+            self.gains / trials + errors * NOISE / trials.sqrt()
+        }
+    }
+}
+
+#[derive(Default)]
+struct Learned {
+    best: usize,
+    arms: [Arm; SETTINGS.len()],
+    periods: u32,
+    is_settled: bool,
+}
+
+#[derive(Clone, Copy)]
+enum Phase {
+    /// The best setting has run for so many periods.
+    Exploit(u32),
+    Trial {
+        arm: usize,
+        before: f32,
+    },
+    /// The best setting is measured again.
+    Control {
+        arm: usize,
+        before: f32,
+        during: f32,
+        periods: u32,
+    },
+    Probation {
+        good: usize,
+        good_us: f32,
+        periods: u32,
+        harms: u32,
+    },
+}
+
+/// The bandit of one class on one node.
+pub struct Tuner {
+    contexts: BTreeMap<[u8; 3], Learned>,
+    context: [u8; 3],
+    phase: Phase,
+}
+
+impl Default for Tuner {
+    fn default() -> Tuner {
+        Tuner { contexts: [([0; 3], Learned::default())].into(), context: [0; 3], phase: Phase::Exploit(0) }
+    }
+}
+
+impl Tuner {
+    /// The position in [`SETTINGS`] for the next period.
+    pub fn setting(&self) -> usize {
+        if let Phase::Trial { arm, .. } = self.phase { arm } else { self.contexts[&self.context].best }
+    }
+    fn learned(&mut self) -> &mut Learned {
+        self.contexts.entry(self.context).or_default()
+    }
+
+    /// Ends a period.
+    pub fn step(&mut self, period: Period) -> Option<Decision> {
+        let phase = std::mem::replace(&mut self.phase, Phase::Exploit(0));
+        match phase {
+            // A trial that stalls the load must not be repeated.
+            Phase::Trial { arm, .. } if period.commands < COMMANDS_MIN => self.reject(arm),
+            Phase::Probation { .. } if period.commands < COMMANDS_MIN => self.phase = phase,
+            _ if period.commands < COMMANDS_MIN => (),
+            Phase::Exploit(periods) => return self.exploit(period, periods + 1),
+            Phase::Trial { arm, before } => {
+                self.phase = Phase::Control { arm, before, during: period.cost(), periods: 0 };
+            }
+            Phase::Control { arm, before, during, periods: 0 } => {
+                self.phase = Phase::Control { arm, before, during, periods: 1 };
+            }
+            Phase::Control { arm, before, during, .. } => {
+                return self.conclude(arm, (before + period.cost()) / 2.0 - during, period);
+            }
+            Phase::Probation { good, good_us, periods, harms } => {
+                let harms = harms + u32::from(HARM * good_us < period.mean_us());
+                if 2 <= harms {
+                    let harmful = std::mem::replace(&mut self.learned().best, good);
+                    self.reject(harmful);
+                    return Some(Decision::Reverted {
+                        before_ms: good_us / 1e3,
+                        after_ms: period.mean_us() / 1e3,
+                    });
+                } else if periods < PROBATION {
+                    self.phase = Phase::Probation { good, good_us, periods: periods + 1, harms };
+                }
+            }
+        }
+        None
+    }
+
+    fn reject(&mut self, arm: usize) {
+        self.learned().arms[arm] = Arm { trials: 1, gains: -1.0 };
+    }
+
+    fn exploit(&mut self, period: Period, periods: u32) -> Option<Decision> {
+        let (features, best) = (period.features(), self.learned().best);
+        // A feature must be well inside the next step, or a load on the border would alternate between two contexts.
+        if features.iter().zip(self.context).any(|(value, step)| 0.75 < (value - f32::from(step)).abs()) {
+            self.context = features.map(|value| value.round() as u8);
+            let known = self.contexts.entry(self.context).or_insert(Learned { best, ..Learned::default() });
+            return (known.best != best).then_some(Decision::Recalled);
+        }
+        self.phase = Phase::Exploit(periods.min(PAUSE));
+        let learned = self.learned();
+        learned.periods += 1;
+        if FORGET_AFTER <= learned.periods {
+            *learned = Learned { best, ..Learned::default() };
+        }
+        let bound = |arm: &usize| learned.arms[*arm].bound(1.0);
+        let others = (0..SETTINGS.len()).filter(|arm| *arm != best && MARGIN < bound(arm));
+        match others.max_by(|a, b| bound(a).total_cmp(&bound(b))) {
+            Some(arm) if PAUSE <= periods => self.phase = Phase::Trial { arm, before: period.cost() },
+            None if !std::mem::replace(&mut learned.is_settled, true) => {
+                return Some(Decision::Kept { trials: learned.arms.iter().map(|arm| arm.trials).sum() });
+            }
+            _ => (),
+        }
+        None
+    }
+
+    fn conclude(&mut self, tried: usize, gain: f32, control: Period) -> Option<Decision> {
+        let learned = self.learned();
+        let arm = &mut learned.arms[tried];
+        (arm.trials, arm.gains) = (arm.trials + 1, arm.gains + gain.clamp(-1.0, 1.0));
+        let (arm, good) = (*arm, learned.best);
+        if arm.trials < TRIALS_MIN || arm.bound(-1.0) <= MARGIN {
+            self.phase = Phase::Exploit(2);
+            return None;
+        }
+        *learned = Learned { best: tried, ..Learned::default() };
+        self.phase = Phase::Probation { good, good_us: control.mean_us(), periods: 0, harms: 0 };
+        Some(Decision::Adopted { gain_percent: 100.0 * (1.0 - (-arm.bound(0.0)).exp()), trials: arm.trials })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Runs periods in which each setting has its latency. Returns the decisions, and the periods that each setting got.
+    fn run(tuner: &mut Tuner, periods: u32, size: u64, latencies_us: [u64; 5]) -> (Vec<Decision>, [u32; 5]) {
+        let mut used = [0; 5];
+        let step = |_| {
+            used[tuner.setting()] += 1;
+            let latency_us = 1000 * latencies_us[tuner.setting()];
+            tuner.step(Period { seconds: 0.25, commands: 1000, bytes: 1000 * size, latency_us })
+        };
+        ((0..periods).filter_map(step).collect(), used)
+    }
+
+    #[test]
+    fn it_learns_a_setting_for_each_kind_of_load_and_then_stops_trying() {
+        let (mut tuner, small, large) =
+            (Tuner::default(), [4000, 2800, 6000, 9000, 4000], [4000, 4500, 6000, 9000, 2800]);
+        for (size, latencies, best) in [(64, small, 1), (32_768, large, 4)] {
+            run(&mut tuner, 400, size, latencies);
+            assert_eq!(run(&mut tuner, 100, size, latencies).1[best], 100);
+        }
+        assert_eq!((run(&mut tuner, 2, 64, small).0, tuner.setting()), (vec![Decision::Recalled], 1));
+    }
+
+    #[test]
+    fn harmful_settings_get_one_trial_each() {
+        let (decisions, used) = run(&mut Tuner::default(), 400, 64, [4000, 8000, 8000, 8000, 8000]);
+        assert_eq!((decisions, used), (vec![Decision::Kept { trials: 4 }], [396, 1, 1, 1, 1]));
+    }
+
+    #[test]
+    fn a_winner_that_then_does_harm_is_reverted() {
+        let mut tuner = Tuner::default();
+        let mut has_won = || run(&mut tuner, 1, 64, [4000, 2000, 8000, 8000, 8000]).0.len() == 1;
+        assert!((0..200).any(|_| has_won()));
+        assert_eq!(tuner.setting(), 1);
+        let decisions = run(&mut tuner, 2, 64, [4000, 9000, 8000, 8000, 8000]).0;
+        assert_eq!(
+            (decisions, tuner.setting()),
+            (vec![Decision::Reverted { before_ms: 4.0, after_ms: 9.0 }], 0)
+        );
+    }
+}

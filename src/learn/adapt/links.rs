@@ -1,0 +1,112 @@
+//! [`Links`]: the recent round trips to each peer, and the durations of log syncs.
+
+use crate::detect::Window;
+use std::collections::{BTreeMap, VecDeque};
+
+/// The measurements that are kept, which span 30 s.
+const KEPT: usize = 120;
+/// A high value must occur this often, so one stall does not count.
+const REPEATS: usize = 3;
+/// The measurements that describe the present.
+const RECENT: usize = 8;
+/// After a longer silence, a sample holds the age of an unanswered probe and not a round trip.
+const ANSWERED_MS: f32 = 300.0;
+const UNREACHABLE_MS: f32 = 1500.0;
+
+/// Measurements in milliseconds, oldest first.
+#[derive(Default)]
+pub struct Series(VecDeque<f32>);
+
+impl Series {
+    fn extend(&mut self, value: Option<f32>) {
+        self.0.extend(value);
+        self.0.drain(..self.0.len().saturating_sub(KEPT));
+    }
+    fn sorted(&self, count: usize) -> Vec<f32> {
+        let mut values: Vec<f32> = self.0.iter().rev().take(count).copied().collect();
+        values.sort_by(f32::total_cmp);
+        values
+    }
+    /// The highest value that recurs.
+    pub fn high(&self) -> Option<f32> {
+        self.sorted(KEPT).into_iter().nth_back(REPEATS - 1)
+    }
+    /// The lowest recent value. It leaves out queueing, which moves with the leader.
+    pub fn low(&self) -> Option<f32> {
+        self.sorted(RECENT).first().copied()
+    }
+    /// The median of the recent values.
+    pub fn typical(&self) -> Option<f32> {
+        let values = self.sorted(RECENT);
+        values.get(values.len() / 2).copied()
+    }
+}
+
+/// What is known of one reachable peer.
+#[derive(Default)]
+pub struct Link {
+    /// Round trips of probes.
+    pub rtt: Series,
+    /// Its log syncs, as it reports them.
+    pub sync: Series,
+}
+
+/// One node's measurements.
+#[derive(Default)]
+pub struct Links {
+    /// The peers that answer, by position.
+    pub peers: BTreeMap<u8, Link>,
+    /// This node's log syncs.
+    pub sync: Series,
+    /// How late this node's timers were.
+    pub lateness: Series,
+}
+
+impl Links {
+    /// Adds a period.
+    pub fn observe(&mut self, window: &Window) {
+        self.sync.extend(window.flush_ms);
+        self.lateness.extend(Some(window.lateness_ms));
+        let mut before = std::mem::take(&mut self.peers);
+        for sample in window.samples.iter().filter(|it| it.is_linked && it.silence_ms < UNREACHABLE_MS) {
+            let mut link = before.remove(&sample.node).unwrap_or_default();
+            link.rtt.extend(sample.rtt_ms.filter(|_| sample.silence_ms < ANSWERED_MS));
+            link.sync.extend(sample.flush_ms);
+            self.peers.insert(sample.node, link);
+        }
+    }
+
+    /// A high estimate of the time in which the fastest `count` of `peers` sync a message and answer. Slower peers have no influence.
+    pub fn quorum_delay_ms(&self, peers: &[u8], count: usize) -> Option<f32> {
+        let delay = |link: &Link| Some(link.rtt.high()? + link.sync.high().unwrap_or(0.0));
+        let mut delays: Vec<f32> = peers.iter().filter_map(|peer| delay(self.peers.get(peer)?)).collect();
+        delays.sort_by(f32::total_cmp);
+        let quorum = delays.get(count.checked_sub(1)?)?.max(self.sync.high().unwrap_or(0.0));
+        Some(quorum + self.lateness.high().unwrap_or(0.0))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::detect::Sample;
+
+    fn observe(links: &mut Links, periods: usize, rtts: [f32; 3]) {
+        let sample = |(node, rtt)| Sample { node, is_linked: true, rtt_ms: Some(rtt), ..Sample::default() };
+        let window = Window { samples: (2..).zip(rtts).map(sample).collect(), ..Window::default() };
+        (0..periods).for_each(|_| links.observe(&window));
+    }
+
+    #[test]
+    fn neither_one_stall_nor_a_slow_minority_raises_the_delay() {
+        let mut links = Links::default();
+        assert_eq!(links.quorum_delay_ms(&[2, 3, 4], 2), None);
+        observe(&mut links, 10, [10.0, 20.0, 9000.0]);
+        observe(&mut links, 2, [500.0; 3]);
+        assert_eq!(links.quorum_delay_ms(&[2, 3, 4], 2), Some(20.0));
+        observe(&mut links, 1, [500.0; 3]);
+        assert_eq!(links.quorum_delay_ms(&[2, 3, 4], 2), Some(500.0));
+        observe(&mut links, KEPT, [1.0; 3]);
+        assert_eq!(links.quorum_delay_ms(&[2, 3, 4], 2), Some(1.0));
+    }
+}
