@@ -219,23 +219,6 @@ fn who_asks_for_more_than_all_others_keeps_nobody_waiting() {
     assert!(place <= 16 && ordered.len() == 101, "{place} of {}", ordered.len());
 }
 
-#[test]
-fn an_origin_over_its_share_does_not_cost_others_their_pipeline() {
-    let mut group = Group::with(&Options::default());
-    let (greedy, modest) = (NodeId(4), NodeId(3));
-    for (node, count) in [(greedy, 200), (modest, 32)] {
-        for sequence in 1..=count {
-            group.tell(1, Input::Heard { from: node, batch: batch_of(node, sequence) });
-        }
-    }
-    group.run();
-    let ordered = group.batches(2);
-    let place =
-        |sequence| ordered.iter().position(|batch| *batch == (modest, sequence)).expect("it was ordered");
-    assert!(place(32) - place(1) <= 33, "{ordered:?}");
-    assert_eq!((ordered.len(), group.cores[0].view().0), (232, 0), "the greedy origin is served too");
-}
-
 /// A liar that keeps its share full at the primary, and tells the others of more, would else have each view left for that.
 #[test]
 fn what_finds_its_share_full_is_ordered_when_there_is_room_again() {

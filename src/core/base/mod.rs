@@ -20,6 +20,7 @@ pub mod ring;
 pub mod run_on;
 pub mod set;
 pub mod time;
+pub mod tuning;
 
 pub use body::{Body, Digest};
 pub use latency::Latency;
@@ -29,6 +30,7 @@ pub use prng::Prng;
 pub use read_mode::ReadMode;
 pub use set::NodeSet;
 pub use time::{Instant, Stamp};
+pub use tuning::Tuning;
 
 use std::fmt;
 

@@ -7,6 +7,7 @@ mod group;
 mod handover;
 mod nodes;
 mod per_class;
+pub(crate) mod permit;
 pub mod plan;
 mod replicas;
 

@@ -6,11 +6,10 @@
 //! - The first read for another replica goes through the log, so that replica then knows all that the previous one has shown.
 //! - If one reply is missing, all open reads go through the log, in their order.
 
-use quorate_core::base::{Body, GroupId, Instant, NodeId, NodeSet, ReadMode};
+use quorate_core::base::{Body, GroupId, Instant, NodeId, NodeSet, ReadMode, Tuning};
 use quorate_core::wire::forward::{Message, Reply};
 use quorate_core::wire::hop::{Answer, Outgoing};
 use quorate_store::client::reply_ends;
-use quorate_store::front::Tuning;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;

@@ -9,9 +9,11 @@
 
 use crate::resp::{Op, batch};
 use bytes::Bytes;
-use quorate_core::base::{Body, Instant, ReadMode};
+use quorate_core::base::{Body, Instant, ReadMode, Tuning};
 use quorate_core::wire::hop::Demand;
+use quorate_learn::adapt::batching::SETTINGS;
 use std::collections::VecDeque;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 /// How long write commands are gathered while batches are on their way.
@@ -38,6 +40,17 @@ impl Lingering {
         open_max: usize::MAX,
         bytes_max: usize::MAX,
     };
+    /// This rule, as the group's batch setting changes it.
+    pub(super) fn tuned(self, tuning: &Tuning) -> Lingering {
+        let setting = &SETTINGS[tuning.batching.load(Relaxed)];
+        Lingering {
+            linger: self.linger * setting.linger_percent / 100,
+            few: self.few,
+            linger_few: self.linger_few * setting.linger_percent / 100,
+            open_max: self.open_max.min(setting.depth_max),
+            bytes_max: self.bytes_max.min(setting.bytes_max),
+        }
+    }
     /// For a group as its front is told of it (`front::Facts::replicas`).
     pub fn of(replicas: u64) -> Lingering {
         match replicas {

@@ -124,7 +124,7 @@ impl Group {
     fn refresh(&mut self, turn: (u64, Instant), are_reads_stopped: bool) {
         let Group { view, gather, .. } = self;
         let lingering = Lingering::of(view.replicas.get());
-        let lingering = view.tuning.as_ref().map_or(lingering, |tuning| tuning.lingering(lingering));
+        let lingering = view.tuning.as_ref().map_or(lingering, |tuning| lingering.tuned(tuning));
         gather.lingering = Lingering { open_max: lingering.open_max.min(self.batches_max), ..lingering };
         self.memory = view.extent.memory.get();
         let writes = &gather.writes;

@@ -91,7 +91,6 @@ mod stream;
 mod subscribers;
 mod take;
 mod transaction;
-mod tuning;
 mod upload;
 mod verify;
 mod view;
@@ -104,7 +103,6 @@ pub use gather::Lingering;
 pub use hub::{Hub, Source};
 pub use reply::Reply;
 pub use take::{Take, TakePorts};
-pub use tuning::Tuning;
 pub use verify::Verification;
 pub use view::{Facts, Member, View};
 

@@ -2,7 +2,7 @@
 
 use super::partition::Availability;
 use super::{Extent, Fronts, Verification};
-use quorate_core::base::{GroupId, Number};
+use quorate_core::base::{GroupId, Number, Tuning};
 use quorate_core::catalog::Router;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -46,7 +46,7 @@ pub struct GroupView {
     /// What decides how it is served during a partition.
     pub availability: Availability,
     /// Set if the node adapts.
-    pub tuning: Option<Arc<super::Tuning>>,
+    pub tuning: Option<Arc<Tuning>>,
     /// Set if replies wait for confirmation by other replicas. Reads then go through the log.
     pub verification: Option<Verification>,
 }

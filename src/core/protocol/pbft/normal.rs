@@ -16,22 +16,6 @@ const SLOW_BYTES_MAX: usize = 16 << 20;
 /// No correct primary assigns more slots in a message: what contradicts what is looked for among all of them.
 pub(super) const PROPOSALS_MAX: usize = 1024;
 
-/// When an origin over its share gets another slot.
-#[derive(Clone, Copy)]
-struct Allowance {
-    /// If its last slot is at most this. `None` while such origins wait for others.
-    slot_max: Option<Slot>,
-    /// Or if others get slots now, and it got its last one before this time.
-    served_before: Instant,
-    joins_others: bool,
-}
-
-impl Allowance {
-    fn admits(self, (slot, at): (Slot, Instant)) -> bool {
-        Some(slot) <= self.slot_max || (self.joins_others && at < self.served_before)
-    }
-}
-
 impl Pbft {
     /// Lines up a batch of this node, while primary.
     pub(super) fn propose(&mut self, now: Instant, batch: Batch, out: &mut Outbox) -> Admitted {
@@ -80,30 +64,22 @@ impl Pbft {
         self.assigned.max(self.executed).max(self.slots.base())
     }
 
-    /// Which origins over their share may have another slot now.
-    fn allowance(&self, now: Instant) -> Allowance {
-        let joins_others = self.schedule.origins().any(|node| !self.requests.is_over_share(node));
-        let may_go = joins_others || !self.requests.has_any_within_share();
-        // The least time that backups give a primary to serve an origin (`hears_within`).
-        let interval = (self.changing.patience.span() / 8).as_nanos() as u64;
-        Allowance {
-            slot_max: may_go.then(|| self.executed.max(self.slots.base())),
-            served_before: Instant(now.0.saturating_sub(interval)),
-            joins_others,
-        }
+    /// Whoever has got no later slot than this may have another now; `None`: nobody, for the log has no room.
+    fn newest_max(&self) -> Option<Slot> {
+        let newest_max =
+            if self.requests.are_modest() { Slot(u64::MAX) } else { self.executed.max(self.slots.base()) };
+        (self.room != Room::None).then_some(newest_max)
     }
 
     /// The next slot for whoever is next, if there is room in the window: "the primary does not assign beyond H".
-    fn next_proposal(&mut self, now: Instant, allowance: Allowance) -> Option<Proposal> {
+    fn next_proposal(&mut self, newest_max: Option<Slot>) -> Option<Proposal> {
         let slot = self.newest().next();
         // What is decided there without this primary is of a later view.
         let is_decided = self.slots.get(slot).is_some_and(|place| place.committed.is_some());
         if !self.is_primary() || is_decided || !self.slots.contains(slot) || self.is_ahead_of_log() {
             return None;
         }
-        let (has_room, requests) = (self.room != Room::None, &self.requests);
-        let may_go = |node, last| has_room && (allowance.admits(last) || !requests.is_over_share(node));
-        let batch = self.schedule.next(now, slot, may_go)?;
+        let batch = self.schedule.next(slot, newest_max)?;
         let stamp = self.assigned_stamp.max(self.stamp).max(self.clock).max(self.log_time.proposed);
         let is_empty = batch == Batch::default();
         let kind = if is_empty { EntryKind::Empty } else { EntryKind::Batch };
@@ -152,8 +128,8 @@ impl Pbft {
         if self.schedule.len() == 0 {
             return;
         }
-        let allowance = self.allowance(now);
-        while let Some(proposal) = self.next_proposal(now, allowance) {
+        let newest_max = self.newest_max();
+        while let Some(proposal) = self.next_proposal(newest_max) {
             let vote = Vote { slot: proposal.entry.slot, digest: pbft::digest(&proposal.entry) };
             let is_tagged = pbft::batch_of(&proposal).is_some_and(|batch| self.is_by_tags(&batch));
             let place = self.slots.at(vote.slot);

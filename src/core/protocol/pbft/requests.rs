@@ -27,7 +27,7 @@ const HEARD_BYTES_MAX: usize = 64 << 20;
 /// So many of them are watched. The time of another begins when one of those before it is gone.
 const WATCHED_MAX: usize = 8;
 
-/// An origin's share of outstanding batches. No correct client has more open at the primary, nor has a node whose cores are all busy.
+/// No correct client has more batches open at the primary, nor has a node whose cores are all busy.
 const MODEST_MAX: usize = 64;
 
 /// So many waiting batches of a node at most are shown to the others at a time,
@@ -279,13 +279,9 @@ impl Requests {
         }
         Ok(())
     }
-    /// Whether the origin has more batches outstanding at this primary than its share.
-    pub fn is_over_share(&self, node: NodeId) -> bool {
-        self.queues.get(&node).is_some_and(|queue| MODEST_MAX < queue.assigned.len())
-    }
-    /// Whether some origin has batches outstanding at this primary, and no more than its share.
-    pub fn has_any_within_share(&self) -> bool {
-        self.queues.values().any(|queue| (1..=MODEST_MAX).contains(&queue.assigned.len()))
+    /// Whether nobody has more batches open at this primary than a correct origin does.
+    pub fn are_modest(&self) -> bool {
+        self.queues.values().all(|queue| queue.assigned.len() <= MODEST_MAX)
     }
     /// It will get a slot when its turn comes.
     pub fn admitted(&mut self, batch: &Batch) {

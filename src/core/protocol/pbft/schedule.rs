@@ -2,13 +2,11 @@
 //!
 //! A member, or a client, may ask for more than all others together: its batches are signed and sound, tiny, and without end. Each costs every
 //! replica a look at a signature. Ordered as they come, thousands of them would stand before the next batch of anybody else, and the view
-//! would be left for being slow. So whoever waits is served in turn, one batch each.
-//!
-//! An origin with more outstanding batches than its share (`requests`) pays for that alone. It gets no slot before its last one is
-//! executed. While others have slots in flight, it gets one only together with one of theirs, so it adds no round of messages and writes.
-//! If its last slot takes long, it gets another with theirs all the same, or backups would take it for passed over (`turns`).
+//! would be left for being slow. So whoever waits is served in turn, one batch each. And while somebody wants more than any correct origin
+//! does (`requests`), nobody gets another slot before its last one is executed: so few are under way that whoever asks for little hardly
+//! waits.
 
-use crate::base::{Instant, NodeId, Slot};
+use crate::base::{NodeId, Slot};
 use crate::wire::Batch;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
@@ -20,8 +18,8 @@ pub(super) const NOBODY: NodeId = NodeId(0);
 #[derive(Clone, Debug, Default)]
 struct Line {
     batches: VecDeque<Batch>,
-    /// The last slot that it got, and when.
-    newest: (Slot, Instant),
+    /// The last slot that it got.
+    newest: Slot,
 }
 
 /// Who waits for a slot.
@@ -70,28 +68,19 @@ impl Schedule {
         self.bytes += batch.body.len();
         self.lines.entry(batch.origin.node).or_default().batches.push_back(batch);
     }
-    /// The origins that wait.
-    pub fn origins(&self) -> impl Iterator<Item = NodeId> {
-        self.lines.iter().filter(|(_, line)| !line.batches.is_empty()).map(|(node, _)| *node)
-    }
-    /// Who gets `slot`, the next one. `may_go` is asked with an origin and its last slot, and when it got that.
-    pub fn next(
-        &mut self,
-        now: Instant,
-        slot: Slot,
-        may_go: impl Fn(NodeId, (Slot, Instant)) -> bool,
-    ) -> Option<Batch> {
+    /// Who gets `slot`, the next one: somebody whose last one is at most `newest_max`. `None` there: nobody's commands.
+    pub fn next(&mut self, slot: Slot, newest_max: Option<Slot>) -> Option<Batch> {
         if self.len == 0 {
             return None;
         }
         let is_next = |(node, line): &(&NodeId, &Line)| {
-            !line.batches.is_empty() && (**node == NOBODY || may_go(**node, line.newest))
+            !line.batches.is_empty() && (**node == NOBODY || Some(line.newest) <= newest_max)
         };
         let after = self.lines.range((Bound::Excluded(self.last), Bound::Unbounded));
         let node = *after.chain(self.lines.range(..=self.last)).find(is_next)?.0;
         let line = self.lines.get_mut(&node).expect("it was found");
         let batch = line.batches.pop_front().expect("somebody waits there");
-        line.newest = (slot, now);
+        line.newest = slot;
         (self.last, self.len, self.bytes) = (node, self.len - 1, self.bytes - batch.body.len());
         Some(batch)
     }
@@ -121,9 +110,7 @@ mod tests {
     fn order(schedule: &mut Schedule, newest_max: u64, mut assigned: u64) -> Vec<u8> {
         let next = || {
             assigned += 1;
-            schedule
-                .next(Instant::ZERO, Slot(assigned), |_, (last, _)| last.0 <= newest_max)
-                .map(|batch| batch.origin.node.0)
+            schedule.next(Slot(assigned), Some(Slot(newest_max))).map(|batch| batch.origin.node.0)
         };
         let order = std::iter::from_fn(next).collect();
         schedule.check();
@@ -154,7 +141,7 @@ mod tests {
         let mut schedule = Schedule::default();
         push(&mut schedule, GREEDY, 1);
         schedule.push(Batch::default());
-        let mut next = |slot| schedule.next(Instant::ZERO, Slot(slot), |_, _| false);
+        let mut next = |slot| schedule.next(Slot(slot), None);
         assert_eq!((next(1), next(2)), (Some(Batch::default()), None));
     }
 }

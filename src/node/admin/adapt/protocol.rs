@@ -1,4 +1,4 @@
-//! Takes the next step that the operator has permitted (`members::change::permit`), once its trigger holds.
+//! Takes the next step that the operator has permitted (`groups::permit`), once its trigger holds.
 //!
 //! A member releases its share on its own evidence. It also does when `f + 1` others have, because one of them is correct. So faulty members
 //! cannot restore a signature that the correct ones never get, and keep it for later.
@@ -6,7 +6,7 @@
 use super::{Tick, routes};
 use crate::admin::audit::lock;
 use crate::admin::client::{Client, PATIENCE};
-use crate::members::change::permit::Permit;
+use crate::groups::permit::Permit;
 use quorate_core::base::{NodeId, NodeSet};
 use quorate_learn::adapt::policy::{Evidence, Trigger};
 use quorate_learn::detect::Cause;

@@ -5,7 +5,7 @@ use crate::admin::Context;
 use crate::admin::audit::lock;
 use crate::admin::http::{Method, Request, Response};
 use crate::groups::Directory;
-use crate::members::change::permit::Permit;
+use crate::groups::permit::Permit;
 use quorate_core::base::NodeId;
 use quorate_core::catalog::Class;
 use quorate_learn::adapt::batching::SETTINGS;

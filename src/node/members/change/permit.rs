@@ -1,7 +1,4 @@
-//! [`Permit`]: the operator's approval, in advance, of one step of a protocol switch, for `quorate ctl adapt permit`.
-//!
-//! The command signs the next versions of the catalog. A signed version works for whoever holds it, so each signature is split among the
-//! `n` members of the class, and `n - f` shares restore it. Any other change of the catalog makes all of them void.
+//! Signs and hands out the permits of `quorate ctl adapt permit`, and makes them void.
 
 use super::catalog::Driver;
 use super::dealer::{deal_catalog, seed};
@@ -9,109 +6,14 @@ use super::poll::{object, poll};
 use super::survey::Survey;
 use super::{Failure, Kind};
 use crate::admin::client::Client;
-use crate::shamir;
-use quorate_core::base::hex::{from_hex, to_hex};
-use quorate_core::base::{Digest, NodeId, NodeSet};
+use crate::groups::permit::Permit;
+use quorate_core::base::NodeSet;
 use quorate_core::catalog::Catalog;
 use quorate_core::catalog::change::ChangeError;
-use quorate_core::crypto::{HybridSignature, SigningKey, VerifyingKey};
 use quorate_core::protocol::ProtocolKind;
 use quorate_learn::adapt::policy::Trigger;
-use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
-
-/// What all members know of a step.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Step {
-    /// The version of the catalog that it makes.
-    pub version: u64,
-    /// The digest of the version before.
-    after: String,
-    pub class: String,
-    /// The class's protocol in it.
-    pub to: String,
-    pub when: Trigger,
-    /// The encoded version, without the signature that ends it.
-    catalog: String,
-    /// The digest of each member's share, by position.
-    digests: BTreeMap<u8, String>,
-}
-
-/// One member's part of a step. It is the body of `POST /adapt/permit`, and a file in the member's data directory.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Permit {
-    pub step: Step,
-    /// The operator's signature of `step`.
-    seal: String,
-    pub share: String,
-}
-
-impl Step {
-    fn digest(&self) -> Digest {
-        Digest::of(&serde_json::to_vec(&("quorate permit", self)).expect("plain data"))
-    }
-    pub fn follows(&self, catalog: &Catalog) -> bool {
-        self.after == to_hex(&catalog.digest().0)
-    }
-    pub fn members(&self) -> Vec<u8> {
-        self.digests.keys().copied().collect()
-    }
-    /// How many members may be Byzantine.
-    pub fn faulty(&self) -> usize {
-        self.digests.len().saturating_sub(1) / 3
-    }
-    pub fn is_share_of(&self, holder: u8, share: &str) -> bool {
-        self.digests.get(&holder) == Some(&shamir::digest(share))
-    }
-    /// The signed version, if there are enough `shares`. They must be genuine.
-    pub fn combine(&self, shares: &BTreeMap<u8, String>) -> Option<Vec<u8>> {
-        let points: Vec<_> =
-            shares.iter().filter_map(|(holder, it)| Some((*holder, from_hex(it)?))).collect();
-        let signature = shamir::combine(points.get(..self.digests.len() - self.faulty())?);
-        Some([from_hex(&self.catalog)?, signature].concat())
-    }
-}
-
-impl Permit {
-    /// Signs `next`, and splits the signature among the members of the class `name`.
-    fn split(
-        current: &Catalog,
-        next: &mut Catalog,
-        (name, when): (&str, Trigger),
-        key: &SigningKey,
-    ) -> Vec<(u8, Permit)> {
-        next.sign(key);
-        let (class, mut bytes, seed) =
-            (next.named(name).expect("a switch keeps its class"), next.encode(), seed());
-        let signature = bytes.split_off(bytes.len() - HybridSignature::size(key.is_post_quantum()));
-        let threshold = class.members.len() - (class.members.len() - 1) / 3;
-        let share =
-            |holder: NodeId| (holder.0, to_hex(&shamir::share(&signature, threshold, &seed, holder.0)));
-        let shares: Vec<(u8, String)> = class.members.iter().map(share).collect();
-        let step = Step {
-            version: next.version,
-            after: to_hex(&current.digest().0),
-            class: name.into(),
-            to: class.protocol.name().into(),
-            when,
-            catalog: to_hex(&bytes),
-            digests: shares.iter().map(|(holder, share)| (*holder, shamir::digest(share))).collect(),
-        };
-        let seal = to_hex(&key.sign_hybrid(&step.digest().0).to_bytes());
-        shares
-            .into_iter()
-            .map(|(holder, share)| (holder, Permit { step: step.clone(), seal: seal.clone(), share }))
-            .collect()
-    }
-
-    /// Whether the operator has made this part for `holder`.
-    pub fn is_valid(&self, operator: VerifyingKey, holder: NodeId) -> bool {
-        let seal = from_hex(&self.seal).and_then(|bytes| HybridSignature::from_bytes(&bytes));
-        self.step.is_share_of(holder.0, &self.share)
-            && seal.is_some_and(|it| it.is_by(operator, &self.step.digest().0))
-    }
-}
 
 /// What makes the nodes switch between two protocols. `None` if they never do.
 fn trigger(from: ProtocolKind, to: ProtocolKind) -> Option<Trigger> {
@@ -171,9 +73,9 @@ pub fn permit(
     for (protocol, when) in switches {
         let begun = catalog.begin_switch(name, *protocol, &survey.cluster)?.ok_or(ChangeError::Contended)?;
         let mut begun = deal_catalog(begun)?;
-        parts.extend(Permit::split(&catalog, &mut begun, (name, *when), key));
+        parts.extend(Permit::split(&catalog, &mut begun, (name, *when), key, &seed()));
         catalog = begun.end_switch(begun.named(name).expect("a switch keeps its class"));
-        parts.extend(Permit::split(&begun, &mut catalog, (name, Trigger::Switched), key));
+        parts.extend(Permit::split(&begun, &mut catalog, (name, Trigger::Switched), key, &seed()));
     }
     driver.progress(&format!("handing {} shares to the members of {name}", parts.len()));
     // The first step goes last, so an interrupted command leaves no switch that could begin and not end.

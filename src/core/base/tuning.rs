@@ -1,7 +1,5 @@
 //! [`Tuning`]: what the data plane measures of one group for adaptation, and the settings that it gets back.
 
-use super::Lingering;
-use quorate_learn::adapt::batching::SETTINGS;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize};
 use std::time::Duration;
@@ -25,7 +23,7 @@ pub struct Tuning {
     pub failed_primaries: AtomicU64,
     /// The bits of the replicas that have left a routed read unanswered.
     pub failed_replicas: AtomicU64,
-    /// The position of the batch setting in [`SETTINGS`].
+    /// The position of the batch setting among those of the bandit.
     pub batching: AtomicUsize,
     /// The election or view-change timeout; 0 for the configured one.
     pub timeout_ms: AtomicU64,
@@ -34,25 +32,15 @@ pub struct Tuning {
 }
 
 impl Tuning {
-    pub(super) fn count_sent(&self, commands: u32, is_stale: bool) {
+    /// A batch has left a front end.
+    pub fn count_sent(&self, commands: u32, is_stale: bool) {
         (if is_stale { &self.stale_reads } else { &self.commands }).fetch_add(commands.into(), Relaxed);
     }
 
-    pub(super) fn count_answered(&self, commands: u32, bytes: usize, latency: Duration) {
+    /// A write batch was answered.
+    pub fn count_answered(&self, commands: u32, bytes: usize, latency: Duration) {
         self.writes.fetch_add(commands.into(), Relaxed);
         self.write_bytes.fetch_add(bytes as u64, Relaxed);
         self.write_us.fetch_add(u64::from(commands) * latency.as_micros() as u64, Relaxed);
-    }
-
-    /// The protocol's `plain` rule, as the current setting changes it.
-    pub(super) fn lingering(&self, plain: Lingering) -> Lingering {
-        let setting = &SETTINGS[self.batching.load(Relaxed)];
-        Lingering {
-            linger: plain.linger * setting.linger_percent / 100,
-            few: plain.few,
-            linger_few: plain.linger_few * setting.linger_percent / 100,
-            open_max: plain.open_max.min(setting.depth_max),
-            bytes_max: plain.bytes_max.min(setting.bytes_max),
-        }
     }
 }
