@@ -24,6 +24,11 @@ impl Rule {
         Rule { base_ms: min_ms / HEADROOM, rounds: 6.0, min_ms, max_ms }
     }
 
+    /// The delay that calls for this timeout.
+    pub fn delay_for(self, timeout_ms: u64) -> f32 {
+        (timeout_ms as f32 / HEADROOM - self.base_ms) / self.rounds
+    }
+
     /// The timeout that replaces `current_ms`, if any does.
     pub fn next(self, current_ms: u64, delay_ms: f32) -> Option<u64> {
         let (current, needed) = (current_ms as f32, self.base_ms + self.rounds * delay_ms);
@@ -41,7 +46,7 @@ mod tests {
     #[test]
     fn it_follows_the_delay_within_its_bounds_and_ignores_small_changes() {
         let rule = Rule::election(50.0, 125.0, 5000.0);
-        assert_eq!(rule.next(150, 1.0), None);
+        assert_eq!((rule.next(150, 1.0), rule.delay_for(600).round()), (None, 200.0));
         assert!(rule.next(150, 200.0).is_some_and(|ms| (600..=601).contains(&ms)));
         assert_eq!([180.0, 240.0].map(|delay| rule.next(600, delay)), [None, None]);
         assert_eq!(

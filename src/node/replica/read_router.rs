@@ -30,6 +30,8 @@ pub(super) struct ReadRouter {
     pub tuning: Option<Arc<Tuning>>,
     /// The replica of the open reads; 0 for none.
     replica: NodeId,
+    /// It may have restarted, and lost some of what it has shown.
+    is_link_lost: bool,
     after: u64,
     /// With the time of their submission. The last `unsent` have not left.
     open: VecDeque<(Instant, Read)>,
@@ -48,12 +50,16 @@ impl ReadRouter {
         self.after = self.after.max(sequence);
     }
 
+    pub fn lost(&mut self, peer: NodeId) {
+        self.is_link_lost |= peer == self.replica;
+    }
+
     /// Returns the reads that must go through the log instead.
     pub fn submit(&mut self, now: Instant, read: Read, may_route: bool) -> Vec<Read> {
         let chosen = self.tuning.as_ref().filter(|_| may_route).map_or(0, |it| it.read_replica.load(Relaxed));
         self.open.push_back((now, read));
         self.unsent += 1;
-        if chosen != 0 && NodeId(chosen) == self.replica {
+        if chosen != 0 && NodeId(chosen) == self.replica && !self.is_link_lost {
             return Vec::new();
         }
         let logged = self.recall();
@@ -63,7 +69,7 @@ impl ReadRouter {
 
     /// Gives back all open reads. Their late replies are ignored, because a read is routed only once.
     pub fn recall(&mut self) -> Vec<Read> {
-        (self.replica, self.unsent) = (NodeId(0), 0);
+        (self.replica, self.unsent, self.is_link_lost) = (NodeId(0), 0, false);
         self.open.drain(..).map(|(_, read)| read).collect()
     }
 
@@ -142,5 +148,7 @@ mod tests {
         assert_eq!([5, 6].map(|id| submit(&mut router, id).len()), [1, 0]);
         tuning.read_replica.store(1, Relaxed);
         assert_eq!(submit(&mut router, 7), [6, 7]);
+        router.lost(NodeId(1));
+        assert_eq!([8, 9].map(|id| submit(&mut router, id).len()), [1, 0]);
     }
 }

@@ -78,6 +78,7 @@ impl Remotes {
 
     /// The link to `peer` has changed, or has lost messages.
     pub fn lost(&mut self, peer: NodeId) {
+        self.clients.values_mut().for_each(|(_, remote)| remote.router.lost(peer));
         for group in &self.busy {
             self.clients.entry(*group).and_modify(|(_, remote)| remote.lost(peer));
         }

@@ -9,7 +9,7 @@ use crate::admin::client::{Client, PATIENCE};
 use crate::groups::permit::Permit;
 use quorate_core::base::{NodeId, NodeSet};
 use quorate_learn::adapt::policy::{Evidence, Trigger};
-use quorate_learn::detect::Cause;
+use quorate_learn::detect::{Cause, THRESHOLD};
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
@@ -127,13 +127,18 @@ impl Next {
 fn threat(tick: &Tick<'_>, faulty: usize) -> Option<String> {
     let (facts, report) = (tick.host.status.facts(), tick.host.directory.detection().report());
     let proven = facts.convicted.iter().find(|it| tick.nodes.nodes().contains(NodeId(it.node)));
-    let accused = report
-        .suspects
-        .iter()
-        .find(|it| it.suspicion.cause == Cause::Violations && faulty < it.observers.len());
+    // A suspect's cause is a plurality, so each observer's own cause must be counted.
+    let observers = |node: u8| {
+        let opinions =
+            report.matrix.iter().filter(|row| row.observer.is_some()).flat_map(|row| &row.opinions);
+        opinions
+            .filter(|it| it.node == node && it.cause == Cause::Violations && THRESHOLD <= it.score)
+            .count()
+    };
+    let accused = report.suspects.iter().find(|it| faulty < observers(it.node));
     proven.map(|it| format!("there is proof that node {} is Byzantine", tick.id(it.node))).or_else(|| {
         accused.map(|it| {
-            format!("{} nodes see node {} break the protocol", it.observers.len(), tick.id(it.node))
+            format!("{} nodes see node {} break the protocol", observers(it.node), tick.id(it.node))
         })
     })
 }

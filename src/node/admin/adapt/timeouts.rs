@@ -54,7 +54,12 @@ fn adjust(tick: &Tick<'_>, class: &Class, voters: &[u8], current: u64) -> Option
             ("election", (voters.len() - 1) / 2, Rule::election(heartbeat, min, ms(adapt.timeout_max)))
         }
     };
-    let delay = tick.links.quorum_delay_ms(voters, voters.len() - dispensable - 1)?;
+    let mut delay = tick.links.quorum_delay_ms(voters, voters.len() - dispensable - 1)?;
+    if class.protocol.capabilities().is_byzantine() {
+        // Nor may they shorten it by answering probes and withholding votes: below the configured value, the slowest voter counts.
+        let slowest = (1..voters.len()).rev().find_map(|count| tick.links.quorum_delay_ms(voters, count))?;
+        delay = delay.max(slowest.min(rule.delay_for(configured_ms(tick.config, class)?)));
+    }
     let next = rule.next(current, delay)?;
     let text = format!(
         "changes the {name} timeout of {}, and of classes with the same members, from {current} ms to {next} ms: in the last 30 s, a round \
