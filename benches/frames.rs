@@ -2,36 +2,16 @@
 //!
 //! `cargo bench --bench frames` runs it in full; without `--bench` it runs small, as a test.
 
-use bytes::Bytes;
-use quorate::base::{Body, GroupId, NodeId, Slot, Term};
-use quorate::crypto::DirectionKeys;
-use quorate::wire::codec::Heads;
+mod fixtures {
+    pub mod frames;
+}
+
+use fixtures::frames::{aligned, append, link};
+use quorate::base::{GroupId, Term};
 use quorate::wire::frame::Lane;
-use quorate::wire::opener::Opener;
-use quorate::wire::sealer::Sealer;
-use quorate::wire::{Entry, EntryKind, Message, raft};
+use quorate::wire::{Message, raft};
 use std::hint::black_box;
 use std::time::Instant;
-
-fn append(entries: usize, bytes: usize) -> Message {
-    let entry = |slot: usize| Entry {
-        term: Term(3),
-        slot: Slot(slot as u64),
-        kind: EntryKind::Batch,
-        sequence: slot as u64,
-        body: Body::new(vec![slot as u8; bytes].into()),
-        ..Entry::default()
-    };
-    raft::Message::Append {
-        term: Term(3),
-        prev_slot: Slot(0),
-        prev_term: Term(3),
-        commit: Slot(0),
-        entries: (1..=entries).map(entry).collect(),
-        round: 1,
-    }
-    .into()
-}
 
 /// Nanoseconds of the median of `rounds`.
 fn median(mut rounds: Vec<u64>) -> u64 {
@@ -40,8 +20,7 @@ fn median(mut rounds: Vec<u64>) -> u64 {
 }
 
 fn measure(name: &str, message: &Message, messages: usize, encrypt: bool, rounds: usize) {
-    let keys = || DirectionKeys::derive(&[7; 32], encrypt);
-    let (mut sealer, mut opener) = (Sealer::new(NodeId(1), keys()), Opener::new(NodeId(1), keys()));
+    let (mut sealer, mut opener) = link(encrypt);
     let (mut sealing, mut opening, mut out) = (Vec::new(), Vec::new(), Vec::new());
     let (mut hash, mut size) = (blake3::Hasher::new(), 0);
     for _ in 0..rounds {
@@ -52,10 +31,7 @@ fn measure(name: &str, message: &Message, messages: usize, encrypt: bool, rounds
         let sealed = sealer.seal(Lane::Bulk);
         sealing.push(begun.elapsed().as_nanos() as u64);
         size = sealed.bytes;
-        // As the receiver does: into aligned memory.
-        let mut frame = Heads::with_capacity(sealed.bytes);
-        sealed.parts.iter().for_each(|part| frame.extend_from_slice(part));
-        let frame = Bytes::from_owner(frame);
+        let frame = aligned(&sealed);
         let begun = Instant::now();
         opener.open(black_box(frame), &mut out).expect("it is authentic");
         opening.push(begun.elapsed().as_nanos() as u64);
