@@ -140,24 +140,16 @@ fn a_bench_fails_when_most_commands_fail() {
 }
 
 #[test]
-fn the_measure_script_replaces_only_the_table_of_its_page() {
+fn the_measure_script_passes_its_tests() {
     if !has("python3") {
         eprintln!("skipped: python3 is not installed");
         return;
     }
     let turn = Cluster::init("bench-measure", 1);
-    let (root, page) = (Path::new(env!("CARGO_MANIFEST_DIR")), turn.dir.join("page.md"));
-    let old = std::fs::read_to_string(root.join("docs/MEASURED.md")).unwrap();
-    std::fs::write(&page, &old).unwrap();
-    let mut script = Command::new(root.join("scripts/measure"));
-    script.args(["--smoke", "--rounds", "1", "--only", "reads", "--write"]).arg(&page);
-    let out = script.env("QUORATE", env!("CARGO_BIN_EXE_quorate")).output().unwrap();
+    let mut tests = Command::new("python3");
+    tests.arg("-B").arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/measure.py"));
+    let out = tests.current_dir(&turn.dir).env("QUORATE", env!("CARGO_BIN_EXE_quorate")).output().unwrap();
     assert!(out.status.success(), "{}", String::from_utf8_lossy(&out.stderr));
-    let table = String::from_utf8(out.stdout).unwrap();
-    assert!(table.contains("hit rate 100 %") && table.contains("Hardware: "), "{table}");
-    let (begin, end) =
-        (old.find("| Configuration").unwrap(), old.find("\n<!-- scripts/measure: end").unwrap());
-    assert_eq!(std::fs::read_to_string(page).unwrap(), format!("{}{table}{}", &old[..begin], &old[end..]));
 }
 
 #[test]

@@ -1,0 +1,81 @@
+"""Minimal RESP and HTTP clients, for setting up and checking. Measured load comes from `quorate bench`."""
+
+import http.client
+import socket
+import ssl
+from collections.abc import Sequence
+from contextlib import closing
+from typing import Any, NamedTuple
+
+from .model import MeasureError
+from .processes import LOOPBACK
+
+Command = Sequence[str | int | bytes]
+
+
+class ErrorReply(NamedTuple):
+    text: str
+
+
+class Resp:
+    def __init__(self, port: int, timeout_seconds: float = 10, tls: ssl.SSLContext | None = None) -> None:
+        plain = socket.create_connection((LOOPBACK, port), timeout_seconds)
+        plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        self._socket = tls.wrap_socket(plain, server_hostname=LOOPBACK) if tls else plain
+        self._input = self._socket.makefile("rb")
+
+    def close(self) -> None:
+        self._input.close()
+        self._socket.close()
+
+    def send(self, commands: Sequence[Command]) -> None:
+        parts = []
+        for command in commands:
+            words = [word if isinstance(word, bytes) else str(word).encode() for word in command]
+            parts += [b"*%d\r\n" % len(words), *(b"$%d\r\n%b\r\n" % (len(word), word) for word in words)]
+        self._socket.sendall(b"".join(parts))
+
+    def receive(self) -> Any:
+        line = self._input.readline()
+        if not line.endswith(b"\r\n"):
+            raise ConnectionError("the server closed the connection")
+        kind, rest = line[:1], line[1:-2]
+        if kind == b"+":
+            return rest
+        if kind == b"-":
+            return ErrorReply(rest.decode(errors="replace"))
+        number = int(rest)
+        if kind == b":":
+            return number
+        if number < 0:
+            return None
+        if kind == b"*":
+            return [self.receive() for _ in range(number)]
+        data = self._input.read(number + 2)
+        if len(data) < number + 2:
+            raise ConnectionError("the server closed the connection")
+        return data[:-2]
+
+    def call(self, *command: str | int | bytes) -> Any:
+        self.send([command])
+        reply = self.receive()
+        if isinstance(reply, ErrorReply):
+            raise MeasureError(f"{command[0]!s} was refused: {reply.text}")
+        return reply
+
+
+def metrics(port: int) -> dict[str, float]:
+    """A server's Prometheus metrics, each summed over its labels."""
+    with closing(http.client.HTTPConnection(LOOPBACK, port, timeout=10)) as connection:
+        try:
+            connection.request("GET", "/metrics")
+            text = connection.getresponse().read().decode()
+        except http.client.HTTPException as error:
+            raise ConnectionError(f"no metrics on port {port}: {error!r}") from error
+    sums: dict[str, float] = {}
+    for line in text.splitlines():
+        if line and not line.startswith("#"):
+            series, _, value = line.rpartition(" ")
+            name = series.partition("{")[0]
+            sums[name] = sums.get(name, 0) + float(value)
+    return sums

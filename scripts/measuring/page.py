@@ -1,0 +1,50 @@
+"""Renders a section, and replaces it between its markers in a page."""
+
+import re
+from collections.abc import Iterable
+from pathlib import Path
+
+from .model import ROOT, MeasureError, Section
+from .runner import Result
+from .sections import OVERVIEW
+
+PAGE = ROOT / "docs/MEASURED.md"
+
+
+def _provenance(section: Section, result: Result) -> str:
+    host = result["host"]
+    parts = [f"{host['cores']} cores ({host['cpu']})", f"{host['memory_bytes'] / 2**30:.0f} GiB", f"Linux {host['kernel']}"]
+    if host.get("filesystem"):
+        parts.append(host["filesystem"]["kind"])
+    if host.get("sync_write_us"):
+        parts.append(f"a synced 4 KiB write takes {host['sync_write_us']:.0f} us")
+    single = ", or 1 where there is no range" if result["rounds"] > 1 and any(case.once for case in section.cases) else ""
+    warning = "**A smoke test: these figures mean nothing.** " if result["is_smoke"] else ""
+    return f"{warning}Measured on {result['date']} at {result['build']}. Hardware: {', '.join(parts)}. Runs per row: {result['rounds']}{single}.\n"
+
+
+def render(section: Section, result: Result) -> str:
+    cases = [case for case in section.cases if case.name in result["runs"]]
+    return f"{section.render(cases, result['runs'])}\n{_provenance(section, result)}"
+
+
+def _around(page: Path, name: str) -> tuple[str, str]:
+    """The text of the page before and after a section's figures. Markers without a name are the overview's."""
+    text = page.read_text(encoding="utf-8")
+    label = f"(?: {name})?" if name == OVERVIEW.name else f" {name}"
+    begin, end = (list(re.finditer(f"<!-- scripts/measure: {edge}{label} -->", text)) for edge in ("begin", "end"))
+    if len(begin) != 1 or len(end) != 1 or end[0].start() < begin[0].end():
+        raise MeasureError(
+            f"{page} needs the lines <!-- scripts/measure: begin {name} --> and <!-- scripts/measure: end {name} -->, once each"
+        )
+    return text[: begin[0].end()], text[end[0].start() :]
+
+
+def check(page: Path, names: Iterable[str]) -> None:
+    for name in names:
+        _around(page, name)
+
+
+def replace(page: Path, name: str, text: str) -> None:
+    before, after = _around(page, name)
+    page.write_text(f"{before}\n\n{text}\n{after}", encoding="utf-8")

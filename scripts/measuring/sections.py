@@ -1,0 +1,286 @@
+"""What is measured: the sections of docs/MEASURED.md, in the order in which they run."""
+
+from dataclasses import replace
+
+from . import bench, flood, memory, peers, soak, tables
+from .figures import Figure, field
+from .model import Case, Report, Section
+from .tables import (
+    CPU,
+    P50,
+    P999,
+    RATE,
+    Comparison,
+    by_case,
+    by_comparison,
+    own,
+    share,
+    throughput,
+)
+
+PBFT = "--protocol pbft"
+PBFT4 = f"{PBFT} --nodes 4 --native"
+HONEYBADGER = "--protocol honeybadger"
+MAC = "--set group.client_auth=mac"
+BRIEF = "--warm-up 500ms -t 1500ms"
+SHORT = "--warm-up 1s -t 2s"
+LONG = "--warm-up 1s -t 3s"
+# `{half}` in a case's flags is half of the throughput that this case reached in its first run.
+FULL_LOAD = "writes"
+OLD, REDIS = ("old",), ("redis-server",)
+JAVA = ("java", "javac", "mvn")
+
+
+def _megabytes_per_second(report: Report) -> float | None:
+    return float(report["achieved_per_s"] * report["value_bytes"]) / 1e6 if "value_bytes" in report else None
+
+
+def _sizes(protocol: str, title: str, sizes: list[int], flags: str = "") -> list[Case]:
+    cases = [Case(f"{protocol}-{size}", f"{title}, {size} nodes", f"--protocol {protocol} --nodes {size} {flags}") for size in sizes]
+    return [cases[0], *(replace(case, base=cases[0].name) for case in cases[1:])]
+
+
+OVERVIEW = Section(
+    "overview",
+    [
+        Case("writes", "Raft, 5 nodes, writes", "-t 5s"),
+        Case("half", "The same at half load", "--rate {half} -t 5s"),
+        Case("single", "One command in flight", "-c 1 -P 1 -t 3s"),
+        Case("reads", "90 % reads", "--reads 90 -t 3s"),
+        Case("failover", "Leader killed", "--kill-leader-at 2s -t 5s"),
+        Case("raft4", "Raft, 4 nodes, 16-byte values", "--nodes 4 -d 16 -t 2s"),
+        Case("pbft4", "PBFT, 4 nodes, native client", f"{PBFT4} -d 16 -t 2s"),
+        Case("pbft4-mac", "The same with MACs", f"{PBFT4} -d 16 -t 2s {MAC}"),
+        Case("pbft4-redis", "The same with Redis clients", f"{PBFT} --nodes 4 -d 16 -t 2s"),
+        Case("pbft16", "PBFT, 16 nodes, native client", f"{PBFT} --nodes 16 --native -t 4s"),
+        Case("pbft16-redis", "The same with Redis clients", f"{PBFT} --nodes 16 -t 4s"),
+        Case("pbft20", "PBFT, 20 nodes, light load", f"{PBFT} --nodes 20 --native --rate 3500 -t 4s"),
+        Case("pbft20-mac", "The same with MACs", f"{PBFT} --nodes 20 --native --rate 3500 -t 4s {MAC}"),
+    ],
+    throughput(),
+    "--warm-up 2s",
+)
+
+PEERS = Section(
+    "peers",
+    [
+        Case("raft", "Quorate, Raft", run=peers.quorate),
+        Case("pbft", "Quorate, PBFT on 4 nodes", PBFT4, run=peers.quorate),
+        Case("dragonboat", "Dragonboat {version}", "", "raft", peers.dragonboat, ("go",)),
+        Case("aeron-yield", "Aeron Cluster {version}, yielding", "yield", "raft", peers.aeron, JAVA),
+        Case("aeron-backoff", "Aeron Cluster {version}, backing off", "backoff", "raft", peers.aeron, JAVA),
+        Case("etcd", "etcd {version}", "", "raft", peers.etcd, ("etcd",)),
+        Case("redis", "Redis {version}, 1 node, no disk", "", "raft", peers.redis, REDIS),
+    ],
+    tables.PEERS,
+)
+
+BARE = "The bare machine"
+BASELINES = Section(
+    "baselines",
+    [
+        Case("writes-old", "", run=bench.old_release, needs=OLD),
+        Case("writes", ""),
+        Case("mostly-reads", "", "--reads 90"),
+        Case("reads", "", "--reads 100"),
+        Case("reads-redis", "", "--reads 100", run=peers.redis_with_flags, needs=REDIS),
+        Case("limit", "", "--limit"),
+        Case("half", "", "--limit --rate {half}"),
+        Case("pbft", "", PBFT4),
+        Case("pbft-old", "", PBFT4, run=bench.old_release, needs=OLD),
+    ],
+    by_comparison(
+        Comparison("Writes/s", "limit", RATE, BARE, "limit", RATE._replace(metric=field("limit_per_s"))),
+        Comparison(
+            "p99.9 at half load", "half", P999, f"{BARE} at that rate", "half", Figure(field("limit_latency_at_rate_us.p999", 1e-3), "ms")
+        ),
+        Comparison("Commands/s with 90 % reads", "mostly-reads", RATE, "Writes alone", "writes"),
+        Comparison("Reads/s of existing keys", "reads", RATE, "Redis {version}, 1 node", "reads-redis"),
+        Comparison("Writes/s", "writes", RATE, "Release 0.1.0", "writes-old"),
+        Comparison("CPU per write", "writes", CPU, "Release 0.1.0", "writes-old"),
+        Comparison("Writes/s of PBFT", "pbft", RATE, "Release 0.1.0", "pbft-old"),
+        Comparison("CPU per write of PBFT", "pbft", CPU, "Release 0.1.0", "pbft-old"),
+    ),
+    LONG,
+)
+
+PROTOCOLS = Section(
+    "protocols",
+    [
+        Case("raft", "Raft", "--nodes 3"),
+        Case("multi-paxos", "Multi-Paxos", "--protocol multi-paxos --nodes 3", "raft"),
+        Case("paxos", "Paxos", "--protocol paxos --nodes 3", "raft"),
+        Case("pbft", "PBFT", f"{PBFT} --nodes 4", "raft"),
+        Case("honeybadger", "HoneyBadger", f"{HONEYBADGER} --nodes 4", "raft"),
+        Case("hierarchical", "Hierarchical, 4 regions of 3 nodes", "--regions 4 --across hierarchical", "raft"),
+        Case("eventual", "Eventual", "--regions 3 --nodes 1 --across eventual", "raft"),
+    ],
+    throughput(),
+    SHORT,
+)
+
+# HoneyBadger's defaults. With PBFT's, commands that only wait in a long queue would count as failed.
+LONG_TIMEOUTS = "--set times.write_wait=10s --set times.answer_within=10s"
+WAN = "--wan world --warm-up 4s -t 6s"
+ASYNCHRONOUS = Section(
+    "honeybadger",
+    [
+        Case("pbft", "PBFT, 65,536 in flight", f"{PBFT} --nodes 4 -P 1024 {LONG_TIMEOUTS}"),
+        Case("honeybadger", "HoneyBadger, the same", f"{HONEYBADGER} --nodes 4 -P 1024", "pbft"),
+        Case("wan-7", "HoneyBadger, 7 nodes on a WAN", f"{HONEYBADGER} --nodes 7 -P 512 {WAN}", once=True),
+        Case("wan-16", "HoneyBadger, 16 nodes on a WAN", f"{HONEYBADGER} --nodes 16 -P 128 {WAN}", once=True),
+    ],
+    throughput(),
+    "--warm-up 2s -t 4s",
+)
+
+CLUSTER_SIZE = Section(
+    "cluster-size",
+    _sizes("raft", "Raft", [3, 5, 7, 9]) + _sizes("pbft", "PBFT", [4, 7, 10, 16], "--native --warm-up 2s"),
+    throughput(),
+    SHORT,
+)
+
+VALUE_SIZE = Section(
+    "value-size",
+    [
+        Case("16", "16 bytes", "-d 16", "256"),
+        Case("256", "256 bytes", "-d 256"),
+        Case("4k", "4 KiB", "-d 4096", "256"),
+        Case("64k", "64 KiB, 64 in flight", "-d 65536 -P 1", "256"),
+        Case("1m", "1 MiB, 8 in flight, 100 keys", "-d 1048576 -c 8 -P 1 --keys 100", "256"),
+    ],
+    throughput({"Values written": own(Figure(_megabytes_per_second, "MB/s"))}),
+    f"{SHORT} --keys 1000",
+)
+
+KEYS = Section(
+    "keys",
+    [
+        Case("writes", "100,000 keys, writes"),
+        Case("writes-10x", "1,000,000 keys, writes", "--keys 1000000", "writes"),
+        Case("reads", "100,000 keys, 90 % reads", "--reads 90"),
+        Case("reads-10x", "1,000,000 keys, 90 % reads", "--keys 1000000 --reads 90", "reads"),
+    ],
+    throughput({"Memory per node": own(Figure(field("memory_bytes_per_node", 1e-6), "MB"))}),
+    "--preload always --warm-up 1s -t 3s",
+)
+
+PER_KEY = Figure(field("bytes_per_key"), "bytes")
+MEMORY = Section(
+    "memory",
+    [
+        Case("quorate", "Quorate, one of 5 Raft nodes", "", "redis", memory.quorate, once=True),
+        Case("redis", "Redis {version}", "", "", memory.redis, REDIS, once=True),
+    ],
+    by_case(
+        "Server",
+        {
+            "Keys": own(Figure(field("keys"))),
+            "Memory before": own(Figure(field("before_bytes", 1e-6), "MB")),
+            "Memory after": own(Figure(field("after_bytes", 1e-6), "MB")),
+            "Growth per key": own(PER_KEY),
+            "Share of Redis's": share(PER_KEY),
+        },
+    ),
+)
+
+SECURITY = Section(
+    "security",
+    [
+        Case("raft", "Raft"),
+        Case("tls", "Raft with TLS", "--tls", "raft"),
+        Case("raft-pq", "Raft, post-quantum", "--post-quantum", "raft"),
+        Case("pbft", "PBFT", PBFT4),
+        Case("pbft-pq", "PBFT, post-quantum", f"{PBFT4} --post-quantum", "pbft"),
+    ],
+    throughput(),
+    LONG,
+)
+
+QUOTAS = Section(
+    "quotas",
+    [
+        Case("alone", "None", run=flood.alone),
+        Case("limited", f"A flooder with a quota of {flood.RATE_PER_S:,}/s", "", "alone", flood.beside_limited),
+        Case("unlimited", "A flooder without a quota", "", "alone", flood.beside_unlimited),
+    ],
+    by_case(
+        "Other load",
+        {
+            "Writes/s of the client": own(RATE),
+            "Share": share(RATE),
+            "p50": own(P50),
+            "p99.9": own(P999),
+            "Writes/s of the flooder": own(Figure(field("flooder.achieved_per_s"))),
+        },
+    ),
+)
+
+ONE_READ = "--nodes 3 -c 1 -P 1 --reads 100 --keys 1000"
+GROUPS = Section(
+    "groups",
+    [
+        Case("one", "One group", "--nodes 3"),
+        Case("busy", "16 busy groups", "--nodes 3 --groups 16", "one"),
+        Case("idle", "10,000 idle groups beside one", "--nodes 3 --idle-groups 10000 --warm-up 45s", "one", once=True),
+        Case("read", "One linearizable read in flight", ONE_READ),
+        Case("lease", "The same with a lease", f"{ONE_READ} --read-mode lease", "read"),
+    ],
+    throughput(),
+    SHORT,
+)
+
+BATCHING = Section(
+    "batching",
+    [
+        Case("default", "Default"),
+        Case("no-pipelining", "No pipelining", "--no-pipelining", "default"),
+        Case("no-batching", "No batching", "--no-batching", "default"),
+        Case("region", "A regional network", "--wan region"),
+        Case("region-no-pipelining", "The same without pipelining", "--wan region --no-pipelining", "region"),
+    ],
+    throughput(),
+    BRIEF,
+)
+
+IO_URING = Section(
+    "io-uring",
+    [
+        Case("default", "Default"),
+        Case("busy-poll", "Busy polling", "--set io.busy_poll_us=50", "default"),
+        Case("sqpoll", "A kernel thread takes requests", "--set io.sqpoll=true", "default"),
+        Case("zero-copy", "Zero-copy sends", "--set io.zero_copy_bytes_min=32KiB", "default"),
+    ],
+    throughput(),
+    BRIEF,
+)
+
+ATTACKS = Section(
+    "attacks",
+    [
+        Case(name, f"`{name}`", f"{PBFT4} {MAC} --attack {name}", run=bench.attacked, needs=("byzantine",), once=True)
+        for name in ("silent", "slow", "equivocating", "flooding", "two-faced", "greedy")
+    ],
+    by_case(
+        "Attack",
+        {
+            "Faulty actions": own(Figure(field("endured.lies"))),
+            "Writes/s before": own(Figure(field("endured.calm_per_s"))),
+            "Under attack": own(Figure(field("endured.attacked_per_s"))),
+            "Share": own(Figure(field("endured.share", 100), "%")),
+            "Longest pause": own(Figure(field("endured.pause_ms"), "ms")),
+        },
+    ),
+    "-d 16 --warm-up 1s -t 9s",
+)
+
+SOAK = Section("soak", [Case("soak", "", run=soak.run, once=True)], tables.soak)
+
+SECTIONS = {
+    section.name: section
+    for section in (
+        *(OVERVIEW, PEERS, BASELINES, PROTOCOLS, ASYNCHRONOUS, CLUSTER_SIZE, VALUE_SIZE, KEYS, MEMORY),
+        *(SECURITY, QUOTAS, GROUPS, BATCHING, IO_URING, ATTACKS, SOAK),
+    )
+}

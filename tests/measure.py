@@ -1,0 +1,125 @@
+"""Tests of scripts/measure. The environment variable QUORATE names the binary."""
+
+import json
+import os
+import subprocess
+import sys
+import tempfile
+import unittest
+from contextlib import closing
+from pathlib import Path
+from xml.etree import ElementTree
+
+ROOT = Path(__file__).resolve().parent.parent
+sys.path.insert(0, str(ROOT / "scripts"))
+
+from measuring import soak
+from measuring.cluster import Cluster
+from measuring.ledger import BATCH, Ledger
+from measuring.model import Report, Setup
+from measuring.processes import sandbox
+
+MB = 1_000_000
+HOST = {"cores": 2, "cpu": "a CPU", "memory_bytes": 2**33, "kernel": "6.1"}
+
+
+def marked(name: str, text: str = "") -> str:
+    return f"<!-- scripts/measure: begin {name} -->\n\n{text}\n<!-- scripts/measure: end {name} -->\n"
+
+
+def measure(*arguments: str | Path) -> subprocess.CompletedProcess[str]:
+    return subprocess.run([ROOT / "scripts/measure", *arguments], capture_output=True, text=True, check=False)
+
+
+def peer(rate: float, latency_us: float) -> Report:
+    load = {"achieved_per_s": rate, "latency_us": {"p50": latency_us, "p999": latency_us}, "cpu_us_per_op": {"nodes": 1, "load": 1}}
+    return {"busy": load, "single": load}
+
+
+class Page(unittest.TestCase):
+    def setUp(self) -> None:
+        self.dir = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        self.page, self.saved = self.dir / "page.md", self.dir / "results.json"
+
+    def test_only_the_measured_section_is_replaced_and_saved_results_give_the_same_page(self) -> None:
+        rest = f"Between.\n{marked('keys', 'Old keys.')}"
+        self.page.write_text(f"Before.\n{marked('overview', 'Old.')}{rest}")
+        done = measure("--smoke", "--rounds", "1", "--only", "reads", "--write", self.page, "--save", self.saved)
+        self.assertEqual(done.returncode, 0, done.stderr)
+        self.assertRegex(done.stdout, r"(?s)hit rate 100 %.*commit.*Hardware: ")
+        expected = f"Before.\n{marked('overview', done.stdout)}{rest}"
+        self.assertEqual(self.page.read_text(), expected)
+        self.page.write_text(f"Before.\n{marked('overview')}{rest}")
+        self.assertEqual(measure("--load", self.saved, "--write", self.page).returncode, 0)
+        self.assertEqual(self.page.read_text(), expected)
+
+    def test_a_wrong_page_or_file_is_refused_before_anything_is_measured(self) -> None:
+        self.page.write_text(marked("keys"))
+        cases: list[tuple[list[str | Path], str]] = [
+            (["--only", "soak", "--write", self.page], "begin soak"),
+            (["--only", "keys", "--smoke", "--write"], "no smoke test"),
+            (["--only", "reads", "--write"], "whole sections"),
+            (["--only", "keys", "--save", self.page], "not written by --save"),
+        ]
+        for arguments, message in cases:
+            done = measure(*arguments)
+            self.assertEqual((done.returncode, done.stdout), (1, ""))
+            self.assertIn(message, done.stderr)
+
+    def test_the_peers_table_shows_wins_gaps_and_failures(self) -> None:
+        runs = {
+            "raft": [peer(100, 500), peer(400, 500)],
+            "dragonboat": [peer(50, 400), peer(100, 400)],
+            "etcd": [{"skipped": "etcd"}],
+            "redis": [{"failure": "it crashed"}, peer(800, 600)],
+        }
+        result = {"runs": runs, "rounds": 2, "is_smoke": False, "date": "today", "seconds": 1, "build": "commit 1", "host": HOST}
+        self.saved.write_text(json.dumps({"format": "quorate measurements 1", "sections": {"peers": result}}))
+        self.page.write_text(marked("peers"))
+        done = measure("--load", self.saved, "--write", self.page)
+        self.assertEqual((done.returncode, done.stderr), (1, "measure: peers: redis: it crashed\n"))
+        self.assertRegex(done.stdout, r"Dragonboat .* 3 \(2 to 4\) .* p50, p99.9, p50 with one in flight")
+        self.assertRegex(done.stdout, r"etcd .* not measured: needs etcd")
+        self.assertRegex(done.stdout, r"Redis.* \| 0.5 \|.* throughput .*1 of 2 runs failed")
+        labels = list(ElementTree.parse(self.dir / "peers.svg").getroot().itertext())
+        self.assertTrue({"Dragonboat", "75", "0.4 ms"} <= set(labels) and "etcd" not in labels, labels)
+
+
+class Soak(unittest.TestCase):
+    def test_a_lost_write_is_found(self) -> None:
+        setup = Setup(Path(os.environ["QUORATE"]), {}, Path(tempfile.gettempdir()), is_smoke=True, soak_minutes=1)
+        with sandbox(setup.data_dir) as box:
+            cluster, ledger = Cluster(setup, box, soak.SMOKE_INIT, size=1), Ledger("a")
+            with closing(cluster.connect(cluster.leader())) as client:
+                ledger.write_batch(client)
+                ledger.write_batch(client)
+                self.assertEqual((ledger.acknowledged.count(1), ledger.lost(client), ledger.stale_reads), (2 * BATCH, 0, 0))
+                digest, _ = soak.state_of(client)
+                client.call("SETRANGE", "ledger:a:0", 2 * BATCH - 1, b"\0")
+                self.assertNotEqual(soak.state_of(client)[0], digest)
+                ledger.write_batch(client)
+                self.assertEqual((ledger.lost(client), ledger.stale_reads), (1, 1))
+
+    def test_a_leak_is_growth_but_a_sawtooth_or_one_more_segment_is_not(self) -> None:
+        def grows(megabytes: list[int]) -> bool:
+            return soak.keeps_growing(soak.late_medians([(minute / 60, size * MB) for minute, size in enumerate(megabytes)]))
+
+        self.assertTrue(grows([150 + 2 * minute for minute in range(60)]))
+        self.assertTrue(grows([150] * 50 + [400] * 10))
+        self.assertFalse(grows([150 + 20 * (minute % 5) for minute in range(60)]))
+        self.assertFalse(grows([400] * 45 + [464] * 15))
+        self.assertFalse(grows([10 * min(minute, 25) for minute in range(60)]))
+
+    def test_each_check_can_fail(self) -> None:
+        flat, rising = {"late_medians": [100 * MB] * 3}, {"late_medians": [100 * MB, 120 * MB, 140 * MB]}
+        node = {"id": 1, "lost": 0, "unexpired": 0, "digest": "a", "memory": flat, "disk": flat}
+        report = {"alarms": [], "nodes": [node, node], "stale_reads": 0, "sent": 10, "acknowledged": 9, "faults": {"kill leader": 1}}
+        self.assertEqual(soak.violations(report), [])
+        of_node: list[Report] = [{"lost": 1}, {"unexpired": 1}, {"digest": "b"}, {"memory": rising}, {"disk": rising}]
+        of_run: list[Report] = [{"alarms": ["diverged"]}, {"stale_reads": 1}, {"acknowledged": 0}, {"faults": {}}]
+        for change in of_run + [{"nodes": [node, node | change]} for change in of_node]:
+            self.assertEqual(len(soak.violations(report | change)), 1, change)
+
+
+if __name__ == "__main__":
+    unittest.main()
