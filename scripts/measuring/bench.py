@@ -56,7 +56,9 @@ def local(setup: Setup, flags: str) -> Report:
 
 
 def old_release(setup: Setup, flags: str) -> Report:
-    """Only the nodes are of the old release, so that both sides of a comparison get the same load generator."""
+    """Both releases get the same load generator, unless it holds the native client, which is part of a release."""
+    if "--native" in flags.split():
+        return _local(setup, setup.tools["old"], flags)
     return _local(setup, setup.quorate, flags, "--program", setup.tools["old"])
 
 
