@@ -261,6 +261,16 @@ ATTACKS = Section(
     [
         Case(name, f"`{name}`", f"{PBFT4} {MAC} --attack {name}", run=bench.attacked, needs=("byzantine",), once=True)
         for name in ("silent", "slow", "equivocating", "flooding", "two-faced", "greedy")
+    ]
+    + [
+        Case(
+            "greedy16",
+            "`greedy`, 5 of 16 nodes",
+            f"--protocol pbft --nodes 16 --native {MAC} --attack greedy -t 18s",
+            run=bench.attacked,
+            needs=("byzantine",),
+            once=True,
+        )
     ],
     by_case(
         "Attack",

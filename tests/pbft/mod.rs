@@ -12,6 +12,7 @@ mod handover;
 pub mod members;
 mod mutations;
 pub mod primary;
+mod rounds;
 pub mod starts;
 pub mod stories;
 mod tags;

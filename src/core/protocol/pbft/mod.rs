@@ -53,6 +53,7 @@ mod quiescence;
 pub mod recover;
 mod registered;
 mod requests;
+mod rounds;
 mod schedule;
 mod settings;
 mod signing;
@@ -308,8 +309,8 @@ impl Pbft {
         let hope = self.changing.hopes_until.filter(|_| self.primary() == self.me);
         let changing = self.changing.deadline;
         let (held, show, signs) = (self.fast.deadline(), self.show_at(), self.signs_at());
-        let told = self.leisure.deadline();
-        let all = [self.late_at(), self.impatient_at(), changing, hope, held, told, show, signs];
+        let (told, round) = (self.leisure.deadline(), self.schedule.rounds.deadline());
+        let all = [self.late_at(), self.impatient_at(), changing, hope, held, told, show, signs, round];
         all.into_iter().flatten().min()
     }
 

@@ -125,11 +125,15 @@ impl Pbft {
 
     /// Assigns slots to those who wait, one each in turn, and writes that.
     pub(super) fn pump(&mut self, now: Instant, out: &mut Outbox) {
-        if self.schedule.len() == 0 {
+        if self.schedule.is_held(now) {
             return;
         }
         let newest_max = self.newest_max();
+        // The second bound keeps the wait well below the one at which backups complain (`pace`).
+        let hold_max = (3 * self.peers.slots_take()).min(self.changing.patience.span() / 8);
         while let Some(proposal) = self.next_proposal(newest_max) {
+            let Entry { origin, body, .. } = &proposal.entry;
+            self.schedule.rounds.assigned(now, origin.node, body.len(), hold_max);
             let vote = Vote { slot: proposal.entry.slot, digest: pbft::digest(&proposal.entry) };
             let is_tagged = pbft::batch_of(&proposal).is_some_and(|batch| self.is_by_tags(&batch));
             let place = self.slots.at(vote.slot);

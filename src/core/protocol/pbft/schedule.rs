@@ -6,7 +6,8 @@
 //! does (`requests`), nobody gets another slot before its last one is executed: so few are under way that whoever asks for little hardly
 //! waits.
 
-use crate::base::{NodeId, Slot};
+use super::rounds::Rounds;
+use crate::base::{Instant, NodeId, Slot};
 use crate::wire::Batch;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
@@ -31,6 +32,7 @@ pub(super) struct Schedule {
     /// How many wait, and the bytes of their bodies.
     len: usize,
     bytes: usize,
+    pub rounds: Rounds,
 }
 
 impl Schedule {
@@ -68,6 +70,11 @@ impl Schedule {
         self.bytes += batch.body.len();
         self.lines.entry(batch.origin.node).or_default().batches.push_back(batch);
     }
+    /// Whether no round starts now, because nothing waits or all can wait for a later one.
+    pub fn is_held(&mut self, now: Instant) -> bool {
+        self.rounds.hold(now, self.lines.values().filter_map(|line| line.batches.front())) || self.len == 0
+    }
+
     /// Who gets `slot`, the next one: somebody whose last one is at most `newest_max`. `None` there: nobody's commands.
     pub fn next(&mut self, slot: Slot, newest_max: Option<Slot>) -> Option<Batch> {
         if self.len == 0 {

@@ -1,0 +1,57 @@
+//! Small batches of greedy members share the rounds of a busy origin.
+
+use super::stories::{everybody, options};
+use quorate::protocol::pbft::Options;
+use quorate::sim::table::Table;
+use quorate::wire::pbft::Message;
+use std::time::Duration;
+
+const NODES: usize = 4;
+const BUSY: usize = 1;
+const GREEDY: [usize; 2] = [2, 3];
+
+/// Delivers all messages 2 ms from now. Returns the number of slots in each round that the primary began.
+fn deliver(table: &mut Table) -> Vec<usize> {
+    table.now = table.now.after(Duration::from_millis(2));
+    let (backup, mut rounds) = (table.seats[BUSY].id(), Vec::new());
+    table.run_with(everybody, |_, letter| {
+        if let Message::PrePrepare { proposals, .. } = &letter.message
+            && letter.to == backup
+        {
+            rounds.push(proposals.len());
+        }
+        Some(letter)
+    });
+    rounds
+}
+
+fn submit(table: &mut Table, seat: usize, sequence: u64, bytes: usize) -> Vec<usize> {
+    let batch = table.seats[seat].batch(sequence, &vec![7; bytes]);
+    table.ask(&batch, [0]);
+    deliver(table)
+}
+
+#[test]
+fn tiny_batches_start_no_rounds_beside_a_busy_origin_and_are_ordered_when_it_stops() {
+    let mut table =
+        Table::of(NODES, &Options { window: 256, checkpoint_every: 128, snapshot_every: 256, ..options() });
+    // Slots that take 4 ms let the primary wait for up to 12 ms.
+    for sequence in 1..=2 {
+        let batch = table.seats[BUSY].batch(sequence, &[7; 8_000]);
+        table.ask(&batch, [0]);
+        table.now = table.now.after(Duration::from_millis(2));
+        assert_eq!(deliver(&mut table), [1]);
+    }
+    for seat in GREEDY {
+        assert_eq!(submit(&mut table, seat, 1, 9), []);
+    }
+    assert_eq!(submit(&mut table, BUSY, 3, 8_000), [3]);
+
+    assert_eq!(submit(&mut table, GREEDY[0], 2, 9), []);
+    table.pass_for(options().request_timeout / 8, everybody);
+    for seat in &table.seats {
+        assert_eq!((seat.history.len(), &seat.faults[..]), (6, &[][..]));
+    }
+    table.agree(0..NODES);
+    assert_eq!(submit(&mut table, GREEDY[1], 2, 9), [1], "without large batches, nothing waits");
+}
