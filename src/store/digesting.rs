@@ -3,9 +3,10 @@
 //! It is of the records at the moment at which it began. Buckets that have changed since the last one are hashed in steps; one that is
 //! about to change and still waits is hashed first, so no write has to wait for all of them. FLUSHALL hands over the old buckets.
 
+use super::bucket::Bucket;
 use super::format;
 use super::merkle::{Tree, leaf_digest};
-use super::table::{Bucket, bucket_at};
+use super::table::bucket_at;
 use super::warm;
 use quorate_core::base::Digest;
 use quorate_core::base::canary::{self, Canary};
@@ -50,9 +51,9 @@ impl Digesting {
     pub fn lacks(&self, at: usize) -> bool {
         self.tree.is_pending(at) && self.frozen.is_none()
     }
-    /// Warms the cache for leaf `at` ([`Tree::touch`]).
-    pub fn touch(&self, at: usize) -> usize {
-        self.tree.touch(at)
+    /// See [`Tree::prefetch`].
+    pub fn prefetch(&self, at: usize) {
+        self.tree.prefetch(at);
     }
     /// The state drops all its buckets.
     pub fn freeze(&mut self, buckets: &Arc<Vec<Bucket>>) {

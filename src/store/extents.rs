@@ -1,7 +1,8 @@
 //! How large what is stored is: what replies can be long by. It is no part of the state, and no two replicas need agree on it.
 
+use super::bucket::Bucket;
 use super::record::{Record, View};
-use super::table::{Bucket, bucket_at};
+use super::table::bucket_at;
 use quorate_core::base::bounds::{Bounds, CLASSES, Class, Classes};
 
 /// Bounds of everything that is stored.

@@ -23,11 +23,11 @@
 //! A bucket's bytes are canonical: equal buckets have equal bytes, whatever their history. The last 32 bytes of a snapshot are the
 //! BLAKE3 of all bytes before them, so whoever keeps it can check it without knowing the rest.
 
+use super::bucket::Bucket;
 use super::collection::{Type, pages};
 use super::load::Damage;
 use super::record::{Kind, View};
 use super::routing::Routing;
-use super::table::Bucket;
 use super::watches::Watches;
 use bytes::BufMut;
 use quorate_core::base::canary::{self, Canary};

@@ -1,9 +1,9 @@
 //! What is no longer part of the state and still takes memory: dropped in bounded steps, so that FLUSHALL pauses nobody.
 
+use super::bucket::Bucket;
 use super::deadlines::Deadlines;
 use super::fields::Fields;
 use super::record::Record;
-use super::table::Bucket;
 use std::sync::Arc;
 
 /// A hash with more fields than this is dropped in steps.
@@ -58,9 +58,9 @@ impl Graveyard {
                 }
             } else if let Some(buckets) = self.buckets.last_mut() {
                 match buckets.pop() {
-                    Some(mut bucket) => {
+                    Some(bucket) => {
                         done += 1 + bucket.len();
-                        bucket.drain().for_each(|record| self.bury_record(record));
+                        bucket.into_iter().for_each(|record| self.bury_record(record));
                     }
                     None => {
                         self.buckets.pop();

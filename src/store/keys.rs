@@ -1,6 +1,7 @@
 //! Commands on keys of any type.
 
 use super::acl::scope::is_listed;
+use super::bucket::Bucket;
 use super::channels::Class;
 use super::collection::pages;
 use super::error::{CommandError, Outcome};
@@ -10,7 +11,7 @@ use super::record::{Record, View};
 use super::reply::Reply;
 use super::state::State;
 use super::strings::next;
-use super::table::{Bucket, Table, in_order};
+use super::table::{Table, in_order};
 use crate::resp::Op;
 use crate::resp::batch::Args;
 use quorate_core::base::Prng;

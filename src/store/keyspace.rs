@@ -174,7 +174,7 @@ impl StateMachine for Keyspace {
             return audit::commands::execute(&mut self.state, frame, true, replies);
         }
         search::begin_entry(&mut self.state, batch);
-        let mut commands = Commands::of(batch);
+        let mut commands = Commands::of(batch, &self.state.table, replies.is_some());
         while let Some(command) = self.next_command(&mut commands, replies.as_deref_mut()) {
             if command.op == Op::Scope {
                 let next = self.next_command(&mut commands, replies.as_deref_mut());
@@ -201,7 +201,7 @@ impl StateMachine for Keyspace {
             return audit::commands::execute(&mut self.state, frame, false, Some(replies));
         }
         self.state.search.begin_read();
-        let mut reads = Commands::of(batch);
+        let mut reads = Commands::of(batch, &self.state.table, true);
         while let Some(command) = self.next_command(&mut reads, Some(replies)) {
             if command.op == Op::Scope {
                 let next = self.next_command(&mut reads, Some(replies));

@@ -29,6 +29,7 @@ pub mod resp;
 mod acl;
 mod bits;
 mod blob;
+mod bucket;
 mod channels;
 mod collection;
 mod deadlines;

@@ -82,9 +82,9 @@ impl Tree {
     pub fn is_pending(&self, leaf: usize) -> bool {
         self.pending.contains(leaf)
     }
-    /// Reads the digest that a pending leaf had, which `settle` will compare with (`warm`).
-    pub fn touch(&self, leaf: usize) -> usize {
-        if self.is_pending(leaf) { self.get(0, leaf).0[0].into() } else { 0 }
+    /// Starts loading a leaf's last digest, which `settle` compares with, into the cache.
+    pub fn prefetch(&self, leaf: usize) {
+        prefetch_index::prefetch_index(&self.levels[0], leaf);
     }
     /// The leaves that it lacks, in the order in which `step` takes them.
     pub fn pending(&self) -> impl Iterator<Item = usize> {

@@ -2,12 +2,16 @@
 
 use super::collection::pages::{self, Page};
 use super::collection::{Collection, Node, Type};
-use super::fields::{Fields, replace_tail};
+use super::fields::Fields;
 use super::named::records::is_hidden;
+use prefetch_index::prefetch_index;
 use quorate_core::base::Stamp;
 
 /// Logical bytes of a record beside its key and value: what it takes in its bucket, in the allocator and in the deadlines, rounded.
 pub(super) const RECORD_OVERHEAD: u64 = 64;
+
+/// The processor prefetches the rest of a longer string by itself.
+const PREFETCHED_BYTES: usize = 512;
 
 /// A key with its value: one allocation for a string.
 #[derive(Clone)]
@@ -23,10 +27,26 @@ pub(super) struct Record {
 #[derive(Clone)]
 enum Value {
     /// The key, then the string.
-    String(Vec<u8>),
-    Hash(Box<Hash>),
-    Collection(Box<(Box<[u8]>, Collection)>),
-    Page(Box<Page>),
+    String(Box<[u8]>),
+    Other(Box<Other>),
+}
+
+// Two records fill a cache line. A third variant of `Value` would need a tag, and eight more bytes.
+const _: () = assert!(size_of::<Record>() <= 32);
+
+#[derive(Clone)]
+enum Other {
+    /// Like `Value::String`, with spare capacity, so that repeated appends do not copy it each time.
+    Growing(Vec<u8>),
+    Hash(Hash),
+    Collection(Box<[u8]>, Collection),
+    Page(Page),
+}
+
+impl From<Other> for Value {
+    fn from(other: Other) -> Value {
+        Value::Other(Box::new(other))
+    }
 }
 
 #[derive(Clone)]
@@ -93,10 +113,8 @@ pub(super) enum View<'a> {
 
 impl Record {
     pub fn string(mark: u32, key: &[u8], value: &[u8], deadline: Stamp) -> Record {
-        let mut bytes = Vec::with_capacity(key.len() + value.len());
-        bytes.extend_from_slice(key);
-        bytes.extend_from_slice(value);
-        Record { mark, key_len: key.len() as u32, deadline, value: Value::String(bytes) }
+        let value = Value::String([key, value].concat().into());
+        Record { mark, key_len: key.len() as u32, deadline, value }
     }
     pub fn hash(mark: u32, key: &[u8], fields: Fields, deadline: Stamp) -> Record {
         Record::with_fields(Kind::Hash, mark, key, fields, deadline)
@@ -104,15 +122,15 @@ impl Record {
     /// A stored record has at least one field.
     pub fn with_fields(kind: Kind, mark: u32, key: &[u8], fields: Fields, deadline: Stamp) -> Record {
         let hash = Hash { key: key.into(), kind, fields };
-        Record { mark, key_len: key.len() as u32, deadline, value: Value::Hash(Box::new(hash)) }
+        Record { mark, key_len: key.len() as u32, deadline, value: Other::Hash(hash).into() }
     }
     pub fn collection(mark: u32, key: &[u8], collection: Collection, deadline: Stamp) -> Record {
-        let value = Value::Collection(Box::new((key.into(), collection)));
+        let value = Other::Collection(key.into(), collection).into();
         Record { mark, key_len: key.len() as u32, deadline, value }
     }
     pub fn page(mark: u32, page: Page) -> Record {
         let key_len = page.key().len() as u32;
-        Record { mark, key_len, deadline: Stamp::ZERO, value: Value::Page(Box::new(page)) }
+        Record { mark, key_len, deadline: Stamp::ZERO, value: Other::Page(page).into() }
     }
     /// Reads a collection or a page. `None` for what `format::bucket` cannot have written. Its mark is 0 until `placed`.
     pub fn decode(kind: u8, key: &[u8], bytes: &[u8], deadline: Stamp) -> Option<Record> {
@@ -128,47 +146,54 @@ impl Record {
 
     /// The same value and deadline under another key.
     pub fn renamed(mut self, mark: u32, key: &[u8]) -> Record {
-        match &mut self.value {
-            Value::String(bytes) => *bytes = [key, &bytes[self.key_len as usize..]].concat(),
-            Value::Hash(hash) => hash.key = key.into(),
-            Value::Collection(named) => named.0 = key.into(),
-            Value::Page(_) => unreachable!("no command can name a page"),
+        if let View::String(value) = self.view() {
+            return Record::string(mark, key, value, self.deadline);
+        }
+        match self.other_mut() {
+            Some(Other::Hash(Hash { key: own, .. }) | Other::Collection(own, _)) => *own = key.into(),
+            _ => unreachable!("no command can name a page"),
         }
         Record { mark, key_len: key.len() as u32, ..self }
     }
 
+    #[inline]
     pub fn mark(&self) -> u32 {
         self.mark
     }
+    #[inline]
     pub fn key(&self) -> &[u8] {
         match &self.value {
             Value::String(bytes) => &bytes[..self.key_len as usize],
-            Value::Hash(hash) => &hash.key,
-            Value::Collection(named) => &named.0,
-            Value::Page(page) => page.key(),
+            Value::Other(other) => match &**other {
+                Other::Growing(bytes) => &bytes[..self.key_len as usize],
+                Other::Hash(Hash { key, .. }) | Other::Collection(key, _) => key,
+                Other::Page(page) => page.key(),
+            },
         }
     }
-    /// Reads a byte of each of the first cache lines of its key and string.
-    pub fn touch(&self) -> usize {
+    /// Starts loading the first cache lines of its key and value.
+    #[inline]
+    pub fn prefetch(&self) {
         match &self.value {
             Value::String(bytes) => {
-                bytes.iter().step_by(64).take(8).fold(0, |sum, byte| sum ^ usize::from(*byte))
+                let last = bytes.len().min(PREFETCHED_BYTES).saturating_sub(1);
+                (0..=last / 64).for_each(|line| prefetch_index(bytes, line * 64));
+                prefetch_index(bytes, last);
             }
-            Value::Hash(hash) => hash.fields.len(),
-            Value::Collection(named) => named.1.len(),
-            Value::Page(page) => page.node.encoded_len(),
+            Value::Other(other) => prefetch_index(std::slice::from_ref(&**other), 0),
         }
     }
-    pub fn is(&self, mark: u32, key: &[u8]) -> bool {
-        self.mark == mark && self.key() == key
-    }
+    #[inline]
     pub fn view(&self) -> View<'_> {
         match &self.value {
             Value::String(bytes) => View::String(&bytes[self.key_len as usize..]),
-            Value::Hash(hash) if hash.kind == Kind::Hash => View::Hash(&hash.fields),
-            Value::Hash(hash) => View::Object(hash.kind, &hash.fields),
-            Value::Collection(named) => View::Collection(&named.1),
-            Value::Page(page) => View::Page(page),
+            Value::Other(other) => match &**other {
+                Other::Growing(bytes) => View::String(&bytes[self.key_len as usize..]),
+                Other::Hash(hash) if hash.kind == Kind::Hash => View::Hash(&hash.fields),
+                Other::Hash(hash) => View::Object(hash.kind, &hash.fields),
+                Other::Collection(_, collection) => View::Collection(collection),
+                Other::Page(page) => View::Page(page),
+            },
         }
     }
     /// Whether it cannot be seen at `now`.
@@ -180,78 +205,80 @@ impl Record {
         !self.is_expired(now) && !is_hidden(self.key())
     }
     /// Logical bytes.
+    #[inline]
     pub fn weight(&self) -> u64 {
-        let bytes = match &self.value {
-            Value::String(bytes) => bytes.len() as u64,
-            Value::Hash(hash) => hash.key.len() as u64 + hash.fields.weight(),
-            Value::Collection(named) => (named.0.len() + named.1.encoded_len()) as u64,
-            Value::Page(page) => return pages::weight(&page.node),
+        let value = match self.view() {
+            View::String(value) => value.len() as u64,
+            View::Hash(fields) | View::Object(_, fields) => fields.weight(),
+            View::Collection(collection) => collection.encoded_len() as u64,
+            View::Page(page) => return pages::weight(&page.node),
         };
-        bytes + RECORD_OVERHEAD
+        u64::from(self.key_len) + value + RECORD_OVERHEAD
     }
 
     /// The logical bytes of the whole value, which a copy adds to the store.
+    #[inline]
     pub fn size(&self) -> u64 {
-        match &self.value {
-            Value::Collection(named) => self.weight() + named.1.page_bytes(),
+        match self.view() {
+            View::Collection(collection) => self.weight() + collection.page_bytes(),
             // The record of its key counts it.
-            Value::Page(_) => 0,
+            View::Page(_) => 0,
             _ => self.weight(),
         }
     }
 
     /// At least the length of any string that a reply can take from it.
+    #[inline]
     pub fn longest(&self) -> usize {
-        match &self.value {
-            Value::String(bytes) => bytes.len(),
-            Value::Hash(hash) => hash.key.len().max(hash.fields.longest()),
-            Value::Collection(named) => named.0.len().max(named.1.longest()),
-            Value::Page(_) => 0,
+        let key_len = self.key_len as usize;
+        match self.view() {
+            View::String(value) => key_len + value.len(),
+            View::Hash(fields) | View::Object(_, fields) => key_len.max(fields.longest()),
+            View::Collection(collection) => key_len.max(collection.longest()),
+            View::Page(_) => 0,
         }
     }
 
     /// Makes it a string; returns the old record unless that was a string.
+    #[inline]
     pub fn set_string(&mut self, key: &[u8], value: &[u8]) -> Option<Record> {
-        match &mut self.value {
-            Value::String(bytes) => {
-                replace_tail(bytes, self.key_len as usize, value);
-                None
-            }
-            _ => Some(std::mem::replace(self, Record::string(self.mark, key, value, self.deadline))),
+        if let Value::String(bytes) = &mut self.value
+            && bytes.len() == key.len() + value.len()
+        {
+            bytes[key.len()..].copy_from_slice(value);
+            return None;
         }
+        let old = std::mem::replace(self, Record::string(self.mark, key, value, self.deadline));
+        (!matches!(old.view(), View::String(_))).then_some(old)
     }
     /// The key and the string behind it, to be changed behind `Record::key_len`. `None` if it is no string.
     pub fn string_mut(&mut self) -> Option<(&mut Vec<u8>, usize)> {
-        match &mut self.value {
-            Value::String(bytes) => Some((bytes, self.key_len as usize)),
-            _ => None,
+        if let Value::String(bytes) = &mut self.value {
+            self.value = Other::Growing(std::mem::take(bytes).into_vec()).into();
         }
+        let key_len = self.key_len as usize;
+        if let Other::Growing(bytes) = self.other_mut()? { Some((bytes, key_len)) } else { None }
     }
+    #[inline]
     pub fn fields_mut(&mut self) -> Option<&mut Fields> {
-        match &mut self.value {
-            Value::Hash(hash) => Some(&mut hash.fields),
-            _ => None,
-        }
+        if let Other::Hash(hash) = self.other_mut()? { Some(&mut hash.fields) } else { None }
     }
     pub fn collection_mut(&mut self) -> Option<&mut Collection> {
-        match &mut self.value {
-            Value::Collection(named) => Some(&mut named.1),
-            _ => None,
-        }
+        if let Other::Collection(_, collection) = self.other_mut()? { Some(collection) } else { None }
     }
     /// The node of a page.
     pub fn node_mut(&mut self) -> Option<&mut Node> {
-        match &mut self.value {
-            Value::Page(page) => Some(&mut page.node),
-            _ => None,
-        }
+        if let Other::Page(page) = self.other_mut()? { Some(&mut page.node) } else { None }
     }
     /// The fields, if it consists of fields.
     pub fn into_fields(self) -> Option<Fields> {
-        match self.value {
-            Value::Hash(hash) => Some(hash.fields),
-            _ => None,
-        }
+        let Value::Other(other) = self.value else { return None };
+        if let Other::Hash(hash) = *other { Some(hash.fields) } else { None }
+    }
+
+    #[inline]
+    fn other_mut(&mut self) -> Option<&mut Other> {
+        if let Value::Other(other) = &mut self.value { Some(other) } else { None }
     }
 }
 

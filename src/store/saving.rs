@@ -5,8 +5,9 @@
 //! when its chunk is taken. FLUSHALL hands over the old buckets, which then no longer change.
 
 use super::bits::Bits;
+use super::bucket::Bucket;
 use super::format;
-use super::table::{Bucket, bucket_at};
+use super::table::bucket_at;
 use bytes::{BufMut, Bytes, BytesMut};
 use quorate_core::base::canary::{self, Canary};
 use std::collections::VecDeque;

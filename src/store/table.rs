@@ -6,11 +6,12 @@
 
 use super::bits::Bits;
 use super::blob::index::Index;
+use super::bucket::Bucket;
 use super::collection::{Node, pages};
 use super::deadlines::Deadlines;
 use super::digesting::Digesting;
 use super::extents::{Extent, Extents, lengths};
-use super::fields::{Fields, spread};
+use super::fields::Fields;
 use super::graveyard::Graveyard;
 use super::named::records::Hidden;
 use super::quota::Usage;
@@ -19,7 +20,6 @@ use super::saving::Saving;
 use super::search::Changes;
 use super::timers::Timers;
 use super::watches::Watches;
-use hashbrown::HashTable;
 use quorate_core::base::bounds::Bounds;
 use quorate_core::base::{Digest, Stamp};
 use siphasher::sip::SipHasher13;
@@ -31,9 +31,6 @@ const CLEARED_EACH_BYTES: u64 = 1 << 20;
 /// A purge ends after so many logical bytes, for the same reason, but not before as many records.
 const PURGED_BYTES: u64 = 8 << 20;
 const PURGED_MIN: usize = 64;
-
-/// Some of the records.
-pub(super) type Bucket = HashTable<Record>;
 
 /// A bucket of a table whose buckets may not be allocated yet.
 #[inline]
@@ -233,12 +230,12 @@ impl Table {
 
     /// The record of `key`, expired or not.
     pub fn find(&self, place: Place, key: &[u8]) -> Option<&Record> {
-        self.buckets.get(place.bucket as usize)?.find(spread(place.mark), |r| r.is(place.mark, key))
+        self.buckets.get(place.bucket as usize)?.find(place.mark, key)
     }
 
-    /// The records that may be of this place: finding them reads no key, and beginning to look no record.
+    /// The records whose keys hash to this place.
     pub fn search(&self, place: Place) -> impl Iterator<Item = &Record> {
-        self.bucket(place.bucket as usize).iter_hash(spread(place.mark))
+        self.bucket(place.bucket as usize).with_mark(place.mark).iter()
     }
 
     /// The bucket of a place, if all of it has to be hashed before it changes.
@@ -246,9 +243,9 @@ impl Table {
         let at = place.bucket as usize;
         self.digesting.lacks(at).then(|| self.bucket(at))
     }
-    /// Reads that bucket's last digest.
-    pub fn touch_digest(&self, place: Place) -> usize {
-        self.digesting.touch(place.bucket as usize)
+    /// Starts loading that bucket's last digest into the cache.
+    pub fn prefetch_digest(&self, place: Place) {
+        self.digesting.prefetch(place.bucket as usize);
     }
 
     /// Changes the record of `key`, if there is one. `change` leaves its key as it is.
@@ -260,7 +257,7 @@ impl Table {
     ) -> Option<R> {
         self.touch(place.bucket as usize);
         let bucket = self.buckets.get_mut(place.bucket as usize)?;
-        let record = bucket.find_mut(spread(place.mark), |r| r.is(place.mark, key))?;
+        let record = bucket.find_mut(place.mark, key)?;
         let (before, weight, deadline) = (lengths(record), record.weight(), record.deadline);
         self.hidden.remove(record);
         self.timers.remove(record);
@@ -289,8 +286,7 @@ impl Table {
         change: impl FnOnce(&mut Node) -> R,
     ) -> (R, i64) {
         self.touch(place.bucket as usize);
-        let record =
-            self.buckets[place.bucket as usize].find_mut(spread(place.mark), |r| r.is(place.mark, key));
+        let record = self.buckets[place.bucket as usize].find_mut(place.mark, key);
         let node = record.and_then(Record::node_mut).expect("a branch lists only pages that exist");
         let before = node.encoded_len();
         let result = change(node);
@@ -322,18 +318,19 @@ impl Table {
         self.used.insert(place.bucket as usize);
         self.deadlines.change(place, Stamp::ZERO, record.deadline);
         let bucket = &mut self.buckets[place.bucket as usize];
-        bucket.insert_unique(spread(place.mark), record, |r| spread(r.mark()));
+        debug_assert_eq!(record.mark(), place.mark);
+        bucket.insert(record);
         self.extents.change(place.bucket, (0, 0), lengths, bucket);
     }
 
     /// Takes the record of `key` out; whether there was one.
     pub fn remove(&mut self, place: Place, key: &[u8]) -> bool {
-        self.remove_where(place, |r| r.is(place.mark, key))
+        self.remove_where(place, |r| r.key() == key)
     }
 
     /// Removes the record of `key` and returns it.
     pub fn take(&mut self, place: Place, key: &[u8]) -> Option<Record> {
-        self.take_where(place, |r| r.is(place.mark, key))
+        self.take_where(place, |r| r.key() == key)
     }
 
     /// Takes out up to `count` of the records that are expired at `now`, the earliest first; how many. `expired` gets each key.
@@ -347,7 +344,7 @@ impl Table {
             else {
                 return done;
             };
-            let is_due = |r: &Record| r.mark() == place.mark && r.deadline == deadline;
+            let is_due = |r: &Record| r.deadline == deadline;
             let mut due = self.search(place).filter(|r| is_due(r)).map(Record::key);
             let first = due.next().expect("every deadline is a record's");
             // Where hashes are equal too, keys decide: which record a bucket shows first tells of its past.
@@ -543,12 +540,9 @@ impl Table {
     fn take_where(&mut self, place: Place, which: impl FnMut(&Record) -> bool) -> Option<Record> {
         self.touch(place.bucket as usize);
         let bucket = self.buckets.get_mut(place.bucket as usize)?;
-        let (record, _) = bucket.find_entry(spread(place.mark), which).ok()?.remove();
+        let record = bucket.remove(place.mark, which)?;
         self.watches.changed(place);
         self.changes.note(&record);
-        if 16 < bucket.capacity() && bucket.len() < bucket.capacity() / 8 {
-            bucket.shrink_to(bucket.len() * 2, |r| spread(r.mark()));
-        }
         let lengths = lengths(&record);
         self.hidden.remove(&record);
         self.usage.count(&record, -1);

@@ -1,78 +1,85 @@
-//! Brings what a batch is going to touch into the processor's caches before the first command runs.
+//! Prefetches what the next commands of a batch will touch.
 //!
-//! A command on a large store waits for memory some four times in a row: bucket, slot, record, value. Commands of a batch do not depend on
-//! each other's addresses, so asking for all buckets, then for all slots, then for all values lets those waits overlap. Reading
-//! is all it does: skipping it changes no result.
+//! A command on a large store misses the cache three times in a row: bucket, record, value. The commands of a batch do not depend on each
+//! other's addresses, so each of the three is requested a few commands ahead, and arrives while earlier commands run. Skipping this
+//! changes no result.
 
+use super::bucket::Bucket;
 use super::record::Record;
-use super::table::{Bucket, Place, Table};
+use super::table::{Place, Table};
 use crate::resp::batch::{Frame, Frames};
+use prefetch_index::prefetch_index;
 
-/// Below so many keys the caches hold what matters, and asking beforehand only costs.
-const KEYS_MIN: usize = 32_768;
-/// Commands that are looked at together: enough to overlap, few enough not to drive each other out.
-const TOGETHER: usize = 32;
+/// The caches hold a store with fewer keys, so prefetching would only cost.
+const KEYS_MIN: usize = 8_192;
+/// The number of commands between two stages. Running them takes about as long as one cache miss.
+const DISTANCE: usize = 4;
+/// The size of the ring of places: a power of two above `3 * DISTANCE`.
+const RING: usize = 16;
+/// The most buckets that are prefetched to be hashed, with four times as many records. More would evict each other.
+const WHOLE_MAX: usize = 32;
 
-/// The commands of a batch, one after another, with what they touch asked for ahead of them.
+/// Iterates over the commands of a batch, and prefetches the record of each command's first argument.
 pub(super) struct Commands<'a> {
     reader: Frames<'a>,
-    /// How many of the next commands were looked at.
-    ahead: usize,
+    /// Runs `3 * DISTANCE` commands ahead of `reader`.
+    ahead: Frames<'a>,
+    places: [Option<Place>; RING],
+    steps: usize,
+    /// A replica that owes no replies skips the reads of a batch.
+    runs_reads: bool,
 }
 
 impl<'a> Commands<'a> {
     /// Starts reading the commands of an encoded batch.
-    pub fn of(bytes: &'a [u8]) -> Commands<'a> {
-        Commands { reader: Frames::new(bytes), ahead: 0 }
+    pub fn of(bytes: &'a [u8], table: &Table, runs_reads: bool) -> Commands<'a> {
+        let reader = Frames::new(bytes);
+        let mut commands =
+            Commands { ahead: reader.clone(), reader, places: [None; RING], steps: 0, runs_reads };
+        if KEYS_MIN <= table.len() {
+            (0..3 * DISTANCE).for_each(|_| commands.step(table));
+        }
+        commands
     }
     /// The next command.
+    #[inline]
     pub fn next(&mut self, table: &Table) -> Option<Frame<'a>> {
-        if self.ahead == 0 && KEYS_MIN <= table.len() {
-            self.ahead = ask(table, self.reader.clone());
+        let frame = self.reader.next()?;
+        if self.steps != 0 && will_run(&frame, self.runs_reads) {
+            self.step(table);
         }
-        self.ahead = self.ahead.saturating_sub(1);
-        self.reader.next()
+        Some(frame)
+    }
+
+    /// Moves each command in the pipeline on by one position.
+    fn step(&mut self, table: &Table) {
+        let next = self.ahead.find(|frame| will_run(frame, self.runs_reads));
+        let place = next.and_then(|frame| frame.args().next()).map(|key| table.place(key));
+        self.places[self.steps % RING] = place;
+        let earlier = |stages: usize| self.places[(self.steps + RING - stages * DISTANCE) % RING];
+        if let Some(place) = place {
+            prefetch_index(table.buckets(), place.bucket as usize);
+        }
+        if let Some(place) = earlier(1) {
+            table.bucket(place.bucket as usize).prefetch(place.mark);
+        }
+        if let Some(place) = earlier(2) {
+            table.search(place).for_each(Record::prefetch);
+            if let Some(bucket) = table.unhashed(place) {
+                table.prefetch_digest(place);
+                whole(std::iter::once(bucket));
+            }
+        }
+        self.steps += 1;
     }
 }
 
-/// Touches what the next commands will touch, by their first arguments. How many it looked at.
-///
-/// Each step is a loop of its own that does nothing but read, for the processor waits for as many lines at once as it can look ahead to.
-fn ask(table: &Table, reader: Frames<'_>) -> usize {
-    let mut places = [Place { bucket: 0, mark: 0 }; TOGETHER];
-    let mut count = 0;
-    for (place, command) in places.iter_mut().zip(reader) {
-        if let Some(key) = command.args().next() {
-            *place = table.place(key);
-        }
-        count += 1;
-    }
-    let places = &places[..count];
-    let mut touched = places.iter().fold(0, |sum, place| sum ^ table.bucket(place.bucket as usize).len());
-    touched ^= places.iter().fold(0, |sum, place| sum ^ table.touch_digest(*place));
-    let mut searches: [Option<_>; TOGETHER] = [const { None }; TOGETHER];
-    for (search, place) in searches.iter_mut().zip(places) {
-        *search = Some(table.search(*place));
-    }
-    let mut records: [Option<&Record>; TOGETHER] = [None; TOGETHER];
-    for (record, search) in records.iter_mut().zip(&mut searches) {
-        *record = search.as_mut().and_then(Iterator::next);
-    }
-    touched ^= records.iter().flatten().fold(0, |sum, record| sum ^ record.touch());
-    std::hint::black_box(touched);
-    whole(places.iter().filter_map(|place| table.unhashed(*place)));
-    count
+#[inline]
+fn will_run(frame: &Frame<'_>, runs_reads: bool) -> bool {
+    runs_reads || frame.command().is_some_and(|command| !command.op.is_read())
 }
 
-/// Touches the first records of buckets that are going to be read from end to end.
+/// Prefetches the first records of buckets that are about to be hashed.
 pub(super) fn whole<'t>(buckets: impl Iterator<Item = &'t Bucket>) {
-    let mut all: [Option<_>; TOGETHER] = [const { None }; TOGETHER];
-    for (records, bucket) in all.iter_mut().zip(buckets) {
-        *records = Some(bucket.iter());
-    }
-    let mut records: [Option<&Record>; 4 * TOGETHER] = [None; 4 * TOGETHER];
-    for (place, record) in records.iter_mut().zip(all.into_iter().flatten().flatten()) {
-        *place = Some(record);
-    }
-    std::hint::black_box(records.iter().flatten().fold(0, |sum, record| sum ^ record.touch()));
+    buckets.take(WHOLE_MAX).flatten().take(4 * WHOLE_MAX).for_each(Record::prefetch);
 }
