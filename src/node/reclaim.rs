@@ -1,6 +1,8 @@
-//! A background thread that returns freed memory to the operating system, for example after keys were deleted or have expired.
+//! A background thread that returns freed memory to the operating system, for example after keys were deleted or have expired. It also
+//! moves the memory in use onto huge pages.
 
 use crossbeam::channel::{RecvTimeoutError, Sender, bounded};
+use quorate_runtime::io::huge_pages::Collapser;
 use quorate_runtime::io::{heap, process};
 use std::time::Duration;
 
@@ -19,12 +21,13 @@ pub(super) fn start(store_bytes: impl Fn() -> u64 + Send + 'static) -> std::io::
     let (running, stopped) = bounded(0);
     let body = move || {
         let excess = || process::resident_bytes() as i64 - 2 * store_bytes() as i64;
-        let mut schedule = Schedule::new(excess());
+        let (mut schedule, mut collapser) = (Schedule::new(excess()), Collapser::new());
         while stopped.recv_timeout(TICK) == Err(RecvTimeoutError::Timeout) {
             if schedule.tick(excess()) {
                 heap::release_free();
                 schedule.lowest = excess();
             }
+            collapser.iter_mut().for_each(Collapser::step);
         }
     };
     std::thread::Builder::new().name("reclaim".into()).stack_size(128 << 10).spawn(body)?;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 /// What direct I/O asks of memory, offsets and lengths, in bytes. Devices with 512-byte sectors accept it too.
 pub const ALIGN: usize = 4096;
 /// Bytes of a transparent huge page where pages have 4 KiB.
-const HUGE_PAGE: usize = 2 << 20;
+pub(super) const HUGE_PAGE: usize = 2 << 20;
 
 /// A page-aligned block of memory.
 pub struct AlignedMemory(Backing);

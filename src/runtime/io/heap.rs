@@ -37,7 +37,7 @@ pub fn release_free() {
 }
 
 /// The addresses of the heap that `brk` grows.
-fn heap() -> Option<Range<usize>> {
+pub(super) fn heap() -> Option<Range<usize>> {
     let maps = std::fs::read_to_string("/proc/self/maps").ok()?;
     let ranges = maps.lines().filter(|line| line.ends_with("[heap]")).filter_map(|line| {
         let (start, end) = line.split(' ').next()?.split_once('-')?;

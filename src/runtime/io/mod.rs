@@ -11,6 +11,7 @@ pub mod clock;
 pub mod driver;
 pub mod entropy;
 pub mod heap;
+pub mod huge_pages;
 pub mod listener;
 pub mod memory;
 pub mod page_cache;

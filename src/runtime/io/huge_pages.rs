@@ -1,0 +1,65 @@
+//! Moves the densely used parts of the heap onto huge pages.
+//!
+//! A lookup in a large store misses the TLB several times, which is costly in a virtual machine. `MADV_HUGEPAGE` would cure that, but page
+//! faults on the data plane could then stall for compaction, and the kernel would fill in the pages that `heap::release_free` has
+//! discarded. `MADV_COLLAPSE` (Linux 6.1) does its work on the calling thread, and only where it is asked to.
+
+use super::aligned::HUGE_PAGE;
+use super::heap::heap;
+use super::process::page_bytes;
+
+/// The C libraries of older systems lack the constant.
+const MADV_COLLAPSE: libc::c_int = 25;
+/// The huge pages that one step looks at. Collapsing one copies it, and accesses to it wait meanwhile.
+const STEP_PAGES: usize = 64;
+
+/// Walks the heap in steps, again and again.
+pub struct Collapser {
+    /// The address at which the next step begins.
+    next: usize,
+}
+
+impl Collapser {
+    /// `None` if the host has turned transparent huge pages off, which `MADV_COLLAPSE` would ignore.
+    pub fn new() -> Option<Collapser> {
+        let enabled = std::fs::read_to_string("/sys/kernel/mm/transparent_hugepage/enabled").ok()?;
+        (!enabled.contains("[never]")).then_some(Collapser { next: 0 })
+    }
+
+    /// Collapses the dense ones among the next ranges of the heap.
+    pub fn step(&mut self) {
+        let Some(heap) = heap() else { return };
+        let (first, end) = (heap.start.next_multiple_of(HUGE_PAGE), heap.end / HUGE_PAGE * HUGE_PAGE);
+        let start = if (first..end).contains(&self.next) { self.next } else { first };
+        self.next = end.min(start + STEP_PAGES * HUGE_PAGE);
+        for address in (start..self.next).step_by(HUGE_PAGE).filter(|address| is_dense(*address)) {
+            // SAFETY: collapsing changes no contents, and fails for a range that is not mapped. Failing leaves the pages small.
+            unsafe { libc::madvise(std::ptr::without_provenance_mut(address), HUGE_PAGE, MADV_COLLAPSE) };
+        }
+    }
+}
+
+/// Whether nearly all of the aligned range at `address` is resident, so that a huge page takes hardly more memory.
+fn is_dense(address: usize) -> bool {
+    let mut pages = vec![0u8; HUGE_PAGE / page_bytes()];
+    // SAFETY: the kernel writes one byte for each page of the range, and does not access the range.
+    let result =
+        unsafe { libc::mincore(std::ptr::without_provenance_mut(address), HUGE_PAGE, pages.as_mut_ptr()) };
+    result == 0 && pages.iter().filter(|page| **page & 1 == 0).count() <= pages.len() / 16
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::io::aligned::AlignedMemory;
+
+    #[test]
+    fn a_range_is_dense_once_its_pages_are_resident() {
+        let mut page = AlignedMemory::parts_of_huge_page(HUGE_PAGE).pop().unwrap();
+        let address = page.bytes().as_ptr().addr();
+        assert!(!is_dense(address));
+        page.bytes_mut().fill(1);
+        assert!(is_dense(std::hint::black_box(page.bytes()).as_ptr().addr()));
+        assert!(!is_dense(0), "it is not mapped");
+    }
+}
