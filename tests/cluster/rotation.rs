@@ -2,6 +2,8 @@
 
 use super::groups_admin::{ctl, ctl_json, redis, refused};
 use super::harness::{Client, Cluster, Reply, await_some, has, http_get, quorate};
+use quorate::base::hex::from_hex;
+use quorate::catalog::Catalog;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::process::Command;
@@ -126,6 +128,42 @@ fn honeybadger_rotates_every_key_and_no_command_fails() {
 fn several_classes_rotate_every_key_and_no_command_fails() {
     let flags = "--shards 2 --group a:pbft:a: --group b:honeybadger:b: --group c:multi-paxos:c:";
     rotate_all("rotate-classes", 4, flags, &["", "a:", "b:", "c:"], 2);
+}
+
+/// The era of the class `global`, once its switch has ended and the node has a state of it.
+fn global_era(cluster: &Cluster, node: usize) -> Option<u64> {
+    let list = get(cluster, node, "/groups");
+    let row = list["groups"].as_array()?.iter().find(|row| row["name"] == "global")?;
+    row["era"].as_u64().filter(|_| row["switched"] == true && row["switching_from"].is_null())
+}
+
+#[test]
+fn a_hierarchical_class_rotates_every_key_and_no_command_fails() {
+    let mut cluster = Cluster::init_flags("rotate-hierarchical", 8, &["--regions", "4"]).patient().serving();
+    let await_era = |cluster: &Cluster, era| {
+        for node in cluster.running() {
+            let has_entered = || (global_era(cluster, node) == Some(era)).then_some(());
+            await_some(has_entered, || format!("node {node} runs era {era}"));
+        }
+    };
+    let before = listed_keys(&cluster, 1);
+    under_load(&cluster, &["global:"], || drop(ctl_json(&cluster, "keys rotate --all --wait 5m")));
+    await_era(&cluster, 8);
+    let catalog = get(&cluster, 1, "/catalog")["catalog"].as_str().and_then(from_hex).expect("hex");
+    let keys = Catalog::decode(&catalog).expect("a catalog").named("global").expect("a class").keys.clone();
+    let keys: BTreeSet<String> = keys.iter().map(|(_, key)| format!("\"{key}\"")).collect();
+    assert!(listed_keys(&cluster, 1).is_superset(&keys) && before.is_disjoint(&keys) && keys.len() == 8);
+
+    // The last region misses an era, and then all nodes restart.
+    [7, 8].into_iter().for_each(|node| cluster.kill(node));
+    under_load(&cluster, &["global:"], || drop(ctl_json(&cluster, "keys rotate --id 3 --wait 5m")));
+    assert_eq!(redis(&cluster, 3, "SET global:k v"), Reply::ok());
+    cluster.kill(6);
+    refused(&cluster, "keys rotate --id 3", "needs 6 of the 8 members");
+    restart_all(&mut cluster);
+    (6..=8).for_each(|node| cluster.start_node(node));
+    await_era(&cluster, 9);
+    (1..=8).for_each(|node| assert_eq!(redis(&cluster, node, "GET global:k"), Reply::bulk("v")));
 }
 
 #[test]

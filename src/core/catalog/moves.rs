@@ -223,6 +223,45 @@ impl Move {
         if CATALOG_BYTES_MAX < bytes { Err(MoveError::TooLarge(bytes)) } else { Ok(next) }
     }
 
+    /// The next version, unsigned, in which one more class with fixed members begins an era with the key of this move. `None` once all such
+    /// classes have that key, which they must before [`Move::begin`]. [`Catalog::end_switch`] ends the switch.
+    pub fn begin_era(&self, catalog: &Catalog) -> Result<Option<Catalog>, MoveError> {
+        for class in self.classes(catalog)? {
+            let before = catalog.placement(class);
+            let mut goal = before.current.clone();
+            self.set_keys(&mut goal);
+            if !class.protocol.capabilities().changes_keys_by_era() || goal == before.current {
+                continue;
+            }
+            if class.is_switching() {
+                return Err(MoveError::Switching {
+                    class: class.name.clone(),
+                    protocol: class.protocol.name(),
+                });
+            }
+            goal.check_keys(class)?;
+            let rekeyed = Class { era: class.next_era(&goal), keys: goal.keys, ..class.clone() };
+            let mut next = catalog.with_switched(rekeyed, &before);
+            next.nodes_changed = next.version;
+            let bytes = next.signed_len();
+            return if CATALOG_BYTES_MAX < bytes { Err(MoveError::TooLarge(bytes)) } else { Ok(Some(next)) };
+        }
+        Ok(None)
+    }
+
+    fn set_keys(&self, goal: &mut Configuration) {
+        match self.key {
+            Some((node, key)) if self.vacates => {
+                goal.keys.retain(|listed| listed.0 != node || listed.1 == key)
+            }
+            Some((node, key)) => {
+                let identity = self.link_key.and_then(|link_key| link_key.identity_entry(node));
+                [(node, key)].into_iter().chain(identity).for_each(|(id, key)| goal.set_key(id, key));
+            }
+            None => (),
+        }
+    }
+
     fn classes<'a>(&self, catalog: &'a Catalog) -> Result<Vec<&'a Class>, MoveError> {
         let Some(name) = &self.class else {
             // Its members were chosen from the nodes before this move.
@@ -278,16 +317,7 @@ impl Move {
         }
         if class.protocol.capabilities().is_byzantine() {
             goal.faulty = self.faulty.filter(|_| is_chosen).unwrap_or(goal.faulty);
-            match self.key {
-                Some((node, key)) if self.vacates => {
-                    goal.keys.retain(|listed| listed.0 != node || listed.1 == key)
-                }
-                Some((node, key)) => {
-                    let identity = self.link_key.and_then(|link_key| link_key.identity_entry(node));
-                    [(node, key)].into_iter().chain(identity).for_each(|(id, key)| goal.set_key(id, key));
-                }
-                None => (),
-            }
+            self.set_keys(&mut goal);
         }
         if goal == *before.goal() {
             return Ok(before.clone());
@@ -372,12 +402,6 @@ impl Configuration {
     fn check(&self, class: &Class) -> Result<(), MoveError> {
         let (name, capabilities) = (class.name.clone(), class.protocol.capabilities());
         let (data, witnesses) = (self.voters().without(self.witnesses).len(), self.witnesses.len());
-        let has_own_key = |node: &NodeId| {
-            let is_unique = |key| self.keys.iter().filter(|(_, other)| *other == key).count() == 1;
-            self.key_of(*node).is_some_and(|key| key.is_valid() && is_unique(key))
-                && self.has_identity(class, *node)
-        };
-        let signers: NodeSet = self.members.iter().chain(self.node_keys().map(|(node, _)| node)).collect();
         if class.is_switching() {
             Err(MoveError::Switching { class: name, protocol: class.protocol.name() })
         } else if !capabilities.is_reconfigurable() {
@@ -388,13 +412,23 @@ impl Configuration {
             Err(MoveError::Witnesses { class: name, data, witnesses })
         } else if self.members.len() <= 3 * usize::from(self.faulty) {
             Err(MoveError::TooFewMembers { class: name, count: self.members.len(), faulty: self.faulty })
-        } else if let Some(node) =
-            signers.iter().find(|node| capabilities.is_byzantine() && !has_own_key(node))
-        {
-            Err(MoveError::Key { class: name, node })
+        } else if capabilities.is_byzantine() {
+            self.check_keys(class)
         } else {
             Ok(())
         }
+    }
+
+    /// Refuses a node without a valid key of its own.
+    fn check_keys(&self, class: &Class) -> Result<(), MoveError> {
+        let has_own_key = |node: &NodeId| {
+            let is_unique = |key| self.keys.iter().filter(|(_, other)| *other == key).count() == 1;
+            self.key_of(*node).is_some_and(|key| key.is_valid() && is_unique(key))
+                && self.has_identity(class, *node)
+        };
+        let signers: NodeSet = self.members.iter().chain(self.node_keys().map(|(node, _)| node)).collect();
+        let lacking = signers.iter().find(|node| !has_own_key(node));
+        lacking.map_or(Ok(()), |node| Err(MoveError::Key { class: class.name.clone(), node }))
     }
 }
 

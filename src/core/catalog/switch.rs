@@ -2,6 +2,8 @@
 //!
 //! 1. [`Catalog::begin_switch`] gives the class its new protocol and the next [`Era`]. The nodes then switch each group by themselves.
 //! 2. [`Catalog::end_switch`] forgets the previous protocol, once a quorum of every group has the state of the new era.
+//!
+//! A class with fixed members gets new signing keys by a switch to the protocol that it has ([`Move::begin_era`](super::moves::Move::begin_era)).
 
 use super::change::{ChangeError, Cluster, check_keys};
 use super::placement::{Configuration, Placement};
@@ -133,6 +135,17 @@ impl Class {
         }
     }
 
+    /// The era that follows this class's, whose last members are `current`.
+    pub(super) fn next_era(&self, current: &Configuration) -> Era {
+        Era {
+            number: self.era.number + 1,
+            epoch: current.epoch + 1,
+            retired: current.retired,
+            wide_ids: current.wide_ids.clone(),
+            previous: Some(Arc::new(self.clone())),
+        }
+    }
+
     /// The class at the start of a switch, with the members in `current`.
     fn switched(
         &self,
@@ -140,14 +153,7 @@ impl Class {
         current: &Configuration,
         cluster: &Cluster,
     ) -> Result<Class, SwitchError> {
-        let era = Era {
-            number: self.era.number + 1,
-            epoch: current.epoch + 1,
-            retired: current.retired,
-            wide_ids: current.wide_ids.clone(),
-            previous: Some(Arc::new(self.clone())),
-        };
-        let (members, keys) = (current.members, Vec::new());
+        let (members, keys, era) = (current.members, Vec::new(), self.next_era(current));
         let mut next = Class { protocol, members, faulty: 0, keys, dealing: None, era, ..self.clone() };
         next.locality.witnesses = NodeSet::default();
         match (self.protocol.capabilities().is_byzantine(), protocol.capabilities().is_byzantine()) {
@@ -183,10 +189,7 @@ impl Catalog {
         }
         let before = self.placement(class);
         class.check_switch(protocol, &before)?;
-        let class = class.switched(protocol, &before.current, cluster)?;
-        let (hosts, current) = (before.hosts.clone(), Configuration::initial(&class));
-        let mut next = self.with_replaced(class.clone());
-        next.placements.insert(class.first_group, Arc::new(Placement { hosts, current, target: None }));
+        let next = self.with_switched(class.switched(protocol, &before.current, cluster)?, &before);
         let bytes = next.signed_len();
         if CATALOG_BYTES_MAX < bytes { Err(ChangeError::TooLarge(bytes).into()) } else { Ok(Some(next)) }
     }
@@ -195,6 +198,14 @@ impl Catalog {
     /// its log, so publish it only when [`Class::switch_quorum`] members of every group have the state of the new era.
     pub fn end_switch(&self, class: &Class) -> Catalog {
         self.with_replaced(class.settled())
+    }
+
+    /// The next version, in which `class` begins its era on the hosts in `before`.
+    pub(super) fn with_switched(&self, class: Class, before: &Placement) -> Catalog {
+        let (hosts, current) = (before.hosts.clone(), Configuration::initial(&class));
+        let mut next = self.with_replaced(class.clone());
+        next.placements.insert(class.first_group, Arc::new(Placement { hosts, current, target: None }));
+        next
     }
 
     fn with_replaced(&self, class: Class) -> Catalog {

@@ -53,6 +53,14 @@ impl Capabilities {
     pub const fn has_witnesses(self) -> bool {
         matches!(self.reconfiguration, Reconfiguration::Joint)
     }
+    /// Whether its members are fixed and have signing keys. A new key then comes into force with a new era of the class.
+    pub const fn changes_keys_by_era(self) -> bool {
+        self.is_byzantine() && !self.is_reconfigurable()
+    }
+    /// Whether a replica that restarts can tell from its own log which entries are committed, after `Lead::log_decisions`.
+    pub const fn logs_decisions(self) -> bool {
+        matches!(self.state_transfer, StateTransfer::Certified) && !self.needs_regions()
+    }
     /// Whether the operator can add and remove members and rotate keys.
     pub const fn is_reconfigurable(self) -> bool {
         !matches!(self.reconfiguration, Reconfiguration::Fixed)

@@ -5,7 +5,7 @@
 use super::pbft::READ_LANE;
 use super::registry::Settings;
 use super::{Hole, ProtocolKind, hierarchical};
-use crate::base::{Digest, Slot, Term};
+use crate::base::{Digest, GroupId, Slot, Stamp, Term};
 use crate::wire::hop::SnapshotId;
 use crate::wire::pbft::{self, NULL, Note, Vote};
 use crate::wire::{Entry, Record, honeybadger, paxos};
@@ -50,6 +50,20 @@ pub fn seed_records(protocol: ProtocolKind, id: SnapshotId, digest: Digest) -> V
     let is_uncertified = protocol == ProtocolKind::HoneyBadger && 0 < honeybadger::membership_epoch(term.0);
     let slot = Slot(slot.0 - u64::from(is_uncertified));
     vec![first, Record::Floor { group, slot, term, stamp, reset: false }]
+}
+
+/// The same for a replica that begins an era at that snapshot.
+pub fn era_records(protocol: ProtocolKind, id: SnapshotId, digest: Digest) -> Vec<Record> {
+    match protocol {
+        // Nodes without the snapshot may be a majority of their region, so its log must begin empty on all nodes.
+        ProtocolKind::Hierarchical => vec![empty_log(id.group)],
+        _ => seed_records(protocol, id, digest),
+    }
+}
+
+/// A record that only shows a restart that the log exists.
+pub fn empty_log(group: GroupId) -> Record {
+    Record::Floor { group, slot: Slot::ZERO, term: Term::ZERO, stamp: Stamp::ZERO, reset: false }
 }
 
 /// The entries of one group in one replica's log, committed or not.

@@ -58,7 +58,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         with_snapshot: bool,
     ) -> bool {
         if let Some(seal) = self.applier().era().seal {
-            let is_taken = self.prepare_sealed(shared, seal, slot);
+            let is_taken = self.prepare_sealed(shared, seal, slot, with_snapshot);
             if !is_taken || self.digests.requested.is_none() {
                 return is_taken;
             }

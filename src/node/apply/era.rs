@@ -27,13 +27,24 @@ pub(super) struct Eras {
     later: Vec<Arc<Group>>,
     /// Whether other replicas confirm replies in the era of the state.
     is_verified: bool,
+    /// Whether the core of that era gets to the seal again after a restart without a snapshot of it.
+    logs_decisions: bool,
 }
 
 impl Eras {
     /// `group` is in the era of the state.
     pub fn new(group: &Group, me: NodeId, losses: Losses) -> Eras {
         let (handover, is_verified) = (group.handover.clone(), group.verifies());
-        Eras { published: handover.state(), handover, me, losses, later: Vec::new(), is_verified }
+        let logs_decisions = group.class.protocol.capabilities().logs_decisions();
+        Eras {
+            published: handover.state(),
+            handover,
+            me,
+            losses,
+            later: Vec::new(),
+            is_verified,
+            logs_decisions,
+        }
     }
 }
 
@@ -71,10 +82,22 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
     }
 
     /// Takes a request for a checkpoint while the state is sealed at `seal`. Returns false if the request has to wait.
-    pub(super) fn prepare_sealed(&mut self, shared: &mut Shared, seal: Slot, slot: Slot) -> bool {
+    pub(super) fn prepare_sealed(
+        &mut self,
+        shared: &mut Shared,
+        seal: Slot,
+        slot: Slot,
+        with_snapshot: bool,
+    ) -> bool {
         if slot == seal && self.snapshots.is_scheduled_here() {
             self.snapshots.request();
             self.digests.requested = None;
+        } else if slot == seal && with_snapshot && self.eras.as_ref().is_some_and(|eras| !eras.logs_decisions)
+        {
+            // The request is served as a checkpoint's only if its snapshot can begin at that very slot.
+            if seal < self.applier().applied() || !self.snapshots.is_idle() {
+                self.snapshots.force();
+            }
         }
         let number = self.applier().era().number + 1;
         let mut later = self.eras.iter().flat_map(|eras| &eras.later);
@@ -100,6 +123,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         let reached = eras.later.extract_if(.., |group| group.class.era.number <= number).last();
         let Some(group) = reached else { return };
         eras.is_verified = group.verifies();
+        eras.logs_decisions = group.class.protocol.capabilities().logs_decisions();
         let replies = GroupReplies::of(&group, eras.me, &eras.losses);
         self.replies = replies.map(|replies| replies.continuing(self.replies.take()));
         self.snapshots.restart(self.id, shared);

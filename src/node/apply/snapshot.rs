@@ -123,6 +123,10 @@ impl Snapshots {
     pub fn request(&mut self) {
         self.is_requested = self.is_scheduled_here();
     }
+    /// Requests a snapshot, even if the protocol schedules them.
+    pub fn force(&mut self) {
+        self.is_requested = true;
+    }
     /// Requests a snapshot of an idle group if that frees much log, unless the protocol schedules them.
     pub fn shorten_log(&mut self, state_bytes: u64) {
         let log_bytes_min = IDLE_LOG_BYTES_MIN.max(state_bytes.saturating_mul(IDLE_LOG_RATIO_MIN));

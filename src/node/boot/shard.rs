@@ -13,7 +13,7 @@ use quorate_core::catalog::switch::{tagged, untagged};
 use quorate_core::catalog::{CATALOG_BYTES_MAX, Catalog, shard_of};
 use quorate_core::machine::Applier;
 use quorate_core::machine::era::EraState;
-use quorate_core::protocol::offline::seed_records;
+use quorate_core::protocol::offline::era_records;
 use quorate_core::protocol::registry::{Recovery, logged_entry};
 use quorate_core::protocol::{Engine, Hole, Lead, ProtocolKind};
 use quorate_core::wire::Record;
@@ -306,7 +306,7 @@ impl Loader<'_> {
     /// Begins the log of an era whose first snapshot is all that a crash has left.
     fn seed(&mut self, group: &Group, snapshot: SnapshotId, store: &mut Store) -> Result<Recovery, RunError> {
         let mut recovery = begin_recovery(group);
-        for record in seed_records(group.class.protocol, snapshot, store.digest()) {
+        for record in era_records(group.class.protocol, snapshot, store.digest()) {
             recovery.record(record.clone())?;
             self.logged.owed.push(record);
         }

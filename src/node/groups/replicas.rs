@@ -2,10 +2,10 @@
 
 use super::{Group, Start};
 use crate::keys::Secrets;
-use quorate_core::base::{Digest, Instant, Origin, Slot, Stamp, Term};
+use quorate_core::base::{Digest, Instant, Origin};
 use quorate_core::crypto::{ClusterId, Keyring, SigningKey};
 use quorate_core::protocol::bft::{EpochCertificate, Vote};
-use quorate_core::protocol::offline::seed_records;
+use quorate_core::protocol::offline::{empty_log, era_records};
 use quorate_core::protocol::registry::Recovery;
 use quorate_core::protocol::{Engine, Startup};
 use quorate_core::wire::Record;
@@ -46,7 +46,7 @@ impl Replicas {
             false => group.class.membership(),
         };
         // From a later epoch, a member without a state would not vote, and so could block the election of the leader that gives it one.
-        if !group.class.is_changed_by_signature() {
+        if !group.class.protocol.capabilities().is_byzantine() {
             membership.epoch = 0;
         }
         Startup {
@@ -79,14 +79,9 @@ impl Replicas {
         start: Option<(Start, Digest)>,
     ) -> (Engine, Vec<Record>) {
         let Some((start, digest)) = start else {
-            // This record only shows a restart that the replica has entered the era.
-            let (slot, term, stamp) = (Slot::ZERO, Term::ZERO, Stamp::ZERO);
-            return (
-                self.start(group, now),
-                vec![Record::Floor { group: group.id, slot, term, stamp, reset: false }],
-            );
+            return (self.start(group, now), vec![empty_log(group.id)]);
         };
-        let records = seed_records(group.class.protocol, start.id, digest);
+        let records = era_records(group.class.protocol, start.id, digest);
         (self.start_from(group, now, start, &records), records)
     }
 

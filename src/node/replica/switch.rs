@@ -46,12 +46,18 @@ pub(super) struct Agreement {
     reached: [NodeSet; 4],
     /// When a quorum was first known to be sealed.
     quorum_at: Option<Instant>,
+    grace: Duration,
 }
 
 impl Agreement {
     /// See `Class::switch_quorum` and `Class::switch_faulty`.
     pub fn new(me: NodeId, members: NodeSet, quorum: usize, faulty: usize) -> Agreement {
-        Agreement { me, members, quorum, faulty, reached: Default::default(), quorum_at: None }
+        Agreement { me, members, quorum, faulty, reached: Default::default(), quorum_at: None, grace: GRACE }
+    }
+
+    /// Makes a quorum wait at least this long for the other linked members.
+    pub fn extend_grace(&mut self, grace: Duration) {
+        self.grace = self.grace.max(grace);
     }
 
     /// Takes the stage of a member, which may be this replica.
@@ -71,7 +77,7 @@ impl Agreement {
         let has_waited = self.quorum <= sealed.len() && {
             let since = *self.quorum_at.get_or_insert(now);
             let is_missed = |node| !sealed.contains(node) && (node == self.me || linked.contains(node));
-            GRACE <= now.since(since) || !self.members.iter().any(is_missed)
+            self.grace <= now.since(since) || !self.members.iter().any(is_missed)
         };
         if has_waited || self.faulty < self.at(Stage::Ready).len() {
             self.report(self.me, Stage::Ready);
@@ -81,7 +87,7 @@ impl Agreement {
 
     /// When the quorum stops waiting for the other linked members.
     pub fn grace_end(&self) -> Option<Instant> {
-        self.quorum_at.map(|since| since.after(GRACE))
+        self.quorum_at.map(|since| since.after(self.grace))
     }
 
     /// Whether enough correct members are ready to make all the others so.

@@ -6,7 +6,7 @@ use super::node::{GLOBAL, Node, READ, REGIONAL, WRITE};
 use super::{Outcome, Scenario};
 use crate::check::linearizability::Linearizability;
 use crate::disk::Snapshot;
-use crate::host::{Common, Effect};
+use crate::host::{Common, Effect, members};
 use crate::machine::Machine;
 use crate::options::ProtocolName;
 use crate::ranges::Brought;
@@ -21,12 +21,13 @@ use quorate_core::wire::grouped::drain_selected;
 use quorate_core::wire::hop::{
     Answer, Decided, Demand, Digested, Keep, LogFetch, Opened, Outgoing, SnapshotId,
 };
+use quorate_core::wire::members::Membership;
 use quorate_core::wire::{self, Message, Record};
 use quorate_node::replica::{Effects, seat};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-const SAFETY: &str = "state-machine-safety";
+pub(super) const SAFETY: &str = "state-machine-safety";
 const ACCUSATION: &str = "no-correct-node-is-accused";
 const ISOLATION: &str = "group-isolation";
 
@@ -46,6 +47,8 @@ pub(super) struct Shape {
     pub has_links: bool,
     /// The attack of region 0; `Some(None)` if it is twinned instead.
     pub byzantine: Option<Option<Attack>>,
+    /// The epoch of the global group.
+    pub epoch: u64,
     /// How long a store may take to write a snapshot, in microseconds.
     snapshot_micros_max: u64,
 }
@@ -93,8 +96,12 @@ impl Shape {
             global,
             has_links: pick(&[0, 1]) == 1 || scenario == Scenario::RepresentativeCutOff,
             byzantine,
+            epoch: (scenario == Scenario::NewEra).into(),
             snapshot_micros_max: pick(&[20_000, 1_000_000]) as u64,
         }
+    }
+    pub fn membership(&self) -> Membership {
+        Membership { epoch: self.epoch, ..self.global.genesis(members(self.nodes())) }
     }
     pub fn nodes(&self) -> usize {
         self.regions * self.region_size

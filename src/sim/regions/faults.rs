@@ -1,10 +1,14 @@
 //! The network of the simulated regions, and the faults of nodes, links and whole regions.
 
-use super::cluster::{Cluster, Event};
+use super::cluster::{Cluster, Event, SAFETY};
 use super::node::GLOBAL;
-use quorate_core::base::{GROUP_ONE, GroupId, NodeId, NodeSet};
+use crate::disk::Snapshot;
+use crate::violation::hold;
+use quorate_core::base::{GROUP_ONE, GroupId, NodeId, NodeSet, Slot};
+use quorate_core::machine::era::GAP;
 use quorate_core::protocol::Lead;
 use quorate_core::wire::Message;
+use quorate_core::wire::members::Members;
 use std::time::Duration;
 
 impl Cluster {
@@ -183,6 +187,39 @@ impl Cluster {
         self.shuffle_twins();
         let millis = if self.prng.chance(1, 5) { 5000 } else { 100 + self.prng.below(1000) };
         self.run(millis);
+    }
+
+    /// Region 0 has the state with which an era begins, and one node each of regions 1 and 2. The other nodes are a quorum of regions,
+    /// and run alone at first.
+    pub(super) fn begin_era(&mut self) {
+        let has_state = |node: usize| self.nodes[node].region == 0 || node < 3;
+        let (with, without): (Vec<usize>, Vec<usize>) =
+            (0..self.nodes.len()).partition(|node| has_state(*node));
+        for &node in &with {
+            let machine = &mut self.nodes[node].replicas[GLOBAL].machine;
+            (machine.applied, machine.members) = (Slot(GAP), Members::at(Slot(GAP), self.shape.membership()));
+        }
+        self.change(|cluster| with.iter().for_each(|node| cluster.save_and_crash(*node)));
+        self.run(4000);
+        for node in without {
+            let applied = self.nodes[node].replicas[GLOBAL].machine.applied;
+            hold!(SAFETY, applied == Slot::ZERO, "nodes without the state have decided slot {applied}");
+        }
+        self.heal();
+    }
+
+    /// Every node restarts from a snapshot that no core has requested, as it may once its log is sealed.
+    pub(super) fn restart_from_present_states(&mut self) {
+        self.change(|cluster| (0..cluster.nodes.len()).for_each(|node| cluster.save_and_crash(node)));
+        self.heal();
+    }
+
+    fn save_and_crash(&mut self, node: usize) {
+        let replica = &mut self.nodes[node].replicas[GLOBAL];
+        replica
+            .disk
+            .keep_snapshot(Snapshot { id: replica.machine.id(GROUP_ONE), bytes: replica.machine.save() });
+        self.crash(node);
     }
 
     /// A region falls far behind. Its representative fetches a state, and crashes before its followers have that state.

@@ -43,6 +43,8 @@ pub enum Scenario {
     LeaderChanges,
     /// A representative fetches a state from another region, and crashes before its followers have it.
     TakeoverFromBehind,
+    /// An era begins while the nodes that have its state are down. Later all nodes restart from snapshots between two checkpoints.
+    NewEra,
     /// All these faults at random, with lost, late and repeated messages, and in most runs a Byzantine region.
     Mixed,
 }
@@ -82,6 +84,9 @@ pub fn run(seed: u64, scenario: Scenario) -> Result<Outcome, Violation> {
 fn play(seed: u64, scenario: Scenario) -> Outcome {
     let mut prng = Prng::from_seed(seed);
     let mut cluster = Cluster::new(Shape::draw(&mut prng, scenario), prng);
+    if scenario == Scenario::NewEra {
+        cluster.begin_era();
+    }
     cluster.await_service(|_| true);
     match scenario {
         Scenario::Calm => calm(&mut cluster),
@@ -102,6 +107,10 @@ fn play(seed: u64, scenario: Scenario) -> Outcome {
         Scenario::TakeoverFromBehind => {
             cluster.depose_after_transfer(1);
             cluster.run(3000);
+        }
+        Scenario::NewEra => {
+            cluster.change_a_leader();
+            cluster.restart_from_present_states();
         }
         Scenario::Mixed => (0..16).for_each(|_| cluster.inject_any()),
     }

@@ -117,12 +117,9 @@ impl Node {
             boot: replica.boot,
             now,
             snapshot: replica.machine.id(GROUP_ONE),
-            snapshot_members: Default::default(),
+            snapshot_members: replica.machine.members.clone(),
             snapshot_sessions: replica.machine.head().settled,
-            certificates: vec![EpochCertificate::unsigned(
-                Default::default(),
-                shape.global.genesis(replica.members),
-            )],
+            certificates: vec![EpochCertificate::unsigned(Default::default(), shape.membership())],
             keys: Keyring::modelled(self.id, replica.members),
             seed: &mut || seed,
         };

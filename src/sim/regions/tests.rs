@@ -66,6 +66,14 @@ fn a_node_can_take_over_without_the_state_that_its_predecessor_had() {
 }
 
 #[test]
+fn an_era_begins_from_its_state_although_most_nodes_lack_it() {
+    for outcome in outcomes(Scenario::NewEra, 2) {
+        assert!(quorate_core::machine::era::GAP < outcome.slots, "{outcome:?}");
+        assert!(7 <= outcome.representative_transfers + outcome.follower_transfers, "{outcome:?}");
+    }
+}
+
+#[test]
 fn all_faults_at_once() {
     let outcomes = outcomes(Scenario::Mixed, 6);
     assert!(0 < total(&outcomes, |outcome| outcome.regional_snapshots));

@@ -5,6 +5,7 @@ use crate::base::NodeId;
 use crate::base::hex::to_hex;
 use crate::catalog::moves::{Move, MoveError};
 use crate::catalog::{ClassState, Definition};
+use crate::crypto::SigningKey;
 
 fn catalog() -> Catalog {
     let default = Class {
@@ -65,6 +66,29 @@ fn a_switch_that_cannot_work_is_refused() {
         let error = begin(&catalog(), name, protocol).unwrap_err().to_string();
         assert!(error.contains(expected), "{error}");
     }
+}
+
+#[test]
+fn a_class_with_fixed_members_gets_a_new_key_in_an_era_of_its_own() {
+    let key = |byte| SigningKey::from_entropy([byte; 32]).public();
+    let (mut before, members) = (catalog(), (1..=4).map(NodeId).collect::<NodeSet>());
+    let keys = members.iter().map(|node| (node, key(node.0))).collect();
+    let (protocol, operator) = (ProtocolKind::Hierarchical, Some(key(20)));
+    before.classes[1] = Class { protocol, members, faulty: 1, keys, operator, ..before.classes[1].clone() };
+    let rekey = |byte| Move { key: Some((NodeId(2), key(byte))), nodes: members, ..Move::default() };
+    assert!(matches!(rekey(9).begin(&before), Err(MoveError::Fixed { .. })));
+    assert!(matches!(rekey(3).begin_era(&before), Err(MoveError::Key { .. })), "node 3 has that key");
+
+    let begun = rekey(9).begin_era(&before).unwrap().unwrap();
+    let class = begun.named("x").unwrap();
+    assert_eq!((class.protocol, class.members, class.era.number, class.era.epoch), (protocol, members, 1, 1));
+    assert_eq!(class.keys, [(1, 1), (2, 9), (3, 3), (4, 4)].map(|(node, byte)| (NodeId(node), key(byte))));
+    assert!(begun.continues(&before) && Catalog::decode(&begun.encode()).as_ref() == Some(&begun));
+    assert!(matches!(rekey(10).begin_era(&begun), Err(MoveError::Switching { .. })));
+
+    let ended = begun.end_switch(class);
+    assert_eq!(rekey(9).begin_era(&ended), Ok(None));
+    assert_eq!(rekey(9).begin(&ended).unwrap().moving().count(), 0);
 }
 
 #[test]

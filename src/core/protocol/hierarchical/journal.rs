@@ -54,6 +54,7 @@ pub(super) struct Journal {
     commits: BTreeMap<Slot, Commit>,
     /// The digests of the newest states of which snapshots are due.
     pub snapshots: BTreeMap<Slot, Digest>,
+    pub has_stable_checkpoint: bool,
     /// The highest slot that a representative has executed.
     executed: Slot,
     /// The highest floor that the overlay has written, and how far this node has followed it.
@@ -74,6 +75,7 @@ impl Journal {
             values: BTreeMap::new(),
             commits: BTreeMap::new(),
             snapshots: BTreeMap::new(),
+            has_stable_checkpoint: false,
             executed: Slot::ZERO,
             overlay_floor: Slot::ZERO,
             floor: Slot::ZERO,
@@ -121,7 +123,8 @@ impl Journal {
                     value.is_decided_marker = value.marker == Some(vote.digest);
                 }
             }
-            Note::Checkpoint { vote, kept, .. } => {
+            Note::Checkpoint { vote, stable, kept } => {
+                self.has_stable_checkpoint |= *stable;
                 self.executed = self.executed.max(vote.slot);
                 if *kept {
                     self.snapshots.insert(vote.slot, vote.digest);

@@ -13,17 +13,21 @@
 //! - `region`: drives the Raft core. `journal`: what the committed regional entries add up to, on every node.
 //! - `overlay`: drives the PBFT core, on the representative.
 //! - `delivery`: hands the overlay's commits to the store. `transfer`: fetches a state when the regional log has a gap.
+//! - `era`: how a core with new signing keys continues from the state of the previous one.
 //! - `requests`: the batches and reads of this node, until they are ordered.
 //! - `registered`: the entry in the registry.
 
 mod delivery;
 mod entries;
+mod era;
 mod journal;
 mod options;
 mod overlay;
 mod region;
 mod registered;
 mod requests;
+#[cfg(test)]
+mod tests;
 mod transfer;
 
 pub(super) use entries::{overlay_records, seed_entries};
@@ -33,8 +37,10 @@ use super::{FaultKind, Fetched, Input, Outbox, Protocol, Room};
 use crate::base::{GroupId, Instant, JobId, NodeId, NodeSet, Slot, Stamp, Term, Ticket};
 use crate::crypto::{ClusterId, Keyring};
 use crate::wire::hop::StateHead;
+use crate::wire::members::Members;
 use crate::wire::{Message, pbft};
 use delivery::Delivery;
+use era::Era;
 use journal::Journal;
 use options::{Layout, Options};
 use overlay::{Representative, ValueRead};
@@ -50,6 +56,7 @@ pub struct Hierarchical {
     group: GroupId,
     me: NodeId,
     boot: u64,
+    era: Era,
     keys: Keyring,
     raft: Raft,
     journal: Journal,
@@ -210,6 +217,7 @@ impl Hierarchical {
 
     fn installed(&mut self, now: Instant, (slot, stamp): (Slot, Stamp), head: &StateHead) {
         self.transfer.finish(slot);
+        self.era = Era::new(self.era.epoch, &Members::decode(head.members.bytes()).unwrap_or_default());
         if self.delivery.delivered < slot {
             self.delivery.jump_to(slot, stamp);
             self.journal.skip_to(slot);
@@ -220,9 +228,10 @@ impl Hierarchical {
     fn set_snapshot(&mut self, slot: Slot, stamp: Stamp) {
         self.snapshot = self.snapshot.max((slot, stamp));
         // The overlay can adopt only a state that it has fetched itself, so it starts again from this one.
-        if self.overlay().is_some_and(|core| core.executed() < slot) {
+        if self.overlay().is_some_and(|core| core.executed() < slot) || self.must_record_base() {
             self.step_down();
         }
+        self.review_eligibility();
     }
 
     fn lost(&mut self, now: Instant, peer: NodeId, out: &mut Outbox) {
@@ -245,11 +254,12 @@ impl Hierarchical {
         }
     }
 
-    /// A node that reaches no quorum of regions leaves the leadership to one that does. Returns whether this one should lead.
+    /// A node that reaches no quorum of regions, or has no state, leaves the leadership to another. Returns whether this one should lead.
     fn review_eligibility(&mut self) -> bool {
         let quorum = self.options.overlay.quorum(self.layout.regions.len()).strong();
         let reached = self.linked.map(|linked| self.layout.members_among(linked.or(self.layout.local())));
-        let is_eligible = self.is_eligible && reached.is_none_or(|regions| quorum <= regions.len());
+        let is_eligible =
+            self.is_eligible && !self.lacks_state() && reached.is_none_or(|regions| quorum <= regions.len());
         self.raft.set_eligible(is_eligible);
         is_eligible
     }

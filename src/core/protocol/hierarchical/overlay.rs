@@ -123,6 +123,9 @@ impl Hierarchical {
         if self.representative.is_some() || !is_ready || self.failed_term == Some(term) {
             return;
         }
+        if self.must_record_base() {
+            return self.record_base(now, out);
+        }
         let (replay, committed) =
             (self.journal.replay.clone(), self.journal.last_consecutive(self.delivery.delivered));
         let Ok(mut core) = Pbft::take_over(self.overlay_setup(), now, self.snapshot, replay, committed)
@@ -167,7 +170,7 @@ impl Hierarchical {
             group: self.group,
             me: self.layout.member(self.layout.own),
             members: self.layout.members_among(NodeSet(u64::MAX)),
-            anchor: Default::default(),
+            anchor: pbft::Anchor { epoch: self.era.epoch, ..Default::default() },
             state: Default::default(),
             boot: self.boot,
             options: self.options.overlay.clone(),
@@ -195,6 +198,9 @@ impl Hierarchical {
         message: Message,
         out: &mut Outbox,
     ) {
+        if !self.may_receive(&message) {
+            return;
+        }
         let member = self.layout.member(region);
         match &mut self.representative {
             Some(representative) => {
@@ -212,6 +218,9 @@ impl Hierarchical {
 
     /// Has the overlay order a batch from this region. As a PBFT client does, it asks the primary first, and all members on a retry.
     pub(super) fn submit(&mut self, now: Instant, batch: Batch) {
+        if self.lacks_state() {
+            return;
+        }
         let Some(representative) = &mut self.representative else { return };
         let (me, primary) = (self.layout.member(self.layout.own), representative.core.leader());
         let submitted = representative.submitted.entry((batch.origin.node, batch.origin.lane)).or_default();

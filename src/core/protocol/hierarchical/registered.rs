@@ -2,10 +2,11 @@
 
 use super::Hierarchical;
 use super::delivery::Delivery;
+use super::era::Era;
 use super::journal::Journal;
 use super::options::{Layout, Options, overlay_settings};
 use super::requests::Requests;
-use crate::base::{NodeId, Slot, Stamp};
+use crate::base::{JobId, NodeId, Slot, Stamp};
 use crate::crypto::Check;
 use crate::protocol::bft::CheckpointSchedule;
 use crate::protocol::pbft::Pbft;
@@ -70,11 +71,12 @@ impl Registered for Hierarchical {
         let (mut delivery, mut requests) = (Delivery::default(), Requests::new(options.retry_after));
         delivery.jump_to(snapshot.slot, snapshot.stamp);
         startup.snapshot_sessions.iter().for_each(|(origin, last)| requests.recall(now, *origin, *last));
-        Ok(Hierarchical {
+        let mut core = Hierarchical {
             cluster,
             group,
             me,
             boot,
+            era: Era::new(membership.epoch, &startup.snapshot_members),
             keys: startup.keys.renewed(me, signers).with_delegates(&layout.regions),
             raft: Raft::recover(setup, now, replay.floor, replay.raft)?,
             journal: Journal::new(&options, replay.floor.slot),
@@ -85,7 +87,8 @@ impl Registered for Hierarchical {
             transfer: Default::default(),
             snapshot: (snapshot.slot, snapshot.stamp),
             jobs: Default::default(),
-            last_job: Default::default(),
+            // A read that the core of the previous era has asked for may still be answered.
+            last_job: JobId(membership.epoch << 32),
             reset_ticket: None,
             clock: Stamp::ZERO,
             linked: None,
@@ -93,7 +96,9 @@ impl Registered for Hierarchical {
             is_eligible: true,
             options,
             layout,
-        })
+        };
+        core.review_eligibility();
+        Ok(core)
     }
     fn logged_entry(record: &Record) -> Option<&Entry> {
         Raft::logged_entry(record)

@@ -7,6 +7,7 @@ use super::catalog::Driver;
 use super::dealer::deal_catalog;
 use super::rounds::{Ended, Rounds};
 use super::survey::{Survey, Target};
+use super::switch::{await_quorum, check_members};
 use super::{Failure, Kind, Progress, nodes};
 use crate::admin::Token;
 use crate::members::has_learners;
@@ -67,8 +68,40 @@ impl Mover<'_> {
 
     /// Gives every Byzantine-tolerant class the next keys of a node.
     pub fn rekey(&self, node: NodeId, (link_key, key): (PublicKey, VerifyingKey)) -> Result<(), Failure> {
-        self.run(&Move { key: Some((node, key)), link_key: Some(link_key), ..self.request(None, None, None) })
-            .map(drop)
+        let request =
+            Move { key: Some((node, key)), link_key: Some(link_key), ..self.request(None, None, None) };
+        self.begin_eras(&request)?;
+        self.run(&request).map(drop)
+    }
+
+    /// Gives the key to the classes with fixed members, one after another. It first completes the switch of an interrupted rotation.
+    fn begin_eras(&self, request: &Move) -> Result<(), Failure> {
+        let by_era = |class: &&Class| class.protocol.capabilities().changes_keys_by_era();
+        let survey = self.survey()?;
+        let count = survey.catalog.active().filter(by_era).count();
+        if count == 0 || survey.cluster.level < level::GROUPS {
+            return Ok(());
+        }
+        let driver = self.driver(&survey)?;
+        let mut catalog = driver.believe(survey.catalog)?;
+        for _ in 0..2 * count + ATTEMPTS_MAX {
+            let next = if let Some(class) = catalog.active().filter(by_era).find(|class| class.is_switching())
+            {
+                driver.hand_out(&catalog, "", driver.needed);
+                await_quorum(&driver, self.addresses, class)?;
+                catalog.end_switch(class)
+            } else if let Some(next) = request.begin_era(&catalog)? {
+                for class in next.active().filter(by_era).filter(|class| class.is_switching()) {
+                    check_members(self.addresses, class)?;
+                    driver.progress(&format!("restarting the groups of {} with the new key", class.name));
+                }
+                next
+            } else {
+                return Ok(());
+            };
+            catalog = patiently(self.wait, || driver.publish(&catalog, next.clone()))?.0;
+        }
+        Err(contended())
     }
 
     /// Changes the members of one class, and returns the catalog after that.
@@ -147,8 +180,7 @@ impl Mover<'_> {
     }
 
     fn carry_out(&self, request: &Move, survey: Survey) -> Result<Catalog, Failure> {
-        let operator = survey.is_signed.then(|| self.operator_key(&survey)).transpose()?;
-        let driver = Driver::new(&survey, self.token.clone(), operator, self.wait, self.progress);
+        let driver = self.driver(&survey)?;
         let (mut catalog, mut rounds) =
             (driver.believe(survey.catalog)?, Rounds::new(self, &driver, request.from));
         for _ in 0..ATTEMPTS_MAX {
@@ -170,6 +202,11 @@ impl Mover<'_> {
             }
         }
         Err(contended())
+    }
+
+    fn driver(&self, survey: &Survey) -> Result<Driver, Failure> {
+        let operator = survey.is_signed.then(|| self.operator_key(survey)).transpose()?;
+        Ok(Driver::new(survey, self.token.clone(), operator, self.wait, self.progress))
     }
 
     fn operator_key(&self, survey: &Survey) -> Result<SigningKey, Failure> {

@@ -15,7 +15,7 @@ use crate::replica::switch::{Agreement, Stage};
 use quorate_core::base::{Digest, GROUP_ONE, GroupId, Instant, NodeId, NodeSet, Slot, Stamp, Ticket};
 use quorate_core::catalog::switch::{tagged, untagged};
 use quorate_core::limits::is_client;
-use quorate_core::protocol::{Lead, StateTransfer};
+use quorate_core::protocol::Lead;
 use quorate_core::wire::hop::{Decided, Digested, Opened, Outgoing};
 use quorate_core::wire::{Message, codec, forward};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -116,8 +116,13 @@ impl Switches {
 impl Switch {
     fn new(next: Arc<Group>, me: NodeId) -> Switch {
         let class = &next.class;
+        let mut agreement = Agreement::new(me, class.members, class.switch_quorum(), class.switch_faulty());
+        if class.protocol.capabilities().needs_regions() {
+            // A distant region learns of the seal late. If it is left behind, its clients lose the replies to their last writes.
+            agreement.extend_grace(next.waits().1 / 4);
+        }
         Switch {
-            agreement: Agreement::new(me, class.members, class.switch_quorum(), class.switch_faulty()),
+            agreement,
             next,
             reported: (None, Instant::ZERO),
             votes: (0, Instant::ZERO),
@@ -326,15 +331,10 @@ impl<E: Lead + Send> ReplicaAgent<E> {
     /// Makes sure that the replica would reach the seal again without its peers. Returns whether it has done anything.
     fn keep_seal(&mut self, now: Instant, switch: &mut Switch, seal: Slot) -> bool {
         let (id, me) = (switch.next.id, self.shard.origin().node);
-        let replays_alone = |transfer| transfer == StateTransfer::Certified;
         let is_kept = match switch.decisions {
             _ if seal <= switch.next.handover.saved() => true,
             Some(ticket) => self.shard.is_durable(ticket),
-            None if self
-                .shard
-                .seat(id)
-                .is_some_and(|seat| replays_alone(seat.capabilities.state_transfer)) =>
-            {
+            None if self.shard.seat(id).is_some_and(|seat| seat.capabilities.logs_decisions()) => {
                 switch.decisions = Some(self.shard.log_decisions(id));
                 return true;
             }

@@ -1,0 +1,62 @@
+//! The start of an era. New signing keys come into force in a new core, which continues from the sealed state of the old one.
+//!
+//! Any node may enter the era without that state, so every regional log begins empty. The first leader that has the state writes it there
+//! as the overlay's stable checkpoint. The overlay's views name the era's epoch, so no view-change of an earlier era counts.
+
+use super::Hierarchical;
+use super::entries::Item;
+use crate::base::{Instant, NodeId, Slot, Stamp};
+use crate::protocol::{Input, Outbox};
+use crate::wire::Record;
+use crate::wire::members::Members;
+use crate::wire::pbft::{Message, Note, Vote};
+
+/// The era of a core.
+pub(super) struct Era {
+    /// 0 in the first era.
+    pub epoch: u64,
+    /// The slot at which a later era began, once this node has a state of it.
+    base: Option<Slot>,
+}
+
+impl Era {
+    /// `state` is from the node's snapshot.
+    pub fn new(epoch: u64, state: &Members) -> Era {
+        Era { epoch, base: state.now().filter(|_| 0 < epoch).map(|(since, _)| *since) }
+    }
+}
+
+impl Hierarchical {
+    /// Whether this node has entered an era without a state. A quorum of such representatives would begin the log anew at slot 1.
+    pub(super) fn lacks_state(&self) -> bool {
+        0 < self.era.epoch && self.snapshot.0 == Slot::ZERO
+    }
+
+    /// Without a state, the overlay takes only the messages that lead to a state transfer.
+    pub(super) fn may_receive(&self, message: &Message) -> bool {
+        !self.lacks_state()
+            || matches!(
+                message,
+                Message::Status(_)
+                    | Message::Idle { .. }
+                    | Message::Checkpoint { .. }
+                    | Message::CosignedCheckpoint { .. }
+            )
+    }
+
+    /// Whether this node has the era's first state, and its region has yet to record a stable checkpoint.
+    pub(super) fn must_record_base(&self) -> bool {
+        self.era.base == Some(self.snapshot.0) && !self.journal.has_stable_checkpoint
+    }
+
+    /// Proposes that record, once the store has computed the digest.
+    pub(super) fn record_base(&mut self, now: Instant, out: &mut Outbox) {
+        let slot = self.snapshot.0;
+        let Some(digest) = self.delivery.digest(slot) else { return };
+        let note = Note::Checkpoint { vote: Vote { slot, digest }, stable: true, kept: true };
+        for batch in Item::of_record(Record::Pbft { group: self.group, note }).encode(NodeId::default()) {
+            self.step_region(now, Input::Propose { batch, clock: Stamp::ZERO }, out);
+        }
+        self.settle_region(now, out);
+    }
+}
