@@ -139,7 +139,7 @@ impl Node {
         self.clients.as_flattened().iter().all(|client| since < client.served_from)
     }
 
-    /// The overlay's floor trails by less than three snapshots, and a slot takes a few regional entries in each view.
+    /// The overlay's floor trails by less than four snapshots, and a slot takes about five regional entries.
     pub fn check_log_is_bounded(&self) {
         let raft = self.core().region();
         let entries = raft.last().0 - raft.tail().floor().slot.0;

@@ -16,6 +16,8 @@ use std::hash::{Hash, Hasher};
 /// Stable own states at slots of snapshots that are remembered. One may be long in the making, but the store applies no more than the bytes
 /// of four others meanwhile ([`Options::beside_snapshot_max`]).
 const KEPT_MAX: usize = 16;
+/// The log is not kept for a peer that has been silent for this many status intervals.
+const SILENCE_MAX: u32 = 16;
 
 /// What is known of checkpoints.
 #[derive(Clone, Debug)]
@@ -47,6 +49,8 @@ pub(super) struct Checkpoints {
     pub asked_snapshot: Slot,
     /// The log's compaction index.
     pub floor: Slot,
+    /// For a peer that lags, the log may begin this many snapshots before the newest stable one.
+    pub trailing_snapshots: usize,
 }
 
 impl Checkpoints {
@@ -67,6 +71,7 @@ impl Checkpoints {
             asked_snapshot: snapshot,
             // Only at a snapshot: others are told that they can be given this state.
             floor: if snapshot <= stable.slot { snapshot } else { floor },
+            trailing_snapshots: 0,
         }
     }
     /// Hashes this part of the abstract state that the model checker compares (`Pbft::outline`).
@@ -375,6 +380,8 @@ impl Pbft {
             .map(|(slot, (digest, _))| Vote { slot: *slot, digest: *digest });
         if let Some(vote) = newest.filter(|vote| self.checkpoints.stable.slot < vote.slot) {
             self.stabilize(vote, out);
+        } else if 0 < self.checkpoints.trailing_snapshots {
+            self.lower_log(out);
         }
     }
 
@@ -408,10 +415,28 @@ impl Pbft {
 
     /// What a stable snapshot holds may leave the log.
     fn lower_log(&mut self, out: &mut Outbox) {
-        let slot = self.checkpoints.snapshot;
-        if self.checkpoints.floor < slot && slot <= self.checkpoints.stable.slot {
-            self.raise_floor(slot, Stamp::ZERO, out);
+        let Checkpoints { floor, snapshot, stable, .. } = self.checkpoints;
+        if floor < snapshot && snapshot <= stable.slot {
+            let slot = self.needed_by_peers().map_or(snapshot, |needed| needed.min(snapshot));
+            if floor < slot {
+                self.raise_floor(slot, Stamp::ZERO, out);
+            }
         }
+    }
+
+    /// The snapshot above which the log is kept for the slowest peer. Without that log, a state that takes longer to fetch than the
+    /// next snapshot to make is too old when it arrives, and the peer fetches one state after another for as long as the load lasts.
+    fn needed_by_peers(&self) -> Option<Slot> {
+        let Checkpoints { kept, stable, trailing_snapshots: count @ 1.., .. } = &self.checkpoints else {
+            return None;
+        };
+        let silence_max = SILENCE_MAX * self.options.status_every;
+        let live =
+            self.peers.words().filter(|(_, word)| self.peers.executed_at.since(word.heard) < silence_max);
+        let slowest = live.map(|(_, word)| word.executed).min()?;
+        let mut newest_first = kept.range(..=stable.slot).rev().map(|(slot, _)| *slot).enumerate();
+        let needed = newest_first.find(|(age, slot)| *slot <= slowest || age == count);
+        Some(needed.map_or(Slot::ZERO, |(_, slot)| slot))
     }
 
     /// The log may forget what lies at and below `slot`, but not which epoch this is.

@@ -6,6 +6,9 @@ use super::{EMPTY, Pbft, Replay, Setup};
 use crate::base::{Instant, Slot, Stamp};
 use crate::protocol::Hole;
 
+/// A state crosses the WAN slowly, so the log is kept for a region that fetches one.
+const TRAILING_SNAPSHOTS: usize = 3;
+
 impl Replay {
     /// Forgets all that a floor at this slot removes from a log, so that a replay can run for as long as the node does.
     pub(crate) fn compact(&mut self, floor: Slot) {
@@ -32,7 +35,9 @@ impl Pbft {
             // The low watermark must not fall. The replica is then one that knows of a stable state and has yet to fetch it.
             replay.passed = replay.passed.max(std::mem::replace(&mut replay.stable, EMPTY));
         }
+        let floor = replay.floor;
         let mut pbft = Pbft::recover(setup, now, snapshot, replay)?;
+        (pbft.checkpoints.floor, pbft.checkpoints.trailing_snapshots) = (floor, TRAILING_SNAPSHOTS);
         pbft.delivery.skipped = committed;
         Ok(pbft)
     }
