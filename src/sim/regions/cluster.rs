@@ -27,7 +27,7 @@ use quorate_node::replica::{Effects, seat};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-pub(super) const SAFETY: &str = "state-machine-safety";
+const SAFETY: &str = "state-machine-safety";
 const ACCUSATION: &str = "no-correct-node-is-accused";
 const ISOLATION: &str = "group-isolation";
 

@@ -1,6 +1,6 @@
 //! The network of the simulated regions, and the faults of nodes, links and whole regions.
 
-use super::cluster::{Cluster, Event, SAFETY};
+use super::cluster::{Cluster, Event};
 use super::node::GLOBAL;
 use crate::disk::Snapshot;
 use crate::violation::hold;
@@ -10,6 +10,8 @@ use quorate_core::protocol::Lead;
 use quorate_core::wire::Message;
 use quorate_core::wire::members::Members;
 use std::time::Duration;
+
+const SAFETY: &str = "state-machine-safety";
 
 impl Cluster {
     /// The two copies of a twinned region never meet, and each reaches only some of the other regions.
