@@ -43,7 +43,7 @@ const CASES: &[Case] = &[
     ("cluster-write", 10_000, cluster_write),
 ];
 
-/// From 32,768 keys on, the store prefetches what a batch will touch.
+/// Enough for the store to prefetch what a batch will touch.
 const STORE_KEYS: u64 = 40_000;
 const OK: &[u8] = b"+OK\r\n";
 

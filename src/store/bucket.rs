@@ -7,6 +7,9 @@ use super::record::Record;
 use prefetch_index::prefetch_index;
 use std::ops::Range;
 
+/// A longer bucket is searched by bisection, which does not depend on the distribution of its marks.
+const WALKED_MAX: usize = 128;
+
 /// The records of one bucket. Those with equal marks are in the order of their insertion, in which equal replicas may differ.
 #[derive(Default)]
 pub(super) struct Bucket(Vec<Record>);
@@ -72,7 +75,10 @@ impl Bucket {
     }
     #[inline]
     fn positions(&self, mark: u32) -> Range<usize> {
-        let mut start = self.expected_position(mark);
+        let mut start = match self.len() {
+            0..=WALKED_MAX => self.expected_position(mark),
+            _ => self.0.partition_point(|record| record.mark() < mark),
+        };
         while 0 < start && mark <= self.0[start - 1].mark() {
             start -= 1;
         }
@@ -112,7 +118,7 @@ mod tests {
         for mark_of in distributions {
             let (mut bucket, mut expected, mut prng) = (Bucket::new(), BTreeSet::new(), Prng::from_seed(1));
             for _ in 0..5_000 {
-                let number = prng.below(200) as u32;
+                let number = prng.below(260) as u32;
                 let (mark, key) = (mark_of(number), number.to_le_bytes());
                 bucket.prefetch(mark);
                 assert_eq!(bucket.find(mark, &key).is_some(), expected.contains(&number));

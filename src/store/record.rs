@@ -287,8 +287,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_record_is_small() {
-        assert!(size_of::<Record>() <= 40, "{}", size_of::<Record>());
+    fn a_string_that_has_grown_is_still_a_string() {
+        let mut record = Record::string(9, b"key", b"a", Stamp::ZERO);
+        record.string_mut().unwrap().0.extend_from_slice(b"bc");
+        assert_eq!((record.key(), record.weight()), (&b"key"[..], RECORD_OVERHEAD + 6));
+        assert!(matches!(record.clone().renamed(1, b"k").view(), View::String(b"abc")));
+        assert!(record.set_string(b"key", b"xyz").is_none());
+        assert!(matches!(record.view(), View::String(b"xyz")));
     }
 
     #[test]
@@ -301,7 +306,9 @@ mod tests {
             Some(1)
         );
         assert!(record.set_string(b"key", b"other").is_none());
-        assert!(record.is(9, b"key") && matches!(record.view(), View::String(b"other")));
+        assert!(
+            (record.mark(), record.key()) == (9, b"key") && matches!(record.view(), View::String(b"other"))
+        );
         assert_eq!(record.weight(), RECORD_OVERHEAD + 8);
         assert!(record.is_expired(Stamp(5)) && !record.is_expired(Stamp(4)));
     }

@@ -43,11 +43,11 @@ fn tiny_batches_start_no_rounds_beside_a_busy_origin_and_are_ordered_when_it_sto
         assert_eq!(deliver(&mut table), [1]);
     }
     for seat in GREEDY {
-        assert_eq!(submit(&mut table, seat, 1, 9), []);
+        assert!(submit(&mut table, seat, 1, 9).is_empty());
     }
     assert_eq!(submit(&mut table, BUSY, 3, 8_000), [3]);
 
-    assert_eq!(submit(&mut table, GREEDY[0], 2, 9), []);
+    assert!(submit(&mut table, GREEDY[0], 2, 9).is_empty());
     table.pass_for(options().request_timeout / 8, everybody);
     for seat in &table.seats {
         assert_eq!((seat.history.len(), &seat.faults[..]), (6, &[][..]));

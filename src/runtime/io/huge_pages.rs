@@ -39,13 +39,13 @@ impl Collapser {
     }
 }
 
-/// Whether nearly all of the aligned range at `address` is resident, so that a huge page takes hardly more memory.
+/// Whether the whole aligned range at `address` is resident. Collapsing any other would bring back pages that were released.
 fn is_dense(address: usize) -> bool {
     let mut pages = vec![0u8; HUGE_PAGE / page_bytes()];
     // SAFETY: the kernel writes one byte for each page of the range, and does not access the range.
     let result =
         unsafe { libc::mincore(std::ptr::without_provenance_mut(address), HUGE_PAGE, pages.as_mut_ptr()) };
-    result == 0 && pages.iter().filter(|page| **page & 1 == 0).count() <= pages.len() / 16
+    result == 0 && pages.iter().all(|page| page & 1 == 1)
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use super::{NUMBER_MAX, Options, Pbft, Spoken};
 use crate::base::canary::{self, Canary};
 use crate::base::{Digest, NodeId, NodeSet, Slot, Stamp, Term, Ticket};
 use crate::crypto::HybridSignature;
-use crate::protocol::{FaultKind, Outbox, Target};
+use crate::protocol::{FaultKind, Outbox, Room, Target};
 use crate::wire::Record;
 use crate::wire::pbft::{Message, NULL, Note, Proof, Vote, signed_checkpoint};
 use std::collections::BTreeMap;
@@ -417,7 +417,9 @@ impl Pbft {
     fn lower_log(&mut self, out: &mut Outbox) {
         let Checkpoints { floor, snapshot, stable, .. } = self.checkpoints;
         if floor < snapshot && snapshot <= stable.slot {
-            let slot = self.needed_by_peers().map_or(snapshot, |needed| needed.min(snapshot));
+            // A full disk stops execution, and with it the new snapshots that would end the wait for a peer.
+            let needed = self.needed_by_peers().filter(|_| self.room == Room::Enough);
+            let slot = needed.map_or(snapshot, |needed| needed.min(snapshot));
             if floor < slot {
                 self.raise_floor(slot, Stamp::ZERO, out);
             }

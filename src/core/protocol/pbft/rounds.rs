@@ -33,16 +33,16 @@ pub(super) struct Rounds {
 }
 
 impl Rounds {
-    /// Whether to hold the `next` batch of every waiting origin. One batch that cannot wait starts a round for all.
-    pub fn hold<'b>(&mut self, now: Instant, next: impl Iterator<Item = &'b Batch>) -> bool {
-        let mut next = next.peekable();
-        let expected = self.large.filter(|large| now < large.next_by && next.peek().is_some());
+    /// Whether to hold the `waiting` batches. One batch that cannot wait starts a round for all.
+    pub fn hold<'b>(&mut self, now: Instant, waiting: impl Iterator<Item = &'b Batch>) -> bool {
+        let mut waiting = waiting.peekable();
+        let expected = self.large.filter(|large| now < large.next_by && waiting.peek().is_some());
         let can_wait = |large: &Large, batch: &Batch| {
             // The origin of the large batches may need this reply before it sends the next.
             ![large.origin, NOBODY, OPERATOR].contains(&batch.origin.node)
                 && SMALL_FACTOR * batch.body.len() < large.bytes
         };
-        let awaited = expected.filter(|large| next.all(|batch| can_wait(large, batch)));
+        let awaited = expected.filter(|large| waiting.all(|batch| can_wait(large, batch)));
         self.held_until = awaited.map(|large| large.next_by);
         self.held_until.is_some()
     }

@@ -72,7 +72,7 @@ impl Schedule {
     }
     /// Whether no round starts now, because nothing waits or all can wait for a later one.
     pub fn is_held(&mut self, now: Instant) -> bool {
-        self.rounds.hold(now, self.lines.values().filter_map(|line| line.batches.front())) || self.len == 0
+        self.rounds.hold(now, self.lines.values().flat_map(|line| &line.batches)) || self.len == 0
     }
 
     /// Who gets `slot`, the next one: somebody whose last one is at most `newest_max`. `None` there: nobody's commands.
