@@ -69,7 +69,7 @@ enum Ask {
         #[command(subcommand)]
         what: KeysAsk,
     },
-    /// List and verify evidence of Byzantine behaviour in a PBFT cluster
+    /// List and verify evidence of Byzantine behaviour
     Evidence(EvidenceArgs),
     /// Show the suspected nodes, links, gradient workers and clients, with the reasons
     Suspects(SuspectsArgs),

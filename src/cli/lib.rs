@@ -62,7 +62,7 @@ use clap::{ArgGroup, CommandFactory, FromArgMatches, Parser, Subcommand};
 use quorate_bench::cli::{BenchArgs, LimitNodeArgs};
 use quorate_runtime::config::address;
 
-/// A replicated key-value store (Raft or PBFT) for standard Redis clients
+/// A replicated store for standard Redis clients that tolerates crashes, partitions and Byzantine nodes
 #[derive(Parser, Debug)]
 #[command(name = "quorate", version, after_help = exit::HELP, max_term_width = 110)]
 pub struct Cli {
