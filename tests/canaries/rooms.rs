@@ -231,7 +231,10 @@ pub fn a_state_that_nobody_certified_is_not_taken_in() {
 /// Two replicas may come to one state by different ways: one through a snapshot, say.
 pub fn equal_states_have_equal_digests() {
     let (mut up, mut down) = (Shelf::new(1), Shelf::new(1));
-    let keys: Vec<Vec<u8>> = (0..200).map(|n| format!("key{n}").into_bytes()).collect();
+    // A bucket keeps records in the order of their insertion only if their hashes collide, as those of these two keys do.
+    let colliding = ["125397", "300861"].map(String::from);
+    let keys: Vec<Vec<u8>> =
+        (0..200).map(|n| format!("key{n}")).chain(colliding).map(String::into_bytes).collect();
     keys.iter().for_each(|key| up.call(Op::Incr, &[key]));
     keys.iter().rev().for_each(|key| down.call(Op::Incr, &[key]));
     assert_eq!(up.store.digest(), down.store.digest(), "equal states, different digests");

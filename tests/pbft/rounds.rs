@@ -1,7 +1,6 @@
 //! Small batches of greedy members share the rounds of a busy origin.
 
 use super::stories::{everybody, options};
-use quorate::protocol::pbft::Options;
 use quorate::sim::table::Table;
 use quorate::wire::pbft::Message;
 use std::time::Duration;
@@ -33,8 +32,7 @@ fn submit(table: &mut Table, seat: usize, sequence: u64, bytes: usize) -> Vec<us
 
 #[test]
 fn tiny_batches_start_no_rounds_beside_a_busy_origin_and_are_ordered_when_it_stops() {
-    let mut table =
-        Table::of(NODES, &Options { window: 256, checkpoint_every: 128, snapshot_every: 256, ..options() });
+    let mut table = Table::of(NODES, &options());
     // Slots that take 4 ms let the primary wait for up to 12 ms.
     for sequence in 1..=2 {
         let batch = table.seats[BUSY].batch(sequence, &[7; 8_000]);
