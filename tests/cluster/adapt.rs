@@ -253,28 +253,19 @@ fn a_permitted_class_runs_honeybadger_while_primaries_fail_and_returns_when_calm
 #[cfg(feature = "byzantine")]
 #[test]
 fn a_permitted_raft_class_runs_pbft_once_a_node_is_convicted() {
-    let cluster =
-        Cluster::init_flags("adapt-threat", 4, &["--protocol", "pbft", "--group", "chat:raft:chat:"]);
-    let mut cluster = adapting(cluster, &[("protocol", true.into())]);
-    cluster.flags[0] = ["--byzantine", "equivocating", "--byzantine-waits"].map(String::from).to_vec();
-    let cluster = cluster.serving();
-    assert_eq!(redis(&cluster, 2, "SET chat:old v"), Reply::ok());
-    let answer = done(&cluster, "adapt permit --name chat --to pbft");
-    assert!(answer["outcome"] == "permitted" && answer["switches"] == 1, "{answer}");
-    await_permit(&cluster, &json!({"class": "chat", "to": "pbft", "when": "threat"}));
-    assert_eq!(group(&cluster, 2, "chat")["protocol"], "raft");
-
-    cluster.signal(1, libc::SIGUSR1);
-    let convicted = || get(&cluster, 2, "/statusz")["convicted"].clone();
-    let is_convicted = || {
-        // Only a primary can equivocate.
-        if cluster.leader_of(&[2, 3, 4]).is_some() && convicted() == json!([]) {
-            ctl(&cluster, &["leader", "transfer"]);
-        }
-        (2..=4).for_each(|node| drop(cluster.client(node).command(&["INCR", "n"])));
-        (convicted()[0]["node"] == 1).then_some(())
-    };
-    await_some(is_convicted, || cluster.stderr(2));
+    let cluster = super::healing::with_conviction(|flags| {
+        let cluster =
+            Cluster::init_flags("adapt-threat", 4, &["--protocol", "pbft", "--group", "chat:raft:chat:"]);
+        let mut cluster = adapting(cluster, &[("protocol", true.into())]);
+        cluster.flags[0] = flags;
+        let cluster = cluster.serving();
+        assert_eq!(redis(&cluster, 2, "SET chat:old v"), Reply::ok());
+        let answer = done(&cluster, "adapt permit --name chat --to pbft");
+        assert!(answer["outcome"] == "permitted" && answer["switches"] == 1, "{answer}");
+        await_permit(&cluster, &json!({"class": "chat", "to": "pbft", "when": "threat"}));
+        assert_eq!(group(&cluster, 2, "chat")["protocol"], "raft");
+        cluster
+    });
 
     for node in 2..=4 {
         await_protocol(&cluster, node, "chat", "pbft", 1);

@@ -143,16 +143,17 @@ fn idle_groups_are_silent_have_even_leaders_and_outlive_them() {
     all_serve(&cluster, &keys);
     await_counts(&cluster, "led", 7);
     await_counts(&cluster, "awake", 0);
-    // Each link carries one report of the log's position a second, whatever the groups do. Metrics lag by up to a second. One Raft group
-    // that is awake would add 120 messages a second. The probes of fault detection would hide that, so it is off.
-    let links = f64::from(4 * 3 * 2);
+    // Whatever the groups do, each second a node sends every peer one report of the log's position per shard, and two heartbeats. Metrics
+    // lag by up to a second. One Raft group that is awake would add 120 messages a second. The probes of fault detection would hide that,
+    // so it is off.
+    let per_second = f64::from(4 * 3 * (2 + 2));
     let received =
         || (1..=4).map(|node| metric(&cluster, node, "quorate_messages_received_total")).sum::<f64>();
     let is_silent = || {
         let (start, before) = (Instant::now(), received());
         std::thread::sleep(Duration::from_millis(2500));
         let messages = received() - before;
-        (0.0 < messages && messages <= links * (start.elapsed().as_secs_f64() + 1.5)).then_some(())
+        (0.0 < messages && messages <= per_second * (start.elapsed().as_secs_f64() + 1.5)).then_some(())
     };
     await_some(is_silent, || "idle groups stop sending".into());
 

@@ -229,23 +229,38 @@ fn a_byzantine_tolerant_cluster_replaces_a_dead_node_by_what_the_operator_has_pr
     await_entry(&cluster, "alert", "escalation", "node 3 needs attention");
 }
 
+/// A cluster of four from `start` in which node 1 was convicted. `start` gets the flags of that node.
+///
+/// A primary that is deposed before its signatures prove the attack is never trusted with another view, so that takes a new cluster.
+#[cfg(feature = "byzantine")]
+pub fn with_conviction(start: impl Fn(Vec<String>) -> Cluster) -> Cluster {
+    let convicts = |cluster: &Cluster| {
+        let (begun, convicted) =
+            (std::time::Instant::now(), || get(cluster, 2, "/statusz")["convicted"].clone());
+        cluster.signal(1, libc::SIGUSR1);
+        while convicted() == json!([]) && begun.elapsed().as_secs() < 20 {
+            // Only a primary can equivocate.
+            if cluster.leader_of(&[2, 3, 4]).is_some() {
+                ctl(cluster, &["leader", "transfer"]);
+            }
+            (2..=4).for_each(|node| drop(cluster.client(node).command(&["INCR", "n"])));
+        }
+        convicted()[0]["node"] == 1
+    };
+    let flags = || ["--byzantine", "equivocating", "--byzantine-waits"].map(String::from).to_vec();
+    (0..4).map(|_| start(flags())).find(convicts).expect("one of four clusters convicts node 1")
+}
+
 #[test]
 #[cfg(feature = "byzantine")]
 fn a_convicted_node_is_replaced() {
-    let mut cluster = with(Cluster::init_pbft("heal-convicted", 4, 0), &[("replace_after", "60s")]);
-    cluster.flags[0] = ["--byzantine", "equivocating", "--byzantine-waits"].map(String::from).to_vec();
-    let mut cluster = cluster.serving();
-    add_spare(&mut cluster, 5);
-    cluster.signal(1, libc::SIGUSR1);
-    let is_convicted = || {
-        // Only a primary can equivocate.
-        if cluster.leader_of(&[2, 3, 4]).is_some() && get(&cluster, 2, "/statusz")["convicted"] == json!([]) {
-            ctl(&cluster, &["leader", "transfer"]);
-        }
-        (2..=4).for_each(|node| drop(cluster.client(node).command(&["INCR", "n"])));
-        (get(&cluster, 2, "/statusz")["convicted"][0]["node"] == 1).then_some(())
-    };
-    await_some(is_convicted, || cluster.stderr(2));
+    let cluster = with_conviction(|flags| {
+        let mut cluster = with(Cluster::init_pbft("heal-convicted", 4, 0), &[("replace_after", "60s")]);
+        cluster.flags[0] = flags;
+        let mut cluster = cluster.serving();
+        add_spare(&mut cluster, 5);
+        cluster
+    });
     let is_replaced =
         || get(&cluster, 2, "/audit?local").to_string().contains("node 5 has replaced node 1").then_some(());
     await_some(is_replaced, || get(&cluster, 2, "/audit?local").to_string());
