@@ -1,8 +1,7 @@
 //! The keys of one link. They authenticate each frame with a keyed BLAKE3 MAC, and use ChaCha20-Poly1305 if
 //! the operator enables encryption.
 
-use snow::params::CipherChoice;
-use snow::resolvers::{CryptoResolver, DefaultResolver};
+use aws_lc_rs::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
 use zeroize::{Zeroize, Zeroizing};
 
 /// Bytes that encryption adds to what it hides.
@@ -16,15 +15,19 @@ pub struct DirectionKeys {
     chain: Zeroizing<[u8; 32]>,
 }
 
-/// The cipher of one direction. The library keeps the expanded key behind a trait object.
-struct Cipher(Box<dyn snow::types::Cipher>, Zeroizing<[u8; 32]>);
+/// The cipher of one direction. The library erases its copy of the key when it is dropped.
+struct Cipher(Box<LessSafeKey>, Zeroizing<[u8; 32]>);
 
 impl Cipher {
     fn new(key: Zeroizing<[u8; 32]>) -> Cipher {
-        let mut cipher =
-            DefaultResolver.resolve_cipher(&CipherChoice::ChaChaPoly).expect("ChaCha20-Poly1305 is built in");
-        cipher.set(&key);
-        Cipher(cipher, key)
+        let unbound = UnboundKey::new(&CHACHA20_POLY1305, &key[..]).expect("the key has 32 bytes");
+        Cipher(Box::new(LessSafeKey::new(unbound)), key)
+    }
+    /// The counter as the Noise specification encodes it for this cipher (12.3).
+    fn nonce(counter: u64) -> Nonce {
+        let mut bytes = [0; 12];
+        bytes[4..].copy_from_slice(&counter.to_le_bytes());
+        Nonce::assume_unique_for_key(bytes)
     }
 }
 
@@ -69,22 +72,22 @@ impl DirectionKeys {
     pub fn encrypt(&self, nonce: u64, bound: &[u8], plain: &[u8], out: &mut [u8]) {
         assert_eq!(out.len(), plain.len() + CIPHER_OVERHEAD);
         let cipher = self.cipher.as_ref().expect("only encrypted links encrypt");
-        let written = cipher.0.encrypt(nonce, bound, plain, out);
-        assert_eq!(written, out.len());
+        let (text, tag) = out.split_at_mut(plain.len());
+        text.copy_from_slice(plain);
+        let sealed = cipher.0.seal_in_place_separate_tag(Cipher::nonce(nonce), Aad::from(bound), text);
+        tag.copy_from_slice(sealed.expect("a frame is far below the cipher's limit").as_ref());
     }
     /// Uncovers `hidden` into `out`, which is `CIPHER_OVERHEAD` shorter; false if it is not authentic. Panics without a cipher.
     pub fn decrypt(&self, nonce: u64, bound: &[u8], hidden: &[u8], out: &mut [u8]) -> bool {
         assert_eq!(out.len() + CIPHER_OVERHEAD, hidden.len());
         let cipher = self.cipher.as_ref().expect("only encrypted links decrypt");
-        cipher.0.decrypt(nonce, bound, hidden, out).is_ok()
+        let (text, tag) = hidden.split_at(out.len());
+        cipher.0.open_separate_gather(Cipher::nonce(nonce), Aad::from(bound), text, tag, out).is_ok()
     }
 }
 impl Drop for DirectionKeys {
     fn drop(&mut self) {
         self.tag.zeroize();
-        if let Some(Cipher(cipher, _)) = &mut self.cipher {
-            cipher.set(&[0; 32]);
-        }
     }
 }
 impl std::fmt::Debug for DirectionKeys {
@@ -130,6 +133,22 @@ mod tests {
         tagger.add(b"fra");
         tagger.add(b"me");
         assert!(tagger.matches(&tag(&a, b"frame")) && !tagger.matches(&tag(&b, b"frame")));
+    }
+
+    /// Release 0.1.0 encrypts its frames with the cipher of the Noise library.
+    #[test]
+    fn frames_are_encrypted_as_by_the_noise_library() {
+        use snow::resolvers::{CryptoResolver, DefaultResolver};
+        let keys = DirectionKeys::derive(&[1; 32], true);
+        let mut noise = DefaultResolver.resolve_cipher(&snow::params::CipherChoice::ChaChaPoly).unwrap();
+        noise.set(&keys.cipher.as_ref().unwrap().1);
+        for (length, nonce) in [(0, 0), (5, 0x0102_0304_0506_0708), (70_001, u64::MAX - 1)] {
+            let (plain, mut ours) = (vec![7; length], vec![0; length + CIPHER_OVERHEAD]);
+            let (mut theirs, mut opened) = (ours.clone(), vec![0; length]);
+            keys.encrypt(nonce, b"head", &plain, &mut ours);
+            noise.encrypt(nonce, b"head", &plain, &mut theirs);
+            assert!(ours == theirs && keys.decrypt(nonce, b"head", &theirs, &mut opened) && opened == plain);
+        }
     }
 
     #[test]
