@@ -1,4 +1,4 @@
-"""Minimal RESP and HTTP clients, for setting up and checking. Measured load comes from `quorate bench`."""
+"""Minimal RESP and HTTP clients, for single commands and checks. Sustained load comes from `quorate bench`."""
 
 import http.client
 import socket
@@ -28,12 +28,16 @@ class Resp:
         self._input.close()
         self._socket.close()
 
-    def send(self, commands: Sequence[Command]) -> None:
+    @staticmethod
+    def encode(commands: Sequence[Command]) -> bytes:
         parts = []
         for command in commands:
             words = [word if isinstance(word, bytes) else str(word).encode() for word in command]
             parts += [b"*%d\r\n" % len(words), *(b"$%d\r\n%b\r\n" % (len(word), word) for word in words)]
-        self._socket.sendall(b"".join(parts))
+        return b"".join(parts)
+
+    def send(self, commands: Sequence[Command]) -> None:
+        self._socket.sendall(self.encode(commands))
 
     def receive(self) -> Any:
         line = self._input.readline()
@@ -62,6 +66,13 @@ class Resp:
         if isinstance(reply, ErrorReply):
             raise MeasureError(f"{command[0]!s} was refused: {reply.text}")
         return reply
+
+    def call_encoded(self, request: bytes, count: int) -> None:
+        """Sends a pipeline of `count` commands, all of which must succeed."""
+        self._socket.sendall(request)
+        for _ in range(count):
+            if isinstance(reply := self.receive(), ErrorReply):
+                raise MeasureError(f"a command was refused: {reply.text}")
 
 
 def metrics(port: int) -> dict[str, float]:

@@ -12,15 +12,20 @@ PAGE = ROOT / "docs/MEASURED.md"
 
 
 def _provenance(section: Section, result: Result) -> str:
+    """Only the overview describes the machine in full. The disk's speed varies most, so each table has it."""
     host = result["host"]
-    parts = [f"{host['cores']} cores ({host['cpu']})", f"{host['memory_bytes'] / 2**30:.0f} GiB", f"Linux {host['kernel']}"]
-    if host.get("filesystem"):
-        parts.append(host["filesystem"]["kind"])
-    if host.get("sync_write_us"):
-        parts.append(f"a synced 4 KiB write takes {host['sync_write_us']:.0f} us")
     single = ", or 1 where there is no range" if result["rounds"] > 1 and any(case.once for case in section.cases) else ""
-    warning = "**A smoke test: these figures mean nothing.** " if result["is_smoke"] else ""
-    return f"{warning}Measured on {result['date']} at {result['build']}. Hardware: {', '.join(parts)}. Runs per row: {result['rounds']}{single}.\n"
+    sentences = [f"Measured at {result['build']}.", f"Runs per row: {result['rounds']}{single}."]
+    if result["is_smoke"]:
+        sentences.insert(0, "**A smoke test: these figures mean nothing.**")
+    if section.name == OVERVIEW.name:
+        parts = [f"{host['cores']} cores ({host['cpu']})", f"{host['memory_bytes'] / 2**30:.0f} GiB", f"Linux {host['kernel']}"]
+        if host.get("filesystem"):
+            parts.append(host["filesystem"]["kind"])
+        sentences.append(f"Hardware: {', '.join(parts)}.")
+    if host.get("sync_write_us"):
+        sentences.append(f"A synced 4 KiB write took {host['sync_write_us']:.0f} us.")
+    return " ".join(sentences) + "\n"
 
 
 def render(section: Section, result: Result) -> str:

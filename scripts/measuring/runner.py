@@ -23,7 +23,7 @@ class Result(TypedDict):
 def describe_build(setup: Setup) -> str:
     """The commit that the binary has recorded, or else that of this checkout."""
     version = version_of(setup.quorate)
-    features = "".join(f", built with the feature `{feature}`" for feature in version["features"])
+    features = "".join(f", with the feature `{feature}`" for feature in version["features"])
     if version["commit"]:
         return f"commit {version['commit']}{features}"
     try:

@@ -2,7 +2,7 @@
 
 from dataclasses import replace
 
-from . import bench, flood, memory, peers, soak, tables
+from . import bench, flood, maintenance, memory, peers, soak, store, tables
 from .figures import Figure, field
 from .model import Case, Report, Section
 from .tables import (
@@ -27,7 +27,7 @@ SHORT = "--warm-up 1s -t 2s"
 LONG = "--warm-up 1s -t 3s"
 # `{half}` in a case's flags is half of the throughput that this case reached in its first run.
 FULL_LOAD = "writes"
-OLD, REDIS = ("old",), ("redis-server",)
+OLD, REDIS, BENCHMARK = ("old",), ("redis-server",), ("redis-benchmark",)
 JAVA = ("java", "javac", "mvn")
 
 
@@ -285,12 +285,86 @@ ATTACKS = Section(
     "-d 16 --warm-up 1s -t 9s",
 )
 
+WORKLOADS = Section(
+    "workloads",
+    [Case(name, f"`{name}`", f"--workload {name}", once=True) for name in ("ycsb-a", "ycsb-b", "ycsb-c", "ycsb-d", "ycsb-f")]
+    + [Case("context", "`context`", "--workload context")],
+    throughput({"CPU of the generator": own(Figure(field("cpu_us_per_op.load"), "us"))}),
+    SHORT,
+)
+
+COLLECTION_COMMANDS = ("lpush", "sadd", "zadd")
+COLLECTIONS = Section(
+    "collections",
+    [
+        case
+        for name in COLLECTION_COMMANDS
+        for case in (
+            Case(f"{name}-redis", f"`{name.upper()}` in Redis {{version}}", name, "", store.collection_in_redis, REDIS + BENCHMARK),
+            Case(name, f"`{name.upper()}` in Quorate", name, f"{name}-redis", store.collection, BENCHMARK),
+        )
+    ],
+    by_case("Command", {"CPU per command": own(CPU), "Share of Redis's": share(CPU)}),
+)
+
+TIME = Figure(field("seconds", 1e3), "ms", with_range=True)
+LARGE = Section(
+    "large",
+    [
+        Case("set-raft", "`SET` of 256 MiB, 3 Raft nodes", "raft", run=store.large_value, once=True),
+        Case("set-pbft", "The same, 4 PBFT nodes", "pbft", run=store.large_value, once=True),
+        Case("mset-raft", "`MSET` of 100,000 pairs, 3 Raft nodes", "raft", run=store.many_pairs, once=True),
+        Case("mset-pbft", "The same, 4 PBFT nodes", "pbft", run=store.many_pairs, once=True),
+        Case("round", "A model's round of 20 vectors of a million values, 4 PBFT nodes", "pbft", run=store.model_round),
+        Case("round-bytes", "`SET` of the same 80 MB", "pbft", run=store.model_bytes),
+        Case("knn", "Exact search among 100,000 vectors of 384 dimensions, 1 node", "single", run=store.exact_search, once=True),
+    ],
+    by_case("Operation", {"Time": own(TIME), "Longest write of another client": own(Figure(field("other_seconds_max", 1e3), "ms"))}),
+)
+
+MAINTENANCE = Section(
+    "maintenance",
+    [
+        Case("snapshots", "", run=maintenance.snapshots, once=True),
+        Case("witness", "", run=maintenance.witness, once=True),
+    ],
+    by_comparison(
+        *(
+            Comparison(title, case, Figure(field(ours, 1e-6), "MB"), reference, case, Figure(field(theirs, 1e-6), "MB"))
+            for title, case, ours, reference, theirs in (
+                ("A snapshot after 1 % of the keys changed", "snapshots", "delta_bytes", "A full snapshot", "full_bytes"),
+                ("What a witness receives under load", "witness", "witness_bytes", "A follower", "follower_bytes"),
+            )
+        )
+    ),
+)
+
+LIGHT_LOAD = "--rate 30000 -t 5s"
+HEALING = Section(
+    "healing",
+    [
+        Case("default", "Default", "--nodes 3"),
+        Case("no-detection", "Without detection", "--nodes 3 --set detection.detector=off", "default"),
+        Case("kill", "The leader dies", f"{LIGHT_LOAD} --fault kill@500ms", once=True),
+        Case("slow-disk", "The leader's disk takes 100 ms per sync", f"{LIGHT_LOAD} --fault slow-disk=100ms@500ms", once=True),
+    ],
+    throughput(),
+    SHORT,
+)
+
+SPARE = Section(
+    "spare",
+    [Case("spare", "3 Raft nodes with 100 MB of values", run=maintenance.spare, once=True)],
+    by_case("Cluster", {"From `kill -9` until the spare votes": own(Figure(field("seconds"), "s"))}),
+)
+
 SOAK = Section("soak", [Case("soak", "", run=soak.run, once=True)], tables.soak)
 
 SECTIONS = {
     section.name: section
     for section in (
         *(OVERVIEW, PEERS, BASELINES, PROTOCOLS, ASYNCHRONOUS, CLUSTER_SIZE, VALUE_SIZE, KEYS, MEMORY),
+        *(WORKLOADS, COLLECTIONS, LARGE, MAINTENANCE, HEALING, SPARE),
         *(SECURITY, QUOTAS, GROUPS, BATCHING, IO_URING, ATTACKS, SOAK),
     )
 }

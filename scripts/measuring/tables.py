@@ -41,6 +41,10 @@ def notes(reports: list[Report]) -> str:
     found = []
     if (recovery := median(reports, field("recovery_ms"))) is not None:
         found.append(f"writes resume after {recovery:.0f} ms")
+    if outages := [fault["outage_ms"] for report in reports for fault in report.get("faults", []) if "outage_ms" in fault]:
+        found.append(f"the longest time without a reply is {max(outages):.0f} ms")
+    if differences := values(reports, field("uniform_twin.difference_percent.throughput")):
+        found.append(f"throughput differs from its uniform twin's by {summary(differences, '%', with_range=True)}")
     if hit_rates := values(reports, field("hit_rate", 100)):
         found.append(f"hit rate {min(hit_rates):.0f} %")
     if (memory := median(reports, field("at_rest.memory_bytes_per_node", 1e-6))) is not None:

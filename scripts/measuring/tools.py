@@ -19,6 +19,7 @@ TOOLS = {
     "old": Tool("release 0.1.0", "build commit a173f8e with `cargo build --release`, and pass that binary as --old-binary"),
     "byzantine": Tool("a build with attacks", "build with `--release --features byzantine`, and pass that binary as --byzantine-binary"),
     "redis-server": Tool("Redis", "install it (Debian: redis-server), or pass --redis-server"),
+    "redis-benchmark": Tool("`redis-benchmark`", "install it (Debian: redis-tools)"),
     "etcd": Tool("etcd", "install it (Debian: etcd-server), or pass --etcd"),
     "go": Tool("Go", "install Go 1.25 or newer"),
     "java": Tool("Java", "install a JDK 17 or newer (Debian: default-jdk)"),
