@@ -6,8 +6,10 @@ pub const FIRST: u64 = 1;
 pub const TRANSACTIONS: u64 = 2;
 /// Adds the catalog of groups, quiescence, rewritten log segments and wide node ids.
 pub const GROUPS: u64 = 3;
+/// Meters the work and memory of every command, and corrects what some scripts, JSON paths and searches do.
+pub const METERING: u64 = 4;
 /// The highest level that this build supports.
-pub const NEWEST: u64 = GROUPS;
+pub const NEWEST: u64 = METERING;
 
 /// The levels that the threads of a node share.
 #[derive(Clone, Debug, Default)]
