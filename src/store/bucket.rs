@@ -40,9 +40,9 @@ impl Bucket {
         self.with_mark(mark).iter().find(|record| record.key() == key)
     }
     #[inline]
-    pub fn find_mut(&mut self, mark: u32, key: &[u8]) -> Option<&mut Record> {
+    pub fn find_mut(&mut self, mark: u32, which: impl Fn(&Record) -> bool) -> Option<&mut Record> {
         let positions = self.positions(mark);
-        self.0[positions].iter_mut().find(|record| record.key() == key)
+        self.0[positions].iter_mut().find(|record| which(record))
     }
     pub fn insert(&mut self, record: Record) {
         if self.len() == self.0.capacity() {

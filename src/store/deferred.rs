@@ -19,8 +19,8 @@ use crate::resp::batch::{self, Args, Command, FLAG_RESP3};
 use crate::resp::deferred::{self, BATCH_WRITES_MAX, Condition, Head, Status, version_text};
 use crate::resp::reply::{Version, Writer};
 use crate::state::State;
-use crate::{acl, audit, collection, named};
-use quorate_core::base::GROUP_ONE;
+use crate::{acl, audit, collection, named, work};
+use quorate_core::base::{GROUP_ONE, level};
 use quorate_core::catalog::node_at;
 use quorate_core::limits::is_client;
 use quorate_core::machine::Replies;
@@ -38,7 +38,9 @@ const FORGOTTEN: &str =
 /// How many of a batch's [`BATCH_WRITES_MAX`] places a write takes. One that can meet an entry's work limit goes alone.
 pub fn places(command: &[u8], is_conditional: bool) -> usize {
     match deferred::command_of(command) {
-        Some(command) if crate::work::is_counted(command.op) => BATCH_WRITES_MAX,
+        Some(command) if work::is_counted(command.op) || matches!(command.op, Op::Lrem | Op::Linsert) => {
+            BATCH_WRITES_MAX
+        }
         _ if is_conditional => BATCH_WRITES_MAX / 8,
         _ => 1,
     }
@@ -92,7 +94,7 @@ fn attempt(
         Condition::Denied => Some((Status::Failed, DENIED.to_string())),
         Condition::Version(expected) => {
             let key = command.keys().next().unwrap_or_default();
-            match named::records::admit(state, command).and_then(|()| version(state, key)) {
+            match named::records::admit(state, command).and_then(|()| charged_version(state, key)) {
                 Ok(found) if found == expected => None,
                 Ok(found) => Some((Status::Conflict, conflict(expected, found))),
                 Err(error) => Some((Status::Failed, error.to_string())),
@@ -124,6 +126,15 @@ fn attempt(
     }
     named::shapes::convert(command, &made.bytes, &mut resp2);
     deferred::Outcome { status, replies: [resp2, made.bytes] }
+}
+
+fn charged_version(state: &mut State, key: &[u8]) -> Result<u64, CommandError> {
+    work::admit_measured(state)?;
+    let version = version(state, key)?;
+    if level::METERING <= state.level {
+        state.work += state.look(key).map_or(0, |record| record.size());
+    }
+    Ok(version)
 }
 
 fn conflict(expected: u64, found: u64) -> String {

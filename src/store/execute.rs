@@ -3,6 +3,7 @@
 use super::error::{CommandError, Outcome};
 use super::reply::Reply;
 use super::state::State;
+use super::work::Cost;
 use super::{blob, expiry, hashes, keys, model, named, scan, strings, transaction, upload, work};
 use crate::resp::Op;
 use crate::resp::batch::{Args, Command};
@@ -12,6 +13,9 @@ use quorate_core::base::level;
 use quorate_core::limits::{BATCH_REPLIES_MAX, REPLY_BYTES_MAX};
 use quorate_core::machine::Replies;
 
+/// A read may prepare this much before it notices that its reply has no space left.
+const DISCARDED_REPLY_WORK: u64 = 16 << 10;
+
 /// Carries a command out. With `replies` its own is appended there.
 pub(super) fn execute(state: &mut State, command: &Command<'_>, mut replies: Option<&mut Replies>) {
     match command.op {
@@ -19,20 +23,62 @@ pub(super) fn execute(state: &mut State, command: &Command<'_>, mut replies: Opt
         Op::Exec => transaction::exec(state, command, replies.as_deref_mut()),
         Op::Once => named::once(state, command, replies.as_deref_mut()),
         Op::Deferred => crate::deferred::run(state, command, replies.as_deref_mut()),
-        op if work::is_counted(op) => match (work::charge(state, command), replies.as_deref_mut()) {
-            (Ok(()), replies) => answer(state, command, replies, REPLY_BYTES_MAX),
-            (Err(error), Some(replies)) => write_error(replies, &error),
-            (Err(_), None) => {}
-        },
-        _ => answer(state, command, replies.as_deref_mut(), REPLY_BYTES_MAX),
+        _ => answer_counted(state, command, replies.as_deref_mut(), None),
     }
     if let Some(replies) = replies {
         replies.ends.push(replies.bytes.len() as u32);
     }
 }
 
+/// Like `answer`, within the work limit. A step of a transaction has `step_limit`, the bytes that are left for its reply.
+#[inline(always)]
+pub(super) fn answer_counted(
+    state: &mut State,
+    command: &Command<'_>,
+    replies: Option<&mut Replies>,
+    step_limit: Option<usize>,
+) {
+    let limit = step_limit.unwrap_or(REPLY_BYTES_MAX);
+    match Cost::of(command.op) {
+        // An eventual group keeps tombstones, which any command may have to pass over.
+        Cost::Proportional | Cost::Delegated if state.crdt.is_none() => {
+            answer(state, command, replies, limit)
+        }
+        _ if command.op.is_read() => answer_read(state, command, replies, limit),
+        _ => answer_write(state, command, replies, limit, step_limit.is_some()),
+    }
+}
+
+/// Replicas that owe no reply skip a read, so its work must not reach `State::work`.
+#[inline(never)]
+fn answer_read(state: &mut State, command: &Command<'_>, replies: Option<&mut Replies>, limit: usize) {
+    let Some(replies) = replies else { return };
+    let before = replies.spent;
+    state.measured.set(0);
+    answer(state, command, Some(replies), limit);
+    if level::METERING <= state.level {
+        replies.spent = replies.spent.max(before + state.measured.take() as usize);
+    }
+}
+
+#[inline(never)]
+fn answer_write(
+    state: &mut State,
+    command: &Command<'_>,
+    replies: Option<&mut Replies>,
+    limit: usize,
+    is_step: bool,
+) {
+    let before = state.work;
+    match work::begin(state, command, is_step) {
+        Ok(()) => answer(state, command, replies, limit),
+        Err(error) => replies.into_iter().for_each(|replies| write_error(replies, &error)),
+    }
+    work::end(state, command.op, before);
+}
+
 /// Runs a command other than EXEC and appends a reply of at most `limit` bytes, or an error, to `replies.bytes`.
-pub(super) fn answer(state: &mut State, command: &Command<'_>, replies: Option<&mut Replies>, limit: usize) {
+fn answer(state: &mut State, command: &Command<'_>, replies: Option<&mut Replies>, limit: usize) {
     let Some(replies) = replies else {
         let _refused_everywhere_alike = run(state, command, &mut Reply::nowhere());
         return;
@@ -46,6 +92,9 @@ pub(super) fn answer(state: &mut State, command: &Command<'_>, replies: Option<&
     let outcome = run(state, command, &mut reply).and_then(|()| reply.whole(is_read));
     replies.spent += reply.spent;
     if let Err(error) = outcome {
+        if is_read && reply.is_too_long() {
+            state.measure(DISCARDED_REPLY_WORK);
+        }
         // A command that fails has written nothing, one whose reply is too long a part of it.
         replies.bytes.truncate(start);
         write_error(replies, &error);
@@ -155,6 +204,7 @@ fn run_rare(state: &mut State, op: Op, args: Args<'_>, reply: &mut Reply<'_>) ->
 
 /// Runs a command of a type whose module dispatches its own commands.
 fn run_group(state: &mut State, op: Op, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    reply.counts_looks = op.is_read() || state.level < level::METERING;
     match op.group() {
         _ if matches!(op, Op::ConflictList | Op::ConflictResolve) => {
             crate::crdt::conflicts(state, op, args, reply)

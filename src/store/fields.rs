@@ -73,6 +73,9 @@ impl Fields {
     pub fn references(&self) -> impl Iterator<Item = Reference<'_>> {
         self.items.iter().filter_map(|field| Reference::parse(field.value())).take(self.references)
     }
+    pub fn reference_count(&self) -> usize {
+        self.references
+    }
     pub fn take_changes(&mut self) -> Vec<(Vec<u8>, i64)> {
         std::mem::take(&mut self.changes)
     }

@@ -24,7 +24,7 @@ impl Float {
 
     /// Accepts what C's `strtold` reads completely and in range, except NaN and leading spaces.
     pub fn parse(text: &[u8]) -> Option<Float> {
-        let text = std::str::from_utf8(text).ok().filter(|text| text.len() < FLOAT_BYTES_MAX)?;
+        let text = std::str::from_utf8((text.len() < FLOAT_BYTES_MAX).then_some(text)?).ok()?;
         let unsigned = text.strip_prefix(['+', '-']).unwrap_or(text).to_ascii_lowercase();
         let magnitude = match unsigned.as_str() {
             "inf" | "infinity" => X87DoubleExtended::INFINITY,

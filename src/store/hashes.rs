@@ -8,12 +8,13 @@ use super::collection::{Editor, Key, Reader, Tree, Type};
 use super::error::{CommandError, Outcome};
 use super::fields::{Fields, ORDERED_MAX};
 use super::floats::Float;
+use super::locator::Locator;
 use super::numbers::{DIGITS_MAX, decimal, integer, parse_i64};
 use super::record::{Record, View};
 use super::reply::Reply;
 use super::state::State;
 use super::strings::next;
-use super::table::{Place, Table};
+use super::table::Table;
 use crate::resp::Op;
 use crate::resp::batch::Args;
 use quorate_core::base::{Stamp, level};
@@ -238,8 +239,7 @@ fn field<'a>(state: &'a State, key: &[u8], name: &[u8]) -> Result<Option<&'a [u8
 
 /// A key that holds a hash or nothing, to be changed.
 struct Writer<'k> {
-    key: &'k [u8],
-    place: Place,
+    record: Locator<'k>,
     is_paged: bool,
 }
 
@@ -251,14 +251,14 @@ impl<'k> Writer<'k> {
             Some(View::Collection(collection)) if collection.kind() == Type::Hash => true,
             Some(_) => return Err(CommandError::WrongType),
         };
-        Ok(Writer { key, place, is_paged })
+        Ok(Writer { record: Locator::new(&mut state.table, place, key), is_paged })
     }
 
     /// Sets a field, and creates the hash if needed. Returns true if the field is new.
     fn put(&mut self, state: &mut State, name: &[u8], value: &[u8]) -> Result<bool, CommandError> {
-        let (key, place) = (self.key, self.place);
+        let Locator { key, place, .. } = self.record;
         if self.is_paged {
-            return Ok(Editor::open(state, key, Type::Hash)?.put(FIELDS, Key::hashed(name), value));
+            return Ok(Editor::reopen(state, self.record, Type::Hash)?.put(FIELDS, Key::hashed(name), value));
         }
         let mark = state.table.field_mark(name);
         let set = |record: &mut Record| {
@@ -266,7 +266,7 @@ impl<'k> Writer<'k> {
             let is_new = fields.set(mark, name, value);
             (is_new, ORDERED_MAX < fields.len() || (1 < fields.len() && RECORD_BYTES_MAX < fields.weight()))
         };
-        let Some((is_new, is_large)) = state.table.update(place, key, set) else {
+        let Some((is_new, is_large)) = self.record.update(&mut state.table, set) else {
             let mut fields = Fields::default();
             fields.set(mark, name, value);
             state.table.insert(place, Record::hash(place.mark, key, fields, Stamp::ZERO));
@@ -281,29 +281,30 @@ impl<'k> Writer<'k> {
     /// Returns true if the field existed. The hash may be empty afterwards.
     fn remove(&mut self, state: &mut State, name: &[u8]) -> Result<bool, CommandError> {
         if self.is_paged {
-            return Ok(Editor::open(state, self.key, Type::Hash)?.remove(FIELDS, Key::hashed(name)));
+            return Ok(Editor::reopen(state, self.record, Type::Hash)?.remove(FIELDS, Key::hashed(name)));
         }
         // Every update counts as a change for WATCH.
-        if !state.table.watches().is_empty() && field(state, self.key, name)?.is_none() {
+        let stored = || Hash::of(&state.table, self.record.find(&state.table)?)?.get(name);
+        if !state.table.watches().is_empty() && stored().is_none() {
             return Ok(false);
         }
         let mark = state.table.field_mark(name);
         let remove =
             |record: &mut Record| record.fields_mut().is_some_and(|fields| fields.remove(mark, name));
-        Ok(state.table.update(self.place, self.key, remove) == Some(true))
+        Ok(self.record.update(&mut state.table, remove) == Some(true))
     }
 
     /// Moves the fields into a collection. Only a hash that was written below feature level 3 can have many.
     #[cold]
     fn convert(&mut self, state: &mut State) {
-        let record = state.table.take(self.place, self.key).expect("it was just changed");
+        let record = state.table.take(self.record.place, self.record.key).expect("it was just changed");
         let deadline = record.deadline;
         let fields = record.into_fields().expect("it was just changed");
         let mut sorted: Vec<_> = fields.items().iter().map(|f| (Key::hashed(f.name()), f.value())).collect();
         sorted.sort_unstable_by_key(|(key, _)| *key);
-        let mut editor = Editor::replacing(state, self.key, Type::Hash);
+        let mut editor = Editor::replacing(state, self.record.key, Type::Hash);
         sorted.into_iter().for_each(|(key, value)| _ = editor.add(FIELDS, key, value));
-        state.put_deadline(self.place, self.key, deadline);
+        state.put_deadline(self.record.place, self.record.key, deadline);
         self.is_paged = true;
     }
 }

@@ -12,9 +12,11 @@ use super::reply::Reply;
 use super::state::State;
 use super::strings::next;
 use super::table::{Table, in_order};
+use super::{memory, model, work};
 use crate::resp::Op;
 use crate::resp::batch::Args;
 use quorate_core::base::Prng;
+use quorate_core::base::bounds::SMALL_MAX;
 use std::cell::Cell;
 
 /// DEL key..., UNLINK key...: large values are dropped in later steps either way.
@@ -41,6 +43,9 @@ pub(super) fn rename(state: &mut State, op: Op, mut args: Args<'_>, reply: &mut 
     let (from, to) = (next(&mut args)?, next(&mut args)?);
     state.look(from).ok_or(CommandError::NoSuchKey)?;
     let moves = from != to && (op == Op::Rename || state.look(to).is_none());
+    if moves && state.look(to).is_none() {
+        memory::admit_within_margin(state, to.len().saturating_sub(from.len()) as u64)?;
+    }
     if moves && let Some(record) = state.table.take(state.table.place(from), from) {
         state.put_record(to, record);
         state.notify(Class::Generic, "rename_from", from);
@@ -70,7 +75,9 @@ pub(super) fn copy(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>)
     if from == to {
         return Err(CommandError::SameKey);
     }
-    let copy = state.look(from).filter(|_| replace || state.look(to).is_none()).cloned();
+    let source = state.look(from).filter(|_| replace || state.look(to).is_none());
+    source.map_or(Ok(()), |source| model::admit_copy(state, source, state.look(to)))?;
+    let copy = source.cloned();
     reply.integer(i64::from(copy.is_some()));
     if let Some(mut record) = copy {
         // Deleted hashes are freed at a pace that follows the bytes of commands, and a short COPY can create many fields. Without this,
@@ -119,6 +126,9 @@ pub(super) fn randomkey(state: &mut State, reply: &mut Reply<'_>) -> Outcome {
         Some(record) => reply.bulk(record.key()),
         None => reply.null(),
     }
+    state.measure(
+        work::VISIT * if drawn.is_some() { looked_at.get() } else { table.len() + looked_at.get() } as u64,
+    );
     // A user who may see few keys makes it read many.
     if state.access.scope.is_some() {
         reply.looked_at(looked_at.get());
@@ -166,6 +176,10 @@ pub(super) fn flushall(state: &mut State, mut args: Args<'_>, reply: &mut Reply<
     let known = |mode: &[u8]| mode.eq_ignore_ascii_case(b"ASYNC") || mode.eq_ignore_ascii_case(b"SYNC");
     if args.next().is_some_and(|mode| !known(mode)) || args.next().is_some() {
         return Err(CommandError::Syntax);
+    }
+    // Once a record is not small, the size bounds of all buckets are reset.
+    if SMALL_MAX < state.table.used_memory() {
+        state.measure(state.table.bucket_count() as u64 / 4);
     }
     flush_others(state);
     super::search::reload(state);

@@ -63,6 +63,7 @@ impl Keyspace {
             level: level::NEWEST,
             origin: Origin::default(),
             work: 0,
+            measured: Default::default(),
             named_reply_bytes: 0,
             staged: None,
             upload: None,

@@ -14,7 +14,7 @@
 //! - `search`: indexes over hashes and JSON documents.
 //! - `watches`: the keys that connections watch. `floats`: the arithmetic of `INCRBYFLOAT`. `work`: the work limit of an entry.
 //! - `table`: all records, in buckets. `record`, `fields`: one record. `deadlines`: expiry. `timers`: the models that have work due.
-//!   `graveyard`: deferred freeing. `warm`: prefetching.
+//!   `graveyard`: deferred freeing. `warm`: prefetching. `locator`: repeated access to one record. `memory`: the memory limit.
 //! - [`routing`]: the catalog of groups and the fences around the keys of other groups.
 //! - [`audit`]: the audit trail, and the register that nodes share for healing.
 //! - `merkle`: the digest. `format`, `saving`, `load`: snapshots. [`inspect`] checks one offline; [`ranges`] and [`gather`] transfer one;
@@ -53,6 +53,8 @@ mod keys;
 mod keyspace;
 mod lists;
 mod load;
+mod locator;
+mod memory;
 mod merkle;
 mod model;
 mod named;

@@ -16,6 +16,8 @@ pub(super) struct Reply<'a> {
     /// Without the batch's other replies there would be more.
     crowded: bool,
     too_long: bool,
+    /// Whether `looked_at` counts. From feature level 4 on, a write is charged to its entry instead.
+    pub counts_looks: bool,
     /// The group that has the chunks of large values. `None` below feature level 3, which has no such values.
     pub group: Option<GroupId>,
 }
@@ -37,12 +39,21 @@ impl<'a> Reply<'a> {
             spent: 0,
             crowded,
             too_long: false,
+            counts_looks: true,
             group: None,
         }
     }
     /// Writes nothing.
     pub fn nowhere() -> Reply<'a> {
-        Reply { writer: None, room: REPLY_BYTES_MAX, spent: 0, crowded: false, too_long: false, group: None }
+        Reply {
+            writer: None,
+            room: REPLY_BYTES_MAX,
+            spent: 0,
+            crowded: false,
+            too_long: false,
+            counts_looks: true,
+            group: None,
+        }
     }
     /// An error where the reply is incomplete and must be taken back: it was too long for itself, or for its batch. A command that has
     /// changed something is never told that it has not.
@@ -61,7 +72,19 @@ impl<'a> Reply<'a> {
     }
     /// So many records or fields were looked at, whether they are part of the reply or not.
     pub fn looked_at(&mut self, count: usize) {
-        self.spent += count * LOOK_BYTES;
+        if self.counts_looks {
+            self.spent += count * LOOK_BYTES;
+        }
+    }
+
+    /// Writes items for as long as that is of use.
+    pub fn each<T>(&mut self, mut items: impl Iterator<Item = T>, mut write: impl FnMut(&mut Self, T)) {
+        while self.is_wanted()
+            && !self.too_long
+            && let Some(item) = items.next()
+        {
+            write(self, item);
+        }
     }
 
     pub fn ok(&mut self) {
@@ -95,6 +118,7 @@ impl<'a> Reply<'a> {
     #[inline]
     pub fn value(&mut self, stored: &[u8]) {
         match Reference::parse(stored).filter(|_| self.group.is_some()) {
+            Some(_) if self.too_long => {}
             Some(reference) => self.large(reference.whole()),
             None => self.bulk(stored),
         }

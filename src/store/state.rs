@@ -3,13 +3,17 @@
 use super::channels::{Class, Events};
 use super::error::CommandError;
 use super::fields::Fields;
+use super::memory::Limit;
 use super::named::records::is_hidden;
 use super::record::{Kind, Record, View};
 use super::routing::Routing;
 use super::table::{Place, Table};
+use super::work;
 use crate::resp::Op;
-use crate::resp::batch::Command;
-use quorate_core::base::{GroupId, Origin, Prng, Stamp};
+use crate::resp::batch::{Command, may_pass_limit};
+use crate::resp::blob::Reference;
+use quorate_core::base::{GroupId, Origin, Prng, Stamp, level};
+use std::cell::Cell;
 
 /// The records at a moment of the log.
 pub(super) struct State {
@@ -36,6 +40,8 @@ pub(super) struct State {
     pub origin: Origin,
     /// What that entry has been charged so far (`work`). No part of the state.
     pub work: u64,
+    /// The work of the running command, which is charged when it ends. No part of the state.
+    pub measured: Cell<u64>,
     /// The cost of the replies to that entry's named commands, which every replica produces. No part of the state.
     pub named_reply_bytes: usize,
     /// While a staged command runs: the fingerprint of its large values. No part of the state.
@@ -64,6 +70,11 @@ impl State {
     pub fn notify(&mut self, class: Class, event: &'static str, key: &[u8]) {
         record(&mut self.events, class, event, key);
     }
+    /// Reports work of the running command. In a write it must not depend on whether, or how far, the reply is made.
+    #[inline]
+    pub fn measure(&self, work: u64) {
+        self.measured.set(self.measured.get().saturating_add(work));
+    }
     /// Removes up to `count` expired records.
     pub fn purge(&mut self, count: usize) {
         if self.crdt.is_some() {
@@ -78,14 +89,34 @@ impl State {
             return false;
         }
         let copied = if command.op == Op::Copy { self.source_weight(command) } else { 0 };
-        self.is_full_by(command.growth() + copied)
+        self.is_full_by(self.growth(command) + copied)
+    }
+    /// The logical bytes that must be free before the command runs.
+    #[inline]
+    pub fn growth(&self, command: &Command<'_>) -> u64 {
+        match command.op {
+            op if may_pass_limit(op, command.args()) && level::METERING <= self.level => 0,
+            // An eventual group stores the key again with each element.
+            Op::Sadd | Op::Hset | Op::Hmset if self.crdt.is_some() && level::METERING <= self.level => {
+                command.growth()
+                    + (command.args().next().map_or(0, <[u8]>::len) * command.argument_count()) as u64
+            }
+            _ => command.growth(),
+        }
     }
     /// Whether this many more logical bytes would pass a bound that is not 0, or the quota of the command's user.
     pub fn is_full_by(&self, growth: u64) -> bool {
-        let quota = self.access.scope.as_ref().and_then(|scope| scope.memory.as_ref());
-        0 < growth
-            && (self.memory_max < self.table.used_memory().saturating_add(growth)
-                || quota.is_some_and(|quota| quota.is_full_by(self, growth)))
+        0 < growth && self.find_limit(|limit| limit.free(self.level) < growth).is_some()
+    }
+    /// The group's limit, which must not be 0, or else the quota of the command's user, if it `refuses` the command.
+    #[inline]
+    pub fn find_limit(&self, refuses: impl Fn(Limit) -> bool) -> Option<Limit> {
+        let (used, reserved) = (self.table.used_memory(), self.table.timers().reserved());
+        let limit = Limit { bytes: self.memory_max, used, reserved };
+        if refuses(limit) {
+            return Some(limit);
+        }
+        self.access.scope.as_ref()?.memory.as_ref()?.find_limit(self, refuses)
     }
     /// Logical bytes of the record that the command's first argument names.
     pub fn source_weight(&self, command: &Command<'_>) -> u64 {
@@ -156,13 +187,22 @@ impl State {
     }
     /// Gives `key` the value and deadline of `record`, whatever it had.
     pub fn put_record(&mut self, key: &[u8], record: Record) {
+        self.measure(match record.view() {
+            View::Hash(fields) | View::Object(_, fields) => work::of_references(fields.references()),
+            View::Collection(collection) => work::of_references(collection.references()),
+            View::String(_) | View::Page(_) => 0,
+        });
         let place = self.table.place(key);
         self.table.remove(place, key);
         self.table.insert(place, record.renamed(place.mark, key));
     }
     /// Changes the deadline of a record that is there.
     pub fn put_deadline(&mut self, place: Place, key: &[u8], deadline: Stamp) {
-        self.table.update(place, key, |record| record.deadline = deadline);
+        let chunks = self.table.update(place, key, |record| {
+            record.deadline = deadline;
+            as_string(record).ok().and_then(Reference::parse).map_or(0, Reference::count)
+        });
+        self.measure(chunks.unwrap_or(0) as u64);
     }
 }
 

@@ -1,6 +1,6 @@
 //! Commands on strings.
 
-use super::blob::{self, Builder, Value};
+use super::blob::{self, Builder, CHUNK_BYTES, Value};
 use super::channels::Class;
 use super::error::{CommandError, Outcome};
 use super::expiry::Unit;
@@ -9,6 +9,7 @@ use super::numbers::{DIGITS_MAX, decimal, integer, parse_i64};
 use super::record::Record;
 use super::reply::Reply;
 use super::state::{State, as_string};
+use super::work;
 use crate::resp::Op;
 use crate::resp::batch::Args;
 use crate::resp::blob::{MAGIC_BYTES, is_reference};
@@ -286,10 +287,18 @@ fn overwrite(
                 bytes.extend_from_slice(beyond);
             }
         });
+        state.measure(2 * work::of_bytes(start.saturating_sub(len)));
         return Ok(len.max(end));
     }
     let stored = stored.unwrap_or_default().to_vec();
     let (old, mut value) = (Value::of(&stored, level), Builder::default());
+    // A gap takes up to three new chunks, whatever its length. Each reference is visited, and the new ones are counted.
+    let gap = start.saturating_sub(len);
+    let [chunks, added] = [len, gap].map(|bytes| (bytes / CHUNK_BYTES) as u64);
+    let copied = if let Value::Inline(bytes) = old { bytes.len() } else { 0 };
+    state.measure(
+        (copied + gap.min(3 * CHUNK_BYTES)) as u64 / 4 + work::VISIT * chunks + work::LOOKUP * added,
+    );
     value.push_range(state, old, 0, start.min(len));
     value.push_zeros(state, start.saturating_sub(len));
     value.push_range(state, new, 0, end - start);

@@ -255,14 +255,33 @@ impl Table {
         key: &[u8],
         change: impl FnOnce(&mut Record) -> R,
     ) -> Option<R> {
+        self.update_where(place, |record| record.key() == key, false, change)
+    }
+    /// Tells search indexes that the record of `key` is going to change.
+    pub fn note_change(&mut self, place: Place, key: &[u8]) {
+        if let Some(record) = bucket_at(&self.buckets, place.bucket as usize).find(place.mark, key) {
+            self.changes.note(record);
+        }
+    }
+    /// Changes the record that `which` accepts. `is_noted` says that the command has called `note_change`.
+    #[inline(always)]
+    pub fn update_where<R>(
+        &mut self,
+        place: Place,
+        which: impl Fn(&Record) -> bool,
+        is_noted: bool,
+        change: impl FnOnce(&mut Record) -> R,
+    ) -> Option<R> {
         self.touch(place.bucket as usize);
         let bucket = self.buckets.get_mut(place.bucket as usize)?;
-        let record = bucket.find_mut(place.mark, key)?;
+        let record = bucket.find_mut(place.mark, which)?;
         let (before, weight, deadline) = (lengths(record), record.weight(), record.deadline);
         self.hidden.remove(record);
         self.timers.remove(record);
         let references = self.blobs.before_change(record);
-        self.changes.note(record);
+        if !is_noted {
+            self.changes.note(record);
+        }
         self.usage.count(record, -1);
         let result = change(record);
         self.usage.count(record, 1);
@@ -286,7 +305,7 @@ impl Table {
         change: impl FnOnce(&mut Node) -> R,
     ) -> (R, i64) {
         self.touch(place.bucket as usize);
-        let record = self.buckets[place.bucket as usize].find_mut(place.mark, key);
+        let record = self.buckets[place.bucket as usize].find_mut(place.mark, |record| record.key() == key);
         let node = record.and_then(Record::node_mut).expect("a branch lists only pages that exist");
         let before = node.encoded_len();
         let result = change(node);

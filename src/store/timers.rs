@@ -1,38 +1,54 @@
-//! [`Timers`]: the models that have work due at some log time, earliest first. It is a function of the records, and is not stored.
+//! [`Timers`]: when models have work due, and the memory that they reserve for it. It is a function of the records, and is not stored.
 
+use super::memory::Reservation;
+use super::model;
 use super::record::{Kind, Record, View};
 use quorate_core::base::Stamp;
 use std::collections::BTreeSet;
 
 #[derive(Default, PartialEq, Eq, Debug)]
-pub(super) struct Timers(BTreeSet<(Stamp, Box<[u8]>)>);
+pub(super) struct Timers {
+    due: BTreeSet<(Stamp, Box<[u8]>)>,
+    reserved: Reservation,
+}
 
 /// A model's first field begins with its timer, or with 0 if it has none.
 #[inline]
 fn timer(record: &Record) -> Option<Stamp> {
     let View::Object(Kind::Model, fields) = record.view() else { return None };
-    let due = u64::from_le_bytes(*fields.items().first()?.value().first_chunk()?);
-    (due != 0).then_some(Stamp(due))
+    Some(Stamp(u64::from_le_bytes(*fields.items().first()?.value().first_chunk()?)))
 }
 
 impl Timers {
     /// The earliest timer and its key.
     #[inline]
     pub fn first(&self) -> Option<(Stamp, &[u8])> {
-        self.0.first().map(|(due, key)| (*due, &**key))
+        self.due.first().map(|(due, key)| (*due, &**key))
+    }
+    #[inline]
+    pub fn reserved(&self) -> Reservation {
+        self.reserved
     }
     /// The table has gained this record.
     #[inline]
     pub fn add(&mut self, record: &Record) {
         if let Some(due) = timer(record) {
-            self.0.insert((due, record.key().into()));
+            self.count(record, due, 1);
         }
     }
     /// The table has lost this record.
     #[inline]
     pub fn remove(&mut self, record: &Record) {
         if let Some(due) = timer(record) {
-            self.0.remove(&(due, record.key().into()));
+            self.count(record, due, -1);
+        }
+    }
+    #[inline(never)]
+    fn count(&mut self, record: &Record, due: Stamp, sign: i64) {
+        self.reserved.count(model::reservation(record).unwrap_or_default(), sign);
+        if due != Stamp::ZERO {
+            let timer = (due, record.key().into());
+            _ = if 0 < sign { self.due.insert(timer) } else { self.due.remove(&timer) };
         }
     }
 }

@@ -1,17 +1,20 @@
 //! `WATCH` and `EXEC`. The front queues the commands after `MULTI` and sends them as one `EXEC` (`resp::transaction`).
 
 use super::error::{CommandError, Outcome};
-use super::execute::{answer, write_error};
+use super::execute::{answer_counted, write_error};
+use super::record::Record;
 use super::reply::Reply;
 use super::state::State;
 use super::strings::next;
-use super::work;
+use super::work::{self, Cost};
 use crate::resp::Op;
 use crate::resp::batch::{Args, Command, Frame, Frames};
 use crate::resp::reply::{Version, Writer};
 use crate::resp::transaction::{LITERAL, TIME, Ticket};
+use quorate_core::base::level;
 use quorate_core::limits::REPLY_BYTES_MAX;
 use quorate_core::machine::Replies;
+use std::collections::BTreeMap;
 
 /// WATCH key...
 pub(super) fn watch(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
@@ -42,14 +45,16 @@ pub(super) fn exec(state: &mut State, command: &Command<'_>, mut replies: Option
         }
     }
     let Ok(Some(steps)) = admitted else { return };
-    // `admit` has checked memory for all steps together. No step may be refused on its own.
-    let memory_max = std::mem::take(&mut state.memory_max);
+    let memory_max = state.memory_max;
     for step in steps {
         let used = replies.as_ref().map_or(0, |replies| replies.bytes.len() - start);
         match (step.command_at(state.level), replies.as_deref_mut()) {
             (Some(command), None) if command.op.is_read() => {}
             (Some(command), replies) => {
-                answer(state, &command, replies, REPLY_BYTES_MAX.saturating_sub(used))
+                // `admit` has checked memory for all other steps together, so they must not be refused on their own.
+                let is_checked = level::METERING <= state.level && grows_with_data(command.op);
+                state.memory_max = if is_checked { memory_max } else { 0 };
+                answer_counted(state, &command, replies, Some(REPLY_BYTES_MAX.saturating_sub(used)));
             }
             (None, Some(replies)) => answer_local(state, &step, replies),
             (None, None) => {}
@@ -85,13 +90,47 @@ fn admit<'a>(state: &mut State, mut args: Args<'a>) -> Result<Option<Frames<'a>>
     Ok(is_unchanged.then_some(steps))
 }
 
-/// Upper bound of the logical bytes that the steps can add.
+/// Whether only the running command can tell how much memory it needs.
+fn grows_with_data(op: Op) -> bool {
+    use Op::*;
+    matches!(
+        op,
+        Copy | Rename | Renamenx | Smove | Xreadgroup | Xclaim | Xautoclaim | ModelCreate | ModelPush
+    ) || work::stores_result(op)
+        || Cost::of(op) == Cost::Metered
+}
+
+/// What the unions among the steps add at least, so that a transaction which cannot store them is refused whole.
+fn union_growth<'a>(state: &State, steps: impl Iterator<Item = Command<'a>> + Clone) -> u64 {
+    let is_union = |step: &Command<'_>| matches!(step.op, Op::Sunionstore | Op::Zunionstore);
+    if state.level < level::METERING || !steps.clone().any(|step| is_union(&step)) {
+        return 0;
+    }
+    let (stored, mut sizes) = (|key: &[u8]| state.look(key).map_or(0, Record::size), BTreeMap::new());
+    for step in steps.filter(|step| !step.op.is_read()) {
+        if is_union(&step) {
+            let sources =
+                step.keys().skip(1).map(|key| sizes.get(key).copied().unwrap_or_else(|| stored(key)));
+            let largest = sources.max();
+            sizes.extend(step.keys().next().zip(largest));
+        } else if matches!(step.op, Op::Flushall | Op::Flushdb) {
+            return 0;
+        } else {
+            // Any other write may empty its keys.
+            sizes.extend(step.keys().map(|key| (key, 0)));
+        }
+    }
+    sizes.values().sum::<u64>().saturating_sub(sizes.into_keys().map(stored).sum())
+}
+
+/// The logical bytes that must be free before the steps run.
 fn growth(state: &State, steps: Frames<'_>) -> u64 {
     // Earlier steps can create, extend or rename the source of a COPY. It is never larger than the largest record that a step has copied
     // or renamed, plus all that the steps have written.
     let (mut written, mut largest, mut copied) = (0u64, 0, 0u64);
-    for command in steps.filter_map(|step| step.command_at(state.level)) {
-        written = written.saturating_add(command.growth());
+    let steps = steps.filter_map(|step| step.command_at(state.level));
+    for command in steps.clone() {
+        written = written.saturating_add(state.growth(&command));
         if matches!(command.op, Op::Copy | Op::Rename | Op::Renamenx) {
             largest = largest.max(state.source_weight(&command));
         }
@@ -99,7 +138,7 @@ fn growth(state: &State, steps: Frames<'_>) -> u64 {
             copied = copied.saturating_add(largest).saturating_add(written);
         }
     }
-    written.saturating_add(copied)
+    written.saturating_add(copied).saturating_add(union_growth(state, steps))
 }
 
 fn answer_local(state: &State, step: &Frame<'_>, replies: &mut Replies) {

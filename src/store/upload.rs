@@ -9,11 +9,12 @@ use super::execute::{execute, refuse};
 use super::reply::Reply;
 use super::state::State;
 use super::strings::next;
+use super::work;
 use crate::resp::Op;
 use crate::resp::batch::{Args, Command, Frames};
 use crate::resp::blob::{Reference, UploadId, mark_values};
 use crate::resp::named::Name;
-use quorate_core::base::Stamp;
+use quorate_core::base::{Stamp, level};
 use quorate_core::limits::{LARGE_VALUE_BYTES_MAX, STAGED_COMMAND_BYTES_MAX};
 use quorate_core::machine::Replies;
 
@@ -50,12 +51,17 @@ fn add_chunk(state: &mut State, key: &[u8], index: usize, bytes: &[u8]) -> Outco
         return Err(CommandError::Syntax);
     }
     let mut chunks = state.look_string(key)?.map_or_else(|| Reference::encode([]), <[u8]>::to_vec);
+    state.measure(4 * work::of_bytes(chunks.len()));
     match Reference::parse(&chunks).map(Reference::count) {
         Some(count) if count == index => {}
         Some(count) if index < count => return Ok(()),
         _ => return Err(CommandError::UploadLost),
     }
-    if state.memory_max != 0 && state.is_full_by(bytes.len() as u64 + CHUNK_OVERHEAD) {
+    // The command may be one that runs in a full store, and only `STAGED` will tell.
+    let allowance =
+        STAGED_COMMAND_BYTES_MAX as u64 + state.table.timers().reserved().unused.min(state.memory_max);
+    let is_allowed = level::METERING <= state.level && state.table.blobs().staged_bytes() < allowance;
+    if state.memory_max != 0 && !is_allowed && state.is_full_by(bytes.len() as u64 + CHUNK_OVERHEAD) {
         return Err(CommandError::OutOfMemory);
     }
     if STAGED_BYTES_MAX < state.table.blobs().staged_bytes() + bytes.len() as u64 {
@@ -112,6 +118,9 @@ fn take(state: &State, mut args: Args<'_>) -> Result<(Vec<u8>, u64), CommandErro
     let fingerprint =
         next(&mut args)?.try_into().map(u64::from_le_bytes).map_err(|_| CommandError::Syntax)?;
     let whole = Reference::parse(&parts).unwrap_or_default().whole();
+    // A front end uses each chunk once. By repeating them, a short entry could stand for a command of any size.
+    let unused = if level::METERING <= state.level { upload.len() } else { usize::MAX };
+    let mut unused = unused.checked_sub(whole.len).ok_or(CommandError::Syntax)?;
     let mut body = blob::pieces(&state.table, whole).ok_or(CommandError::UploadLost)?.concat();
     let mut values = Vec::new();
     for command in Frames::new(&body).filter_map(|frame| frame.command()) {
@@ -121,6 +130,9 @@ fn take(state: &State, mut args: Args<'_>) -> Result<(Vec<u8>, u64), CommandErro
     let values: Vec<_> = values.iter().map(|value| (value.as_ptr().addr() - start, value.len())).collect();
     for (at, len) in values {
         let resolved = resolve(upload, &body[at..at + len], LARGE_VALUE_BYTES_MAX)?;
+        unused = unused
+            .checked_sub(Reference::parse(&resolved).map_or(0, Reference::len))
+            .ok_or(CommandError::Syntax)?;
         body[at..at + len].copy_from_slice(&resolved);
     }
     Ok((body, fingerprint))

@@ -1,7 +1,14 @@
-//! Limits the work of one log entry. A few bytes of `COPY`, `RENAME`, `SETRANGE` or `INCRBYFLOAT` can cost a millisecond or more on every replica.
+//! Limits the work of one log entry. A few bytes of `COPY`, `LREM` or `INCRBYFLOAT` can cost a millisecond or more on every replica.
 //!
-//! Work is counted in bytes copied. It is estimated before anything runs, from the records and the commands alone, so every replica refuses
-//! the same commands and a transaction is refused whole.
+//! One command takes time in proportion to its arguments and to the data that it names. This module bounds how often an entry repeats
+//! that. [`Cost`] says for each command whether its work is estimated before it runs or, from feature level 4 on, measured while it runs.
+//! Both follow from the records and the commands alone, so every replica refuses the same commands. A command is never cut short.
+//!
+//! The unit is a byte of a record that `COPY` copies, or a few nanoseconds. Changing a price or a limit needs a new feature level.
+
+mod cost;
+
+pub(crate) use cost::Cost;
 
 use super::blob::{CHUNK_BYTES, Value};
 use super::error::{CommandError, Outcome};
@@ -12,13 +19,15 @@ use super::record::{RECORD_OVERHEAD, Record, View};
 use super::state::State;
 use crate::resp::Op;
 use crate::resp::batch::{Command, FLOAT_BYTES_MAX};
+use crate::resp::blob::Reference;
 use crate::resp::command::Group;
+use quorate_core::base::level;
 use quorate_core::limits::VALUE_BYTES_MAX;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-/// Once an entry has done this much work, its further costly commands are refused. Changing these numbers needs a new feature level.
+/// Once an entry has done this much work, its further costly commands are refused.
 pub(super) const WORK_MAX: u64 = 64 << 20;
-/// Copying a record of at most this weight is not counted and never refused.
+/// A command that does at most this much work is not counted.
 const FREE_BYTES_MAX: u64 = 2 << 10;
 /// The work of one addition with a number that is slow to convert.
 pub(super) const SLOW_FLOAT_WORK: u64 = 256 << 10;
@@ -26,38 +35,41 @@ pub(super) const SLOW_FLOAT_WORK: u64 = 256 << 10;
 /// The work of counting one more or one fewer reference to a chunk.
 const CHUNK_REFERENCE_WORK: u64 = 256;
 
-/// Whether a command can count as work. At feature level 1 none does any.
+/// Once an entry has done this much work, its further measured commands are refused.
+pub(super) const MEASURED_MAX: u64 = 4 * WORK_MAX;
+/// No command counts as more, so that one large command cannot get the small ones of other clients refused.
+const COMMAND_WORK_MAX: u64 = 2 * WORK_MAX;
+/// Visiting the next element of a collection, finding an element, and inserting or removing one.
+pub(super) const VISIT: u64 = 4;
+pub(super) const LOOKUP: u64 = 32;
+pub(super) const EDIT: u64 = 128;
+
+/// The work of copying or comparing contiguous bytes.
+#[inline]
+pub(super) fn of_bytes(len: usize) -> u64 {
+    len as u64 / 16
+}
+
+/// The work of counting the references to the chunks of these values.
+#[inline]
+pub(super) fn of_references<'r>(references: impl IntoIterator<Item = Reference<'r>>) -> u64 {
+    references.into_iter().map(|reference| LOOKUP * reference.count() as u64).sum()
+}
+
+/// Whether a command is refused at `WORK_MAX`. At feature level 1 none does any work.
 #[inline]
 pub(super) fn is_counted(op: Op) -> bool {
-    matches!(
-        op,
-        Op::Copy
-            | Op::Rename
-            | Op::Renamenx
-            | Op::Incrbyfloat
-            | Op::Hincrbyfloat
-            | Op::Setrange
-            | Op::Flushall
-            | Op::Flushdb
-    ) || stores_result(op)
-        || is_metered(op)
+    matches!(Cost::of(op), Cost::Estimated | Cost::Metered)
 }
 
 /// Whether a command builds a collection from whole others.
 #[inline]
-fn stores_result(op: Op) -> bool {
+pub(super) fn stores_result(op: Op) -> bool {
     use Op::*;
     matches!(op, Sunionstore | Sinterstore | Sdiffstore | Zunionstore | Zinterstore | Zdiffstore)
 }
 
-/// Whether a command learns its work only while it runs, and then adds it to the entry's: scripts, JSON writes and `ZRANGESTORE`.
-#[inline]
-fn is_metered(op: Op) -> bool {
-    op == Op::Zrangestore
-        || (Op::Eval <= op && matches!(op.group(), Group::Scripting | Group::Json) && !op.is_read())
-}
-
-/// Such a command is refused like others once the entry is at its limit. A transaction was admitted whole, so it needs this second limit.
+/// A `Cost::Metered` command is refused like others once the entry is at its limit. A transaction was admitted whole, so it needs this second limit.
 pub(super) fn admit_metered(state: &State) -> Outcome {
     if state.work < 4 * WORK_MAX {
         return Ok(());
@@ -67,15 +79,71 @@ pub(super) fn admit_metered(state: &State) -> Outcome {
     ))
 }
 
-/// Charges the entry for a command outside a transaction, or refuses it.
-pub(super) fn charge(state: &mut State, command: &Command<'_>) -> Outcome {
-    let key = command.args().next().unwrap_or_default();
-    let work = work_of(state, command, Estimate::stored(state, key));
-    spend(state, 0, work)
+/// Charges the entry the estimate of a write, or refuses the write. `is_step` says that it is part of an admitted transaction.
+#[inline]
+pub(super) fn begin(state: &mut State, command: &Command<'_>, is_step: bool) -> Outcome {
+    state.measured.set(0);
+    if MEASURED_MAX <= state.work || is_counted(command.op) {
+        charge(state, command, is_step)
+    } else {
+        Ok(())
+    }
 }
 
-/// Charges the entry for all steps of a transaction, or refuses them all.
+fn charge(state: &mut State, command: &Command<'_>, is_step: bool) -> Outcome {
+    if is_step && (state.level < level::METERING || Cost::of(command.op) == Cost::Metered) {
+        return Ok(());
+    }
+    let key = command.args().next().unwrap_or_default();
+    let work = work_of(state, command, Estimate::stored(state, key));
+    if is_step {
+        let limit = if 0 < work { MEASURED_MAX } else { 2 * MEASURED_MAX };
+        if limit <= state.work {
+            return Err(CommandError::text(format!(
+                "ERR the transaction has passed the work limit of {limit} bytes, so this step was not executed; split it, or send a \
+                 pipeline without MULTI"
+            )));
+        }
+    } else {
+        admit_estimate(state, 0, work)?;
+        admit_measured(state)?;
+    }
+    state.work += work;
+    Ok(())
+}
+
+/// Charges a write its measured work, if that is more than it has paid since the entry's work was `before`.
+#[inline]
+pub(super) fn end(state: &mut State, op: Op, before: u64) {
+    let (measured, paid) = (state.measured.take(), state.work.saturating_sub(before));
+    if FREE_BYTES_MAX < measured.max(paid) && level::METERING <= state.level {
+        let most = if Cost::of(op) == Cost::Metered { COMMAND_WORK_MAX.max(paid) } else { COMMAND_WORK_MAX };
+        state.work = before + measured.max(paid).min(most);
+    }
+}
+
+pub(super) fn admit_measured(state: &State) -> Outcome {
+    if state.work < MEASURED_MAX || state.level < level::METERING {
+        return Ok(());
+    }
+    Err(CommandError::text(format!(
+        "TRYAGAIN the commands sent together exceed the work limit of {MEASURED_MAX} bytes; this command changed nothing"
+    )))
+}
+
+/// Fails if a command would handle a name of `len` bytes so many times that it alone passes the limit.
+pub(super) fn admit_repeated_name(state: &State, len: usize, times: usize) -> Outcome {
+    if len as u64 * times as u64 <= MEASURED_MAX || state.level < level::METERING {
+        return Ok(());
+    }
+    Err(CommandError::text(format!(
+        "ERR the command uses a name of {len} bytes {times} times, above the limit of {MEASURED_MAX} bytes; split it, or use a shorter name"
+    )))
+}
+
+/// Admits all steps of a transaction, or refuses them all. Below feature level 4 it also charges them.
 pub(super) fn charge_all<'a>(state: &mut State, steps: impl Iterator<Item = Command<'a>> + Clone) -> Outcome {
+    admit_measured(state)?;
     if !steps.clone().any(|step| is_counted(step.op)) {
         return Ok(());
     }
@@ -87,25 +155,28 @@ pub(super) fn charge_all<'a>(state: &mut State, steps: impl Iterator<Item = Comm
             (earlier, last) = (earlier.saturating_add(last), work);
         }
     }
-    spend(state, earlier, last)
+    admit_estimate(state, earlier, last)?;
+    if state.level < level::METERING {
+        state.work += earlier + last;
+    }
+    Ok(())
 }
 
 /// The last costly command may pass the limit, so that a record of any size can be copied.
-fn spend(state: &mut State, earlier: u64, last: u64) -> Outcome {
+fn admit_estimate(state: &State, earlier: u64, last: u64) -> Outcome {
     if WORK_MAX <= earlier {
         return Err(CommandError::TransactionTooCostly { limit: WORK_MAX });
     }
     if 0 < last && WORK_MAX <= state.work + earlier {
         return Err(CommandError::BatchTooCostly { limit: WORK_MAX });
     }
-    state.work += earlier + last;
     Ok(())
 }
 
 /// `first` describes the command's first key.
 fn work_of(state: &State, command: &Command<'_>, first: Estimate) -> u64 {
     match command.op {
-        op if is_metered(op) => 1,
+        op if Cost::of(op) == Cost::Metered => 1,
         Op::Incrbyfloat | Op::Hincrbyfloat if first.has_slow_float || adds_slow_float(state, command) => {
             SLOW_FLOAT_WORK
         }
@@ -113,7 +184,10 @@ fn work_of(state: &State, command: &Command<'_>, first: Estimate) -> u64 {
         // It copies the chunks at both ends of the range.
         Op::Setrange if first.is_large => 2 * CHUNK_BYTES as u64,
         op if stores_result(op) => {
-            let sizes = command.keys().skip(1).filter_map(|key| state.look(key)).map(Record::size);
+            let mut seen = BTreeSet::new();
+            let keys =
+                command.keys().skip(1).filter(|key| state.level < level::METERING || seen.insert(*key));
+            let sizes = keys.filter_map(|key| state.look(key)).map(Record::size);
             sizes.filter(|size| FREE_BYTES_MAX < *size).sum()
         }
         _ if first.weight <= FREE_BYTES_MAX => 0,

@@ -104,6 +104,7 @@ pub(crate) fn change(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_
         DELETE_USERS => delete_users(state, version, args).map(|count| reply.count(count)),
         _ => Err(CommandError::Syntax),
     }?;
+    state.measure(fields(state).map_or(0, Fields::weight) / 4);
     publish(state);
     Ok(())
 }

@@ -8,18 +8,17 @@ use super::tree::Reader;
 use super::{Collection, TREES_MAX, Type, of_type};
 use crate::channels::Class;
 use crate::error::CommandError;
+use crate::locator::Locator;
 use crate::record::Record;
 use crate::resp::blob::{Reference, is_reference};
 use crate::state::State;
-use crate::table::Place;
 use quorate_core::base::Stamp;
 use std::ops::Range;
 
 /// The collection at a key. The first change creates the key, and only `finish` and `clear` delete it.
 pub(crate) struct Editor<'a> {
     pub state: &'a mut State,
-    key: &'a [u8],
-    place: Place,
+    record: Locator<'a>,
     kind: Type,
     /// The collection's id.
     id: u64,
@@ -75,7 +74,17 @@ impl<'a> Editor<'a> {
     pub fn open(state: &'a mut State, key: &'a [u8], kind: Type) -> Result<Editor<'a>, CommandError> {
         let (place, found) = state.settle(key);
         let id = found.map(|record| of_type(record, kind)).transpose()?.map_or(0, |found| found.id);
-        Ok(Editor { state, key, place, kind, id, page_growth: 0, longest: 0 })
+        let record = Locator::new(&mut state.table, place, key);
+        Ok(Editor { state, record, kind, id, page_growth: 0, longest: 0 })
+    }
+    /// Like `open`, for a key that the command has settled.
+    pub fn reopen(state: &'a mut State, record: Locator<'a>, kind: Type) -> Result<Editor<'a>, CommandError> {
+        let id = record
+            .find(&state.table)
+            .map(|found| of_type(found, kind))
+            .transpose()?
+            .map_or(0, |found| found.id);
+        Ok(Editor { state, record, kind, id, page_growth: 0, longest: 0 })
     }
     /// Deletes the key, whatever its type, for a new collection.
     pub fn replacing(state: &'a mut State, key: &'a [u8], kind: Type) -> Editor<'a> {
@@ -83,7 +92,8 @@ impl<'a> Editor<'a> {
         if state.table.find(place, key).is_some() {
             state.table.remove(place, key);
         }
-        Editor { state, key, place, kind, id: 0, page_growth: 0, longest: 0 }
+        let record = Locator::new(&mut state.table, place, key);
+        Editor { state, record, kind, id: 0, page_growth: 0, longest: 0 }
     }
     pub fn exists(&self) -> bool {
         self.collection().is_some()
@@ -143,15 +153,15 @@ impl<'a> Editor<'a> {
     }
     /// Ends a command that has changed a collection that cannot be empty: reports the change, and deletes the key if nothing is left.
     pub fn finish(mut self, class: Class, event: &'static str) {
-        self.state.notify(class, event, self.key);
+        self.state.notify(class, event, self.record.key);
         if self.len() == 0 {
             self.clear();
-            self.state.notify(Class::Generic, "del", self.key);
+            self.state.notify(Class::Generic, "del", self.record.key);
         }
     }
     /// Deletes the key. This takes constant time: the pages are freed later.
     pub fn clear(&mut self) {
-        self.state.table.remove(self.place, self.key);
+        self.state.table.remove(self.record.place, self.record.key);
         self.id = 0;
     }
 
@@ -241,6 +251,7 @@ impl<'a> Editor<'a> {
     /// Splits `child`, which is at `index` of `parent`, before its entry `cut`.
     #[inline(never)]
     fn split(&mut self, parent: At, index: usize, child: At, cut: usize) -> Changed {
+        self.state.measure(self.node(child).moving_work());
         let (order, name, right, left_count) = self.write(child, |node| {
             let separator = node.separator(cut);
             (separator.order, separator.name.to_vec(), node.split_off(cut), node.total())
@@ -304,6 +315,7 @@ impl<'a> Editor<'a> {
 
     /// The large values of a node stay counted while the editor moves the node. So this and `take_page` undo what the table counts.
     fn create_page(&mut self, node: Node) -> Child {
+        self.state.measure(node.moving_work());
         let table = &mut self.state.table;
         if self.id == 0 {
             self.id = table.pages_mut().add_owner();
@@ -322,11 +334,12 @@ impl<'a> Editor<'a> {
         let node = std::mem::take(record.node_mut().expect("it is a page"));
         self.page_growth -= pages::weight(&node) as i64;
         table.blobs_mut().count_values(node.references(), 1);
+        self.state.measure(node.moving_work());
         node
     }
 
     fn collection(&self) -> Option<&Collection> {
-        of_type(self.state.table.find(self.place, self.key)?, self.kind).ok()
+        of_type(self.record.find(&self.state.table)?, self.kind).ok()
     }
     fn page(&self, number: u64) -> At {
         At::Page(Address::new(&self.state.table, self.id, number))
@@ -367,10 +380,13 @@ impl<'a> Editor<'a> {
         };
         let table = &mut self.state.table;
         table.pages_mut().add_bytes(-growth);
-        table.update(self.place, self.key, &mut apply).unwrap_or_else(|| {
+        self.record.update(table, &mut apply).unwrap_or_else(|| {
             let empty = Collection::new(self.kind);
-            table.insert(self.place, Record::collection(self.place.mark, self.key, empty, Stamp::ZERO));
-            table.update(self.place, self.key, apply).expect("it was just inserted")
+            table.insert(
+                self.record.place,
+                Record::collection(self.record.place.mark, self.record.key, empty, Stamp::ZERO),
+            );
+            self.record.update(table, apply).expect("it was just inserted")
         })
     }
 }

@@ -2,6 +2,7 @@
 
 use super::pages::NUMBER_MAX;
 use crate::resp::blob::Reference;
+use crate::work;
 use bytes::{Buf, BufMut};
 use siphasher::sip::SipHasher13;
 use std::ops::Range;
@@ -116,6 +117,14 @@ impl Node {
         let values = if self.is_leaf() { self.len() } else { 0 };
         self.entries().take(values).filter_map(|entry| Reference::parse(entry.value))
     }
+    /// The work of copying it or moving it to another page. An ordinary node is paid for by the changes that filled or emptied it.
+    pub(super) fn moving_work(&self) -> u64 {
+        if self.is_leaf() {
+            work::of_references(self.references())
+        } else {
+            work::of_bytes(self.bytes.saturating_sub(2 * BYTES_MAX))
+        }
+    }
     fn name(&self, slot: Slot) -> &[u8] {
         &self.data[slot.at as usize..][..slot.name_len as usize]
     }
@@ -194,6 +203,16 @@ impl Node {
     }
     /// Moves the entries from `index` on into a new node.
     pub(super) fn split_off(&mut self, index: usize) -> Node {
+        // A long entry stays in place, or each short one that is inserted beside it would copy it.
+        let is_short = |part: Range<usize>| {
+            let lengths = part.map(|at| self.entry(at)).map(|entry| entry.key.name.len() + entry.value.len());
+            2 * BYTES_MAX < self.bytes && lengths.sum::<usize>() < self.bytes / 16
+        };
+        if let Some(part) = [0..index, index..self.len()].into_iter().find(|part| is_short(part.clone())) {
+            let (short, is_left) = (self.copy(part.clone()), part.start == 0);
+            self.remove(part);
+            return if is_left { std::mem::replace(self, short) } else { short };
+        }
         let right = self.copy(index..self.len());
         *self = self.copy(0..index);
         right

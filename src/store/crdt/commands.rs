@@ -13,10 +13,11 @@ use crate::reply::Reply;
 use crate::resp::Op;
 use crate::resp::batch::{Args, Command};
 use crate::resp::blob::{CHUNK_BYTES, is_reference};
-use crate::resp::command::Flags;
+use crate::resp::command::{Flags, Group};
 use crate::resp::named;
 use crate::state::State;
 use crate::strings::next;
+use crate::work;
 use quorate_core::base::Stamp;
 use quorate_core::limits::BULK_BYTES_MAX;
 use quorate_core::wire::crdt::VersionVector;
@@ -55,6 +56,11 @@ pub(crate) fn run(
         return execute(state, command, reply);
     }
     check_sizes(command)?;
+    if let (Group::Hash | Group::Set, Some(key)) = (command.op.group(), command.args().next()) {
+        // The name of each item holds the key.
+        work::admit_repeated_name(state, key.len(), command.argument_count())?;
+        state.measure((key.len() * command.argument_count()) as u64);
+    }
     let run = |replica: &mut Replica, state: &mut State| {
         replica.clock = replica.clock.saturating_add(1).max(state.now.0 << 16);
         command.keys().for_each(|key| replica.expire_if_due(state, key));
@@ -175,7 +181,7 @@ impl Replica {
             Sadd => args.for_each(|member| self.assign(state, element(Kind::Member, member), &[])),
             Hdel => {
                 args.for_each(|field| self.delete(state, element(Kind::Field, field), self.clock));
-                view::reveal(state, key);
+                view::reveal(self, state, key);
             }
             Srem => args.for_each(|member| self.delete(state, element(Kind::Member, member), self.clock)),
             Del | Unlink => std::iter::once(key)
@@ -220,6 +226,10 @@ impl Replica {
     }
 
     fn delete_items(&mut self, state: &mut State, key: &[u8], time: u64, is_chosen: fn(Kind) -> bool) {
+        if !self.may_have_elements(key) {
+            let kinds = [Kind::String, Kind::Deadline].into_iter().filter(|kind| is_chosen(*kind));
+            return kinds.for_each(|kind| self.delete(state, Name::of(key, kind), time));
+        }
         let live = items::of_key(state, key, Kind::String)
             .filter(|(name, item)| is_chosen(name.kind) && !item.is_deleted());
         let live: Vec<(Kind, Vec<u8>)> = live.map(|(name, _)| (name.kind, name.element.to_vec())).collect();
@@ -262,6 +272,7 @@ impl Replica {
         if args.next().is_some_and(|mode| !is(mode, "ASYNC") && !is(mode, "SYNC")) || args.next().is_some() {
             return Err(CommandError::Syntax);
         }
+        state.measure(work::EDIT * items::reader(state).len() as u64);
         // A deletion replaces an item, so the ranks stay.
         for rank in 0..items::reader(state).len() {
             let encoded = items::reader(state).tree(ITEMS).at(rank).map(|entry| entry.key.name.to_vec());

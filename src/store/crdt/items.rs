@@ -12,6 +12,7 @@ use super::item::{Change, Content, Item, Kind, Name, Version};
 use crate::blob::PREFIX;
 use crate::collection::{self, Editor, Key, Reader, Type};
 use crate::state::State;
+use crate::work;
 use bytes::{Buf, BufMut};
 use quorate_core::base::NodeId;
 use quorate_core::wire::crdt::{Dot, VersionVector};
@@ -36,11 +37,16 @@ fn order(key: &[u8]) -> u64 {
     Key::hashed(key).order
 }
 
+fn decode(state: &State, name: Name<'_>, bytes: &[u8]) -> Item {
+    state.measure(work::LOOKUP + work::of_bytes(name.key.len() + name.element.len() + bytes.len()));
+    Item::decode(bytes)
+}
+
 pub(super) fn get(state: &State, name: Name<'_>) -> Item {
     reader(state)
         .tree(ITEMS)
         .get(Key::new(order(name.key), &name.encode()))
-        .map(Item::decode)
+        .map(|bytes| decode(state, name, bytes))
         .unwrap_or_default()
 }
 
@@ -51,7 +57,7 @@ pub(super) fn of_key<'s>(state: &'s State, key: &[u8], from: Kind) -> impl Itera
     tree.range(first..tree.len()).map_while(move |entry| {
         Name::decode(entry.key.name)
             .filter(|name| name.key == key)
-            .map(|name| (name, Item::decode(entry.value)))
+            .map(|name| (name, decode(state, name, entry.value)))
     })
 }
 
@@ -68,6 +74,24 @@ impl Replica {
             let item = Item::decode(entry.value);
             item.dots().for_each(|dot| self.tree.toggle(entry.key.order, dot, before));
             self.tombstones.extend(item.tombstones().map(|version| (version.dot, entry.key.name.into())));
+            if let Some(name) = Name::decode(entry.key.name) {
+                self.count_element(entry.key.order, name.kind, &Item::default(), &item);
+            }
+        }
+    }
+
+    /// False if all fields and members of the key are deleted. That spares a walk over their tombstones.
+    pub(super) fn may_have_elements(&self, key: &[u8]) -> bool {
+        self.elements.contains_key(&order(key))
+    }
+
+    fn count_element(&mut self, order: u64, kind: Kind, old: &Item, new: &Item) {
+        if matches!(kind, Kind::Field | Kind::Member) && old.is_deleted() != new.is_deleted() {
+            let count = self.elements.entry(order).or_default();
+            *count = if new.is_deleted() { *count - 1 } else { *count + 1 };
+            if *count == 0 {
+                self.elements.remove(&order);
+            }
         }
     }
 
@@ -81,7 +105,8 @@ impl Replica {
 
     /// Replaces the item `old`. Call it before the vector includes the new versions.
     pub(super) fn put(&mut self, state: &mut State, name: Name<'_>, old: &Item, new: &Item) {
-        let (order, name, total) = (order(name.key), name.encode(), self.vector.total());
+        let (order, kind, name, total) = (order(name.key), name.kind, name.encode(), self.vector.total());
+        self.count_element(order, kind, old, new);
         old.dots().chain(new.dots()).for_each(|dot| self.tree.toggle(order, dot, total));
         old.tombstones().for_each(|version| _ = self.tombstones.remove(&version.dot));
         self.tombstones.extend(new.tombstones().map(|version| (version.dot, name[..].into())));

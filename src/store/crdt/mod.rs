@@ -57,6 +57,8 @@ pub(crate) struct Replica {
     tree: MerkleTree,
     /// Invariant: the dot and the item's name of each of `Item::tombstones`.
     tombstones: BTreeMap<Dot, Box<[u8]>>,
+    /// Invariant: for each hash of a key, the number of its fields and members that are not deleted, if there are any.
+    elements: BTreeMap<u64, usize>,
     /// The vector before the own writes that are not yet sent, and their changes.
     unsent: Option<(VersionVector, Vec<u8>)>,
     job: Option<repair::Job>,
@@ -79,6 +81,7 @@ impl Replica {
             vector: VersionVector::default(),
             tree: MerkleTree::new(state.table.key_check(), state.table.bits()),
             tombstones: BTreeMap::new(),
+            elements: BTreeMap::new(),
             unsent: None,
             job: None,
             reported: Report::default(),

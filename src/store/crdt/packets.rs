@@ -92,7 +92,7 @@ impl Replica {
         if !new.dots().eq(old.dots()) {
             self.put(state, name, &old, &new);
             let now = std::mem::replace(&mut state.now, Stamp::ZERO);
-            view::update(state, name, &old, &new);
+            view::update(self, state, name, &old, &new);
             state.now = now;
         }
     }

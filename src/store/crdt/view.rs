@@ -1,7 +1,7 @@
 //! Keeps a key's ordinary record equal to what its items say, after a merge.
 
 use super::item::{Item, Kind, Name, Version};
-use super::items;
+use super::{Replica, items};
 use crate::channels::Class;
 use crate::collection::Type;
 use crate::record::View;
@@ -22,7 +22,7 @@ fn shown(state: &State, key: &[u8]) -> Option<Kind> {
 }
 
 /// An item has changed. No record may count as expired meanwhile, or it would vanish without its items.
-pub(super) fn update(state: &mut State, name: Name<'_>, old: &Item, new: &Item) {
+pub(super) fn update(replica: &Replica, state: &mut State, name: Name<'_>, old: &Item, new: &Item) {
     let (key, value) = (name.key, new.visible());
     if name.kind != Kind::Deadline && old.visible() != value {
         match (value, shown(state, key)) {
@@ -35,7 +35,7 @@ pub(super) fn update(state: &mut State, name: Name<'_>, old: &Item, new: &Item) 
             }
             (None, shown) if shown == Some(name.kind) => {
                 hide(state, name);
-                reveal(state, key);
+                reveal(replica, state, key);
             }
             (None, _) => {}
         }
@@ -49,8 +49,8 @@ pub(super) fn update(state: &mut State, name: Name<'_>, old: &Item, new: &Item) 
 }
 
 /// If the key has no record, shows its items of the next type. Only concurrent writes leave any.
-pub(super) fn reveal(state: &mut State, key: &[u8]) {
-    if state.look(key).is_some() {
+pub(super) fn reveal(replica: &Replica, state: &mut State, key: &[u8]) {
+    if state.look(key).is_some() || !replica.may_have_elements(key) {
         return;
     }
     let elements = items::of_key(state, key, Kind::Field).filter(|(name, _)| name.kind != Kind::Deadline);

@@ -5,9 +5,10 @@
 //! in that number yet: the store has a last bound of its own (`config::limits::BATCH_REPLIES_MAX`).
 
 mod collections;
+mod work;
 
 use crate::resp::Op;
-use crate::resp::batch::{FLOAT_BYTES_MAX, creates, growth_max, rename_growth};
+use crate::resp::batch::{FLOAT_BYTES_MAX, creates, growth_max, may_pass_limit, rename_growth};
 use crate::resp::blob::CHUNK_BYTES;
 use crate::resp::command::Group;
 use quorate_core::base::Number;
@@ -43,6 +44,8 @@ pub(super) struct Largest {
     sent: [Sent; 2],
     /// The number of a write batch. Invariant: every write before the last epoch is settled, so the store's numbers know of it.
     epoch: u64,
+    /// Whether the group is known to be below feature level 4.
+    pub is_unmetered: bool,
 }
 
 /// The longest arguments of some writes.
@@ -155,12 +158,18 @@ impl Largest {
     /// The logical bytes that a command may add to the store, as far as this node can tell. The store checks again. `size` is its
     /// `batch_bytes` and the number of its arguments with the name.
     #[inline]
-    pub fn growth<'a>(&self, op: Op, size: (usize, usize), mut args: impl Iterator<Item = &'a [u8]>) -> u64 {
+    pub fn growth<'a>(
+        &self,
+        op: Op,
+        size: (usize, usize),
+        mut args: impl Iterator<Item = &'a [u8]> + Clone,
+    ) -> u64 {
         if !op.may_grow() {
             return 0;
         }
         let (bytes, count) = size;
         match op {
+            _ if may_pass_limit(op, args.clone()) && !self.is_unmetered => 0,
             Op::Rename | Op::Renamenx => rename_growth(args),
             Op::Xgroup => u64::from(creates(args)) * growth_max(bytes, count, None),
             Op::Copy => growth_max(bytes, count, None) + self.stored_record(args.next().unwrap_or_default()),
@@ -169,7 +178,7 @@ impl Largest {
         }
     }
 
-    /// Upper bound of the bytes of the reply to a command.
+    /// Upper bound of the bytes of the reply to a command, and what stands for its work (`work`).
     #[inline]
     pub fn reply<'a>(&self, op: Op, args: impl Iterator<Item = &'a [u8]> + Clone) -> u64 {
         use Op::*;
@@ -202,7 +211,12 @@ impl Largest {
             FtSearch | FtAggregate | FtInfo | FtList => {
                 super::search::reply_bytes(op, args, self.record, self.memory + self.growth)
             }
-            Randomkey => self.key + SMALL_BYTES,
+            Randomkey => self.key + SMALL_BYTES + self.work(op, args),
+            Append | Setrange | Copy | Rename | Renamenx | ModelCreate => SMALL_BYTES + self.work(op, args),
+            Lrem | Linsert | Lpos | Sintercard | Zintercard | Sunionstore | Sinterstore | Sdiffstore
+            | Zunionstore | Zinterstore | Zdiffstore | Zrangestore => {
+                self.collection(op, args.clone()) + self.work(op, args)
+            }
             Scan => self.scan(args),
             Keys => self.memory + self.growth + SMALL_BYTES,
             _ if op == Hrandfield || matches!(op.group(), Group::List | Group::Set | Group::SortedSet) => {

@@ -129,6 +129,7 @@ impl Group {
         self.memory = view.extent.memory.get();
         let writes = &gather.writes;
         self.largest.hear(&view.extent, writes.settled(), writes.number(), gather.pending_growth());
+        self.largest.is_unmetered = (level::FIRST..level::METERING).contains(&view.level.get());
         self.is_loading = view.loaded.get() == 0;
         self.is_repairing = are_reads_stopped || view.repairing.get() != 0;
         self.used = turn;

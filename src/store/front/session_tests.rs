@@ -249,6 +249,30 @@ fn memory_and_flight_have_bounds_with_errors_of_their_own() {
 }
 
 #[test]
+fn a_pipeline_of_costly_commands_is_spread_over_batches() {
+    for (record, batches) in [(1000, 1), (30 << 20, 3)] {
+        let mut client = Client::new();
+        client.desk.view.facts.extent.largest_record.set(record);
+        client.desk.refresh(&Settled::default());
+        assert_eq!(client.run(&b"LREM l 0 x\r\n".repeat(6)).commands, 6);
+        client.leave();
+        assert_eq!(client.demands.len(), batches);
+    }
+}
+
+#[test]
+fn from_level_4_on_a_full_store_decides_about_vectors_and_longer_names() {
+    for (level, refused) in [(3, 2), (4, 0)] {
+        let mut client = Client::new();
+        client.set_memory_max(1000);
+        client.desk.view.facts.level.set(level);
+        client.desk.view.facts.extent.memory.set(1000);
+        client.desk.refresh(&Settled::default());
+        assert_eq!(client.ask("MODEL.PUSH m 0 0 AAAA\r\nRENAME a longer").matches("-OOM").count(), refused);
+    }
+}
+
+#[test]
 fn offsets_that_a_client_makes_up_overflow_no_sum() {
     let mut client = Client::new();
     for _ in 0..3 {

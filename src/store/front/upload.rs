@@ -51,6 +51,8 @@ pub(super) struct Upload {
     fingerprint: Option<(blake3::Hasher, usize)>,
     /// What the command may add to the store beside its large values.
     growth: u64,
+    /// Whether the command runs in a full store, so that its chunks must be admitted too.
+    may_pass_limit: bool,
     /// The connection's `planned` before the chunk at which sending began or began again, and that chunk's index.
     start: (u64, usize),
     /// How often it has gone back to that chunk.
@@ -235,6 +237,7 @@ impl Session {
             target: (group.id, desk.groups.version()),
             fingerprint: (op == Op::Once && 0 < value_bytes).then(Default::default),
             growth: cost.growth.saturating_sub(value_bytes as u64),
+            may_pass_limit: cost.growth == 0 && !desk.groups[handle].largest.is_unmetered,
             layout,
             next: 0,
             start: (self.planned, 0),
@@ -273,7 +276,8 @@ impl Session {
                 Err(Stop::Waiting)
             } else {
                 let index = (upload.next as u32).to_le_bytes();
-                let cost = Cost { growth: chunk.len() as u64, reply: SMALL_BYTES };
+                let growth = if upload.may_pass_limit { 0 } else { chunk.len() as u64 };
+                let cost = Cost { growth, reply: SMALL_BYTES };
                 desk.send_internal((handle, Road::Write), Purpose::Chunk, cost, &[&upload.id, &index, chunk])
             };
             match sent {

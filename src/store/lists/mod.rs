@@ -9,8 +9,10 @@ use crate::numbers::integer;
 use crate::reply::Reply;
 use crate::resp::Op;
 use crate::resp::batch::Args;
+use crate::resp::blob::Reference;
 use crate::state::State;
 use crate::strings::next;
+use crate::work;
 
 const ELEMENTS: usize = 0;
 const ENDS: [&str; 2] = ["LEFT", "RIGHT"];
@@ -127,6 +129,7 @@ fn lmove(state: &mut State, op: Op, mut args: Args<'_>, reply: &mut Reply<'_>) -
         reply.null();
         return Ok(());
     };
+    state.measure(2 * (work::of_bytes(element.len()) + work::of_references(Reference::parse(&element))));
     // Pushing first checks the destination's type, and keeps the expiry of a list that is moved onto itself.
     let mut list = Editor::open(state, destination, Type::List)?;
     list.insert_at(ELEMENTS, if to_right { list.len() } else { 0 }, &element);
@@ -182,18 +185,25 @@ impl<'a> Search<'a> {
 
     /// The ranks of the matches, in the order in which they were found.
     fn ranks(&self, state: &State, tree: Tree<'_>, reply: &mut Reply<'_>) -> Vec<usize> {
-        let (len, mut compared) = (tree.len(), 0);
+        let (len, mut compared, mut bytes_read) = (tree.len(), 0, 0);
         let entries = tree.directed(0..len, self.is_from_right).take(self.compared_max).enumerate();
         let matches = entries.filter(|(_, entry)| {
             compared += 1;
             match Value::of(entry.value, state.level) {
-                Value::Inline(bytes) => bytes == self.element,
-                large => large.equals(&state.table, self.element),
+                Value::Inline(bytes) => {
+                    bytes_read += if bytes.len() == self.element.len() { bytes.len() } else { 0 };
+                    bytes == self.element
+                }
+                large => {
+                    bytes_read += entry.value.len() + self.element.len();
+                    large.equals(&state.table, self.element)
+                }
             }
         });
         let ranks = matches.map(|(step, _)| if self.is_from_right { len - 1 - step } else { step });
         let ranks = ranks.skip(self.skipped).take(self.count).collect();
         reply.looked_at(compared);
+        state.measure(work::VISIT * compared as u64 + work::of_bytes(bytes_read));
         ranks
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! No command runs between the steps of a [`Job`], so the model cannot change under it.
 
-use super::layout::{Model, Round};
+use super::layout::{Model, Round, Settings};
 use super::push::now;
 use super::vectors::{self, CHUNK_VALUES, Vector};
 use crate::Keyspace;
@@ -22,6 +22,7 @@ const INLINE_WORK_MAX: u64 = 8 << 20;
 /// The selection among the vectors costs as much as this many coordinates, and storing a coordinate as much as this many pairs.
 const SELECTION_COORDINATES: u64 = 2048;
 const STORING_PAIRS: u64 = 64;
+const PAIRS_PER_WORK: u64 = 64;
 const PUBLISHED_KEY_BYTES_MAX: usize = 256;
 
 /// The aggregations of one replica. No part of the state.
@@ -109,10 +110,18 @@ fn begin_due(state: &mut State) -> Option<Box<Job>> {
     job.map(Box::new)
 }
 
+fn round_pairs(settings: &Settings, coordinates: usize) -> u64 {
+    ((settings.workers as u64).pow(2) + STORING_PAIRS) * (coordinates as u64 + SELECTION_COORDINATES)
+}
+
+/// Charges the running command for rounds that may be aggregated after its entry.
+pub(super) fn measure_rounds(state: &State, settings: &Settings, rounds: u64, coordinates: usize) {
+    state.measure(rounds.saturating_mul(round_pairs(settings, coordinates) / PAIRS_PER_WORK));
+}
+
 /// Aggregates the closed rounds of a model at once if that is quick, so that the next command of the batch sees the result.
 pub(super) fn aggregate_if_small(state: &mut State, key: &[u8], model: &Model) {
-    let (workers, dimension) = (model.settings.workers as u64, model.settings.dimension as u64);
-    let work = (workers * workers + STORING_PAIRS) * (dimension + SELECTION_COORDINATES);
+    let work = round_pairs(&model.settings, model.settings.dimension);
     for _ in model.aggregated..model.open {
         if INLINE_WORK_MAX < state.work + work {
             return;
@@ -183,7 +192,8 @@ fn aggregate_window(
     let (chunk, offset) = (start / CHUNK_VALUES, start % CHUNK_VALUES);
     let length = CHUNK_VALUES.min(model.settings.dimension - chunk * CHUNK_VALUES);
     let end = length.min(offset + (STEP_WORK / members.len().pow(2)).next_multiple_of(BLOCK));
-    let window = |vector| &vectors::chunk(state, key, vector, chunk, length)[4 * offset..4 * end];
+    let read = vectors::chunks_at(state, key, chunk, length);
+    let window = |vector| &read(vector)[4 * offset..4 * end];
     let inputs: Vec<&[u8]> =
         members.iter().map(|worker| window(Vector::Input { round, worker: *worker })).collect();
     aggregation.step_window(&inputs, round.checked_sub(1).map(|previous| window(Vector::Aggregate(previous))))
@@ -197,7 +207,7 @@ impl Storing {
         self.hasher.update(bytes);
         self.aggregate.push(state, bytes);
         if let Some(rate) = model.settings.rate {
-            let copy = |vector| vectors::chunk(state, key, vector, self.next, values.len()).to_vec();
+            let copy = |vector| vectors::chunks_at(state, key, self.next, values.len())(vector).to_vec();
             let (mut parameters, mut velocity) =
                 (copy(Vector::Parameters(round)), copy(Vector::Velocity(round)));
             Descent { rate, momentum: model.settings.momentum.unwrap_or(0.0) }.apply(

@@ -11,6 +11,7 @@
 
 use super::error::ModelError;
 use crate::error::CommandError;
+use crate::fields::Fields;
 use crate::record::Kind;
 use crate::state::State;
 use bytes::{Buf, BufMut};
@@ -77,11 +78,27 @@ pub(super) fn field<'s>(state: &'s State, key: &[u8], name: &[u8]) -> Option<&'s
     state.look_object(key, Kind::Model).ok()??.get(state.table.field_mark(name), name)
 }
 
+impl Settings {
+    /// The number of closed rounds that are kept.
+    pub fn retained(&self) -> u64 {
+        RETAINED + self.staleness
+    }
+
+    /// The length of a round's field.
+    pub fn round_bytes(&self) -> usize {
+        ROUND_BYTES + self.workers * WORKER_BYTES
+    }
+}
+
 impl Model {
     pub fn load(state: &State, key: &[u8]) -> Result<Model, CommandError> {
         let fields = state.look_object(key, Kind::Model)?.ok_or(CommandError::NoSuchKey)?;
-        let head = fields.items().first().filter(|head| head.name() == HEAD);
-        Ok(head.and_then(|head| Model::decode(head.value())).ok_or(ModelError::Corrupt)?)
+        Ok(Model::of(fields).ok_or(ModelError::Corrupt)?)
+    }
+
+    /// `None` if the record is corrupt.
+    pub fn of(fields: &Fields) -> Option<Model> {
+        Model::decode(fields.items().first().filter(|head| head.name() == HEAD)?.value())
     }
 
     /// Creates the record if there is none.
@@ -135,7 +152,7 @@ impl Model {
 
     /// The oldest retained round, and with a rate the oldest retained version.
     pub fn oldest(&self) -> u64 {
-        self.aggregated.saturating_sub(RETAINED + self.settings.staleness)
+        self.aggregated.saturating_sub(self.settings.retained())
     }
 
     /// The newest version of the parameters.
@@ -153,7 +170,7 @@ impl Model {
     pub fn round(&self, state: &State, key: &[u8], number: u64) -> Round {
         let count = self.settings.workers;
         let bytes = field(state, key, &round_name(number));
-        let Some(mut bytes) = bytes.filter(|bytes| bytes.len() == ROUND_BYTES + count * WORKER_BYTES) else {
+        let Some(mut bytes) = bytes.filter(|bytes| bytes.len() == self.settings.round_bytes()) else {
             return Round {
                 first_at: Stamp::ZERO,
                 digest: [0; 32],

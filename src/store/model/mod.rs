@@ -3,19 +3,21 @@
 //! - `options` parses `MODEL.CREATE`, `push` adds vectors and closes rounds, and `read` answers the three reads.
 //! - `job` aggregates a closed round in steps. A small round is aggregated within the command that closes it. Any other becomes the
 //!   entry's work (`StateMachine::has_work`), so it is complete before the next entry, read, snapshot or digest.
-//! - `layout` has the fields of the record, and `vectors` stores the vectors.
+//! - `layout` has the fields of the record, and `vectors` stores the vectors. `memory` reserves space for them.
 //!
 //! The limits and error texts of this module are replicated behaviour. Changing one needs a new feature level.
 
 mod error;
 mod job;
 mod layout;
+mod memory;
 mod options;
 mod push;
 mod read;
 mod vectors;
 
 pub(crate) use job::{Progress, has_work, work_step};
+pub(crate) use memory::{admit_copy, reservation};
 
 use crate::error::{CommandError, Outcome};
 use crate::numbers::parse_i64;

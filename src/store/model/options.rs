@@ -3,12 +3,13 @@
 use super::error::ModelError;
 use super::layout::{META, Model, Settings};
 use super::vectors::{self, Vector};
-use super::{number, quoted};
-use crate::blob::Builder;
+use super::{memory, number, quoted};
+use crate::blob::{Builder, CHUNK_BYTES};
 use crate::error::{CommandError, Outcome};
 use crate::record::Kind;
 use crate::resp::batch::Args;
 use crate::state::State;
+use crate::work;
 use quorate_core::base::Stamp;
 use quorate_learn::aggregate::{self, Method, Rule, VECTORS_MAX};
 
@@ -85,6 +86,7 @@ pub(super) fn create(state: &mut State, key: &[u8], args: Args<'_>) -> Outcome {
     if state.look_object(key, Kind::Model)?.is_some() {
         return Err(ModelError::Exists.into());
     }
+    memory::admit_model(state, settings.reserved_bytes())?;
     let (timer, opened_at, clients) = (Stamp::ZERO, Stamp::ZERO, vec![0; settings.workers]);
     Model { settings, timer, open: 0, opened_at, aggregated: 0, clients }.save(state, key);
     if let Some(meta) = meta {
@@ -94,7 +96,10 @@ pub(super) fn create(state: &mut State, key: &[u8], args: Args<'_>) -> Outcome {
         Some(init) => vectors::put(state, key, Vector::Parameters(0), init),
         None => {
             let mut zeros = Builder::default();
-            zeros.push_zeros(state, 4 * settings.dimension);
+            let bytes = 4 * settings.dimension;
+            state
+                .measure(bytes.min(2 * CHUNK_BYTES) as u64 / 4 + work::LOOKUP * (bytes / CHUNK_BYTES) as u64);
+            zeros.push_zeros(state, bytes);
             vectors::put_built(state, key, Vector::Parameters(0), zeros);
         }
     }

@@ -3,7 +3,7 @@
 use super::error::ModelError;
 use super::layout::Model;
 use super::vectors::{self, Vector};
-use super::{NUMBER_MAX, job, number};
+use super::{NUMBER_MAX, job, memory, number};
 use crate::error::Outcome;
 use crate::resp::batch::Args;
 use crate::state::State;
@@ -49,6 +49,7 @@ pub(super) fn push(state: &mut State, key: &[u8], mut args: Args<'_>) -> Outcome
     if counted.workers[worker].lag.replace(lag).is_some_and(|other| other <= lag) {
         return Err(ModelError::Superseded { worker, round, open }.into());
     }
+    memory::admit_vector(state, &settings, open < round)?;
     if counted.first_at == Stamp::ZERO {
         counted.first_at = now(state);
     }
@@ -58,6 +59,8 @@ pub(super) fn push(state: &mut State, key: &[u8], mut args: Args<'_>) -> Outcome
     counted.save(state, key, target);
     vectors::put(state, key, Vector::Input { round: target, worker }, vector);
     model.close_rounds(state, key);
+    // The bytes of the vectors pay for their coordinates, but not for the selection among them.
+    job::measure_rounds(state, &settings, model.open - open, 0);
     job::aggregate_if_small(state, key, &model);
     Ok(())
 }

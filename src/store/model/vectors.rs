@@ -106,17 +106,25 @@ pub(super) fn remove(state: &mut State, key: &[u8], vector: Vector) {
     }
 }
 
-/// The chunk `index`, which has `values` values. An absent vector, such as the first velocity, is zeros.
-pub(super) fn chunk<'s>(
+/// Reads the chunk `index`, which has `values` values, of any vector. An absent one, such as the first velocity, is zeros.
+pub(super) fn chunks_at<'s>(
     state: &'s State,
     key: &[u8],
-    vector: Vector,
     index: usize,
     values: usize,
-) -> &'s [u8] {
-    let stored =
-        field(state, key, &vector.name()).and_then(|stored| value_of(stored).chunk(&state.table, index));
-    stored.filter(|chunk| chunk.len() == 4 * values).unwrap_or(&ZEROS[..4 * values])
+) -> impl Fn(Vector) -> &'s [u8] + use<'s> {
+    let fields = state.look_object(key, Kind::Model).ok().flatten();
+    move |vector| {
+        let name = vector.name();
+        let stored = fields.and_then(|fields| fields.get(state.table.field_mark(&name), &name));
+        let chunk = stored.and_then(|stored| value_of(stored).chunk(&state.table, index));
+        chunk.filter(|chunk| chunk.len() == 4 * values).unwrap_or(&ZEROS[..4 * values])
+    }
+}
+
+/// Whether the field with this name holds a worker's vector.
+pub(super) fn is_input(name: &[u8]) -> bool {
+    name.starts_with(b"i")
 }
 
 pub(super) fn reply(

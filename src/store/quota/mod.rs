@@ -7,6 +7,7 @@ mod usage;
 pub(crate) use usage::Usage;
 
 use crate::error::{CommandError, Outcome};
+use crate::memory::Limit;
 use crate::resp::acl::{Quota, User};
 use crate::resp::batch::Command;
 use crate::resp::blob::{CHUNK_BYTES, is_reference, mark_values};
@@ -46,13 +47,16 @@ impl MemoryQuota {
         }
     }
 
-    /// Whether this many more bytes would pass the quota. The large values of a staged command are not part of `growth`.
+    /// The quota, if it `refuses` the command. The large values of a staged command count as used.
     #[inline(never)]
-    pub fn is_full_by(&self, state: &State, growth: u64) -> bool {
-        let used: u64 = self.prefixes.iter().map(|prefix| state.table.usage().of(prefix)).sum();
-        let is_full = self.bytes < (used + running_chunks(state).len() as u64).saturating_add(growth);
-        self.is_exceeded.set(self.is_exceeded.get() || is_full);
-        is_full
+    pub fn find_limit(&self, state: &State, refuses: impl Fn(Limit) -> bool) -> Option<Limit> {
+        let used = running_chunks(state).len() as u64;
+        let mut limit = Limit { bytes: self.bytes, used, reserved: Default::default() };
+        for (bytes, reserved) in self.prefixes.iter().map(|prefix| state.table.usage().of(prefix)) {
+            limit.used += bytes;
+            limit.reserved.count(reserved, 1);
+        }
+        refuses(limit).then_some(limit).inspect(|_| self.is_exceeded.set(true))
     }
 
     /// Makes an error that the quota has caused name it. `reply` is the batch's replies, and where the last one starts.

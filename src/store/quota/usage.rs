@@ -2,6 +2,8 @@
 //!
 //! Each sum is a function of the records. So replicas may track different prefixes, and still decide alike.
 
+use crate::memory::Reservation;
+use crate::model;
 use crate::named::records::is_hidden;
 use crate::record::{Record, View};
 use crate::resp::blob::Reference;
@@ -12,15 +14,16 @@ const PREFIXES_MAX: usize = 32 << 10;
 
 #[derive(Default, PartialEq, Eq, Debug)]
 pub(crate) struct Usage {
-    bytes: BTreeMap<Vec<u8>, u64>,
+    /// What the keys of each prefix store, and what their models reserve.
+    bytes: BTreeMap<Vec<u8>, (u64, Reservation)>,
     /// The lengths of those prefixes.
     lengths: BTreeSet<usize>,
 }
 
 impl Usage {
     /// 0 for a prefix that is not tracked.
-    pub fn of(&self, prefix: &[u8]) -> u64 {
-        self.bytes.get(prefix).copied().unwrap_or(0)
+    pub fn of(&self, prefix: &[u8]) -> (u64, Reservation) {
+        self.bytes.get(prefix).copied().unwrap_or_default()
     }
 
     /// Tracks these prefixes from now on. It reads all records if one of them is new.
@@ -32,7 +35,7 @@ impl Usage {
             *self = Usage::default();
         }
         let mut new = Usage {
-            bytes: prefixes.iter().map(|prefix| (prefix.clone(), 0)).collect(),
+            bytes: prefixes.iter().map(|prefix| (prefix.clone(), Default::default())).collect(),
             lengths: prefixes.iter().map(Vec::len).collect(),
         };
         records.for_each(|record| new.count(record, 1));
@@ -52,15 +55,16 @@ impl Usage {
     fn count_tracked(&mut self, record: &Record, sign: i64) {
         let key = record.key();
         for length in self.lengths.range(..=key.len()).filter(|_| !is_hidden(key)) {
-            if let Some(bytes) = self.bytes.get_mut(&key[..*length]) {
+            if let Some((bytes, reserved)) = self.bytes.get_mut(&key[..*length]) {
                 *bytes = bytes.wrapping_add_signed(sign * size(record) as i64);
+                reserved.count(model::reservation(record).unwrap_or_default(), sign);
             }
         }
     }
 
     /// The table has lost all records.
     pub fn clear(&mut self) {
-        self.bytes.values_mut().for_each(|bytes| *bytes = 0);
+        self.bytes.values_mut().for_each(|bytes| *bytes = Default::default());
     }
 
     /// Panics unless it describes these records.

@@ -25,6 +25,13 @@ pub(crate) fn rename_growth<'a>(mut args: impl Iterator<Item = &'a [u8]>) -> u64
     to.saturating_sub(from) as u64
 }
 
+/// Whether a command that can grow is nevertheless submitted to a full store, from feature level 4 on. It checks the memory itself.
+#[inline]
+pub(crate) fn may_pass_limit<'a>(op: Op, args: impl Iterator<Item = &'a [u8]>) -> bool {
+    const RENAME_GROWTH_MAX: u64 = 1024;
+    op == Op::ModelPush || matches!(op, Op::Rename | Op::Renamenx) && rename_growth(args) <= RENAME_GROWTH_MAX
+}
+
 /// Whether an `XGROUP` adds something. Its other subcommands must work when memory is full.
 pub(crate) fn creates<'a>(mut args: impl Iterator<Item = &'a [u8]>) -> bool {
     args.next().and_then(|name| name.get(..6)).is_some_and(|start| start.eq_ignore_ascii_case(b"CREATE"))

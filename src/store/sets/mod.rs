@@ -7,6 +7,8 @@ use crate::collection::args::{self, is};
 use crate::collection::random::{self, Sample};
 use crate::collection::{self, Editor, Key, Reader, Tree, Type};
 use crate::error::{CommandError, Outcome};
+use crate::memory;
+use crate::record::RECORD_OVERHEAD;
 use crate::reply::Reply;
 use crate::resp::Op;
 use crate::resp::batch::Args;
@@ -121,6 +123,9 @@ fn smove(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcom
     }
     let is_member = tree.get(key).is_some();
     if is_member && source != destination {
+        if state.look(destination).is_none() {
+            memory::admit_within_margin(state, RECORD_OVERHEAD + destination.len() as u64)?;
+        }
         let mut set = Editor::open(state, source, Type::Set)?;
         set.remove(MEMBERS, key);
         set.finish(Class::Set, "srem");
@@ -135,15 +140,16 @@ fn smove(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcom
 
 fn sources<'s, 'k>(
     state: &'s State,
+    op: Op,
     keys: impl Iterator<Item = &'k [u8]>,
 ) -> Result<Vec<Source<'s>>, CommandError> {
-    algebra::sources(keys, |key| members(state, key))
+    algebra::sources((op, state.level), keys, |key| members(state, key))
 }
 
 /// SUNION, SINTER or SDIFF key...
 fn combine(state: &State, op: Op, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let how = (Operation::of(op), Aggregate::Sum);
-    let members = algebra::combine(how, &mut sources(state, args)?, usize::MAX, reply);
+    let members = algebra::combine(state, how, &mut sources(state, op, args)?, usize::MAX, reply);
     reply.set(members.len());
     members.into_iter().for_each(|(key, _)| reply.bulk(key.name));
     Ok(())
@@ -152,8 +158,13 @@ fn combine(state: &State, op: Op, args: Args<'_>, reply: &mut Reply<'_>) -> Outc
 /// SUNIONSTORE, SINTERSTORE or SDIFFSTORE destination key...
 fn store(state: &mut State, op: Op, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let (destination, operation) = (next(&mut args)?, Operation::of(op));
-    let members =
-        algebra::combine((operation, Aggregate::Sum), &mut sources(state, args)?, usize::MAX, reply);
+    let members = algebra::combine(
+        state,
+        (operation, Aggregate::Sum),
+        &mut sources(state, op, args)?,
+        usize::MAX,
+        reply,
+    );
     let members = algebra::owned(members);
     let event = match operation {
         Operation::Union => "sunionstore",
@@ -178,7 +189,7 @@ fn sintercard(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outco
         limit = args::limit(args.next().filter(|_| is(option, "LIMIT")).ok_or(CommandError::Syntax)?)?;
     }
     let how = (Operation::Intersection, Aggregate::Sum);
-    let count = algebra::combine(how, &mut sources(state, keys)?, limit, reply).len();
+    let count = algebra::combine(state, how, &mut sources(state, Op::Sintercard, keys)?, limit, reply).len();
     reply.count(count);
     Ok(())
 }

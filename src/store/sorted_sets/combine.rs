@@ -47,7 +47,7 @@ pub(super) fn run(state: &mut State, op: Op, mut args: Args<'_>, reply: &mut Rep
             return Err(CommandError::Syntax);
         }
     }
-    let mut members = algebra::combine((operation, aggregate), &mut sources, limit, reply);
+    let mut members = algebra::combine(state, (operation, aggregate), &mut sources, limit, reply);
     if let Some((destination, event)) = destination {
         let members = algebra::owned(members);
         return store(state, destination, event, &members, reply);
@@ -72,7 +72,7 @@ fn sources<'s>(state: &'s State, op: Op, args: &mut Args<'_>) -> Result<Vec<Sour
     if args.clone().count() < count as usize {
         return Err(CommandError::Syntax);
     }
-    algebra::sources(args.take(count as usize), |key| {
+    algebra::sources((op, state.level), args.take(count as usize), |key| {
         let set = collection::read(state, key, Type::Set).ok().flatten();
         Ok(set.map_or_else(|| read(state, key), Ok)?.tree(MEMBERS))
     })

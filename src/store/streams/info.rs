@@ -56,24 +56,24 @@ fn field<'r, 'a>(reply: &'r mut Reply<'a>, name: &str) -> &'r mut Reply<'a> {
 fn write_consumers(stream: Stream<'_>, group: Group, now: u64, reply: &mut Reply<'_>) {
     let since = |at: u64| now.saturating_sub(at) as i64;
     reply.array(stream.consumers(group).len());
-    for consumer in stream.consumers(group) {
+    reply.each(stream.consumers(group), |reply, consumer| {
         reply.map(4);
         field(reply, "name").bulk(consumer.name);
         field(reply, "pending").count(stream.owned(group, consumer, ALL).len());
         field(reply, "idle").integer(since(consumer.seen_at));
         field(reply, "inactive").integer(consumer.active_at.map_or(-1, since));
-    }
+    });
 }
 
 fn write_groups(stream: Stream<'_>, reply: &mut Reply<'_>) {
     reply.array(stream.groups().len());
-    for (name, group) in stream.groups() {
+    reply.each(stream.groups(), |reply, (name, group)| {
         reply.map(6);
         field(reply, "name").bulk(name);
         field(reply, "consumers").count(stream.consumers(group).len());
         field(reply, "pending").count(stream.pending(group, ALL).len());
         write_progress(stream, group, reply);
-    }
+    });
 }
 
 /// Three fields.
@@ -117,25 +117,25 @@ fn write_full(stream: Stream<'_>, count: usize, reply: &mut Reply<'_>) {
     write_counters(stream, reply);
     stream.write_entries(stream.entries().iter().take(count), field(reply, "entries"));
     field(reply, "groups").array(stream.groups().len());
-    for (name, group) in stream.groups() {
+    reply.each(stream.groups(), |reply, (name, group)| {
         reply.map(7);
         field(reply, "name").bulk(name);
         write_progress(stream, group, reply);
         let all = stream.pending(group, ALL);
         field(reply, "pel-count").count(all.len());
         field(reply, "pending").array(all.len().min(count));
-        for pending in all.take(count) {
+        reply.each(all.take(count), |reply, pending| {
             reply.array(4);
             pending.id.write(reply);
             reply.bulk(stream.owner(pending));
             reply.integer(pending.delivered_at as i64);
             reply.integer(pending.deliveries as i64);
-        }
+        });
         field(reply, "consumers").array(stream.consumers(group).len());
-        for consumer in stream.consumers(group) {
+        reply.each(stream.consumers(group), |reply, consumer| {
             write_full_consumer(stream, (group, consumer), count, reply);
-        }
-    }
+        });
+    });
 }
 
 fn write_full_consumer(
@@ -151,10 +151,10 @@ fn write_full_consumer(
     let owned = stream.owned(group, consumer, ALL);
     field(reply, "pel-count").count(owned.len());
     field(reply, "pending").array(owned.len().min(count));
-    for pending in owned.take(count).filter_map(|id| stream.pending_entry(group, id)) {
+    reply.each(owned.take(count).filter_map(|id| stream.pending_entry(group, id)), |reply, pending| {
         reply.array(3);
         pending.id.write(reply);
         reply.integer(pending.delivered_at as i64);
         reply.integer(pending.deliveries as i64);
-    }
+    });
 }

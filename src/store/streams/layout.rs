@@ -20,6 +20,7 @@ use crate::reply::Reply;
 use crate::resp::batch::Args;
 use crate::resp::blob::is_reference;
 use crate::state::State;
+use crate::work;
 use std::ops::Range;
 
 const ENTRIES: usize = 0;
@@ -29,6 +30,10 @@ const CONSUMERS: usize = 3;
 const PENDING: usize = 4;
 const OWNED: usize = 5;
 const NAMES: usize = 6;
+
+/// The logical bytes of a consumer beside its name, and of a pending entry.
+const CONSUMER_BYTES: u64 = 56;
+pub(super) const PENDING_BYTES: u64 = 96;
 
 /// An entry of at most this many bytes is one value of its tree.
 const PACKED_BYTES_MAX: usize = 64 << 10;
@@ -178,6 +183,14 @@ impl<'s> Stream<'s> {
     pub fn weight(self, entry: Entry<'s>) -> usize {
         entry.value.len() + self.items(entry).map(<[u8]>::len).sum::<usize>()
     }
+    /// The work of reading an entry.
+    pub fn work(self, entry: Entry<'s>) -> u64 {
+        work::LOOKUP + work::of_bytes(entry.value.len()) + work::VISIT * self.items(entry).len() as u64
+    }
+    /// The logical bytes that a command adds if it has to create this consumer.
+    pub fn consumer_growth(self, group: Group, name: &[u8]) -> u64 {
+        if self.consumer(group, name).is_some() { 0 } else { 2 * name.len() as u64 + CONSUMER_BYTES }
+    }
     /// The fields and values of an entry that is not packed.
     fn items(self, entry: Entry<'s>) -> impl ExactSizeIterator<Item = &'s [u8]> {
         let (tree, id) = (self.reader.tree(ITEMS), id_of(entry));
@@ -189,10 +202,13 @@ impl<'s> Stream<'s> {
     pub fn write_entry(self, entry: Entry<'s>, reply: &mut Reply<'_>) {
         reply.array(2);
         id_of(entry).write(reply);
+        if !reply.is_wanted() || reply.is_too_long() {
+            return;
+        }
         let Some((&PACKED, mut packed)) = entry.value.split_first() else {
             let items = self.items(entry);
             reply.array(items.len());
-            return items.for_each(|item| reply.value(item));
+            return reply.each(items, Reply::value);
         };
         let items = std::iter::from_fn(move || {
             let (len, rest) = packed.split_first_chunk()?;
@@ -201,16 +217,11 @@ impl<'s> Stream<'s> {
             Some(item)
         });
         reply.array(items.clone().count());
-        items.for_each(|item| reply.bulk(item));
+        reply.each(items, Reply::bulk);
     }
     pub fn write_entries(self, entries: impl ExactSizeIterator<Item = Entry<'s>>, reply: &mut Reply<'_>) {
         reply.array(entries.len());
-        for entry in entries {
-            if !reply.is_wanted() || reply.is_too_long() {
-                break;
-            }
-            self.write_entry(entry, reply);
-        }
+        reply.each(entries, |reply, entry| self.write_entry(entry, reply));
     }
 
     pub fn group(self, name: &[u8]) -> Option<Group> {
@@ -319,6 +330,9 @@ impl<'s> Writer<'s> {
     pub fn now(&self) -> u64 {
         self.editor.state.now.0
     }
+    pub fn measure(&self, work: u64) {
+        self.editor.state.measure(work);
+    }
     pub fn notify(&mut self, event: &'static str, key: &[u8]) {
         self.editor.state.notify(crate::channels::Class::Stream, event, key);
     }
@@ -422,6 +436,7 @@ impl<'s> Writer<'s> {
         id: Id,
         (at, deliveries): (u64, u64),
     ) {
+        self.measure(2 * work::EDIT);
         let previous = self.read().pending_entry(group, id).map(|pending| pending.owner);
         if let Some(owner) = previous.filter(|owner| *owner != consumer.number) {
             self.editor.remove(OWNED, Key::new(group.number, &owned_name(owner, id)));

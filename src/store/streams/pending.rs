@@ -1,7 +1,7 @@
 //! Commands on the entries that a group has delivered and that are not yet acknowledged.
 
 use super::id::Id;
-use super::layout::{Group, Pending, Stream, Writer};
+use super::layout::{Group, PENDING_BYTES, Pending, Stream, Writer};
 use super::{is, no_key_or_group, quoted};
 use crate::error::{CommandError, Outcome};
 use crate::numbers::{integer, parse_i64};
@@ -9,6 +9,7 @@ use crate::reply::Reply;
 use crate::resp::batch::Args;
 use crate::state::State;
 use crate::strings::next;
+use crate::{memory, work};
 
 /// `XAUTOCLAIM` examines this many pending entries for each that it may claim.
 const EXAMINED_PER_CLAIM: usize = 10;
@@ -45,7 +46,9 @@ fn find_group<'s>(state: &'s State, key: &[u8], name: &[u8]) -> Result<(Stream<'
 pub(super) fn list(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let (key, name) = (next(&mut args)?, next(&mut args)?);
     match args.clone().count() {
-        0 => return find_group(state, key, name).map(|(stream, group)| summarize(stream, group, reply)),
+        0 => {
+            return find_group(state, key, name).map(|(stream, group)| summarize(state, stream, group, reply));
+        }
         3..=6 => {}
         _ => return Err(CommandError::Syntax),
     }
@@ -77,7 +80,7 @@ pub(super) fn list(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -> 
     Ok(())
 }
 
-fn summarize(stream: Stream<'_>, group: Group, reply: &mut Reply<'_>) {
+fn summarize(state: &State, stream: Stream<'_>, group: Group, reply: &mut Reply<'_>) {
     let all = || stream.pending(group, ALL);
     reply.array(4);
     reply.count(all().len());
@@ -88,6 +91,7 @@ fn summarize(stream: Stream<'_>, group: Group, reply: &mut Reply<'_>) {
         }
     }
     reply.looked_at(stream.consumers(group).len());
+    state.measure(4 * work::LOOKUP * stream.consumers(group).len() as u64);
     let counts =
         stream.consumers(group).map(|consumer| (consumer.name, stream.owned(group, consumer, ALL).len()));
     let counts: Vec<_> = counts.filter(|(_, count)| 0 < *count).collect();
@@ -149,10 +153,12 @@ impl Claim {
 /// XCLAIM key group consumer min-idle id... [IDLE ms] [TIME unix-ms] [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID id].
 pub(super) fn claim(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let (key, name, consumer) = (next(&mut args)?, next(&mut args)?, next(&mut args)?);
-    let (mut group, now) = (find_group(state, key, name)?.1, state.now.0);
+    let ((stream, mut group), now) = (find_group(state, key, name)?, state.now.0);
     let idle_min = argument(next(&mut args)?, "min-idle-time", "XCLAIM")?;
     let mut ids: Vec<Id> = args.clone().map_while(|id| Id::parse(id).ok()).collect();
     let claim = Claim::parse(args.skip(ids.len()), now)?;
+    let forced = if claim.is_forced { PENDING_BYTES * ids.len() as u64 } else { 0 };
+    memory::admit_within_margin(state, stream.consumer_growth(group, consumer) + forced)?;
     let mut writer = Writer::open(state, key)?;
     if group.last < claim.last {
         group.last = claim.last;
@@ -175,17 +181,19 @@ pub(super) fn claim(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>
         true
     });
     writer.put_consumer(group, consumer);
-    write_claimed(writer.read(), &ids, claim.is_id_only, reply);
+    write_claimed(&writer, &ids, claim.is_id_only, reply);
     Ok(())
 }
 
 /// The entries must exist unless only their ids are written.
-fn write_claimed(stream: Stream<'_>, ids: &[Id], is_id_only: bool, reply: &mut Reply<'_>) {
+fn write_claimed(writer: &Writer<'_>, ids: &[Id], is_id_only: bool, reply: &mut Reply<'_>) {
+    let stream = writer.read();
     reply.array(ids.len());
     for id in ids {
-        if is_id_only || !reply.is_wanted() {
+        if is_id_only {
             id.write(reply);
         } else if let Some(entry) = stream.entry(*id) {
+            writer.measure(stream.work(entry));
             stream.write_entry(entry, reply);
         }
     }
@@ -206,9 +214,11 @@ pub(super) fn claim_idle(state: &mut State, mut args: Args<'_>, reply: &mut Repl
         count = CLAIMED_MAX.min(value.ok_or(CommandError::text("ERR COUNT must be > 0"))? as usize);
     }
     let ((stream, group), now) = (find_group(state, key, name)?, state.now.0);
+    memory::admit_within_margin(state, stream.consumer_growth(group, consumer))?;
     let (mut claimed, mut deleted, mut cursor) = (Vec::new(), Vec::new(), Id::MIN);
     for (examined, pending) in stream.pending(group, (start, Id::MAX)).enumerate() {
         reply.looked_at(1);
+        state.measure(4 * work::LOOKUP);
         if examined == count * EXAMINED_PER_CLAIM || claimed.len() + deleted.len() == count {
             cursor = pending.id;
             break;
@@ -231,7 +241,7 @@ pub(super) fn claim_idle(state: &mut State, mut args: Args<'_>, reply: &mut Repl
     let claimed: Vec<Id> = claimed.into_iter().map(|(id, _)| id).collect();
     reply.array(3);
     cursor.write(reply);
-    write_claimed(writer.read(), &claimed, is_id_only, reply);
-    write_claimed(writer.read(), &deleted, true, reply);
+    write_claimed(&writer, &claimed, is_id_only, reply);
+    write_claimed(&writer, &deleted, true, reply);
     Ok(())
 }

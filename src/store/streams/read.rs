@@ -1,8 +1,9 @@
 //! `XREAD` and `XREADGROUP`. They check `BLOCK` and otherwise ignore it.
 
 use super::id::Id;
-use super::layout::{Consumer, Group, Stream, Writer, id_of};
+use super::layout::{Consumer, Group, PENDING_BYTES, Stream, Writer, id_of};
 use super::{is, no_key_or_group};
+use crate::collection::Entry;
 use crate::error::{CommandError, Outcome};
 use crate::numbers::{integer, parse_i64};
 use crate::reply::Reply;
@@ -10,12 +11,16 @@ use crate::resp::Op;
 use crate::resp::batch::Args;
 use crate::state::State;
 use crate::strings::next;
+use crate::{memory, work};
+use std::collections::BTreeMap;
 
 /// `XREADGROUP` delivers no further entry once it has delivered this many bytes. That bounds its work, and keeps its reply within the
 /// limit. Changing these numbers needs a new feature level.
 const DELIVERED_BYTES_MAX: usize = 8 << 20;
 /// What an entry counts beside its fields and values.
 const DELIVERY_BYTES: usize = 512;
+/// An entry that takes more work to read is weighed only once.
+const REWEIGHED_WORK_MAX: u64 = 8 << 10;
 
 struct Request<'a> {
     count: usize,
@@ -134,16 +139,24 @@ pub(super) fn read_group(state: &mut State, args: Args<'_>, reply: &mut Reply<'_
     let (name, consumer) =
         request.group.ok_or(CommandError::text("ERR Missing GROUP option for XREADGROUP"))?;
     let missing = |key| no_key_or_group(key, name, " in XREADGROUP with GROUP option");
+    work::admit_repeated_name(state, name.len() + consumer.len(), request.streams.len())?;
+    state.measure(work::of_bytes(4 * (name.len() + consumer.len()) * request.streams.len()));
+    let mut growth = 0;
     for &(key, id) in &request.streams {
-        Stream::read(state, key)?.and_then(|stream| stream.group(name)).ok_or_else(|| missing(key))?;
-        parse_group_id(id)?;
+        let stream = Stream::read(state, key)?.ok_or_else(|| missing(key))?;
+        let group = stream.group(name).ok_or_else(|| missing(key))?;
+        let adds_pending =
+            parse_group_id(id)? == Id::MAX && request.needs_ack && group.last < stream.meta.last;
+        growth += stream.consumer_growth(group, consumer) + if adds_pending { PENDING_BYTES } else { 0 };
     }
-    let mut delivery = Delivery { request: &request, bytes: 0 };
+    memory::admit_within_margin(state, growth)?;
+    let mut delivery = Delivery { request: &request, key: &[], bytes: 0, weights: BTreeMap::new() };
     let mut found = Vec::new();
     for &(key, id) in &request.streams {
         let (after, mut writer) = (parse_group_id(id)?, Writer::open(state, key)?);
         let group = writer.read().group(name).ok_or_else(|| missing(key))?;
         let mut consumer = writer.see_consumer(key, group, consumer);
+        delivery.key = key;
         let ids = match after.next() {
             Some(first) => delivery.repeat(&mut writer, group, consumer, first),
             None => delivery.advance(&mut writer, (name, group), &mut consumer),
@@ -175,15 +188,30 @@ pub(super) fn read_group(state: &mut State, args: Args<'_>, reply: &mut Reply<'_
 /// One `XREADGROUP`, and the bytes that it has delivered.
 struct Delivery<'r, 'a> {
     request: &'r Request<'a>,
+    /// The stream that is being read.
+    key: &'a [u8],
     bytes: usize,
+    /// The weights of the entries with many fields, which a repeated key would have to add up again.
+    weights: BTreeMap<(Id, &'a [u8]), usize>,
 }
 
 impl Delivery<'_, '_> {
     /// Counts an entry, unless the limit is reached.
-    fn admit(&mut self, weight: usize) -> bool {
-        let has_space = self.bytes < DELIVERED_BYTES_MAX;
+    fn admit<'s>(&mut self, writer: &Writer<'_>, stream: Stream<'s>, entry: Option<Entry<'s>>) -> bool {
+        if DELIVERED_BYTES_MAX <= self.bytes {
+            return false;
+        }
+        let entry_work = entry.map_or(0, |entry| stream.work(entry));
+        writer.measure(4 * work::LOOKUP + entry_work);
+        let weight = match entry {
+            Some(entry) if entry_work <= REWEIGHED_WORK_MAX => stream.weight(entry),
+            Some(entry) => {
+                *self.weights.entry((id_of(entry), self.key)).or_insert_with(|| stream.weight(entry))
+            }
+            None => 0,
+        };
         self.bytes += weight + DELIVERY_BYTES;
-        has_space
+        true
     }
 
     /// Delivers the entries after the group's last one, and returns their ids.
@@ -195,7 +223,8 @@ impl Delivery<'_, '_> {
     ) -> Vec<Id> {
         let (stream, now) = (writer.read(), writer.now());
         let entries = stream.entries().range(stream.after(group.last, self.request.count));
-        let ids: Vec<Id> = entries.take_while(|entry| self.admit(stream.weight(*entry))).map(id_of).collect();
+        let ids: Vec<Id> =
+            entries.take_while(|entry| self.admit(writer, stream, Some(*entry))).map(id_of).collect();
         let advanced = ids.iter().fold(group, |group, id| stream.advanced(group, *id));
         if advanced != group {
             writer.put_group(name, advanced);
@@ -218,10 +247,7 @@ impl Delivery<'_, '_> {
         let (stream, now) = (writer.read(), writer.now());
         // An empty history tells a consumer that it has caught up, so each stream gets its first entry whatever the limit.
         let (mut is_first, count) = (true, self.request.count);
-        let fits = |id: &Id| {
-            self.admit(stream.entry(*id).map_or(0, |entry| stream.weight(entry)))
-                | std::mem::take(&mut is_first)
-        };
+        let fits = |id: &Id| self.admit(writer, stream, stream.entry(*id)) | std::mem::take(&mut is_first);
         let ids: Vec<Id> =
             stream.owned(group, consumer, (first, Id::MAX)).take(count).take_while(fits).collect();
         for &id in &ids {

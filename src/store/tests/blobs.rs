@@ -188,9 +188,26 @@ fn a_restored_replica_frees_chunks_at_the_same_pace() {
 }
 
 #[test]
+fn a_full_store_runs_a_staged_deletion_and_no_command_repeats_a_chunk() {
+    let mut store = Store::new(OPTIONS);
+    run(&mut store, 0, upload(Op::Set, &[b"k"], &vec![7; 2 * MIB]));
+    let staged = |chunk, body: &[u8]| {
+        encode(Op::Staged, &[&[1; 24], &Reference::encode([Part { chunk, len: body.len() }]), &[0; 8]])
+    };
+    let body = encode(Op::Del, &[b"k"]);
+    assert_eq!(run(&mut store, 1, vec![stage(0, &body), staged(0, &body)]), ["+OK", ":1"]);
+    let body = encode(Op::Set, &[b"k", &Reference::encode([Part { chunk: 0, len: CHUNK_BYTES }; 2])]);
+    let entries = vec![stage(0, &vec![7; CHUNK_BYTES]), stage(1, &body), staged(1, &body)];
+    assert_eq!(run(&mut store, 0, entries)[2], "-ERR syntax error");
+}
+
+#[test]
 fn an_upload_that_lacks_a_chunk_or_memory_has_no_effect() {
     let (mut store, entries) = (Store::new(OPTIONS), upload(Op::Set, &[b"k"], &vec![7; 2 * MIB]));
-    let replies = run(&mut store, 1, entries.clone());
+    let mut replies = run(&mut store, 1, entries.clone());
+    assert!(replies.pop().unwrap().starts_with("-OOM") && replies.iter().all(|reply| reply == "+OK"));
+    let mut old = Store::new(OPTIONS).starting_at(level::GROUPS, Default::default());
+    let replies = run(&mut old, 1, entries.clone());
     assert!(
         replies[15].starts_with("-OOM") && replies.last().unwrap().starts_with("-TRYAGAIN"),
         "{replies:?}"

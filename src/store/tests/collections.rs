@@ -343,7 +343,10 @@ fn a_root_with_one_long_key_is_replaced_by_its_child() {
 fn a_union_cannot_repeat_its_keys_without_limit() {
     let mut store = filled(1000);
     assert_eq!(ask(&mut store, "ZUNIONSTORE u 3 z z s"), ":1000");
-    for command in ["SUNIONSTORE u", "ZUNION 5000"] {
+    assert_eq!(ask(&mut store, &format!("SUNIONSTORE u{}", " s".repeat(5000))), ":1000");
+    let mut old = Store::new(OPTIONS).starting_at(level::GROUPS, NodeSet::default());
+    fill(&mut old, "SADD s", "e#", 0..1000);
+    for (mut store, command) in [(old, "SUNIONSTORE u"), (store, "ZUNION 5000")] {
         let reply = ask(&mut store, &format!("{command}{}", " s".repeat(5000)));
         assert!(reply.starts_with("-ERR the repeated keys have 4999000 members"), "{reply:.80}");
     }

@@ -55,7 +55,7 @@ fn no_command_passes_the_bound() {
     for _ in 0..20_000 {
         let (key, other, long) = (prng.below(3_000), prng.below(40), "v".repeat(prng.below(900) as usize));
         let line = match prng.below(15) {
-            12 => format!("RENAME k{key} k{key}{long}"),
+            12 => format!("RENAME k{key} k{key}{long:_<1100}"),
             13 => format!("HINCRBYFLOAT h{other} n{key} 1e{}", long.len()),
             14 => format!("SETEX k{key} 100 x{long}"),
             0..3 => format!("SET k{key} x{long}"),

@@ -3,6 +3,7 @@
 mod blobs;
 mod collections;
 mod conversations;
+mod costs;
 pub(crate) mod fences;
 mod memory;
 mod models;

@@ -14,7 +14,7 @@ use quorate_core::base::{NodeSet, Stamp, level};
 const NOW: Stamp = Stamp(1000);
 const CLIENT: &str = "1000-a";
 
-fn name(client: &str, sequence: u64) -> Name<'_> {
+pub(super) fn name(client: &str, sequence: u64) -> Name<'_> {
     Name {
         op: Op::Exec,
         is_full: false,
@@ -25,7 +25,7 @@ fn name(client: &str, sequence: u64) -> Name<'_> {
 }
 
 /// Wraps the only command of `body`.
-fn wrap(name: Name, flags: u8, body: &[u8]) -> Vec<u8> {
+pub(super) fn wrap(name: Name, flags: u8, body: &[u8]) -> Vec<u8> {
     let (command, mut buffer, mut out) = (Reader::new(body).next().unwrap(), [0; _], Vec::new());
     let name = Name { op: command.op, ..name }.encode(&mut buffer);
     batch::write(&mut out, Op::Once, flags, [name].into_iter().chain(command.args()));

@@ -37,7 +37,7 @@ pub(super) fn exec(connection: u32, token: u64, steps: &[u8]) -> Vec<u8> {
     body
 }
 
-fn replies_to(store: &mut Store, entry: &Entry) -> String {
+pub(super) fn replies_to(store: &mut Store, entry: &Entry) -> String {
     let (mut replies, mut texts, mut start) = (Replies::default(), Vec::new(), 0);
     store.apply(entry, Some(&mut replies));
     for end in replies.ends {

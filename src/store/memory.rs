@@ -1,0 +1,63 @@
+//! [`Limit`]: a group's memory limit or a user's quota, with what counts against it.
+//!
+//! From feature level 4 on, a model reserves the memory of its future rounds, so that other keys cannot stop its training. Commands that
+//! Redis allows in a full store may pass the limit by a margin. Changing these rules needs a new feature level.
+
+use crate::error::{CommandError, Outcome};
+use crate::state::State;
+use quorate_core::base::level;
+
+/// The margin is a quarter of the limit, and this many bytes more.
+const MARGIN_BYTES: u64 = 16 << 20;
+
+/// The logical bytes that models need for training.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
+pub(crate) struct Reservation {
+    pub total: u64,
+    /// The part that they have yet to store.
+    pub unused: u64,
+}
+
+impl Reservation {
+    /// Adds (1) or subtracts (-1) another.
+    pub fn count(&mut self, other: Reservation, sign: i64) {
+        self.total = self.total.wrapping_add_signed(sign * other.total as i64);
+        self.unused = self.unused.wrapping_add_signed(sign * other.unused as i64);
+    }
+}
+
+#[derive(Clone, Copy)]
+pub(crate) struct Limit {
+    pub bytes: u64,
+    pub used: u64,
+    pub reserved: Reservation,
+}
+
+impl Limit {
+    /// Not if the limit was lowered, or the models are older than feature level 4. Nothing is reserved then, or no key could be written.
+    #[inline]
+    pub fn covers_models(self) -> bool {
+        self.reserved.total <= self.bytes
+    }
+    /// The bytes that commands may add at a feature level.
+    #[inline]
+    pub fn free(self, level: u64) -> u64 {
+        let free = self.bytes.saturating_sub(self.used);
+        let reserves = 0 < self.reserved.unused && level::METERING <= level && self.covers_models();
+        if reserves { free.saturating_sub(self.reserved.unused) } else { free }
+    }
+}
+
+/// Admits a command that runs in a full store although it may add `growth` bytes.
+pub(crate) fn admit_within_margin(state: &State, growth: u64) -> Outcome {
+    if growth == 0 || state.memory_max == 0 || state.level < level::METERING {
+        return Ok(());
+    }
+    let ceiling = |limit: Limit| limit.bytes.saturating_add(limit.bytes / 4 + MARGIN_BYTES);
+    // Uploads have an allowance of their own, and end by themselves.
+    let used = |limit: Limit| limit.used.saturating_sub(state.table.blobs().staged_bytes());
+    match state.find_limit(|limit| ceiling(limit) < used(limit) + growth) {
+        Some(_) => Err(CommandError::OutOfMemory),
+        None => Ok(()),
+    }
+}
