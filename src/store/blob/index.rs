@@ -88,6 +88,10 @@ impl Index {
     pub fn is_retired(&self, chunk: u64) -> bool {
         self.chunks.get(&chunk).is_some_and(|usage| usage.owners == 0 && 0 < usage.weight)
     }
+    /// Whether keys and uploads refer to the chunk more than once.
+    pub fn is_shared(&self, chunk: u64) -> bool {
+        self.chunks.get(&chunk).is_some_and(|usage| 1 < usage.owners)
+    }
     #[inline]
     pub fn is_active(&self) -> bool {
         self.is_active

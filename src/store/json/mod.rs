@@ -1,10 +1,17 @@
 //! JSON documents, with the commands and replies of RedisJSON.
 //!
-//! - `value`: a parsed document. `path`, `select`: paths, and their evaluation. `read`, `write`: the commands.
+//! - `value`, `members`: a parsed document.
+//! - `path`, `parser`, `level3`: paths. `select`, `filter`: their evaluation.
+//! - `read`, `write`: the commands. `cost`: their work.
 //!
 //! A document is a record of `Kind::Json` with one field, which holds its compact text in square brackets, in chunks if it is large.
 //! With the brackets it is the reply to `JSON.GET key $`, so reading a whole document parses nothing. Any other path parses the text.
 
+mod cost;
+mod filter;
+mod level3;
+mod members;
+mod parser;
 mod path;
 mod read;
 mod select;
@@ -26,6 +33,8 @@ use crate::resp::batch::Args;
 use crate::state::State;
 use crate::table::Table;
 use crate::work;
+use cost::Cost;
+use parser::Dialect;
 use quorate_core::base::level;
 use quorate_core::limits::MIB;
 use std::borrow::Cow;
@@ -33,37 +42,24 @@ use std::borrow::Cow;
 /// Every replica parses a whole document in one step. Changing this needs a new feature level.
 const DOCUMENT_BYTES_MAX: usize = 16 * MIB;
 const FIELD: &[u8] = b"json";
-/// Visiting a value costs as much as parsing this many bytes.
-const VISIT_WORK: usize = 4;
-
-/// What a command has done so far.
-#[derive(Default)]
-struct Cost {
-    parsed_bytes: usize,
-    visits: usize,
-}
 
 pub(crate) fn run(state: &mut State, op: Op, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let mut cost = Cost::default();
+    let mut cost = Cost::new(state.level);
     if op.is_read() {
         let outcome = read::run(state, op, args, reply, &mut cost);
-        reply.looked_at(cost.parsed_bytes / 32 + cost.visits / 8);
+        reply.looked_at(cost.looks());
         return outcome;
     }
     work::admit_metered(state)?;
     let outcome = write::run(state, op, args, reply, &mut cost);
-    state.work += (cost.parsed_bytes + VISIT_WORK * cost.visits) as u64;
+    state.work += cost.work();
     outcome
 }
 
 /// The document that a record holds, if it holds one.
 pub(crate) fn document(table: &Table, record: &Record) -> Option<Json> {
-    match record.view() {
-        View::Object(Kind::Json, fields) => {
-            parse_stored(table, stored_in(table, fields), &mut Cost::default()).ok()
-        }
-        _ => None,
-    }
+    let View::Object(Kind::Json, fields) = record.view() else { return None };
+    parse_bracketed(&joined(table, stored_in(table, fields))).ok()
 }
 
 fn stored_in<'a>(table: &Table, fields: &'a Fields) -> Value<'a> {
@@ -80,14 +76,12 @@ fn load(state: &State, key: &[u8], cost: &mut Cost) -> Result<Option<Json>, Comm
 }
 
 fn parse_stored(table: &Table, text: Value<'_>, cost: &mut Cost) -> Result<Json, CommandError> {
-    cost.parsed_bytes += text.len();
-    if work::WORK_MAX < cost.parsed_bytes as u64 {
-        let limit = work::WORK_MAX;
-        return Err(CommandError::text(format!(
-            "ERR the documents exceed {limit} bytes together; use fewer keys"
-        )));
-    }
     let text = joined(table, text);
+    cost.add_document(&text)?;
+    parse_bracketed(&text)
+}
+
+fn parse_bracketed(text: &[u8]) -> Result<Json, CommandError> {
     Json::parse(text.get(1..text.len().saturating_sub(1)).unwrap_or_default())
 }
 
@@ -99,9 +93,9 @@ fn joined<'a>(table: &'a Table, value: Value<'a>) -> Cow<'a, [u8]> {
 }
 
 /// The optional last argument. The default is the root, as a legacy path.
-fn last_path(mut args: Args<'_>, op: Op) -> Result<Path, CommandError> {
+fn last_path(mut args: Args<'_>, op: Op, cost: &mut Cost) -> Result<Path, CommandError> {
     match (args.next(), args.next()) {
-        (text, None) => Path::parse(text.unwrap_or(b".")),
+        (text, None) => cost.parse_path(text.unwrap_or(b".")),
         _ => Err(CommandError::Arity(op.name().to_ascii_lowercase())),
     }
 }

@@ -1,15 +1,13 @@
-//! [`Path`]: a JSONPath (RFC 9535), or a legacy path of RedisJSON, which is one without the leading `$`.
-//!
-//! `jsonpath_rust` parses it. `select` evaluates it, because the library's evaluator has no limit on its work.
+//! [`Path`]: a parsed JSONPath, or a legacy path of RedisJSON, which is one without the leading `$`.
 
-use super::select::{Selection, TooCostly};
+use super::level3;
+use super::parser::{self, Dialect};
+use super::select::Selection;
 use super::value::Json;
 use crate::error::CommandError;
-use jsonpath_rust::parser::model::{Segment, Selector};
-use jsonpath_rust::parser::parse_json_path;
 
-/// The parser backtracks, so its time is exponential in the nesting of brackets and parentheses.
 pub(super) const PATH_BYTES_MAX: usize = 1024;
+/// Each nested filter can descend through the whole document, so this bounds the stack of the evaluation too.
 pub(super) const PATH_DEPTH_MAX: usize = 6;
 
 #[derive(Clone, Debug)]
@@ -17,10 +15,81 @@ pub(crate) struct Path {
     /// As the client wrote it.
     pub(super) text: String,
     pub(super) segments: Vec<Segment>,
+    pub(super) dialect: Dialect,
+    is_legacy: bool,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Segment {
+    /// Whether the selectors apply at every depth (`..`).
+    pub is_recursive: bool,
+    pub selectors: Box<[Selector]>,
+}
+
+/// Invariant: its integers have at most 53 bits.
+#[derive(Clone, Debug)]
+pub(super) enum Selector {
+    Name(String),
+    Index(i64),
+    Slice { start: Option<i64>, end: Option<i64>, step: i64 },
+    Wildcard,
+    Filter(Box<Filter>),
+}
+
+#[derive(Clone, Debug)]
+pub(super) enum Filter {
+    Any(Vec<Filter>),
+    All(Vec<Filter>),
+    Not(Box<Filter>),
+    Exists(Operand),
+    Compare(Operand, Operator, Operand),
+}
+
+#[derive(Clone, Debug)]
+pub(super) enum Operand {
+    Literal(Json),
+    /// It begins at `$` if it is absolute, and at `@` otherwise. A static one has only names and indexes.
+    Query {
+        is_absolute: bool,
+        is_static: bool,
+        segments: Vec<Segment>,
+    },
+    Call(Function, Box<Operand>),
+    Nothing,
+}
+
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub(super) enum Function {
+    Length,
+    Count,
+    Value,
+}
+
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub(super) enum Operator {
+    Equal,
+    Less,
+    LessOrEqual,
+    Greater,
+    GreaterOrEqual,
+    In,
+    SubsetOf,
+    AnyOf,
+    Size,
+    Empty,
 }
 
 impl Path {
-    pub fn parse(text: &[u8]) -> Result<Path, CommandError> {
+    /// A path of a JSON command, with its meaning at this feature level. `$a` is a legacy path to the member `$a`.
+    pub fn parse(text: &[u8], level: u64) -> Result<Path, CommandError> {
+        Path::new(text, level, !matches!(text, [b'$'] | [b'$', b'.' | b'[', ..]))
+    }
+    /// A path of a search schema, `RETURN` or `LOAD`. There `$a` means `$.a`.
+    pub fn of_attribute(text: &[u8], level: u64) -> Result<Path, CommandError> {
+        Path::new(text, level, !text.starts_with(b"$"))
+    }
+
+    fn new(text: &[u8], level: u64, is_legacy: bool) -> Result<Path, CommandError> {
         let invalid = |why: &str| {
             let shown = String::from_utf8_lossy(&text[..text.len().min(128)]);
             CommandError::text(format!("ERR invalid JSON path '{shown}': {why}"))
@@ -29,101 +98,40 @@ impl Path {
             return Err(invalid(&format!("{} bytes exceed the limit of {PATH_BYTES_MAX}", text.len())));
         }
         let text = std::str::from_utf8(text).map_err(|_| invalid("it is not UTF-8"))?;
-        let segments = match text {
-            "$" | "." => Vec::new(),
-            _ => {
-                let standard = standardize(text).map_err(|why| invalid(&why))?;
-                parse_json_path(&standard).map_err(|_| invalid("see RFC 9535 for the syntax"))?.segments
-            }
+        let dialect = Dialect::at(level);
+        let segments = match (text, dialect) {
+            ("$" | ".", _) => Ok(Vec::new()),
+            (_, Dialect::Level3) => level3::parse(text),
+            (_, Dialect::Redis) => parser::parse(text, dialect, is_legacy),
         };
-        Ok(Path { text: text.into(), segments })
+        Ok(Path { text: text.into(), segments: segments.map_err(|why| invalid(&why))?, dialect, is_legacy })
     }
+
     /// The values at the path. Empty if it cannot be evaluated within the work limit.
     pub fn select<'a>(&self, root: &'a Json) -> Vec<&'a Json> {
-        let selection: Result<_, TooCostly> = Selection::of(&self.segments, root, &mut 0);
-        selection.map_or(Vec::new(), |selection| selection.values().collect())
+        self.select_counted(root, &mut 0).unwrap_or_default()
+    }
+    /// The values at the path, or `None` once `visits`, which several paths can share, passes its limit.
+    pub fn select_counted<'a>(&self, root: &'a Json, visits: &mut usize) -> Option<Vec<&'a Json>> {
+        Some(Selection::of(&self.segments, self.dialect, root, visits).ok()?.values().collect())
     }
 
     /// A legacy path stands for one value, and a JSONPath for a list of values.
     pub(super) fn is_legacy(&self) -> bool {
-        !(self.text == "$" || self.text.starts_with("$.") || self.text.starts_with("$["))
+        self.is_legacy
     }
     pub(super) fn is_root(&self) -> bool {
         self.segments.is_empty()
     }
     /// Whether it has only names and indexes.
-    pub(super) fn is_static(&self) -> bool {
-        self.segments
-            .iter()
-            .all(|segment| matches!(segment, Segment::Selector(Selector::Name(_) | Selector::Index(_))))
+    pub fn is_static(&self) -> bool {
+        self.segments.iter().all(Segment::is_static)
     }
 }
 
-/// Rewrites what RedisJSON accepts beyond the RFC: no leading `$`, a dot before a bracket, and names such as `a-b` or `1` after a dot.
-fn standardize(text: &str) -> Result<String, String> {
-    let body = match text.strip_prefix('$') {
-        Some(rest) if rest.starts_with(['.', '[']) => rest.to_string(),
-        _ if text.starts_with(['.', '[']) => text.to_string(),
-        _ => format!(".{text}"),
-    };
-    let (mut out, mut rest) = (String::from("$"), &body[..]);
-    while !rest.is_empty() {
-        if let Some(after) = rest.strip_prefix("..") {
-            out.push_str("..");
-            rest = after;
-        } else {
-            rest = rest.strip_prefix('.').unwrap_or(rest);
-        }
-        let end = if rest.starts_with('[') {
-            bracket_end(rest)?
-        } else {
-            rest.find(['.', '[']).unwrap_or(rest.len())
-        };
-        match &rest[..end] {
-            "" => return Err("a name must follow a dot".into()),
-            "*" => out.push_str("[*]"),
-            brackets if brackets.starts_with('[') => out.push_str(brackets),
-            name if name.contains(|c: char| c.is_whitespace() || "'\"\\]()*,".contains(c)) => {
-                return Err("write a name with special characters as [\"name\"]".into());
-            }
-            name => out.push_str(&format!("['{name}']")),
-        }
-        rest = &rest[end..];
-        if !rest.is_empty() && !rest.starts_with(['.', '[']) {
-            return Err("a dot or a bracket must follow a bracket".into());
-        }
+impl Segment {
+    /// Whether it is one name or one index.
+    pub fn is_static(&self) -> bool {
+        !self.is_recursive && matches!(*self.selectors, [Selector::Name(_) | Selector::Index(_)])
     }
-    Ok(out)
 }
-
-/// The length of the bracketed selection that `text` begins with.
-fn bracket_end(text: &str) -> Result<usize, String> {
-    let (mut depth, mut bytes) = (0, text.bytes().enumerate());
-    while let Some((at, byte)) = bytes.next() {
-        match byte {
-            b'\'' | b'"' => {
-                while let Some((_, inner)) = bytes.next().filter(|(_, inner)| *inner != byte) {
-                    if inner == b'\\' {
-                        bytes.next();
-                    }
-                }
-            }
-            b'(' if UNSUPPORTED.iter().any(|name| text[..at].trim_end().ends_with(name)) => {
-                return Err("the only supported functions are length, count and value".into());
-            }
-            b'[' | b'(' if depth == PATH_DEPTH_MAX => {
-                return Err(format!(
-                    "brackets and parentheses are nested deeper than {PATH_DEPTH_MAX} levels"
-                ));
-            }
-            b'[' | b'(' => depth += 1,
-            b']' | b')' if depth == 1 => return Ok(at + 1),
-            b']' | b')' => depth -= 1,
-            _ => {}
-        }
-    }
-    Err("a bracket is not closed".into())
-}
-
-/// How the names of the library's other functions end.
-const UNSUPPORTED: [&str; 4] = ["match", "search", "in", "_of"];

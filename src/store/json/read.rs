@@ -2,7 +2,7 @@
 
 use super::select::Selection;
 use super::value::{Style, Text};
-use super::{Cost, Json, Path, last_path, load, no_key, no_path, parse_stored, stored};
+use super::{Cost, Dialect, Json, Path, last_path, load, no_key, no_path, parse_stored, stored};
 use crate::blob::Value;
 use crate::error::{CommandError, Outcome};
 use crate::reply::Reply;
@@ -30,7 +30,7 @@ pub(super) fn run(
         _ => {}
     }
     let key = next(&mut args)?;
-    let path = last_path(args, op)?;
+    let path = last_path(args, op, cost)?;
     let document = load(state, key, cost)?;
     if op == Op::JsonType && reply.is_resp3() {
         reply.array(1);
@@ -39,7 +39,7 @@ pub(super) fn run(
         reply.null();
         return if path.is_legacy() || op == Op::JsonType { Ok(()) } else { Err(no_key()) };
     };
-    let selection = Selection::of(&path.segments, &document, &mut cost.visits)?;
+    let selection = Selection::of(&path.segments, path.dialect, &document, &mut cost.visits)?;
     if !path.is_legacy() {
         reply.array(selection.values().len());
         return selection.values().try_for_each(|value| {
@@ -65,7 +65,7 @@ fn describe(op: Op, value: &Json, reply: &mut Reply<'_>) {
         (Op::JsonArrlen, Json::Array(elements)) => reply.count(elements.len()),
         (Op::JsonObjkeys, Json::Object(members)) => {
             reply.array(members.len());
-            members.keys().for_each(|name| reply.bulk(name.as_bytes()));
+            members.iter().for_each(|(name, _)| reply.bulk(name.as_bytes()));
         }
         _ => reply.null(),
     }
@@ -74,7 +74,7 @@ fn describe(op: Op, value: &Json, reply: &mut Reply<'_>) {
 /// JSON.GET key [INDENT text] [NEWLINE text] [SPACE text] [path...].
 fn get(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>, cost: &mut Cost) -> Outcome {
     let key = next(&mut args)?;
-    let (style, paths) = get_options(args)?;
+    let (style, paths) = get_options(args, Dialect::at(state.level), cost)?;
     let Some(stored) = stored(state, key)? else {
         reply.null();
         return Ok(());
@@ -88,7 +88,7 @@ fn get(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>, cost: &mut Cost
     let mut found = IndexMap::new();
     for path in &paths {
         let values: Vec<&Json> =
-            Selection::of(&path.segments, &document, &mut cost.visits)?.values().collect();
+            Selection::of(&path.segments, path.dialect, &document, &mut cost.visits)?.values().collect();
         if is_legacy && values.is_empty() {
             return Err(no_path(path, ""));
         }
@@ -99,10 +99,14 @@ fn get(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>, cost: &mut Cost
         1 => write_values(&mut text, &found[0], is_legacy),
         _ => text.object(found.iter(), |text, values| write_values(text, values, is_legacy)),
     }
-    send(&text, reply)
+    send(&text, reply, cost)
 }
 
-fn get_options(mut args: Args<'_>) -> Result<(Style<'_>, Vec<Path>), CommandError> {
+fn get_options<'a>(
+    mut args: Args<'a>,
+    dialect: Dialect,
+    cost: &mut Cost,
+) -> Result<(Style<'a>, Vec<Path>), CommandError> {
     let (mut style, mut paths) = (Style::default(), Vec::new());
     while let Some(arg) = args.next() {
         let is = |name: &str| arg.eq_ignore_ascii_case(name.as_bytes());
@@ -111,11 +115,16 @@ fn get_options(mut args: Args<'_>) -> Result<(Style<'_>, Vec<Path>), CommandErro
             _ if is("NEWLINE") => &mut style.newline,
             _ if is("SPACE") => &mut style.space,
             _ if is("NOESCAPE") => continue,
+            _ if is("FORMAT") && dialect == Dialect::Redis => {
+                return Err(CommandError::text(
+                    "ERR FORMAT is not supported; write .format for a member of that name",
+                ));
+            }
             _ if paths.len() == PATHS_MAX => {
                 return Err(CommandError::text(format!("ERR JSON.GET takes at most {PATHS_MAX} paths")));
             }
             _ => {
-                paths.push(Path::parse(arg)?);
+                paths.push(cost.parse_path(arg)?);
                 continue;
             }
         };
@@ -127,7 +136,7 @@ fn get_options(mut args: Args<'_>) -> Result<(Style<'_>, Vec<Path>), CommandErro
         }
     }
     if paths.is_empty() {
-        paths.push(Path::parse(b".")?);
+        paths.push(cost.parse_path(b".")?);
     }
     Ok((style, paths))
 }
@@ -135,23 +144,29 @@ fn get_options(mut args: Args<'_>) -> Result<(Style<'_>, Vec<Path>), CommandErro
 /// JSON.MGET key... path. A key of another type is null, like a missing one.
 fn mget(state: &State, args: Args<'_>, reply: &mut Reply<'_>, cost: &mut Cost) -> Outcome {
     let (count, path) =
-        (args.clone().count().saturating_sub(1), Path::parse(args.clone().last().unwrap_or_default())?);
+        (args.clone().count().saturating_sub(1), cost.parse_path(args.clone().last().unwrap_or_default())?);
     reply.array(count);
     for key in args.take(count) {
         match stored(state, key).ok().flatten() {
             None => reply.null(),
-            Some(stored) if path.is_root() => whole(stored, &path, reply),
+            Some(stored) if path.is_root() => {
+                whole(stored, &path, reply);
+                reply.whole(true)?;
+            }
             Some(stored) => {
+                cost.admit_next()?;
                 let document = parse_stored(&state.table, stored, cost)?;
                 let values: Vec<&Json> =
-                    Selection::of(&path.segments, &document, &mut cost.visits)?.values().collect();
+                    Selection::of(&path.segments, path.dialect, &document, &mut cost.visits)?
+                        .values()
+                        .collect();
                 if path.is_legacy() && values.is_empty() {
                     reply.null();
                     continue;
                 }
                 let mut text = Text::new(Style::default(), REPLY_BYTES_MAX);
                 write_values(&mut text, &values, path.is_legacy());
-                send(&text, reply)?;
+                send(&text, reply, cost)?;
             }
         }
     }
@@ -175,11 +190,15 @@ fn write_values(text: &mut Text<'_>, values: &[&Json], is_legacy: bool) {
     }
 }
 
-fn send(text: &Text<'_>, reply: &mut Reply<'_>) -> Outcome {
+fn send(text: &Text<'_>, reply: &mut Reply<'_>, cost: &mut Cost) -> Outcome {
     if text.is_too_long() {
         reply.looked_at(text.bytes.len() / 32);
         return Err(TOO_LONG);
     }
     reply.bulk(&text.bytes);
+    // A reply counts only the bytes that fit.
+    if reply.is_too_long() {
+        cost.add(text.bytes.len());
+    }
     reply.whole(true)
 }

@@ -1,18 +1,14 @@
 //! [`Selection`]: evaluates a parsed path on a document, within a limit on its work.
 
+use super::parser::Dialect;
+use super::path::{Segment, Selector};
 use super::value::Json;
 use crate::error::CommandError;
-use jsonpath_rust::parser::model::{
-    Comparable, Comparison, Filter, FilterAtom, FnArg, Literal, Segment, Selector, SingularQuery,
-    SingularQuerySegment, Test, TestFunction,
-};
-use std::borrow::Cow;
-use std::cmp::Ordering;
 
 /// The values that one command may visit. Changing it needs a new feature level.
 pub(super) const VISITS_MAX: usize = 4_000_000;
-/// Comparing this many bytes of strings counts as a visit.
-const VISIT_BYTES: usize = 64;
+/// Comparing or hashing this many bytes of strings counts as a visit.
+pub(super) const VISIT_BYTES: usize = 64;
 
 #[derive(Debug)]
 pub(super) struct TooCostly;
@@ -38,45 +34,68 @@ pub(super) struct Selection<'a> {
 
 impl<'a> Selection<'a> {
     /// `visits` counts the work of the whole command.
-    pub fn of(segments: &[Segment], root: &'a Json, visits: &mut usize) -> Result<Selection<'a>, TooCostly> {
-        let mut walk = Walk { root, trail: Vec::new(), visits };
+    pub fn of(
+        segments: &[Segment],
+        dialect: Dialect,
+        root: &'a Json,
+        visits: &mut usize,
+    ) -> Result<Selection<'a>, TooCostly> {
+        let mut walk = Walk { root, dialect, trail: Vec::new(), visits };
         let nodes = walk.segments(segments, root)?;
         Ok(Selection { nodes, trail: walk.trail })
     }
     pub fn values(&self) -> impl ExactSizeIterator<Item = &'a Json> + '_ {
         self.nodes.iter().map(|(value, _)| *value)
     }
-    /// For each value, the positions that lead to it from the root.
-    pub fn locations(&self, visits: &mut usize) -> Result<Vec<Vec<u32>>, TooCostly> {
-        let locate = |&(_, mut step): &Node<'_>| {
-            let mut location = Vec::new();
+    pub fn locations(&self, visits: &mut usize) -> Result<Locations, TooCostly> {
+        let (mut positions, mut bounds) = (Vec::new(), vec![0]);
+        for &(_, mut step) in &self.nodes {
+            let start = positions.len();
             while let Some(&(parent, at)) = self.trail.get(step as usize) {
-                location.push(at);
+                positions.push(at);
                 step = parent;
             }
-            location.reverse();
-            count(visits, location.len()).map(|()| location)
-        };
-        self.nodes.iter().map(locate).collect()
+            positions[start..].reverse();
+            count(visits, positions.len() - start)?;
+            bounds.push(positions.len());
+        }
+        Ok(Locations { positions, bounds })
     }
 }
 
-fn count(visits: &mut usize, more: usize) -> Result<(), TooCostly> {
+/// For each selected value, the positions that lead to it from the root.
+pub(super) struct Locations {
+    positions: Vec<u32>,
+    bounds: Vec<usize>,
+}
+
+impl Locations {
+    pub fn iter(&self) -> impl Iterator<Item = &[u32]> {
+        self.bounds.windows(2).map(|bounds| &self.positions[bounds[0]..bounds[1]])
+    }
+}
+
+pub(super) fn count(visits: &mut usize, more: usize) -> Result<(), TooCostly> {
     *visits += more;
     if *visits <= VISITS_MAX { Ok(()) } else { Err(TooCostly) }
 }
 
-struct Walk<'a, 'v> {
-    root: &'a Json,
+pub(super) struct Walk<'a, 'v> {
+    pub root: &'a Json,
+    pub dialect: Dialect,
     trail: Vec<(u32, u32)>,
     visits: &'v mut usize,
 }
 
 impl<'a> Walk<'a, '_> {
-    fn segments(&mut self, segments: &[Segment], from: &'a Json) -> Result<Vec<Node<'a>>, TooCostly> {
+    pub fn count(&mut self, more: usize) -> Result<(), TooCostly> {
+        count(self.visits, more)
+    }
+
+    pub fn segments(&mut self, segments: &[Segment], from: &'a Json) -> Result<Vec<Node<'a>>, TooCostly> {
         let mut nodes = vec![(from, ROOT)];
         for segment in segments {
-            count(self.visits, 1)?;
+            self.count(1)?;
             for node in std::mem::take(&mut nodes) {
                 self.segment(segment, node, &mut nodes)?;
             }
@@ -90,20 +109,16 @@ impl<'a> Walk<'a, '_> {
         node: Node<'a>,
         out: &mut Vec<Node<'a>>,
     ) -> Result<(), TooCostly> {
-        match segment {
-            Segment::Selector(selector) => self.selector(selector, node, out),
-            Segment::Selectors(selectors) => {
-                selectors.iter().try_for_each(|one| self.selector(one, node, out))
-            }
-            Segment::Descendant(inner) => {
-                self.segment(inner, node, out)?;
-                for (at, child) in node.0.children().enumerate() {
-                    let child = self.step(node, at, child)?;
-                    self.segment(segment, child, out)?;
-                }
-                Ok(())
+        for selector in &segment.selectors {
+            self.selector(selector, node, out)?;
+        }
+        if segment.is_recursive {
+            for (at, child) in node.0.children().enumerate() {
+                let child = self.step(node, at, child)?;
+                self.segment(segment, child, out)?;
             }
         }
+        Ok(())
     }
 
     fn selector(
@@ -112,19 +127,8 @@ impl<'a> Walk<'a, '_> {
         node: Node<'a>,
         out: &mut Vec<Node<'a>>,
     ) -> Result<(), TooCostly> {
-        count(self.visits, 1)?;
-        let positions: Vec<usize> = match (selector, node.0) {
-            (Selector::Name(name), Json::Object(members)) => members.get_index_of(name).into_iter().collect(),
-            (Selector::Index(index), Json::Array(elements)) => {
-                position(*index, elements).into_iter().collect()
-            }
-            (Selector::Slice(start, end, step), Json::Array(elements)) => {
-                slice(*start, *end, step.unwrap_or(1), elements.len() as i64)
-            }
-            (Selector::Wildcard | Selector::Filter(_), value) => (0..value.children().count()).collect(),
-            _ => Vec::new(),
-        };
-        for at in positions {
+        self.count(1)?;
+        for at in self.positions(selector, node.0)? {
             let Some(child) = node.0.child(at) else { continue };
             let child = self.step(node, at, child)?;
             match selector {
@@ -135,183 +139,40 @@ impl<'a> Walk<'a, '_> {
         Ok(())
     }
 
+    /// The positions of the children that a selector considers.
+    pub fn positions(
+        &mut self,
+        selector: &Selector,
+        value: &Json,
+    ) -> Result<impl Iterator<Item = usize> + use<>, TooCostly> {
+        let len = value.child_count().unwrap_or(0) as i64;
+        let from_start = |index: i64| if index < 0 { index + len } else { index };
+        let (first, step, count) = match (selector, value) {
+            (Selector::Name(name), Json::Object(members)) => {
+                if self.dialect != Dialect::Level3 {
+                    self.count(name.len() / VISIT_BYTES)?;
+                }
+                members.position(name).map_or((0, 0, 0), |at| (at as i64, 0, 1))
+            }
+            (&Selector::Index(index), Json::Array(_)) if (-len..len).contains(&index) => {
+                (from_start(index), 0, 1)
+            }
+            // RFC 9535, section 2.3.4.2.2.
+            (&Selector::Slice { start, end, step }, Json::Array(_)) if step != 0 => {
+                let (near, far) = if 0 < step { (0, len) } else { (len - 1, -1) };
+                let bound = |index| from_start(index).clamp(near.min(far), near.max(far));
+                let (start, end) = (start.map_or(near, bound), end.map_or(far, bound));
+                (start, step, (end - start + step - step.signum()) / step)
+            }
+            (Selector::Wildcard | Selector::Filter(_), _) => (0, 1, len),
+            _ => (0, 0, 0),
+        };
+        Ok((0..count).map(move |index| (first + index * step) as usize))
+    }
+
     fn step(&mut self, parent: Node<'a>, at: usize, child: &'a Json) -> Result<Node<'a>, TooCostly> {
-        count(self.visits, 1)?;
+        self.count(1)?;
         self.trail.push((parent.1, at as u32));
         Ok((child, self.trail.len() as u32 - 1))
-    }
-
-    fn holds(&mut self, filter: &Filter, current: &'a Json) -> Result<bool, TooCostly> {
-        count(self.visits, 1)?;
-        let (filters, decisive) = match filter {
-            Filter::Or(filters) => (filters, true),
-            Filter::And(filters) => (filters, false),
-            Filter::Atom(FilterAtom::Filter { expr, not }) => return Ok(self.holds(expr, current)? != *not),
-            Filter::Atom(FilterAtom::Test { expr, not }) => {
-                return Ok(self.query(expr, current)?.is_empty() == *not);
-            }
-            Filter::Atom(FilterAtom::Comparison(comparison)) => return self.compare(comparison, current),
-        };
-        for filter in filters {
-            if self.holds(filter, current)? == decisive {
-                return Ok(decisive);
-            }
-        }
-        Ok(!decisive)
-    }
-
-    fn query(&mut self, test: &Test, current: &'a Json) -> Result<Vec<Cow<'a, Json>>, TooCostly> {
-        let nodes = match test {
-            Test::RelQuery(segments) => self.segments(segments, current)?,
-            Test::AbsQuery(query) => self.segments(&query.segments, self.root)?,
-            Test::Function(function) => return Ok(self.function(function, current)?.into_iter().collect()),
-        };
-        Ok(nodes.into_iter().map(|(value, _)| Cow::Borrowed(value)).collect())
-    }
-
-    fn function(
-        &mut self,
-        function: &TestFunction,
-        current: &'a Json,
-    ) -> Result<Option<Cow<'a, Json>>, TooCostly> {
-        let argument = match function {
-            TestFunction::Length(argument) => &**argument,
-            TestFunction::Count(argument) | TestFunction::Value(argument) => argument,
-            // `Path::parse` refuses these.
-            _ => return Ok(None),
-        };
-        let mut values = match argument {
-            FnArg::Literal(literal) => vec![Cow::Owned(literal_value(literal))],
-            FnArg::Test(test) => self.query(test, current)?,
-            FnArg::Filter(_) => Vec::new(),
-        };
-        let number = match (function, &values[..]) {
-            (TestFunction::Count(_), _) => values.len(),
-            (TestFunction::Value(_), [_]) => return Ok(values.pop()),
-            (_, [value]) => match &**value {
-                Json::String(text) => {
-                    count(self.visits, text.len() / VISIT_BYTES).map(|()| text.chars().count())?
-                }
-                Json::Array(elements) => elements.len(),
-                Json::Object(members) => members.len(),
-                _ => return Ok(None),
-            },
-            _ => return Ok(None),
-        };
-        Ok(Some(Cow::Owned(Json::Integer(number as i128))))
-    }
-
-    fn operand(
-        &mut self,
-        operand: &Comparable,
-        current: &'a Json,
-    ) -> Result<Option<Cow<'a, Json>>, TooCostly> {
-        let (from, segments) = match operand {
-            Comparable::Literal(literal) => return Ok(Some(Cow::Owned(literal_value(literal)))),
-            Comparable::Function(function) => return self.function(function, current),
-            Comparable::SingularQuery(SingularQuery::Current(segments)) => (current, segments),
-            Comparable::SingularQuery(SingularQuery::Root(segments)) => (self.root, segments),
-        };
-        count(self.visits, segments.len())?;
-        let found = segments.iter().try_fold(from, |value, segment| match (segment, value) {
-            (SingularQuerySegment::Name(name), Json::Object(members)) => members.get(name),
-            (SingularQuerySegment::Index(index), Json::Array(elements)) => {
-                elements.get(position(*index, elements)?)
-            }
-            _ => None,
-        });
-        Ok(found.map(Cow::Borrowed))
-    }
-
-    fn compare(&mut self, comparison: &Comparison, current: &'a Json) -> Result<bool, TooCostly> {
-        use Comparison::*;
-        let (Eq(left, right)
-        | Ne(left, right)
-        | Gt(left, right)
-        | Gte(left, right)
-        | Lt(left, right)
-        | Lte(left, right)) = comparison;
-        let order = match (self.operand(left, current)?, self.operand(right, current)?) {
-            (Some(left), Some(right)) => self.order(&left, &right)?,
-            (None, None) => Some(Ordering::Equal),
-            _ => None,
-        };
-        Ok(match comparison {
-            Eq(..) => order.is_some_and(Ordering::is_eq),
-            Ne(..) => !order.is_some_and(Ordering::is_eq),
-            Gt(..) => order.is_some_and(Ordering::is_gt),
-            Gte(..) => order.is_some_and(Ordering::is_ge),
-            Lt(..) => order.is_some_and(Ordering::is_lt),
-            Lte(..) => order.is_some_and(Ordering::is_le),
-        })
-    }
-
-    /// Only numbers and strings are ordered. Other values are equal or unordered.
-    fn order(&mut self, left: &Json, right: &Json) -> Result<Option<Ordering>, TooCostly> {
-        count(self.visits, 1)?;
-        match (left, right) {
-            (Json::Integer(left), Json::Integer(right)) => return Ok(Some(left.cmp(right))),
-            (Json::String(left), Json::String(right)) => {
-                count(self.visits, left.len().min(right.len()) / VISIT_BYTES)?;
-                return Ok(Some(left.cmp(right)));
-            }
-            (Json::Array(left), Json::Array(right)) if left.len() == right.len() => {
-                for (left, right) in left.iter().zip(right) {
-                    if self.order(left, right)? != Some(Ordering::Equal) {
-                        return Ok(None);
-                    }
-                }
-            }
-            (Json::Object(left), Json::Object(right)) if left.len() == right.len() => {
-                for (name, left) in left.iter() {
-                    count(self.visits, name.len() / VISIT_BYTES)?;
-                    let Some(right) = right.get(name) else { return Ok(None) };
-                    if self.order(left, right)? != Some(Ordering::Equal) {
-                        return Ok(None);
-                    }
-                }
-            }
-            (Json::Null | Json::Bool(_), _) if left == right => {}
-            _ => {
-                return Ok(left
-                    .as_f64()
-                    .zip(right.as_f64())
-                    .and_then(|(left, right)| left.partial_cmp(&right)));
-            }
-        }
-        Ok(Some(Ordering::Equal))
-    }
-}
-
-fn literal_value(literal: &Literal) -> Json {
-    match literal {
-        Literal::Int(number) => Json::Integer((*number).into()),
-        Literal::Float(number) => Json::Float(number.clamp(f64::MIN, f64::MAX)),
-        Literal::String(text) => Json::String(text.clone()),
-        Literal::Bool(value) => Json::Bool(*value),
-        Literal::Null => Json::Null,
-    }
-}
-
-/// A negative index counts from the end.
-fn position(index: i64, elements: &[Json]) -> Option<usize> {
-    usize::try_from(if index < 0 { index + elements.len() as i64 } else { index }).ok()
-}
-
-/// RFC 9535, section 2.3.4.2.2.
-fn slice(start: Option<i64>, end: Option<i64>, step: i64, len: i64) -> Vec<usize> {
-    let bound = |index: i64, low| (if index < 0 { index + len } else { index }).clamp(low, len + low);
-    let stride = step.unsigned_abs() as usize;
-    match step.cmp(&0) {
-        Ordering::Greater => {
-            let range = start.map_or(0, |start| bound(start, 0))..end.map_or(len, |end| bound(end, 0));
-            range.step_by(stride).map(|at| at as usize).collect()
-        }
-        Ordering::Less => {
-            let range =
-                end.map_or(-1, |end| bound(end, -1)) + 1..=start.map_or(len - 1, |start| bound(start, -1));
-            range.rev().step_by(stride).map(|at| at as usize).collect()
-        }
-        Ordering::Equal => Vec::new(),
     }
 }

@@ -1,13 +1,15 @@
-//! Paths against the library's evaluator, and the limits of documents.
+//! Paths against a library and against RedisJSON's rules, both feature levels, and the limits of documents and work.
 
 use super::path::{PATH_BYTES_MAX, PATH_DEPTH_MAX};
 use super::value::DEPTH_MAX;
-use super::{DOCUMENT_BYTES_MAX, Json, Path};
-use crate::Store;
-use crate::tests::support::{OPTIONS, call};
+use super::{Cost, DOCUMENT_BYTES_MAX, Json, Path, level3};
+use crate::tests::support::{OPTIONS, call, command, entry_after};
 use crate::tests::transactions::{restore, snapshot};
+use crate::transcript::render;
+use crate::{Replies, Store};
 use jsonpath_rust::JsonPath;
-use quorate_core::base::{Prng, Stamp};
+use quorate_core::base::{NodeSet, Prng, Stamp, level};
+use quorate_core::wire::Entry;
 
 /// Its members are sorted, as `serde_json` sorts them.
 const DOCUMENT: &str =
@@ -15,6 +17,38 @@ const DOCUMENT: &str =
 
 fn ask(store: &mut Store, words: &[&str]) -> String {
     call(store, Stamp(1000), 0, &words.iter().map(|word| word.as_bytes().to_vec()).collect::<Vec<_>>())
+}
+
+const LEVELS: [u64; 2] = [level::GROUPS, level::METERING];
+
+fn store_at(level: u64, document: &str) -> Store {
+    let mut store = Store::new(OPTIONS).starting_at(level, NodeSet::default());
+    assert_eq!(ask(&mut store, &["JSON.SET", "d", "$", document]), "+OK");
+    store
+}
+
+/// The text of the document `d`.
+fn text_of(store: &mut Store) -> String {
+    ask(store, &["JSON.GET", "d"]).trim_matches('"').replace('\\', "")
+}
+
+fn selected(path: &Path, document: &str) -> String {
+    let root = Json::parse(document.as_bytes()).unwrap();
+    path.select_counted(&root, &mut 0).unwrap().into_iter().map(Json::to_text).collect::<Vec<_>>().join(" ")
+}
+
+/// A path with a few tokens inserted or substituted.
+pub(super) fn damaged_path(prng: &mut Prng) -> String {
+    const TOKENS: &str = " ; ; ;\t;\u{a0};$;@;.;..;*;[;];(;);?;';\";\\;,;:;-;0;1;9;a;e;é;!;=;<;==;&&;||;\0;.a;[0];['a'];.5;e1;~; in ;\
+        true;null;!@;&&@.b;||@.a==@.c;||@>=@;||value(1);||length(!@)==@.x;\\u0061;\\ud83d;\\ud83d\\ude00;\\n;9007199254740991;9007199254740992";
+    let (tokens, mut path): (Vec<&str>, Vec<char>) =
+        (TOKENS.split(';').collect(), random_path(prng).chars().collect());
+    for _ in 0..1 + prng.below(3) {
+        let at = prng.below(path.len() as u64) as usize;
+        let end = at + usize::from(prng.below(4) == 0);
+        path.splice(at..end, tokens[prng.below(tokens.len() as u64) as usize].chars());
+    }
+    path.into_iter().collect()
 }
 
 fn random_path(prng: &mut Prng) -> String {
@@ -32,10 +66,15 @@ fn random_paths_select_what_the_library_selects() {
         serde_json::from_str::<serde_json::Value>(DOCUMENT).unwrap(),
     );
     let (mut prng, mut selected) = (Prng::from_seed(1), 0);
-    for _ in 0..3000 {
+    for round in 0..3000 {
         let text = random_path(&mut prng);
-        let found: Vec<_> =
-            Path::parse(text.as_bytes()).unwrap().select(&ours).into_iter().map(Json::to_text).collect();
+        let found: Vec<_> = Path::parse(text.as_bytes(), LEVELS[round % 2])
+            .unwrap()
+            .select_counted(&ours, &mut 0)
+            .unwrap()
+            .into_iter()
+            .map(Json::to_text)
+            .collect();
         let expected: Vec<_> = theirs.query(&text).unwrap().iter().map(|value| value.to_string()).collect();
         assert_eq!(found, expected, "{text}");
         selected += usize::from(!found.is_empty());
@@ -45,20 +84,10 @@ fn random_paths_select_what_the_library_selects() {
 
 #[test]
 fn damaged_paths_are_refused_or_leave_a_valid_document() {
-    const BYTES: &[u8] = b"$@.*[]()?'\"\\,:-019ae!=<&| \0\xc3\xa9";
     let (mut prng, mut store, mut valid) = (Prng::from_seed(2), Store::new(OPTIONS), 0);
     for round in 0..6000 {
-        let mut path = random_path(&mut prng).into_bytes();
-        for _ in 0..1 + prng.below(3) {
-            let (at, byte) =
-                (prng.below(path.len() as u64) as usize, BYTES[prng.below(BYTES.len() as u64) as usize]);
-            match prng.below(3) {
-                0 if 1 < path.len() => _ = path.remove(at),
-                1 => path[at] = byte,
-                _ => path.insert(at, byte),
-            }
-        }
-        if Path::parse(&path).is_ok() {
+        let path = damaged_path(&mut prng).into_bytes();
+        if Path::parse(&path, level::METERING).is_ok() {
             valid += 1;
             ask(&mut store, &["JSON.SET", "d", "$", DOCUMENT]);
             let name = ["JSON.SET", "JSON.MERGE", "JSON.ARRAPPEND", "JSON.NUMINCRBY", "JSON.DEL"][round % 5];
@@ -73,8 +102,8 @@ fn damaged_paths_are_refused_or_leave_a_valid_document() {
 #[test]
 fn paths_have_limits() {
     let nested = |depth: usize| format!("$[?{}@{}]", "(".repeat(depth - 1), ")".repeat(depth - 1));
-    let refusal = |text: &str| Path::parse(text.as_bytes()).unwrap_err().to_string();
-    assert!(Path::parse(nested(PATH_DEPTH_MAX).as_bytes()).is_ok());
+    let refusal = |text: &str| Path::parse(text.as_bytes(), level::METERING).unwrap_err().to_string();
+    assert!(Path::parse(nested(PATH_DEPTH_MAX).as_bytes(), level::METERING).is_ok());
     assert!(refusal(&nested(PATH_DEPTH_MAX + 1)).contains("nested deeper than 6"));
     assert!(refusal(&"a".repeat(PATH_BYTES_MAX + 1)).contains("1025 bytes exceed the limit of 1024"));
     assert!(refusal("$[?match(@, 'a')]").contains("only supported functions"));
@@ -119,4 +148,174 @@ fn a_document_in_chunks_survives_edits_and_a_snapshot() {
     assert_eq!(ask(&mut store, &["EVAL", ends, "0", "$"]), "[:200019 \"[\" \"2}]\"]");
     assert_eq!(store.len(), 1);
     store.check();
+}
+
+#[test]
+fn level_3_accepts_exactly_what_the_library_accepts() {
+    let (mut prng, mut valid) = (Prng::from_seed(3), 0);
+    for _ in 0..6000 {
+        let text = damaged_path(&mut prng);
+        let Ok(standard) = level3::standardize(&text) else { continue };
+        let is_valid = jsonpath_rust::parser::parse_json_path(&standard).is_ok();
+        assert_eq!(level3::parse(&text).is_ok(), is_valid, "{text}");
+        valid += usize::from(is_valid);
+    }
+    assert!(500 < valid, "{valid}");
+}
+
+#[test]
+fn a_string_cannot_hide_nesting() {
+    for (string, opening) in [(r"'\ ''", "length("), (r"'\ ''", "@[?"), ("'\\\t''", "(")] {
+        let path = format!("$[?@.a=={string} && {}@ x']", opening.repeat(100));
+        let [old, new] = LEVELS.map(|level| ask(&mut store_at(level, "[]"), &["JSON.DEL", "d", &path]));
+        assert!(old.ends_with("see RFC 9535 for the syntax"), "{old}");
+        assert!(new.ends_with("expected an escape sequence at offset 10"), "{new}");
+    }
+}
+
+#[test]
+fn filters_select_what_redisjson_selects() {
+    const ROWS: &str = r#"[{"id":1,"t":["a","b"],"x-y":true,"o":{"k":1}},{"id":2,"t":["b"],"x-y":false,"7":2.0},{"id":3,"t":[]}]"#;
+    for (filter, ids) in [
+        ("@.id in [1, 2.0]", "1 2"),
+        ("@.id nin [1,2]", "3"),
+        ("@.id in []", ""),
+        ("@.id in $[1:].id", "2 3"),
+        ("'a' in @.t", "1"),
+        ("@.t[?@ in['a']]", "1"),
+        ("@.t subsetof ['b','c']", "2 3"),
+        ("@.t anyof ['a','c']", "1"),
+        ("@.t noneof ['b']", "3"),
+        ("@.t size 1 || @.t sizeof 2", "1 2"),
+        ("@.t empty true", "3"),
+        ("@.t == ['b'] || @.o == {'k': 1}", "1 2"),
+        ("@.t[*] == 'b'", "1 2"),
+        ("@.t[*] != 'a'", "2 3"),
+        ("@.t >= @.t", ""),
+        ("@.x-y > false", "1"),
+        ("@.7 == @.['id']", "2"),
+        ("@.none == @.o", ""),
+        ("!@id == 1 && !!@.t[0]", "2"),
+        ("false || true && @.id < 2", "1"),
+        ("@.id < 18446744073709551616 && !@.t[99999999999999999999]", "1 2 3"),
+    ] {
+        let path = Path::parse(format!("$[?({filter})].id").as_bytes(), level::METERING).unwrap();
+        assert_eq!(selected(&path, ROWS), ids, "{filter}");
+    }
+}
+
+#[test]
+fn other_syntax_is_refused() {
+    const PATHS: &str = "$[?@.a b];$[?@.a and @.b];$[?@.a not in [1]];$[?@.a IN [1]];$[?@.a contains ['x']];$[?@.a\u{a0}in\u{a0}[1]];\
+        $[?@.a =~ 'x'];$[?@.a + 1 > 2];$[?@.a=1];$[?abs(@)>1];$[?length(!@)];$.a.length();$.a~;$~;-$.a;$.a*2;$.a==1;$.a|b;$.;$...a;$[];$[01];";
+    for text in PATHS.split(';') {
+        assert!(Path::parse(text.as_bytes(), level::METERING).is_err(), "{text}");
+    }
+}
+
+#[test]
+fn only_an_attribute_may_omit_the_dot_after_the_root() {
+    let value = |path: Result<Path, _>| selected(&path.unwrap(), r#"{"$team":1,"team":2}"#);
+    assert_eq!(LEVELS.map(|level| value(Path::of_attribute(b"$team", level))), ["1", "2"]);
+    assert_eq!(LEVELS.map(|level| value(Path::parse(b"$team", level))), ["1", "1"]);
+}
+
+#[test]
+fn level_3_keeps_its_results() {
+    // The document and the command. Then, for each level, how the reply begins and what is left.
+    for row in [
+        r#"[{"i":1},{"i":3}];DEL|$[?(!(@.i in [1,2]))];:2;[];:1;[{"i":1}]"#,
+        r#"[{"a b":1},2];DEL|$[?@.a b];:1;[2];-ERR invalid JSON path;[{"a b":1},2]"#,
+        "[1];SET|$[?@.a==@.b]|2|XX;+OK;[2];nil;[1]",
+        "[1];DEL|$[0];:1;[];:1;nil",
+        "[];DEL|$[0];:0;[];:0;[]",
+        r#"{"a":1};MERGE|$.a|null;+OK;{};+OK;{"a":null}"#,
+        r#"{};MERGE|$.a|null;+OK;{};+OK;{"a":null}"#,
+        "[1];SET|$[*]|2|NX;nil;[1];-ERR wrong static path;[1]",
+        "{};SET|$.a[0]|2;nil;{};-ERR array index out of range;{}",
+        "{};GET|FORMAT|EXPAND|$;\"{;{};-ERR FORMAT;{}",
+    ] {
+        let row: Vec<&str> = row.split(';').collect();
+        let words = format!("JSON.{}", row[1].replacen('|', "|d|", 1));
+        for (level, expected) in LEVELS.into_iter().zip(row[2..].chunks(2)) {
+            let mut store = store_at(level, row[0]);
+            let reply = ask(&mut store, &words.split('|').collect::<Vec<_>>());
+            assert!(reply.starts_with(expected[0]), "{words} at {level}: {reply}");
+            assert_eq!(text_of(&mut store), expected[1], "{words} at {level}");
+        }
+    }
+}
+
+#[test]
+fn objects_of_any_size_keep_their_order_and_the_last_of_equal_names() {
+    for count in 2..40 {
+        let middle: String = (2..count).map(|n| format!(r#""k{n}":{{"k{n}":[{n}]}},"#)).collect();
+        let mut store = store_at(level::METERING, &format!(r#"{{"z":0,{middle}"y":1,"z":2}}"#));
+        ask(&mut store, &["JSON.MERGE", "d", "$", r#"{"b":3,"y":null,"a":4}"#]);
+        assert_eq!(text_of(&mut store), format!(r#"{{"z":2,{middle}"b":3,"a":4}}"#));
+    }
+}
+
+#[test]
+fn mset_applies_the_changes_of_each_key_in_order_or_none() {
+    for level in LEVELS {
+        let mut store = store_at(level, "{}");
+        let mut run = |line: &str| ask(&mut store, &line.split(' ').collect::<Vec<_>>());
+        assert_eq!(run("JSON.MSET d a [1] e $ [2] d a[0] 3 e [0] 4 d b 5"), "+OK");
+        assert_eq!(run("JSON.MSET e $ 6 d x.y 7 e $ 8"), "-ERR Path 'x.y' does not exist");
+        assert_eq!(run("JSON.MGET d e $.*"), r#"["[[3],5]" "[4]"]"#);
+    }
+}
+
+#[test]
+fn arguments_and_small_containers_count_as_work_from_level_4() {
+    let text = r#"{"a":0},"#.repeat(1000);
+    let [mut old, mut new] = LEVELS.map(Cost::new);
+    for cost in [&mut old, &mut new] {
+        cost.add_argument(text.as_bytes());
+        cost.add_document(text.as_bytes()).unwrap();
+    }
+    assert_eq!((old.work(), new.work()), (8_000, 32_000));
+    // The brackets count before they are parsed, so a string of them is the quickest way to the limit.
+    let (value, places) = (format!("\"{}\"", "[".repeat(100_000)), format!("[{}0]", "0,".repeat(90)));
+    let words = ["JSON.MSET", "d", "$[*]", &value, "d", "$", "1"];
+    let [old, new] = LEVELS.map(|level| ask(&mut store_at(level, &places), &words));
+    assert_eq!(old, "+OK");
+    assert!(new.contains("above the limit of 134217728 for one command"), "{new}");
+}
+
+#[test]
+fn a_full_store_deletes_values_unless_that_copies_shared_chunks() {
+    let delete = |store: &mut Store, key: &str, path: &str| {
+        let (mut body, mut replies) = (Vec::new(), Replies::default());
+        command(&mut body, 0, &["JSON.DEL", key, path].map(Vec::from));
+        let entry = Entry { memory_mib_max: 1, ..entry_after(store, Stamp(1000), body) };
+        store.apply(&entry, Some(&mut replies));
+        render(&replies.bytes).unwrap().0
+    };
+    for (level, reply) in LEVELS.into_iter().zip([":1", "-OOM"]) {
+        let mut store = store_at(level, &format!("[1,2,\"{}\"]", "x".repeat(200_000)));
+        ask(&mut store, &["SET", "filler", &"x".repeat(1_000_000)]);
+        ask(&mut store, &["COPY", "d", "e"]);
+        assert!(delete(&mut store, "e", "$[0]").starts_with(reply));
+        assert_eq!(delete(&mut store, "e", "$"), ":1");
+        assert_eq!(delete(&mut store, "d", "$[0]"), ":1");
+    }
+}
+
+#[test]
+fn text_that_does_not_fit_the_replies_still_counts() {
+    // Each reply has 26 MB, so the fourth is built in vain.
+    let document = format!("{}{}0{}", "[".repeat(100), "0,".repeat(900), "]".repeat(100));
+    let mut body = Vec::new();
+    for _ in 0..4 {
+        command(&mut body, 0, &["JSON.GET", "d", "INDENT", &" ".repeat(256)].map(Vec::from));
+    }
+    command(&mut body, 0, &["JSON.ARRLEN", "d"].map(Vec::from));
+    let goes_on = LEVELS.map(|level| {
+        let mut replies = Replies::default();
+        store_at(level, &document).read(&body, &mut replies);
+        replies.bytes.ends_with(b":1\r\n")
+    });
+    assert_eq!(goes_on, [true, false]);
 }

@@ -1,8 +1,9 @@
-//! [`Json`]: a parsed JSON value whose objects keep the order of their members.
+//! [`Json`]: a parsed JSON value whose objects keep the order of their members. It takes up to about 16 times the memory of its text.
 
+use super::members::{LISTED_MAX, Member, Members};
 use crate::error::CommandError;
 use indexmap::IndexMap;
-use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
+use serde::de::{DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
 
 /// Arrays and objects within each other. This is also the limit of the parser, so every stored document can be read again.
 pub(super) const DEPTH_MAX: usize = 127;
@@ -11,14 +12,17 @@ pub(super) const DEPTH_MAX: usize = 127;
 pub(crate) enum Json {
     Null,
     Bool(bool),
-    /// Invariant: it fits an `i64` or a `u64`.
-    Integer(i128),
+    Integer(i64),
+    /// Invariant: above `i64::MAX`.
+    Unsigned(u64),
     /// Invariant: finite.
     Float(f64),
-    String(String),
+    String(Box<str>),
     Array(Vec<Json>),
-    Object(Box<IndexMap<String, Json>>),
+    Object(Members),
 }
+
+const _: () = assert!(size_of::<Json>() <= 24);
 
 /// The whitespace of `JSON.GET`. The default is none.
 #[derive(Clone, Copy, Default, PartialEq)]
@@ -34,7 +38,9 @@ pub(super) fn too_deep() -> CommandError {
 
 impl Json {
     pub fn parse(text: &[u8]) -> Result<Json, CommandError> {
-        serde_json::from_slice(text).map_err(|error| match error.to_string() {
+        let mut source = serde_json::Deserializer::from_slice(text);
+        let parsed = Reader::default().deserialize(&mut source);
+        parsed.and_then(|value| source.end().map(|()| value)).map_err(|error| match error.to_string() {
             cause if cause.starts_with("recursion limit") => too_deep(),
             cause => CommandError::text(format!("ERR invalid JSON: {cause}")),
         })
@@ -42,6 +48,7 @@ impl Json {
     pub fn as_f64(&self) -> Option<f64> {
         match self {
             Json::Integer(number) => Some(*number as f64),
+            Json::Unsigned(number) => Some(*number as f64),
             Json::Float(number) => Some(*number),
             _ => None,
         }
@@ -56,12 +63,26 @@ impl Json {
         String::from_utf8_lossy(&text.bytes).into_owned()
     }
 
+    /// `None` unless it fits an `i64` or a `u64`.
+    pub(super) fn of_integer(number: i128) -> Option<Json> {
+        number.try_into().map(Json::Integer).or(number.try_into().map(Json::Unsigned)).ok()
+    }
+    pub(super) fn as_integer(&self) -> Option<i128> {
+        match *self {
+            Json::Integer(number) => Some(number.into()),
+            Json::Unsigned(number) => Some(number.into()),
+            _ => None,
+        }
+    }
+    pub(super) fn as_array(&self) -> Option<&[Json]> {
+        if let Json::Array(elements) = self { Some(elements) } else { None }
+    }
     /// The reply of `JSON.TYPE`.
     pub(super) fn type_name(&self) -> &'static str {
         match self {
             Json::Null => "null",
             Json::Bool(_) => "boolean",
-            Json::Integer(_) => "integer",
+            Json::Integer(_) | Json::Unsigned(_) => "integer",
             Json::Float(_) => "number",
             Json::String(_) => "string",
             Json::Array(_) => "array",
@@ -72,7 +93,15 @@ impl Json {
     pub(super) fn child(&self, at: usize) -> Option<&Json> {
         match self {
             Json::Array(elements) => elements.get(at),
-            Json::Object(members) => members.get_index(at).map(|(_, value)| value),
+            Json::Object(members) => members.at(at).map(|(_, value)| value),
+            _ => None,
+        }
+    }
+    /// `None` unless it is an array or an object.
+    pub(super) fn child_count(&self) -> Option<usize> {
+        match self {
+            Json::Array(elements) => Some(elements.len()),
+            Json::Object(members) => Some(members.len()),
             _ => None,
         }
     }
@@ -83,7 +112,7 @@ impl Json {
     pub(super) fn descend(&mut self, location: &[u32]) -> Option<&mut Json> {
         location.iter().try_fold(self, |value, at| match value {
             Json::Array(elements) => elements.get_mut(*at as usize),
-            Json::Object(members) => members.get_index_mut(*at as usize).map(|(_, value)| value),
+            Json::Object(members) => members.at_mut(*at as usize),
             _ => None,
         })
     }
@@ -91,24 +120,42 @@ impl Json {
         let is_container = matches!(self, Json::Array(_) | Json::Object(_));
         usize::from(is_container) + self.children().map(Json::depth).max().unwrap_or(0)
     }
-    /// Applies a merge patch (RFC 7396).
-    pub(super) fn merge(&mut self, patch: &Json) {
-        let Json::Object(changes) = patch else { return self.clone_from(patch) };
+    /// The values and names within it. Each takes two bytes of text or more.
+    pub(super) fn item_count(&self) -> usize {
+        let per_child = if matches!(self, Json::Object(_)) { 2 } else { 1 };
+        self.children().map(|child| per_child + child.item_count()).sum()
+    }
+    /// Removes the children at these ascending positions in one pass, because each single removal would shift the later ones.
+    pub(super) fn remove_children(&mut self, positions: impl Iterator<Item = usize>) {
+        let (mut positions, mut all) = (positions.peekable(), 0..);
+        let mut keeps = || all.next().is_some_and(|at| positions.next_if_eq(&at).is_none());
+        match self {
+            Json::Array(elements) => elements.retain(|_| keeps()),
+            Json::Object(members) => members.retain(keeps),
+            _ => {}
+        }
+    }
+    /// Applies a merge patch (RFC 7396). Returns how many members its removals have passed over.
+    pub(super) fn merge(&mut self, patch: Json) -> usize {
+        let Json::Object(changes) = patch else {
+            *self = patch;
+            return 0;
+        };
         if !matches!(self, Json::Object(_)) {
-            *self = Json::Object(Box::default());
+            *self = Json::Object(Members::default());
         }
-        let Json::Object(members) = self else { return };
-        let mut removes = false;
-        for (name, change) in changes.iter() {
-            match change {
-                Json::Null => removes |= members.contains_key(name),
-                _ => members.entry(name.clone()).or_insert(Json::Null).merge(change),
-            }
+        let Json::Object(members) = self else { return 0 };
+        let (mut removed, mut passed) = (Vec::new(), 0);
+        changes.for_each(|(name, change)| match change {
+            Json::Null => removed.extend(members.position(&name)),
+            _ => passed += members.entry(name).merge(change),
+        });
+        if !removed.is_empty() {
+            passed += members.len();
+            removed.sort_unstable();
+            self.remove_children(removed.into_iter());
         }
-        // One pass, because each single removal would shift the later members.
-        if removes {
-            members.retain(|name, _| changes.get(name) != Some(&Json::Null));
-        }
+        passed
     }
 }
 
@@ -132,6 +179,7 @@ impl<'a> Text<'a> {
             Json::Null => self.bytes.extend_from_slice(b"null"),
             Json::Bool(value) => self.scalar(value),
             Json::Integer(number) => self.scalar(number),
+            Json::Unsigned(number) => self.scalar(number),
             Json::Float(number) => self.scalar(number),
             Json::String(text) => self.scalar(text),
             Json::Array(elements) => self.array(elements),
@@ -190,15 +238,24 @@ impl<'a> Text<'a> {
     }
 }
 
-impl<'de> Deserialize<'de> for Json {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Json, D::Error> {
-        deserializer.deserialize_any(JsonVisitor)
+/// Collects the first children of each open container on a stack, so that a small container gets one allocation of its exact size.
+#[derive(Default)]
+struct Reader {
+    elements: Vec<Json>,
+    members: Vec<Member>,
+}
+
+const STACKED_ELEMENTS_MAX: usize = 256;
+
+impl<'de> DeserializeSeed<'de> for &mut Reader {
+    type Value = Json;
+
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Json, D::Error> {
+        deserializer.deserialize_any(self)
     }
 }
 
-struct JsonVisitor;
-
-impl<'de> Visitor<'de> for JsonVisitor {
+impl<'de> Visitor<'de> for &mut Reader {
     type Value = Json;
 
     fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -211,10 +268,10 @@ impl<'de> Visitor<'de> for JsonVisitor {
         Ok(Json::Bool(value))
     }
     fn visit_i64<E>(self, number: i64) -> Result<Json, E> {
-        Ok(Json::Integer(number.into()))
+        Ok(Json::Integer(number))
     }
     fn visit_u64<E>(self, number: u64) -> Result<Json, E> {
-        Ok(Json::Integer(number.into()))
+        Ok(number.try_into().map_or(Json::Unsigned(number), Json::Integer))
     }
     fn visit_f64<E>(self, number: f64) -> Result<Json, E> {
         Ok(Json::Float(number))
@@ -223,17 +280,37 @@ impl<'de> Visitor<'de> for JsonVisitor {
         Ok(Json::String(text.into()))
     }
     fn visit_seq<A: SeqAccess<'de>>(self, mut access: A) -> Result<Json, A::Error> {
-        let mut elements = Vec::new();
-        while let Some(element) = access.next_element()? {
+        let start = self.elements.len();
+        for _ in 0..STACKED_ELEMENTS_MAX {
+            match access.next_element_seed(&mut *self)? {
+                Some(element) => self.elements.push(element),
+                None => return Ok(Json::Array(self.elements.drain(start..).collect())),
+            }
+        }
+        let mut elements: Vec<Json> = self.elements.drain(start..).collect();
+        while let Some(element) = access.next_element_seed(&mut *self)? {
             elements.push(element);
         }
+        elements.shrink_to_fit();
         Ok(Json::Array(elements))
     }
     fn visit_map<A: MapAccess<'de>>(self, mut access: A) -> Result<Json, A::Error> {
-        let mut members = IndexMap::new();
-        while let Some((name, value)) = access.next_entry()? {
-            members.insert(name, value);
+        let start = self.members.len();
+        while self.members.len() - start <= LISTED_MAX {
+            let Some(name) = access.next_key::<Box<str>>()? else {
+                return Ok(Json::Object(Members::Listed(self.members.drain(start..).collect())));
+            };
+            let value = access.next_value_seed(&mut *self)?;
+            match self.members[start..].iter_mut().find(|member| member.0 == name) {
+                Some(member) => member.1 = value,
+                None => self.members.push((name, value)),
+            }
         }
-        Ok(Json::Object(Box::new(members)))
+        let mut members: IndexMap<_, _> = self.members.drain(start..).collect();
+        while let Some(name) = access.next_key()? {
+            members.insert(name, access.next_value_seed(&mut *self)?);
+        }
+        members.shrink_to_fit();
+        Ok(Json::Object(Members::Hashed(Box::new(members))))
     }
 }

@@ -1,8 +1,11 @@
 //! The commands that change documents. Each edits a parsed copy and then stores its text, so one that fails changes nothing.
 
-use super::select::Selection;
+use super::path::{Segment, Selector};
+use super::select::{Locations, Selection, count};
 use super::value::{DEPTH_MAX, Style, Text, too_deep};
-use super::{Cost, DOCUMENT_BYTES_MAX, FIELD, Json, Path, joined, last_path, load, no_key, no_path, stored};
+use super::{
+    Cost, DOCUMENT_BYTES_MAX, Dialect, FIELD, Json, Path, joined, last_path, load, no_key, no_path, stored,
+};
 use crate::blob::{Builder, Value};
 use crate::channels::Class;
 use crate::error::{CommandError, Outcome};
@@ -13,7 +16,10 @@ use crate::resp::batch::Args;
 use crate::state::State;
 use crate::strings::next;
 use indexmap::IndexMap;
-use jsonpath_rust::parser::model::{Segment, Selector};
+use std::iter::repeat_n;
+
+/// `JSON.MSET` measures a document again once it has added this much text to it.
+const UNMEASURED_BYTES_MAX: usize = DOCUMENT_BYTES_MAX / 4;
 
 pub(super) fn run(
     state: &mut State,
@@ -27,11 +33,11 @@ pub(super) fn run(
     }
     let key = next(&mut args)?;
     if op == Op::JsonDel {
-        let deleted = del(state, key, &last_path(args, op)?, cost)?;
+        let deleted = del(state, key, &last_path(args, op, cost)?, cost)?;
         reply.count(deleted);
         return Ok(());
     }
-    let path = Path::parse(next(&mut args)?)?;
+    let path = cost.parse_path(next(&mut args)?)?;
     match op {
         Op::JsonNumincrby => numincrby(state, (key, &path), next(&mut args)?, reply, cost),
         Op::JsonArrappend => arrappend(state, (key, &path), args, reply, cost),
@@ -48,13 +54,19 @@ enum Mode {
     Merge,
 }
 
-/// A parsed argument, and the length of its text.
-type Argument = (Json, usize);
+/// The length of an argument's text, and the work of copying its value.
+#[derive(Clone, Copy)]
+struct Size {
+    bytes: usize,
+    work: usize,
+}
 
-fn argument(state: &State, arg: &[u8]) -> Result<Argument, CommandError> {
+fn argument(state: &State, arg: &[u8], cost: &mut Cost) -> Result<(Json, Size), CommandError> {
     let value = Value::of(arg, state.level);
     check_size(value.len())?;
-    Ok((Json::parse(&joined(&state.table, value))?, value.len()))
+    let text = joined(&state.table, value);
+    let size = Size { bytes: value.len(), work: cost.add_argument(&text) };
+    Ok((Json::parse(&text)?, size))
 }
 
 fn check_size(bytes: usize) -> Outcome {
@@ -75,7 +87,7 @@ fn set(
     reply: &mut Reply<'_>,
     cost: &mut Cost,
 ) -> Outcome {
-    let value = argument(state, next(&mut args)?)?;
+    let value = argument(state, next(&mut args)?, cost)?;
     let mode = match (args.next(), args.next()) {
         (None, _) if op == Op::JsonMerge => Mode::Merge,
         (None, _) => Mode::Always,
@@ -87,7 +99,7 @@ fn set(
     if put(&mut document, path, value, mode, cost)?
         && let Some(document) = document
     {
-        store(state, &[(key, &document)], if mode == Mode::Merge { "json.merge" } else { "json.set" })?;
+        store(state, key, document, if mode == Mode::Merge { "json.merge" } else { "json.set" })?;
         reply.ok();
     } else {
         reply.null();
@@ -109,60 +121,125 @@ fn load_for(
     load(state, key, cost)
 }
 
+/// A document of `JSON.MSET`. It is parsed only from its first change to its last.
+#[derive(Default)]
+struct Draft {
+    changes_left: usize,
+    /// The stored text and the arguments.
+    input_bytes: usize,
+    parsed: Option<Json>,
+    unmeasured_bytes: usize,
+    text: Vec<u8>,
+}
+
 /// JSON.MSET (key path value)...
 fn mset(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>, cost: &mut Cost) -> Outcome {
     if !args.clone().count().is_multiple_of(3) {
         return Err(CommandError::Arity("json.mset".into()));
     }
-    let mut documents: IndexMap<&[u8], Option<Json>> = IndexMap::new();
-    while let Some(key) = args.next() {
-        let (path, value) = (Path::parse(next(&mut args)?)?, argument(state, next(&mut args)?)?);
-        if !documents.contains_key(key) {
-            documents.insert(key, load_for(state, key, &path, Mode::Always, cost)?);
-        }
-        if !put(&mut documents[key], &path, value, Mode::Always, cost)? {
-            return Err(no_path(&path, ""));
-        }
+    let (keys, dialect) = (args.clone().step_by(3), Dialect::at(state.level));
+    let (mut drafts, mut changes) = (IndexMap::<&[u8], Draft>::new(), Vec::new());
+    while let (Some(key), Some(path), Some(value)) = (args.next(), args.next(), args.next()) {
+        let entry = drafts.entry(key);
+        changes.push((entry.index(), [key, path, value]));
+        let input_bytes = stored(state, key).ok().flatten().map_or(0, Value::len);
+        let draft = entry.or_insert(Draft { input_bytes, ..Draft::default() });
+        draft.changes_left += 1;
+        draft.input_bytes += Value::of(value, state.level).len();
     }
-    let documents: Vec<_> =
-        documents.iter().filter_map(|(key, document)| Some((*key, document.as_ref()?))).collect();
-    store(state, &documents, "json.mset")?;
+    // Key by key, only one document is parsed at a time. But the order decides which error comes first, so level 3 keeps it if memory allows.
+    let repeated = drafts.values().filter(|draft| 1 < draft.changes_left).map(|draft| draft.input_bytes);
+    if dialect != Dialect::Level3 || DOCUMENT_BYTES_MAX < repeated.sum() {
+        changes.sort_by_key(|(index, _)| *index);
+    }
+    for (index, change) in changes {
+        cost.admit_next()?;
+        drafts[index].change(state, change, cost)?;
+    }
+    let texts = drafts.into_iter().map(|(key, draft)| (key, draft.text)).collect();
+    let notify = |state: &mut State, key: &[u8]| state.notify(Class::Module, "json.mset", key);
+    if dialect == Dialect::Level3 {
+        store_all(state, texts, notify)?;
+    } else {
+        store_all(state, texts, |_, _| ())?;
+        keys.for_each(|key| notify(state, key));
+    }
     reply.ok();
     Ok(())
+}
+
+impl Draft {
+    fn change(&mut self, state: &State, [key, path, value]: [&[u8]; 3], cost: &mut Cost) -> Outcome {
+        let path = cost.parse_path(path)?;
+        // Without this, the values of many changes could pile up in one document before its size is checked.
+        if let Some(document) = &self.parsed
+            && !path.is_root()
+            && UNMEASURED_BYTES_MAX < self.unmeasured_bytes
+        {
+            self.unmeasured_bytes = 0;
+            if DOCUMENT_BYTES_MAX < 2 * document.item_count() {
+                check_size(bracketed(document).len() - 2)?;
+            }
+        }
+        let value = argument(state, value, cost)?;
+        if self.parsed.is_none() {
+            self.parsed = load_for(state, key, &path, Mode::Always, cost)?;
+        }
+        if !put(&mut self.parsed, &path, value, Mode::Always, cost)? {
+            return Err(no_path(&path, ""));
+        }
+        self.unmeasured_bytes += std::mem::take(&mut cost.added_bytes);
+        self.changes_left -= 1;
+        if let Some(document) = self.parsed.take_if(|_| self.changes_left == 0) {
+            self.text = bracketed(&document);
+            self.text.shrink_to_fit();
+        }
+        Ok(())
+    }
 }
 
 /// Returns whether it has put the value anywhere.
 fn put(
     document: &mut Option<Json>,
     path: &Path,
-    (value, len): Argument,
+    (value, size): (Json, Size),
     mode: Mode,
     cost: &mut Cost,
 ) -> Result<bool, CommandError> {
+    cost.added_bytes += size.bytes;
     if path.is_root() {
         match (document.as_mut(), mode) {
             (Some(_), Mode::IfAbsent) | (None, Mode::IfPresent) => return Ok(false),
-            (Some(root), Mode::Merge) => root.merge(&value),
+            (Some(root), Mode::Merge) => _ = root.merge(value),
             _ => *document = Some(value),
         }
         return Ok(true);
     }
     let root = document.as_mut().ok_or(CommandError::text("ERR new objects must be created at the root"))?;
-    let mut locations = locate(&path.segments, root, cost)?;
+    let locations = locate(&path.segments, path.dialect, root, cost)?;
+    let mut locations: Vec<&[u32]> = locations.iter().collect();
+    let is_level_3 = path.dialect == Dialect::Level3;
     match mode {
         Mode::IfPresent if locations.is_empty() => return Ok(false),
-        Mode::Merge if value == Json::Null => _ = remove(root, locations),
+        Mode::Merge if is_level_3 && value == Json::Null => _ = remove(root, locations),
         _ if locations.is_empty() => return add(root, path, value, cost),
-        Mode::IfAbsent => return Ok(false),
+        Mode::IfAbsent if is_level_3 || path.is_static() => return Ok(false),
+        Mode::IfAbsent => return Err(not_static()),
         _ => {
             // Descendants come first: once their ancestor has changed, their locations mean something else.
             locations.sort_unstable_by(|a, b| b.cmp(a));
             locations.dedup();
-            check_copies(&locations, (value.depth(), len), cost)?;
-            for location in &locations {
+            check_copies(&locations, value.depth(), size, cost)?;
+            for (location, value) in locations.iter().zip(repeat_n(value, locations.len())) {
                 match root.descend(location) {
-                    Some(target) if mode == Mode::Merge => target.merge(&value),
-                    Some(target) => target.clone_from(&value),
+                    Some(target) if mode == Mode::Merge => {
+                        // The patches of nested matches can pass over the same members again and again.
+                        let passed = target.merge(value);
+                        if !is_level_3 {
+                            count(&mut cost.visits, passed / 4)?;
+                        }
+                    }
+                    Some(target) => *target = value,
                     None => {}
                 }
             }
@@ -171,60 +248,76 @@ fn put(
     Ok(true)
 }
 
+fn not_static() -> CommandError {
+    CommandError::text("ERR wrong static path: only names and indexes can lead to a new member")
+}
+
 /// Adds the member that the last segment of the path names.
 fn add(root: &mut Json, path: &Path, value: Json, cost: &mut Cost) -> Result<bool, CommandError> {
-    let Some((last, parents)) = path.segments.split_last().filter(|_| path.is_static()) else {
-        return Err(CommandError::text(
-            "ERR wrong static path: only names and indexes can lead to a new member",
-        ));
+    let (last, parents) = path.segments.split_last().filter(|_| path.is_static()).ok_or_else(not_static)?;
+    let (locations, is_index) =
+        (locate(parents, path.dialect, root, cost)?, matches!(*last.selectors, [Selector::Index(_)]));
+    let out_of_range = || CommandError::text("ERR array index out of range");
+    let Some(location) = locations.iter().next() else {
+        return if is_index && path.dialect == Dialect::Redis { Err(out_of_range()) } else { Ok(false) };
     };
-    let Some(location) = locate(parents, root, cost)?.pop() else { return Ok(false) };
     if DEPTH_MAX < location.len() + 1 + value.depth() {
         return Err(too_deep());
     }
-    match (last, root.descend(&location)) {
-        (Segment::Selector(Selector::Name(name)), Some(Json::Object(members))) => {
-            members.insert(name.clone(), value);
+    match (&*last.selectors, root.descend(location)) {
+        ([Selector::Name(name)], Some(Json::Object(members))) => {
+            *members.entry(name.as_str().into()) = value;
             Ok(true)
         }
-        (Segment::Selector(Selector::Index(_)), _) => Err(CommandError::text("ERR array index out of range")),
+        _ if is_index => Err(out_of_range()),
         _ => Ok(false),
     }
 }
 
-fn locate(segments: &[Segment], root: &Json, cost: &mut Cost) -> Result<Vec<Vec<u32>>, CommandError> {
-    Ok(Selection::of(segments, root, &mut cost.visits)?.locations(&mut cost.visits)?)
+fn locate(
+    segments: &[Segment],
+    dialect: Dialect,
+    root: &Json,
+    cost: &mut Cost,
+) -> Result<Locations, CommandError> {
+    Ok(Selection::of(segments, dialect, root, &mut cost.visits)?.locations(&mut cost.visits)?)
 }
 
-/// Checks the limits before a value of this depth and length is copied to each location.
-fn check_copies(locations: &[Vec<u32>], (depth, len): (usize, usize), cost: &mut Cost) -> Outcome {
+/// Checks the limits before a value of this depth and size is copied to each location.
+fn check_copies(locations: &[&[u32]], depth: usize, size: Size, cost: &mut Cost) -> Outcome {
     if locations.iter().any(|location| DEPTH_MAX < location.len() + depth) {
         return Err(too_deep());
     }
-    check_size(len * locations.len())?;
-    // The first copy is paid for by the length of the command.
-    cost.visits += len * locations.len().saturating_sub(1) / 8;
+    check_size(size.bytes * locations.len())?;
+    // The argument itself has been counted.
+    let copies = locations.len().saturating_sub(1);
+    cost.visits += size.bytes * copies / 8;
+    cost.added_bytes += size.bytes * copies;
+    cost.add(size.work * copies);
     Ok(())
 }
 
 /// JSON.DEL key [path].
 fn del(state: &mut State, key: &[u8], path: &Path, cost: &mut Cost) -> Result<usize, CommandError> {
     let Some(mut document) = load_for(state, key, path, Mode::Always, cost)? else { return Ok(0) };
-    if path.is_root() {
+    let removed = if path.is_root() {
+        1
+    } else {
+        let locations = locate(&path.segments, path.dialect, &document, cost)?;
+        remove(&mut document, locations.iter().collect())
+    };
+    let is_emptied = 0 < removed && document.child_count() == Some(0);
+    if path.is_root() || (is_emptied && path.dialect == Dialect::Redis) {
         state.remove(key);
         state.notify(Class::Module, "json.del", key);
-        return Ok(1);
-    }
-    let locations = locate(&path.segments, &document, cost)?;
-    let removed = remove(&mut document, locations);
-    if 0 < removed {
-        store(state, &[(key, &document)], "json.del")?;
+    } else if 0 < removed {
+        store(state, key, document, "json.del")?;
     }
     Ok(removed)
 }
 
 /// Returns the number of removed values, without those that lie within another.
-fn remove(root: &mut Json, mut locations: Vec<Vec<u32>>) -> usize {
+fn remove(root: &mut Json, mut locations: Vec<&[u32]>) -> usize {
     locations.sort_unstable();
     locations.dedup_by(|later, earlier| later.starts_with(earlier));
     let mut removals: Vec<(&[u32], u32)> = locations
@@ -235,13 +328,8 @@ fn remove(root: &mut Json, mut locations: Vec<Vec<u32>>) -> usize {
     removals.sort_unstable();
     // In reverse, a container loses its children before any ancestor shifts its position.
     for siblings in removals.chunk_by(|a, b| a.0 == b.0).rev() {
-        let mut positions = 0..;
-        let mut keeps =
-            || positions.next().is_some_and(|at| siblings.binary_search_by_key(&at, |(_, at)| *at).is_err());
-        match root.descend(siblings[0].0) {
-            Some(Json::Array(elements)) => elements.retain(|_| keeps()),
-            Some(Json::Object(members)) => members.retain(|_, _| keeps()),
-            _ => {}
+        if let Some(parent) = root.descend(siblings[0].0) {
+            parent.remove_children(siblings.iter().map(|(_, at)| *at as usize));
         }
     }
     removals.len()
@@ -255,12 +343,13 @@ fn numincrby(
     reply: &mut Reply<'_>,
     cost: &mut Cost,
 ) -> Outcome {
+    cost.add_argument(by);
     let by = Json::parse(by).ok().filter(|by| by.as_f64().is_some());
     let by = by.ok_or(CommandError::text("ERR the increment is not a JSON number"))?;
     let mut document = load(state, key, cost)?.ok_or_else(no_key)?;
     let mut sums = Vec::new();
-    for location in locate(&path.segments, &document, cost)? {
-        let target = document.descend(&location).filter(|target| target.as_f64().is_some());
+    for location in locate(&path.segments, path.dialect, &document, cost)?.iter() {
+        let target = document.descend(location).filter(|target| target.as_f64().is_some());
         sums.push(match target {
             Some(target) => {
                 *target = sum(target, &by)?;
@@ -271,7 +360,7 @@ fn numincrby(
     }
     let last = sums.iter().rfind(|sum| **sum != Json::Null);
     match last {
-        Some(_) => store(state, &[(key, &document)], "json.numincrby")?,
+        Some(_) => store(state, key, document, "json.numincrby")?,
         None if path.is_legacy() && !reply.is_resp3() => {
             return Err(no_path(path, " or does not contain a number"));
         }
@@ -281,7 +370,7 @@ fn numincrby(
         reply.array(sums.len());
         for sum in &sums {
             match (sum, sum.as_f64()) {
-                (Json::Integer(number), _) if *number <= i64::MAX.into() => reply.integer(*number as i64),
+                (Json::Integer(number), _) => reply.integer(*number),
                 (_, Some(number)) => reply.double(number),
                 (_, None) => reply.null(),
             }
@@ -295,10 +384,8 @@ fn numincrby(
 }
 
 fn sum(left: &Json, right: &Json) -> Result<Json, CommandError> {
-    if let (Json::Integer(left), Json::Integer(right)) = (left, right) {
-        let sum = left + right;
-        let fits = (i128::from(i64::MIN)..=i128::from(u64::MAX)).contains(&sum);
-        return if fits { Ok(Json::Integer(sum)) } else { Err(CommandError::IncrementOverflow) };
+    if let (Some(left), Some(right)) = (left.as_integer(), right.as_integer()) {
+        return Json::of_integer(left + right).ok_or(CommandError::IncrementOverflow);
     }
     let sum = left.as_f64().zip(right.as_f64()).map(|(left, right)| left + right);
     sum.filter(|sum| sum.is_finite()).map(Json::Float).ok_or(CommandError::FloatOverflow)
@@ -312,22 +399,34 @@ fn arrappend(
     reply: &mut Reply<'_>,
     cost: &mut Cost,
 ) -> Outcome {
-    let len = args.clone().map(|arg| Value::of(arg, state.level).len() + 1).sum();
-    check_size(len)?;
-    let values = args.map(|arg| Ok(argument(state, arg)?.0)).collect::<Result<Vec<Json>, CommandError>>()?;
+    let mut size =
+        Size { bytes: args.clone().map(|arg| Value::of(arg, state.level).len() + 1).sum(), work: 0 };
+    check_size(size.bytes)?;
+    let mut values = Vec::new();
+    for arg in args {
+        let (value, Size { work, .. }) = argument(state, arg, cost)?;
+        values.push(value);
+        size.work += work;
+    }
     let mut document = load(state, key, cost)?.ok_or_else(no_key)?;
-    let locations = locate(&path.segments, &document, cost)?;
-    let is_array = |location: &&Vec<u32>| matches!(document.descend(location), Some(Json::Array(_)));
-    let arrays: Vec<Vec<u32>> = locations.iter().filter(is_array).cloned().collect();
-    check_copies(&arrays, (1 + values.iter().map(Json::depth).max().unwrap_or(0), len), cost)?;
-    let append = |location: &Vec<u32>| {
+    let locations = locate(&path.segments, path.dialect, &document, cost)?;
+    let is_array = |location: &&[u32]| matches!(document.descend(location), Some(Json::Array(_)));
+    let arrays: Vec<&[u32]> = locations.iter().filter(is_array).collect();
+    check_copies(&arrays, 1 + values.iter().map(Json::depth).max().unwrap_or(0), size, cost)?;
+    let mut copies = repeat_n(values, arrays.len());
+    let append = |location: &[u32]| {
         let Some(Json::Array(elements)) = document.descend(location) else { return None };
-        elements.extend_from_slice(&values);
+        let copy = copies.next()?;
+        // Doubling would double the memory of the whole document.
+        if elements.capacity() < elements.len() + copy.len() {
+            elements.reserve_exact(copy.len() + elements.len() / 8);
+        }
+        elements.extend(copy);
         Some(elements.len())
     };
     let lengths: Vec<Option<usize>> = locations.iter().map(append).collect();
     if !arrays.is_empty() {
-        store(state, &[(key, &document)], "json.arrappend")?;
+        store(state, key, document, "json.arrappend")?;
     }
     if path.is_legacy() {
         reply.count(lengths.into_iter().flatten().last().ok_or_else(|| no_path(path, " or not an array"))?);
@@ -343,27 +442,49 @@ fn arrappend(
     Ok(())
 }
 
-/// Stores all documents or none. A key keeps its expiry.
-fn store(state: &mut State, documents: &[(&[u8], &Json)], event: &'static str) -> Outcome {
-    let (mut texts, mut added, mut freed) = (Vec::new(), 0, 0);
-    for (key, document) in documents {
-        let mut text = Text::new(Style::default(), DOCUMENT_BYTES_MAX + 2);
-        text.array([*document]);
-        check_size(text.bytes.len() - 2)?;
-        added += text.bytes.len();
-        freed += stored(state, key)?.map_or(0, Value::len);
-        texts.push(text.bytes);
+/// The text to store. It is incomplete if it is too long.
+fn bracketed(document: &Json) -> Vec<u8> {
+    let mut text = Text::new(Style::default(), DOCUMENT_BYTES_MAX + 2);
+    text.array([document]);
+    text.bytes
+}
+
+fn store(state: &mut State, key: &[u8], document: Json, event: &'static str) -> Outcome {
+    let text = bracketed(&document);
+    drop(document);
+    store_all(state, vec![(key, text)], |state, key| state.notify(Class::Module, event, key))
+}
+
+/// The bytes that replacing a stored text frees. Chunks that `COPY` has shared stay.
+fn freed_by(state: &State, text: Value<'_>) -> usize {
+    match text {
+        Value::Large(reference) if Dialect::at(state.level) != Dialect::Level3 => reference
+            .parts()
+            .filter(|part| !state.table.blobs().is_shared(part.chunk))
+            .map(|part| part.len)
+            .sum(),
+        _ => text.len(),
+    }
+}
+
+/// Stores all texts or none, and calls `notify` after each. A key keeps its expiry.
+fn store_all(state: &mut State, texts: Vec<(&[u8], Vec<u8>)>, notify: impl Fn(&mut State, &[u8])) -> Outcome {
+    let (mut added, mut freed) = (0, 0);
+    for (key, text) in &texts {
+        check_size(text.len() - 2)?;
+        added += text.len();
+        freed += stored(state, key)?.map_or(0, |old| freed_by(state, old));
     }
     // A path can put one argument in many places, so the length of the command is no bound.
     if state.memory_max != 0 && state.is_full_by(added.saturating_sub(freed) as u64) {
         return Err(CommandError::OutOfMemory);
     }
-    for ((key, _), text) in documents.iter().zip(texts) {
+    for (key, text) in texts {
         let mut builder = Builder::default();
         builder.push(state, &text);
         let value = builder.finish(state);
         state.put_object_field(key, Kind::Json, FIELD, &value);
-        state.notify(Class::Module, event, key);
+        notify(state, key);
     }
     Ok(())
 }

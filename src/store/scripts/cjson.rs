@@ -34,10 +34,11 @@ fn to_lua(lua: &Lua, budget: &Budget, json: &Json) -> mlua::Result<Value> {
         Json::Null => Value::NULL,
         Json::Bool(value) => Value::Boolean(*value),
         Json::Integer(number) => Value::Number(*number as f64),
+        Json::Unsigned(number) => Value::Number(*number as f64),
         Json::Float(number) => Value::Number(*number),
         Json::String(text) => {
             budget.note_string(text.as_bytes());
-            Value::String(lua.create_string(text)?)
+            Value::String(lua.create_string(text.as_bytes())?)
         }
         Json::Array(elements) => {
             let table = lua.create_table()?;
@@ -50,7 +51,7 @@ fn to_lua(lua: &Lua, budget: &Budget, json: &Json) -> mlua::Result<Value> {
             let table = lua.create_table()?;
             for (name, value) in members.iter() {
                 budget.note_string(name.as_bytes());
-                table.raw_set(name.as_str(), to_lua(lua, budget, value)?)?;
+                table.raw_set(name, to_lua(lua, budget, value)?)?;
             }
             Value::Table(table)
         }

@@ -215,7 +215,8 @@ impl Column {
         let attribute = match field {
             Some(field) => Attribute { name, ..schema.fields[field].attribute.clone() },
             None => {
-                let path = (schema.is_json && identifier.starts_with(b"$")).then(|| Path::parse(identifier));
+                let path = (schema.is_json && identifier.starts_with(b"$"))
+                    .then(|| Path::of_attribute(identifier, quorate_core::base::level::GROUPS));
                 Attribute { identifier: identifier.to_vec(), name, path: path.transpose()? }
             }
         };

@@ -170,7 +170,8 @@ impl FieldKind {
 impl Field {
     fn parse(identifier: &[u8], is_json: bool, args: &mut Arguments<'_>) -> Parsed<Field> {
         let name = if args.take("AS") { args.value("AS")? } else { identifier };
-        let path = is_json.then(|| Path::parse(identifier)).transpose()?;
+        let path =
+            is_json.then(|| Path::of_attribute(identifier, quorate_core::base::level::GROUPS)).transpose()?;
         let no_type = || error(format_args!("the field {} lacks a type", quoted(name)));
         let (keyword, sent) = args.keyword().ok_or_else(no_type)?;
         let mut kind = match &keyword[..] {

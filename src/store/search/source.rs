@@ -50,7 +50,7 @@ impl<'a> Source<'a> {
             Source::Hash(hash, _) => hash.get(&attribute.identifier).map(Cow::Borrowed),
             Source::Json(root) => match *attribute.path.as_ref()?.select(root).first()? {
                 Json::Null => None,
-                Json::String(text) => Some(Cow::Owned(text.clone().into_bytes())),
+                Json::String(text) => Some(Cow::Owned(text.as_bytes().to_vec())),
                 other => Some(Cow::Owned(other.to_text().into_bytes())),
             },
         }

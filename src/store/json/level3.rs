@@ -1,0 +1,78 @@
+//! How a path was read before `level::METERING`. Old log entries and index definitions depend on every detail, also on the errors.
+
+use super::parser::{self, Dialect};
+use super::path::{PATH_DEPTH_MAX, Segment};
+
+pub(super) fn parse(text: &str) -> Result<Vec<Segment>, String> {
+    parser::parse(&standardize(text)?, Dialect::Level3, false)
+        .map_err(|_| "see RFC 9535 for the syntax".into())
+}
+
+/// Rewrites what RedisJSON accepts beyond the RFC: no leading `$`, a dot before a bracket, and names such as `a-b` or `1` after a dot.
+pub(super) fn standardize(text: &str) -> Result<String, String> {
+    let body = match text.strip_prefix('$') {
+        Some(rest) if rest.starts_with(['.', '[']) => rest.to_string(),
+        _ if text.starts_with(['.', '[']) => text.to_string(),
+        _ => format!(".{text}"),
+    };
+    let (mut out, mut rest) = (String::from("$"), &body[..]);
+    while !rest.is_empty() {
+        if let Some(after) = rest.strip_prefix("..") {
+            out.push_str("..");
+            rest = after;
+        } else {
+            rest = rest.strip_prefix('.').unwrap_or(rest);
+        }
+        let end = if rest.starts_with('[') {
+            bracket_end(rest)?
+        } else {
+            rest.find(['.', '[']).unwrap_or(rest.len())
+        };
+        match &rest[..end] {
+            "" => return Err("a name must follow a dot".into()),
+            "*" => out.push_str("[*]"),
+            brackets if brackets.starts_with('[') => out.push_str(brackets),
+            name if name.contains(|c: char| c.is_whitespace() || "'\"\\]()*,".contains(c)) => {
+                return Err("write a name with special characters as [\"name\"]".into());
+            }
+            name => out.push_str(&format!("['{name}']")),
+        }
+        rest = &rest[end..];
+        if !rest.is_empty() && !rest.starts_with(['.', '[']) {
+            return Err("a dot or a bracket must follow a bracket".into());
+        }
+    }
+    Ok(out)
+}
+
+/// The length of the bracketed selection that `text` begins with.
+fn bracket_end(text: &str) -> Result<usize, String> {
+    let (mut depth, mut bytes) = (0, text.bytes().enumerate());
+    while let Some((at, byte)) = bytes.next() {
+        match byte {
+            b'\'' | b'"' => {
+                while let Some((_, inner)) = bytes.next().filter(|(_, inner)| *inner != byte) {
+                    if inner == b'\\' {
+                        bytes.next();
+                    }
+                }
+            }
+            b'(' if UNSUPPORTED.iter().any(|name| text[..at].trim_end().ends_with(name)) => {
+                return Err("the only supported functions are length, count and value".into());
+            }
+            b'[' | b'(' if depth == PATH_DEPTH_MAX => {
+                return Err(format!(
+                    "brackets and parentheses are nested deeper than {PATH_DEPTH_MAX} levels"
+                ));
+            }
+            b'[' | b'(' => depth += 1,
+            b']' | b')' if depth == 1 => return Ok(at + 1),
+            b']' | b')' => depth -= 1,
+            _ => {}
+        }
+    }
+    Err("a bracket is not closed".into())
+}
+
+/// How the names of other functions end.
+const UNSUPPORTED: [&str; 4] = ["match", "search", "in", "_of"];
