@@ -17,6 +17,7 @@
 
 pub(crate) mod collect;
 pub(crate) mod index;
+mod packed;
 
 use super::error::{CommandError, Outcome};
 use super::record::{Kind, Record, View};
@@ -74,7 +75,7 @@ impl<'a> Value<'a> {
     }
 }
 
-/// Makes a value from left to right. Its chunks are collected at the end of the entry unless a record refers to them by then.
+/// Makes a value from left to right. Its chunks may be collected after the command unless a record refers to them by then.
 ///
 /// Invariant: two neighbouring parts together exceed a chunk, which bounds the length of a reference.
 #[derive(Default)]
@@ -216,6 +217,9 @@ pub(crate) fn put_chunk(state: &mut State, bytes: &[u8]) -> Part {
     set_next_id(state, id + 1);
     let key = chunk_key(id);
     state.put_string(state.table.place(&key), &key, bytes, Stamp::ZERO);
+    let recent = state.table.blobs_mut().recent_mut();
+    recent.fresh.insert(id);
+    recent.unchecked += 1;
     Part { chunk: id, len: bytes.len() }
 }
 

@@ -183,6 +183,7 @@ impl StateMachine for Keyspace {
             } else if replies.is_some() || !command.op.is_read() {
                 execute(&mut self.state, &command, replies.as_deref_mut());
             }
+            collect::after_command(&mut self.state);
         }
         crdt::end_entry(&mut self.state);
         pages::step(&mut self.state.table);

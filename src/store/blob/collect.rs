@@ -11,13 +11,15 @@ use crate::resp::batch::Args;
 use crate::resp::blob::{GRACE_MS, HOLD_MS, Part, Reference};
 use crate::state::State;
 use crate::strings::next;
-use quorate_core::base::Stamp;
+use quorate_core::base::{Stamp, level};
 use quorate_core::limits::LARGE_VALUE_BYTES_MAX;
 
 /// Beyond this, the holds that expire first are dropped.
 const HELD_BYTES_MAX: u64 = 2 * LARGE_VALUE_BYTES_MAX as u64 + (1 << 20);
 /// The chunks that one step frees, in addition to as many as were created since the last.
 const FREED_PER_STEP: usize = 128;
+/// An entry looks for abandoned chunks whenever it has created this many, which is up to 32 MiB.
+const UNCHECKED_MAX: usize = 512;
 
 /// Call it whenever an entry has stopped changing records: no snapshot or digest may begin in between.
 #[inline]
@@ -27,10 +29,36 @@ pub(crate) fn step(state: &mut State) {
     }
 }
 
+/// Call it after each command of a batch, a transaction or a script, so that the chunks that they abandon do not pile up.
+#[inline]
+pub(crate) fn after_command(state: &mut State) {
+    if UNCHECKED_MAX <= state.table.blobs_mut().recent_mut().unchecked {
+        if level::METERING <= state.level { collect(state) } else { pack(state) }
+    }
+}
+
+/// Saves memory without changing what the entry's collection will do. No reader knows of a chunk before its entry has ended.
+#[cold]
+fn pack(state: &mut State) {
+    let mut recent = state.table.blobs_mut().take_recent();
+    recent.released.dedup();
+    recent.released_before.extend(recent.released.drain(..));
+    recent.fresh.retain(|&id| {
+        let is_unused = state.table.blobs().is_unused(id);
+        if is_unused {
+            recent.packed.pack(&mut state.table, id);
+        }
+        !is_unused
+    });
+    recent.unchecked = 0;
+    *state.table.blobs_mut().recent_mut() = recent;
+}
+
 #[inline(never)]
 fn collect(state: &mut State) {
     let recent = state.table.blobs_mut().take_recent();
     let mut retired = recent.released;
+    retired.extend(recent.released_before);
     retired.retain(|chunk| state.table.blobs().is_retired(*chunk));
     retired.sort_unstable();
     retired.dedup();
@@ -46,6 +74,9 @@ fn collect(state: &mut State) {
         let Some(key) = state.table.blobs().first_unused().map(chunk_key) else { break };
         state.table.remove(state.table.place(&key), &key);
     }
+    recent.packed.unpack(&mut state.table);
+    // Restored chunks are not new.
+    state.table.blobs_mut().recent_mut().created = 0;
 }
 
 /// HOLD reference.

@@ -1,5 +1,6 @@
 //! [`Index`]: counts the references to each chunk. It is a function of the records, and is not stored.
 
+use super::packed::Packed;
 use super::{CHUNK, HOLD, PREFIX, UPLOAD, reference_in};
 use crate::fields::Fields;
 use crate::record::{Kind, Record, View};
@@ -19,6 +20,8 @@ enum User {
 struct Usage {
     /// The weight of the chunk's record; 0 if there is none.
     weight: u64,
+    /// The bytes that were taken out of the record for the rest of the entry (`packed`).
+    packed: u64,
     /// References by keys and uploads.
     owners: i64,
     holds: i64,
@@ -36,6 +39,8 @@ pub(crate) struct Index {
     unused_bytes: u64,
     /// The weight of the chunks that only holds refer to.
     held_bytes: u64,
+    /// The packed bytes of those chunks.
+    held_packed_bytes: u64,
     /// The bytes that uploads refer to.
     staged_bytes: u64,
     /// The keys of the holds, by deadline.
@@ -53,6 +58,13 @@ pub(crate) struct Recent {
     pub released: Vec<u64>,
     /// The number of new chunks.
     pub created: usize,
+    /// The calls of `put_chunk` since the last collection or packing.
+    pub unchecked: usize,
+    /// The chunks that `put_chunk` has added, unless they are packed.
+    pub fresh: BTreeSet<u64>,
+    /// Earlier contents of `released`.
+    pub released_before: BTreeSet<u64>,
+    pub packed: Packed,
 }
 
 /// What [`Index::before_change`] remembers of a record.
@@ -70,7 +82,7 @@ impl Index {
         self.staged_bytes
     }
     pub fn held_bytes(&self) -> u64 {
-        self.held_bytes
+        self.held_bytes + self.held_packed_bytes
     }
     /// The weight of the chunks that are no longer part of any value.
     #[inline]
@@ -99,6 +111,17 @@ impl Index {
     /// The last `count` chunks that were released have no readers, so they need no hold.
     pub fn forget_released(&mut self, count: usize) {
         self.recent.released.truncate(self.recent.released.len().saturating_sub(count));
+    }
+    pub fn is_unused(&self, chunk: u64) -> bool {
+        self.unused.contains(&chunk)
+    }
+    /// It lasts until the chunk's record changes.
+    pub fn set_packed_bytes(&mut self, chunk: u64, bytes: u64) {
+        self.change(chunk, |usage| usage.packed = bytes);
+    }
+    #[inline]
+    pub fn recent_mut(&mut self) -> &mut Recent {
+        &mut self.recent
     }
     pub fn take_recent(&mut self) -> Recent {
         std::mem::take(&mut self.recent)
@@ -196,19 +219,27 @@ impl Index {
             [CHUNK, id @ ..] => {
                 let Ok(id) = id.try_into().map(u64::from_le_bytes) else { return };
                 self.recent.created += usize::from(is_added && self.is_active);
-                self.change(id, |usage| usage.weight = if is_added { record.weight() } else { 0 });
+                self.change(id, |usage| {
+                    (usage.weight, usage.packed) = (if is_added { record.weight() } else { 0 }, 0)
+                });
             }
             _ => {}
         }
     }
 
     fn count(&mut self, user: User, reference: Reference<'_>, change: i64) {
-        for part in reference.parts() {
+        let mut parts = reference.parts().peekable();
+        while let Some(part) = parts.next() {
+            // A run of zeros repeats one chunk thousands of times.
+            let repeats = 1 + std::iter::from_fn(|| parts.next_if_eq(&part)).count();
+            let change = change * repeats as i64;
             self.change(part.chunk, |usage| {
                 *if user == User::Hold { &mut usage.holds } else { &mut usage.owners } += change;
             });
             match user {
-                User::Key if change < 0 && self.is_active => self.recent.released.push(part.chunk),
+                User::Key if change < 0 && self.is_active => {
+                    self.recent.released.extend(std::iter::repeat_n(part.chunk, repeats));
+                }
                 User::Upload => {
                     self.staged_bytes = self.staged_bytes.wrapping_add_signed(change * part.len as i64);
                 }
@@ -228,6 +259,8 @@ impl Index {
         let held = |usage: Usage| if usage.owners == 0 && usage.holds != 0 { usage.weight } else { 0 };
         let unused = |usage: Usage| if usage.owners == 0 && usage.holds == 0 { usage.weight } else { 0 };
         self.held_bytes = self.held_bytes - held(before) + held(after);
+        let packed = |usage: Usage| if 0 < held(usage) { usage.packed } else { 0 };
+        self.held_packed_bytes = self.held_packed_bytes - packed(before) + packed(after);
         self.unused_bytes = self.unused_bytes - unused(before) + unused(after);
         match (unused(before), unused(after)) {
             (0, 1..) => _ = self.unused.insert(id),
@@ -240,7 +273,7 @@ impl Index {
     pub fn check<'r>(&self, records: impl Iterator<Item = &'r Record>) {
         let mut expected = Index::default();
         records.for_each(|record| expected.add(record));
-        expected.recent = Recent { released: Vec::new(), created: self.recent.created };
+        expected.recent = Recent { created: self.recent.created, ..Recent::default() };
         assert_eq!(*self, expected);
     }
 }
