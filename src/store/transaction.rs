@@ -1,5 +1,6 @@
 //! `WATCH` and `EXEC`. The front queues the commands after `MULTI` and sends them as one `EXEC` (`resp::transaction`).
 
+use super::blob::collect;
 use super::error::{CommandError, Outcome};
 use super::execute::{answer_counted, write_error};
 use super::record::Record;
@@ -59,6 +60,7 @@ pub(super) fn exec(state: &mut State, command: &Command<'_>, mut replies: Option
             (None, Some(replies)) => answer_local(state, &step, replies),
             (None, None) => {}
         }
+        collect::after_command(state);
     }
     state.memory_max = memory_max;
 }

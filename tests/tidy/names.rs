@@ -225,16 +225,16 @@ fn rule_7_time_and_randomness_are_passed_in() {
 }
 
 fn unsafe_has_its_rooms(file: &File) -> Vec<String> {
-    let allowed = file.path == "src/core/base/ring.rs" || file.path.starts_with("src/runtime/io/");
-    if allowed || !file.path.starts_with("src/") {
+    let allowed = ["src/core/base/ring.rs", "src/runtime/io/", "src/lua/"];
+    if allowed.iter().any(|path| file.path.starts_with(path)) || !file.path.starts_with("src/") {
         return Vec::new();
     }
     let found = ["unsafe {", "unsafe fn", "unsafe impl"].iter().filter_map(|word| file.line_of(word));
-    found.map(|line| format!("{}:{line}: unsafe; only base/ring and io may", file.path)).collect()
+    found.map(|line| format!("{}:{line}: unsafe; only base/ring, io and lua may", file.path)).collect()
 }
 
 #[test]
-fn rule_8_unsafe_stays_in_two_places() {
+fn rule_8_unsafe_stays_in_three_places() {
     tells_apart(
         unsafe_has_its_rooms,
         "src/core/wire/x.rs",

@@ -12,7 +12,7 @@ use crate::resp::acl::{Quota, User};
 use crate::resp::batch::Command;
 use crate::resp::blob::{CHUNK_BYTES, is_reference, mark_values};
 use crate::resp::command::Group;
-use crate::scripts::Share;
+use crate::scripts::{Share, overdrawn};
 use crate::state::State;
 use crate::upload::running_chunks;
 use quorate_core::machine::Replies;
@@ -27,6 +27,8 @@ pub(crate) struct MemoryQuota {
     prefixes: Vec<Vec<u8>>,
     /// Whether the quota has refused something of the running command.
     is_exceeded: Cell<bool>,
+    /// Whether a script may pass the quota by its overdraft.
+    pub has_overdraft: bool,
 }
 
 impl MemoryQuota {
@@ -36,6 +38,7 @@ impl MemoryQuota {
             bytes: share.map_or(user.quota.memory, |share| share.part_of(user.quota.memory)),
             prefixes: user.written_prefixes(),
             is_exceeded: Cell::new(false),
+            has_overdraft: false,
         })
     }
 
@@ -51,7 +54,8 @@ impl MemoryQuota {
     #[inline(never)]
     pub fn find_limit(&self, state: &State, refuses: impl Fn(Limit) -> bool) -> Option<Limit> {
         let used = running_chunks(state).len() as u64;
-        let mut limit = Limit { bytes: self.bytes, used, reserved: Default::default() };
+        let bytes = if self.has_overdraft { overdrawn(self.bytes) } else { self.bytes };
+        let mut limit = Limit { bytes, used, reserved: Default::default() };
         for (bytes, reserved) in self.prefixes.iter().map(|prefix| state.table.usage().of(prefix)) {
             limit.used += bytes;
             limit.reserved.count(reserved, 1);

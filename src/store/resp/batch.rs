@@ -29,7 +29,8 @@ pub(crate) fn rename_growth<'a>(mut args: impl Iterator<Item = &'a [u8]>) -> u64
 #[inline]
 pub(crate) fn may_pass_limit<'a>(op: Op, args: impl Iterator<Item = &'a [u8]>) -> bool {
     const RENAME_GROWTH_MAX: u64 = 1024;
-    op == Op::ModelPush || matches!(op, Op::Rename | Op::Renamenx) && rename_growth(args) <= RENAME_GROWTH_MAX
+    matches!(op, Op::ModelPush | Op::Eval | Op::Evalsha)
+        || matches!(op, Op::Rename | Op::Renamenx) && rename_growth(args) <= RENAME_GROWTH_MAX
 }
 
 /// Whether an `XGROUP` adds something. Its other subcommands must work when memory is full.

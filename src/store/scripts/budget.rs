@@ -2,15 +2,19 @@
 //!
 //! Lua's incremental collector visits objects in an order that depends on addresses. So it is stopped, and a full collection runs
 //! whenever memory has grown enough. The memory in use is then a function of the script's own actions.
+//!
+//! From feature level 4 on, the interpreter's [`Meter`] counts the work within instructions. Below, surcharges on all instructions estimate it.
 
 use mlua::Lua;
+use quorate_core::base::level;
 use quorate_core::limits::{KIB, MIB};
+use quorate_lua::Meter;
 use std::cell::Cell;
 
 pub(super) const STEPS_MAX: u64 = 20_000_000;
 pub(super) const MEMORY_BYTES_MAX: usize = 64 * MIB;
 /// Making a Lua state.
-pub(super) const START_STEPS: u64 = 2_000;
+const START_STEPS: u64 = 2_000;
 /// Allocating, copying or collecting this many bytes is a step.
 pub(super) const STEP_BYTES: usize = 16;
 /// Lua's hook reports instructions in batches of this many.
@@ -22,6 +26,7 @@ const NUMERIC_BYTES: usize = 256;
 
 pub(super) struct Budget {
     steps: Cell<u64>,
+    meter: Option<Meter>,
     /// What the script's costliest string adds to the price of an instruction.
     surcharge: Cell<usize>,
     /// The memory of the sandbox itself. The next two exclude it.
@@ -32,20 +37,36 @@ pub(super) struct Budget {
 }
 
 impl Budget {
-    pub fn new(steps: u64) -> Budget {
+    /// A thread may have one budget at a time. Make it before the Lua state.
+    pub fn new(level: u64, steps: u64) -> Budget {
         let steps = Cell::new(START_STEPS + steps);
         Budget {
             steps,
+            meter: (level::METERING <= level).then(Meter::enable),
             surcharge: Cell::new(0),
             baseline: Cell::new(0),
             used: Cell::new(0),
             live: Cell::new(0),
         }
     }
-    /// Memory counts from here on.
+    pub fn is_metered(&self) -> bool {
+        self.meter.is_some()
+    }
+    /// Lets the interpreter use the remaining steps.
+    pub fn start_meter(&self) {
+        if let Some(meter) = &self.meter {
+            meter.start(self.steps_left() as u32);
+        }
+    }
+    /// Adds the steps that the interpreter has used.
+    pub fn stop_meter(&self) {
+        self.steps.set(self.steps.get().saturating_add(self.meter.as_ref().map_or(0, Meter::stop)));
+    }
+    /// Memory and work count from here on.
     pub fn start(&self, lua: &Lua) -> mlua::Result<()> {
         self.baseline.set(lua.used_memory());
-        lua.set_memory_limit(lua.used_memory() + MEMORY_BYTES_MAX).map(drop)
+        lua.set_memory_limit(lua.used_memory() + MEMORY_BYTES_MAX)?;
+        self.add(0)
     }
     /// The steps so far, up to the limit.
     pub fn steps(&self) -> u64 {
@@ -64,7 +85,7 @@ impl Budget {
     /// The script has got this string.
     #[inline]
     pub fn note_string(&self, text: &[u8]) {
-        if NUMERIC_BYTES <= text.len() {
+        if NUMERIC_BYTES <= text.len() && !self.is_metered() {
             self.note_lengths(text.len(), numeric_len(text));
         }
     }
@@ -73,10 +94,10 @@ impl Budget {
         self.surcharge.set(self.surcharge.get().max(len / (8 * KIB) + numeric / NUMERIC_BYTES));
     }
 
-    /// One instruction can copy or convert a whole string, or skip the empty slots of a whole table, and the hook cannot tell
-    /// which instructions do. So all of them cost more in a script that has long strings or much memory.
+    /// Instructions cost more in a script with much memory, because they can miss the processor's cache.
     pub fn charge_instructions(&self, lua: &Lua) -> mlua::Result<()> {
-        let price = 1 + self.surcharge.get() + self.live.get() / MIB;
+        let live_mib = self.live.get() / MIB;
+        let price = 1 + if self.is_metered() { live_mib / 2 } else { self.surcharge.get() + live_mib };
         self.charge(lua, u64::from(HOOK_INSTRUCTIONS) * price as u64)
     }
 
@@ -94,8 +115,15 @@ impl Budget {
         Ok(())
     }
 
+    /// Adds steps for work that is free below feature level 4. It never collects garbage.
+    pub fn charge_metered(&self, steps: usize) -> mlua::Result<()> {
+        if self.is_metered() { self.add(steps as u64) } else { Ok(()) }
+    }
+
     fn add(&self, steps: u64) -> mlua::Result<()> {
+        self.stop_meter();
         self.steps.set(self.steps.get().saturating_add(steps));
+        self.start_meter();
         if self.is_exhausted() { Err(mlua::Error::runtime("out of steps")) } else { Ok(()) }
     }
 }

@@ -10,6 +10,7 @@ use crate::error::{CommandError, Outcome};
 use crate::fields::Fields;
 use crate::record::Kind;
 use crate::state::State;
+use quorate_core::base::level;
 use quorate_core::limits::MIB;
 
 /// Changing these numbers needs a new feature level.
@@ -44,7 +45,9 @@ pub(super) fn put(state: &mut State, sha: &str, text: &[u8], pins: bool) -> Outc
         return Ok(());
     }
     let value = [&[u8::from(pins)][..], &state.now.0.to_be_bytes(), text].concat();
-    if state.memory_max != 0 && state.is_full_by(value.len() as u64) {
+    // A client may have to load the script that frees memory. `BYTES_MAX` bounds the growth.
+    let is_exempt = pins && level::METERING <= state.level;
+    if !is_exempt && state.memory_max != 0 && state.is_full_by(value.len() as u64) {
         return Err(CommandError::OutOfMemory);
     }
     let others =

@@ -1,7 +1,11 @@
 //! [`Host`]: runs the commands that a script calls.
 
 use super::budget::STEP_BYTES;
-use crate::blob::Builder;
+use super::memory::with_overdraft;
+use super::source;
+use crate::blob::{Builder, collect};
+use crate::collection::pages;
+use crate::error::CommandError;
 use crate::execute::execute;
 use crate::resp::batch::{Reader, write};
 use crate::resp::blob::{RESERVED_VALUE, is_reference, mark_values};
@@ -9,7 +13,7 @@ use crate::resp::command::{Flags, Kind, Local};
 use crate::resp::reply::{Version, Writer};
 use crate::resp::{Op, keys, table};
 use crate::state::State;
-use quorate_core::base::GroupId;
+use quorate_core::base::{GroupId, level};
 use quorate_core::catalog::{Class, SLOTS, key_slot};
 use quorate_core::limits::BULK_BYTES_MAX;
 use quorate_core::machine::Replies;
@@ -20,6 +24,8 @@ use std::ops::RangeInclusive;
 const CALL_STEPS: usize = 100;
 /// This much of a command's work (`work`) is a step.
 const STEP_WORK: usize = 4;
+/// With more bytes in the pages of deleted collections, each write of a script frees some.
+const ORPHAN_BYTES_MAX: u64 = 32 << 20;
 
 const NOT_ALLOWED: &str = "ERR This Redis command is not allowed from script";
 const WRONG_NUMBER: &str = "ERR Wrong number of args calling Redis command from script";
@@ -50,15 +56,15 @@ pub(super) struct Host<'s> {
     pub state: &'s mut State,
     /// The version of the replies that the script gets (`redis.setresp`).
     pub version: Version,
-    is_read_only: bool,
+    flags: source::Flags,
     pub has_written: bool,
 }
 
 type Refused = Cow<'static, str>;
 
 impl<'s> Host<'s> {
-    pub fn new(state: &'s mut State, is_read_only: bool) -> Host<'s> {
-        Host { state, version: Version::Resp2, is_read_only, has_written: false }
+    pub fn new(state: &'s mut State, flags: source::Flags) -> Host<'s> {
+        Host { state, version: Version::Resp2, flags, has_written: false }
     }
 
     /// The reply to a command, and its cost in steps.
@@ -96,11 +102,25 @@ impl<'s> Host<'s> {
     }
 
     fn run(&mut self, op: Op, args: &[Vec<u8>], replies: &mut Replies) -> Result<(), Refused> {
-        if self.is_read_only && !op.is_read() {
+        if self.flags.is_read_only && !op.is_read() {
             return Err("ERR Write commands are not allowed from read-only scripts.".into());
         }
         let args = args.iter().map(Vec::as_slice);
         self.check_keys(op, args.clone())?;
+        let may_overdraw = self.has_written || self.flags.has_shebang;
+        if !op.is_read() {
+            self.free_garbage();
+            // The command's own check sees only the references to these.
+            let large =
+                args.clone().map(<[u8]>::len).filter(|len| BULK_BYTES_MAX < *len).sum::<usize>() as u64;
+            if level::METERING <= self.state.level
+                && self.state.memory_max != 0
+                && op.may_grow()
+                && with_overdraft(self.state, may_overdraw, |state| state.is_full_by(large))
+            {
+                return Err(CommandError::OutOfMemory.to_string().into());
+            }
+        }
         let mut encoded: Vec<Cow<'_, [u8]>> = Vec::new();
         for (arg, is_value) in mark_values(op, args) {
             encoded.push(match arg.len() {
@@ -123,11 +143,21 @@ impl<'s> Host<'s> {
         write(&mut frame, op, self.version.flags(), encoded.iter().map(|arg| &**arg));
         // As in a staged command, the references among the values are genuine.
         self.state.staged = Some(0);
-        Reader::new(&frame).for_each(|command| execute(self.state, &command, Some(replies)));
+        with_overdraft(self.state, may_overdraw, |state| {
+            Reader::new(&frame).for_each(|command| execute(state, &command, Some(replies)));
+        });
         self.state.staged = None;
         self.has_written |= !op.is_read()
             && (!replies.bytes.starts_with(b"-") || replies.bytes.starts_with(b"-INDETERMINATE"));
         Ok(())
+    }
+
+    /// Not right after a command, because its reply can refer to the chunks of a value that it has removed.
+    fn free_garbage(&mut self) {
+        if level::METERING <= self.state.level && ORPHAN_BYTES_MAX < self.state.table.pages().orphan_bytes() {
+            pages::step(&mut self.state.table);
+        }
+        collect::after_command(self.state);
     }
 
     fn check_keys<'a>(&self, op: Op, args: impl Iterator<Item = &'a [u8]> + Clone) -> Result<(), Refused> {

@@ -23,9 +23,28 @@ impl From<mlua::Error> for Failure {
 
 pub(super) fn decode(lua: &Lua, budget: &Budget, text: &[u8]) -> Result<Value, Failure> {
     budget.charge(lua, text.len() as u64)?;
+    // The parsed values are not in Lua's memory, so stop before parsing more of them than the script can pay for.
+    if budget.is_metered() && budget.steps_left() < VALUE_STEPS * values_min(text) {
+        budget.charge(lua, u64::MAX)?;
+    }
     let json =
         Json::parse(text).map_err(|error| Failure::Invalid(error.to_string().replacen("ERR ", "", 1)))?;
     Ok(to_lua(lua, budget, &json)?)
+}
+
+/// A lower bound of the values in a JSON text, and at least half of them.
+fn values_min(text: &[u8]) -> u64 {
+    let (mut commas, mut containers, mut is_in_string, mut bytes) = (0, 0, false, text.iter());
+    while let Some(byte) = bytes.next() {
+        match byte {
+            b'"' => is_in_string = !is_in_string,
+            b'\\' => _ = bytes.next(),
+            b',' if !is_in_string => commas += 1,
+            b'[' | b'{' if !is_in_string => containers += 1,
+            _ => {}
+        }
+    }
+    u64::max(commas + 1, containers)
 }
 
 fn to_lua(lua: &Lua, budget: &Budget, json: &Json) -> mlua::Result<Value> {
@@ -103,11 +122,16 @@ impl Encoder<'_> {
     fn string(&mut self, text: &[u8]) -> mlua::Result<()> {
         self.budget.charge(self.lua, (4 * text.len() / STEP_BYTES) as u64)?;
         self.out.push(b'"');
+        let unescaped_end = self.out.len() + text.len();
         for byte in text {
             match byte {
                 b'"' | b'\\' | b'/' => self.out.extend_from_slice(&[b'\\', *byte]),
                 8..=10 | 12 | 13 => self.out.extend_from_slice(&[b'\\', b"btn fr"[usize::from(byte - 8)]]),
-                ..32 | 127 => self.out.extend_from_slice(format!("\\u{byte:04x}").as_bytes()),
+                ..32 | 127 => {
+                    let [high, low] =
+                        [byte >> 4, byte & 15].map(|digit| b"0123456789abcdef"[usize::from(digit)]);
+                    self.out.extend_from_slice(&[b'\\', b'u', b'0', b'0', high, low]);
+                }
                 _ => self.out.push(*byte),
             }
             if MEMORY_BYTES_MAX < self.out.len() {
@@ -115,7 +139,7 @@ impl Encoder<'_> {
             }
         }
         self.out.push(b'"');
-        Ok(())
+        self.budget.charge_metered((self.out.len() - unescaped_end) / 8)
     }
 
     fn table(&mut self, table: &Table, depth: usize) -> Result<(), Failure> {

@@ -1,6 +1,7 @@
 //! Converts replies to Lua values and back, by the rules of Redis.
 
-use super::budget::{Budget, MEMORY_BYTES_MAX, STEPS_MAX, out_of_memory};
+use super::budget::{Budget, MEMORY_BYTES_MAX, STEP_BYTES, STEPS_MAX, out_of_memory};
+use super::calls::Host;
 use crate::blob;
 use crate::error::{CommandError, Outcome};
 use crate::reply::Reply;
@@ -12,6 +13,9 @@ use std::collections::BTreeSet;
 
 /// Tables within each other in a script's result.
 const DEPTH_MAX: usize = 100;
+/// Reading an element of a result, and looking for the tags of one of its tables.
+const ELEMENT_STEPS: usize = 2;
+const TABLE_STEPS: usize = 16;
 
 /// Reads a reply that the store has written.
 pub(super) struct Decoder<'a> {
@@ -81,6 +85,7 @@ impl<'a> Decoder<'a> {
         let table = self.lua.create_table()?;
         for index in 1..=len {
             let first = self.value()?;
+            self.budget.charge_metered(if first.is_string() { 0 } else { ELEMENT_STEPS })?;
             match kind {
                 b'*' => table.raw_set(index, first)?,
                 // A table must not become a key (see `source`).
@@ -97,33 +102,63 @@ impl<'a> Decoder<'a> {
     }
 }
 
-/// Writes a script's result.
-pub(super) struct Encoder<'a, 'r> {
-    pub reply: &'a mut Reply<'r>,
-    /// The script's version (`redis.setresp`).
-    pub version: Version,
-    pub is_read: bool,
-    /// The addresses of the maps and sets so far. Only their equality matters.
-    pub traversed: BTreeSet<usize>,
-    /// The price of traversing one again, which may skip as many empty slots as the script's memory holds.
-    pub repeat_steps: u64,
-    pub steps: u64,
+/// Writes a script's result. With a meter, a replica that owes no reply traverses it too, because the steps count against the entry.
+pub(super) fn encode(
+    lua: &Lua,
+    budget: &Budget,
+    host: &Host<'_>,
+    result: &Value,
+    reply: &mut Reply<'_>,
+) -> Outcome {
+    let (version, is_read) = (host.version, !host.has_written);
+    let mut encoder = Encoder {
+        lua,
+        budget,
+        reply,
+        version,
+        is_read,
+        tags: Vec::new(),
+        traversed: BTreeSet::new(),
+        repeat_steps: 0,
+    };
+    budget.start_meter();
+    if let Some(text) = result.as_table().map(|table| encoder.text(table, "err")).transpose()?.flatten() {
+        return Err(CommandError::text(text));
+    }
+    if !budget.is_metered() && !encoder.reply.is_wanted() {
+        return Ok(());
+    }
+    let outcome = encoder.value(result, 0);
+    if budget.is_metered() { reply.whole(is_read).and(outcome) } else { outcome }
 }
 
-fn unreadable(_: mlua::Error) -> CommandError {
+struct Encoder<'a, 'r> {
+    lua: &'a Lua,
+    budget: &'a Budget,
+    reply: &'a mut Reply<'r>,
+    /// The script's version (`redis.setresp`).
+    version: Version,
+    is_read: bool,
+    /// Each is made once, because `mlua` leaves garbage beyond the memory limit whenever it makes a string.
+    tags: Vec<(&'static str, LuaString)>,
+    /// Without a meter: the addresses of the maps and sets so far, of which only equality matters, and an estimate for the repeated ones.
+    traversed: BTreeSet<usize>,
+    repeat_steps: u64,
+}
+
+pub(super) fn unreadable(_: mlua::Error) -> CommandError {
     CommandError::text("ERR the script ran, but its result does not fit its memory budget")
 }
 
-/// The field of a table, if it is a string.
-pub(super) fn text_field(table: &Table, name: &str) -> Result<Option<String>, CommandError> {
-    Ok(table.raw_get::<Value>(name).map_err(unreadable)?.as_string().map(LuaString::to_string_lossy))
-}
-
 impl Encoder<'_, '_> {
-    /// Fails as soon as the reply is too long, because tables that share their elements can stand for an enormous one.
-    pub fn value(&mut self, value: &Value, depth: usize) -> Outcome {
+    /// Tables that share their elements can stand for an enormous result. The budget ends it, or else the limit of the reply.
+    fn value(&mut self, value: &Value, depth: usize) -> Outcome {
         match value {
-            Value::String(text) => self.reply.bulk(&text.as_bytes()),
+            Value::String(text) => {
+                let text = text.as_bytes();
+                self.charge(text.len() / (2 * STEP_BYTES))?;
+                self.reply.bulk(&text);
+            }
             Value::Integer(number) => self.reply.integer(*number),
             Value::Number(number) => self.reply.integer(*number as i64),
             Value::Boolean(value) if self.version == Version::Resp3 => self.reply.boolean(*value),
@@ -136,45 +171,75 @@ impl Encoder<'_, '_> {
             Value::Table(table) => self.table(table, depth + 1)?,
             _ => self.reply.null(),
         }
-        self.reply.whole(self.is_read)
+        if self.budget.is_metered() { self.charge(ELEMENT_STEPS) } else { self.reply.whole(self.is_read) }
     }
 
-    fn traverse(&mut self, table: &Table) -> Outcome {
-        if !self.traversed.insert(table.to_pointer() as usize) {
-            self.steps += self.repeat_steps;
+    fn charge(&self, steps: usize) -> Outcome {
+        self.budget.charge_metered(steps).map_err(|_| {
+            CommandError::text(format!(
+                "ERR the script ran, but its result exceeded its budget of {STEPS_MAX} steps; return less"
+            ))
+        })
+    }
+
+    fn field(&mut self, table: &Table, name: &'static str) -> Result<Value, CommandError> {
+        let at = self.tags.iter().position(|(known, _)| *known == name).unwrap_or(self.tags.len());
+        if at == self.tags.len() {
+            self.tags.push((name, self.lua.create_string(name).map_err(unreadable)?));
         }
-        if STEPS_MAX < self.steps {
+        table.raw_get(&self.tags[at].1).map_err(unreadable)
+    }
+
+    /// The field, if it is a string. Each byte is a step, because the limit of a reply does not apply to an error.
+    fn text(&mut self, table: &Table, name: &'static str) -> Result<Option<String>, CommandError> {
+        let Value::String(text) = self.field(table, name)? else { return Ok(None) };
+        let bytes = text.as_bytes();
+        self.charge(bytes.len() * if bytes.is_ascii() { 1 } else { char::REPLACEMENT_CHARACTER.len_utf8() })?;
+        Ok(Some(text.to_string_lossy()))
+    }
+
+    fn count<T>(&self, mut items: impl Iterator<Item = T>, steps: usize) -> Result<usize, CommandError> {
+        items.try_fold(0, |count, _| self.charge(steps).map(|()| count + 1))
+    }
+
+    /// The number of keys of a map or set.
+    fn count_keys(&mut self, table: &Table) -> Result<usize, CommandError> {
+        if !self.budget.is_metered() && !self.traversed.insert(table.to_pointer() as usize) {
+            self.repeat_steps += self.budget.traversal_steps();
+        }
+        if STEPS_MAX < self.repeat_steps {
             return Err(CommandError::text(
                 "ERR the script ran, but its result repeats a map or set too often; return each one once",
             ));
         }
-        Ok(())
+        self.count(table.pairs::<Value, Value>(), 6 * ELEMENT_STEPS)
     }
 
     fn table(&mut self, table: &Table, depth: usize) -> Outcome {
-        let field = |name: &str| table.raw_get::<Value>(name).map_err(unreadable);
-        if let Some(text) = text_field(table, "err")? {
+        self.charge(TABLE_STEPS)?;
+        if let Some(text) = self.text(table, "err")? {
             self.reply.error(&text);
-        } else if let Some(text) = text_field(table, "ok")? {
+        } else if let Some(text) = self.text(table, "ok")? {
             self.reply.simple(&text);
-        } else if let Some(number) = as_number(&field("double")?) {
+        } else if let Some(number) = as_number(&self.field(table, "double")?) {
             self.reply.double(number);
-        } else if let Value::Table(map) = field("map")? {
-            self.traverse(&map)?;
-            self.reply.map(map.pairs::<Value, Value>().count());
+        } else if let Value::Table(map) = self.field(table, "map")? {
+            let len = self.count_keys(&map)?;
+            self.reply.map(len);
             for pair in map.pairs::<Value, Value>() {
                 let (name, value) = pair.map_err(unreadable)?;
                 self.value(&name, depth)?;
                 self.value(&value, depth)?;
             }
-        } else if let Value::Table(set) = field("set")? {
-            self.traverse(&set)?;
-            self.reply.set(set.pairs::<Value, Value>().count());
+        } else if let Value::Table(set) = self.field(table, "set")? {
+            let len = self.count_keys(&set)?;
+            self.reply.set(len);
             for pair in set.pairs::<Value, Value>() {
                 self.value(&pair.map_err(unreadable)?.0, depth)?;
             }
         } else {
-            self.reply.array(table.sequence_values::<Value>().count());
+            let len = self.count(table.sequence_values::<Value>(), ELEMENT_STEPS)?;
+            self.reply.array(len);
             for element in table.sequence_values::<Value>() {
                 self.value(&element.map_err(unreadable)?, depth)?;
             }

@@ -7,7 +7,7 @@ use super::budget::{
     self, Budget, HOOK_INSTRUCTIONS, MEMORY_BYTES_MAX, STEP_BYTES, STEPS_MAX, out_of_memory,
 };
 use super::calls::Host;
-use super::convert::{Decoder, Encoder, as_number, tagged, text_field};
+use super::convert::{Decoder, as_number, encode, tagged, unreadable};
 use super::pattern::{Capture, Failure, Matcher};
 use super::source::{Source, compile_error};
 use super::{cjson, sha1};
@@ -30,6 +30,8 @@ const CHUNK_NAME: &str = "@user_script";
 const NATIVE_STEPS: u64 = 32;
 /// The values that a library function of Lua can return.
 const VALUES_MAX: usize = 8000;
+/// An error that a script raises is cut after this many characters.
+const ERROR_CHARS_MAX: usize = 4096;
 
 /// This is the only bytecode that a state ever loads.
 fn compile_sandbox() -> Vec<u8> {
@@ -42,9 +44,16 @@ fn compile_sandbox() -> Vec<u8> {
 }
 
 /// Refuses bytecode.
-pub(super) fn compile(lua: &Lua, code: &[u8]) -> Result<Function, CommandError> {
-    lua.load(code).set_name(CHUNK_NAME).set_mode(ChunkMode::Text).into_function().map_err(|error| match error
-    {
+pub(super) fn compile(lua: &Lua, budget: &Budget, code: &[u8]) -> Result<Function, CommandError> {
+    budget.start_meter();
+    let compiled = lua.load(code).set_name(CHUNK_NAME).set_mode(ChunkMode::Text).into_function();
+    budget.stop_meter();
+    if budget.is_exhausted() {
+        return Err(compile_error(&format!(
+            "user_script: compiling takes more than {STEPS_MAX} steps; simplify the script, and pass data in ARGV"
+        )));
+    }
+    compiled.map_err(|error| match error {
         mlua::Error::SyntaxError { message, .. } => compile_error(&message),
         _ => compile_error("user_script: out of memory"),
     })
@@ -61,7 +70,7 @@ pub(super) fn run(
     let lua = Lua::new_with(StdLib::STRING | StdLib::TABLE | StdLib::MATH, LuaOptions::new())
         .expect("safe libraries");
     budget::collect(&lua).expect("a new state has no finalizers that fail");
-    let chunk = compile(&lua, &source.text)?;
+    let chunk = compile(&lua, budget, &source.text)?;
     let sandbox =
         lua.load(&host.state.sandbox.get_or_insert_with(compile_sandbox)[..]).set_mode(ChunkMode::Binary);
     let sandbox = sandbox.into_function().expect("the sandbox loads");
@@ -79,34 +88,23 @@ pub(super) fn run(
         lua.set_global_hook(every, move |lua, _| meter.charge_instructions(lua).map(|()| VmState::Continue))?;
         main.call((chunk, keys, argv))
     });
+    budget.stop_meter();
     let host = host.into_inner();
     let (line, text) = match ended {
         _ if budget.is_exhausted() => (None, stopped(&format!("its budget of {STEPS_MAX} steps"), host)),
-        Ok((true, result)) => {
-            if let Some(text) = result.as_table().map(|table| text_field(table, "err")).transpose()?.flatten()
-            {
-                return Err(CommandError::text(text));
-            }
-            let is_wanted = reply.is_wanted();
-            let mut encoder = Encoder {
-                reply,
-                version: host.version,
-                is_read: !host.has_written,
-                traversed: Default::default(),
-                repeat_steps: budget.traversal_steps(),
-                steps: 0,
-            };
-            return if is_wanted { encoder.value(&result, 0) } else { Ok(()) };
-        }
+        Ok((true, result)) => return encode(&lua, budget, host, &result, reply),
         Ok((false, Value::Table(failure))) => {
-            (failure.raw_get::<usize>("line").ok(), text_field(&failure, "err")?.unwrap_or_default())
+            let line = failure.raw_get::<usize>("line").ok();
+            let text = failure.raw_get::<LuaString>("err").map_err(unreadable)?;
+            let text = text.as_bytes();
+            (line, String::from_utf8_lossy(&text[..text.len().min(4 * ERROR_CHARS_MAX)]).into_owned())
         }
         _ => {
             (None, stopped(&format!("its budget of {MEMORY_BYTES_MAX} bytes of memory, or its stack"), host))
         }
     };
     let place = line.map_or(String::new(), |line| format!(", on {CHUNK_NAME}:{line}"));
-    Err(CommandError::text(format!("{text:.4096} script: {sha}{place}.")))
+    Err(CommandError::text(format!("{text:.ERROR_CHARS_MAX$} script: {sha}{place}.")))
 }
 
 fn stopped(limit: &str, host: &Host<'_>) -> String {
@@ -128,6 +126,7 @@ fn strings<'a>(
             large => lua.create_string(large.chunks(&state.table).collect::<Vec<_>>().concat())?,
         };
         budget.note_string(&string.as_bytes());
+        budget.charge_metered(0)?;
         table.raw_set(index + 1, string)?;
     }
     Ok(table)
@@ -142,6 +141,8 @@ fn natives<'scope>(
 ) -> mlua::Result<MultiValue> {
     let charge = scope.create_function(move |lua, (steps, text): (f64, Option<LuaString>)| {
         match text {
+            // The sandbox has estimated the work on a string or of a traversal, which the meter counts.
+            Some(_) if budget.is_metered() => return budget.charge(lua, NATIVE_STEPS),
             Some(text) => budget.note_string(&text.as_bytes()),
             // The steps are for values or table slots, which one instruction can copy again.
             None => budget.note_lengths((steps as usize).min(VALUES_MAX) * STEP_BYTES, 0),
@@ -237,8 +238,12 @@ fn call(lua: &Lua, budget: &Budget, host: &mut Host<'_>, table: &Table, count: u
         let value: Value = table.raw_get(index)?;
         let word = match (&value, as_number(&value)) {
             (Value::String(text), _) => text.as_bytes().to_vec(),
-            (_, Some(number)) => double_text(number).into_bytes(),
+            (_, Some(number)) => {
+                budget.charge_metered(if number.fract() == 0.0 && number.abs() < 1e15 { 0 } else { 16 })?;
+                double_text(number).into_bytes()
+            }
             _ => {
+                budget.charge_metered(8 * index + bytes / STEP_BYTES)?;
                 return tagged(lua, "err", "ERR Lua redis lib command arguments must be strings or integers");
             }
         };
@@ -299,6 +304,7 @@ fn join(
     let (mut out, separator) = (Vec::new(), separator.as_bytes());
     for index in first..=last {
         let Some(text) = lua.coerce_string(table.raw_get(index)?)? else {
+            budget.charge_metered(NATIVE_STEPS as usize + out.len() / STEP_BYTES)?;
             return (Value::Nil, index).into_lua_multi(lua);
         };
         let pieces = [&text.as_bytes()[..], if index < last { &separator[..] } else { &[] }].concat();

@@ -1,11 +1,11 @@
 //! Lua scripts: `EVAL`, `EVALSHA`, their `_RO` forms, and `SCRIPT`. Every replica runs a script within the entry that carries it.
 //!
 //! - `cache`: the loaded scripts, which are replicated. `source`: checks and rewrites a script's text.
-//! - `interpreter`: one run, in a new Lua state that `sandbox.lua` prepares. `budget`: its limits.
+//! - `interpreter`: one run, in a new Lua state that `sandbox.lua` prepares. `budget`: its limits. `memory`: the rules of a full store.
 //! - `calls`: `redis.call`. `convert`: between replies and Lua values. `cjson`, `pattern`: library functions that count their work.
 //!
 //! What a script can observe, and the point at which a budget ends it, are functions of the log. So any change to the sandbox, to a
-//! price in `budget`, or to the version of Lua or `mlua` can split a group of mixed releases, and needs a new feature level.
+//! price in `budget` or `quorate_lua`, or to the version of Lua or `mlua` can split a group of mixed releases, and needs a new feature level.
 
 mod budget;
 mod cache;
@@ -13,6 +13,9 @@ mod calls;
 mod cjson;
 mod convert;
 mod interpreter;
+mod memory;
+#[cfg(test)]
+mod memory_tests;
 mod pattern;
 mod source;
 #[cfg(test)]
@@ -20,20 +23,21 @@ mod tests;
 
 pub(crate) use cache::key as cache_key;
 pub(crate) use calls::Share;
+pub(crate) use memory::overdrawn;
 
 use self::budget::Budget;
 use self::calls::Host;
-use self::source::Source;
+use self::source::{Flags, Source};
 use crate::error::{CommandError, Outcome};
 use crate::numbers::integer;
 use crate::reply::Reply;
 use crate::resp::Op;
-use crate::resp::batch::Args;
+use crate::resp::batch::{Args, growth_max};
 use crate::resp::blob::is_reference;
 use crate::state::State;
 use crate::strings::next;
 use crate::work;
-use quorate_core::base::Prng;
+use quorate_core::base::{Prng, level};
 use std::rc::Rc;
 
 /// The work of compiling one byte of a script, in steps.
@@ -77,13 +81,19 @@ fn eval(state: &mut State, op: Op, mut args: Args<'_>, reply: &mut Reply<'_>) ->
         return Err(CommandError::ReservedValue);
     }
     let (sha, source) = find_source(state, op, script, reply)?;
+    let flags = Flags { is_read_only: op.is_read() || source.flags.is_read_only, ..source.flags };
+    let compile_steps = COMPILE_STEPS * source.text.len() as u64;
+    if is_too_full(state, flags, args.clone()) {
+        account(state, op, compile_steps, reply);
+        return Err(CommandError::OutOfMemory);
+    }
     // Replicas that owe no reply skip reads, so a read must not advance what writes depend on.
     let seed = if op.is_read() { state.prng.next_u64() } else { state.write_prng.next_u64() };
     let outer_prng = std::mem::replace(&mut state.prng, Prng::from_seed(seed));
     let (outer_work, staged) = (std::mem::take(&mut state.work), state.staged.take());
 
-    let budget = Rc::new(Budget::new(COMPILE_STEPS * source.text.len() as u64));
-    let mut host = Host::new(state, op.is_read() || source.is_read_only);
+    let budget = Rc::new(Budget::new(state.level, compile_steps));
+    let mut host = Host::new(state, flags);
     let outcome = interpreter::run(&mut host, &budget, (&sha, &source), (args, count), reply);
     let has_written = host.has_written;
 
@@ -96,6 +106,23 @@ fn eval(state: &mut State, op: Op, mut args: Args<'_>, reply: &mut Reply<'_>) ->
         }
         _ => error,
     })
+}
+
+/// As in Redis, a script with a shebang needs free memory to begin, unless its flags say otherwise.
+fn is_too_full(state: &State, flags: Flags, args: Args<'_>) -> bool {
+    let needs_memory = flags.has_shebang && !flags.is_read_only && !flags.allows_oom;
+    // Enough for an `EVALSHA` with these arguments, so that a store that refuses the smallest write is full.
+    let growth =
+        || growth_max(64 + args.clone().map(<[u8]>::len).sum::<usize>(), 3 + args.clone().count(), None);
+    needs_memory && level::METERING <= state.level && state.memory_max != 0 && state.is_full_by(growth())
+}
+
+/// Compiles a new script, and charges for that.
+fn check(state: &mut State, op: Op, script: &[u8], reply: &mut Reply<'_>) -> Result<Source, CommandError> {
+    let budget = Budget::new(state.level, 0);
+    let source = Source::check(script, &budget);
+    account(state, op, budget.steps() + COMPILE_STEPS * script.len() as u64, reply);
+    source
 }
 
 /// Counts steps against the limit of the entry, or against that of the batch's replies.
@@ -124,10 +151,10 @@ fn find_source(
     if cache::get(state, &sha).is_some() {
         return Ok((sha, Source::of_checked(script)?));
     }
-    account(state, op, budget::START_STEPS + COMPILE_STEPS * script.len() as u64, reply);
-    let source = Source::check(script)?;
+    let source = check(state, op, script, reply)?;
     if op == Op::Eval {
-        let _is_only_a_cache = cache::put(state, &sha, script, false);
+        let _is_only_a_cache =
+            memory::with_overdraft(state, true, |state| cache::put(state, &sha, script, false));
     }
     Ok((sha, source))
 }
@@ -142,8 +169,7 @@ fn script(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outco
             let body = next(&mut args)?;
             let sha = sha1(body);
             if cache::get(state, &sha).is_none() {
-                state.work += budget::START_STEPS + COMPILE_STEPS * body.len() as u64;
-                Source::check(body)?;
+                check(state, Op::Script, body, reply)?;
             }
             cache::put(state, &sha, body, true)?;
             reply.bulk(sha.as_bytes());

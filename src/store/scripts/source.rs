@@ -7,6 +7,7 @@
 //!
 //! Lua compiles the original first, so the code here sees only valid programs, of limited depth. Line numbers stay the same.
 
+use super::budget::Budget;
 use super::interpreter::compile;
 use crate::error::CommandError;
 use mlua::{Lua, LuaOptions, StdLib};
@@ -23,10 +24,17 @@ const OPENING: &[u8] = b"local __quorate_key, __quorate_text, __quorate_base = .
 pub(super) struct Source {
     /// A chunk that takes `KEY`, `TEXT` and `BASE`, and returns the script as a function.
     pub text: Vec<u8>,
-    /// It has the flag `no-writes`.
-    pub is_read_only: bool,
+    pub flags: Flags,
     /// An upper bound of the length of its string constants.
     pub longest_token: usize,
+}
+
+/// What a first line such as `#!lua flags=no-writes,allow-oom` says.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Flags {
+    pub has_shebang: bool,
+    pub is_read_only: bool,
+    pub allows_oom: bool,
 }
 
 pub(super) fn compile_error(cause: &str) -> CommandError {
@@ -35,7 +43,7 @@ pub(super) fn compile_error(cause: &str) -> CommandError {
 
 impl Source {
     /// Fails unless the script compiles.
-    pub fn check(script: &[u8]) -> Result<Source, CommandError> {
+    pub fn check(script: &[u8], budget: &Budget) -> Result<Source, CommandError> {
         if SCRIPT_BYTES_MAX < script.len() {
             return Err(CommandError::text(format!(
                 "ERR the script has {} bytes, above the limit of {SCRIPT_BYTES_MAX}; pass data in ARGV",
@@ -44,15 +52,15 @@ impl Source {
         }
         let lua = Lua::new_with(StdLib::NONE, LuaOptions::new()).expect("a Lua state without libraries");
         lua.gc_stop();
-        compile(&lua, shebang(script)?.0)?;
+        compile(&lua, budget, shebang(script)?.0)?;
         let source = Source::of_checked(script)?;
-        compile(&lua, &source.text)?;
+        compile(&lua, budget, &source.text)?;
         Ok(source)
     }
 
     /// For a script that has passed `check`.
     pub fn of_checked(script: &[u8]) -> Result<Source, CommandError> {
-        let (code, is_read_only) = shebang(script)?;
+        let (code, flags) = shebang(script)?;
         let mut rewriter = Rewriter { code, tokens: tokens(code)?, at: 0, insertions: Vec::new() };
         rewriter.block();
         // `BASE` is the innermost call at its position.
@@ -65,14 +73,14 @@ impl Source {
         text.extend_from_slice(&code[copied..]);
         text.extend_from_slice(b"\nend");
         let longest_token = rewriter.tokens.iter().map(Range::len).max().unwrap_or(0);
-        Ok(Source { text, is_read_only, longest_token })
+        Ok(Source { text, flags, longest_token })
     }
 }
 
-/// The code after a line such as `#!lua flags=no-writes`, and whether that flag is there.
-fn shebang(script: &[u8]) -> Result<(&[u8], bool), CommandError> {
+/// The code after a line such as `#!lua flags=no-writes`, and its flags.
+fn shebang(script: &[u8]) -> Result<(&[u8], Flags), CommandError> {
     if !script.starts_with(b"#!") {
-        return Ok((script, false));
+        return Ok((script, Flags::default()));
     }
     let end = script
         .iter()
@@ -80,7 +88,7 @@ fn shebang(script: &[u8]) -> Result<(&[u8], bool), CommandError> {
         .ok_or(CommandError::text("ERR Invalid script shebang"))?;
     let line = String::from_utf8_lossy(&script[..end]);
     let refuse = |what: &str, word: &str| Err(CommandError::text(format!("ERR {what}: {word:.128}")));
-    let mut is_read_only = false;
+    let mut found = Flags { has_shebang: true, ..Flags::default() };
     for (index, word) in line.split_ascii_whitespace().enumerate() {
         let flags = match word.strip_prefix("flags=") {
             _ if index == 0 && word == "#!lua" => continue,
@@ -90,13 +98,14 @@ fn shebang(script: &[u8]) -> Result<(&[u8], bool), CommandError> {
         };
         for flag in flags.split_terminator(',') {
             match flag {
-                "no-writes" => is_read_only = true,
-                "allow-oom" | "allow-stale" | "no-cluster" | "allow-cross-slot-keys" => {}
+                "no-writes" => found.is_read_only = true,
+                "allow-oom" => found.allows_oom = true,
+                "allow-stale" | "no-cluster" | "allow-cross-slot-keys" => {}
                 _ => return refuse("Unexpected flag in script shebang", flag),
             }
         }
     }
-    Ok((&script[end..], is_read_only))
+    Ok((&script[end..], found))
 }
 
 /// The positions of the tokens. They must be exactly those of Lua's lexer, or a script could hide code from the rewriter.

@@ -6,9 +6,10 @@ use crate::tests::fences::{catalog, store_of};
 use crate::tests::support::{OPTIONS, call, command, entry_after};
 use crate::tests::transactions::{restore, snapshot};
 use crate::{Replies, Store};
-use quorate_core::base::Stamp;
+use quorate_core::base::level::{GROUPS, METERING};
+use quorate_core::base::{NodeSet, Stamp};
 
-const NOW: Stamp = Stamp(1_795_000_000_123);
+pub(super) const NOW: Stamp = Stamp(1_795_000_000_123);
 
 fn owned(words: &[&str]) -> Vec<Vec<u8>> {
     words.iter().map(|word| word.as_bytes().to_vec()).collect()
@@ -19,10 +20,18 @@ fn ask(store: &mut Store, words: &[&str]) -> String {
 }
 
 fn eval(script: &str) -> String {
-    ask(&mut Store::new(OPTIONS), &["EVAL", script, "0"])
+    eval_at(METERING, script)
 }
 
-fn batch(commands: &[&[&str]]) -> Vec<u8> {
+fn eval_at(level: u64, script: &str) -> String {
+    ask(&mut store_at(level), &["EVAL", script, "0"])
+}
+
+pub(super) fn store_at(level: u64) -> Store {
+    Store::new(OPTIONS).starting_at(level, NodeSet::default())
+}
+
+pub(super) fn batch(commands: &[&[&str]]) -> Vec<u8> {
     let mut body = Vec::new();
     commands.iter().for_each(|words| _ = command(&mut body, 0, &owned(words)));
     body
@@ -94,9 +103,9 @@ fn nothing_escapes_the_step_budget() {
         "local s = ('a'):rep(1e6) while true do s:upper() end",
         "local t = {} for i = 1, 6e5 do t[i] = -i end while true do table.sort(t) end",
         "table.insert({}, -2^31, 1)",
-        "local t = {} for i = 1, 2e5 do t[i] = 1 end for i = 1, 3e4 do next(t) end",
+        "local t = {} for i = 1, 2e5 do t[i] = 1 end for i = 1, 2e5 do t[next(t)] = nil end",
         "local s = ('0'):rep(1e5) for i = 1, 1e5 do local number = s + 0 end",
-        "local s = ('\\0'):rep(1e5) local t = s .. 'x' for i = 1, 1e4 do local is_less = s < t end",
+        "local s = ('\\0'):rep(1e5) local t = s .. 'x' for i = 1, 1e5 do local is_less = s < t end",
         "local t = {} for i = 1, 60 do t = {t, t} end cjson.encode(t)",
     ] {
         assert!(
@@ -132,7 +141,8 @@ fn extreme_arguments_and_results_are_errors() {
     );
     let emptied = "local e = {} for i = 1, 6e4 do e[i] = 1 end for i = 1, 6e4 do e[i] = nil end \
                    local t = {map = e} for i = 1, 60 do t = {t, t} end return t";
-    assert!(eval(emptied).contains("repeats a map or set"));
+    assert!(eval_at(GROUPS, emptied).contains("repeats a map or set"));
+    assert!(eval(emptied).contains("its result exceeded its budget"));
     assert!(eval("return ('a'):rep(300):match(('a?'):rep(300))").contains("pattern too complex"));
     assert_eq!(eval("return (''):rep(2^40)"), "\"\"");
     assert_eq!(
@@ -148,8 +158,8 @@ fn extreme_arguments_and_results_are_errors() {
 /// Each run of the tests has other addresses. If a change of the code moves these numbers, it needs a new feature level.
 #[test]
 fn the_budgets_end_a_script_at_a_fixed_point() {
-    let stopped_at = |body: &str| {
-        let mut store = Store::new(OPTIONS);
+    let stopped_at = |level, body: &str| {
+        let mut store = store_at(level);
         let script = format!(
             "local t = {{}} for i = 1, 1e9 do {body} if i % 10 == 0 then redis.call('set', 'n', i) end end"
         );
@@ -158,10 +168,108 @@ fn the_budgets_end_a_script_at_a_fixed_point() {
     };
     let churn =
         "t['k' .. i % 999] = {('x'):rep(i % 5000) .. i, function() return i end} t['k' .. i % 777] = nil";
+    let bodies = [churn, "t[i] = cjson.encode({i}):rep(300)"];
+    assert_eq!(bodies.map(|body| stopped_at(GROUPS, body)), ["\"19340\"", "\"11590\""]);
+    let by_address = "t[2^52 + i * (2^32 - 1)] = t[{}] or t[function() end] or i / 7 .. ''";
     assert_eq!(
-        [stopped_at(churn), stopped_at("t[i] = cjson.encode({i}):rep(300)")],
-        ["\"19340\"", "\"11590\""]
+        [bodies[0], bodies[1], by_address].map(|body| stopped_at(METERING, body)),
+        ["\"21080\"", "\"14510\"", "\"7190\""]
     );
+}
+
+/// Each of these needs far fewer instructions than the budget has steps.
+#[test]
+fn the_work_within_an_instruction_counts() {
+    let emptied = "local t = {} for i = 1, 1e5 do t[i] = 1 end for i = 1, 1e5 do t[i] = nil end";
+    for script in [
+        "local t = {} for i = 1, 3e4 do t[2^52 + i * (2^32 - 1)] = 1 end",
+        // These collide only after the last rehash.
+        "local t = {} for i = 1, 32769 do t[2^52 + i * 65535] = 1 end",
+        "local t = {a = 1, b = 1, c = 1} for i = 1, 2^17 do t[i] = 1 end for i = 1, 1e5 do t[-i] = 1 t[-i] = nil end",
+        &format!("{emptied} for i = 1, 1e4 do cjson.encode(t) end"),
+        "for i = 1, 1e5 do string.format('%99.99f', 1e308) end",
+        "for i = 1, 3e5 do tostring(1e308) end",
+        "for i = 1, 3e5 do math.fmod(1e308, 3e-308) end",
+        "local s = ('z'):rep(1e5) for i = 1, 1e4 do tonumber(s, 36) end",
+        "local s = ('z'):rep(1e5) for i = 1, 1e4 do pcall(assert, false, s) end",
+        "local function f(n, ...) if n > 0 then return f(n - 1, 1, ...) end end f(3e4)",
+        "local t = {} for i = 1, 98 do t = setmetatable({}, {__index = t}) end for i = 1, 1e6 do local x = t.x end",
+        "local m, t = {__mode = ('x'):rep(2e6)}, {} for i = 1, 1e5 do t[i] = setmetatable({}, m) end",
+        &format!(
+            "local function f(a) if a then {} end a() end for i = 1, 1e4 do pcall(f) end",
+            "a = -a ".repeat(30_000)
+        ),
+        "cjson.decode('[' .. ('0,'):rep(2e6))",
+    ] {
+        let reply = eval(script);
+        assert!(
+            reply.starts_with("-ERR the script exceeded its budget of 20000000 steps"),
+            "{script:.200}: {reply}"
+        );
+    }
+}
+
+#[test]
+fn ordinary_scripts_that_are_quadratic_in_stock_lua_fit_the_budget() {
+    let similar = "local t, n, pad = {}, 0, ('x'):rep(2000) for i = 1e4, 2e4 do t[i .. pad], t[i .. pad:sub(-300)] = 1, 1 end \
+                   for _ in pairs(t) do n = n + 1 end return n";
+    assert_eq!(eval(similar), ":20002");
+    assert_eq!(
+        eval("local t = {} for i = 1, 1e5 do t[-i] = i t[4095 - i] = nil end return t[-1e5]"),
+        ":100000"
+    );
+    assert_eq!(eval(&format!("local a return a{} or 7", " or a".repeat(50_000))), ":7");
+    let branches: String = (1..9000).map(|n| format!(" elseif a=={n} then a=-a")).collect();
+    assert_eq!(eval(&format!("local a = 77 if not a then{branches} end return a")), ":-77");
+}
+
+#[test]
+fn compiling_counts() {
+    let numbers: Vec<_> = (0..15_000u64).map(|n| ((1 << 52) + n * u64::from(u32::MAX)).to_string()).collect();
+    let (script, mut store) = (format!("return {{{}}}", numbers.join(",")), Store::new(OPTIONS));
+    assert!(
+        ask(&mut store, &["SCRIPT", "LOAD", &script]).contains("compiling takes more than 20000000 steps")
+    );
+    assert_eq!(ask(&mut store, &["SCRIPT", "EXISTS", &sha1(script.as_bytes())]), "[:0]");
+}
+
+/// The orders are those of stock Lua and of Redis.
+#[test]
+fn the_level_decides_the_order_of_long_keys() {
+    let script = "local t, s = {}, '' for i = 1, 9 do t[i .. ('x'):rep(69)] = i end for _, i in pairs(t) do s = s .. i end return s";
+    assert_eq!([eval_at(GROUPS, script), eval(script)], ["\"987654321\"", "\"231674589\""]);
+}
+
+#[test]
+fn numbers_print_and_strings_compare_as_in_stock_lua() {
+    let numbers = "local z = 0 return table.concat({z, -z, -7, 1e14 - 1, 1 - 1e14, 1e14, 0.5, 1 / z}, ' ')";
+    assert_eq!(eval(numbers), "\"0 -0 -7 99999999999999 -99999999999999 1e+14 0.5 inf\"");
+    let strings = "local p = ('x'):rep(512) return {p < p .. '\\0', p .. '\\0b' < p .. '\\0a', 'z' < '\\200', p <= p, p < p}";
+    assert_eq!(eval(strings), "[:1 nil :1 :1 nil]");
+}
+
+#[test]
+fn unpack_returns_as_many_values_as_in_redis() {
+    let script = |count| {
+        format!(
+            "local t = {{}} for i = 1, {count} do t[i] = 'x' end return redis.call('RPUSH', 'l', unpack(t))"
+        )
+    };
+    assert_eq!(eval(&script(7999)), ":7999");
+    assert!(eval(&script(8000)).contains("too many results to unpack"));
+    assert!(eval_at(GROUPS, &script(7998)).contains("too many results to unpack"));
+}
+
+#[test]
+fn a_result_counts_against_the_entry_also_where_no_reply_is_owed() {
+    let script =
+        "redis.call('incr', 'n') local t = {('x'):rep(1e6)} for i = 1, 60 do t = {t, t} end return t";
+    for replies in [Some(&mut Replies::default()), None] {
+        let mut store = Store::new(OPTIONS);
+        store.apply(&entry_after(&store, NOW, batch(&[&["EVAL", script, "0"]]).repeat(6)), replies);
+        assert_eq!(ask(&mut store, &["GET", "n"]), "\"4\"");
+    }
+    assert!(eval("return {err = ('x'):rep(2e7)}").contains("its result exceeded its budget"));
 }
 
 #[test]

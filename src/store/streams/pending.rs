@@ -47,7 +47,8 @@ pub(super) fn list(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -> 
     let (key, name) = (next(&mut args)?, next(&mut args)?);
     match args.clone().count() {
         0 => {
-            return find_group(state, key, name).map(|(stream, group)| summarize(state, stream, group, reply));
+            return find_group(state, key, name)
+                .map(|(stream, group)| summarize(state, stream, group, reply));
         }
         3..=6 => {}
         _ => return Err(CommandError::Syntax),

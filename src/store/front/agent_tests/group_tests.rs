@@ -398,6 +398,18 @@ fn the_batches_in_flight_stay_below_the_replicas_limit() {
 }
 
 #[test]
+fn a_full_group_gets_scripts_from_level_4_on() {
+    for (level, reply) in [(level::GROUPS, "-OOM"), (level::METERING, ":7")] {
+        let mut node = Node::new(three(|view| view.memory_max = 1000));
+        let fd = node.front.connect();
+        node.view(2).extent.memory.set(990);
+        node.view(2).level.set(level);
+        node.front.run();
+        assert!(node.ask(fd, "EVAL return(7) 1 a:1").starts_with(reply), "level {level}");
+    }
+}
+
+#[test]
 fn loading_quota_level_and_verification_belong_to_a_group() {
     let first = Voices { epoch: 0, nodes: NODES, faulty: 0 };
     let verification = Verification { me: NodeId(1), first, fast_reads: false, within: Duration::ZERO };
