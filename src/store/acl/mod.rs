@@ -13,14 +13,16 @@ use crate::keyspace::Keyspace;
 use crate::record::Kind;
 use crate::reply::Reply;
 use crate::resp::acl::{
-    DEFAULT, DELETE_USERS, GROUP_FIELD, Listener, Quota, SET_GROUP, SET_USER, Table, USER_FIELD, User,
-    VERSION_FIELD, decode_number, decode_quota, decode_user, encode_list, rule_error,
+    ADMIN_BYTES_PER_SECOND_MIN, DEFAULT, DELETE_USERS, GROUP_FIELD, LOGINS, Listener, Logins, Quota,
+    SET_GROUP, SET_USER, Table, USER_FIELD, User, VERSION_FIELD, decode_number, decode_quota, decode_user,
+    encode_list, rule_error,
 };
 use crate::resp::batch::Args;
 use crate::state::State;
 use crate::strings::next;
-use quorate_core::base::GROUP_ONE;
+use quorate_core::base::{GROUP_ONE, level};
 use quorate_core::limits::{KIB, is_client};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// The record is hashed, saved and sent to a native client in one piece.
@@ -98,10 +100,14 @@ pub(crate) fn change(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_
         ));
     }
     let version = version(state).saturating_add(1).max(state.now.0);
-    match next(&mut args)? {
-        SET_USER => set_user(state, version, args).map(|()| reply.ok()),
+    let (mut verb, mut logins) = (next(&mut args)?, Logins::default());
+    if verb == LOGINS && level::METERING <= state.level {
+        (logins, verb) = (Logins::decode(next(&mut args)?), next(&mut args)?);
+    }
+    match verb {
+        SET_USER => set_user(state, version, logins, args).map(|()| reply.ok()),
         SET_GROUP => set_group(state, version, args).map(|()| reply.ok()),
-        DELETE_USERS => delete_users(state, version, args).map(|count| reply.count(count)),
+        DELETE_USERS => delete_users(state, version, logins, args).map(|count| reply.count(count)),
         _ => Err(CommandError::Syntax),
     }?;
     state.measure(fields(state).map_or(0, Fields::weight) / 4);
@@ -113,7 +119,33 @@ fn field_name(kind: u8, name: &[u8]) -> Vec<u8> {
     [&[kind], name].concat()
 }
 
-fn set_user(state: &mut State, version: u64, mut args: Args<'_>) -> Outcome {
+/// Fails if these users are the only ones who can log in and change users. Deciding this here, in log order, covers concurrent changes.
+fn keep_administrator(state: &State, logins: Logins, losing: &BTreeSet<&[u8]>) -> Outcome {
+    let is_administrator = |name: &[u8]| {
+        let (text, stored) = (String::from_utf8_lossy(name), field(state, &field_name(USER_FIELD, name)));
+        stored
+            .map_or_else(|| User::initial(&text), |value| decode_user(&text, value).1)
+            .is_administrator(logins)
+    };
+    let Some(last) = losing.iter().find(|name| level::METERING <= state.level && is_administrator(name))
+    else {
+        return Ok(());
+    };
+    let stored = pairs(state).filter_map(|(field, _)| field.strip_prefix(&[USER_FIELD]));
+    if std::iter::once(DEFAULT.as_bytes())
+        .chain(stored)
+        .any(|name| !losing.contains(name) && is_administrator(name))
+    {
+        return Ok(());
+    }
+    Err(CommandError::text(format!(
+        "ERR this change of user '{}' would leave nobody who can log in and change users; first make another user that is on, has a \
+         password, may run ACL SETUSER and has no bytes-per-second below {ADMIN_BYTES_PER_SECOND_MIN}: ACL SETUSER <name> on ><password> +acl",
+        String::from_utf8_lossy(last)
+    )))
+}
+
+fn set_user(state: &mut State, version: u64, logins: Logins, mut args: Args<'_>) -> Outcome {
     let name = std::str::from_utf8(next(&mut args)?).map_err(|_| CommandError::Syntax)?;
     let field_name = field_name(USER_FIELD, name.as_bytes());
     let (created, mut user) = match field(state, &field_name) {
@@ -135,6 +167,9 @@ fn set_user(state: &mut State, version: u64, mut args: Args<'_>) -> Outcome {
     if USER_BYTES_MAX < rules.len() {
         return Err(too_long());
     }
+    if !user.is_administrator(logins) {
+        keep_administrator(state, logins, &BTreeSet::from([name.as_bytes()]))?;
+    }
     put(state, version, &field_name, &[&created.to_le_bytes()[..], &rules].concat())
 }
 
@@ -151,10 +186,16 @@ fn set_group(state: &mut State, version: u64, mut args: Args<'_>) -> Outcome {
     put(state, version, &name, &encode_list(&quota.rules()))
 }
 
-fn delete_users(state: &mut State, version: u64, names: Args<'_>) -> Result<usize, CommandError> {
+fn delete_users(
+    state: &mut State,
+    version: u64,
+    logins: Logins,
+    names: Args<'_>,
+) -> Result<usize, CommandError> {
     if names.clone().any(|name| name == DEFAULT.as_bytes()) {
         return Err(CommandError::text("ERR The 'default' user cannot be removed"));
     }
+    keep_administrator(state, logins, &names.clone().collect())?;
     Ok(names.filter(|name| remove(state, version, &field_name(USER_FIELD, name))).count())
 }
 

@@ -1,11 +1,11 @@
 //! Users in a store: their stored form, and scopes on replicas that reply and on those that do not.
 
-use crate::resp::acl::{Table, encode_list};
+use crate::resp::acl::{Table, encode_list, hash_password, recovery_batch};
 use crate::resp::{Op, batch};
 use crate::tests::support::{OPTIONS, command, entry_after};
 use crate::{Replies, Store};
 use quorate_core::base::hex::to_hex;
-use quorate_core::base::{Prng, Stamp};
+use quorate_core::base::{NodeSet, Prng, Stamp, level};
 
 fn words(line: &str) -> Vec<Vec<u8>> {
     line.split(' ').map(Vec::from).collect()
@@ -84,4 +84,64 @@ fn replicas_agree_on_a_memory_quota_whether_they_reply_or_not() {
     }
     assert!((20..280).contains(&refusals), "{refusals}");
     assert_eq!(first.digest(), silent.digest());
+}
+
+fn users(store: &mut Store) -> Table {
+    let reply = run(store, "", "USERS 00000000");
+    Table::decode(reply.splitn(2, |byte| *byte == b'\n').nth(1).unwrap()).unwrap()
+}
+
+fn is_lockout(reply: &[u8]) -> bool {
+    String::from_utf8_lossy(reply).contains("would leave nobody who can log in and change users")
+}
+
+#[test]
+fn the_last_administrator_stays_one_from_level_4_on() {
+    let last_password = format!("#{0} !{0}", "ab".repeat(32));
+    let changes = "off,reset,resetpass,delconfigpass,-@all,-acl,-acl|setuser,-@admin,-@dangerous,-@slow,bytes-per-second=1";
+    for rules in changes.split(',').chain([&last_password[..]]) {
+        let (mut store, line) = (Store::new(OPTIONS), format!("SETACL user default {rules}"));
+        for other in ["a nopass +@all", "b on +@all", "c on nopass +@all -acl"] {
+            assert_eq!(run(&mut store, "", &format!("SETACL user {other}")), b"+OK\r\n");
+        }
+        let version = users(&mut store).version;
+        assert!(is_lockout(&run(&mut store, "", &line)), "{rules}");
+        assert_eq!(users(&mut store).version, version);
+        for line in ["SETACL user a on", "SETACL user c (+acl|setuser)", &line] {
+            assert_eq!(run(&mut store, "", line), b"+OK\r\n", "{line}");
+        }
+        assert!(is_lockout(&run(&mut store, "", "SETACL delete b a c")));
+        assert_eq!(run(&mut store, "", "SETACL delete b a"), b":2\r\n");
+        assert!(is_lockout(&run(&mut store, "", "SETACL user c clearselectors")));
+
+        let mut old = Store::new(OPTIONS).starting_at(level::GROUPS, NodeSet(0b1110));
+        assert_eq!(run(&mut old, "", &line), b"+OK\r\n");
+        assert_eq!(run(&mut old, "", "SETACL logins \0 user a on"), b"-ERR syntax error\r\n");
+    }
+}
+
+#[test]
+fn a_configured_password_and_certificates_count_where_the_node_has_them() {
+    for (bits, rules, is_refused) in [
+        ('\0', "addconfigpass", true),
+        ('\x01', "addconfigpass", false),
+        ('\x01', "resetpass", true),
+        ('\x02', "resetpass", false),
+        ('\x03', "off", true),
+    ] {
+        let reply = run(&mut Store::new(OPTIONS), "", &format!("SETACL logins {bits} user default {rules}"));
+        assert!(if is_refused { is_lockout(&reply) } else { reply == b"+OK\r\n" }, "{bits:?} {rules}");
+    }
+}
+
+#[test]
+fn the_recovery_batch_ends_a_lockout() {
+    let mut store = Store::new(OPTIONS).starting_at(level::GROUPS, NodeSet(0b1110));
+    run(&mut store, "", "SETACL user app on nopass +get|a|b");
+    run(&mut store, "", "SETACL user default off -@all bytes-per-second=1");
+    store.apply(&entry_after(&store, Stamp(1000), recovery_batch(b"secret")), None);
+    let table = users(&mut store);
+    let user = &table.users["default"].user;
+    assert!(user.is_administrator(Default::default()) && table.users["app"].user.is_enabled);
+    assert!(user.accepts(&hash_password(b"secret"), None) && !user.accepts(&hash_password(b""), None));
 }

@@ -3,6 +3,8 @@
 /// A subcommand with its arguments, and what it does.
 type Line = (&'static str, &'static str);
 
+const HELP: Line = ("HELP", "Print this help.");
+
 const HELPS: [(&str, &[Line]); 9] = [
     (
         "ACL",
@@ -121,7 +123,14 @@ const HELPS: [(&str, &[Line]); 9] = [
 pub(super) fn of(command: &[u8]) -> Option<impl Iterator<Item = String> + Clone + use<>> {
     let (name, lines) = HELPS.iter().find(|(name, _)| name.as_bytes().eq_ignore_ascii_case(command))?;
     let head = format!("{name} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:");
-    let own: &(&str, &str) = &("HELP", "Print this help.");
-    let both = lines.iter().chain([own]).flat_map(|(what, does)| [what.to_string(), format!("    {does}")]);
+    let both = lines.iter().chain([&HELP]).flat_map(|(what, does)| [what.to_string(), format!("    {does}")]);
     Some(std::iter::once(head).chain(both))
+}
+
+/// What a subcommand does.
+pub(super) fn summary(command: &str, subcommand: &str) -> Option<&'static str> {
+    let (_, lines) = HELPS.iter().find(|(name, _)| name.eq_ignore_ascii_case(command))?;
+    let is_named =
+        |usage: &str| usage.split(' ').next().is_some_and(|name| name.eq_ignore_ascii_case(subcommand));
+    lines.iter().chain([&HELP]).find(|(usage, _)| is_named(usage)).map(|(_, summary)| *summary)
 }

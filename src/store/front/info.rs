@@ -1,11 +1,15 @@
 //! INFO, ROLE and CONFIG GET: facts and figures of this node in the form that clients and tools parse.
 
-use super::local::{compose, other_subcommand};
+use super::local::{COSTLY_PATTERN, compose, other_subcommand};
 use super::routes::GroupView;
 use super::session::{Args, Desk, Session, wrong_number};
 use super::view::REDIS_VERSION;
+use crate::resp::glob::Pattern;
 use quorate_core::base::{NodeId, Reign};
 use std::fmt::Write;
+
+/// The steps of matching that all patterns of one `CONFIG GET` may take.
+const MATCHING_STEPS_MAX: usize = 1 << 24;
 
 type Section = (&'static str, fn(&Desk) -> String);
 
@@ -211,15 +215,20 @@ pub(super) fn config(session: &mut Session, desk: &mut Desk, args: Args) {
     if args.len() < 3 {
         return session.error(desk, &wrong_number("config|get"));
     }
-    compose(session, desk, |desk, out| {
-        let wanted = |name: &str| args.from(2).any(|pattern| matches(pattern, name.as_bytes()));
-        let found: Vec<(&str, String)> = settings(desk)
-            .into_iter()
-            .chain(desk.fronts.latencies().settings())
-            .filter(|(name, _)| wanted(name))
-            .collect();
+    let all = settings(desk).into_iter().chain(desk.fronts.latencies().settings());
+    let (mut found, mut steps) = (Vec::from_iter(all.map(|setting| (setting, false))), 0);
+    for text in args.from(2).map(<[u8]>::to_ascii_lowercase) {
+        let pattern = Pattern::new(&text);
+        found.iter_mut().for_each(|((name, _), is_wanted)| *is_wanted |= pattern.matches(name.as_bytes()));
+        (steps, desk.composed) = (steps + pattern.steps(), desk.composed + pattern.steps());
+        if pattern.is_too_costly() || MATCHING_STEPS_MAX < steps {
+            return session.error(desk, COSTLY_PATTERN);
+        }
+    }
+    found.retain(|(_, is_wanted)| *is_wanted);
+    session.reply(desk, |out| {
         out.map(found.len());
-        for (name, value) in found {
+        for ((name, value), _) in found {
             out.bulk(name.as_bytes());
             out.bulk(value.as_bytes());
         }
@@ -261,44 +270,4 @@ fn settings(desk: &Desk) -> [(&'static str, String); 13] {
         ("proto-max-bulk-len", desk.options.limits.bulk_bytes_max.to_string()),
         ("save", String::new()),
     ]
-}
-
-/// Whether a pattern of letters, `*` and `?` matches a name. On a mismatch only the last star gives way, so the time is at most the
-/// product of both lengths.
-fn matches(pattern: &[u8], name: &[u8]) -> bool {
-    let (mut at, mut seen) = (0, 0);
-    let mut star: Option<(usize, usize)> = None;
-    while seen < name.len() {
-        match pattern.get(at) {
-            Some(b'*') => {
-                star = Some((at, seen));
-                at += 1;
-            }
-            Some(byte) if *byte == b'?' || byte.eq_ignore_ascii_case(&name[seen]) => {
-                at += 1;
-                seen += 1;
-            }
-            _ => {
-                let Some((place, taken)) = star else { return false };
-                star = Some((place, taken + 1));
-                at = place + 1;
-                seen = taken + 1;
-            }
-        }
-    }
-    pattern[at..].iter().all(|byte| *byte == b'*')
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn patterns() {
-        let cases =
-            [("*", true), ("max*", true), ("MAXMEMORY", true), ("m?xmemory", true), ("*memory*", true)];
-        for (pattern, expected) in cases.into_iter().chain([("max", false), ("", false), ("*x", false)]) {
-            assert_eq!(matches(pattern.as_bytes(), b"maxmemory"), expected, "{pattern}");
-        }
-    }
 }

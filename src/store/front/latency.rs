@@ -10,7 +10,7 @@ use crate::resp::named::decimal;
 use crate::resp::reply::Writer;
 use crate::resp::{Op, table};
 use quorate_core::base::Stamp;
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicI64, AtomicU64};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -149,14 +149,16 @@ fn shortened(command: &Command) -> Vec<Vec<u8>> {
 
 pub(super) fn latency(session: &mut Session, desk: &mut Desk, args: Args) {
     if args.is(1, "HISTOGRAM") {
-        let is_asked = |op: Op| {
-            args.len() == 2 || args.from(2).any(|name| name.eq_ignore_ascii_case(op.name().as_bytes()))
+        let names: BTreeSet<&str> =
+            args.from(2).filter_map(table::find).map(|command| command.name).collect();
+        let is_asked = |op: &Op| {
+            table::find(op.name().as_bytes())
+                .is_some_and(|command| args.len() == 2 || names.contains(command.name))
         };
         let counts = |op: Op| {
             (op, desk.fronts.latencies().histograms[op as usize].each_ref().map(|it| it.load(Relaxed)))
         };
-        let asked =
-            Op::ALL.iter().copied().filter(|op| table::find(op.name().as_bytes()).is_some() && is_asked(*op));
+        let asked = Op::ALL.iter().copied().filter(is_asked);
         let used: Vec<_> = asked.map(counts).filter(|(_, counts)| *counts != [0; BUCKETS]).collect();
         session.reply(desk, |out| {
             out.map(used.len());

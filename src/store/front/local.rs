@@ -81,6 +81,7 @@ pub(super) fn integer(arg: &[u8]) -> Option<i64> {
     std::str::from_utf8(arg).ok().filter(|text| !text.starts_with('+'))?.parse().ok()
 }
 
+pub(super) const COSTLY_PATTERN: &str = "ERR comparing this pattern takes too long; use a shorter one";
 const NOT_AN_INTEGER: &str = "ERR value is not an integer or out of range";
 const NO_PASSWORD_SET: &str = "ERR AUTH <password> called without any password configured for the default user. Are \
                                you sure your configuration is correct?";

@@ -270,3 +270,50 @@ fn each_reply_is_one_frame_in_both_versions() {
         assert_eq!(matches!(frame, Frame3::SimpleError { .. }), command.starts_with("nosuch"));
     }
 }
+
+#[test]
+fn subcommands_are_described_and_rules_about_them_are_checked() {
+    let mut client = Client::new();
+    let many = format!("COMMAND INFO{}", " acl".repeat(1025));
+    for (line, part) in [
+        ("COMMAND INFO config", "config|get\r\n:-3\r\n"),
+        ("COMMAND DOCS slowlog", "subcommands\r\n*8\r\n"),
+        ("COMMAND DOCS slowlog|len", "Return the number of entries."),
+        ("COMMAND LIST FILTERBY ACLCAT admin", "client|list"),
+        (&many, "-ERR 1025 names exceed the limit of 1024"),
+        ("CONFIG GET [C-E]ata?ase*", "*2\r\n$9\r\ndatabases"),
+        ("ACL DRYRUN default config get", "wrong number of arguments for 'config|get'"),
+        ("ACL SETUSER u +get|a|b", "Unknown command"),
+        ("ACL SETUSER u (+select|0|)", "Unknown command"),
+        ("ACL SETUSER u -debug|x", "Unknown command"),
+        ("ACL SETUSER u +object|x", "Unknown command"),
+        ("ACL SETUSER u +@read|x", "Unknown command"),
+        ("ACL SETUSER u +config|get|x", "first-arg of a subcommand"),
+        ("ACL SETUSER u +select|0 +debug|x -object|freq -@geo +get|", "'+get|': Syntax error"),
+    ] {
+        let reply = client.ask(line);
+        assert!(reply.contains(part), "{line:.60}: {reply}");
+    }
+}
+
+#[test]
+fn every_local_command_answers_odd_arguments() {
+    use crate::resp::command::{Kind, Local};
+    use crate::resp::{acl::categories::subcommands, table::COMMANDS};
+    let words: Vec<&str> = r#""" 0 -1 3 9223372036854775807 -9223372036854775808 18446744073709551615 "\xff\r\n" [^ | ( ID TYPE AUTH
+        FILTERBY PATTERN BOUNDED DEGRADE default once ifversion eval xread STREAMS zunionstore lib-name"#.split_whitespace().collect();
+    let mut prng = quorate_core::base::Prng::from_seed(1);
+    for command in
+        COMMANDS.iter().filter(|it| matches!(it.kind, Kind::Local(what) if what != Local::Ifversion))
+    {
+        for subcommand in subcommands(command.name).map(|it| it.name).chain([""]) {
+            for round in 0..60 {
+                let args = (0..round % 6).map(|_| words[prng.below(words.len() as u64) as usize]);
+                let line = Vec::from_iter([command.name, subcommand].into_iter().chain(args)).join(" ");
+                let mut client = Client::new();
+                client.ask(&line);
+                assert_eq!(client.session.planned, 1, "{line}");
+            }
+        }
+    }
+}

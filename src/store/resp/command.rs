@@ -57,7 +57,7 @@ impl Op {
 }
 
 #[inline]
-fn arity_allows(arity: i8, count: usize) -> bool {
+pub(super) fn arity_allows(arity: i8, count: usize) -> bool {
     if arity < 0 { usize::from(arity.unsigned_abs()) <= count } else { count == arity as usize }
 }
 

@@ -2,12 +2,13 @@
 
 use super::guard::{checked_outer, named};
 use super::lock;
+use crate::front::catalogue::Entry;
 use crate::front::groups::FIRST;
 use crate::front::local::{compose, integer, other_subcommand};
 use crate::front::session::{Args, Burst, Desk, Refusal, Session, Taken, wrong_number};
 use crate::resp::acl::{
-    DEFAULT, DELETE_USERS, PasswordHash, Quota, SET_GROUP, SET_USER, Selector, User, categories,
-    hash_password, rule_error,
+    DEFAULT, DELETE_USERS, LOGINS, Logins, PasswordHash, Quota, SET_GROUP, SET_USER, Selector, User,
+    categories, hash_password, rule_error,
 };
 use crate::resp::command::Kind;
 use crate::resp::reply::Writer;
@@ -84,7 +85,14 @@ impl Session {
             "setgroup" => set_group(desk, args).map_err(refusal)?,
             _ => std::iter::once(DELETE_USERS.to_vec()).chain(args.from(2).map(Vec::from)).collect(),
         };
-        let words = words.iter().map(Vec::as_slice);
+        let logins = Logins {
+            has_configured_password: desk.secret.is_some(),
+            has_certificates: self.login.certificate.is_some(),
+        }
+        .encode();
+        let is_checked = level::METERING <= desk.groups[FIRST].view.level.get();
+        let words =
+            [LOGINS, &logins].into_iter().filter(|_| is_checked).chain(words.iter().map(Vec::as_slice));
         self.submit(desk, desk.submission(FIRST, Op::SetAcl, words.clone()), words, burst)?;
         // The next command goes by the new table. The change does not log out the connection that makes it.
         (self.login.resume_at, self.login.is_guarded, self.login.at) = (self.planned, true, Stamp::ZERO);
@@ -113,7 +121,8 @@ fn set_user(desk: &Desk, args: Args) -> Result<Vec<Vec<u8>>, String> {
         while rule.starts_with(b"(") && !rule.ends_with(b")") {
             let unmatched =
                 || format!("ERR Unmatched parenthesis in acl selector starting at '{}'.", quoted(first));
-            rule = [&rule[..], b" ", rules.next().ok_or_else(unmatched)?].concat();
+            rule.push(b' ');
+            rule.extend_from_slice(rules.next().ok_or_else(unmatched)?);
         }
         let stored = stored_rule(name, &rule, desk.secret.filter(|_| takes_configured));
         words.push(stored.map_err(|why| rule_error(&rule, &why))?);
@@ -238,7 +247,8 @@ fn commands_in(category: u32) -> Vec<Vec<u8>> {
         if has(None) && (!categories::has_subcommands(command.name) || command.accepts(1)) {
             names.push(command.name.into());
         }
-        let subcommands = categories::subcommands(command.name).filter(|name| has(Some(name)));
+        let subcommands =
+            categories::subcommands(command.name).map(|it| it.name).filter(|name| has(Some(name)));
         names.extend(subcommands.map(|name| format!("{}|{name}", command.name).into_bytes()));
     }
     names
@@ -294,11 +304,11 @@ fn dry_run(desk: &Desk, args: Args, out: &mut Writer) {
     let Some(account) = desk.access.table.find(args.at(2)) else {
         return out.error(&format!("ERR User '{}' not found", quoted(args.at(2))));
     };
-    let Some(command) = table::find(args.at(3)) else {
+    let Some((command, entry)) = table::find(args.at(3)).zip(Entry::called(args, 3)) else {
         return out.error(&format!("ERR Command '{}' not found", quoted(args.at(3))));
     };
-    if !command.accepts(args.len() - 3) {
-        return out.error(&wrong_number(command.name));
+    if !entry.accepts(args.len() - 3) {
+        return out.error(&wrong_number(&entry.name()));
     }
     let outer = checked_outer(command).map_or(Ok(()), |once| account.user.check(once, std::iter::empty()));
     let (command, first) = named(command, args.from(4));

@@ -44,7 +44,7 @@ pub(in crate::front) struct Login {
     /// The same, for a login without `AUTH` that has yet to wait for the newest table.
     is_pending: bool,
     /// The name in the client's certificate.
-    certificate: Option<Box<[u8]>>,
+    pub(super) certificate: Option<Box<[u8]>>,
     /// The user's usage, if it has a quota.
     pub(super) meter: Option<Arc<Meter>>,
     /// Its places in the quotas of connections.
@@ -175,9 +175,11 @@ impl Session {
             let names = desk.subscribers.names(self.seat, topic);
             !names.iter().all(|name| user.may_subscribe(name, topic == Topic::Pattern))
         };
-        if let Some(account) = account.as_ref().filter(|_| self.is_subscriber) {
+        if let Some(account) = account.as_ref().filter(|account| self.is_subscriber && account.is_restricted)
+        {
             let topics = [Topic::Channel, Topic::Pattern, Topic::ShardChannel];
             self.closing |= topics.into_iter().any(|topic| has_lost(topic, &account.user));
+            desk.composed += 32 * desk.subscribers.counts(self.seat).iter().sum::<usize>();
         }
         if let Some(identity) = client::identity(self, desk) {
             identity.account = account.clone();

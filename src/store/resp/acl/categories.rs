@@ -1,7 +1,7 @@
 //! The ACL categories of commands and subcommands. They follow from the command table's flags and groups.
 
 use crate::resp::Op;
-use crate::resp::command::{Command, Flags, Group, Kind, Local};
+use crate::resp::command::{Command, Flags, Group, Kind, Local, arity_allows};
 use crate::resp::table;
 
 /// In Redis's order. Three have no commands here, and exist so that rules written for Redis are accepted.
@@ -32,45 +32,69 @@ pub(crate) const NAMES: [&str; 24] = [
     "scripting",
 ];
 
-/// A command, its ordinary subcommands, its administrative ones, and those that only Redis runs.
+/// A command, its ordinary subcommands, its administrative ones, and those that only Redis runs. A colon and the arity
+/// follow the name of an ordinary or administrative one that takes arguments.
 type Subcommands = (&'static str, &'static str, &'static str, &'static str);
 
-const CONTAINERS: [Subcommands; 12] = [
+const CONTAINERS: [Subcommands; 15] = [
     (
         "acl",
-        "cat genpass help whoami",
-        "deluser dryrun getuser groups list load log save setgroup setuser users",
+        "cat:-2 genpass:-2 help whoami",
+        "deluser:-3 dryrun:-4 getuser:3 groups list load log:-2 save setgroup:-4 setuser:-3 users",
         "",
     ),
     (
         "client",
-        "getname getredir help id info no-touch order readmode reply setinfo setname staleness writemode",
-        "list no-evict",
+        "getname getredir help id info no-touch:3 order:3 readmode:-2 reply:3 setinfo:4 setname:3 staleness writemode:-2",
+        "list:-2 no-evict:3",
         "caching kill pause tracking trackinginfo unblock unpause",
     ),
     (
         "cluster",
-        "help info keyslot myid myshardid nodes shards slots",
+        "help info keyslot:3 myid myshardid nodes shards slots",
         "",
-        "addslots countkeysinslot delslots failover forget getkeysinslot links meet replicas replicate reset setslot",
+        "addslots countkeysinslot delslots failover forget getkeysinslot links meet replicas replicate reset setslot slaves",
     ),
-    ("command", "count docs getkeys getkeysandflags help info list", "", ""),
-    ("config", "help", "get resetstat rewrite set", ""),
-    ("latency", "help", "histogram history latest reset", "doctor graph"),
+    ("command", "count docs:-2 getkeys:-3 getkeysandflags:-3 help info:-2 list:-2", "", ""),
+    ("config", "help", "get:-3 resetstat rewrite set:-4", ""),
+    ("function", "", "", "delete dump flush help kill list load restore stats"),
+    ("latency", "help", "histogram:-2 history:3 latest reset:-2", "doctor graph"),
+    ("memory", "", "", "doctor help malloc-stats purge stats usage"),
     ("module", "help", "list", "load loadex unload"),
-    ("pubsub", "channels help numpat numsub shardchannels shardnumsub", "", ""),
-    ("script", "exists flush help kill load", "", "debug"),
-    ("slowlog", "help", "get len reset", ""),
-    ("xgroup", "create createconsumer delconsumer destroy help setid", "", ""),
-    ("xinfo", "consumers groups help stream", "", ""),
+    ("object", "", "", "encoding freq help idletime refcount"),
+    ("pubsub", "channels:-2 help numpat numsub:-2 shardchannels:-2 shardnumsub:-2", "", ""),
+    ("script", "exists:-3 flush:-2 help kill load:3", "", "debug"),
+    ("slowlog", "help", "get:-2 len reset", ""),
+    ("xgroup", "create:-5 createconsumer:5 delconsumer:5 destroy:4 help setid:-5", "", ""),
+    ("xinfo", "consumers:4 groups:3 help stream:-3", "", ""),
 ];
 
 fn container(name: &str) -> Option<&'static Subcommands> {
     CONTAINERS.iter().find(|row| row.0 == name)
 }
 
-fn lists(names: &str, name: &[u8]) -> bool {
-    names.split_whitespace().any(|known| known.as_bytes().eq_ignore_ascii_case(name))
+#[derive(Clone, Copy)]
+pub(crate) struct Subcommand {
+    pub name: &'static str,
+    /// Like `Command::arity`. It counts both names.
+    pub arity: i8,
+}
+
+impl Subcommand {
+    pub fn accepts(self, count: usize) -> bool {
+        arity_allows(self.arity, count)
+    }
+}
+
+fn parse(list: &'static str) -> impl Iterator<Item = Subcommand> {
+    list.split_whitespace().map(|word| {
+        let (name, arity) = word.split_once(':').unwrap_or((word, "2"));
+        Subcommand { name, arity: arity.parse().expect("the table has only valid arities") }
+    })
+}
+
+fn lists(list: &'static str, name: &[u8]) -> bool {
+    parse(list).any(|known| known.name.as_bytes().eq_ignore_ascii_case(name))
 }
 
 pub(crate) fn has_subcommands(command: &str) -> bool {
@@ -78,16 +102,20 @@ pub(crate) fn has_subcommands(command: &str) -> bool {
 }
 
 /// The subcommands that this server answers.
-pub(crate) fn subcommands(command: &str) -> impl Iterator<Item = &'static str> {
-    container(command).into_iter().flat_map(|row| row.1.split_whitespace().chain(row.2.split_whitespace()))
+pub(crate) fn subcommands(command: &str) -> impl Iterator<Item = Subcommand> {
+    container(command).into_iter().flat_map(|row| parse(row.1).chain(parse(row.2)))
+}
+
+pub(crate) fn subcommand(command: &str, name: &[u8]) -> Option<Subcommand> {
+    subcommands(command).find(|known| known.name.as_bytes().eq_ignore_ascii_case(name))
 }
 
 /// Whether a rule may name the command, or one of its subcommands. Redis takes any first argument of other commands, but only to allow it.
 pub(super) fn is_known(command: &str, first: Option<&str>, allows: bool) -> bool {
     match (container(command), first) {
         (Some(row), Some(first)) => [row.1, row.2, row.3].iter().any(|names| lists(names, first.as_bytes())),
-        _ if table::find(command.as_bytes()).is_some() => first.is_none() || allows,
-        _ => table::is_unsupported(command.as_bytes()),
+        (_, Some(first)) if !allows || first.contains('|') => false,
+        _ => table::find(command.as_bytes()).is_some() || table::is_unsupported(command.as_bytes()),
     }
 }
 

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! SETACL   ["user"] [name] [rule]...  |  ["group"] [class] [rule]...  |  ["delete"] [name]...
+//!          from feature level 4 on, ["logins"] [bits u8] may come first
 //! USERS    [version u64]?     returns +OK, or the list of all fields if a version is given and the stored one differs
 //! SCOPE    [list of a user's name and rules]     restricts the next command of the batch
 //! fields   "version" -> u64  |  "u" · name -> version at its creation u64 · list of rules  |  "g" · class -> list of rules
@@ -14,12 +15,16 @@ mod selector;
 mod user;
 
 pub(crate) use selector::{READ, Selector, WRITE};
-pub(crate) use user::{DEFAULT, PasswordHash, Quota, User, hash_password, rule_error};
+pub(crate) use user::{
+    ADMIN_BYTES_PER_SECOND_MIN, DEFAULT, PasswordHash, Quota, User, hash_password, rule_error,
+};
 
-use super::batch::{Args, Frames, write_frame};
+use super::Op;
+use super::batch::{Args, Frames, write, write_frame};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+pub(crate) const LOGINS: &[u8] = b"logins";
 pub(crate) const SET_USER: &[u8] = b"user";
 pub(crate) const SET_GROUP: &[u8] = b"group";
 pub(crate) const DELETE_USERS: &[u8] = b"delete";
@@ -34,6 +39,32 @@ pub trait Listener: Send + Sync {
     fn changed(&self, table: Table);
     /// A rule has stopped a command that a script called, at this time of the log.
     fn denied_in_script(&self, user: &str, reason: &'static str, object: &[u8], time_ms: u64);
+}
+
+/// The ways to log in that depend on a node's settings. The node that submits a change says which it has.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Logins {
+    pub has_configured_password: bool,
+    pub has_certificates: bool,
+}
+
+impl Logins {
+    pub fn encode(self) -> [u8; 1] {
+        [u8::from(self.has_configured_password) | u8::from(self.has_certificates) << 1]
+    }
+    pub fn decode(bytes: &[u8]) -> Logins {
+        let bits = bytes.first().unwrap_or(&0);
+        Logins { has_configured_password: bits & 1 != 0, has_certificates: bits & 2 != 0 }
+    }
+}
+
+/// A batch for group 1 that lets an operator back in. It turns the user `default` on, with all permissions, no quotas and only this
+/// password. Other users stay as they are. It needs feature level 3, and its reply is `+OK`.
+pub fn recovery_batch(password: &[u8]) -> Vec<u8> {
+    let (hash, mut batch) = (user::hash_rule(hash_password(password)), Vec::new());
+    let args: [&[u8]; 8] = [SET_USER, DEFAULT.as_bytes(), b"reset", b"on", &hash, b"~*", b"&*", b"+@all"];
+    write(&mut batch, Op::SetAcl, 0, args.into_iter());
+    batch
 }
 
 /// A user of the table.

@@ -10,6 +10,7 @@ pub(crate) const WRITE: u8 = 2;
 
 pub(super) const SYNTAX: &str = "Syntax error";
 const UNKNOWN: &str = "Unknown command or category name in ACL";
+const NESTED: &str = "Allowing first-arg of a subcommand is not supported";
 const AFTER_ALL_KEYS: &str = "Adding a pattern after the * pattern (or the 'allkeys' flag) is not valid and does not have any \
                               effect. Try 'resetkeys' to start with an empty list of patterns";
 const AFTER_ALL_CHANNELS: &str = "Adding a pattern after the * pattern (or the 'allchannels' flag) is not valid and does not have \
@@ -138,10 +139,8 @@ impl Selector {
         let (name, first) =
             name.split_once('|').map_or((&name[..], None), |(name, first)| (name, Some(first)));
         let category = name.strip_prefix('@').and_then(|name| categories::bit(name.as_bytes()));
-        let is_known =
-            || category.map_or_else(|| categories::is_known(name, first, allows), |_| first.is_none());
-        if checks_names && !is_known() {
-            return Err(UNKNOWN);
+        if checks_names && (category.is_none() || first.is_some()) {
+            check_name(name, first, allows)?;
         }
         self.commands.retain(|old| old.name != name || first.is_some() && old.first.as_deref() != first);
         let (name, first) = (name.to_string(), first.map(str::to_string));
@@ -262,6 +261,20 @@ impl Selector {
             access = if only_writes { WRITE } else { specifications.next().unwrap_or(access) };
             !self.allows_key(key, access)
         })
+    }
+}
+
+fn check_name(name: &str, first: Option<&str>, allows: bool) -> Result<(), &'static str> {
+    let is_known = |first| categories::is_known(name, first, allows);
+    match first.map(|first| first.rsplit_once('|').ok_or(first)) {
+        Some(Err("")) if allows && is_known(None) => Err(SYNTAX),
+        Some(Ok((subcommand, _)))
+            if allows && categories::has_subcommands(name) && is_known(Some(subcommand)) =>
+        {
+            Err(NESTED)
+        }
+        _ if is_known(first) => Ok(()),
+        _ => Err(UNKNOWN),
     }
 }
 

@@ -1,14 +1,18 @@
 //! [`User`]: the result of the rules of `ACL SETUSER`, and the verdict on a command.
 
+use super::Logins;
 use super::selector::{Denial, READ, Reason, SYNTAX, Selector, WRITE};
-use crate::resp::Op;
 use crate::resp::command::{Command, Flags, Kind};
 use crate::resp::named::decimal;
+use crate::resp::{Op, table};
 use quorate_core::base::hex::{from_hex, to_hex};
 use sha2::{Digest, Sha256};
 use subtle::{Choice, ConstantTimeEq};
 
 pub(crate) const DEFAULT: &str = "default";
+
+/// With a lower quota, the replies to logging in can use up all of it. Changing this needs a new feature level.
+pub(crate) const ADMIN_BYTES_PER_SECOND_MIN: u64 = 1024;
 
 const BAD_HASH: &str =
     "The password hash must be exactly 64 characters and contain only lowercase hexadecimal characters";
@@ -199,6 +203,18 @@ impl User {
         self.is_enabled & (bool::from(found) | self.is_open(configured))
     }
 
+    /// Whether it can log in and run `ACL SETUSER`, and so undo any change.
+    pub fn is_administrator(&self, logins: Logins) -> bool {
+        let has_credential = self.is_open(None)
+            || !self.passwords.is_empty()
+            || logins.has_certificates
+            || logins.has_configured_password && self.takes_configured_password();
+        self.is_enabled
+            && has_credential
+            && !(1..ADMIN_BYTES_PER_SECOND_MIN).contains(&self.quota.bytes_per_second)
+            && table::find(b"acl").is_some_and(|acl| self.check(acl, [&b"setuser"[..]].into_iter()).is_ok())
+    }
+
     pub fn flags(&self, is_open: bool) -> Vec<Vec<u8>> {
         let sanitizing = if self.skips_sanitizing { "skip-sanitize-payload" } else { "sanitize-payload" };
         let flags =
@@ -277,7 +293,7 @@ impl User {
     }
 }
 
-fn hash_rule(hash: PasswordHash) -> Vec<u8> {
+pub(super) fn hash_rule(hash: PasswordHash) -> Vec<u8> {
     format!("#{}", to_hex(&hash)).into_bytes()
 }
 
