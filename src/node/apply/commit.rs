@@ -159,6 +159,8 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         self.replies_hint = (bytes.len().min(REPLIES_HINT_MAX), ends.len());
         let (sequence, replies) = (entry.sequence, bytes.into());
         if is_own {
+            // A front end that sees a reply must already know which blocked clients the entry has woken.
+            self.forward_events(shared);
             let voices = self.sole_voter().or(voices);
             shared.answer(self.id, Answer::Write { sequence, replies, ends, made, voices });
         } else if let Some(sender) = &mut self.replies {

@@ -10,8 +10,11 @@ use crate::keys::kind_name;
 use crate::numbers::integer;
 use crate::reply::Reply;
 use crate::resp::Op;
-use crate::resp::batch::Args;
+use crate::resp::batch::{Args, Command};
+use crate::resp::command::{Flags, Group};
 use crate::resp::events::{MESSAGE_BYTES_MAX, PEEK_GROUP, PEEK_IDS, RelayHead};
+use crate::resp::named::Name;
+use crate::resp::waiting::{NOTICE_HEAD, Notice, Status, connection_of, stream_option};
 use crate::state::State;
 use crate::streams;
 use crate::strings::next;
@@ -60,10 +63,39 @@ pub(crate) fn peek(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -> 
             reply.simple(&ids.join(" "));
         }
         PEEK_GROUP => reply.count(args.any(|key| streams::is_readable(state, key, subject)).into()),
-        _ => {
-            let mut records = args.filter_map(|key| state.look(key));
-            reply.count(records.any(|record| kind_name(record.view()).as_bytes() == subject).into());
-        }
+        _ => reply.count(args.any(|key| has_type(state, key, subject)).into()),
     }
     Ok(())
+}
+
+fn has_type(state: &State, key: &[u8], name: &[u8]) -> bool {
+    state.look(key).is_some_and(|record| kind_name(record.view()).as_bytes() == name)
+}
+
+/// What a reply in RESP3 means for a blocked client.
+pub(crate) fn status_of(reply: &[u8]) -> Status {
+    match reply {
+        b"_\r\n" => Status::Waits,
+        _ if reply.starts_with(b"-WRONGTYPE") => Status::WrongType,
+        _ => Status::Done,
+    }
+}
+
+/// Tells the node of a named command that has run, if it is the attempt of a blocked client.
+pub(crate) fn note_attempt(state: &mut State, name: &Name<'_>, command: &Command<'_>, status: Status) {
+    let op = command.op;
+    if !op.flags().has(Flags::BLOCKING.and(Flags::WRITE)) || !state.events.wants(Class::Relayed) {
+        return;
+    }
+    let Some(connection) = connection_of(name) else { return };
+    let group = stream_option("GROUP", command.args()).unwrap_or_default();
+    let mut notice = Notice::of_attempt((connection, status), op, command.args(), |key| match op.group() {
+        Group::List => has_type(state, key, b"list"),
+        Group::SortedSet => has_type(state, key, b"zset"),
+        _ => streams::is_readable(state, key, group),
+    });
+    if status == Status::WrongType && notice.keys.iter().any(|(_, is_ready)| *is_ready) {
+        notice.status = Status::Done;
+    }
+    state.events.push(Class::Relayed, &NOTICE_HEAD.encode(), [&notice.encode()[..]]);
 }

@@ -2,6 +2,7 @@
 
 mod backlog;
 mod blocking_tests;
+mod cluster_tests;
 mod group_tests;
 mod large_tests;
 mod pubsub_tests;

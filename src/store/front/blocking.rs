@@ -3,31 +3,34 @@
 //!
 //! A blocking command stays at the head of the connection's input while the front end sends *probes* for it. An *attempt* is the command
 //! itself, and `order` drops its reply if that is nil or a failure. A `PEEK` is a read that tells whether an attempt is worth a log entry.
-//! Between probes the connection is parked (`waiters`) until this node's replica changes one of its keys. Without a replica it polls.
+//! Between probes the connection is parked (`waiters`) until this node's replica changes one of its keys and, for a pop,
+//! until it is its turn (`hub::Queues`). Without a replica it polls.
 //!
 //! An attempt that takes elements away is wrapped in `ONCE`. If its outcome is unknown, as after a change of leader, it is repeated under
 //! the same name, and the store returns the elements that the first one took.
 
 use super::bound::SMALL_BYTES;
+use super::exchange::Kind as Road;
+use super::gather::Cost;
 use super::groups::Handle;
-use super::hub::hash;
+use super::hub::Turn;
 use super::order::failure_text;
-use super::plan::{Boundary, Dropped, Plan, SpanPlan};
+use super::plan::{Boundary, Dropped, Plan, Purpose, SpanPlan};
 use super::session::{Args, Burst, Desk, Refusal, Replies, Session, Stop, Taken};
-use super::waiters::{READERS, Wake};
 use crate::resp::Op;
 use crate::resp::command::Group;
 use crate::resp::events::{PEEK_GROUP, PEEK_IDS, PEEK_KEYS};
 use crate::resp::named::{ClientId, Name, decimal};
+use crate::resp::waiting::{self, NOTICE_HEAD, Notice, SEQUENCE_STEP, Status, hash, stream_option};
 use bytes::Bytes;
-use quorate_core::base::{Instant, Stamp};
+use quorate_core::base::{GroupId, Instant, Stamp};
 use quorate_core::wire::hop::Failure;
 use std::time::Duration;
 
 /// The pause between probes without a replica, or after a failure, doubles from the minimum to the maximum.
 const POLL_MIN: Duration = Duration::from_millis(2);
 const POLL_MAX: Duration = Duration::from_millis(50);
-/// The pause with a replica. These probes notice a deleted stream or model, and a replica that is cut off.
+/// The pause with a replica. These probes notice a flushed or replaced stream or model, and a replica that is cut off.
 const RECHECK: Duration = Duration::from_secs(1);
 /// After probes have failed for this long, the client gets the error.
 const FAILING_MAX: Duration = Duration::from_secs(10);
@@ -35,8 +38,6 @@ const FAILING_MAX: Duration = Duration::from_secs(10);
 const TIMEOUT_MS_MAX: u64 = 1 << 40;
 /// A connection's client id for `ONCE` changes this often, well before the store would refuse it as too old.
 const CLIENT_ID_MS: u64 = 5 * 60 * 1000;
-/// Sequences that differ by a multiple of this replace each other's replies, so the store keeps one reply per connection.
-const SEQUENCE_STEP: u64 = 128;
 /// The text of a stream id and a space.
 const ID_BYTES: u64 = 42;
 
@@ -52,6 +53,11 @@ enum Step {
 #[derive(Debug)]
 pub(super) struct Blocked {
     until: Option<Instant>,
+    /// The end of the connection's client ids, and its hash.
+    origin: String,
+    connection: u64,
+    /// The group of the last attempt, if it pops.
+    popped_group: Option<GroupId>,
     /// The probe whose outcome has not been looked at, and the connection's `planned` after it.
     probe: Option<(Step, u64)>,
     /// The probe to send without waiting.
@@ -59,7 +65,14 @@ pub(super) struct Blocked {
     has_probed: bool,
     /// An attempt has found nothing.
     has_waited: bool,
+    /// This node's replica has not reported its last attempt, so it cannot rely on being called.
+    is_polling: bool,
+    /// The last probe was sent because of a change or a call, and not because of the time.
+    was_woken: bool,
+    /// The last `PEEK` has found something.
+    has_seen: bool,
     pause: Duration,
+    retry_at: Instant,
     /// Since when all probes have failed, and why the last one did.
     failing: Option<(Instant, Failure)>,
     /// Whether it has a `$`, and the last id of each stream when it began, separated by spaces.
@@ -72,69 +85,59 @@ pub(super) struct Blocked {
     is_uncertain: bool,
 }
 
-/// What the arguments say about waiting.
-struct Wait<'a> {
-    /// 0 for no limit.
-    timeout_ms: u64,
-    /// The group of `XREADGROUP`.
-    group: &'a [u8],
-}
-
-impl<'a> Wait<'a> {
-    /// `None` if the command does not wait, or is invalid. The store then reports the error.
-    fn of(op: Op, args: Args<'a>) -> Option<Wait<'a>> {
-        let seconds = |text: &[u8]| {
-            let seconds: f64 = std::str::from_utf8(text).ok()?.parse().ok()?;
-            (0.0..9e15).contains(&seconds).then(|| (seconds * 1000.0).ceil() as u64)
-        };
-        let timeout_ms = match op {
-            Op::Xread | Op::Xreadgroup => return Wait::of_streams(args),
-            Op::ModelInfo => return None,
-            Op::ModelAggregate | Op::ModelParams => {
-                let first = if op == Op::ModelParams { 2 } else { 3 };
-                let at = (first..args.len()).step_by(2).take(2).find(|at| args.is(*at, "BLOCK"))?;
-                decimal(args.get(at + 1)?)?
-            }
-            Op::Blmpop | Op::Bzmpop => seconds(args.at(1))?,
-            _ => seconds(args.at(args.len() - 1))?,
-        };
-        Some(Wait { timeout_ms, group: &[] })
-    }
-
-    fn of_streams(args: Args<'a>) -> Option<Wait<'a>> {
-        let (mut at, mut timeout_ms, mut group) = (1, None, &[][..]);
-        while !args.is(at, "STREAMS") {
-            let value = args.get(at + 1)?;
-            if args.is(at, "BLOCK") {
-                (timeout_ms, at) = (decimal(value), at + 2);
-            } else if args.is(at, "GROUP") {
-                (group, at) = (value, at + 3);
-            } else {
-                at += if args.is(at, "COUNT") { 2 } else { 1 };
-            }
+/// The timeout in milliseconds, or 0 for no limit. `None` if the command does not wait, or is invalid. The store then reports the error.
+fn timeout_ms(op: Op, args: Args) -> Option<u64> {
+    let seconds = |text: &[u8]| {
+        let millis = (std::str::from_utf8(text).ok()?.parse::<f64>().ok()? * 1000.0).ceil();
+        (0.0..i64::MAX as f64).contains(&millis).then_some(millis as u64)
+    };
+    match op {
+        Op::Xread | Op::Xreadgroup => {
+            decimal(stream_option("BLOCK", args.from(1))?).filter(|millis| *millis <= i64::MAX as u64)
         }
-        Some(Wait { timeout_ms: timeout_ms?, group })
+        Op::ModelInfo => None,
+        Op::ModelAggregate | Op::ModelParams => {
+            let first = if op == Op::ModelParams { 2 } else { 3 };
+            let at = (first..args.len()).step_by(2).take(2).find(|at| args.is(*at, "BLOCK"))?;
+            decimal(args.get(at + 1)?)
+        }
+        Op::Blmpop | Op::Bzmpop => seconds(args.at(1)),
+        _ => seconds(args.at(args.len() - 1)),
     }
 }
 
-/// The keys whose changes can end the wait.
 fn awaited<'a>(op: Op, args: Args<'a>) -> impl Iterator<Item = &'a [u8]> + use<'a> {
-    op.keys(args.from(1)).take(if matches!(op, Op::Blmove | Op::Brpoplpush) { 1 } else { usize::MAX })
+    waiting::awaited(op, args.from(1))
 }
 
 impl Blocked {
-    fn new(op: Op, args: Args, timeout_ms: u64, now: Instant) -> Blocked {
+    fn begin(desk: &mut Desk, seat: u32, op: Op, args: Args, timeout_ms: u64) -> Blocked {
+        let origin = format!("{}.{:x}.{}.{seat}", desk.view.node.0, desk.view.generation, desk.shard);
+        let (hub, now, connection) = (desk.fronts.hub(), desk.now, hash(origin.as_bytes()));
+        desk.waiters.add(
+            (hub, desk.shard),
+            seat,
+            awaited(op, args).filter(|_| op.is_read()).map(hash).collect(),
+        );
+        hub.queues().begin(connection, (desk.shard, seat));
         let needs_ids =
             op == Op::Xread && args.from(args.len() - awaited(op, args).count()).any(|id| id == b"$");
         Blocked {
             until: (1..TIMEOUT_MS_MAX)
                 .contains(&timeout_ms)
                 .then(|| now.after(Duration::from_millis(timeout_ms))),
+            origin,
+            connection,
+            popped_group: None,
             probe: None,
             next: Some(if needs_ids { Step::Resolve } else { Step::Attempt }),
             has_probed: false,
             has_waited: false,
+            is_polling: false,
+            was_woken: false,
+            has_seen: false,
             pause: POLL_MIN / 2,
+            retry_at: now,
             failing: None,
             needs_ids,
             ids: None,
@@ -145,7 +148,14 @@ impl Blocked {
     }
 
     /// Takes the outcome of a probe. Fails with the client's reply if the command ends.
-    fn learn(&mut self, op: Op, step: Step, outcome: Dropped, now: Instant) -> Result<(), Bytes> {
+    fn learn(
+        &mut self,
+        desk: &mut Desk,
+        (op, args): (Op, Args),
+        step: Step,
+        outcome: Dropped,
+    ) -> Result<(), Bytes> {
+        let now = desk.now;
         self.pause = (2 * self.pause).min(POLL_MAX);
         let reply = match outcome {
             Dropped::Reply(reply) => reply,
@@ -169,14 +179,34 @@ impl Blocked {
                     (Some(reply.slice(1..reply.len().saturating_sub(2).max(1))), Some(Step::Attempt));
             }
             (Step::Resolve, _) => return Err(reply),
-            (Step::Peek, _) => self.next = (reply != b":0\r\n"[..]).then_some(Step::Attempt),
-            (Step::Attempt, Some(b'-')) if self.is_uncertain => {
+            (Step::Peek, _) => {
+                self.has_seen = reply != b":0\r\n"[..];
+                if !self.has_seen && self.was_woken {
+                    self.keep_place(desk, op, args);
+                }
+            }
+            (Step::Attempt, first) if first != Some(&b'-') || reply.starts_with(b"-WRONGTYPE") => {
+                let status = desk.fronts.hub().queues().take_status(self.connection);
+                // As in Redis, a key of another type ends the wait only together with a key that is ready.
+                let is_unready = match op {
+                    Op::Xread => !self.was_woken || awaited(op, args).count() == 1,
+                    _ => status == Some(Status::WrongType),
+                };
+                if first == Some(&b'-') && !(self.has_waited && is_unready) {
+                    return Err(reply);
+                }
+                (self.has_waited, self.is_uncertain, self.name) = (true, false, None);
+                self.is_polling = !op.is_read() && status.is_none();
+                if self.is_polling || status == Some(Status::WrongType) {
+                    self.keep_place(desk, op, args);
+                }
+            }
+            (Step::Attempt, _) if self.is_uncertain => {
                 return Err(self.error(Failure::Indeterminate));
             }
-            (Step::Attempt, Some(b'-')) if !self.is_named => return Err(reply),
+            (Step::Attempt, _) if !self.is_named => return Err(reply),
             // The store has refused the name, because of this node's clock or for lack of space.
-            (Step::Attempt, Some(b'-')) => (self.is_named, self.next) = (false, Some(Step::Attempt)),
-            (Step::Attempt, _) => (self.has_waited, self.is_uncertain, self.name) = (true, false, None),
+            (Step::Attempt, _) => (self.is_named, self.next) = (false, Some(Step::Attempt)),
         }
         Ok(())
     }
@@ -185,14 +215,35 @@ impl Blocked {
         failure_text(if self.is_uncertain { Failure::Indeterminate } else { why }).into()
     }
 
-    /// The probe that follows a pause.
-    fn step_after(&self, op: Op, wake: Wake) -> Step {
-        if self.needs_ids && self.ids.is_none() {
-            Step::Resolve
-        } else if op.is_read() || wake == Wake::Changed || self.is_uncertain || !self.has_waited {
-            Step::Attempt
+    /// Tells the queues that a pop has found nothing, where the log does not give it a place.
+    fn keep_place(&self, desk: &Desk, op: Op, args: Args) {
+        // The replica may have seen a push since the attempt, so only a client that polls reports the keys as empty.
+        let notice =
+            Notice::of_attempt((self.connection, Status::Waits), op, args.from(1), |_| !self.is_polling);
+        if let Some(group) = self.popped_group {
+            desk.fronts.hub().queues().apply(group, &notice, self.is_polling);
+        }
+    }
+
+    /// The probe to send now. Fails with the time at which to ask again.
+    fn step_after_pause(&mut self, desk: &mut Desk, seat: u32, op: Op) -> Result<Step, Instant> {
+        let has_seen = std::mem::take(&mut self.has_seen);
+        let turn = if desk.waiters.take_change(seat) {
+            Turn::Called
+        } else if op.is_read() || self.failing.is_some() {
+            Turn::Idle
         } else {
-            Step::Peek
+            desk.fronts.hub().queues().turn(self.connection, has_seen, desk.now)
+        };
+        self.was_woken = turn == Turn::Called;
+        match turn {
+            Turn::Behind(deadline) => Err(deadline),
+            _ if has_seen => Ok(Step::Attempt),
+            Turn::Idle if desk.now < self.retry_at => Err(self.retry_at),
+            _ if self.needs_ids && self.ids.is_none() => Ok(Step::Resolve),
+            _ if op.is_read() || self.is_uncertain || !self.has_waited => Ok(Step::Attempt),
+            Turn::Called if !self.is_polling => Ok(Step::Attempt),
+            _ => Ok(Step::Peek),
         }
     }
 
@@ -218,25 +269,24 @@ impl Session {
         args: Args,
         burst: &Burst,
     ) -> Option<Taken> {
-        let wait = Wait::of(op, args).filter(|_| self.replies == Replies::On);
+        let wait = timeout_ms(op, args);
         // A probe must be alone in its range. And a long aggregation follows the entry that closes the round, so a model's read within
         // that entry would miss the connection's own push.
         if burst.answered < self.sequence.last() && (wait.is_some() || op.group() == Group::Model) {
             return Some(Taken::Not(Stop::Waiting));
         }
         let wait = wait?;
-        let mut blocked = self.blocked.take().unwrap_or_else(|| {
-            let queue = match op {
-                _ if op.is_read() => READERS,
-                Op::Xreadgroup => hash(wait.group) | 1 << 63,
-                _ => 1 + op.group() as u64,
-            };
-            let queues = awaited(op, args).map(|key| (hash(key), queue)).collect();
-            desk.waiters.add((desk.fronts.hub(), desk.shard), self.seat, queues);
-            Box::new(Blocked::new(op, args, wait.timeout_ms, desk.now))
-        });
-        let outcome = match self.next_step(desk, &mut blocked, (handle, op)) {
-            Ok(Some(step)) => self.probe(desk, (&mut blocked, step), (handle, op), (args, wait.group), burst),
+        if self.blocked.is_none()
+            && op.group() != Group::Model
+            && (i64::MAX as u64).saturating_sub(desk.clock.0) < wait
+        {
+            self.error(desk, "ERR timeout is out of range");
+            return Some(Taken::Yes);
+        }
+        let mut blocked =
+            self.blocked.take().unwrap_or_else(|| Box::new(Blocked::begin(desk, self.seat, op, args, wait)));
+        let outcome = match self.next_step(desk, &mut blocked, (handle, op), args) {
+            Ok(Some(step)) => self.probe(desk, (&mut blocked, step), (handle, op), args, burst),
             Ok(None) => Err(Refusal::Wait(Stop::Blocked)),
             Err(reply) => {
                 self.reply(desk, |out| out.raw(&reply));
@@ -254,15 +304,31 @@ impl Session {
         desk: &mut Desk,
         blocked: &mut Blocked,
         (handle, op): (Handle, Op),
+        args: Args,
     ) -> Result<Option<Step>, Bytes> {
-        let now = desk.now;
+        let (now, has_learned) = (desk.now, blocked.probe.is_some());
         if let Some((step, _)) = blocked.probe.take() {
             let outcome = self.flow.dropped().take().expect("the probe's reply was dropped");
-            blocked.learn(op, step, outcome, now)?;
+            blocked.learn(desk, (op, args), step, outcome)?;
+            if blocked.has_waited {
+                desk.waiters.show(desk.fronts.hub(), self.seat);
+            }
+            let has_replica = desk.groups[handle].view.is_member && desk.fronts.hub().is_connected();
+            let is_notified = has_replica && !blocked.is_polling && blocked.failing.is_none();
+            blocked.retry_at = now.after(if is_notified { RECHECK } else { blocked.pause });
         }
         // Elements that an attempt has taken are worth more than a punctual timeout.
         let until = blocked.until.filter(|_| !blocked.is_uncertain);
-        let is_late = blocked.next.is_none() && until.is_some_and(|until| until <= now);
+        // No event tells a consumer that its stream was flushed or replaced, so it looks once more before it times out.
+        if op == Op::Xreadgroup
+            && blocked.next.is_none()
+            && blocked.failing.is_none()
+            && !has_learned
+            && until.is_some_and(|until| until <= now)
+        {
+            (blocked.next, blocked.was_woken) = (Some(Step::Peek), false);
+        }
+        let is_late = blocked.next.is_none() && !blocked.has_seen && until.is_some_and(|until| until <= now);
         // No element is taken for a client that has left.
         if is_late || self.is_ending && blocked.has_probed {
             return Err(match blocked.failing {
@@ -273,11 +339,10 @@ impl Session {
             });
         }
         if blocked.next.is_none() {
-            let has_replica = desk.groups[handle].view.is_member && desk.fronts.hub().is_connected();
-            let retry_at =
-                now.after(if has_replica && blocked.failing.is_none() { RECHECK } else { blocked.pause });
-            let wake = desk.waiters.poll(self.seat, until.map_or(retry_at, |until| until.min(retry_at)));
-            blocked.next = wake.map(|wake| blocked.step_after(op, wake));
+            match blocked.step_after_pause(desk, self.seat, op) {
+                Ok(step) => blocked.next = Some(step),
+                Err(at) => desk.waiters.park(self.seat, until.map_or(at, |until| until.min(at))),
+            }
         }
         Ok(blocked.next)
     }
@@ -288,15 +353,17 @@ impl Session {
         desk: &mut Desk,
         (blocked, step): (&mut Blocked, Step),
         (handle, op): (Handle, Op),
-        (args, group): (Args, &[u8]),
+        args: Args,
         burst: &Burst,
     ) -> Result<(), Refusal> {
+        let replies = self.replies;
         if step == Step::Attempt {
             self.attempt(desk, blocked, (handle, op), args, burst)?;
+            blocked.popped_group = (!op.is_read()).then_some(desk.groups[handle].id);
         } else {
             let mut arguments: Vec<&[u8]> = match op {
                 Op::Xread => vec![PEEK_IDS, b""],
-                Op::Xreadgroup => vec![PEEK_GROUP, group],
+                Op::Xreadgroup => vec![PEEK_GROUP, stream_option("GROUP", args.from(1)).unwrap_or_default()],
                 _ if op.group() == Group::List => vec![PEEK_KEYS, b"list"],
                 _ => vec![PEEK_KEYS, b"zset"],
             };
@@ -309,7 +376,8 @@ impl Session {
         let boundary = Boundary::Probe { is_attempt: step == Step::Attempt };
         desk.plans.insert(desk.plans.len() - 1, Plan::Span(SpanPlan(boundary)));
         (blocked.probe, blocked.next, blocked.has_probed) = (Some((step, self.planned)), None, true);
-        self.upload = None;
+        // `CLIENT REPLY SKIP` holds until the command ends.
+        (self.upload, self.replies) = (None, replies);
         Err(Refusal::Wait(Stop::Waiting))
     }
 
@@ -332,10 +400,7 @@ impl Session {
         let (submission, arguments) =
             (desk.submission(handle, op, arguments.iter().copied()), arguments.iter().copied());
         let Some((created, sequence)) = name else { return self.submit(desk, submission, arguments, burst) };
-        let id = format!(
-            "{}-{}.{:x}.{}.{}",
-            created.0, desk.view.node.0, desk.view.generation, desk.shard, self.seat
-        );
+        let id = format!("{}-{}", created.0, blocked.origin);
         let (client, quota) =
             (ClientId { bytes: id.as_bytes(), created }, desk.groups[handle].view.memory_max);
         self.submit_as(
@@ -365,12 +430,33 @@ impl Session {
         if is_uncertain { failure_text(Failure::Indeterminate)[1..].trim_end() } else { error }
     }
 
-    /// Forgets the blocked command, if there is one.
+    /// Forgets the blocked command, if there is one. Only with `may_plan` does it tell the other nodes.
     #[inline]
-    pub(super) fn end_blocking(&mut self, desk: &mut Desk) {
-        if self.blocked.take().is_some() {
-            *self.flow.dropped() = None;
-            desk.waiters.remove((desk.fronts.hub(), desk.shard), self.seat);
+    pub(super) fn end_blocking(&mut self, desk: &mut Desk, may_plan: bool) {
+        if let Some(blocked) = self.blocked.take() {
+            self.leave_queues(desk, &blocked, may_plan);
+        }
+    }
+
+    #[inline(never)]
+    fn leave_queues(&mut self, desk: &mut Desk, blocked: &Blocked, may_plan: bool) {
+        let is_served = self.flow.dropped().take().is_none() && blocked.probe.is_some();
+        if self.replies == Replies::SkipNext {
+            self.replies = Replies::On;
+        }
+        desk.waiters.remove((desk.fronts.hub(), desk.shard), self.seat);
+        desk.fronts.hub().queues().end(blocked.connection);
+        let exists =
+            |group: &GroupId| desk.groups.routes().is_none_or(|routes| routes.groups.contains_key(group));
+        let must_tell = !is_served && blocked.has_waited && blocked.failing.is_none();
+        if let Some(group) =
+            blocked.popped_group.filter(exists).filter(|_| must_tell && may_plan && !desk.draining)
+        {
+            let (head, notice) = (NOTICE_HEAD.encode(), Notice::of_leaving(blocked.connection).encode());
+            let (batch, cost) =
+                ((desk.groups.select(group), Road::Write), Cost { growth: 0, reply: SMALL_BYTES });
+            // Without it, the other nodes wait for this client once, until their deadline.
+            let _is_sent = desk.send_internal(batch, Purpose::Leave, cost, &[&head, &notice]);
         }
     }
 }

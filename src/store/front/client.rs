@@ -3,8 +3,10 @@
 use super::local::{compose, integer, other_subcommand};
 use super::session::{Args, Desk, Identity, Replies, Session, wrong_number};
 use super::{deferred, degrade, read_mode};
+use crate::resp::acl::categories::subcommand;
 use crate::resp::reply::Version;
 use quorate_core::base::ReadMode;
+use std::collections::BTreeSet;
 use std::fmt::Write;
 
 /// Longest name, library name and library version, in bytes: all connections' are kept.
@@ -43,30 +45,14 @@ fn checked(what: &str, name: &[u8]) -> Result<Vec<u8>, String> {
     Ok(name.to_vec())
 }
 
-/// The subcommands that take no more and no fewer than so many arguments, CLIENT and their name included.
-const ARITIES: [(&str, usize); 11] = [
-    ("GETNAME", 2),
-    ("GETREDIR", 2),
-    ("ID", 2),
-    ("INFO", 2),
-    ("NO-EVICT", 3),
-    ("NO-TOUCH", 3),
-    ("ORDER", 3),
-    ("REPLY", 3),
-    ("SETINFO", 4),
-    ("SETNAME", 3),
-    ("STALENESS", 2),
-];
-
 pub(super) fn answer(session: &mut Session, desk: &mut Desk, args: Args) {
     let now = desk.now;
     if let Some(identity) = identity(session, desk) {
         // Whoever asks is not idle.
         (identity.active, identity.command) = (now, "client");
     }
-    let arity = ARITIES.iter().find(|(name, _)| args.is(1, name));
-    if let Some((name, _)) = arity.filter(|(_, count)| *count != args.len()) {
-        return session.error(desk, &wrong_number(&format!("client|{}", name.to_lowercase())));
+    if let Some(subcommand) = subcommand("client", args.at(1)).filter(|it| !it.accepts(args.len())) {
+        return session.error(desk, &wrong_number(&format!("client|{}", subcommand.name)));
     }
     if args.is(1, "SETNAME") {
         done(set_name(session, desk, args.at(2)), session, desk);
@@ -149,7 +135,7 @@ fn reply(session: &mut Session, desk: &mut Desk, args: Args) {
 }
 
 fn list(session: &mut Session, desk: &mut Desk, args: Args) {
-    let mut wanted: Option<Vec<i64>> = None;
+    let mut wanted: Option<BTreeSet<i64>> = None;
     let (mut none, mut subscribers) = (false, None);
     if args.is(2, "TYPE") && args.len() == 4 {
         let kinds = ["NORMAL", "MASTER", "REPLICA", "SLAVE", "PUBSUB"];
@@ -160,7 +146,7 @@ fn list(session: &mut Session, desk: &mut Desk, args: Args) {
         subscribers = Some(args.is(3, "PUBSUB"));
         none = !args.is(3, "NORMAL") && !args.is(3, "PUBSUB");
     } else if args.is(2, "ID") && 3 < args.len() {
-        let ids: Option<Vec<i64>> = args.from(3).map(integer).collect();
+        let ids: Option<BTreeSet<i64>> = args.from(3).map(integer).collect();
         if ids.is_none() {
             return session.error(desk, "ERR Invalid client ID");
         }
@@ -168,6 +154,7 @@ fn list(session: &mut Session, desk: &mut Desk, args: Args) {
     } else if args.len() != 2 {
         return session.error(desk, "ERR syntax error");
     }
+    desk.composed += desk.directory.len();
     compose(session, desk, |desk, out| {
         let shown = |i: &&Identity| !none && wanted.as_ref().is_none_or(|ids| ids.contains(&(i.id as i64)));
         let is_of_type =
@@ -196,7 +183,7 @@ pub(super) fn line(seat: u32, identity: &Identity, desk: &Desk) -> String {
         now.since(identity.active).as_secs(),
         match identity.queued {
             Some(_) => "x",
-            None if desk.waiters.contains(seat) => "b",
+            None if desk.waiters.is_shown(seat) => "b",
             None if subscriptions != [0; 3] => "P",
             None => "N",
         },

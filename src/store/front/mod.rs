@@ -7,6 +7,7 @@
 //! - A command that does not fit a batch goes through the log in chunks (`upload`), and a large value comes back in pieces (`stream`).
 //! - `acl` knows the user of each connection and checks its rules, and `quota` its quotas.
 //! - The `hub` brings the stores' events. They wake connections that wait (`blocking`, `waiters`) and become messages (`pubsub`, `subscribers`).
+//!   Later commands give way to those that wait (`fairness`).
 //! - During a [`partition`], a connection can have its writes queued (`deferred`) and ask how stale its reads were (`degrade`).
 //!
 //! What flows down is a ring of [`plan::Planned`]: for each connection, in its order, where its next replies will come from. What flows
@@ -61,6 +62,7 @@ mod cluster;
 mod deferred;
 mod degrade;
 pub mod exchange;
+mod fairness;
 mod fronts;
 mod gather;
 mod groups;

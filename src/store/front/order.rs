@@ -97,10 +97,12 @@ impl Outcome {
     fn is_uncertain(&self) -> bool {
         matches!(self, Outcome::Failed(Failure::Indeterminate | Failure::Unverified))
     }
-    /// The outcome of a probe, unless it is for the client. An attempt is repeated after nil, a failure, or the refusal of its name.
+    /// The outcome of a probe, unless it is for the client. An attempt is repeated after nil, a failure, or the refusal of its name,
+    /// and sometimes after a wrong type.
     #[cold]
     fn of_probe(&self, range: &Range, is_attempt: bool) -> Option<Dropped> {
-        const REPEATED: [&[u8]; 5] = [b"_\r\n", b"$-1\r\n", b"*-1\r\n", b"-EXPIRED ", b"-ERR the client id "];
+        const REPEATED: [&[u8]; 6] =
+            [b"_\r\n", b"$-1\r\n", b"*-1\r\n", b"-EXPIRED ", b"-ERR the client id ", b"-WRONGTYPE"];
         if let Outcome::Failed(why) = self {
             return Some(Dropped::Failed(*why));
         }

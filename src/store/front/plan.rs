@@ -67,6 +67,8 @@ pub(super) enum Purpose {
     /// These two belong to `stream`, and do not count.
     Fetch,
     Hold,
+    /// Tells the other nodes that a blocked client has given up. It does not count either.
+    Leave,
 }
 
 /// The beginning or the end of a command that spans groups.

@@ -2,7 +2,7 @@
 
 use super::groups::Handle;
 use super::hub::{Notifications, Topic};
-use super::local::other_subcommand;
+use super::local::{COSTLY_PATTERN, other_subcommand};
 use super::order::failure_text;
 use super::session::{Args, Burst, Desk, Session, Taken, wrong_number};
 use super::subscribers::SUBSCRIBED_BYTES_MAX;
@@ -33,13 +33,15 @@ pub(super) fn change_of(what: Local) -> Option<(Topic, bool)> {
 
 /// The arguments of `PUBLISH` or `SPUBLISH` for the store, which end with the number of this node's receivers.
 pub(super) fn counted<'a>(
-    desk: &Desk,
+    desk: &mut Desk,
     op: Op,
     args: Args<'a>,
     count: &'a mut String,
 ) -> impl Iterator<Item = &'a [u8]> + Clone + use<'a> {
     let topic = if op == Op::Publish { Topic::Channel } else { Topic::ShardChannel };
-    *count = desk.fronts.hub().receivers(topic, args.at(1)).to_string();
+    let (receivers, steps) = desk.fronts.hub().receivers(topic, args.at(1));
+    desk.composed += steps;
+    *count = receivers.to_string();
     let count: &'a str = count;
     args.from(1).chain(once(count.as_bytes()))
 }
@@ -136,7 +138,7 @@ pub(super) fn answer(what: Local, session: &mut Session, desk: &mut Desk, args: 
         confirm(None, desk.subscribers.counts(seat));
     }
     session.is_subscriber = desk.subscribers.counts(seat) != [0; 3];
-    session.reply(desk, |out| out.raw(&confirmations));
+    session.reply_with_pushes(desk, &confirmations);
 }
 
 /// `PUBSUB` describes the subscriptions of this node, as on a node of Redis Cluster.
@@ -168,8 +170,9 @@ fn describe(session: &mut Session, desk: &mut Desk, args: Args) {
                 |channel: &[u8]| account.as_ref().is_none_or(|it| it.user.may_subscribe(channel, false));
             let channels: Vec<&Bytes> =
                 counts.keys().filter(|channel| pattern.matches(channel) && is_allowed(channel)).collect();
+            desk.composed += counts.len() + pattern.steps();
             if pattern.is_too_costly() {
-                return session.error(desk, "ERR comparing this pattern takes too long; use a shorter one");
+                return session.error(desk, COSTLY_PATTERN);
             }
             session.reply(desk, |out| {
                 out.array(channels.len());

@@ -7,6 +7,7 @@ use super::blocking::Blocked;
 use super::bound::batch_bytes;
 use super::deferred::Fallback;
 use super::exchange::Kind as Road;
+use super::fairness::Fairness;
 use super::gather::Cost;
 use super::groups::{FIRST, Groups, Handle};
 use super::plan::{Flow, InternalPlan, Plan, Purpose, Range, Settled};
@@ -237,6 +238,7 @@ impl Desk {
             Purpose::Chunk => Op::Stage,
             Purpose::Fetch => Op::Fetch,
             Purpose::Hold => Op::Hold,
+            Purpose::Leave => Op::Relay,
         };
         let (batch, first) = self.groups.add((handle, kind), (op, 0, cost), args.iter().copied());
         let range = Range { batch, first, count: 1, silent: true };
@@ -293,7 +295,7 @@ pub(super) enum Stop {
     Budget,
     /// Answers must come first.
     Waiting,
-    /// A blocking command is parked until `waiters` wakes it.
+    /// A blocking command, or one that gives way to it, is parked until `waiters` wakes it.
     Blocked,
     /// The client must first take what it has been answered, or is about to be.
     Unread,
@@ -372,6 +374,7 @@ pub(super) struct Session {
     pub span: Option<Box<Span>>,
     /// Set while the first command of the input is a blocking one that waits.
     pub blocked: Option<Box<Blocked>>,
+    pub fairness: Fairness,
     /// Nothing more is received, so a blocking command does not wait.
     pub is_ending: bool,
     /// Whether it has a subscription.
@@ -396,7 +399,7 @@ pub(super) struct Session {
 /// How a burst began: what rule 3 of `front` needs to know.
 pub(super) struct Burst {
     /// Commands of the connection that were planned.
-    planned: u64,
+    pub planned: u64,
     /// Commands of the connection that were answered.
     pub answered: u64,
 }
@@ -446,6 +449,7 @@ impl Session {
             partition: Fallback::default(),
             span: None,
             blocked: None,
+            fairness: Fairness::default(),
             is_ending: false,
             is_subscriber: false,
             upload: None,
@@ -494,7 +498,7 @@ impl Session {
                     if let Taken::Not(stop) = self.take(desk, args, &burst) {
                         break stop;
                     }
-                    self.end_blocking(desk);
+                    self.end_blocking(desk, true);
                     (self.upload, self.login.is_charged) = (None, false);
                     used += length;
                     commands += 1;
@@ -575,14 +579,7 @@ impl Session {
         if args.len() == 0 {
             return Taken::Yes;
         }
-        let Some(command) = table::find(args.at(0)) else {
-            if args.is(0, "POST") || args.is(0, "Host:") {
-                self.give_up(desk, WEB);
-            } else {
-                self.reject(desk, None, &unknown(args));
-            }
-            return Taken::Yes;
-        };
+        let Some(command) = table::find(args.at(0)) else { return self.take_unknown(desk, args) };
         self.last_command = command.name;
         if !command.accepts(args.len()) {
             self.reject(desk, Some(command), &wrong_number(command.name));
@@ -607,6 +604,12 @@ impl Session {
             Kind::Local(what @ (Local::Ifversion | Local::Receipt)) => {
                 return self.take_for_queue(desk, what, args, burst);
             }
+            Kind::Data(op)
+                if desk.fronts.hub().has_queues()
+                    && let Some(stop) = self.give_way(desk, op, args, burst) =>
+            {
+                return Taken::Not(stop);
+            }
             Kind::Data(Op::Once) => return self.take_named(desk, command, args, burst),
             Kind::Data(op) => return self.take_data(desk, (command, op), args, burst),
             _ if desk.loading && !command.flags.has(Flags::LOADING) && !is_open => {
@@ -623,6 +626,16 @@ impl Session {
                 return local::log_in(what, self, desk, args, burst);
             }
             Kind::Local(what) => local::answer(what, self, desk, args),
+        }
+        Taken::Yes
+    }
+
+    #[cold]
+    fn take_unknown(&mut self, desk: &mut Desk, args: Args) -> Taken {
+        if args.is(0, "POST") || args.is(0, "Host:") {
+            self.give_up(desk, WEB);
+        } else {
+            self.reject(desk, None, &unknown(args));
         }
         Taken::Yes
     }
@@ -807,6 +820,13 @@ impl Session {
         self.promised += (desk.replies.len() - start) as u64;
         desk.replied += 1;
         self.planned += 1;
+    }
+
+    /// Answers a command with pushes, which `CLIENT REPLY` does not suppress.
+    pub fn reply_with_pushes(&mut self, desk: &mut Desk, pushes: &[u8]) {
+        let was_off = std::mem::take(&mut self.replies) == Replies::Off;
+        self.reply(desk, |out| out.raw(pushes));
+        self.replies = if was_off { Replies::Off } else { Replies::On };
     }
 
     /// Takes a command that gets no reply at all.

@@ -12,6 +12,7 @@ use crate::resp::reply::{Version, Writer};
 use bytes::Bytes;
 use quorate_runtime::config::units::show_size;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Bound;
 use std::sync::Arc;
 
 /// The memory of all subscriptions of a front end, and what one counts beside its name.
@@ -26,7 +27,7 @@ struct Subscriber {
     flow: Arc<Flow>,
     /// By `Topic`. Invariant: not all are empty.
     names: [BTreeSet<Bytes>; 3],
-    /// Messages that are not yet plans: first `parts`, then `small`. No message is cut.
+    /// Messages that are not yet plans: first `parts`, then `small`.
     parts: VecDeque<Bytes>,
     small: Vec<u8>,
     bytes: u64,
@@ -69,6 +70,8 @@ pub(super) struct Subscribers {
     bytes: usize,
     /// Messages from the hub that are not yet delivered.
     pub messages: VecDeque<Message>,
+    /// If the first of them is partly delivered: the last pattern that was tried, and its `encode_tail`.
+    progress: Option<(Bytes, Option<Bytes>)>,
     /// The seats that have messages which are not yet plans.
     pub ready: BTreeSet<u32>,
     /// The seats that are to be disconnected, and why. They get no further message.
@@ -147,63 +150,39 @@ impl Subscribers {
     /// Gives up all subscribers, because they have missed messages.
     pub fn fail_all(&mut self) {
         self.messages.clear();
+        self.progress = None;
         let why = "this node has skipped messages, because it fell behind or installed a snapshot";
         self.failed.extend(self.by_seat.keys().map(|seat| (*seat, why.to_string())));
     }
 
-    /// Hands a turn's share of `messages` to their subscribers. Returns how many messages that was.
+    /// Hands a turn's share of `messages` to their subscribers. Returns how many messages it has worked on.
     pub fn deliver(&mut self, directory: &[Option<Identity>], options: &Options, unsent: u64) -> usize {
-        let Subscribers { by_seat, by_name, messages, ready, failed, .. } = self;
-        let (mut work, before) = (0, messages.len());
-        while work < WORK_PER_TURN
-            && let Some(message) = messages.pop_front()
+        let Subscribers { by_seat, by_name, messages, progress, ready, failed, .. } = self;
+        let mut delivery =
+            Delivery { by_seat, ready, failed, directory, options, unsent, work: 0, tail: None };
+        let mut count = 0;
+        while delivery.work < WORK_PER_TURN
+            && let Some(message) = messages.front()
         {
-            let mut audiences = Vec::from_iter(
-                by_name[message.topic as usize].get(&message.channel).map(|seats| (None, seats)),
-            );
-            for (name, seats) in
-                by_name[Topic::Pattern as usize].iter().filter(|_| message.topic == Topic::Channel)
+            let (after, tail) = progress.take().unzip();
+            (count, delivery.work, delivery.tail) = (count + 1, delivery.work + STEP_WORK, tail.flatten());
+            if let Some(seats) =
+                by_name[message.topic as usize].get(&message.channel).filter(|_| after.is_none())
             {
-                let pattern = Pattern::new(name);
-                audiences.extend(pattern.matches(&message.channel).then_some((Some(&name[..]), seats)));
-                work += STEP_WORK + pattern.steps();
+                delivery.send(message, None, seats);
             }
-            work += STEP_WORK;
-            let key = message.notified_key();
-            for (pattern, seats) in audiences {
-                let mut encoded = [None, None];
-                for seat in seats {
-                    let Some(subscriber) = by_seat.get_mut(seat).filter(|_| !failed.contains_key(seat))
-                    else {
-                        continue;
-                    };
-                    let Some(payload) = &message.payload else {
-                        failed.insert(
-                            *seat,
-                            "a message for it was too long to be relayed from another group".into(),
-                        );
-                        continue;
-                    };
-                    let identity = directory[*seat as usize].as_ref();
-                    let account = identity.and_then(|identity| identity.account.as_ref());
-                    if key.zip(account).is_some_and(|(key, account)| !account.user.may_read(key)) {
-                        work += STEP_WORK;
-                        continue;
-                    }
-                    let version = identity.map_or(Version::Resp2, |identity| identity.version);
-                    let bytes = encoded[version as usize]
-                        .get_or_insert_with(|| encode(&message, pattern, payload, version));
-                    work += STEP_WORK + bytes.len();
-                    if let Some(why) = subscriber.overflow(bytes.len(), options, unsent) {
-                        failed.insert(*seat, why);
-                    } else {
-                        subscriber.push(bytes);
-                        ready.insert(*seat);
-                    }
+            let patterns = by_name[Topic::Pattern as usize]
+                .range((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
+            for (name, seats) in patterns.take_while(|_| message.topic == Topic::Channel) {
+                delivery.try_pattern(message, name, seats);
+                if WORK_PER_TURN <= delivery.work {
+                    *progress = Some((name.clone(), delivery.tail));
+                    return count;
                 }
             }
+            messages.pop_front();
         }
-        before - messages.len()
+        count
     }
 
     /// The next plan of a seat that is `ready`. The caller must hand it on.
@@ -220,16 +199,83 @@ impl Subscribers {
     }
 }
 
-fn encode(message: &Message, pattern: Option<&[u8]>, payload: &[u8], version: Version) -> Bytes {
-    let kind: &[u8] = match (pattern, message.topic) {
+/// One turn of delivering messages.
+struct Delivery<'a> {
+    by_seat: &'a mut BTreeMap<u32, Subscriber>,
+    ready: &'a mut BTreeSet<u32>,
+    failed: &'a mut BTreeMap<u32, String>,
+    directory: &'a [Option<Identity>],
+    options: &'a Options,
+    unsent: u64,
+    work: usize,
+    /// `encode_tail` of the current message, once somebody has got it.
+    tail: Option<Bytes>,
+}
+
+impl Delivery<'_> {
+    fn try_pattern(&mut self, message: &Message, name: &[u8], seats: &BTreeSet<u32>) {
+        let pattern = Pattern::new(name);
+        if pattern.matches(&message.channel) {
+            self.send(message, Some(name), seats);
+        } else if pattern.is_too_costly() {
+            let why = "comparing one of its patterns with a channel takes too long; use a shorter pattern";
+            self.failed.extend(seats.iter().map(|seat| (*seat, why.to_string())));
+        }
+        self.work += STEP_WORK + pattern.steps();
+    }
+
+    fn send(&mut self, message: &Message, pattern: Option<&[u8]>, seats: &BTreeSet<u32>) {
+        let (key, mut heads) = (message.notified_key(), [None, None]);
+        for seat in seats {
+            self.work += STEP_WORK;
+            let Some(subscriber) = self.by_seat.get_mut(seat).filter(|_| !self.failed.contains_key(seat))
+            else {
+                continue;
+            };
+            let Some(payload) = &message.payload else {
+                self.failed
+                    .insert(*seat, "a message for it was too long to be relayed from another group".into());
+                continue;
+            };
+            let identity = self.directory[*seat as usize].as_ref();
+            let account = identity.and_then(|identity| identity.account.as_ref());
+            if key.zip(account).is_some_and(|(key, account)| !account.user.may_read(key)) {
+                continue;
+            }
+            let version = identity.map_or(Version::Resp2, |identity| identity.version);
+            let head =
+                heads[version as usize].get_or_insert_with(|| encode_head(message.topic, pattern, version));
+            let tail = self.tail.get_or_insert_with(|| encode_tail(&message.channel, payload));
+            self.work += head.len() + tail.len();
+            if let Some(why) = subscriber.overflow(head.len() + tail.len(), self.options, self.unsent) {
+                self.failed.insert(*seat, why);
+            } else {
+                subscriber.push(head);
+                subscriber.push(tail);
+                self.ready.insert(*seat);
+            }
+        }
+    }
+}
+
+fn encode_head(topic: Topic, pattern: Option<&[u8]>, version: Version) -> Bytes {
+    let mut bytes = Vec::with_capacity(48 + pattern.map_or(0, <[u8]>::len));
+    let mut out = Writer::new(&mut bytes, version);
+    out.push(3 + usize::from(pattern.is_some()));
+    out.bulk(match (pattern, topic) {
         (Some(_), _) => b"pmessage",
         (None, Topic::ShardChannel) => b"smessage",
         (None, _) => b"message",
-    };
-    let texts = [Some(kind), pattern, Some(&message.channel[..]), Some(payload)].into_iter().flatten();
-    let mut bytes = Vec::with_capacity(texts.clone().map(|text| text.len() + 24).sum());
-    let mut out = Writer::new(&mut bytes, version);
-    out.push(texts.clone().count());
-    texts.for_each(|text| out.bulk(text));
+    });
+    pattern.into_iter().for_each(|pattern| out.bulk(pattern));
+    bytes.into()
+}
+
+/// All subscribers share this part, so a long message takes its memory once however many patterns match it.
+fn encode_tail(channel: &[u8], payload: &[u8]) -> Bytes {
+    let mut bytes = Vec::with_capacity(48 + channel.len() + payload.len());
+    let mut out = Writer::new(&mut bytes, Version::Resp2);
+    out.bulk(channel);
+    out.bulk(payload);
     bytes.into()
 }

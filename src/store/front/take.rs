@@ -368,7 +368,7 @@ impl Take {
         if self.ports.plans.push(Planned { seat: index, plan }).is_ok() {
             seat.finished = true;
             seat.session.release_quotas();
-            seat.session.end_blocking(&mut self.desk);
+            seat.session.end_blocking(&mut self.desk, false);
             seat.session.unsubscribe_all(&mut self.desk);
             self.desk.subscribers.failed.remove(&index);
             seat.rest.clear();

@@ -55,6 +55,10 @@ impl Drop for Queue {
 }
 
 impl Transaction {
+    /// The queued commands, as in a batch.
+    pub fn steps(&self) -> &[u8] {
+        if let Transaction::Open(queue) = self { &queue.steps } else { &[] }
+    }
     /// How many commands are queued.
     pub fn queued(&self) -> usize {
         if let Transaction::Open(queue) = self { queue.count } else { 0 }

@@ -1,75 +1,35 @@
-//! [`Waiters`]: the blocked connections of one front end, by the keys that they wait for. A parked one costs a turn nothing.
+//! [`Waiters`]: the blocked connections of one front end, and the timers of those that are parked. A parked one costs a turn nothing.
 //!
-//! Connections that compete for the same elements share a *queue*. One change of a key wakes the one of each queue that has waited longest.
-//! That change may have added several elements, so a connection that leaves after it was woken wakes the next ones.
-//!
-//! A connection is in its queues from before its first attempt. A change that finds none of them parked counts as *missed*, and those
-//! that were busy then try again instead of parking. So no change goes unnoticed.
+//! Blocked reads take nothing away, so a change of a key wakes all of them. They are listed here from before their first attempt, so no
+//! change goes unnoticed. Blocked pops take turns (`hub::Queues`).
 
 use super::hub::Hub;
 use quorate_core::base::Instant;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The queue of the connections that take nothing away. A change wakes all of them.
-pub(super) const READERS: u64 = 0;
-/// How many connections a leaving one wakes. With more than one, a long queue empties in a logarithmic number of rounds.
-const SUCCESSORS: usize = 2;
-
-/// The hash of a key, and a number for what its connections wait for.
-pub(super) type QueueId = (u64, u64);
-
-/// Why a connection goes on.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Wake {
-    /// One of its keys has changed.
-    Changed,
-    /// One may have something for it.
-    Maybe,
-}
-
-#[derive(Clone, Copy)]
-enum Status {
-    /// With the sum of its queues' `missed` when it became busy.
-    Busy(u64),
-    /// Until then.
-    Parked(Instant),
-    Woken(Wake),
-}
-
-struct Waiter {
-    /// Rises with each blocking command.
-    ticket: u64,
-    queues: BTreeSet<QueueId>,
-    status: Status,
-    /// It was chosen from its queue since it last parked.
-    was_chosen: bool,
-}
-
 #[derive(Default)]
-struct Queue {
-    /// The seats by their tickets.
-    parked: BTreeMap<u64, u32>,
-    members: usize,
-    missed: u64,
+struct Waiter {
+    /// The hashes of a read's keys.
+    keys: BTreeSet<u64>,
+    has_changed: bool,
+    /// An attempt has found nothing. Only then is it shown as blocked, so whoever sees that comes later.
+    is_shown: bool,
 }
 
 #[derive(Default)]
 pub(super) struct Waiters {
     by_seat: BTreeMap<u32, Waiter>,
-    queues: BTreeMap<QueueId, Queue>,
+    by_key: BTreeSet<(u64, u32)>,
+    /// Invariant: both have the same pairs.
+    parked: BTreeMap<u32, Instant>,
     timers: BTreeSet<(Instant, u32)>,
-    tickets: u64,
     /// The seats that were woken and have not run since.
     pub woken: Vec<u32>,
 }
 
-fn missed(queues: &BTreeMap<QueueId, Queue>, ids: &BTreeSet<QueueId>) -> u64 {
-    ids.iter().map(|id| queues[id].missed).sum()
-}
-
 impl Waiters {
-    pub fn contains(&self, seat: u32) -> bool {
-        self.by_seat.contains_key(&seat)
+    pub fn is_shown(&self, seat: u32) -> bool {
+        self.by_seat.get(&seat).is_some_and(|waiter| waiter.is_shown)
     }
     /// When the first parked connection must go on.
     #[inline]
@@ -77,96 +37,68 @@ impl Waiters {
         self.timers.first().map(|(at, _)| *at)
     }
 
-    /// Adds a connection as busy.
-    pub fn add(&mut self, (hub, shard): (&Hub, u8), seat: u32, queues: BTreeSet<QueueId>) {
-        for id in &queues {
-            let queue = self.queues.entry(*id).or_default();
-            queue.members += 1;
-            if queue.members == 1 {
-                hub.set_awaited(shard, id.0, true);
-            }
+    pub fn add(&mut self, (hub, shard): (&Hub, u8), seat: u32, keys: BTreeSet<u64>) {
+        for key in &keys {
+            self.by_key.insert((*key, seat));
+            hub.set_awaited(shard, *key, true);
         }
-        hub.change(|interests| interests.blocked += 1);
-        self.tickets += 1;
-        let status = Status::Busy(missed(&self.queues, &queues));
-        self.by_seat.insert(seat, Waiter { ticket: self.tickets, queues, status, was_chosen: false });
+        hub.change(|interests| interests.blocking += 1);
+        self.by_seat.insert(seat, Waiter { keys, ..Waiter::default() });
+    }
+
+    pub fn show(&mut self, hub: &Hub, seat: u32) {
+        if let Some(waiter) = self.by_seat.get_mut(&seat).filter(|waiter| !waiter.is_shown) {
+            waiter.is_shown = true;
+            hub.interests().blocked += 1;
+        }
     }
 
     pub fn remove(&mut self, (hub, shard): (&Hub, u8), seat: u32) {
-        self.unpark(seat, Wake::Maybe);
+        self.unpark(seat);
         let Some(waiter) = self.by_seat.remove(&seat) else { return };
-        hub.change(|interests| interests.blocked -= 1);
-        for id in waiter.queues {
-            let queue = self.queues.get_mut(&id).expect("a queue lasts as long as its members");
-            queue.members -= 1;
-            if queue.members == 0 {
-                self.queues.remove(&id);
-                hub.set_awaited(shard, id.0, false);
-            } else if waiter.was_chosen && id.1 != READERS {
-                self.choose(id, SUCCESSORS, Wake::Maybe);
-            }
+        hub.change(|interests| {
+            interests.blocking -= 1;
+            interests.blocked -= usize::from(waiter.is_shown);
+        });
+        for key in waiter.keys {
+            self.by_key.remove(&(key, seat));
+            hub.set_awaited(shard, key, false);
         }
     }
 
-    /// Returns why a connection should go on, and makes it busy. Otherwise it is parked, at most until `until`.
-    pub fn poll(&mut self, seat: u32, until: Instant) -> Option<Wake> {
-        let waiter = self.by_seat.get_mut(&seat).expect("a blocked connection was added");
-        let missed = missed(&self.queues, &waiter.queues);
-        let wake = match waiter.status {
-            Status::Parked(_) => return None,
-            Status::Woken(wake) => wake,
-            Status::Busy(before) if before != missed => Wake::Maybe,
-            Status::Busy(_) => {
-                (waiter.status, waiter.was_chosen) = (Status::Parked(until), false);
-                self.timers.insert((until, seat));
-                for id in &waiter.queues {
-                    self.queues.entry(*id).or_default().parked.insert(waiter.ticket, seat);
-                }
-                return None;
-            }
-        };
-        waiter.status = Status::Busy(missed);
-        Some(wake)
+    /// Whether a key of this read has changed since the last call.
+    pub fn take_change(&mut self, seat: u32) -> bool {
+        self.by_seat.get_mut(&seat).is_some_and(|waiter| std::mem::take(&mut waiter.has_changed))
     }
 
-    /// The key with this hash has changed.
-    pub fn wake_key(&mut self, hash: u64) {
-        let ids: Vec<QueueId> = self.queues.range((hash, 0)..=(hash, u64::MAX)).map(|(id, _)| *id).collect();
-        for id in ids {
-            self.choose(id, if id.1 == READERS { usize::MAX } else { 1 }, Wake::Changed);
+    /// The connection runs again when it is woken, and at the latest at `until`.
+    pub fn park(&mut self, seat: u32, until: Instant) {
+        self.unpark(seat);
+        self.parked.insert(seat, until);
+        self.timers.insert((until, seat));
+    }
+
+    pub fn wake(&mut self, seat: u32) {
+        if self.unpark(seat) {
+            self.woken.push(seat);
         }
     }
-    /// Any key may have changed.
-    pub fn wake_all(&mut self) {
-        let ids: Vec<QueueId> = self.queues.keys().copied().collect();
-        ids.into_iter().for_each(|id| self.choose(id, usize::MAX, Wake::Maybe));
+    /// The key with this hash has changed, or for `None` any key may have.
+    pub fn wake_readers(&mut self, key: Option<u64>) {
+        let readers = self.by_key.range((key.unwrap_or(0), 0)..=(key.unwrap_or(u64::MAX), u32::MAX));
+        for seat in Vec::from_iter(readers.map(|(_, seat)| *seat)) {
+            self.by_seat.entry(seat).and_modify(|waiter| waiter.has_changed = true);
+            self.wake(seat);
+        }
     }
     /// Wakes the connections whose time has come.
     pub fn wake_due(&mut self, now: Instant) {
         while let Some(&(_, seat)) = self.timers.first().filter(|(at, _)| *at <= now) {
-            self.unpark(seat, Wake::Maybe);
+            self.wake(seat);
         }
     }
 
-    /// Wakes the first `count` parked connections of a queue.
-    fn choose(&mut self, id: QueueId, count: usize, wake: Wake) {
-        let Some(queue) = self.queues.get_mut(&id) else { return };
-        let seats: Vec<u32> = queue.parked.values().copied().take(count).collect();
-        queue.missed += u64::from(seats.len() < count);
-        for seat in seats {
-            self.unpark(seat, wake);
-            self.by_seat.entry(seat).and_modify(|waiter| waiter.was_chosen = true);
-        }
-    }
-
-    fn unpark(&mut self, seat: u32, wake: Wake) {
-        let Some(waiter) = self.by_seat.get_mut(&seat) else { return };
-        let Status::Parked(until) = waiter.status else { return };
-        waiter.status = Status::Woken(wake);
-        self.timers.remove(&(until, seat));
-        for id in &waiter.queues {
-            self.queues.entry(*id).or_default().parked.remove(&waiter.ticket);
-        }
-        self.woken.push(seat);
+    fn unpark(&mut self, seat: u32) -> bool {
+        self.parked.remove(&seat).is_some_and(|until| self.timers.remove(&(until, seat)))
     }
 }

@@ -14,6 +14,7 @@ mod resp2;
 pub(crate) mod shapes;
 
 use self::records::{Lookup, Recorded};
+use super::channels::{note_attempt, status_of};
 use super::error::CommandError;
 use super::execute::{execute, write_error};
 use super::state::State;
@@ -60,7 +61,11 @@ fn run(
             return Err(CommandError::SequenceReused { sequence: name.sequence });
         }
         Lookup::Found(first) if first.reply.is_empty() => return Err(CommandError::ReplyNotKept),
-        Lookup::Found(first) => return send(first.reply, &inner),
+        Lookup::Found(first) => {
+            let (status, sent) = (status_of(first.reply), send(first.reply, &inner));
+            note_attempt(state, &name, &inner, status);
+            return sent;
+        }
         Lookup::New if name.is_full => return Err(CommandError::OutOfMemory),
         Lookup::New => {}
     }
@@ -80,6 +85,7 @@ fn run(
     if !is_transient(&made.bytes) {
         records::put(state, &name, Recorded { sequence: name.sequence, fingerprint, reply: &made.bytes });
     }
+    note_attempt(state, &name, &inner, status_of(&made.bytes));
     send(&made.bytes, &inner)
 }
 

@@ -5,7 +5,7 @@
 //! - [`batch`]: the encoding of commands from a front end through the log to every store.
 //! - [`parse`]: the command parser. [`reply`]: the reply writer.
 //! - [`acl`]: users, their rules and quotas.
-//! - [`events`]: the messages and changes of keys that go from a store to the front ends.
+//! - [`events`]: the messages and changes of keys that go from a store to the front ends. `waiting`: who is blocked.
 //! - `transaction`: `WATCH` and `EXEC` in a batch. `named`: `ONCE` in a batch. `blob`: large values.
 //!   `glob`: the patterns of `KEYS` and `SCAN`.
 
@@ -25,5 +25,6 @@ mod rows;
 pub mod table;
 pub(crate) mod transaction;
 pub(crate) mod versions;
+pub(crate) mod waiting;
 
 pub use command::Op;

@@ -1,11 +1,11 @@
 //! The checks between parsing a command and taking it: the user's rules, and the quotas of the user and of the keys' classes.
 
 use super::log::Event;
-use crate::front::hub::hash;
 use crate::front::session::{Args, Burst, Desk, Refusal, Session, Stop, Taken};
 use crate::front::transaction::ends_transaction;
 use crate::resp::acl::{Account, DEFAULT};
 use crate::resp::command::{Command, Flags, Group, Kind, Local};
+use crate::resp::waiting::hash;
 use crate::resp::{Op, table};
 use quorate_core::base::Instant;
 use std::time::Duration;

@@ -43,6 +43,13 @@ fn answer(front: &mut Front, expected: &[&str], reply: &str) {
     front.run();
 }
 
+/// Answers the only command that waits, which must be the notice that a client has given up.
+fn answer_leaving(front: &mut Front) {
+    assert!(matches!(&probes(front)[..], [(text, None)] if text.starts_with("RELAY ")));
+    front.answer();
+    front.run();
+}
+
 /// Fails the write that waits, and returns its name.
 fn fail(front: &mut Front, why: Failure) -> Vec<u8> {
     let name = probes(front).remove(0).1.expect("a pop has a name");
@@ -92,37 +99,8 @@ fn without_a_replica_it_polls_with_reads_until_the_timeout() {
     answer(&mut front, &["BLPOP q r 0.1"], NIL);
     assert_eq!(front.heard(fd), "");
     wait(&mut front, 94);
-    assert_eq!((front.heard(fd), front.waiting.len()), (NIL.into(), 0));
-}
-
-#[test]
-fn a_change_wakes_the_longest_waiting_connection_which_then_wakes_the_next() {
-    let (mut front, first) = front();
-    let fds = [first, front.connect(), front.connect(), front.connect()];
-    for (fd, timeout) in fds.into_iter().zip(10..) {
-        front.say(fd, format!("BLPOP q {timeout}\r\n").as_bytes());
-        answer(&mut front, &[&format!("BLPOP q {timeout}")], NIL);
-    }
-    front.happen(Class::List, "other", "rpush");
-    front.happen(Class::List, "q", "lpop");
-    assert!(front.waiting.is_empty());
-    front.happen(Class::List, "q", "rpush");
-    answer(&mut front, &["BLPOP q 10"], POPPED);
-    answer(&mut front, &["PEEK keys list q", "PEEK keys list q"], ":0\r\n");
-    assert_eq!(fds.map(|fd| front.heard(fd)), [POPPED, "", "", ""]);
-    front.happen(Class::List, "q", "rpush");
-    answer(&mut front, &["BLPOP q 11"], POPPED);
-}
-
-#[test]
-fn a_change_during_an_attempt_is_not_missed() {
-    let (mut front, fd) = front();
-    front.say(fd, b"BZPOPMIN z 0\r\n");
-    front.happen(Class::SortedSet, "z", "zadd");
-    answer(&mut front, &["BZPOPMIN z 0"], NIL);
-    answer(&mut front, &["PEEK keys zset z"], ":1\r\n");
-    answer(&mut front, &["BZPOPMIN z 0"], POPPED);
-    assert_eq!(front.heard(fd), POPPED);
+    assert_eq!(front.heard(fd), NIL);
+    answer_leaving(&mut front);
 }
 
 #[test]
@@ -175,6 +153,7 @@ fn an_error_ends_the_wait_and_nothing_is_taken_for_a_client_that_has_left() {
     front.run();
     front.happen(Class::List, "q", "rpush");
     assert_eq!(front.heard(fd), format!("-WRONGTYPE\r\n{NIL}"));
+    answer_leaving(&mut front);
     assert!(front.driver.at(fd).closed && front.waiting.is_empty());
     assert_eq!(front.take.hub().interests().blocked, 0);
 }

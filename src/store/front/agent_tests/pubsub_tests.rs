@@ -4,7 +4,7 @@ use super::*;
 use crate::resp::events::Class;
 
 /// What the client has read, with a space for each line end and without the lengths of strings.
-fn read(front: &mut Front, fd: Fd) -> String {
+pub(super) fn read(front: &mut Front, fd: Fd) -> String {
     let heard = front.heard(fd);
     let lines = heard.split_terminator("\r\n").filter(|line| !line.starts_with('$') || *line == "$-1");
     lines.collect::<Vec<_>>().join(" ")
@@ -109,4 +109,53 @@ fn a_native_client_refuses_subscriptions() {
     let mut front = Front::new(Options::at("x"));
     let fd = front.connect();
     assert!(ask(&mut front, fd, "SUBSCRIBE a").starts_with("-ERR a native client has no replica"));
+}
+
+#[test]
+fn confirmations_and_messages_arrive_with_replies_off() {
+    for (version, push, nil) in [(2, "*", "$-1"), (3, ">", "_")] {
+        for (form, class) in [("", Class::Message), ("p", Class::Message), ("s", Class::ShardMessage)] {
+            for (mode, pong) in [("OFF", ""), ("SKIP", "+PONG")] {
+                let mut front = Front::with_replica(Options::at("x"));
+                let fd = front.connect();
+                ask(&mut front, fd, &format!("HELLO {version}\r\nCLIENT REPLY {mode}"));
+                assert_eq!(
+                    ask(&mut front, fd, &format!("{form}subscribe a")),
+                    format!("{push}3 {form}subscribe a :1")
+                );
+                front.happen(class, "a", "one");
+                assert!(read(&mut front, fd).ends_with(" a one"));
+                for name in ["a", nil] {
+                    let line = format!("{form}unsubscribe\r\nCLIENT REPLY {mode}");
+                    assert_eq!(ask(&mut front, fd, &line), format!("{push}3 {form}unsubscribe {name} :0"));
+                }
+                assert_eq!(ask(&mut front, fd, "PING\r\nPING"), pong);
+            }
+        }
+    }
+}
+
+#[test]
+fn a_message_that_many_patterns_match_is_delivered_once_to_each_over_several_turns() {
+    let mut front = Front::with_replica(Options::at("x"));
+    let (fd, payload) = (front.connect(), "m".repeat(600 << 10));
+    ask(&mut front, fd, "SUBSCRIBE a\r\nPSUBSCRIBE * ? [a] a* b*");
+    front.happen(Class::Message, "a", &payload);
+    let expected =
+        "*3 message a M *4 pmessage * a M *4 pmessage ? a M *4 pmessage [a] a M *4 pmessage a* a M";
+    assert_eq!(read(&mut front, fd).replace(&payload, "M"), expected);
+}
+
+#[test]
+fn costly_patterns_are_tried_only_once_and_cost_only_their_subscriber() {
+    let mut front = Front::with_replica(Options::at("x"));
+    let (costly, plain, channel) = (front.connect(), front.connect(), "a".repeat(60_000));
+    ask(&mut front, plain, "PSUBSCRIBE a*");
+    for number in 0..20 {
+        ask(&mut front, costly, &format!("PSUBSCRIBE *{}{number}*", "a?".repeat(2000)));
+    }
+    let (_, steps) = front.take.hub().receivers(crate::front::hub::Topic::Channel, channel.as_bytes());
+    assert!(steps < 1 << 26, "{steps}");
+    front.happen(Class::Message, &channel, "one");
+    assert!(front.driver.at(costly).closed && read(&mut front, plain).ends_with("a one"));
 }

@@ -6,28 +6,33 @@
 //! A store never waits for the hub. If an inbox overflows or a replica skips entries, subscribers are disconnected, so that they know.
 
 mod notifications;
+mod queues;
 mod relay;
 
 pub(super) use notifications::Notifications;
+pub(super) use queues::{QueueId, Queues, Turn};
 
 use super::exchange::Caller;
 use crate::resp::events::{Class, Event, Events, RelayHead};
 use crate::resp::glob::Pattern;
+use crate::resp::waiting::{CONSUMERS, LIST, NOTICE_HEAD, Notice, SORTED_SET, hash};
 use bytes::Bytes;
 use quorate_core::base::{GroupId, Number, Slot, Stamp};
 use quorate_runtime::io::driver::Doorbell;
 use relay::Relay;
-use siphasher::sip::SipHasher13;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::{Deref, DerefMut};
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 /// An inbox takes no further message once it holds this many bytes.
 const INBOX_BYTES_MAX: usize = 128 << 20;
-/// With more changed keys than this in an inbox, all blocked clients are woken instead.
+/// With more changed keys than this in an inbox, all blocked reads are woken instead.
 const CHANGED_KEYS_MAX: usize = 64 << 10;
 /// The size of the filter of awaited keys.
 const CELLS: usize = 1024;
+/// `PUBLISH` counts no further pattern after so many steps of matching, because all shards wait for it.
+const COUNTING_STEPS_MAX: usize = 1 << 24;
 const MESSAGES: u64 = Class::Message as u64 | Class::ShardMessage as u64 | Class::Relayed as u64;
 /// The classes of events that can end a wait.
 const WAKING: u64 = Class::Generic as u64
@@ -36,9 +41,9 @@ const WAKING: u64 = Class::Generic as u64
     | Class::Stream as u64
     | Class::Round as u64;
 /// Frequent events of those classes that never do.
-const NOT_WAKING: [&[u8]; 12] = [
-    b"del",
+const NOT_WAKING: [&[u8]; 15] = [
     b"expire",
+    b"persist",
     b"lpop",
     b"rpop",
     b"lrem",
@@ -48,6 +53,9 @@ const NOT_WAKING: [&[u8]; 12] = [
     b"zpopmax",
     b"xdel",
     b"xtrim",
+    b"xsetid",
+    b"xgroup-create",
+    b"xgroup-delconsumer",
     b"xgroup-createconsumer",
 ];
 
@@ -93,8 +101,10 @@ pub struct Source {
 pub(super) struct Mail {
     pub messages: VecDeque<Message>,
     bytes: usize,
-    /// The hash of an awaited key, once for each change.
-    pub changed: Vec<u64>,
+    /// The hashes of changed keys that reads may wait for.
+    pub changed: BTreeSet<u64>,
+    /// The seats that `Queues` has woken, in order.
+    pub called: Vec<u32>,
     /// Messages are missing.
     pub has_lost_messages: bool,
     /// Any key may have changed.
@@ -106,7 +116,7 @@ struct Inbox {
     /// Spares the front end the lock while there is no mail.
     has_mail: AtomicBool,
     has_subscribers: AtomicBool,
-    /// For some bits of a key's hash, how many queues of blocked clients there are.
+    /// For some bits of a key's hash, how many blocked reads there are.
     awaited: Box<[AtomicU32]>,
 }
 
@@ -115,6 +125,8 @@ struct Inbox {
 pub(super) struct Interests {
     /// The number of subscribers of each name, by `Topic`.
     pub subscribed: [BTreeMap<Bytes, usize>; 3],
+    /// The blocking commands in progress, and those of them that have found nothing.
+    pub blocking: usize,
     pub blocked: usize,
     pub notifications: Notifications,
 }
@@ -124,6 +136,11 @@ struct Shared {
     /// The classes that stores record, and `Interests::notifications`. They are set under the lock of `interests`.
     wanted: Number,
     notifications: Number,
+    /// Never locked after `interests` or an inbox.
+    queues: Mutex<Queues>,
+    /// These spare commands and events that lock: whether there are queues, and how many for some bits of a key's hash.
+    has_queues: AtomicBool,
+    queued: Box<[AtomicU32]>,
     inboxes: Box<[Inbox]>,
     doorbells: OnceLock<Vec<Arc<dyn Doorbell>>>,
     relay: Arc<Relay>,
@@ -143,9 +160,37 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Keys with equal hashes only wake each other's clients, so the hash needs no secret.
-pub(super) fn hash(key: &[u8]) -> u64 {
-    SipHasher13::new().hash(key)
+/// The locked queues. Dropping it wakes the connections that they have called.
+pub(super) struct QueuesGuard<'a>(&'a Hub, MutexGuard<'a, Queues>);
+
+impl Deref for QueuesGuard<'_> {
+    type Target = Queues;
+    fn deref(&self) -> &Queues {
+        &self.1
+    }
+}
+
+impl DerefMut for QueuesGuard<'_> {
+    fn deref_mut(&mut self) -> &mut Queues {
+        &mut self.1
+    }
+}
+
+impl Drop for QueuesGuard<'_> {
+    fn drop(&mut self) {
+        let QueuesGuard(hub, queues) = self;
+        queues.changed.drain(..).for_each(|(key, is_added)| count(&hub.0.queued, key, is_added));
+        if hub.has_queues() == queues.is_empty() {
+            hub.change(|_| hub.0.has_queues.store(!queues.is_empty(), Ordering::Release));
+        }
+        for (shard, seat) in queues.woken.drain(..) {
+            hub.post(shard.into(), |mail| mail.called.push(seat));
+        }
+    }
+}
+
+fn count(cells: &[AtomicU32], hash: u64, is_added: bool) {
+    cells[hash as usize % CELLS].fetch_add(if is_added { 1 } else { 1u32.wrapping_neg() }, Ordering::AcqRel);
 }
 
 impl Hub {
@@ -160,6 +205,9 @@ impl Hub {
             interests: Mutex::default(),
             wanted: Number::new(MESSAGES),
             notifications: Number::default(),
+            queues: Mutex::default(),
+            has_queues: AtomicBool::new(false),
+            queued: (0..CELLS).map(|_| AtomicU32::new(0)).collect(),
             inboxes: (0..shards).map(inbox).collect(),
             doorbells: OnceLock::new(),
             relay: Arc::default(),
@@ -182,7 +230,8 @@ impl Hub {
         self.0.wanted.clone()
     }
 
-    /// Passes on the events of one entry. `is_remote` tells whether a group exists without a replica on this node.
+    /// Passes on the events of one entry. Call it before the entry's replies leave, so that later commands give way to the blocked clients
+    /// that it has woken. `is_remote` tells whether a group exists without a replica on this node.
     pub fn forward(&self, events: &Events, source: Source, is_remote: impl Fn(GroupId) -> bool) {
         let has_subscribers = |inbox: &Inbox| inbox.has_subscribers.load(Ordering::Acquire);
         let wants_messages = source.needs_relay || self.0.inboxes.iter().any(has_subscribers);
@@ -190,9 +239,14 @@ impl Hub {
         let mut messages = Vec::new();
         for event in events.iter() {
             if event.class as u64 & WAKING != 0 && !NOT_WAKING.contains(&event.body) {
-                self.wake(hash(event.subject));
+                self.wake(event);
             }
             match event.class {
+                Class::Relayed if RelayHead::decode(event.subject) == Some(NOTICE_HEAD) => {
+                    if let Some(notice) = Notice::decode(event.body) {
+                        self.queues().observe(source.group, &notice);
+                    }
+                }
                 _ if !wants_messages => {}
                 Class::Message => messages.push(message(Topic::Channel, event)),
                 Class::ShardMessage => messages.push(message(Topic::ShardChannel, event)),
@@ -228,17 +282,30 @@ impl Hub {
 
     /// Reports that events are missing, for example because a snapshot has replaced some entries.
     pub fn report_gap(&self) {
+        self.queues().reset();
         for shard in 0..self.0.inboxes.len() {
             self.post(shard, |mail| (mail.has_lost_messages, mail.has_lost_changes) = (true, true));
         }
     }
 
-    fn wake(&self, hash: u64) {
+    fn wake(&self, event: Event<'_>) {
+        let hash = hash(event.subject);
+        let (kinds, wakes_reads) = match (event.class, event.body) {
+            (Class::Stream, _) => (CONSUMERS..=u64::MAX, true),
+            (Class::List, _) => (LIST..=LIST, false),
+            (Class::SortedSet, _) => (SORTED_SET..=SORTED_SET, false),
+            (_, b"del" | b"rename_from") if self.may_have_queue(hash) => return self.queues().delete(hash),
+            (_, b"del" | b"rename_from") => return,
+            _ => (0..=u64::MAX, true),
+        };
+        if self.may_have_queue(hash) {
+            self.queues().change(hash, kinds);
+        }
         for (shard, inbox) in self.0.inboxes.iter().enumerate() {
-            if inbox.awaited[hash as usize % CELLS].load(Ordering::Acquire) != 0 {
+            if wakes_reads && inbox.awaited[hash as usize % CELLS].load(Ordering::Acquire) != 0 {
                 self.post(shard, |mail| match mail.changed.len() {
                     CHANGED_KEYS_MAX => mail.has_lost_changes = true,
-                    _ => mail.changed.push(hash),
+                    _ => _ = mail.changed.insert(hash),
                 });
             }
         }
@@ -284,8 +351,18 @@ impl Hub {
     }
     /// A shard begins or ceases to wait for a key.
     pub(super) fn set_awaited(&self, shard: u8, hash: u64, is_awaited: bool) {
-        let cell = &self.0.inboxes[usize::from(shard)].awaited[hash as usize % CELLS];
-        cell.fetch_add(if is_awaited { 1 } else { 1u32.wrapping_neg() }, Ordering::AcqRel);
+        count(&self.0.inboxes[usize::from(shard)].awaited, hash, is_awaited);
+    }
+
+    pub(super) fn queues(&self) -> QueuesGuard<'_> {
+        QueuesGuard(self, lock(&self.0.queues))
+    }
+    #[inline]
+    pub(super) fn has_queues(&self) -> bool {
+        self.0.has_queues.load(Ordering::Acquire)
+    }
+    pub(super) fn may_have_queue(&self, hash: u64) -> bool {
+        self.0.queued[hash as usize % CELLS].load(Ordering::Acquire) != 0
     }
 
     pub(super) fn interests(&self) -> MutexGuard<'_, Interests> {
@@ -295,19 +372,24 @@ impl Hub {
     pub(super) fn change(&self, change: impl FnOnce(&mut Interests)) {
         let mut interests = self.interests();
         change(&mut interests);
-        let waking = if interests.blocked == 0 { 0 } else { WAKING };
+        let waking = if interests.blocking == 0 && !self.has_queues() { 0 } else { WAKING };
         self.0.notifications.set(interests.notifications.bits());
         self.0.wanted.set(MESSAGES | waking | interests.notifications.classes());
     }
 
-    /// How many subscriptions of this node a message to `channel` matches.
-    pub(super) fn receivers(&self, topic: Topic, channel: &[u8]) -> usize {
+    /// How many subscriptions of this node a message to `channel` matches, and the steps that counting them took.
+    pub(super) fn receivers(&self, topic: Topic, channel: &[u8]) -> (usize, usize) {
         let subscribed = &self.interests().subscribed;
-        let patterns = subscribed[Topic::Pattern as usize].iter();
-        let matching =
-            patterns.filter(|(pattern, _)| topic == Topic::Channel && Pattern::new(pattern).matches(channel));
-        subscribed[topic as usize].get(channel).unwrap_or(&0)
-            + matching.map(|(_, count)| count).sum::<usize>()
+        let (mut receivers, mut steps) = (*subscribed[topic as usize].get(channel).unwrap_or(&0), 0);
+        for (name, count) in &subscribed[Topic::Pattern as usize] {
+            if topic != Topic::Channel || COUNTING_STEPS_MAX <= steps {
+                break;
+            }
+            let pattern = Pattern::new(name);
+            receivers += if pattern.matches(channel) { *count } else { 0 };
+            steps += 1 + pattern.steps();
+        }
+        (receivers, steps)
     }
 }
 

@@ -183,7 +183,7 @@ impl Seat {
         let Some(mut has_reply) = self.session.probe_outcome(self.session.flow.answered()) else {
             return Stop::Waiting;
         };
-        self.session.end_blocking(desk);
+        self.session.end_blocking(desk, false);
         // The first command is partly executed, so it cannot be discarded with the others.
         if let Some(span) = self.session.span.take() {
             self.session.end_span(desk, *span, Some("OVERLOADED pipeline too long".into()));

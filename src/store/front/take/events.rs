@@ -16,9 +16,10 @@ impl Take {
             if mail.has_lost_messages {
                 subscribers.fail_all();
             }
-            mail.changed.into_iter().for_each(|hash| waiters.wake_key(hash));
+            mail.changed.into_iter().for_each(|hash| waiters.wake_readers(Some(hash)));
+            mail.called.into_iter().for_each(|seat| waiters.wake(seat));
             if mail.has_lost_changes {
-                waiters.wake_all();
+                waiters.wake_readers(None);
             }
         }
         waiters.wake_due(*now);
