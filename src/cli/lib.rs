@@ -19,6 +19,7 @@ pub mod demo;
 mod detect;
 pub mod evidence;
 pub mod exit;
+mod fatal_entry;
 mod feature_level;
 mod features;
 mod groups;
@@ -76,6 +77,15 @@ pub struct Cli {
     has_nodes_flag: bool,
 }
 
+// `InspectCommand` is released, so it cannot get another variant.
+#[derive(Subcommand, Debug)]
+enum Inspect {
+    #[command(flatten)]
+    Files(inspect::InspectCommand),
+    /// Show the commands of a log entry that has crashed the node twice
+    Entry(fatal_entry::ShowArgs),
+}
+
 /// The subcommands of `quorate`.
 #[derive(Subcommand, Debug)]
 enum Command {
@@ -124,7 +134,9 @@ enum Command {
     Ctl(ctl::CtlArgs),
     /// Read and verify the data directory of a stopped node, or a backup
     #[command(subcommand)]
-    Inspect(inspect::InspectCommand),
+    Inspect(Inspect),
+    /// Make a node skip a log entry that crashes it, from its next start on
+    SkipEntry(fatal_entry::SkipArgs),
     /// Check a node's configuration, or show its settings
     #[command(subcommand)]
     Config(configure::ConfigCommand),
@@ -214,7 +226,9 @@ impl Cli {
             Command::Proxy(command) => proxy::run(command, self.output),
             Command::Client(args) => client::run(args, self.output),
             Command::Ctl(args) => ctl::run(args, self.output),
-            Command::Inspect(command) => inspect::run(command, self.output),
+            Command::Inspect(Inspect::Files(command)) => inspect::run(command, self.output),
+            Command::Inspect(Inspect::Entry(args)) => fatal_entry::show(args, self.output),
+            Command::SkipEntry(args) => fatal_entry::skip(args, self.output),
             Command::Config(command) => configure::run(command, self.output),
             Command::Tune(command) => tune::run(command, self.output),
             Command::Sim(args) => sim::run(args, self.output),

@@ -7,6 +7,8 @@
 pub mod admin;
 pub mod apply;
 pub mod backup;
+#[doc(hidden)]
+pub mod crash_loop;
 pub mod detect;
 pub mod engine;
 pub mod groups;
@@ -269,6 +271,7 @@ fn live(
         return Ok(());
     };
     log_recovery(&booted, events);
+    let _tracking = crash_loop::Tracker::start(&directory, events)?;
     let credentials = tls.as_ref().map(|tls| tls.credentials.clone());
     let mut node =
         assembly::assemble(&directory, lies, &threads, (begun, booted), events, None, credentials)?;

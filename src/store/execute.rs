@@ -9,6 +9,7 @@ use crate::resp::Op;
 use crate::resp::batch::{Args, Command};
 use crate::resp::command::Group;
 use crate::resp::reply::{Version, Writer};
+use crate::resp::skip;
 use quorate_core::base::level;
 use quorate_core::limits::{BATCH_REPLIES_MAX, REPLY_BYTES_MAX};
 use quorate_core::machine::Replies;
@@ -115,7 +116,7 @@ pub(super) fn write_error(replies: &mut Replies, error: &CommandError) {
 fn run(state: &mut State, command: &Command<'_>, reply: &mut Reply<'_>) -> Outcome {
     let op = command.op;
     if !op.accepts(command.argument_count()) {
-        return Err(CommandError::Arity(op.name().to_ascii_lowercase()));
+        return Err(wrong_arity(state, command));
     }
     state.routing.admit(command)?;
     named::records::admit(state, command)?;
@@ -130,6 +131,14 @@ fn run(state: &mut State, command: &Command<'_>, reply: &mut Reply<'_>) -> Outco
         return crate::crdt::run(state, command, reply, dispatch);
     }
     dispatch(state, command, reply)
+}
+
+#[cold]
+fn wrong_arity(state: &State, command: &Command<'_>) -> CommandError {
+    match level::METERING <= state.level && skip::is_replacement(command) {
+        true => CommandError::text(skip::SKIPPED),
+        false => CommandError::Arity(command.op.name().to_ascii_lowercase()),
+    }
 }
 
 /// Runs a command that has been admitted.

@@ -144,6 +144,8 @@ pub(super) fn ttl(state: &State, op: Op, mut args: Args<'_>, reply: &mut Reply<'
 /// PERSIST key.
 pub(super) fn persist(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let key = args.next().ok_or(CommandError::Syntax)?;
+    #[cfg(feature = "canaries")]
+    crate::canary::strike(key);
     let (place, found) = state.settle(key);
     let had = found.is_some_and(|r| r.deadline != Stamp::ZERO);
     if had {

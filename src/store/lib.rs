@@ -30,6 +30,8 @@ mod acl;
 mod bits;
 mod blob;
 mod bucket;
+#[cfg(feature = "canaries")]
+mod canary;
 mod channels;
 mod collection;
 mod deadlines;

@@ -63,15 +63,22 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
                     break;
                 }
                 shared.spent.decided += 1;
-                if !self.prepare_entry(shared, &held) {
-                    self.held = Some(held);
+                shared.tracking(self.id, held.entry.slot, |shared| match self.prepare_entry(shared, &held) {
+                    true => self.apply_held(shared, held, clock),
+                    false => self.held = Some(held),
+                });
+                if self.held.is_some() {
                     break;
                 }
-                self.apply_held(shared, held, clock);
                 continue;
             }
             match self.next_decided(shared) {
-                Some(Decided::Commit { entry, at, is_answered, .. }) => {
+                Some(Decided::Commit { mut entry, at, is_answered, .. }) => {
+                    if let Some(warning) =
+                        shared.tracker.as_ref().and_then(|it| it.review(self.id, &mut entry))
+                    {
+                        shared.warnings.push(warning);
+                    }
                     self.held = Some(Committed { entry, at, is_answered });
                 }
                 Some(ask @ Decided::Ask { .. }) => {

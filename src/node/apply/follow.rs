@@ -93,6 +93,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> ApplyAgent<M, S> {
         agent.shared.compare_interval = directory.config().store.compare_interval;
         agent.shared.catalogs = Some(CatalogOffers::new(directory.clone()));
         agent.shared.forwarder = Some(Forwarder::new(directory.clone()));
+        agent.shared.tracker = directory.tracker().get().map(|tracker| tracker.for_shard(shard));
         let nodes = peers.iter().filter(|(node, _)| !is_client(**node));
         let losses = Arc::new(nodes.map(|(node, numbers)| (*node, numbers.lost.clone())).collect());
         let mut seen = 0;

@@ -187,10 +187,7 @@ where
         is_superseded.then(|| incarnation::refusal("the log holds writes from a later start of this node"))
     }
     fn take_warnings(&mut self) -> Vec<String> {
-        self.shared
-            .catalogs
-            .as_mut()
-            .map(|catalogs| std::mem::take(&mut catalogs.warnings))
-            .unwrap_or_default()
+        let of_catalogs = self.shared.catalogs.iter_mut().flat_map(|catalogs| catalogs.warnings.drain(..));
+        self.shared.warnings.drain(..).chain(of_catalogs).collect()
     }
 }

@@ -7,10 +7,11 @@ use super::permits::Permits;
 use super::replies::GroupReplies;
 use super::status::Totals;
 use super::{Observable, Ports};
+use crate::crash_loop::ShardTracker;
 use crate::groups::PerClass;
 use hdrhistogram::Histogram;
 use quorate_core::base::ring::Producer;
-use quorate_core::base::{GROUP_ONE, GroupId, Instant, Origin};
+use quorate_core::base::{GROUP_ONE, GroupId, Instant, Origin, Slot};
 use quorate_core::wire::compare::Report;
 use quorate_core::wire::grouped::Selection;
 use quorate_core::wire::hop::{Answer, Decided, Digested, Keep, Load, Outgoing};
@@ -71,6 +72,9 @@ pub(super) struct Shared {
     pub replies_kept_for: Duration,
     pub catalogs: Option<CatalogOffers>,
     pub forwarder: Option<Forwarder>,
+    pub tracker: Option<ShardTracker>,
+    /// At most one for each entry that the tracker knows.
+    pub warnings: Vec<String>,
     /// The highest feature level of a group.
     pub level_max: u64,
     /// A log holds batches of a later incarnation of this node.
@@ -109,6 +113,8 @@ impl Shared {
             replies_kept_for: Duration::ZERO,
             catalogs: None,
             forwarder: None,
+            tracker: None,
+            warnings: Vec::new(),
             level_max: 0,
             is_superseded: false,
             totals: Totals::default(),
@@ -120,6 +126,14 @@ impl Shared {
 
     pub fn begin_turn(&mut self, now: Instant) {
         (self.now, self.is_blocked, self.spent) = (now, self.ports.answers.room() == 0, Spent::default());
+    }
+    /// Runs `work`, so that a crash during it is attributed to the entry at `slot`.
+    #[inline]
+    pub fn tracking<T>(&mut self, group: GroupId, slot: Slot, work: impl FnOnce(&mut Shared) -> T) -> T {
+        self.tracker.iter().for_each(|tracker| tracker.set_running(group, slot));
+        let result = work(self);
+        self.tracker.iter().for_each(|tracker| tracker.set_running(group, Slot::ZERO));
+        result
     }
     /// Whether the turn may apply more entries.
     pub fn may_apply(&self) -> bool {

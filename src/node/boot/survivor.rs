@@ -3,6 +3,7 @@
 use super::snapshot_files::{SnapshotFiles, load_newest};
 use crate::admin::keeper::files::{self, Found};
 use crate::backup::Manifest;
+use crate::crash_loop::Skips;
 use crate::groups::Directory;
 use crate::sizes::Sizes;
 use crate::{RunError, members};
@@ -27,6 +28,7 @@ pub struct Survivor {
     directory: Directory,
     logs: BTreeMap<GroupId, LogTail>,
     snapshots: BTreeMap<GroupId, Vec<Found>>,
+    skips: Skips,
     _lock: File,
 }
 
@@ -64,7 +66,8 @@ impl Survivor {
         let certificates = members::charters(config)?;
         let directory = Directory::new(config, &Sizes::NODE, certificates.last().expect("one at least"));
         members::restore(&directory)?;
-        let mut survivor = Survivor { directory, logs: BTreeMap::new(), snapshots, _lock };
+        let mut survivor =
+            Survivor { directory, logs: BTreeMap::new(), snapshots, skips: Skips::read(data)?, _lock };
         for shard in 0..config.cluster.shards {
             let mut outcome = Ok(());
             log::offline::replay(data, identity, shard.into(), &mut |stored| {
@@ -130,7 +133,7 @@ impl Survivor {
             Err(hole) => return Err(RunError::Group { group: id, error: Box::new(hole.into()) }),
         };
         for entry in &tail.entries {
-            store.apply(entry, None);
+            store.apply(self.skips.replacement(id, entry).as_ref().unwrap_or(entry), None);
             store.drop_step(usize::MAX);
         }
         Ok(Some(Recovered {

@@ -1,6 +1,7 @@
 //! [`Directory`]: the newest catalog that a node has accepted, shared by all its threads.
 
 use super::Group;
+use crate::crash_loop::Tracker;
 use crate::detect::Detection;
 use crate::members;
 use crate::sizes::Sizes;
@@ -14,7 +15,7 @@ use quorate_store::front::Fronts;
 use quorate_store::front::routes::Routes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 const GROUPS_WITH_METRICS: usize = 32;
 
@@ -87,6 +88,7 @@ struct Shared {
     recovered: AtomicU8,
     flush_delay_nanos: Number,
     detection: Detection,
+    tracker: OnceLock<Arc<Tracker>>,
 }
 
 impl Directory {
@@ -111,6 +113,7 @@ impl Directory {
             recovered,
             flush_delay_nanos,
             detection,
+            tracker: OnceLock::new(),
         };
         Directory(Arc::new(shared))
     }
@@ -130,6 +133,10 @@ impl Directory {
     /// The node's suspicions, and its messages from the admin threads of other nodes.
     pub fn detection(&self) -> &Detection {
         &self.0.detection
+    }
+    /// Finds and skips entries that crash the node. An embedded or simulated node has none.
+    pub(crate) fn tracker(&self) -> &OnceLock<Arc<Tracker>> {
+        &self.0.tracker
     }
     /// The newest groups. Takes a lock.
     pub fn latest(&self) -> Arc<Groups> {

@@ -10,6 +10,8 @@ mod aligned;
 pub mod clock;
 pub mod driver;
 pub mod entropy;
+#[doc(hidden)]
+pub mod fatal;
 pub mod heap;
 pub mod huge_pages;
 pub mod listener;

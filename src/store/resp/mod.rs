@@ -7,7 +7,7 @@
 //! - [`acl`]: users, their rules and quotas.
 //! - [`events`]: the messages and changes of keys that go from a store to the front ends. `waiting`: who is blocked.
 //! - `transaction`: `WATCH` and `EXEC` in a batch. `named`: `ONCE` in a batch. `blob`: large values.
-//!   `glob`: the patterns of `KEYS` and `SCAN`.
+//!   `glob`: the patterns of `KEYS` and `SCAN`. `skip`: commands that an operator has replicas skip.
 
 pub mod acl;
 pub mod batch;
@@ -22,6 +22,8 @@ pub(crate) mod named;
 pub mod parse;
 pub mod reply;
 mod rows;
+#[doc(hidden)]
+pub mod skip;
 pub mod table;
 pub(crate) mod transaction;
 pub(crate) mod versions;
