@@ -5,6 +5,8 @@ mod backup;
 mod bench;
 mod clients;
 mod clocks;
+#[cfg(feature = "canaries")]
+mod crash_loop;
 mod dealing;
 mod degraded;
 mod demo;

@@ -171,8 +171,11 @@ fn parts_do_not_name_the_composition(file: &File) -> Vec<String> {
     match file.room() {
         Some("admin" | "apply" | "replica") => {
             // The directory of groups is shared state, which every part follows.
-            let is_shared =
-                |n: &str| ["crate::node::groups", "crate::node::detect"].iter().any(|m| within(n, m));
+            let is_shared = |n: &str| {
+                ["crate::node::groups", "crate::node::detect", "crate::node::crash_loop"]
+                    .iter()
+                    .any(|m| within(n, m))
+            };
             // The driver of healing runs its state machine, and changes members as an operator would.
             let is_driven = |n: &str| {
                 file.path.starts_with("src/node/admin/healing/")
