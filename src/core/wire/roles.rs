@@ -69,7 +69,9 @@ impl Membership {
     #[must_use]
     pub fn change_to(&self, target: Membership) -> Membership {
         let none = NodeSet::default();
-        let mut next = Membership { epoch: self.epoch + 1, outgoing: none, leaving: none, ..target };
+        // Epoch 0 has `group.f` whatever the protocol, and these members need not number 3f + 1.
+        let mut next =
+            Membership { epoch: self.epoch + 1, faulty: 0, outgoing: none, leaving: none, ..target };
         next.staged = next.staged.and(next.learners);
         if next.voters() != self.voters() {
             next.outgoing = self.voters();
@@ -89,6 +91,8 @@ impl Membership {
             self.leaving.iter().for_each(|node| target.retire(node));
             (target.outgoing, target.leaving) = Default::default();
             target.epoch += 1;
+            // A joint configuration from an older release can have an f with which its target could not be decoded.
+            target.faulty = target.faulty.min((target.members.len().saturating_sub(1) / 3) as u8);
         }
         target
     }
@@ -139,5 +143,26 @@ impl Amendment {
     /// Whether it is of that kind.
     pub fn is_immediate(&self) -> bool {
         (self.window, self.checkpoint_every) == (0, 1)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::wire::members::Member;
+
+    #[test]
+    fn crash_tolerant_members_can_become_fewer_than_three_f_plus_one() {
+        let members = (1..=4).map(|id| Member::bare(NodeId(id))).collect();
+        let now = Membership { faulty: 1, members, ..Membership::default() };
+        let mut smaller = now.clone();
+        smaller.retire(NodeId(4));
+        let joint = now.change_to(smaller);
+        let of_older_release = Membership { faulty: 1, ..joint.clone() };
+        for membership in [joint.target(), of_older_release.target(), joint] {
+            let mut bytes = Vec::new();
+            membership.encode(&mut bytes);
+            assert_eq!(Membership::take(&mut &bytes[..]), Some(membership));
+        }
     }
 }

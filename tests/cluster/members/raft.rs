@@ -281,3 +281,19 @@ fn a_drained_node_leads_no_group_on_any_shard_until_that_is_undone() {
     load.finish(&cluster);
     await_some(|| (1 <= led(1)).then_some(()), || "node 1 leads again".into());
 }
+
+#[test]
+fn five_crash_tolerant_nodes_shrink_to_two() {
+    for protocol in ["raft", "multi-paxos", "paxos"] {
+        let mut cluster = Cluster::init_flags("shrink", 5, &["--protocol", protocol]).serving();
+        assert_eq!(ask(&cluster, 5, &["SET", "k", protocol]), Reply::ok());
+        for node in [5, 4, 3] {
+            done(&cluster, &format!("members remove --id {node}"));
+            await_removed(&mut cluster, node);
+        }
+        [1, 2].into_iter().for_each(|node| cluster.kill(node));
+        [1, 2].into_iter().for_each(|node| cluster.start_node(node));
+        await_roles(&cluster, "1 voter, 2 voter");
+        assert_eq!(ask(&cluster, 2, &["GET", "k"]), Reply::bulk(protocol));
+    }
+}
