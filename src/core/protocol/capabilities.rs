@@ -80,8 +80,8 @@ pub enum FaultModel {
 /// Where a node sends the batches of its clients.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Submission {
-    /// To the leader, which enforces `store.maxmemory` before it appends. The other two kinds have no single trusted place for that, so
-    /// their cores put the limit into each entry (`Entry::memory_mib_max`).
+    /// To the leader, which refuses a batch that is known to exceed `store.maxmemory`. Only the store knows what a script or an index
+    /// adds, so the cores of all kinds put the limit into each entry (`Entry::memory_mib_max`).
     Leader,
     /// To the leader, and on a retry to all replicas (`Input::Heard`), so that they can replace a leader that ignores the batch.
     LeaderThenAll,

@@ -38,8 +38,8 @@ pub struct Entry {
     pub sequence: u64,
     /// Sequences below it are settled or abandoned at the origin. Invariant: `floor <= sequence`.
     pub floor: u64,
-    /// Where a store holds so many logical MiB, commands that could make it grow take no effect (PBFT: `store.maxmemory`, which all nodes
-    /// share). It stands here so that whoever applies the entry again does the same when the setting has changed. 0 for no bound.
+    /// The proposer's memory limit for the group in MiB, or 0 for none. It is logged, so that a replay refuses the same commands after
+    /// the setting has changed.
     pub memory_mib_max: u32,
     /// The encoded commands.
     pub body: Body,

@@ -85,6 +85,8 @@ pub(super) struct Road {
     cost: Cost,
     /// The batch takes no further command.
     is_sealed: bool,
+    /// The batch holds a command that must run in a full store too.
+    must_run: bool,
     /// The number of the batch that is being gathered.
     number: u64,
     /// Size of the last batch: the next will be about as large.
@@ -138,6 +140,7 @@ impl Road {
             last_count: 0,
             cost: Cost::default(),
             is_sealed: false,
+            must_run: false,
             number: 1,
             expected: 0,
             pending: VecDeque::new(),
@@ -206,6 +209,7 @@ impl Road {
         batch::write(&mut self.bytes, op, flags, args);
         self.count += 1;
         self.cost += cost;
+        self.must_run |= cost.growth == 0;
         self.bytes.len() - before
     }
     fn leave(&mut self) -> Option<(u64, Bytes, u64)> {
@@ -224,7 +228,9 @@ impl Road {
         self.pending_cost += cost;
         self.number += 1;
         (self.last_count, self.count, self.is_sealed) = (self.count, 0, false);
-        Some((number, Bytes::from(bytes), cost.growth))
+        // A leader refuses a whole batch by its growth. Without one, the store decides for each command.
+        let growth = if std::mem::take(&mut self.must_run) { 0 } else { cost.growth };
+        Some((number, Bytes::from(bytes), growth))
     }
     /// Accounts for the answer to a batch in flight, and returns its bytes and cost. A failure can overtake earlier answers.
     pub fn settle(&mut self, number: u64) -> (usize, Cost) {
@@ -449,5 +455,17 @@ mod tests {
         assert_eq!(keys, [&b"w"[..], b"a", b"b"]);
         let Some(Demand::Read { body, .. }) = gather.leave_reads() else { panic!() };
         assert_eq!(Reader::new(&body).count(), 1);
+    }
+
+    #[test]
+    fn a_leader_cannot_refuse_a_deletion_for_the_growth_of_its_batch() {
+        let mut road = Road::new();
+        let mut growth_of = |commands: &[(Op, u64)]| {
+            for (op, growth) in commands {
+                road.add(*op, 0, cost(*growth, 7), std::iter::empty());
+            }
+            road.leave().unwrap().2
+        };
+        assert_eq!([growth_of(&[(Op::Set, 9), (Op::Del, 0)]), growth_of(&[(Op::Set, 9)])], [0, 9]);
     }
 }

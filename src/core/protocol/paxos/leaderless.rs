@@ -38,7 +38,6 @@ struct Pending {
 #[derive(Clone, Debug)]
 pub struct Paxos {
     pub(super) replica: Replica,
-    memory_mib_max: u32,
     /// In the order in which they must take effect. Those with a slot come first, and their slots rise.
     queue: VecDeque<Pending>,
     /// One proposer for each slot that this replica is trying to decide.
@@ -74,10 +73,8 @@ impl Paxos {
     }
     /// A replica as its snapshot and its log describe it.
     pub fn recover(setup: Setup, now: Instant, snapshot: Mark, replay: Replay) -> Result<Paxos, Hole> {
-        let memory_mib_max = setup.memory_mib_max;
         let mut replica = Replica::recover(setup, now, snapshot, replay)?;
         Ok(Paxos {
-            memory_mib_max,
             queue: VecDeque::new(),
             proposers: BTreeMap::new(),
             chosen: BTreeMap::new(),
@@ -378,7 +375,7 @@ impl Paxos {
 
     /// Proposes a value in each slot whose phase 1 has ended: the reported one, else the next batch, else a no-op.
     fn begin_phase_2(&mut self, out: &mut Outbox) {
-        let (replica, limit) = (&mut self.replica, self.memory_mib_max);
+        let (limit, replica) = (self.replica.memory_mib_max, &mut self.replica);
         let mut next = self.queue.partition_point(|pending| pending.slot.is_some());
         for (&slot, proposer) in &mut self.proposers {
             if proposer.size().0 != 0 || !proposer.is_prepared(replica.me) {

@@ -23,7 +23,7 @@ pub struct Setup {
     pub seed: u64,
     /// How many slots above its commit index a proposer may use. At least 1, and equal on all replicas for ever.
     pub alpha: u64,
-    /// The limit that `Paxos` puts into its entries; 0 for none.
+    /// The limit that a proposer puts into its entries; 0 for none.
     pub memory_mib_max: u32,
     /// The voter that should lead in `MultiPaxos`, counted from the lowest id.
     pub leader_offset: Option<usize>,
@@ -135,6 +135,7 @@ impl Replica {
             options,
             me,
             generation: base.generation,
+            memory_mib_max: setup.memory_mib_max,
             cluster: base.cluster,
             prng: Prng::from_seed(seed),
             now,

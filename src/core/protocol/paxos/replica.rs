@@ -40,6 +40,8 @@ pub struct Replica {
     pub(super) options: Options,
     pub(super) me: NodeId,
     pub(super) generation: u32,
+    /// See `Entry::memory_mib_max`.
+    pub(super) memory_mib_max: u32,
     pub(super) cluster: ClusterId,
     pub(super) prng: Prng,
     /// The time of the last call.

@@ -99,6 +99,8 @@ pub struct Raft {
     me: NodeId,
     /// The generation of this replica's member id.
     generation: u32,
+    /// See `Entry::memory_mib_max`.
+    memory_mib_max: u32,
     cluster: ClusterId,
     configurations: Configurations,
     prng: Prng,
@@ -475,8 +477,7 @@ impl Raft {
         let kind = if is_empty { EntryKind::Empty } else { EntryKind::Batch };
         let Batch { origin, sequence, floor, body, .. } = batch;
         let (slot, stamp) = (last.slot.next(), last.stamp.max(clock));
-        // The leader refuses what could pass the bound on memory.
-        let (term, memory_mib_max) = (self.term, 0);
+        let (term, memory_mib_max) = (self.term, self.memory_mib_max);
         let entry = Entry { term, slot, stamp, kind, origin, sequence, floor, memory_mib_max, body };
         self.append(entry, out);
         self.verified = slot;

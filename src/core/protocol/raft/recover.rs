@@ -216,6 +216,7 @@ impl Raft {
             me,
             cluster: ClusterId::default(),
             generation: 0,
+            memory_mib_max: 0,
             configurations,
             now,
             term,

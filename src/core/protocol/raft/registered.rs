@@ -45,7 +45,8 @@ impl Registered for Raft {
         let base = Base { cluster, generation: startup.generation, anchor, snapshot: snapshot_members };
         let setup = Setup { me, members, options: settings.raft.clone(), seed: seed() };
         let mark = Mark { slot: snapshot.slot, term: snapshot.term, stamp: snapshot.stamp };
-        Ok(Raft::recover_from(setup, now, mark, replay, base)?
+        let raft = Raft::recover_from(setup, now, mark, replay, base)?;
+        Ok(Raft { memory_mib_max: settings.memory_mib_max, ..raft }
             .with_leader_offset(settings.leader_offset, now))
     }
     fn logged_entry(record: &Record) -> Option<&Entry> {

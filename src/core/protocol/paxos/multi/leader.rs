@@ -222,7 +222,7 @@ impl Leader {
             let entry = self.proposer.propose(|| {
                 let waiting = if self.recovery_end < slot { self.queue.pop_front() } else { None };
                 let (batch, clock) = waiting.unwrap_or_default();
-                entry_of(batch, clock, slot, ballot, 0)
+                entry_of(batch, clock, slot, ballot, replica.memory_mib_max)
             });
             replica.accept(ballot, entry, out);
         }
