@@ -342,10 +342,17 @@ impl Forwarder {
     fn settle(&mut self, now: Instant, linked: NodeSet, out: &mut Vec<Outgoing>) {
         let mut failed = Vec::new();
         self.route.expire(now, &mut failed);
+        let has_expired = !failed.is_empty();
         failed.into_iter().for_each(|(sequence, why)| self.fail(sequence, why));
         let was_refused = self.paused_until.take_if(|until| *until <= now).is_some();
         let is_silent = !self.route.is_empty() && self.silent_at() <= now;
-        if was_refused || is_silent || !linked.contains(self.target) {
+        // Only the member that may have a batch can tell its outcome, so the retries go there until the batch expires.
+        let must_stay = !self.may_retry_elsewhere && self.route.has_sent();
+        let is_unresponsive = has_expired && !self.may_retry_elsewhere;
+        if must_stay && is_silent {
+            self.waiting_since = now;
+        }
+        if ((was_refused || is_silent) && !must_stay) || is_unresponsive || !linked.contains(self.target) {
             let mut others =
                 self.members.iter().chain(self.members.iter()).skip_while(|id| *id != self.target).skip(1);
             let next = others.find(|id| linked.contains(*id)).unwrap_or(self.target);
@@ -477,5 +484,19 @@ mod tests {
         assert_eq!(settle(&mut remote, 0, NodeSet::default()), (vec![], vec![]));
         let failed = Answer::WriteFailed { sequence: 7, why: Failure::NoLeader };
         assert_eq!(settle(&mut remote, 1000, NodeSet::default()).1, [failed]);
+    }
+
+    #[test]
+    fn a_member_with_its_own_log_is_asked_again_until_the_batch_expires() {
+        let mut remote = remote();
+        let Link::Trusting(forwarder) = &mut remote.link else { unreachable!() };
+        forwarder.may_retry_elsewhere = false;
+        write(&mut remote, 7);
+        assert_eq!(settle(&mut remote, 0, ALL).0, [(2, 1, 1)]);
+        assert_eq!(settle(&mut remote, 750, ALL), (vec![], vec![]));
+        assert_eq!(settle(&mut remote, 1000, ALL), (vec![(2, 1, 2)], vec![]));
+        let failed = Answer::WriteFailed { sequence: 7, why: Failure::Indeterminate };
+        assert_eq!(settle(&mut remote, 2000, ALL), (vec![], vec![failed]));
+        assert!(matches!(&remote.link, Link::Trusting(forwarder) if forwarder.target == NodeId(3)));
     }
 }

@@ -305,6 +305,10 @@ impl Route {
         }
     }
 
+    /// Whether an outstanding batch may have been appended.
+    pub(super) fn has_sent(&self) -> bool {
+        !self.outstanding.iter().all(Pending::certainly_not_appended)
+    }
     /// Fails every batch that may have been appended, so that no other replica gets it.
     pub(super) fn give_up_sent(&mut self, failed: &mut Vec<(u64, Failure)>) {
         while let Some(index) = self.outstanding.iter().position(|p| !p.certainly_not_appended()) {
