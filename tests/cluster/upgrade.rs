@@ -10,7 +10,11 @@ use std::path::PathBuf;
 const ENOUGH: usize = 100;
 
 fn level(cluster: &Cluster, node: usize) -> Option<u64> {
-    let (_, status) = http_get(&cluster.admins[node - 1], "/statusz")?;
+    level_at(cluster, node, "/statusz")
+}
+
+fn level_at(cluster: &Cluster, node: usize, path: &str) -> Option<u64> {
+    let (_, status) = http_get(&cluster.admins[node - 1], path)?;
     serde_json::from_str::<serde_json::Value>(&status).ok()?["feature_level"].as_u64()
 }
 
@@ -72,6 +76,60 @@ fn raft_waits_for_a_dead_member_until_it_is_excused() {
 #[test]
 fn pbft_waits_for_a_dead_member_until_it_is_excused() {
     the_level_waits_for_a_dead_member_until_it_is_excused(Cluster::init_pbft("level-pbft", 4, 0).patient());
+}
+
+fn all_groups_follow_with_a_node_down(name: &str, flags: &str, groups: u32) {
+    let mut cluster = Cluster::init_flags(name, 4, &flags.split_whitespace().collect::<Vec<_>>());
+    (1..=4).for_each(|node| cluster.set(node, "cluster", "initial_level", 3));
+    (1..=3).for_each(|node| cluster.start_node(node));
+    cluster.await_leader();
+    let await_groups = |cluster: &Cluster, expected: u64| {
+        for node in cluster.running() {
+            let levels =
+                || (1..=groups).map(|group| level_at(cluster, node, &format!("/statusz?group={group}")));
+            await_some(
+                || levels().all(|level| level == Some(expected)).then_some(()),
+                || {
+                    format!(
+                        "node {node} has all groups at level {expected}: {:?}",
+                        levels().collect::<Vec<_>>()
+                    )
+                },
+            );
+        }
+    };
+    await_groups(&cluster, 3);
+    let (code, said) = ctl(&cluster, &["--excuse", "4"]);
+    assert_eq!(code, Some(0), "{said}");
+    await_groups(&cluster, NEWEST);
+    (1..=3).for_each(|node| cluster.kill(node));
+    await_groups(&cluster.serving(), NEWEST);
+}
+
+#[test]
+fn the_level_rises_in_partitions_and_in_classes_of_every_protocol() {
+    let flags = "--shards 2 --partitions 2 --group a:paxos:a: --group b:pbft:b: --group c:multi-paxos:c: \
+                 --group d:honeybadger:d: --group e:eventual:e:";
+    all_groups_follow_with_a_node_down("level-groups", flags, 7);
+}
+
+#[test]
+fn the_level_rises_in_regional_and_hierarchical_classes() {
+    all_groups_follow_with_a_node_down("level-regions", "--regions 4", 6);
+}
+
+#[test]
+fn a_witness_learns_that_the_level_has_risen() {
+    let mut cluster = Cluster::init("level-witness", 2);
+    (1..=2).for_each(|node| cluster.set(node, "cluster", "initial_level", 3));
+    cluster = cluster.serving();
+    cluster.join(3);
+    cluster.start_node(3);
+    let file = cluster.config_path(3).display().to_string();
+    let (code, _, why) =
+        super::members::ctl(&cluster, &["members", "add", "--role", "witness", "--member", &file]);
+    assert_eq!(code, Some(0), "{why}");
+    await_some(|| level(&cluster, 3).filter(|level| *level == NEWEST), || "the witness has the level".into());
 }
 
 fn rolls_from_the_first_release(name: &str, count: usize, flags: &[&str]) {

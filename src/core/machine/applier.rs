@@ -136,7 +136,7 @@ impl<M: StateMachine> Applier<M> {
         let members_changed = self.sessions.members_mut().reach(entry.slot);
         // A new level applies from the next entry on.
         if members_changed || entry.origin.lane == wire::level::LANE {
-            self.genesis.count_votes(&mut self.sessions);
+            self.genesis.count_votes(self.group, &mut self.sessions);
             self.level = self.genesis.level(&self.sessions);
         }
         if entry.origin.lane == era::LANE && self.group != GROUP_ONE {

@@ -4,7 +4,7 @@
 //! when a member joins that has not voted.
 
 use super::sessions::Sessions;
-use crate::base::{NodeSet, level};
+use crate::base::{GROUP_ONE, GroupId, NodeSet, level};
 use crate::wire::level::Vote;
 use crate::wire::members::OPERATOR;
 
@@ -29,11 +29,11 @@ impl Genesis {
     }
 
     /// Raises the level as far as the votes allow.
-    pub fn count_votes(&self, sessions: &mut Sessions) {
+    pub fn count_votes(&self, group: GroupId, sessions: &mut Sessions) {
         let members = sessions.members().now().map_or(self.members, |(_, now)| now.nodes());
         let cast: Vec<Vote> = votes(sessions).filter(|vote| members.contains(vote.voter)).collect();
-        let agreed =
-            cast.iter().map(|vote| vote.level).filter(|level| is_agreed(*level, &cast, members)).max();
+        let rule = if group == GROUP_ONE { is_agreed } else { is_confirmed };
+        let agreed = cast.iter().map(|vote| vote.level).filter(|level| rule(*level, &cast, members)).max();
         if let Some(level) = agreed.filter(|agreed| self.level(sessions) < *agreed) {
             let raised = Vote { voter: OPERATOR, level, excused: NodeSet::default(), serial: 0 };
             sessions.admit(raised.origin(), raised.sequence(), raised.sequence());
@@ -57,6 +57,11 @@ fn is_agreed(level: u64, cast: &[Vote], members: NodeSet) -> bool {
     cast.iter().map(|vote| vote.excused.0 & members.0).chain([0]).any(is_agreed_without)
 }
 
+/// In the other groups a correct member votes only for a level that group 1 has, and a third of the members includes a correct one.
+fn is_confirmed(level: u64, cast: &[Vote], members: NodeSet) -> bool {
+    members.len() <= 3 * cast.iter().filter(|vote| level <= vote.level).count()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -68,12 +73,15 @@ mod tests {
 
     /// The level of a group of four after each vote: voter, level, excused.
     fn levels(cast: &[(u8, u64, &[u8])]) -> Vec<u64> {
+        levels_of(GROUP_ONE, cast)
+    }
+    fn levels_of(group: GroupId, cast: &[(u8, u64, &[u8])]) -> Vec<u64> {
         let genesis = Genesis { level: 1, members: set(&[1, 2, 3, 4]) };
         let mut sessions = Sessions::default();
         let after = |(&(voter, level, excused), serial): (&(u8, u64, &[u8]), u64)| {
             let vote = Vote { voter: NodeId(voter), level, excused: set(excused), serial };
             sessions.admit(vote.origin(), vote.sequence(), vote.sequence());
-            genesis.count_votes(&mut sessions);
+            genesis.count_votes(group, &mut sessions);
             genesis.level(&sessions)
         };
         cast.iter().zip(0..).map(after).collect()
@@ -100,5 +108,13 @@ mod tests {
     #[test]
     fn neither_a_minority_nor_a_client_raises_the_level() {
         assert_eq!(levels(&[(1, 9, &[2, 3, 4]), (2, 9, &[3, 4]), (64, 9, &[3, 4])]), [1, 1, 1]);
+    }
+
+    #[test]
+    fn another_group_follows_once_a_correct_member_has_voted() {
+        assert_eq!(
+            levels_of(GroupId(2), &[(1, 8, &[]), (1, 9, &[]), (64, 9, &[]), (2, 4, &[])]),
+            [1, 1, 1, 4]
+        );
     }
 }

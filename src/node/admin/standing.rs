@@ -25,7 +25,7 @@ pub(super) fn facts(status: &Status, groups: &Groups, group: &Group) -> Facts {
     if !group.is_member {
         facts.role = NO_ROLE.to_string();
     }
-    facts.applied = group.store.applied.get();
+    (facts.applied, facts.feature_level) = (group.store.applied.get(), group.store.level.get());
     (facts.memory.store_bytes, facts.memory.store_bytes_max) = (group.store.memory.get(), group.memory_max());
     facts.peers.retain(|peer| group.placement.positions().contains(NodeId(peer.node)));
     facts.log = status.log_of(group.shard);

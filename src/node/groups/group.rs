@@ -207,7 +207,12 @@ impl Group {
     }
     /// Its state before the first entry.
     pub fn empty_store(&self) -> Store {
-        let store = Store::new(self.store_options()).starting_at(self.class.level, self.class.members);
+        // The log of an eventual replica holds only its own vote for a feature level.
+        let voters = match self.class.protocol.capabilities().is_eventual() {
+            true => [self.config.node.id].into_iter().collect(),
+            false => self.class.members,
+        };
+        let store = Store::new(self.store_options()).starting_at(self.class.level, voters);
         store.of_class(&self.config.catalog(), &self.class)
     }
 

@@ -5,6 +5,7 @@
 
 mod detection;
 mod hosting;
+mod levels;
 mod members;
 mod metrics;
 mod monitoring;
@@ -36,7 +37,9 @@ use metrics::Counts;
 use output::Waiting;
 use progress::Progress;
 use quorate_core::base::ring::{Consumer, Producer};
-use quorate_core::base::{Body, GROUP_ONE, GroupId, Instant, NodeId, NodeSet, Number, Slot, Stamp, Ticket};
+use quorate_core::base::{
+    Body, GROUP_ONE, GroupId, Instant, NodeId, NodeSet, Number, Origin, Slot, Stamp, Ticket,
+};
 use quorate_core::catalog::switch::untagged;
 use quorate_core::crypto::SigningKey;
 use quorate_core::protocol::{Fault, Fetched, FollowerStanding, Lead, registry};
@@ -45,6 +48,7 @@ use quorate_core::wire::hop::{
     Answer, Decided, Demand, Digested, FollowerNumbers, Keep, Kept, LogFetch, LogFetched, Opened, Outgoing,
     PeerNumbers, Stored,
 };
+use quorate_core::wire::level::LANE as LEVEL_LANE;
 use quorate_core::wire::roster::Roster;
 use quorate_core::wire::{Batch, Entry, Message, Record, forward};
 use quorate_runtime::io::agent::FULL_PAUSE;
@@ -479,6 +483,13 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             {
                 return;
             }
+            Message::Forward(
+                message @ (forward::Message::Batch {
+                    batch: Batch { origin: Origin { lane: LEVEL_LANE, .. }, .. },
+                    ..
+                }
+                | forward::Message::Replied(forward::Reply { lane: LEVEL_LANE, .. })),
+            ) if opened.group == GROUP_ONE && self.confirm_level(opened.from, message) => return,
             Message::Forward(_) => (),
             _ => self.probing.sensor.count_received(opened.from.0, 1),
         }

@@ -55,7 +55,12 @@ impl Monitor {
         self.levels.in_force.get().max(self.level_min)
     }
     pub(super) fn assume_level(&mut self, level: u64) {
-        self.level_min = level;
+        self.level_min = self.level_min.max(level);
+    }
+    /// The leader says that the level for which this witness has voted is in force.
+    pub(super) fn confirm_level(&mut self, level: u64) {
+        self.assume_level(level.min(self.levels.wanted.get()));
+        self.levels.in_force.set(self.level());
     }
     pub(super) fn deadline(&self) -> Instant {
         self.due

@@ -161,7 +161,8 @@ impl<E: Lead> Seat<E> {
         self.modes.take_over(earlier.modes);
         self.reads.follow();
         self.modes.follow();
-        (self.time, self.voted) = (earlier.time, earlier.voted);
+        // A vote behind the seal had no effect, so `voted` starts anew.
+        self.time = earlier.time;
     }
 
     /// Gives the core one input. `out` has entered this group.

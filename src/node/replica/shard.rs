@@ -868,7 +868,9 @@ impl<E: Lead> Shard<E> {
         let mut dispatches = std::mem::take(&mut self.dispatches);
         let is_signed = seat.capabilities.is_byzantine() || seat.rebroadcasts();
         let vote = seat.vote.take().zip(seat.proposer());
-        dispatches.extend(vote.map(|(vote, to)| Dispatch { to, attempt: 1, batch: vote.batch() }));
+        // In an idle group, all replicas must see the vote as a retry, or only this one would suspect a dead primary.
+        let attempt = 1 + u32::from(group != GROUP_ONE);
+        dispatches.extend(vote.map(|(vote, to)| Dispatch { to, attempt, batch: vote.batch() }));
         dispatches.extend(seat.take_era_vote());
         for Dispatch { to, attempt, mut batch } in dispatches.drain(..) {
             if is_signed {

@@ -61,6 +61,8 @@ pub(super) struct Hosting<E> {
     received: BTreeMap<NodeId, u8>,
     /// The node has had more than one group since it started.
     pub is_shared: bool,
+    /// The next votes for a feature level go to the groups after this one.
+    pub last_voted: GroupId,
 }
 
 impl<E> Hosting<E> {
@@ -116,6 +118,7 @@ impl ReplicaAgent<Engine> {
             resend: NodeSet::default(),
             received: BTreeMap::new(),
             is_shared: false,
+            last_voted: GROUP_ONE,
         });
         self
     }
@@ -240,7 +243,16 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         if is_client(from) {
             return None;
         }
-        if self.shard.seat(id).is_none() && !self.find(now, id)?.is_member {
+        if self.shard.seat(id).is_none() && self.find(now, id).is_none_or(|group| !group.is_member) {
+            // The sender may have a newer catalog. After silence it could not know that its batch was not appended.
+            if let Message::Forward(forward::Message::Batch { batch, attempt }) = &opened.message
+                && batch.origin.node == client_position(from)
+            {
+                let (boot, lane, sequence) = (batch.origin.boot, batch.origin.lane, batch.sequence);
+                let (attempt, why) = (*attempt, forward::Refusal::NotLeader);
+                let message = forward::Message::Refused { boot, lane, sequence, attempt, why }.into();
+                self.effects.outgoing.push(Outgoing { to: from, group: id, message });
+            }
             self.show_client(now, &opened);
             return None;
         }

@@ -45,11 +45,16 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         match message {
             Message::Batch { batch, .. } => {
                 let is_answered = self.ports.roster.latest().membership.witnesses.contains(from)
-                    && Vote::of(batch.origin, batch.sequence).is_some_and(|vote| vote.level <= monitor.level());
+                    && Vote::of(batch.origin, batch.sequence)
+                        .is_some_and(|vote| vote.level <= monitor.level());
                 let (Origin { boot, lane, .. }, sequence, body) = (batch.origin, batch.sequence, Body::EMPTY);
                 let reply = Reply { boot, lane, sequence, leader: me, epoch: 0, digest: body.hash(), body };
                 let message = Message::Replied(reply).into();
-                self.effects.outgoing.extend(is_answered.then_some(Outgoing { to: from, group: GROUP_ONE, message }));
+                self.effects.outgoing.extend(is_answered.then_some(Outgoing {
+                    to: from,
+                    group: GROUP_ONE,
+                    message,
+                }));
                 is_answered
             }
             Message::Replied(Reply { boot, lane, sequence, .. }) if self.following.is_witness => {

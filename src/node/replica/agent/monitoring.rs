@@ -54,6 +54,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             self.shard.vote(GROUP_ONE, vote);
         }
         let level = monitor.level();
+        self.raise_groups(now, level);
         self.review_read_modes(now, wall, members, level);
         self.review_probing();
         self.resend_catalog();

@@ -191,7 +191,7 @@ impl<E: Lead> Shard<E> {
         }
     }
 
-    /// Wakes a new core, which would otherwise take its time to elect a leader.
+    /// Wakes a new or idle core, which would otherwise take its time to elect a leader.
     pub(in crate::replica) fn wake(&mut self, now: Instant, group: GroupId) {
         self.step(now, group, |_| Input::Wake);
     }
