@@ -62,6 +62,14 @@ pub(crate) fn document(table: &Table, record: &Record) -> Option<Json> {
     parse_bracketed(&joined(table, stored_in(table, fields))).ok()
 }
 
+/// The bytes that [`document`] parses.
+pub(crate) fn document_bytes(table: &Table, record: &Record) -> usize {
+    match record.view() {
+        View::Object(Kind::Json, fields) => stored_in(table, fields).len(),
+        _ => 0,
+    }
+}
+
 fn stored_in<'a>(table: &Table, fields: &'a Fields) -> Value<'a> {
     Value::of(fields.get(table.field_mark(FIELD), FIELD).unwrap_or_default(), level::GROUPS)
 }

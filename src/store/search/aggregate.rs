@@ -3,18 +3,17 @@
 //! Every name has a position in the rows. A value of a document that no step reads is fetched only for the rows of the reply.
 
 use super::arguments::{Arguments, Parsed, choose, error, quoted, unsupported};
-use super::evaluate::Evaluator;
+use super::cost::Meter;
 use super::expression::{Cell, Expression};
 use super::index::Value;
 use super::query::Query;
-use super::request::{Column, RESULTS_MAX};
-use super::results::{Found, collect_pairs, write_results, write_row};
+use super::request::{Column, Origin, RESULTS_MAX, check_limit, second_sort, without_at};
+use super::results::{Context, Found, Loaded, collect_pairs, write_results, write_row};
 use super::schema::Schema;
 use crate::error::Outcome;
 use crate::reply::Reply;
+use crate::resp::Op;
 use crate::resp::blob::is_reference;
-use crate::table::Table;
-use std::borrow::Cow;
 use std::cmp::Ordering;
 
 /// The steps run in one piece after the search, so their work is limited.
@@ -25,6 +24,8 @@ const INSTRUCTIONS_MAX: usize = 4096;
 /// An aggregation runs in one step.
 const OPERATIONS_MAX: usize = 1_000_000;
 const LOADED_BYTES_MAX: usize = 32 << 20;
+/// The rows that `SORTBY` keeps without `MAX` or `LIMIT`.
+const SORTED_ROWS: usize = 10;
 const REDUCERS: &[(&str, Reducer)] = &[
     ("COUNT", Reducer::Count),
     ("COUNT_DISTINCT", Reducer::CountDistinct),
@@ -109,27 +110,50 @@ fn parse_reducer<'a>(args: &mut Arguments<'a>) -> Parsed<Reduction<'a>> {
     Ok((reducer, argument, name))
 }
 
-fn without_at(name: &[u8]) -> &[u8] {
-    name.strip_prefix(b"@").unwrap_or(name)
+/// Between two `GROUPBY`s, all `SORTBY` and `LIMIT` are one step, in the place of the first. It sorts, and then applies the last count.
+fn merge_arrangements(steps: Vec<Step<'_>>) -> Parsed<Vec<Step<'_>>> {
+    let (mut merged, mut steps) = (Vec::new(), steps.into_iter().peekable());
+    while let Some(first) = steps.next() {
+        let (mut place, mut keys, mut skipped, mut kept) = (None, Vec::new(), 0, None);
+        let rest = std::iter::from_fn(|| steps.next_if(|step| !matches!(step, Step::Group { .. })));
+        for step in std::iter::once(first).chain(rest) {
+            match step {
+                Step::Sort { .. } if !keys.is_empty() => return Err(second_sort()),
+                Step::Sort { words, max: 0 } if words.is_empty() => continue,
+                Step::Sort { words, max } => {
+                    keys = words;
+                    kept = if max == 0 || kept == Some(0) { kept } else { Some(max) };
+                }
+                Step::Limit { offset, count } => {
+                    check_limit(offset, count)?;
+                    (skipped, kept) = (offset, Some(count));
+                }
+                other => {
+                    merged.push(other);
+                    continue;
+                }
+            }
+            place.get_or_insert(merged.len());
+        }
+        if let Some(at) = place {
+            merged.insert(at, Step::Limit { offset: skipped, count: kept.unwrap_or(SORTED_ROWS) });
+            merged.insert(at, Step::Sort { words: keys, max: 0 });
+        }
+    }
+    Ok(merged)
 }
 
 #[derive(Default)]
 pub(super) struct Pipeline {
-    /// Where the value at each position of a row comes from.
-    origins: Vec<Origin>,
-    /// The names that the next step, or the reply, can see.
-    names: Vec<(Vec<u8>, usize)>,
+    /// The value at each position of a row, and whether a step reads it.
+    columns: Vec<(Column, bool)>,
+    /// The positions that the next step, or the reply, can see. Their names differ.
+    visible: Vec<usize>,
     stages: Vec<Stage>,
     loads_all: bool,
     is_grouped: bool,
+    is_legacy: bool,
     instructions: usize,
-}
-
-enum Origin {
-    Score,
-    Key,
-    Column { column: Box<Column>, is_read: bool },
-    Stage,
 }
 
 enum Stage {
@@ -155,15 +179,16 @@ struct Row {
 }
 
 impl Pipeline {
-    pub fn new(steps: &[Step<'_>], schema: &Schema, query: &Query) -> Parsed<Pipeline> {
+    pub fn new(steps: Vec<Step<'_>>, schema: &Schema, query: &Query) -> Parsed<Pipeline> {
         if STEPS_MAX < steps.len() {
             return Err(error(format_args!(
                 "FT.AGGREGATE takes at most {STEPS_MAX} steps, not {}",
                 steps.len()
             )));
         }
-        let mut pipeline = Pipeline::default();
-        Column::distances(query).try_for_each(|column| pipeline.load(column).map(drop))?;
+        let mut pipeline = Pipeline { is_legacy: query.is_legacy(), ..Pipeline::default() };
+        let steps = if query.is_legacy() { steps } else { merge_arrangements(steps)? };
+        Column::distances(query).try_for_each(|column| pipeline.load(column, schema).map(drop))?;
         if steps.iter().any(|step| matches!(step, Step::AddScores)) {
             pipeline.define(b"__score", Origin::Score)?;
         }
@@ -173,44 +198,90 @@ impl Pipeline {
 
     /// Gives a name a new position.
     fn define(&mut self, name: &[u8], origin: Origin) -> Parsed<usize> {
-        if NAMES_MAX <= self.origins.len() {
+        if NAMES_MAX <= self.columns.len() {
             return Err(error(format_args!(
                 "FT.AGGREGATE can load and compute at most {NAMES_MAX} values a row"
             )));
         }
-        self.names.retain(|(other, _)| other != name);
-        self.names.push((name.to_vec(), self.origins.len()));
-        self.origins.push(origin);
-        Ok(self.origins.len() - 1)
+        let (position, old) = (self.columns.len(), self.find(name));
+        match self.visible.iter_mut().find(|other| Some(**other) == old) {
+            Some(place) if !self.is_legacy => *place = position,
+            _ => {
+                self.visible.retain(|other| Some(*other) != old);
+                self.visible.push(position);
+            }
+        }
+        self.columns.push((Column { name: name.to_vec(), origin }, false));
+        Ok(position)
     }
 
-    fn load(&mut self, column: Column) -> Parsed<usize> {
-        let name = column.name().to_vec();
-        match &column {
-            Column::Stored { attribute, .. } if attribute.identifier == b"__key" => {
-                self.define(&name, Origin::Key)
-            }
-            _ => self.define(&name, Origin::Column { column: Box::new(column), is_read: false }),
+    fn find(&self, name: &[u8]) -> Option<usize> {
+        self.visible.iter().copied().find(|position| self.columns[*position].0.name == name)
+    }
+
+    fn is_sort_key(&self, position: usize) -> bool {
+        matches!(self.columns[position].0.origin, Origin::SortKey(_))
+    }
+
+    /// A name that was already loaded or computed keeps its value.
+    fn load(&mut self, Column { name, origin }: Column, schema: &Schema) -> Parsed<usize> {
+        let is_key = match &origin {
+            Origin::Field(field) => schema.fields[*field].attribute.identifier == b"__key",
+            Origin::Other(identifier, _) => identifier == b"__key",
+            _ => false,
+        };
+        match self.find(&name) {
+            Some(position) if !self.is_legacy && !self.is_sort_key(position) => Ok(position),
+            _ => self.define(&name, if is_key { Origin::Key } else { origin }),
         }
     }
 
     /// The position of a value that a step reads. A field of the schema needs no `LOAD`.
     fn resolve(&mut self, name: &[u8], schema: &Schema, query: &Query) -> Parsed<usize> {
-        let position = match self.names.iter().find(|(other, _)| other == name) {
-            Some((_, position)) => *position,
-            None if !self.is_grouped && (self.loads_all || schema.position(name).is_some()) => {
-                self.load(Column::new(name, name, schema, query)?)?
+        let known = self.find(name);
+        let is_settled = self.is_grouped || known.is_some_and(|at| !self.loads_all || !self.is_sort_key(at));
+        let field = if is_settled { None } else { schema.position(name) };
+        let is_loaded = match field {
+            // `LOAD *` knows the fields of a hash, not their names in the schema.
+            Some(field) => {
+                self.is_legacy || (self.loads_all && schema.fields[field].attribute.identifier == name)
             }
-            None => return Err(error(format_args!("Property {} not loaded nor in pipeline", quoted(name)))),
+            None => !is_settled && self.is_legacy && self.loads_all,
         };
-        if let Origin::Column { is_read, .. } = &mut self.origins[position] {
-            *is_read = true;
-        }
+        let position = match (known, field) {
+            _ if is_loaded => self.load(Column::new(name, name, schema, query)?, schema)?,
+            (Some(position), _) => position,
+            (None, Some(field)) => self.load(Column::implicit(field, schema), schema)?,
+            (None, None) => {
+                let cure = if self.is_legacy || self.is_grouped {
+                    ""
+                } else {
+                    "; name it in LOAD, or compute it before LIMIT and SORTBY"
+                };
+                return Err(error(format_args!(
+                    "Property {} not loaded nor in pipeline{cure}",
+                    quoted(name)
+                )));
+            }
+        };
+        self.columns[position].1 = true;
         Ok(position)
     }
 
+    /// Defines a key or a result of `GROUPBY`.
+    fn define_grouped(&mut self, name: &[u8]) -> Parsed<usize> {
+        if !self.is_legacy && self.find(name).is_some() {
+            return Err(error(format_args!(
+                "Property {} specified more than once; use another name",
+                quoted(name)
+            )));
+        }
+        self.define(name, Origin::Stage)
+    }
+
     fn expression(&mut self, text: &[u8], schema: &Schema, query: &Query) -> Parsed<Expression> {
-        let expression = Expression::parse(text, &mut |name| self.resolve(name, schema, query))?;
+        let expression =
+            Expression::parse(text, self.is_legacy, &mut |name| self.resolve(name, schema, query))?;
         self.instructions += expression.size();
         if INSTRUCTIONS_MAX < self.instructions {
             return Err(error(format_args!(
@@ -228,9 +299,9 @@ impl Pipeline {
             }
             Step::LoadAll => self.loads_all = true,
             Step::Load(words) => {
-                Column::list(words, schema, query)?
+                Column::list(words, Op::FtAggregate, schema, query)?
                     .into_iter()
-                    .try_for_each(|column| self.load(column).map(drop))?;
+                    .try_for_each(|column| self.load(column, schema).map(drop))?;
             }
             Step::Apply { expression, name } => {
                 let stage = Stage::Apply(
@@ -248,12 +319,17 @@ impl Pipeline {
                 let sources: Vec<usize> = keys.iter().map(|key| read(key)).collect::<Parsed<_>>()?;
                 let arguments = reducers.iter().map(|(_, argument, _)| argument.map(&mut read).transpose());
                 let arguments: Vec<Option<usize>> = arguments.collect::<Parsed<_>>()?;
-                (self.is_grouped, self.names) = (true, Vec::new());
-                let mut write = |name: &[u8]| self.define(without_at(name), Origin::Stage);
-                let keys = sources.into_iter().zip(keys).map(|(from, key)| Ok((from, write(key)?)));
+                (self.is_grouped, self.visible) = (true, Vec::new());
+                let keys = sources
+                    .into_iter()
+                    .zip(keys)
+                    .map(|(from, key)| Ok((from, self.define_grouped(without_at(key))?)));
                 let keys = keys.collect::<Parsed<_>>()?;
                 let reducers = reducers.iter().zip(arguments);
-                let reducers = reducers.map(|((reducer, _, name), from)| Ok((*reducer, from, write(name)?)));
+                let reducers = reducers.map(|((reducer, _, name), from)| {
+                    let name = if self.is_legacy { without_at(name) } else { name };
+                    Ok((*reducer, from, self.define_grouped(name)?))
+                });
                 let reducers = reducers.collect::<Parsed<_>>()?;
                 self.stages.push(Stage::Group { keys, reducers });
             }
@@ -279,7 +355,7 @@ impl Pipeline {
     pub fn run(
         &self,
         reply: &mut Reply<'_>,
-        (evaluator, table): (Evaluator<'_>, &Table),
+        context: Context<'_>,
         (mut total, slots): (usize, &[u32]),
     ) -> Outcome {
         if ROWS_MAX < total {
@@ -296,75 +372,89 @@ impl Pipeline {
         }
         let (mut rows, mut bytes) = (Vec::with_capacity(slots.len()), 0);
         for slot in slots {
-            let found = Found::new(evaluator, table, *slot);
-            let cells = self.origins.iter().map(|origin| origin.read(&found, &mut bytes));
+            let found = Found::new(context, *slot);
+            context.meter.charge(20 * self.columns.len())?;
+            let cells = self.columns.iter().map(|(column, is_read)| {
+                if *is_read { self.read(column, &found, &mut bytes) } else { Ok(Cell::Missing) }
+            });
             rows.push(Row { slot: Some(*slot), cells: cells.collect::<Parsed<_>>()? });
         }
         for stage in &self.stages {
-            rows = stage.run(rows, self.origins.len())?;
-            if matches!(stage, Stage::Filter(_) | Stage::Group { .. }) {
-                total = rows.len();
+            let before = rows.len();
+            rows = stage.run(rows, self.columns.len(), context)?;
+            total = match stage {
+                Stage::Filter(_) if !self.is_legacy => total - (before - rows.len()),
+                Stage::Filter(_) | Stage::Group { .. } => rows.len(),
+                _ => total,
+            };
+        }
+        write_results(reply, total, (rows.len(), 1), |reply, at| self.write(reply, context, &rows[at]))
+    }
+
+    fn write(&self, reply: &mut Reply<'_>, context: Context<'_>, row: &Row) -> Outcome {
+        let found = row.slot.map(|slot| Found::new(context, slot));
+        let mut pairs = collect_pairs(self.visible.iter().map(|position| {
+            let Column { name, origin } = &self.columns[*position].0;
+            match (origin, &found) {
+                (Origin::Stage, _) | (_, None) => (&name[..], Ok(Loaded::Cell(row.cells[*position].clone()))),
+                (_, Some(found)) => (&name[..], found.get(origin)),
+            }
+        }))?;
+        if let Some(found) = found.as_ref().filter(|_| self.loads_all) {
+            let is_field = |at: usize| {
+                matches!(self.columns[self.visible[at]].0.origin, Origin::Field(_) | Origin::SortKey(_))
+            };
+            found.merge_all(&mut pairs, |at| !self.is_legacy && is_field(at))?;
+        }
+        write_row(reply, context.evaluator.query, None, None, Some(pairs));
+        Ok(())
+    }
+
+    /// Adds what it has copied from the record to `bytes`.
+    fn read(&self, column: &Column, found: &Found<'_>, bytes: &mut usize) -> Parsed<Cell> {
+        if let Origin::Field(field) = column.origin
+            && let Some(cell) = found.indexed(field)
+        {
+            // Computing with a number does not parse its JSON document.
+            let is_number =
+                matches!(&found.document.values[field], Value::Numbers(numbers) if numbers.len() == 1);
+            if self.is_legacy || is_number || found.is_indexed_as_stored(field) {
+                return Ok(cell);
             }
         }
-        write_results(reply, total, (rows.len(), 1), |reply, position| {
-            let Row { slot, cells } = &rows[position];
-            let found = slot.map(|slot| Found::new(evaluator, table, slot));
-            let value = |position: usize| match (&self.origins[position], &found) {
-                (Origin::Column { column, .. }, Some(found)) => found.get(column),
-                _ => cells[position].to_bytes().map(Cow::Owned),
-            };
-            let mut pairs =
-                collect_pairs(self.names.iter().map(|(name, position)| (&name[..], value(*position))));
-            if let Some(found) = found.as_ref().filter(|_| self.loads_all) {
-                let mut all = Vec::new();
-                found.append_all(&mut all);
-                pairs.extend(
-                    all.into_iter().filter(|(name, _)| self.names.iter().all(|(other, _)| other != name)),
-                );
+        let cell = match found.get(&column.origin)? {
+            Loaded::Stored(value) => Cell::Text(value.into()),
+            Loaded::Cell(cell) => cell,
+        };
+        if let (Origin::Field(_) | Origin::Other(..), Cell::Text(value)) = (&column.origin, &cell) {
+            *bytes += value.len();
+            found.context.meter.charge(value.len())?;
+            if is_reference(value) || LOADED_BYTES_MAX < *bytes {
+                let name = quoted(&column.name);
+                return Err(error(format_args!(
+                    "the values of {name} are too large to compute with; only LOAD them"
+                )));
             }
-            write_row(reply, None, None, Some(pairs));
-        });
-        Ok(())
+        }
+        Ok(cell)
     }
 }
 
-impl Origin {
-    /// Adds what it has copied to `bytes`.
-    fn read(&self, found: &Found<'_>, bytes: &mut usize) -> Parsed<Cell> {
-        let column = match self {
-            Origin::Score => return Ok(Cell::of(found.score())),
-            Origin::Key => return Ok(Cell::Text(found.document.key.clone())),
-            Origin::Stage | Origin::Column { is_read: false, .. } => return Ok(Cell::Null),
-            Origin::Column { column, .. } => &**column,
-        };
-        let field = match column {
-            Column::Distance { probe, .. } => return Ok(found.distance(*probe).map_or(Cell::Null, Cell::of)),
-            Column::Stored { field, .. } => field.map(|field| &found.document.values[field]),
-        };
-        match field {
-            Some(Value::Missing) => Ok(Cell::Null),
-            Some(Value::Numbers(numbers)) => Ok(Cell::of(numbers[0])),
-            Some(Value::Terms { first, .. }) => Ok(Cell::Text(first.clone())),
-            Some(Value::Vector) | None => {
-                let Some(value) = found.get(column) else { return Ok(Cell::Null) };
-                *bytes += value.len();
-                if is_reference(&value) || LOADED_BYTES_MAX < *bytes {
-                    let name = quoted(column.name());
-                    return Err(error(format_args!(
-                        "the values of {name} are too large to compute with; only LOAD them"
-                    )));
-                }
-                Ok(Cell::Text(Cow::into_owned(value).into()))
-            }
-        }
-    }
+/// Reserves the work of sorting the rows by each of these positions.
+fn reserve_sort(meter: &Meter, rows: &[Row], mut positions: impl Iterator<Item = usize>) -> Outcome {
+    let passes = 1 + rows.len().max(1).ilog2() as usize;
+    positions.try_for_each(|at| {
+        meter.reserve(passes * rows.iter().map(|row| 10 + row.cells[at].size() / 8).sum::<usize>())
+    })
 }
 
 /// Missing values come last in either direction.
 fn compare(keys: &[(usize, bool)], a: &Row, b: &Row) -> Ordering {
     let mut orders =
         keys.iter().map(|(position, is_descending)| match (&a.cells[*position], &b.cells[*position]) {
-            (a, b) if !is_descending || matches!(a, Cell::Null) || matches!(b, Cell::Null) => a.order(b),
+            (a, b) if !is_descending || matches!(a, Cell::Missing) || matches!(b, Cell::Missing) => {
+                a.order(b)
+            }
             (a, b) => b.order(a),
         });
     orders.find(|order| order.is_ne()).unwrap_or(Ordering::Equal)
@@ -372,33 +462,49 @@ fn compare(keys: &[(usize, bool)], a: &Row, b: &Row) -> Ordering {
 
 impl Stage {
     /// Sorts are stable and the matches come in a fixed order, so sums are equal on all replicas.
-    fn run(&self, mut rows: Vec<Row>, width: usize) -> Parsed<Vec<Row>> {
+    fn run(&self, mut rows: Vec<Row>, width: usize, context: Context<'_>) -> Parsed<Vec<Row>> {
+        let (meter, is_legacy) = (context.meter, context.evaluator.query.is_legacy());
         let (stack, mut results) = (&mut Vec::new(), Vec::new());
         match self {
             Stage::Apply(expression, position) => {
                 for mut row in rows {
-                    row.cells[*position] = expression.evaluate(&row.cells, stack)?;
+                    row.cells[*position] = expression.evaluate(&row.cells, stack, meter)?;
                     results.push(row);
                 }
             }
             Stage::Filter(expression) => {
                 for row in rows {
-                    results.extend(expression.evaluate(&row.cells, stack)?.is_true().then_some(row));
+                    results.extend(expression.evaluate(&row.cells, stack, meter)?.is_true().then_some(row));
                 }
             }
             Stage::Group { keys, reducers } => {
                 let order: Vec<_> = keys.iter().map(|(from, _)| (*from, false)).collect();
+                meter.reserve(20 * width * rows.len())?;
+                reserve_sort(
+                    meter,
+                    &rows,
+                    keys.iter().map(|key| key.0).chain(reducers.iter().filter_map(|reducer| reducer.1)),
+                )?;
+                for (from, _) in keys.iter().filter(|_| !is_legacy) {
+                    let cells = rows.iter_mut().map(|row| &mut row.cells[*from]);
+                    cells.filter(|cell| matches!(cell, Cell::Missing)).for_each(|cell| *cell = Cell::Nil);
+                }
                 rows.sort_by(|a, b| compare(&order, a, b));
                 for group in rows.chunk_by(|a, b| compare(&order, a, b).is_eq()) {
-                    let mut cells = vec![Cell::Null; width];
+                    let mut cells = vec![Cell::Missing; width];
                     keys.iter().for_each(|(from, to)| cells[*to] = group[0].cells[*from].clone());
                     for (reducer, from, to) in reducers {
-                        cells[*to] = reducer.reduce(group, *from)?;
+                        cells[*to] = reducer.reduce(group, *from, is_legacy)?;
                     }
                     results.push(Row { slot: None, cells });
                 }
             }
             Stage::Sort(keys) => {
+                reserve_sort(meter, &rows, keys.iter().map(|key| key.0))?;
+                // Ties follow the direction of the last key.
+                if !is_legacy && matches!(keys.last(), Some((_, true))) {
+                    rows.reverse();
+                }
                 rows.sort_by(|a, b| compare(keys, a, b));
                 results = rows;
             }
@@ -409,23 +515,26 @@ impl Stage {
 }
 
 impl Reducer {
-    fn reduce(self, group: &[Row], from: Option<usize>) -> Parsed<Cell> {
+    fn reduce(self, group: &[Row], from: Option<usize>, is_legacy: bool) -> Parsed<Cell> {
         let Some(from) = from else { return Ok(Cell::of(group.len() as f64)) };
         let mut cells: Vec<&Cell> = group.iter().map(|row| &row.cells[from]).collect();
-        cells.retain(|cell| !matches!(cell, Cell::Null));
+        cells.retain(|cell| !matches!(cell, Cell::Nil | Cell::Missing));
         if self == Reducer::CountDistinct {
             cells.sort_by(|a, b| a.order(b));
             return Ok(Cell::of(cells.chunk_by(|a, b| a.order(b).is_eq()).count() as f64));
         }
-        let numbers: Vec<f64> =
-            cells.iter().filter_map(|cell| cell.number().transpose()).collect::<Parsed<_>>()?;
+        let number =
+            |cell: &&Cell| if is_legacy { cell.number().transpose() } else { cell.as_number().map(Ok) };
+        let numbers: Vec<f64> = cells.iter().filter_map(number).collect::<Parsed<_>>()?;
         let (sum, all) = (numbers.iter().fold(0.0, |sum, number| sum + number), numbers.iter().copied());
-        let result = match self {
-            Reducer::Min => all.reduce(f64::min),
-            Reducer::Max => all.reduce(f64::max),
-            Reducer::Average => (!numbers.is_empty()).then(|| sum / numbers.len() as f64),
-            _ => Some(sum),
-        };
-        Ok(result.map_or(Cell::Null, Cell::of))
+        Ok(Cell::of(match self {
+            Reducer::Sum if is_legacy => sum,
+            _ if is_legacy && numbers.is_empty() => return Ok(Cell::Missing),
+            Reducer::Min => all.reduce(f64::min).unwrap_or(f64::INFINITY),
+            Reducer::Max => all.reduce(f64::max).unwrap_or(f64::NEG_INFINITY),
+            _ if numbers.is_empty() => f64::NAN,
+            Reducer::Average => sum / numbers.len() as f64,
+            _ => sum,
+        }))
     }
 }

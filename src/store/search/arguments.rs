@@ -41,13 +41,27 @@ pub(super) fn parse_factor(what: &str, text: &[u8]) -> Parsed<f64> {
         .ok_or_else(|| error(format_args!("{what} must be a number from 0 to 1e9, not {}", quoted(text))))
 }
 
-/// A computed number as Redis prints it: integers in full, others with 12 significant digits.
+/// Integers in full, and other numbers with 12 significant digits.
 pub(super) fn number_text(number: f64) -> String {
     if number.is_nan() {
         return "nan".into();
     }
     let rounded = if number.fract() == 0.0 { None } else { format!("{number:.11e}").parse().ok() };
     (rounded.unwrap_or(number) + 0.0).to_string()
+}
+
+/// As [`number_text`], but with the exponent that C's `%.12g` gives to very large and very small numbers.
+pub(super) fn short_number_text(number: f64) -> String {
+    if number.fract() == 0.0 && number.abs() < i64::MAX as f64 {
+        return (number as i64).to_string();
+    }
+    let text = format!("{number:.11e}");
+    match text.split_once('e').map(|(digits, exponent)| (digits, exponent.parse::<i32>())) {
+        Some((digits, Ok(exponent))) if !(-4..12).contains(&exponent) => {
+            format!("{}e{exponent:+03}", digits.trim_end_matches('0').trim_end_matches('.'))
+        }
+        _ => number_text(number),
+    }
 }
 
 /// Looks a word up in a table of names, in either case.

@@ -5,11 +5,9 @@
 //! ```
 
 use super::arguments::{Arguments, Parsed, error, quoted, unsupported};
-use super::evaluate::Evaluator;
 use super::job::Job;
-use super::request::{Output, Request};
 use super::schema::Schema;
-use super::{Budget, info, results};
+use super::{Budget, info};
 use crate::acl::scope::check_index;
 use crate::blob::{self, collect};
 use crate::channels::Class;
@@ -59,17 +57,10 @@ pub(crate) fn run(state: &mut State, op: Op, args: Args<'_>, reply: &mut Reply<'
             let prepared = state.search.take_job(op, args);
             let index = &state.search.indexes[name];
             check_fences(state, &index.schema)?;
-            let mut job = match prepared.filter(|job| job.index_id == index.id) {
-                Some(job) => job,
-                None => Job::new(Request::parse(op, rest, &index.schema)?, index, state.search.is_exact),
-            };
-            let (total, slots) = job.finish(index);
-            let sources = (Evaluator { index, query: &job.request.query }, &state.table);
-            match &job.request.output {
-                Output::Page(page) => results::write_page(reply, sources, page, (total, &slots)),
-                Output::Pipeline(pipeline) => pipeline.run(reply, sources, (total, &slots))?,
-            }
-            Ok(())
+            let prepared = prepared.filter(|job| job.index_id == index.id && job.level == state.level);
+            let job =
+                prepared.unwrap_or_else(|| Job::new(op, rest, index, state.level, state.search.is_exact));
+            job.answer(index, &state.table, reply)
         }
     }
 }

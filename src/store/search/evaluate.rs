@@ -1,11 +1,12 @@
 //! Applies a query to documents. [`Evaluator`] decides whether one matches, and scores it. [`Seek`] skips those that cannot match.
 
 use super::Budget;
-use super::dictionary::Postings;
+use super::dictionary::{Postings, Term};
 use super::index::{Document, Index, Value};
 use super::query::{Node, Query, Word};
 use super::schema::FieldKind;
 use super::text::Pattern;
+use std::collections::BTreeSet;
 use std::ops::RangeBounds;
 
 /// The parameters of BM25.
@@ -31,8 +32,9 @@ impl Evaluator<'_> {
     #[inline]
     pub fn distance(self, probe: usize, slot: u32, budget: &mut Budget) -> Option<f32> {
         let probe = &self.query.probes[probe];
-        budget.spend(10 + probe.vector.len() / 3);
-        self.index.vectors(probe.field)?.distance(slot, &probe.vector)
+        budget.spend(probe.work());
+        let distance = self.index.vectors(probe.field)?.distance(slot, &probe.vector)?;
+        (distance <= probe.radius || self.query.is_legacy()).then_some(distance)
     }
 
     fn test(self, node: &Node, slot: u32, document: &Document, budget: &mut Budget) -> Option<f64> {
@@ -63,51 +65,69 @@ impl Evaluator<'_> {
                 budget.spend(30 * terms.len());
                 unscored(terms.iter().any(|term| tags.binary_search_by(|tag| tag[..].cmp(term)).is_ok()))
             }
-            Node::Stem { field, stem } => self.test_stem(*field, stem, slot, document, budget),
-            Node::Phrase { field, words } => self.test_phrase(*field, words, slot, document, budget),
-            Node::Pattern { field, pattern } => {
+            Node::Stem { field, stem, skips_stopword } => {
+                self.test_stem(*field, (stem, *skips_stopword), slot, document, budget)
+            }
+            Node::Phrase { field, words, skips_stopwords } => {
+                self.test_phrase(*field, (words, *skips_stopwords), slot, document, budget)
+            }
+            Node::Pattern { field, pattern, skips_stopwords } => {
                 let terms = document.values[*field].terms();
                 budget.spend(terms.iter().map(|term| pattern.cost(term.len())).sum());
-                let count = terms.iter().filter(|term| pattern.matches(term)).count();
+                let is_skipped = |term: &[u8]| *skips_stopwords && self.index.schema.is_stopword(term);
+                let count = terms.iter().filter(|term| pattern.matches(term) && !is_skipped(term)).count();
                 (0 < count).then(|| self.saturated(*field, count, document))
             }
-            Node::Near { probe, radius } => unscored(self.distance(*probe, slot, budget)? <= *radius),
+            Node::Near { probe } => {
+                unscored(self.distance(*probe, slot, budget)? <= self.query.probes[*probe].radius)
+            }
         }
     }
 
     fn test_stem(
         self,
         field: usize,
-        stem: &[u8],
+        (stem, skips_stopword): (&[u8], bool),
         slot: u32,
         document: &Document,
         budget: &mut Budget,
     ) -> Option<f64> {
         budget.spend(200);
         let postings = self.index.dictionary(field)?.postings(stem)?;
-        let count = *postings.get(&slot)?;
+        let mut count = *postings.get(&slot)? as usize;
+        if skips_stopword {
+            let terms = document.values[field].terms();
+            budget.spend(5 * terms.len());
+            count = count
+                .checked_sub(terms.iter().filter(|term| ***term == *stem).count())
+                .filter(|left| 0 < *left)?;
+        }
         let (all, containing) = (self.index.slots.len() as f64, postings.len() as f64);
-        Some(
-            ln(1.0 + (all - containing + 0.5) / (containing + 0.5))
-                * self.saturated(field, count as usize, document),
-        )
+        Some(ln(1.0 + (all - containing + 0.5) / (containing + 0.5)) * self.saturated(field, count, document))
     }
 
     fn test_phrase(
         self,
         field: usize,
-        words: &[Word],
+        (words, skips_stopwords): (&[Word], bool),
         slot: u32,
         document: &Document,
         budget: &mut Budget,
     ) -> Option<f64> {
-        let add =
-            |sum: f64, word: &Word| Some(sum + self.test_stem(field, &word.stem, slot, document, budget)?);
+        let add = |sum: f64, word: &Word| {
+            Some(sum + self.test_stem(field, (&word.stem, false), slot, document, budget)?)
+        };
         let score = words.iter().try_fold(0.0, add)?;
         let terms = document.values[field].terms();
         budget.spend(10 * terms.len());
-        let mut runs = terms.windows(words.len());
-        runs.any(|run| run.iter().zip(words).all(|(term, word)| **term == *word.text)).then_some(score)
+        let is_skipped = |term: &[u8]| skips_stopwords && self.index.schema.is_stopword(term);
+        let continues = |rest: &[Term]| {
+            let mut rest = rest.iter().filter(|term| !is_skipped(term));
+            words[1..].iter().all(|word| rest.next().is_some_and(|term| **term == *word.text))
+        };
+        (0..terms.len())
+            .any(|at| *terms[at] == *words[0].text && continues(&terms[at + 1..]))
+            .then_some(score)
     }
 
     /// The part of BM25 that grows with the occurrences in a document. Tags score nothing.
@@ -141,41 +161,76 @@ pub(super) enum Seek<'a> {
     Or(Vec<Seek<'a>>),
 }
 
+/// The posting lists that a seek has found, and those that it has looked for.
+#[derive(Default)]
+pub(super) struct SeekSize {
+    pub lists: usize,
+    lookups: usize,
+}
+
+impl SeekSize {
+    /// About how many nanoseconds it took to build the seek.
+    pub fn work(&self) -> usize {
+        200 * (self.lists + self.lookups)
+    }
+}
+
 impl<'a> Seek<'a> {
-    /// Also returns the number of its lists.
-    pub fn of(index: &'a Index, node: &'a Node) -> (Seek<'a>, usize) {
-        let mut lists = 0;
-        (Seek::build(index, node, &mut lists), lists)
+    pub fn of(index: &'a Index, node: &'a Node) -> (Seek<'a>, SeekSize) {
+        let mut size = SeekSize::default();
+        (Seek::build(index, node, &mut size), size)
     }
 
-    fn build(index: &'a Index, node: &'a Node, lists: &mut usize) -> Seek<'a> {
+    fn build(index: &'a Index, node: &'a Node, size: &mut SeekSize) -> Seek<'a> {
+        size.lookups += if let Node::Tags { tags, .. } = node { tags.len() } else { 1 };
         let postings = |field: &usize, stem: &[u8]| index.dictionary(*field)?.postings(stem);
-        let union = |lists: &mut usize, found: &mut dyn Iterator<Item = &'a Postings>| {
+        let union = |size: &mut SeekSize, found: &mut dyn Iterator<Item = &'a Postings>| {
             let found: Vec<_> = found.take(LISTS_MAX + 1).map(|list| Seek::List(list, None)).collect();
-            *lists += found.len();
+            size.lists += found.len();
             if found.len() <= LISTS_MAX { Seek::Or(found) } else { Seek::Any }
         };
         match node {
-            _ if 2 * LISTS_MAX < *lists => Seek::Any,
-            Node::And(nodes) => Seek::And(nodes.iter().map(|node| Seek::build(index, node, lists)).collect()),
-            Node::Or(nodes) => Seek::Or(nodes.iter().map(|node| Seek::build(index, node, lists)).collect()),
-            Node::Weighted(_, node) => Seek::build(index, node, lists),
+            _ if 2 * LISTS_MAX < size.lists => Seek::Any,
+            Node::And(nodes) => Seek::And(nodes.iter().map(|node| Seek::build(index, node, size)).collect()),
+            Node::Or(nodes) => Seek::Or(nodes.iter().map(|node| Seek::build(index, node, size)).collect()),
+            Node::Weighted(_, node) => Seek::build(index, node, size),
             Node::Tags { field, tags } if tags.len() <= LISTS_MAX => {
-                union(lists, &mut tags.iter().filter_map(|tag| postings(field, tag)))
+                union(size, &mut tags.iter().filter_map(|tag| postings(field, tag)))
             }
-            Node::Stem { field, stem } => union(lists, &mut postings(field, stem).into_iter()),
-            Node::Phrase { field, words } => {
+            Node::Stem { field, stem, .. } => union(size, &mut postings(field, stem).into_iter()),
+            Node::Phrase { field, words, .. } => {
                 let first = words.iter().take(8);
                 Seek::And(
-                    first.map(|word| union(lists, &mut postings(field, &word.stem).into_iter())).collect(),
+                    first.map(|word| union(size, &mut postings(field, &word.stem).into_iter())).collect(),
                 )
             }
-            Node::Pattern { field, pattern: Pattern::Prefix(prefix) } => union(
-                lists,
+            Node::Pattern { field, pattern: Pattern::Prefix(prefix), .. } => union(
+                size,
                 &mut index.dictionary(*field).into_iter().flat_map(|words| words.with_prefix(prefix)),
             ),
             _ => Seek::Any,
         }
+    }
+
+    /// The most documents that a scan visits, of `all`.
+    pub fn count_max(&self, all: usize) -> usize {
+        match self {
+            Seek::Any => all,
+            Seek::List(list, _) => list.len(),
+            Seek::And(seeks) => seeks.iter().map(|seek| seek.count_max(all)).min().unwrap_or(all),
+            Seek::Or(seeks) => seeks.iter().map(|seek| seek.count_max(all)).sum::<usize>().min(all),
+        }
+    }
+
+    /// Those of the slots that may match.
+    pub fn among(mut self, slots: BTreeSet<u32>) -> impl Iterator<Item = u32> {
+        let mut next = 0;
+        slots.into_iter().filter(move |slot| {
+            if next <= *slot {
+                next = self.next(*slot);
+            }
+            next == *slot
+        })
     }
 
     /// No slot from `from` up to the result matches. `from` must not fall between calls.

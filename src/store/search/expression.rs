@@ -1,8 +1,10 @@
 //! [`Expression`]: the arithmetic, comparisons and logic of `APPLY` and `FILTER` in `FT.AGGREGATE`.
 
-use super::arguments::{Parsed, choose, error, number_text, parse_number, quoted};
+use super::arguments::{Parsed, choose, error, parse_number, quoted};
+use super::cost::Meter;
 use super::dictionary::Term;
 use super::text::take_word;
+use super::tokens::unescape;
 use crate::error::CommandError;
 use std::cmp::Ordering;
 
@@ -10,41 +12,57 @@ const DEPTH_MAX: usize = 64;
 
 /// From the loosest to the tightest. Within a level, a longer symbol comes before its prefix.
 const OPERATORS: &[&[(&str, Binary)]] = &[
-    &[("||", |a, b| truth(a.is_true() || b.is_true()))],
-    &[("&&", |a, b| truth(a.is_true() && b.is_true()))],
+    &[("||", Binary::Logic(true))],
+    &[("&&", Binary::Logic(false))],
     &[
-        ("==", |a, b| compare(a, b, Ordering::is_eq)),
-        ("!=", |a, b| compare(a, b, Ordering::is_ne)),
-        ("<=", |a, b| compare(a, b, Ordering::is_le)),
-        (">=", |a, b| compare(a, b, Ordering::is_ge)),
-        ("<", |a, b| compare(a, b, Ordering::is_lt)),
-        (">", |a, b| compare(a, b, Ordering::is_gt)),
+        ("==", Binary::Compare(Ordering::is_eq)),
+        ("!=", Binary::Compare(Ordering::is_ne)),
+        ("<=", Binary::Compare(Ordering::is_le)),
+        (">=", Binary::Compare(Ordering::is_ge)),
+        ("<", Binary::Compare(Ordering::is_lt)),
+        (">", Binary::Compare(Ordering::is_gt)),
     ],
-    &[("+", |a, b| compute(a, b, |a, b| a + b)), ("-", |a, b| compute(a, b, |a, b| a - b))],
+    &[("+", Binary::Compute(|a, b| a + b)), ("-", Binary::Compute(|a, b| a - b))],
     &[
-        ("*", |a, b| compute(a, b, |a, b| a * b)),
-        ("/", |a, b| compute(a, b, |a, b| a / b)),
-        ("%", |a, b| compute(a, b, |a, b| a % b)),
+        ("*", Binary::Compute(|a, b| a * b)),
+        ("/", Binary::Compute(|a, b| a / b)),
+        ("%", Binary::Compute(|a, b| a % b)),
     ],
 ];
+/// The level of `OPERATORS` that `!` applies to: `!a == b` is `!(a == b)`.
+const COMPARISONS: usize = 2;
 /// Only functions that give the same bits on every system.
 const FUNCTIONS: &[(&str, Unary)] = &[
-    ("exists", |a| truth(!matches!(a, Cell::Null))),
-    ("abs", |a| compute(a, a, |a, _| a.abs())),
-    ("floor", |a| compute(a, a, |a, _| a.floor())),
-    ("ceil", |a| compute(a, a, |a, _| a.ceil())),
-    ("sqrt", |a| compute(a, a, |a, _| a.sqrt())),
+    ("exists", Unary::Exists),
+    ("abs", Unary::Compute(f64::abs)),
+    ("floor", Unary::Compute(f64::floor)),
+    ("ceil", Unary::Compute(f64::ceil)),
+    ("sqrt", Unary::Compute(f64::sqrt)),
 ];
 
-type Unary = fn(&Cell) -> Parsed<Cell>;
-type Binary = fn(&Cell, &Cell) -> Parsed<Cell>;
+#[derive(Clone, Copy)]
+enum Unary {
+    Exists,
+    Not,
+    Compute(fn(f64) -> f64),
+}
 
-/// A value in a row. Numbers sort before text, and text before missing values.
+#[derive(Clone, Copy)]
+enum Binary {
+    /// One operand with this truth value decides the result.
+    Logic(bool),
+    Compare(fn(Ordering) -> bool),
+    Compute(fn(f64, f64) -> f64),
+}
+
+/// A value in a row. The variants are in their sort order.
 #[derive(Clone, Debug)]
 pub(super) enum Cell {
+    /// A JSON null, or the key of the group of rows that lack a value. Unlike `Missing`, replies show it.
+    Nil,
     Number(f64),
     Text(Term),
-    Null,
+    Missing,
 }
 
 impl Cell {
@@ -52,17 +70,24 @@ impl Cell {
         match self {
             Cell::Number(number) => *number != 0.0,
             Cell::Text(text) => !text.is_empty(),
-            Cell::Null => false,
+            Cell::Nil | Cell::Missing => false,
         }
     }
 
-    pub fn number(&self) -> Parsed<Option<f64>> {
+    pub fn as_number(&self) -> Option<f64> {
         match self {
-            Cell::Number(number) => Ok(Some(*number)),
-            Cell::Text(text) => parse_number(text)
-                .map(Some)
-                .ok_or_else(|| error(format_args!("{} is not a number", quoted(text)))),
-            Cell::Null => Ok(None),
+            Cell::Number(number) => Some(*number),
+            Cell::Text(text) => parse_number(text),
+            Cell::Nil | Cell::Missing => None,
+        }
+    }
+
+    /// `None` if the value is missing, and an error if it is not a number.
+    pub fn number(&self) -> Parsed<Option<f64>> {
+        match (self, self.as_number()) {
+            (Cell::Text(text), None) => Err(error(format_args!("{} is not a number", quoted(text)))),
+            (Cell::Nil, _) => Err(error("nil is not a number; FILTER such rows out first")),
+            (_, number) => Ok(number),
         }
     }
 
@@ -71,79 +96,132 @@ impl Cell {
         Cell::Number(if number.is_nan() { f64::NAN.abs() } else { number + 0.0 })
     }
 
-    pub fn to_bytes(&self) -> Option<Vec<u8>> {
-        match self {
-            Cell::Number(number) => Some(number_text(*number).into_bytes()),
-            Cell::Text(text) => Some(text.to_vec()),
-            Cell::Null => None,
-        }
+    /// The bytes of a text.
+    pub fn size(&self) -> usize {
+        if let Cell::Text(text) = self { text.len() } else { 0 }
     }
 
     pub fn order(&self, other: &Cell) -> Ordering {
         match (self, other) {
             (Cell::Number(a), Cell::Number(b)) => a.total_cmp(b),
             (Cell::Text(a), Cell::Text(b)) => a.cmp(b),
-            (Cell::Null, Cell::Null) => Ordering::Equal,
-            (Cell::Number(_), _) | (_, Cell::Null) => Ordering::Less,
+            (Cell::Nil, Cell::Nil) | (Cell::Missing, Cell::Missing) => Ordering::Equal,
+            (Cell::Nil, _) | (Cell::Number(_), Cell::Text(_)) | (_, Cell::Missing) => Ordering::Less,
             _ => Ordering::Greater,
         }
     }
 }
 
-fn truth(is_true: bool) -> Parsed<Cell> {
-    Ok(Cell::Number(f64::from(u8::from(is_true))))
+fn truth(is_true: bool) -> Cell {
+    Cell::Number(f64::from(u8::from(is_true)))
 }
 
-fn compute(a: &Cell, b: &Cell, operation: fn(f64, f64) -> f64) -> Parsed<Cell> {
-    Ok(a.number()?.zip(b.number()?).map_or(Cell::Null, |(a, b)| Cell::of(operation(a, b))))
+impl Unary {
+    fn apply(self, a: &Cell, is_legacy: bool) -> Parsed<Cell> {
+        Ok(match self {
+            Unary::Exists => truth(!matches!(a, Cell::Missing)),
+            Unary::Not => truth(!a.is_true()),
+            Unary::Compute(function) if is_legacy => {
+                a.number()?.map(function).map_or(Cell::Missing, Cell::of)
+            }
+            Unary::Compute(function) => Cell::of(a.as_number().map_or(f64::NAN, function)),
+        })
+    }
 }
 
-/// A comparison with a missing value is false.
-fn compare(a: &Cell, b: &Cell, holds: fn(Ordering) -> bool) -> Parsed<Cell> {
-    match (a, b) {
-        (Cell::Text(a), Cell::Text(b)) => truth(holds(a.cmp(b))),
-        _ => truth(a.number()?.zip(b.number()?).and_then(|(a, b)| a.partial_cmp(&b)).is_some_and(holds)),
+impl Binary {
+    fn apply(self, a: &Cell, b: &Cell, is_legacy: bool) -> Parsed<Cell> {
+        let numbers = || -> Parsed<_> { Ok(a.number()?.zip(b.number()?)) };
+        let holds = match self {
+            Binary::Logic(decisive) => {
+                return Ok(truth(if a.is_true() == decisive { decisive } else { b.is_true() }));
+            }
+            Binary::Compute(operation) => {
+                return Ok(numbers()?.map_or(Cell::Missing, |(a, b)| Cell::of(operation(a, b))));
+            }
+            Binary::Compare(holds) => holds,
+        };
+        let is_equality = holds(Ordering::Less) == holds(Ordering::Greater);
+        let order = match (a, b) {
+            (Cell::Text(_), Cell::Text(_)) | (Cell::Nil, _) | (_, Cell::Nil) => Some(a.order(b)),
+            _ if is_legacy => numbers()?.and_then(|(a, b)| a.partial_cmp(&b)),
+            _ if is_equality && a.as_number().and(b.as_number()).is_none() => Some(a.order(b)),
+            // In Redis, NaN equals every number.
+            _ => numbers()?.map(|(a, b)| a.partial_cmp(&b).unwrap_or(Ordering::Equal)),
+        };
+        Ok(truth(order.is_some_and(holds)))
     }
 }
 
 /// Instructions for a stack, so that a long chain of operators needs no recursion.
-pub(super) struct Expression(Vec<Instruction>);
+pub(super) struct Expression {
+    program: Vec<Instruction>,
+    is_legacy: bool,
+}
 
 enum Instruction {
     Constant(Cell),
-    Cell(usize),
+    /// A position in the row, and its name.
+    Cell(usize, Box<[u8]>),
     Unary(Unary),
     Binary(Binary),
+    /// Goes on at `end` if the left operand of a logical operator decides it.
+    Shortcut {
+        decisive: bool,
+        end: usize,
+    },
 }
 
 impl Expression {
     /// `resolve` gives the position in a row of the value with a name.
-    pub fn parse(text: &[u8], resolve: &mut dyn FnMut(&[u8]) -> Parsed<usize>) -> Parsed<Expression> {
-        let mut parser = Parser { rest: text, resolve, program: Vec::new() };
+    pub fn parse(
+        text: &[u8],
+        is_legacy: bool,
+        resolve: &mut dyn FnMut(&[u8]) -> Parsed<usize>,
+    ) -> Parsed<Expression> {
+        let mut parser = Parser { rest: text, resolve, program: Vec::new(), is_legacy };
         parser.level(0, 0)?;
         if parser.rest.trim_ascii().is_empty() {
-            Ok(Expression(parser.program))
+            Ok(Expression { program: parser.program, is_legacy })
         } else {
             Err(parser.expected("an operator"))
         }
     }
 
+    /// The number of operands and operators.
     pub fn size(&self) -> usize {
-        self.0.len()
+        self.program.iter().filter(|instruction| !matches!(instruction, Instruction::Shortcut { .. })).count()
     }
 
-    pub fn evaluate(&self, row: &[Cell], stack: &mut Vec<Cell>) -> Parsed<Cell> {
+    pub fn evaluate(&self, row: &[Cell], stack: &mut Vec<Cell>, meter: &Meter) -> Parsed<Cell> {
         let pop = |stack: &mut Vec<Cell>| stack.pop().expect("an operator follows its operands");
-        for instruction in &self.0 {
+        let mut next = 0;
+        while let Some(instruction) = self.program.get(next) {
+            next += 1;
             let result = match instruction {
                 Instruction::Constant(cell) => cell.clone(),
-                Instruction::Cell(position) => row[*position].clone(),
-                Instruction::Unary(function) => function(&pop(stack))?,
+                Instruction::Cell(position, name) => {
+                    let is_tested = matches!(self.program.get(next), Some(Instruction::Unary(Unary::Exists)));
+                    if matches!(row[*position], Cell::Missing) && !is_tested && !self.is_legacy {
+                        return Err(error(format_args!(
+                            "Could not find the value of {} in a row; test it with exists() first",
+                            quoted(name)
+                        )));
+                    }
+                    row[*position].clone()
+                }
+                Instruction::Unary(function) => function.apply(&pop(stack), self.is_legacy)?,
                 Instruction::Binary(operator) => {
                     let right = pop(stack);
-                    operator(&pop(stack), &right)?
+                    operator.apply(&pop(stack), &right, self.is_legacy)?
+                }
+                Instruction::Shortcut { decisive, end } => {
+                    let is_true = pop(stack).is_true();
+                    next = if is_true == *decisive { *end } else { next };
+                    truth(is_true)
                 }
             };
+            meter.charge(100 + result.size())?;
             stack.push(result);
         }
         Ok(pop(stack))
@@ -154,6 +232,7 @@ struct Parser<'a, 'r> {
     rest: &'a [u8],
     resolve: &'r mut dyn FnMut(&[u8]) -> Parsed<usize>,
     program: Vec<Instruction>,
+    is_legacy: bool,
 }
 
 impl Parser<'_, '_> {
@@ -170,8 +249,18 @@ impl Parser<'_, '_> {
         let Some(operators) = OPERATORS.get(level) else { return self.operand(depth + 1) };
         self.level(level + 1, depth)?;
         while let Some((_, operator)) = operators.iter().find(|(symbol, _)| self.take(symbol)) {
+            let start = self.program.len();
+            if let Binary::Logic(decisive) = *operator
+                && !self.is_legacy
+            {
+                self.program.push(Instruction::Shortcut { decisive, end: 0 });
+            }
             self.level(level + 1, depth)?;
             self.program.push(Instruction::Binary(*operator));
+            let len = self.program.len();
+            if let Instruction::Shortcut { end, .. } = &mut self.program[start] {
+                *end = len;
+            }
         }
         Ok(())
     }
@@ -188,13 +277,14 @@ impl Parser<'_, '_> {
         let instruction = if self.take("(") {
             return self.enclosed(depth);
         } else if self.take("!") {
-            self.operand(depth + 1)?;
-            Instruction::Unary(|a| truth(!a.is_true()))
+            self.level(if self.is_legacy { OPERATORS.len() } else { COMPARISONS }, depth)?;
+            Instruction::Unary(Unary::Not)
         } else if self.take("-") {
             self.operand(depth + 1)?;
-            Instruction::Unary(|a| compute(a, a, |a, _| -a))
+            Instruction::Unary(Unary::Compute(|a| -a))
         } else if self.take("@") {
-            Instruction::Cell((self.resolve)(&take_word(&mut self.rest))?)
+            let name = take_word(&mut self.rest);
+            Instruction::Cell((self.resolve)(&name)?, name.into())
         } else if let Some(quote) = ["'", "\""].into_iter().find(|quote| self.take(quote)) {
             Instruction::Constant(self.string(quote.as_bytes()[0])?)
         } else if self.rest.first().is_some_and(u8::is_ascii_alphabetic) {
@@ -212,17 +302,15 @@ impl Parser<'_, '_> {
     }
 
     fn string(&mut self, quote: u8) -> Parsed<Cell> {
-        let mut text = Vec::new();
+        let start = self.rest;
         loop {
             match self.rest {
                 [byte, rest @ ..] if *byte == quote => {
+                    let text = unescape(&start[..start.len() - self.rest.len()], self.is_legacy);
                     self.rest = rest;
                     return Ok(Cell::Text(text.into()));
                 }
-                [b'\\', byte, rest @ ..] | [byte, rest @ ..] => {
-                    text.push(*byte);
-                    self.rest = rest;
-                }
+                [b'\\', _, rest @ ..] | [_, rest @ ..] => self.rest = rest,
                 [] => return Err(self.expected("a closing quote")),
             }
         }

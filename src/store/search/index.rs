@@ -3,6 +3,7 @@
 //! Each document has a *slot*, a small number that is reused. Slots depend on a replica's history, so no reply may depend on them.
 
 use super::Budget;
+use super::cost::Sizes;
 use super::dictionary::{Dictionary, Term};
 use super::schema::{FieldKind, Schema};
 use super::source::{Input, Source};
@@ -37,6 +38,7 @@ pub(super) struct Index {
     journal: VecDeque<u32>,
     /// The number of changes so far.
     pub version: u64,
+    pub sizes: Sizes,
 }
 
 pub(super) struct Document {
@@ -87,6 +89,7 @@ impl Index {
             next_bucket: 0,
             journal: VecDeque::new(),
             version: 0,
+            sizes: Sizes::default(),
         }
     }
 
@@ -174,6 +177,7 @@ impl Index {
         }
         let slot = self.slots.remove(key)?;
         let document = self.documents[slot as usize].take().expect("a key's slot has a document");
+        self.sizes.remove(&document.values);
         for (value, column) in document.values.iter().zip(&mut self.columns) {
             if let (Value::Terms { terms, .. }, Column::Terms(dictionary)) = (value, column) {
                 terms.iter().for_each(|term| dictionary.remove(slot, term));
@@ -214,7 +218,8 @@ impl Index {
             }
             _ => Value::Missing,
         };
-        let values = inputs.into_iter().zip(&mut self.columns).map(value).collect();
+        let values: Box<[Value]> = inputs.into_iter().zip(&mut self.columns).map(value).collect();
+        self.sizes.add(&values);
         self.slots.insert(key.clone(), slot);
         self.documents[slot as usize] = Some(Document { key, deadline, values });
         self.record_change(slot);

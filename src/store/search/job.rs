@@ -4,13 +4,21 @@
 //! the result of an exact job is that of a search made in one piece at the moment of `finish`.
 
 use super::Budget;
+use super::arguments::Parsed;
+use super::cost::{Meter, SHARE_MAX, WORK_PER_REPLY_BYTE};
 use super::dictionary::Term;
 use super::evaluate::{Evaluator, Seek};
 use super::graph::{BREADTH_MAX, BREADTH_MIN};
-use super::index::{Index, Key, Value};
+use super::index::{Index, Value};
 use super::query::Node;
-use super::request::{Order, Request};
-use super::text::lowercase;
+use super::request::{Order, Output, Request};
+use super::results::{Context, fold_case, write_page};
+use crate::error::Outcome;
+use crate::reply::Reply;
+use crate::resp::Op;
+use crate::resp::batch::Args;
+use crate::table::Table;
+use quorate_core::base::level;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
@@ -20,7 +28,11 @@ const SPARE_HITS: usize = 64;
 const GRAPH_COST: usize = 8000;
 
 pub(super) struct Job {
-    pub request: Request,
+    request: Parsed<Request>,
+    pub level: u64,
+    parse_work: u64,
+    /// The work of parsing and of an exact scan, once the job was admitted at this version of the index.
+    estimate: Option<(u64, u64)>,
     pub index_id: u64,
     /// The result must be equal on all replicas.
     pub is_exact: bool,
@@ -47,7 +59,7 @@ struct Progress {
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Hit {
     rank: Rank,
-    key: Key,
+    key: Rank,
     slot: u32,
 }
 
@@ -68,6 +80,10 @@ impl Rank {
         Rank::Number(if is_descending { !ordered } else { ordered })
     }
 
+    fn text(text: Term, is_descending: bool) -> Rank {
+        if is_descending { Rank::Descending(Reverse(text)) } else { Rank::Ascending(text) }
+    }
+
     fn of(evaluator: Evaluator<'_>, order: Order, slot: u32, score: f64, budget: &mut Budget) -> Rank {
         match order {
             Order::Score => Rank::number(score, true),
@@ -79,8 +95,9 @@ impl Rank {
                     Some(Value::Numbers(numbers)) => Rank::number(numbers[0], is_descending),
                     Some(Value::Terms { first, .. }) => {
                         budget.spend(if ignores_case { 50 + 5 * first.len() } else { 20 });
-                        let text = if ignores_case { lowercase(first).into() } else { first.clone() };
-                        if is_descending { Rank::Descending(Reverse(text)) } else { Rank::Ascending(text) }
+                        let text =
+                            if ignores_case { fold_case(first, evaluator.query) } else { first.clone() };
+                        Rank::text(text, is_descending)
                     }
                     _ => Rank::Missing,
                 }
@@ -90,54 +107,70 @@ impl Rank {
 }
 
 impl Job {
-    pub fn new(request: Request, index: &Index, is_exact: bool) -> Job {
-        Job { request, index_id: index.id, is_exact, progress: None }
+    /// `args` follow the index's name.
+    pub fn new(op: Op, args: Args<'_>, index: &Index, level: u64, is_exact: bool) -> Job {
+        let meter = Meter::default();
+        let request = Request::parse(op, args, &index.schema, level, &meter);
+        Job {
+            request,
+            level,
+            parse_work: meter.spent(),
+            estimate: None,
+            index_id: index.id,
+            is_exact,
+            progress: None,
+        }
+    }
+
+    /// What the job is expected to take from the work of its batch.
+    pub fn work(&self) -> u64 {
+        self.estimate.filter(|_| self.is_exact).map_or(self.parse_work, |(work, _)| work.min(SHARE_MAX))
     }
 
     pub fn hit_count(&self) -> usize {
         self.progress.as_ref().map_or(0, |progress| progress.hits.len())
     }
 
-    /// Returns true once all slots are tested.
+    /// Returns true once all slots are tested, or if the search is going to be refused.
     pub fn step(&mut self, index: &Index, budget: &mut Budget) -> bool {
-        let (request, is_exact) = (&self.request, self.is_exact);
-        let evaluator = Evaluator { index, query: &request.query };
-        let progress = self.progress.get_or_insert_with(|| Progress::begin(evaluator, is_exact, budget));
-        progress.catch_up(evaluator, request.order, request.wanted(), budget);
-        loop {
-            if !progress.scan(evaluator, request.order, request.wanted(), budget) {
-                return false;
-            }
-            if progress.cutoff.is_none() || request.wanted() <= progress.hits.len() {
+        if self.estimate.is_none_or(|(_, version)| version != index.version) {
+            let meter = Meter::default();
+            if self.admit(index, &meter).is_err() {
                 return true;
             }
-            // Too many of the best hits were deleted, or too few of the graph's candidates passed the filter.
-            *progress = Progress::exact(index);
+            self.estimate = Some((meter.spent(), index.version));
         }
+        let Ok(request) = &self.request else { return true };
+        let evaluator = Evaluator { index, query: &request.query };
+        let progress = self.progress.get_or_insert_with(|| Progress::begin(evaluator, self.is_exact, budget));
+        progress.advance(index, request, budget)
     }
 
-    /// The number of matches, and the slots of the wanted ones in their order.
-    pub fn finish(&mut self, index: &Index) -> (usize, Vec<u32>) {
-        let Request { query, order, .. } = &self.request;
-        // Every write changes all scores a little, because they depend on the frequencies of words.
-        if self.is_exact && query.is_scored && query.knn.is_none() && *order == Order::Score {
-            self.progress.take_if(|progress| progress.first_version != index.version);
+    fn admit(&self, index: &Index, meter: &Meter) -> Parsed<&Request> {
+        meter.add(self.parse_work as usize);
+        let request = self.request.as_ref().map_err(Clone::clone)?;
+        if !request.query.is_legacy() {
+            meter.admit(request, index)?;
         }
-        let budget = &mut Budget::unlimited();
-        self.step(index, budget);
-        let (Progress { total, hits, .. }, request) =
-            (self.progress.take().unwrap_or_default(), &self.request);
-        let mut hits: Vec<Hit> = hits.into_iter().take(request.wanted()).collect();
-        let Some(knn) = request.query.knn else { return (total, hits.iter().map(|hit| hit.slot).collect()) };
-        if request.order != (Order::Distance { probe: knn.probe, is_descending: false }) {
-            let evaluator = Evaluator { index, query: &request.query };
-            for hit in &mut hits {
-                let score = evaluator.score(hit.slot, budget).unwrap_or(0.0);
-                hit.rank = Rank::of(evaluator, request.order, hit.slot, score, budget);
+        Ok(request)
+    }
+
+    /// Does the rest of the search, and writes the reply.
+    pub fn answer(mut self, index: &Index, table: &Table, reply: &mut Reply<'_>) -> Outcome {
+        let (meter, progress) = (&Meter::default(), self.progress.take());
+        let outcome = self.admit(index, meter).and_then(|request| {
+            let (total, slots) = finish(progress, index, request, self.is_exact);
+            let context = Context { evaluator: Evaluator { index, query: &request.query }, table, meter };
+            match &request.output {
+                Output::Page(page) => write_page(reply, context, page, (total, &slots)),
+                Output::Pipeline(pipeline) => pipeline.run(reply, context, (total, &slots)),
             }
-            hits.sort_unstable();
+        });
+        // Other searches run on one replica only, and a graph may have spared them the scan.
+        if self.is_exact && level::METERING <= self.level {
+            reply.spent += (meter.spent().min(SHARE_MAX) / WORK_PER_REPLY_BYTE) as usize;
         }
-        (hits.len(), hits.iter().map(|hit| hit.slot).collect())
+        outcome
     }
 
     #[cfg(test)]
@@ -146,7 +179,51 @@ impl Job {
     }
 }
 
+/// The number of matches, and the slots of the wanted ones in their order.
+fn finish(
+    mut progress: Option<Progress>,
+    index: &Index,
+    request: &Request,
+    is_exact: bool,
+) -> (usize, Vec<u32>) {
+    let Request { query, order, .. } = request;
+    // Every write changes all scores a little, because they depend on the frequencies of words.
+    if is_exact && query.is_scored && query.knn.is_none() && *order == Order::Score {
+        progress.take_if(|progress| progress.first_version != index.version);
+    }
+    let (evaluator, budget) = (Evaluator { index, query }, &mut Budget::unlimited());
+    let mut progress = progress.unwrap_or_else(|| Progress::begin(evaluator, is_exact, budget));
+    progress.advance(index, request, budget);
+    let mut hits: Vec<Hit> = progress.hits.into_iter().take(request.wanted()).collect();
+    let Some(knn) = query.knn else { return (progress.total, hits.iter().map(|hit| hit.slot).collect()) };
+    if *order != (Order::Distance { probe: knn.probe, is_descending: false }) {
+        for hit in &mut hits {
+            let score = evaluator.score(hit.slot, budget).unwrap_or(0.0);
+            hit.rank = Rank::of(evaluator, *order, hit.slot, score, budget);
+        }
+        // Equal scores stay in the order of their distances.
+        hits.sort_by(|a, b| if *order == Order::Score { a.rank.cmp(&b.rank) } else { a.cmp(b) });
+    }
+    (hits.len(), hits.iter().map(|hit| hit.slot).collect())
+}
+
 impl Progress {
+    /// Returns true once all slots are tested.
+    fn advance(&mut self, index: &Index, request: &Request, budget: &mut Budget) -> bool {
+        let evaluator = Evaluator { index, query: &request.query };
+        self.catch_up(evaluator, request.order, request.wanted(), budget);
+        loop {
+            if !self.scan(evaluator, request.order, request.wanted(), budget) {
+                return false;
+            }
+            if self.cutoff.is_none() || request.wanted() <= self.hits.len() {
+                return true;
+            }
+            // Too many of the best hits were deleted, or too few of the graph's candidates passed the filter.
+            *self = Progress::exact(index);
+        }
+    }
+
     fn exact(index: &Index) -> Progress {
         Progress { first_version: index.version, version: index.version, ..Progress::default() }
     }
@@ -159,14 +236,20 @@ impl Progress {
         if let Some((slots, horizon)) = vectors.and_then(|vectors| vectors.candidates(&probe.vector, breadth))
         {
             budget.spend(GRAPH_COST * breadth);
-            progress.candidates = Some(slots);
+            progress.candidates = Some(match &query.root {
+                Node::All => slots,
+                root => Seek::of(index, root).0.among(slots.into_iter().collect()).collect(),
+            });
             progress.cutoff =
-                Some(Hit { rank: Rank::number(horizon.into(), false), key: Key::default(), slot: 0 });
+                Some(Hit { rank: Rank::number(horizon.into(), false), key: Rank::Number(0), slot: 0 });
         }
         progress
     }
 
     fn catch_up(&mut self, evaluator: Evaluator<'_>, order: Order, wanted: usize, budget: &mut Budget) {
+        if self.version == evaluator.index.version {
+            return;
+        }
         let Some(changed) = evaluator.index.changes_since(self.version) else {
             *self = Progress::exact(evaluator.index);
             return;
@@ -180,7 +263,9 @@ impl Progress {
             budget.spend(20 * self.hits.len());
             self.hits.retain(|hit| !changed.contains(&hit.slot));
         }
-        changed.into_iter().for_each(|slot| self.test(evaluator, order, wanted, slot, budget));
+        // The estimate of the work covers only what the seek lets through.
+        let seek = Seek::of(evaluator.index, &evaluator.query.root).0;
+        seek.among(changed).for_each(|slot| self.test(evaluator, order, wanted, slot, budget));
     }
 
     /// Tests at least one slot, so that a job advances whatever else has spent the budget. Returns true if none is left.
@@ -192,7 +277,9 @@ impl Progress {
                 return false;
             }
         }
-        let (mut seek, lists) = Seek::of(evaluator.index, &evaluator.query.root);
+        let (mut seek, size) = Seek::of(evaluator.index, &evaluator.query.root);
+        // Every step builds the seek again, which must not become most of the work.
+        let spent_min = budget.spent + size.work();
         loop {
             let slot = seek.next(self.cursor);
             if evaluator.index.slot_end() <= slot {
@@ -201,8 +288,8 @@ impl Progress {
             }
             self.cursor = slot + 1;
             self.test(evaluator, order, wanted, slot, budget);
-            budget.spend(4 * lists);
-            if budget.is_spent() {
+            budget.spend(4 * size.lists);
+            if budget.is_spent() && spent_min <= budget.spent {
                 return false;
             }
         }
@@ -246,13 +333,16 @@ impl Progress {
         let Some(rank) = rank.filter(|_| !self.mark(slot, true)) else { return };
         self.total += 1;
         if 0 < wanted && self.cutoff.as_ref().is_none_or(|cutoff| rank <= cutoff.rank) {
-            self.keep(evaluator.index, rank, slot, wanted, budget);
+            let Evaluator { index, query } = evaluator;
+            let key = index.document(slot).expect("the slot has matched").key.clone();
+            let is_reversed = matches!(order, Order::Field { is_descending: true, .. })
+                && query.knn.is_none()
+                && !query.is_legacy();
+            self.keep(Hit { rank, key: Rank::text(key, is_reversed), slot }, wanted, budget);
         }
     }
 
-    fn keep(&mut self, index: &Index, rank: Rank, slot: u32, wanted: usize, budget: &mut Budget) {
-        let key = index.document(slot).expect("the slot has matched").key.clone();
-        let hit = Hit { rank, key, slot };
+    fn keep(&mut self, hit: Hit, wanted: usize, budget: &mut Budget) {
         budget.spend(50);
         if self.cutoff.as_ref().is_none_or(|cutoff| hit < *cutoff) {
             budget.spend(300);

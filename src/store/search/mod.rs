@@ -5,13 +5,14 @@
 //! replies depend on the records alone. The exception is `graph`, which is never used where replicas compare replies.
 //!
 //! - An index: `schema`, `index`, `dictionary`, `vectors`, `graph`. `source` and `text` turn a record into its values.
-//! - A search: `request`, `parser`, `query`, `evaluate`, `job`, `results`. `aggregate` and `expression` add `FT.AGGREGATE`.
-//! - `prepare` lets the host run searches in bounded steps.
+//! - A search: `request`, `tokens`, `parser`, `query`, `evaluate`, `job`, `results`. `aggregate` and `expression` add `FT.AGGREGATE`.
+//! - `prepare` lets the host run searches in bounded steps, and `cost` limits their work.
 
 mod aggregate;
 mod arguments;
 mod changes;
 mod commands;
+mod cost;
 mod dictionary;
 mod evaluate;
 mod expression;
@@ -29,6 +30,7 @@ mod source;
 #[cfg(test)]
 mod tests;
 mod text;
+mod tokens;
 mod vectors;
 
 pub(crate) use changes::Changes;

@@ -11,13 +11,16 @@
 //! attributes     "=>" "{" ( $name ":" value [ ";" ] )... "}"
 //! ```
 
-use super::arguments::{Parsed, error, parse_count, parse_factor, parse_number, quoted, unsupported};
+use super::arguments::{Parsed, choose, error, parse_count, parse_factor, parse_number, quoted, unsupported};
+use super::cost::Meter;
 use super::query::{Knn, Node, Probe, Query, Word};
 use super::request::RESULTS_MAX;
-use super::schema::{FieldKind, Schema};
+use super::schema::{FieldKind, Schema, VectorOptions};
 use super::text::{Pattern, is_word_byte, lowercase, stem, take_word, words};
+use super::tokens::{IGNORED, bare_tag, binds_tightly, escape_dollars, number_length, term_length, unescape};
 use crate::error::CommandError;
-use std::collections::BTreeMap;
+use quorate_learn::distance::Metric;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Included, Unbounded};
 
 /// A document is tested against the whole query in one step, so these limit a step.
@@ -30,13 +33,13 @@ const PATTERN_BYTES_MAX: usize = 256;
 /// Limits the bytes that parameters and lists of fields can multiply.
 const TERM_BYTES_MAX: usize = 2 << 20;
 const DEPTH_MAX: usize = 128;
-/// Punctuation without a meaning, which separates words as it does in documents.
-const IGNORED: &[u8] = b",./!#&+?^`";
+const NOTHING: Node = Node::Or(Vec::new());
 
 /// The options of a command that affect how its query is read.
 #[derive(Default)]
 pub(super) struct Options<'a> {
     pub parameters: BTreeMap<&'a [u8], &'a [u8]>,
+    pub level: u64,
     pub is_verbatim: bool,
     pub keeps_stopwords: bool,
     pub is_dialect_2: bool,
@@ -45,36 +48,44 @@ pub(super) struct Options<'a> {
     pub fields: Option<Vec<&'a [u8]>>,
 }
 
-pub(super) fn parse(text: &[u8], schema: &Schema, options: &Options<'_>) -> Parsed<Query> {
-    let query = Query { root: Node::All, probes: Vec::new(), knn: None, is_scored: false };
+pub(super) fn parse(text: &[u8], schema: &Schema, options: &Options<'_>, meter: &Meter) -> Parsed<Query> {
+    let query =
+        Query { root: Node::All, probes: Vec::new(), knn: None, is_scored: false, level: options.level };
     let mut parser = Parser {
         text,
         rest: text,
         schema,
         options,
+        meter,
+        is_legacy: query.is_legacy(),
         query,
         clauses: 0,
         patterns: 0,
         tags: 0,
+        field_names: 0,
+        last_fields: None,
         term_bytes: 0,
         depth: 0,
     };
-    let fields: Vec<usize> = match &options.fields {
-        Some(names) => names.iter().map(|name| parser.field(name, Some("TEXT"))).collect::<Parsed<_>>()?,
-        None => {
-            let is_searched =
-                |at: &usize| schema.fields[*at].kind.name() == "TEXT" && !schema.fields[*at].has("NOINDEX");
-            (0..schema.fields.len()).filter(is_searched).collect()
-        }
-    };
+    let is_searched =
+        |at: &usize| schema.fields[*at].kind.name() == "TEXT" && !schema.fields[*at].has("NOINDEX");
+    let mut fields: Vec<usize> = (0..schema.fields.len()).filter(is_searched).collect();
+    if let Some(names) = options.fields.as_ref().filter(|names| parser.is_legacy || !names.is_empty()) {
+        fields = parser.text_fields(names, &fields)?;
+    }
     let root = parser.union(Scope { fields: &fields, is_named: false })?;
     if parser.take("=>") {
-        parser.knn()?;
+        parser.knn(!root.is_stopword && !matches!(root.node, Node::All))?;
     }
     if parser.peek().is_some() {
         return Err(parser.expected("the end of the query"));
     }
-    Ok(Query { root: if root.is_stopword { Node::Or(Vec::new()) } else { root.node }, ..parser.query })
+    let root = match root.is_stopword {
+        true if parser.query.knn.is_some() && !parser.is_legacy => Node::All,
+        true => NOTHING,
+        false => root.node,
+    };
+    Ok(Query { root, ..parser.query })
 }
 
 struct Parser<'a> {
@@ -82,10 +93,15 @@ struct Parser<'a> {
     rest: &'a [u8],
     schema: &'a Schema,
     options: &'a Options<'a>,
+    meter: &'a Meter,
+    is_legacy: bool,
     query: Query,
     clauses: usize,
     patterns: usize,
     tags: usize,
+    field_names: usize,
+    /// The length of `rest` after the latest `@field:text`, and its fields.
+    last_fields: Option<(usize, Vec<usize>)>,
     term_bytes: usize,
     depth: usize,
 }
@@ -169,11 +185,75 @@ impl<'a> Parser<'a> {
     /// The value of the parameter whose `$` was taken.
     fn parameter(&mut self) -> Parsed<&'a [u8]> {
         let name = self.name("a parameter's name")?;
-        let value = self.options.parameters.get(&name[..]).copied();
+        self.parameter_named(&name)
+    }
+
+    fn parameter_named(&mut self, name: &[u8]) -> Parsed<&'a [u8]> {
+        let value = self.options.parameters.get(name).copied();
         let value = value
-            .ok_or_else(|| error(format_args!("No such parameter {}; add it to PARAMS", quoted(&name))))?;
+            .ok_or_else(|| error(format_args!("No such parameter {}; add it to PARAMS", quoted(name))))?;
         self.count_bytes(value.len())?;
         Ok(value)
+    }
+
+    /// A parameter that stands for a word or a tag. It has the escapes of one.
+    fn term_parameter(&mut self) -> Parsed<Vec<u8>> {
+        let value = self.parameter()?;
+        Ok(if self.is_legacy { value.to_vec() } else { unescape(value, false) })
+    }
+
+    /// A word, a number, a parameter, or a quoted part of a pattern.
+    fn term(&mut self) -> Parsed<Vec<u8>> {
+        if self.take("$") {
+            return self.term_parameter();
+        }
+        if self.is_legacy {
+            return self.name("a clause");
+        }
+        if let Some(text) = self.quoted_text()? {
+            return Ok(unescape(text, false));
+        }
+        let (term, rest) = self.rest.split_at(term_length(self.rest));
+        self.rest = rest;
+        if term.is_empty() { Err(self.expected("a clause")) } else { Ok(unescape(term, false)) }
+    }
+
+    fn is_at_number(&self) -> bool {
+        !self.is_legacy && 0 < number_length(self.rest)
+    }
+
+    /// Skips white space and punctuation without a meaning.
+    fn peek_clause(&mut self) -> Option<u8> {
+        loop {
+            let byte = self.peek()?;
+            let is_stray = byte == b'\\' && !self.is_legacy && term_length(self.rest) == 0;
+            if !(IGNORED.contains(&byte) || is_stray) || self.is_at_number() {
+                return Some(byte);
+            }
+            self.rest = &self.rest[1..];
+        }
+    }
+
+    /// The text between quotes, with its backslashes, if a quote follows.
+    fn quoted_text(&mut self) -> Parsed<Option<&'a [u8]>> {
+        let Some(quote @ (b'"' | b'\'')) = self.peek() else { return Ok(None) };
+        self.rest = &self.rest[1..];
+        self.until_quote(quote).map(Some)
+    }
+
+    /// The pattern of `w'...'`, if one follows.
+    fn wildcard_text(&mut self) -> Parsed<Option<&'a [u8]>> {
+        self.peek();
+        if !matches!((self.rest, self.is_legacy), ([b'w' | b'W', b'\'', ..], _) | ([b'w', b'"', ..], false)) {
+            return Ok(None);
+        }
+        self.require_dialect_2(!self.is_legacy)?;
+        self.rest = &self.rest[1..];
+        let text = match self.quoted_text()?.unwrap_or_default() {
+            [b'$', name @ ..] if !self.is_legacy => self.parameter_named(name)?,
+            text => text,
+        };
+        within(text.len(), PATTERN_BYTES_MAX, "bytes in a pattern").map(|()| Some(text))
     }
 
     /// A number, a name, or a parameter that stands for one.
@@ -214,6 +294,7 @@ impl<'a> Parser<'a> {
 
     fn count_bytes(&mut self, bytes: usize) -> Parsed<()> {
         self.term_bytes += bytes;
+        self.meter.add(32 * bytes.min(TERM_BYTES_MAX));
         within(self.term_bytes, TERM_BYTES_MAX, "bytes of terms and parameters")
     }
 
@@ -224,16 +305,18 @@ impl<'a> Parser<'a> {
 
     fn count_clauses(&mut self, count: usize) -> Parsed<()> {
         self.clauses += count;
+        self.meter.add(1000 * count.min(CLAUSES_MAX));
         within(self.clauses, CLAUSES_MAX, "clauses")
     }
 
-    /// The position of a field that can be searched, which must be of this kind.
+    /// The position of a field, which must be of this kind.
     fn field(&self, name: &[u8], kind: Option<&str>) -> Parsed<usize> {
+        self.meter.add(4 * self.schema.fields.len());
         let unknown = || error(format_args!("Unknown field {}; FT.INFO lists the fields", quoted(name)));
         let at = self.schema.position(name).ok_or_else(unknown)?;
         let (field, name) = (&self.schema.fields[at], quoted(name));
         match kind {
-            _ if field.has("NOINDEX") => {
+            _ if self.is_legacy && field.has("NOINDEX") => {
                 Err(error(format_args!("the field {name} has NOINDEX, and cannot be searched")))
             }
             Some(kind) if kind != field.kind.name() => Err(error(format_args!(
@@ -242,6 +325,21 @@ impl<'a> Parser<'a> {
             ))),
             _ => Ok(at),
         }
+    }
+
+    /// Those of the named fields that are in `scope`, which is sorted.
+    fn text_fields(&self, names: &[impl AsRef<[u8]>], scope: &[usize]) -> Parsed<Vec<usize>> {
+        let fields = names.iter().map(|name| self.field(name.as_ref(), Some("TEXT")));
+        if self.is_legacy {
+            return fields.collect();
+        }
+        let fields: BTreeSet<usize> = fields.collect::<Parsed<_>>()?;
+        Ok(fields.into_iter().filter(|field| scope.binary_search(field).is_ok()).collect())
+    }
+
+    /// A clause on a `NOINDEX` field matches nothing.
+    fn if_indexed(&self, field: usize, node: Node) -> Node {
+        if self.schema.fields[field].has("NOINDEX") { NOTHING } else { node }
     }
 
     /// Dialect 1, which Redis assumes by default, gives operators another precedence.
@@ -257,8 +355,25 @@ impl<'a> Parser<'a> {
 impl Parser<'_> {
     fn union(&mut self, scope: Scope<'_>) -> Parsed<Clause> {
         let (mut clauses, mut has_intersection) = (Vec::new(), false);
+        let names_before = self.field_names;
+        let mut narrowed: Option<Vec<usize>> = None;
         while clauses.is_empty() || self.take("|") {
-            let operands = self.intersection(scope)?;
+            let scope = Scope { fields: narrowed.as_deref().unwrap_or(scope.fields), ..scope };
+            // In Redis, a field after three or more alternatives without one applies to them all.
+            let ends_at_field = !self.is_legacy && 2 <= clauses.len() && self.field_names == names_before;
+            let mut operands = self.intersection(scope, ends_at_field)?;
+            if self.peek() == Some(b'@') {
+                self.require_dialect_2(has_intersection || 1 < operands.len())?;
+                clauses.push(join(operands, Node::And));
+                operands = vec![join(std::mem::take(&mut clauses), Node::Or)];
+                operands.extend(self.intersection(scope, false)?);
+            }
+            // In dialect 1 the fields of a clause also cover the alternatives that follow it.
+            let carries = !self.is_legacy && !self.options.is_dialect_2;
+            if let Some((_, fields)) = self.last_fields.take_if(|(end, _)| carries && *end == self.rest.len())
+            {
+                narrowed = Some(fields);
+            }
             has_intersection |= 1 < operands.len();
             clauses.push(join(operands, Node::And));
         }
@@ -266,16 +381,19 @@ impl Parser<'_> {
         Ok(join(clauses, Node::Or))
     }
 
-    fn intersection(&mut self, scope: Scope<'_>) -> Parsed<Vec<Clause>> {
-        let mut clauses = Vec::new();
+    fn intersection(&mut self, scope: Scope<'_>, ends_at_field: bool) -> Parsed<Vec<Clause>> {
+        let (mut clauses, names_before) = (Vec::new(), self.field_names);
         loop {
-            // An apostrophe directly after a word opens no quote.
-            while !clauses.is_empty() && self.take_adjacent("'") {}
-            while self.peek().is_some_and(|byte| IGNORED.contains(&byte)) {
-                self.rest = &self.rest[1..];
-            }
-            if matches!(self.peek(), None | Some(b')' | b'|' | b'=')) {
+            while self.is_legacy && !clauses.is_empty() && self.take_adjacent("'") {}
+            if matches!(self.peek_clause(), None | Some(b')' | b'|' | b'=')) {
                 return if clauses.is_empty() { Err(self.expected("a clause")) } else { Ok(clauses) };
+            }
+            if ends_at_field
+                && !clauses.is_empty()
+                && self.field_names == names_before
+                && self.peek() == Some(b'@')
+            {
+                return Ok(clauses);
             }
             clauses.push(self.unary(scope)?);
         }
@@ -285,19 +403,39 @@ impl Parser<'_> {
         self.depth += 1;
         within(self.depth, DEPTH_MAX, "levels of nesting")?;
         self.count_clauses(1)?;
-        let clause = if let Some(sign @ (b'-' | b'~')) = self.peek() {
+        let clause = if let Some(sign @ (b'-' | b'~')) = self.peek()
+            && !self.is_at_number()
+        {
             self.rest = &self.rest[1..];
-            let Clause { node, is_stopword } = self.unary(scope)?;
-            let is_followed = !matches!(self.peek(), None | Some(b')' | b'='));
-            self.require_dialect_2(is_followed && matches!(node, Node::Stem { .. } | Node::Phrase { .. }))?;
+            let Clause { node, is_stopword } = self.operand(scope)?;
+            let next = self.peek();
+            // In dialect 1 the operator covers all that follows, up to one that binds no tighter.
+            let is_ambiguous = matches!(node, Node::Stem { .. } | Node::Phrase { .. })
+                || (!self.is_legacy && (self.is_at_number() || (next != Some(sign) && next != Some(b'~'))));
+            self.require_dialect_2(is_ambiguous && !matches!(next, None | Some(b')' | b'=')))?;
             let operator = if sign == b'-' { Node::Not } else { Node::Optional };
             Clause { node: operator(Box::new(node)), is_stopword }
         } else {
             let Clause { node, is_stopword } = self.primary(scope)?;
+            // An apostrophe directly after a word opens no quote.
+            while !self.is_legacy && self.take_adjacent("'") {}
             Clause { node: self.attributes(node)?, is_stopword }
         };
         self.depth -= 1;
         Ok(clause)
+    }
+
+    /// What `-`, `~` or `@field:` applies to.
+    fn operand(&mut self, scope: Scope<'_>) -> Parsed<Clause> {
+        let mut clauses = vec![self.unary(scope)?];
+        while !self.is_legacy
+            && self.peek_clause().is_some()
+            && self.options.is_dialect_2
+            && binds_tightly(self.rest)
+        {
+            clauses.push(self.unary(scope)?);
+        }
+        Ok(join(clauses, Node::And))
     }
 
     fn primary(&mut self, scope: Scope<'_>) -> Parsed<Clause> {
@@ -309,21 +447,27 @@ impl Parser<'_> {
             self.expect("@")?;
             let name = self.name("a field")?;
             self.expect(")")?;
-            Ok(Node::Missing { field: self.field(&name, None)? }.into())
+            let field = self.field(&name, None)?;
+            Ok(self.if_indexed(field, Node::Missing { field }).into())
         } else if self.peek() != Some(b'@') {
             self.text_clause(scope)
         } else if scope.is_named {
             Err(self.expected("a word, because this clause already has a field"))
         } else {
-            self.field_clause().map(Clause::from)
+            self.field_clause(scope).map(Clause::from)
         }
     }
 
-    fn field_clause(&mut self) -> Parsed<Node> {
+    fn field_clause(&mut self, scope: Scope<'_>) -> Parsed<Node> {
         self.expect("@")?;
         let mut names = vec![self.name("a field")?];
+        self.field_names += 1;
         while self.take_adjacent("|") {
             names.push(self.name("a field")?);
+            if !self.is_legacy {
+                self.field_names += 1;
+                within(self.field_names, CLAUSES_MAX, "names in lists of fields")?;
+            }
         }
         if names.len() == 1 && self.peek() != Some(b':') {
             return self.comparison(&names[0]);
@@ -337,13 +481,13 @@ impl Parser<'_> {
             self.expect("]")?;
             return Ok(node);
         }
-        let fields: Vec<usize> =
-            names.iter().map(|name| self.field(name, Some("TEXT"))).collect::<Parsed<_>>()?;
+        let fields = self.text_fields(&names, scope.fields)?;
         let is_enclosed = self.peek() == Some(b'(');
         // Stop words count here: leaving out the whole clause would match documents that the client meant to exclude.
-        let node = self.unary(Scope { fields: &fields, is_named: true })?.node;
+        let node = self.operand(Scope { fields: &fields, is_named: true })?.node;
         let is_followed = self.peek().is_some_and(|byte| is_word_byte(byte) || b"|\"".contains(&byte));
         self.require_dialect_2(is_followed && !is_enclosed)?;
+        self.last_fields = Some((self.rest.len(), fields));
         Ok(node)
     }
 
@@ -369,18 +513,25 @@ impl Parser<'_> {
         for (name, value) in self.attribute_list()? {
             match (&name[..], &node) {
                 (b"WEIGHT", _) => weight = Some(parse_factor("$WEIGHT", &value)?),
-                (b"YIELD_DISTANCE_AS", Node::Near { probe, .. }) => self.name_probe(*probe, value)?,
+                (b"YIELD_DISTANCE_AS", Node::Near { probe }) => self.name_probe(*probe, value)?,
                 // Range queries are exact.
-                (b"EPSILON", Node::Near { .. }) => _ = parse_factor("$EPSILON", &value)?,
+                (b"EPSILON", Node::Near { probe }) => {
+                    let is_positive = 0.0 < parse_factor("$EPSILON", &value)?;
+                    self.require(
+                        is_positive && self.vector_options(*probe).is_hnsw,
+                        "$EPSILON needs an HNSW field and a value above 0; leave it out",
+                    )?;
+                }
                 _ => {
                     let known = "$WEIGHT, or after a vector range $YIELD_DISTANCE_AS and $EPSILON";
                     return Err(unsupported("the attribute", &name, known));
                 }
             }
         }
-        Ok(match weight {
-            Some(weight) => Node::Weighted(weight, Box::new(node)),
-            None => node,
+        Ok(match (weight, node) {
+            (Some(weight), Node::Weighted(_, node)) if !self.is_legacy => Node::Weighted(weight, node),
+            (Some(weight), node) => Node::Weighted(weight, Box::new(node)),
+            (None, node) => node,
         })
     }
 }
@@ -388,26 +539,35 @@ impl Parser<'_> {
 /// Words and tags.
 impl Parser<'_> {
     fn text_clause(&mut self, scope: Scope<'_>) -> Parsed<Clause> {
-        if self.take("w'") {
-            let text = lowercase(self.pattern_text()?);
+        if let Some(text) = self.wildcard_text()? {
+            let text = lowercase(text);
             return self.pattern(scope, Pattern::wildcard(&text), text.len());
         }
-        if let Some(quote @ (b'"' | b'\'')) = self.peek() {
-            self.rest = &self.rest[1..];
-            let text = self.until_quote(quote)?;
-            return self.phrase(scope, words(text).collect()).map(Clause::from);
+        self.require_dialect_2(!self.is_legacy && self.rest.starts_with(b"'"))?;
+        if let Some(text) = self.quoted_text()? {
+            if self.is_legacy {
+                return self.phrase(scope, words(text).collect()).map(Clause::from);
+            }
+            if self.take_adjacent("*") {
+                return self.pattern(scope, Pattern::Prefix(lowercase(&unescape(text, false))), text.len());
+            }
+            return self
+                .phrase(scope, words(&escape_dollars(text)).take(CLAUSES_MAX + 1).collect())
+                .map(Clause::from);
         }
         let distance = (0..3).take_while(|_| self.take_adjacent("%")).count();
         let is_suffix = distance == 0 && self.take_adjacent("*");
-        if is_suffix && !self.rest.first().is_some_and(|byte| is_word_byte(*byte) || *byte == b'$') {
+        let begins_term =
+            |byte: &u8| is_word_byte(*byte) || *byte == b'$' || (!self.is_legacy && b"'\"".contains(byte));
+        if is_suffix && !self.rest.first().is_some_and(begins_term) && !self.is_at_number() {
             return if scope.is_named {
                 self.pattern(scope, Pattern::Prefix(Vec::new()), 0)
             } else {
                 Ok(Node::All.into())
             };
         }
-        let word =
-            if self.take("$") { lowercase(self.parameter()?) } else { lowercase(&self.name("a clause")?) };
+        let is_parameter = self.peek() == Some(b'$');
+        let word = lowercase(&self.term()?);
         let len = word.len();
         if 0 < distance {
             (0..distance).try_for_each(|_| self.expect("%"))?;
@@ -419,18 +579,12 @@ impl Parser<'_> {
             );
         }
         match (is_suffix, self.take_adjacent("*")) {
-            (false, false) => self.word(scope, word),
+            (false, false) => self.word(scope, word, is_parameter),
             (_, true) if self.rest.first().is_some_and(|byte| is_word_byte(*byte)) => {
                 Err(self.expected("'*' only at the ends of a word; use w'...'"))
             }
             (is_suffix, is_prefix) => self.pattern(scope, affix(word, is_suffix, is_prefix)?, len),
         }
-    }
-
-    fn pattern_text(&mut self) -> Parsed<&[u8]> {
-        let text = self.until_quote(b'\'')?;
-        within(text.len(), PATTERN_BYTES_MAX, "bytes in a pattern")?;
-        Ok(text)
     }
 
     /// One node of about `bytes` for each field in scope.
@@ -441,15 +595,28 @@ impl Parser<'_> {
         Ok(one_or(scope.fields.iter().map(|field| node(*field)).collect(), Node::Or))
     }
 
-    fn word(&mut self, scope: Scope<'_>, word: Vec<u8>) -> Parsed<Clause> {
-        let schema = self.schema;
-        let is_stopword = !self.options.keeps_stopwords && schema.is_stopword(&word);
-        let node = if self.options.is_verbatim {
+    /// Whether the stop words of documents are invisible, as in Redis. A clause that names its field sees them, because
+    /// libraries keep names in text fields, and a user may be called `will`.
+    fn hides_stopwords(&self, scope: Scope<'_>) -> bool {
+        !self.is_legacy && !scope.is_named
+    }
+
+    fn word(&mut self, scope: Scope<'_>, word: Vec<u8>, is_parameter: bool) -> Parsed<Clause> {
+        let (schema, is_legacy) = (self.schema, self.is_legacy);
+        let is_listed = schema.is_stopword(&word);
+        let is_stopword = is_listed && !self.options.keeps_stopwords && (is_legacy || !is_parameter);
+        let node = if is_listed && self.hides_stopwords(scope) {
+            Ok(NOTHING)
+        } else if self.options.is_verbatim {
             self.phrase(scope, vec![word])
         } else {
-            self.in_each(scope, word.len(), |field| Node::Stem {
-                field,
-                stem: stem(schema.stemming(field), &word),
+            self.in_each(scope, word.len(), |field| {
+                let stem = stem(schema.stemming(field), &word);
+                Node::Stem {
+                    field,
+                    skips_stopword: !is_legacy && !is_listed && schema.is_stopword(&stem),
+                    stem,
+                }
             })
         };
         Ok(Clause { node: node?, is_stopword })
@@ -461,17 +628,22 @@ impl Parser<'_> {
         }
         self.count_clauses((texts.len() - 1) * scope.fields.len())?;
         let schema = self.schema;
+        let skips_stopwords = !self.is_legacy && !texts.iter().any(|text| schema.is_stopword(text));
         let word =
             |field, text: &Vec<u8>| Word { text: text.clone(), stem: stem(schema.stemming(field), text) };
         self.in_each(scope, texts.iter().map(Vec::len).sum(), |field| Node::Phrase {
             field,
             words: texts.iter().map(|text| word(field, text)).collect(),
+            skips_stopwords,
         })
     }
 
     fn pattern(&mut self, scope: Scope<'_>, pattern: Pattern, bytes: usize) -> Parsed<Clause> {
         self.count_pattern()?;
-        self.in_each(scope, bytes, |field| Node::Pattern { field, pattern: pattern.clone() })
+        // `@f:will*` finds the name `will`, but `@f:th*` does not find `the`.
+        let names_stopword = matches!(&pattern, Pattern::Prefix(word) | Pattern::Suffix(word) if word.is_empty() || self.schema.is_stopword(word));
+        let skips_stopwords = if names_stopword { self.hides_stopwords(scope) } else { !self.is_legacy };
+        self.in_each(scope, bytes, |field| Node::Pattern { field, pattern: pattern.clone(), skips_stopwords })
             .map(Clause::from)
     }
 
@@ -482,7 +654,7 @@ impl Parser<'_> {
                 Tag::Exact(tag) => tags.push(tag),
                 Tag::Pattern(pattern) => {
                     self.count_pattern()?;
-                    nodes.push(Node::Pattern { field, pattern });
+                    nodes.push(Node::Pattern { field, pattern, skips_stopwords: false });
                 }
             }
             self.tags += 1;
@@ -492,32 +664,51 @@ impl Parser<'_> {
             }
         }
         self.expect("}")?;
+        // Dialect 1 reads a word after `} |` as one more tag.
+        let next =
+            self.rest.trim_ascii_start().strip_prefix(b"|").and_then(|rest| rest.trim_ascii_start().first());
+        self.require_dialect_2(
+            !self.is_legacy && next.is_some_and(|byte| is_word_byte(*byte) || *byte == b'*'),
+        )?;
         tags.sort_unstable();
         nodes.extend((!tags.is_empty()).then_some(Node::Tags { field, tags }));
-        Ok(one_or(nodes, Node::Or))
+        Ok(self.if_indexed(field, one_or(nodes, Node::Or)))
     }
 
     fn tag(&mut self, field: usize) -> Parsed<Tag> {
-        let field = &self.schema.fields[field];
-        if self.take("$") {
-            return Ok(Tag::Exact(field.normalize_tag(self.parameter()?)));
-        }
-        if self.take("w'") {
-            return Ok(Tag::Pattern(Pattern::wildcard(&field.normalize_tag(self.pattern_text()?))));
-        }
-        if let Some(quote @ (b'"' | b'\'')) = self.peek() {
-            self.rest = &self.rest[1..];
-            return Ok(Tag::Exact(field.normalize_tag(&unescape(self.until_quote(quote)?))));
+        let (field, is_legacy) = (&self.schema.fields[field], self.is_legacy);
+        let normalize = |tag: &[u8]| match field.has("CASESENSITIVE") {
+            _ if is_legacy => field.normalize_tag(tag),
+            true => tag.to_vec(),
+            false => lowercase(tag),
+        };
+        if let Some(text) = self.wildcard_text()? {
+            return Ok(Tag::Pattern(Pattern::wildcard(&normalize(text))));
         }
         let is_suffix = self.take("*");
-        let len = self.length_before(b"*|{}").filter(|len| 0 < *len || is_suffix);
-        let (text, rest) = self.rest.split_at(len.ok_or_else(|| self.expected("a tag and '}'"))?);
-        self.rest = rest;
-        let tag = field.normalize_tag(&unescape(text));
-        match (is_suffix, self.take("*")) {
+        let is_bare = (is_suffix && is_legacy) || !matches!(self.peek(), Some(b'$' | b'"' | b'\''));
+        let tag = normalize(&if is_bare {
+            self.bare_tag(is_suffix)?
+        } else if self.take("$") {
+            self.term_parameter()?
+        } else {
+            unescape(self.quoted_text()?.unwrap_or_default(), is_legacy)
+        });
+        match (is_suffix, (is_bare || !is_legacy) && self.take("*")) {
             (false, false) => Ok(Tag::Exact(tag)),
             (is_suffix, is_prefix) => affix(tag, is_suffix, is_prefix).map(Tag::Pattern),
         }
+    }
+
+    fn bare_tag(&mut self, may_be_empty: bool) -> Parsed<Vec<u8>> {
+        let len = self.length_before(b"*|{}").filter(|len| 0 < *len || may_be_empty);
+        let (text, rest) = self.rest.split_at(len.ok_or_else(|| self.expected("a tag and '}'"))?);
+        let tag = if self.is_legacy { Ok(unescape(text, true)) } else { bare_tag(text) };
+        let tag = tag.map_err(|byte| {
+            self.expected(&format!("a backslash before {}, or quotes around the tag", quoted(&[byte])))
+        })?;
+        self.rest = rest;
+        Ok(tag)
     }
 }
 
@@ -536,14 +727,6 @@ fn affix(text: Vec<u8>, is_suffix: bool, is_prefix: bool) -> Parsed<Pattern> {
     }
 }
 
-fn unescape(text: &[u8]) -> Vec<u8> {
-    let mut bytes = text.iter().copied();
-    std::iter::from_fn(|| {
-        bytes.next().map(|byte| if byte == b'\\' { bytes.next().unwrap_or(byte) } else { byte })
-    })
-    .collect()
-}
-
 /// Numbers and vectors.
 impl Parser<'_> {
     fn comparison(&mut self, name: &[u8]) -> Parsed<Node> {
@@ -557,7 +740,7 @@ impl Parser<'_> {
             ">" => (Excluded(number), Unbounded),
             _ => (Included(number), Included(number)),
         };
-        let node = Node::Numeric { field, range };
+        let node = self.if_indexed(field, Node::Numeric { field, range });
         Ok(if operator == "!=" { Node::Not(Box::new(node)) } else { node })
     }
 
@@ -570,27 +753,45 @@ impl Parser<'_> {
         let min = bound(self)?;
         self.take(",");
         let max = if self.peek() == Some(b']') && matches!(min, Included(_)) { min } else { bound(self)? };
-        Ok(Node::Numeric { field, range: (min, max) })
+        Ok(self.if_indexed(field, Node::Numeric { field, range: (min, max) }))
     }
 
     fn near(&mut self, name: &[u8]) -> Parsed<Node> {
         let radius = self.number()? as f32;
-        Ok(Node::Near { probe: self.probe(name)?.0, radius })
+        let probe = self.probe(name, radius)?;
+        // Only an inner product gives negative distances.
+        let is_possible = 0.0 <= radius || self.vector_options(probe).metric.1 == Metric::InnerProduct;
+        self.require(is_possible, &format!("negative radius ({radius}) in VECTOR_RANGE; use 0 or more"))?;
+        Ok(Node::Near { probe })
     }
 
-    /// Takes `$vector`. Returns the new probe and its field's `EF_RUNTIME`.
-    fn probe(&mut self, name: &[u8]) -> Parsed<(usize, usize)> {
-        let field = self.field(name, Some("VECTOR"))?;
-        let FieldKind::Vector(options) = self.schema.fields[field].kind else {
+    /// Refuses an option that cannot have an effect.
+    fn require(&self, holds: bool, text: &str) -> Parsed<()> {
+        if holds || self.is_legacy { Ok(()) } else { Err(error(text)) }
+    }
+
+    fn vector_options(&self, probe: usize) -> VectorOptions {
+        let FieldKind::Vector(options) = self.schema.fields[self.query.probes[probe].field].kind else {
             unreachable!("its kind is VECTOR")
         };
+        options
+    }
+
+    /// Takes `$vector`, and returns the new probe.
+    fn probe(&mut self, name: &[u8], radius: f32) -> Parsed<usize> {
+        let (field, probe) = (self.field(name, Some("VECTOR"))?, self.query.probes.len());
+        self.require(
+            !self.schema.fields[field].has("NOINDEX"),
+            "a vector field with NOINDEX cannot be searched",
+        )?;
+        self.query.probes.push(Probe { field, vector: Vec::new(), name: None, radius });
         self.expect("$")?;
-        let vector = options
+        self.query.probes[probe].vector = self
+            .vector_options(probe)
             .decode(self.parameter()?)
             .map_err(|cause| error(format_args!("in the query, {cause}")))?;
-        self.query.probes.push(Probe { field, vector, name: None });
         within(self.query.probes.len(), PROBES_MAX, "vectors")?;
-        Ok((self.query.probes.len() - 1, options.ef_runtime))
+        Ok(probe)
     }
 
     fn name_probe(&mut self, probe: usize, name: Vec<u8>) -> Parsed<()> {
@@ -604,13 +805,14 @@ impl Parser<'_> {
         Ok(())
     }
 
-    fn knn(&mut self) -> Parsed<()> {
+    fn knn(&mut self, has_filter: bool) -> Parsed<()> {
         self.expect("[")?;
         self.expect("KNN")?;
         let k = parse_count("the K of KNN", self.value("the number of neighbours")?, 0, RESULTS_MAX)?;
         self.expect("@")?;
         let field = self.name("a field")?;
-        let (probe, mut ef_runtime) = self.probe(&field)?;
+        let probe = self.probe(&field, f32::INFINITY)?;
+        let VectorOptions { is_hnsw, mut ef_runtime, .. } = self.vector_options(probe);
         let mut options = Vec::new();
         while !self.take("]") {
             let name = self.name("an option or ']'")?.to_ascii_uppercase();
@@ -618,14 +820,36 @@ impl Parser<'_> {
         }
         options.extend(self.attribute_list()?);
         let mut distance_name = [&b"__"[..], &field, b"_score"].concat();
+        let (mut given, mut is_exhaustive) = (BTreeSet::new(), false);
         for (name, value) in options {
+            let is_first =
+                given.insert(if name == b"YIELD_DISTANCE_AS" { b"AS".to_vec() } else { name.clone() });
+            self.require(is_first, &format!("the KNN option {} is given twice", quoted(&name)))?;
             match &name[..] {
                 b"AS" | b"YIELD_DISTANCE_AS" => distance_name = value,
                 b"EF_RUNTIME" => ef_runtime = parse_count("EF_RUNTIME", &value, 1, 1 << 20)?,
-                // They tell Redis how to combine the filter with the graph, and do not change what is asked for.
-                b"HYBRID_POLICY" | b"BATCH_SIZE" => {}
+                b"HYBRID_POLICY" | b"BATCH_SIZE" if self.is_legacy => {}
+                b"HYBRID_POLICY" => {
+                    is_exhaustive =
+                        choose("the HYBRID_POLICY", &value, &[("BATCHES", false), ("ADHOC_BF", true)])?.1
+                }
+                // It tunes how Redis reads the graph, and does not change what is asked for.
+                b"BATCH_SIZE" => _ = parse_count("BATCH_SIZE", &value, 1, i64::MAX as usize)?,
                 _ => return Err(unsupported("the KNN option", &name, "AS, EF_RUNTIME")),
             }
+        }
+        let has = |option: &str| given.contains(option.as_bytes());
+        self.require(is_hnsw || !has("EF_RUNTIME"), "EF_RUNTIME needs an HNSW field; leave it out")?;
+        self.require(
+            has_filter || !(has("HYBRID_POLICY") || has("BATCH_SIZE")),
+            "HYBRID_POLICY and BATCH_SIZE need a filter; leave them out",
+        )?;
+        if is_exhaustive {
+            self.require(
+                !has("EF_RUNTIME") && !has("BATCH_SIZE"),
+                "ADHOC_BF takes neither EF_RUNTIME nor BATCH_SIZE",
+            )?;
+            ef_runtime = usize::MAX;
         }
         self.query.knn = Some(Knn { probe, k, ef_runtime });
         self.name_probe(probe, distance_name)

@@ -2,8 +2,9 @@
 //!
 //! This is only a cache. A command whose job is missing or outdated does the work itself, and replies the same.
 
+use super::cost::BATCH_WORK_MAX;
 use super::job::Job;
-use super::request::{RESULTS_MAX, Request};
+use super::request::RESULTS_MAX;
 use super::{Budget, Search};
 use crate::keyspace::Keyspace;
 use crate::resp::Op;
@@ -44,6 +45,8 @@ pub(super) struct Preparation {
     next: usize,
     /// The hits that their jobs hold.
     hit_count: usize,
+    /// The work of their jobs. Beyond its limit the searches of an entry are refused.
+    work: u64,
     is_running: bool,
     /// Only changed keys are left to read. Entries wait for that, or they could keep a read waiting for ever.
     is_draining: bool,
@@ -75,9 +78,7 @@ impl Task {
         };
         if self.job.as_ref().is_none_or(|job| job.index_id != index.id) {
             budget.spend(2000 + 10 * self.command.len());
-            self.job = Request::parse(self.op, args, &index.schema)
-                .ok()
-                .map(|request| Job::new(request, index, is_exact));
+            self.job = Some(Job::new(self.op, args, index, state.level, is_exact));
         }
         self.job.as_mut().is_none_or(|job| job.step(index, budget))
     }
@@ -114,12 +115,12 @@ impl Preparation {
         }
         let is_exact = kind != BatchKind::Read || state.search.is_compared;
         while let Some(task) = self.tasks.get_mut(self.next) {
-            if budget.is_spent()
-                || !task.step(state, (self.hit_count < RESULTS_MAX).then_some(is_exact), budget)
-            {
+            let has_room = self.hit_count < RESULTS_MAX && self.work < BATCH_WORK_MAX;
+            if budget.is_spent() || !task.step(state, has_room.then_some(is_exact), budget) {
                 return;
             }
             self.hit_count += task.job.as_ref().map_or(0, Job::hit_count);
+            self.work += task.job.as_ref().map_or(0, Job::work);
             self.next += 1;
         }
         (self.is_running, self.is_draining) = (!is_current, !is_current);

@@ -1,6 +1,7 @@
 //! [`Query`]: a parsed query, whose fields are positions in the schema. `parser` makes it, and `evaluate` applies it.
 
 use super::text::Pattern;
+use quorate_core::base::level;
 use std::ops::Bound;
 
 pub(super) struct Query {
@@ -10,6 +11,8 @@ pub(super) struct Query {
     pub knn: Option<Knn>,
     /// Whether documents can differ in their scores.
     pub is_scored: bool,
+    /// The feature level by whose rules it is read and answered.
+    pub level: u64,
 }
 
 /// A vector of the query, and the field that it is compared with.
@@ -18,6 +21,16 @@ pub(super) struct Probe {
     pub vector: Vec<f32>,
     /// The name under which replies show the distance.
     pub name: Option<Vec<u8>>,
+    /// Infinite for the KNN clause.
+    pub radius: f32,
+}
+
+impl Probe {
+    /// About how many nanoseconds one distance takes.
+    #[inline]
+    pub fn work(&self) -> usize {
+        10 + self.vector.len() / 3
+    }
 }
 
 #[derive(Clone, Copy)]
@@ -57,23 +70,31 @@ pub(super) enum Node {
     Stem {
         field: usize,
         stem: Vec<u8>,
+        /// The stem is itself a stop word, which does not match.
+        skips_stopword: bool,
     },
     /// Exactly these words, one after another. It has at least one.
     Phrase {
         field: usize,
         words: Vec<Word>,
+        skips_stopwords: bool,
     },
     Pattern {
         field: usize,
         pattern: Pattern,
+        skips_stopwords: bool,
     },
     Near {
         probe: usize,
-        radius: f32,
     },
 }
 
 impl Query {
+    /// Whether the rules before `level::METERING` apply. Old log entries need them, because `ONCE` stores replies.
+    pub fn is_legacy(&self) -> bool {
+        self.level < level::METERING
+    }
+
     /// The probe whose distance has this name.
     pub fn probe_named(&self, name: &[u8]) -> Option<usize> {
         self.probes.iter().position(|probe| probe.name.as_deref() == Some(name))

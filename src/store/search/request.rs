@@ -2,16 +2,31 @@
 
 use super::aggregate::{Pipeline, ROWS_MAX, Step};
 use super::arguments::{Arguments, Parsed, choose, error, quoted, unsupported};
+use super::cost::Meter;
 use super::parser::{self, Options};
 use super::query::Query;
-use super::schema::{Attribute, FIELDS_MAX, FieldKind, Schema};
+use super::schema::{FIELDS_MAX, FieldKind, Schema};
+use crate::error::CommandError;
 use crate::json::Path;
 use crate::resp::Op;
 use crate::resp::batch::Args;
+use quorate_core::base::level;
+use std::collections::BTreeSet;
 
 /// The most results of a search, including those that `LIMIT` skips.
 pub(super) const RESULTS_MAX: usize = 1_000_000;
 const PARAMETERS_MAX: usize = 65_536;
+const SCORERS: &[&str] = &[
+    "BM25STD",
+    "BM25STD.NORM",
+    "BM25STD.TANH",
+    "BM25",
+    "TFIDF",
+    "TFIDF.DOCNORM",
+    "DISMAX",
+    "DOCSCORE",
+    "HAMMING",
+];
 
 pub(super) struct Request {
     pub query: Query,
@@ -37,31 +52,42 @@ pub(super) struct Page {
     pub count: usize,
     pub has_scores: bool,
     pub has_content: bool,
-    /// `None` for the distances and the whole document.
-    pub columns: Option<Vec<Column>>,
+    pub columns: Vec<Column>,
+    /// The whole document follows the columns.
+    pub loads_all: bool,
 }
 
 /// A value of a reply.
-#[derive(Clone)]
-pub(super) enum Column {
-    Distance {
-        probe: usize,
-        name: Vec<u8>,
-    },
-    /// `field` is set if the schema has it.
-    Stored {
-        attribute: Attribute,
-        field: Option<usize>,
-    },
+pub(super) struct Column {
+    pub name: Vec<u8>,
+    pub origin: Origin,
+}
+
+/// Where a value comes from.
+pub(super) enum Origin {
+    Key,
+    Score,
+    /// The distance to a probe.
+    Distance(usize),
+    /// A field of the schema, as the document has it.
+    Field(usize),
+    /// A `SORTABLE` field that was not loaded: its first value, in the form in which it is sorted.
+    SortKey(usize),
+    /// A field of a hash, or a JSONPath, that the schema lacks.
+    Other(Vec<u8>, Option<Path>),
+    /// A step of an aggregation.
+    Stage,
 }
 
 impl Request {
     /// `args` follow the index's name.
-    pub fn parse(op: Op, args: Args<'_>, schema: &Schema) -> Parsed<Request> {
+    pub fn parse(op: Op, args: Args<'_>, schema: &Schema, level: u64, meter: &Meter) -> Parsed<Request> {
+        // Any argument may be looked up among the fields.
+        meter.add(args.clone().map(|arg| 200 + 4 * schema.fields.len() + 16 * arg.len()).sum());
         let mut args = Arguments(args);
-        let (text, mut options) = (args.value("the index's name")?, Options::default());
+        let (text, mut options) = (args.value("the index's name")?, Options { level, ..Options::default() });
         if op == Op::FtSearch {
-            return parse_search(text, args, schema);
+            return parse_search(text, args, options, schema, meter);
         }
         let mut steps = Vec::new();
         while let Some((keyword, sent)) = args.keyword() {
@@ -69,9 +95,9 @@ impl Request {
                 steps.push(Step::parse(&keyword, sent, &mut args)?);
             }
         }
-        let query = parser::parse(text, schema, &options)?;
+        let query = parser::parse(text, schema, &options, meter)?;
         check_scorer(&options, steps.iter().any(|step| matches!(step, Step::AddScores)))?;
-        let output = Output::Pipeline(Pipeline::new(&steps, schema, &query)?);
+        let output = Output::Pipeline(Pipeline::new(steps, schema, &query)?);
         Ok(Request { order: default_order(&query), query, output })
     }
 
@@ -88,7 +114,11 @@ impl Request {
 
 /// redis-py names `TFIDF` in every aggregation, so a scorer is refused only where it would show.
 fn check_scorer(options: &Options<'_>, uses_scores: bool) -> Parsed<()> {
-    match options.scorer.filter(|_| uses_scores) {
+    let is_unknown = |name: &[u8]| {
+        level::METERING <= options.level
+            && SCORERS.iter().all(|known| !name.eq_ignore_ascii_case(known.as_bytes()))
+    };
+    match options.scorer.filter(|name| uses_scores || is_unknown(name)) {
         Some(scorer) => choose("the SCORER", scorer, &[("BM25STD", ())]).map(drop),
         None => Ok(()),
     }
@@ -132,9 +162,33 @@ fn parse_option<'a>(
     Ok(true)
 }
 
-fn parse_search(text: &[u8], mut args: Arguments<'_>, schema: &Schema) -> Parsed<Request> {
-    let mut page = Page { offset: 0, count: 10, has_scores: false, has_content: true, columns: None };
-    let (mut options, mut returned, mut sort) = (Options::default(), None, None);
+pub(super) fn check_limit(offset: usize, count: usize) -> Parsed<()> {
+    if count == 0 && offset != 0 {
+        return Err(error(format_args!("the offset of LIMIT must be 0 if its count is 0, not {offset}")));
+    }
+    Ok(())
+}
+
+pub(super) fn second_sort() -> CommandError {
+    error("Multiple SORTBY steps are not allowed; one SORTBY of FT.AGGREGATE can name several fields")
+}
+
+fn parse_search<'a>(
+    text: &[u8],
+    mut args: Arguments<'a>,
+    mut options: Options<'a>,
+    schema: &Schema,
+    meter: &Meter,
+) -> Parsed<Request> {
+    let mut page = Page {
+        offset: 0,
+        count: 10,
+        has_scores: false,
+        has_content: true,
+        columns: Vec::new(),
+        loads_all: true,
+    };
+    let (mut returned, mut sort) = (None, None);
     while let Some((keyword, sent)) = args.keyword() {
         match &keyword[..] {
             b"NOCONTENT" => page.has_content = false,
@@ -143,6 +197,7 @@ fn parse_search(text: &[u8], mut args: Arguments<'_>, schema: &Schema) -> Parsed
             b"WITHCOUNT" => {}
             b"RETURN" => returned = Some(args.list("RETURN", 3 * FIELDS_MAX)?),
             b"INFIELDS" => options.fields = Some(args.list("INFIELDS", FIELDS_MAX)?),
+            b"SORTBY" if sort.is_some() && level::METERING <= options.level => return Err(second_sort()),
             b"SORTBY" => sort = Some((args.value("SORTBY")?, !args.take("ASC") && args.take("DESC"))),
             b"LIMIT" => {
                 page.offset = args.count("the offset of LIMIT", 0, RESULTS_MAX)?;
@@ -155,19 +210,59 @@ fn parse_search(text: &[u8], mut args: Arguments<'_>, schema: &Schema) -> Parsed
             }
         }
     }
-    let query = parser::parse(text, schema, &options)?;
+    let query = parser::parse(text, schema, &options, meter)?;
     check_scorer(&options, page.has_scores || query.is_scored)?;
     page.has_content &= returned.as_ref().is_none_or(|names| !names.is_empty());
-    page.columns = returned.map(|names| Column::list(&names, schema, &query)).transpose()?;
+    page.loads_all = returned.is_none();
+    page.columns = match returned {
+        Some(names) => Column::list(&names, Op::FtSearch, schema, &query)?,
+        None => Column::distances(&query).collect(),
+    };
     let order = match sort {
         Some((name, is_descending)) => sort_order(name, is_descending, schema, &query)?,
+        None if query.is_scored && !query.is_legacy() => Order::Score,
         None => default_order(&query),
     };
+    if !query.is_legacy() {
+        check_limit(page.offset, page.count)?;
+        page.arrange_columns(order, schema);
+    }
     Ok(Request { query, order, output: Output::Page(page) })
 }
 
+impl Page {
+    /// Redis returns values in the order in which it needed them: the distances, the sort key, and the rest.
+    fn arrange_columns(&mut self, order: Order, schema: &Schema) {
+        let sorted = if let Order::Field { field, .. } = order { Some(field) } else { None };
+        self.columns.extend(sorted.filter(|_| self.loads_all).map(|field| Column::implicit(field, schema)));
+        let sorted = sorted.map(|field| &schema.fields[field].attribute.name);
+        self.columns.sort_by_key(|column| match column.origin {
+            Origin::Distance(probe) => (0, probe),
+            _ => (1, usize::from(Some(&column.name) != sorted)),
+        });
+    }
+}
+
+/// Whether a field is sorted without regard to case.
+pub(super) fn ignores_case(field: usize, schema: &Schema, query: &Query) -> bool {
+    let has = |flag| schema.fields[field].has(flag);
+    has("SORTABLE") && !has("UNF") && !has("CASESENSITIVE") && (!schema.is_json || query.is_legacy())
+}
+
+pub(super) fn without_at(name: &[u8]) -> &[u8] {
+    name.strip_prefix(b"@").unwrap_or(name)
+}
+
+/// In the options of `FT.SEARCH` an `@` is part of a name, as in `@timestamp`, unless only the name without it is known.
+fn search_name<'a>(name: &'a [u8], schema: &Schema, query: &Query) -> &'a [u8] {
+    let is_known = |name| schema.position(name).or(query.probe_named(name)).is_some();
+    name.strip_prefix(b"@")
+        .filter(|bare| query.is_legacy() || (is_known(bare) && !is_known(name)))
+        .unwrap_or(name)
+}
+
 fn sort_order(name: &[u8], is_descending: bool, schema: &Schema, query: &Query) -> Parsed<Order> {
-    let name = name.strip_prefix(b"@").unwrap_or(name);
+    let name = search_name(name, schema, query);
     if let Some(probe) = query.probe_named(name) {
         return Ok(Order::Distance { probe, is_descending });
     }
@@ -178,20 +273,19 @@ fn sort_order(name: &[u8], is_descending: bool, schema: &Schema, query: &Query) 
             quoted(name)
         ))
     })?;
-    let has = |flag| schema.fields[field].has(flag);
-    Ok(Order::Field {
-        field,
-        is_descending,
-        ignores_case: has("SORTABLE") && !has("UNF") && !has("CASESENSITIVE"),
-    })
+    Ok(Order::Field { field, is_descending, ignores_case: ignores_case(field, schema, query) })
 }
 
 impl Column {
     /// The columns of `RETURN` or `LOAD`: identifiers, each of which `AS name` may follow. Of equal names the first counts.
-    pub fn list(mut words: &[&[u8]], schema: &Schema, query: &Query) -> Parsed<Vec<Column>> {
-        let mut columns: Vec<Column> = Vec::new();
+    pub fn list(mut words: &[&[u8]], op: Op, schema: &Schema, query: &Query) -> Parsed<Vec<Column>> {
+        let (mut columns, mut names) = (Vec::new(), BTreeSet::new());
         while let [identifier, rest @ ..] = words {
-            let identifier = identifier.strip_prefix(b"@").unwrap_or(identifier);
+            let identifier = if op == Op::FtSearch {
+                search_name(identifier, schema, query)
+            } else {
+                without_at(identifier)
+            };
             let name;
             (name, words) = match rest {
                 [word, name, rest @ ..] if word.eq_ignore_ascii_case(b"AS") => (*name, rest),
@@ -200,7 +294,7 @@ impl Column {
                 }
                 _ => (identifier, rest),
             };
-            if columns.iter().all(|column| column.name() != name) {
+            if names.insert(name) {
                 columns.push(Column::new(identifier, name, schema, query)?);
             }
         }
@@ -208,31 +302,31 @@ impl Column {
     }
 
     pub fn new(identifier: &[u8], name: &[u8], schema: &Schema, query: &Query) -> Parsed<Column> {
-        let (name, field) = (name.to_vec(), schema.position(identifier));
-        if let Some(probe) = query.probe_named(identifier) {
-            return Ok(Column::Distance { probe, name });
-        }
-        let attribute = match field {
-            Some(field) => Attribute { name, ..schema.fields[field].attribute.clone() },
-            None => {
+        let origin = match (query.probe_named(identifier), schema.position(identifier)) {
+            (Some(probe), _) => Origin::Distance(probe),
+            (_, Some(field)) => Origin::Field(field),
+            _ if identifier == b"__key" && !query.is_legacy() => Origin::Key,
+            _ => {
                 let path = (schema.is_json && identifier.starts_with(b"$"))
-                    .then(|| Path::of_attribute(identifier, quorate_core::base::level::GROUPS));
-                Attribute { identifier: identifier.to_vec(), name, path: path.transpose()? }
+                    .then(|| Path::of_attribute(identifier, query.level));
+                Origin::Other(identifier.to_vec(), path.transpose()?)
             }
         };
-        Ok(Column::Stored { attribute, field })
+        Ok(Column { name: name.to_vec(), origin })
+    }
+
+    /// A field that is used without being loaded.
+    pub fn implicit(at: usize, schema: &Schema) -> Column {
+        let field = &schema.fields[at];
+        let origin = if field.has("SORTABLE") { Origin::SortKey(at) } else { Origin::Field(at) };
+        Column { name: field.attribute.name.clone(), origin }
     }
 
     /// The distances that the query has named.
     pub fn distances(query: &Query) -> impl Iterator<Item = Column> {
         let probes = query.probes.iter().enumerate();
-        probes.filter_map(|(probe, found)| Some(Column::Distance { probe, name: found.name.clone()? }))
-    }
-
-    pub fn name(&self) -> &[u8] {
-        match self {
-            Column::Distance { name, .. } => name,
-            Column::Stored { attribute, .. } => &attribute.name,
-        }
+        probes.filter_map(|(at, probe)| {
+            Some(Column { name: probe.name.clone()?, origin: Origin::Distance(at) })
+        })
     }
 }

@@ -1,81 +1,219 @@
-//! Writes the results of `FT.SEARCH` and `FT.AGGREGATE`, in the shapes that Redis has for RESP2 and RESP3.
+//! Loads the results of `FT.SEARCH` and `FT.AGGREGATE`, and writes them in the shapes that Redis has for RESP2 and RESP3.
 
 use super::Budget;
-use super::arguments::number_text;
+use super::arguments::{Parsed, error, number_text, quoted, short_number_text};
+use super::cost::Meter;
+use super::dictionary::Term;
 use super::evaluate::Evaluator;
+use super::expression::Cell;
 use super::index::{Document, Value};
-use super::request::{Column, Page};
+use super::query::Query;
+use super::request::{Origin, Page, ignores_case};
 use super::source::Source;
+use super::text::lowercase;
+use crate::error::Outcome;
+use crate::json::{self, Json, Path};
 use crate::reply::Reply;
 use crate::table::Table;
 use quorate_core::limits::REPLY_BYTES_MAX;
-use std::borrow::Cow;
 use std::cell::OnceCell;
 
-/// Names and values. A borrowed value is as stored, and may refer to a large one.
-pub(super) type Pairs<'a> = Vec<(&'a [u8], Cow<'a, [u8]>)>;
+/// What the results of a search are read from.
+#[derive(Clone, Copy)]
+pub(super) struct Context<'a> {
+    pub evaluator: Evaluator<'a>,
+    pub table: &'a Table,
+    pub meter: &'a Meter,
+}
+
+pub(super) enum Loaded<'a> {
+    /// The value of a hash's field as it is stored, which may refer to a large one.
+    Stored(&'a [u8]),
+    Cell(Cell),
+}
+
+impl Loaded<'_> {
+    pub fn size(&self) -> usize {
+        match self {
+            Loaded::Stored(bytes) => bytes.len(),
+            Loaded::Cell(cell) => cell.size(),
+        }
+    }
+}
+
+/// Names and values.
+pub(super) type Pairs<'a> = Vec<(&'a [u8], Loaded<'a>)>;
+
+/// The form in which a `SORTABLE` text is sorted and grouped. The way through upper case makes `ß` equal to `ss`, as in Unicode's folding.
+pub(super) fn fold_case(text: &[u8], query: &Query) -> Term {
+    match std::str::from_utf8(text) {
+        Ok(text) if !text.is_ascii() && !query.is_legacy() => {
+            // The dotless i has the upper case of another letter.
+            let parts: Vec<String> = text.split('ı').map(str::to_uppercase).collect();
+            lowercase(parts.join("ı").as_bytes()).into()
+        }
+        _ => lowercase(text).into(),
+    }
+}
 
 /// A document among the results. Its record is read only if the index lacks a value.
 pub(super) struct Found<'a> {
-    evaluator: Evaluator<'a>,
-    table: &'a Table,
+    pub context: Context<'a>,
     slot: u32,
     pub document: &'a Document,
     source: OnceCell<Option<Source<'a>>>,
 }
 
 impl<'a> Found<'a> {
-    pub fn new(evaluator: Evaluator<'a>, table: &'a Table, slot: u32) -> Found<'a> {
-        let document = evaluator.index.document(slot).expect("a hit has a document");
-        Found { evaluator, table, slot, document, source: OnceCell::new() }
+    pub fn new(context: Context<'a>, slot: u32) -> Found<'a> {
+        let document = context.evaluator.index.document(slot).expect("a hit has a document");
+        Found { context, slot, document, source: OnceCell::new() }
     }
 
     fn source(&self) -> Option<&Source<'a>> {
-        let (table, key) = (self.table, &self.document.key);
-        let read = || Source::of(table, table.find(table.place(key), key)?, &self.evaluator.index.schema);
+        let (Context { evaluator, table, meter }, key) = (self.context, &self.document.key);
+        let read = || {
+            let record = table.find(table.place(key), key)?;
+            let parsed = json::document_bytes(table, record);
+            meter.allow_for(parsed);
+            meter.add(200 + 10 * parsed);
+            Source::of(table, record, &evaluator.index.schema)
+        };
         self.source.get_or_init(read).as_ref()
     }
 
     pub fn score(&self) -> f64 {
-        self.evaluator.score(self.slot, &mut Budget::unlimited()).unwrap_or(0.0)
+        self.context.evaluator.score(self.slot, &mut Budget::unlimited()).unwrap_or(0.0)
     }
 
-    pub fn distance(&self, probe: usize) -> Option<f64> {
-        self.evaluator.distance(probe, self.slot, &mut Budget::unlimited()).map(f64::from)
-    }
-
-    pub fn get(&self, column: &Column) -> Option<Cow<'a, [u8]>> {
-        match column {
-            Column::Distance { probe, .. } => Some(number_text(self.distance(*probe)?).into_bytes().into()),
-            Column::Stored { attribute, field } => match field.map(|field| &self.document.values[field]) {
-                Some(Value::Terms { first, is_plain: true, .. }) => Some(first.to_vec().into()),
-                _ => self.source()?.fetch(attribute),
-            },
+    /// The first value of a field, as the index has it.
+    pub fn indexed(&self, field: usize) -> Option<Cell> {
+        match &self.document.values[field] {
+            Value::Missing => Some(Cell::Missing),
+            Value::Numbers(numbers) => Some(Cell::of(numbers[0])),
+            Value::Terms { first, .. } => Some(Cell::Text(first.clone())),
+            Value::Vector => None,
         }
     }
 
-    /// Appends the whole document.
-    pub fn append_all(&self, pairs: &mut Pairs<'a>) {
+    /// Whether loading a field would give what the index has. In JSON the index cannot tell arrays, booleans and nulls.
+    pub fn is_indexed_as_stored(&self, field: usize) -> bool {
+        let Evaluator { index, query } = self.context.evaluator;
+        match &self.document.values[field] {
+            Value::Terms { first, is_plain: true, .. } => {
+                query.is_legacy() || !matches!(&**first, b"true" | b"false")
+            }
+            _ => !query.is_legacy() && !index.schema.is_json,
+        }
+    }
+
+    pub fn get(&self, origin: &Origin) -> Parsed<Loaded<'a>> {
+        let Context { evaluator, meter, .. } = self.context;
+        let Evaluator { index, query } = evaluator;
+        meter.charge(50)?;
+        Ok(Loaded::Cell(match origin {
+            Origin::Stage => Cell::Missing,
+            Origin::Key => Cell::Text(self.document.key.clone()),
+            Origin::Score => Cell::of(self.score()),
+            Origin::Distance(probe) => {
+                meter.charge(query.probes[*probe].work())?;
+                let distance = evaluator.distance(*probe, self.slot, &mut Budget::unlimited());
+                distance.map_or(Cell::Missing, |distance| Cell::of(distance.into()))
+            }
+            Origin::SortKey(field) => match self.indexed(*field) {
+                Some(Cell::Text(text)) if ignores_case(*field, &index.schema, query) => {
+                    meter.charge(8 * text.len())?;
+                    Cell::Text(fold_case(&text, query))
+                }
+                cell => cell.unwrap_or(Cell::Missing),
+            },
+            Origin::Field(field) => match self.indexed(*field) {
+                Some(cell) if self.is_indexed_as_stored(*field) => cell,
+                _ => {
+                    let attribute = &index.schema.fields[*field].attribute;
+                    return self.fetch(&attribute.identifier, attribute.path.as_ref());
+                }
+            },
+            Origin::Other(identifier, path) => return self.fetch(identifier, path.as_ref()),
+        }))
+    }
+
+    fn fetch(&self, identifier: &[u8], path: Option<&Path>) -> Parsed<Loaded<'a>> {
+        let (meter, missing) = (self.context.meter, Loaded::Cell(Cell::Missing));
+        meter.charge(identifier.len())?;
+        let selected = match (self.source(), path) {
+            (Some(Source::Hash(hash, _)), _) => {
+                return Ok(hash.get(identifier).map_or(missing, Loaded::Stored));
+            }
+            (Some(Source::Json(root)), Some(path)) => self.select(root, path, identifier)?,
+            _ => Vec::new(),
+        };
+        let Some(value) = selected.first() else { return Ok(missing) };
+        let cell = match (value, value.as_f64(), self.context.evaluator.query.is_legacy()) {
+            (Json::String(text), ..) => Cell::Text(text.as_bytes().into()),
+            (Json::Null, _, true) => Cell::Missing,
+            (Json::Null, _, false) => Cell::Nil,
+            (Json::Bool(value), _, false) => Cell::of(u8::from(*value).into()),
+            (_, Some(number), false) => Cell::of(number),
+            _ => Cell::Text(value.to_text().as_bytes().into()),
+        };
+        meter.charge(8 * cell.size()).map(|()| Loaded::Cell(cell))
+    }
+
+    fn select<'j>(&self, root: &'j Json, path: &Path, text: &[u8]) -> Parsed<Vec<&'j Json>> {
+        let mut visits = 0;
+        let selected = path.select_counted(root, &mut visits);
+        self.context.meter.charge(32 * visits)?;
+        selected.or_else(|| self.context.evaluator.query.is_legacy().then(Vec::new)).ok_or_else(|| {
+            let (path, key) = (quoted(text), quoted(&self.document.key));
+            error(format_args!(
+                "the path {path} passed its limit after {visits} visits in {key}; use a simpler path"
+            ))
+        })
+    }
+
+    /// The whole document.
+    pub fn all(&self) -> Pairs<'a> {
         match self.source() {
             Some(Source::Hash(hash, _)) => {
-                pairs.extend(hash.iter().map(|(name, value)| (name, value.into())))
+                hash.iter().map(|(name, value)| (name, Loaded::Stored(value))).collect()
             }
-            Some(Source::Json(root)) => pairs.push((b"$", root.to_text().into_bytes().into())),
-            None => {}
+            Some(Source::Json(root)) => {
+                vec![(b"$", Loaded::Cell(Cell::Text(root.to_text().as_bytes().into())))]
+            }
+            None => Vec::new(),
         }
+    }
+
+    /// Adds the whole document to a row. A field that the row already has stays in its place, and `is_replaced` decides its value.
+    pub fn merge_all(&self, pairs: &mut Pairs<'a>, is_replaced: impl Fn(usize) -> bool) -> Outcome {
+        let (named, all) = (pairs.len(), self.all());
+        self.context.meter.charge(4 * named * all.len())?;
+        for (name, value) in all {
+            match pairs[..named].iter().position(|(other, _)| *other == name) {
+                Some(at) if is_replaced(at) => pairs[at].1 = value,
+                Some(_) => {}
+                None => pairs.push((name, value)),
+            }
+        }
+        Ok(())
     }
 }
 
-/// Leaves out missing values. Many columns can name one long value, so it stops at a size that makes the reply fail anyway.
+/// Many columns can name one long value, so it stops at a size that makes the reply fail anyway.
 pub(super) fn collect_pairs<'a>(
-    values: impl Iterator<Item = (&'a [u8], Option<Cow<'a, [u8]>>)>,
-) -> Pairs<'a> {
-    let mut bytes = 0;
-    let fits = |(_, value): &(&[u8], Cow<'_, [u8]>)| {
-        bytes += value.len();
-        bytes - value.len() <= REPLY_BYTES_MAX
-    };
-    values.filter_map(|(name, value)| Some((name, value?))).take_while(fits).collect()
+    values: impl Iterator<Item = (&'a [u8], Parsed<Loaded<'a>>)>,
+) -> Parsed<Pairs<'a>> {
+    let (mut pairs, mut bytes) = (Vec::new(), 0);
+    for (name, value) in values {
+        let value = value?;
+        bytes += value.size();
+        pairs.push((name, value));
+        if REPLY_BYTES_MAX < bytes {
+            break;
+        }
+    }
+    Ok(pairs)
 }
 
 /// Writes a reply with `rows` results, each of which is `width` elements in RESP2. `row` writes one.
@@ -83,8 +221,8 @@ pub(super) fn write_results(
     reply: &mut Reply<'_>,
     total: usize,
     (rows, width): (usize, usize),
-    mut row: impl FnMut(&mut Reply<'_>, usize),
-) {
+    mut row: impl FnMut(&mut Reply<'_>, usize) -> Outcome,
+) -> Outcome {
     if reply.is_resp3() {
         reply.map(5);
         reply.simple("attributes");
@@ -99,9 +237,9 @@ pub(super) fn write_results(
     }
     for position in 0..rows {
         if reply.is_too_long() {
-            return;
+            return Ok(());
         }
-        row(reply, position);
+        row(reply, position)?;
     }
     if reply.is_resp3() {
         reply.simple("total_results");
@@ -109,10 +247,12 @@ pub(super) fn write_results(
         reply.simple("warning");
         reply.array(0);
     }
+    Ok(())
 }
 
 pub(super) fn write_row(
     reply: &mut Reply<'_>,
+    query: &Query,
     key: Option<&[u8]>,
     score: Option<f64>,
     pairs: Option<Pairs<'_>>,
@@ -135,14 +275,20 @@ pub(super) fn write_row(
         label(reply, "score");
         reply.double(score);
     }
-    if let Some(pairs) = pairs {
+    if let Some(mut pairs) = pairs {
+        pairs.retain(|(_, value)| !matches!(value, Loaded::Cell(Cell::Missing)));
         label(reply, "extra_attributes");
         reply.map(pairs.len());
         for (name, value) in pairs {
             reply.bulk(name);
             match value {
-                Cow::Borrowed(stored) => reply.value(stored),
-                Cow::Owned(bytes) => reply.bulk(&bytes),
+                Loaded::Stored(stored) => reply.value(stored),
+                Loaded::Cell(Cell::Text(text)) => reply.bulk(&text),
+                Loaded::Cell(Cell::Number(number)) if query.is_legacy() => {
+                    reply.bulk(number_text(number).as_bytes())
+                }
+                Loaded::Cell(Cell::Number(number)) => reply.bulk(short_number_text(number).as_bytes()),
+                Loaded::Cell(Cell::Nil | Cell::Missing) => reply.null(),
             }
         }
     }
@@ -155,23 +301,27 @@ pub(super) fn write_row(
 /// The reply to `FT.SEARCH`.
 pub(super) fn write_page(
     reply: &mut Reply<'_>,
-    (evaluator, table): (Evaluator<'_>, &Table),
+    context: Context<'_>,
     page: &Page,
     (total, slots): (usize, &[u32]),
-) {
+) -> Outcome {
     let slots = &slots[page.offset.min(slots.len())..slots.len().min(page.offset + page.count)];
-    let distances: Vec<Column> = Column::distances(evaluator.query).collect();
-    let columns = page.columns.as_ref().unwrap_or(&distances);
+    let (query, columns) = (context.evaluator.query, &page.columns);
     let width = 1 + usize::from(page.has_scores) + usize::from(page.has_content);
     write_results(reply, total, (slots.len(), width), |reply, position| {
-        let found = Found::new(evaluator, table, slots[position]);
-        let pairs = page.has_content.then(|| {
-            let mut pairs = collect_pairs(columns.iter().map(|column| (column.name(), found.get(column))));
-            if page.columns.is_none() {
-                found.append_all(&mut pairs);
+        let found = Found::new(context, slots[position]);
+        let content = || -> Parsed<Pairs<'_>> {
+            let mut pairs =
+                collect_pairs(columns.iter().map(|column| (&column.name[..], found.get(&column.origin))))?;
+            if page.loads_all && query.is_legacy() {
+                pairs.extend(found.all());
+            } else if page.loads_all {
+                found.merge_all(&mut pairs, |at| !matches!(columns[at].origin, Origin::Distance(_)))?;
             }
-            pairs
-        });
-        write_row(reply, Some(&found.document.key), page.has_scores.then(|| found.score()), pairs);
-    });
+            Ok(pairs)
+        };
+        let pairs = page.has_content.then(content).transpose()?;
+        write_row(reply, query, Some(&found.document.key), page.has_scores.then(|| found.score()), pairs);
+        Ok(())
+    })
 }

@@ -145,7 +145,7 @@ impl Schema {
     pub fn is_stopword(&self, word: &[u8]) -> bool {
         match &self.stopwords {
             Some(stopwords) => stopwords.contains(word),
-            None => STOPWORDS.split(' ').any(|stopword| stopword.as_bytes() == word),
+            None => STOPWORDS.iter().any(|stopword| stopword.as_bytes() == word),
         }
     }
 

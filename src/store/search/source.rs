@@ -1,7 +1,7 @@
 //! [`Source`]: reads the parts of a hash or a JSON document, for an index or for a reply.
 
 use super::arguments::{parse_number, quoted};
-use super::schema::{Attribute, Field, FieldKind, Schema};
+use super::schema::{Field, FieldKind, Schema};
 use super::text::words;
 use crate::blob;
 use crate::hashes::Hash;
@@ -41,18 +41,6 @@ impl<'a> Source<'a> {
             json::document(table, record).map(Source::Json)
         } else {
             Hash::of(table, record).map(|hash| Source::Hash(hash, table))
-        }
-    }
-
-    /// The value of an attribute for a reply. Borrowed bytes are as stored, and may refer to a large value.
-    pub fn fetch(&self, attribute: &Attribute) -> Option<Cow<'a, [u8]>> {
-        match self {
-            Source::Hash(hash, _) => hash.get(&attribute.identifier).map(Cow::Borrowed),
-            Source::Json(root) => match *attribute.path.as_ref()?.select(root).first()? {
-                Json::Null => None,
-                Json::String(text) => Some(Cow::Owned(text.as_bytes().to_vec())),
-                other => Some(Cow::Owned(other.to_text().into_bytes())),
-            },
         }
     }
 

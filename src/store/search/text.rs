@@ -27,8 +27,11 @@ pub(super) const LANGUAGES: &[(&str, Algorithm)] = &[
 ];
 
 /// The stop words of an index that names none, as in Redis.
-pub(super) const STOPWORDS: &str = "a an and are as at be but by for if in into is it no not of on or such that the their then \
-                                    there these they this to was will with";
+pub(super) const STOPWORDS: &[&str] = &[
+    "a", "an", "and", "are", "as", "at", "be", "but", "by", "for", "if", "in", "into", "is", "it", "no",
+    "not", "of", "on", "or", "such", "that", "the", "their", "then", "there", "these", "they", "this", "to",
+    "was", "will", "with",
+];
 
 /// Whether the byte is part of a word. A backslash makes the byte after it one too.
 pub(super) fn is_word_byte(byte: u8) -> bool {

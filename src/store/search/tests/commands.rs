@@ -53,7 +53,7 @@ fn replies_have_the_shapes_of_redis() {
     let mut store = hashes();
     let knn =
         format!(r#"FT.SEARCH i "*=>[KNN 5 @v $q AS d]" RETURN 4 n AS m d PARAMS 2 q {}"#, blob(&[0.0, 1.0]));
-    assert_eq!(ask(&mut store, &knn), r#"[:2 "d:2" ["m" "2.5" "d" "0"] "d:1" ["m" "1" "d" "1"]]"#);
+    assert_eq!(ask(&mut store, &knn), r#"[:2 "d:2" ["d" "0" "m" "2.5"] "d:1" ["d" "1" "m" "1"]]"#);
     assert_eq!(
         call(&mut store, Stamp(0), FLAG_RESP3, &words("FT.SEARCH i * RETURN 1 g SORTBY n DESC LIMIT 2 1")),
         concat!(
@@ -69,7 +69,7 @@ fn replies_have_the_shapes_of_redis() {
     let steps = r#"APPLY "exists(@n) * 2" AS x GROUPBY 1 @x REDUCE AVG 1 n AS m REDUCE COUNT 0 AS c FILTER "@c > 1 || @x == 0""#;
     assert_eq!(
         ask(&mut store, &format!("FT.AGGREGATE i * SCORER TFIDF {steps} SORTBY 2 @c DESC")),
-        r#"[:2 ["x" "2" "m" "1.75" "c" "2"] ["x" "0" "c" "1"]]"#
+        r#"[:2 ["x" "2" "m" "1.75" "c" "2"] ["x" "0" "m" "nan" "c" "1"]]"#
     );
 }
 
@@ -86,7 +86,7 @@ fn an_index_over_json_follows_changes_expiry_and_flushes() {
     assert_eq!(reply, r#"[:1 "a" ["d" "-2" "$" "{\"g\":[\"x\",\"y\"],\"v\":[1,2]}"]]"#);
     assert_eq!(
         ask(&mut store, "FT.SEARCH j @g:{true} RETURN 2 g $.v"),
-        r#"[:1 "b" ["g" "true" "$.v" "[0.5,0]"]]"#
+        r#"[:1 "b" ["g" "1" "$.v" "[0.5,0]"]]"#
     );
     for (command, expected) in
         [(r#"JSON.SET b $.g \"y\""#, "ab"), ("RENAME a z", "bz"), ("SET b y", "z"), ("PEXPIRE z 5", "z")]

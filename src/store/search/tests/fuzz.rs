@@ -33,9 +33,9 @@ fn mutate<T: Clone>(prng: &mut Prng, mut parts: Vec<T>, other: impl Fn(&mut Prng
 #[test]
 fn mutated_queries_expressions_and_options_never_panic() {
     let mut store = store_with(&[
-        "FT.CREATE i SCHEMA t TEXT g TAG n NUMERIC v VECTOR FLAT 6 TYPE FLOAT16 DIM 1 DISTANCE_METRIC COSINE",
+        "FT.CREATE i SCHEMA t TEXT g TAG n NUMERIC v VECTOR HNSW 6 TYPE FLOAT16 DIM 1 DISTANCE_METRIC COSINE",
         r#"HSET k t "a b dog" g a n 1 v xx"#,
-        "HSET l g d,e",
+        "HSET l g d,e n 2",
     ]);
     let split = |line: &str| line.split(' ').map(Vec::from).collect::<Vec<Vec<u8>>>();
     let (prng, mut accepted) = (&mut Prng::from_seed(2), [0; 3]);

@@ -1,8 +1,10 @@
 //! Tests of search, and what they share.
 
 mod commands;
+mod costs;
 mod fuzz;
 mod naive;
+mod replies;
 mod steps;
 
 use crate::tests::support::{OPTIONS, call};
@@ -14,6 +16,10 @@ use std::borrow::BorrowMut;
 fn ask(store: &mut Store, line: &str) -> String {
     let now = store.stamp();
     call(store, now, 0, &words(line))
+}
+
+fn store_at(level: u64) -> Store {
+    Store::new(OPTIONS).starting_at(level, Default::default())
 }
 
 fn store_with(lines: &[&str]) -> Store {

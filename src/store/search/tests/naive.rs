@@ -48,7 +48,7 @@ fn clause(prng: &mut Prng, depth: u32, probe: [f32; 2]) -> (String, Test) {
             match kind % 3 {
                 0 => (format!("({left} {right})"), Box::new(move |d| x(d) && y(d))),
                 1 => (format!("({left} | {right})"), Box::new(move |d| x(d) || y(d))),
-                _ => (format!("(-{left} {right})"), Box::new(move |d| !x(d) && y(d))),
+                _ => (format!("((-{left}) {right})"), Box::new(move |d| !x(d) && y(d))),
             }
         }
     }
@@ -75,11 +75,14 @@ fn searches_equal_those_of_a_naive_implementation() {
         let (probe, is_knn, count) = (vector(prng), prng.chance(1, 2), prng.below(12) as usize);
         let (query, test) = clause(prng, 3, probe);
         let mut matches: Vec<_> = documents.iter().filter(|(_, d)| test(d)).collect();
+        if !is_knn {
+            matches.reverse();
+        }
         matches.sort_by_key(|(_, d)| if is_knn { distance(d.vector, probe) } else { 20 - d.number });
         let best: Vec<String> = matches.iter().take(count).map(|(key, _)| key.to_string()).collect();
         let options = format!("DIALECT 2 PARAMS 2 q {}", blob(&probe));
         let (search, total) = if is_knn {
-            (format!(r#""{query}=>[KNN {count} @v $q]" LIMIT 0 99"#), best.len())
+            (format!(r#""{query}=>[KNN {count} @v $q AS d]" SORTBY d LIMIT 0 99"#), best.len())
         } else {
             (format!(r#""{query}" SORTBY n DESC LIMIT 0 {count}"#), matches.len())
         };

@@ -1,0 +1,35 @@
+//! Replies that follow Redis from `level::METERING` on, and must not change below it.
+
+use super::{ask, store_at};
+use crate::resp::batch::FLAG_RESP3;
+use crate::tests::support::call;
+use crate::transcript::words;
+use quorate_core::base::{Stamp, level};
+
+#[test]
+fn each_level_gives_its_recorded_replies() {
+    let mut stores = [level::METERING, level::GROUPS].map(store_at);
+    let mut lines = include_str!("replies.txt").lines().filter(|line| !line.starts_with('#')).peekable();
+    while let Some(command) = lines.next() {
+        let [new, old] = ["= ", "3 "].map(|mark| lines.next_if(|line| line.starts_with(mark)));
+        for (store, expected) in stores.iter_mut().zip([new, old.or(new)]) {
+            let reply = ask(store, command);
+            match expected {
+                Some(line) => assert_eq!(reply, line[2..], "level {}: {command}", store.level()),
+                None => assert!(!reply.starts_with('-'), "{command}: {reply}"),
+            }
+        }
+    }
+}
+
+#[test]
+fn a_sort_keeps_ten_rows_and_a_missing_group_key_is_null_in_resp3() {
+    for (level, rows, group) in [(level::METERING, 10, r#"{"g" null}"#), (level::GROUPS, 12, "{}")] {
+        let store = &mut store_at(level);
+        ask(store, "FT.CREATE i SCHEMA n NUMERIC g TAG");
+        (0..12).for_each(|n| _ = ask(store, &format!("HSET k{n} n {n}")));
+        assert_eq!(ask(store, "FT.AGGREGATE i * SORTBY 1 @n").matches('n').count(), rows);
+        let reply = call(store, Stamp(0), FLAG_RESP3, &words("FT.AGGREGATE i * GROUPBY 1 @g"));
+        assert!(reply.contains(&format!("+extra_attributes {group} ")), "{reply}");
+    }
+}
