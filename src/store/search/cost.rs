@@ -148,7 +148,9 @@ fn clause_work(node: &Node, query: &Query, index: &Index, tested: usize) -> usiz
         Node::And(nodes) | Node::Or(nodes) => nodes.iter().map(of).fold(0, usize::saturating_add),
         Node::Not(node) | Node::Optional(node) | Node::Weighted(_, node) => of(node),
         Node::Numeric { field, .. } => bytes(field) / 4,
-        Node::Tags { field, tags } => bytes(field) * (1 + tags.len().ilog2() as usize),
+        Node::Tags { field, tags } => {
+            bytes(field) * (1 + tags.len().ilog2() as usize + 16 * usize::from(query.scores_tags))
+        }
         Node::Stem { field, stem, skips_stopword } => {
             lookup(stem) + if *skips_stopword { bytes(field) } else { 0 }
         }

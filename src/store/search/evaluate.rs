@@ -63,7 +63,9 @@ impl Evaluator<'_> {
             Node::Tags { field, tags } => {
                 let terms = document.values[*field].terms();
                 budget.spend(30 * terms.len());
-                unscored(terms.iter().any(|term| tags.binary_search_by(|tag| tag[..].cmp(term)).is_ok()))
+                let matched =
+                    terms.iter().filter(|term| tags.binary_search_by(|tag| tag[..].cmp(term)).is_ok());
+                self.score_tags(*field, matched, budget)
             }
             Node::Stem { field, stem, skips_stopword } => {
                 self.test_stem(*field, (stem, *skips_stopword), slot, document, budget)
@@ -74,6 +76,13 @@ impl Evaluator<'_> {
             Node::Pattern { field, pattern, skips_stopwords } => {
                 let terms = document.values[*field].terms();
                 budget.spend(terms.iter().map(|term| pattern.cost(term.len())).sum());
+                if matches!(self.index.schema.fields[*field].kind, FieldKind::Tag { .. }) {
+                    return self.score_tags(
+                        *field,
+                        terms.iter().filter(|term| pattern.matches(term)).take(1),
+                        budget,
+                    );
+                }
                 let is_skipped = |term: &[u8]| *skips_stopwords && self.index.schema.is_stopword(term);
                 let count = terms.iter().filter(|term| pattern.matches(term) && !is_skipped(term)).count();
                 (0 < count).then(|| self.saturated(*field, count, document))
@@ -102,8 +111,29 @@ impl Evaluator<'_> {
                 .checked_sub(terms.iter().filter(|term| ***term == *stem).count())
                 .filter(|left| 0 < *left)?;
         }
+        Some(self.idf(postings) * self.saturated(field, count, document))
+    }
+
+    fn idf(self, postings: &Postings) -> f64 {
         let (all, containing) = (self.index.slots.len() as f64, postings.len() as f64);
-        Some(ln(1.0 + (all - containing + 0.5) / (containing + 0.5)) * self.saturated(field, count, document))
+        ln(1.0 + (all - containing + 0.5) / (containing + 0.5))
+    }
+
+    fn score_tags<'t>(
+        self,
+        field: usize,
+        mut matched: impl Iterator<Item = &'t Term>,
+        budget: &mut Budget,
+    ) -> Option<f64> {
+        if !self.query.scores_tags {
+            return matched.next().map(|_| 0.0);
+        }
+        let (tags, dictionary): (BTreeSet<&Term>, _) = (matched.collect(), self.index.dictionary(field)?);
+        budget.spend(200 * tags.len());
+        tags.iter()
+            .filter_map(|tag| dictionary.postings(tag))
+            .map(|postings| self.idf(postings))
+            .reduce(|a, b| a + b)
     }
 
     fn test_phrase(
@@ -130,7 +160,7 @@ impl Evaluator<'_> {
             .then_some(score)
     }
 
-    /// The part of BM25 that grows with the occurrences in a document. Tags score nothing.
+    /// The part of BM25 that grows with the occurrences in a document.
     fn saturated(self, field: usize, count: usize, document: &Document) -> f64 {
         let (FieldKind::Text { weight }, Some(dictionary)) =
             (self.index.schema.fields[field].kind, self.index.dictionary(field))

@@ -49,8 +49,14 @@ pub(super) struct Options<'a> {
 }
 
 pub(super) fn parse(text: &[u8], schema: &Schema, options: &Options<'_>, meter: &Meter) -> Parsed<Query> {
-    let query =
-        Query { root: Node::All, probes: Vec::new(), knn: None, is_scored: false, level: options.level };
+    let query = Query {
+        root: Node::All,
+        probes: Vec::new(),
+        knn: None,
+        is_scored: false,
+        scores_tags: false,
+        level: options.level,
+    };
     let mut parser = Parser {
         text,
         rest: text,
@@ -63,6 +69,7 @@ pub(super) fn parse(text: &[u8], schema: &Schema, options: &Options<'_>, meter: 
         patterns: 0,
         tags: 0,
         field_names: 0,
+        has_boost: false,
         last_fields: None,
         term_bytes: 0,
         depth: 0,
@@ -85,7 +92,8 @@ pub(super) fn parse(text: &[u8], schema: &Schema, options: &Options<'_>, meter: 
         true => NOTHING,
         false => root.node,
     };
-    Ok(Query { root, ..parser.query })
+    let scores_tags = parser.has_boost && 0 < parser.tags && !parser.is_legacy;
+    Ok(Query { root, scores_tags, is_scored: parser.query.is_scored || scores_tags, ..parser.query })
 }
 
 struct Parser<'a> {
@@ -100,6 +108,8 @@ struct Parser<'a> {
     patterns: usize,
     tags: usize,
     field_names: usize,
+    /// The query has `~` or `$weight`.
+    has_boost: bool,
     /// The length of `rest` after the latest `@field:text`, and its fields.
     last_fields: Option<(usize, Vec<usize>)>,
     term_bytes: usize,
@@ -413,6 +423,7 @@ impl Parser<'_> {
             let is_ambiguous = matches!(node, Node::Stem { .. } | Node::Phrase { .. })
                 || (!self.is_legacy && (self.is_at_number() || (next != Some(sign) && next != Some(b'~'))));
             self.require_dialect_2(is_ambiguous && !matches!(next, None | Some(b')' | b'=')))?;
+            self.has_boost |= sign == b'~';
             let operator = if sign == b'-' { Node::Not } else { Node::Optional };
             Clause { node: operator(Box::new(node)), is_stopword }
         } else {
@@ -528,6 +539,7 @@ impl Parser<'_> {
                 }
             }
         }
+        self.has_boost |= weight.is_some();
         Ok(match (weight, node) {
             (Some(weight), Node::Weighted(_, node)) if !self.is_legacy => Node::Weighted(weight, node),
             (Some(weight), node) => Node::Weighted(weight, Box::new(node)),

@@ -11,6 +11,8 @@ pub(super) struct Query {
     pub knn: Option<Knn>,
     /// Whether documents can differ in their scores.
     pub is_scored: bool,
+    /// Tags add to the score only beside `~` or `$weight`, so that a plain filter keeps its order when other documents change.
+    pub scores_tags: bool,
     /// The feature level by whose rules it is read and answered.
     pub level: u64,
 }

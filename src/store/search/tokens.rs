@@ -84,7 +84,8 @@ pub(super) fn bare_tag(mut text: &[u8]) -> Result<Vec<u8>, u8> {
             continue;
         }
         let begins_term = 0 < len && (is_word_byte(first) || matches!(tag.last(), None | Some(b' ')));
-        is_literal |= b"-@:;~%()[]\"".contains(&first);
+        // RedisVL escapes everything but the backtick.
+        is_literal |= b"`-@:;~%()[]\"".contains(&first);
         dropped = dropped.or((!begins_term).then_some(first));
         tag.extend(unescape(&text[..len.max(1)], false));
         text = &text[len.max(1)..];

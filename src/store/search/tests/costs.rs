@@ -90,3 +90,12 @@ fn long_chains_and_repeated_parameters_are_refused() {
         assert!(reply.contains(expected), "{expected}: {reply}");
     }
 }
+
+#[test]
+fn a_path_that_is_too_costly_is_an_error_instead_of_a_missing_value() {
+    let mut store = store_at(level::METERING);
+    ask(&mut store, "FT.CREATE i ON JSON SCHEMA $.n NUMERIC");
+    ask(&mut store, &format!("JSON.SET k $ {}{}", "[".repeat(60), "]".repeat(60)));
+    let reply = ask(&mut store, &format!("FT.SEARCH i * RETURN 1 ${}", "..*".repeat(8)));
+    assert!(reply.contains("use a simpler path"), "{reply:.200}");
+}
