@@ -147,7 +147,7 @@ impl Parser {
         debug_assert!(limits.command_bytes_max <= u32::MAX as usize / 2);
         let found = match self.progress {
             Progress::Fresh => self.begin(bytes, limits),
-            Progress::Inline { scanned } => self.inline(bytes, scanned),
+            Progress::Inline { scanned } => self.inline(bytes, scanned, limits),
             Progress::Array { at, left } => self.bulks(bytes, at, left, limits),
         };
         if !matches!(found, Ok(Parsed::Partial { .. })) {
@@ -179,7 +179,7 @@ impl Parser {
                 Line::Cut => Ok(Parsed::Partial { needed: bytes.len() + 1 }),
                 Line::Bad => Err(Error::ArrayLength),
             },
-            Some(_) => self.inline(bytes, 0),
+            Some(_) => self.inline(bytes, 0, limits),
         }
     }
 
@@ -221,7 +221,7 @@ impl Parser {
     }
 
     #[cold]
-    fn inline(&mut self, bytes: &[u8], scanned: usize) -> Result<Parsed, Error> {
+    fn inline(&mut self, bytes: &[u8], scanned: usize, limits: &Limits) -> Result<Parsed, Error> {
         let Some(end) = bytes[scanned..].iter().position(|b| *b == b'\n').map(|at| scanned + at) else {
             if INLINE_BYTES_MAX < bytes.len() {
                 return Err(Error::InlineLength);
@@ -240,6 +240,19 @@ impl Parser {
             let start = self.unquoted.len() as u32;
             rest = unquote(&rest[word..], &mut self.unquoted).ok_or(Error::Quotes)?;
             self.spans.push(Span { start, end: self.unquoted.len() as u32 });
+        }
+        // Before AUTH, Redis limits only the length of the line.
+        if *limits != Limits::UNAUTHENTICATED {
+            let longest = self.args(bytes, 0).map(<[u8]>::len).max().unwrap_or(0);
+            for (len, limit, error) in [
+                (self.count(), limits.args_max, Error::ArrayLength),
+                (longest, limits.bulk_bytes_max, Error::BulkLength),
+            ] {
+                if limit < len {
+                    self.excess = Some(len);
+                    return Err(error);
+                }
+            }
         }
         Ok(Parsed::Command { used: end + 1 })
     }

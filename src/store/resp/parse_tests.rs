@@ -188,3 +188,12 @@ fn what_was_scanned_is_not_scanned_again() {
     assert!(matches!(parser.parse(b"PING", &LIMITS), Ok(Parsed::Partial { .. })));
     assert_eq!(parser.progress, Progress::Inline { scanned: 4 });
 }
+
+#[test]
+fn an_inline_command_keeps_to_the_configured_limits() {
+    let limits = Limits { args_max: 2, bulk_bytes_max: 3, ..LIMITS };
+    assert_eq!(Parser::new().parse(b"GET abc\n", &limits), Ok(Parsed::Command { used: 8 }));
+    assert_eq!(Parser::new().parse(b"DEL a b\n", &limits), Err(Error::ArrayLength));
+    assert_eq!(Parser::new().parse(b"GET abcd\n", &limits), Err(Error::BulkLength));
+    assert!(Parser::new().parse(b"DEL a b c d e f g h i j\n", &Limits::UNAUTHENTICATED).is_ok());
+}
