@@ -8,7 +8,7 @@ use super::session::{Args, Burst, Desk, Refusal, Session, Submission, Taken, wro
 use crate::resp::command::{Command, Kind, Local};
 use crate::resp::named::{CLIENT_ID_BYTES_MAX, ClientId, NAME_BYTES_MAX, Name, decimal};
 use crate::resp::{Op, table};
-use quorate_core::base::GROUP_ONE;
+use quorate_core::base::{GROUP_ONE, level};
 use std::borrow::Cow;
 use std::iter::once;
 
@@ -112,7 +112,12 @@ impl Session {
         args: Args,
         burst: &Burst,
     ) -> Taken {
-        let (arguments, largest) = (args.from(COMMAND_AT + 1), &mut desk.groups[handle].largest);
+        // Below this level, a retry with another count would be refused as a different command.
+        let is_counted = matches!(name.op, Op::Publish | Op::Spublish)
+            && level::METERING <= desk.groups[handle].view.level.get();
+        let count = is_counted.then(|| super::pubsub::receivers(desk, name.op, args.at(COMMAND_AT + 1)));
+        let arguments = args.from(COMMAND_AT + 1).chain(count.as_deref().map(str::as_bytes));
+        let largest = &mut desk.groups[handle].largest;
         let bytes = batch_bytes(arguments.clone());
         let growth = largest.growth(name.op, (bytes, args.len() - COMMAND_AT), arguments.clone());
         let cost = Cost { growth, reply: largest.reply(name.op, arguments.clone()) };
@@ -194,6 +199,18 @@ mod tests {
         client.desk.view.facts.level.set(level::TRANSACTIONS);
         assert!(client.ask("ONCE 1-a 1 INCR n").starts_with("-ERR 'once' needs feature level 3"));
         assert!(sent(&mut client).is_empty());
+    }
+
+    #[test]
+    fn a_named_publish_carries_its_receivers_from_level_4_on() {
+        for (level, last) in [(level::GROUPS, b"m"), (level::METERING, b"0")] {
+            let mut client = Client::new();
+            client.desk.view.facts.level.set(level);
+            client.ask("ONCE 1-a 1 PUBLISH c m");
+            client.leave();
+            let Demand::Write { body, .. } = &client.demands[0] else { panic!("it goes through the log") };
+            assert_eq!(Reader::new(body.bytes()).next().unwrap().args().last().unwrap(), last);
+        }
     }
 
     #[test]

@@ -31,6 +31,14 @@ pub(super) fn change_of(what: Local) -> Option<(Topic, bool)> {
     })
 }
 
+/// The number of this node's receivers of a `PUBLISH` or `SPUBLISH`, in decimal.
+pub(super) fn receivers(desk: &mut Desk, op: Op, channel: &[u8]) -> String {
+    let topic = if op == Op::Publish { Topic::Channel } else { Topic::ShardChannel };
+    let (receivers, steps) = desk.fronts.hub().receivers(topic, channel);
+    desk.composed += steps;
+    receivers.to_string()
+}
+
 /// The arguments of `PUBLISH` or `SPUBLISH` for the store, which end with the number of this node's receivers.
 pub(super) fn counted<'a>(
     desk: &mut Desk,
@@ -38,10 +46,7 @@ pub(super) fn counted<'a>(
     args: Args<'a>,
     count: &'a mut String,
 ) -> impl Iterator<Item = &'a [u8]> + Clone + use<'a> {
-    let topic = if op == Op::Publish { Topic::Channel } else { Topic::ShardChannel };
-    let (receivers, steps) = desk.fronts.hub().receivers(topic, args.at(1));
-    desk.composed += steps;
-    *count = receivers.to_string();
+    *count = receivers(desk, op, args.at(1));
     let count: &'a str = count;
     args.from(1).chain(once(count.as_bytes()))
 }

@@ -24,7 +24,7 @@ use crate::resp::blob::is_reference;
 use crate::resp::named::Name;
 use crate::resp::reply::Version;
 use crate::resp::transaction::LITERAL;
-use quorate_core::base::Prng;
+use quorate_core::base::{Prng, level};
 use quorate_core::limits::{BATCH_REPLIES_MAX, REPLIES_MADE_MAX};
 use quorate_core::machine::Replies;
 
@@ -55,9 +55,13 @@ fn run(
     let inner = command.without_first_argument().as_op(name.op, FLAG_RESP3);
     // A reply can hold more than the command names, so a restricted user must not get one that was made for somebody else.
     let user = state.access.scope.as_ref().map_or(0, |scope| scope.fingerprint);
-    let fingerprint = fingerprint(&inner) ^ state.staged.unwrap_or(0) ^ user;
+    let context = state.staged.unwrap_or(0) ^ user;
+    let fingerprint_at = |level| fingerprint(&inner, level) ^ context;
+    let fingerprint = fingerprint_at(state.level);
+    // The level may have risen since the first attempt.
+    let is_same = |first: u64| first == fingerprint || first == fingerprint_at(level::GROUPS);
     match records::look_up(state, &name)? {
-        Lookup::Found(first) if first.fingerprint != fingerprint => {
+        Lookup::Found(first) if !is_same(first.fingerprint) => {
             return Err(CommandError::SequenceReused { sequence: name.sequence });
         }
         Lookup::Found(first) if first.reply.is_empty() => return Err(CommandError::ReplyNotKept),
@@ -113,11 +117,14 @@ fn with_resp3_steps(command: &Command<'_>) -> Option<Vec<u8>> {
 
 /// Detects the reuse of a sequence for another command. It omits what differs between connections: the protocol version, the watch,
 /// the replies that a front end has made for local commands, and the chunks of large values. The front end hashes those values.
-fn fingerprint(command: &Command<'_>) -> u64 {
+fn fingerprint(command: &Command<'_>, level: u64) -> u64 {
     let mut hasher = blake3::Hasher::new();
     let mut add = |opcode: u8, args: &mut dyn Iterator<Item = &[u8]>| {
         hasher.update(&[0, opcode]);
-        for arg in args {
+        // Each node appends the number of its own receivers.
+        let is_counted =
+            level::METERING <= level && matches!(Op::from_u8(opcode), Some(Op::Publish | Op::Spublish));
+        for arg in args.take(if is_counted { 2 } else { usize::MAX }) {
             let arg = if is_reference(arg) { &[] } else { arg };
             hasher.update(&[1]).update(&(arg.len() as u32).to_le_bytes()).update(arg);
         }

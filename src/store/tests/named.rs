@@ -58,6 +58,17 @@ fn plain(store: &mut Store, line: &str) -> String {
 }
 
 #[test]
+fn a_publish_can_be_retried_through_a_node_with_other_receivers_from_level_4_on() {
+    for (level, retry) in [(level::GROUPS, "-ERR sequence"), (level::METERING, "[:2]")] {
+        let mut store = Store::new(OPTIONS).starting_at(level, NodeSet::default());
+        let mut publish = |line| ask(&mut store, wrap(name(CLIENT, 1), 0, &exec(0, &[line])));
+        assert_eq!(publish("PUBLISH c m 2"), "[:2]");
+        assert!(publish("PUBLISH c m 0").starts_with(retry));
+        assert!(publish("PUBLISH c other 2").contains("has named a different command"));
+    }
+}
+
+#[test]
 fn a_retry_returns_the_first_reply_and_another_command_under_the_name_is_refused() {
     let mut store = Store::new(OPTIONS);
     for (client, sequence, reply) in
