@@ -14,8 +14,8 @@ use std::collections::BTreeSet;
 /// Tables within each other in a script's result.
 const DEPTH_MAX: usize = 100;
 /// Reading an element of a result, and looking for the tags of one of its tables.
-const ELEMENT_STEPS: usize = 2;
-const TABLE_STEPS: usize = 16;
+const ELEMENT_STEPS: usize = 4;
+const TABLE_STEPS: usize = 24;
 
 /// Reads a reply that the store has written.
 pub(super) struct Decoder<'a> {
@@ -212,7 +212,7 @@ impl Encoder<'_, '_> {
                 "ERR the script ran, but its result repeats a map or set too often; return each one once",
             ));
         }
-        self.count(table.pairs::<Value, Value>(), 6 * ELEMENT_STEPS)
+        self.count(table.pairs::<Value, Value>(), TABLE_STEPS)
     }
 
     fn table(&mut self, table: &Table, depth: usize) -> Outcome {

@@ -61,15 +61,23 @@ impl<'a> Matcher<'a> {
         Ok(None)
     }
 
-    pub fn find_plain(&mut self, needle: &[u8], from: usize) -> Result<Option<Range<usize>>, Failure> {
-        for start in from..=self.text.len() {
-            let may_match = needle.first().is_none_or(|first| self.text.get(start) == Some(first));
-            self.spend(if may_match { 1 + needle.len() / STEP_BYTES } else { usize::from(start % 8 == 0) })?;
-            if may_match && self.text[start..].starts_with(needle) {
+    pub fn find_plain(&mut self, needle: &[u8], mut from: usize) -> Result<Option<Range<usize>>, Failure> {
+        loop {
+            let skipped = needle
+                .first()
+                .map_or(Some(0), |first| self.text[from..].iter().position(|byte| byte == first));
+            let start = skipped.map_or(self.text.len() + 1, |skipped| from + skipped);
+            // Each eighth position that is skipped is a step.
+            self.spend(start.div_ceil(8) - from.div_ceil(8))?;
+            if skipped.is_none() {
+                return Ok(None);
+            }
+            self.spend(1 + needle.len() / STEP_BYTES)?;
+            if self.text[start..].starts_with(needle) {
                 return Ok(Some(start..start + needle.len()));
             }
+            from = start + 1;
         }
-        Ok(None)
     }
 
     fn spend(&mut self, steps: usize) -> Result<(), Failure> {

@@ -224,6 +224,21 @@ fn ordinary_scripts_that_are_quadratic_in_stock_lua_fit_the_budget() {
 }
 
 #[test]
+fn a_plain_search_pays_for_each_candidate_and_each_eighth_other_position() {
+    for (needle, from, found, steps) in [
+        ("", 16, Some(16..16), 1),
+        ("z", 0, None, 3),
+        ("z", 1, None, 2),
+        ("ab", 0, Some(8..10), 3),
+        ("ac", 9, None, 2),
+    ] {
+        let mut matcher = super::pattern::Matcher::new(b"..a.....ab.....a", 10);
+        assert_eq!(matcher.find_plain(needle.as_bytes(), from), Ok(found));
+        assert_eq!(10 - matcher.steps_left, steps, "{needle} from {from}");
+    }
+}
+
+#[test]
 fn compiling_counts() {
     let numbers: Vec<_> = (0..15_000u64).map(|n| ((1 << 52) + n * u64::from(u32::MAX)).to_string()).collect();
     let (script, mut store) = (format!("return {{{}}}", numbers.join(",")), Store::new(OPTIONS));
