@@ -82,6 +82,12 @@ enum Ask {
     },
     /// Show the cluster's feature level and what each member supports, or raise it without dead members
     FeatureLevel(LevelArgs),
+    /// Regain access: turn the user `default` on with all permissions, and replace its passwords with a new one
+    ResetDefaultUser {
+        /// The admin token [default: admin.token_file of the configuration]
+        #[arg(long, env = "QUORATE_TOKEN_FILE", value_name = "FILE")]
+        token_file: Option<PathBuf>,
+    },
     /// Write a backup of all groups to a file while the cluster serves
     Backup(BackupArgs),
     /// Make a node hand over every leadership, for example before maintenance
@@ -175,6 +181,9 @@ pub fn run(args: &CtlArgs, output: Output) -> Result<(), Failure> {
         Ask::Features { what } => features::run(what, &nodes.addresses, |file| nodes.token(file), output),
         Ask::FeatureLevel(what) => {
             feature_level::run(what, &nodes.addresses, || nodes.token(what.token_file.as_ref()), output)
+        }
+        Ask::ResetDefaultUser { token_file } => {
+            crate::users::reset_default(&nodes.addresses, &nodes.token(token_file.as_ref())?, output)
         }
         Ask::Backup(what) => {
             let token = nodes.token(what.token_file.as_ref())?;

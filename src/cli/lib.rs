@@ -51,6 +51,7 @@ pub mod tls;
 mod top;
 mod topology;
 mod tune;
+mod users;
 pub mod verify;
 pub mod version;
 

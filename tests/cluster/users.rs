@@ -239,3 +239,17 @@ fn a_native_client_applies_the_users_of_its_group_and_cannot_change_them() {
     ok(&mut admin, "ACL SETUSER app -get");
     await_some(|| call(app, "GET a:1").is_error("NOPERM").then_some(()), || "the change arrives".into());
 }
+
+#[test]
+fn the_last_administrator_stays_and_the_admin_token_restores_a_lost_password() {
+    let cluster = Cluster::start_pbft("users-reset", 4);
+    let mut client = cluster.client(1);
+    assert!(client.command(&["ACL", "SETUSER", "default", "off"]).unwrap().is_error("ERR"));
+    assert_eq!(client.command(&["ACL", "SETUSER", "default", ">lost", "resetkeys"]).unwrap(), Reply::ok());
+    let (code, answer, why) = super::members::ctl(&cluster, &["reset-default-user"]);
+    assert_eq!(code, Some(0), "{why}");
+    let mut client = cluster.client(2);
+    assert!(client.command(&["AUTH", "lost"]).unwrap().is_error("WRONGPASS"));
+    assert_eq!(client.command(&["AUTH", answer["password"].as_str().unwrap()]).unwrap(), Reply::ok());
+    assert_eq!(client.command(&["SET", "k", "v"]).unwrap(), Reply::ok());
+}

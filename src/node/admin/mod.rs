@@ -33,6 +33,7 @@ pub(crate) mod standing;
 pub mod status;
 mod tasks;
 pub mod token;
+mod users;
 
 pub use bell::Bell;
 pub use context::Context;

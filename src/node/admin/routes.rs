@@ -49,6 +49,7 @@ POST /members                 submit a reconfiguration request (bearer token)
 POST /members/leave?id=N      stop serving clients before a removal, for `quorate ctl members` (bearer token)
 POST /drain                   hand over every leadership (?undo ends that; bearer token)
 POST /feature-level?excuse=N  raise the feature level without dead members (bearer token)
+POST /users/reset-default     give the user `default` all permissions and the password in the body (bearer token)
 POST /suspects/scores         the scores of your own model, as one more observer (bearer token)
 POST /partition/reports       what an outside monitor reaches, for `quorate ctl monitor` (bearer token)
 POST /flush-delay?to=TIME     imitate a slow disk; 0s ends that, and GET shows it (bearer token)
@@ -111,9 +112,15 @@ pub async fn answer(context: &Context, request: &Request) -> Response {
             Ok(()) => backup::survey(context).await,
             Err(refusal) => refusal,
         },
-        (SURVEY_PATH | CAPTURE_PATH, false) => Response::text(405, "use POST\n"),
+        (SURVEY_PATH | CAPTURE_PATH | "/users/reset-default", false) => Response::text(405, "use POST\n"),
         (
-            "/leader/transfer" | "/members" | "/members/leave" | "/drain" | "/keys/next" | "/feature-level",
+            "/leader/transfer"
+            | "/members"
+            | "/members/leave"
+            | "/drain"
+            | "/keys/next"
+            | "/feature-level"
+            | "/users/reset-default",
             true,
         ) => match allowed(context, request) {
             Ok(()) => change(context, request).await,
@@ -144,6 +151,7 @@ async fn change(context: &Context, request: &Request) -> Response {
         "/drain" => members::drain(context, request).await,
         "/keys/next" => members::make_keys(context),
         "/feature-level" => excuse(context, request).await,
+        "/users/reset-default" => super::users::reset_default(context, request).await,
         _ => transfer(context, request).await,
     }
 }

@@ -1,0 +1,25 @@
+//! `quorate ctl reset-default-user`.
+
+use super::audit::from_any;
+use super::exit::Failure;
+use super::output::Output;
+use quorate_core::base::hex::to_hex;
+use quorate_node::admin::Token;
+use quorate_node::admin::client::{Client, PATIENCE};
+use quorate_runtime::io::{Entropy, SystemEntropy};
+use serde_json::json;
+
+pub(super) fn reset_default(addresses: &[String], token: &Token, output: Output) -> Result<(), Failure> {
+    let mut secret = [0; 32];
+    SystemEntropy.fill(&mut secret);
+    let password = to_hex(&secret);
+    from_any(addresses, |address| {
+        let client = Client::new(address, 2 * PATIENCE, Some(token.clone()));
+        Ok(client.post_body("/users/reset-default", password.as_bytes())?)
+    })?;
+    output.print(
+        || format!("the user `default` has all permissions, and only this password:\n{password}"),
+        || json!({ "user": "default", "password": password }),
+    );
+    Ok(())
+}
