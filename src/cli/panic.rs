@@ -1,16 +1,36 @@
-//! What is said when an invariant of our own does not hold: one line that names agent, group and slot, and then the end of the
-//! process. Half a node never lives on.
+//! The panic hook. It prints one line that names agent, group and slot, and aborts, unless the store recovers from the panic.
 
 use quorate_core::base::place::Place;
 use std::any::Any;
+use std::io::Write;
 use std::panic::Location;
+use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Ends the process at the first panic of any thread, after one line on stderr.
+/// A message can quote a client's data.
+const CONTAINED_CHARS_MAX: usize = 512;
+
+/// Ends the process at the first panic of any thread that is not contained, after one line on stderr.
 pub fn install() {
-    std::panic::set_hook(Box::new(|info| {
+    let contained = AtomicU64::new(0);
+    std::panic::set_hook(Box::new(move |info| {
+        if quorate_store::is_panic_contained() {
+            let count = contained.fetch_add(1, Ordering::Relaxed) + 1;
+            // A client may be able to cause any number of them.
+            if count.is_power_of_two() {
+                let line = line(Place::here(), info.location(), info.payload());
+                // `eprintln!` would panic, and so abort, if stderr is closed.
+                let _ = writeln!(std::io::stderr(), "{}", contained_line(&line, count));
+            }
+            return;
+        }
         eprintln!("{}", line(Place::here(), info.location(), info.payload()));
         std::process::abort();
     }));
+}
+
+fn contained_line(line: &str, count: u64) -> String {
+    let cause = line.trim_start_matches("quorate: panic ");
+    format!("quorate: search has recovered from internal error {count}, {cause:.CONTAINED_CHARS_MAX$}")
 }
 
 fn line(place: Place, source: Option<&Location<'_>>, payload: &dyn Any) -> String {
@@ -24,6 +44,15 @@ fn line(place: Place, source: Option<&Location<'_>>, payload: &dyn Any) -> Strin
 mod tests {
     use super::*;
     use quorate_core::base::{GroupId, Slot};
+
+    #[test]
+    fn the_line_of_a_contained_panic_is_short() {
+        let line = contained_line(&format!("quorate: panic in {}", "é".repeat(9000)), 4);
+        assert_eq!(
+            line,
+            format!("quorate: search has recovered from internal error 4, in {}", "é".repeat(509))
+        );
+    }
 
     #[test]
     fn the_line_names_agent_group_slot_and_source_and_is_one_line() {

@@ -1,5 +1,5 @@
-//! A property that does not hold ends its run by a panic, so that a checker may look from anywhere. [`catch`] makes a value of it where
-//! a panic unwinds; where it ends the process (`panic = "abort"`), the last words are all that is left to tell it.
+//! A property that does not hold ends its run by a panic, so that a checker may look from anywhere. [`catch`] makes a value of it.
+//! `quorate sim` reports it from the panic hook instead ([`last_words`]), and exits before anything unwinds.
 
 use std::any::Any;
 use std::cell::{Cell, RefCell};
@@ -87,7 +87,7 @@ fn quiet() {
     ONCE.call_once(|| {
         let before = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |info| {
-            if IS_CAUGHT.get() {
+            if IS_CAUGHT.get() && !quorate_store::is_panic_contained() {
                 PLACE.set(info.location().map(ToString::to_string).unwrap_or_default());
                 if let Some(words) = LAST_WORDS.get() {
                     words(&Violation::of(info.payload()));

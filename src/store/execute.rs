@@ -130,6 +130,9 @@ fn run(state: &mut State, command: &Command<'_>, reply: &mut Reply<'_>) -> Outco
     if state.crdt.is_some() {
         return crate::crdt::run(state, command, reply, dispatch);
     }
+    if state.search.is_charged {
+        return crate::search::run_charged(state, command, reply, dispatch);
+    }
     dispatch(state, command, reply)
 }
 

@@ -222,6 +222,9 @@ impl StateMachine for Keyspace {
             bytes => PURGED_PER_ENTRY + bytes / EXPIRING_BYTES_MIN,
         };
         self.state.purge(count);
+        if self.state.search.is_charged {
+            self.state.search.charge_changes(&mut self.state.table);
+        }
         pages::step(&mut self.state.table);
         collect::step(&mut self.state);
         self.state.table.watches_mut().expire(now);

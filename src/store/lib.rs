@@ -11,7 +11,7 @@
 //! - `blob`: large values, in chunks. `upload`: commands that do not fit a log entry.
 //! - `model`: rounds of vectors, their robust aggregation, and parameters.
 //! - [`crdt`]: the replicated data types of an eventual class.
-//! - `search`: indexes over hashes and JSON documents.
+//! - `search`: indexes over hashes and JSON documents. `containment`: recovery from their panics.
 //! - `watches`: the keys that connections watch. `floats`: the arithmetic of `INCRBYFLOAT`. `work`: the work limit of an entry.
 //! - `table`: all records, in buckets. `record`, `fields`: one record. `deadlines`: expiry. `timers`: the models that have work due.
 //!   `graveyard`: deferred freeing. `warm`: prefetching. `locator`: repeated access to one record. `memory`: the memory limit.
@@ -34,6 +34,7 @@ mod bucket;
 mod canary;
 mod channels;
 mod collection;
+mod containment;
 mod deadlines;
 pub mod deferred;
 mod digesting;
@@ -90,6 +91,7 @@ mod warm;
 mod watches;
 mod work;
 
+pub use containment::is_panic_contained;
 pub use error::CommandError;
 pub use export::ExportStep;
 pub use extents::Extent;

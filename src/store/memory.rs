@@ -39,6 +39,10 @@ impl Limit {
     pub fn covers_models(self) -> bool {
         self.reserved.total <= self.bytes
     }
+    /// The limit with its margin.
+    pub fn ceiling(self) -> u64 {
+        self.bytes.saturating_add(self.bytes / 4 + MARGIN_BYTES)
+    }
     /// The bytes that commands may add at a feature level.
     #[inline]
     pub fn free(self, level: u64) -> u64 {
@@ -53,10 +57,9 @@ pub(crate) fn admit_within_margin(state: &State, growth: u64) -> Outcome {
     if growth == 0 || state.memory_max == 0 || state.level < level::METERING {
         return Ok(());
     }
-    let ceiling = |limit: Limit| limit.bytes.saturating_add(limit.bytes / 4 + MARGIN_BYTES);
     // Uploads have an allowance of their own, and end by themselves.
     let used = |limit: Limit| limit.used.saturating_sub(state.table.blobs().staged_bytes());
-    match state.find_limit(|limit| ceiling(limit) < used(limit) + growth) {
+    match state.find_limit(|limit| limit.ceiling() < used(limit) + growth) {
         Some(_) => Err(CommandError::OutOfMemory),
         None => Ok(()),
     }

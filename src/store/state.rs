@@ -198,7 +198,7 @@ impl State {
     }
     /// Changes the deadline of a record that is there.
     pub fn put_deadline(&mut self, place: Place, key: &[u8], deadline: Stamp) {
-        let chunks = self.table.update(place, key, |record| {
+        let chunks = self.table.update_deadline(place, key, |record| {
             record.deadline = deadline;
             as_string(record).ok().and_then(Reference::parse).map_or(0, Reference::count)
         });

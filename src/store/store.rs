@@ -194,7 +194,10 @@ impl Store {
     }
     /// Replaces the state with the snapshot if that is newer, and returns whether it was.
     pub fn replace(&mut self, loading: Loading) -> Result<bool, Damage> {
-        self.0.finish_restore(loading.0)
+        let is_newer = self.0.finish_restore(loading.0)?;
+        let state = &mut self.0.machine_mut().state;
+        state.search.complete_accounts(&mut state.table);
+        Ok(is_newer)
     }
     /// Leaves a partly read snapshot to be freed by `drop_step`.
     pub fn discard(&mut self, loading: Loading) {

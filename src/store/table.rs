@@ -11,13 +11,12 @@ use super::collection::{Node, pages};
 use super::deadlines::Deadlines;
 use super::digesting::Digesting;
 use super::extents::{Extent, Extents, lengths};
-use super::fields::Fields;
 use super::graveyard::Graveyard;
 use super::named::records::Hidden;
 use super::quota::Usage;
 use super::record::Record;
 use super::saving::Saving;
-use super::search::Changes;
+use super::search::{Change, Changes};
 use super::timers::Timers;
 use super::watches::Watches;
 use quorate_core::base::bounds::Bounds;
@@ -99,6 +98,10 @@ pub(super) struct Table {
     watches: Watches,
     /// The keys that search indexes have yet to read again.
     changes: Changes,
+    /// Invariant: the sum of the search indexes' accounts.
+    pub index_bytes: u64,
+    /// It has held a record with fields.
+    has_fields: bool,
     /// Invariant: each sum covers exactly the records with its prefix.
     usage: Usage,
     /// Invariant: lists exactly the records of named commands.
@@ -130,6 +133,8 @@ impl Table {
             used: Bits::new(1 << bits),
             watches: Watches::default(),
             changes: Changes::default(),
+            index_bytes: 0,
+            has_fields: false,
             usage: Usage::default(),
             hidden: Hidden::default(),
             blobs: Index::default(),
@@ -208,7 +213,15 @@ impl Table {
     }
     /// The logical bytes that count against the memory limit.
     pub fn used_memory(&self) -> u64 {
-        self.memory - self.hidden.audit.bytes - self.blobs.retired_bytes() - self.pages.orphan_bytes()
+        self.memory + self.index_bytes
+            - self.hidden.audit.bytes
+            - self.blobs.retired_bytes()
+            - self.pages.orphan_bytes()
+    }
+    /// A hint, which differs between replicas: reading all documents could take long.
+    #[inline]
+    pub fn may_have_many_documents(&self) -> bool {
+        self.has_fields && (1 << 20) < self.memory
     }
     #[inline]
     pub fn changes_mut(&mut self) -> &mut Changes {
@@ -296,6 +309,19 @@ impl Table {
         Some(result)
     }
 
+    /// Like `update` for a change of only the deadline, so that indexes need not read the record again.
+    pub fn update_deadline<R>(
+        &mut self,
+        place: Place,
+        key: &[u8],
+        change: impl FnOnce(&mut Record) -> R,
+    ) -> Option<R> {
+        self.changes.kind = Change::Deadline;
+        let result = self.update(place, key, change);
+        self.changes.kind = Change::Value;
+        result
+    }
+
     /// Changes a page, and returns how much it has grown. Nothing else depends on a page's contents but the count of references, which
     /// is the caller's duty.
     pub fn update_page<R>(
@@ -327,7 +353,10 @@ impl Table {
         self.changes.note(&record);
         self.hidden.add(&record);
         self.usage.count(&record, 1);
-        record.fields_mut().map(Fields::take_changes);
+        if let Some(fields) = record.fields_mut() {
+            fields.take_changes();
+            self.has_fields = true;
+        }
         self.blobs.add(&record);
         self.timers.add(&record);
         self.len += 1;

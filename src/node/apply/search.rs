@@ -59,6 +59,10 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         if has_worked && may_grow_graph {
             self.searching.graph_step_at = shared.now.after(GRAPH_PAUSE);
         }
+        // After a restore, these steps also add up the memory of the indexes.
+        if has_worked && self.progress.memory.get() != self.applier().machine().size_bytes() {
+            self.publish(shared);
+        }
         shared.spent.background_steps += usize::from(has_worked);
         usize::from(has_worked)
     }

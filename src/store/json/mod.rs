@@ -89,7 +89,7 @@ fn parse_stored(table: &Table, text: Value<'_>, cost: &mut Cost) -> Result<Json,
     parse_bracketed(&text)
 }
 
-fn parse_bracketed(text: &[u8]) -> Result<Json, CommandError> {
+pub(crate) fn parse_bracketed(text: &[u8]) -> Result<Json, CommandError> {
     Json::parse(text.get(1..text.len().saturating_sub(1)).unwrap_or_default())
 }
 

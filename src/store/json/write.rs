@@ -479,6 +479,7 @@ fn store_all(state: &mut State, texts: Vec<(&[u8], Vec<u8>)>, notify: impl Fn(&m
     if state.memory_max != 0 && state.is_full_by(added.saturating_sub(freed) as u64) {
         return Err(CommandError::OutOfMemory);
     }
+    crate::search::admit_json(state, &texts, added.saturating_sub(freed) as u64)?;
     for (key, text) in texts {
         let mut builder = Builder::default();
         builder.push(state, &text);

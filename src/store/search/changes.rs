@@ -1,14 +1,28 @@
 //! [`Changes`]: the keys that have changed since the indexes last read them. The table reports every change here.
 
+use super::coverage::shortest;
+use crate::collection::Type;
 use crate::named::records::is_hidden;
-use crate::record::{Record, View};
-use std::collections::BTreeSet;
+use crate::record::{Kind, Record, View};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// What has changed in a record. The greater includes the lesser.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Change {
+    Deadline,
+    #[default]
+    Value,
+}
 
 #[derive(Default)]
 pub(crate) struct Changes {
     /// The prefixes of all indexes. Invariant: sorted, and none begins with another.
     prefixes: Vec<Vec<u8>>,
-    pub(super) keys: BTreeSet<Box<[u8]>>,
+    pub(super) keys: BTreeMap<Box<[u8]>, Change>,
+    /// The keys whose values have changed since the accounts last read them.
+    pub(super) uncharged: BTreeSet<Box<[u8]>>,
+    /// What `note` reports.
+    pub kind: Change,
 }
 
 impl Changes {
@@ -23,23 +37,29 @@ impl Changes {
     #[inline(never)]
     fn note_if_covered(&mut self, record: &Record) {
         let key = record.key();
-        if matches!(record.view(), View::String(_)) || is_hidden(key) {
+        let is_document = match record.view() {
+            View::Collection(collection) => collection.kind() == Type::Hash,
+            view => matches!(view, View::Hash(_) | View::Object(Kind::Json, _)),
+        };
+        if !is_document || is_hidden(key) {
             return;
         }
         let after = self.prefixes.partition_point(|prefix| &prefix[..] <= key);
-        if self.prefixes[..after].last().is_some_and(|prefix| key.starts_with(prefix))
-            && !self.keys.contains(key)
-        {
-            self.keys.insert(key.into());
+        if !self.prefixes[..after].last().is_some_and(|prefix| key.starts_with(prefix)) {
+            return;
+        }
+        if self.keys.get(key) < Some(&self.kind) {
+            self.keys.insert(key.into(), self.kind);
+        }
+        if self.kind == Change::Value && !self.uncharged.contains(key) {
+            self.uncharged.insert(key.into());
         }
     }
 
-    pub(super) fn follow(&mut self, mut prefixes: Vec<Vec<u8>>) {
-        prefixes.sort_unstable();
-        prefixes.dedup_by(|longer, shorter| longer.starts_with(shorter));
+    pub(super) fn follow(&mut self, prefixes: Vec<Vec<u8>>) {
         if prefixes.is_empty() {
-            self.keys.clear();
+            *self = Changes::default();
         }
-        self.prefixes = prefixes;
+        self.prefixes = shortest(prefixes);
     }
 }

@@ -86,26 +86,24 @@ pub(super) struct Sizes {
 }
 
 impl Sizes {
-    pub fn add(&mut self, values: &[Value]) {
-        self.change(values, |a, b| a + b);
+    pub fn add(&mut self, field: usize, value: &Value) {
+        self.change(field, value, |a, b| a + b);
     }
 
-    pub fn remove(&mut self, values: &[Value]) {
-        self.change(values, |a, b| a - b);
+    pub fn remove(&mut self, field: usize, value: &Value) {
+        self.change(field, value, |a, b| a - b);
     }
 
-    fn change(&mut self, values: &[Value], apply: fn(usize, usize) -> usize) {
-        for (field, value) in values.iter().enumerate() {
-            let size = match value {
-                Value::Terms { first, terms, .. } => {
-                    terms.iter().map(|term| 8 + term.len()).sum::<usize>().max(8 + first.len())
-                }
-                Value::Numbers(numbers) => 8 * numbers.len(),
-                Value::Missing | Value::Vector => continue,
-            };
-            let (count, bytes) = self.buckets.entry((field, size.ilog2())).or_default();
-            (*count, *bytes, self.total) = (apply(*count, 1), apply(*bytes, size), apply(self.total, size));
-        }
+    fn change(&mut self, field: usize, value: &Value, apply: fn(usize, usize) -> usize) {
+        let size = match value {
+            Value::Terms { first, terms, .. } => {
+                terms.iter().map(|term| 8 + term.len()).sum::<usize>().max(8 + first.len())
+            }
+            Value::Numbers(numbers) => 8 * numbers.len(),
+            Value::Missing | Value::Vector => return,
+        };
+        let (count, bytes) = self.buckets.entry((field, size.ilog2())).or_default();
+        (*count, *bytes, self.total) = (apply(*count, 1), apply(*bytes, size), apply(self.total, size));
     }
 
     /// At least the bytes that any `documents` have in a field, and at most twice those of the largest.

@@ -103,7 +103,7 @@ impl Evaluator<'_> {
     ) -> Option<f64> {
         budget.spend(200);
         let postings = self.index.dictionary(field)?.postings(stem)?;
-        let mut count = *postings.get(&slot)? as usize;
+        let mut count = postings.get(slot)? as usize;
         if skips_stopword {
             let terms = document.values[field].terms();
             budget.spend(5 * terms.len());
@@ -268,9 +268,7 @@ impl<'a> Seek<'a> {
         match self {
             Seek::Any => from,
             Seek::List(_, Some(first)) if from <= *first => *first,
-            Seek::List(list, first) => {
-                *first.insert(list.range(from..).next().map_or(u32::MAX, |(slot, _)| *slot))
-            }
+            Seek::List(list, first) => *first.insert(list.first_from(from).unwrap_or(u32::MAX)),
             Seek::And(seeks) => seeks.iter_mut().fold(from, |from, seek| seek.next(from)),
             Seek::Or(seeks) => seeks.iter_mut().map(|seek| seek.next(from)).min().unwrap_or(u32::MAX),
         }

@@ -6,10 +6,10 @@ use quorate_learn::distance::{Kernel, Metric};
 
 /// A search follows at least this many candidates. Clients send Redis's default of 10, whose recall is poor.
 pub(super) const BREADTH_MIN: usize = 128;
-/// The library cannot pause a search or an insertion. These limits keep each to a few milliseconds.
+/// The library cannot pause a search or an insertion. What asks for more than these limits is searched exactly.
 pub(super) const BREADTH_MAX: usize = 1024;
-const CONSTRUCTION_BREADTH_MAX: usize = 400;
-const LINKS_MAX: usize = 64;
+const CONSTRUCTION_BREADTH_MAX: usize = 1024;
+const LINKS_MAX: usize = 128;
 const LAYERS_MAX: usize = 16;
 
 pub(super) struct Graph(Hnsw<'static, f32, Measure>);
@@ -18,6 +18,8 @@ struct Measure(Kernel, Metric);
 
 impl Distance<f32> for Measure {
     fn eval(&self, a: &[f32], b: &[f32]) -> f32 {
+        #[cfg(test)]
+        super::tests::failures::inject("graph", b"");
         // The library panics on a negative distance. This mapping keeps the order.
         match self.0.distance(a, b) {
             distance if self.1 != Metric::InnerProduct => distance,
@@ -27,11 +29,18 @@ impl Distance<f32> for Measure {
     }
 }
 
+impl VectorOptions {
+    /// The memory charge depends on it, so changing it needs a new feature level.
+    pub fn has_graph(&self) -> bool {
+        self.is_hnsw && self.m <= LINKS_MAX && self.ef_construction <= CONSTRUCTION_BREADTH_MAX
+    }
+}
+
 impl Graph {
     pub fn new(options: &VectorOptions) -> Graph {
         let measure = Measure(Kernel::new(options.metric.1), options.metric.1);
-        let breadth = options.ef_construction.min(CONSTRUCTION_BREADTH_MAX);
-        Graph(Hnsw::new(options.m.min(LINKS_MAX), 0, LAYERS_MAX, breadth, measure))
+        let breadth = options.ef_construction.max(options.m);
+        Graph(Hnsw::new(options.m, 0, LAYERS_MAX, breadth, measure))
     }
 
     pub fn insert(&mut self, vector: &[f32], node: usize) {

@@ -2,34 +2,48 @@
 //!
 //! Each document has a *slot*, a small number that is reused. Slots depend on a replica's history, so no reply may depend on them.
 
-use super::Budget;
+use super::account::Account;
 use super::cost::Sizes;
 use super::dictionary::{Dictionary, Term};
 use super::schema::{FieldKind, Schema};
-use super::source::{Input, Source};
+use super::source::{Input, Invalid, Source, for_each_term};
 use super::vectors::Vectors;
+use super::{Budget, Change};
+use crate::containment::contain;
+use crate::json;
 use crate::named::records::is_hidden;
 use crate::table::Table;
 use quorate_core::base::Stamp;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque, btree_map};
 use std::sync::Arc;
 
-/// A search that has missed more changes than this begins again.
+/// A search that has missed more changes than the journal holds begins again. Within these limits, it holds one for each slot.
+const JOURNAL_MIN: usize = 1 << 10;
 const JOURNAL_MAX: usize = 16 << 10;
+/// After this many panics that each took a rebuild, an index gives up until the node restarts.
+const REBUILDS_MAX: usize = 16;
+const INTERNAL_ERROR: &str = "indexing failed with an internal error; see the node's log";
 
 pub(super) type Key = Arc<[u8]>;
 
 pub(super) struct Index {
     /// Tells an index from an earlier one of the same name.
     pub id: u64,
-    pub schema: Schema,
+    pub schema: Arc<Schema>,
+    /// `None` below `level::METERING`.
+    pub account: Option<Account>,
     pub slots: BTreeMap<Key, u32>,
     documents: Vec<Option<Document>>,
     free: Vec<u32>,
     /// One for each field.
     columns: Vec<Column>,
-    /// The documents that cannot be indexed, with their deadlines and the reasons.
-    pub failures: BTreeMap<Key, (Stamp, String)>,
+    /// The documents that cannot be indexed.
+    pub failures: BTreeMap<Key, Failure>,
+    /// The documents whose insertion has panicked. They are left out until they change.
+    quarantined: BTreeSet<Key>,
+    /// These count panics on this replica alone.
+    pub rebuilds: usize,
+    pub failed_searches: usize,
     /// Of documents and failures. An expired record is invisible long before the table reports its removal.
     deadlines: BTreeSet<(Stamp, Key)>,
     /// The first bucket that the initial scan has not read.
@@ -41,6 +55,21 @@ pub(super) struct Index {
     pub sizes: Sizes,
 }
 
+pub(super) struct Failure {
+    deadline: Stamp,
+    /// `None` if the document is valid, and its insertion has failed on this replica.
+    invalid: Option<Invalid>,
+}
+
+impl Failure {
+    pub fn reason(&self) -> &str {
+        self.invalid.as_ref().map_or(INTERNAL_ERROR, |invalid| &invalid.reason)
+    }
+    pub fn field(&self) -> Option<usize> {
+        self.invalid.as_ref()?.field
+    }
+}
+
 pub(super) struct Document {
     pub key: Key,
     deadline: Stamp,
@@ -50,10 +79,11 @@ pub(super) struct Document {
 
 pub(super) enum Value {
     Missing,
-    /// See [`Input::Terms`].
+    /// `first` is the first string as it was written. `is_plain` says that it is not an element of an array, `is_only` that no other follows.
     Terms {
         first: Term,
         is_plain: bool,
+        is_only: bool,
         terms: Box<[Term]>,
     },
     /// Not empty.
@@ -69,7 +99,7 @@ enum Column {
 }
 
 impl Index {
-    pub fn new(id: u64, schema: Schema) -> Index {
+    pub fn new(id: u64, schema: Arc<Schema>, account: Option<Account>) -> Index {
         let column = |at: usize| match schema.fields[at].kind {
             FieldKind::Tag { .. } | FieldKind::Text { .. } => {
                 Column::Terms(Dictionary::new(schema.stemming(at)))
@@ -81,6 +111,10 @@ impl Index {
             id,
             columns: (0..schema.fields.len()).map(column).collect(),
             schema,
+            account,
+            quarantined: BTreeSet::new(),
+            rebuilds: 0,
+            failed_searches: 0,
             slots: BTreeMap::new(),
             documents: Vec::new(),
             free: Vec::new(),
@@ -122,90 +156,165 @@ impl Index {
         Some(self.journal.range(skipped..).copied())
     }
 
+    pub fn is_broken(&self) -> bool {
+        REBUILDS_MAX <= self.rebuilds
+    }
+
+    pub fn is_scanned(&self, table: &Table) -> bool {
+        self.next_bucket == table.bucket_count()
+    }
+
+    /// The keys of all valid documents, for deleting them. They are equal on all replicas, whatever has failed on this one.
+    pub fn take_keys(&mut self) -> btree_map::IntoKeys<Key, u32> {
+        let mut keys = std::mem::take(&mut self.slots);
+        let valid = self.failures.iter().filter(|(_, failure)| failure.invalid.is_none());
+        keys.extend(valid.map(|(key, _)| (key.clone(), 0)));
+        keys.into_keys()
+    }
+
     /// Continues the initial scan and removes expired documents. Returns true when both are done.
     pub fn build(&mut self, table: &Table, now: Stamp, budget: &mut Budget) -> bool {
-        while self.next_bucket < table.bucket_count() {
-            if budget.is_spent() {
-                return false;
+        loop {
+            let expired = self.deadlines.first().filter(|(deadline, _)| *deadline <= now).cloned();
+            let is_done = expired.is_none() && self.is_scanned(table);
+            if is_done || budget.is_spent() {
+                return is_done;
+            }
+            if let Some((_, key)) = expired {
+                self.read(table, now, &key, budget);
+                continue;
             }
             let bucket = table.bucket(self.next_bucket);
             self.next_bucket += 1;
             budget.spend(5 + 100 * bucket.len());
             for record in bucket {
                 if self.schema.covers(record.key()) && !is_hidden(record.key()) {
-                    self.update(table, now, record.key(), budget);
+                    self.read(table, now, record.key(), budget);
                 }
             }
         }
-        while let Some((_, key)) = self.deadlines.first().filter(|(deadline, _)| *deadline <= now).cloned() {
-            if budget.is_spent() {
-                return false;
-            }
-            self.update(table, now, &key, budget);
-        }
-        true
     }
 
-    /// Reads the record of `key` again.
-    pub fn update(&mut self, table: &Table, now: Stamp, key: &[u8], budget: &mut Budget) {
+    /// Follows a change of the record of `key`.
+    pub fn update(&mut self, table: &Table, now: Stamp, key: &[u8], change: Change, budget: &mut Budget) {
+        if change == Change::Value {
+            self.quarantined.remove(key);
+            return self.read(table, now, key, budget);
+        }
+        budget.spend(500);
+        let deadline = match self.slots.get(key) {
+            Some(slot) => self.documents[*slot as usize].as_mut().map(|document| &mut document.deadline),
+            None => self.failures.get_mut(key).map(|failure| &mut failure.deadline),
+        };
+        if let (Some(deadline), Some(record)) = (deadline, table.find(table.place(key), key)) {
+            let key = Key::from(key);
+            self.deadlines.remove(&(std::mem::replace(deadline, record.deadline), key.clone()));
+            self.deadlines.extend((record.deadline != Stamp::ZERO).then_some((record.deadline, key)));
+        }
+    }
+
+    fn read(&mut self, table: &Table, now: Stamp, key: &[u8], budget: &mut Budget) {
         let record = table.find(table.place(key), key).filter(|record| !record.is_expired(now));
-        let source = record.and_then(|record| Source::of(table, record, &self.schema));
         let mut bytes = 0;
-        let inputs = source.map(|source| source.inputs(&self.schema, &mut bytes));
-        let parsed = record.filter(|_| self.schema.is_json).map_or(0, |record| record.longest());
-        budget.spend(500 + 100 * self.columns.len() + 30 * bytes + 10 * parsed);
-        let slot = self.take(key, budget);
+        // This depends on the record alone, so a panic makes the document invalid on every replica.
+        let inputs = contain(|| {
+            let source = Source::of(table, record?, &self.schema)?;
+            #[cfg(test)]
+            super::tests::failures::inject("read", key);
+            Some(source.inputs(&self.schema, &mut bytes))
+        });
+        let inputs =
+            inputs.unwrap_or_else(|| Some(Err(Invalid { field: None, reason: INTERNAL_ERROR.into() })));
+        let parsed =
+            record.filter(|_| self.schema.is_json).map_or(0, |record| json::document_bytes(table, record));
+        budget.spend(500 + 100 * self.columns.len() + bytes + 10 * parsed);
         let deadline = record.map_or(Stamp::ZERO, |record| record.deadline);
-        let Some(inputs) = inputs else { return self.release(slot) };
+        if contain(|| self.replace(key, deadline, inputs, budget)).is_none() {
+            self.rebuild_without(key);
+        }
+    }
+
+    /// Discards the contents, which a panic may have left half changed. The empty journal makes running searches begin again.
+    fn rebuild_without(&mut self, key: &[u8]) {
+        self.quarantined.insert(key.into());
+        *self = Index {
+            quarantined: std::mem::take(&mut self.quarantined),
+            rebuilds: self.rebuilds + 1,
+            failed_searches: self.failed_searches,
+            version: self.version + 1,
+            ..Index::new(self.id, self.schema.clone(), self.account.take())
+        };
+    }
+
+    fn replace(
+        &mut self,
+        key: &[u8],
+        deadline: Stamp,
+        inputs: Option<Result<Vec<Input>, Invalid>>,
+        budget: &mut Budget,
+    ) {
+        let old = self.take(key);
+        let Some(inputs) = inputs else { return self.release(old, budget) };
         let key = Key::from(key);
         if deadline != Stamp::ZERO {
             self.deadlines.insert((deadline, key.clone()));
         }
         match inputs {
-            Ok(inputs) => self.put(slot, key, deadline, inputs),
-            Err(reason) => {
-                self.release(slot);
-                self.failures.insert(key, (deadline, reason));
+            Ok(inputs) if !self.is_broken() && !self.quarantined.contains(&key) => {
+                self.put(old, key, deadline, inputs, budget);
+            }
+            other => {
+                self.release(old, budget);
+                self.failures.insert(key, Failure { deadline, invalid: other.err() });
             }
         }
     }
 
-    /// Removes everything about `key` but its vectors, which may not have changed. Returns the slot that it had.
-    fn take(&mut self, key: &[u8], budget: &mut Budget) -> Option<u32> {
-        if let Some((key, (deadline, _))) = self.failures.remove_entry(key) {
-            self.deadlines.remove(&(deadline, key));
+    /// Removes `key`, and returns its slot and values. They stay in the columns, because they may not have changed.
+    fn take(&mut self, key: &[u8]) -> Option<(u32, Box<[Value]>)> {
+        if let Some((key, failure)) = self.failures.remove_entry(key) {
+            self.deadlines.remove(&(failure.deadline, key));
         }
         let slot = self.slots.remove(key)?;
         let document = self.documents[slot as usize].take().expect("a key's slot has a document");
-        self.sizes.remove(&document.values);
-        for (value, column) in document.values.iter().zip(&mut self.columns) {
-            if let (Value::Terms { terms, .. }, Column::Terms(dictionary)) = (value, column) {
-                terms.iter().for_each(|term| dictionary.remove(slot, term));
-                budget.spend(200 * terms.len());
-            }
-        }
         self.deadlines.remove(&(document.deadline, document.key));
-        Some(slot)
+        Some((slot, document.values))
     }
 
-    fn release(&mut self, slot: Option<u32>) {
-        if let Some(slot) = slot {
-            self.all_vectors().for_each(|vectors| vectors.set(slot, None));
-            self.free.push(slot);
-            self.record_change(slot);
+    fn release(&mut self, old: Option<(u32, Box<[Value]>)>, budget: &mut Budget) {
+        let Some((slot, mut values)) = old else { return };
+        for (field, value) in values.iter_mut().enumerate() {
+            self.set(slot, field, value, Input::Missing, budget);
         }
+        self.free.push(slot);
+        self.record_change(slot);
     }
 
-    fn put(&mut self, slot: Option<u32>, key: Key, deadline: Stamp, inputs: Vec<Input>) {
-        let slot = slot.or_else(|| self.free.pop()).unwrap_or_else(|| {
-            self.documents.push(None);
-            self.slot_end() - 1
-        });
-        let value = |(input, column): (Input, &mut Column)| match (input, column) {
-            (Input::Terms { first, is_plain, terms }, Column::Terms(dictionary)) => {
-                let terms: Box<[Term]> = terms.iter().map(|term| dictionary.add(slot, term)).collect();
-                let shared = terms.first().filter(|term| ***term == *first).cloned();
-                Value::Terms { first: shared.unwrap_or_else(|| first.into()), is_plain, terms }
+    /// Replaces the value of one field.
+    fn set(&mut self, slot: u32, field: usize, value: &mut Value, input: Input, budget: &mut Budget) {
+        if let (
+            Value::Terms { first, is_plain, is_only: true, .. },
+            Input::Strings { strings, is_plain: new },
+        ) = (&*value, &input)
+            && is_plain == new
+            && matches!(&strings[..], [only] if only == first)
+        {
+            return;
+        }
+        self.sizes.remove(field, value);
+        if let Column::Terms(dictionary) = &mut self.columns[field] {
+            value.terms().iter().for_each(|term| dictionary.remove(slot, term));
+            budget.spend(200 * value.terms().len());
+        }
+        *value = match (input, &mut self.columns[field]) {
+            (Input::Strings { strings, is_plain }, Column::Terms(dictionary)) => {
+                let mut terms = Vec::new();
+                for_each_term(&self.schema.fields[field], &strings, |term| {
+                    terms.push(dictionary.add(slot, term))
+                });
+                budget.spend(200 * terms.len());
+                let first = terms.first().filter(|term| **term == strings[0]).unwrap_or(&strings[0]).clone();
+                Value::Terms { first, is_plain, is_only: strings.len() == 1, terms: terms.into() }
             }
             (Input::Numbers(numbers), _) => Value::Numbers(numbers.into()),
             (Input::Vector(vector), Column::Vectors(vectors)) => {
@@ -218,15 +327,36 @@ impl Index {
             }
             _ => Value::Missing,
         };
-        let values: Box<[Value]> = inputs.into_iter().zip(&mut self.columns).map(value).collect();
-        self.sizes.add(&values);
+        self.sizes.add(field, value);
+    }
+
+    fn put(
+        &mut self,
+        old: Option<(u32, Box<[Value]>)>,
+        key: Key,
+        deadline: Stamp,
+        inputs: Vec<Input>,
+        budget: &mut Budget,
+    ) {
+        let (slot, mut values) = old.unwrap_or_else(|| {
+            let slot = self.free.pop().unwrap_or_else(|| {
+                self.documents.push(None);
+                self.slot_end() - 1
+            });
+            (slot, inputs.iter().map(|_| Value::Missing).collect())
+        });
+        for (field, input) in inputs.into_iter().enumerate() {
+            self.set(slot, field, &mut values[field], input, budget);
+            #[cfg(test)]
+            super::tests::failures::inject("insert", &key);
+        }
         self.slots.insert(key.clone(), slot);
         self.documents[slot as usize] = Some(Document { key, deadline, values });
         self.record_change(slot);
     }
 
     fn record_change(&mut self, slot: u32) {
-        if self.journal.len() == JOURNAL_MAX {
+        if self.journal.len() == self.documents.len().clamp(JOURNAL_MIN, JOURNAL_MAX) {
             self.journal.pop_front();
         }
         self.journal.push_back(slot);

@@ -1,16 +1,26 @@
-//! The reply to `FT.INFO`. It has only numbers that follow from the records, because replicas compare it.
+//! The reply to `FT.INFO`. Where replicas compare it, it has only numbers that follow from the records.
 
 use super::arguments::number_text;
-use super::index::Index;
-use super::schema::{Field, FieldKind};
+use super::index::{Failure, Index, Key};
+use super::schema::{Field, FieldKind, OPTIONS};
 use crate::reply::Reply;
+use quorate_core::base::level;
 
-pub(super) fn write(reply: &mut Reply<'_>, name: &[u8], index: &Index) {
+pub(super) fn write(reply: &mut Reply<'_>, name: &[u8], index: &Index, level: u64, is_compared: bool) {
     let schema = &index.schema;
-    reply.map(10 + usize::from(schema.stopwords.is_some()));
+    let is_legacy = level < level::METERING;
+    let recoveries =
+        Some(recoveries(index)).filter(|counts| !is_compared && counts.iter().any(|(_, count)| 0 < *count));
+    reply.map(
+        if is_legacy { 10 } else { 12 }
+            + usize::from(recoveries.is_some())
+            + usize::from(schema.stopwords.is_some()),
+    );
     text(reply, "index_name", name);
     reply.simple("index_options");
-    reply.array(0);
+    let options = OPTIONS.iter().filter(|option| schema.has(option));
+    reply.array(options.clone().count());
+    options.for_each(|option| reply.simple(option));
     reply.simple("index_definition");
     // Redis sends a map in RESP3, on which LangChain's chat history fails when it opens an existing index.
     reply.array(2 * 4);
@@ -22,9 +32,10 @@ pub(super) fn write(reply: &mut Reply<'_>, name: &[u8], index: &Index) {
     text(reply, "default_score", number_text(schema.score).as_bytes());
     reply.simple("attributes");
     reply.array(schema.fields.len());
-    schema.fields.iter().for_each(|field| write_field(reply, field));
+    schema.fields.iter().for_each(|field| write_field(reply, field, is_legacy));
     count(reply, "num_docs", index.slots.len());
-    let dictionaries = (0..schema.fields.len()).filter_map(|field| index.dictionary(field));
+    let has_words = |field: &usize| is_legacy || matches!(schema.fields[*field].kind, FieldKind::Text { .. });
+    let dictionaries = (0..schema.fields.len()).filter(has_words).filter_map(|field| index.dictionary(field));
     count(reply, "num_terms", dictionaries.map(|dictionary| dictionary.word_count()).sum());
     count(reply, "hash_indexing_failures", index.failures.len());
     // A command waits until its index is complete.
@@ -36,15 +47,55 @@ pub(super) fn write(reply: &mut Reply<'_>, name: &[u8], index: &Index) {
         reply.array(stopwords.len());
         stopwords.iter().for_each(|word| reply.bulk(word));
     }
-    let failure = index.failures.last_key_value();
-    reply.simple("Index Errors");
-    reply.map(3);
-    count(reply, "indexing failures", index.failures.len());
-    text(reply, "last indexing error", failure.map_or(b"N/A", |(_, (_, reason))| reason.as_bytes()));
-    text(reply, "last indexing error key", failure.map_or(b"N/A", |(key, _)| key));
+    write_errors(reply, (index.failures.len(), index.failures.last_key_value()));
+    if !is_legacy {
+        reply.simple("total_index_memory_sz_mb");
+        reply.double(
+            index.account.as_ref().map_or(0, |account| account.total.bytes) as f64 / f64::from(1 << 20),
+        );
+        write_field_statistics(reply, index);
+    }
+    if let Some(counts) = recoveries {
+        reply.simple("internal errors");
+        reply.map(counts.len());
+        counts.into_iter().for_each(|(name, value)| count(reply, name, value));
+    }
 }
 
-fn write_field(reply: &mut Reply<'_>, field: &Field) {
+/// The panics that this replica has recovered from.
+fn recoveries(index: &Index) -> [(&'static str, usize); 3] {
+    let vectors = (0..index.schema.fields.len()).filter_map(|field| index.vectors(field));
+    let graphs = vectors.filter(|vectors| vectors.has_failed.get()).count();
+    [("failed searches", index.failed_searches), ("failed graphs", graphs), ("rebuilds", index.rebuilds)]
+}
+
+fn write_errors(reply: &mut Reply<'_>, (total, last): (usize, Option<(&Key, &Failure)>)) {
+    reply.simple("Index Errors");
+    reply.map(3);
+    count(reply, "indexing failures", total);
+    text(reply, "last indexing error", last.map_or("N/A", |(_, failure)| failure.reason()).as_bytes());
+    text(reply, "last indexing error key", last.map_or(b"N/A", |(key, _)| key));
+}
+
+fn write_field_statistics(reply: &mut Reply<'_>, index: &Index) {
+    let mut errors = vec![(0, None); index.schema.fields.len()];
+    reply.looked_at(index.failures.len());
+    for (key, failure) in &index.failures {
+        if let Some(field) = failure.field() {
+            errors[field] = (errors[field].0 + 1, Some((key, failure)));
+        }
+    }
+    reply.simple("field statistics");
+    reply.array(errors.len());
+    for (field, errors) in index.schema.fields.iter().zip(errors) {
+        reply.map(3);
+        text(reply, "identifier", &field.attribute.identifier);
+        text(reply, "attribute", &field.attribute.name);
+        write_errors(reply, errors);
+    }
+}
+
+fn write_field(reply: &mut Reply<'_>, field: &Field, is_legacy: bool) {
     let pairs = 3 + match field.kind {
         FieldKind::Numeric => 0,
         FieldKind::Tag { .. } | FieldKind::Text { .. } => 1,
@@ -61,6 +112,10 @@ fn write_field(reply: &mut Reply<'_>, field: &Field) {
     match field.kind {
         FieldKind::Numeric => {}
         FieldKind::Tag { separator } => text(reply, "SEPARATOR", separator.as_slice()),
+        FieldKind::Text { weight } if reply.is_resp3() && !is_legacy => {
+            reply.simple("WEIGHT");
+            reply.double(weight);
+        }
         FieldKind::Text { weight } => text(reply, "WEIGHT", number_text(weight).as_bytes()),
         FieldKind::Vector(options) => {
             text(reply, "algorithm", if options.is_hnsw { b"HNSW" } else { b"FLAT" });

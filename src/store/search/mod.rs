@@ -6,13 +6,17 @@
 //!
 //! - An index: `schema`, `index`, `dictionary`, `vectors`, `graph`. `source` and `text` turn a record into its values.
 //! - A search: `request`, `tokens`, `parser`, `query`, `evaluate`, `job`, `results`. `aggregate` and `expression` add `FT.AGGREGATE`.
+//! - `account` and `admission` count indexes against the limits on memory and work. `coverage` finds the indexes of a key.
 //! - `prepare` lets the host run searches in bounded steps, and `cost` limits their work.
 
+mod account;
+mod admission;
 mod aggregate;
 mod arguments;
 mod changes;
 mod commands;
 mod cost;
+mod coverage;
 mod dictionary;
 mod evaluate;
 mod expression;
@@ -33,25 +37,29 @@ mod text;
 mod tokens;
 mod vectors;
 
-pub(crate) use changes::Changes;
+pub(crate) use admission::{admit_json, run_charged};
+pub(crate) use changes::{Change, Changes};
 pub(crate) use commands::{reload, run, work_step};
 pub use prepare::{BatchKind, Prepared};
 
 use crate::keyspace::Keyspace;
 use crate::state::State;
 use crate::table::Table;
+use account::{Account, Cost};
+use coverage::Coverage;
 use index::{Index, Key};
-use prepare::Preparation;
-use quorate_core::base::Stamp;
+use prepare::{Planned, Preparation};
+use quorate_core::base::{Stamp, level};
 use schema::Schema;
 use std::collections::{BTreeMap, btree_map};
+use std::sync::Arc;
 
 /// About how long a step takes, in nanoseconds.
 const STEP_NANOSECONDS: usize = 256 << 10;
 /// With more changed keys than this, an entry reads some itself. A host that prepares its entries keeps far fewer.
 const CHANGES_MAX: usize = 64 << 10;
 /// An index with more documents than this is left to the host to free.
-const FREED_AT_ONCE_MAX: u32 = 256;
+const FREED_AT_ONCE_MAX: usize = 256;
 /// What the host does not take is freed here, beyond this many objects.
 const GARBAGE_MAX: usize = 1024;
 
@@ -60,7 +68,20 @@ const GARBAGE_MAX: usize = 1024;
 pub(crate) struct Search {
     /// Invariant: one for each stored definition.
     indexes: BTreeMap<Box<[u8]>, Index>,
+    coverage: Coverage,
     next_id: u64,
+    /// There are indexes, and they have accounts. That follows from the stored definitions.
+    pub is_charged: bool,
+    /// Some account may not have finished its initial scan.
+    is_scanning_accounts: bool,
+    /// The memory limit of the running entry. A transaction hides it from its steps.
+    memory_max: u64,
+    /// The costs of the JSON documents that are being stored, in the order of `coverage`. It saves parsing them again.
+    admitted: BTreeMap<Box<[u8]>, Vec<Option<Cost>>>,
+    planned: Option<Box<Planned>>,
+    /// The changed key that is being read, and the names of the indexes that have yet to read it.
+    changed: (Box<[u8]>, Change),
+    outdated: Vec<Arc<[u8]>>,
     /// Some index may not have finished its initial scan.
     is_building: bool,
     /// Some graph may lack a vector.
@@ -109,6 +130,18 @@ impl Budget {
 #[inline]
 pub(crate) fn begin_entry(state: &mut State, body: &[u8]) {
     (state.search.is_exact, state.search.entry_end) = (true, body.as_ptr_range().end.addr());
+    state.search.memory_max = state.memory_max;
+    if !state.search.indexes.is_empty() {
+        catch_up(state);
+    }
+}
+
+#[inline(never)]
+fn catch_up(state: &mut State) {
+    if level::METERING <= state.level && !state.search.is_charged {
+        commands::begin_charging(state);
+    }
+    state.search.complete_accounts(&mut state.table);
     while CHANGES_MAX < state.table.changes_mut().keys.len() {
         state.search.refresh(&mut state.table, state.now, &mut Budget::step());
     }
@@ -127,34 +160,62 @@ impl Search {
         self.deleting.is_some()
     }
 
-    fn add(&mut self, name: &[u8], schema: Schema) {
-        self.indexes.insert(name.into(), Index::new(self.next_id, schema));
+    fn add(&mut self, name: &[u8], schema: Schema, account: Option<Account>) {
+        self.indexes.insert(name.into(), Index::new(self.next_id, schema.into(), account));
         self.next_id += 1;
         (self.is_building, self.is_graph_behind) = (true, true);
     }
 
     fn discard(&mut self, index: Index) {
-        if FREED_AT_ONCE_MAX < index.slot_end() && self.garbage.len() < GARBAGE_MAX {
-            self.garbage.push(Box::new(index));
+        let charged = index.account.as_ref().map_or(0, Account::document_count);
+        self.free(charged.max(index.slot_end() as usize), Box::new(index));
+    }
+
+    fn free(&mut self, documents: usize, object: Box<dyn Send>) {
+        if FREED_AT_ONCE_MAX < documents && self.garbage.len() < GARBAGE_MAX {
+            self.garbage.push(object);
         }
+    }
+
+    /// Call it after an index was added, planned or removed.
+    fn follow_indexes(&mut self, table: &mut Table) {
+        self.coverage =
+            Coverage::new(self.indexes.iter().map(|(name, index)| (&name[..], &index.schema.prefixes[..])));
+        let planned = self.planned.iter().map(|planned| &planned.schema);
+        let schemas = self.indexes.values().map(|index| &*index.schema).chain(planned);
+        table.changes_mut().follow(schemas.flat_map(|schema| schema.prefixes.iter().cloned()).collect());
+        self.outdated.retain(|name| self.indexes.contains_key(&name[..]));
+        self.is_charged = self.indexes.values().any(|index| index.account.is_some());
+        table.index_bytes = self.charged_bytes();
     }
 
     fn clear(&mut self) {
         std::mem::take(&mut self.indexes).into_values().for_each(|index| self.discard(index));
-        (self.read, self.entry, self.deleting) = Default::default();
+        (self.read, self.entry, self.deleting, self.planned, self.outdated) = Default::default();
     }
 
     /// Reads changed keys into the indexes. Returns true if none is left.
     fn refresh(&mut self, table: &mut Table, now: Stamp, budget: &mut Budget) -> bool {
-        while !budget.is_spent()
-            && let Some(key) = table.changes_mut().keys.pop_first()
-        {
-            budget.spend(100 + 10 * self.indexes.len());
-            let covering = self.indexes.values_mut().filter(|index| index.schema.covers(&key));
-            covering.for_each(|index| index.update(table, now, &key, budget));
-            self.is_graph_behind = true;
+        while !budget.is_spent() {
+            budget.spend(100);
+            if let Some(name) = self.outdated.pop() {
+                let index = self.indexes.get_mut(&name[..]).expect("a dropped index is not outdated");
+                index.update(table, now, &self.changed.0, self.changed.1, budget);
+                self.is_building |= !index.is_scanned(table);
+                self.is_graph_behind = true;
+            } else if let Some(changed) = table.changes_mut().keys.pop_first() {
+                self.outdated.extend(self.coverage.of(&changed.0).cloned());
+                self.changed = changed;
+            } else {
+                break;
+            }
         }
-        table.changes_mut().keys.is_empty()
+        self.is_current(table)
+    }
+
+    #[inline]
+    fn is_current(&self, table: &mut Table) -> bool {
+        self.outdated.is_empty() && table.changes_mut().keys.is_empty()
     }
 
     fn grow_graph(&mut self) -> bool {
@@ -175,11 +236,11 @@ impl Keyspace {
     #[inline]
     pub fn index_step(&mut self) -> bool {
         let State { search, table, now, .. } = &mut self.state;
-        if !search.is_building && table.changes_mut().keys.is_empty() {
+        if !search.is_building && search.is_current(table) {
             return false;
         }
         let budget = &mut Budget::step();
-        if search.refresh(table, *now, budget) && search.is_building {
+        if search.scan_accounts(table, budget) && search.refresh(table, *now, budget) && search.is_building {
             search.is_building = !search.indexes.values_mut().all(|index| index.build(table, *now, budget));
         }
         true

@@ -16,7 +16,7 @@ use super::cost::Meter;
 use super::query::{Knn, Node, Probe, Query, Word};
 use super::request::RESULTS_MAX;
 use super::schema::{FieldKind, Schema, VectorOptions};
-use super::text::{Pattern, is_word_byte, lowercase, stem, take_word, words};
+use super::text::{Pattern, is_word_byte, lowercase, query_stem, stem, take_word, words};
 use super::tokens::{IGNORED, bare_tag, binds_tightly, escape_dollars, number_length, term_length, unescape};
 use crate::error::CommandError;
 use quorate_learn::distance::Metric;
@@ -339,6 +339,11 @@ impl<'a> Parser<'a> {
 
     /// Those of the named fields that are in `scope`, which is sorted.
     fn text_fields(&self, names: &[impl AsRef<[u8]>], scope: &[usize]) -> Parsed<Vec<usize>> {
+        if self.schema.has("NOFIELDS") {
+            return Err(error(
+                "the index has NOFIELDS, so a query cannot name a TEXT field; create it without that option",
+            ));
+        }
         let fields = names.iter().map(|name| self.field(name.as_ref(), Some("TEXT")));
         if self.is_legacy {
             return fields.collect();
@@ -623,18 +628,26 @@ impl Parser<'_> {
             self.phrase(scope, vec![word])
         } else {
             self.in_each(scope, word.len(), |field| {
-                let stem = stem(schema.stemming(field), &word);
-                Node::Stem {
+                let mut stems =
+                    vec![stem(schema.stemming(field), &word), query_stem(schema.stemming(field), &word)];
+                stems.dedup();
+                let node = |stem: Vec<u8>| Node::Stem {
                     field,
                     skips_stopword: !is_legacy && !is_listed && schema.is_stopword(&stem),
                     stem,
-                }
+                };
+                one_or(stems.into_iter().map(node).collect(), Node::Or)
             })
         };
         Ok(Clause { node: node?, is_stopword })
     }
 
     fn phrase(&mut self, scope: Scope<'_>, mut texts: Vec<Vec<u8>>) -> Parsed<Node> {
+        if 1 < texts.len() && self.schema.has("NOOFFSETS") {
+            return Err(error(
+                "the index has NOOFFSETS, so it cannot match a phrase; create it without that option",
+            ));
+        }
         if texts.is_empty() {
             texts.push(Vec::new());
         }

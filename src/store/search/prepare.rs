@@ -2,14 +2,20 @@
 //!
 //! This is only a cache. A command whose job is missing or outdated does the work itself, and replies the same.
 
+use super::account::Account;
+use super::admission::free_bytes;
 use super::cost::BATCH_WORK_MAX;
+use super::index::Index;
 use super::job::Job;
 use super::request::RESULTS_MAX;
+use super::schema::Schema;
 use super::{Budget, Search};
+use crate::containment::contain;
 use crate::keyspace::Keyspace;
 use crate::resp::Op;
 use crate::resp::batch::{self, Args, Frame, Frames};
 use crate::state::State;
+use quorate_core::base::level;
 
 /// An entry waits while the indexes have more changed keys than this to read.
 const BACKLOG_MAX: usize = 1024;
@@ -52,6 +58,14 @@ pub(super) struct Preparation {
     is_draining: bool,
 }
 
+/// The account of an index that the next entry creates. It follows changes like the others.
+pub(super) struct Planned {
+    /// The `FT.CREATE`, as in a batch.
+    command: Vec<u8>,
+    pub schema: Schema,
+    pub account: Account,
+}
+
 struct Task {
     op: Op,
     /// The command, as in a batch.
@@ -64,10 +78,29 @@ impl Task {
         Frames::new(&self.command).next().expect("a task has a command").args()
     }
 
+    /// Adds up what the entry's first new index would be charged. Returns true when that is done.
+    fn plan(&self, state: &mut State, budget: &mut Budget) -> bool {
+        let mut args = self.args();
+        let is_new = args.next().is_some_and(|name| !state.search.indexes.contains_key(name));
+        if is_new
+            && level::METERING <= state.level
+            && state.search.planned.is_none()
+            && let Ok(schema) = Schema::parse(args, level::METERING)
+        {
+            let (command, account) = (self.command.clone(), Account::new(&schema));
+            state.search.planned = Some(Box::new(Planned { command, schema, account }));
+            state.search.follow_indexes(&mut state.table);
+        }
+        let (free, planned) = (free_bytes(state), state.search.planned.as_deref_mut());
+        planned.is_none_or(|Planned { schema, account, .. }| account.scan(schema, &state.table, free, budget))
+    }
+
     /// Returns true when it is done. Errors are left to the command.
     fn step(&mut self, state: &mut State, job_kind: Option<bool>, budget: &mut Budget) -> bool {
-        let mut args = self.args();
-        let Some(index) = args.next().and_then(|name| state.search.indexes.get_mut(name)) else {
+        if self.op == Op::FtCreate {
+            return self.plan(state, budget);
+        }
+        let Some(index) = self.args().next().and_then(|name| state.search.indexes.get_mut(name)) else {
             return true;
         };
         if !index.build(&state.table, state.now, budget) {
@@ -76,9 +109,20 @@ impl Task {
         let Some(is_exact) = job_kind.filter(|_| matches!(self.op, Op::FtSearch | Op::FtAggregate)) else {
             return true;
         };
+        contain(|| self.search(index, state.level, is_exact, budget)).unwrap_or_else(|| {
+            self.job = None;
+            true
+        })
+    }
+
+    fn search(&mut self, index: &Index, level: u64, is_exact: bool, budget: &mut Budget) -> bool {
+        #[cfg(test)]
+        super::tests::failures::inject("search", b"");
+        let mut args = self.args();
+        args.next();
         if self.job.as_ref().is_none_or(|job| job.index_id != index.id) {
             budget.spend(2000 + 10 * self.command.len());
-            self.job = Some(Job::new(self.op, args, index, state.level, is_exact));
+            self.job = Some(Job::new(self.op, args, index, level, is_exact));
         }
         self.job.as_mut().is_none_or(|job| job.step(index, budget))
     }
@@ -89,7 +133,9 @@ impl Preparation {
         let mut tasks = Vec::new();
         let mut add = |frame: Frame<'_>| {
             let is_wanted = |op: &Op| frame.opcode == *op as u8 && (has_replies || !op.is_read());
-            let op = [Op::FtSearch, Op::FtAggregate, Op::FtInfo, Op::FtDropindex].into_iter().find(is_wanted);
+            let op = [Op::FtSearch, Op::FtAggregate, Op::FtInfo, Op::FtCreate, Op::FtDropindex]
+                .into_iter()
+                .find(is_wanted);
             // Without DD, dropping an index does not read it.
             let op = op.filter(|op| *op != Op::FtDropindex || 1 < frame.args().count());
             if let Some(op) = op.filter(|_| tasks.len() < TASKS_MAX) {
@@ -109,6 +155,9 @@ impl Preparation {
     }
 
     fn step(&mut self, state: &mut State, kind: BatchKind, budget: &mut Budget) {
+        if !state.search.scan_accounts(&mut state.table, budget) {
+            return;
+        }
         let is_current = state.search.refresh(&mut state.table, state.now, budget);
         if kind == BatchKind::Read {
             budget.renew();
@@ -128,6 +177,12 @@ impl Preparation {
 }
 
 impl Search {
+    /// The account that was begun for this `FT.CREATE`.
+    pub(super) fn take_account(&mut self, args: Args<'_>) -> Option<Account> {
+        let is_same = |command: &[u8]| Frames::new(command).next().is_some_and(|frame| frame.args().eq(args));
+        self.planned.take_if(|planned| is_same(&planned.command)).map(|planned| planned.account)
+    }
+
     /// The job that was prepared for this command.
     pub(super) fn take_job(&mut self, op: Op, args: Args<'_>) -> Option<Job> {
         let is_exact = self.is_exact;
@@ -149,7 +204,10 @@ impl Keyspace {
     /// Does a bounded step of what the searches in `batch` need. Call it with the same batch until that is ready, and then execute it.
     #[inline]
     pub fn prepare(&mut self, batch: &[u8], kind: BatchKind) -> Prepared {
-        if self.state.search.indexes.is_empty() {
+        let State { search, table, .. } = &self.state;
+        let may_plan =
+            kind != BatchKind::Read && (table.may_have_many_documents() || search.planned.is_some());
+        if search.indexes.is_empty() && !may_plan {
             return Prepared { is_ready: true, spent_bytes: 0 };
         }
         let mut budget = Budget::step();
@@ -160,6 +218,9 @@ impl Keyspace {
 
 fn prepare(state: &mut State, batch: &[u8], kind: BatchKind, budget: &mut Budget) -> bool {
     let is_read = kind == BatchKind::Read;
+    if !is_read && !state.search.scan_accounts(&mut state.table, budget) {
+        return false;
+    }
     if !is_read && (state.search.read.is_draining || BACKLOG_MAX < state.table.changes_mut().keys.len()) {
         state.search.read.is_draining &= !state.search.refresh(&mut state.table, state.now, budget);
         return false;
@@ -167,6 +228,10 @@ fn prepare(state: &mut State, batch: &[u8], kind: BatchKind, budget: &mut Budget
     let mut preparation =
         std::mem::take(if is_read { &mut state.search.read } else { &mut state.search.entry });
     if !preparation.is_running {
+        if let Some(unused) = state.search.planned.take_if(|_| !is_read) {
+            state.search.free(unused.account.document_count(), unused);
+            state.search.follow_indexes(&mut state.table);
+        }
         preparation = Preparation::begin(batch, kind != BatchKind::Entry { has_replies: false });
     }
     if preparation.is_running {

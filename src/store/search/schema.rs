@@ -1,10 +1,11 @@
 //! [`Schema`]: the arguments of `FT.CREATE`, parsed. They are stored as sent, and parsed again after a restore.
 
 use super::arguments::{Arguments, Parsed, choose, error, parse_count, parse_factor, quoted, unsupported};
-use super::text::{LANGUAGES, STOPWORDS, lowercase};
+use super::text::{LANGUAGES, STOPWORDS, Stemming, lowercase};
 use super::vectors::{ELEMENTS, Element};
 use crate::json::Path;
 use crate::resp::batch::Args;
+use quorate_core::base::level;
 use quorate_learn::distance::Metric;
 use rust_stemmers::Algorithm;
 use std::collections::BTreeSet;
@@ -15,19 +16,25 @@ const STOPWORDS_MAX: usize = 1024;
 const DIMENSIONS_MAX: usize = 32_768;
 const METRICS: &[(&str, Metric)] =
     &[("L2", Metric::L2), ("IP", Metric::InnerProduct), ("COSINE", Metric::Cosine)];
-/// Words that may follow a field's type.
-const FLAGS: &[&str] = &[
-    "CASESENSITIVE",
-    "NOSTEM",
-    "SORTABLE",
-    "UNF",
-    "NOINDEX",
-    "WITHSUFFIXTRIE",
-    "INDEXEMPTY",
-    "INDEXMISSING",
+/// Words that may follow a field's type, in the order of `FT.INFO`, with the types that take them. After another type such a word
+/// begins the next field.
+const FLAGS: &[(&str, &[&str])] = &[
+    ("CASESENSITIVE", &["TAG"]),
+    ("SORTABLE", &["TAG", "TEXT", "NUMERIC"]),
+    ("UNF", &["TAG", "TEXT", "NUMERIC"]),
+    ("NOSTEM", &["TEXT"]),
+    ("NOINDEX", &["TAG", "TEXT", "NUMERIC"]),
+    ("WITHSUFFIXTRIE", &["TAG", "TEXT"]),
+    ("INDEXEMPTY", &["TAG", "TEXT"]),
+    ("INDEXMISSING", &["TAG", "TEXT", "NUMERIC", "VECTOR"]),
 ];
+/// The options of an index that take no value, in the order of `FT.INFO`.
+pub(super) const OPTIONS: &[&str] = &["NOFIELDS", "NOOFFSETS", "NOHL", "MAXTEXTFIELDS"];
 
 pub(super) struct Schema {
+    /// The feature level at which the index was created. It keeps reading its definition and its documents by the rules of that level.
+    pub level: u64,
+    options: BTreeSet<&'static str>,
     pub is_json: bool,
     /// Not empty. The empty prefix covers all keys.
     pub prefixes: Vec<Vec<u8>>,
@@ -53,6 +60,8 @@ pub(super) struct Field {
     pub attribute: Attribute,
     pub kind: FieldKind,
     pub flags: Vec<&'static str>,
+    /// The index was created below `level::METERING`.
+    pub is_legacy: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -76,9 +85,11 @@ pub(super) struct VectorOptions {
 
 impl Schema {
     /// `args` follow the index's name.
-    pub fn parse(args: Args<'_>) -> Parsed<Schema> {
+    pub fn parse(args: Args<'_>, level: u64) -> Parsed<Schema> {
         let mut args = Arguments(args);
         let mut schema = Schema {
+            level,
+            options: BTreeSet::new(),
             is_json: false,
             prefixes: Vec::new(),
             language: LANGUAGES[0],
@@ -89,11 +100,17 @@ impl Schema {
         while !args.take("SCHEMA") {
             schema.parse_option(&mut args)?;
         }
+        if level::METERING <= level && 1.0 < schema.score {
+            return Err(error(format_args!("Invalid score {}: SCORE must be from 0 to 1", schema.score)));
+        }
+        if schema.has("MAXTEXTFIELDS") && schema.has("NOFIELDS") {
+            return Err(error("MAXTEXTFIELDS cannot be used with NOFIELDS"));
+        }
         if schema.prefixes.is_empty() {
             schema.prefixes.push(Vec::new());
         }
         while let Some(identifier) = args.0.next() {
-            let field = Field::parse(identifier, schema.is_json, &mut args)?;
+            let field = Field::parse(identifier, schema.is_json, level, &mut args)?;
             if schema.position(&field.attribute.name).is_some() {
                 return Err(error(format_args!(
                     "Duplicate field in schema - {}",
@@ -110,6 +127,11 @@ impl Schema {
 
     /// `front::search` skips these options to find the prefixes.
     fn parse_option(&mut self, args: &mut Arguments<'_>) -> Parsed<()> {
+        if let Some(option) = OPTIONS.iter().find(|option| args.take(option)) {
+            self.options.insert(option);
+            self.options.extend((*option == "NOOFFSETS").then_some("NOHL"));
+            return Ok(());
+        }
         let (keyword, sent) = args.keyword().ok_or_else(|| error("FT.CREATE lacks SCHEMA"))?;
         match &keyword[..] {
             b"ON" => self.is_json = choose("ON", args.value("ON")?, &[("HASH", false), ("JSON", true)])?.1,
@@ -121,8 +143,6 @@ impl Schema {
                 self.stopwords =
                     Some(args.list("STOPWORDS", STOPWORDS_MAX)?.into_iter().map(lowercase).collect());
             }
-            // They only save memory in Redis.
-            b"MAXTEXTFIELDS" | b"NOOFFSETS" | b"NOHL" | b"NOFIELDS" => {}
             _ => {
                 return Err(unsupported(
                     "the option",
@@ -132,6 +152,11 @@ impl Schema {
             }
         }
         Ok(())
+    }
+
+    /// Whether one of `OPTIONS` applies.
+    pub fn has(&self, option: &str) -> bool {
+        level::METERING <= self.level && self.options.contains(option)
     }
 
     pub fn covers(&self, key: &[u8]) -> bool {
@@ -150,9 +175,10 @@ impl Schema {
     }
 
     /// The language by which a field's words are stemmed, if they are.
-    pub fn stemming(&self, field: usize) -> Option<Algorithm> {
+    pub fn stemming(&self, field: usize) -> Option<Stemming> {
         let field = &self.fields[field];
-        (matches!(field.kind, FieldKind::Text { .. }) && !field.has("NOSTEM")).then_some(self.language.1)
+        let stemming = Stemming { algorithm: self.language.1, is_legacy: field.is_legacy };
+        (matches!(field.kind, FieldKind::Text { .. }) && !field.has("NOSTEM")).then_some(stemming)
     }
 }
 
@@ -168,27 +194,33 @@ impl FieldKind {
 }
 
 impl Field {
-    fn parse(identifier: &[u8], is_json: bool, args: &mut Arguments<'_>) -> Parsed<Field> {
+    fn parse(identifier: &[u8], is_json: bool, level: u64, args: &mut Arguments<'_>) -> Parsed<Field> {
+        let is_legacy = level < level::METERING;
         let name = if args.take("AS") { args.value("AS")? } else { identifier };
-        let path =
-            is_json.then(|| Path::of_attribute(identifier, quorate_core::base::level::GROUPS)).transpose()?;
+        let path = is_json.then(|| Path::of_attribute(identifier, level)).transpose()?;
         let no_type = || error(format_args!("the field {} lacks a type", quoted(name)));
         let (keyword, sent) = args.keyword().ok_or_else(no_type)?;
         let mut kind = match &keyword[..] {
             b"TAG" => FieldKind::Tag { separator: (!is_json).then_some(b',') },
             b"TEXT" => FieldKind::Text { weight: 1.0 },
             b"NUMERIC" => FieldKind::Numeric,
-            b"VECTOR" => FieldKind::Vector(VectorOptions::parse(args)?),
+            b"VECTOR" => FieldKind::Vector(VectorOptions::parse(args, is_legacy)?),
             _ => return Err(unsupported("the field type", sent, "TAG, TEXT, NUMERIC, VECTOR")),
         };
-        let selects_many = identifier.iter().any(|byte| b"*?".contains(byte))
-            || identifier.windows(2).any(|pair| pair == b"..");
+        let selects_many = if is_legacy {
+            identifier.iter().any(|byte| b"*?".contains(byte))
+                || identifier.windows(2).any(|pair| pair == b"..")
+        } else {
+            path.as_ref().is_some_and(|path| !path.is_static())
+        };
         if is_json && selects_many && matches!(kind, FieldKind::Vector(_)) {
             return Err(unsupported("the vector path", identifier, "a path to one array of numbers"));
         }
         let mut flags = Vec::new();
         loop {
-            if let Some(flag) = FLAGS.iter().find(|flag| args.take(flag)) {
+            let type_name = kind.name();
+            let mut allowed = FLAGS.iter().filter(|(_, types)| is_legacy || types.contains(&type_name));
+            if let Some((flag, _)) = allowed.find(|(flag, _)| args.take(flag)) {
                 flags.extend((!flags.contains(flag)).then_some(*flag));
             } else if matches!(kind, FieldKind::Text { .. }) && args.take("WEIGHT") {
                 kind = FieldKind::Text { weight: parse_factor("WEIGHT", args.value("WEIGHT")?)? };
@@ -202,9 +234,32 @@ impl Field {
                 return Err(error("PHONETIC is not supported; use a fuzzy query, such as %word%"));
             } else {
                 let attribute = Attribute { identifier: identifier.into(), name: name.into(), path };
-                return Ok(Field { attribute, kind, flags });
+                let field = Field { attribute, kind, flags, is_legacy };
+                return if is_legacy { Ok(field) } else { field.checked() };
             }
         }
+    }
+
+    /// Refuses what Redis refuses, and adds the flags that it implies.
+    fn checked(mut self) -> Parsed<Field> {
+        let name = quoted(&self.attribute.name);
+        if self.attribute.name.is_empty() {
+            return Err(error("Field name cannot be empty"));
+        }
+        if self.has("NOINDEX") && self.has("INDEXMISSING") {
+            return Err(error(format_args!("the field {name} cannot have both NOINDEX and INDEXMISSING")));
+        }
+        if self.has("UNF") && !self.has("SORTABLE") {
+            return Err(error(format_args!("the field {name} has UNF, which needs SORTABLE")));
+        }
+        let keeps_case = self.attribute.path.is_some()
+            || self.has("CASESENSITIVE")
+            || matches!(self.kind, FieldKind::Numeric);
+        if keeps_case && self.has("SORTABLE") {
+            self.flags.push("UNF");
+        }
+        self.flags = FLAGS.iter().map(|(flag, _)| *flag).filter(|flag| self.has(flag)).collect();
+        Ok(self)
     }
 
     pub fn has(&self, flag: &str) -> bool {
@@ -213,12 +268,14 @@ impl Field {
 
     /// A tag as it is indexed and looked up.
     pub fn normalize_tag(&self, tag: &[u8]) -> Vec<u8> {
-        if self.has("CASESENSITIVE") { tag.trim_ascii().to_vec() } else { lowercase(tag.trim_ascii()) }
+        let is_whole = !self.is_legacy && matches!(self.kind, FieldKind::Tag { separator: None });
+        let tag = if is_whole { tag } else { tag.trim_ascii() };
+        if self.has("CASESENSITIVE") { tag.to_vec() } else { lowercase(tag) }
     }
 }
 
 impl VectorOptions {
-    fn parse(args: &mut Arguments<'_>) -> Parsed<VectorOptions> {
+    fn parse(args: &mut Arguments<'_>, is_legacy: bool) -> Parsed<VectorOptions> {
         let is_hnsw =
             choose("the vector algorithm", args.value("VECTOR")?, &[("FLAT", false), ("HNSW", true)])?.1;
         let (mut element, mut dimensions, mut metric) = (None, None, None);
@@ -237,6 +294,8 @@ impl VectorOptions {
                 }
                 (b"EF_RUNTIME", true) => ef_runtime = parse_count("EF_RUNTIME", value, 1, 1 << 20)?,
                 // Memory grows on demand, and range queries are exact.
+                (b"INITIAL_CAP", _) if !is_legacy => _ = parse_count("INITIAL_CAP", value, 0, usize::MAX)?,
+                (b"BLOCK_SIZE", _) if !is_legacy => _ = parse_count("BLOCK_SIZE", value, 1, usize::MAX)?,
                 (b"INITIAL_CAP" | b"BLOCK_SIZE", _) | (b"EPSILON", true) => {
                     parse_factor(&quoted(name), value)?;
                 }

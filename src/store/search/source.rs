@@ -1,6 +1,7 @@
 //! [`Source`]: reads the parts of a hash or a JSON document, for an index or for a reply.
 
 use super::arguments::{parse_number, quoted};
+use super::dictionary::Term;
 use super::schema::{Field, FieldKind, Schema};
 use super::text::words;
 use crate::blob;
@@ -24,14 +25,19 @@ pub(super) enum Source<'a> {
 /// What a document gives one field of an index.
 pub(super) enum Input {
     Missing,
-    /// `first` is the first string as it was written. `is_plain` says that it is not an element of an array.
-    Terms {
-        first: Vec<u8>,
+    /// Not empty. `is_plain` says that the first is not an element of an array.
+    Strings {
+        strings: Vec<Term>,
         is_plain: bool,
-        terms: Vec<Vec<u8>>,
     },
     Numbers(Vec<f64>),
     Vector(Vec<f32>),
+}
+
+/// Why a document cannot be indexed.
+pub(super) struct Invalid {
+    pub field: Option<usize>,
+    pub reason: String,
 }
 
 impl<'a> Source<'a> {
@@ -45,22 +51,34 @@ impl<'a> Source<'a> {
     }
 
     /// One input for each field, or why the document cannot be indexed. Adds the bytes that were read to `bytes`.
-    pub fn inputs(&self, schema: &Schema, bytes: &mut usize) -> Result<Vec<Input>, String> {
-        let input = |field: &Field| {
+    pub fn inputs(&self, schema: &Schema, bytes: &mut usize) -> Result<Vec<Input>, Invalid> {
+        let mut visits = 0;
+        let input = |(at, field): (usize, &Field)| {
             let input = match self {
                 Source::Hash(hash, table) => match hash.get(&field.attribute.identifier) {
                     Some(stored) => from_hash(field, table, stored, bytes),
                     None => Ok(Input::Missing),
                 },
                 Source::Json(root) => {
-                    let selected = field.attribute.path.as_ref().map(|path| path.select(root));
-                    from_json(field, &selected.unwrap_or_default(), bytes)
+                    select(field, root, &mut visits).and_then(|selected| from_json(field, &selected, bytes))
                 }
             };
-            input.map_err(|cause| format!("field {}: {cause}", quoted(&field.attribute.name)))
+            input.map_err(|cause| Invalid {
+                field: Some(at),
+                reason: format!("field {}: {cause}", quoted(&field.attribute.name)),
+            })
         };
-        schema.fields.iter().map(input).collect()
+        schema.fields.iter().enumerate().map(input).collect()
     }
+}
+
+/// The fields of a document share one limit. In an older index each has its own, and is missing beyond it.
+fn select<'j>(field: &Field, root: &'j Json, visits: &mut usize) -> Result<Vec<&'j Json>, String> {
+    let Some(path) = &field.attribute.path else { return Ok(Vec::new()) };
+    if field.is_legacy {
+        return Ok(path.select_counted(root, &mut 0).unwrap_or_default());
+    }
+    path.select_counted(root, visits).ok_or_else(|| "the paths of the index visit too many values".into())
 }
 
 fn charge(bytes: &mut usize, more: usize) -> Result<(), String> {
@@ -71,7 +89,12 @@ fn charge(bytes: &mut usize, more: usize) -> Result<(), String> {
     Ok(())
 }
 
-fn from_hash(field: &Field, table: &Table, stored: &[u8], bytes: &mut usize) -> Result<Input, String> {
+pub(super) fn from_hash(
+    field: &Field,
+    table: &Table,
+    stored: &[u8],
+    bytes: &mut usize,
+) -> Result<Input, String> {
     let value = blob::Value::of(stored, level::GROUPS);
     charge(bytes, value.len())?;
     let value = match value {
@@ -79,13 +102,23 @@ fn from_hash(field: &Field, table: &Table, stored: &[u8], bytes: &mut usize) -> 
         blob::Value::Large(_) => Cow::Owned(value.chunks(table).collect::<Vec<_>>().concat()),
     };
     match field.kind {
-        FieldKind::Tag { .. } | FieldKind::Text { .. } => Ok(terms(field, &[&value], true)),
-        FieldKind::Numeric => match parse_number(&value) {
-            Some(number) => Ok(Input::Numbers(vec![number])),
-            None => Err(format!("{} is not a number", quoted(&value))),
-        },
+        FieldKind::Tag { .. } | FieldKind::Text { .. } => {
+            Ok(Input::Strings { strings: vec![value.into()], is_plain: true })
+        }
+        FieldKind::Numeric => {
+            match parse_number(&value).filter(|number| field.is_legacy || is_in_range(*number, &value)) {
+                Some(number) => Ok(Input::Numbers(vec![number])),
+                None => Err(format!("{} is not a number", quoted(&value))),
+            }
+        }
         FieldKind::Vector(options) => options.decode(&value).map(Input::Vector),
     }
+}
+
+/// Redis refuses a number that overflows to infinity or underflows to zero.
+fn is_in_range(number: f64, text: &[u8]) -> bool {
+    let mut mantissa = text.iter().take_while(|byte| !matches!(byte, b'e' | b'E'));
+    (number.is_finite() && number != 0.0) || !mantissa.any(|byte| matches!(byte, b'1'..=b'9'))
 }
 
 fn from_json(field: &Field, selected: &[&Json], bytes: &mut usize) -> Result<Input, String> {
@@ -102,6 +135,14 @@ fn from_json(field: &Field, selected: &[&Json], bytes: &mut usize) -> Result<Inp
     values.retain(|value| !matches!(value, Json::Null) || (is_vector && !matches!(selected, [Json::Null])));
     let numbers = || values.iter().map(|value| value.as_f64().ok_or("a value is not a number"));
     match field.kind {
+        FieldKind::Vector(options) if !field.is_legacy => match selected {
+            [] | [Json::Null] => Ok(Input::Missing),
+            [Json::Array(_)] => {
+                let elements = numbers().map(|number| options.element_of(number?));
+                options.accept(elements.collect::<Result<_, _>>()?).map(Input::Vector)
+            }
+            _ => Err("the value is not an array of numbers".into()),
+        },
         _ if values.is_empty() => Ok(Input::Missing),
         FieldKind::Numeric => {
             Ok(Input::Numbers(numbers().map(|n| n.map(|n| n + 0.0)).collect::<Result<_, _>>()?))
@@ -117,21 +158,22 @@ fn from_json(field: &Field, selected: &[&Json], bytes: &mut usize) -> Result<Inp
                 _ => Err("a value is not a string"),
             });
             let is_plain = matches!(selected.first(), Some(Json::String(_) | Json::Bool(_)));
-            Ok(terms(field, &strings.collect::<Result<Vec<_>, _>>()?, is_plain))
+            let strings = strings.map(|string| string.map(Term::from)).collect::<Result<_, _>>()?;
+            Ok(Input::Strings { strings, is_plain })
         }
     }
 }
 
-/// `strings` is not empty.
-fn terms(field: &Field, strings: &[&[u8]], is_plain: bool) -> Input {
-    let mut terms = Vec::new();
+/// Splits the strings of a field into tags or words.
+pub(super) fn for_each_term(field: &Field, strings: &[Term], mut add: impl FnMut(&[u8])) {
     for (position, string) in strings.iter().enumerate() {
         if let FieldKind::Tag { separator } = field.kind {
-            terms.extend(string.split(|byte| Some(*byte) == separator).map(|tag| field.normalize_tag(tag)));
+            string.split(|byte| Some(*byte) == separator).for_each(|tag| add(&field.normalize_tag(tag)));
         } else {
-            terms.extend((0 < position).then(|| GAP.to_vec()));
-            terms.extend(words(string).chain(string.is_empty().then(Vec::new)));
+            if 0 < position {
+                add(GAP);
+            }
+            words(string).chain(string.is_empty().then(Vec::new)).for_each(|word| add(&word));
         }
     }
-    Input::Terms { first: strings[0].to_vec(), is_plain, terms }
 }

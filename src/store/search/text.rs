@@ -1,7 +1,12 @@
 //! How text becomes words, and the patterns that match words and tags.
 
+use crate::containment::contain;
 use rust_stemmers::{Algorithm, Stemmer};
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
+/// Shorter words of a document are not stemmed, as with Redis's default `MINSTEMLEN`.
+const STEMMED_BYTES_MIN: usize = 4;
 /// Longer words are not stemmed.
 const STEMMED_BYTES_MAX: usize = 64;
 
@@ -73,14 +78,33 @@ pub(super) fn words(mut text: &[u8]) -> impl Iterator<Item = Vec<u8>> {
     })
 }
 
-/// Words with digits or punctuation are identifiers: `user.memory` and `user.memories` must stay apart.
-pub(super) fn stem(language: Option<Algorithm>, word: &[u8]) -> Vec<u8> {
+#[derive(Clone, Copy)]
+pub(super) struct Stemming {
+    pub algorithm: Algorithm,
+    /// An index from below `level::METERING` stems short words too, and keeps the Greek stemmer that panics on some words.
+    pub is_legacy: bool,
+}
+
+/// The stem under which a word is indexed.
+pub(super) fn stem(language: Option<Stemming>, word: &[u8]) -> Vec<u8> {
+    query_stem(language.filter(|language| language.is_legacy || STEMMED_BYTES_MIN <= word.len()), word)
+}
+
+/// A word on which the stemmer fails is its own stem. Words with digits or punctuation are identifiers:
+/// `user.memory` and `user.memories` must stay apart.
+pub(super) fn query_stem(language: Option<Stemming>, word: &[u8]) -> Vec<u8> {
     let is_prose =
         word.len() <= STEMMED_BYTES_MAX && word.iter().all(|b| !b.is_ascii() || b.is_ascii_alphabetic());
-    match (language, std::str::from_utf8(word)) {
-        (Some(language), Ok(word)) if is_prose => Stemmer::create(language).stem(word).as_bytes().to_vec(),
-        _ => word.to_vec(),
-    }
+    let (Some(language), true, Ok(text)) = (language, is_prose, std::str::from_utf8(word)) else {
+        return word.to_vec();
+    };
+    let stem = contain(|| match language.algorithm {
+        Algorithm::Greek if !language.is_legacy => {
+            frostem::Stemmer::new(frostem::Algorithm::Greek).stem(text)
+        }
+        algorithm => Stemmer::create(algorithm).stem(text),
+    });
+    stem.as_deref().unwrap_or(text).into()
 }
 
 #[derive(Clone, PartialEq, Debug)]
@@ -88,34 +112,62 @@ pub(super) enum Pattern {
     Prefix(Vec<u8>),
     Suffix(Vec<u8>),
     Infix(Vec<u8>),
-    Wildcard(Vec<Symbol>),
+    Wildcard(Arc<Wildcard>),
     /// Within this Levenshtein distance.
     Fuzzy(Vec<char>, usize),
 }
 
-#[derive(Clone, Copy, PartialEq, Debug)]
-pub(super) enum Symbol {
-    Char(char),
-    /// `?`
-    One,
-    /// `*`
-    Any,
+/// An automaton whose state `n` means that `n` symbols other than `*` have matched. It follows all states at once, as bits, because
+/// backtracking would take the length of the word times that of the pattern.
+#[derive(PartialEq, Debug)]
+pub(super) struct Wildcard {
+    /// The states that a character leaves for the next.
+    literal: BTreeMap<char, Vec<u64>>,
+    /// The states before a `?`, and those with a `*`.
+    one: Vec<u64>,
+    any: Vec<u64>,
+    last: usize,
+}
+
+impl Wildcard {
+    fn new(text: &str) -> Wildcard {
+        let (mut chars, none) = (text.chars(), vec![0; text.len() / 64 + 1]);
+        let mut pattern =
+            Wildcard { literal: BTreeMap::new(), one: none.clone(), any: none.clone(), last: 0 };
+        while let Some(symbol) = chars.next() {
+            let states = match symbol {
+                '*' => &mut pattern.any,
+                '?' => &mut pattern.one,
+                '\\' => pattern.literal.entry(chars.next().unwrap_or('\\')).or_insert_with(|| none.clone()),
+                other => pattern.literal.entry(other).or_insert_with(|| none.clone()),
+            };
+            states[pattern.last / 64] |= 1 << (pattern.last % 64);
+            pattern.last += usize::from(symbol != '*');
+        }
+        pattern
+    }
+
+    fn matches(&self, word: &str) -> bool {
+        let mut states = vec![0; self.last / 64 + 1];
+        states[0] = 1;
+        for next in word.chars() {
+            let (literal, mut carry) = (self.literal.get(&next), 0);
+            for (at, bits) in states.iter_mut().enumerate() {
+                let moving = *bits & (self.one[at] | literal.map_or(0, |literal| literal[at]));
+                (*bits, carry) = ((*bits & self.any[at]) | (moving << 1) | carry, moving >> 63);
+            }
+            if states.iter().all(|bits| *bits == 0) {
+                return false;
+            }
+        }
+        states[self.last / 64] & (1 << (self.last % 64)) != 0
+    }
 }
 
 impl Pattern {
     /// The pattern of `w'...'`.
     pub fn wildcard(text: &[u8]) -> Pattern {
-        let text = String::from_utf8_lossy(text);
-        let (mut chars, mut symbols) = (text.chars(), Vec::new());
-        while let Some(next) = chars.next() {
-            symbols.push(match next {
-                '\\' => Symbol::Char(chars.next().unwrap_or('\\')),
-                '?' => Symbol::One,
-                '*' => Symbol::Any,
-                other => Symbol::Char(other),
-            });
-        }
-        Pattern::Wildcard(symbols)
+        Pattern::Wildcard(Arc::new(Wildcard::new(&String::from_utf8_lossy(text))))
     }
 
     /// About how many nanoseconds `matches` takes for a word of this length.
@@ -132,39 +184,21 @@ impl Pattern {
         match self {
             Pattern::Prefix(prefix) => word.starts_with(prefix),
             Pattern::Suffix(suffix) => word.ends_with(suffix),
-            Pattern::Infix(infix) => infix.is_empty() || word.windows(infix.len()).any(|part| part == infix),
-            Pattern::Wildcard(symbols) => matches_wildcard(symbols, &chars()),
-            Pattern::Fuzzy(other, distance) => is_within(other, &chars(), *distance),
+            Pattern::Infix(infix) => infix.len() <= word.len() && memchr::memmem::find(word, infix).is_some(),
+            Pattern::Wildcard(wildcard) => wildcard.matches(&String::from_utf8_lossy(word)),
+            Pattern::Fuzzy(other, distance) => {
+                word.len() <= 4 * (other.len() + distance) && is_within(other, &chars(), *distance)
+            }
         }
     }
 }
 
-fn matches_wildcard(symbols: &[Symbol], word: &[char]) -> bool {
-    // Where to go on if the last `*` has to take one more character.
-    let (mut symbol, mut at, mut retry) = (0, 0, None);
-    while at < word.len() {
-        match (symbols.get(symbol), retry) {
-            (Some(Symbol::Any), _) => (symbol, retry) = (symbol + 1, Some((symbol, at + 1))),
-            (Some(Symbol::One), _) => (symbol, at) = (symbol + 1, at + 1),
-            (Some(Symbol::Char(wanted)), _) if *wanted == word[at] => (symbol, at) = (symbol + 1, at + 1),
-            (_, Some(again)) => (symbol, at) = again,
-            (_, None) => return false,
-        }
-    }
-    symbols[symbol..].iter().all(|symbol| *symbol == Symbol::Any)
-}
-
+/// Tries each kind of edit at the first difference. The distance is at most 3, so that is linear in the lengths.
 fn is_within(a: &[char], b: &[char], distance: usize) -> bool {
     if distance < a.len().abs_diff(b.len()) {
         return false;
     }
-    let mut row: Vec<usize> = (0..=b.len()).collect();
-    for (i, a) in a.iter().enumerate() {
-        let mut diagonal = std::mem::replace(&mut row[0], i + 1);
-        for (j, b) in b.iter().enumerate() {
-            let best = (diagonal + usize::from(a != b)).min(row[j] + 1).min(row[j + 1] + 1);
-            diagonal = std::mem::replace(&mut row[j + 1], best);
-        }
-    }
-    row[b.len()] <= distance
+    let shared = a.iter().zip(b).take_while(|(a, b)| a == b).count();
+    let edit = |(i, j): &(usize, usize)| is_within(&a[shared + i..], &b[shared + j..], distance - 1);
+    shared == a.len().min(b.len()) || (0 < distance && [(1, 1), (1, 0), (0, 1)].iter().any(edit))
 }

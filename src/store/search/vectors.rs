@@ -5,7 +5,11 @@
 
 use super::graph::Graph;
 use super::schema::VectorOptions;
+use crate::containment::contain;
 use quorate_learn::distance::{Kernel, Metric, normalize};
+use rustc_apfloat::ieee::{BFloat, Half, Single};
+use rustc_apfloat::{Float, FloatConvert};
+use std::cell::Cell;
 
 /// Below this many vectors an exact search is as fast as a graph.
 pub(super) const GRAPH_VECTORS_MIN: usize = 1024;
@@ -61,6 +65,18 @@ impl VectorOptions {
         self.accept(bytes.as_chunks().0.iter().map(|value| read(*value)).collect())
     }
 
+    /// A number of a JSON array as a value of the field's type.
+    pub fn element_of(&self, number: f64) -> Result<f32, String> {
+        match self.element.1 {
+            Element::Float32 | Element::Float64 => Ok(number as f32),
+            Element::Float16 => Ok(from_half(narrow::<Half>(number as f32))),
+            Element::Bfloat16 => Ok(f32::from_bits(u32::from(narrow::<BFloat>(number as f32)) << 16)),
+            Element::Int8 if f64::from(number as i8) == number => Ok(number as f32),
+            Element::Uint8 if f64::from(number as u8) == number => Ok(number as f32),
+            Element::Int8 | Element::Uint8 => Err(format!("{number:?} is not a value of {}", self.element.0)),
+        }
+    }
+
     /// Checks a vector, and brings it into the form in which it is compared.
     pub fn accept(&self, mut vector: Vec<f32>) -> Result<Vec<f32>, String> {
         if vector.len() != self.dimensions {
@@ -76,6 +92,14 @@ impl VectorOptions {
     }
 }
 
+fn narrow<T: Float>(number: f32) -> u16
+where
+    Single: FloatConvert<T>,
+{
+    let narrowed: T = Single::from_bits(number.to_bits().into()).convert(&mut false).value;
+    narrowed.to_bits() as u16
+}
+
 fn from_half(bits: u16) -> f32 {
     let (sign, rest) = (u32::from(bits & 0x8000) << 16, u32::from(bits & 0x7fff));
     // Multiplying by 2^112 corrects the exponent's bias, also for subnormal values.
@@ -86,17 +110,21 @@ fn from_half(bits: u16) -> f32 {
 pub(super) struct Vectors {
     pub options: VectorOptions,
     kernel: Kernel,
-    /// A page holds the vectors of `1 << page_bits` slots.
+    /// A page holds `1 << page_bits` rows. Rows have no gaps, so a document without a vector takes none.
     page_bits: u32,
     pages: Vec<Vec<f32>>,
+    /// The row of each slot that has a vector, and the slot of each row.
+    rows: Vec<u32>,
+    owners: Vec<u32>,
     /// For each slot: `ABSENT`, `PENDING`, or its node in the graph.
     nodes: Vec<u32>,
-    /// Invariant: how many of `nodes` are not `ABSENT`, and how many are `PENDING`.
-    count: usize,
+    /// Invariant: how many of `nodes` are `PENDING`.
     pending: usize,
     /// Where the search for the next pending slot begins.
     cursor: usize,
     graph: Option<Graph>,
+    /// The library has panicked. The field is searched exactly from then on.
+    pub has_failed: Cell<bool>,
     /// For each node of the graph, the slot that it was made for.
     slots: Vec<u32>,
 }
@@ -108,19 +136,22 @@ impl Vectors {
             kernel: Kernel::new(options.metric.1),
             page_bits: (PAGE_VALUES_MAX / options.dimensions).ilog2(),
             pages: Vec::new(),
+            rows: Vec::new(),
+            owners: Vec::new(),
             nodes: Vec::new(),
-            count: 0,
             pending: 0,
             cursor: 0,
             graph: None,
+            has_failed: Cell::new(false),
             slots: Vec::new(),
         }
     }
 
     #[inline]
     fn locate(&self, slot: usize) -> (usize, std::ops::Range<usize>) {
-        let start = (slot & ((1 << self.page_bits) - 1)) * self.options.dimensions;
-        (slot >> self.page_bits, start..start + self.options.dimensions)
+        let row = self.rows[slot] as usize;
+        let start = (row & ((1 << self.page_bits) - 1)) * self.options.dimensions;
+        (row >> self.page_bits, start..start + self.options.dimensions)
     }
 
     #[inline]
@@ -143,35 +174,63 @@ impl Vectors {
         let slot = slot as usize;
         self.nodes.resize(self.nodes.len().max(slot + 1), ABSENT);
         let old = std::mem::replace(&mut self.nodes[slot], if vector.is_some() { PENDING } else { ABSENT });
-        self.count = self.count + usize::from(vector.is_some()) - usize::from(old != ABSENT);
         self.pending = self.pending + usize::from(vector.is_some()) - usize::from(old == PENDING);
-        if let Some(vector) = vector {
-            let (page, range) = self.locate(slot);
-            self.pages.resize_with(self.pages.len().max(page + 1), Vec::new);
-            let page = &mut self.pages[page];
-            page.resize(page.len().max(range.end), 0.0);
-            page[range].copy_from_slice(vector);
+        let Some(vector) = vector else { return self.remove_row(slot) };
+        if old == ABSENT {
+            self.rows.resize(self.nodes.len(), 0);
+            self.rows[slot] = self.owners.len() as u32;
+            self.owners.push(slot as u32);
+        }
+        let (page, range) = self.locate(slot);
+        self.pages.resize_with(self.pages.len().max(page + 1), Vec::new);
+        let page = &mut self.pages[page];
+        page.resize(page.len().max(range.end), 0.0);
+        page[range].copy_from_slice(vector);
+    }
+
+    /// Moves the last row into the gap.
+    fn remove_row(&mut self, slot: usize) {
+        let last = self.owners.pop().expect("the slot has a row") as usize;
+        let (page, range) = self.locate(last);
+        let page = &mut self.pages[page];
+        let moved: Vec<f32> = page.drain(range).collect();
+        if 4 * page.len() < page.capacity() {
+            page.shrink_to_fit();
+        }
+        if last != slot {
+            self.rows[last] = self.rows[slot];
+            self.owners[self.rows[last] as usize] = last as u32;
+            let (page, range) = self.locate(last);
+            self.pages[page][range].copy_from_slice(&moved);
         }
     }
 
-    /// Takes the graph away if most of its nodes are stale.
+    /// Takes the graph away if it has failed, or most of its nodes are stale.
     pub fn take_stale_graph(&mut self) -> Option<Graph> {
-        let graph = self.graph.take_if(|_| 2 * self.count < self.slots.len())?;
+        let graph =
+            self.graph.take_if(|_| self.has_failed.get() || 2 * self.owners.len() < self.slots.len())?;
         self.nodes.iter_mut().filter(|node| **node != ABSENT).for_each(|node| *node = PENDING);
-        (self.pending, self.slots) = (self.count, Vec::new());
+        (self.pending, self.slots) = (self.owners.len(), Vec::new());
         Some(graph)
     }
 
     /// Adds one pending vector to the graph. Returns false if there is nothing to do.
     pub fn grow_graph(&mut self) -> bool {
-        if !self.options.is_hnsw || self.count < GRAPH_VECTORS_MIN || self.pending == 0 {
+        if !self.options.has_graph()
+            || self.has_failed.get()
+            || self.owners.len() < GRAPH_VECTORS_MIN
+            || self.pending == 0
+        {
             return false;
         }
         let mut slots = (self.cursor..self.nodes.len()).chain(0..self.cursor);
         self.cursor = slots.find(|slot| self.nodes[*slot] == PENDING).expect("a vector is pending");
         let (page, range) = self.locate(self.cursor);
-        let graph = self.graph.get_or_insert_with(|| Graph::new(&self.options));
-        graph.insert(&self.pages[page][range], self.slots.len());
+        let inserted = contain(|| {
+            let graph = self.graph.get_or_insert_with(|| Graph::new(&self.options));
+            graph.insert(&self.pages[page][range], self.slots.len());
+        });
+        self.has_failed.set(inserted.is_none());
         self.nodes[self.cursor] = self.slots.len() as u32;
         self.slots.push(self.cursor as u32);
         self.pending -= 1;
@@ -181,10 +240,14 @@ impl Vectors {
     /// The slots that the graph finds near `query`, and all pending ones. Other vectors are probably no nearer than the returned
     /// distance. `None` if an exact search is the better choice.
     pub fn candidates(&self, query: &[f32], breadth: usize) -> Option<(Vec<u32>, f32)> {
-        let graph = self.graph.as_ref().filter(|_| 2 * self.pending <= self.count)?;
+        let graph = self
+            .graph
+            .as_ref()
+            .filter(|_| !self.has_failed.get() && 2 * self.pending <= self.owners.len())?;
+        let found = contain(|| graph.search(query, breadth));
+        self.has_failed.set(found.is_none());
         let is_live = |node: &usize| self.nodes[self.slots[*node] as usize] as usize == *node;
-        let mut slots: Vec<u32> =
-            graph.search(query, breadth).filter(is_live).map(|node| self.slots[node]).collect();
+        let mut slots: Vec<u32> = found?.filter(is_live).map(|node| self.slots[node]).collect();
         let horizon = self.distance(*slots.last()?, query)?;
         let pending = (0..).zip(&self.nodes).filter(|(_, node)| **node == PENDING).map(|(slot, _)| slot);
         slots.extend(pending.take(self.pending));

@@ -47,8 +47,8 @@ const fn classify(op: Op) -> Cost {
         Hold | Peek | Relay | ConflictResolve => Cost::Proportional,
 
         Exec | Once | Staged | Deferred | Scope => Cost::Delegated,
-        EvalRo | EvalshaRo | JsonGet | JsonMget | JsonType | JsonArrlen | JsonObjkeys | FtCreate
-        | FtSearch | FtAggregate | FtInfo | FtDropindex | FtList => Cost::Delegated,
+        EvalRo | EvalshaRo | JsonGet | JsonMget | JsonType | JsonArrlen | JsonObjkeys | FtSearch
+        | FtAggregate | FtInfo | FtList => Cost::Delegated,
 
         Scan | Keys | Randomkey | Keyversion | ConflictList | Fetch | Users => Cost::Read,
         Hgetall | Hkeys | Hvals | Hscan | Hrandfield | Lrange | Lpos | Smembers | Srandmember | Sscan
@@ -61,6 +61,8 @@ const fn classify(op: Op) -> Cost {
         // These handle the whole list of a large value's chunks.
         Append | Getex | Expire | Pexpire | Expireat | Pexpireat | Persist | Stage | ModelCreate
         | ModelPush => Cost::Measured,
+        // These read all definitions, and the documents of one index.
+        FtCreate | FtDropindex => Cost::Measured,
         // It publishes all users again.
         SetAcl => Cost::Measured,
         // Any change of a collection can move long keys or references to another page.

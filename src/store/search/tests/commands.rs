@@ -135,7 +135,7 @@ fn a_stored_snapshot_with_an_index_opens() {
     let hex = include_str!("../../tests/indexes.hex").trim();
     let bytes: Vec<u8> =
         (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap()).collect();
-    let mut store = store_with(&["FT.CREATE i PREFIX 1 d: SCHEMA g TAG", "HSET d:1 g x"]);
+    let mut store = super::old_store_with(&["FT.CREATE i PREFIX 1 d: SCHEMA g TAG", "HSET d:1 g x"]);
     let written: String = snapshot(&mut store).iter().map(|byte| format!("{byte:02x}")).collect();
     assert_eq!(written, hex);
     assert_eq!(ask(&mut restore(&bytes), "FT.SEARCH i @g:{x}"), r#"[:1 "d:1" ["g" "x"]]"#);

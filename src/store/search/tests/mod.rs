@@ -2,7 +2,10 @@
 
 mod commands;
 mod costs;
+mod documents;
+pub(super) mod failures;
 mod fuzz;
+mod limits;
 mod naive;
 mod replies;
 mod steps;
@@ -10,6 +13,7 @@ mod steps;
 use crate::tests::support::{OPTIONS, call};
 use crate::transcript::words;
 use crate::{Keyspace, Store};
+use quorate_core::base::level;
 use quorate_core::machine::Applier;
 use std::borrow::BorrowMut;
 
@@ -23,7 +27,15 @@ fn store_at(level: u64) -> Store {
 }
 
 fn store_with(lines: &[&str]) -> Store {
-    let mut store = Store::new(OPTIONS);
+    run_all(Store::new(OPTIONS), lines)
+}
+
+/// At the feature level before `level::METERING`.
+fn old_store_with(lines: &[&str]) -> Store {
+    run_all(store_at(level::GROUPS), lines)
+}
+
+fn run_all(mut store: Store, lines: &[&str]) -> Store {
     for line in lines {
         let reply = ask(&mut store, line);
         assert!(!reply.starts_with('-'), "{line}: {reply}");

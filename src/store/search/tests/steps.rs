@@ -12,7 +12,7 @@ use std::borrow::BorrowMut;
 
 const COUNT: u64 = 1200;
 
-fn batch(lines: &[&str]) -> Vec<u8> {
+pub(super) fn batch(lines: &[&str]) -> Vec<u8> {
     let mut body = Vec::new();
     lines.iter().for_each(|line| _ = command(&mut body, 0, &words(line)));
     body
@@ -27,7 +27,7 @@ fn write(store: &mut Store, prng: &mut Prng, key: u64) {
     ask(store, &format!(r#"HSET k{key} t "{text}" n {} v {}"#, prng.below(1000), point(prng)));
 }
 
-fn filled(metric: &str, prng: &mut Prng) -> Store {
+pub(super) fn filled(metric: &str, prng: &mut Prng) -> Store {
     let options = format!("TYPE FLOAT32 DIM 4 DISTANCE_METRIC {metric} M 8 EF_CONSTRUCTION 32");
     let mut store = store_with(&[&format!("FT.CREATE i SCHEMA t TEXT n NUMERIC v VECTOR HNSW 10 {options}")]);
     (0..COUNT).for_each(|key| write(&mut store, prng, key));

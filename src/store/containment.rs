@@ -1,0 +1,33 @@
+//! Turns a panic in derived state, such as a search index, into an error. Any other panic must still end the node, because the replicated
+//! state may be half changed.
+
+use std::cell::Cell;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+thread_local! {
+    static IS_CONTAINED: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Whether the store would recover from a panic of this thread now. A panic hook that ends the process must return instead.
+pub fn is_panic_contained() -> bool {
+    IS_CONTAINED.get()
+}
+
+/// `None` if `body` panics. It must not change replicated state, and the caller discards whatever it may have left half changed.
+pub(crate) fn contain<T>(body: impl FnOnce() -> T) -> Option<T> {
+    let outer = IS_CONTAINED.replace(true);
+    let result = catch_unwind(AssertUnwindSafe(body));
+    IS_CONTAINED.set(outer);
+    result.ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn scopes_nest_and_end_with_a_panic() {
+        let nested = contain(|| (contain::<()>(|| panic!("injected")), is_panic_contained()));
+        assert_eq!((nested, is_panic_contained()), (Some((None, true)), false));
+    }
+}
