@@ -107,10 +107,6 @@ impl Path {
         Ok(Path { text: text.into(), segments: segments.map_err(|why| invalid(&why))?, dialect, is_legacy })
     }
 
-    /// The values at the path. Empty if it cannot be evaluated within the work limit.
-    pub fn select<'a>(&self, root: &'a Json) -> Vec<&'a Json> {
-        self.select_counted(root, &mut 0).unwrap_or_default()
-    }
     /// The values at the path, or `None` once `visits`, which several paths can share, passes its limit.
     pub fn select_counted<'a>(&self, root: &'a Json, visits: &mut usize) -> Option<Vec<&'a Json>> {
         Some(Selection::of(&self.segments, self.dialect, root, visits).ok()?.values().collect())

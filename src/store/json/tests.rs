@@ -38,7 +38,7 @@ fn selected(path: &Path, document: &str) -> String {
 }
 
 /// A path with a few tokens inserted or substituted.
-pub(super) fn damaged_path(prng: &mut Prng) -> String {
+fn damaged_path(prng: &mut Prng) -> String {
     const TOKENS: &str = " ; ; ;\t;\u{a0};$;@;.;..;*;[;];(;);?;';\";\\;,;:;-;0;1;9;a;e;é;!;=;<;==;&&;||;\0;.a;[0];['a'];.5;e1;~; in ;\
         true;null;!@;&&@.b;||@.a==@.c;||@>=@;||value(1);||length(!@)==@.x;\\u0061;\\ud83d;\\ud83d\\ude00;\\n;9007199254740991;9007199254740992";
     let (tokens, mut path): (Vec<&str>, Vec<char>) =
@@ -218,6 +218,21 @@ fn only_an_attribute_may_omit_the_dot_after_the_root() {
     let value = |path: Result<Path, _>| selected(&path.unwrap(), r#"{"$team":1,"team":2}"#);
     assert_eq!(LEVELS.map(|level| value(Path::of_attribute(b"$team", level))), ["1", "2"]);
     assert_eq!(LEVELS.map(|level| value(Path::parse(b"$team", level))), ["1", "1"]);
+}
+
+#[test]
+fn an_index_keeps_the_meaning_of_its_paths_after_a_restore() {
+    for (level, team) in LEVELS.into_iter().zip(["blue", "red"]) {
+        let mut store = store_at(level, r#"{"$team":"blue","team":"red"}"#);
+        ask(&mut store, &["FT.CREATE", "i", "ON", "JSON", "SCHEMA", "$team", "AS", "team", "TAG"]);
+        let (restored, query) = (restore(&snapshot(&mut store)), format!("@team:{{{team}}}"));
+        for mut store in [store, restored] {
+            assert_eq!(
+                ask(&mut store, &["FT.SEARCH", "i", &query, "NOCONTENT", "DIALECT", "2"]),
+                r#"[:1 "d"]"#
+            );
+        }
+    }
 }
 
 #[test]
