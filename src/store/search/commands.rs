@@ -7,6 +7,7 @@
 use super::account::Account;
 use super::admission::admit_index;
 use super::arguments::{Arguments, Parsed, error, quoted, unsupported};
+use super::index::Demand;
 use super::job::Job;
 use super::schema::Schema;
 use super::{Budget, info};
@@ -143,7 +144,7 @@ fn definitions_changed(state: &mut State) {
 fn complete(state: &mut State, name: &[u8]) -> Parsed<()> {
     let (State { search, table, now, .. }, budget) = (state, &mut Budget::unlimited());
     let unknown = || error(format_args!("Unknown index name {}: no such index", quoted(name)));
-    search.indexes.get(name).ok_or_else(unknown)?;
+    search.indexes.get_mut(name).ok_or_else(unknown)?.demand = Demand::Used;
     search.refresh(table, *now, budget);
     search.indexes.get_mut(name).ok_or_else(unknown)?.build(table, *now, budget);
     Ok(())

@@ -82,7 +82,7 @@ impl Meter {
 pub(super) struct Sizes {
     /// The number of values and their bytes, by field and by the logarithm of the size.
     buckets: BTreeMap<(usize, u32), (usize, usize)>,
-    total: usize,
+    pub total: usize,
 }
 
 impl Sizes {

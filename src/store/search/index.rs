@@ -53,6 +53,16 @@ pub(super) struct Index {
     /// The number of changes so far.
     pub version: u64,
     pub sizes: Sizes,
+    pub demand: Demand,
+}
+
+/// Whether a command has read the index on this replica.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Demand {
+    Unused,
+    /// It stays empty until one does.
+    Suspended,
+    Used,
 }
 
 pub(super) struct Failure {
@@ -123,6 +133,7 @@ impl Index {
             next_bucket: 0,
             journal: VecDeque::new(),
             version: 0,
+            demand: Demand::Unused,
             sizes: Sizes::default(),
         }
     }
@@ -156,12 +167,29 @@ impl Index {
         Some(self.journal.range(skipped..).copied())
     }
 
+    /// Roughly the memory that the contents take now.
+    pub fn resident_bytes(&self) -> u64 {
+        let column = |column: &Column| match column {
+            Column::Terms(dictionary) => 160 * dictionary.word_count(),
+            Column::Numbers => 0,
+            Column::Vectors(vectors) => vectors.bytes(),
+        };
+        let documents = 256 * self.failures.len() + self.slots.len() * (256 + 48 * self.columns.len());
+        (documents + 2 * self.sizes.total + self.columns.iter().map(column).sum::<usize>()) as u64
+    }
+
+    /// Returns the contents, to be freed.
+    pub fn suspend(&mut self) -> Index {
+        let empty = Index::new(self.id, self.schema.clone(), self.account.take());
+        std::mem::replace(self, Index { demand: Demand::Suspended, ..empty })
+    }
+
     pub fn is_broken(&self) -> bool {
         REBUILDS_MAX <= self.rebuilds
     }
 
     pub fn is_scanned(&self, table: &Table) -> bool {
-        self.next_bucket == table.bucket_count()
+        self.demand == Demand::Suspended || self.next_bucket == table.bucket_count()
     }
 
     /// The keys of all valid documents, for deleting them. They are equal on all replicas, whatever has failed on this one.
@@ -197,6 +225,9 @@ impl Index {
 
     /// Follows a change of the record of `key`.
     pub fn update(&mut self, table: &Table, now: Stamp, key: &[u8], change: Change, budget: &mut Budget) {
+        if self.demand == Demand::Suspended {
+            return;
+        }
         if change == Change::Value {
             self.quarantined.remove(key);
             return self.read(table, now, key, budget);
@@ -240,6 +271,7 @@ impl Index {
         *self = Index {
             quarantined: std::mem::take(&mut self.quarantined),
             rebuilds: self.rebuilds + 1,
+            demand: self.demand,
             failed_searches: self.failed_searches,
             version: self.version + 1,
             ..Index::new(self.id, self.schema.clone(), self.account.take())

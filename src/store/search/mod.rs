@@ -47,7 +47,7 @@ use crate::state::State;
 use crate::table::Table;
 use account::{Account, Cost};
 use coverage::Coverage;
-use index::{Index, Key};
+use index::{Demand, Index, Key};
 use prepare::{Planned, Preparation};
 use quorate_core::base::{Stamp, level};
 use schema::Schema;
@@ -58,10 +58,13 @@ use std::sync::Arc;
 const STEP_NANOSECONDS: usize = 256 << 10;
 /// With more changed keys than this, an entry reads some itself. A host that prepares its entries keeps far fewer.
 const CHANGES_MAX: usize = 64 << 10;
-/// An index with more documents than this is left to the host to free.
+/// An index with more documents or KiB than this is left to the host to free.
 const FREED_AT_ONCE_MAX: usize = 256;
 /// What the host does not take is freed here, beyond this many objects.
 const GARBAGE_MAX: usize = 1024;
+/// Indexes that no memory limit bounds may take this much before the unused ones are suspended.
+const UNCHARGED_BYTES_MIN: u64 = if cfg!(test) { 4 << 20 } else { 256 << 20 };
+const UNCHARGED_BYTES_PER_RECORD_BYTE: u64 = 32;
 
 /// The indexes of one group.
 #[derive(Default)]
@@ -78,6 +81,8 @@ pub(crate) struct Search {
     memory_max: u64,
     /// The costs of the JSON documents that are being stored, in the order of `coverage`. It saves parsing them again.
     admitted: BTreeMap<Box<[u8]>, Vec<Option<Cost>>>,
+    /// The nanoseconds of indexing since `limit_growth` last added up the sizes.
+    unchecked: usize,
     planned: Option<Box<Planned>>,
     /// The changed key that is being read, and the names of the indexes that have yet to read it.
     changed: (Box<[u8]>, Change),
@@ -168,11 +173,11 @@ impl Search {
 
     fn discard(&mut self, index: Index) {
         let charged = index.account.as_ref().map_or(0, Account::document_count);
-        self.free(charged.max(index.slot_end() as usize), Box::new(index));
+        self.free(charged.max(index.resident_bytes() as usize >> 10), Box::new(index));
     }
 
-    fn free(&mut self, documents: usize, object: Box<dyn Send>) {
-        if FREED_AT_ONCE_MAX < documents && self.garbage.len() < GARBAGE_MAX {
+    fn free(&mut self, size: usize, object: Box<dyn Send>) {
+        if FREED_AT_ONCE_MAX < size && self.garbage.len() < GARBAGE_MAX {
             self.garbage.push(object);
         }
     }
@@ -200,9 +205,11 @@ impl Search {
             budget.spend(100);
             if let Some(name) = self.outdated.pop() {
                 let index = self.indexes.get_mut(&name[..]).expect("a dropped index is not outdated");
+                let before = budget.spent;
                 index.update(table, now, &self.changed.0, self.changed.1, budget);
                 self.is_building |= !index.is_scanned(table);
                 self.is_graph_behind = true;
+                self.limit_growth(table, budget.spent - before);
             } else if let Some(changed) = table.changes_mut().keys.pop_first() {
                 self.outdated.extend(self.coverage.of(&changed.0).cloned());
                 self.changed = changed;
@@ -211,6 +218,23 @@ impl Search {
             }
         }
         self.is_current(table)
+    }
+
+    /// Without a memory limit, or below `level::METERING`, many indexes over the same documents can take a thousand times their size.
+    /// A node must still start, so that they can be dropped. No reply changes, because a command first completes its index.
+    fn limit_growth(&mut self, table: &Table, nanoseconds: usize) {
+        self.unchecked += nanoseconds;
+        if self.unchecked < 16 * STEP_NANOSECONDS {
+            return;
+        }
+        self.unchecked = 0;
+        let bytes_max =
+            (UNCHARGED_BYTES_MIN + UNCHARGED_BYTES_PER_RECORD_BYTE * table.memory()).max(self.memory_max);
+        if bytes_max < self.indexes.values().map(Index::resident_bytes).sum() {
+            let unused = self.indexes.values_mut().filter(|index| index.demand == Demand::Unused);
+            let contents: Vec<Index> = unused.map(Index::suspend).collect();
+            contents.into_iter().for_each(|index| self.discard(index));
+        }
     }
 
     #[inline]
@@ -242,6 +266,7 @@ impl Keyspace {
         let budget = &mut Budget::step();
         if search.scan_accounts(table, budget) && search.refresh(table, *now, budget) && search.is_building {
             search.is_building = !search.indexes.values_mut().all(|index| index.build(table, *now, budget));
+            search.limit_growth(table, budget.spent);
         }
         true
     }

@@ -5,7 +5,7 @@
 use super::account::Account;
 use super::admission::free_bytes;
 use super::cost::BATCH_WORK_MAX;
-use super::index::Index;
+use super::index::{Demand, Index};
 use super::job::Job;
 use super::request::RESULTS_MAX;
 use super::schema::Schema;
@@ -13,7 +13,8 @@ use super::{Budget, Search};
 use crate::containment::contain;
 use crate::keyspace::Keyspace;
 use crate::resp::Op;
-use crate::resp::batch::{self, Args, Frame, Frames};
+use crate::resp::batch::{self, Args, Frames};
+use crate::resp::named::Name;
 use crate::state::State;
 use quorate_core::base::level;
 
@@ -103,6 +104,7 @@ impl Task {
         let Some(index) = self.args().next().and_then(|name| state.search.indexes.get_mut(name)) else {
             return true;
         };
+        index.demand = Demand::Used;
         if !index.build(&state.table, state.now, budget) {
             return false;
         }
@@ -131,24 +133,30 @@ impl Task {
 impl Preparation {
     fn begin(batch: &[u8], has_replies: bool) -> Preparation {
         let mut tasks = Vec::new();
-        let mut add = |frame: Frame<'_>| {
-            let is_wanted = |op: &Op| frame.opcode == *op as u8 && (has_replies || !op.is_read());
+        let mut add = |opcode: u8, args: Args<'_>, has_replies: bool| {
+            let is_wanted = |op: &Op| opcode == *op as u8 && (has_replies || !op.is_read());
             let op = [Op::FtSearch, Op::FtAggregate, Op::FtInfo, Op::FtCreate, Op::FtDropindex]
                 .into_iter()
                 .find(is_wanted);
             // Without DD, dropping an index does not read it.
-            let op = op.filter(|op| *op != Op::FtDropindex || 1 < frame.args().count());
+            let op = op.filter(|op| *op != Op::FtDropindex || 1 < args.clone().count());
             if let Some(op) = op.filter(|_| tasks.len() < TASKS_MAX) {
                 let mut command = Vec::new();
-                batch::write(&mut command, op, 0, frame.args());
+                batch::write(&mut command, op, 0, args);
                 tasks.push(Task { op, command, job: None });
             }
         };
         for frame in Frames::new(batch) {
-            if frame.opcode == Op::Exec as u8 {
-                Frames::new(frame.args().nth(1).unwrap_or_default()).for_each(&mut add);
+            let mut args = frame.args();
+            let name = if frame.opcode == Op::Once as u8 { args.next().and_then(Name::decode) } else { None };
+            // Every replica makes the reply to a named command.
+            let (opcode, has_replies) =
+                name.map_or((frame.opcode, has_replies), |name| (name.op as u8, true));
+            if opcode == Op::Exec as u8 {
+                Frames::new(args.nth(1).unwrap_or_default())
+                    .for_each(|step| add(step.opcode, step.args(), has_replies));
             } else {
-                add(frame);
+                add(opcode, args, has_replies);
             }
         }
         Preparation { is_running: !tasks.is_empty(), tasks, ..Preparation::default() }

@@ -147,6 +147,11 @@ impl Vectors {
         }
     }
 
+    /// Of the values, with their copies in the graph.
+    pub fn bytes(&self) -> usize {
+        4 * self.options.dimensions * (self.owners.len() + self.slots.len())
+    }
+
     #[inline]
     fn locate(&self, slot: usize) -> (usize, std::ops::Range<usize>) {
         let row = self.rows[slot] as usize;

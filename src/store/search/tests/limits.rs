@@ -111,6 +111,31 @@ fn the_steps_of_a_transaction_may_use_the_margin_but_no_more() {
     assert!(reply.starts_with("[:1 -OOM"), "{reply}");
 }
 
+#[test]
+fn old_indexes_that_dwarf_their_documents_are_built_only_when_they_are_read() {
+    let mut written = old_store_with(&[]);
+    (0..200).for_each(|name| _ = ask(&mut written, &format!("FT.CREATE {name} SCHEMA t TEXT")));
+    ask(&mut written, &format!("HSET a t {}", (0..2000).map(|n| format!("w{n},")).collect::<String>()));
+    for mut store in [restore(&snapshot(&mut written)), written] {
+        while keyspace(&mut store).index_step() {}
+        assert!(keyspace(&mut store).state.search.indexes.values().all(|index| index.slots.is_empty()));
+        for (key, expected) in [("b", "[:2]"), ("c", "[:3]")] {
+            ask(&mut store, &format!("HSET {key} t w7"));
+            assert_eq!(ask(&mut store, "FT.SEARCH 0 w7 LIMIT 0 0"), expected);
+        }
+        assert_eq!(apply(&mut store, 0, &["FT.DROPINDEX 1 DD", "DBSIZE"]), ["+OK", ":0"]);
+    }
+}
+
+#[test]
+fn a_named_command_is_prepared_on_every_replica() {
+    let (mut store, mut body) = (store_with(&["HSET a t x", "FT.CREATE i SCHEMA t TEXT"]), Vec::new());
+    let name = [&[Op::FtSearch as u8][..], &[0; 17], b"0-client"].concat();
+    write(&mut body, Op::Once, 0, [&name[..], b"i", b"x"].into_iter());
+    while !keyspace(&mut store).prepare(&body, BatchKind::Entry { has_replies: false }).is_ready {}
+    assert_eq!(keyspace(&mut store).state.search.indexes[&b"i"[..]].slots.len(), 1);
+}
+
 /// The flags are stored in snapshots. Never change them.
 #[test]
 fn a_stored_definition_says_that_it_is_charged_and_which_rules_it_follows() {
