@@ -35,7 +35,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         .warnings(false)
         // `mlua` does not depend on this crate, so the linker may see the archive before the calls into it.
         .link_lib_modifier("+whole-archive")
-        .try_compile("quorate_lua")?;
+        .try_compile("metered_lua")?;
     Ok(())
 }
 

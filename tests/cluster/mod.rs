@@ -5,6 +5,7 @@ mod backup;
 mod bench;
 mod clients;
 mod clocks;
+mod commands;
 #[cfg(feature = "canaries")]
 mod crash_loop;
 mod dealing;

@@ -63,10 +63,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
                     break;
                 }
                 shared.spent.decided += 1;
-                shared.tracking(self.id, held.entry.slot, |shared| match self.prepare_entry(shared, &held) {
-                    true => self.apply_held(shared, held, clock),
-                    false => self.held = Some(held),
-                });
+                shared.tracking(self.id, held.entry.slot, |shared| self.apply_held(shared, held, clock));
                 if self.held.is_some() {
                     break;
                 }
@@ -74,11 +71,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
             }
             match self.next_decided(shared) {
                 Some(Decided::Commit { mut entry, at, is_answered, .. }) => {
-                    if let Some(warning) =
-                        shared.tracker.as_ref().and_then(|it| it.review(self.id, &mut entry))
-                    {
-                        shared.warnings.push(warning);
-                    }
+                    shared.review(self.id, &mut entry);
                     self.held = Some(Committed { entry, at, is_answered });
                 }
                 Some(ask @ Decided::Ask { .. }) => {
@@ -110,8 +103,13 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         shared.spent.decided - before
     }
 
+    /// Applies the entry, or keeps holding it while its searches are not ready.
     #[inline]
     fn apply_held(&mut self, shared: &mut Shared, held: Committed, clock: &dyn Fn() -> Instant) {
+        if !self.prepare_entry(shared, &held) {
+            self.held = Some(held);
+            return;
+        }
         shared.spent.body_bytes += held.entry.body.len();
         let before = self.applier().stamp();
         self.commit(shared, held, clock);

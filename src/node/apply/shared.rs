@@ -12,6 +12,7 @@ use crate::groups::PerClass;
 use hdrhistogram::Histogram;
 use quorate_core::base::ring::Producer;
 use quorate_core::base::{GROUP_ONE, GroupId, Instant, Origin, Slot};
+use quorate_core::wire::Entry;
 use quorate_core::wire::compare::Report;
 use quorate_core::wire::grouped::Selection;
 use quorate_core::wire::hop::{Answer, Decided, Digested, Keep, Load, Outgoing};
@@ -126,6 +127,13 @@ impl Shared {
 
     pub fn begin_turn(&mut self, now: Instant) {
         (self.now, self.is_blocked, self.spent) = (now, self.ports.answers.room() == 0, Spent::default());
+    }
+    /// Removes the commands that the operator has skipped.
+    #[inline]
+    pub fn review(&mut self, group: GroupId, entry: &mut Entry) {
+        if let Some(warning) = self.tracker.as_ref().and_then(|tracker| tracker.review(group, entry)) {
+            self.warnings.push(warning);
+        }
     }
     /// Runs `work`, so that a crash during it is attributed to the entry at `slot`.
     #[inline]
