@@ -118,7 +118,10 @@ impl<'t> Parser<'t> {
     }
 
     fn name(&mut self) -> Parsed<&'t str> {
-        let name = if self.is_redis {
+        let name = if self.is_redis && self.depth == 0 {
+            // Programs rely on paths such as `$.@type`, and outside brackets these characters have no other meaning.
+            self.take_while(|c| is_name_char(c) || "@|&;?!{}".contains(c))
+        } else if self.is_redis {
             self.take_while(is_name_char)
         } else if self.rest.starts_with(|c: char| c.is_ascii_digit()) {
             ""

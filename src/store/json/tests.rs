@@ -207,7 +207,7 @@ fn filters_select_what_redisjson_selects() {
 #[test]
 fn other_syntax_is_refused() {
     const PATHS: &str = "$[?@.a b];$[?@.a and @.b];$[?@.a not in [1]];$[?@.a IN [1]];$[?@.a contains ['x']];$[?@.a\u{a0}in\u{a0}[1]];\
-        $[?@.a =~ 'x'];$[?@.a + 1 > 2];$[?@.a=1];$[?abs(@)>1];$[?length(!@)];$.a.length();$.a~;$~;-$.a;$.a*2;$.a==1;$.a|b;$.;$...a;$[];$[01];";
+        $[?@.a =~ 'x'];$[?@.a + 1 > 2];$[?@.a=1];$[?abs(@)>1];$[?length(!@)];$.a.length();$.a~;$~;-$.a;$.a*2;$.a==1;$[?@.a|b];$.;$...a;$[];$[01];";
     for text in PATHS.split(';') {
         assert!(Path::parse(text.as_bytes(), level::METERING).is_err(), "{text}");
     }
@@ -242,6 +242,7 @@ fn level_3_keeps_its_results() {
         r#"[{"i":1},{"i":3}];DEL|$[?(!(@.i in [1,2]))];:2;[];:1;[{"i":1}]"#,
         r#"[{"a b":1},2];DEL|$[?@.a b];:1;[2];-ERR invalid JSON path;[{"a b":1},2]"#,
         "[1];SET|$[?@.a==@.b]|2|XX;+OK;[2];nil;[1]",
+        r#"{"@id":1};SET|$.@id|2;+OK;{"@id":2};+OK;{"@id":2}"#,
         "[1];DEL|$[0];:1;[];:1;nil",
         "[];DEL|$[0];:0;[];:0;[]",
         r#"{"a":1};MERGE|$.a|null;+OK;{};+OK;{"a":null}"#,

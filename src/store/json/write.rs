@@ -123,7 +123,7 @@ fn load_for(
 
 /// A document of `JSON.MSET`. It is parsed only from its first change to its last.
 #[derive(Default)]
-struct Draft {
+struct Rewrite {
     changes_left: usize,
     /// The stored text and the arguments.
     input_bytes: usize,
@@ -138,25 +138,26 @@ fn mset(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>, cost: &mut
         return Err(CommandError::Arity("json.mset".into()));
     }
     let (keys, dialect) = (args.clone().step_by(3), Dialect::at(state.level));
-    let (mut drafts, mut changes) = (IndexMap::<&[u8], Draft>::new(), Vec::new());
+    let (mut rewrites, mut changes) = (IndexMap::<&[u8], Rewrite>::new(), Vec::new());
     while let (Some(key), Some(path), Some(value)) = (args.next(), args.next(), args.next()) {
-        let entry = drafts.entry(key);
+        let entry = rewrites.entry(key);
         changes.push((entry.index(), [key, path, value]));
         let input_bytes = stored(state, key).ok().flatten().map_or(0, Value::len);
-        let draft = entry.or_insert(Draft { input_bytes, ..Draft::default() });
-        draft.changes_left += 1;
-        draft.input_bytes += Value::of(value, state.level).len();
+        let rewrite = entry.or_insert(Rewrite { input_bytes, ..Rewrite::default() });
+        rewrite.changes_left += 1;
+        rewrite.input_bytes += Value::of(value, state.level).len();
     }
     // Key by key, only one document is parsed at a time. But the order decides which error comes first, so level 3 keeps it if memory allows.
-    let repeated = drafts.values().filter(|draft| 1 < draft.changes_left).map(|draft| draft.input_bytes);
+    let repeated =
+        rewrites.values().filter(|rewrite| 1 < rewrite.changes_left).map(|rewrite| rewrite.input_bytes);
     if dialect != Dialect::Level3 || DOCUMENT_BYTES_MAX < repeated.sum() {
         changes.sort_by_key(|(index, _)| *index);
     }
     for (index, change) in changes {
         cost.admit_next()?;
-        drafts[index].change(state, change, cost)?;
+        rewrites[index].change(state, change, cost)?;
     }
-    let texts = drafts.into_iter().map(|(key, draft)| (key, draft.text)).collect();
+    let texts = rewrites.into_iter().map(|(key, rewrite)| (key, rewrite.text)).collect();
     let notify = |state: &mut State, key: &[u8]| state.notify(Class::Module, "json.mset", key);
     if dialect == Dialect::Level3 {
         store_all(state, texts, notify)?;
@@ -168,7 +169,7 @@ fn mset(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>, cost: &mut
     Ok(())
 }
 
-impl Draft {
+impl Rewrite {
     fn change(&mut self, state: &State, [key, path, value]: [&[u8]; 3], cost: &mut Cost) -> Outcome {
         let path = cost.parse_path(path)?;
         // Without this, the values of many changes could pile up in one document before its size is checked.
