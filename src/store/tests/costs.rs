@@ -286,7 +286,8 @@ fn a_full_store_runs_what_redis_allows_and_bounds_what_that_adds() {
         "RENAME k longer",
         "DEL longer x",
     ];
-    let wrappers: [fn(u64, Vec<u8>) -> Vec<u8>; 3] = [
+    type Wrapper = fn(u64, Vec<u8>) -> Vec<u8>;
+    let wrappers: [Wrapper; 3] = [
         |_, body| body,
         |_, body| exec(1, 0, &body),
         |sequence, body| super::named::wrap(super::named::name("1000-a", sequence), 0, &body),
