@@ -124,7 +124,7 @@ fn attempt(
         };
         return deferred::Outcome::error(status, &text);
     }
-    named::shapes::convert(command, &made.bytes, &mut resp2);
+    named::shapes::convert(command, state.level, &made.bytes, &mut resp2);
     deferred::Outcome { status, replies: [resp2, made.bytes] }
 }
 

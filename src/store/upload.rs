@@ -29,8 +29,12 @@ const CHUNK_OVERHEAD: u64 = 256;
 
 /// The origin is part of the key, so that no node can add to the upload of another.
 fn key_of(state: &State, id: &[u8]) -> Result<Vec<u8>, CommandError> {
+    key_at(state.origin.node.0, id)
+}
+
+fn key_at(node: u8, id: &[u8]) -> Result<Vec<u8>, CommandError> {
     let id: &UploadId = id.try_into().map_err(|_| CommandError::Syntax)?;
-    Ok([&PREFIX[..], &[UPLOAD, state.origin.node.0], id].concat())
+    Ok([&PREFIX[..], &[UPLOAD, node], id].concat())
 }
 
 /// STAGE upload index bytes. A repeated chunk has no effect, and after a gap the front end can go back. Any other error ends the upload.
@@ -108,6 +112,15 @@ pub(super) fn run(state: &mut State, staged: &Command<'_>, replies: Option<&mut 
 pub(super) fn running_chunks(state: &State) -> Reference<'_> {
     let stored = state.upload.as_ref().and_then(|key| state.look_string(key).ok().flatten());
     stored.and_then(Reference::parse).unwrap_or_default()
+}
+
+/// The command that a later `STAGED` is likely to run. The origin of its entry is not known yet, so no result may depend on this.
+pub(crate) fn preview(state: &State, mut args: Args<'_>) -> Option<Vec<u8>> {
+    let id = args.next()?;
+    let upload = (0..=u8::MAX).find_map(|node| state.look_string(&key_at(node, id).ok()?).ok()?)?;
+    let upload = Reference::parse(upload)?;
+    let parts = resolve(upload, args.next()?, STAGED_COMMAND_BYTES_MAX.min(upload.len())).ok()?;
+    Some(blob::pieces(&state.table, Reference::parse(&parts)?.whole())?.concat())
 }
 
 /// The encoded command with real references in it, and the fingerprint of its large values.

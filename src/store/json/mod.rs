@@ -22,6 +22,7 @@ mod write;
 
 pub(crate) use path::Path;
 pub(crate) use value::Json;
+pub(crate) use write::sums_text;
 
 use crate::blob::Value;
 use crate::error::{CommandError, Outcome};

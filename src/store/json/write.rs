@@ -359,13 +359,8 @@ fn numincrby(
             None => Json::Null,
         });
     }
-    let last = sums.iter().rfind(|sum| **sum != Json::Null);
-    match last {
-        Some(_) => store(state, key, document, "json.numincrby")?,
-        None if path.is_legacy() && !reply.is_resp3() => {
-            return Err(no_path(path, " or does not contain a number"));
-        }
-        None => {}
+    if sums.iter().any(|sum| *sum != Json::Null) {
+        store(state, key, document, "json.numincrby")?;
     }
     if reply.is_resp3() {
         reply.array(sums.len());
@@ -376,12 +371,19 @@ fn numincrby(
                 (_, None) => reply.null(),
             }
         }
-    } else if let Some(last) = last.filter(|_| path.is_legacy()) {
-        reply.bulk(last.to_text().as_bytes());
     } else {
-        reply.bulk(Json::Array(sums).to_text().as_bytes());
+        reply.bulk(sums_text(path, sums)?.as_bytes());
     }
     Ok(())
+}
+
+/// The reply to `JSON.NUMINCRBY` in RESP2.
+pub(crate) fn sums_text(path: &Path, sums: Vec<Json>) -> Result<String, CommandError> {
+    if !path.is_legacy() {
+        return Ok(Json::Array(sums).to_text());
+    }
+    let last = sums.iter().rfind(|sum| **sum != Json::Null);
+    last.map(Json::to_text).ok_or_else(|| no_path(path, " or does not contain a number"))
 }
 
 fn sum(left: &Json, right: &Json) -> Result<Json, CommandError> {

@@ -34,8 +34,9 @@ const SMALL_BYTES: usize = 64;
 /// Executes a `ONCE` and appends one reply to `replies.bytes`.
 #[inline(never)]
 pub(super) fn once(state: &mut State, command: &Command<'_>, mut replies: Option<&mut Replies>) {
+    let level = state.level;
     let outcome = run(state, command, |reply, inner| match replies.as_deref_mut() {
-        Some(replies) => send(replies, reply, inner, Version::of_flags(command.flags)),
+        Some(replies) => send(replies, reply, inner, Version::of_flags(command.flags), level),
         None => Ok(()),
     });
     if let (Err(error), Some(replies)) = (outcome, replies) {
@@ -146,6 +147,7 @@ fn send(
     reply: &[u8],
     command: &Command<'_>,
     version: Version,
+    level: u64,
 ) -> Result<(), CommandError> {
     if SMALL_BYTES < reply.len() && BATCH_REPLIES_MAX < replies.spent + resp2::bytes_max(reply) {
         return Err(CommandError::ReplyLost { limit: BATCH_REPLIES_MAX });
@@ -153,7 +155,7 @@ fn send(
     let start = replies.bytes.len();
     match version {
         Version::Resp3 => replies.bytes.extend_from_slice(reply),
-        Version::Resp2 => shapes::convert(command, reply, &mut replies.bytes),
+        Version::Resp2 => shapes::convert(command, level, reply, &mut replies.bytes),
     }
     replies.spent += replies.bytes.len() - start;
     Ok(())

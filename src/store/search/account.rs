@@ -25,7 +25,7 @@ const CELL_BYTES: u64 = 48;
 /// A word or a tag that no other document has.
 const TERM_BYTES: u64 = 192;
 /// Text is charged by its length, so that a small write to a large hash reads no text.
-const BYTES_PER_TEXT_BYTE: u64 = 24;
+const BYTES_PER_TEXT_BYTE: u64 = 32;
 const COUNTED_TAG_BYTES_MAX: usize = 256;
 const NUMBER_BYTES: u64 = 32;
 const GRAPH_NODE_BYTES: u64 = 768;
@@ -115,6 +115,12 @@ fn json_bytes(field: &Field, value: &Json) -> u64 {
         |value: &Json| value_bytes(field, Value::Inline(value.as_str().unwrap_or_default().as_bytes()));
     match (value, field.kind) {
         (Json::Array(values), FieldKind::Vector(options)) => vector_bytes(&options, values.len()),
+        (Json::Array(values), FieldKind::Tag { .. }) => {
+            // The array's text is kept as its sort key, and an escape has up to six bytes.
+            let text = values.iter().filter_map(Json::as_str).flat_map(str::bytes);
+            let escaped = text.map(|byte| if matches!(byte, ..b' ' | b'"' | b'\\') { 6 } else { 1 });
+            values.iter().map(scalar).chain(escaped).sum()
+        }
         (Json::Array(values), _) => values.iter().map(scalar).sum(),
         _ => scalar(value),
     }

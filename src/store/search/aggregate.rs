@@ -416,8 +416,8 @@ impl Pipeline {
             && let Some(cell) = found.indexed(field)
         {
             // Computing with a number does not parse its JSON document.
-            let is_number =
-                matches!(&found.document.values[field], Value::Numbers(numbers) if numbers.len() == 1);
+            let is_number = matches!(&found.document.values[field], Value::Numbers(numbers) if numbers.len() == 1)
+                && found.document.sort_key(field).is_none();
             if self.is_legacy || is_number || found.is_indexed_as_stored(field) {
                 return Ok(cell);
             }

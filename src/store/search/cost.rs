@@ -6,7 +6,7 @@
 use super::arguments::{Parsed, error};
 use super::evaluate::Seek;
 use super::index::{Index, Value};
-use super::query::{Node, Query};
+use super::query::{Node, Query, Terms};
 use super::request::{Order, Request};
 use super::text::Pattern;
 use quorate_core::limits::BATCH_REPLIES_MAX;
@@ -118,6 +118,13 @@ impl Sizes {
     }
 }
 
+/// A score reads all text fields of the tested documents, whether they are searched or not.
+#[derive(Clone, Copy)]
+struct Texts {
+    fields: usize,
+    bytes: usize,
+}
+
 fn scan_work(request: &Request, index: &Index) -> usize {
     let query = &request.query;
     let (seek, size) = Seek::of(index, &query.root);
@@ -126,7 +133,7 @@ fn scan_work(request: &Request, index: &Index) -> usize {
     let distance = |probe: usize| tested * query.probes[probe].work();
     let ranking = match request.order {
         Order::Distance { probe, .. } if query.knn.is_none() => distance(probe),
-        Order::Score | Order::Distance { .. } => 0,
+        Order::Key | Order::Length | Order::Score | Order::Distance { .. } => 0,
         // The hits hold copies of their sort keys.
         Order::Field { field, .. } => {
             8 * index.sizes.largest(field, tested) + 24 * index.sizes.largest(field, kept)
@@ -134,20 +141,34 @@ fn scan_work(request: &Request, index: &Index) -> usize {
     };
     let nearest = query.knn.map_or(0, |knn| distance(knn.probe));
     let seeking = size.work() + tested * (20 + 4 * size.lists);
-    clause_work(&query.root, query, index, tested).saturating_add(seeking + nearest + ranking + 500 * kept)
+    let fields = index.schema.fields.iter().enumerate().filter(|(_, field)| field.is_searched_text());
+    let bytes = fields.clone().map(|(at, _)| index.sizes.largest(at, tested)).sum();
+    let texts = Texts { fields: fields.count(), bytes };
+    clause_work(&query.root, query, index, tested, texts)
+        .saturating_add(seeking + nearest + ranking + 500 * kept)
 }
 
-fn clause_work(node: &Node, query: &Query, index: &Index, tested: usize) -> usize {
-    let of = |node| clause_work(node, query, index, tested);
+fn clause_work(node: &Node, query: &Query, index: &Index, tested: usize, texts: Texts) -> usize {
+    let of = |node| clause_work(node, query, index, tested, texts);
     let bytes = |field: &usize| index.sizes.largest(*field, tested);
     let lookup = |stem: &[u8]| tested * (200 + stem.len());
     let work = match node {
         Node::All | Node::Missing { .. } => 0,
         Node::And(nodes) | Node::Or(nodes) => nodes.iter().map(of).fold(0, usize::saturating_add),
         Node::Not(node) | Node::Optional(node) | Node::Weighted(_, node) => of(node),
+        Node::Text { node, terms, .. } => {
+            let matched = Seek::of(index, node).0.count_max(tested).min(tested);
+            let term = |text: &[u8]| matched * (200 + text.len() + texts.fields * (8 + text.len() / 8));
+            of(node).saturating_add(match &**terms {
+                Terms::Exact(words) => words.iter().map(|word| term(word)).sum(),
+                Terms::Stemmed { word, .. } => term(&word.text) + term(&word.stem),
+                Terms::Pattern(_) => of(node).saturating_add(term(b"") + texts.bytes),
+            })
+        }
         Node::Numeric { field, .. } => bytes(field) / 4,
         Node::Tags { field, tags } => {
-            bytes(field) * (1 + tags.len().ilog2() as usize + 16 * usize::from(query.scores_tags))
+            let scoring = (16 * bytes(field)).min(bytes(field) * 4 + 200 * tested * tags.len());
+            bytes(field) * (1 + tags.len().ilog2() as usize) + usize::from(query.scores_tags) * scoring
         }
         Node::Stem { field, stem, skips_stopword } => {
             lookup(stem) + if *skips_stopword { bytes(field) } else { 0 }

@@ -113,6 +113,10 @@ impl Dictionary {
         }
     }
 
+    pub fn stem_of(&self, word: &[u8]) -> Option<&Term> {
+        self.words.get(word).map(|word| &word.stem)
+    }
+
     pub fn postings(&self, stem: &[u8]) -> Option<&Postings> {
         self.postings.get(stem)
     }

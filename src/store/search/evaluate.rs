@@ -3,13 +3,14 @@
 use super::Budget;
 use super::dictionary::{Postings, Term};
 use super::index::{Document, Index, Value};
-use super::query::{Node, Query, Word};
+use super::query::{Node, Query, Terms, Word};
 use super::schema::FieldKind;
+use super::score;
 use super::text::Pattern;
 use std::collections::BTreeSet;
 use std::ops::RangeBounds;
 
-/// The parameters of BM25.
+/// The parameters of BM25, where it is computed per field.
 const K1: f64 = 1.2;
 const B: f64 = 0.75;
 /// The most posting lists that a seek merges. Beyond it, testing every document is as fast.
@@ -25,8 +26,15 @@ impl Evaluator<'_> {
     /// The score of the document in `slot`, if there is one and it matches.
     pub fn score(self, slot: u32, budget: &mut Budget) -> Option<f64> {
         budget.spend(20);
-        let score = self.test(&self.query.root, slot, self.index.document(slot)?, budget)?;
-        Some(score * self.index.schema.score)
+        let score = self.test::<true>(&self.query.root, slot, self.index.document(slot)?, budget)?;
+        let factor = self.index.schema.score;
+        Some(score * if self.query.scores_per_field { factor } else { f64::from(factor as f32) })
+    }
+
+    pub fn matches(self, slot: u32, budget: &mut Budget) -> bool {
+        budget.spend(20);
+        let test = |document| self.test::<false>(&self.query.root, slot, document, budget);
+        self.index.document(slot).and_then(test).is_some()
     }
 
     #[inline]
@@ -37,22 +45,37 @@ impl Evaluator<'_> {
         (distance <= probe.radius || self.query.is_legacy()).then_some(distance)
     }
 
-    fn test(self, node: &Node, slot: u32, document: &Document, budget: &mut Budget) -> Option<f64> {
+    /// Without `SCORES`, the number has no meaning.
+    fn test<const SCORES: bool>(
+        self,
+        node: &Node,
+        slot: u32,
+        document: &Document,
+        budget: &mut Budget,
+    ) -> Option<f64> {
         budget.spend(30);
         let unscored = |matches: bool| matches.then_some(0.0);
         match node {
+            Node::All if SCORES && !self.query.scores_per_field && self.query.knn.is_none() => {
+                Some(score::bm25(self.index, document, 1.0, 1.0))
+            }
             Node::All => Some(0.0),
-            Node::And(nodes) => {
-                nodes.iter().try_fold(0.0, |sum, node| Some(sum + self.test(node, slot, document, budget)?))
+            Node::Text { node, fields, terms } => {
+                self.test::<false>(node, slot, document, budget)?;
+                Some(if SCORES { self.score_terms(document, fields, terms, budget) } else { 0.0 })
             }
-            Node::Or(nodes) => {
-                nodes.iter().filter_map(|node| self.test(node, slot, document, budget)).reduce(|a, b| a + b)
-            }
-            Node::Not(node) => unscored(self.test(node, slot, document, budget).is_none()),
-            Node::Optional(node) => self.test(node, slot, document, budget).or(Some(0.0)),
+            Node::And(nodes) => nodes
+                .iter()
+                .try_fold(0.0, |sum, node| Some(sum + self.test::<SCORES>(node, slot, document, budget)?)),
+            Node::Or(nodes) => nodes
+                .iter()
+                .filter_map(|node| self.test::<SCORES>(node, slot, document, budget))
+                .reduce(|a, b| a + b),
+            Node::Not(node) => unscored(self.test::<false>(node, slot, document, budget).is_none()),
+            Node::Optional(node) => self.test::<SCORES>(node, slot, document, budget).or(Some(0.0)),
             // The limit keeps nested weights from making a score infinite, and then NaN.
             Node::Weighted(weight, node) => {
-                Some((weight * self.test(node, slot, document, budget)?).min(1e100))
+                Some((weight * self.test::<SCORES>(node, slot, document, budget)?).min(1e100))
             }
             Node::Missing { field } => unscored(matches!(document.values[*field], Value::Missing)),
             Node::Numeric { field, range } => {
@@ -65,7 +88,7 @@ impl Evaluator<'_> {
                 budget.spend(30 * terms.len());
                 let matched =
                     terms.iter().filter(|term| tags.binary_search_by(|tag| tag[..].cmp(term)).is_ok());
-                self.score_tags(*field, matched, budget)
+                self.score_tags::<SCORES>(*field, matched, document, budget)
             }
             Node::Stem { field, stem, skips_stopword } => {
                 self.test_stem(*field, (stem, *skips_stopword), slot, document, budget)
@@ -77,11 +100,8 @@ impl Evaluator<'_> {
                 let terms = document.values[*field].terms();
                 budget.spend(terms.iter().map(|term| pattern.cost(term.len())).sum());
                 if matches!(self.index.schema.fields[*field].kind, FieldKind::Tag { .. }) {
-                    return self.score_tags(
-                        *field,
-                        terms.iter().filter(|term| pattern.matches(term)).take(1),
-                        budget,
-                    );
+                    let first = terms.iter().filter(|term| pattern.matches(term)).min();
+                    return self.score_tags::<SCORES>(*field, first.into_iter(), document, budget);
                 }
                 let is_skipped = |term: &[u8]| *skips_stopwords && self.index.schema.is_stopword(term);
                 let count = terms.iter().filter(|term| pattern.matches(term) && !is_skipped(term)).count();
@@ -111,7 +131,11 @@ impl Evaluator<'_> {
                 .checked_sub(terms.iter().filter(|term| ***term == *stem).count())
                 .filter(|left| 0 < *left)?;
         }
-        Some(self.idf(postings) * self.saturated(field, count, document))
+        Some(if self.query.scores_per_field {
+            self.idf(postings) * self.saturated(field, count, document)
+        } else {
+            0.0
+        })
     }
 
     fn idf(self, postings: &Postings) -> f64 {
@@ -119,20 +143,33 @@ impl Evaluator<'_> {
         ln(1.0 + (all - containing + 0.5) / (containing + 0.5))
     }
 
-    fn score_tags<'t>(
+    fn score_terms(self, document: &Document, fields: &[usize], terms: &Terms, budget: &mut Budget) -> f64 {
+        budget.spend(match terms {
+            Terms::Exact(words) => 300 * words.len(),
+            Terms::Stemmed { .. } => 500,
+            Terms::Pattern(_) => 300 + document.frequencies.work() / 16,
+        });
+        score::of_terms(self.index, document, fields, terms)
+    }
+
+    fn score_tags<'t, const SCORES: bool>(
         self,
         field: usize,
         mut matched: impl Iterator<Item = &'t Term>,
+        document: &Document,
         budget: &mut Budget,
     ) -> Option<f64> {
-        if !self.query.scores_tags {
+        if !SCORES || !self.query.scores_tags {
             return matched.next().map(|_| 0.0);
         }
         let (tags, dictionary): (BTreeSet<&Term>, _) = (matched.collect(), self.index.dictionary(field)?);
         budget.spend(200 * tags.len());
         tags.iter()
             .filter_map(|tag| dictionary.postings(tag))
-            .map(|postings| self.idf(postings))
+            .map(|postings| match self.query.scores_per_field {
+                true => self.idf(postings),
+                false => score::bm25(self.index, document, score::idf(self.index, postings.len()), 1.0),
+            })
             .reduce(|a, b| a + b)
     }
 
@@ -223,7 +260,7 @@ impl<'a> Seek<'a> {
             _ if 2 * LISTS_MAX < size.lists => Seek::Any,
             Node::And(nodes) => Seek::And(nodes.iter().map(|node| Seek::build(index, node, size)).collect()),
             Node::Or(nodes) => Seek::Or(nodes.iter().map(|node| Seek::build(index, node, size)).collect()),
-            Node::Weighted(_, node) => Seek::build(index, node, size),
+            Node::Weighted(_, node) | Node::Text { node, .. } => Seek::build(index, node, size),
             Node::Tags { field, tags } if tags.len() <= LISTS_MAX => {
                 union(size, &mut tags.iter().filter_map(|tag| postings(field, tag)))
             }

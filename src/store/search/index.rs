@@ -6,14 +6,15 @@ use super::account::Account;
 use super::cost::Sizes;
 use super::dictionary::{Dictionary, Term};
 use super::schema::{FieldKind, Schema};
-use super::source::{Input, Invalid, Source, for_each_term};
+use super::score::{Frequencies, Statistics};
+use super::source::{Input, Inputs, Invalid, SortKey, Source, for_each_term};
 use super::vectors::Vectors;
 use super::{Budget, Change};
 use crate::containment::contain;
 use crate::json;
 use crate::named::records::is_hidden;
 use crate::table::Table;
-use quorate_core::base::Stamp;
+use quorate_core::base::{Stamp, level};
 use std::collections::{BTreeMap, BTreeSet, VecDeque, btree_map};
 use std::sync::Arc;
 
@@ -53,6 +54,8 @@ pub(super) struct Index {
     /// The number of changes so far.
     pub version: u64,
     pub sizes: Sizes,
+    /// Empty in an index from below `level::METERING`.
+    pub statistics: Statistics,
     pub demand: Demand,
 }
 
@@ -85,6 +88,16 @@ pub(super) struct Document {
     deadline: Stamp,
     /// One for each field.
     pub values: Box<[Value]>,
+    pub frequencies: Frequencies,
+    /// Ordered by field.
+    sort_keys: Box<[(usize, SortKey)]>,
+}
+
+impl Document {
+    pub fn sort_key(&self, field: usize) -> Option<&SortKey> {
+        let at = self.sort_keys.binary_search_by_key(&field, |(field, _)| *field).ok()?;
+        Some(&self.sort_keys[at].1)
+    }
 }
 
 pub(super) enum Value {
@@ -135,6 +148,7 @@ impl Index {
             version: 0,
             demand: Demand::Unused,
             sizes: Sizes::default(),
+            statistics: Statistics::default(),
         }
     }
 
@@ -175,7 +189,8 @@ impl Index {
             Column::Vectors(vectors) => vectors.bytes(),
         };
         let documents = 256 * self.failures.len() + self.slots.len() * (256 + 48 * self.columns.len());
-        (documents + 2 * self.sizes.total + self.columns.iter().map(column).sum::<usize>()) as u64
+        let columns: usize = self.columns.iter().map(column).sum();
+        (documents + 2 * self.sizes.total + self.statistics.bytes() + columns) as u64
     }
 
     /// Returns the contents, to be freed.
@@ -282,7 +297,7 @@ impl Index {
         &mut self,
         key: &[u8],
         deadline: Stamp,
-        inputs: Option<Result<Vec<Input>, Invalid>>,
+        inputs: Option<Result<Inputs, Invalid>>,
         budget: &mut Budget,
     ) {
         let old = self.take(key);
@@ -302,19 +317,21 @@ impl Index {
         }
     }
 
-    /// Removes `key`, and returns its slot and values. They stay in the columns, because they may not have changed.
-    fn take(&mut self, key: &[u8]) -> Option<(u32, Box<[Value]>)> {
+    /// Removes `key`, and returns its slot and document. The values stay in the columns, because they may not have changed.
+    fn take(&mut self, key: &[u8]) -> Option<(u32, Document)> {
         if let Some((key, failure)) = self.failures.remove_entry(key) {
             self.deadlines.remove(&(failure.deadline, key));
         }
         let slot = self.slots.remove(key)?;
         let document = self.documents[slot as usize].take().expect("a key's slot has a document");
-        self.deadlines.remove(&(document.deadline, document.key));
-        Some((slot, document.values))
+        self.deadlines.remove(&(document.deadline, document.key.clone()));
+        Some((slot, document))
     }
 
-    fn release(&mut self, old: Option<(u32, Box<[Value]>)>, budget: &mut Budget) {
-        let Some((slot, mut values)) = old else { return };
+    fn release(&mut self, old: Option<(u32, Document)>, budget: &mut Budget) {
+        let Some((slot, Document { mut values, frequencies, .. })) = old else { return };
+        self.statistics.remove(&frequencies);
+        budget.spend(frequencies.work());
         for (field, value) in values.iter_mut().enumerate() {
             self.set(slot, field, value, Input::Missing, budget);
         }
@@ -322,8 +339,11 @@ impl Index {
         self.record_change(slot);
     }
 
-    /// Replaces the value of one field.
-    fn set(&mut self, slot: u32, field: usize, value: &mut Value, input: Input, budget: &mut Budget) {
+    /// Replaces the value of one field. Returns false if it has certainly not changed.
+    fn set(&mut self, slot: u32, field: usize, value: &mut Value, input: Input, budget: &mut Budget) -> bool {
+        if matches!((&*value, &input), (Value::Missing, Input::Missing)) {
+            return false;
+        }
         if let (
             Value::Terms { first, is_plain, is_only: true, .. },
             Input::Strings { strings, is_plain: new },
@@ -331,7 +351,7 @@ impl Index {
             && is_plain == new
             && matches!(&strings[..], [only] if only == first)
         {
-            return;
+            return false;
         }
         self.sizes.remove(field, value);
         if let Column::Terms(dictionary) = &mut self.columns[field] {
@@ -360,30 +380,41 @@ impl Index {
             _ => Value::Missing,
         };
         self.sizes.add(field, value);
+        true
     }
 
     fn put(
         &mut self,
-        old: Option<(u32, Box<[Value]>)>,
+        old: Option<(u32, Document)>,
         key: Key,
         deadline: Stamp,
-        inputs: Vec<Input>,
+        inputs: Inputs,
         budget: &mut Budget,
     ) {
-        let (slot, mut values) = old.unwrap_or_else(|| {
+        let old = old.map(|(slot, document)| (slot, document.values, document.frequencies));
+        let (slot, mut values, mut frequencies) = old.unwrap_or_else(|| {
             let slot = self.free.pop().unwrap_or_else(|| {
                 self.documents.push(None);
                 self.slot_end() - 1
             });
-            (slot, inputs.iter().map(|_| Value::Missing).collect())
+            (slot, inputs.values.iter().map(|_| Value::Missing).collect(), Frequencies::default())
         });
-        for (field, input) in inputs.into_iter().enumerate() {
-            self.set(slot, field, &mut values[field], input, budget);
+        let mut has_new_text = false;
+        for (field, input) in inputs.values.into_iter().enumerate() {
+            let is_new = self.set(slot, field, &mut values[field], input, budget);
+            has_new_text |= is_new && self.schema.fields[field].is_searched_text();
             #[cfg(test)]
             super::tests::failures::inject("insert", &key);
         }
+        if has_new_text && level::METERING <= self.schema.level {
+            let old = std::mem::replace(&mut frequencies, Frequencies::of(self, &values));
+            self.statistics.add(&frequencies);
+            self.statistics.remove(&old);
+            budget.spend(frequencies.work() + old.work());
+        }
         self.slots.insert(key.clone(), slot);
-        self.documents[slot as usize] = Some(Document { key, deadline, values });
+        self.documents[slot as usize] =
+            Some(Document { key, deadline, values, frequencies, sort_keys: inputs.sort_keys });
         self.record_change(slot);
     }
 

@@ -13,6 +13,7 @@ use super::index::{Index, Value};
 use super::query::Node;
 use super::request::{Order, Output, Request};
 use super::results::{Context, fold_case, write_page};
+use super::source::SortKey;
 use crate::error::Outcome;
 use crate::reply::Reply;
 use crate::resp::Op;
@@ -69,6 +70,8 @@ enum Rank {
     Number(i64),
     Ascending(Term),
     Descending(Reverse<Term>),
+    /// A JSON null in descending order.
+    Null,
     Missing,
 }
 
@@ -85,13 +88,27 @@ impl Rank {
     }
 
     fn of(evaluator: Evaluator<'_>, order: Order, slot: u32, score: f64, budget: &mut Budget) -> Rank {
+        let document = evaluator.index.document(slot);
         match order {
+            Order::Key => Rank::Number(0),
+            Order::Length => {
+                document.map_or(Rank::Missing, |document| Rank::Number(document.frequencies.length.into()))
+            }
             Order::Score => Rank::number(score, true),
             Order::Distance { probe, is_descending } => evaluator
                 .distance(probe, slot, budget)
                 .map_or(Rank::Missing, |distance| Rank::number(distance.into(), is_descending)),
             Order::Field { field, is_descending, ignores_case } => {
-                match evaluator.index.document(slot).map(|document| &document.values[field]) {
+                match document.and_then(|document| document.sort_key(field)) {
+                    Some(SortKey::Null) if is_descending => return Rank::Null,
+                    Some(SortKey::Null) => return Rank::Number(i64::MIN),
+                    Some(SortKey::Array(text)) => {
+                        budget.spend(text.len());
+                        return Rank::text(text.clone(), is_descending);
+                    }
+                    None => {}
+                }
+                match document.map(|document| &document.values[field]) {
                     Some(Value::Numbers(numbers)) => Rank::number(numbers[0], is_descending),
                     Some(Value::Terms { first, .. }) => {
                         budget.spend(if ignores_case { 50 + 5 * first.len() } else { 20 });
@@ -180,20 +197,15 @@ impl Job {
 }
 
 /// The number of matches, and the slots of the wanted ones in their order.
-fn finish(
-    mut progress: Option<Progress>,
-    index: &Index,
-    request: &Request,
-    is_exact: bool,
-) -> (usize, Vec<u32>) {
+fn finish(progress: Option<Progress>, index: &Index, request: &Request, is_exact: bool) -> (usize, Vec<u32>) {
     let Request { query, order, .. } = request;
-    // Every write changes all scores a little, because they depend on the frequencies of words.
-    if is_exact && query.is_scored && query.knn.is_none() && *order == Order::Score {
-        progress.take_if(|progress| progress.first_version != index.version);
-    }
     let (evaluator, budget) = (Evaluator { index, query }, &mut Budget::unlimited());
     let mut progress = progress.unwrap_or_else(|| Progress::begin(evaluator, is_exact, budget));
     progress.advance(index, request, budget);
+    // Every write changes all scores a little, because they depend on the frequencies of words.
+    if *order == Order::Score && query.knn.is_none() && progress.first_version != index.version {
+        progress.score_again(index, request, is_exact, budget);
+    }
     let mut hits: Vec<Hit> = progress.hits.into_iter().take(request.wanted()).collect();
     let Some(knn) = query.knn else { return (progress.total, hits.iter().map(|hit| hit.slot).collect()) };
     if *order != (Order::Distance { probe: knn.probe, is_descending: false }) {
@@ -222,6 +234,18 @@ impl Progress {
             // Too many of the best hits were deleted, or too few of the graph's candidates passed the filter.
             *self = Progress::exact(index);
         }
+    }
+
+    /// Ranks all matches of a finished search by their present scores, or only its hits if it need not be exact.
+    fn score_again(&mut self, index: &Index, request: &Request, is_exact: bool, budget: &mut Budget) {
+        let slots = if is_exact && self.cutoff.is_some() {
+            (0..index.slot_end()).filter(|slot| self.mark(*slot, false)).collect()
+        } else {
+            self.hits.iter().map(|hit| hit.slot).collect()
+        };
+        let mut again = Progress { candidates: Some(slots), ..Progress::exact(index) };
+        again.advance(index, request, budget);
+        self.hits = again.hits;
     }
 
     fn exact(index: &Index) -> Progress {
@@ -318,14 +342,15 @@ impl Progress {
     ) {
         let rank = match evaluator.query.knn {
             // Without a filter, the loop reads nothing but the vectors.
-            Some(knn)
-                if matches!(evaluator.query.root, Node::All) || evaluator.score(slot, budget).is_some() =>
-            {
+            Some(knn) if matches!(evaluator.query.root, Node::All) || evaluator.matches(slot, budget) => {
                 evaluator
                     .distance(knn.probe, slot, budget)
                     .map(|distance| Rank::number(distance.into(), false))
             }
             Some(_) => None,
+            None if order != Order::Score => {
+                evaluator.matches(slot, budget).then(|| Rank::of(evaluator, order, slot, 0.0, budget))
+            }
             None => {
                 evaluator.score(slot, budget).map(|score| Rank::of(evaluator, order, slot, score, budget))
             }

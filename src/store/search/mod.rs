@@ -5,7 +5,7 @@
 //! replies depend on the records alone. The exception is `graph`, which is never used where replicas compare replies.
 //!
 //! - An index: `schema`, `index`, `dictionary`, `vectors`, `graph`. `source` and `text` turn a record into its values.
-//! - A search: `request`, `tokens`, `parser`, `query`, `evaluate`, `job`, `results`. `aggregate` and `expression` add `FT.AGGREGATE`.
+//! - A search: `request`, `tokens`, `parser`, `query`, `evaluate`, `score`, `job`, `results`. `aggregate` and `expression` add `FT.AGGREGATE`.
 //! - `account` and `admission` count indexes against the limits on memory and work. `coverage` finds the indexes of a key.
 //! - `prepare` lets the host run searches in bounded steps, and `cost` limits their work.
 
@@ -30,6 +30,7 @@ mod query;
 mod request;
 mod results;
 mod schema;
+mod score;
 mod source;
 #[cfg(test)]
 mod tests;

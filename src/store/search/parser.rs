@@ -13,12 +13,13 @@
 
 use super::arguments::{Parsed, choose, error, parse_count, parse_factor, parse_number, quoted, unsupported};
 use super::cost::Meter;
-use super::query::{Knn, Node, Probe, Query, Word};
+use super::query::{Knn, Node, Probe, Query, Terms, Word};
 use super::request::RESULTS_MAX;
 use super::schema::{FieldKind, Schema, VectorOptions};
 use super::text::{Pattern, is_word_byte, lowercase, query_stem, stem, take_word, words};
 use super::tokens::{IGNORED, bare_tag, binds_tightly, escape_dollars, number_length, term_length, unescape};
 use crate::error::CommandError;
+use quorate_core::base::level;
 use quorate_learn::distance::Metric;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Included, Unbounded};
@@ -55,6 +56,7 @@ pub(super) fn parse(text: &[u8], schema: &Schema, options: &Options<'_>, meter: 
         knn: None,
         is_scored: false,
         scores_tags: false,
+        scores_per_field: schema.level.min(options.level) < level::METERING,
         level: options.level,
     };
     let mut parser = Parser {
@@ -74,8 +76,7 @@ pub(super) fn parse(text: &[u8], schema: &Schema, options: &Options<'_>, meter: 
         term_bytes: 0,
         depth: 0,
     };
-    let is_searched =
-        |at: &usize| schema.fields[*at].kind.name() == "TEXT" && !schema.fields[*at].has("NOINDEX");
+    let is_searched = |at: &usize| schema.fields[*at].is_searched_text();
     let mut fields: Vec<usize> = (0..schema.fields.len()).filter(is_searched).collect();
     if let Some(names) = options.fields.as_ref().filter(|names| parser.is_legacy || !names.is_empty()) {
         fields = parser.text_fields(names, &fields)?;
@@ -92,8 +93,9 @@ pub(super) fn parse(text: &[u8], schema: &Schema, options: &Options<'_>, meter: 
         true => NOTHING,
         false => root.node,
     };
-    let scores_tags = parser.has_boost && 0 < parser.tags && !parser.is_legacy;
-    Ok(Query { root, scores_tags, is_scored: parser.query.is_scored || scores_tags, ..parser.query })
+    let boosts_tags = parser.has_boost && 0 < parser.tags && !parser.is_legacy;
+    let scores_tags = boosts_tags || !parser.query.scores_per_field;
+    Ok(Query { root, scores_tags, is_scored: parser.query.is_scored || boosts_tags, ..parser.query })
 }
 
 struct Parser<'a> {
@@ -425,7 +427,8 @@ impl Parser<'_> {
             let Clause { node, is_stopword } = self.operand(scope)?;
             let next = self.peek();
             // In dialect 1 the operator covers all that follows, up to one that binds no tighter.
-            let is_ambiguous = matches!(node, Node::Stem { .. } | Node::Phrase { .. })
+            let matched = if let Node::Text { node, .. } = &node { node } else { &node };
+            let is_ambiguous = matches!(matched, Node::Stem { .. } | Node::Phrase { .. })
                 || (!self.is_legacy && (self.is_at_number() || (next != Some(sign) && next != Some(b'~'))));
             self.require_dialect_2(is_ambiguous && !matches!(next, None | Some(b')' | b'=')))?;
             self.has_boost |= sign == b'~';
@@ -546,7 +549,7 @@ impl Parser<'_> {
         }
         self.has_boost |= weight.is_some();
         Ok(match (weight, node) {
-            (Some(weight), Node::Weighted(_, node)) if !self.is_legacy => Node::Weighted(weight, node),
+            (Some(weight), node) if !self.is_legacy => node.with_weight(weight),
             (Some(weight), node) => Node::Weighted(weight, Box::new(node)),
             (None, node) => node,
         })
@@ -605,11 +608,21 @@ impl Parser<'_> {
     }
 
     /// One node of about `bytes` for each field in scope.
-    fn in_each(&mut self, scope: Scope<'_>, bytes: usize, node: impl Fn(usize) -> Node) -> Parsed<Node> {
+    fn in_each(
+        &mut self,
+        scope: Scope<'_>,
+        bytes: usize,
+        terms: Terms,
+        node: impl Fn(usize) -> Node,
+    ) -> Parsed<Node> {
         self.count_clauses(scope.fields.len().saturating_sub(1))?;
         self.count_bytes(scope.fields.len() * bytes)?;
         self.query.is_scored = true;
-        Ok(one_or(scope.fields.iter().map(|field| node(*field)).collect(), Node::Or))
+        let node = one_or(scope.fields.iter().map(|field| node(*field)).collect(), Node::Or);
+        if self.query.scores_per_field || scope.fields.is_empty() {
+            return Ok(node);
+        }
+        Ok(Node::Text { node: Box::new(node), fields: scope.fields.to_vec(), terms: Box::new(terms) })
     }
 
     /// Whether the stop words of documents are invisible, as in Redis. A clause that names its field sees them, because
@@ -627,7 +640,14 @@ impl Parser<'_> {
         } else if self.options.is_verbatim {
             self.phrase(scope, vec![word])
         } else {
-            self.in_each(scope, word.len(), |field| {
+            let terms = match scope.fields.iter().find_map(|field| schema.stemming(*field)) {
+                None => Terms::Exact(vec![word.clone()]),
+                stemming => Terms::Stemmed {
+                    word: Word { text: word.clone(), stem: query_stem(stemming, &word) },
+                    weight: 1.0,
+                },
+            };
+            self.in_each(scope, word.len(), terms, |field| {
                 let mut stems =
                     vec![stem(schema.stemming(field), &word), query_stem(schema.stemming(field), &word)];
                 stems.dedup();
@@ -656,10 +676,12 @@ impl Parser<'_> {
         let skips_stopwords = !self.is_legacy && !texts.iter().any(|text| schema.is_stopword(text));
         let word =
             |field, text: &Vec<u8>| Word { text: text.clone(), stem: stem(schema.stemming(field), text) };
-        self.in_each(scope, texts.iter().map(Vec::len).sum(), |field| Node::Phrase {
-            field,
-            words: texts.iter().map(|text| word(field, text)).collect(),
-            skips_stopwords,
+        self.in_each(scope, texts.iter().map(Vec::len).sum(), Terms::Exact(texts.clone()), |field| {
+            Node::Phrase {
+                field,
+                words: texts.iter().map(|text| word(field, text)).collect(),
+                skips_stopwords,
+            }
         })
     }
 
@@ -668,8 +690,8 @@ impl Parser<'_> {
         // `@f:will*` finds the name `will`, but `@f:th*` does not find `the`.
         let names_stopword = matches!(&pattern, Pattern::Prefix(word) | Pattern::Suffix(word) if word.is_empty() || self.schema.is_stopword(word));
         let skips_stopwords = if names_stopword { self.hides_stopwords(scope) } else { !self.is_legacy };
-        self.in_each(scope, bytes, |field| Node::Pattern { field, pattern: pattern.clone(), skips_stopwords })
-            .map(Clause::from)
+        let node = |field| Node::Pattern { field, pattern: pattern.clone(), skips_stopwords };
+        self.in_each(scope, bytes, Terms::Pattern(pattern.clone()), node).map(Clause::from)
     }
 
     fn tag_list(&mut self, field: usize) -> Parsed<Node> {

@@ -16,11 +16,15 @@ use crate::resp::Op;
 use crate::resp::batch::{self, Args, Frames};
 use crate::resp::named::Name;
 use crate::state::State;
+use crate::upload;
 use quorate_core::base::level;
+use std::collections::BTreeSet;
 
 /// An entry waits while the indexes have more changed keys than this to read.
 const BACKLOG_MAX: usize = 1024;
 const TASKS_MAX: usize = 1024;
+/// A transaction can be staged.
+const WRAPPERS_MAX: usize = 2;
 /// A host counts work in bytes of replies, which take about an eighth of a nanosecond each.
 const BYTES_PER_NANOSECOND: usize = 8;
 
@@ -131,35 +135,49 @@ impl Task {
 }
 
 impl Preparation {
-    fn begin(batch: &[u8], has_replies: bool) -> Preparation {
-        let mut tasks = Vec::new();
-        let mut add = |opcode: u8, args: Args<'_>, has_replies: bool| {
-            let is_wanted = |op: &Op| opcode == *op as u8 && (has_replies || !op.is_read());
-            let op = [Op::FtSearch, Op::FtAggregate, Op::FtInfo, Op::FtCreate, Op::FtDropindex]
-                .into_iter()
-                .find(is_wanted);
-            // Without DD, dropping an index does not read it.
-            let op = op.filter(|op| *op != Op::FtDropindex || 1 < args.clone().count());
-            if let Some(op) = op.filter(|_| tasks.len() < TASKS_MAX) {
-                let mut command = Vec::new();
-                batch::write(&mut command, op, 0, args);
-                tasks.push(Task { op, command, job: None });
-            }
-        };
+    fn begin(state: &State, batch: &[u8], has_replies: bool) -> Preparation {
+        let mut preparation = Preparation::default();
+        preparation.add_all(state, batch, has_replies, WRAPPERS_MAX);
+        Preparation { is_running: !preparation.tasks.is_empty(), ..preparation }
+    }
+
+    fn add_all(&mut self, state: &State, batch: &[u8], has_replies: bool, wrappers: usize) {
+        const OPS: [Op; 7] =
+            [Op::FtSearch, Op::FtAggregate, Op::FtInfo, Op::FtCreate, Op::FtDropindex, Op::Exec, Op::Staged];
+        let mut uploads = BTreeSet::new();
         for frame in Frames::new(batch) {
             let mut args = frame.args();
             let name = if frame.opcode == Op::Once as u8 { args.next().and_then(Name::decode) } else { None };
             // Every replica makes the reply to a named command.
             let (opcode, has_replies) =
                 name.map_or((frame.opcode, has_replies), |name| (name.op as u8, true));
-            if opcode == Op::Exec as u8 {
-                Frames::new(args.nth(1).unwrap_or_default())
-                    .for_each(|step| add(step.opcode, step.args(), has_replies));
-            } else {
-                add(opcode, args, has_replies);
+            let Some(op) = OPS.into_iter().find(|op| opcode == *op as u8) else { continue };
+            match op {
+                Op::Exec if 0 < wrappers => {
+                    let inner = args.nth(1).unwrap_or_default();
+                    self.add_all(state, inner, has_replies, wrappers - 1);
+                }
+                // An upload runs only once, so the bytes that are read here are limited too.
+                Op::Staged
+                    if wrappers == WRAPPERS_MAX
+                        && uploads.len() < TASKS_MAX
+                        && uploads.insert(args.clone().next()) =>
+                {
+                    if let Some(body) = upload::preview(state, args) {
+                        self.add_all(state, &body, has_replies, wrappers - 1);
+                    }
+                }
+                Op::Exec | Op::Staged => {}
+                // Without DD, dropping an index does not read it.
+                Op::FtDropindex if args.clone().count() <= 1 => {}
+                _ if (has_replies || !op.is_read()) && self.tasks.len() < TASKS_MAX => {
+                    let mut command = Vec::new();
+                    batch::write(&mut command, op, 0, args);
+                    self.tasks.push(Task { op, command, job: None });
+                }
+                _ => {}
             }
         }
-        Preparation { is_running: !tasks.is_empty(), tasks, ..Preparation::default() }
     }
 
     fn step(&mut self, state: &mut State, kind: BatchKind, budget: &mut Budget) {
@@ -240,7 +258,7 @@ fn prepare(state: &mut State, batch: &[u8], kind: BatchKind, budget: &mut Budget
             state.search.free(unused.account.document_count(), unused);
             state.search.follow_indexes(&mut state.table);
         }
-        preparation = Preparation::begin(batch, kind != BatchKind::Entry { has_replies: false });
+        preparation = Preparation::begin(state, batch, kind != BatchKind::Entry { has_replies: false });
     }
     if preparation.is_running {
         preparation.step(state, kind, budget);

@@ -9,10 +9,11 @@ pub(super) struct Query {
     /// The vectors of the KNN clause and of the range clauses.
     pub probes: Vec<Probe>,
     pub knn: Option<Knn>,
-    /// Whether documents can differ in their scores.
+    /// Whether it asks for a ranking: it has words, or tags beside `~` or `$weight`. Otherwise it is a plain filter.
     pub is_scored: bool,
-    /// Tags add to the score only beside `~` or `$weight`, so that a plain filter keeps its order when other documents change.
     pub scores_tags: bool,
+    /// An index from below `level::METERING` scores each field as a text of its own. Others use `score`.
+    pub scores_per_field: bool,
     /// The feature level by whose rules it is read and answered.
     pub level: u64,
 }
@@ -47,8 +48,26 @@ pub(super) struct Word {
     pub stem: Vec<u8>,
 }
 
+/// What a text clause is scored by.
+pub(super) enum Terms {
+    Exact(Vec<Vec<u8>>),
+    /// As in Redis, the weight does not apply to the stem.
+    Stemmed {
+        word: Word,
+        weight: f64,
+    },
+    /// The first word that matches, in the order of bytes.
+    Pattern(Pattern),
+}
+
 pub(super) enum Node {
     All,
+    /// Matches like `node`, which has a clause for each of the fields, and scores them together.
+    Text {
+        node: Box<Node>,
+        fields: Vec<usize>,
+        terms: Box<Terms>,
+    },
     And(Vec<Node>),
     /// Without operands it matches nothing.
     Or(Vec<Node>),
@@ -89,6 +108,36 @@ pub(super) enum Node {
     Near {
         probe: usize,
     },
+}
+
+impl Node {
+    /// The number of clauses that add to the score, if they add the same to all matches of equal length.
+    pub fn uniform_clauses(&self) -> Option<usize> {
+        match self {
+            Node::Not(_) | Node::Missing { .. } | Node::Numeric { .. } | Node::Near { .. } => Some(0),
+            Node::All => Some(1),
+            Node::Tags { tags, .. } if tags.len() == 1 => Some(1),
+            Node::And(nodes) => nodes.iter().map(Node::uniform_clauses).sum(),
+            Node::Or(nodes) => nodes.iter().all(|node| node.uniform_clauses() == Some(0)).then_some(0),
+            _ => None,
+        }
+    }
+
+    /// Applies `$weight`, which replaces an earlier one.
+    pub fn with_weight(mut self, new: f64) -> Node {
+        if let Node::Text { terms, .. } = &mut self
+            && let Terms::Stemmed { weight, .. } = &mut **terms
+        {
+            *weight = new;
+            return self;
+        }
+        match self {
+            Node::Weighted(_, node) => node.with_weight(new),
+            // Redis applies it to each tag, and again to their union.
+            Node::Tags { ref tags, .. } if 1 < tags.len() => Node::Weighted(new * new, Box::new(self)),
+            _ => Node::Weighted(new, Box::new(self)),
+        }
+    }
 }
 
 impl Query {

@@ -36,9 +36,19 @@ pub(super) struct Request {
 
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Order {
+    Key,
+    /// The order of scores that depend only on the length of the text. Unlike them, it is not affected by other documents.
+    Length,
     Score,
-    Distance { probe: usize, is_descending: bool },
-    Field { field: usize, is_descending: bool, ignores_case: bool },
+    Distance {
+        probe: usize,
+        is_descending: bool,
+    },
+    Field {
+        field: usize,
+        is_descending: bool,
+        ignores_case: bool,
+    },
 }
 
 pub(super) enum Output {
@@ -125,7 +135,21 @@ fn check_scorer(options: &Options<'_>, uses_scores: bool) -> Parsed<()> {
 }
 
 fn default_order(query: &Query) -> Order {
-    query.knn.map_or(Order::Score, |knn| Order::Distance { probe: knn.probe, is_descending: false })
+    let order = if query.is_scored { Order::Score } else { Order::Key };
+    query.knn.map_or(order, |knn| Order::Distance { probe: knn.probe, is_descending: false })
+}
+
+/// The order of `FT.SEARCH` for a plain filter.
+fn filter_order(query: &Query, schema: &Schema, shows_scores: bool) -> Order {
+    let has_text = schema.fields.iter().any(|field| field.is_searched_text());
+    match query.root.uniform_clauses() {
+        _ if query.scores_per_field || schema.score == 0.0 => default_order(query),
+        Some(0) => default_order(query),
+        Some(_) if query.knn.is_none() => Order::Length,
+        // Programs rely on getting the nearest neighbour first.
+        _ if shows_scores || (has_text && query.knn.is_none()) => Order::Score,
+        _ => default_order(query),
+    }
 }
 
 /// Takes an option that both commands have. Returns false if `keyword` is none.
@@ -221,6 +245,7 @@ fn parse_search<'a>(
     let order = match sort {
         Some((name, is_descending)) => sort_order(name, is_descending, schema, &query)?,
         None if query.is_scored && !query.is_legacy() => Order::Score,
+        None if check_scorer(&options, true).is_ok() => filter_order(&query, schema, page.has_scores),
         None => default_order(&query),
     };
     if !query.is_legacy() {

@@ -262,6 +262,10 @@ impl Field {
         Ok(self)
     }
 
+    pub fn is_searched_text(&self) -> bool {
+        matches!(self.kind, FieldKind::Text { .. }) && !self.has("NOINDEX")
+    }
+
     pub fn has(&self, flag: &str) -> bool {
         self.flags.contains(&flag)
     }

@@ -15,7 +15,7 @@ use std::borrow::Cow;
 /// A document is indexed in one step, so the bytes of its indexed values are limited.
 pub(super) const INDEXED_BYTES_MAX: usize = 4 << 20;
 /// Stands between the strings of a JSON array, so that a phrase cannot span two of them.
-const GAP: &[u8] = b"\0";
+pub(super) const GAP: &[u8] = b"\0";
 
 pub(super) enum Source<'a> {
     Hash(Hash<'a>, &'a Table),
@@ -32,6 +32,32 @@ pub(super) enum Input {
     },
     Numbers(Vec<f64>),
     Vector(Vec<f32>),
+}
+
+pub(super) struct Inputs {
+    /// One for each field.
+    pub values: Vec<Input>,
+    pub sort_keys: Box<[(usize, SortKey)]>,
+}
+
+/// Redis sorts a field without `SORTABLE` by what `RETURN` would give. For these JSON values that is not what is indexed.
+pub(super) enum SortKey {
+    Null,
+    /// As JSON text.
+    Array(Term),
+}
+
+impl SortKey {
+    fn of(field: &Field, selected: &[&Json]) -> Option<SortKey> {
+        match selected.first()? {
+            _ if field.is_legacy || field.has("SORTABLE") || matches!(field.kind, FieldKind::Vector(_)) => {
+                None
+            }
+            Json::Null => Some(SortKey::Null),
+            array @ Json::Array(_) => Some(SortKey::Array(array.to_text().as_bytes().into())),
+            _ => None,
+        }
+    }
 }
 
 /// Why a document cannot be indexed.
@@ -51,24 +77,27 @@ impl<'a> Source<'a> {
     }
 
     /// One input for each field, or why the document cannot be indexed. Adds the bytes that were read to `bytes`.
-    pub fn inputs(&self, schema: &Schema, bytes: &mut usize) -> Result<Vec<Input>, Invalid> {
-        let mut visits = 0;
+    pub fn inputs(&self, schema: &Schema, bytes: &mut usize) -> Result<Inputs, Invalid> {
+        let (mut visits, mut sort_keys) = (0, Vec::new());
         let input = |(at, field): (usize, &Field)| {
             let input = match self {
                 Source::Hash(hash, table) => match hash.get(&field.attribute.identifier) {
                     Some(stored) => from_hash(field, table, stored, bytes),
                     None => Ok(Input::Missing),
                 },
-                Source::Json(root) => {
-                    select(field, root, &mut visits).and_then(|selected| from_json(field, &selected, bytes))
-                }
+                Source::Json(root) => select(field, root, &mut visits).and_then(|selected| {
+                    let input = from_json(field, &selected, bytes)?;
+                    sort_keys.extend(SortKey::of(field, &selected).map(|key| (at, key)));
+                    Ok(input)
+                }),
             };
             input.map_err(|cause| Invalid {
                 field: Some(at),
                 reason: format!("field {}: {cause}", quoted(&field.attribute.name)),
             })
         };
-        schema.fields.iter().enumerate().map(input).collect()
+        let values = schema.fields.iter().enumerate().map(input).collect::<Result<_, _>>()?;
+        Ok(Inputs { values, sort_keys: sort_keys.into() })
     }
 }
 

@@ -7,7 +7,7 @@ mod costs;
 pub(crate) mod fences;
 mod memory;
 mod models;
-mod named;
+pub(crate) mod named;
 mod procedures;
 mod properties;
 mod ranges;

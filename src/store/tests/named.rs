@@ -12,9 +12,9 @@ use crate::{Replies, Store};
 use quorate_core::base::{NodeSet, Stamp, level};
 
 const NOW: Stamp = Stamp(1000);
-const CLIENT: &str = "1000-a";
+pub(crate) const CLIENT: &str = "1000-a";
 
-pub(super) fn name(client: &str, sequence: u64) -> Name<'_> {
+pub(crate) fn name(client: &str, sequence: u64) -> Name<'_> {
     Name {
         op: Op::Exec,
         is_full: false,
@@ -25,14 +25,14 @@ pub(super) fn name(client: &str, sequence: u64) -> Name<'_> {
 }
 
 /// Wraps the only command of `body`.
-pub(super) fn wrap(name: Name, flags: u8, body: &[u8]) -> Vec<u8> {
+pub(crate) fn wrap(name: Name, flags: u8, body: &[u8]) -> Vec<u8> {
     let (command, mut buffer, mut out) = (Reader::new(body).next().unwrap(), [0; _], Vec::new());
     let name = Name { op: command.op, ..name }.encode(&mut buffer);
     batch::write(&mut out, Op::Once, flags, [name].into_iter().chain(command.args()));
     out
 }
 
-fn exec(token: u64, steps: &[&str]) -> Vec<u8> {
+pub(crate) fn exec(token: u64, steps: &[&str]) -> Vec<u8> {
     let (mut body, ticket) = (Vec::new(), Ticket { connection: 1, token }.encode());
     batch::write(&mut body, Op::Exec, 0, [&ticket[..], &batch_of(steps)].into_iter());
     body

@@ -24,7 +24,7 @@ fn hashes() -> Store {
 fn each_kind_of_clause_finds_its_documents() {
     let mut store = hashes();
     for (query, expected) in [
-        ("*", "123"),
+        ("*", "321"),
         ("run dog", "21"),
         (r#"\"dogs were\""#, "1"),
         (r#"\"were dogs\""#, ""),
@@ -36,8 +36,8 @@ fn each_kind_of_clause_finds_its_documents() {
         ("w'd?g'", "2"),
         (r"@t:user\\.memories it's", "3"),
         (r"@t:user\\.memory", ""),
-        ("@g:{RED}", "13"),
-        (r"@g:{big\\ cat | bl*}", "12"),
+        ("@g:{RED}", "31"),
+        (r"@g:{big\\ cat | bl*}", "21"),
         ("-@g:{red}", "2"),
         ("@n:[(1 +inf]", "2"),
         ("@n<=1 | ismissing(@n)", "13"),

@@ -61,9 +61,9 @@ fn an_old_index_is_charged_from_level_4_on_and_a_full_store_can_free_it() {
         let mut store = restore(&snapshot(&mut old));
         assert_eq!(store.memory(), old.memory());
         assert!(apply(&mut store, 1, &["SET a b"])[0].starts_with("-OOM"));
-        assert_eq!(store.memory() - old.memory(), 9216 + 370 + 192 + 24 * 50_000);
+        assert_eq!(store.memory() - old.memory(), 9216 + 370 + 192 + 32 * 50_000);
         assert_eq!(restore(&snapshot(&mut store)).memory(), store.memory());
-        assert!(ask(&mut store, "FT.INFO i").contains(r#"+total_index_memory_sz_mb "1.15"#));
+        assert!(ask(&mut store, "FT.INFO i").contains(r#"+total_index_memory_sz_mb "1.53"#));
         assert_eq!(apply(&mut store, 1, &[line, "SET a b"])[1], "+OK", "{line}");
     }
 }

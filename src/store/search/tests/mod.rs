@@ -8,7 +8,9 @@ mod fuzz;
 mod limits;
 mod naive;
 mod replies;
+mod scores;
 mod steps;
+mod wrappers;
 
 use crate::tests::support::{OPTIONS, call};
 use crate::transcript::words;

@@ -1,6 +1,6 @@
 //! Replies that follow Redis from `level::METERING` on, and must not change below it.
 
-use super::{ask, store_at};
+use super::{ask, store_at, store_with};
 use crate::resp::batch::FLAG_RESP3;
 use crate::tests::support::call;
 use crate::transcript::words;
@@ -19,6 +19,25 @@ fn each_level_gives_its_recorded_replies() {
                 None => assert!(!reply.starts_with('-'), "{command}: {reply}"),
             }
         }
+    }
+}
+
+#[test]
+fn resp3_has_the_maps_of_redis() {
+    let store = &mut store_with(&["FT.CREATE i SCHEMA t TEXT", "HSET a t tea"]);
+    for (command, results) in [
+        (
+            "FT.SEARCH i tea WITHSCORES",
+            r#"{+id "a" +score ,0.28768210225410284 +extra_attributes {"t" "tea"} +values []}"#,
+        ),
+        ("FT.SEARCH i * NOCONTENT", r#"{+id "a" +values []}"#),
+        ("FT.SEARCH i * WITHSCORES LIMIT 0 0", ""),
+        ("FT.AGGREGATE i * LOAD 2 t u", r#"{+extra_attributes {"t" "tea"} +values []}"#),
+        ("FT.AGGREGATE i * LOAD 1 u", "{+extra_attributes {} +values []}"),
+    ] {
+        let expected =
+            format!("{{+attributes [] +format +STRING +results [{results}] +total_results :1 +warning []}}");
+        assert_eq!(call(store, Stamp(0), FLAG_RESP3, &words(command)), expected);
     }
 }
 
