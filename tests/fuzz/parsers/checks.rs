@@ -37,6 +37,7 @@ pub fn resp(data: &[u8]) -> bool {
                         assert!(0 < used && used <= bytes.len());
                         let args: Vec<Vec<u8>> = parser.args(bytes, 0).map(<[u8]>::to_vec).collect();
                         assert!(args.len() <= LIMITS.args_max);
+                        assert!(args.iter().all(|arg| arg.len() <= LIMITS.bulk_bytes_max));
                         found.push(args);
                         start += used;
                     }

@@ -1,7 +1,0 @@
-//! Fuzzes `checks::backup`.
-
-#![no_main]
-
-libfuzzer_sys::fuzz_target!(|data: &[u8]| {
-    quorate_fuzz::checks::backup(data);
-});

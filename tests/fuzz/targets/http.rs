@@ -1,7 +1,0 @@
-//! Fuzzes `checks::http`.
-
-#![no_main]
-
-libfuzzer_sys::fuzz_target!(|data: &[u8]| {
-    quorate_fuzz::checks::http(data);
-});

@@ -1,7 +1,0 @@
-//! Fuzzes `checks::resp`.
-
-#![no_main]
-
-libfuzzer_sys::fuzz_target!(|data: &[u8]| {
-    quorate_fuzz::checks::resp(data);
-});
