@@ -1,6 +1,7 @@
-//! The feature level of real clusters. The rolling upgrade needs a binary of release 0.1.0 in `QUORATE_OLD_BINARY`, which
-//! `scripts/check full` builds.
+//! The feature level of real clusters. The rolling upgrades need binaries of the releases in `QUORATE_OLD_BINARY` and
+//! `QUORATE_SECOND_BINARY`, which `scripts/check full` builds.
 
+use super::groups_admin::redis;
 use super::harness::{Cluster, Reply, await_some, http_get, quorate};
 use super::load::Load;
 use quorate::base::level::NEWEST;
@@ -178,4 +179,51 @@ fn raft_rolls_from_the_first_release_under_verified_load() {
 #[test]
 fn pbft_rolls_from_the_first_release_under_verified_load() {
     rolls_from_the_first_release("upgrade-pbft", 4, &["--protocol", "pbft"]);
+}
+
+/// Each would store something else at level 4.
+fn write_what_the_level_decides(cluster: &Cluster, node: usize, prefix: &str) -> [Reply; 2] {
+    let order = "local t, s = {}, '' for i = 1, 9 do t[string.rep('k', 70) .. i .. 'k'] = i end \
+                 for _, i in pairs(t) do s = s .. i end redis.call('SET', KEYS[1], s) return s";
+    assert_eq!(redis(cluster, node, &format!("JSON.SET {prefix}doc $ [1]")), Reply::ok());
+    assert_eq!(redis(cluster, node, &format!("JSON.DEL {prefix}doc $[0]")), Reply::Integer(1));
+    let order =
+        cluster.client(node).command(&["EVAL", order, "1", &format!("{prefix}order")]).expect("it answers");
+    let stored = [order, redis(cluster, node, &format!("JSON.GET {prefix}doc"))];
+    for node in cluster.running() {
+        let lines = [format!("GET {prefix}order"), format!("JSON.GET {prefix}doc")];
+        assert_eq!(lines.map(|line| redis(cluster, node, &line)), stored, "node {node}");
+    }
+    stored
+}
+
+#[test]
+fn a_cluster_rolls_from_the_second_release_without_diverging() {
+    let Some(old) = std::env::var_os("QUORATE_SECOND_BINARY").map(PathBuf::from) else {
+        return println!("skipped: QUORATE_SECOND_BINARY names no binary of commit 9eeb0afe");
+    };
+    let (flags, prefixes) = (["--group", "rules:pbft:rules:"], &["", "rules:"]);
+    let mut cluster = Cluster::init_by(&old, "upgrade-second", 4, &flags).serving();
+    let load = Load::with_prefixes(&cluster, prefixes);
+    let before = write_what_the_level_decides(&cluster, 1, "");
+    for node in 1..=4 {
+        for prefix in prefixes {
+            assert_eq!(write_what_the_level_decides(&cluster, 1, prefix), before);
+        }
+        let fault = load.fault(&format!("node {node} changes its release"));
+        assert_eq!(cluster.stop(node), Some(0));
+        cluster.programs[node - 1] = None;
+        cluster.start_node(node);
+        cluster.await_all();
+        fault.recovered(ENOUGH);
+    }
+    await_some(
+        || level_at(&cluster, 1, "/statusz?group=2").filter(|level| *level == NEWEST),
+        || "the level rises".into(),
+    );
+    for prefix in prefixes {
+        let after = write_what_the_level_decides(&cluster, 1, prefix);
+        assert!(after[0] != before[0] && after[1] == Reply::Bulk(None), "{before:?} {after:?}");
+    }
+    load.finish(&cluster);
 }
