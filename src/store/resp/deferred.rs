@@ -37,7 +37,7 @@ pub struct Head {
     pub sequence: u64,
     /// The node has stored the results of its writes to this group below this sequence.
     pub floor: u64,
-    /// The group's memory quota in bytes, or 0. Only some protocols put it into their entries.
+    /// The group's memory quota in bytes, or 0. Not all entries of older releases carry it.
     pub quota: u64,
     /// Whether the write runs.
     pub condition: Condition,

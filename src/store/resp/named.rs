@@ -40,7 +40,7 @@ pub struct Name<'a> {
     /// The front found that the command could exceed the group's quota. The store may then only repeat a recorded reply.
     pub is_full: bool,
     pub sequence: u64,
-    /// The group's memory quota in bytes, or 0. Only some protocols put it into their entries.
+    /// The group's memory quota in bytes, or 0. Not all entries of older releases carry it.
     pub quota: u64,
     pub client: ClientId<'a>,
 }
