@@ -5,6 +5,7 @@ use super::reply::Reply;
 use super::state::State;
 use super::work::Cost;
 use super::{blob, expiry, hashes, keys, model, named, scan, strings, transaction, upload, work};
+use crate::channels::atomically;
 use crate::resp::Op;
 use crate::resp::batch::{Args, Command};
 use crate::resp::command::Group;
@@ -21,7 +22,7 @@ const DISCARDED_REPLY_WORK: u64 = 16 << 10;
 pub(super) fn execute(state: &mut State, command: &Command<'_>, mut replies: Option<&mut Replies>) {
     match command.op {
         Op::Staged => return upload::run(state, command, replies),
-        Op::Exec => transaction::exec(state, command, replies.as_deref_mut()),
+        Op::Exec => atomically(state, |state| transaction::exec(state, command, replies.as_deref_mut())),
         Op::Once => named::once(state, command, replies.as_deref_mut()),
         Op::Deferred => crate::deferred::run(state, command, replies.as_deref_mut()),
         _ => answer_counted(state, command, replies.as_deref_mut(), None),
@@ -232,7 +233,7 @@ fn run_group(state: &mut State, op: Op, args: Args<'_>, reply: &mut Reply<'_>) -
         Group::Connection | Group::Cluster => Err(CommandError::Syntax),
         Group::Search => crate::search::run(state, op, args, reply),
         Group::Generic | Group::String | Group::Hash | Group::Server => Err(CommandError::Syntax),
-        Group::Scripting => crate::scripts::run(state, op, args, reply),
+        Group::Scripting => atomically(state, |state| crate::scripts::run(state, op, args, reply)),
         Group::Json => crate::json::run(state, op, args, reply),
     }
 }

@@ -19,9 +19,9 @@ use super::plan::{Boundary, Dropped, Plan, Purpose, SpanPlan};
 use super::session::{Args, Burst, Desk, Refusal, Replies, Session, Stop, Taken};
 use crate::resp::Op;
 use crate::resp::command::Group;
-use crate::resp::events::{PEEK_GROUP, PEEK_IDS, PEEK_KEYS};
+use crate::resp::events::{PEEK_ENTRIES, PEEK_GROUP, PEEK_IDS, PEEK_KEYS};
 use crate::resp::named::{ClientId, Name, decimal};
-use crate::resp::waiting::{self, NOTICE_HEAD, Notice, SEQUENCE_STEP, Status, hash, stream_option};
+use crate::resp::waiting::{self, NOTICE_HEAD, Notice, RENEW_MS, SEQUENCE_STEP, Status, hash, stream_option};
 use bytes::Bytes;
 use quorate_core::base::{GroupId, Instant, Stamp};
 use quorate_core::wire::hop::Failure;
@@ -71,6 +71,11 @@ pub(super) struct Blocked {
     was_woken: bool,
     /// The last `PEEK` has found something.
     has_seen: bool,
+    /// The last ids of a consumer's streams when they had nothing new. `XGROUP SETID` leaves them, and so wakes nobody, as in Redis.
+    known_ids: Option<Bytes>,
+    /// `PEEK_ENTRIES`, until the store turns out not to know it.
+    stream_question: &'static [u8],
+    renew_at: Instant,
     pause: Duration,
     retry_at: Instant,
     /// Since when all probes have failed, and why the last one did.
@@ -85,21 +90,36 @@ pub(super) struct Blocked {
     is_uncertain: bool,
 }
 
-/// The timeout in milliseconds, or 0 for no limit. `None` if the command does not wait, or is invalid. The store then reports the error.
-fn timeout_ms(op: Op, args: Args) -> Option<u64> {
-    let seconds = |text: &[u8]| {
-        let millis = (std::str::from_utf8(text).ok()?.parse::<f64>().ok()? * 1000.0).ceil();
-        (0.0..i64::MAX as f64).contains(&millis).then_some(millis as u64)
-    };
+/// Redis reads seconds as a `long double`, which reaches closer to zero than an `f64`, and rounds them up to milliseconds.
+fn seconds(text: &[u8]) -> Option<Result<u64, &'static str>> {
+    let text = std::str::from_utf8(text).ok()?;
+    let value = text.parse::<f64>().ok()?;
+    let (digits, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
+    if value == 0.0 && digits.contains(|digit| ('1'..='9').contains(&digit)) {
+        // Half of the least `long double` is 1.8226e-4951.
+        let scaled = format!("{digits}e{}", exponent.parse().unwrap_or(i32::MIN).saturating_add(4951));
+        let is_in_range = 1.8226 <= scaled.parse::<f64>().ok()?.abs();
+        return Some(
+            is_in_range
+                .then_some(value.is_sign_positive().into())
+                .ok_or("ERR timeout is not a float or out of range"),
+        );
+    }
+    let millis = (value * 1000.0).ceil();
+    (0.0..i64::MAX as f64).contains(&millis).then_some(Ok(millis as u64))
+}
+
+/// The timeout in milliseconds, or 0 for no limit. `None` if the command does not wait, or has an error that the store reports.
+fn timeout_ms(op: Op, args: Args) -> Option<Result<u64, &'static str>> {
     match op {
         Op::Xread | Op::Xreadgroup => {
-            decimal(stream_option("BLOCK", args.from(1))?).filter(|millis| *millis <= i64::MAX as u64)
+            decimal(stream_option("BLOCK", args.from(1))?).filter(|millis| *millis <= i64::MAX as u64).map(Ok)
         }
         Op::ModelInfo => None,
         Op::ModelAggregate | Op::ModelParams => {
             let first = if op == Op::ModelParams { 2 } else { 3 };
             let at = (first..args.len()).step_by(2).take(2).find(|at| args.is(*at, "BLOCK"))?;
-            decimal(args.get(at + 1)?)
+            decimal(args.get(at + 1)?).map(Ok)
         }
         Op::Blmpop | Op::Bzmpop => seconds(args.at(1)),
         _ => seconds(args.at(args.len() - 1)),
@@ -136,6 +156,9 @@ impl Blocked {
             is_polling: false,
             was_woken: false,
             has_seen: false,
+            known_ids: None,
+            stream_question: PEEK_ENTRIES,
+            renew_at: now.after(Duration::from_millis(RENEW_MS)),
             pause: POLL_MIN / 2,
             retry_at: now,
             failing: None,
@@ -179,12 +202,7 @@ impl Blocked {
                     (Some(reply.slice(1..reply.len().saturating_sub(2).max(1))), Some(Step::Attempt));
             }
             (Step::Resolve, _) => return Err(reply),
-            (Step::Peek, _) => {
-                self.has_seen = reply != b":0\r\n"[..];
-                if !self.has_seen && self.was_woken {
-                    self.keep_place(desk, op, args);
-                }
-            }
+            (Step::Peek, _) => self.learn_from_peek(desk, (op, args), &reply),
             (Step::Attempt, first) if first != Some(&b'-') || reply.starts_with(b"-WRONGTYPE") => {
                 let status = desk.fronts.hub().queues().take_status(self.connection);
                 // As in Redis, a key of another type ends the wait only together with a key that is ready.
@@ -195,7 +213,7 @@ impl Blocked {
                 if first == Some(&b'-') && !(self.has_waited && is_unready) {
                     return Err(reply);
                 }
-                (self.has_waited, self.is_uncertain, self.name) = (true, false, None);
+                (self.has_waited, self.is_uncertain, self.name, self.known_ids) = (true, false, None, None);
                 self.is_polling = !op.is_read() && status.is_none();
                 if self.is_polling || status == Some(Status::WrongType) {
                     self.keep_place(desk, op, args);
@@ -209,6 +227,39 @@ impl Blocked {
             (Step::Attempt, _) => (self.is_named, self.next) = (false, Some(Step::Attempt)),
         }
         Ok(())
+    }
+
+    fn learn_from_peek(&mut self, desk: &Desk, (op, args): (Op, Args), reply: &Bytes) {
+        match &reply[..] {
+            b":0\r\n" if op == Op::Xreadgroup && self.stream_question == PEEK_ENTRIES => {
+                (self.stream_question, self.next) = (PEEK_GROUP, Some(Step::Peek));
+                return;
+            }
+            [b'+', has_unread, ids @ ..] => {
+                // With a replica, an entry that came before the first `PEEK` has called the client.
+                let has_grown = self.known_ids.as_ref().map_or(self.is_polling, |known| known != ids);
+                self.has_seen = *has_unread == b'1' && has_grown;
+                if !self.has_seen {
+                    self.known_ids = Some(Bytes::copy_from_slice(ids));
+                }
+            }
+            other => self.has_seen = other != b":0\r\n",
+        }
+        if !self.has_seen && self.was_woken {
+            self.keep_place(desk, op, args);
+        }
+    }
+
+    /// Tells the other nodes that a pop still waits, or has given up. Returns whether it could.
+    fn announce(&self, desk: &mut Desk, status: Status) -> bool {
+        let exists =
+            |group: &GroupId| desk.groups.routes().is_none_or(|routes| routes.groups.contains_key(group));
+        let may_tell = self.has_waited && self.failing.is_none() && !desk.draining;
+        let Some(group) = self.popped_group.filter(exists).filter(|_| may_tell) else { return false };
+        let (head, notice) = (NOTICE_HEAD.encode(), Notice::of_status(self.connection, status).encode());
+        let (batch, cost) =
+            ((desk.groups.select(group), Road::Write), Cost { growth: 0, reply: SMALL_BYTES });
+        desk.send_internal(batch, Purpose::Notice, cost, &[&head, &notice]).is_ok()
     }
 
     fn error(&self, why: Failure) -> Bytes {
@@ -275,14 +326,14 @@ impl Session {
         if burst.answered < self.sequence.last() && (wait.is_some() || op.group() == Group::Model) {
             return Some(Taken::Not(Stop::Waiting));
         }
-        let wait = wait?;
-        if self.blocked.is_none()
-            && op.group() != Group::Model
-            && (i64::MAX as u64).saturating_sub(desk.clock.0) < wait
-        {
-            self.error(desk, "ERR timeout is out of range");
-            return Some(Taken::Yes);
-        }
+        let is_limited = self.blocked.is_none() && op.group() != Group::Model;
+        let wait = match wait? {
+            Ok(wait) if !is_limited || wait <= (i64::MAX as u64).saturating_sub(desk.clock.0) => wait,
+            other => {
+                self.error(desk, other.err().unwrap_or("ERR timeout is out of range"));
+                return Some(Taken::Yes);
+            }
+        };
         let mut blocked =
             self.blocked.take().unwrap_or_else(|| Box::new(Blocked::begin(desk, self.seat, op, args, wait)));
         let outcome = match self.next_step(desk, &mut blocked, (handle, op), args) {
@@ -344,6 +395,9 @@ impl Session {
                 Err(at) => desk.waiters.park(self.seat, until.map_or(at, |until| until.min(at))),
             }
         }
+        if blocked.next.is_none() && blocked.renew_at <= now && blocked.announce(desk, Status::Waits) {
+            blocked.renew_at = now.after(Duration::from_millis(RENEW_MS));
+        }
         Ok(blocked.next)
     }
 
@@ -363,7 +417,9 @@ impl Session {
         } else {
             let mut arguments: Vec<&[u8]> = match op {
                 Op::Xread => vec![PEEK_IDS, b""],
-                Op::Xreadgroup => vec![PEEK_GROUP, stream_option("GROUP", args.from(1)).unwrap_or_default()],
+                Op::Xreadgroup => {
+                    vec![blocked.stream_question, stream_option("GROUP", args.from(1)).unwrap_or_default()]
+                }
                 _ if op.group() == Group::List => vec![PEEK_KEYS, b"list"],
                 _ => vec![PEEK_KEYS, b"zset"],
             };
@@ -446,17 +502,9 @@ impl Session {
         }
         desk.waiters.remove((desk.fronts.hub(), desk.shard), self.seat);
         desk.fronts.hub().queues().end(blocked.connection);
-        let exists =
-            |group: &GroupId| desk.groups.routes().is_none_or(|routes| routes.groups.contains_key(group));
-        let must_tell = !is_served && blocked.has_waited && blocked.failing.is_none();
-        if let Some(group) =
-            blocked.popped_group.filter(exists).filter(|_| must_tell && may_plan && !desk.draining)
-        {
-            let (head, notice) = (NOTICE_HEAD.encode(), Notice::of_leaving(blocked.connection).encode());
-            let (batch, cost) =
-                ((desk.groups.select(group), Road::Write), Cost { growth: 0, reply: SMALL_BYTES });
+        if !is_served && may_plan {
             // Without it, the other nodes wait for this client once, until their deadline.
-            let _is_sent = desk.send_internal(batch, Purpose::Leave, cost, &[&head, &notice]);
+            blocked.announce(desk, Status::Done);
         }
     }
 }

@@ -4,35 +4,41 @@
 //! those have called. Pushes, reads and commands on other keys never wait. A pipeline gives way only to those who waited before it
 //! came, so it does not slow down to the pace of its consumers.
 
-use super::hub::{Hub, QueueId};
+use super::contention::{Inquiry, Question};
+use super::hub::QueueId;
 use super::session::{Args, Burst, Desk, Session, Stop};
 use crate::resp::batch::Frames;
 use crate::resp::command::{Flags, Group, Kind};
-use crate::resp::waiting::{hash, kind, stream_option};
+use crate::resp::waiting::{ANY_KIND, hash, kind, stream_option};
 use crate::resp::{Op, table};
 use quorate_core::base::Instant;
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Any script may push, but few do. After waiting so often in vain, a pipeline no longer waits for its own scripts.
-const SCRIPT_WAITS_MAX: u32 = 4;
 /// A client that polls always has a pop on its way, which would get every element. So while a blocked client that was overtaken waits,
-/// plain pops pause for 2 ms, doubling with each loss up to 2 to this power.
+/// commands that take from its key pause for 2 ms, doubling with each loss up to 2 to this power.
 const PAUSE_DOUBLINGS_MAX: u32 = 8;
+/// Busy consumers overtake each other now and then, so blocking pops pause only after more losses than this.
+const BLOCKING_LOSSES_MAX: u32 = 3;
 
-/// What a connection's commands may have added for blocked clients.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
-enum Pushed {
-    #[default]
-    Nothing,
-    ByScript,
-    ToAwaitedKey,
+pub(super) fn pause_after(losses: u32, is_polling: bool) -> Option<Duration> {
+    let losses = losses.saturating_sub(if is_polling { 0 } else { BLOCKING_LOSSES_MAX });
+    (0 < losses).then(|| Duration::from_millis(1 << losses.min(PAUSE_DOUBLINGS_MAX)))
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Fairness {
-    pushed: Pushed,
-    pipeline: Option<Pipeline>,
+    /// The connection's commands may have added something for blocked clients.
+    has_pushed: bool,
+    pipeline: Option<Box<Pipeline>>,
+    /// An unanswered question, and the connection's `planned` after it.
+    pub question: Option<(u64, Box<Question>)>,
+}
+
+impl Fairness {
+    pub fn inquiry(&mut self) -> Option<&mut Inquiry> {
+        self.pipeline.as_mut().map(|pipeline| &mut pipeline.inquiry)
+    }
 }
 
 /// Commands that came together.
@@ -41,22 +47,25 @@ struct Pipeline {
     /// `Burst::planned` of the run that continues it.
     position: u64,
     ticket: u64,
-    script_waits: u32,
+    inquiry: Inquiry,
     has_polled: bool,
     paused_until: Option<Instant>,
 }
 
 /// What a command or a transaction does to awaited keys.
 #[derive(Default)]
-struct Effect {
-    /// The first and the last of each range of queues that it may take from.
-    takes: BTreeSet<(QueueId, QueueId)>,
-    pushes: Pushed,
-    is_plain_pop: bool,
+pub(super) struct Effect {
+    /// The queues that it may take from, with their keys.
+    pub takes: BTreeMap<QueueId, Vec<u8>>,
+    pushes: bool,
+    /// It takes without blocking.
+    pub is_polling: bool,
+    /// It follows unanswered commands of its connection.
+    is_pipelined: bool,
 }
 
 impl Effect {
-    fn add<'a>(&mut self, hub: &Hub, op: Op, args: impl Iterator<Item = &'a [u8]> + Clone) {
+    fn add<'a>(&mut self, desk: &mut Desk, op: Op, args: impl Iterator<Item = &'a [u8]> + Clone) {
         use Op::*;
         let is_plain_pop = matches!(op, Lpop | Rpop | Lmpop | Lmove | Rpoplpush | Zpopmin | Zpopmax | Zmpop)
             || op == Xreadgroup && stream_option("BLOCK", args.clone()).is_none();
@@ -67,7 +76,7 @@ impl Effect {
             Lmove | Blmove | Rpoplpush | Brpoplpush | Rename | Renamenx => (1, Some(1)),
             Copy => (0, Some(1)),
             Eval | Evalsha => {
-                self.pushes = self.pushes.max(Pushed::ByScript);
+                self.pushes = true;
                 (usize::MAX, None)
             }
             _ if is_pop || matches!(op, Del | Unlink) => (usize::MAX, None),
@@ -76,21 +85,26 @@ impl Effect {
             _ if op.may_grow() => (0, Some(0)),
             _ => (1, None),
         };
-        let kind = is_pop.then(|| kind(op, args.clone()));
-        for (position, key) in op.keys(args).map(hash).enumerate().filter(|(_, key)| hub.may_have_queue(*key))
-        {
-            if position < sources {
-                self.takes.insert(((key, kind.unwrap_or(0)), (key, kind.unwrap_or(u64::MAX))));
-                self.is_plain_pop |= is_plain_pop;
-            } else if Some(position) == destination {
-                self.pushes = Pushed::ToAwaitedKey;
+        let kind = if is_pop { kind(op, args.clone()) } else { ANY_KIND };
+        let is_blocking = is_pop && !is_plain_pop;
+        for (position, key) in op.keys(args).enumerate() {
+            let hash = hash(key);
+            // The list of awaited keys may be old. A blocking pop waits for the commands before it anyway, so it asks to be sure.
+            let is_awaited = desk
+                .is_awaited_remotely(key, hash)
+                .is_some_and(|is_listed| is_listed || is_blocking && self.is_pipelined)
+                || desk.fronts.hub().may_have_queue(hash);
+            if is_awaited && position < sources {
+                self.takes.insert((hash, kind), key.to_vec());
+                self.is_polling |= !is_blocking;
             }
+            self.pushes |= is_awaited && Some(position) == destination;
         }
     }
 }
 
 impl Session {
-    /// Returns why a command for the store must wait. Call it only while the hub has queues.
+    /// Returns why a command for the store must wait. Call it only while the hub has queues, or some group has no replica here.
     #[inline(never)]
     pub(super) fn give_way(&mut self, desk: &mut Desk, op: Op, args: Args, burst: &Burst) -> Option<Stop> {
         if op.group() == Group::String || self.blocked.is_some() || self.upload.is_some() || desk.draining {
@@ -103,53 +117,69 @@ impl Session {
             },
             _ => (op, 1),
         };
-        let (hub, mut effect) = (desk.fronts.hub(), Effect::default());
+        self.fairness.pipeline.take_if(|pipeline| pipeline.position != burst.planned);
+        let is_pipelined = burst.answered < self.sequence.last() || self.fairness.pipeline.is_some();
+        let mut effect = Effect { is_pipelined, ..Effect::default() };
         match &self.transaction {
-            None => effect.add(hub, op, args.from(first)),
+            None => effect.add(desk, op, args.from(first)),
             Some(transaction) if op == Op::Exec => {
                 let steps = Frames::new(transaction.steps()).filter_map(|step| step.command());
-                steps.for_each(|step| effect.add(hub, step.op, step.args()));
+                steps.for_each(|step| effect.add(desk, step.op, step.args()));
             }
             Some(_) => return None,
         }
-        let stop = if effect.takes.is_empty() { None } else { self.hold_back(desk, &effect, burst) };
-        match self.fairness.pipeline.as_mut().filter(|_| stop.is_some()) {
-            Some(pipeline) => pipeline.position = self.planned,
-            None => self.fairness.pushed = self.fairness.pushed.max(effect.pushes),
+        let stop = match effect.takes.is_empty() {
+            true => None,
+            false => {
+                self.hold_back(desk, &effect, burst).or_else(|| self.give_way_remotely(desk, &effect, burst))
+            }
+        };
+        // A `PEEK` may have taken the command's place in the rings.
+        let stop = stop.or((!desk.has_room()).then_some(Stop::Full));
+        match &mut self.fairness.pipeline {
+            Some(pipeline) if stop.is_some() => pipeline.position = self.planned,
+            Some(pipeline) if effect.pushes => pipeline.inquiry.note_push(),
+            _ => {}
         }
+        self.fairness.has_pushed |= effect.pushes && stop.is_none();
         stop
     }
 
     fn hold_back(&mut self, desk: &mut Desk, effect: &Effect, burst: &Burst) -> Option<Stop> {
-        let (Fairness { pushed, pipeline }, mut queues) = (&mut self.fairness, desk.fronts.hub().queues());
-        pipeline.take_if(|pipeline| pipeline.position != burst.planned);
-        let new = || Pipeline { position: burst.planned, ticket: queues.ticket(), ..Pipeline::default() };
+        let (Fairness { has_pushed, pipeline, .. }, mut queues) =
+            (&mut self.fairness, desk.fronts.hub().queues());
+        let new =
+            || Box::new(Pipeline { position: burst.planned, ticket: queues.ticket(), ..Pipeline::default() });
         let pipeline = pipeline.get_or_insert_with(new);
         let ticket = pipeline.ticket;
-        let ids: Vec<QueueId> =
-            effect.takes.iter().flat_map(|(first, last)| queues.earlier(*first..=*last, ticket)).collect();
+        let ids: Vec<QueueId> = effect.takes.keys().flat_map(|id| queues.earlier(*id, ticket)).collect();
         if ids.is_empty() {
             return None;
         }
-        if *pushed == Pushed::ToAwaitedKey
-            || *pushed == Pushed::ByScript && pipeline.script_waits < SCRIPT_WAITS_MAX
-        {
+        if *has_pushed {
             if burst.answered < self.sequence.last() {
                 return Some(Stop::Waiting);
             }
-            pipeline.script_waits += u32::from(std::mem::take(pushed) == Pushed::ByScript);
-            pipeline.has_polled = false;
+            (*has_pushed, pipeline.has_polled) = (false, false);
         }
         if !std::mem::replace(&mut pipeline.has_polled, true) {
             queues.poll(&ids);
         }
-        let until = queues.hold(&ids, ticket, (desk.shard, self.seat), desk.now).or_else(|| {
-            let losses = Some(queues.losses(&ids)).filter(|losses| effect.is_plain_pop && 0 < *losses)?;
-            let pause = Duration::from_millis(1 << losses.min(PAUSE_DOUBLINGS_MAX));
-            Some(*pipeline.paused_until.get_or_insert(desk.now.after(pause)))
-                .filter(|until| desk.now < *until)
-        })?;
-        desk.waiters.park(self.seat, until);
-        Some(Stop::Blocked)
+        let (held, losses) =
+            (queues.hold(&ids, ticket, (desk.shard, self.seat), desk.now), queues.losses(&ids));
+        let is_polled = held.is_some_and(|(id, _)| queues.is_polled(id));
+        drop(queues);
+        match held {
+            Some((_, until)) if is_polled => Some(self.park(desk, until)),
+            Some((id, until)) => {
+                let (_, key) = effect.takes.range((id.0, 0)..).next()?;
+                Some(self.await_turn(desk, (&id, key), until, burst))
+            }
+            None => {
+                let pause = pause_after(losses, effect.is_polling)?;
+                let until = *pipeline.paused_until.get_or_insert(desk.now.after(pause));
+                (desk.now < until).then(|| self.park(desk, until))
+            }
+        }
     }
 }

@@ -59,6 +59,7 @@ mod bound;
 mod catalogue;
 mod client;
 mod cluster;
+mod contention;
 mod deferred;
 mod degrade;
 pub mod exchange;

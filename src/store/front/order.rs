@@ -316,6 +316,7 @@ pub(super) struct Order {
     early: Vec<(Kind, u64)>,
     /// Seats whose outbox has got its first gap since then.
     streaming: Vec<u32>,
+    peeked: Vec<(Purpose, Bytes)>,
     /// How many fetches have been answered since then.
     fetched: usize,
     is_cut_off: bool,
@@ -335,6 +336,7 @@ impl Order {
             merging: 0,
             early: Vec::new(),
             streaming: Vec::new(),
+            peeked: Vec::new(),
             fetched: 0,
             is_cut_off: false,
         }
@@ -342,12 +344,14 @@ impl Order {
 
     /// Tells `take` how far things are. Returns how much has changed: `take`, which works before `reply`, must look again.
     pub fn publish(&mut self, settled: &Settled) -> usize {
-        let Settled { writes, reads, unsent, broken, cut_off, early, streaming } = settled;
+        let Settled { writes, reads, unsent, broken, cut_off, early, streaming, peeked } = settled;
         self.is_cut_off = cut_off.get() != 0;
-        let mut changed = self.early.len() + self.streaming.len() + std::mem::take(&mut self.fetched);
+        let mut changed =
+            self.early.len() + self.streaming.len() + self.peeked.len() + std::mem::take(&mut self.fetched);
         if 0 < changed {
             early.append(&mut self.early);
             streaming.append(&mut self.streaming);
+            peeked.append(&mut self.peeked);
         }
         let values = [self.writes.settled(), self.reads.settled(), self.unsent, self.broken];
         for (number, value) in [writes, reads, unsent, broken].into_iter().zip(values) {
@@ -489,6 +493,8 @@ impl Order {
                     let may_retry = matches!(outcome, Outcome::Failed(_));
                     is_whole = line.flow.streams().fetched(&mut line.outbox, outcome.first(range), may_retry);
                     self.fetched += 1;
+                } else if matches!(purpose, Purpose::Awaited | Purpose::Overtaking) {
+                    self.peeked.push((*purpose, outcome.first(range)));
                 }
             })
         });

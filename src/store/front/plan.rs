@@ -67,8 +67,11 @@ pub(super) enum Purpose {
     /// These two belong to `stream`, and do not count.
     Fetch,
     Hold,
-    /// Tells the other nodes that a blocked client has given up. It does not count either.
-    Leave,
+    /// Tells the other nodes that a blocked client still waits or has given up. It does not count either.
+    Notice,
+    /// Nor do these two of `contention`, whose replies go to `Settled::peeked`.
+    Awaited,
+    Overtaking,
 }
 
 /// The beginning or the end of a command that spans groups.
@@ -220,6 +223,8 @@ pub struct Settled {
     pub(super) early: Arc<Mailbox<(Kind, u64)>>,
     /// Seats that have large values to be fetched. No more than are open.
     pub(super) streaming: Arc<Mailbox<u32>>,
+    /// Replies for `contention`. No more than commands were in flight.
+    pub(super) peeked: Arc<Mailbox<(Purpose, Bytes)>>,
 }
 
 /// What reply has left until take collects it.

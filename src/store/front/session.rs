@@ -5,6 +5,7 @@
 use super::acl::{Access, Login};
 use super::blocking::Blocked;
 use super::bound::batch_bytes;
+use super::contention::RemoteWaiters;
 use super::deferred::Fallback;
 use super::exchange::Kind as Road;
 use super::fairness::Fairness;
@@ -127,6 +128,7 @@ pub(super) struct Desk {
     pub random: Prng,
     pub subscribers: Subscribers,
     pub waiters: Waiters,
+    pub remote_waiters: RemoteWaiters,
     /// Numbers the named attempts of blocking commands.
     pub attempts: u64,
 }
@@ -163,6 +165,7 @@ impl Desk {
             queued_parts: 0,
             subscribers: Subscribers::default(),
             waiters: Waiters::default(),
+            remote_waiters: RemoteWaiters::default(),
             attempts: 0,
         }
     }
@@ -238,7 +241,8 @@ impl Desk {
             Purpose::Chunk => Op::Stage,
             Purpose::Fetch => Op::Fetch,
             Purpose::Hold => Op::Hold,
-            Purpose::Leave => Op::Relay,
+            Purpose::Notice => Op::Relay,
+            Purpose::Awaited | Purpose::Overtaking => Op::Peek,
         };
         let (batch, first) = self.groups.add((handle, kind), (op, 0, cost), args.iter().copied());
         let range = Range { batch, first, count: 1, silent: true };
@@ -264,6 +268,7 @@ impl Desk {
             self.fronts.latencies().record(&body, latency, self.clock);
         }
         self.access.refresh(self.fronts.users());
+        self.refresh_remote_waiters(settled);
         self.unsent = settled.unsent.get();
         settled.cut_off.set(self.fronts.partition().is_node_cut_off().into());
         self.loading = self.view.facts.loaded.get() == 0;
@@ -472,7 +477,11 @@ impl Session {
         let burst = Burst { planned: self.planned, answered };
         let (mut used, mut commands) = (0, 0);
         desk.composed = 0;
-        let mut stop = if bytes.is_empty() { None } else { self.prepare_login(desk, &burst) };
+        let mut stop = match self.fairness.question.is_some() && !self.take_contention(desk, answered) {
+            true => Some(Stop::Waiting),
+            false if bytes.is_empty() => None,
+            false => self.prepare_login(desk, &burst),
+        };
         let stop = loop {
             if let Some(stop) = stop.take().or(self.closing.then_some(Stop::Closing)) {
                 break stop;
@@ -605,7 +614,7 @@ impl Session {
                 return self.take_for_queue(desk, what, args, burst);
             }
             Kind::Data(op)
-                if desk.fronts.hub().has_queues()
+                if (desk.fronts.hub().has_queues() || desk.remote_waiters.has_groups)
                     && let Some(stop) = self.give_way(desk, op, args, burst) =>
             {
                 return Taken::Not(stop);

@@ -12,6 +12,7 @@
 
 use bytes::{Buf, BufMut};
 use quorate_core::base::{GroupId, Number, Slot, Stamp};
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 /// The longest message of `PUBLISH`.
@@ -23,6 +24,14 @@ pub(crate) const PEEK_KEYS: &[u8] = b"keys";
 pub(crate) const PEEK_GROUP: &[u8] = b"group";
 /// The last id of each stream: a simple string, with spaces between the ids.
 pub(crate) const PEEK_IDS: &[u8] = b"ids";
+/// Like `PEEK_GROUP`, but 1 only for an error. Otherwise a simple string: `1` or `0` for whether there are entries, then the ids of
+/// `PEEK_IDS`. Below feature level 4, this question and the next two get 0.
+pub(crate) const PEEK_ENTRIES: &[u8] = b"entries";
+/// A bulk string: the subject, then the `u64` hash of each key that a blocked pop waits for.
+pub(crate) const PEEK_AWAITED: &[u8] = b"awaited";
+/// The `Contention` for some keys as a bulk string, or 0 if nobody waits. The `u64` kind of a queue precedes each key. The subject is two
+/// `u64` times: only those clients count that were renewed after the first, and blocked no later than the second.
+pub(crate) const PEEK_CONTENTION: &[u8] = b"contention";
 
 /// The events of one entry may take this many bytes. Further ones are lost.
 const BYTES_MAX: usize = 64 << 20;
@@ -101,6 +110,8 @@ pub struct Events {
     items: Vec<(Class, Range<usize>, Range<usize>)>,
     bytes: Vec<u8>,
     has_lost: bool,
+    /// The positions of the changes that a later step of the same script or transaction has undone by deleting the key.
+    undone: BTreeSet<usize>,
 }
 
 impl Events {
@@ -127,6 +138,27 @@ impl Events {
         self.items.push((class, start..middle, middle..self.bytes.len()));
     }
 
+    /// The position of the next event.
+    pub(crate) fn position(&self) -> usize {
+        self.items.len()
+    }
+    /// The events from `start` on were those of one script or transaction.
+    pub(crate) fn end_atomic(&mut self, start: usize) {
+        let mut deleted = BTreeSet::new();
+        for (position, (class, subject, body)) in self.items.iter().enumerate().skip(start).rev() {
+            let key = &self.bytes[subject.clone()];
+            if deleted.contains(key) {
+                self.undone.insert(position);
+            } else if *class == Class::Generic && self.bytes[body.clone()] == *b"del" {
+                deleted.insert(key);
+            }
+        }
+    }
+    /// Whether no other client could have seen the change at this position.
+    pub(crate) fn is_undone(&self, position: usize) -> bool {
+        self.undone.contains(&position)
+    }
+
     /// Whether there is no event.
     #[inline]
     pub fn is_empty(&self) -> bool {
@@ -147,6 +179,7 @@ impl Events {
     /// Forgets all events.
     pub fn clear(&mut self) {
         self.has_lost = false;
+        self.undone.clear();
         self.bytes.clear();
         self.bytes.shrink_to(KEPT_BYTES_MAX);
         self.items.clear();

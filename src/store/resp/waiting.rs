@@ -1,7 +1,8 @@
-//! [`Notice`]: tells every replica's node, in log order, who waits in a blocking pop. It is not replicated state, and only affects timing.
+//! [`Notice`]: tells every replica's node, in log order, who waits in a blocking pop. It only affects timing.
 //!
 //! A notice is the body of a `Class::Relayed` event whose subject is [`NOTICE_HEAD`]. The store makes one for each attempt of a blocked
-//! client. A front end sends one with `RELAY` when its client gives up. Older releases ignore it, because there is no group 0.
+//! client. A front end sends one with `RELAY` when its client gives up, and every `RENEW_MS` while it waits.
+//! Older releases ignore it, because there is no group 0.
 //!
 //! ```text
 //! notice   connection u64 · status u8 · takes many u8 · kind u64 · (key hash u64 · is ready u8)...
@@ -25,6 +26,13 @@ pub(crate) const SEQUENCE_STEP: u64 = 128;
 pub(crate) const LIST: u64 = 0;
 pub(crate) const SORTED_SET: u64 = 1;
 pub(crate) const CONSUMERS: u64 = 2;
+/// Stands for all kinds, for a command such as `DEL`.
+pub(crate) const ANY_KIND: u64 = u64::MAX;
+
+/// How often a front end confirms that a client still waits, and the size of a store's list of such clients. Changing either needs a new
+/// feature level.
+pub(crate) const RENEW_MS: u64 = 30_000;
+pub(crate) const LISTED_BYTES_MAX: u64 = 128 << 10;
 
 /// Keys with equal hashes only wake or delay each other's clients, so the hash needs no secret.
 pub(crate) fn hash(key: &[u8]) -> u64 {
@@ -85,7 +93,7 @@ pub(crate) struct Notice {
     /// Whether the command may take more than one element.
     pub takes_many: bool,
     pub kind: u64,
-    /// The hash of each awaited key, and whether it has something for a further attempt. Empty if the client has given up.
+    /// The hash of each awaited key, and whether it has something for a further attempt. Empty in a `RELAY`.
     pub keys: Vec<(u64, bool)>,
 }
 
@@ -105,8 +113,8 @@ impl Notice {
         Notice { connection, status, takes_many, kind: kind(op, args), keys }
     }
 
-    pub fn of_leaving(connection: u64) -> Notice {
-        Notice { connection, status: Status::Done, takes_many: false, kind: 0, keys: Vec::new() }
+    pub fn of_status(connection: u64, status: Status) -> Notice {
+        Notice { connection, status, takes_many: false, kind: 0, keys: Vec::new() }
     }
 
     pub fn encode(&self) -> Vec<u8> {
@@ -135,5 +143,29 @@ impl Notice {
                 .map(|[key @ .., is_ready]| (u64::from_le_bytes(*key), *is_ready != 0))
                 .collect(),
         })
+    }
+}
+
+/// What a store says about the blocked clients of some keys.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Contention {
+    /// Identifies the command that has waited longest.
+    pub first: u64,
+    /// The store's time.
+    pub now: u64,
+    /// Whether one of the clients could take an element.
+    pub is_ready: bool,
+}
+
+impl Contention {
+    /// Its three fields as little-endian `u64`.
+    pub fn encode(self) -> Vec<u8> {
+        [self.first, self.now, self.is_ready.into()].map(u64::to_le_bytes).concat()
+    }
+
+    /// The inverse of `encode`.
+    pub fn decode(mut bytes: &[u8]) -> Option<Contention> {
+        let [first, now, is_ready] = [(); 3].map(|()| bytes.try_get_u64_le().ok());
+        Some(Contention { first: first?, now: now?, is_ready: is_ready? != 0 })
     }
 }

@@ -12,7 +12,7 @@ mod layout;
 mod pending;
 mod read;
 
-pub(crate) use read::{is_readable, last_id};
+pub(crate) use read::{has_unread, last_id};
 
 use crate::collection::args::is;
 use crate::error::{CommandError, Outcome};

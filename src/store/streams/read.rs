@@ -266,9 +266,8 @@ pub(crate) fn last_id(state: &State, key: &[u8]) -> String {
     Stream::read(state, key).ok().flatten().map_or(Id::MIN, |stream| stream.meta.last).to_string()
 }
 
-/// Whether `XREADGROUP` with `>` would return entries or an error.
-pub(crate) fn is_readable(state: &State, key: &[u8], group: &[u8]) -> bool {
-    let stream = Stream::read(state, key).ok().flatten();
-    stream
-        .is_none_or(|stream| stream.group(group).is_none_or(|group| !stream.after(group.last, 1).is_empty()))
+/// Whether `XREADGROUP` with `>` would return entries. `None` if it would fail.
+pub(crate) fn has_unread(state: &State, key: &[u8], group: &[u8]) -> Option<bool> {
+    let stream = Stream::read(state, key).ok()??;
+    Some(!stream.after(stream.group(group)?.last, 1).is_empty())
 }

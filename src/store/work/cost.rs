@@ -44,13 +44,13 @@ const fn classify(op: Op) -> Cost {
         | Zscore | Zmscore | Zcount | Zlexcount | Zrank | Zrevrank | Xlen => Cost::Proportional,
         // A history has at most 256 writers, and so at most as many heads and counters.
         VersionPublish | VersionMerge | VersionCompare => Cost::Proportional,
-        Hold | Peek | Relay | ConflictResolve => Cost::Proportional,
+        Hold | Relay | ConflictResolve => Cost::Proportional,
 
         Exec | Once | Staged | Deferred | Scope => Cost::Delegated,
         EvalRo | EvalshaRo | JsonGet | JsonMget | JsonType | JsonArrlen | JsonObjkeys | FtSearch
         | FtAggregate | FtInfo | FtList => Cost::Delegated,
 
-        Scan | Keys | Randomkey | Keyversion | ConflictList | Fetch | Users => Cost::Read,
+        Scan | Keys | Randomkey | Keyversion | ConflictList | Fetch | Peek | Users => Cost::Read,
         Hgetall | Hkeys | Hvals | Hscan | Hrandfield | Lrange | Lpos | Smembers | Srandmember | Sscan
         | Sinter | Sintercard | Sunion | Sdiff => Cost::Read,
         Zrange | Zrevrange | Zrangebyscore | Zrevrangebyscore | Zrangebylex | Zrevrangebylex

@@ -8,7 +8,7 @@
 //! The read is a probe of the connection that waits for it, as in `blocking`.
 
 use super::UserSource;
-use crate::front::groups::FIRST;
+use crate::front::groups::{FIRST, Handle};
 use crate::front::order::failure_text;
 use crate::front::plan::{Boundary, Dropped, Plan, SpanPlan};
 use crate::front::route::owner;
@@ -144,13 +144,6 @@ impl Session {
     /// Submits a linearizable read of group 1. The connection's next run begins with its outcome.
     #[cold]
     fn start_probe(&mut self, desk: &mut Desk, burst: &Burst) -> Refusal {
-        // A probe must be alone in its range.
-        if burst.answered < self.sequence.last() {
-            return Refusal::Wait(Stop::Waiting);
-        }
-        if !desk.has_room() {
-            return Refusal::Wait(Stop::Full);
-        }
         let (is_remote, version) =
             (desk.access.source == UserSource::Remote, desk.access.table.version.to_le_bytes());
         let op = if is_remote || level::GROUPS <= desk.groups[FIRST].view.level.get() {
@@ -159,19 +152,38 @@ impl Session {
             Op::Dbsize
         };
         let args = is_remote.then_some(&version[..]).into_iter();
-        let read = Submission { is_part: true, ..desk.submission(FIRST, op, args.clone()) };
-        let mode = std::mem::replace(&mut self.read_mode, ReadMode::Linearizable);
-        // The counters are those of the clients' commands.
-        let counters = desk.counters;
         self.login.scope = None;
-        let submitted = self.submit(desk, read, args, burst);
-        (self.read_mode, desk.counters) = (mode, counters);
-        if let Err(refusal) = submitted {
+        if let Err(refusal) = self.submit_probe(desk, (FIRST, op), args, burst) {
             return refusal;
         }
-        desk.plans.insert(desk.plans.len() - 1, Plan::Span(SpanPlan(Boundary::Probe { is_attempt: false })));
         (self.login.resume_at, self.login.is_probing, desk.access.asked_at) = (self.planned, true, desk.now);
         Refusal::Wait(Stop::Waiting)
+    }
+
+    /// Submits a linearizable read of the front end's own. Its outcome goes to `Flow::dropped`.
+    pub(in crate::front) fn submit_probe<'a>(
+        &mut self,
+        desk: &mut Desk,
+        (handle, op): (Handle, Op),
+        args: impl Iterator<Item = &'a [u8]> + Clone,
+        burst: &Burst,
+    ) -> Result<(), Refusal> {
+        // A probe must be alone in its range.
+        if burst.answered < self.sequence.last() {
+            return Err(Refusal::Wait(Stop::Waiting));
+        }
+        if !desk.has_room() {
+            return Err(Refusal::Wait(Stop::Full));
+        }
+        let read = Submission { is_part: true, ..desk.submission(handle, op, args.clone()) };
+        let mode = std::mem::replace(&mut self.read_mode, ReadMode::Linearizable);
+        // The counters are those of the clients' commands.
+        let (counters, scope) = (desk.counters, self.login.scope.take());
+        let submitted = self.submit(desk, read, args, burst);
+        (self.read_mode, desk.counters, self.login.scope) = (mode, counters, scope);
+        submitted?;
+        desk.plans.insert(desk.plans.len() - 1, Plan::Span(SpanPlan(Boundary::Probe { is_attempt: false })));
+        Ok(())
     }
 
     /// Takes the outcome of the probe, if there was one. A success counts only for the run that follows it.

@@ -6,9 +6,10 @@ use super::*;
 use crate::front::routes::Routes;
 use crate::front::{Fronts, Source};
 use crate::keyspace::Keyspace;
+use crate::resp::waiting;
 use crate::tests::support::{OPTIONS, entry_after};
 use crate::{Replies, Store};
-use quorate_core::base::{GroupId, Latest, NodeId, Prng};
+use quorate_core::base::{GroupId, Latest, NodeId, NodeSet, Prng, level};
 use quorate_core::machine::Applier;
 use std::borrow::BorrowMut;
 
@@ -16,9 +17,10 @@ use std::borrow::BorrowMut;
 const FRONTS: usize = 6;
 const REPLICAS: usize = 2;
 /// Where a client waits, and where a later one asks.
-const PLACES: [(usize, usize); 6] = [(0, 0), (1, 0), (2, 0), (4, 0), (4, 4), (5, 4)];
+const PLACES: [(usize, usize); 7] = [(0, 0), (1, 0), (2, 0), (4, 0), (0, 4), (4, 4), (5, 4)];
 const CREATE: &str = "XGROUP CREATE q g $ MKSTREAM";
 const CONSUME: &str = "XREADGROUP GROUP g c BLOCK 0 STREAMS q >";
+const POP_SCRIPT: &str = "EVAL \"return redis.call('lpop',KEYS[1])\" 1 q";
 
 type Client = (usize, Fd);
 
@@ -28,6 +30,8 @@ struct Cluster {
     stores: BTreeMap<(usize, GroupId), Store>,
     stopped: Option<usize>,
     entries: usize,
+    now: Stamp,
+    level: u64,
 }
 
 fn events(store: &mut Store) -> &mut events::Events {
@@ -48,21 +52,27 @@ impl Cluster {
                 fronts.push((Front { take, prompt: false, ..front }, GROUP_ONE));
             }
         }
-        Cluster { fronts, stores: BTreeMap::new(), stopped: None, entries: 0 }
+        Cluster {
+            fronts,
+            stores: BTreeMap::new(),
+            stopped: None,
+            entries: 0,
+            now: Stamp(1),
+            level: level::NEWEST,
+        }
     }
 
     fn execute(&mut self, group: GroupId, demand: &Demand) -> Answer {
         let mut out = Replies::default();
         for node in 0..REPLICAS {
             let hub = self.fronts[2 * node].0.take.hub();
-            let store = self
-                .stores
-                .entry((node, group))
-                .or_insert_with(|| Store::new(crate::Options { group, ..OPTIONS }));
+            let store = self.stores.entry((node, group)).or_insert_with(|| {
+                Store::new(crate::Options { group, ..OPTIONS }).starting_at(self.level, NodeSet(0b1110))
+            });
             events(store).listen(hub.wanted());
             match (demand, (node == 0).then_some(&mut out)) {
                 (Demand::Write { body, .. }, out) => {
-                    _ = store.apply(&entry_after(store, Stamp(1), body.bytes().to_vec()), out)
+                    _ = store.apply(&entry_after(store, self.now, body.bytes().to_vec()), out)
                 }
                 (Demand::Read { body, .. }, Some(out)) => store.read(body, out),
                 _ => {}
@@ -85,6 +95,7 @@ impl Cluster {
     /// A round takes 5 ms.
     fn run(&mut self, rounds: usize) {
         for _ in 0..rounds {
+            self.now.0 += 5;
             for (index, (front, _)) in self.fronts.iter_mut().enumerate() {
                 front.driver.now = front.driver.now.after(Duration::from_millis(5));
                 if self.stopped != Some(index) {
@@ -149,6 +160,10 @@ fn a_waiting_client_goes_before_the_rest_of_the_pushers_pipeline() {
         for (first, second) in PLACES {
             let mut cluster = Cluster::new();
             let waiter = cluster.start(first, waiting);
+            if (first, second) == (0, 4) && !pipeline.contains("0.01") {
+                // Without a replica, a node learns of the waiter with an earlier command.
+                assert_eq!(cluster.ask(4, "LPOP qz"), "$-1");
+            }
             let replies = cluster.ask(second, &format!("{pipeline}; PING"));
             let context = format!("{waiting} at {first}, {pipeline} at {second}: {replies}");
             assert!(cluster.heard(waiter).contains("token"), "{context}");
@@ -196,21 +211,109 @@ fn a_client_that_has_left_delays_nobody_and_a_stopped_node_only_once() {
 }
 
 #[test]
-fn a_client_that_polls_does_not_starve_one_that_waits() {
-    let mut cluster = Cluster::new();
-    let (waiter, pusher, poller) = (cluster.start(2, "BLPOP q 0"), cluster.connect(0), cluster.connect(1));
-    cluster.send(poller, "LPOP q");
-    for round in 0..200 {
-        if round % 20 == 0 {
-            cluster.send(pusher, "RPUSH q a");
-        }
-        cluster.run(1);
-        cluster.fronts[1].0.run();
-        if !cluster.heard(poller).is_empty() {
-            cluster.send(poller, "LPOP q");
+fn clients_that_poll_do_not_starve_one_that_waits() {
+    for poll in ["LPOP q", POP_SCRIPT, "LREM q 1 a", "MULTI; BLPOP q 0; EXEC"] {
+        for (waiting, polling) in [(2, 1), (4, 1), (2, 4)] {
+            let mut cluster = Cluster::new();
+            let (waiter, pusher) = (cluster.start(waiting, "BLPOP q 0"), cluster.connect(0));
+            let mut pollers = Vec::new();
+            let is_served = (0..600).any(|round| {
+                if round < 4 {
+                    pollers.push(cluster.connect(polling));
+                    cluster.send(pollers[round], &format!("{poll}; PING"));
+                } else if round % 23 == 0 {
+                    cluster.send(pusher, "RPUSH q a");
+                }
+                cluster.run(1);
+                cluster.fronts[polling].0.run();
+                for poller in &pollers {
+                    if cluster.heard(*poller).ends_with("PONG") {
+                        cluster.send(*poller, &format!("{poll}; PING"));
+                    }
+                }
+                cluster.heard(waiter) == "*2 q a"
+            });
+            assert!(is_served, "{poll} at {polling}, waiter at {waiting}");
         }
     }
-    assert_eq!(cluster.heard(waiter), "*2 q a");
+}
+
+#[test]
+fn the_last_of_many_scripts_pushes_for_the_waiting_client() {
+    for index in [0, 4] {
+        let mut cluster = Cluster::new();
+        let waiter = cluster.start(2, "BLPOP q 0");
+        cluster.start(index, "LPOP qz");
+        let idle = [POP_SCRIPT; 7].join("; ");
+        cluster.start(index, &format!("{idle}; EVAL redis.call([[rpush]],KEYS[1],7) 1 q; {POP_SCRIPT}"));
+        assert_eq!(cluster.heard(waiter), "*2 q 7");
+    }
+}
+
+#[test]
+fn an_element_that_never_leaves_a_script_or_transaction_is_no_loss() {
+    let mut cluster = Cluster::new();
+    cluster.start(2, "BLPOP q 0");
+    cluster.start(0, "MULTI; RPUSH q a; LPOP q; EXEC");
+    cluster.start(0, "EVAL \"redis.call('rpush','q',1) redis.call('lpop','q')\" 1 q");
+    assert_eq!(cluster.fronts[0].0.take.hub().queues().losses(&[(waiting::hash(b"q"), waiting::LIST)]), 0);
+}
+
+#[test]
+fn without_a_replica_other_keys_share_one_entry_and_a_stopped_node_delays_only_once() {
+    let mut cluster = Cluster::new();
+    cluster.start(2, "BLPOP q 0");
+    cluster.stopped = Some(2);
+    let before = cluster.entries;
+    assert_eq!(cluster.ask(4, "RPUSH qx a; LPOP qx; DEL qx"), ":1 a :0");
+    assert_eq!(cluster.entries - before, 1);
+    let client = cluster.start(4, "RPUSH q a; LPOP q");
+    assert_eq!(cluster.heard(client), ":1");
+    cluster.run(80);
+    assert_eq!(cluster.heard(client), "a");
+    assert_eq!(cluster.ask(4, "RPUSH q b; LPOP q"), ":1 b");
+}
+
+#[test]
+fn from_level_4_on_a_store_lists_a_client_while_its_node_renews_it() {
+    for (level, listed) in [(level::GROUPS, ":0"), (level::METERING, "$8")] {
+        let mut cluster = Cluster { level, ..Cluster::new() };
+        for (index, line) in [(0, "BLPOP q 0"), (2, "BLPOP qx 0")] {
+            cluster.start(index, line);
+        }
+        cluster.stopped = Some(2);
+        for _ in 0..4 {
+            let clock = &mut cluster.fronts[0].0.driver.now;
+            *clock = clock.after(Duration::from_millis(waiting::RENEW_MS));
+            cluster.now.0 += waiting::RENEW_MS;
+            cluster.run(5);
+        }
+        assert_eq!(cluster.ask(0, "BLPOP qy 0.01; DBSIZE"), "*-1 :0");
+        let (mut body, mut out) = (Vec::new(), Replies::default());
+        crate::resp::batch::write(
+            &mut body,
+            crate::resp::Op::Peek,
+            0,
+            [events::PEEK_AWAITED, b""].into_iter(),
+        );
+        cluster.stores.get_mut(&(0, GroupId(2))).unwrap().read(&body, &mut out);
+        assert!(out.bytes.starts_with(listed.as_bytes()), "{:?}", out.bytes);
+        assert!(level == level::GROUPS || out.bytes[4..12] == waiting::hash(b"q").to_le_bytes());
+    }
+}
+
+#[test]
+fn from_level_4_on_a_consumer_sleeps_through_setid_until_the_next_entry() {
+    for (level, index) in [(level::METERING, 0), (level::METERING, 4), (level::GROUPS, 4)] {
+        let mut cluster = Cluster { level, ..Cluster::new() };
+        cluster.start(2, &format!("XADD q 1 f old; {CREATE}"));
+        let waiter = cluster.start(index, CONSUME);
+        cluster.start(2, "XGROUP SETID q g 0");
+        cluster.run(450);
+        cluster.start(2, "XADD q 2 f new");
+        let reply = cluster.heard(waiter);
+        assert_eq!((reply.contains("old"), reply.contains("new")), (true, level == level::METERING));
+    }
 }
 
 #[test]
@@ -269,6 +372,9 @@ fn a_wait_ends_as_in_redis() {
         ("PING", "CLIENT REPLY SKIP; BLPOP q 0; LLEN q", "RPUSH q a b", ":1"),
         ("PING", "CLIENT REPLY OFF; BLPOP q 0; CLIENT REPLY ON; LLEN q", "RPUSH q a b", "+OK :1"),
         ("PING", "BLPOP q -0.0001; BLPOP q 9.1e15", "RPUSH q a, RPUSH q b", "*2 q a *2 q b"),
+        ("PING", "BLPOP q 1e-400; BZMPOP 1e-4940 1 q MIN", "RPUSH q a", "*-1 *-1"),
+        ("PING", "BLPOP q -1e-400; BLPOP q 0e-9999", "RPUSH q a, RPUSH q b", "*2 q a *2 q b"),
+        ("PING", "BLPOP q 1e-5000", "PING", "-ERR timeout is not a float or out of range"),
         ("PING", "XREAD BLOCK 9223372036854775807 STREAMS q $", "PING", "-ERR timeout is out of range"),
     ] {
         for index in [0, 4] {
@@ -276,10 +382,7 @@ fn a_wait_ends_as_in_redis() {
             cluster.start(2, before);
             let waiter = cluster.start(index, waiting);
             changes.split(", ").for_each(|lines| _ = cluster.start(2, lines));
-            // A client that polls does not answer a call in vain, so the `DEL` after such a call waits for the deadline.
-            let is_called_in_vain =
-                index == 4 && (changes.contains("RENAME") || changes.contains("SET q a; EXEC"));
-            cluster.run(if is_called_in_vain || matches!(changes, "FLUSHALL" | "SET q a") { 200 } else { 0 });
+            cluster.run(if matches!(changes, "FLUSHALL" | "SET q a") { 200 } else { 0 });
             let reply = cluster.heard(waiter);
             assert!(reply.starts_with(expected), "{waiting} at {index}, then {changes}: {reply}");
         }

@@ -10,7 +10,7 @@ mod queues;
 mod relay;
 
 pub(super) use notifications::Notifications;
-pub(super) use queues::{QueueId, Queues, Turn};
+pub(super) use queues::{GRACE, QueueId, Queues, Turn};
 
 use super::exchange::Caller;
 use crate::resp::events::{Class, Event, Events, RelayHead};
@@ -40,8 +40,8 @@ const WAKING: u64 = Class::Generic as u64
     | Class::SortedSet as u64
     | Class::Stream as u64
     | Class::Round as u64;
-/// Frequent events of those classes that never do.
-const NOT_WAKING: [&[u8]; 15] = [
+/// Events of those classes that never do.
+const NOT_WAKING: [&[u8]; 16] = [
     b"expire",
     b"persist",
     b"lpop",
@@ -54,6 +54,7 @@ const NOT_WAKING: [&[u8]; 15] = [
     b"xdel",
     b"xtrim",
     b"xsetid",
+    b"xgroup-setid",
     b"xgroup-create",
     b"xgroup-delconsumer",
     b"xgroup-createconsumer",
@@ -237,8 +238,11 @@ impl Hub {
         let wants_messages = source.needs_relay || self.0.inboxes.iter().any(has_subscribers);
         let notifications = Notifications::from_bits(self.0.notifications.get());
         let mut messages = Vec::new();
-        for event in events.iter() {
-            if event.class as u64 & WAKING != 0 && !NOT_WAKING.contains(&event.body) {
+        for (position, event) in events.iter().enumerate() {
+            if event.class as u64 & WAKING != 0
+                && !NOT_WAKING.contains(&event.body)
+                && !events.is_undone(position)
+            {
                 self.wake(event);
             }
             match event.class {

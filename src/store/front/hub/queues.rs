@@ -6,15 +6,16 @@
 //! All of this only delays commands: a wrong queue can cost time or fairness, but no element. An active queue that makes no progress for
 //! `GRACE` is dropped, because its first client's node may be gone. This node's clients then try again, and so form a new one.
 //!
-//! A node without a replica sees neither changes nor other nodes' clients. Its front ends fill *polled* queues with their own.
+//! A node without a replica sees neither changes nor other nodes' clients. Its front ends fill *polled* queues with their own, and ask
+//! the store about the others (`contention`).
 
-use crate::resp::waiting::{LIST, Notice, SORTED_SET, Status};
+use crate::resp::waiting::{ANY_KIND, LIST, Notice, SORTED_SET, Status};
 use quorate_core::base::{GroupId, Instant};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-const GRACE: Duration = Duration::from_millis(500);
+pub(in crate::front) const GRACE: Duration = Duration::from_millis(500);
 /// Beyond this many places of other nodes' clients, all of those are forgotten. Dead and faulty nodes never give theirs up.
 const REMOTE_PLACES_MAX: usize = 1 << 17;
 /// After so many clients were served one by one, each calls two more. So a long queue empties in a logarithmic number of rounds.
@@ -67,6 +68,8 @@ struct Queue {
     /// The commands that wait until no place has a ticket below theirs.
     held: BTreeSet<(u64, Address)>,
     is_polled: bool,
+    /// `Queues::changes` after the last change of its key.
+    changed_at: u64,
 }
 
 impl Queue {
@@ -120,6 +123,7 @@ pub(in crate::front) struct Queues {
     locals: BTreeMap<u64, Local>,
     remote_places: usize,
     next_ticket: u64,
+    changes: u64,
     /// For the hub: the connections that must ask again, and the keys that have gained (true) or lost a queue.
     pub(super) woken: Vec<Address>,
     pub(super) changed: Vec<(u64, bool)>,
@@ -134,7 +138,9 @@ impl Queues {
 
     /// The key may have gained an element for these kinds of queues.
     pub(super) fn change(&mut self, key: u64, kinds: RangeInclusive<u64>) {
+        self.changes += 1;
         for (_, queue) in self.queues.range_mut((key, *kinds.start())..=(key, *kinds.end())) {
+            queue.changed_at = self.changes;
             // A client that takes several elements may leave none for the next, or for the one before.
             let (last, next) = (
                 queue.places.range(..queue.uncalled).next_back(),
@@ -147,7 +153,9 @@ impl Queues {
 
     /// The key is gone. The consumers of a stream get an error, and the others go on waiting.
     pub(super) fn delete(&mut self, key: u64) {
+        self.changes += 1;
         for ((_, kind), queue) in self.queues.range_mut((key, 0)..=(key, u64::MAX)) {
+            queue.changed_at = self.changes;
             match *kind {
                 LIST | SORTED_SET => queue.rest(&mut self.woken),
                 _ => queue.call(usize::MAX, &mut self.woken),
@@ -157,7 +165,7 @@ impl Queues {
 
     pub(super) fn observe(&mut self, group: GroupId, notice: &Notice) {
         match self.locals.get_mut(&notice.connection) {
-            // This is about the connection's previous command, which has ended here already.
+            // This node has sent it, perhaps about the connection's previous command.
             Some(_) if notice.keys.is_empty() => return,
             Some(local) => local.status = Some(notice.status),
             None => {}
@@ -289,8 +297,9 @@ impl Queues {
         self.next_ticket
     }
 
-    /// The queues in this range that have a client from before `ticket`.
-    pub fn earlier(&self, ids: RangeInclusive<QueueId>, ticket: u64) -> impl Iterator<Item = QueueId> {
+    /// The queues of this key and kind, or `ANY_KIND`, that have a client from before `ticket`.
+    pub fn earlier(&self, (key, kind): QueueId, ticket: u64) -> impl Iterator<Item = QueueId> {
+        let ids = (key, if kind == ANY_KIND { 0 } else { kind })..=(key, kind);
         self.queues.range(ids).filter(move |(_, queue)| queue.first() < ticket).map(|(id, _)| *id)
     }
 
@@ -303,13 +312,35 @@ impl Queues {
         }
     }
 
-    /// Until when a command must hold back for these `earlier` queues at most. It is woken if they are done sooner.
-    pub fn hold(&mut self, ids: &[QueueId], ticket: u64, address: Address, now: Instant) -> Option<Instant> {
+    /// The first of these `earlier` queues that holds a command back, and until when at most. It is woken if the queue is done sooner.
+    pub fn hold(
+        &mut self,
+        ids: &[QueueId],
+        ticket: u64,
+        address: Address,
+        now: Instant,
+    ) -> Option<(QueueId, Instant)> {
         ids.iter().find_map(|id| {
             let deadline = self.deadline(*id, now)?;
             self.queues.get_mut(id)?.held.insert((ticket, address));
-            Some(deadline)
+            Some((*id, deadline))
         })
+    }
+
+    pub fn is_polled(&self, id: QueueId) -> bool {
+        self.queues.get(&id).is_some_and(|queue| queue.is_polled)
+    }
+
+    /// The number of changes of awaited keys so far.
+    pub fn changes(&self) -> u64 {
+        self.changes
+    }
+
+    /// A read after so many `changes` has found nothing for the clients of this queue.
+    pub fn cancel_turn(&mut self, id: QueueId, changes: u64) {
+        if let Some(queue) = self.queues.get_mut(&id).filter(|queue| queue.changed_at <= changes) {
+            queue.rest(&mut self.woken);
+        }
     }
 
     /// How often a first client of these queues was overtaken.
