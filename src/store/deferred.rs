@@ -109,7 +109,7 @@ fn attempt(
         state.memory_max = head.quota;
     }
     if let Some(scope) = scope {
-        acl::scope::run(state, (&scope, Some(*command)), true, Some(&mut made));
+        acl::scope::run(state, (&scope, Some(*command)), Some(&[]), Some(&mut made));
         // The scope has a reply of its own.
         made.bytes.drain(..made.ends[0] as usize);
     } else {

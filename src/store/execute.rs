@@ -5,6 +5,7 @@ use super::reply::Reply;
 use super::state::State;
 use super::work::Cost;
 use super::{blob, expiry, hashes, keys, model, named, scan, strings, transaction, upload, work};
+use crate::acl::scope::metered;
 use crate::channels::atomically;
 use crate::resp::Op;
 use crate::resp::batch::{Args, Command};
@@ -169,8 +170,8 @@ fn dispatch(state: &mut State, command: &Command<'_>, reply: &mut Reply<'_>) -> 
         Expire | Pexpire | Expireat | Pexpireat => expiry::expire(state, op, args, reply),
         Ttl | Pttl | Expiretime | Pexpiretime => expiry::ttl(state, op, args, reply),
         Persist => expiry::persist(state, args, reply),
-        Scan => scan::scan(state, args, reply),
-        Randomkey => keys::randomkey(state, reply),
+        Scan => metered(state, op, reply, |state, reply| scan::scan(state, args, reply)),
+        Randomkey => metered(state, op, reply, |state, reply| keys::randomkey(state, reply)),
         Dbsize => keys::dbsize(state, reply),
         Flushall | Flushdb => keys::flushall(state, args, reply),
         Hset | Hmset => hashes::hset(state, op, args, reply),
@@ -188,7 +189,7 @@ fn dispatch(state: &mut State, command: &Command<'_>, reply: &mut Reply<'_>) -> 
         Setnx => strings::msetnx(state, args, reply),
         Getset => strings::getset(state, args, reply),
         Incrbyfloat => strings::incrbyfloat(state, args, reply),
-        Keys => scan::keys(state, args, reply),
+        Keys => metered(state, op, reply, |state, reply| scan::keys(state, args, reply)),
         Rename | Renamenx => keys::rename(state, op, args, reply),
         Copy => keys::copy(state, args, reply),
         Hstrlen => hashes::hstrlen(state, args, reply),
@@ -231,7 +232,7 @@ fn run_group(state: &mut State, op: Op, args: Args<'_>, reply: &mut Reply<'_>) -
         Group::Stream => crate::streams::run(state, op, args, reply),
         Group::Pubsub => crate::channels::publish(state, op, args, reply),
         Group::Connection | Group::Cluster => Err(CommandError::Syntax),
-        Group::Search => crate::search::run(state, op, args, reply),
+        Group::Search => metered(state, op, reply, |state, reply| crate::search::run(state, op, args, reply)),
         Group::Generic | Group::String | Group::Hash | Group::Server => Err(CommandError::Syntax),
         Group::Scripting => atomically(state, |state| crate::scripts::run(state, op, args, reply)),
         Group::Json => crate::json::run(state, op, args, reply),

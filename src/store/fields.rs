@@ -48,6 +48,8 @@ pub(super) struct Fields {
     longest: usize,
     /// Invariant: the number of values that are references to large values.
     references: usize,
+    /// Invariant: the total length of those large values.
+    referenced_bytes: usize,
     /// The references that were set (1) and removed (-1) since `take_changes`, for the table's count.
     changes: Vec<(Vec<u8>, i64)>,
 }
@@ -76,12 +78,17 @@ impl Fields {
     pub fn reference_count(&self) -> usize {
         self.references
     }
+    pub fn referenced_bytes(&self) -> usize {
+        self.referenced_bytes
+    }
     pub fn take_changes(&mut self) -> Vec<(Vec<u8>, i64)> {
         std::mem::take(&mut self.changes)
     }
     #[cold]
     fn note_reference(&mut self, reference: Vec<u8>, change: i64) {
         self.references = self.references.wrapping_add_signed(change as isize);
+        let len = Reference::parse(&reference).map_or(0, Reference::len);
+        self.referenced_bytes = self.referenced_bytes.wrapping_add_signed(change as isize * len as isize);
         self.changes.push((reference, change));
     }
 
@@ -249,6 +256,20 @@ mod tests {
             let name = number.to_string().into_bytes();
             assert_eq!(fields.get((number % 50) as u32, &name), plain.get(&name).map(|v| &v[..]));
         }
+    }
+
+    #[test]
+    fn the_length_of_large_values_follows_every_change() {
+        let large = |len| Reference::encode([crate::resp::blob::Part { chunk: 1, len }; 2]);
+        let mut fields = Fields::default();
+        for (name, value, expected) in
+            [(b"a", large(5), 10), (b"b", large(7), 24), (b"a", large(1), 16), (b"b", vec![0], 2)]
+        {
+            fields.set(1, name, &value);
+            assert_eq!(fields.referenced_bytes(), expected);
+        }
+        fields.remove(1, b"a");
+        assert_eq!(fields.referenced_bytes(), 0);
     }
 
     #[test]

@@ -161,7 +161,9 @@ fn count_off<'t>(
     })?;
     let found = table.used().nth(first).and_then(|b| in_order(b).into_iter().skip(left).find(visible));
     let mut later = table.used().skip(first + 1).chain(table.used().take(first + 1));
-    let least = |bucket: &'t Bucket| bucket.iter().filter(visible).min_by_key(|record| record.key());
+    // In order, because whether a user's patterns run out of steps depends on it.
+    let least =
+        |bucket: &'t Bucket| in_order(bucket).into_iter().filter(visible).min_by_key(|record| record.key());
     found.or_else(|| later.find_map(least))
 }
 

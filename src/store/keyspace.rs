@@ -176,11 +176,15 @@ impl StateMachine for Keyspace {
         }
         search::begin_entry(&mut self.state, batch);
         let mut commands = Commands::of(batch, &self.state.table, replies.is_some());
+        let mut has_deferred = false;
         while let Some(command) = self.next_command(&mut commands, replies.as_deref_mut()) {
             if command.op == Op::Scope {
                 let next = self.next_command(&mut commands, replies.as_deref_mut());
-                acl::scope::run(&mut self.state, (&command, next), true, replies.as_deref_mut());
+                acl::scope::run(&mut self.state, (&command, next), Some(batch), replies.as_deref_mut());
             } else if replies.is_some() || !command.op.is_read() {
+                if command.op == Op::Deferred && !std::mem::replace(&mut has_deferred, true) {
+                    acl::scope::track_quotas(&mut self.state, batch);
+                }
                 execute(&mut self.state, &command, replies.as_deref_mut());
             }
             collect::after_command(&mut self.state);
@@ -207,7 +211,7 @@ impl StateMachine for Keyspace {
         while let Some(command) = self.next_command(&mut reads, Some(replies)) {
             if command.op == Op::Scope {
                 let next = self.next_command(&mut reads, Some(replies));
-                acl::scope::run(&mut self.state, (&command, next), false, Some(replies));
+                acl::scope::run(&mut self.state, (&command, next), None, Some(replies));
             } else if command.op.is_read() {
                 execute(&mut self.state, &command, Some(replies));
             } else {

@@ -234,6 +234,11 @@ impl Table {
     pub fn track_usage(&mut self, prefixes: &[Vec<u8>]) {
         self.usage.track(prefixes, self.buckets.iter().flatten());
     }
+    /// Makes `usage` sum up these prefixes.
+    pub fn select_usage(&mut self, prefixes: &[Vec<u8>]) {
+        self.track_usage(prefixes);
+        self.usage.select(prefixes);
+    }
     pub fn watches(&self) -> &Watches {
         &self.watches
     }

@@ -1,11 +1,13 @@
 //! Users in a store: their stored form, and scopes on replicas that reply and on those that do not.
 
-use crate::resp::acl::{Table, encode_list, hash_password, recovery_batch};
+use crate::keyspace::Keyspace;
+use crate::resp::acl::{Budget, Table, encode_list, hash_password, recovery_batch};
 use crate::resp::{Op, batch};
 use crate::tests::support::{OPTIONS, command, entry_after};
 use crate::{Replies, Store};
 use quorate_core::base::hex::to_hex;
 use quorate_core::base::{NodeSet, Prng, Stamp, level};
+use quorate_core::machine::Applier;
 
 fn words(line: &str) -> Vec<Vec<u8>> {
     line.split(' ').map(Vec::from).collect()
@@ -84,6 +86,51 @@ fn replicas_agree_on_a_memory_quota_whether_they_reply_or_not() {
     }
     assert!((20..280).contains(&refusals), "{refusals}");
     assert_eq!(first.digest(), silent.digest());
+}
+
+#[test]
+fn one_read_of_the_table_serves_all_quotas_of_an_entry() {
+    let mut store = Store::new(OPTIONS);
+    let value = "v".repeat(1000);
+    run(&mut store, "", &format!("MSET a {value} ab {value} abd {value} ac {value} b {value}"));
+    let rules = |prefix: &str| format!("~z* ~{prefix}* +@all memory=2000");
+    let prefixes = ["", "a", "ab", "abc", "b"];
+    // A read tracks nothing itself.
+    let reads = prefixes.map(|prefix| batch_of(&rules(prefix), "GET z")).concat();
+    store.apply(&entry_after(&store, Stamp(1000), [batch_of(&rules("c"), "SET z 1"), reads].concat()), None);
+    let applier: &Applier<Keyspace> = std::borrow::Borrow::borrow(&store);
+    assert!(applier.machine().state.table.usage().tracks(&prefixes.map(Vec::from)));
+    let fits = prefixes.map(|prefix| run(&mut store, &rules(prefix), "SET z 2") == b"+OK\r\n");
+    assert_eq!(fits, [false, false, false, true, true]);
+    store.check();
+}
+
+#[test]
+fn from_level_4_on_the_patterns_of_one_command_share_a_budget() {
+    // Each key takes 12 million steps, which one pattern may.
+    let rules = format!("~*[{}] ~k* +@all", "x".repeat(12_000));
+    let key = "k".repeat(1000);
+    for level in [level::GROUPS, level::METERING] {
+        let mut store = Store::new(OPTIONS).starting_at(level, NodeSet(0b1110));
+        run(&mut store, "", &format!("MSET {key}1 v {key}2 v {key}3 v"));
+        let script = format!("EVAL return(redis.call('del',unpack(ARGV))) 0 {key}1 {key}2 {key}3");
+        for (line, old) in [("KEYS *", "*3"), (&script, ":3")] {
+            let reply = String::from_utf8(run(&mut store, &rules, line)).unwrap();
+            assert!(reply.contains(if level == level::GROUPS { old } else { Budget::EXHAUSTED }), "{reply}");
+        }
+    }
+}
+
+#[test]
+fn from_level_4_on_a_script_pays_for_the_checks_of_its_calls() {
+    let rules = format!("~*[{}] ~k* +@all", "x".repeat(1000));
+    let line = format!("EVAL redis.call('del',ARGV[1]) 0 {}", "k".repeat(1000));
+    let is_charged = [level::GROUPS, level::METERING].map(|level| {
+        let mut store = Store::new(OPTIONS).starting_at(level, NodeSet(0b1110));
+        assert_eq!(run(&mut store, &rules, &line), b"$-1\r\n");
+        100_000 < std::borrow::Borrow::<Applier<Keyspace>>::borrow(&store).machine().state.work
+    });
+    assert_eq!(is_charged, [false, true]);
 }
 
 fn users(store: &mut Store) -> Table {

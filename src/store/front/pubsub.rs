@@ -7,6 +7,7 @@ use super::order::failure_text;
 use super::session::{Args, Burst, Desk, Session, Taken, wrong_number};
 use super::subscribers::SUBSCRIBED_BYTES_MAX;
 use crate::resp::Op;
+use crate::resp::acl::Budget;
 use crate::resp::command::{Command, Kind, Local};
 use crate::resp::glob::Pattern;
 use crate::resp::reply::{Version, Writer};
@@ -171,11 +172,16 @@ fn describe(session: &mut Session, desk: &mut Desk, args: Args) {
             let pattern = Pattern::new(args.get(2).unwrap_or(b"*"));
             let account =
                 super::client::identity(session, desk).and_then(|identity| identity.account.clone());
-            let is_allowed =
-                |channel: &[u8]| account.as_ref().is_none_or(|it| it.user.may_subscribe(channel, false));
+            let budget = Budget::default();
+            let is_allowed = |channel: &[u8]| {
+                account.as_ref().is_none_or(|it| it.user.may_subscribe(channel, false, &budget))
+            };
             let channels: Vec<&Bytes> =
                 counts.keys().filter(|channel| pattern.matches(channel) && is_allowed(channel)).collect();
-            desk.composed += counts.len() + pattern.steps();
+            desk.composed += counts.len() + pattern.steps() + budget.taken() as usize;
+            if budget.is_exhausted() {
+                return session.error(desk, &format!("NOPERM {}", Budget::EXHAUSTED));
+            }
             if pattern.is_too_costly() {
                 return session.error(desk, COSTLY_PATTERN);
             }

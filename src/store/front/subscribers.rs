@@ -7,6 +7,7 @@ use super::hub::{Hub, Message, Topic};
 use super::outbox::{COPIED_BYTES_MAX, SEND_BYTES_MAX};
 use super::plan::{Flow, Plan};
 use super::session::Identity;
+use crate::resp::acl::Budget;
 use crate::resp::glob::Pattern;
 use crate::resp::reply::{Version, Writer};
 use bytes::Bytes;
@@ -239,7 +240,8 @@ impl Delivery<'_> {
             };
             let identity = self.directory[*seat as usize].as_ref();
             let account = identity.and_then(|identity| identity.account.as_ref());
-            if key.zip(account).is_some_and(|(key, account)| !account.user.may_read(key)) {
+            if key.zip(account).is_some_and(|(key, account)| !account.user.may_read(key, &Budget::default()))
+            {
                 continue;
             }
             let version = identity.map_or(Version::Resp2, |identity| identity.version);

@@ -24,7 +24,7 @@ pub(crate) const UNLIMITED: u64 = u64::MAX;
 pub(crate) struct MemoryQuota {
     /// This group's share of the quota.
     bytes: u64,
-    prefixes: Vec<Vec<u8>>,
+    pub prefixes: Vec<Vec<u8>>,
     /// Whether the quota has refused something of the running command.
     is_exceeded: Cell<bool>,
     /// Whether a script may pass the quota by its overdraft.
@@ -44,7 +44,7 @@ impl MemoryQuota {
 
     /// Call it before a command that may write. The caller restores `State::memory_max` afterwards.
     pub fn begin(&self, state: &mut State) {
-        state.table.track_usage(&self.prefixes);
+        state.table.select_usage(&self.prefixes);
         if state.memory_max == 0 {
             state.memory_max = UNLIMITED;
         }
@@ -53,13 +53,9 @@ impl MemoryQuota {
     /// The quota, if it `refuses` the command. The large values of a staged command count as used.
     #[inline(never)]
     pub fn find_limit(&self, state: &State, refuses: impl Fn(Limit) -> bool) -> Option<Limit> {
-        let used = running_chunks(state).len() as u64;
+        let (stored, reserved) = state.table.usage().selected();
         let bytes = if self.has_overdraft { overdrawn(self.bytes) } else { self.bytes };
-        let mut limit = Limit { bytes, used, reserved: Default::default() };
-        for (bytes, reserved) in self.prefixes.iter().map(|prefix| state.table.usage().of(prefix)) {
-            limit.used += bytes;
-            limit.reserved.count(reserved, 1);
-        }
+        let limit = Limit { bytes, used: stored + running_chunks(state).len() as u64, reserved };
         refuses(limit).then_some(limit).inspect(|_| self.is_exceeded.set(true))
     }
 

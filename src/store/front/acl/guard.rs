@@ -3,7 +3,7 @@
 use super::log::Event;
 use crate::front::session::{Args, Burst, Desk, Refusal, Session, Stop, Taken};
 use crate::front::transaction::ends_transaction;
-use crate::resp::acl::{Account, DEFAULT};
+use crate::resp::acl::{Account, Budget, DEFAULT, Denial};
 use crate::resp::command::{Command, Flags, Group, Kind, Local};
 use crate::resp::waiting::hash;
 use crate::resp::{Op, table};
@@ -47,6 +47,19 @@ fn needs_scope(account: &Account, command: &Command) -> bool {
         || matches!(op.group(), Group::Scripting | Group::Search);
     account.is_restricted && reaches_further
         || account.user.quota.memory != 0 && (op.may_grow() || op == Op::Exec)
+}
+
+/// Counts a costly check like a long reply, so that a run ends after a few.
+fn check_counted<'a>(
+    desk: &mut Desk,
+    account: &Account,
+    command: &Command,
+    args: impl Iterator<Item = &'a [u8]> + Clone,
+) -> Result<(), Denial> {
+    let budget = Budget::default();
+    let verdict = account.user.check_within(command, args, &budget);
+    desk.composed += budget.taken() as usize / 16;
+    verdict
 }
 
 impl Session {
@@ -98,7 +111,7 @@ impl Session {
         if account.is_restricted
             && let Err(denial) = checked_outer(outer)
                 .map_or(Ok(()), |once| account.user.check(once, std::iter::empty()))
-                .and_then(|()| account.user.check(command, args.from(first)))
+                .and_then(|()| check_counted(desk, account, command, args.from(first)))
         {
             let (name, context) =
                 (&account.user.name, if self.transaction.is_some() { "multi" } else { "toplevel" });

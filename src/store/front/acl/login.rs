@@ -7,7 +7,7 @@ use crate::front::hub::Topic;
 use crate::front::quota::{Lease, Meter, Subject};
 use crate::front::session::{Burst, Desk, Session, Stop};
 use crate::front::transaction::Transaction;
-use crate::resp::acl::{Account, DEFAULT, PasswordHash, Quota, User, hash_password};
+use crate::resp::acl::{Account, Budget, DEFAULT, PasswordHash, Quota, User, hash_password};
 use quorate_core::base::{Instant, Stamp};
 use quorate_core::wire::hop::Failure;
 use std::sync::Arc;
@@ -173,7 +173,8 @@ impl Session {
         self.login.leases.retain(|lease| meter.iter().chain(groups.clone()).any(|meter| lease.is_of(meter)));
         let has_lost = |topic, user: &User| {
             let names = desk.subscribers.names(self.seat, topic);
-            !names.iter().all(|name| user.may_subscribe(name, topic == Topic::Pattern))
+            let budget = Budget::default();
+            !names.iter().all(|name| user.may_subscribe(name, topic == Topic::Pattern, &budget))
         };
         if let Some(account) = account.as_ref().filter(|account| self.is_subscriber && account.is_restricted)
         {

@@ -146,7 +146,11 @@ fn a_pattern_covers_a_prefix_only_if_it_matches_every_key_with_it() {
         ("*:", false),
         ("a*[^*", false),
     ] {
-        assert_eq!(user(&format!("~{pattern}")).selectors[0].allows_prefix(b"a:", 1), covers, "{pattern}");
+        assert_eq!(
+            user(&format!("~{pattern}")).selectors[0].allows_prefix(b"a:", 1, &Default::default()),
+            covers,
+            "{pattern}"
+        );
     }
 }
 

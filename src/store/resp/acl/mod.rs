@@ -10,11 +10,13 @@
 //! A list is encoded like a command of a batch, with opcode 0. No rule holds a password, only its hash. The version is the log's time
 //! of the last change in milliseconds, or one more than the version before.
 
+mod budget;
 pub(crate) mod categories;
 mod selector;
 mod user;
 
-pub(crate) use selector::{READ, Selector, WRITE};
+pub(crate) use budget::Budget;
+pub(crate) use selector::{Denial, READ, Selector, WRITE};
 pub(crate) use user::{
     ADMIN_BYTES_PER_SECOND_MIN, DEFAULT, PasswordHash, Quota, User, hash_password, rule_error,
 };

@@ -1,9 +1,8 @@
 //! [`Selector`]: one set of commands, key patterns and channel patterns. A user may run what any of its selectors allows in full.
 
-use super::categories;
+use super::{Budget, categories};
 use crate::resp::Op;
 use crate::resp::command::{Command, Kind, Local};
-use crate::resp::glob::Pattern;
 
 pub(crate) const READ: u8 = 1;
 pub(crate) const WRITE: u8 = 2;
@@ -25,13 +24,15 @@ pub(crate) enum Reason {
     Key,
     Channel,
     Worker,
+    /// The check has exhausted its `Budget`.
+    Cost,
 }
 
 impl Reason {
     /// As `ACL LOG` shows it.
     pub fn name(self) -> &'static str {
         match self {
-            Reason::Command => "command",
+            Reason::Command | Reason::Cost => "command",
             Reason::Key => "key",
             Reason::Channel => "channel",
             Reason::Worker => "worker",
@@ -60,6 +61,7 @@ impl Denial {
             Reason::Worker => {
                 format!("User {user} is bound to another worker id, and may not push as worker {object}")
             }
+            Reason::Cost => Budget::EXHAUSTED.to_string(),
             _ if is_verbose => format!("User {user} has no permissions to access the '{object}' {kind}"),
             _ => format!("No permissions to access a {kind}"),
         }
@@ -207,17 +209,21 @@ impl Selector {
             .filter(move |(_, granted)| granted & access == access)
             .map(|(pattern, _)| &pattern[..])
     }
-    pub fn allows_key(&self, key: &[u8], access: u8) -> bool {
-        self.patterns(access).any(|pattern| matches(pattern, key))
+    pub fn allows_key(&self, key: &[u8], access: u8, budget: &Budget) -> bool {
+        budget.take(1 + self.keys.len()) && self.patterns(access).any(|pattern| budget.matches(pattern, key))
     }
     /// Whether it allows every key that begins with `prefix`.
-    pub fn allows_prefix(&self, prefix: &[u8], access: u8) -> bool {
-        self.patterns(access).any(|pattern| ends_with_wildcard(pattern) && matches(pattern, prefix))
+    pub fn allows_prefix(&self, prefix: &[u8], access: u8, budget: &Budget) -> bool {
+        let covers = |pattern: &[u8]| {
+            budget.take(pattern.len()) && ends_with_wildcard(pattern) && budget.matches(pattern, prefix)
+        };
+        budget.take(1 + self.keys.len()) && self.patterns(access).any(covers)
     }
     /// As in Redis, the pattern of a subscription must equal one of the rules.
-    pub fn allows_channel(&self, name: &[u8], is_pattern: bool) -> bool {
-        let allows = |pattern: &Vec<u8>| if is_pattern { pattern == name } else { matches(pattern, name) };
-        self.has_all_channels() || self.channels.iter().any(allows)
+    pub fn allows_channel(&self, name: &[u8], is_pattern: bool, budget: &Budget) -> bool {
+        let allows =
+            |pattern: &Vec<u8>| if is_pattern { pattern == name } else { budget.matches(pattern, name) };
+        self.has_all_channels() || budget.take(1 + self.channels.len()) && self.channels.iter().any(allows)
     }
 
     /// `args` follow the command's name.
@@ -225,32 +231,45 @@ impl Selector {
         &self,
         command: &Command,
         mut args: impl Iterator<Item = &'a [u8]> + Clone,
+        budget: &Budget,
     ) -> Result<(), Denial> {
+        budget.take(4 * self.commands.len() + self.keys.len());
         let first = args.clone().next();
         if !self.allows_command(command, first) {
             let name = match first.filter(|_| categories::has_subcommands(command.name)) {
-                Some(first) => [command.name.as_bytes(), b"|", &first.to_ascii_lowercase()].concat(),
+                Some(first) => [
+                    command.name.as_bytes(),
+                    b"|",
+                    &first[..first.len().min(OBJECT_BYTES_MAX)].to_ascii_lowercase(),
+                ]
+                .concat(),
                 None => command.name.as_bytes().to_vec(),
             };
             return Err(Denial::new(Reason::Command, &name));
         }
         let (reason, refused) = match command.kind {
             Kind::Data(Op::Publish | Op::Spublish) => {
-                (Reason::Channel, first.filter(|name| !self.allows_channel(name, false)))
+                (Reason::Channel, first.filter(|name| !self.allows_channel(name, false, budget)))
             }
-            Kind::Local(what @ (Local::Subscribe | Local::Ssubscribe | Local::Psubscribe)) => {
-                (Reason::Channel, args.find(|name| !self.allows_channel(name, what == Local::Psubscribe)))
-            }
+            Kind::Local(what @ (Local::Subscribe | Local::Ssubscribe | Local::Psubscribe)) => (
+                Reason::Channel,
+                args.find(|name| !self.allows_channel(name, what == Local::Psubscribe, budget)),
+            ),
             Kind::Data(Op::Flushall | Op::Flushdb) => {
-                (Reason::Key, (!self.allows_prefix(b"", WRITE)).then_some(&b"*"[..]))
+                (Reason::Key, (!self.allows_prefix(b"", WRITE, budget)).then_some(&b"*"[..]))
             }
-            Kind::Data(op) => (Reason::Key, self.refused_key(op, args)),
+            Kind::Data(op) => (Reason::Key, self.refused_key(op, args, budget)),
             Kind::Local(_) => return Ok(()),
         };
         refused.map_or(Ok(()), |object| Err(Denial::new(reason, object)))
     }
 
-    fn refused_key<'a>(&self, op: Op, args: impl Iterator<Item = &'a [u8]> + Clone) -> Option<&'a [u8]> {
+    fn refused_key<'a>(
+        &self,
+        op: Op,
+        args: impl Iterator<Item = &'a [u8]> + Clone,
+        budget: &Budget,
+    ) -> Option<&'a [u8]> {
         // The name of an index is routed like a key, but is none.
         if op.key_access().is_empty() || self.has_all_keys() {
             return None;
@@ -259,7 +278,7 @@ impl Selector {
         let (mut specifications, mut access) = (op.key_access().split(',').map(access_of), 0);
         op.keys(args).find(|key| {
             access = if only_writes { WRITE } else { specifications.next().unwrap_or(access) };
-            !self.allows_key(key, access)
+            !self.allows_key(key, access, budget)
         })
     }
 }
@@ -286,10 +305,6 @@ fn access_of(flags: &str) -> u8 {
         _ => 0,
     };
     flags.split(' ').fold(0, |access, flag| access | bit(flag))
-}
-
-fn matches(pattern: &[u8], name: &[u8]) -> bool {
-    pattern == b"*" || Pattern::new(pattern).matches(name)
 }
 
 /// Whether the last byte is a `*` that is certainly neither escaped nor inside brackets.

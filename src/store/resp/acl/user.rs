@@ -1,7 +1,7 @@
 //! [`User`]: the result of the rules of `ACL SETUSER`, and the verdict on a command.
 
-use super::Logins;
 use super::selector::{Denial, READ, Reason, SYNTAX, Selector, WRITE};
+use super::{Budget, Logins};
 use crate::resp::command::{Command, Flags, Kind};
 use crate::resp::named::decimal;
 use crate::resp::{Op, table};
@@ -254,18 +254,40 @@ impl User {
     pub fn check<'a>(
         &self,
         command: &Command,
+        args: impl Iterator<Item = &'a [u8]> + Clone,
+    ) -> Result<(), Denial> {
+        self.check_within(command, args, &Budget::default())
+    }
+
+    /// Like `check`, for a caller that accounts for the steps.
+    pub fn check_within<'a>(
+        &self,
+        command: &Command,
         mut args: impl Iterator<Item = &'a [u8]> + Clone,
+        budget: &Budget,
     ) -> Result<(), Denial> {
         if command.flags.has(Flags::NO_AUTH) {
             return Ok(());
         }
-        let mut verdict = self.selectors[0].check(command, args.clone());
+        // A further selector reads the arguments again, and copies one for its denial.
+        let mut selector_steps = 64;
+        for arg in args.clone() {
+            budget.allow_for(arg);
+            selector_steps += 4;
+        }
+        let mut verdict = self.selectors[0].check(command, args.clone(), budget);
         for selector in &self.selectors[1..] {
             let Err(first) = &verdict else { break };
-            match selector.check(command, args.clone()) {
+            if !budget.take(selector_steps) {
+                break;
+            }
+            match selector.check(command, args.clone(), budget) {
                 Err(other) if other.reason <= first.reason => {}
                 other => verdict = other,
             }
+        }
+        if budget.is_exhausted() {
+            return Err(Denial::new(Reason::Cost, command.name.as_bytes()));
         }
         if verdict.is_ok() && self.worker.is_some() && command.kind == Kind::Data(Op::ModelPush) {
             let worker = args.nth(2).unwrap_or_default();
@@ -276,11 +298,14 @@ impl User {
         verdict
     }
 
-    pub fn may_read(&self, key: &[u8]) -> bool {
-        self.selectors.iter().any(|selector| selector.allows_key(key, READ))
+    pub fn may_read(&self, key: &[u8], budget: &Budget) -> bool {
+        budget.allow_for(key);
+        !budget.is_exhausted() && self.selectors.iter().any(|selector| selector.allows_key(key, READ, budget))
     }
-    pub fn may_subscribe(&self, name: &[u8], is_pattern: bool) -> bool {
-        self.selectors.iter().any(|selector| selector.allows_channel(name, is_pattern))
+    pub fn may_subscribe(&self, name: &[u8], is_pattern: bool, budget: &Budget) -> bool {
+        budget.allow_for(name);
+        !budget.is_exhausted()
+            && self.selectors.iter().any(|selector| selector.allows_channel(name, is_pattern, budget))
     }
 
     /// The literal beginnings of the patterns that it may write to. None begins with another.
