@@ -251,6 +251,20 @@ fn the_last_of_many_scripts_pushes_for_the_waiting_client() {
 }
 
 #[test]
+fn a_native_client_gives_way_to_the_clients_of_nodes() {
+    let (mut cluster, view) = (Cluster::new(), view());
+    view.facts.level.set(level::NEWEST);
+    let front = Front::of(Options::at("x"), View { node: NodeId(65), ..view });
+    let take = front.take.with_users(crate::front::UserSource::Remote);
+    cluster.fronts[5].0 = Front { take, prompt: false, ..front };
+    for (pop, nil) in [("BLPOP k 0.01", "*-1"), ("LPOP k", "$-1")] {
+        let waiter = cluster.start(0, "BLPOP k 0");
+        assert_eq!(cluster.ask(5, &format!("RPUSH k a; {pop}")), format!(":1 {nil}"));
+        assert_eq!(cluster.heard(waiter), "*2 k a");
+    }
+}
+
+#[test]
 fn an_element_that_never_leaves_a_script_or_transaction_is_no_loss() {
     let mut cluster = Cluster::new();
     cluster.start(2, "BLPOP q 0");
