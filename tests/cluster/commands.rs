@@ -58,3 +58,14 @@ fn every_protocol_gives_the_same_answers() {
         bounds_a_script_and_lets_one_free_memory(&cluster, class);
     }
 }
+
+#[test]
+fn a_restricted_user_gets_the_same_answers_over_tls() {
+    let cluster = Cluster::init_flags("commands-tls", 3, &["--tls"]);
+    (1..=3).for_each(|node| cluster.set(node, "store", "maxmemory", "2MiB"));
+    let cluster = cluster.serving().with_user("~app:*");
+    assert!(redis(&cluster, 2, "GET other").is_error("NOPERM"));
+    indexes_any_word(&cluster, "app");
+    serves_the_waiting_client_first(&cluster, "app");
+    bounds_a_script_and_lets_one_free_memory(&cluster, "app");
+}

@@ -50,6 +50,10 @@ fn recovers(flags: &str, prefix: &str) {
     let flags: Vec<&str> = flags.split(' ').collect();
     let mut cluster =
         Cluster::init_flags(&format!("crash-loop{}", flags.concat().replace(':', "")), 4, &flags).serving();
+    if flags.contains(&"--tls") {
+        // With a quota, the entry also holds the user's rules.
+        cluster = cluster.with_user(&format!("~{prefix}* memory=1000000"));
+    }
     cluster.kill(4);
     assert_eq!(ask(&cluster, 1, &format!("SET {prefix}before 1")), Reply::ok());
     let mut client = cluster.client(1);
@@ -89,7 +93,7 @@ fn byzantine_tolerant_groups_skip_one_command_and_keep_all_others() {
 
 #[test]
 fn other_classes_and_shards_skip_one_command_and_keep_all_others() {
-    recovers("--shards 2 --partitions 2", "{a}");
+    recovers("--shards 2 --partitions 2 --tls", "{a}");
     recovers("--group recs:eventual:recs:", "recs:");
     recovers("--regions 4", "global:");
 }

@@ -1,6 +1,7 @@
 //! A cluster of real processes on loopback, and a client of few lines that trusts nothing of the crate.
 
 use super::root::Network;
+use quorate_runtime::tls::{Connector, Trust};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
@@ -59,6 +60,8 @@ pub struct Cluster {
     pub programs: Vec<Option<PathBuf>>,
     /// The network namespace of each node, where it has one.
     spaces: Vec<Option<String>>,
+    /// Whether its clients log in as the user of `with_user`.
+    has_user: bool,
 }
 
 pub fn quorate() -> Command {
@@ -188,6 +191,7 @@ impl Cluster {
             flags: vec![Vec::new(); count],
             programs: vec![None; count],
             spaces: vec![None; count],
+            has_user: false,
         };
         for node in 1..=count {
             cluster.clients.push(cluster.member(node, "client"));
@@ -375,11 +379,33 @@ impl Cluster {
         self.running().into_iter().filter(|other| *other != node).collect()
     }
 
+    /// Replaces `default` by a user with these rules, as whom all further clients log in.
+    pub fn with_user(mut self, rules: &str) -> Cluster {
+        let mut client = self.client(1);
+        for line in [
+            &format!("ACL SETUSER app on >secret ~harness:* +@all {rules}"),
+            "AUTH app secret",
+            "ACL SETUSER default off",
+        ] {
+            assert_eq!(client.command(&line.split(' ').collect::<Vec<_>>()).unwrap(), Reply::ok(), "{line}");
+        }
+        self.has_user = true;
+        self
+    }
+
+    /// Uses TLS if `init` has made a CA.
+    fn connect(&self, node: usize, timeout: Duration) -> Option<Client> {
+        let (address, ca_file) = (&self.clients[node - 1], self.dir.join("ca.crt"));
+        let mut stream = dial(address, timeout).ok()?;
+        if ca_file.exists() {
+            let connector = Connector::new(&Trust { ca_file: Some(ca_file), ..Trust::default() }).unwrap();
+            stream = Box::new(connector.connect(address, stream).ok()?);
+        }
+        let mut client = Client { stream: BufReader::new(stream) };
+        (!self.has_user || client.command(&["AUTH", "app", "secret"]).ok()? == Reply::ok()).then_some(client)
+    }
     pub fn client(&self, node: usize) -> Client {
-        await_some(
-            || Client::connect(&self.clients[node - 1]).ok(),
-            || format!("node {node} takes connections"),
-        )
+        await_some(|| self.connect(node, PATIENCE), || format!("node {node} takes connections"))
     }
 
     /// Waits until a running node, as seen by the majority of those that run, leads and writes.
@@ -400,9 +426,8 @@ impl Cluster {
     /// The same of some of them.
     pub fn leader_of(&self, nodes: &[usize]) -> Option<usize> {
         let leads = |node: &usize| {
-            let mut client = Client::connect(&self.clients[node - 1]).ok()?;
             // One that is paused or cut off answers late; then it is not the one.
-            client.stream.get_ref().set_read_timeout(Some(LEADER_ANSWERS)).ok()?;
+            let mut client = self.connect(*node, LEADER_ANSWERS)?;
             let Ok(Reply::Array(role)) = client.command(&["ROLE"]) else { return None };
             if role.first() != Some(&Reply::Bulk(Some(b"master".to_vec()))) {
                 return None;
@@ -512,16 +537,23 @@ impl Reply {
     }
 }
 
+trait Stream: Read + Write + Send {}
+impl<T: Read + Write + Send> Stream for T {}
+
+fn dial(address: &str, timeout: Duration) -> std::io::Result<Box<dyn Stream>> {
+    let stream = TcpStream::connect(address)?;
+    stream.set_nodelay(true)?;
+    stream.set_read_timeout(Some(timeout))?;
+    Ok(Box::new(stream))
+}
+
 pub struct Client {
-    stream: BufReader<TcpStream>,
+    stream: BufReader<Box<dyn Stream>>,
 }
 
 impl Client {
     pub fn connect(address: &str) -> std::io::Result<Client> {
-        let stream = TcpStream::connect(address)?;
-        stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(PATIENCE))?;
-        Ok(Client { stream: BufReader::new(stream) })
+        Ok(Client { stream: BufReader::new(dial(address, PATIENCE)?) })
     }
     pub fn command(&mut self, words: &[&str]) -> std::io::Result<Reply> {
         self.send(words)?;
