@@ -13,11 +13,11 @@ from xml.etree import ElementTree
 ROOT = Path(__file__).resolve().parent.parent
 sys.path.insert(0, str(ROOT / "scripts"))
 
-from measuring import soak
+from local_cluster import sandbox
+from measuring import adapt, protocols, soak
 from measuring.cluster import Cluster
 from measuring.ledger import BATCH, Ledger
-from measuring.model import Report, Setup
-from measuring.processes import sandbox
+from measuring.model import Report, Runs, Setup
 
 MB = 1_000_000
 HOST = {"cores": 2, "cpu": "a CPU", "memory_bytes": 2**33, "kernel": "6.1"}
@@ -83,6 +83,48 @@ class Page(unittest.TestCase):
         self.assertRegex(done.stdout, r"Redis.* \| 0.5 \|.* throughput .*1 of 2 runs failed")
         labels = list(ElementTree.parse(self.dir / "peers.svg").getroot().itertext())
         self.assertTrue({"Dragonboat", "75", "0.4 ms"} <= set(labels) and "etcd" not in labels, labels)
+
+
+class Suites(unittest.TestCase):
+    def replay(self, section: str, runs: Runs, script: str, *arguments: str) -> subprocess.CompletedProcess[str]:
+        """Renders given results, through the released name of a suite."""
+        result = {"runs": runs, "rounds": 1, "is_smoke": False, "build": "commit 1", "host": HOST}
+        saved = Path(self.enterContext(tempfile.TemporaryDirectory()), "results.json")
+        saved.write_text(json.dumps({"format": "quorate measurements 1", "sections": {section: result}}))
+        return subprocess.run([ROOT / "scripts" / script, *arguments, "--load", saved], capture_output=True, text=True, check=False)
+
+    def test_a_missed_target_or_an_error_exits_with_7(self) -> None:
+        for p50, errors, code, cells in ((300, 0, 0, "3 | yes"), (310, 0, 7, "3.1 | **no**"), (300, 1, 7, "3 | yes")):
+            runs: Runs = {name: [{"latency_us": {"p50": 100}}] for name in ("raft", "raft-volatile", "pbft-volatile")}
+            done = self.replay("lone", runs | {"pbft": [{"latency_us": {"p50": p50}, "errors": errors}]}, "aims", "lone")
+            self.assertEqual(done.returncode, code, done.stderr)
+            self.assertIn(f"| at most 3 | {cells} |", done.stdout)
+
+    def test_the_oracle_takes_the_best_static_run_of_each_segment(self) -> None:
+        latencies = dict.fromkeys(adapt.SITES.values(), (100, 300)) | {"Tokyo": (400, 20), "average": (10, 10), "trend": (50, 50)}
+        runs = {name: [{"value": sum(ms) / 2, "parts": [{"value": one, "weight": 1} for one in ms]}] for name, ms in latencies.items()}
+        self.assertIn("| Oracle | 60 | 30 % | 100 / 20 |", self.replay("step", runs, "adapt", "--only", "step").stdout)
+
+    def test_the_planners_error_is_relative_to_the_median_run(self) -> None:
+        runs = {"--nodes 5": [{"plan": {"predicted_per_s": 150}, "achieved_per_s": rate} for rate in (100, 200, 900)]}
+        self.assertRegex(self.replay("plan-accuracy", runs, "plan-accuracy", "--runs", "3").stdout, r"(?s)\| -25 % \|.* 25 % at worst")
+
+    def test_a_protocol_stalls_if_nothing_succeeds_after_the_first_second(self) -> None:
+        for last_ms, cell in ((900, "stalls"), (1000, "50, 2 ms")):
+            report = peer(50, 2000)["busy"] | {"recovery_ms": 170, "last_success_ms": last_ms}
+            runs = {f"raft, {condition}": [report] for condition in protocols.CONDITIONS}
+            done = self.replay("compare-protocols", runs, "compare-protocols", "quorate", "--protocol", "raft", "2")
+            self.assertIn(f"| 170 ms | 50, 2 ms | 50, 2 ms | {cell} |", done.stdout)
+
+    def test_a_running_server_gets_the_same_load(self) -> None:
+        setup = Setup(Path(os.environ["QUORATE"]), {}, Path(tempfile.gettempdir()), is_smoke=True, soak_minutes=1)
+        with sandbox(setup.data_dir) as box:
+            cluster = Cluster(setup, box, soak.SMOKE_INIT, size=1)
+            done = measure("compare", "1", f"other={cluster.leader().endpoint}", "--smoke", "--", "--rate", "100", "--keys", "1")
+            self.assertEqual(done.returncode, 0, done.stderr)
+            self.assertRegex(done.stdout, r"\| quorate \| (`--rate 100 .*`) .*\n\| other \| \1 ")
+            with closing(cluster.connect(cluster.leader())) as client:
+                self.assertEqual(client.call("DBSIZE"), 1)
 
 
 class Soak(unittest.TestCase):

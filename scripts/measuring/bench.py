@@ -1,15 +1,20 @@
 """Runs `quorate bench`."""
 
 import json
+import re
+import shlex
 from collections.abc import Iterable
 from pathlib import Path
 
+from local_cluster import Child, Sandbox, sandbox
+
 from .model import Report, Setup
-from .processes import Child, Sandbox, sandbox
 
 # The bench prints a report and exits with this code when most commands fail.
 MOST_FAILED = 4
-RUN_SECONDS_MAX = 600
+# What a run may take beyond its measured time.
+OVERHEAD_SECONDS_MAX = 600
+UNIT_SECONDS = {"ms": 0.001, "s": 1, "m": 60, "h": 3600}
 BULKY_FIELDS = ("timeline", "stages", "operations", "command")
 
 
@@ -34,25 +39,35 @@ def shortened(flags: str) -> str:
     return " ".join(short.get(flag, word) for flag, word in zip(["", *words], words, strict=False))
 
 
-def start(box: Sandbox, program: Path, flags: str, *more: object, name: str = "bench") -> Child:
+def start(box: Sandbox, program: Path, flags: str, *more: object, name: str = "bench", env: dict[str, str] | None = None) -> Child:
+    words = [*shlex.split(flags), *more]
+    results = [] if "--results" in words else ["--no-results"]
     # On SIGTERM the bench ends its own nodes.
-    return box.spawn(name, [program, "bench", "-o", "json", "--no-results", *flags.split(), *more], grace_seconds=30)
+    return box.spawn(name, [program, "bench", "-o", "json", *results, *words], env, grace_seconds=30)
 
 
 def finish(child: Child, exit_codes: tuple[int, ...] = (0,)) -> Report:
-    text = child.output(RUN_SECONDS_MAX)
+    duration = re.search(r" (?:-t|--duration)[ =]?([\d.]+)(ms|s|m|h)", " ".join(child.command))
+    text = child.output(OVERHEAD_SECONDS_MAX + (float(duration[1]) * UNIT_SECONDS[duration[2]] if duration else 0))
     if child.process.returncode not in exit_codes or not text:
         raise child.error(f"failed with exit code {child.process.returncode}")
-    return {name: value for name, value in json.loads(text).items() if name not in BULKY_FIELDS}
+    report = json.loads(text)
+    report["last_success_ms"] = max((moment["at_ms"] for moment in report.get("timeline", []) if moment["ok"]), default=0)
+    return {name: value for name, value in report.items() if name not in BULKY_FIELDS}
 
 
-def _local(setup: Setup, program: Path, flags: str, *more: object) -> Report:
+def _local(setup: Setup, program: Path, flags: str, *more: object, exit_codes: tuple[int, ...] = (0,)) -> Report:
     with sandbox(setup.data_dir) as box:
-        return finish(start(box, program, flags, "--dir", box.dir / "data", *more))
+        directory = [] if "--dir" in flags else ["--dir", box.dir / "data"]
+        return finish(start(box, program, flags, *directory, *more), exit_codes)
 
 
 def local(setup: Setup, flags: str) -> Report:
     return _local(setup, setup.quorate, flags)
+
+
+def may_stall(setup: Setup, flags: str) -> Report:
+    return _local(setup, setup.quorate, flags, exit_codes=(0, MOST_FAILED))
 
 
 def old_release(setup: Setup, flags: str) -> Report:

@@ -1,7 +1,6 @@
 """Measures a release build and prints the tables of docs/MEASURED.md, section by section.
 
 On two cores the soak takes an hour, and all other sections together about half as long. Use an otherwise idle machine.
-Runs target/release/quorate, or the binary named by the environment variable QUORATE.
 A row whose optional program is missing is marked as not measured. Exits with 1 if a run or a check of the soak fails.
 """
 
@@ -9,23 +8,30 @@ import argparse
 import dataclasses
 import json
 import os
+import shutil
 import signal
 import sys
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
-from . import chart, page, runner, tools
+from local_cluster import LaunchError
+
+from . import adapt, aims, chart, compare, page, plan_accuracy, protocols, runner, tools
 from .model import ROOT, MeasureError, Section, Setup, progress
 from .runner import Result
 from .sections import FULL_LOAD, OVERVIEW, PEERS, SECTIONS
 
 ROWS = [case.name for case in OVERVIEW.cases]
 FORMAT = "quorate measurements 1"
+# Each has `add_arguments(parser)` and `sections(args)`.
+SUITES = {"adapt": adapt, "aims": aims, "compare": compare, "compare-protocols": protocols, "plan-accuracy": plan_accuracy}
+EXIT_TARGET_MISSED = 7
 
 
-def _parser() -> argparse.ArgumentParser:
+def _page_parser() -> argparse.ArgumentParser:
     epilog = f"sections:\n  {' '.join(SECTIONS)}\n\nrows of the overview:\n  {' '.join(ROWS)}"
+    epilog += f"\n\nother suites, each with its own --help (measure SUITE ...):\n  {' '.join(SUITES)}"
     parser = argparse.ArgumentParser(description=__doc__, epilog=epilog, formatter_class=argparse.RawDescriptionHelpFormatter)
     add = parser.add_argument
     add("--only", nargs="+", choices=[*SECTIONS, *ROWS], metavar="SECTION", help="only these sections, or these rows of the overview")
@@ -38,10 +44,17 @@ def _parser() -> argparse.ArgumentParser:
         metavar="PAGE",
         help="replace the sections in docs/MEASURED.md or PAGE, and peers.svg beside it",
     )
+    add("--soak-minutes", type=float, metavar="MINUTES", help="length of the soak (default: 60, and 1 with --smoke)")
+    return parser
+
+
+def _add_common_arguments(parser: argparse.ArgumentParser) -> None:
+    add = parser.add_argument
+    binary = os.environ.get("QUORATE", ROOT / "target/release/quorate")
+    add("--program", type=Path, default=binary, metavar="FILE", help="the binary to measure (default: $QUORATE, or the release build)")
     add("--save", type=Path, metavar="FILE", help="store the raw results as JSON; other sections in FILE stay")
     add("--load", type=Path, metavar="FILE", help="take the results from such a file instead of measuring")
-    add("--rounds", type=int, default=3, help="runs per row (default: 3)")
-    add("--soak-minutes", type=float, metavar="MINUTES", help="length of the soak (default: 60, and 1 with --smoke)")
+    add("--rounds", "--runs", type=int, help="runs per row (default: 3, unless a suite sets its own)")
     add("--smoke", action="store_true", help="short runs that test this script; their figures mean nothing")
     add("--dir", type=Path, help="where servers store their data (default: the temporary directory, or /var/tmp if that is in memory)")
     add = parser.add_argument_group("optional programs").add_argument
@@ -61,15 +74,24 @@ def _parser() -> argparse.ArgumentParser:
         help="default: $QUORATE_REDIS_SERVER, or from the PATH",
     )
     add("--etcd", type=Path, metavar="FILE", help="default: from the PATH")
-    return parser
 
 
 def _arguments() -> argparse.Namespace:
-    parser = _parser()
-    args = parser.parse_args()
+    words = sys.argv[1:]
+    if suite := SUITES.get(words[0]) if words else None:
+        parser = argparse.ArgumentParser(prog=f"measure {words.pop(0)}", description=suite.__doc__)
+        parser.set_defaults(sections=suite.sections, only=None, write=None, soak_minutes=None)
+        suite.add_arguments(parser)
+    else:
+        parser = _page_parser()
+        parser.set_defaults(sections=_selected)
+    _add_common_arguments(parser)
+    end = words.index("--") if suite is compare and "--" in words else len(words)
+    parser.set_defaults(bench_flags=words[end + 1 :])
+    args = parser.parse_intermixed_args(words[:end])
     if args.soak_minutes is None:
         args.soak_minutes = 1 if args.smoke else 60
-    if args.rounds < 1:
+    if args.rounds is not None and args.rounds < 1:
         parser.error("--rounds must be at least 1")
     if not 0.5 <= args.soak_minutes <= 1440:
         parser.error(f"--soak-minutes is {args.soak_minutes:g}, but it must be from 0.5 to 1440")
@@ -116,8 +138,7 @@ def _save(file: Path, results: dict[str, Result]) -> None:
 
 
 def _measured(args: argparse.Namespace, sections: list[Section]) -> Iterator[tuple[Section, Result]]:
-    binary = Path(os.environ.get("QUORATE", ROOT / "target/release/quorate"))
-    quorate = tools.executable(binary, "run `cargo build --release`, or set QUORATE")
+    quorate = tools.executable(Path(shutil.which(args.program) or args.program), "run `cargo build --release`, or set QUORATE")
     named = {"old": args.old_binary, "byzantine": args.byzantine_binary, "redis-server": args.redis_server, "etcd": args.etcd}
     setup = Setup(quorate, tools.find(quorate, named), _data_dir(args.dir), args.smoke, args.soak_minutes)
     for name, tool in tools.TOOLS.items():
@@ -128,7 +149,7 @@ def _measured(args: argparse.Namespace, sections: list[Section]) -> Iterator[tup
     if args.save:
         _save(args.save, {})  # Fail now, not after the first section.
     for section in sections:
-        result = runner.measure(setup, section, args.rounds, build)
+        result = runner.measure(setup, section, args.rounds or section.rounds, build)
         if args.save:
             _save(args.save, {section.name: result})
         yield section, result
@@ -151,8 +172,8 @@ def _loaded(args: argparse.Namespace, sections: list[Section]) -> list[tuple[Sec
     return found
 
 
-def _run(args: argparse.Namespace) -> list[str]:
-    sections = _selected(args)
+def _run(args: argparse.Namespace) -> int:
+    sections = args.sections(args)
     loaded = _loaded(args, sections) if args.load else []
     if args.load:
         sections = [section for section, _ in loaded]
@@ -160,16 +181,19 @@ def _run(args: argparse.Namespace) -> list[str]:
         raise MeasureError("no section is left; check --only, --skip and --load")
     if args.write:
         _check_page(args.write, sections, args.smoke or any(result["is_smoke"] for _, result in loaded))
-    failures = []
+    failures, missed = [], []
     for section, result in loaded or _measured(args, sections):
         text = page.render(section, result)
         print(f"## {section.name}\n\n{text}\n" if len(sections) > 1 else text, end="", flush=True)
         failures += runner.failures(section.name, result)
+        missed += [f"{section.name}: missed: {target}" for target in section.missed(result["runs"])] if section.missed else []
         if args.write:
             page.replace(args.write, section.name, text)
             if section.name == PEERS.name:
                 args.write.with_name("peers.svg").write_text(chart.draw(result), encoding="utf-8")
-    return failures
+    for problem in failures + missed:
+        progress(f"measure: {problem}")
+    return 1 if failures else EXIT_TARGET_MISSED if missed else 0
 
 
 def main() -> int:
@@ -179,9 +203,7 @@ def main() -> int:
         if signal.getsignal(number) != signal.SIG_IGN:
             signal.signal(number, lambda received, _: sys.exit(128 + received))
     try:
-        failures = _run(args)
-    except (MeasureError, OSError) as error:
-        failures = [str(error)]
-    for failure in failures:
-        progress(f"measure: {failure}")
-    return 1 if failures else 0
+        return _run(args)
+    except (MeasureError, LaunchError, OSError) as error:
+        progress(f"measure: {error}")
+        return 1

@@ -7,8 +7,9 @@ from collections.abc import Sequence
 from contextlib import closing
 from typing import Any, NamedTuple
 
+from local_cluster import LOOPBACK
+
 from .model import MeasureError
-from .processes import LOOPBACK
 
 Command = Sequence[str | int | bytes]
 

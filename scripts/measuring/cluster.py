@@ -1,74 +1,34 @@
 """A local cluster, for the cases that need more control than `quorate bench` gives."""
 
-import json
 import ssl
 from contextlib import closing, suppress
-from dataclasses import dataclass
-from pathlib import Path
+from typing import Any
+
+from local_cluster import LocalCluster, Node, Sandbox, wait_for
 
 from .clients import ErrorReply, Resp
-from .model import Report, Setup
-from .processes import LOOPBACK, Child, Sandbox, free_ports, wait_for
-from .tools import output_of
+from .model import Setup
 
 NODES = 5
 
 
-@dataclass(eq=False)
-class Node:
-    id: int
-    port: int
-    admin_port: int
-    dir: Path
-    child: Child
-
-    @property
-    def endpoint(self) -> str:
-        return f"{LOOPBACK}:{self.port}"
-
-
-class Cluster:
+class Cluster(LocalCluster):
     def __init__(self, setup: Setup, box: Sandbox, init_flags: str = "", start_flags: str = "", size: int = NODES) -> None:
-        self.dir = box.dir / "cluster"
-        self._quorate, self._box, self._start_flags = setup.quorate, box, start_flags.split()
-        # One more than the nodes need, for `add`.
-        self._base_port = free_ports(202 + size)
-        flags = f"-o json --nodes {size} --base-port {self._base_port} {init_flags}"
-        layout = json.loads(output_of(setup.quorate, "init", "--dir", self.dir, *flags.split()))
-        self._tls = ssl.create_default_context(cafile=layout["ca_file"]) if layout["ca_file"] else None
-        self.nodes = [self._start(node) for node in layout["nodes"]]
-        for started in self.nodes:
-            started.child.expect("ready")
-        for started in self.nodes:
-            self.await_caught_up(started)
+        super().__init__(setup.quorate, box, size, init_flags, f"--set placement.pin=false {start_flags}")
+        self._tls = ssl.create_default_context(cafile=self.layout["ca_file"]) if self.layout["ca_file"] else None
+        for node in self.nodes:
+            self.await_caught_up(node)
 
-    def _config(self, node_id: int) -> Path:
-        return self.dir / f"node-{node_id}.toml"
-
-    def _start(self, node: Report) -> Node:
-        port, admin_port = (int(node[address].rpartition(":")[2]) for address in ("client", "admin"))
-        return Node(node["id"], port, admin_port, self.dir / f"node-{node['id']}", self._spawn(node["id"]))
-
-    def _spawn(self, node_id: int) -> Child:
-        config = self._config(node_id)
-        command = [self._quorate, "start", "--config", config, "--stop-with-stdin", "--set", "placement.pin=false", *self._start_flags]
-        return self._box.spawn(f"node-{node_id}", command)
+    def ctl(self, *words: object) -> Any:
+        return self.box.run(self.program, "ctl", *words, "--config", self.config(1))
 
     def add(self, role: str) -> Node:
-        flags = f"-o json --id {len(self.nodes) + 1} --base-port {self._base_port}"
-        node = self._start(json.loads(output_of(self._quorate, "init", "--join", self._config(1), "--dir", self.dir, *flags.split())))
-        node.child.expect("ready")
-        output_of(self._quorate, "ctl", "members", "add", "--config", self._config(1), "--member", self._config(node.id), "--role", role)
-        self.nodes.append(node)
+        node = self.join()
+        self.ctl("members", "add", "--member", self.config(node.id), "--role", role)
         return node
 
     def voters(self) -> list[int]:
-        members = json.loads(output_of(self._quorate, "ctl", "members", "--config", self._config(1), "-o", "json"))["members"]
-        return [member["id"] for member in members if member["role"] == "voter"]
-
-    def restart(self, node: Node) -> None:
-        node.child = self._spawn(node.id)
-        node.child.expect("ready")
+        return [member["id"] for member in self.ctl("members")["members"] if member["role"] == "voter"]
 
     def connect(self, node: Node, timeout_seconds: float = 10) -> Resp:
         return Resp(node.port, timeout_seconds, self._tls)

@@ -3,10 +3,11 @@
 import time
 from contextlib import closing
 
+from local_cluster import Child, sandbox
+
 from . import bench
 from .cluster import Cluster
 from .model import MeasureError, Report, Setup
-from .processes import Child, sandbox
 from .tools import output_of
 
 QUOTA_PER_S, RATE_PER_S = 20_000, 10_000

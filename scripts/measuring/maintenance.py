@@ -5,11 +5,12 @@ import time
 from collections.abc import Iterable
 from contextlib import closing
 
+from local_cluster import Node, sandbox, wait_for
+
 from . import bench
 from .clients import Resp, metrics
-from .cluster import Cluster, Node
+from .cluster import Cluster
 from .model import Report, Setup
-from .processes import sandbox, wait_for
 
 KEYS = 100_000
 # Nodes publish their metrics once a second.

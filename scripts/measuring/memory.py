@@ -4,12 +4,13 @@ import statistics
 import time
 from contextlib import closing
 
+from local_cluster import LOOPBACK, Child, Sandbox, sandbox
+
 from . import bench
 from .clients import Resp
 from .cluster import Cluster
 from .model import MeasureError, Report, Setup
 from .peers import Redis
-from .processes import LOOPBACK, Child, Sandbox, sandbox
 
 VALUE_BYTES = 16
 FEW_KEYS = 1000

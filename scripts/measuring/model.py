@@ -46,13 +46,19 @@ class Case:
 
 @dataclass(frozen=True)
 class Section:
-    """Cases that run in turns, and fill one pair of markers in the page."""
+    """Cases that run in turns, and give one table."""
 
     name: str
     cases: list[Case]
     render: Callable[[list[Case], Runs], str]
     # Flags of each case that does not set them itself.
     defaults: str = ""
+    # Unless --rounds is given.
+    rounds: int = 3
+    # How many cases run at the same time.
+    jobs: int = 1
+    # Returns the performance targets that the runs have missed.
+    missed: Callable[[Runs], list[str]] | None = None
 
 
 def progress(text: str) -> None:

@@ -3,15 +3,17 @@
 import functools
 import json
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import NamedTuple
+
+from local_cluster import LOOPBACK, Child, Sandbox, free_ports, sandbox, wait_for
 
 from . import bench
 from .clients import metrics
 from .cluster import NODES
 from .model import ROOT, MeasureError, Report, Setup, progress
-from .processes import LOOPBACK, Child, Sandbox, free_ports, sandbox, wait_for
 from .tools import output_of
 
 SOURCES, BUILT = ROOT / "benches/peers", ROOT / "target/peers"
@@ -125,7 +127,9 @@ def aeron(setup: Setup, idle_strategy: str) -> Report:
         return _driven(setup, client, [*nodes, client], is_jvm=True) | {"version": AERON_VERSION}
 
 
-def etcd(setup: Setup, _flags: str) -> Report:
+@contextmanager
+def _etcd(setup: Setup) -> Iterator[Callable[[str], Report]]:
+    """Starts a cluster, and yields a function that loads its leader."""
     base = free_ports(2 * NODES)
     ports = range(base, base + NODES)
     members = ",".join(f"n{port}=http://{LOOPBACK}:{port + NODES}" for port in ports)
@@ -148,6 +152,16 @@ def etcd(setup: Setup, _flags: str) -> Report:
         def run(load: str) -> Report:
             return bench.against(setup, box, f"etcd://{LOOPBACK}:{wait_for('a leader of etcd', find_leader)}", nodes, load)
 
+        yield run
+
+
+def etcd_with_flags(setup: Setup, flags: str) -> Report:
+    with _etcd(setup) as run:
+        return run(flags)
+
+
+def etcd(setup: Setup, _flags: str) -> Report:
+    with _etcd(setup) as run:
         return _benched(setup, run) | {"version": _version(setup.tools["etcd"])}
 
 

@@ -1,8 +1,11 @@
 """Measures one section, and records where and on what."""
 
 import time
+from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime
 from typing import TypedDict
+
+from local_cluster import LaunchError
 
 from . import bench
 from .model import ROOT, Case, MeasureError, Report, Runs, Section, Setup, progress
@@ -51,7 +54,7 @@ def _run(setup: Setup, section: Section, case: Case, earlier: Runs) -> Report:
         if setup.is_smoke and section.defaults:
             flags = bench.shortened(flags)
         return (case.run or bench.local)(setup, flags) | {"flags": flags}
-    except (MeasureError, OSError) as error:
+    except (MeasureError, LaunchError, OSError) as error:
         progress(f"{section.name}: {case.name} failed: {error}")
         return {"failure": str(error)}
 
@@ -62,11 +65,16 @@ def measure(setup: Setup, section: Section, rounds: int, build: str) -> Result:
     host = bench.local(setup, "--nodes 1 -c 1 -P 1 --warm-up 0 -t 500ms")["host"]
     rounds = 1 if all(case.once for case in section.cases) else rounds
     runs: Runs = {}
-    for done in range(rounds):
-        for case in section.cases:
-            if not (done and case.once):
-                progress(f"{section.name}, round {done + 1} of {rounds}: {case.name}")
-                report = _run(setup, section, case, runs)
+
+    def run(case: Case) -> Report:
+        progress(f"{section.name}, round {len(runs.get(case.name, [])) + 1} of {rounds}: {case.name}")
+        return _run(setup, section, case, runs)
+
+    with ThreadPoolExecutor(section.jobs) as pool:
+        for done in range(rounds):
+            cases = [case for case in section.cases if not (done and case.once)]
+            # Only the main thread is interrupted by a signal.
+            for case, report in zip(cases, pool.map(run, cases) if section.jobs > 1 else map(run, cases), strict=True):
                 runs.setdefault(case.name, []).append(report)
     seconds = round(time.monotonic() - began)
     progress(f"{section.name} took {seconds} s")

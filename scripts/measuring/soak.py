@@ -3,6 +3,7 @@
 import functools
 import hashlib
 import itertools
+import os
 import random
 import shutil
 import signal
@@ -13,13 +14,15 @@ from collections import Counter
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager, suppress
+from pathlib import Path
+
+from local_cluster import Child, Node, Sandbox, sandbox, wait_for
 
 from . import bench
 from .clients import Resp, metrics
-from .cluster import Cluster, Node
+from .cluster import Cluster
 from .ledger import EXPIRING_PREFIX, EXPIRY_MS, Ledger
 from .model import ROOT, MeasureError, Report, Setup, progress
-from .processes import Child, Sandbox, directory_bytes, sandbox, wait_for
 
 LOGS = ROOT / "target/soak"
 LOAD = "--rate 40000 --reads 50"
@@ -54,6 +57,16 @@ def keeps_growing(medians: list[float]) -> bool:
     """One rise is no trend, because the log grows by whole segments to a new peak. It counts only if it doubles the size."""
     rises = [later - earlier > max(RISE_SHARE * earlier, RISE_BYTES) for earlier, later in itertools.pairwise(medians)]
     return all(rises) or (any(rises) and medians[-1] > 2 * medians[0])
+
+
+def directory_bytes(directory: Path) -> int:
+    """Allocated bytes. A running node may delete a file at any time."""
+    total = 0
+    for parent, _, names in os.walk(directory):
+        for name in names:
+            with suppress(FileNotFoundError):
+                total += Path(parent, name).stat().st_blocks * 512
+    return total
 
 
 def state_of(client: Resp) -> tuple[str, int]:

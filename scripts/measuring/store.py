@@ -8,11 +8,12 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 
+from local_cluster import LOOPBACK, Child, sandbox
+
 from .clients import Command, Resp
 from .cluster import Cluster
 from .model import Report, Setup
 from .peers import Redis
-from .processes import LOOPBACK, Child, sandbox
 from .tools import output_of
 
 TIMEOUT_SECONDS = 120

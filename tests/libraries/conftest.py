@@ -1,15 +1,14 @@
 """A cluster of three nodes for each test. QUORATE names the binary, and QUORATE_PROTOCOL another protocol than Raft."""
 
+import contextlib
+import functools
 import json
 import os
-import random
-import socket
-import subprocess
-import time
 import urllib.request
 
 import pytest
 import redis
+from local_cluster import LocalCluster, sandbox, wait_for
 
 # No library may report to its maker or fetch anything.
 os.environ.update(
@@ -22,71 +21,36 @@ os.environ.update(
 
 BINARY = os.environ.get("QUORATE", "quorate")
 PROTOCOL = os.environ.get("QUORATE_PROTOCOL", "raft")
-NODES = range(1, 5 if PROTOCOL in ("pbft", "honeybadger") else 4)
+SIZE = 4 if PROTOCOL in ("pbft", "honeybadger") else 3
 
 
-def wait_for(attempt):
-    """The first true result of `attempt`."""
-    deadline = time.monotonic() + 60
-    while True:
-        try:
-            if result := attempt():
-                return result
-            error = None
-        except (OSError, redis.RedisError) as failure:
-            error = failure
-        if deadline < time.monotonic():
-            raise TimeoutError(attempt) from error
-        time.sleep(0.02)
+def runs_scripts(node):
+    with contextlib.suppress(redis.RedisError), redis.Redis("127.0.0.1", node.port) as client:
+        return client.eval("return 1", 0)
 
 
-def is_free(port):
-    with socket.socket() as probe:
-        try:
-            probe.bind(("127.0.0.1", port))
-        except OSError:
-            return False
-        return True
-
-
-class Cluster:
+class Cluster(LocalCluster):
     """`url` names a follower, which survives `kill_leader`."""
 
-    def __init__(self, directory):
-        bases = random.sample(range(10_000, 20_000, 300), 30)
-        self.base = next(b for b in bases if all(is_free(b + at + node) for at in (0, 100, 200) for node in NODES))
-        flags = ["--nodes", str(len(NODES)), "--protocol", PROTOCOL, "--base-port", str(self.base)]
-        subprocess.run([BINARY, "init", *flags, "--segment-bytes", "4MiB", "--dir", directory], check=True)
-        self.nodes = {
-            node: subprocess.Popen([BINARY, "start", "--config", directory / f"node-{node}.toml"]) for node in NODES
-        }
+    def __init__(self, box):
+        super().__init__(BINARY, box, SIZE, f"--protocol {PROTOCOL} --segment-bytes 4MiB")
+        for node in self.nodes:
+            wait_for(f"node {node.id} to run scripts", functools.partial(runs_scripts, node))
+        self.follower = next(node for node in self.nodes if node.id != self.leader_id(node))
+        self.port, self.url = self.follower.port, f"redis://{self.follower.endpoint}"
 
-    def connect(self):
-        for node in NODES:
-            with redis.Redis("127.0.0.1", self.base + node) as client:
-                wait_for(lambda: client.eval("return 1", 0))
-        self.node = next(node for node in NODES if node != self.leader(1))
-        self.port = self.base + self.node
-        self.url = f"redis://127.0.0.1:{self.port}"
-
-    def leader(self, observer):
-        """Without a leader, any other node will do."""
-        with urllib.request.urlopen(f"http://127.0.0.1:{self.base + 200 + observer}/statusz") as status:
-            return json.load(status)["leader"] or observer % len(NODES) + 1
+    def leader_id(self, observer):
+        with urllib.request.urlopen(f"http://127.0.0.1:{observer.admin_port}/statusz") as status:
+            return json.load(status)["leader"]
 
     def kill_leader(self):
         """Does not wait for an election: the library's next command meets a cluster without a leader."""
-        leader = self.leader(self.node)
-        self.nodes[leader if leader != self.node else self.node % len(NODES) + 1].kill()
+        others = {node.id: node for node in self.nodes if node is not self.follower}
+        # If none of them leads, any will do.
+        others.get(self.leader_id(self.follower), others[min(others)]).child.process.kill()
 
 
 @pytest.fixture
 def cluster(tmp_path):
-    cluster = Cluster(tmp_path)
-    try:
-        cluster.connect()
-        yield cluster
-    finally:
-        for process in cluster.nodes.values():
-            process.kill()
-            process.wait()
+    with sandbox(tmp_path) as box:
+        yield Cluster(box)

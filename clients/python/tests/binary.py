@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from support import free_ports
+from local_cluster import LocalCluster, sandbox
 
 from quorate.redis import Redis
 
@@ -17,21 +17,12 @@ needs_binary = pytest.mark.skipif(not BINARY, reason="set QUORATE to the path of
 
 
 @contextlib.contextmanager
-def processes(directory: Path, *flags: str, size: int = 3) -> Iterator[dict[str, "subprocess.Popen[bytes]"]]:
+def processes(directory: Path, *flags: str, size: int = 3) -> Iterator[dict[str, "subprocess.Popen[str]"]]:
     """Running nodes by their client addresses."""
-    base = free_ports(offsets=(0, 100, 200))
-    init = ["init", "--nodes", str(size), "--base-port", str(base), "--segment-bytes", "4MiB", "--dir", str(directory)]
-    subprocess.run([BINARY, *init, *flags], check=True, capture_output=True)
-    nodes = {}
-    try:
-        for number, config in enumerate(sorted(directory.glob("node*.toml")), 1):
-            command = [BINARY, "start", "--config", str(config)]
-            nodes[f"127.0.0.1:{base + number}"] = subprocess.Popen(command, stdout=subprocess.DEVNULL)
+    with sandbox(directory) as box:
+        cluster = LocalCluster(BINARY, box, size, " ".join(["--segment-bytes 4MiB", *flags]))
+        nodes = {node.endpoint: node.child.process for node in cluster.nodes}
         for node in nodes:
             with Redis(nodes=[node], retry_timeout=60) as client:
                 client.dbsize()
         yield nodes
-    finally:
-        for process in nodes.values():
-            process.kill()
-            process.wait()

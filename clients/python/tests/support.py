@@ -3,12 +3,12 @@
 import asyncio
 import contextlib
 import itertools
-import os
-import socket
 import time
 from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Any, TypeVar
+
+from local_cluster import free_ports
 
 from quorate import (
     ConsensusConfig,
@@ -28,22 +28,6 @@ T = TypeVar("T")
 TIMES: dict[str, Any] = {"election_timeout_ms": (800, 1600), "request_timeout_ms": 10_000}
 NEVER = (60_000, 120_000)
 WAIT_SECONDS = 60
-
-# Below the ephemeral range, so that no outgoing connection takes the port of a stopped node.
-_blocks = itertools.cycle(range(28_000, 28_790, 10))
-for _ in range(os.getpid() % 100):
-    next(_blocks)
-
-
-def free_ports(offsets: Iterable[int] = (0,)) -> int:
-    """A port such that ten ports are free from each offset on."""
-    distances = [offset + number for offset in offsets for number in range(10)]
-    for base in itertools.islice(_blocks, 100):
-        with contextlib.suppress(OSError), contextlib.ExitStack() as stack:
-            for distance in distances:
-                stack.enter_context(socket.create_server(("127.0.0.1", base + distance)))
-            return base
-    raise OSError("no free ports")
 
 
 async def until(condition: Callable[[], T | None], what: str) -> T:

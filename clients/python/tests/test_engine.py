@@ -8,7 +8,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from support import NEVER, Cluster, Journal, free_ports, id_of, until
+from local_cluster import free_ports
+from support import NEVER, Cluster, Journal, id_of, until
 
 import quorate
 from quorate import ConsensusConfig, ConsensusEngine, ConsensusProtocol, Context, LogEntry, NodeState, _native

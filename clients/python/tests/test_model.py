@@ -13,7 +13,7 @@ import pytest
 import redis
 import safetensors.numpy
 from binary import BINARY, needs_binary, processes
-from support import free_ports
+from local_cluster import free_ports
 
 import quorate
 from quorate import Model, ModelError
@@ -161,7 +161,7 @@ def test_the_federated_example_resists_the_attack(tmp_path):
     pytest.importorskip("sklearn")
     pytest.importorskip("matplotlib")
     script = Path(__file__).parents[3] / "examples/federated/train.py"
-    flags = ["--quorate", BINARY, "--base-port", str(free_ports((0, 100, 200))), "--rounds", "60"]
+    flags = ["--quorate", BINARY, "--base-port", str(free_ports()), "--rounds", "60"]
     environment = {**os.environ, "OPENBLAS_NUM_THREADS": "1"}
     run = subprocess.run(
         [sys.executable, script, *flags], cwd=tmp_path, env=environment, capture_output=True, text=True, check=False

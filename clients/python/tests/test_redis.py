@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 import redis
 from binary import needs_binary, processes
-from support import free_ports
+from local_cluster import free_ports
 
 from quorate.redis import _TRANSACTION, _UNNAMED, IndeterminateCommandError, Redis
 

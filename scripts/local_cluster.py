@@ -1,5 +1,7 @@
-"""Child processes, their directories and their ports. Only children of this process are ever signalled."""
+"""Starts local clusters and other child processes, for the scripts and the Python tests. It signals only its own children."""
 
+import itertools
+import json
 import os
 import queue
 import random
@@ -10,25 +12,32 @@ import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import dataclass
 from pathlib import Path
-from typing import TypeVar
-
-from .model import MeasureError
+from typing import Any, TypeVar
 
 LOOPBACK = "127.0.0.1"
 T = TypeVar("T")
+# Below the ports of `quorate bench`, and below the ephemeral range, so that no connection takes the port of a stopped node.
+# The offset avoids the ports of the Rust tests, which use the same step.
+PORTS = range(10_020 + os.getpid() % 20, 19_000, 250)
+_port_turns = itertools.count(random.randrange(len(PORTS)))
+
+
+class LaunchError(Exception):
+    """A process failed, or did not get ready. The message is for the user."""
 
 
 class Child:
     """A process whose standard output is read by lines, and whose standard error goes to `log`."""
 
     def __init__(self, command: Sequence[object], log: Path, env: dict[str, str]) -> None:
-        self.name, self.log = log.stem, log
+        self.name, self.log, self.command = log.stem, log, [str(word) for word in command]
         # Variables such as QUORATE_RAFT__HEARTBEAT would change what is measured without a trace in the page.
         inherited = {name: value for name, value in os.environ.items() if not name.startswith(("QUORATE_", "ETCD_"))}
         with log.open("a") as errors:
             self.process = subprocess.Popen(
-                [str(word) for word in command],
+                self.command,
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
                 stderr=errors,
@@ -45,9 +54,9 @@ class Child:
                 self.lines.put(line)
         self.lines.put(None)
 
-    def error(self, what: str) -> MeasureError:
+    def error(self, what: str) -> LaunchError:
         last = " / ".join(self.log.read_text(errors="replace").strip().splitlines()[-3:])
-        return MeasureError(f"{self.name} {what}" + (f": {last}" if last else ""))
+        return LaunchError(f"{self.name} {what}" + (f": {last}" if last else ""))
 
     def _next_line(self, deadline: float, awaited: str) -> str | None:
         try:
@@ -107,10 +116,19 @@ class Sandbox:
         self._stack.callback(child.stop, grace_seconds)
         return child
 
+    def run(self, program: str | Path, subcommand: str, *flags: object) -> Any:
+        """Runs a subcommand of `quorate` to its end, and returns its JSON."""
+        child = self.spawn(subcommand, [program, subcommand, *flags, "-o", "json"], grace_seconds=30)
+        text = child.output(600)
+        child.stop()
+        if child.process.returncode:
+            raise child.error(f"failed with exit code {child.process.returncode} {text}".strip())
+        return json.loads(text)
+
 
 @contextmanager
 def sandbox(parent: Path) -> Iterator[Sandbox]:
-    with tempfile.TemporaryDirectory(prefix="measure-", dir=parent) as directory, ExitStack() as stack:
+    with tempfile.TemporaryDirectory(prefix="quorate-", dir=parent) as directory, ExitStack() as stack:
         yield Sandbox(Path(directory), stack)
     # Freeing the blocks keeps the disk busy, which must not fall into the next run.
     descriptor = os.open(parent, os.O_RDONLY)
@@ -118,17 +136,19 @@ def sandbox(parent: Path) -> Iterator[Sandbox]:
     os.close(descriptor)
 
 
-def free_ports(count: int) -> int:
-    """The first of `count` ports that are free for TCP and UDP. They lie below those of `quorate bench` and the ephemeral range."""
-    for _ in range(50):
-        base = random.randrange(10_000, 19_000)
+def free_ports(count: int = 250) -> int:
+    """The first of `count` ports that are free for TCP and UDP. Calls take turns, because a caller may bind its ports much later."""
+    for _ in PORTS:
+        base = PORTS[next(_port_turns) % len(PORTS)]
         with suppress(OSError):
             for port in range(base, base + count):
                 for kind in (socket.SOCK_STREAM, socket.SOCK_DGRAM):
                     with socket.socket(socket.AF_INET, kind) as probe:
+                        # Like the servers, ignore connections in TIME_WAIT.
+                        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, kind == socket.SOCK_STREAM)
                         probe.bind((LOOPBACK, port))
             return base
-    raise MeasureError(f"found no {count} consecutive free ports from 10000 to 20000; stop the programs that use them")
+    raise LaunchError(f"found no {count} consecutive free ports from 10000 to 20000; stop the programs that use them")
 
 
 def wait_for(what: str, attempt: Callable[[], T | None], seconds: float = 60) -> T:
@@ -139,14 +159,57 @@ def wait_for(what: str, attempt: Callable[[], T | None], seconds: float = 60) ->
             if (result := attempt()) is not None:
                 return result
         time.sleep(0.1)
-    raise MeasureError(f"waited {seconds:g} s in vain for {what}")
+    raise LaunchError(f"waited {seconds:g} s in vain for {what}")
 
 
-def directory_bytes(directory: Path) -> int:
-    """Allocated bytes. A running node may delete a file at any time."""
-    total = 0
-    for parent, _, names in os.walk(directory):
-        for name in names:
-            with suppress(FileNotFoundError):
-                total += Path(parent, name).stat().st_blocks * 512
-    return total
+@dataclass(eq=False)
+class Node:
+    id: int
+    port: int
+    admin_port: int
+    dir: Path
+    child: Child
+
+    @property
+    def endpoint(self) -> str:
+        return f"{LOOPBACK}:{self.port}"
+
+
+class LocalCluster:
+    """Nodes that end with their sandbox. They listen once the constructor returns, but may have no leader yet."""
+
+    def __init__(self, program: str | Path, box: Sandbox, size: int, init_flags: str = "", start_flags: str = "") -> None:
+        self.dir, self.program, self.box = box.dir / "cluster", program, box
+        self._start_flags, self._base_port = start_flags.split(), free_ports()
+        self.layout = self._init("--nodes", size, *init_flags.split())
+        self.before_start()
+        self.nodes = [self._start(node) for node in self.layout["nodes"]]
+        for node in self.nodes:
+            node.child.expect("ready")
+
+    def before_start(self) -> None:
+        """Lets a subclass change the configurations."""
+
+    def config(self, node_id: int) -> Path:
+        return self.dir / f"node-{node_id}.toml"
+
+    def join(self) -> Node:
+        """Starts one more node, which is not a member yet."""
+        self.nodes.append(self._start(self._init("--join", self.config(1), "--id", len(self.nodes) + 1)))
+        self.nodes[-1].child.expect("ready")
+        return self.nodes[-1]
+
+    def restart(self, node: Node) -> None:
+        node.child = self._spawn(node.id)
+        node.child.expect("ready")
+
+    def _init(self, *flags: object) -> Any:
+        return self.box.run(self.program, "init", "--dir", self.dir, "--base-port", self._base_port, *flags)
+
+    def _start(self, node: dict[str, Any]) -> Node:
+        port, admin_port = (int(node[address].rpartition(":")[2]) for address in ("client", "admin"))
+        return Node(node["id"], port, admin_port, self.dir / f"node-{node['id']}", self._spawn(node["id"]))
+
+    def _spawn(self, node_id: int) -> Child:
+        command = [self.program, "start", "--config", self.config(node_id), "--stop-with-stdin", *self._start_flags]
+        return self.box.spawn(f"node-{node_id}", command)

@@ -1,0 +1,252 @@
+"""Compares adaptation with static configurations on frozen workloads, for docs/ADAPTATION.md."""
+
+import argparse
+import json
+import math
+import re
+import tempfile
+import time
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from functools import partial
+from pathlib import Path
+
+from local_cluster import LOOPBACK, LaunchError, sandbox, wait_for
+
+from . import bench
+from .cluster import Cluster
+from .figures import Figure, field, median, rounded
+from .model import Case, MeasureError, Report, Runs, Section, Setup
+from .tables import by_case, own, share
+
+SITES = {1: "Virginia", 2: "Oregon", 3: "London", 4: "Stockholm", 5: "Tokyo"}
+ROUND_TRIP_MS = {
+    (1, 2): 70, (1, 3): 76, (1, 4): 110, (1, 5): 150,
+    (2, 3): 130, (2, 4): 160, (2, 5): 100,
+    (3, 4): 30, (3, 5): 190,
+    (4, 5): 200,
+}  # fmt: skip
+# Five times the longest round trip. Adaptive runs start from the same values.
+ELECTIONS = "--set raft.election_min=1s --set raft.election_max=2s"
+# The default of adapt.cooldown, so that the script's own transfer does not delay the first move.
+REST_S = 5
+# Commands per second. It is low because waiting for a core adds to the latency of all clusters that run together.
+RATE = 15
+FIXED = ("plain", "eager", "patient", "shallow", "small")
+TURN_S = 5.5
+
+
+@dataclass(frozen=True)
+class Segment:
+    """A stretch of constant load: commands per second by sites that share them, and the round trip added to node 1's links."""
+
+    seconds: float
+    load: dict[tuple[int, ...], int]
+    slow_ms: int = 0
+
+
+@dataclass(frozen=True)
+class Wan:
+    """A workload on five sites. With `members`, it makes local reads from a class on those nodes; otherwise it writes."""
+
+    about: str
+    segments: list[Segment]
+    members: tuple[int, ...] = ()
+
+
+def mostly(site: int, seconds: float, rate: int = RATE) -> Segment:
+    """Puts four fifths of the load at one site."""
+    return Segment(seconds, {(site,): rate * 4 // 5, tuple(other for other in SITES if other != site): rate // 5})
+
+
+TUNING = {
+    "step": Wan("80 % of the writes come from Oregon, then from Stockholm.", [mostly(2, 12), mostly(4, 12)]),
+    "ramp": Wan(
+        "The writes shift from Virginia to Tokyo in five steps.",
+        [Segment(6, {(1,): RATE - rate, (5,): rate}) for rate in (1, 4, 7, 11, 14)],
+    ),
+    "daily-curve": Wan(
+        "80 % of the writes come from Tokyo, Stockholm, London, Virginia and Oregon in turn, at a rate that rises and falls.",
+        [mostly(site, 8, rate) for site, rate in ((5, 10), (4, 15), (3, 25), (1, 15), (2, 10))],
+    ),
+}
+TEST = {
+    "moving-clients": Wan(
+        "80 % of the writes come from London, Tokyo and Oregon in turn.", [mostly(3, 14), mostly(5, 17), mostly(2, 14)]
+    ),
+    "slow-replica": Wan(
+        "All sites write equally. Midway, the round trips of Virginia grow by 150 ms.",
+        [Segment(12, {tuple(SITES): RATE}, slow_ms) for slow_ms in (0, 150)],
+    ),
+    "steady-wan": Wan("80 % of the writes come from Virginia throughout.", [mostly(1, 15)]),
+    "far-reads": Wan(
+        "Stockholm (80 %) and Tokyo make local reads from a class that has its members at the other three sites.",
+        [Segment(10, {(4,): RATE * 4 // 5, (5,): RATE // 5})],
+        members=(1, 2, 3),
+    ),
+}
+# The value size of each segment. These belong to the test half.
+ONE_HOST = {"mixed-value-sizes": (64, 4096, 512), "steady-host": (256, 256, 256)}
+HALVES = {"tuning": [*TUNING], "test": [*TEST, "timeouts", *ONE_HOST]}
+WORKLOADS = [name for half in HALVES.values() for name in half]
+
+
+def shapes(slow_ms: int) -> dict[str, str]:
+    """Returns the proxy's setting for each directed link."""
+    return {
+        link: f"latency={(ms + (slow_ms if a == 1 else 0)) // 2}ms"
+        for (a, b), ms in ROUND_TRIP_MS.items()
+        for link in (f"{a}>{b}", f"{b}>{a}")
+    }
+
+
+class WanCluster(Cluster):
+    """One node per site, behind a proxy."""
+
+    def before_start(self) -> None:
+        """Of each pair the node with the higher id dials, so its configuration gets the proxy's address for the other."""
+        peers = {node["id"]: node["peer"] for node in self.layout["nodes"]}
+        self.links = shapes(0)
+        flags = [f"--detour={b},{a}={LOOPBACK}:0,{peers[a]}" for a, b in ROUND_TRIP_MS]
+        flags += [f"--shape={link} {shape}" for link, shape in self.links.items()]
+        proxy = self.box.spawn("proxy", [self.program, "proxy", "run", "--stop-with-stdin", "-o", "json", f"--control={LOOPBACK}:0", *flags])
+        ready = json.loads("{" + proxy.expect("{"))
+        self.control = ready["control"]
+        for detour in ready["detours"]:
+            config = self.config(int(detour["from"]))
+            config.write_text(config.read_text().replace(f'"{peers[int(detour["to"])]}"', f'"{detour["listen"]}"'))
+
+    def slow_down(self, slow_ms: int) -> None:
+        for link, shape in shapes(slow_ms).items() - self.links.items():
+            self.box.run(self.program, "proxy", "set", "--control", self.control, link, shape)
+        self.links = shapes(slow_ms)
+
+    def move_leader(self, group: str, node: int) -> None:
+        def leads() -> bool | None:
+            # Both requests fail during an election.
+            with suppress(LaunchError):
+                if self.ctl("leader", "--group", group)["leader"] == node:
+                    return True
+                self.ctl("leader", "transfer", "--group", group, "--to", node)
+            return None
+
+        wait_for(f"node {node} to lead group {group}", leads)
+
+
+def _combined(parts: list[Report]) -> Report:
+    """The weighted mean of parts: of latencies by their commands, or of rates by their seconds."""
+    weight = sum(part["weight"] for part in parts)
+    value = sum(part["value"] * part["weight"] for part in parts) / weight if weight else math.inf
+    failed = sum(part.get("errors", 0) + part.get("indeterminate", 0) for part in parts)
+    return {"value": value, "weight": weight, "errors": failed, "parts": parts}
+
+
+def _offer(setup: Setup, cluster: WanCluster, segment: Segment, flags: str) -> Report:
+    cluster.slow_down(segment.slow_ms)
+    flags += f" --warm-up 0 -t {1 if setup.is_smoke else segment.seconds}s --in-flight 256 --pipeline 1 --keys 100"
+    generators, parts = {}, []
+    for sites, rate in segment.load.items():
+        results, endpoints = Path(tempfile.mkdtemp(dir=cluster.dir)), ",".join(cluster.nodes[site - 1].endpoint for site in sites)
+        load = f"{flags} --rate {rate} -c {len(sites)} --endpoints {endpoints}"
+        generators[results] = bench.start(cluster.box, setup.quorate, load, "--results", results)
+    for results, generator in generators.items():
+        report = bench.finish(generator, (0, bench.MOST_FAILED))
+        # The JSON report has no mean.
+        found = re.search(r"Mean *= *([\d.]+).*Total count *= *(\d+)", (results / "latency.hgrm").read_text(), re.DOTALL)
+        if not found:
+            raise MeasureError("latency.hgrm has no mean")
+        parts.append(report | {"value": float(found[1]), "weight": int(found[2])})
+    for node in cluster.nodes:
+        node.child.check_alive()
+    return _combined(parts)
+
+
+def cpu_ticks() -> tuple[int, int]:
+    """Returns the host's idle time and its total time."""
+    ticks = [int(field) for field in Path("/proc/stat").read_text().split()[1:9]]
+    return ticks[3] + ticks[4], sum(ticks)
+
+
+def _over_wan(wan: Wan, leader: int, setup: Setup, settings: str) -> Report:
+    with sandbox(setup.data_dir) as box:
+        cluster = WanCluster(setup, box, "--segment-bytes 4MiB", f"{ELECTIONS} {settings}", len(SITES))
+        cluster.move_leader("1", 1 if wan.members else leader)
+        if wan.members:
+            cluster.ctl("groups", "create", "--name=far", "--protocol=raft", "--prefix=key:", "--nodes", ",".join(map(str, wan.members)))
+            cluster.move_leader("far", leader)
+        time.sleep(0 if setup.is_smoke else REST_S)
+        before = cpu_ticks()
+        parts = [_offer(setup, cluster, segment, "--reads 100 --read-mode local" if wan.members else "") for segment in wan.segments]
+        idle, total = (end - start for start, end in zip(before, cpu_ticks(), strict=True))
+        return _combined(parts) | {"host_busy": 1 - idle / total}
+
+
+def _on_one_host(sizes: tuple[int, ...], setup: Setup, settings: str) -> Report:
+    flags = f"--warm-up 0 -t {200 if setup.is_smoke else round(TURN_S * 1000)}ms --keys 10000"
+    with sandbox(setup.data_dir) as box:
+        cluster = Cluster(setup, box, start_flags=settings, size=3)
+        servers = [node.child for node in cluster.nodes]
+        reports = [bench.against(setup, box, cluster.leader().endpoint, servers, f"{flags} -d {size}") for size in sizes]
+        return _combined([report | {"value": report["achieved_per_s"], "weight": TURN_S} for report in reports])
+
+
+def _comparison(name: str, about: str, static: list[Case], adaptive: list[Case], is_latency: bool) -> Section:
+    """The first of `static` is the default. The oracle takes the best static run of each segment."""
+    pick, value = min if is_latency else max, Figure(field("value"), with_range=True)
+    columns = {
+        "Mean latency in ms" if is_latency else "Writes/s": own(value),
+        "Share of the best static": share(value),
+        "By segment, in the first run": lambda reports, _: " / ".join(rounded(part["value"]) for part in reports[0].get("parts", [])),
+        "CPUs busy": own(Figure(field("host_busy", 100), "%")),
+    }
+
+    def render(cases: list[Case], runs: Runs) -> str:
+        if all("parts" in report for case in static for report in runs[case.name]):
+            best = pick(static, key=lambda case: median(runs[case.name], value.metric) or 0)
+            runs = runs | {"oracle": []}
+            for reports in zip(*(runs[case.name] for case in static), strict=True):
+                segments = zip(*(report["parts"] for report in reports), strict=True)
+                runs["oracle"].append(_combined([pick(parts, key=lambda part: part["value"]) for parts in segments]))
+            cases = [replace(case, base=best.name) for case in (*static, Case("oracle", "Oracle"), *adaptive)]
+        return f"{about} The first row is the default.\n\n{by_case('Configuration', columns)(cases, runs)}"
+
+    return Section(name, static + adaptive, render, rounds=1)
+
+
+def _section(name: str, jobs: int) -> Section:
+    if wan := (TUNING | TEST).get(name):
+        static = [Case(SITES[node], f"Leader in {SITES[node]}", run=partial(_over_wan, wan, node)) for node in wan.members or SITES]
+        adaptive = [
+            Case(forecast, f"`adapt=true`, `{forecast}`", f"--set adapt=true --set adapt.forecast={forecast}", run=static[0].run)
+            for forecast in ("average", "trend")
+        ]
+        return replace(_comparison(name, wan.about, static, adaptive, is_latency=True), jobs=jobs)
+    if sizes := ONE_HOST.get(name):
+        settings = [*(f"adapt.batching={rule}" for rule in (*FIXED, "bandit")), "adapt=true"]
+        cases = [Case(setting, f"`{setting}`", f"--set {setting}", run=partial(_on_one_host, sizes)) for setting in settings]
+        about = f"Three nodes in a closed loop, with values of {', '.join(map(str, sizes))} bytes in turn."
+        return _comparison(name, about, cases[: len(FIXED)], cases[len(FIXED) :], is_latency=False)
+    recovery = Figure(field("recovery_ms"), "ms", with_range=True)
+    cases = [Case("fixed", "1 s to 2 s", ELECTIONS), Case("adapted", "Adapted", f"{ELECTIONS} --set adapt.timeouts=true", "fixed")]
+    table = by_case("Election timeout", {"Recovery": own(recovery), "Share": share(recovery)})
+    return Section(name, cases, table, "--nodes 3 --wan continent --rate 500 --warm-up 0 -t 10s --kill-leader-at 6s")
+
+
+def _workloads(text: str) -> list[str]:
+    names = [name.strip().lower().replace(" ", "-") for name in text.split(",")]
+    if unknown := [name for name in names if name not in WORKLOADS]:
+        raise argparse.ArgumentTypeError(f"unknown workload {', '.join(unknown)}; choose from {', '.join(WORKLOADS)}")
+    return names
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    add = parser.add_argument
+    add("--half", choices=HALVES, default="test", help="the workloads for tuning, or those to publish (default)")
+    add("--only", dest="workloads", type=_workloads, metavar="NAME,...", help=f"these workloads, of either half: {', '.join(WORKLOADS)}")
+    add("--jobs", type=int, default=7, help="WAN clusters that run at the same time; busy CPUs inflate all latencies (default: all 7)")
+
+
+def sections(args: argparse.Namespace) -> list[Section]:
+    if args.jobs < 1:
+        raise MeasureError(f"--jobs is {args.jobs}, but it must be at least 1")
+    return [_section(name, args.jobs) for name in args.workloads or HALVES[args.half]]
