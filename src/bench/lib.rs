@@ -19,6 +19,8 @@ pub mod readback;
 
 pub mod attack;
 pub mod interleave;
+#[doc(hidden)]
+pub mod launch;
 pub mod limit;
 pub mod local;
 pub mod place;
@@ -45,7 +47,6 @@ mod faults;
 mod groups;
 mod injector;
 mod ladder;
-mod lines;
 mod merge;
 mod mix;
 mod objective;

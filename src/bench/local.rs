@@ -5,7 +5,7 @@
 
 use super::ask;
 use super::error::LoadError;
-use super::lines::lines_of;
+use super::launch::{self, Process};
 use super::proxy::{Shape, control};
 use super::topology::Topology;
 use super::wan::{self, Site, Wan};
@@ -14,24 +14,19 @@ use quorate_node::admin::Token;
 use quorate_node::admin::client::{Client, PATIENCE};
 use quorate_runtime::config::cores::Cores;
 use quorate_runtime::config::{Layers, ProtocolKind, groups, units};
-use quorate_runtime::io::{clock, process};
+use quorate_runtime::io::clock;
 use serde::Deserialize;
 use std::io::Write;
-use std::net::TcpListener;
-use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::sync::mpsc::Receiver;
+use std::process::Command;
 use std::time::Duration;
 
-/// A node must serve within this time.
-const READY_WITHIN: Duration = Duration::from_secs(30);
+/// A leader of group 1 must be elected within this time, if there are more groups.
+const GROUPS_WITHIN: Duration = Duration::from_secs(30);
 /// A leader must be elected within this time.
 const LEADER_WITHIN: Duration = Duration::from_secs(10);
 /// Between two questions who leads.
 const ASK_EVERY: Duration = Duration::from_millis(20);
-/// Ports that a cluster takes: clients, peers and service planes lie a hundred apart.
-const PORTS: u16 = 300;
 /// Ranges of ports that are tried.
 const PORT_TRIES: usize = 50;
 
@@ -84,15 +79,11 @@ pub struct NativeClient {
 }
 
 struct Node {
-    child: Child,
+    child: Process,
     endpoint: String,
     /// The address of the node's admin endpoint.
     admin: String,
-    output: Receiver<String>,
     log: PathBuf,
-    /// Starts the node again.
-    command: Command,
-    is_ready: bool,
 }
 
 /// What `init -o json` says.
@@ -154,7 +145,7 @@ impl Cluster {
         cluster.wait_leader(if topology.busy() + topology.idle() == 1 {
             LEADER_WITHIN
         } else {
-            READY_WITHIN
+            GROUPS_WITHIN
         })?;
         Ok(cluster)
     }
@@ -186,17 +177,7 @@ impl Cluster {
 
     /// Starts a killed node again, without waiting until it serves.
     pub(super) fn restart(&mut self, index: usize) -> Result<(), LoadError> {
-        let (node, program) = (&mut self.nodes[index], &self.options.program);
-        // A dying process still holds the data directory's lock. It is reaped only once it is replaced, because its id is signalled when
-        // the cluster ends.
-        let limit = clock::monotonic().after(READY_WITHIN);
-        while super::machine::resident_bytes(node.child.id()).is_some() && clock::monotonic() < limit {
-            std::thread::sleep(ASK_EVERY);
-        }
-        let child = node.command.spawn().map_err(|source| LoadError::file(program, "run it", source))?;
-        let _ = std::mem::replace(&mut node.child, child).wait();
-        (node.output, node.is_ready) = (lines_of(&mut node.child), false);
-        Ok(())
+        self.nodes[index].child.restart()
     }
 
     /// Waits until a node serves, if it was restarted.
@@ -253,48 +234,18 @@ impl Cluster {
 }
 
 impl Drop for Cluster {
-    /// Asks all to end before it waits for any.
     fn drop(&mut self) {
-        for node in &mut self.nodes {
-            drop(node.child.stdin.take());
-            process::terminate(node.child.id());
-            // It may be a silent node.
-            process::resume(node.child.id());
-        }
-        for node in &mut self.nodes {
-            let limit = clock::monotonic().after(READY_WITHIN);
-            while matches!(node.child.try_wait(), Ok(None)) {
-                if limit <= clock::monotonic() {
-                    // It was asked and had its time. What happens to it now changes no result.
-                    let _ = node.child.kill();
-                }
-                std::thread::sleep(ASK_EVERY);
-            }
-        }
+        Process::stop_all(self.nodes.drain(..).map(|node| node.child).collect());
     }
 }
 
 impl Node {
     fn wait_ready(&mut self) -> Result<(), LoadError> {
-        while !self.is_ready {
-            let what = match self.output.recv_timeout(READY_WITHIN) {
-                Ok(line) => {
-                    self.is_ready = line.contains("ready");
-                    continue;
-                }
-                Err(std::sync::mpsc::RecvTimeoutError::Timeout) => {
-                    format!("{} was not ready within {READY_WITHIN:?}", self.endpoint)
-                }
-                Err(std::sync::mpsc::RecvTimeoutError::Disconnected) => {
-                    format!("{} exited before it was ready", self.endpoint)
-                }
-            };
-            let log = std::fs::read_to_string(&self.log).unwrap_or_default();
-            let last: Vec<&str> = log.lines().rev().take(3).collect();
-            let cure = format!("its last output: {}", last.into_iter().rev().collect::<Vec<_>>().join(" | "));
-            return Err(LoadError::Child { what, cure });
-        }
-        Ok(())
+        let Err(why) = self.child.wait_ready() else { return Ok(()) };
+        let log = std::fs::read_to_string(&self.log).unwrap_or_default();
+        let lines: Vec<&str> = log.lines().collect();
+        let cure = format!("its last output: {}", lines[lines.len().saturating_sub(3)..].join(" | "));
+        Err(LoadError::Child { what: format!("{} {why}", self.endpoint), cure })
     }
 }
 
@@ -329,31 +280,25 @@ pub(super) fn collect_from(set: &[String]) -> usize {
 }
 
 fn init(options: &ClusterOptions, topology: Topology) -> Result<Layout, LoadError> {
-    let mut command = Command::new(&options.program);
-    command.args(["init", "-o", "json", "--segment-bytes", "4MiB"]);
-    command.arg("--dir").arg(options.dir.join("cluster"));
-    command.arg("--nodes").arg((options.nodes / topology.region_count()).to_string());
-    command.arg("--base-port").arg(free_ports(options.nodes)?.to_string());
-    command.args(topology.init_flags());
+    let of_topology = topology.init_flags();
+    let mut flags: Vec<&str> = of_topology.iter().map(String::as_str).collect();
     let protocol = protocol(&options.set);
     // Only `init` deals threshold keys. The other protocols are a setting of `start`, which also allows fewer than four PBFT nodes.
     if protocol.capabilities().is_asynchronous() {
-        command.args(["--protocol", protocol.name()]);
+        flags.extend(["--protocol", protocol.name()]);
     } else if options.native {
-        command.args(["--protocol", "pbft"]);
+        flags.extend(["--protocol", "pbft"]);
     }
     if setting(&options.set, "cluster.post_quantum").is_some_and(|value| value == "true") {
-        command.arg("--post-quantum");
+        flags.push("--post-quantum");
     }
     if options.native {
-        command.args(["--clients", "1"]);
+        flags.extend(["--clients", "1"]);
     }
-    let output = command.output().map_err(|source| LoadError::file(&options.program, "run it", source))?;
-    let cure = String::from_utf8_lossy(&output.stderr).trim().to_string();
-    if !output.status.success() {
-        return Err(LoadError::Child { what: format!("`init` failed with {}", output.status), cure });
-    }
-    serde_json::from_slice(&output.stdout)
+    let (dir, nodes) = (options.dir.join("cluster"), options.nodes / topology.region_count());
+    let json = launch::init(Command::new(&options.program), &dir, nodes, free_ports(options.nodes)?, &flags)?;
+    let cure = "pass a build of Quorate as --program".to_string();
+    serde_json::from_slice(&json)
         .map_err(|error| LoadError::Child { what: format!("`init` printed no layout ({error})"), cure })
 }
 
@@ -374,9 +319,7 @@ fn free_ports(nodes: usize) -> Result<u16, LoadError> {
     let mut random = Prng::from_seed(u64::from(std::process::id()) ^ clock::monotonic().0);
     for _ in 0..PORT_TRIES {
         let base = 20_000 + random.below(10_000) as u16;
-        let of_each = |offset: u16| (1..=nodes as u16).map(move |node| base + offset + node);
-        let all = (0..PORTS).step_by(100).flat_map(of_each);
-        if all.map(|port| TcpListener::bind(("127.0.0.1", port))).all(|bound| bound.is_ok()) {
+        if launch::are_ports_free(base, nodes as u16) {
             return Ok(base);
         }
     }
@@ -392,9 +335,8 @@ fn spawn(
 ) -> Result<Node, LoadError> {
     let path = options.dir.join(format!("node-{}.log", index + 1));
     let log = std::fs::File::create(&path).map_err(|source| LoadError::file(&path, "create it", source))?;
-    let mut command = Command::new(&options.program);
-    command.arg("start").arg("--config").arg(&node.config).arg("--stop-with-stdin");
-    command.args(["--durability", &options.durability]);
+    let mut command = launch::node_command(&options.program, &node.config);
+    command.stderr(log).args(["--durability", &options.durability]);
     if options.spin {
         command.arg("--spin");
     }
@@ -419,12 +361,8 @@ fn spawn(
             &options.variant.to_string(),
         ]);
     }
-    // A group of its own: Ctrl-C in the terminal ends us, and our end ends it.
-    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(log).process_group(0);
-    let mut child = command.spawn().map_err(|source| LoadError::file(&options.program, "run it", source))?;
-    let output = lines_of(&mut child);
     let (endpoint, admin) = (node.client.clone(), node.admin.clone());
-    Ok(Node { child, endpoint, admin, output, log: path, command, is_ready: false })
+    Ok(Node { child: Process::spawn(command)?, endpoint, admin, log: path })
 }
 
 /// The native client, with a socket beside the nodes' files.

@@ -3,16 +3,13 @@
 //! Of each pair the node with the higher id dials, so only its configuration names the proxy's port instead of the other's.
 
 use super::error::LoadError;
-use super::lines::lines_of;
+use super::launch::Process;
 use super::proxy::Shape;
 use quorate_runtime::config::units;
 use serde::Deserialize;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Duration;
-
-/// The proxy must listen within this time.
-const READY_WITHIN: Duration = Duration::from_secs(10);
 
 /// The default of `raft.election_min`: enough for all that is near.
 const ELECTION_MIN: Duration = Duration::from_millis(150);
@@ -29,7 +26,7 @@ pub struct Site {
 
 /// A running proxy between all nodes of a cluster. It ends with its owner.
 pub struct Wan {
-    child: Child,
+    child: Process,
     control: String,
 }
 
@@ -68,18 +65,12 @@ impl Wan {
                 command.arg("--detour").arg(format!("{},{}=127.0.0.1:0,{}", from.id, to.id, to.peer));
             }
         }
-        command.stdin(Stdio::piped()).stdout(Stdio::piped());
-        let mut child = command.spawn().map_err(|source| LoadError::file(program, "run it", source))?;
-        let output = lines_of(&mut child);
-        // From here on the child ends with this value, whatever fails.
-        let mut wan = Wan { child, control: String::new() };
+        command.stdin(Stdio::piped());
+        let mut child = Process::spawn(command)?;
         let failed = |what: String| LoadError::Child { what, cure: "see its error above".to_string() };
-        let line = output
-            .recv_timeout(READY_WITHIN)
-            .map_err(|error| failed(format!("the proxy did not start within {READY_WITHIN:?} ({error})")))?;
-        let ready: Ready = serde_json::from_str(&line)
+        let line = child.wait_ready().map_err(|why| failed(format!("the proxy {why}")))?;
+        let ready: Ready = serde_json::from_str(line)
             .map_err(|error| failed(format!("unexpected output from the proxy: {line:?} ({error})")))?;
-        wan.control = ready.control;
         for site in sites {
             let via = |to: u8| {
                 let names = (site.id.to_string(), to.to_string());
@@ -90,7 +81,7 @@ impl Wan {
             };
             redirect(&site.config, via)?;
         }
-        Ok(wan)
+        Ok(Wan { child, control: ready.control })
     }
 
     /// Returns the address of the proxy's control port.
@@ -101,14 +92,6 @@ impl Wan {
     /// The proxy's process.
     pub fn process(&self) -> u32 {
         self.child.id()
-    }
-}
-
-impl Drop for Wan {
-    fn drop(&mut self) {
-        // It holds nothing that must be saved.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 

@@ -1,24 +1,17 @@
-//! A cluster of child processes, as `demo` runs it: their lines go where ours go. (A bench's own lies in `load::local`: its nodes write
-//! to files, are placed, and must have a leader before the load begins.)
-//!
-//! A child ends in order when its standard input closes, so no child outlives its parent, however the parent ends.
+//! The node processes of `demo`, by node id. They log to our standard error, and stop when we end.
 
 use super::exit::{Exit, Failure};
 use super::init::{Layout, NodeLayout};
+use quorate_bench::launch::{self, NotReady, Process};
 use quorate_core::base::NodeId;
-use quorate_runtime::io::process;
-use std::io::{BufRead, BufReader};
-use std::os::unix::process::CommandExt;
+use quorate_runtime::io::{clock, process};
 use std::path::{Path, PathBuf};
-use std::process::{Child, ChildStdout, Command, ExitStatus, Stdio};
-use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
-use std::thread;
+use std::process::ExitStatus;
 use std::time::Duration;
 
-/// How long a node may take until it is ready.
-const READY_WITHIN: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// What a child said or did.
+/// What a child said or did. Unused, but part of the released API.
 #[derive(Debug)]
 pub enum Event {
     /// It has printed its one line: it serves.
@@ -29,40 +22,37 @@ pub enum Event {
 
 /// The node processes that this command started.
 pub struct Children {
-    nodes: Vec<(NodeId, Child)>,
-    events: Receiver<Event>,
-    /// For restarts.
-    command: (PathBuf, Vec<String>, Sender<Event>),
-    /// The nodes that `kill` has ended, until their output has closed.
-    killed: Vec<NodeId>,
+    nodes: Vec<(NodeId, Process)>,
+    program: PathBuf,
+    flags: Vec<String>,
 }
 
 impl Children {
     /// Starts all nodes of `layout` from `program` with `flags`, and waits until all are ready.
     pub fn start(program: &Path, layout: &Layout, flags: &[String]) -> Result<Children, Failure> {
-        let (tell, events) = channel();
-        let command = (program.to_owned(), flags.to_vec(), tell);
-        let mut children = Children { nodes: Vec::new(), events, command, killed: Vec::new() };
+        let mut children = Children { nodes: Vec::new(), program: program.into(), flags: flags.into() };
         layout.nodes.iter().try_for_each(|node| children.start_node(node))?;
-        children.wait_ready()?;
+        for (id, child) in &mut children.nodes {
+            if let Err(why) = child.wait_ready() {
+                let exit = if why == NotReady::Exited { Exit::Io } else { Exit::Unhealthy };
+                return Err(Failure::new(exit, format!("node {id} {why}; see its log lines above")));
+            }
+        }
         Ok(children)
     }
 
     /// Starts a node that does not run, and does not wait for it.
     pub(crate) fn start_node(&mut self, node: &NodeLayout) -> Result<(), Failure> {
-        let (program, flags, sender) = &self.command;
-        let (child, stdout) = spawn(program, node, flags)?;
+        let mut command = launch::node_command(&self.program, &node.config);
+        command.args(&self.flags);
+        let child = Process::spawn(command).map_err(|error| Failure::new(Exit::Io, error.to_string()))?;
         self.nodes.push((node.id, child));
-        listen(node.id, stdout, sender.clone());
         Ok(())
     }
 
     /// Ends a node with SIGKILL. `ended` does not report that. Returns false if the node does not run.
     pub(crate) fn kill(&mut self, id: NodeId) -> bool {
-        let Some(index) = self.nodes.iter().position(|(node, _)| *node == id) else { return false };
-        let (_, mut child) = self.nodes.remove(index);
-        self.killed.push(id);
-        child.kill().and_then(|()| child.wait()).is_ok()
+        self.nodes.extract_if(.., |(node, _)| *node == id).next().is_some()
     }
 
     /// Stops a node with SIGSTOP. Returns false if the node does not run.
@@ -77,17 +67,17 @@ impl Children {
 
     /// The next node that has ended by itself, waiting at most `patience`.
     pub fn ended(&mut self, patience: Duration) -> Option<(NodeId, ExitStatus)> {
-        match self.events.recv_timeout(patience) {
-            Ok(Event::Closed(id)) if self.killed.contains(&id) => {
-                self.killed.retain(|node| *node != id);
-                None
+        let deadline = clock::monotonic().after(patience);
+        loop {
+            for index in 0..self.nodes.len() {
+                if let Ok(Some(status)) = self.nodes[index].1.try_wait() {
+                    return Some((self.nodes.remove(index).0, status));
+                }
             }
-            Ok(Event::Closed(id)) => {
-                let place = self.nodes.iter().position(|(node, _)| *node == id)?;
-                let (_, mut child) = self.nodes.remove(place);
-                child.wait().ok().map(|status| (id, status))
+            if deadline <= clock::monotonic() {
+                return None;
             }
-            Ok(Event::Ready(_)) | Err(_) => None,
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 
@@ -103,66 +93,14 @@ impl Children {
     /// Ends all of them in order, one after another, and tells how each ended.
     pub fn stop(mut self) -> Vec<(NodeId, ExitStatus)> {
         self.resume();
-        let end = |(id, mut child): (NodeId, Child)| {
-            drop(child.stdin.take());
-            child.wait().ok().map(|status| (id, status))
-        };
-        std::mem::take(&mut self.nodes).into_iter().filter_map(end).collect()
-    }
-
-    fn wait_ready(&mut self) -> Result<(), Failure> {
-        let mut waiting: Vec<NodeId> = self.nodes.iter().map(|(id, _)| *id).collect();
-        while !waiting.is_empty() {
-            match self.events.recv_timeout(READY_WITHIN) {
-                Ok(Event::Ready(id)) => waiting.retain(|w| *w != id),
-                Ok(Event::Closed(id)) => {
-                    return Err(Failure::new(
-                        Exit::Io,
-                        format!("node {id} exited before it was ready; see its error above"),
-                    ));
-                }
-                Err(RecvTimeoutError::Timeout) | Err(RecvTimeoutError::Disconnected) => {
-                    let ids: Vec<String> = waiting.iter().map(ToString::to_string).collect();
-                    let text = format!(
-                        "node {} was not ready within {READY_WITHIN:?}; see its log lines above",
-                        ids.join(", ")
-                    );
-                    return Err(Failure::new(Exit::Unhealthy, text));
-                }
-            }
-        }
-        Ok(())
+        self.nodes.drain(..).filter_map(|(id, child)| Some((id, child.stop().ok()?))).collect()
     }
 }
 
 impl Drop for Children {
-    /// Closes every standard input first, then waits: they end side by side.
     fn drop(&mut self) {
-        self.resume();
-        self.nodes.iter_mut().for_each(|(_, child)| drop(child.stdin.take()));
-        self.nodes.iter_mut().for_each(|(_, child)| drop(child.wait()));
+        Process::stop_all(self.nodes.drain(..).map(|(_, child)| child).collect());
     }
-}
-
-/// In a process group of its own, so that Ctrl-C in the terminal reaches the parent only.
-fn spawn(program: &Path, node: &NodeLayout, flags: &[String]) -> Result<(Child, ChildStdout), Failure> {
-    let mut command = Command::new(program);
-    command.arg("start").arg("--config").arg(&node.config).arg("--stop-with-stdin").args(flags);
-    command.stdin(Stdio::piped()).stdout(Stdio::piped()).process_group(0);
-    let mut child = command.spawn().map_err(|e| Failure::io(program, "run it", &e))?;
-    let stdout = child.stdout.take().expect("it was asked for");
-    Ok((child, stdout))
-}
-
-/// Turns a child's output into events.
-fn listen(id: NodeId, stdout: ChildStdout, tell: Sender<Event>) {
-    thread::spawn(move || {
-        for _line in BufReader::new(stdout).lines().map_while(Result::ok) {
-            // Nobody listens any more when the cluster is being dropped.
-            let _ = tell.send(Event::Ready(id));
-        }
-        let _ = tell.send(Event::Closed(id));
-    });
 }
 
 #[cfg(test)]
@@ -219,7 +157,7 @@ mod tests {
         let (program, layout) = cluster(&scratch, "echo ready; cat >/dev/null");
         let mut children = Children::start(&program, &layout, &[]).unwrap();
         children.nodes[0].1.kill().unwrap();
-        let (died, status) = children.ended(READY_WITHIN).unwrap();
+        let (died, status) = children.ended(Duration::from_secs(60)).unwrap();
         assert_eq!((died, status.success(), children.len()), (NodeId(1), false, 2));
     }
 }

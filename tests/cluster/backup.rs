@@ -314,8 +314,9 @@ fn a_cluster_is_forced_from_one_raft_survivor_refuses_old_members_and_grows() {
     assert!(before == files(&here.join("old")), "the survivor's files are unchanged");
 
     let mut cluster = serve(cluster, &layout);
-    let old = cluster.command(2).current_dir(here.join("old")).spawn().expect("quorate runs");
-    cluster.nodes.push(Some(old));
+    let mut old = cluster.command(2);
+    old.current_dir(here.join("old"));
+    cluster.nodes.push(Some(quorate_bench::launch::Process::spawn(old).expect("quorate runs")));
     let is_refused =
         || [1, 2].iter().any(|node| cluster.stderr(*node).contains("belongs to cluster")).then_some(());
     await_some(is_refused, || format!("the old node is refused: {}{}", cluster.stderr(1), cluster.stderr(2)));

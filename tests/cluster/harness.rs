@@ -1,11 +1,12 @@
 //! A cluster of real processes on loopback, and a client of few lines that trusts nothing of the crate.
 
 use super::root::Network;
+use quorate_bench::launch::{self, Process};
 use quorate_runtime::tls::{Connector, Trust};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -49,7 +50,7 @@ impl Drop for Turn {
 pub struct Cluster {
     turn: Turn,
     pub dir: PathBuf,
-    pub nodes: Vec<Option<Child>>,
+    pub nodes: Vec<Option<Process>>,
     /// Client addresses, by node (node 1 first).
     pub clients: Vec<String>,
     /// Service plane addresses.
@@ -158,30 +159,15 @@ impl Cluster {
         cluster.programs.fill(Some(program.to_path_buf()));
         cluster
     }
-    fn init_with(mut program: Command, name: &str, count: usize, hosts: &[String], more: &[&str]) -> Cluster {
+    fn init_with(program: Command, name: &str, count: usize, hosts: &[String], more: &[&str]) -> Cluster {
         let turn = Turn::of(count);
         let dir = std::env::temp_dir().join(format!("quorate-test-{}-{name}", std::process::id()));
         let _ = std::fs::remove_dir_all(&dir);
         let base = free_base(count as u16);
         let regions = more.iter().skip_while(|flag| **flag != "--regions").nth(1);
         let regions = regions.map_or(1, |text| text.parse().unwrap_or(text.split(',').count()));
-        let out = program
-            .args([
-                "init",
-                "--nodes",
-                &(count / regions).to_string(),
-                "--base-port",
-                &base.to_string(),
-                "--segment-bytes",
-                "4MiB",
-                "--dir",
-            ])
-            .arg(&dir)
-            .args(hosts.iter().flat_map(|host| ["--hosts", host.as_str()]))
-            .args(more)
-            .output()
-            .expect("quorate runs");
-        assert!(out.status.success(), "init: {}", String::from_utf8_lossy(&out.stderr));
+        let hosts: Vec<&str> = hosts.iter().flat_map(|host| ["--hosts", host.as_str()]).collect();
+        launch::init(program, &dir, count / regions, base, &[&hosts[..], more].concat()).expect("init");
         let mut cluster = Cluster {
             turn,
             dir,
@@ -271,16 +257,14 @@ impl Cluster {
     pub fn start_prepared(&mut self, node: usize, prepare: impl FnOnce(&mut Command)) {
         let mut command = self.command(node);
         prepare(&mut command);
-        let mut child = command.spawn().expect("quorate runs");
-        let stdout = child.stdout.take().expect("piped");
-        let mut line = String::new();
-        BufReader::new(stdout).read_line(&mut line).expect("the node's standard output");
+        let mut child = Process::spawn(command).expect("quorate runs");
+        let line = child.wait_ready().unwrap_or_default();
         assert!(line.contains("ready"), "node {node} said {line:?}, and {}", self.stderr(node));
         self.nodes[node - 1] = Some(child);
     }
     /// Starts a node and waits for nothing.
-    pub fn spawn_node(&self, node: usize) -> Child {
-        self.command(node).spawn().expect("quorate runs")
+    pub fn spawn_node(&self, node: usize) -> Process {
+        Process::spawn(self.command(node)).expect("quorate runs")
     }
     /// What starts a node.
     pub fn command(&self, node: usize) -> Command {
@@ -339,24 +323,17 @@ impl Cluster {
     /// The same with flags of its own.
     pub fn start_client_with(&self, id: u8, flags: &[&str]) -> Outside {
         let address = self.client_address(id);
-        let mut process = self
-            .client_command(id, flags)
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::null())
-            .spawn()
-            .expect("quorate runs");
-        let mut line = String::new();
-        BufReader::new(process.stdout.take().expect("piped")).read_line(&mut line).expect("its output");
+        let mut command = self.client_command(id, flags);
+        command.stdin(Stdio::null()).stderr(Stdio::null());
+        let mut process = Process::spawn(command).expect("quorate runs");
+        let line = process.wait_ready().unwrap_or_default();
         assert!(line.contains("ready"), "client {id} said {line:?}");
-        Outside { process, address }
+        Outside { _process: process, address }
     }
 
     /// `kill -9`.
     pub fn kill(&mut self, node: usize) {
-        let mut child = self.nodes[node - 1].take().expect("it runs");
-        child.kill().expect("it is ours");
-        child.wait().expect("it was killed");
+        drop(self.nodes[node - 1].take().expect("it runs"));
     }
     pub fn signal(&self, node: usize, signal: i32) {
         let child = self.nodes[node - 1].as_ref().expect("it runs");
@@ -366,9 +343,7 @@ impl Cluster {
     }
     /// Asks it to end and waits until it has; the exit code.
     pub fn stop(&mut self, node: usize) -> Option<i32> {
-        self.signal(node, libc::SIGTERM);
-        let mut child = self.nodes[node - 1].take().expect("it runs");
-        child.wait().expect("it ends").code()
+        self.nodes[node - 1].take().expect("it runs").stop().expect("it ends").code()
     }
     pub fn running(&self) -> Vec<usize> {
         (1..=self.nodes.len()).filter(|n| self.nodes[n - 1].is_some()).collect()
@@ -448,7 +423,7 @@ impl Cluster {
 
 /// A native client of a cluster.
 pub struct Outside {
-    process: Child,
+    _process: Process,
     pub address: String,
 }
 
@@ -458,19 +433,9 @@ impl Outside {
     }
 }
 
-impl Drop for Outside {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
-    }
-}
-
 impl Drop for Cluster {
     fn drop(&mut self) {
-        for child in self.nodes.iter_mut().flatten() {
-            let _ = child.kill();
-            let _ = child.wait();
-        }
+        self.nodes.clear();
         if !std::thread::panicking() {
             let _ = std::fs::remove_dir_all(&self.dir);
         }
@@ -505,8 +470,7 @@ pub fn free_base(count: u16) -> u16 {
     let first = (std::process::id() % 88) as u16;
     loop {
         let base = 10_000 + (first + NEXT_BASE.fetch_add(1, Ordering::Relaxed) % 88) % 88 * 250;
-        let taken = |port: u16| std::net::TcpListener::bind(("127.0.0.1", port)).is_err();
-        if ![0, 100, 200].into_iter().flat_map(|lane| (1..=count).map(move |k| base + lane + k)).any(taken) {
+        if launch::are_ports_free(base, count) {
             return base;
         }
     }

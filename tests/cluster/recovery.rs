@@ -2,8 +2,9 @@
 
 use super::harness::{Client, Cluster, Reply, await_some, http_get};
 use super::memory::peak_bytes;
+use quorate_bench::launch::Process;
 use std::path::PathBuf;
-use std::process::{Child, Command};
+use std::process::Command;
 
 const VALUE_BYTES: usize = 32 << 10;
 const WRITES: usize = 5_000;
@@ -144,7 +145,7 @@ fn a_damaged_snapshot_is_refused_with_its_place_and_its_cure_where_nothing_else_
 }
 
 /// Starts the node with a pipe in the place of its snapshot, so that it comes no further than the test lets it.
-fn held_at_its_snapshot(cluster: &Cluster, snapshot: &PathBuf) -> (Child, Vec<u8>, Client) {
+fn held_at_its_snapshot(cluster: &Cluster, snapshot: &PathBuf) -> (Process, Vec<u8>, Client) {
     let bytes = super::snapshots::plain(snapshot);
     std::fs::remove_file(snapshot).expect("it is ours");
     assert!(Command::new("mkfifo").arg(snapshot).status().expect("mkfifo runs").success());

@@ -13,19 +13,16 @@ pub(super) mod pbft;
 mod raft;
 
 use super::error::LoadError;
-use super::lines::lines_of;
+use super::launch::Process;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::time::Duration;
+use std::process::{Command, Stdio};
 
-/// A process must serve within this time.
-const READY_WITHIN: Duration = Duration::from_secs(30);
 /// The hidden subcommand that such a process runs.
 pub const SUBCOMMAND: &str = "limit-node";
 
 /// A running bare machine.
 pub struct Bare {
-    children: Vec<Child>,
+    children: Vec<Process>,
     leader: String,
 }
 
@@ -66,7 +63,7 @@ impl Bare {
 
     /// Returns the process ids.
     pub fn processes(&self) -> Vec<u32> {
-        self.children.iter().map(Child::id).collect()
+        self.children.iter().map(|child| child.id()).collect()
     }
 
     fn spawn(&mut self, options: &BareOptions, index: usize, peers: &[String]) -> Result<String, LoadError> {
@@ -83,11 +80,10 @@ impl Bare {
         if let Some(collect_from) = options.pbft {
             command.arg("--pbft").arg(collect_from.to_string());
         }
-        command.stdin(Stdio::piped()).stdout(Stdio::piped());
-        let child = command.spawn().map_err(|source| LoadError::file(&options.program, "run it", source))?;
+        command.stdin(Stdio::piped());
+        let mut child = Process::spawn(command)?;
+        let line = child.wait_ready().unwrap_or_default().to_string();
         self.children.push(child);
-        let child = self.children.last_mut().expect("just pushed");
-        let line = lines_of(child).recv_timeout(READY_WITHIN).unwrap_or_default();
         match line.strip_prefix("ready ") {
             Some(address) => Ok(address.to_string()),
             None => Err(LoadError::Child {
@@ -101,12 +97,7 @@ impl Bare {
 impl Drop for Bare {
     /// Nothing of it need survive. Who was started last ends first: it would complain about those that it has connected to.
     fn drop(&mut self) {
-        for child in self.children.iter_mut().rev() {
-            // Both fail only when it has ended already.
-            let _ = child.kill();
-            let _ = child.wait();
-        }
-        self.children.clear();
+        self.children.drain(..).rev().for_each(drop);
     }
 }
 
