@@ -1,7 +1,7 @@
 //! [`Cost`]: what a JSON command has done so far. Changing any number here needs a new feature level.
 
-use super::Path;
 use super::parser::Dialect;
+use super::{Json, Path};
 use crate::error::{CommandError, Outcome};
 use crate::work::WORK_MAX;
 
@@ -57,6 +57,10 @@ impl Cost {
         let work = container_work(text).max(text.len() / ARGUMENT_BYTES_PER_WORK);
         self.add(work);
         work
+    }
+    pub fn copy(&mut self, document: &Json) -> Json {
+        self.add(VISIT_WORK * document.item_count());
+        document.clone()
     }
     pub fn add_document(&mut self, text: &[u8]) -> Outcome {
         self.parsed_bytes += text.len();

@@ -82,7 +82,14 @@ impl<'a> Walk<'a, '_> {
             Operand::Nothing => Values::NONE,
             Operand::Literal(value) => Values::One(Cow::Borrowed(value)),
             Operand::Query { is_absolute, segments, .. } => {
-                match &self.segments(segments, if *is_absolute { self.root } else { current })?[..] {
+                let (root, from) = (self.root, if *is_absolute { self.root } else { current });
+                // To a filter within this query, RedisJSON's `$` is the value at which the query began.
+                if self.dialect == Dialect::Redis {
+                    self.root = from;
+                }
+                let nodes = self.segments(segments, from);
+                self.root = root;
+                match &nodes?[..] {
                     [(value, _)] => Values::One(Cow::Borrowed(*value)),
                     nodes => Values::List(nodes.iter().map(|(value, _)| *value).collect()),
                 }

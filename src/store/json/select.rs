@@ -75,6 +75,30 @@ impl Locations {
     }
 }
 
+/// The value of `new` that has the names and indexes which `location` has in `old`.
+pub(super) fn follow<'n>(
+    location: &[u32],
+    mut old: &Json,
+    mut new: &'n mut Json,
+    visits: &mut usize,
+) -> Result<Option<&'n mut Json>, TooCostly> {
+    for at in location.iter().map(|at| *at as usize) {
+        let name = if let Json::Object(members) = old { members.at(at).map(|(name, _)| name) } else { None };
+        count(visits, 1 + name.map_or(0, str::len) / VISIT_BYTES)?;
+        // RedisJSON does not tell the index 0 from the name "0".
+        let position = match (&*new, name) {
+            (Json::Object(members), Some(name)) => members.position(name),
+            (Json::Object(members), None) => members.position(&at.to_string()),
+            (_, Some(name)) => name.parse().ok(),
+            (_, None) => Some(at),
+        };
+        let child = position.and_then(|at| new.descend(&[at.try_into().ok()?]));
+        let Some(children) = old.child(at).zip(child) else { return Ok(None) };
+        (old, new) = children;
+    }
+    Ok(Some(new))
+}
+
 pub(super) fn count(visits: &mut usize, more: usize) -> Result<(), TooCostly> {
     *visits += more;
     if *visits <= VISITS_MAX { Ok(()) } else { Err(TooCostly) }
@@ -157,6 +181,8 @@ impl<'a> Walk<'a, '_> {
             (&Selector::Index(index), Json::Array(_)) if (-len..len).contains(&index) => {
                 (from_start(index), 0, 1)
             }
+            // RedisJSON clamps an index that lies before the first element.
+            (Selector::Index(..0), Json::Array(_)) if self.dialect == Dialect::Redis => (0, 0, len.min(1)),
             // RFC 9535, section 2.3.4.2.2.
             (&Selector::Slice { start, end, step }, Json::Array(_)) if step != 0 => {
                 let (near, far) = if 0 < step { (0, len) } else { (len - 1, -1) };

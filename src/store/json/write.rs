@@ -1,7 +1,7 @@
 //! The commands that change documents. Each edits a parsed copy and then stores its text, so one that fails changes nothing.
 
 use super::path::{Segment, Selector};
-use super::select::{Locations, Selection, count};
+use super::select::{Locations, Selection, count, follow};
 use super::value::{DEPTH_MAX, Style, Text, too_deep};
 use super::{
     Cost, DOCUMENT_BYTES_MAX, Dialect, FIELD, Json, Path, joined, last_path, load, no_key, no_path, stored,
@@ -16,6 +16,7 @@ use crate::resp::batch::Args;
 use crate::state::State;
 use crate::strings::next;
 use indexmap::IndexMap;
+use std::collections::BTreeMap;
 use std::iter::repeat_n;
 
 /// `JSON.MSET` measures a document again once it has added this much text to it.
@@ -128,6 +129,10 @@ struct Rewrite {
     /// The stored text and the arguments.
     input_bytes: usize,
     parsed: Option<Json>,
+    /// The stored document, if the paths are resolved in it instead of in `parsed`.
+    original: Option<Json>,
+    is_changed: bool,
+    has_skipped: bool,
     unmeasured_bytes: usize,
     text: Vec<u8>,
 }
@@ -141,7 +146,7 @@ fn mset(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>, cost: &mut
     let (mut rewrites, mut changes) = (IndexMap::<&[u8], Rewrite>::new(), Vec::new());
     while let (Some(key), Some(path), Some(value)) = (args.next(), args.next(), args.next()) {
         let entry = rewrites.entry(key);
-        changes.push((entry.index(), [key, path, value]));
+        changes.push((entry.index(), changes.len(), [key, path, value]));
         let input_bytes = stored(state, key).ok().flatten().map_or(0, Value::len);
         let rewrite = entry.or_insert(Rewrite { input_bytes, ..Rewrite::default() });
         rewrite.changes_left += 1;
@@ -151,26 +156,73 @@ fn mset(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>, cost: &mut
     let repeated =
         rewrites.values().filter(|rewrite| 1 < rewrite.changes_left).map(|rewrite| rewrite.input_bytes);
     if dialect != Dialect::Level3 || DOCUMENT_BYTES_MAX < repeated.sum() {
-        changes.sort_by_key(|(index, _)| *index);
+        changes.sort_by_key(|(index, ..)| *index);
     }
-    for (index, change) in changes {
-        cost.admit_next()?;
-        rewrites[index].change(state, change, cost)?;
+    let mut applied = vec![false; changes.len()];
+    for of_key in changes.chunk_by(|a, b| a.0 == b.0) {
+        let (index, _, [key, ..]) = of_key[0];
+        if dialect != Dialect::Level3 && 1 < of_key.len() {
+            rewrites[index].keep_original(state, key, of_key.iter().map(|(.., [_, path, _])| *path), cost)?;
+        }
+        for (_, position, change) in of_key {
+            cost.admit_next()?;
+            applied[*position] = rewrites[index].change(state, *change, cost)?;
+        }
     }
-    let texts = rewrites.into_iter().map(|(key, rewrite)| (key, rewrite.text)).collect();
+    let is_complete = rewrites.values().all(|rewrite| !rewrite.has_skipped);
+    let changed = rewrites.into_iter().filter(|(_, rewrite)| rewrite.is_changed);
+    let texts = changed.map(|(key, rewrite)| (key, rewrite.text)).collect();
     let notify = |state: &mut State, key: &[u8]| state.notify(Class::Module, "json.mset", key);
     if dialect == Dialect::Level3 {
         store_all(state, texts, notify)?;
     } else {
         store_all(state, texts, |_, _| ())?;
-        keys.for_each(|key| notify(state, key));
+        keys.zip(applied).filter(|(_, is_applied)| *is_applied).for_each(|(key, _)| notify(state, key));
     }
-    reply.ok();
+    if is_complete {
+        reply.ok();
+    } else {
+        reply.null();
+    }
     Ok(())
 }
 
 impl Rewrite {
-    fn change(&mut self, state: &State, [key, path, value]: [&[u8]; 3], cost: &mut Cost) -> Outcome {
+    /// RedisJSON resolves all paths before the first change. If it would refuse one, each path sees the earlier changes instead.
+    fn keep_original<'a>(
+        &mut self,
+        state: &State,
+        key: &[u8],
+        paths: impl Iterator<Item = &'a [u8]>,
+        cost: &mut Cost,
+    ) -> Outcome {
+        for path in paths {
+            cost.admit_next()?;
+            let path = cost.parse_path(path)?;
+            if path.is_root() {
+                continue;
+            }
+            if self.parsed.is_none() {
+                self.parsed = load(state, key, cost)?;
+            }
+            let Some(root) = &self.parsed else { return Ok(()) };
+            if new_member(&path).is_none()
+                && locate(&path.segments, path.dialect, root, cost)?.iter().next().is_none()
+            {
+                return Ok(());
+            }
+        }
+        self.original = self.parsed.as_ref().map(|root| cost.copy(root));
+        Ok(())
+    }
+
+    /// Returns whether it has put the value anywhere.
+    fn change(
+        &mut self,
+        state: &State,
+        [key, path, value]: [&[u8]; 3],
+        cost: &mut Cost,
+    ) -> Result<bool, CommandError> {
         let path = cost.parse_path(path)?;
         // Without this, the values of many changes could pile up in one document before its size is checked.
         if let Some(document) = &self.parsed
@@ -186,17 +238,67 @@ impl Rewrite {
         if self.parsed.is_none() {
             self.parsed = load_for(state, key, &path, Mode::Always, cost)?;
         }
-        if !put(&mut self.parsed, &path, value, Mode::Always, cost)? {
-            return Err(no_path(&path, ""));
-        }
+        let (set, wanted) =
+            if let (Some(original), Some(root), false) = (&self.original, &mut self.parsed, path.is_root()) {
+                put_resolved(original, root, &path, value, cost)?
+            } else if put(&mut self.parsed, &path, value, Mode::Always, cost)? {
+                (1, 1)
+            } else {
+                return Err(no_path(&path, ""));
+            };
+        self.is_changed |= 0 < set;
+        self.has_skipped |= set < wanted;
         self.unmeasured_bytes += std::mem::take(&mut cost.added_bytes);
         self.changes_left -= 1;
         if let Some(document) = self.parsed.take_if(|_| self.changes_left == 0) {
+            self.original = None;
             self.text = bracketed(&document);
             self.text.shrink_to_fit();
         }
-        Ok(())
+        Ok(0 < set)
     }
+}
+
+/// The path to an object and the name of its member, if the path can add one.
+fn new_member(path: &Path) -> Option<(&[Segment], &str)> {
+    let (last, parents) = path.segments.split_last().filter(|_| path.is_static())?;
+    if let [Selector::Name(name)] = &*last.selectors { Some((parents, name)) } else { None }
+}
+
+/// Sets the places of `root` that the path selects in `original`. Returns how many it has set, and how many it should have.
+fn put_resolved(
+    original: &Json,
+    root: &mut Json,
+    path: &Path,
+    (value, size): (Json, Size),
+    cost: &mut Cost,
+) -> Result<(usize, usize), CommandError> {
+    cost.added_bytes += size.bytes;
+    let mut found = locate(&path.segments, path.dialect, original, cost)?;
+    let member = new_member(path).filter(|_| found.iter().next().is_none());
+    if let Some((parents, _)) = member {
+        found = locate(parents, path.dialect, original, cost)?;
+    }
+    let (locations, mut set) = (outermost(found.iter().collect()), 0);
+    check_copies(&locations, value.depth() + usize::from(member.is_some()), size, cost)?;
+    for (location, value) in locations.iter().zip(repeat_n(value, locations.len())) {
+        match (follow(location, original, root, &mut cost.visits)?, member) {
+            (Some(target), None) => *target = value,
+            (Some(Json::Object(members)), Some((_, name))) if members.position(name).is_none() => {
+                *members.entry(name.into()) = value
+            }
+            _ => continue,
+        }
+        set += 1;
+    }
+    Ok((set, locations.len().max(1)))
+}
+
+/// Sorts the locations, and drops those that lie within another.
+fn outermost(mut locations: Vec<&[u32]>) -> Vec<&[u32]> {
+    locations.sort_unstable();
+    locations.dedup_by(|later, earlier| later.starts_with(earlier));
+    locations
 }
 
 /// Returns whether it has put the value anywhere.
@@ -226,6 +328,17 @@ fn put(
         _ if locations.is_empty() => return add(root, path, value, cost),
         Mode::IfAbsent if is_level_3 || path.is_static() => return Ok(false),
         Mode::IfAbsent => return Err(not_static()),
+        Mode::Merge if !is_level_3 && outermost(locations.clone()).len() < locations.len() => {
+            check_copies(&locations, value.depth(), size, cost)?;
+            // An outer patch comes first, and may move or remove the inner matches.
+            let original = cost.copy(root);
+            for location in locations {
+                if let Some(target) = follow(location, &original, root, &mut cost.visits)? {
+                    // The patches can pass over the same members again and again.
+                    count(&mut cost.visits, target.merge(value.clone()) / 4)?;
+                }
+            }
+        }
         _ => {
             // Descendants come first: once their ancestor has changed, their locations mean something else.
             locations.sort_unstable_by(|a, b| b.cmp(a));
@@ -233,13 +346,7 @@ fn put(
             check_copies(&locations, value.depth(), size, cost)?;
             for (location, value) in locations.iter().zip(repeat_n(value, locations.len())) {
                 match root.descend(location) {
-                    Some(target) if mode == Mode::Merge => {
-                        // The patches of nested matches can pass over the same members again and again.
-                        let passed = target.merge(value);
-                        if !is_level_3 {
-                            count(&mut cost.visits, passed / 4)?;
-                        }
-                    }
+                    Some(target) if mode == Mode::Merge => _ = target.merge(value),
                     Some(target) => *target = value,
                     None => {}
                 }
@@ -318,11 +425,9 @@ fn del(state: &mut State, key: &[u8], path: &Path, cost: &mut Cost) -> Result<us
 }
 
 /// Returns the number of removed values, without those that lie within another.
-fn remove(root: &mut Json, mut locations: Vec<&[u32]>) -> usize {
-    locations.sort_unstable();
-    locations.dedup_by(|later, earlier| later.starts_with(earlier));
-    let mut removals: Vec<(&[u32], u32)> = locations
-        .iter()
+fn remove(root: &mut Json, locations: Vec<&[u32]>) -> usize {
+    let mut removals: Vec<(&[u32], u32)> = outermost(locations)
+        .into_iter()
         .filter_map(|location| location.split_last())
         .map(|(at, parent)| (parent, *at))
         .collect();
@@ -348,12 +453,23 @@ fn numincrby(
     let by = Json::parse(by).ok().filter(|by| by.as_f64().is_some());
     let by = by.ok_or(CommandError::text("ERR the increment is not a JSON number"))?;
     let mut document = load(state, key, cost)?.ok_or_else(no_key)?;
-    let mut sums = Vec::new();
-    for location in locate(&path.segments, path.dialect, &document, cost)?.iter() {
+    let (mut sums, mut integer_arrays) = (Vec::new(), BTreeMap::new());
+    let locations = locate(&path.segments, path.dialect, &document, cost)?;
+    for location in locations.iter() {
+        // RedisJSON takes an integer above `i64::MAX` for a float, except in an array of integers.
+        let is_large =
+            matches!(by, Json::Unsigned(_)) || matches!(document.descend(location), Some(Json::Unsigned(_)));
+        let is_exact = !is_large
+            || path.dialect == Dialect::Level3
+            || location.split_last().is_some_and(|(_, parent)| {
+                *integer_arrays
+                    .entry(parent)
+                    .or_insert_with(|| is_integer_array(document.descend(parent).as_deref()))
+            });
         let target = document.descend(location).filter(|target| target.as_f64().is_some());
         sums.push(match target {
             Some(target) => {
-                *target = sum(target, &by)?;
+                *target = sum(target, &by, is_exact)?;
                 target.clone()
             }
             None => Json::Null,
@@ -386,8 +502,14 @@ pub(crate) fn sums_text(path: &Path, sums: Vec<Json>) -> Result<String, CommandE
     last.map(Json::to_text).ok_or_else(|| no_path(path, " or does not contain a number"))
 }
 
-fn sum(left: &Json, right: &Json) -> Result<Json, CommandError> {
-    if let (Some(left), Some(right)) = (left.as_integer(), right.as_integer()) {
+fn is_integer_array(value: Option<&Json>) -> bool {
+    value
+        .and_then(Json::as_array)
+        .is_some_and(|elements| elements.iter().all(|element| element.as_integer().is_some()))
+}
+
+fn sum(left: &Json, right: &Json, is_exact: bool) -> Result<Json, CommandError> {
+    if is_exact && let (Some(left), Some(right)) = (left.as_integer(), right.as_integer()) {
         return Json::of_integer(left + right).ok_or(CommandError::IncrementOverflow);
     }
     let sum = left.as_f64().zip(right.as_f64()).map(|(left, right)| left + right);
