@@ -129,7 +129,8 @@ fn json_bytes(field: &Field, value: &Json) -> u64 {
 fn vector_bytes(options: &VectorOptions, values_max: usize) -> u64 {
     let vector = NUMBER_BYTES + 4 * options.dimensions.min(values_max) as u64;
     let node = vector + GRAPH_NODE_BYTES + 2 * options.m as u64 * GRAPH_LINK_BYTES;
-    vector + if options.has_graph() { node } else { 0 }
+    let doubles = if options.is_double { 2 * vector } else { 0 };
+    vector + doubles + if options.has_graph() { node } else { 0 }
 }
 
 /// A record, parsed at most once for all indexes.

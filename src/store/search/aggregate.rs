@@ -7,7 +7,7 @@ use super::cost::Meter;
 use super::expression::{Cell, Expression};
 use super::index::Value;
 use super::query::Query;
-use super::request::{Column, Origin, RESULTS_MAX, check_limit, second_sort, without_at};
+use super::request::{Column, Origin, RESULTS_MAX, without_at};
 use super::results::{Context, Found, Loaded, collect_pairs, write_results, write_row};
 use super::schema::Schema;
 use crate::error::Outcome;
@@ -46,6 +46,7 @@ pub(super) enum Reducer {
 }
 
 /// A step as it was sent. Its names can be resolved only after the query, whose parameters may come last.
+#[derive(Clone)]
 pub(super) enum Step<'a> {
     AddScores,
     LoadAll,
@@ -111,23 +112,21 @@ fn parse_reducer<'a>(args: &mut Arguments<'a>) -> Parsed<Reduction<'a>> {
 }
 
 /// Between two `GROUPBY`s, all `SORTBY` and `LIMIT` are one step, in the place of the first. It sorts, and then applies the last count.
-fn merge_arrangements(steps: Vec<Step<'_>>) -> Parsed<Vec<Step<'_>>> {
+/// `None` if there are two `SORTBY`s.
+fn merge_arrangements(steps: Vec<Step<'_>>) -> Option<Vec<Step<'_>>> {
     let (mut merged, mut steps) = (Vec::new(), steps.into_iter().peekable());
     while let Some(first) = steps.next() {
         let (mut place, mut keys, mut skipped, mut kept) = (None, Vec::new(), 0, None);
         let rest = std::iter::from_fn(|| steps.next_if(|step| !matches!(step, Step::Group { .. })));
         for step in std::iter::once(first).chain(rest) {
             match step {
-                Step::Sort { .. } if !keys.is_empty() => return Err(second_sort()),
+                Step::Sort { .. } if !keys.is_empty() => return None,
                 Step::Sort { words, max: 0 } if words.is_empty() => continue,
                 Step::Sort { words, max } => {
                     keys = words;
                     kept = if max == 0 || kept == Some(0) { kept } else { Some(max) };
                 }
-                Step::Limit { offset, count } => {
-                    check_limit(offset, count)?;
-                    (skipped, kept) = (offset, Some(count));
-                }
+                Step::Limit { offset, count } => (skipped, kept) = (offset, Some(count)),
                 other => {
                     merged.push(other);
                     continue;
@@ -140,7 +139,7 @@ fn merge_arrangements(steps: Vec<Step<'_>>) -> Parsed<Vec<Step<'_>>> {
             merged.insert(at, Step::Sort { words: keys, max: 0 });
         }
     }
-    Ok(merged)
+    Some(merged)
 }
 
 #[derive(Default)]
@@ -149,6 +148,8 @@ pub(super) struct Pipeline {
     columns: Vec<(Column, bool)>,
     /// The positions that the next step, or the reply, can see. Their names differ.
     visible: Vec<usize>,
+    /// The positions of names that only `LOAD *` can supply. One that no match has is taken for a misspelling.
+    undeclared: Vec<usize>,
     stages: Vec<Stage>,
     loads_all: bool,
     is_grouped: bool,
@@ -186,8 +187,16 @@ impl Pipeline {
                 steps.len()
             )));
         }
+        let merged = if query.is_legacy() { None } else { merge_arrangements(steps.clone()) };
+        // Steps that Redis refuses to merge run in the order in which they were written.
+        match merged.map(|merged| Pipeline::of(&merged, schema, query)) {
+            Some(Ok(pipeline)) => Ok(pipeline),
+            _ => Pipeline::of(&steps, schema, query),
+        }
+    }
+
+    fn of(steps: &[Step<'_>], schema: &Schema, query: &Query) -> Parsed<Pipeline> {
         let mut pipeline = Pipeline { is_legacy: query.is_legacy(), ..Pipeline::default() };
-        let steps = if query.is_legacy() { steps } else { merge_arrangements(steps)? };
         Column::distances(query).try_for_each(|column| pipeline.load(column, schema).map(drop))?;
         if steps.iter().any(|step| matches!(step, Step::AddScores)) {
             pipeline.define(b"__score", Origin::Score)?;
@@ -246,24 +255,21 @@ impl Pipeline {
             Some(field) => {
                 self.is_legacy || (self.loads_all && schema.fields[field].attribute.identifier == name)
             }
-            None => !is_settled && self.is_legacy && self.loads_all,
+            None => !is_settled && self.loads_all,
         };
         let position = match (known, field) {
             _ if is_loaded => self.load(Column::new(name, name, schema, query)?, schema)?,
             (Some(position), _) => position,
             (None, Some(field)) => self.load(Column::implicit(field, schema), schema)?,
             (None, None) => {
-                let cure = if self.is_legacy || self.is_grouped {
-                    ""
-                } else {
-                    "; name it in LOAD, or compute it before LIMIT and SORTBY"
-                };
+                let cure = if self.is_legacy || self.is_grouped { "" } else { "; name it in LOAD" };
                 return Err(error(format_args!(
                     "Property {} not loaded nor in pipeline{cure}",
                     quoted(name)
                 )));
             }
         };
+        self.undeclared.extend((is_loaded && field.is_none() && !self.is_legacy).then_some(position));
         self.columns[position].1 = true;
         Ok(position)
     }
@@ -378,6 +384,14 @@ impl Pipeline {
                 if *is_read { self.read(column, &found, &mut bytes) } else { Ok(Cell::Missing) }
             });
             rows.push(Row { slot: Some(*slot), cells: cells.collect::<Parsed<_>>()? });
+        }
+        let is_absent =
+            |at: &&usize| !rows.is_empty() && rows.iter().all(|row| matches!(row.cells[**at], Cell::Missing));
+        if let Some(at) = self.undeclared.iter().find(is_absent) {
+            let name = quoted(&self.columns[*at].0.name);
+            return Err(error(format_args!(
+                "Property {name} is in no matching document; name it in LOAD if it is optional"
+            )));
         }
         for stage in &self.stages {
             let before = rows.len();

@@ -13,6 +13,7 @@ use quorate_core::limits::BATCH_REPLIES_MAX;
 use std::cell::Cell;
 use std::collections::BTreeMap;
 
+const WORK_PER_MILLISECOND: u64 = 1_000_000;
 /// A search may do this much work, and more for each document and each byte that its index has.
 const WORK_MAX: u64 = 2_000_000_000;
 const WORK_PER_DOCUMENT: u64 = 4096;
@@ -30,6 +31,10 @@ pub(super) struct Meter {
     spent: Cell<u64>,
     /// `None` while nothing is refused.
     limit: Cell<Option<u64>>,
+    /// The query's `TIMEOUT`, or 0.
+    timeout_ms: Cell<u64>,
+    /// The part of the reserved scan that a graph is expected to save. It does not count against the timeout.
+    saved: Cell<u64>,
 }
 
 impl Meter {
@@ -56,21 +61,31 @@ impl Meter {
         self.limit.set(self.limit.get().map(|limit| limit + WORK_PER_BYTE * bytes as u64));
     }
 
-    /// Sets the limit, and reserves the work of finding the matches.
-    pub fn admit(&self, request: &Request, index: &Index) -> Parsed<()> {
+    /// Sets the limits, and reserves the work of finding the matches.
+    pub fn admit(&self, request: &Request, index: &Index, graph_work: Option<usize>) -> Parsed<()> {
         let documents = index.slots.len() as u64;
-        let dimensions = request.query.probes.iter().map(|probe| probe.vector.len() as u64).sum::<u64>();
+        let dimensions =
+            request.query.probes.iter().map(|probe| probe.vector.singles.len() as u64).sum::<u64>();
         let allowance =
             (WORK_PER_DOCUMENT + dimensions) * documents + WORK_PER_BYTE * index.sizes.total as u64;
         self.limit.set(Some(WORK_MAX + allowance));
-        self.reserve(scan_work(request, index))
+        let scan = scan_work(request, index);
+        self.timeout_ms.set(request.query.timeout_ms);
+        self.saved.set(graph_work.map_or(0, |graph| scan.saturating_sub(graph) as u64));
+        self.reserve(scan)
     }
 
     fn check(&self, work: u64) -> Parsed<()> {
+        let (needed, timeout) =
+            (work.saturating_sub(self.saved.get()).div_ceil(WORK_PER_MILLISECOND), self.timeout_ms.get());
         match self.limit.get() {
             Some(limit) if limit < work => Err(error(format_args!(
                 "the search needs at least {work} units of work, and its limit is {limit}; \
                  narrow it by a tag or a word, or use fewer clauses, patterns, fields and steps"
+            ))),
+            _ if 0 < timeout && timeout < needed => Err(error(format_args!(
+                "Timeout limit was reached: the search is estimated at {needed} ms or more, and TIMEOUT is {timeout}; \
+                 raise it, or narrow the search"
             ))),
             _ => Ok(()),
         }
@@ -100,7 +115,7 @@ impl Sizes {
                 terms.iter().map(|term| 8 + term.len()).sum::<usize>().max(8 + first.len())
             }
             Value::Numbers(numbers) => 8 * numbers.len(),
-            Value::Missing | Value::Vector => return,
+            Value::Missing | Value::Null | Value::Vector => return,
         };
         let (count, bytes) = self.buckets.entry((field, size.ilog2())).or_default();
         (*count, *bytes, self.total) = (apply(*count, 1), apply(*bytes, size), apply(self.total, size));

@@ -4,8 +4,9 @@ use super::Budget;
 use super::dictionary::{Postings, Term};
 use super::index::{Document, Index, Value};
 use super::query::{Node, Query, Terms, Word};
-use super::schema::FieldKind;
+use super::schema::{Field, FieldKind};
 use super::score;
+use super::source::GAP;
 use super::text::Pattern;
 use std::collections::BTreeSet;
 use std::ops::RangeBounds;
@@ -38,7 +39,7 @@ impl Evaluator<'_> {
     }
 
     #[inline]
-    pub fn distance(self, probe: usize, slot: u32, budget: &mut Budget) -> Option<f32> {
+    pub fn distance(self, probe: usize, slot: u32, budget: &mut Budget) -> Option<f64> {
         let probe = &self.query.probes[probe];
         budget.spend(probe.work());
         let distance = self.index.vectors(probe.field)?.distance(slot, &probe.vector)?;
@@ -99,12 +100,16 @@ impl Evaluator<'_> {
             Node::Pattern { field, pattern, skips_stopwords } => {
                 let terms = document.values[*field].terms();
                 budget.spend(terms.iter().map(|term| pattern.cost(term.len())).sum());
-                if matches!(self.index.schema.fields[*field].kind, FieldKind::Tag { .. }) {
-                    let first = terms.iter().filter(|term| pattern.matches(term)).min();
+                let definition = &self.index.schema.fields[*field];
+                let matched = terms
+                    .iter()
+                    .filter(|term| pattern.matches(term) && can_expand_to(pattern, term, definition));
+                if matches!(definition.kind, FieldKind::Tag { .. }) {
+                    let first = matched.min();
                     return self.score_tags::<SCORES>(*field, first.into_iter(), document, budget);
                 }
                 let is_skipped = |term: &[u8]| *skips_stopwords && self.index.schema.is_stopword(term);
-                let count = terms.iter().filter(|term| pattern.matches(term) && !is_skipped(term)).count();
+                let count = matched.filter(|term| !is_skipped(term)).count();
                 (0 < count).then(|| self.saturated(*field, count, document))
             }
             Node::Near { probe } => {
@@ -207,6 +212,16 @@ impl Evaluator<'_> {
         let average = dictionary.length as f64 / self.index.slots.len() as f64;
         let (count, length) = (count as f64, document.values[field].terms().len() as f64);
         weight * count * (K1 + 1.0) / (count + K1 * (1.0 - B + B * length / average))
+    }
+}
+
+/// Empty values are always indexed, but a pattern finds them only where it does in Redis.
+fn can_expand_to(pattern: &Pattern, term: &[u8], field: &Field) -> bool {
+    match (field.kind, pattern) {
+        _ if field.is_legacy => true,
+        (_, Pattern::Prefix(_) | Pattern::Suffix(_)) | (FieldKind::Tag { separator: None }, _) => true,
+        (FieldKind::Tag { .. }, _) | (_, Pattern::Fuzzy(..)) if term.is_empty() => field.has("INDEXEMPTY"),
+        _ => !term.is_empty() && term != GAP,
     }
 }
 

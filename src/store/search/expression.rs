@@ -161,8 +161,8 @@ pub(super) struct Expression {
 
 enum Instruction {
     Constant(Cell),
-    /// A position in the row, and its name.
-    Cell(usize, Box<[u8]>),
+    /// A position in the row.
+    Cell(usize),
     Unary(Unary),
     Binary(Binary),
     /// Goes on at `end` if the left operand of a logical operator decides it.
@@ -195,25 +195,21 @@ impl Expression {
 
     pub fn evaluate(&self, row: &[Cell], stack: &mut Vec<Cell>, meter: &Meter) -> Parsed<Cell> {
         let pop = |stack: &mut Vec<Cell>| stack.pop().expect("an operator follows its operands");
+        // Redis refuses a missing operand, so the rules of level 3 still apply to one.
+        let is_legacy = |operand: &Cell| self.is_legacy || matches!(operand, Cell::Missing);
         let mut next = 0;
         while let Some(instruction) = self.program.get(next) {
             next += 1;
             let result = match instruction {
                 Instruction::Constant(cell) => cell.clone(),
-                Instruction::Cell(position, name) => {
-                    let is_tested = matches!(self.program.get(next), Some(Instruction::Unary(Unary::Exists)));
-                    if matches!(row[*position], Cell::Missing) && !is_tested && !self.is_legacy {
-                        return Err(error(format_args!(
-                            "Could not find the value of {} in a row; test it with exists() first",
-                            quoted(name)
-                        )));
-                    }
-                    row[*position].clone()
+                Instruction::Cell(position) => row[*position].clone(),
+                Instruction::Unary(function) => {
+                    let operand = pop(stack);
+                    function.apply(&operand, is_legacy(&operand))?
                 }
-                Instruction::Unary(function) => function.apply(&pop(stack), self.is_legacy)?,
                 Instruction::Binary(operator) => {
-                    let right = pop(stack);
-                    operator.apply(&pop(stack), &right, self.is_legacy)?
+                    let (right, left) = (pop(stack), pop(stack));
+                    operator.apply(&left, &right, is_legacy(&left) || is_legacy(&right))?
                 }
                 Instruction::Shortcut { decisive, end } => {
                     let is_true = pop(stack).is_true();
@@ -284,7 +280,7 @@ impl Parser<'_, '_> {
             Instruction::Unary(Unary::Compute(|a| -a))
         } else if self.take("@") {
             let name = take_word(&mut self.rest);
-            Instruction::Cell((self.resolve)(&name)?, name.into())
+            Instruction::Cell((self.resolve)(&name)?)
         } else if let Some(quote) = ["'", "\""].into_iter().find(|quote| self.take(quote)) {
             Instruction::Constant(self.string(quote.as_bytes()[0])?)
         } else if self.rest.first().is_some_and(u8::is_ascii_alphabetic) {

@@ -102,6 +102,8 @@ impl Document {
 
 pub(super) enum Value {
     Missing,
+    /// Like `Missing`, except to `ismissing`.
+    Null,
     /// `first` is the first string as it was written. `is_plain` says that it is not an element of an array, `is_only` that no other follows.
     Terms {
         first: Term,
@@ -358,6 +360,7 @@ impl Index {
             value.terms().iter().for_each(|term| dictionary.remove(slot, term));
             budget.spend(200 * value.terms().len());
         }
+        let absent = if matches!(input, Input::Null) { Value::Null } else { Value::Missing };
         *value = match (input, &mut self.columns[field]) {
             (Input::Strings { strings, is_plain }, Column::Terms(dictionary)) => {
                 let mut terms = Vec::new();
@@ -370,14 +373,14 @@ impl Index {
             }
             (Input::Numbers(numbers), _) => Value::Numbers(numbers.into()),
             (Input::Vector(vector), Column::Vectors(vectors)) => {
-                vectors.set(slot, Some(&vector));
+                vectors.set(slot, Some(vector));
                 Value::Vector
             }
             (_, Column::Vectors(vectors)) => {
                 vectors.set(slot, None);
-                Value::Missing
+                absent
             }
-            _ => Value::Missing,
+            _ => absent,
         };
         self.sizes.add(field, value);
         true

@@ -10,7 +10,7 @@ use super::dictionary::Term;
 use super::evaluate::{Evaluator, Seek};
 use super::graph::{BREADTH_MAX, BREADTH_MIN};
 use super::index::{Index, Value};
-use super::query::Node;
+use super::query::{Node, Probe, Query};
 use super::request::{Order, Output, Request};
 use super::results::{Context, fold_case, write_page};
 use super::source::SortKey;
@@ -97,7 +97,7 @@ impl Rank {
             Order::Score => Rank::number(score, true),
             Order::Distance { probe, is_descending } => evaluator
                 .distance(probe, slot, budget)
-                .map_or(Rank::Missing, |distance| Rank::number(distance.into(), is_descending)),
+                .map_or(Rank::Missing, |distance| Rank::number(distance, is_descending)),
             Order::Field { field, is_descending, ignores_case } => {
                 match document.and_then(|document| document.sort_key(field)) {
                     Some(SortKey::Null) if is_descending => return Rank::Null,
@@ -167,7 +167,8 @@ impl Job {
         meter.add(self.parse_work as usize);
         let request = self.request.as_ref().map_err(Clone::clone)?;
         if !request.query.is_legacy() {
-            meter.admit(request, index)?;
+            let graph = graph_search(index, &request.query, self.is_exact);
+            meter.admit(request, index, graph.map(|(_, breadth)| GRAPH_COST * breadth))?;
         }
         Ok(request)
     }
@@ -194,6 +195,13 @@ impl Job {
     pub fn uses_graph(&self) -> bool {
         self.progress.as_ref().is_some_and(|progress| progress.candidates.is_some())
     }
+}
+
+/// The probe and the number of candidates, if the query may use a graph.
+fn graph_search<'q>(index: &Index, query: &'q Query, is_exact: bool) -> Option<(&'q Probe, usize)> {
+    let knn = query.knn.filter(|_| !is_exact)?;
+    let (probe, breadth) = (&query.probes[knn.probe], knn.ef_runtime.max(2 * knn.k).max(BREADTH_MIN));
+    (breadth <= BREADTH_MAX && index.vectors(probe.field)?.options.has_graph()).then_some((probe, breadth))
 }
 
 /// The number of matches, and the slots of the wanted ones in their order.
@@ -254,9 +262,8 @@ impl Progress {
 
     fn begin(Evaluator { index, query }: Evaluator<'_>, is_exact: bool, budget: &mut Budget) -> Progress {
         let mut progress = Progress::exact(index);
-        let Some(knn) = query.knn.filter(|_| !is_exact) else { return progress };
-        let (probe, breadth) = (&query.probes[knn.probe], knn.ef_runtime.max(2 * knn.k).max(BREADTH_MIN));
-        let vectors = index.vectors(probe.field).filter(|_| breadth <= BREADTH_MAX);
+        let Some((probe, breadth)) = graph_search(index, query, is_exact) else { return progress };
+        let vectors = index.vectors(probe.field);
         if let Some((slots, horizon)) = vectors.and_then(|vectors| vectors.candidates(&probe.vector, breadth))
         {
             budget.spend(GRAPH_COST * breadth);
@@ -264,8 +271,7 @@ impl Progress {
                 Node::All => slots,
                 root => Seek::of(index, root).0.among(slots.into_iter().collect()).collect(),
             });
-            progress.cutoff =
-                Some(Hit { rank: Rank::number(horizon.into(), false), key: Rank::Number(0), slot: 0 });
+            progress.cutoff = Some(Hit { rank: Rank::number(horizon, false), key: Rank::Number(0), slot: 0 });
         }
         progress
     }
@@ -343,9 +349,7 @@ impl Progress {
         let rank = match evaluator.query.knn {
             // Without a filter, the loop reads nothing but the vectors.
             Some(knn) if matches!(evaluator.query.root, Node::All) || evaluator.matches(slot, budget) => {
-                evaluator
-                    .distance(knn.probe, slot, budget)
-                    .map(|distance| Rank::number(distance.into(), false))
+                evaluator.distance(knn.probe, slot, budget).map(|distance| Rank::number(distance, false))
             }
             Some(_) => None,
             None if order != Order::Score => {

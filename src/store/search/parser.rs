@@ -16,8 +16,9 @@ use super::cost::Meter;
 use super::query::{Knn, Node, Probe, Query, Terms, Word};
 use super::request::RESULTS_MAX;
 use super::schema::{FieldKind, Schema, VectorOptions};
-use super::text::{Pattern, is_word_byte, lowercase, query_stem, stem, take_word, words};
+use super::text::{Pattern, is_control, is_word_byte, lowercase, query_stem, stem, take_word, words};
 use super::tokens::{IGNORED, bare_tag, binds_tightly, escape_dollars, number_length, term_length, unescape};
+use super::vectors::Vector;
 use crate::error::CommandError;
 use quorate_core::base::level;
 use quorate_learn::distance::Metric;
@@ -41,6 +42,7 @@ const NOTHING: Node = Node::Or(Vec::new());
 pub(super) struct Options<'a> {
     pub parameters: BTreeMap<&'a [u8], &'a [u8]>,
     pub level: u64,
+    pub timeout_ms: u64,
     pub is_verbatim: bool,
     pub keeps_stopwords: bool,
     pub is_dialect_2: bool,
@@ -58,6 +60,7 @@ pub(super) fn parse(text: &[u8], schema: &Schema, options: &Options<'_>, meter: 
         scores_tags: false,
         scores_per_field: schema.level.min(options.level) < level::METERING,
         level: options.level,
+        timeout_ms: options.timeout_ms,
     };
     let mut parser = Parser {
         text,
@@ -66,6 +69,7 @@ pub(super) fn parse(text: &[u8], schema: &Schema, options: &Options<'_>, meter: 
         options,
         meter,
         is_legacy: query.is_legacy(),
+        is_old_index: schema.level < level::METERING,
         query,
         clauses: 0,
         patterns: 0,
@@ -105,6 +109,8 @@ struct Parser<'a> {
     options: &'a Options<'a>,
     meter: &'a Meter,
     is_legacy: bool,
+    /// The index was created below `level::METERING`. Its documents may be found only by a stop word or a single letter.
+    is_old_index: bool,
     query: Query,
     clauses: usize,
     patterns: usize,
@@ -432,6 +438,7 @@ impl Parser<'_> {
                 || (!self.is_legacy && (self.is_at_number() || (next != Some(sign) && next != Some(b'~'))));
             self.require_dialect_2(is_ambiguous && !matches!(next, None | Some(b')' | b'=')))?;
             self.has_boost |= sign == b'~';
+            let node = if self.is_old_index { node } else { node.without_weight() };
             let operator = if sign == b'-' { Node::Not } else { Node::Optional };
             Clause { node: operator(Box::new(node)), is_stopword }
         } else {
@@ -473,11 +480,11 @@ impl Parser<'_> {
         } else if scope.is_named {
             Err(self.expected("a word, because this clause already has a field"))
         } else {
-            self.field_clause(scope).map(Clause::from)
+            self.field_clause(scope)
         }
     }
 
-    fn field_clause(&mut self, scope: Scope<'_>) -> Parsed<Node> {
+    fn field_clause(&mut self, scope: Scope<'_>) -> Parsed<Clause> {
         self.expect("@")?;
         let mut names = vec![self.name("a field")?];
         self.field_names += 1;
@@ -489,25 +496,33 @@ impl Parser<'_> {
             }
         }
         if names.len() == 1 && self.peek() != Some(b':') {
-            return self.comparison(&names[0]);
+            return self.comparison(&names[0]).map(Clause::from);
         }
         self.expect(":")?;
         if names.len() == 1 && self.take("{") {
-            return self.tag_list(self.field(&names[0], Some("TAG"))?);
+            return self.tag_list(self.field(&names[0], Some("TAG"))?).map(Clause::from);
         }
         if names.len() == 1 && self.take("[") {
             let node = if self.take("VECTOR_RANGE") { self.near(&names[0]) } else { self.range(&names[0]) }?;
             self.expect("]")?;
-            return Ok(node);
+            return Ok(node.into());
         }
         let fields = self.text_fields(&names, scope.fields)?;
         let is_enclosed = self.peek() == Some(b'(');
-        // Stop words count here: leaving out the whole clause would match documents that the client meant to exclude.
-        let node = self.operand(Scope { fields: &fields, is_named: true })?.node;
+        let mut clause = self.operand(Scope { fields: &fields, is_named: true })?;
+        clause.is_stopword &= !self.is_old_index;
+        // LangGraph deletes what `@prefix:will @key:{k}` finds. Redis drops the first clause, and so finds the key in every namespace.
+        if clause.is_stopword && !is_enclosed && self.peek() == Some(b'@') {
+            return Err(error(format_args!(
+                "the clause on {} is a stop word, and would not narrow the search; \
+                 create the index with STOPWORDS 0, or put the word in parentheses to have it ignored",
+                quoted(&names[0])
+            )));
+        }
         let is_followed = self.peek().is_some_and(|byte| is_word_byte(byte) || b"|\"".contains(&byte));
         self.require_dialect_2(is_followed && !is_enclosed)?;
         self.last_fields = Some((self.rest.len(), fields));
-        Ok(node)
+        Ok(clause)
     }
 
     /// The names, in capitals, and the values between `=>{` and `}`, if they follow.
@@ -571,9 +586,7 @@ impl Parser<'_> {
             if self.take_adjacent("*") {
                 return self.pattern(scope, Pattern::Prefix(lowercase(&unescape(text, false))), text.len());
             }
-            return self
-                .phrase(scope, words(&escape_dollars(text)).take(CLAUSES_MAX + 1).collect())
-                .map(Clause::from);
+            return self.quoted_phrase(scope, text).map(Clause::from);
         }
         let distance = (0..3).take_while(|_| self.take_adjacent("%")).count();
         let is_suffix = distance == 0 && self.take_adjacent("*");
@@ -625,10 +638,9 @@ impl Parser<'_> {
         Ok(Node::Text { node: Box::new(node), fields: scope.fields.to_vec(), terms: Box::new(terms) })
     }
 
-    /// Whether the stop words of documents are invisible, as in Redis. A clause that names its field sees them, because
-    /// libraries keep names in text fields, and a user may be called `will`.
+    /// Whether the stop words of documents are invisible, as in Redis.
     fn hides_stopwords(&self, scope: Scope<'_>) -> bool {
-        !self.is_legacy && !scope.is_named
+        !(self.is_legacy || (self.is_old_index && scope.is_named))
     }
 
     fn word(&mut self, scope: Scope<'_>, word: Vec<u8>, is_parameter: bool) -> Parsed<Clause> {
@@ -637,7 +649,7 @@ impl Parser<'_> {
         let is_stopword = is_listed && !self.options.keeps_stopwords && (is_legacy || !is_parameter);
         let node = if is_listed && self.hides_stopwords(scope) {
             Ok(NOTHING)
-        } else if self.options.is_verbatim {
+        } else if self.options.is_verbatim || (word.is_empty() && !self.is_old_index) {
             self.phrase(scope, vec![word])
         } else {
             let terms = match scope.fields.iter().find_map(|field| schema.stemming(*field)) {
@@ -662,6 +674,26 @@ impl Parser<'_> {
         Ok(Clause { node: node?, is_stopword })
     }
 
+    /// Dialect 1 drops the stop words after the first two words of a phrase or a tag. Redis refuses an earlier one.
+    fn drops_stopwords(&self, words: &[impl AsRef<[u8]>]) -> bool {
+        !(self.is_old_index || self.options.is_dialect_2 || self.options.keeps_stopwords)
+            && words.iter().position(|word| self.schema.is_stopword(word.as_ref())).is_some_and(|at| 2 <= at)
+    }
+
+    fn quoted_phrase(&mut self, scope: Scope<'_>, text: &[u8]) -> Parsed<Node> {
+        let mut texts: Vec<_> = words(&escape_dollars(text)).take(CLAUSES_MAX + 1).collect();
+        if texts.len() <= CLAUSES_MAX && self.drops_stopwords(&texts) {
+            texts.retain(|word| !self.schema.is_stopword(word));
+        }
+        // Redis looks these up, but never indexes them.
+        let Options { is_dialect_2, keeps_stopwords, .. } = *self.options;
+        let has_stopword =
+            (is_dialect_2 || keeps_stopwords) && texts.iter().any(|word| self.schema.is_stopword(word));
+        let has_control = is_dialect_2 && text.iter().any(is_control);
+        let node = self.phrase(scope, texts)?;
+        Ok(if !self.is_old_index && (has_stopword || has_control) { NOTHING } else { node })
+    }
+
     fn phrase(&mut self, scope: Scope<'_>, mut texts: Vec<Vec<u8>>) -> Parsed<Node> {
         if 1 < texts.len() && self.schema.has("NOOFFSETS") {
             return Err(error(
@@ -673,6 +705,14 @@ impl Parser<'_> {
         }
         self.count_clauses((texts.len() - 1) * scope.fields.len())?;
         let schema = self.schema;
+        let mut fields = scope.fields.to_vec();
+        let indexes_empty = |field: &usize| schema.fields[*field].has("INDEXEMPTY");
+        // Redis refuses a clause that names only fields without the option, so that one can search them all.
+        if texts[0].is_empty() && !self.is_old_index && (!scope.is_named || fields.iter().any(indexes_empty))
+        {
+            fields.retain(indexes_empty);
+        }
+        let scope = Scope { fields: &fields, ..scope };
         let skips_stopwords = !self.is_legacy && !texts.iter().any(|text| schema.is_stopword(text));
         let word =
             |field, text: &Vec<u8>| Word { text: text.clone(), stem: stem(schema.stemming(field), text) };
@@ -687,9 +727,16 @@ impl Parser<'_> {
 
     fn pattern(&mut self, scope: Scope<'_>, pattern: Pattern, bytes: usize) -> Parsed<Clause> {
         self.count_pattern()?;
-        // `@f:will*` finds the name `will`, but `@f:th*` does not find `the`.
-        let names_stopword = matches!(&pattern, Pattern::Prefix(word) | Pattern::Suffix(word) if word.is_empty() || self.schema.is_stopword(word));
-        let skips_stopwords = if names_stopword { self.hides_stopwords(scope) } else { !self.is_legacy };
+        if pattern.is_too_short() && !self.is_old_index {
+            return Ok(NOTHING.into());
+        }
+        let skips_stopwords = match &pattern {
+            Pattern::Prefix(word) if word.is_empty() && scope.is_named => false,
+            Pattern::Prefix(word) | Pattern::Suffix(word) if self.schema.is_stopword(word) => {
+                self.hides_stopwords(scope)
+            }
+            _ => !self.is_legacy,
+        };
         let node = |field| Node::Pattern { field, pattern: pattern.clone(), skips_stopwords };
         self.in_each(scope, bytes, Terms::Pattern(pattern.clone()), node).map(Clause::from)
     }
@@ -699,6 +746,7 @@ impl Parser<'_> {
         loop {
             match self.tag(field)? {
                 Tag::Exact(tag) => tags.push(tag),
+                Tag::Pattern(pattern) if pattern.is_too_short() && !self.is_old_index => {}
                 Tag::Pattern(pattern) => {
                     self.count_pattern()?;
                     nodes.push(Node::Pattern { field, pattern, skips_stopwords: false });
@@ -755,6 +803,9 @@ impl Parser<'_> {
             self.expected(&format!("a backslash before {}, or quotes around the tag", quoted(&[byte])))
         })?;
         self.rest = rest;
+        if !self.options.is_dialect_2 && text.contains(&b' ') && !text.contains(&b'\\') {
+            self.require_dialect_2(self.drops_stopwords(&words(text).take(CLAUSES_MAX).collect::<Vec<_>>()))?;
+        }
         Ok(tag)
     }
 }
@@ -804,7 +855,7 @@ impl Parser<'_> {
     }
 
     fn near(&mut self, name: &[u8]) -> Parsed<Node> {
-        let radius = self.number()? as f32;
+        let radius = self.number()?;
         let probe = self.probe(name, radius)?;
         // Only an inner product gives negative distances.
         let is_possible = 0.0 <= radius || self.vector_options(probe).metric.1 == Metric::InnerProduct;
@@ -825,13 +876,16 @@ impl Parser<'_> {
     }
 
     /// Takes `$vector`, and returns the new probe.
-    fn probe(&mut self, name: &[u8], radius: f32) -> Parsed<usize> {
+    fn probe(&mut self, name: &[u8], radius: f64) -> Parsed<usize> {
         let (field, probe) = (self.field(name, Some("VECTOR"))?, self.query.probes.len());
         self.require(
             !self.schema.fields[field].has("NOINDEX"),
             "a vector field with NOINDEX cannot be searched",
         )?;
-        self.query.probes.push(Probe { field, vector: Vec::new(), name: None, radius });
+        self.query.probes.push(Probe { field, vector: Vector::default(), name: None, radius });
+        if !self.vector_options(probe).is_double {
+            self.query.probes[probe].radius = (radius as f32).into();
+        }
         self.expect("$")?;
         self.query.probes[probe].vector = self
             .vector_options(probe)
@@ -858,7 +912,7 @@ impl Parser<'_> {
         let k = parse_count("the K of KNN", self.value("the number of neighbours")?, 0, RESULTS_MAX)?;
         self.expect("@")?;
         let field = self.name("a field")?;
-        let probe = self.probe(&field, f32::INFINITY)?;
+        let probe = self.probe(&field, f64::INFINITY)?;
         let VectorOptions { is_hnsw, mut ef_runtime, .. } = self.vector_options(probe);
         let mut options = Vec::new();
         while !self.take("]") {

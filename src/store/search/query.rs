@@ -1,6 +1,7 @@
 //! [`Query`]: a parsed query, whose fields are positions in the schema. `parser` makes it, and `evaluate` applies it.
 
 use super::text::Pattern;
+use super::vectors::Vector;
 use quorate_core::base::level;
 use std::ops::Bound;
 
@@ -16,23 +17,25 @@ pub(super) struct Query {
     pub scores_per_field: bool,
     /// The feature level by whose rules it is read and answered.
     pub level: u64,
+    /// 0 for none.
+    pub timeout_ms: u64,
 }
 
 /// A vector of the query, and the field that it is compared with.
 pub(super) struct Probe {
     pub field: usize,
-    pub vector: Vec<f32>,
+    pub vector: Vector,
     /// The name under which replies show the distance.
     pub name: Option<Vec<u8>>,
     /// Infinite for the KNN clause.
-    pub radius: f32,
+    pub radius: f64,
 }
 
 impl Probe {
     /// About how many nanoseconds one distance takes.
     #[inline]
     pub fn work(&self) -> usize {
-        10 + self.vector.len() / 3
+        10 + (self.vector.singles.len() + self.vector.doubles.len()) / 3
     }
 }
 
@@ -120,6 +123,17 @@ impl Node {
             Node::And(nodes) => nodes.iter().map(Node::uniform_clauses).sum(),
             Node::Or(nodes) => nodes.iter().all(|node| node.uniform_clauses() == Some(0)).then_some(0),
             _ => None,
+        }
+    }
+
+    /// In Redis, `~` replaces the weight of its operand with its own. Each tag of a list keeps its weight.
+    pub fn without_weight(self) -> Node {
+        match self {
+            Node::Weighted(squared, node) if matches!(&*node, Node::Tags { tags, .. } if 1 < tags.len()) => {
+                Node::Weighted(squared.sqrt(), node)
+            }
+            Node::Weighted(_, node) => *node,
+            node => node,
         }
     }
 

@@ -4,9 +4,8 @@ use super::aggregate::{Pipeline, ROWS_MAX, Step};
 use super::arguments::{Arguments, Parsed, choose, error, quoted, unsupported};
 use super::cost::Meter;
 use super::parser::{self, Options};
-use super::query::Query;
+use super::query::{Node, Query};
 use super::schema::{FIELDS_MAX, FieldKind, Schema};
-use crate::error::CommandError;
 use crate::json::Path;
 use crate::resp::Op;
 use crate::resp::batch::Args;
@@ -144,10 +143,10 @@ fn filter_order(query: &Query, schema: &Schema, shows_scores: bool) -> Order {
     let has_text = schema.fields.iter().any(|field| field.is_searched_text());
     match query.root.uniform_clauses() {
         _ if query.scores_per_field || schema.score == 0.0 => default_order(query),
+        Some(_) if query.knn.is_some() && matches!(query.root, Node::All) => default_order(query),
         Some(0) => default_order(query),
         Some(_) if query.knn.is_none() => Order::Length,
-        // Programs rely on getting the nearest neighbour first.
-        _ if shows_scores || (has_text && query.knn.is_none()) => Order::Score,
+        _ if shows_scores || has_text => Order::Score,
         _ => default_order(query),
     }
 }
@@ -169,8 +168,10 @@ fn parse_option<'a>(
         b"LANGUAGE" => {
             _ = choose("in this index, the LANGUAGE", args.value("LANGUAGE")?, &[schema.language])?
         }
-        // A time limit would end a search at different points on different replicas.
-        b"TIMEOUT" => _ = args.count("TIMEOUT", 0, u32::MAX as usize)?,
+        b"TIMEOUT" => {
+            let max = if options.level < level::METERING { u32::MAX as usize } else { i64::MAX as usize };
+            options.timeout_ms = args.count("TIMEOUT", 0, max)? as u64;
+        }
         b"PARAMS" => {
             for pair in args.list("PARAMS", 2 * PARAMETERS_MAX)?.chunks(2) {
                 let &[name, value] = pair else {
@@ -184,17 +185,6 @@ fn parse_option<'a>(
         _ => return Ok(false),
     }
     Ok(true)
-}
-
-pub(super) fn check_limit(offset: usize, count: usize) -> Parsed<()> {
-    if count == 0 && offset != 0 {
-        return Err(error(format_args!("the offset of LIMIT must be 0 if its count is 0, not {offset}")));
-    }
-    Ok(())
-}
-
-pub(super) fn second_sort() -> CommandError {
-    error("Multiple SORTBY steps are not allowed; one SORTBY of FT.AGGREGATE can name several fields")
 }
 
 fn parse_search<'a>(
@@ -221,7 +211,6 @@ fn parse_search<'a>(
             b"WITHCOUNT" => {}
             b"RETURN" => returned = Some(args.list("RETURN", 3 * FIELDS_MAX)?),
             b"INFIELDS" => options.fields = Some(args.list("INFIELDS", FIELDS_MAX)?),
-            b"SORTBY" if sort.is_some() && level::METERING <= options.level => return Err(second_sort()),
             b"SORTBY" => sort = Some((args.value("SORTBY")?, !args.take("ASC") && args.take("DESC"))),
             b"LIMIT" => {
                 page.offset = args.count("the offset of LIMIT", 0, RESULTS_MAX)?;
@@ -249,7 +238,6 @@ fn parse_search<'a>(
         None => default_order(&query),
     };
     if !query.is_legacy() {
-        check_limit(page.offset, page.count)?;
         page.arrange_columns(order, schema);
     }
     Ok(Request { query, order, output: Output::Page(page) })

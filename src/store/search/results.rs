@@ -89,7 +89,7 @@ impl<'a> Found<'a> {
     /// The first value of a field, as the index has it.
     pub fn indexed(&self, field: usize) -> Option<Cell> {
         match &self.document.values[field] {
-            Value::Missing => Some(Cell::Missing),
+            Value::Missing | Value::Null => Some(Cell::Missing),
             Value::Numbers(numbers) => Some(Cell::of(numbers[0])),
             Value::Terms { first, .. } => Some(Cell::Text(first.clone())),
             Value::Vector => None,
@@ -118,7 +118,7 @@ impl<'a> Found<'a> {
             Origin::Distance(probe) => {
                 meter.charge(query.probes[*probe].work())?;
                 let distance = evaluator.distance(*probe, self.slot, &mut Budget::unlimited());
-                distance.map_or(Cell::Missing, |distance| Cell::of(distance.into()))
+                distance.map_or(Cell::Missing, Cell::of)
             }
             Origin::SortKey(field) => match self.indexed(*field) {
                 Some(Cell::Text(text)) if ignores_case(*field, &index.schema, query) => {

@@ -76,6 +76,8 @@ pub(super) enum FieldKind {
 pub(super) struct VectorOptions {
     pub is_hnsw: bool,
     pub element: (&'static str, Element),
+    /// `FLOAT64`, in an index that was created at `level::METERING`.
+    pub is_double: bool,
     pub dimensions: usize,
     pub metric: (&'static str, Metric),
     pub m: usize,
@@ -313,6 +315,7 @@ impl VectorOptions {
         let (Some(element), Some(dimensions), Some(metric)) = (element, dimensions, metric) else {
             return Err(error("a VECTOR field needs TYPE, DIM and DISTANCE_METRIC"));
         };
-        Ok(VectorOptions { is_hnsw, element, dimensions, metric, m, ef_construction, ef_runtime })
+        let is_double = !is_legacy && matches!(element.1, Element::Float64);
+        Ok(VectorOptions { is_hnsw, element, is_double, dimensions, metric, m, ef_construction, ef_runtime })
     }
 }

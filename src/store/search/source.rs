@@ -3,7 +3,8 @@
 use super::arguments::{parse_number, quoted};
 use super::dictionary::Term;
 use super::schema::{Field, FieldKind, Schema};
-use super::text::words;
+use super::text::{without_controls, words};
+use super::vectors::Vector;
 use crate::blob;
 use crate::hashes::Hash;
 use crate::json::{self, Json};
@@ -25,13 +26,15 @@ pub(super) enum Source<'a> {
 /// What a document gives one field of an index.
 pub(super) enum Input {
     Missing,
+    /// A JSON null or an array without values, which `INDEXMISSING` counts as present.
+    Null,
     /// Not empty. `is_plain` says that the first is not an element of an array.
     Strings {
         strings: Vec<Term>,
         is_plain: bool,
     },
     Numbers(Vec<f64>),
-    Vector(Vec<f32>),
+    Vector(Vector),
 }
 
 pub(super) struct Inputs {
@@ -86,7 +89,14 @@ impl<'a> Source<'a> {
                     None => Ok(Input::Missing),
                 },
                 Source::Json(root) => select(field, root, &mut visits).and_then(|selected| {
-                    let input = from_json(field, &selected, bytes)?;
+                    let input = match from_json(field, &selected, bytes)? {
+                        Input::Missing
+                            if !selected.is_empty() && !field.is_legacy && field.has("INDEXMISSING") =>
+                        {
+                            Input::Null
+                        }
+                        input => input,
+                    };
                     sort_keys.extend(SortKey::of(field, &selected).map(|key| (at, key)));
                     Ok(input)
                 }),
@@ -166,6 +176,9 @@ fn from_json(field: &Field, selected: &[&Json], bytes: &mut usize) -> Result<Inp
     match field.kind {
         FieldKind::Vector(options) if !field.is_legacy => match selected {
             [] | [Json::Null] => Ok(Input::Missing),
+            [Json::Array(_)] if options.is_double => {
+                options.accept_doubles(numbers().collect::<Result<_, _>>()?).map(Input::Vector)
+            }
             [Json::Array(_)] => {
                 let elements = numbers().map(|number| options.element_of(number?));
                 options.accept(elements.collect::<Result<_, _>>()?).map(Input::Vector)
@@ -202,7 +215,8 @@ pub(super) fn for_each_term(field: &Field, strings: &[Term], mut add: impl FnMut
             if 0 < position {
                 add(GAP);
             }
-            words(string).chain(string.is_empty().then(Vec::new)).for_each(|word| add(&word));
+            let text = if field.is_legacy { Cow::Borrowed(&**string) } else { without_controls(string) };
+            words(&text).chain(string.is_empty().then(Vec::new)).for_each(|word| add(&word));
         }
     }
 }

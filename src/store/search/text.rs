@@ -2,6 +2,7 @@
 
 use crate::containment::contain;
 use rust_stemmers::{Algorithm, Stemmer};
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -68,6 +69,26 @@ pub(super) fn take_word(text: &mut &[u8]) -> Vec<u8> {
     }
 }
 
+pub(super) fn is_control(byte: &u8) -> bool {
+    byte.is_ascii_control() && *byte != b'\t'
+}
+
+/// A document's text as Redis reads it: it ends at a NUL, and control characters vanish, so a line break joins two words.
+pub(super) fn without_controls(text: &[u8]) -> Cow<'_, [u8]> {
+    if !text.iter().any(u8::is_ascii_control) && !text.ends_with(b"\\") {
+        return Cow::Borrowed(text);
+    }
+    let (mut bytes, mut kept) = (text.iter().copied().take_while(|byte| *byte != 0), Vec::new());
+    while let Some(byte) = bytes.next() {
+        if byte != b'\\' {
+            kept.extend((!is_control(&byte)).then_some(byte));
+        } else if let Some(escaped) = bytes.next().filter(|next| !next.is_ascii_control()) {
+            kept.extend([byte, escaped]);
+        }
+    }
+    Cow::Owned(kept)
+}
+
 /// The words of a text, in lower case.
 pub(super) fn words(mut text: &[u8]) -> impl Iterator<Item = Vec<u8>> {
     std::iter::from_fn(move || {
@@ -81,7 +102,8 @@ pub(super) fn words(mut text: &[u8]) -> impl Iterator<Item = Vec<u8>> {
 #[derive(Clone, Copy)]
 pub(super) struct Stemming {
     pub algorithm: Algorithm,
-    /// An index from below `level::METERING` stems short words too, and keeps the Greek stemmer that panics on some words.
+    /// An index from below `level::METERING` stems short words too, but none with digits or punctuation. It keeps
+    /// the Greek stemmer that panics on some words.
     pub is_legacy: bool,
 }
 
@@ -90,12 +112,12 @@ pub(super) fn stem(language: Option<Stemming>, word: &[u8]) -> Vec<u8> {
     query_stem(language.filter(|language| language.is_legacy || STEMMED_BYTES_MIN <= word.len()), word)
 }
 
-/// A word on which the stemmer fails is its own stem. Words with digits or punctuation are identifiers:
-/// `user.memory` and `user.memories` must stay apart.
+/// A word on which the stemmer fails is its own stem.
 pub(super) fn query_stem(language: Option<Stemming>, word: &[u8]) -> Vec<u8> {
-    let is_prose =
-        word.len() <= STEMMED_BYTES_MAX && word.iter().all(|b| !b.is_ascii() || b.is_ascii_alphabetic());
-    let (Some(language), true, Ok(text)) = (language, is_prose, std::str::from_utf8(word)) else {
+    let is_prose = || word.iter().all(|b| !b.is_ascii() || b.is_ascii_alphabetic());
+    let language =
+        language.filter(|language| word.len() <= STEMMED_BYTES_MAX && (!language.is_legacy || is_prose()));
+    let (Some(language), Ok(text)) = (language, std::str::from_utf8(word)) else {
         return word.to_vec();
     };
     let stem = contain(|| match language.algorithm {
@@ -168,6 +190,11 @@ impl Pattern {
     /// The pattern of `w'...'`.
     pub fn wildcard(text: &[u8]) -> Pattern {
         Pattern::Wildcard(Arc::new(Wildcard::new(&String::from_utf8_lossy(text))))
+    }
+
+    /// Whether Redis's default `MINPREFIX` of two bytes makes it match nothing. Redis refuses a bare `*` after a field.
+    pub fn is_too_short(&self) -> bool {
+        matches!(self, Pattern::Prefix(text) | Pattern::Suffix(text) | Pattern::Infix(text) if text.len() == 1)
     }
 
     /// About how many nanoseconds `matches` takes for a word of this length.

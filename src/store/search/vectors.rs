@@ -1,4 +1,4 @@
-//! [`Vectors`]: the vectors of one field, in single precision, and which of them are in the field's HNSW graph.
+//! [`Vectors`]: the vectors of one field, and which of them are in the field's HNSW graph.
 //!
 //! A changed vector is *pending* until a background step adds it to the graph. A search compares all pending vectors itself, so it sees
 //! every write. The library cannot delete nodes: stale ones are skipped, and a graph with too many of them is built again.
@@ -38,23 +38,34 @@ pub(super) const ELEMENTS: &[(&str, Element)] = &[
     ("UINT8", Element::Uint8),
 ];
 
+/// A vector in the form in which it is compared.
+#[derive(Default)]
+pub(super) struct Vector {
+    pub singles: Vec<f32>,
+    /// Empty unless the field `is_double`. Then only the graph reads `singles`.
+    pub doubles: Box<[f64]>,
+}
+
 impl VectorOptions {
-    pub fn decode(&self, bytes: &[u8]) -> Result<Vec<f32>, String> {
-        match self.element.1 {
+    pub fn decode(&self, bytes: &[u8]) -> Result<Vector, String> {
+        self.accept(match self.element.1 {
             Element::Float32 => self.convert(bytes, f32::from_le_bytes),
+            Element::Float64 if self.is_double => {
+                return self.accept_doubles(self.convert(bytes, f64::from_le_bytes)?);
+            }
             Element::Float64 => self.convert(bytes, |bytes| f64::from_le_bytes(bytes) as f32),
             Element::Float16 => self.convert(bytes, |bytes| from_half(u16::from_le_bytes(bytes))),
             Element::Bfloat16 => self.convert(bytes, |[low, high]| f32::from_le_bytes([0, 0, low, high])),
             Element::Int8 => self.convert(bytes, |[byte]| f32::from(byte as i8)),
             Element::Uint8 => self.convert(bytes, |[byte]| f32::from(byte)),
-        }
+        }?)
     }
 
-    fn convert<const N: usize>(
+    fn convert<T, const N: usize>(
         &self,
         bytes: &[u8],
-        read: impl Fn([u8; N]) -> f32,
-    ) -> Result<Vec<f32>, String> {
+        read: impl Fn([u8; N]) -> T,
+    ) -> Result<Vec<T>, String> {
         let (len, count, element) = (bytes.len(), self.dimensions, self.element.0);
         if len != N * count {
             return Err(format!(
@@ -62,7 +73,7 @@ impl VectorOptions {
                 N * count
             ));
         }
-        self.accept(bytes.as_chunks().0.iter().map(|value| read(*value)).collect())
+        Ok(bytes.as_chunks().0.iter().map(|value| read(*value)).collect())
     }
 
     /// A number of a JSON array as a value of the field's type.
@@ -78,7 +89,7 @@ impl VectorOptions {
     }
 
     /// Checks a vector, and brings it into the form in which it is compared.
-    pub fn accept(&self, mut vector: Vec<f32>) -> Result<Vec<f32>, String> {
+    pub fn accept(&self, mut vector: Vec<f32>) -> Result<Vector, String> {
         if vector.len() != self.dimensions {
             return Err(format!("the vector has {} values, but DIM is {}", vector.len(), self.dimensions));
         }
@@ -88,8 +99,43 @@ impl VectorOptions {
         if self.metric.1 == Metric::Cosine {
             normalize(&mut vector);
         }
-        Ok(vector)
+        Ok(Vector { singles: vector, ..Vector::default() })
     }
+
+    pub fn accept_doubles(&self, mut values: Vec<f64>) -> Result<Vector, String> {
+        if !values.iter().all(|value| value.is_finite()) {
+            return Err("the vector has a value that is NaN or infinite".into());
+        }
+        if self.metric.1 == Metric::Cosine {
+            let length = sum(&values, &values, |a, b| a * b).sqrt();
+            if 0.0 < length {
+                values.iter_mut().for_each(|value| *value /= length);
+            }
+        }
+        let singles = values.iter().map(|value| (*value as f32).clamp(f32::MIN, f32::MAX)).collect();
+        Ok(Vector { doubles: values.into(), ..self.accept(singles)? })
+    }
+}
+
+/// Like `Kernel::distance`. It is not inlined, to keep the loop over other vectors small.
+#[inline(never)]
+fn double_distance(metric: Metric, a: &[f64], b: &[f64]) -> f64 {
+    let distance = match metric {
+        Metric::L2 => sum(a, b, |a, b| (a - b) * (a - b)),
+        Metric::InnerProduct => 1.0 - sum(a, b, |a, b| a * b),
+        Metric::Cosine => (1.0 - sum(a, b, |a, b| a * b)).clamp(0.0, 2.0),
+    };
+    if distance.is_nan() { f64::INFINITY } else { distance }
+}
+
+/// The order of the additions is fixed, so every processor gives the same bits.
+fn sum(a: &[f64], b: &[f64], term: impl Fn(f64, f64) -> f64) -> f64 {
+    let ((a, a_rest), (b, b_rest)) = (a.as_chunks::<8>(), b.as_chunks::<8>());
+    let lanes = a
+        .iter()
+        .zip(b)
+        .fold([0.0; 8], |sums, (a, b)| std::array::from_fn(|at| sums[at] + term(a[at], b[at])));
+    lanes.into_iter().chain(a_rest.iter().zip(b_rest).map(|(a, b)| term(*a, *b))).sum()
 }
 
 fn narrow<T: Float>(number: f32) -> u16
@@ -113,6 +159,8 @@ pub(super) struct Vectors {
     /// A page holds `1 << page_bits` rows. Rows have no gaps, so a document without a vector takes none.
     page_bits: u32,
     pages: Vec<Vec<f32>>,
+    /// By row, if the field `is_double`.
+    doubles: Vec<Box<[f64]>>,
     /// The row of each slot that has a vector, and the slot of each row.
     rows: Vec<u32>,
     owners: Vec<u32>,
@@ -136,6 +184,7 @@ impl Vectors {
             kernel: Kernel::new(options.metric.1),
             page_bits: (PAGE_VALUES_MAX / options.dimensions).ilog2(),
             pages: Vec::new(),
+            doubles: Vec::new(),
             rows: Vec::new(),
             owners: Vec::new(),
             nodes: Vec::new(),
@@ -149,7 +198,7 @@ impl Vectors {
 
     /// Of the values, with their copies in the graph.
     pub fn bytes(&self) -> usize {
-        4 * self.options.dimensions * (self.owners.len() + self.slots.len())
+        4 * self.options.dimensions * (self.owners.len() + self.slots.len() + 2 * self.doubles.len())
     }
 
     #[inline]
@@ -167,12 +216,29 @@ impl Vectors {
     }
 
     #[inline]
-    pub fn distance(&self, slot: u32, query: &[f32]) -> Option<f32> {
-        self.get(slot).map(|vector| self.kernel.distance(query, vector))
+    pub fn distance(&self, slot: u32, query: &Vector) -> Option<f64> {
+        let singles = self.get(slot)?;
+        Some(if self.options.is_double {
+            double_distance(
+                self.options.metric.1,
+                &query.doubles,
+                &self.doubles[self.rows[slot as usize] as usize],
+            )
+        } else {
+            self.kernel.distance(&query.singles, singles).into()
+        })
+    }
+
+    pub fn set(&mut self, slot: u32, vector: Option<Vector>) {
+        self.set_singles(slot, vector.as_ref().map(|vector| &vector.singles[..]));
+        if let Some(vector) = vector.filter(|_| self.options.is_double) {
+            self.doubles.resize_with(self.owners.len(), Box::default);
+            self.doubles[self.rows[slot as usize] as usize] = vector.doubles;
+        }
     }
 
     /// An unchanged vector keeps its node.
-    pub fn set(&mut self, slot: u32, vector: Option<&[f32]>) {
+    fn set_singles(&mut self, slot: u32, vector: Option<&[f32]>) {
         if self.get(slot) == vector {
             return;
         }
@@ -195,6 +261,9 @@ impl Vectors {
 
     /// Moves the last row into the gap.
     fn remove_row(&mut self, slot: usize) {
+        if self.options.is_double {
+            self.doubles.swap_remove(self.rows[slot] as usize);
+        }
         let last = self.owners.pop().expect("the slot has a row") as usize;
         let (page, range) = self.locate(last);
         let page = &mut self.pages[page];
@@ -244,12 +313,12 @@ impl Vectors {
 
     /// The slots that the graph finds near `query`, and all pending ones. Other vectors are probably no nearer than the returned
     /// distance. `None` if an exact search is the better choice.
-    pub fn candidates(&self, query: &[f32], breadth: usize) -> Option<(Vec<u32>, f32)> {
+    pub fn candidates(&self, query: &Vector, breadth: usize) -> Option<(Vec<u32>, f64)> {
         let graph = self
             .graph
             .as_ref()
             .filter(|_| !self.has_failed.get() && 2 * self.pending <= self.owners.len())?;
-        let found = contain(|| graph.search(query, breadth));
+        let found = contain(|| graph.search(&query.singles, breadth));
         self.has_failed.set(found.is_none());
         let is_live = |node: &usize| self.nodes[self.slots[*node] as usize] as usize == *node;
         let mut slots: Vec<u32> = found?.filter(is_live).map(|node| self.slots[node]).collect();

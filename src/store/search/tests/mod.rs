@@ -7,6 +7,7 @@ pub(super) mod failures;
 mod fuzz;
 mod limits;
 mod naive;
+mod options;
 mod replies;
 mod scores;
 mod steps;

@@ -81,6 +81,8 @@ fn each_kind_of_clause_adds_its_terms() {
         ("@g:{x} @n:[0 9] (-far)", &[("b", tag), ("a", common)]),
         ("@g:{x|y}", &[("a", common + rare), ("b", tag)]),
         ("@g:{x|y}=>{$weight:2}", &[("a", 4.0 * (common + rare)), ("b", 4.0 * tag)]),
+        ("@n:[1 1] ~(@g:{y}=>{$weight:5})", &[("a", rare)]),
+        ("@n:[1 1] ~(@g:{x|y}=>{$weight:2})", &[("a", 2.0 * (common + rare))]),
         ("@n:[0 9]", &[("a", 0.0), ("b", 0.0)]),
     ] {
         assert_scores(store, query, expected, 1e-6);
@@ -88,7 +90,7 @@ fn each_kind_of_clause_adds_its_terms() {
 }
 
 #[test]
-fn a_filter_keeps_the_order_of_distances_and_of_level_3() {
+fn a_tag_filter_orders_by_score_from_level_4() {
     let lines = [
         "FT.CREATE i SCHEMA t TEXT g TAG v VECTOR FLAT 6 TYPE FLOAT32 DIM 1 DISTANCE_METRIC L2",
         &format!("HSET a t hot,tea g x v {}", blob(&[1.0])),
@@ -96,9 +98,11 @@ fn a_filter_keeps_the_order_of_distances_and_of_level_3() {
     ];
     let (store, probe) = (&mut store_with(&lines), format!("PARAMS 2 q {}", blob(&[0.0])));
     assert_eq!(search(store, "@g:{x}", ""), ["b", "a"]);
-    assert_eq!(search(store, "@g:{x}=>[KNN 2 @v $q]", &probe), ["a", "b"]);
+    assert_eq!(search(store, "@g:{x}=>[KNN 2 @v $q]", &probe), ["b", "a"]);
+    assert_eq!(search(store, "@g:{x}=>[KNN 2 @v $q AS d]", &format!("SORTBY d {probe}")), ["a", "b"]);
     assert_eq!(search(store, "*=>[KNN 2 @v $q]", &format!("WITHSCORES {probe}")), ["a", "0", "b", "0"]);
     let old = &mut old_store_with(&lines);
+    assert_eq!(search(old, "@g:{x}=>[KNN 2 @v $q]", &probe), ["a", "b"]);
     assert_eq!(search(old, "@g:{x} | *", "WITHSCORES"), ["a", "0", "b", "0"]);
     assert_scores(old, "ho*", &[("a", 0.88)], 1e-12);
 }
