@@ -123,3 +123,21 @@ fn timeout_limits_the_estimated_work() {
         }
     }
 }
+
+#[test]
+fn the_queries_of_langgraph_keep_namespaces_apart() {
+    for store in &mut both(&[
+        "FT.CREATE i SCHEMA prefix TEXT key TAG",
+        r#"HSET a prefix "ann\\.memories" key food"#,
+        r#"HSET b prefix "will\\.memories" key food"#,
+    ]) {
+        for (query, expected) in [
+            (r"@prefix:ann\\.memories @key:{food}", "a"),
+            (r#"(@prefix:(\"ann\\.memories\") @key:{food})"#, "a"),
+            (r"@prefix:ann\\.memories*", "a"),
+            ("@prefix:will*", "b"),
+        ] {
+            assert_eq!(found(store, query, "DIALECT 2"), expected, "{query}");
+        }
+    }
+}
