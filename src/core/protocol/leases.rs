@@ -1,4 +1,4 @@
-//! What a host and a core tell each other about leader leases. A protocol without leases keeps the defaults in [`Lead`](super::Lead).
+//! What a host and a core tell each other about leader leases. A protocol with leases implements `lead::Leases`.
 
 use crate::base::Instant;
 use crate::base::canary::{self, Canary};

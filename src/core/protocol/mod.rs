@@ -19,6 +19,7 @@ pub mod eventual;
 pub mod hierarchical;
 pub mod hole;
 pub mod honeybadger;
+mod lead;
 mod leadership;
 mod leases;
 pub mod offline;
@@ -39,6 +40,7 @@ pub use capabilities::{
 };
 pub use engine::Engine;
 pub use hole::Hole;
+pub use lead::Lead;
 pub use leases::{LeaseCounts, ReadClock};
 pub use outbox::{
     Commit, DigestAt, Fault, FaultKind, Fetch, Install, Outbox, ReadAt, Refusal, RefusalKind, Refused, Send,
@@ -48,11 +50,8 @@ pub use registered::Startup;
 pub use registry::ProtocolKind;
 
 use crate::base::{Body, Digest, Instant, JobId, NodeId, NodeSet, Slot, Stamp, Term, Ticket};
-use crate::crypto::{Check, SigningKey};
 use crate::wire::hop::StateHead;
-use crate::wire::members::Membership;
 use crate::wire::{Batch, Entry};
-use bft::{EpochCertificate, Vote};
 
 /// What the outside tells a core.
 #[derive(Clone, Debug)]
@@ -228,127 +227,6 @@ pub enum Room {
     /// There is space for any batch.
     #[default]
     Enough,
-}
-
-/// What a node asks a core, beyond [`Protocol`]. A core implements it for its own message type `M`, and [`Engine`] for all messages.
-pub trait Lead<M = crate::wire::Message>: Protocol<Message = M> {
-    /// What the protocol declares about itself. A registered protocol declares it in its entry and leaves this method alone.
-    fn capabilities(&self) -> Capabilities {
-        if self.is_watched() { ProtocolKind::Pbft } else { ProtocolKind::Raft }.capabilities()
-    }
-    /// Who leads, as far as is known; this replica only while it may append.
-    fn leader(&self) -> Option<NodeId>;
-    /// Whether this replica leads.
-    fn is_leader(&self) -> bool;
-    /// Who is in the group, where that is the core's to say.
-    fn members(&self) -> Option<NodeSet> {
-        None
-    }
-    /// The epoch that this replica is in, and the last slot of it once an amendment says so.
-    fn epoch(&self) -> (u64, Option<Slot>) {
-        (0, None)
-    }
-    /// Who is in the group in that epoch, and the state above which it began; `None` for the members with which this replica was set up.
-    fn membership(&self) -> Option<(&Membership, Vote)> {
-        None
-    }
-    /// Who will be in the group in the next epoch, once an amendment says so.
-    fn coming(&self) -> Option<&Membership> {
-        None
-    }
-    /// How the epochs began of which this replica can show it; rising.
-    fn charters(&self) -> Vec<EpochCertificate> {
-        Vec::new()
-    }
-    /// Why an operator's batch cannot be ordered, if it cannot.
-    fn judge(&self, _amendment: &Batch) -> Result<(), Unfit> {
-        Err(Unfit::Fixed)
-    }
-    /// Whether this replica is a witness: it emits no commits and refuses reads, so its node cannot serve the group's clients.
-    fn is_witness(&self) -> bool {
-        false
-    }
-    /// Holds another key, to sign with from the epoch on whose members list it.
-    fn hold(&mut self, _key: SigningKey) {}
-    /// How a core written for release 0.1.0 asks for the capabilities of PBFT instead of those of Raft. Nodes use [`Lead::capabilities`].
-    fn is_watched(&self) -> bool {
-        false
-    }
-    /// Whether the origin of a committed entry has said since that it waits for no reply to it any more.
-    fn is_answered(&self, _entry: &Entry) -> bool {
-        false
-    }
-    /// What was found to hold of the signatures in the message that comes next.
-    fn checked(&mut self, _checks: Vec<Check>) {}
-    /// The queue of the core's expensive computations, if it has any.
-    fn tasks(&mut self) -> Option<&mut task::Tasks> {
-        None
-    }
-    /// Signs a batch of this node's clients, where replicas ask for that.
-    fn vouch(&self, _batch: &mut Batch) {}
-    /// Writes the records of decisions that the core has put off. With `StateTransfer::Certified`, a restart then commits all that
-    /// is committed now, without any peer.
-    fn log_decisions(&mut self, _out: &mut Outbox) {}
-    /// The newest entry's slot.
-    fn last(&self) -> Slot;
-    /// The newest decided slot.
-    fn commit(&self) -> Slot;
-    /// What operators see of it.
-    fn standing(&self) -> Standing;
-    /// At the leader, how far the others are.
-    fn followers(&self) -> Vec<FollowerStanding>;
-    /// Replicas that are convicted by proof: who, and of what.
-    fn convicted(&self) -> Vec<(NodeId, &'static str)> {
-        self.evidence().into_iter().map(|(node, kind, _)| (node, kind)).collect()
-    }
-    /// The proofs that this replica holds: the faulty replica, the kind of proof, and its bytes.
-    fn evidence(&self) -> Vec<(NodeId, &'static str, Body)> {
-        Vec::new()
-    }
-    /// Takes back a proof that was stored before a restart. The core verifies it again.
-    fn restore_evidence(&mut self, _proof: &Body) {}
-    /// The only replica that can take over from this one, if the protocol prescribes it.
-    fn heir(&self) -> Option<NodeId> {
-        None
-    }
-    /// Whether this replica leads and is handing that over as `Input::Transfer` wished.
-    fn is_transferring(&self) -> bool;
-    /// What the own log has room for, said as often as the host likes: whoever leads without room lets another lead, if one can.
-    fn set_room(&mut self, _room: Room) {}
-    /// Whether this replica should lead. While it should not, it hands leadership over if another can take it, and campaigns late.
-    fn set_eligible(&mut self, _is_eligible: bool) {}
-    /// Replaces the minimum election timeout, or the view-change timeout, from the next start of its timer on. It must be above twice the
-    /// heartbeat interval. Safety never depends on it.
-    fn set_timeout(&mut self, _timeout: std::time::Duration) {}
-    /// The other replicas whose views have ended against their will since the last call.
-    fn take_failed_primaries(&mut self) -> NodeSet {
-        NodeSet::default()
-    }
-    /// Whether the core has stopped its timers because it has nothing to do (see [`Input::Links`]).
-    fn is_quiescent(&self) -> bool {
-        false
-    }
-    /// Whether a peer has shown that this replica's log lacked entries that it had acknowledged.
-    fn has_lost_entries(&self) -> bool {
-        false
-    }
-    /// Lets the core make the promises on which a leader's lease rests. Call it before the first step, after every start. Returns whether
-    /// the protocol has leases.
-    fn allow_leases(&mut self, _now: Instant) -> bool {
-        false
-    }
-    /// Like [`Input::Read`], but the read index may rest on a lease. Needs feature level 3.
-    fn read_leased(&mut self, now: Instant, id: u64, out: &mut Outbox) {
-        self.step(now, Input::Read { id }, out);
-    }
-    /// Whether to call `serve_leased` before `settle`.
-    fn needs_read_clock(&self) -> bool {
-        false
-    }
-    /// Makes the promise that the leader has asked for. If `may_lease`, also answers the reads that the own lease covers, and renews it.
-    fn serve_leased(&mut self, _: ReadClock, _may_lease: bool, _: &mut LeaseCounts, _: &mut Outbox) {}
-    /// Whether leadership, if it was held, has been handed over after `Input::Drain`.
-    fn is_drained(&self) -> bool;
 }
 
 /// Why a replica last ceased to know who leads, or stood for election.

@@ -39,7 +39,7 @@ pub struct Startup<'a> {
     pub seed: &'a mut dyn FnMut() -> u64,
 }
 
-/// A protocol's entry in the registry. The core also implements [`Lead`](super::Lead) for its own message type. The functions with
+/// A protocol's entry in the registry. The core also implements the traits of [`lead`](super::lead) that it has. The functions with
 /// defaults serve capabilities that a protocol may lack.
 pub(super) trait Registered: Protocol + Sized {
     /// The value of `group.protocol`. It is hashed into every data directory, so it never changes.

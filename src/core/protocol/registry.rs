@@ -9,24 +9,24 @@ use crate::crypto::Signed;
 use crate::wire::{Entry, Message, Record, forward};
 use std::time::Duration;
 
-/// Passes the list of protocols to a macro.
+/// Passes the list of protocols to a macro, each with the traits of `lead` that it implements.
 macro_rules! with_protocols {
     ($expand:ident) => {
         $expand! {
             /// Raft: crash faults, one leader.
-            Raft(crate::protocol::raft::Raft),
+            Raft(crate::protocol::raft::Raft): [Status, Control, Leadership, Reconfigurable, Leases],
             /// PBFT: Byzantine faults, a primary that the backups monitor.
-            Pbft(crate::protocol::pbft::Pbft),
+            Pbft(crate::protocol::pbft::Pbft): [Status, Control, Leadership, Reconfigurable, Signing, Evidence],
             /// Paxos: crash faults, no leader.
-            Paxos(crate::protocol::paxos::Paxos),
+            Paxos(crate::protocol::paxos::Paxos): [Status, Control, Reconfigurable],
             /// Multi-Paxos: crash faults, one leader.
-            MultiPaxos(crate::protocol::paxos::MultiPaxos),
+            MultiPaxos(crate::protocol::paxos::MultiPaxos): [Status, Control, Leadership, Reconfigurable],
             /// HoneyBadgerBFT: Byzantine faults, no leader and no time-outs.
-            HoneyBadger(crate::protocol::honeybadger::HoneyBadger),
+            HoneyBadger(crate::protocol::honeybadger::HoneyBadger): [Status, Reconfigurable, Signing, Evidence, Offloading],
             /// Eventual consistency: crash faults, no quorum, and replicas that merge their writes.
-            Eventual(crate::protocol::eventual::Eventual),
+            Eventual(crate::protocol::eventual::Eventual): [Status, Control],
             /// Hierarchical consensus: Raft within each region, and PBFT among the regions.
-            Hierarchical(crate::protocol::hierarchical::Hierarchical),
+            Hierarchical(crate::protocol::hierarchical::Hierarchical): [Status, Control, Signing],
         }
     };
 }
@@ -65,7 +65,7 @@ pub struct Settings {
 
 /// Declares the enums that have one variant per protocol.
 macro_rules! declare {
-    ($($(#[$doc:meta])* $name:ident($core:ty),)+) => {
+    ($($(#[$doc:meta])* $name:ident($core:ty): $traits:tt,)+) => {
         /// The protocols that a group can run.
         #[derive(Clone, Copy, PartialEq, Eq, Debug)]
         pub enum ProtocolKind {
@@ -279,7 +279,10 @@ pub(super) mod tests {
             };
             let engine = Recovery::new(protocol, settings()).finish(startup).expect("nothing is missing");
             engine.check();
-            assert_eq!(engine.capabilities(), protocol.capabilities());
+            let capabilities = protocol.capabilities();
+            assert_eq!(engine.capabilities(), capabilities);
+            // A trait that the registry does not list would be ignored.
+            assert_eq!(engine.members().is_some(), capabilities.is_reconfigurable(), "{protocol:?}");
         }
     }
 }

@@ -1,15 +1,18 @@
 //! The eventual class's entry in the registry, and its answers to the node's questions.
 
+// A method that calls its own name reaches the inherent method.
+#![deny(unconditional_recursion)]
+
 use super::Eventual;
 use super::delivery::Delivery;
 use super::log::{Log, Replay};
 use super::peers::Peers;
-use crate::base::{NodeId, Slot};
+use crate::base::Slot;
 use crate::protocol::registered::{Registered, Startup};
 use crate::protocol::registry::Settings;
 use crate::protocol::{
-    Capabilities, Communication, FaultModel, FollowerStanding, Hole, Lead, ReadOrdering, Reconfiguration,
-    Room, Standing, StateTransfer, Submission,
+    Capabilities, Communication, FaultModel, Hole, ReadOrdering, Reconfiguration, Room, Standing,
+    StateTransfer, Submission, lead,
 };
 use crate::wire::crdt::Packet;
 use crate::wire::{Entry, Message, Record};
@@ -63,18 +66,7 @@ impl Registered for Eventual {
     }
 }
 
-// A method that calls its own name reaches the inherent method.
-#[deny(unconditional_recursion)]
-impl Lead<Packet> for Eventual {
-    fn capabilities(&self) -> Capabilities {
-        Self::CAPABILITIES
-    }
-    fn leader(&self) -> Option<NodeId> {
-        None
-    }
-    fn is_leader(&self) -> bool {
-        false
-    }
+impl lead::Status for Eventual {
     fn last(&self) -> Slot {
         self.log.last()
     }
@@ -84,19 +76,13 @@ impl Lead<Packet> for Eventual {
     fn standing(&self) -> Standing {
         Standing { commit: self.log.commit(), last: self.log.last(), ..Standing::default() }
     }
-    fn followers(&self) -> Vec<FollowerStanding> {
-        Vec::new()
-    }
-    fn is_transferring(&self) -> bool {
-        false
-    }
-    fn set_room(&mut self, room: Room) {
-        self.set_room(room);
-    }
     fn is_quiescent(&self) -> bool {
         self.store.is_some() && self.tick.is_none() && self.log.is_applied(self.log.last())
     }
-    fn is_drained(&self) -> bool {
-        true
+}
+
+impl lead::Control for Eventual {
+    fn set_room(&mut self, room: Room) {
+        self.set_room(room);
     }
 }

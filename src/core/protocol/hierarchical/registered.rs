@@ -6,7 +6,7 @@ use super::era::Era;
 use super::journal::Journal;
 use super::options::{Layout, Options, overlay_settings};
 use super::requests::Requests;
-use crate::base::{JobId, NodeId, Slot, Stamp};
+use crate::base::{JobId, Slot, Stamp};
 use crate::crypto::Check;
 use crate::protocol::bft::CheckpointSchedule;
 use crate::protocol::pbft::Pbft;
@@ -14,8 +14,8 @@ use crate::protocol::raft::{self, Mark, Raft};
 use crate::protocol::registered::{Registered, Startup};
 use crate::protocol::registry::Settings;
 use crate::protocol::{
-    Capabilities, Communication, FaultModel, FollowerStanding, Hole, Lead, ReadOrdering, Reconfiguration,
-    Room, Standing, StateTransfer, Submission,
+    Capabilities, Communication, FaultModel, FollowerStanding, Hole, ReadOrdering, Reconfiguration, Room,
+    Standing, StateTransfer, Submission, lead,
 };
 use crate::wire::members::OPERATOR;
 use crate::wire::{Batch, Entry, Message, Record};
@@ -108,21 +108,7 @@ impl Registered for Hierarchical {
     }
 }
 
-impl Lead<Message> for Hierarchical {
-    fn leader(&self) -> Option<NodeId> {
-        None
-    }
-    fn is_leader(&self) -> bool {
-        false
-    }
-    fn checked(&mut self, checks: Vec<Check>) {
-        if let Some(representative) = &mut self.representative {
-            Lead::checked(&mut representative.core, checks);
-        }
-    }
-    fn vouch(&self, batch: &mut Batch) {
-        self.sign(batch);
-    }
+impl lead::Status for Hierarchical {
     fn last(&self) -> Slot {
         self.delivery.delivered
     }
@@ -133,6 +119,14 @@ impl Lead<Message> for Hierarchical {
     fn standing(&self) -> Standing {
         let (term, delivered) = (self.journal.view().0.0, self.delivery.delivered);
         Standing { leader: None, term, commit: delivered, last: delivered, ..self.raft.standing() }
+    }
+    fn is_quiescent(&self) -> bool {
+        self.raft.is_quiescent()
+            && self.representative.as_ref().is_none_or(|representative| representative.is_quiescent())
+            && self.requests.is_empty()
+            && self.delivery.is_idle()
+            && self.transfer.retry_at.is_none()
+            && self.reset_ticket.is_none()
     }
     /// On a representative: the representatives of the other regions.
     fn followers(&self) -> Vec<FollowerStanding> {
@@ -145,9 +139,12 @@ impl Lead<Message> for Hierarchical {
         };
         representative.core.followers().into_iter().filter_map(of_node).collect()
     }
-    fn is_transferring(&self) -> bool {
-        self.raft.is_transferring()
+    fn has_lost_entries(&self) -> bool {
+        self.raft.has_lost_entries()
     }
+}
+
+impl lead::Control for Hierarchical {
     fn set_room(&mut self, room: Room) {
         self.room = room;
         self.raft.set_room(room);
@@ -157,18 +154,21 @@ impl Lead<Message> for Hierarchical {
         self.is_eligible = is_eligible;
         self.review_eligibility();
     }
-    fn is_quiescent(&self) -> bool {
-        self.raft.is_quiescent()
-            && self.representative.as_ref().is_none_or(|representative| representative.is_quiescent())
-            && self.requests.is_empty()
-            && self.delivery.is_idle()
-            && self.transfer.retry_at.is_none()
-            && self.reset_ticket.is_none()
-    }
-    fn has_lost_entries(&self) -> bool {
-        self.raft.has_lost_entries()
+    fn is_transferring(&self) -> bool {
+        self.raft.is_transferring()
     }
     fn is_drained(&self) -> bool {
         self.raft.is_drained()
+    }
+}
+
+impl lead::Signing for Hierarchical {
+    fn vouch(&self, batch: &mut Batch) {
+        self.sign(batch);
+    }
+    fn checked(&mut self, checks: Vec<Check>) {
+        if let Some(representative) = &mut self.representative {
+            lead::Signing::checked(&mut representative.core, checks);
+        }
     }
 }

@@ -13,8 +13,8 @@ use crate::protocol::registered::{Registered, Startup};
 use crate::protocol::registry::Settings;
 use crate::protocol::task::Tasks;
 use crate::protocol::{
-    Capabilities, Communication, FaultModel, FollowerStanding, Hole, Lead, Protocol, ReadOrdering,
-    Reconfiguration, Standing, StateTransfer, Submission, Unfit,
+    Capabilities, Communication, FaultModel, Hole, Protocol, ReadOrdering, Reconfiguration, Standing,
+    StateTransfer, Submission, Unfit, lead,
 };
 use crate::wire::honeybadger::{self as wire, Note};
 use crate::wire::members::Membership;
@@ -89,13 +89,26 @@ impl Registered for HoneyBadger {
     }
 }
 
-impl Lead<wire::Message> for HoneyBadger {
-    fn leader(&self) -> Option<NodeId> {
-        None
+impl lead::Status for HoneyBadger {
+    fn last(&self) -> Slot {
+        self.ledger.last
     }
-    fn is_leader(&self) -> bool {
-        false
+    fn commit(&self) -> Slot {
+        self.ledger.delivered
     }
+    fn standing(&self) -> Standing {
+        let term = View::first_of(self.membership).0;
+        Standing { term, commit: self.ledger.delivered, last: self.ledger.last, ..Standing::default() }
+    }
+    fn is_quiescent(&self) -> bool {
+        self.peers.linked.is_some()
+            && self.deadline().is_none()
+            && self.tasks.is_empty()
+            && self.ledger.is_idle()
+    }
+}
+
+impl lead::Reconfigurable for HoneyBadger {
     fn members(&self) -> Option<NodeSet> {
         Some(self.checkpointer.membership().nodes())
     }
@@ -108,37 +121,27 @@ impl Lead<wire::Message> for HoneyBadger {
     fn coming(&self) -> Option<&Membership> {
         self.checkpointer.coming().map(|(_, next)| next)
     }
-    fn charters(&self) -> Vec<EpochCertificate> {
-        self.checkpointer.certificates().cloned().collect()
-    }
     fn judge(&self, request: &Batch) -> Result<(), Unfit> {
         self.checkpointer.judge(request)
+    }
+    fn charters(&self) -> Vec<EpochCertificate> {
+        self.checkpointer.certificates().cloned().collect()
     }
     fn hold(&mut self, key: SigningKey) {
         self.checkpointer.hold(key);
     }
-    fn checked(&mut self, checks: Vec<Check>) {
-        self.checks = checks;
-    }
-    fn tasks(&mut self) -> Option<&mut Tasks> {
-        Some(&mut self.tasks)
-    }
+}
+
+impl lead::Signing for HoneyBadger {
     fn vouch(&self, batch: &mut Batch) {
         self.sign(batch);
     }
-    fn last(&self) -> Slot {
-        self.ledger.last
+    fn checked(&mut self, checks: Vec<Check>) {
+        self.checks = checks;
     }
-    fn commit(&self) -> Slot {
-        self.ledger.delivered
-    }
-    fn standing(&self) -> Standing {
-        let term = View::first_of(self.membership).0;
-        Standing { term, commit: self.ledger.delivered, last: self.ledger.last, ..Standing::default() }
-    }
-    fn followers(&self) -> Vec<FollowerStanding> {
-        Vec::new()
-    }
+}
+
+impl lead::Evidence for HoneyBadger {
     fn evidence(&self) -> Vec<(NodeId, &'static str, Body)> {
         self.evidence.list()
     }
@@ -147,16 +150,10 @@ impl Lead<wire::Message> for HoneyBadger {
             self.evidence.keep(&report);
         }
     }
-    fn is_transferring(&self) -> bool {
-        false
-    }
-    fn is_quiescent(&self) -> bool {
-        self.peers.linked.is_some()
-            && self.deadline().is_none()
-            && self.tasks.is_empty()
-            && self.ledger.is_idle()
-    }
-    fn is_drained(&self) -> bool {
-        true
+}
+
+impl lead::Offloading for HoneyBadger {
+    fn tasks(&mut self) -> Option<&mut Tasks> {
+        Some(&mut self.tasks)
     }
 }

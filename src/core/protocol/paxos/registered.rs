@@ -7,8 +7,8 @@ use crate::protocol::raft::{Base, Mark};
 use crate::protocol::registered::{Registered, Startup};
 use crate::protocol::registry::Settings;
 use crate::protocol::{
-    Capabilities, Communication, FaultModel, FollowerStanding, Hole, Lead, ReadOrdering, Reconfiguration,
-    Room, Standing, StateTransfer, Submission, Unfit,
+    Capabilities, Communication, FaultModel, FollowerStanding, Hole, ReadOrdering, Reconfiguration, Room,
+    Standing, StateTransfer, Submission, Unfit, lead,
 };
 use crate::wire::members::Membership;
 use crate::wire::paxos::{self, Note};
@@ -48,8 +48,8 @@ macro_rules! shared_registration {
     };
 }
 
-/// The methods of `Lead` in which the cores do not differ.
-macro_rules! shared_answers {
+/// The methods of `Reconfigurable`, in which the cores do not differ.
+macro_rules! shared_reconfiguration {
     () => {
         fn members(&self) -> Option<NodeSet> {
             Some(self.replica.members())
@@ -68,12 +68,6 @@ macro_rules! shared_answers {
         }
         fn judge(&self, request: &Batch) -> Result<(), Unfit> {
             self.replica.judge(request, self.refusal_of_change()).map(drop)
-        }
-        fn commit(&self) -> Slot {
-            self.replica.commit()
-        }
-        fn is_quiescent(&self) -> bool {
-            self.has_stopped()
         }
     };
 }
@@ -133,23 +127,18 @@ impl Registered for MultiPaxos {
     shared_registration!(MULTI_ALPHA);
 }
 
-impl Lead<paxos::Message> for Paxos {
-    shared_answers!();
-
-    fn capabilities(&self) -> Capabilities {
-        Self::CAPABILITIES
-    }
-    fn leader(&self) -> Option<NodeId> {
-        None
-    }
-    fn is_leader(&self) -> bool {
-        false
-    }
+impl lead::Status for Paxos {
     fn last(&self) -> Slot {
         self.replica.acceptor.last_accepted().max(self.replica.commit())
     }
+    fn commit(&self) -> Slot {
+        self.replica.commit()
+    }
     fn standing(&self) -> Standing {
         Standing { commit: self.replica.commit(), last: self.last(), ..Standing::default() }
+    }
+    fn is_quiescent(&self) -> bool {
+        self.has_stopped()
     }
     fn followers(&self) -> Vec<FollowerStanding> {
         let standing = |id| {
@@ -160,9 +149,9 @@ impl Lead<paxos::Message> for Paxos {
         };
         self.replica.others().iter().map(standing).collect()
     }
-    fn is_transferring(&self) -> bool {
-        false
-    }
+}
+
+impl lead::Control for Paxos {
     fn set_room(&mut self, room: Room) {
         self.replica.room = room;
     }
@@ -175,30 +164,29 @@ impl Lead<paxos::Message> for Paxos {
     }
 }
 
-impl Lead<paxos::Message> for MultiPaxos {
-    shared_answers!();
+impl lead::Reconfigurable for Paxos {
+    shared_reconfiguration!();
+}
 
-    fn capabilities(&self) -> Capabilities {
-        Self::CAPABILITIES
-    }
-    fn leader(&self) -> Option<NodeId> {
-        self.serving_leader()
-    }
-    fn is_leader(&self) -> bool {
-        self.leads()
-    }
+impl lead::Status for MultiPaxos {
     fn last(&self) -> Slot {
         self.last_slot()
+    }
+    fn commit(&self) -> Slot {
+        self.replica.commit()
     }
     fn standing(&self) -> Standing {
         self.report()
     }
+    fn is_quiescent(&self) -> bool {
+        self.has_stopped()
+    }
     fn followers(&self) -> Vec<FollowerStanding> {
         self.follower_standings()
     }
-    fn is_transferring(&self) -> bool {
-        self.has_transfer()
-    }
+}
+
+impl lead::Control for MultiPaxos {
     fn set_room(&mut self, room: Room) {
         self.set_fitness(None, room);
     }
@@ -208,7 +196,23 @@ impl Lead<paxos::Message> for MultiPaxos {
     fn set_eligible(&mut self, is_eligible: bool) {
         self.set_fitness(Some(is_eligible), self.replica.room);
     }
+    fn is_transferring(&self) -> bool {
+        self.has_transfer()
+    }
     fn is_drained(&self) -> bool {
         self.has_handed_over()
     }
+}
+
+impl lead::Leadership for MultiPaxos {
+    fn leader(&self) -> Option<NodeId> {
+        self.serving_leader()
+    }
+    fn is_leader(&self) -> bool {
+        self.leads()
+    }
+}
+
+impl lead::Reconfigurable for MultiPaxos {
+    shared_reconfiguration!();
 }

@@ -1,5 +1,8 @@
 //! PBFT's entry in the registry, and its answers to the node's questions.
 
+// A method that calls its own name reaches the inherent method.
+#![deny(unconditional_recursion)]
+
 use super::{Anchor, Options, Pbft, Replay, Rules, Setup};
 use crate::base::{Body, GroupId, NodeId, NodeSet, Slot, View};
 use crate::crypto::{Check, Keyring, Signed, SigningKey};
@@ -10,8 +13,8 @@ use crate::protocol::bft::{
 use crate::protocol::registered::{Registered, Startup};
 use crate::protocol::registry::Settings;
 use crate::protocol::{
-    Capabilities, Communication, FaultModel, FollowerStanding, Hole, Lead, Outbox, ReadOrdering,
-    Reconfiguration, Room, Standing, StateTransfer, Submission, Unfit,
+    Capabilities, Communication, FaultModel, FollowerStanding, Hole, Outbox, ReadOrdering, Reconfiguration,
+    Room, Standing, StateTransfer, Submission, Unfit, lead,
 };
 use crate::wire::members::Membership;
 use crate::wire::pbft::{self, Accusation, Note, Status};
@@ -147,15 +150,62 @@ impl Registered for Pbft {
     }
 }
 
-// A method that calls its own name reaches the inherent method.
-#[deny(unconditional_recursion)]
-impl Lead<pbft::Message> for Pbft {
+impl lead::Status for Pbft {
+    fn last(&self) -> Slot {
+        self.last()
+    }
+    fn commit(&self) -> Slot {
+        self.executed()
+    }
+    fn standing(&self) -> Standing {
+        self.standing()
+    }
+    fn is_quiescent(&self) -> bool {
+        self.is_quiescent()
+    }
+    fn followers(&self) -> Vec<FollowerStanding> {
+        self.followers()
+    }
+}
+
+impl lead::Control for Pbft {
+    fn set_room(&mut self, room: Room) {
+        self.set_room(room);
+    }
+    fn set_timeout(&mut self, timeout: std::time::Duration) {
+        self.options.request_timeout = timeout.min(self.options.request_timeout_max);
+        self.changing.patience.set_usual(self.options.request_timeout);
+    }
+    fn log_decisions(&mut self, out: &mut Outbox) {
+        self.write_late(out);
+    }
+    fn is_transferring(&self) -> bool {
+        !self.is_active()
+    }
+    fn is_drained(&self) -> bool {
+        self.is_drained()
+    }
+}
+
+impl lead::Leadership for Pbft {
     fn leader(&self) -> Option<NodeId> {
         self.leader()
     }
     fn is_leader(&self) -> bool {
         self.is_leader()
     }
+    fn heir(&self) -> Option<NodeId> {
+        Some(self.heir())
+    }
+    fn take_failed_primaries(&mut self) -> crate::base::NodeSet {
+        std::mem::take(&mut self.changing.failed)
+    }
+    fn is_watched(&self) -> bool {
+        true
+    }
+}
+
+impl lead::Reconfigurable for Pbft {
     fn members(&self) -> Option<NodeSet> {
         Some(self.member_set())
     }
@@ -168,68 +218,34 @@ impl Lead<pbft::Message> for Pbft {
     fn coming(&self) -> Option<&Membership> {
         self.coming()
     }
-    fn charters(&self) -> Vec<EpochCertificate> {
-        self.charters().cloned().collect()
-    }
     fn judge(&self, request: &Batch) -> Result<(), Unfit> {
         self.judge_amendment(request)
+    }
+    fn charters(&self) -> Vec<EpochCertificate> {
+        self.charters().cloned().collect()
     }
     fn hold(&mut self, key: SigningKey) {
         self.hold(key);
     }
-    fn is_watched(&self) -> bool {
-        true
-    }
-    fn is_answered(&self, entry: &Entry) -> bool {
-        self.is_answered(entry)
+}
+
+impl lead::Signing for Pbft {
+    fn vouch(&self, batch: &mut Batch) {
+        self.vouch(batch);
     }
     fn checked(&mut self, checks: Vec<Check>) {
         self.checks = checks;
     }
-    fn vouch(&self, batch: &mut Batch) {
-        self.vouch(batch);
+    fn is_answered(&self, entry: &Entry) -> bool {
+        self.is_answered(entry)
     }
-    fn log_decisions(&mut self, out: &mut Outbox) {
-        self.write_late(out);
-    }
-    fn last(&self) -> Slot {
-        self.last()
-    }
-    fn commit(&self) -> Slot {
-        self.executed()
-    }
-    fn standing(&self) -> Standing {
-        self.standing()
-    }
-    fn followers(&self) -> Vec<FollowerStanding> {
-        self.followers()
-    }
+}
+
+impl lead::Evidence for Pbft {
     fn evidence(&self) -> Vec<(NodeId, &'static str, Body)> {
         self.proofs().map(|(node, kind, proof)| (node, kind, proof.clone())).collect()
     }
     fn restore_evidence(&mut self, proof: &Body) {
         self.recall(proof);
-    }
-    fn heir(&self) -> Option<NodeId> {
-        Some(self.heir())
-    }
-    fn is_transferring(&self) -> bool {
-        !self.is_active()
-    }
-    fn set_room(&mut self, room: Room) {
-        self.set_room(room);
-    }
-    fn set_timeout(&mut self, timeout: std::time::Duration) {
-        self.options.request_timeout = timeout.min(self.options.request_timeout_max);
-        self.changing.patience.set_usual(self.options.request_timeout);
-    }
-    fn take_failed_primaries(&mut self) -> crate::base::NodeSet {
-        std::mem::take(&mut self.changing.failed)
-    }
-    fn is_quiescent(&self) -> bool {
-        self.is_quiescent()
-    }
-    fn is_drained(&self) -> bool {
-        self.is_drained()
     }
 }

@@ -1,5 +1,8 @@
 //! Raft's entry in the registry, and its answers to the node's questions.
 
+// A method that calls its own name reaches the inherent method.
+#![deny(unconditional_recursion)]
+
 use super::status::Follower;
 use super::{Base, Mark, Raft, Replay, Setup};
 use crate::base::{Instant, NodeId, NodeSet, Slot};
@@ -7,8 +10,8 @@ use crate::protocol::bft::Vote;
 use crate::protocol::registered::{Registered, Startup};
 use crate::protocol::registry::Settings;
 use crate::protocol::{
-    Capabilities, Communication, FaultModel, FollowerStanding, Hole, Lead, LeaseCounts, Outbox, ReadClock,
-    ReadOrdering, Reconfiguration, Room, Standing, StateTransfer, Submission, Unfit,
+    Capabilities, Communication, FaultModel, FollowerStanding, Hole, LeaseCounts, Outbox, ReadClock,
+    ReadOrdering, Reconfiguration, Room, Standing, StateTransfer, Submission, Unfit, lead,
 };
 use crate::wire::members::Membership;
 use crate::wire::{Batch, Entry, Message, Record, raft};
@@ -54,15 +57,58 @@ impl Registered for Raft {
     }
 }
 
-// A method that calls its own name reaches the inherent method.
-#[deny(unconditional_recursion)]
-impl Lead<raft::Message> for Raft {
+impl lead::Status for Raft {
+    fn last(&self) -> Slot {
+        self.last()
+    }
+    fn commit(&self) -> Slot {
+        self.commit()
+    }
+    fn standing(&self) -> Standing {
+        self.standing()
+    }
+    fn is_quiescent(&self) -> bool {
+        self.is_quiescent()
+    }
+    fn followers(&self) -> Vec<FollowerStanding> {
+        let standing =
+            |Follower { id, matched, heard, mode, .. }| FollowerStanding { id, matched, heard, mode };
+        self.status().followers.into_iter().map(standing).collect()
+    }
+    fn has_lost_entries(&self) -> bool {
+        self.has_lost_entries()
+    }
+}
+
+impl lead::Control for Raft {
+    fn set_room(&mut self, room: Room) {
+        self.set_room(room);
+    }
+    fn set_timeout(&mut self, timeout: std::time::Duration) {
+        self.options.set_election_timeout(timeout);
+        self.patience = timeout + self.draw(timeout);
+    }
+    fn set_eligible(&mut self, is_eligible: bool) {
+        self.set_eligible(is_eligible);
+    }
+    fn is_transferring(&self) -> bool {
+        self.is_transferring()
+    }
+    fn is_drained(&self) -> bool {
+        self.is_drained()
+    }
+}
+
+impl lead::Leadership for Raft {
     fn leader(&self) -> Option<NodeId> {
         self.leader()
     }
     fn is_leader(&self) -> bool {
         self.is_leader()
     }
+}
+
+impl lead::Reconfigurable for Raft {
     fn members(&self) -> Option<NodeSet> {
         Some(self.members())
     }
@@ -81,39 +127,9 @@ impl Lead<raft::Message> for Raft {
     fn is_witness(&self) -> bool {
         self.is_witness()
     }
-    fn set_eligible(&mut self, is_eligible: bool) {
-        self.set_eligible(is_eligible);
-    }
-    fn set_timeout(&mut self, timeout: std::time::Duration) {
-        self.options.set_election_timeout(timeout);
-        self.patience = timeout + self.draw(timeout);
-    }
-    fn last(&self) -> Slot {
-        self.last()
-    }
-    fn commit(&self) -> Slot {
-        self.commit()
-    }
-    fn standing(&self) -> Standing {
-        self.standing()
-    }
-    fn followers(&self) -> Vec<FollowerStanding> {
-        let standing =
-            |Follower { id, matched, heard, mode, .. }| FollowerStanding { id, matched, heard, mode };
-        self.status().followers.into_iter().map(standing).collect()
-    }
-    fn is_transferring(&self) -> bool {
-        self.is_transferring()
-    }
-    fn set_room(&mut self, room: Room) {
-        self.set_room(room);
-    }
-    fn is_quiescent(&self) -> bool {
-        self.is_quiescent()
-    }
-    fn has_lost_entries(&self) -> bool {
-        self.has_lost_entries()
-    }
+}
+
+impl lead::Leases for Raft {
     fn allow_leases(&mut self, now: Instant) -> bool {
         self.start_promising(now);
         true
@@ -134,8 +150,5 @@ impl Lead<raft::Message> for Raft {
     ) {
         self.promise(clock.now, out);
         self.use_lease(may_lease.then_some(clock), counts, out);
-    }
-    fn is_drained(&self) -> bool {
-        self.is_drained()
     }
 }
