@@ -2,6 +2,7 @@
 //! and comes with a piece of bad code that it must find: a rule that cannot fail holds nothing.
 
 mod documents;
+mod hazards;
 mod names;
 mod properties;
 mod protocols;

@@ -1,0 +1,37 @@
+//! Every hazard that is cited by its id is in the list of hazards.
+
+use super::source::File;
+use super::{hold, tells_apart};
+
+const LIST: &str = include_str!("../../docs/internals/HAZARDS.md");
+
+/// The ids in a line. Those of no protocol count only beside the word "hazard", because such names also stand for metrics and conditions.
+fn cited(line: &str) -> impl Iterator<Item = &str> {
+    let (text, letters) = if line.to_lowercase().contains("hazard") {
+        (line, "RMBHSLA")
+    } else {
+        (line.split_once("//").map_or("", |(_, comment)| comment), "RMBH")
+    };
+    text.split(|c: char| !c.is_alphanumeric()).filter(move |word| {
+        word.strip_prefix(|c| letters.contains(c)).is_some_and(|number| number.parse::<u8>().is_ok())
+    })
+}
+
+fn ids_are_listed(file: &File) -> Vec<String> {
+    let is_prose_or_code = file.path.ends_with(".rs") || file.path.ends_with(".md");
+    if !is_prose_or_code
+        || ["tests/tidy/hazards.rs", "docs/internals/HAZARDS.md"].contains(&file.path.as_str())
+    {
+        return Vec::new();
+    }
+    let unknown = file.text.lines().flat_map(cited).filter(|id| !LIST.contains(&format!("\n| {id} |")));
+    unknown.map(|id| format!("{}: {id} has no row in docs/internals/HAZARDS.md", file.path)).collect()
+}
+
+#[test]
+fn cited_hazards_are_listed() {
+    tells_apart(ids_are_listed, "src/x.rs", "\"hazard R99; etcd\"", "\"hazard R2; etcd\"");
+    tells_apart(ids_are_listed, "src/x.rs", "// Stale (B32).", "use ml_kem::B32; // Stale (B12).");
+    tells_apart(ids_are_listed, "docs/x.md", "See hazard A2.", "See condition A2.");
+    hold(ids_are_listed);
+}
