@@ -17,12 +17,12 @@ use quorate_core::protocol::Capabilities;
 use quorate_node::admin::Token;
 use quorate_node::members::change::dealer;
 use quorate_runtime::config::{self, ProtocolKind, units};
+use quorate_runtime::fs as durable;
 use quorate_runtime::io::entropy::{Entropy, SystemEntropy};
 use quorate_runtime::log::{Identity, superblock};
 use serde_json::json;
-use std::fs::{self, OpenOptions};
-use std::io::Write;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::fs;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 /// What kind of cluster is wanted.
@@ -548,12 +548,7 @@ pub(super) fn member_toml_with_id(array: &str, id: u32, member: &config::Member)
 
 /// A file that was not there, on stable storage.
 pub(super) fn write_new(path: &Path, text: &str, mode: u32) -> Result<(), Failure> {
-    let write = || {
-        let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(path)?;
-        file.write_all(text.as_bytes())?;
-        file.sync_all()
-    };
-    write().map_err(|e| Failure::io(path, "write it", &e))
+    durable::write_new(path, text.as_bytes(), mode).map(drop).map_err(|e| Failure::io(path, "write it", &e))
 }
 
 /// A directory that only its owner reads.
@@ -564,7 +559,7 @@ pub(super) fn make_dir(path: &Path) -> Result<(), Failure> {
 
 /// Makes the names in a directory durable.
 pub(super) fn sync_dir(path: &Path) -> Result<(), Failure> {
-    fs::File::open(path).and_then(|d| d.sync_all()).map_err(|e| Failure::io(path, "sync it", &e))
+    durable::sync_directory(path).map_err(|e| Failure::io(path, "sync it", &e))
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ use quorate_node::admin::guard::Guard;
 use quorate_node::members::change::nodes::admins;
 use quorate_node::members::{self, plan};
 use quorate_runtime::config::Resolved;
+use quorate_runtime::fs as durable;
 use quorate_runtime::tls::Credentials;
 use sd_notify::NotifyState;
 use serde_json::json;
@@ -62,8 +63,6 @@ pub(super) fn wait(config: &Resolved, output: Output) -> Result<(), Failure> {
             }
         }
     });
-    let next = path.with_extension("next");
-    let written =
-        members::write(chain.charters(), &next).and_then(|()| std::fs::File::open(&next)?.sync_all());
-    written.and_then(|()| std::fs::rename(&next, path)).map_err(|error| Failure::io(path, "write it", &error))
+    durable::replace(path, members::lines(chain.charters()), 0o666)
+        .map_err(|error| Failure::io(path, "write it", &error))
 }

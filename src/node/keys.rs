@@ -11,12 +11,11 @@ use quorate_core::crypto::hybrid::split_secret;
 use quorate_core::crypto::{PublicKey, SecretKey, SigningKey, VerifyingKey};
 use quorate_core::wire::roster::Roster;
 use quorate_runtime::config::{Resolved, text_file};
+use quorate_runtime::fs as durable;
 use quorate_runtime::io::pkcs11::{self, OnFailure, Purpose, Uri};
 use quorate_runtime::io::{Entropy, SystemEntropy};
 use std::fmt::Display;
-use std::fs::{self, OpenOptions};
-use std::io::{self, ErrorKind, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use zeroize::Zeroizing;
@@ -149,17 +148,7 @@ pub fn make(path: &Path) -> io::Result<SecretKey> {
 
 /// Writes a key file. It is whole or not there, for one without a key would be in everybody's way, and durable before anybody hears of the key.
 pub fn write(path: &Path, text: &str) -> io::Result<()> {
-    let half = path.with_extension("half");
-    let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&half)?;
-    writeln!(file, "{text}")?;
-    file.sync_all()?;
-    rename(&half, path)
-}
-
-fn rename(from: &Path, to: &Path) -> io::Result<()> {
-    fs::rename(from, to)?;
-    let directory = to.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    fs::File::open(directory)?.sync_all()
+    durable::replace(path, Zeroizing::new([text, "\n"].concat()), 0o600)
 }
 
 fn read_if_present(path: &Path) -> io::Result<Option<SecretKey>> {
@@ -241,10 +230,10 @@ impl Maker {
         };
         if !is_listed(&own) {
             // The next key is in force, so the first is worth nothing any more.
-            rename(&next, &self.key_file)?;
+            durable::rename(&next, &self.key_file)?;
         }
         match supplied {
-            Some(_) => rename(&supplied_file(&self.key_file), &next)?,
+            Some(_) => durable::rename(&supplied_file(&self.key_file), &next)?,
             None => write(&next, &key.to_hex())?,
         }
         Ok(key)
@@ -274,6 +263,7 @@ mod tests {
     use quorate_core::wire::members::{Member, Membership};
     use quorate_core::wire::roster::Roll;
     use quorate_runtime::io::scratch::Scratch;
+    use std::fs;
     use std::os::unix::fs::PermissionsExt;
 
     fn roll(key: PublicKey) -> Roll {

@@ -187,7 +187,8 @@ pub fn write(charters: &[EpochCertificate], path: &Path) -> std::io::Result<()> 
     std::fs::write(path, lines(charters))
 }
 
-fn lines(charters: &[EpochCertificate]) -> String {
+/// The text of a charter file.
+pub fn lines(charters: &[EpochCertificate]) -> String {
     charters.iter().map(|charter| to_hex(charter.body().bytes()) + "\n").collect()
 }
 

@@ -64,7 +64,7 @@ pub(super) fn record_refusal(data: &Path, error: &RunError) -> io::Result<()> {
         _ => return Ok(()),
     };
     let mut file = File::create(data.join(ROLLED_BACK))?;
-    File::open(data)?.sync_all()?;
+    quorate_runtime::fs::sync_directory(data)?;
     writeln!(file, "{why}")?;
     file.sync_all()
 }

@@ -4,6 +4,7 @@
 
 pub mod auth;
 pub mod config;
+pub mod fs;
 pub mod io;
 pub mod log;
 pub mod meter;

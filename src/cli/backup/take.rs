@@ -6,7 +6,6 @@ use super::round::Fetcher;
 use super::survey::{Cluster, Node, survey};
 use super::{count, warning_lines};
 use crate::exit::{Exit, Failure};
-use crate::init::sync_dir;
 use crate::output::Output;
 use clap::Args;
 use indicatif::HumanBytes;
@@ -16,6 +15,7 @@ use quorate_node::admin::Token;
 use quorate_node::backup::protocol::GROUPS_PER_REQUEST_MAX;
 use quorate_node::backup::{Manifest, show_time};
 use quorate_runtime::config::Resolved;
+use quorate_runtime::fs as durable;
 use serde_json::json;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use std::collections::BTreeMap;
@@ -146,7 +146,7 @@ fn incomplete(manifest: &Manifest, group: GroupId, why: &str) -> Failure {
 
 impl BackupArgs {
     fn directory(&self) -> &Path {
-        self.to.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
+        durable::parent(&self.to)
     }
 
     /// A file beside the final one that only its owner can read. It is removed if the command fails or is interrupted.
@@ -180,10 +180,11 @@ impl BackupArgs {
     }
 
     fn publish(&self, partial: NamedTempFile) -> Result<(), Failure> {
-        match if self.force { partial.persist(&self.to) } else { partial.persist_noclobber(&self.to) } {
-            Ok(_) => sync_dir(self.directory()),
-            Err(failed) if failed.error.kind() == ErrorKind::AlreadyExists => Err(self.exists()),
-            Err(failed) => Err(Failure::io(&self.to, "create it", &failed.error)),
+        let publish = if self.force { durable::publish } else { durable::publish_new };
+        match publish(partial, &self.to) {
+            Ok(_) => Ok(()),
+            Err(error) if error.kind() == ErrorKind::AlreadyExists => Err(self.exists()),
+            Err(error) => Err(Failure::io(&self.to, "create it", &error)),
         }
     }
 

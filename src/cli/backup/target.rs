@@ -16,6 +16,7 @@ use quorate_core::catalog::Definition;
 use quorate_core::limits::NODES_MAX;
 use quorate_node::backup::{ClassShape, Manifest, NewCluster};
 use quorate_runtime::config::Layers;
+use quorate_runtime::fs as durable;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::fs;
@@ -236,7 +237,7 @@ fn move_entries(from: &Path, to: &Path) -> std::io::Result<()> {
     let mut names =
         fs::read_dir(from)?.map(|entry| Ok(entry?.file_name())).collect::<std::io::Result<Vec<_>>>()?;
     names.sort_by_key(|name| name.as_encoded_bytes().ends_with(b".toml"));
-    names.iter().try_for_each(|name| fs::rename(from.join(name), to.join(name)))?;
+    names.iter().try_for_each(|name| durable::rename(&from.join(name), &to.join(name)))?;
     fs::remove_dir(from)
 }
 

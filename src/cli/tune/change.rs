@@ -3,6 +3,7 @@
 use super::examine::value_of;
 use super::host::Root;
 use crate::{Exit, Failure};
+use quorate_runtime::fs as durable;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
@@ -106,12 +107,9 @@ fn load(root: &Root) -> Result<Saved, Failure> {
 }
 
 fn store(root: &Root, saved: &Saved) -> Result<(), Failure> {
-    let directory = root.0.join(SAVED_DIRECTORY);
-    let (path, draft) = (directory.join(SAVED_FILE), directory.join("saved.new"));
+    let path = root.0.join(SAVED_DIRECTORY).join(SAVED_FILE);
     let text = serde_json::to_string_pretty(saved).expect("strings are JSON");
-    fs::write(&draft, text)
-        .and_then(|()| fs::rename(&draft, &path))
-        .map_err(|error| cannot_save(&path, &error))
+    durable::replace(&path, text, 0o666).map_err(|error| cannot_save(&path, &error))
 }
 
 fn cannot_save(path: &Path, error: &io::Error) -> Failure {

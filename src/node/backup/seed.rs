@@ -10,6 +10,7 @@ use quorate_core::catalog::Router;
 use quorate_core::protocol::offline::{seed_position, seed_records};
 use quorate_core::wire::Record;
 use quorate_runtime::config::Resolved;
+use quorate_runtime::fs as durable;
 use quorate_runtime::io::{Entropy, SystemEntropy, Uring, UringOptions};
 use quorate_runtime::log::{self, Identity, Superblock};
 use quorate_store::import::{Import, Imported};
@@ -79,9 +80,7 @@ impl NewCluster {
         for config in &self.nodes {
             let (data, node) = (&config.node.dir, config.node.id);
             let snapshots = boot::snapshots(data);
-            File::open(&snapshots)
-                .and_then(|directory| directory.sync_all())
-                .map_err(unwritable(&snapshots))?;
+            durable::sync_directory(&snapshots).map_err(unwritable(&snapshots))?;
             let identity = Identity { cluster: config.cluster.id.0, node };
             let mut superblock =
                 Superblock::begin(&mut driver, data, identity, config.membership().0, SystemEntropy.seed())?;
@@ -96,7 +95,7 @@ impl NewCluster {
                 log::offline::create(&mut driver, options, stored)?;
             }
             superblock.establish(&mut driver, data)?;
-            File::open(data).and_then(|directory| directory.sync_all()).map_err(unwritable(data))?;
+            durable::sync_directory(data).map_err(unwritable(data))?;
             progress();
         }
         Ok(())

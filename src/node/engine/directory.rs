@@ -4,11 +4,12 @@ use super::identity::Identity;
 use super::keys::Keys;
 use super::{ConsensusConfig, Error};
 use quorate_runtime::config::{Resolved, text_file};
+use quorate_runtime::fs as durable;
 use quorate_runtime::io::{Entropy, SystemEntropy};
 use quorate_runtime::log::{self, superblock};
-use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
-use std::io::{self, ErrorKind, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::fs::{self, DirBuilder, File, TryLockError};
+use std::io::ErrorKind;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 const IDENTITY: &str = "engine.json";
@@ -80,7 +81,8 @@ impl DataDirectory {
         let (pending, keys) = (self.path.join(IDENTITY_PENDING), Keys(config));
         let json = serde_json::to_string_pretty(identity).expect("an identity can be encoded") + "\n";
         write(&pending, &json)?;
-        self.sync()?;
+        // The directory itself may be new. Its parent need not be readable.
+        let _ = self.path.parent().map(durable::sync_directory);
         if keys.secret_file(&identity.node_id).is_none() {
             write(&resolved.node.key_file, &keys.secret(&identity.node_id)?.to_hex())?;
         }
@@ -91,16 +93,7 @@ impl DataDirectory {
         }
         let owner = log::Identity { cluster: resolved.cluster.id.0, node: resolved.node.id };
         superblock::create(&self.path, owner, 1).map_err(crate::RunError::from)?;
-        fs::rename(&pending, self.path.join(IDENTITY)).map_err(Error::io("rename", &pending))?;
-        self.sync()
-    }
-
-    fn sync(&self) -> Result<(), Error> {
-        let sync = |path: &Path| File::open(path)?.sync_all();
-        sync(&self.path).map_err(Error::io("sync", &self.path))?;
-        // The directory itself may be new. Its parent need not be readable.
-        let _ = self.path.parent().map(sync);
-        Ok(())
+        durable::rename(&pending, &self.path.join(IDENTITY)).map_err(Error::io("rename", &pending))
     }
 }
 
@@ -114,10 +107,5 @@ impl Drop for DataDirectory {
 }
 
 fn write(path: &Path, text: &str) -> Result<(), Error> {
-    let write = || -> io::Result<()> {
-        let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path)?;
-        file.write_all(text.as_bytes())?;
-        file.sync_all()
-    };
-    write().map_err(Error::io("write", path))
+    durable::replace(path, text, 0o600).map_err(Error::io("write", path))
 }

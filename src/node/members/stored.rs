@@ -7,8 +7,9 @@
 use quorate_core::base::Digest;
 use quorate_core::wire::members::Membership;
 use quorate_core::wire::roster::Notice;
-use std::fs::{self, File};
-use std::io::{self, Read, Write};
+use quorate_runtime::fs as durable;
+use std::fs::File;
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 /// Far above the largest membership.
@@ -29,12 +30,8 @@ pub fn read(data: &Path) -> Option<Membership> {
 
 /// Replaces the file atomically and durably.
 pub(crate) fn write(data: &Path, membership: &Membership) -> io::Result<()> {
-    let (notice, next) = (Notice::encode(membership), path(data).with_extension("next"));
-    let mut file = File::create(&next)?;
-    file.write_all(&[&Digest::of(&notice).0[..], &notice].concat())?;
-    file.sync_all()?;
-    fs::rename(next, path(data))?;
-    File::open(data)?.sync_all()
+    let notice = Notice::encode(membership);
+    durable::replace(&path(data), [&Digest::of(&notice).0[..], &notice].concat(), 0o666)
 }
 
 #[cfg(test)]
@@ -44,6 +41,7 @@ mod tests {
     use quorate_core::base::hex::{from_hex, to_hex};
     use quorate_core::wire::members::Member;
     use quorate_runtime::io::scratch::Scratch;
+    use std::fs;
 
     #[test]
     fn the_stored_form_stays_readable_and_a_damaged_file_is_ignored() {

@@ -7,10 +7,11 @@
 //! ```
 //! Each append is one block and one sync, so only the last block can be torn. The first is written with the file, under another name.
 
+use quorate_runtime::fs as durable;
 use quorate_runtime::io::{Entropy, SystemEntropy};
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 pub(super) const FILE_NAME: &str = "deferred.log";
@@ -105,17 +106,11 @@ impl Journal {
 
     /// Replaces the file by one with these records.
     pub fn rewrite(&mut self, records: impl Iterator<Item = Vec<u8>>) -> io::Result<()> {
-        let (temporary, block) = (self.path.with_extension("tmp"), block(self.id, records));
-        let mut file =
-            OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
-        let header = [&MAGIC[..], &self.id.to_le_bytes()].concat();
-        let written =
-            file.write_all(&header).and_then(|()| file.write_all(&block)).and_then(|()| file.sync_all());
-        written.inspect_err(|_| drop(fs::remove_file(&temporary)))?;
+        let bytes = [&MAGIC[..], &self.id.to_le_bytes(), &block(self.id, records)].concat();
+        let staged = durable::stage(&self.path, &bytes, 0o600)?;
+        // If the next step fails, the old file may have lost its name.
         self.file = None;
-        fs::rename(&temporary, &self.path)?;
-        File::open(self.path.parent().unwrap_or(Path::new(".")))?.sync_all()?;
-        (self.file, self.length) = (Some(file), (HEADER_BYTES + block.len()) as u64);
+        (self.file, self.length) = (Some(durable::publish(staged, &self.path)?), bytes.len() as u64);
         Ok(())
     }
 

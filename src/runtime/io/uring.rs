@@ -424,7 +424,7 @@ impl Driver for Uring {
         self.files.close(file);
     }
     fn sync_directory(&mut self, path: &Path) -> io::Result<()> {
-        std::fs::File::open(path)?.sync_all()
+        crate::fs::sync_directory(path)
     }
 
     fn buffer(&mut self, capacity: usize) -> Buffer {

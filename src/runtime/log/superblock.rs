@@ -134,11 +134,7 @@ pub fn create(data: &Path, identity: Identity, shards: u16) -> Result<(), Superb
         std::fs::create_dir_all(super::directory(data, shard)).map_err(io)?;
     }
     let copies = Superblock::fresh(identity);
-    let written = std::fs::OpenOptions::new().write(true).create_new(true).open(&file).and_then(|mut f| {
-        io::Write::write_all(&mut f, &copies)?;
-        f.sync_all()?;
-        std::fs::File::open(data)?.sync_all()
-    });
+    let written = crate::fs::write_new(&file, &copies, 0o666).and_then(|_| crate::fs::sync_directory(data));
     written.map_err(|error| match error.kind() {
         io::ErrorKind::AlreadyExists => SuperblockError::Exists { file: file.clone() },
         _ => io(error),

@@ -7,10 +7,7 @@ use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
-use std::fs::{self, File, OpenOptions};
-use std::io::Write;
 use std::net::IpAddr;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use x509_parser::extensions::GeneralName;
 use zeroize::Zeroizing;
@@ -169,22 +166,7 @@ pub(super) fn identity(
 
 /// Replaces or creates a file atomically and durably. An existing file keeps its mode and, as far as the caller may, its owner.
 pub fn replace(path: &Path, text: &str, mode: u32) -> Result<(), TlsError> {
-    let write = || {
-        let path = fs::canonicalize(path).or_else(|_| std::path::absolute(path))?;
-        let mut next = path.clone().into_os_string();
-        next.push(".next");
-        let _ = fs::remove_file(&next);
-        let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(&next)?;
-        if let Ok(old) = fs::metadata(&path) {
-            let _ = std::os::unix::fs::fchown(&file, Some(old.uid()), Some(old.gid()));
-            file.set_permissions(old.permissions())?;
-        }
-        file.write_all(text.as_bytes())?;
-        file.sync_all()?;
-        fs::rename(&next, &path)?;
-        File::open(path.parent().unwrap_or(Path::new("/")))?.sync_all()
-    };
-    write().map_err(|error| {
+    crate::fs::update(path, text.as_bytes(), mode).map_err(|error| {
         TlsError(format!("cannot write {}: {error}; its directory must be writable", path.display()))
     })
 }

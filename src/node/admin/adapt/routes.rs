@@ -9,10 +9,10 @@ use crate::groups::permit::Permit;
 use quorate_core::base::NodeId;
 use quorate_core::catalog::Class;
 use quorate_learn::adapt::batching::SETTINGS;
+use quorate_runtime::fs as durable;
 use serde_json::{Value, json};
-use std::fs::{self, File};
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -99,21 +99,13 @@ pub(super) fn read_permit(data: &Path, version: u64) -> Option<Permit> {
 /// Stores a permit durably, and deletes those for versions up to `current`.
 fn write_permit(data: &Path, permit: &Permit, current: u64) -> io::Result<()> {
     let (directory, path) = (data.join("permits"), path(data, permit.step.version));
-    fs::create_dir_all(&directory)?;
+    durable::create_directory(&directory)?;
     for file in fs::read_dir(&directory)? {
         let file = file?.path();
-        if file
-            .file_stem()
-            .and_then(|stem| stem.to_str()?.parse::<u64>().ok())
-            .is_some_and(|it| it <= current)
-        {
+        let version = file.file_name().and_then(|name| name.to_str()?.split('.').next()?.parse::<u64>().ok());
+        if version.is_some_and(|version| version <= current) {
             fs::remove_file(file)?;
         }
     }
-    let next = path.with_extension("next");
-    let mut file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&next)?;
-    file.write_all(&serde_json::to_vec(permit)?)?;
-    file.sync_all()?;
-    fs::rename(next, path)?;
-    [directory.as_path(), data].into_iter().try_for_each(|directory| File::open(directory)?.sync_all())
+    durable::replace(&path, serde_json::to_vec(permit)?, 0o600)
 }

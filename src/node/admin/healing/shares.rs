@@ -1,9 +1,9 @@
 //! This node's parts of presigned replacements, as the files `presigned/SPARE-NODE.json` in its data directory.
 
 use crate::healing::presigned::{Presigned, Replacement};
-use std::fs::{self, File};
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use quorate_runtime::fs as durable;
+use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
 
 fn directory(data: &Path) -> PathBuf {
@@ -25,15 +25,9 @@ pub(super) fn read(data: &Path, replacement: Replacement) -> Option<Presigned> {
 
 /// Stores a part durably, and deletes those of earlier epochs.
 pub(super) fn write(data: &Path, part: &Presigned) -> io::Result<()> {
-    fs::create_dir_all(directory(data))?;
+    durable::create_directory(&directory(data))?;
     delete(data, |other| other.epoch < part.replacement.epoch)?;
-    let (path, mut options) = (path(data, part.replacement), File::options());
-    let next = path.with_extension("next");
-    let mut file = options.write(true).create(true).truncate(true).mode(0o600).open(&next)?;
-    file.write_all(&serde_json::to_vec(part)?)?;
-    file.sync_all()?;
-    fs::rename(next, path)?;
-    [directory(data).as_path(), data].into_iter().try_for_each(|directory| File::open(directory)?.sync_all())
+    durable::replace(&path(data, part.replacement), serde_json::to_vec(part)?, 0o600)
 }
 
 pub(super) fn delete(data: &Path, is_void: impl Fn(Replacement) -> bool) -> io::Result<()> {

@@ -2,6 +2,7 @@
 
 use super::stored::{self, Reader};
 use quorate_core::base::{GROUP_ONE, GroupId, Slot};
+use quorate_runtime::fs as durable;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
@@ -101,7 +102,7 @@ pub fn sweep_all(directory: &Path, keep: &dyn Fn(GroupId) -> Option<Slot>) -> io
         // Where another one is left, this one has nothing yet that was not copied from there.
         let left = parse_gathered(name).filter(is_live).map(|group| left_path(directory, group));
         if let Some(left) = left.filter(|left| !left.exists()) {
-            fs::rename(entry.path(), left)?;
+            durable::rename(&entry.path(), &left)?;
             continue;
         }
         let is_unfinished = name.starts_with("snapshot-") && name.ends_with(TEMPORARY);
@@ -112,7 +113,7 @@ pub fn sweep_all(directory: &Path, keep: &dyn Fn(GroupId) -> Option<Slot>) -> io
         }
     }
     if 0 < removed {
-        fs::File::open(directory)?.sync_all()?;
+        durable::sync_directory(directory)?;
     }
     Ok(removed)
 }

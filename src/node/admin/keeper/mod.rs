@@ -310,11 +310,7 @@ impl Core {
     /// Stores and reports proof that a replica is faulty. It is reported even if the disk refuses it.
     async fn proof(&self, group: GroupId, accused: NodeId, kind: &'static str, proof: &Bytes) {
         let path = proofs::path_of(&proofs::directory_of(&self.options.evidence, group), accused, kind);
-        let stored = async {
-            proofs::create_directory(&self.options.evidence, group).await?;
-            proofs::write(&path, proof).await
-        };
-        if let Err(error) = stored.await {
+        if let Err(error) = proofs::write(group, path, proof.clone()).await {
             self.disk_error(group, "storing evidence", &error);
         }
         self.emit(group, Event::Convicted { peer: accused.0, kind: kind.into() });

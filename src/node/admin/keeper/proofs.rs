@@ -1,9 +1,8 @@
 //! Proof that replicas lie, on disk: one file a replica and kind, so a handful at most, each written once.
 
-use super::files::TEMPORARY;
 use bytes::Bytes;
-use glommio::io::{BufferedFile, Directory};
 use quorate_core::base::{GROUP_ONE, GroupId, NodeId};
+use quorate_runtime::fs as durable;
 use std::collections::BTreeMap;
 use std::fs;
 use std::io;
@@ -52,31 +51,13 @@ pub fn survey_all(evidence: &Path) -> io::Result<BTreeMap<GroupId, Vec<(PathBuf,
     Ok(all)
 }
 
-/// Durably creates the directory of a group's proofs.
-pub(super) async fn create_directory(evidence: &Path, group: GroupId) -> io::Result<()> {
-    if group == GROUP_ONE {
-        return Ok(());
-    }
-    let (evidence, directory) = (evidence.to_path_buf(), directory_of(evidence, group));
-    let create = move || fs::create_dir_all(directory).and_then(|()| fs::File::open(evidence)?.sync_all());
-    glommio::executor().spawn_blocking(create).await
-}
-
-/// Writes one and makes it durable.
-pub(super) async fn write(path: &Path, proof: &Bytes) -> io::Result<()> {
-    let directory = path.parent().expect("a proof lies in a directory");
-    let temporary = path.with_extension(TEMPORARY.trim_start_matches('.'));
-    let mut file = BufferedFile::create(&temporary).await?;
-    let written = file.write_at(proof.to_vec(), 0).await?;
-    if written != proof.len() {
-        let text = format!("{written} of {} bytes were written", proof.len());
-        return Err(io::Error::new(io::ErrorKind::StorageFull, text));
-    }
-    file.fdatasync().await?;
-    file.rename(path).await?;
-    file.close().await?;
-    let entries = Directory::open(directory).await?;
-    entries.sync().await?;
-    entries.close().await?;
-    Ok(())
+/// Stores a proof durably.
+pub(super) async fn write(group: GroupId, path: PathBuf, proof: Bytes) -> io::Result<()> {
+    let write = move || {
+        if group != GROUP_ONE {
+            durable::create_directory(durable::parent(&path))?;
+        }
+        durable::replace(&path, proof, 0o644)
+    };
+    glommio::executor().spawn_blocking(write).await
 }

@@ -1,0 +1,97 @@
+//! Durable changes to files, with blocking calls.
+//!
+//! A file is replaced in four steps: write `NAME.tmp`, sync it, rename it, and sync the directory. After a crash it has either its old
+//! or its new content. The temporary name is fixed, so that the next attempt removes what a crash left. A file therefore must not have
+//! two writers at a time.
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
+use std::path::Path;
+use tempfile::NamedTempFile;
+
+/// Replaces or creates a file. It gets `mode`, less the umask.
+pub fn replace(path: &Path, bytes: impl AsRef<[u8]>, mode: u32) -> io::Result<()> {
+    publish(stage(path, bytes.as_ref(), mode)?, path).map(drop)
+}
+
+/// Like [`replace`], for a file that an operator manages. Links are followed, and an existing file keeps its mode and, as far as the
+/// caller may, its owner.
+pub fn update(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
+    let Ok(path) = fs::canonicalize(path) else { return replace(path, bytes, mode) };
+    let (old, staged) = (fs::metadata(&path)?, stage(&path, bytes, 0o600)?);
+    let _ = fchown(&staged, Some(old.uid()), Some(old.gid()));
+    staged.as_file().set_permissions(old.permissions())?;
+    staged.as_file().sync_all()?;
+    publish(staged, &path).map(drop)
+}
+
+/// Writes and syncs the next content of `path` under its temporary name. Dropping the result removes that file.
+pub fn stage(path: &Path, bytes: &[u8], mode: u32) -> io::Result<NamedTempFile> {
+    let name = path.file_name().ok_or(io::ErrorKind::InvalidFilename)?;
+    tempfile::Builder::new().prefix(name).rand_bytes(0).suffix(".tmp").make_in(parent(path), |temporary| {
+        let _ = fs::remove_file(temporary);
+        write_new(temporary, bytes, mode).inspect_err(|_| drop(fs::remove_file(temporary)))
+    })
+}
+
+/// Gives a synced temporary file its name, and returns it open.
+pub fn publish(staged: NamedTempFile, path: &Path) -> io::Result<File> {
+    let file = staged.persist(path)?;
+    sync_directory(parent(path)).map(|()| file)
+}
+
+/// Like [`publish`], but fails with `AlreadyExists` if the name is taken.
+pub fn publish_new(staged: NamedTempFile, path: &Path) -> io::Result<File> {
+    let file = staged.persist_noclobber(path)?;
+    sync_directory(parent(path)).map(|()| file)
+}
+
+/// Writes and syncs a file that must not exist. Its name is durable after [`sync_directory`].
+pub fn write_new(path: &Path, bytes: &[u8], mode: u32) -> io::Result<File> {
+    let mut file = File::options().write(true).create_new(true).mode(mode).open(path)?;
+    file.write_all(bytes)?;
+    file.sync_all().map(|()| file)
+}
+
+/// Renames a file, and makes the new name durable.
+pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
+    fs::rename(from, to).and_then(|()| sync_directory(parent(to)))
+}
+
+/// Creates a directory if it is missing, and makes its name durable.
+pub fn create_directory(path: &Path) -> io::Result<()> {
+    fs::create_dir_all(path).and_then(|()| sync_directory(parent(path)))
+}
+
+/// Makes the names in a directory durable.
+pub fn sync_directory(path: &Path) -> io::Result<()> {
+    File::open(path)?.sync_all()
+}
+
+/// The directory of a file, which is `.` for a bare name.
+pub fn parent(path: &Path) -> &Path {
+    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::os::unix::fs::symlink;
+
+    #[test]
+    fn a_replacement_has_the_right_mode_and_leaves_no_temporary_file() {
+        let directory = tempfile::tempdir().unwrap();
+        let [path, temporary, link] = ["a.key", "a.key.tmp", "link"].map(|name| directory.path().join(name));
+        let found = || (fs::read_to_string(&path).unwrap(), fs::metadata(&path).unwrap().mode() & 0o777);
+        fs::write(&path, "old").unwrap();
+        fs::write(&temporary, "left by a crash").unwrap();
+        replace(&path, "new", 0o400).unwrap();
+        let refused = publish_new(stage(&path, b"other", 0o600).unwrap(), &path).unwrap_err();
+        assert_eq!((refused.kind(), temporary.exists()), (io::ErrorKind::AlreadyExists, false));
+        assert_eq!(found(), ("new".into(), 0o400));
+        symlink(&path, &link).unwrap();
+        update(&link, b"newer", 0o644).unwrap();
+        assert_eq!(found(), ("newer".into(), 0o400));
+    }
+}
