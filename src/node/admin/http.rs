@@ -1,7 +1,6 @@
 //! HTTP/1.1 as bytes: a strict reader of requests, a writer of responses. No sockets here (see `server`).
 //!
-//! Strict means: what RFC 9112 lets a server refuse is refused, because every leniency has been somebody's request smuggling. A
-//! hundred lines of our own are less to trust than a crate whose answers we would have to check again.
+//! `httparse` reads the syntax. What RFC 9112 lets a server refuse is refused too, because leniency allows request smuggling.
 
 use quorate_core::catalog::CATALOG_BYTES_MAX;
 use std::fmt::Write;
@@ -100,18 +99,37 @@ impl Malformed {
 /// Reads a head from the front of `bytes`: the request and the head's length, or nothing while it is not whole.
 pub fn parse(bytes: &[u8]) -> Result<Option<(Request, usize)>, Malformed> {
     let window = &bytes[..bytes.len().min(HEAD_BYTES_MAX)];
-    let Some(end) = window.windows(4).position(|four| four == b"\r\n\r\n") else {
-        if HEAD_BYTES_MAX <= bytes.len() {
-            return Err(Malformed::HeadTooLarge);
-        }
-        // What can never become a request is refused at once, not when the head would be full.
-        return early(window).map(|()| None);
+    let mut headers = [httparse::EMPTY_HEADER; FIELDS_MAX];
+    let mut head = httparse::Request::new(&mut headers);
+    let httparse::Status::Complete(end) = head.parse(window).map_err(|error| explain(error, window))? else {
+        return if bytes.len() < HEAD_BYTES_MAX {
+            early(window).map(|()| None)
+        } else {
+            Err(Malformed::HeadTooLarge)
+        };
     };
-    let head = &window[..end];
-    let mut lines = Lines { rest: head };
-    let first = lines.next().unwrap_or_default();
-    let (method, path, query, minor) = request_line(first)?;
-    let fields = Fields::read(lines)?;
+    // httparse allows empty lines before the method, and LF without CR.
+    if window[0].is_ascii_whitespace()
+        || window[..end].windows(2).any(|two| two[0] != b'\r' && two[1] == b'\n')
+    {
+        return Err(explain(httparse::Error::NewLine, window));
+    }
+    let (target, minor) = (head.path.unwrap_or_default(), head.version.unwrap_or_default());
+    let method = match head.method {
+        Some("GET") => Method::Get,
+        Some("HEAD") => Method::Head,
+        Some("POST") => Method::Post,
+        Some("DELETE") if target.starts_with("/groups/") => Method::Delete,
+        _ => return Err(Malformed::Method),
+    };
+    if !target.starts_with('/') || !target.is_ascii() || target.contains('#') {
+        return Err(Malformed::Syntax("the target is not a path"));
+    }
+    let (path, query) = target.split_once('?').unwrap_or((target, ""));
+    let (path, query, mut fields) = (path.to_string(), query.to_string(), Fields::default());
+    for header in head.headers {
+        fields.take(&header.name.as_bytes().to_ascii_lowercase(), header.value)?;
+    }
     if minor == 1 && fields.hosts != 1 || 1 < fields.hosts {
         return Err(Malformed::Syntax("exactly one Host header is required"));
     }
@@ -123,10 +141,10 @@ pub fn parse(bytes: &[u8]) -> Result<Option<(Request, usize)>, Malformed> {
     // A browser repeats Basic credentials even in a request that another site has caused, so they must change nothing.
     let bearer = fields.bearer.or(fields.password.filter(|_| matches!(method, Method::Get | Method::Head)));
     let request = Request { method, path, query, bearer, body_bytes, body: Vec::new(), keep_alive };
-    Ok(Some((request, end + 4)))
+    Ok(Some((request, end)))
 }
 
-/// Checks what is there of the first line: one that names no method of ours will not come to anything.
+/// Refuses an unknown method before the head is complete.
 fn early(bytes: &[u8]) -> Result<(), Malformed> {
     let end = bytes.iter().position(|byte| !byte.is_ascii_uppercase());
     match end.map(|at| (&bytes[..at], bytes[at])) {
@@ -139,56 +157,17 @@ fn early(bytes: &[u8]) -> Result<(), Malformed> {
     }
 }
 
-/// The lines of a head, parted by CR LF; a CR or LF of its own stays inside a line and is refused there.
-struct Lines<'h> {
-    rest: &'h [u8],
-}
-impl<'h> Iterator for Lines<'h> {
-    type Item = &'h [u8];
-    fn next(&mut self) -> Option<&'h [u8]> {
-        if self.rest.is_empty() {
-            return None;
-        }
-        match self.rest.windows(2).position(|two| two == b"\r\n") {
-            Some(at) => {
-                let line = &self.rest[..at];
-                self.rest = &self.rest[at + 2..];
-                Some(line)
-            }
-            None => Some(std::mem::take(&mut self.rest)),
-        }
+fn explain(error: httparse::Error, head: &[u8]) -> Malformed {
+    use httparse::Error::*;
+    let version = head.splitn(3, |byte| *byte == b' ').nth(2).unwrap_or_default();
+    match error {
+        TooManyHeaders => Malformed::HeadTooLarge,
+        Version if version.starts_with(b"HTTP/") => Malformed::Version,
+        HeaderName => Malformed::Syntax("a header has no valid name"),
+        HeaderValue => Malformed::Syntax("a header contains a control character"),
+        NewLine => Malformed::Syntax("a line end is misplaced, or is not CR LF"),
+        Version | Token | Status => Malformed::Syntax("the request line must be: method, target, version"),
     }
-}
-
-fn request_line(line: &[u8]) -> Result<(Method, String, String, u8), Malformed> {
-    let mut words = line.split(|byte| *byte == b' ');
-    let (Some(method), Some(target), Some(version), None) =
-        (words.next(), words.next(), words.next(), words.next())
-    else {
-        return Err(Malformed::Syntax("the request line must be: method, target, version"));
-    };
-    if method.is_empty() || !method.iter().all(|byte| is_token(*byte)) {
-        return Err(Malformed::Syntax("the request line has no valid method"));
-    }
-    let minor = match version {
-        b"HTTP/1.1" => 1,
-        b"HTTP/1.0" => 0,
-        other if other.starts_with(b"HTTP/") => return Err(Malformed::Version),
-        _ => return Err(Malformed::Syntax("the request line has no HTTP version")),
-    };
-    let method = match method {
-        b"GET" => Method::Get,
-        b"HEAD" => Method::Head,
-        b"POST" => Method::Post,
-        b"DELETE" if target.starts_with(b"/groups/") => Method::Delete,
-        _ => return Err(Malformed::Method),
-    };
-    let visible = target.iter().all(|byte| byte.is_ascii_graphic() && *byte != b'#');
-    let Some(target) = std::str::from_utf8(target).ok().filter(|t| visible && t.starts_with('/')) else {
-        return Err(Malformed::Syntax("the target is not a path"));
-    };
-    let (path, query) = target.split_once('?').unwrap_or((target, ""));
-    Ok((method, path.to_string(), query.to_string(), minor))
 }
 
 /// The fields that mean something to us.
@@ -203,27 +182,6 @@ struct Fields {
 }
 
 impl Fields {
-    fn read(lines: Lines<'_>) -> Result<Fields, Malformed> {
-        let mut fields = Fields::default();
-        for (count, line) in lines.enumerate() {
-            if FIELDS_MAX <= count {
-                return Err(Malformed::HeadTooLarge);
-            }
-            let colon = line.iter().position(|byte| *byte == b':');
-            let Some(colon) = colon.filter(|at| 0 < *at && line[..*at].iter().all(|byte| is_token(*byte)))
-            else {
-                return Err(Malformed::Syntax("a header has no valid name"));
-            };
-            let value = line[colon + 1..].trim_ascii();
-            // Bytes from 0x80 on are allowed and have no meaning (RFC 9110, 5.5); control characters are not.
-            if !value.iter().all(|byte| *byte == b'\t' || (b' '..0x7f).contains(byte) || 0x80 <= *byte) {
-                return Err(Malformed::Syntax("a header contains a control character"));
-            }
-            fields.take(&line[..colon].to_ascii_lowercase(), value)?;
-        }
-        Ok(fields)
-    }
-
     fn take(&mut self, name: &[u8], value: &[u8]) -> Result<(), Malformed> {
         match name {
             b"host" => self.hosts += 1,
@@ -283,11 +241,6 @@ fn basic_password(value: &[u8]) -> Option<String> {
         }
     }
     Some(String::from_utf8(decoded).ok()?.split_once(':')?.1.trim().to_string())
-}
-
-/// A character of a token (RFC 9110, 5.6.2).
-fn is_token(byte: u8) -> bool {
-    byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte)
 }
 
 /// An HTTP response.
@@ -414,7 +367,10 @@ mod tests {
     fn what_is_not_quite_a_request_is_refused_with_the_right_status() {
         let long = format!("GET /{} HTTP/1.1\r\nHost: a\r\n\r\n", "x".repeat(HEAD_BYTES_MAX));
         let many = format!("GET / HTTP/1.1\r\nHost: a\r\n{}\r\n", "A: b\r\n".repeat(FIELDS_MAX));
-        let cases: [(u16, &str); 26] = [
+        let cases: [(u16, &str); 29] = [
+            (400, "\r\nGET / HTTP/1.0\r\n\r\n"),
+            (400, "GET /é HTTP/1.0\r\n\r\n"),
+            (501, "get / HTTP/1.0\r\n\r\n"),
             (400, "GET / HTTP/1.1\r\n\r\n"),
             (400, "GET / HTTP/1.1\r\nHost: a\r\nHost: b\r\n\r\n"),
             (400, "GET /\r\nHost: a\r\n\r\n"),
