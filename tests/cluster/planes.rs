@@ -24,7 +24,8 @@ fn answer(stream: TcpStream, says: &impl Fn(&str) -> Value) -> std::io::Result<(
     let mut head = String::new();
     while !head.ends_with("\r\n\r\n") && stream.read_line(&mut head)? != 0 {}
     let path = head.split(' ').nth(1).unwrap_or_default();
-    let length = head.lines().find_map(|line| line.strip_prefix("Content-Length: ")?.parse().ok());
+    let length =
+        head.lines().find_map(|line| line.to_lowercase().strip_prefix("content-length: ")?.parse().ok());
     stream.read_exact(&mut vec![0; length.unwrap_or_default()])?;
     let body = says(path).to_string();
     write!(stream.get_mut(), "HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{body}", body.len())

@@ -1,15 +1,16 @@
 //! The other side of `server`: a blocking HTTP client for `quorate ctl`. One request a connection, nothing that our server does not
 //! speak.
 
+use super::connection::Connection;
 use super::http::HEAD_BYTES_MAX;
 use super::status::Facts;
 use super::token::Token;
 use quorate_runtime::tls::{self, Certificate, Connector};
-use rustls::{ClientConnection, StreamOwned};
-use std::io::{self, BufRead, BufReader, Read, Write};
-use std::net::{TcpStream, ToSocketAddrs};
+use std::io::{self, Read};
 use std::sync::{Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use ureq::Body;
+use ureq::http::{Request, Response, Uri, Version};
 
 /// How long each step of an operator's request may take.
 pub const PATIENCE: Duration = Duration::from_secs(5);
@@ -124,8 +125,7 @@ impl Client {
 
     /// The certificate that the node presents, once it is verified. `None` without TLS.
     pub fn certificate(&self) -> Result<Option<Certificate>, ClientError> {
-        let Stream::Tls(stream) = self.open()? else { return Ok(None) };
-        Ok(stream.conn.peer_certificates().and_then(|chain| Certificate::parse(chain.first()?)))
+        Ok(self.open()?.certificate())
     }
 
     /// Fetches the node's status.
@@ -160,16 +160,15 @@ impl Client {
 
     /// `POST path` with the token, for a response whose body ends with the connection. Each read of the body may take `wait`.
     pub fn post_streaming(&self, path: &str, body: &[u8]) -> Result<impl Read + Send + use<>, ClientError> {
-        let broken = |error| self.broken(error);
-        let mut reader = BufReader::new(self.send("POST", path, body, self.token.as_ref())?);
-        let (mut head, mut limited) = (Vec::new(), (&mut reader).take(HEAD_BYTES_MAX as u64));
-        while !head.ends_with(b"\r\n\r\n") && 0 < limited.read_until(b'\n', &mut head).map_err(broken)? {}
-        if !head.starts_with(b"HTTP/1.1 200 ") {
-            self.accept(self.reply(head.as_slice().chain(reader))?)?;
+        let connection = self.open()?;
+        let each_read = connection.each_read.clone();
+        let response = self.send(connection, "POST", path, body, self.token.as_ref())?;
+        if response.status() != 200 {
+            self.accept(self.reply(response)?)?;
             return Err(self.foreign("its reply is not a stream".into()));
         }
-        reader.get_mut().timed().each_read = Some(self.wait);
-        Ok(reader)
+        each_read.get_or_init(|| self.wait);
+        Ok(response.into_body().into_reader())
     }
 
     fn accept(&self, reply: Reply) -> Result<Reply, ClientError> {
@@ -181,7 +180,7 @@ impl Client {
     }
 
     fn exchange(&self, method: &str, path: &str, body: &[u8]) -> Result<Reply, ClientError> {
-        let attempt = |token| self.reply(self.send(method, path, body, token)?);
+        let attempt = |token| self.reply(self.send(self.open()?, method, path, body, token)?);
         if method != "GET" {
             return attempt(self.token.as_ref());
         }
@@ -196,80 +195,66 @@ impl Client {
         }
     }
 
-    fn open(&self) -> Result<Stream, ClientError> {
-        let stream = self.connect(Instant::now() + self.wait)?;
-        let Some(connector) = &self.access.tls else { return Ok(Stream::Plain(stream)) };
-        let failed = |error| ClientError::Connect { address: self.address.clone(), error };
-        stream.stream.set_nodelay(true).map_err(failed)?;
-        Ok(Stream::Tls(Box::new(connector.connect(&self.address, stream).map_err(failed)?)))
-    }
-
-    /// In TLS 1.3 a client learns only from its first read that its certificate was refused. The request was then not served.
-    fn broken(&self, error: io::Error) -> ClientError {
-        let (address, cause) = (self.address.clone(), error.get_ref().and_then(|cause| cause.downcast_ref()));
-        match cause {
-            Some(rustls::Error::AlertReceived(_)) => {
-                ClientError::Connect { address, error: tls::describe(error) }
-            }
-            _ => ClientError::Broken { address, error },
-        }
+    fn open(&self) -> Result<Connection, ClientError> {
+        Connection::open(&self.address, self.access.tls.as_ref(), self.wait)
+            .map_err(|error| self.unreachable(error))
     }
 
     fn send(
         &self,
+        connection: Connection,
         method: &str,
         path: &str,
         body: &[u8],
         token: Option<&Token>,
-    ) -> Result<Stream, ClientError> {
-        let broken = |error| self.broken(error);
-        let mut stream = self.open()?;
-        let bearer =
-            token.map(|token| format!("Authorization: Bearer {}\r\n", token.reveal())).unwrap_or_default();
-        let head = format!(
-            "{method} {path} HTTP/1.1\r\nHost: {}\r\nConnection: close\r\nContent-Length: {}\r\n{bearer}\r\n",
-            self.address,
-            body.len()
-        );
-        let request = [head.as_bytes(), body].concat();
-        let written = match &mut stream {
-            Stream::Plain(stream) => stream.write_all(&request),
-            Stream::Tls(stream) => stream.write_all(&request).and_then(|()| stream.flush()),
+    ) -> Result<Response<Body>, ClientError> {
+        // A path may hold a name that the operator typed.
+        let escape = |byte: u8| match byte.is_ascii_graphic() && !b"\"#<>`".contains(&byte) {
+            true => char::from(byte).to_string(),
+            false => format!("%{byte:02X}"),
         };
-        // An endpoint that refuses a certificate may close before the request is written, and has then said why.
-        let explain = |error| match &mut stream {
-            Stream::Tls(stream) => stream
-                .conn
-                .read_tls(&mut stream.sock)
-                .ok()
-                .and_then(|_| stream.conn.process_new_packets().err())
-                .map_or(error, io::Error::other),
-            Stream::Plain(_) => error,
-        };
-        written.map_err(explain).map_err(broken)?;
-        Ok(stream)
+        let path: String = path.bytes().map(escape).collect();
+        // The connection is already open when ureq sees this URI, so its host is never used.
+        let uri = Uri::builder().scheme("http").authority("admin.invalid").path_and_query(path).build();
+        let mut request =
+            Request::builder().method(method).header("Host", &self.address).header("Connection", "close");
+        if let Some(token) = token {
+            request = request.header("Authorization", format!("Bearer {}", token.reveal()));
+        }
+        let request = uri.and_then(|uri| request.uri(uri).body(body));
+        let request = request.map_err(|error| self.unreachable(io::Error::other(error)))?;
+        let config = ureq::Agent::config_builder()
+            .proxy(None)
+            .max_redirects(0)
+            .http_status_as_error(false)
+            .max_response_header_size(HEAD_BYTES_MAX);
+        connection.into_agent(config.build()).run(request).map_err(|error| self.failed(error))
     }
 
-    fn reply(&self, stream: impl Read) -> Result<Reply, ClientError> {
-        let broken = |error| self.broken(error);
-        let mut bytes = Vec::new();
-        stream.take(RESPONSE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(broken)?;
-        if bytes.is_empty() {
-            return Err(broken(io::ErrorKind::UnexpectedEof.into()));
+    fn reply(&self, response: Response<Body>) -> Result<Reply, ClientError> {
+        // Without a length, a reply that was cut would look complete.
+        if response.version() != Version::HTTP_11 || !response.headers().contains_key("Content-Length") {
+            return Err(self.foreign("its reply is not HTTP/1.1 with a Content-Length".into()));
         }
-        read_reply(&bytes).map_err(|why| self.foreign(why))
+        let status = response.status().as_u16();
+        let body = response.into_body().into_with_config().limit(RESPONSE_BYTES_MAX).read_to_vec();
+        let body = String::from_utf8(body.map_err(|error| self.failed(error))?);
+        Ok(Reply { status, body: body.map_err(|_| self.foreign("its reply body is not UTF-8".into()))? })
     }
 
-    fn connect(&self, until: Instant) -> Result<Timed, ClientError> {
-        let failed = |error| ClientError::Connect { address: self.address.clone(), error };
-        let mut last = io::Error::new(io::ErrorKind::NotFound, "the host name resolves to no address");
-        for address in self.address.to_socket_addrs().map_err(failed)? {
-            match left(until).and_then(|left| TcpStream::connect_timeout(&address, left)) {
-                Ok(stream) => return Ok(Timed { stream, until, each_read: None }),
-                Err(error) => last = error,
-            }
+    fn failed(&self, error: ureq::Error) -> ClientError {
+        let ureq::Error::Io(error) = error else {
+            return self.foreign(format!("its reply is invalid ({error})"));
+        };
+        match error.get_ref().and_then(|cause| cause.downcast_ref()) {
+            // In TLS 1.3 a client learns only from its first read that its certificate was refused. The request was then not served.
+            Some(rustls::Error::AlertReceived(_)) => self.unreachable(tls::describe(error)),
+            _ => ClientError::Broken { address: self.address.clone(), error },
         }
-        Err(failed(last))
+    }
+
+    fn unreachable(&self, error: io::Error) -> ClientError {
+        ClientError::Connect { address: self.address.clone(), error }
     }
 
     fn foreign(&self, why: String) -> ClientError {
@@ -277,112 +262,46 @@ impl Client {
     }
 }
 
-enum Stream {
-    Plain(Timed),
-    Tls(Box<StreamOwned<ClientConnection, Timed>>),
-}
-
-impl Stream {
-    fn timed(&mut self) -> &mut Timed {
-        match self {
-            Stream::Plain(stream) => stream,
-            Stream::Tls(stream) => &mut stream.sock,
-        }
-    }
-}
-
-impl Read for Stream {
-    fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
-        match self {
-            Stream::Plain(stream) => stream.read(bytes),
-            // Replies and backups carry their own lengths, so a cut is noticed without close_notify.
-            Stream::Tls(stream) => match stream.read(bytes) {
-                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(0),
-                other => other,
-            },
-        }
-    }
-}
-
-/// A connection for one request, which ends in time even if the other side sends a byte now and then.
-struct Timed {
-    stream: TcpStream,
-    until: Instant,
-    /// For a streamed body: the time for each read, in place of `until`.
-    each_read: Option<Duration>,
-}
-
-impl Read for Timed {
-    fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
-        self.stream.set_read_timeout(Some(self.each_read.map_or_else(|| left(self.until), Ok)?))?;
-        self.stream.read(bytes)
-    }
-}
-
-impl Write for Timed {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.stream.set_write_timeout(Some(left(self.until)?))?;
-        self.stream.write(bytes)
-    }
-    fn flush(&mut self) -> io::Result<()> {
-        self.stream.flush()
-    }
-}
-
-/// How much time there is; never none, which would mean for ever.
-fn left(until: Instant) -> io::Result<Duration> {
-    let left = until.checked_duration_since(Instant::now()).filter(|left| !left.is_zero());
-    left.ok_or_else(|| io::ErrorKind::TimedOut.into())
-}
-
-/// Reads a whole response. The length it tells must be the length it has: a shorter one was cut.
-fn read_reply(bytes: &[u8]) -> Result<Reply, String> {
-    if RESPONSE_BYTES_MAX < bytes.len() as u64 {
-        return Err(format!("its reply is longer than {RESPONSE_BYTES_MAX} bytes"));
-    }
-    let end = bytes
-        .windows(4)
-        .position(|four| four == b"\r\n\r\n")
-        .ok_or("its reply has no complete HTTP header")?;
-    let head = std::str::from_utf8(&bytes[..end]).map_err(|_| "its reply header is not UTF-8")?;
-    let body = std::str::from_utf8(&bytes[end + 4..]).map_err(|_| "its reply body is not UTF-8")?;
-    let mut lines = head.split("\r\n");
-    let first = lines.next().unwrap_or_default();
-    let status =
-        first.strip_prefix("HTTP/1.1 ").and_then(|rest| rest.get(..3)).and_then(|code| code.parse().ok());
-    let status = status.ok_or_else(|| format!("its reply begins with {first:?}"))?;
-    let length = lines.find_map(|line| {
-        let (name, value) = line.split_once(':')?;
-        name.eq_ignore_ascii_case("content-length").then(|| value.trim().parse::<usize>().ok())?
-    });
-    match length {
-        Some(length) if length == body.len() => Ok(Reply { status, body: body.to_string() }),
-        Some(length) => Err(format!("its reply body has {} bytes instead of {length}", body.len())),
-        None => Err("its reply has no Content-Length".to_string()),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::io::Write;
+
+    /// A client of a server that answers one request with `response`.
+    fn answered_with(response: &[u8]) -> Client {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let (address, response) = (listener.local_addr().unwrap().to_string(), response.to_vec());
+        std::thread::spawn(move || {
+            let (mut stream, _) = listener.accept().unwrap();
+            assert_ne!(stream.read(&mut [0; 1024]).unwrap(), 0);
+            let _ = stream.write_all(&response);
+        });
+        Client::new(&address, PATIENCE, None)
+    }
 
     #[test]
-    fn only_a_whole_reply_is_one() {
-        let whole = b"HTTP/1.1 503 Service Unavailable\r\ncontent-length: 3\r\n\r\nabc";
-        assert_eq!(read_reply(whole), Ok(Reply { status: 503, body: "abc".into() }));
+    fn only_a_whole_reply_is_one_and_no_redirect_is_followed() {
+        let whole = b"HTTP/1.1 302 Found\r\nLocation: /b\r\ncontent-length: 3\r\n\r\nabc";
+        assert_eq!(answered_with(whole).look("/a?b=< >").unwrap(), Reply { status: 302, body: "abc".into() });
         for end in 0..whole.len() {
-            assert!(read_reply(&whole[..end]).is_err(), "cut at {end}");
+            assert!(
+                matches!(answered_with(&whole[..end]).post("/"), Err(ClientError::Unknown { .. })),
+                "{end}"
+            );
         }
-        let odd: [&[u8]; 5] = [
-            b"",
+        let odd: [&[u8]; 6] = [
             b"-ERR unknown command 'GET'\r\n",
             b"HTTP/1.1 2x0 OK\r\nContent-Length: 0\r\n\r\n",
             b"HTTP/1.1 200 OK\r\n\r\n",
             b"HTTP/1.1 200 OK\r\nContent-Length: 1\r\n\r\n\xff",
+            &[&b"HTTP/1.1 200 OK\r\nA: "[..], &[b'a'; HEAD_BYTES_MAX]].concat(),
+            &[&b"HTTP/1.1 200 OK\r\nContent-Length: 99999999\r\n\r\n"[..], &vec![0; 17 << 20]].concat(),
         ];
-        for bytes in odd {
-            assert!(read_reply(bytes).is_err(), "{bytes:?}");
+        for (index, bytes) in odd.into_iter().enumerate() {
+            assert!(matches!(answered_with(bytes).get("/"), Err(ClientError::Foreign { .. })), "{index}");
         }
+        let stream = answered_with(&[odd[2], &vec![0; 17 << 20]].concat()).post_streaming("/", b"a");
+        assert_eq!(io::copy(&mut stream.unwrap(), &mut io::sink()).unwrap(), 17 << 20);
     }
 
     #[test]

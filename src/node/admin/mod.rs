@@ -11,6 +11,7 @@ pub mod audit;
 pub(crate) mod backup;
 pub mod bell;
 pub mod client;
+mod connection;
 pub mod console;
 mod context;
 pub(crate) mod detection;
