@@ -1,6 +1,7 @@
 //! Asking a node one thing, in the way of any Redis client: who leads.
 
 use quorate_node::admin::client::Access;
+use quorate_store::resp::read::{Item, Kind};
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
 use std::os::unix::net::UnixStream;
@@ -57,26 +58,23 @@ pub fn info(endpoint: &str, password: Option<&str>) -> io::Result<String> {
     stream.write_all(b"*1\r\n$4\r\nINFO\r\n")?;
     let mut reader = BufReader::new(stream);
     if password.is_some() {
-        read_line(&mut reader)?;
+        read_text(&mut reader)?;
     }
-    let head = read_line(&mut reader)?;
-    // RESP2 bulk, or RESP3 verbatim text.
-    let len =
-        head.strip_prefix('$').or_else(|| head.strip_prefix('=')).and_then(|len| len.parse::<usize>().ok());
-    let Some(len) = len.filter(|len| *len <= REPLY_MAX) else { return Err(io::Error::other(head)) };
-    let mut text = vec![0; len];
-    reader.read_exact(&mut text)?;
-    String::from_utf8(text).map_err(io::Error::other)
+    read_text(&mut reader)?.ok_or_else(|| io::Error::other("the reply to INFO is not a string"))
 }
 
-fn read_line(reader: &mut impl BufRead) -> io::Result<String> {
+/// Reads a reply. `None` for a status.
+fn read_text(reader: &mut impl BufRead) -> io::Result<Option<String>> {
     let mut line = String::new();
     reader.take(REPLY_MAX as u64).read_line(&mut line)?;
-    match line.trim_end() {
-        "" => Err(io::ErrorKind::UnexpectedEof.into()),
-        error if error.starts_with('-') => Err(io::Error::other(error[1..].to_string())),
-        line => Ok(line.to_string()),
-    }
+    let mut text = match Item::header(line.as_bytes()) {
+        Some((_, Some(length @ ..=REPLY_MAX))) => vec![0; length],
+        Some((Item { kind: Kind::Status, .. }, _)) => return Ok(None),
+        _ if line.is_empty() => return Err(io::ErrorKind::UnexpectedEof.into()),
+        _ => return Err(io::Error::other(line.trim_start_matches('-').trim_end())),
+    };
+    reader.read_exact(&mut text)?;
+    String::from_utf8(text).map(Some).map_err(io::Error::other)
 }
 
 /// Which of the endpoints leads: the first whose `INFO` says `role:master`, and the last answer if none does.

@@ -1,6 +1,7 @@
 //! Reading replies: only where each ends and whether it is an error. Bytes come in any pieces; bulk data is skipped, unless somebody
 //! holds answers against what was asked.
 
+use quorate_store::resp::read::{Item, Kind, split_line};
 use std::collections::BTreeMap;
 
 /// A line longer than this is no reply of a server that we measure.
@@ -115,12 +116,11 @@ impl ReplyReader {
                 bytes = &bytes[5..];
                 continue;
             }
-            let Some(end) = bytes.iter().position(|byte| *byte == b'\n') else {
+            let Some((line, rest)) = split_line(bytes) else {
                 self.partial.extend_from_slice(bytes);
                 let first = self.partial[0];
                 return if self.partial.len() <= LINE_MAX { Ok(replies) } else { Err(NotResp { first }) };
             };
-            let (line, rest) = bytes.split_at(end + 1);
             bytes = rest;
             if self.partial.is_empty() {
                 self.line(line, &mut replies, errors)?;
@@ -138,33 +138,24 @@ impl ReplyReader {
     /// Takes in a line with its end.
     fn line(&mut self, line: &[u8], replies: &mut Replies, errors: &mut Errors) -> Result<(), NotResp> {
         let bad = NotResp { first: line[0] };
-        let text = std::str::from_utf8(&line[1..]).map_err(|_| bad)?.trim_end();
+        let (item, length) = Item::header(line).ok_or(bad)?;
         let whole = self.elements == 0;
-        self.elements = self.elements.max(1);
-        match line[0] {
-            b'+' | b':' | b',' | b'#' | b'(' => self.end_element(replies),
-            b'_' => self.nil(whole, replies),
-            b'-' if whole => self.error(text, replies, errors),
-            // An error inside an array is an element; only whole replies are commands that failed.
-            b'-' => self.end_element(replies),
-            b'$' | b'=' | b'!' => match text.parse::<i64>().map_err(|_| bad)? {
-                -1 => self.nil(whole, replies),
-                len => {
-                    self.skip = usize::try_from(len).map_err(|_| bad)? + 2;
-                    self.hits += u64::from(whole);
-                    if whole && self.kept.is_some() {
-                        self.begun = Answer::Value(Vec::new());
-                    }
+        self.elements = self.elements.max(1).checked_add(item.children).ok_or(bad)?;
+        match (item.kind, length) {
+            (_, Some(length)) => {
+                self.skip = length + 2;
+                self.hits += u64::from(whole);
+                if whole && self.kept.is_some() {
+                    self.begun = Answer::Value(Vec::new());
                 }
-            },
-            b'*' | b'~' | b'>' | b'%' => {
-                let count = text.parse::<i64>().map_err(|_| bad)?.max(0);
-                let each = if line[0] == b'%' { 2 } else { 1 };
-                let count = usize::try_from(count).map_err(|_| bad)?.checked_mul(each).ok_or(bad)?;
-                self.elements = self.elements.checked_add(count).ok_or(bad)?;
-                self.end_element(replies);
             }
-            _ => return Err(bad),
+            (Kind::NullBulk, _) if item.bytes != b"-1" => return Err(bad),
+            (Kind::Null | Kind::NullBulk, _) => self.nil(whole, replies),
+            // An error inside an array is an element; only whole replies are commands that failed.
+            (Kind::Error, _) if whole => {
+                self.error(String::from_utf8_lossy(item.bytes).trim_end(), replies, errors)
+            }
+            _ => self.end_element(replies),
         }
         Ok(())
     }

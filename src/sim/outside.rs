@@ -19,6 +19,7 @@ use quorate_core::wire::pbft::{self, EpochCertificate, Vote};
 use quorate_core::wire::{self, Entry, EntryKind};
 use quorate_node::apply::ReplySender;
 use quorate_store::client::{Auth, Core, Settings};
+use quorate_store::resp::read;
 use quorate_store::resp::{Op, batch};
 use quorate_store::{self as store, Admission, HashKey, Replies, Store};
 use std::collections::BTreeMap;
@@ -142,12 +143,11 @@ fn commands(op: Op) -> Body {
 }
 
 /// The number in a reply to INCR or GET.
-fn number(replies: &[u8]) -> Option<u64> {
-    let text = std::str::from_utf8(replies).ok()?;
-    match text.split_at_checked(1)? {
-        (":", rest) => rest.trim_end().parse().ok(),
-        ("$", rest) if rest.starts_with("-1") => Some(0),
-        ("$", rest) => rest.split("\r\n").nth(1)?.parse().ok(),
+fn number(mut replies: &[u8]) -> Option<u64> {
+    let item = read::item(&mut replies)?;
+    match item.kind {
+        read::Kind::Integer | read::Kind::Bulk => read::number(item.bytes),
+        read::Kind::NullBulk => Some(0),
         _ => None,
     }
 }

@@ -3,6 +3,7 @@
 
 mod documents;
 mod hazards;
+mod mechanisms;
 mod names;
 mod properties;
 mod protocols;

@@ -5,6 +5,7 @@
 use quorate_core::base::{Origin, Slot, Stamp, level};
 use quorate_core::machine::{Context, Replies, StateMachine};
 use quorate_store::Keyspace;
+use quorate_store::resp::read;
 use quorate_store::resp::{Op, batch};
 
 /// The first byte of a key says what the record is.
@@ -68,10 +69,9 @@ impl Records {
         batch::write(&mut self.commands, op, 0, std::iter::once(&self.key[..]).chain(value));
     }
 
-    /// The bulk string in the last reply. A nil has nothing after its first line.
+    /// The bulk string in the last reply.
     fn value(&self) -> Option<&[u8]> {
-        let reply = self.replies.bytes.strip_prefix(b"$")?;
-        reply[reply.iter().position(|byte| *byte == b'\n')? + 1..].strip_suffix(b"\r\n")
+        read::bulk(&self.replies.bytes)
     }
 }
 

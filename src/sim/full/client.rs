@@ -10,6 +10,7 @@ use crate::history::event::{Builder, Invocation};
 use crate::history::{History, Literal, Outcome, Verb};
 use crate::violation::{fail, hold};
 use quorate_core::base::Prng;
+use quorate_store::resp::read;
 use std::collections::{BTreeMap, VecDeque};
 
 /// The name of the property that each append takes effect exactly once.
@@ -39,23 +40,20 @@ pub enum Reply {
 
 /// Takes the first reply off `bytes`, if it is whole.
 pub fn take_reply(bytes: &mut Vec<u8>) -> Option<Reply> {
-    let end = bytes.windows(2).position(|w| w == b"\r\n")?;
-    let line = String::from_utf8_lossy(&bytes[1..end]).into_owned();
-    let (reply, used) = match bytes[0] {
-        b'+' => (Reply::Simple(line), end + 2),
-        b'-' => (Reply::Error(line), end + 2),
-        b':' => (Reply::Integer(line.parse().expect("a number")), end + 2),
-        b'$' if line == "-1" => (Reply::Bulk(None), end + 2),
-        b'$' => {
-            let length: usize = line.parse().expect("a length");
-            let whole = end + 2 + length + 2;
-            let body = bytes.get(end + 2..whole)?;
-            assert_eq!(&body[length..], b"\r\n");
-            (Reply::Bulk(Some(body[..length].to_vec())), whole)
-        }
-        other => panic!("a node sends what is no reply: {:?}", char::from(other)),
+    let (line, content) = read::split_line(bytes)?;
+    let (_, length) = read::Item::header(line).expect("a node sends RESP");
+    content.get(..length.map_or(0, |length| length + 2))?;
+    let mut rest = &bytes[..];
+    let item = read::item(&mut rest).expect("a string has a line end");
+    let reply = match item.kind {
+        read::Kind::Status => Reply::Simple(String::from_utf8_lossy(item.bytes).into()),
+        read::Kind::Error => Reply::Error(String::from_utf8_lossy(item.bytes).into()),
+        read::Kind::Integer => Reply::Integer(read::number(item.bytes).expect("a number")),
+        read::Kind::NullBulk => Reply::Bulk(None),
+        read::Kind::Bulk => Reply::Bulk(Some(item.bytes.to_vec())),
+        other => panic!("no simulated command replies with {other:?}"),
     };
-    bytes.drain(..used);
+    bytes.drain(..bytes.len() - rest.len());
     Some(reply)
 }
 

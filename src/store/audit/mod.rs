@@ -18,6 +18,7 @@ pub use entry::{Entry, Event, Kind, verify};
 
 use crate::record::Record;
 use crate::resp::batch::write_frame;
+use crate::resp::read;
 use bytes::Buf;
 use std::collections::BTreeSet;
 
@@ -120,9 +121,7 @@ impl Request<'_> {
 
 /// The content of a reply to a [`Request`], or its error.
 pub fn payload(reply: &[u8]) -> Result<&[u8], String> {
-    let start = reply.iter().position(|byte| *byte == b'\n').filter(|_| reply.starts_with(b"$"));
-    let content = start.and_then(|start| reply[start + 1..].strip_suffix(b"\r\n"));
-    content.ok_or_else(|| String::from_utf8_lossy(reply).trim().trim_start_matches('-').to_string())
+    read::bulk(reply).ok_or_else(|| String::from_utf8_lossy(reply).trim().trim_start_matches('-').to_string())
 }
 
 /// Consecutive entries of the trail.

@@ -1,5 +1,7 @@
 //! Where each of several RESP replies ends.
 
+use crate::resp::read;
+
 /// The end of each reply in `replies`; `None` unless there is exactly one for each command of `batch`.
 pub fn reply_ends(batch: &[u8], replies: &[u8]) -> Option<Vec<u32>> {
     ends(replies, crate::resp::batch::Frames::new(batch).count())
@@ -9,10 +11,10 @@ pub fn reply_ends(batch: &[u8], replies: &[u8]) -> Option<Vec<u32>> {
 pub fn ends(bytes: &[u8], count: usize) -> Option<Vec<u32>> {
     // A reply has at least three bytes: what is reserved is bounded by what is there.
     let mut ends = Vec::with_capacity(count.min(bytes.len() / 3 + 1));
-    let mut at = 0;
-    while at < bytes.len() {
-        at = end(bytes, at)?;
-        ends.push(u32::try_from(at).ok()?);
+    let mut rest = bytes;
+    while !rest.is_empty() {
+        read::reply(&mut rest)?;
+        ends.push(u32::try_from(bytes.len() - rest.len()).ok()?);
     }
     (ends.len() == count).then_some(ends)
 }
@@ -24,10 +26,8 @@ pub fn shorten_replies(bytes: &[u8], bytes_max: usize) -> Vec<u8> {
         "-ERR the command ran, but this node is not a member of its group and gets at most {bytes_max} bytes of replies at once; \
          ask for less, or use a member\r\n"
     );
-    let (mut replies, mut at) = (Vec::new(), 0);
-    while let Some(next) = end(bytes, at) {
-        replies.push(&bytes[std::mem::replace(&mut at, next)..next]);
-    }
+    let mut rest = bytes;
+    let mut replies: Vec<_> = std::iter::from_fn(|| read::reply(&mut rest)).collect();
     let (mut longest, mut total): (Vec<_>, _) = ((0..replies.len()).collect(), bytes.len());
     longest.sort_by_key(|index| replies[*index].len());
     while let Some(index) =
@@ -36,37 +36,6 @@ pub fn shorten_replies(bytes: &[u8], bytes_max: usize) -> Vec<u8> {
         total -= std::mem::replace(&mut replies[index], error.as_bytes()).len() - error.len();
     }
     replies.concat()
-}
-
-/// Where the reply that begins at `at` ends. Aggregates are counted, not nested, so no depth of bytes that somebody chose costs stack.
-fn end(bytes: &[u8], mut at: usize) -> Option<usize> {
-    let mut values = 1u64;
-    while 0 < values {
-        let line = at + bytes[at..].windows(2).position(|two| two == b"\r\n")?;
-        let (kind, head) = bytes.get(at..line)?.split_first()?;
-        at = line + 2;
-        let number = || std::str::from_utf8(head).ok()?.parse::<i64>().ok();
-        values -= 1;
-        match kind {
-            b'+' | b'-' | b':' | b'_' | b'#' | b',' | b'(' => (),
-            b'$' | b'=' | b'!' => {
-                if let Ok(length) = usize::try_from(number()?) {
-                    at = at.checked_add(length)?.checked_add(2)?;
-                    if bytes.get(at - 2..at)? != b"\r\n" {
-                        return None;
-                    }
-                }
-            }
-            b'*' | b'~' | b'>' => values = values.checked_add(u64::try_from(number()?).unwrap_or(0))?,
-            // An attribute's value follows it.
-            b'%' => values = values.checked_add(u64::try_from(number()?).ok()?.checked_mul(2)?)?,
-            _ => return None,
-        }
-        if 0 < values && bytes.len() <= at {
-            return None;
-        }
-    }
-    Some(at)
 }
 
 #[cfg(test)]

@@ -15,6 +15,7 @@ use super::plan::{Dropped, Purpose, Settled};
 use super::session::{Burst, Desk, Refusal, Session, Stop};
 use crate::resp::Op;
 use crate::resp::events::{PEEK_AWAITED, PEEK_CONTENTION};
+use crate::resp::read::bulk;
 use crate::resp::waiting::{Contention, LISTED_BYTES_MAX};
 use bytes::Buf;
 use quorate_core::base::{GROUP_ONE, GroupId, Instant, level};
@@ -97,10 +98,6 @@ impl Question {
         }
         Question { group, ids, args, changes: None, is_polling: false }
     }
-}
-
-fn bulk(reply: &[u8]) -> Option<&[u8]> {
-    reply.strip_prefix(b"$")?.splitn(2, |byte| *byte == b'\n').nth(1)?.strip_suffix(b"\r\n")
 }
 
 impl Desk {

@@ -5,6 +5,7 @@
 
 use super::scan::{self, Step};
 use crate::resp::Op;
+use crate::resp::read::{self, Kind};
 use crate::resp::reply::{Version, Writer};
 use quorate_core::limits::{MIB, REPLIES_MADE_MAX, REPLY_BYTES_MAX};
 use std::borrow::Cow;
@@ -106,7 +107,7 @@ impl Merge {
     fn append(&mut self, mut reply: &[u8]) -> Option<()> {
         match self.op {
             Op::Randomkey => {
-                self.is_decided = reply.starts_with(b"$") && !reply.starts_with(b"$-");
+                self.is_decided = read::bulk(reply).is_some();
                 self.bytes = reply.to_vec();
             }
             Op::Mget | Op::Keys | Op::FtList => self.append_array(reply)?,
@@ -114,20 +115,22 @@ impl Merge {
             Op::Scan if reply.starts_with(b":") => {}
             Op::Scan => {
                 reply = reply.strip_prefix(b"*2\r\n")?;
-                header(&mut reply, b'$')?;
-                let within = u32::try_from(number(&mut reply)?).ok()?;
+                let within = read::number(read::expect(&mut reply, Kind::Bulk)?.bytes)?;
                 self.append_array(reply)?;
                 (self.within, self.is_decided) = (within, within != 0);
                 self.done += usize::from(within == 0);
             }
-            _ => self.count = self.count.checked_add(header(&mut reply, b':')?)?,
+            _ => {
+                let count = read::number(read::expect(&mut reply, Kind::Integer)?.bytes)?;
+                self.count = self.count.checked_add(count)?;
+            }
         }
         Some(())
     }
 
     fn append_array(&mut self, mut reply: &[u8]) -> Option<()> {
-        let count = header(&mut reply, b'*').filter(|count| *count <= reply.len() as u64)?;
-        self.count += count;
+        let array = read::expect(&mut reply, Kind::Array).filter(|array| array.children <= reply.len())?;
+        self.count += array.children as u64;
         self.bytes.extend_from_slice(reply);
         Some(())
     }
@@ -191,33 +194,13 @@ fn error(text: &str) -> Vec<u8> {
     reply
 }
 
-/// Takes a line that holds a number.
-fn number(bytes: &mut &[u8]) -> Option<u64> {
-    let (digits, rest) = bytes.split_at(bytes.iter().position(|byte| *byte == b'\r')?);
-    *bytes = rest.strip_prefix(b"\r\n")?;
-    std::str::from_utf8(digits).ok()?.parse().ok()
-}
-
-/// Takes a line that holds the type `marker` and a number.
-fn header(bytes: &mut &[u8], marker: u8) -> Option<u64> {
-    *bytes = bytes.strip_prefix(&[marker])?;
-    number(bytes)
-}
-
 /// Splits `bytes` into strings and nulls, and puts each at its position.
 fn reorder<'a>(mut bytes: &'a [u8], positions: &[u32]) -> Option<Vec<&'a [u8]>> {
     let mut values = vec![&[][..]; positions.len()];
     for position in positions {
         let mut rest = bytes;
-        rest = match rest.strip_prefix(b"$-1\r\n").or_else(|| rest.strip_prefix(b"_\r\n")) {
-            Some(rest) => rest,
-            None => {
-                // `!` is a reference to a large value.
-                let marker = if rest.starts_with(b"!") { b'!' } else { b'$' };
-                let length = usize::try_from(header(&mut rest, marker)?).ok()?;
-                rest.get(length..)?.strip_prefix(b"\r\n")?
-            }
-        };
+        read::item(&mut rest)
+            .filter(|item| matches!(item.kind, Kind::Bulk | Kind::Reference | Kind::Null | Kind::NullBulk))?;
         (values[*position as usize], bytes) = bytes.split_at(bytes.len() - rest.len());
     }
     bytes.is_empty().then_some(values)

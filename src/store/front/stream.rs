@@ -14,7 +14,7 @@ use super::outbox::Outbox;
 use super::plan::{Flow, Purpose};
 use super::session::Desk;
 use crate::resp::blob::{CHUNK_BYTES, GRACE_MS, HOLD_MS, Reference, Window};
-use crate::resp::named::decimal;
+use crate::resp::read::{self, Kind};
 use bytes::Bytes;
 use quorate_core::base::{GroupId, Instant, ReadMode};
 use std::collections::VecDeque;
@@ -88,20 +88,15 @@ pub(super) fn push_replies(outbox: &mut Outbox, flow: &Flow, whole: &Bytes, mut 
 
 /// The first reference in a sequence of replies. Other nodes may have written them, so nothing here trusts their form.
 fn find_large(replies: &[u8]) -> Option<(Range<usize>, Source)> {
-    let mut at = 0;
+    let mut rest = replies;
     loop {
-        let (start, rest) = (at, replies.get(at..)?);
-        let line = &rest[..=rest.iter().position(|byte| *byte == b'\n')?];
-        at += line.len();
-        let (kind, head) = line.strip_suffix(b"\r\n")?.split_first()?;
-        let Some(len) = matches!(kind, b'$' | b'=' | b'!').then(|| decimal(head)).flatten() else { continue };
-        let payload = replies[at..].get(..usize::try_from(len).ok()?.checked_add(2)?)?;
-        at += payload.len();
-        if *kind == b'!'
-            && let Some((group, window)) = Window::split_reply(&payload[..payload.len() - 2])
+        let start = replies.len() - rest.len();
+        let item = read::item(&mut rest)?;
+        if item.kind == Kind::Reference
+            && let Some((group, window)) = Window::split_reply(item.bytes)
             && Window::parse(window).is_some()
         {
-            return Some((start..at, Source { group, window: window.into() }));
+            return Some((start..replies.len() - rest.len(), Source { group, window: window.into() }));
         }
     }
 }

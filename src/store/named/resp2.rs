@@ -1,6 +1,7 @@
 //! Converts a RESP3 reply to the bytes that `Writer` would have written in RESP2.
 
 use crate::resp::named::decimal;
+use crate::resp::read::{Item, Kind, split_line};
 use crate::resp::reply::{Version, Writer};
 
 /// An upper bound of the converted length. A double grows most, from 4 bytes to 7.
@@ -22,13 +23,13 @@ pub(super) fn convert_streams(mut reply: &[u8], out: &mut Vec<u8>) {
     let mut out = Writer::new(out, Version::Resp2);
     // How many elements the current pair still lacks.
     let mut open = 0;
-    while let Some(end) = reply.iter().position(|byte| *byte == b'\n') {
-        let count = reply.get(1..end.saturating_sub(1)).and_then(decimal).unwrap_or(0) as usize;
+    while let Some((line, rest)) = split_line(reply) {
+        let count = line.get(1..line.len().saturating_sub(2)).and_then(decimal).unwrap_or(0) as usize;
         if open == 0 && reply[0] == b'$' {
             out.array(2);
             open = 2;
         }
-        open = usize::saturating_sub(open, 1) + if reply[0] == b'*' { count } else { 0 };
+        open = usize::saturating_sub(open, 1).saturating_add(if reply[0] == b'*' { count } else { 0 });
         match reply[0] {
             b'%' => out.array(count),
             b'_' => out.null_array(),
@@ -38,28 +39,29 @@ pub(super) fn convert_streams(mut reply: &[u8], out: &mut Vec<u8>) {
                 continue;
             }
         }
-        reply = &reply[end + 1..];
+        reply = rest;
     }
     out.raw(reply);
 }
 
-/// Converts one scalar or the header of one aggregate, and returns what follows it.
+/// Converts one scalar or the header of one aggregate, and returns what follows it. Results are replicated, so it must go on
+/// accepting what `read::item` refuses: unknown lines, and strings without a line end.
 fn convert_first<'a>(reply: &'a [u8], out: &mut Writer<'_>) -> Option<&'a [u8]> {
-    let (line, mut rest) = reply.split_at(reply.iter().position(|byte| *byte == b'\n')? + 1);
-    let (kind, head) = line.strip_suffix(b"\r\n")?.split_first()?;
+    let (line, mut rest) = split_line(reply).filter(|(line, _)| matches!(line, [_, .., b'\r', b'\n']))?;
+    let (kind, head) = Item::header(line).map_or((Kind::Status, line), |(item, _)| (item.kind, item.bytes));
     let count = decimal(head).and_then(|count| u32::try_from(count).ok()).map(|count| count as usize);
     match (kind, count) {
-        (b'_', _) => out.null(),
-        (b',', _) => out.bulk(head),
-        (b'#', _) => out.boolean(head == b"t"),
-        (b'%', Some(pairs)) => out.map(pairs),
-        (b'~', Some(len)) => out.set(len),
-        (b'$' | b'=', Some(len)) => {
-            let text = rest.get(if *kind == b'=' { 4 } else { 0 }..len)?;
+        (Kind::Null, _) => out.null(),
+        (Kind::Double, _) => out.bulk(head),
+        (Kind::Boolean, _) => out.boolean(head == b"t"),
+        (Kind::Map, Some(pairs)) => out.map(pairs),
+        (Kind::Set, Some(len)) => out.set(len),
+        (Kind::Bulk | Kind::Verbatim, Some(len)) => {
+            let text = rest.get(if kind == Kind::Verbatim { 4 } else { 0 }..len)?;
             rest = rest.get(len + 2..)?;
             out.bulk(text);
         }
-        (b'!', Some(len)) => {
+        (Kind::Reference, Some(len)) => {
             let whole = reply.get(..line.len() + len + 2)?;
             rest = &reply[whole.len()..];
             out.raw(whole);
@@ -67,4 +69,14 @@ fn convert_first<'a>(reply: &'a [u8], out: &mut Writer<'_>) -> Option<&'a [u8]> 
         _ => out.raw(line),
     }
     Some(rest)
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn huge_counts_in_a_literal_are_copied() {
+        let (literal, mut out) = (b"*18446744073709551615\r\n".repeat(2), Vec::new());
+        super::convert_streams(&literal, &mut out);
+        assert_eq!(out, literal);
+    }
 }

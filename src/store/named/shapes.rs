@@ -1,11 +1,10 @@
 //! Converts the recorded replies whose shape depends on the protocol version. RESP2 has a null array, and does not nest pairs.
 
 use super::resp2;
-use crate::client::split::ends;
 use crate::json::{Json, Path, sums_text};
 use crate::resp::Op;
 use crate::resp::batch::{Command, Frames};
-use crate::resp::named::decimal;
+use crate::resp::read::{self, Kind};
 use crate::resp::reply::{Version, Writer};
 use quorate_core::base::level;
 
@@ -83,9 +82,9 @@ fn flatten_flags(reply: &[u8]) -> Option<Vec<u8>> {
 }
 
 fn join_sums(command: &Command<'_>, level: u64, reply: &[u8]) -> Option<Vec<u8>> {
-    let sum = |sum: &[u8]| match std::str::from_utf8(sum).ok()?.trim_end().split_at_checked(1)? {
-        (":", digits) => digits.parse().ok().map(Json::Integer),
-        (",", digits) => digits.parse().ok().map(Json::Float),
+    let sum = |mut sum: &[u8]| match read::item(&mut sum).map(|item| (item.kind, item.bytes))? {
+        (Kind::Integer, digits) => read::number(digits).map(Json::Integer),
+        (Kind::Double, digits) => read::number(digits).map(Json::Float),
         _ => Some(Json::Null),
     };
     let sums = elements(reply)?.into_iter().map(sum).collect::<Option<_>>()?;
@@ -107,19 +106,17 @@ fn array_of(elements: &[impl AsRef<[u8]>]) -> Vec<u8> {
 
 /// The keys and values of a map, alternating. `None` for any other reply.
 fn entries(reply: &[u8]) -> Option<Vec<&[u8]>> {
-    children(reply.strip_prefix(b"%")?, 2)
+    children(reply, Kind::Map)
 }
 
 /// The elements of an array. `None` for any other reply.
 fn elements(reply: &[u8]) -> Option<Vec<&[u8]>> {
-    children(reply.strip_prefix(b"*")?, 1)
+    children(reply, Kind::Array)
 }
 
-/// Splits a count and `width` times as many replies.
-fn children(reply: &[u8], width: u64) -> Option<Vec<&[u8]>> {
-    let (head, rest) = reply.split_at(reply.iter().position(|byte| *byte == b'\n')? + 1);
-    let count = decimal(head.strip_suffix(b"\r\n")?)?.checked_mul(width)?;
-    let mut start = 0;
-    let element = |end: u32| &rest[std::mem::replace(&mut start, end as usize)..end as usize];
-    Some(ends(rest, usize::try_from(count).ok()?)?.into_iter().map(element).collect())
+fn children(mut reply: &[u8], kind: Kind) -> Option<Vec<&[u8]>> {
+    let header =
+        read::expect(&mut reply, kind).filter(|header| header.bytes.iter().all(u8::is_ascii_digit))?;
+    let children = (0..header.children).map(|_| read::reply(&mut reply)).collect::<Option<_>>()?;
+    reply.is_empty().then_some(children)
 }

@@ -9,6 +9,7 @@ use super::batch::{Command, Reader, write};
 use super::command::{Flags, Group};
 use super::reply::{Version, Writer};
 use super::{Op, keys};
+use crate::resp::read;
 use bytes::{Buf, BufMut};
 
 /// The most queued writes in one batch. A group keeps that many results for each node.
@@ -150,8 +151,7 @@ impl Outcome {
     }
     /// Reads the reply to a `DEFERRED`. `None` if the group has not executed it.
     pub fn of_reply(reply: &[u8]) -> Option<Outcome> {
-        let content = reply.strip_prefix(b"$")?.splitn(2, |byte| *byte == b'\n').nth(1)?;
-        Outcome::decode(content.strip_suffix(b"\r\n")?)
+        Outcome::decode(read::bulk(reply)?)
     }
 }
 

@@ -2,6 +2,7 @@
 
 use super::commands::{CONFLICT, FENCE, FIND, GET, SET};
 use crate::resp::batch::write_frame;
+use crate::resp::read::{self, Kind};
 use bytes::Bytes;
 use quorate_core::base::{GROUP_ONE, GroupId};
 use quorate_core::catalog::change::{Change, ChangeError, Finding, Preparation};
@@ -338,14 +339,14 @@ enum Reply<'a> {
 }
 
 impl Reply<'_> {
-    fn parse(bytes: &[u8]) -> Option<Reply<'_>> {
-        let (kind, rest) = bytes.strip_suffix(b"\r\n")?.split_first()?;
-        match kind {
-            b'+' if rest == b"OK" => Some(Reply::Ok),
-            b'+' if rest == CONFLICT.as_bytes() => Some(Reply::Conflict),
-            b':' => str::from_utf8(rest).ok()?.parse().ok().map(Reply::Bucket),
-            b'$' if rest == b"-1" => Some(Reply::Null),
-            b'$' => rest.splitn(2, |byte| *byte == b'\n').nth(1).map(Reply::Bulk),
+    fn parse(mut bytes: &[u8]) -> Option<Reply<'_>> {
+        let item = read::item(&mut bytes).filter(|_| bytes.is_empty())?;
+        match item.kind {
+            Kind::Status if item.bytes == b"OK" => Some(Reply::Ok),
+            Kind::Status if item.bytes == CONFLICT.as_bytes() => Some(Reply::Conflict),
+            Kind::Integer => read::number(item.bytes).map(Reply::Bucket),
+            Kind::NullBulk => Some(Reply::Null),
+            Kind::Bulk => Some(Reply::Bulk(item.bytes)),
             _ => None,
         }
     }

@@ -6,6 +6,7 @@ use crate::blob;
 use crate::error::{CommandError, Outcome};
 use crate::reply::Reply;
 use crate::resp::blob::Window;
+use crate::resp::read::{self, Item, Kind};
 use crate::resp::reply::Version;
 use crate::table::Table as Records;
 use mlua::{IntoLua, Lua, LuaString, Table, Value};
@@ -13,6 +14,8 @@ use std::collections::BTreeSet;
 
 /// Tables within each other in a script's result.
 const DEPTH_MAX: usize = 100;
+/// Aggregates within each other in a command's reply. No command comes near it.
+const REPLY_DEPTH_MAX: usize = 256;
 /// Reading an element of a result, and looking for the tags of one of its tables.
 const ELEMENT_STEPS: usize = 4;
 const TABLE_STEPS: usize = 24;
@@ -34,28 +37,23 @@ pub(super) fn tagged(lua: &Lua, tag: &str, value: impl IntoLua) -> mlua::Result<
     lua.create_table_from([(tag, value)]).map(Value::Table)
 }
 
-impl<'a> Decoder<'a> {
-    pub fn value(&mut self) -> mlua::Result<Value> {
+impl Decoder<'_> {
+    /// Takes a value that is nested in `depth` aggregates.
+    pub fn value(&mut self, depth: usize) -> mlua::Result<Value> {
         let lua = self.lua;
-        let end = self.rest.iter().position(|byte| *byte == b'\n').ok_or_else(malformed)?;
-        let (kind, line) = self.take(end.saturating_sub(1))?.split_first().ok_or_else(malformed)?;
-        let number =
-            || std::str::from_utf8(line).ok().and_then(|text| text.parse::<f64>().ok()).ok_or_else(malformed);
+        let Item { kind, bytes, children } = read::item(&mut self.rest).ok_or_else(malformed)?;
+        let number = || read::number::<f64>(bytes).ok_or_else(malformed);
         match kind {
-            b'+' => tagged(lua, "ok", lua.create_string(line)?),
-            b'-' => tagged(lua, "err", lua.create_string(line)?),
-            b':' => Ok(Value::Number(number()?)),
-            b',' => tagged(lua, "double", number()?),
-            b'#' => Ok(Value::Boolean(line == b"t")),
-            b'_' => Ok(Value::Nil),
-            b'$' | b'*' if line == b"-1" => Ok(Value::Boolean(false)),
-            b'$' => {
-                let bytes = self.take(number()? as usize)?;
-                self.string(bytes)
-            }
-            b'!' => {
-                let payload = self.take(number()? as usize)?;
-                let window = Window::split_reply(payload)
+            Kind::Status => tagged(lua, "ok", lua.create_string(bytes)?),
+            Kind::Error => tagged(lua, "err", lua.create_string(bytes)?),
+            Kind::Integer => Ok(Value::Number(number()?)),
+            Kind::Double => tagged(lua, "double", number()?),
+            Kind::Boolean => Ok(Value::Boolean(bytes == b"t")),
+            Kind::Null => Ok(Value::Nil),
+            Kind::NullBulk | Kind::NullArray => Ok(Value::Boolean(false)),
+            Kind::Bulk => self.string(bytes),
+            Kind::Reference => {
+                let window = Window::split_reply(bytes)
                     .and_then(|(_, window)| Window::parse(window))
                     .ok_or_else(malformed)?;
                 if MEMORY_BYTES_MAX < window.len {
@@ -63,15 +61,11 @@ impl<'a> Decoder<'a> {
                 }
                 self.string(&blob::pieces(self.records, window).ok_or_else(malformed)?.concat())
             }
-            _ => self.aggregate(*kind, number()? as usize),
+            _ if REPLY_DEPTH_MAX <= depth => Err(malformed()),
+            Kind::Array | Kind::Set => self.aggregate(kind, children, depth + 1),
+            Kind::Map => self.aggregate(kind, children / 2, depth + 1),
+            Kind::Verbatim | Kind::Push => Err(malformed()),
         }
-    }
-
-    /// Takes `len` bytes and the line end after them.
-    fn take(&mut self, len: usize) -> mlua::Result<&'a [u8]> {
-        let (bytes, rest) = self.rest.split_at_checked(len + 2).ok_or_else(malformed)?;
-        self.rest = rest;
-        Ok(&bytes[..len])
     }
 
     fn string(&self, bytes: &[u8]) -> mlua::Result<Value> {
@@ -81,23 +75,22 @@ impl<'a> Decoder<'a> {
         self.lua.create_string(bytes).map(Value::String)
     }
 
-    fn aggregate(&mut self, kind: u8, len: usize) -> mlua::Result<Value> {
+    fn aggregate(&mut self, kind: Kind, len: usize, depth: usize) -> mlua::Result<Value> {
         let table = self.lua.create_table()?;
         for index in 1..=len {
-            let first = self.value()?;
+            let first = self.value(depth)?;
             self.budget.charge_metered(if first.is_string() { 0 } else { ELEMENT_STEPS })?;
             match kind {
-                b'*' => table.raw_set(index, first)?,
+                Kind::Array => table.raw_set(index, first)?,
                 // A table must not become a key (see `source`).
                 _ if first.is_table() => return Err(malformed()),
-                b'%' => table.raw_set(first, self.value()?)?,
-                b'~' => table.raw_set(first, true)?,
-                _ => return Err(malformed()),
+                Kind::Map => table.raw_set(first, self.value(depth)?)?,
+                _ => table.raw_set(first, true)?,
             }
         }
         match kind {
-            b'*' => Ok(Value::Table(table)),
-            _ => tagged(self.lua, if kind == b'%' { "map" } else { "set" }, table),
+            Kind::Array => Ok(Value::Table(table)),
+            _ => tagged(self.lua, if kind == Kind::Map { "map" } else { "set" }, table),
         }
     }
 }

@@ -257,7 +257,7 @@ fn call(lua: &Lua, budget: &Budget, host: &mut Host<'_>, table: &Table, count: u
     }
     let (reply, steps) = host.call(&words);
     budget.charge(lua, steps)?;
-    Decoder { lua, budget, records: &host.state.table, rest: &reply }.value()
+    Decoder { lua, budget, records: &host.state.table, rest: &reply }.value(0)
 }
 
 /// The first and last position of a match and its captures, nothing, or `false` and a message.

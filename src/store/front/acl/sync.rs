@@ -16,6 +16,7 @@ use crate::front::session::{Args, Burst, Desk, LOADING, Refusal, Session, Stop, 
 use crate::resp::Op;
 use crate::resp::acl::{Listener, Table};
 use crate::resp::command::{Command, Kind, Local};
+use crate::resp::read;
 use quorate_core::base::{GROUP_ONE, ReadMode, level};
 use quorate_core::wire::hop::Failure;
 use std::sync::atomic::Ordering;
@@ -214,10 +215,7 @@ fn read_reply(reply: &[u8]) -> Result<Option<Table>, Failure> {
     const OLD_CLUSTER: &[u8] = b"feature level";
     match reply.first() {
         Some(b'+' | b':') => Ok(None),
-        Some(b'$') => {
-            let content = reply.splitn(2, |byte| *byte == b'\n').nth(1);
-            content.and_then(Table::decode).map(Some).ok_or(Failure::Behind)
-        }
+        Some(b'$') => read::bulk(reply).and_then(Table::decode).map(Some).ok_or(Failure::Behind),
         // Below feature level 3 there are no users.
         _ if reply.windows(OLD_CLUSTER.len()).any(|text| text == OLD_CLUSTER) => Ok(None),
         _ => Err(Failure::Behind),
