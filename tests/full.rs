@@ -2,6 +2,7 @@
 //! many, `QUORATE_FULL_EVENTS` how long each runs. `QUORATE_FULL_SEEDS=1 QUORATE_FULL_SEED=N cargo test --profile ci --test main -- full`
 //! repeats a finding.
 
+use crate::setting;
 use quorate::base::Prng;
 use quorate::sim::full::{Outcome, Swarm, World};
 use quorate::sim::violation::{Violation, catch};
@@ -9,11 +10,6 @@ use quorate::sim::{Coverage, Level, Options, ProtocolName, Reached};
 use std::ops::Range;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
-
-fn setting(name: &str, default: u64) -> u64 {
-    std::env::var(name)
-        .map_or(default, |text| text.parse().unwrap_or_else(|_| panic!("{name} must be a number")))
-}
 
 /// What runs came to, and what they found, by seed.
 type Runs = (Vec<(u64, Outcome)>, Vec<(u64, Violation)>);
@@ -42,41 +38,37 @@ fn describe(found: &[(u64, Violation)]) -> String {
     found.iter().map(|(seed, violation)| format!("\nseed {seed}: {violation}")).collect()
 }
 
-/// How many samples may be run until one has met with everything: how rare a thing is moves with the code.
-const SAMPLES_MAX: u64 = 4;
+/// Seeds are added in steps of this size.
+const STEP: usize = 20;
+const SEEDS: u64 = 60;
+const SEEDS_MAX: u64 = 800;
 
-/// Runs a sample of seeds, which must break no promise and meet with everything that can happen but what is `rare`: else it proves
-/// nothing, and another one follows.
-fn keeps_every_promise(protocol: ProtocolName, seeds: u64, rare: &[Reached]) {
-    let (first, count) = (setting("QUORATE_FULL_SEED", 1), setting("QUORATE_FULL_SEEDS", seeds));
+/// Runs consecutive seeds, none of which may violate a property. The sample grows until it covers every situation that is not `rare`.
+fn keeps_every_promise(protocol: ProtocolName, rare: &[Reached]) {
+    let (first, count) = (setting("QUORATE_FULL_SEED", 1), setting("QUORATE_FULL_SEEDS", SEEDS));
     let events = setting("QUORATE_FULL_EVENTS", 6_000);
     let options = Options { protocol, level: Level::Two, ..Options::of(events) };
-    let run = |seed| {
-        // The open finding "a straggler with a tiny window" in docs/LIMITS.md.
-        let seed = if (protocol, seed) == (ProtocolName::Pbft, 50) { 1050 } else { seed };
-        World::run_swarm(seed, Swarm::of(seed, &options), events)
-    };
-    let (mut coverage, mut never) = (Coverage::default(), Vec::new());
-    for sample in 0..SAMPLES_MAX {
-        let from = first.saturating_add(sample * count);
-        let (outcomes, found) = sweep(from..from.saturating_add(count), run);
+    let run = |seed| World::run_swarm(seed, Swarm::of(seed, &options), events);
+    let (mut coverage, mut never, mut done) = (Coverage::default(), Vec::new(), 0);
+    for size in (count..=SEEDS_MAX.max(count)).step_by(STEP) {
+        let (outcomes, found) = sweep(first + done..first + size, run);
         assert!(found.is_empty(), "{}", describe(&found));
-        let sum = |what: fn(&Outcome) -> u64| outcomes.iter().map(|(_, outcome)| what(outcome)).sum::<u64>();
-        println!("{count} seeds from {from}: {} events", sum(|o| o.events));
+        done = size;
         outcomes.iter().for_each(|(_, outcome)| coverage.add(&outcome.coverage));
         let missing = coverage.missing(Level::Two, protocol).into_iter();
         never = missing.filter(|what| !rare.contains(what)).map(Reached::name).collect();
-        // A shorter run repeats a finding, and need not meet with all.
-        if never.is_empty() || count < seeds || events < 6_000 {
+        println!("{size} seeds from {first} miss {never:?}");
+        // A shorter run repeats a finding, and need not cover everything.
+        if never.is_empty() || count < SEEDS || events < 6_000 {
             return;
         }
     }
-    panic!("the samples no longer reach {never:?}");
+    panic!("{done} seeds no longer reach {never:?}");
 }
 
 #[test]
 fn whole_nodes_keep_every_promise_under_random_faults() {
-    keeps_every_promise(ProtocolName::Raft, 200, &[]);
+    keeps_every_promise(ProtocolName::Raft, &[]);
 }
 
 #[test]
@@ -84,7 +76,6 @@ fn whole_nodes_of_pbft_keep_every_promise_under_random_faults_and_lies() {
     // Most groups have no node to spare whose disk may rot beside the liars.
     keeps_every_promise(
         ProtocolName::Pbft,
-        120,
         &[Reached::Unreadable, Reached::Misdirected, Reached::Refused, Reached::RolledBack],
     );
 }

@@ -21,8 +21,7 @@ fn verdict(path: &Path) -> Verdict {
 #[test]
 fn recorded_histories_get_their_known_verdicts() {
     let Some(folder) = std::env::var_os("QUORATE_HISTORIES").map(PathBuf::from) else {
-        println!("QUORATE_HISTORIES is not set: no recorded histories are checked");
-        return;
+        return crate::skip("QUORATE_HISTORIES names no directory of recorded histories");
     };
     let table = std::fs::read_to_string(folder.join("verdicts.tsv")).unwrap();
     let (mut good, mut bad) = (0, 0);

@@ -12,9 +12,26 @@ mod model;
 mod paper;
 mod pbft;
 mod peers;
+mod regions;
 mod scenario;
 mod store;
 mod sweep;
 mod switching;
 mod tidy;
 mod tune;
+
+/// A number from the environment.
+fn setting(name: &str, default: u64) -> u64 {
+    std::env::var(name)
+        .map_or(default, |text| text.parse().unwrap_or_else(|_| panic!("{name} must be a number")))
+}
+
+/// CI passes another seed for each commit.
+fn first_seed() -> u64 {
+    setting("QUORATE_SEED", 1)
+}
+
+/// Says that this test leaves out some or all of its checks. `scripts/check` then counts it as skipped.
+fn skip(reason: &str) {
+    println!("skipped: {reason}");
+}

@@ -49,7 +49,7 @@ impl Redis {
         let recent = redis.and_then(|mut redis| is_recent(&mut redis).then_some(redis));
         if recent.is_none() {
             assert_eq!(named, None, "QUORATE_REDIS_SERVER must name Redis 7.4 or newer");
-            eprintln!("nothing to compare with: set QUORATE_REDIS_SERVER to Redis 7.4 or newer");
+            crate::skip("QUORATE_REDIS_SERVER names no Redis 7.4 or newer");
         }
         recent
     }
@@ -63,7 +63,7 @@ impl Redis {
             .arg(&socket);
         command.arg("--dir").arg(&directory).stdout(Stdio::piped());
         let Ok(mut process) = command.spawn() else {
-            eprintln!("no redis-server on PATH: nothing to compare with");
+            crate::skip("redis-server is not installed");
             std::fs::remove_dir_all(&directory).unwrap();
             return None;
         };
@@ -198,7 +198,10 @@ fn random_commands_get_the_replies_of_redis() {
 
 #[test]
 fn sums_of_random_floats_have_the_digits_of_redis() {
-    let Some(mut redis) = Redis::start("floats").filter(|_| HAS_80_BIT_FLOATS) else { return };
+    if !HAS_80_BIT_FLOATS {
+        return crate::skip("Redis has no 80-bit floats on this architecture");
+    }
+    let Some(mut redis) = Redis::start("floats") else { return };
     let (mut prng, mut ours) = (Prng::from_seed(1), Ours::begin(false));
     for _ in 0..3000 {
         let (sign, digits) = (pick(&mut prng, &["", "-"]), prng.next_u64() >> prng.below(64));

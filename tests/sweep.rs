@@ -5,6 +5,7 @@
 //! - `transcripts.txt`: hashes of some runs as they were recorded; `QUORATE_REWRITE=1` records them anew, which is right only when the
 //!   protocol or the simulator was meant to change
 
+use crate::{first_seed, setting};
 use clap::Parser;
 use quorate::cli::sim::SimArgs;
 use quorate::sim::sweep::{Finding, Sweep, Tally, sweep};
@@ -12,11 +13,6 @@ use quorate::sim::sweep::{Finding, Sweep, Tally, sweep};
 use quorate::sim::violation;
 use quorate::sim::{self, Coverage, Level, Options, ProtocolName, Reached};
 use std::path::{Path, PathBuf};
-
-fn setting(name: &str, default: u64) -> u64 {
-    std::env::var(name)
-        .map_or(default, |text| text.parse().unwrap_or_else(|_| panic!("{name} must be a number")))
-}
 
 fn file(name: &str) -> (PathBuf, String) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests").join(name);
@@ -34,7 +30,7 @@ fn missing(coverage: &Coverage) -> Vec<&'static str> {
 
 #[test]
 fn no_property_is_violated_under_random_faults() {
-    let first = setting("QUORATE_SEED", 1);
+    let first = first_seed();
     let (count, events) = (setting("QUORATE_SEEDS", 400), setting("QUORATE_EVENTS", 20_000));
     let begun = std::time::Instant::now();
     let (goes_on, done) = (|| true, |_: &Tally| ());
@@ -58,7 +54,7 @@ fn no_property_is_violated_under_random_faults() {
 
 #[test]
 fn no_property_is_violated_with_several_groups() {
-    let first = setting("QUORATE_SEED", 1);
+    let first = first_seed();
     let (goes_on, done) = (|| true, |_: &Tally| ());
     let mut coverage = Coverage::default();
     for (level, protocol, count) in [
@@ -87,7 +83,7 @@ fn no_property_is_violated_with_several_groups() {
 
 #[test]
 fn no_property_is_violated_while_members_change() {
-    let first = setting("QUORATE_SEED", 1);
+    let first = first_seed();
     let (goes_on, done) = (|| true, |_: &Tally| ());
     let (options, mut coverage) = (Options { members: true, ..Options::of(10_000) }, Coverage::default());
     for (groups, count) in [(false, 200), (true, 20)] {
@@ -110,7 +106,7 @@ fn no_property_is_violated_while_members_change() {
 
 /// A few seeds of each kind of run. `scripts/sweep` runs thousands.
 fn sweep_briefly(protocol: ProtocolName, seeds: u64) {
-    let (first, plain) = (setting("QUORATE_SEED", 1), Options { protocol, ..Options::of(5_000) });
+    let (first, plain) = (first_seed(), Options { protocol, ..Options::of(5_000) });
     let mut kinds = vec![
         (plain, seeds),
         (Options { groups: true, ..plain }, seeds / 10),
@@ -149,6 +145,15 @@ fn multi_paxos_violates_no_property() {
 #[test]
 fn honeybadger_violates_no_property() {
     sweep_briefly(ProtocolName::Honeybadger, 30);
+}
+
+#[test]
+fn the_eventual_class_is_causal_and_converges() {
+    for seed in first_seed()..first_seed() + setting("QUORATE_EVENTUAL_SEEDS", 12) {
+        quorate_sim::violation::catch(|| quorate_sim::eventual::run(seed))
+            .unwrap_or_else(|violation| panic!("seed {seed}: {violation}"));
+    }
+    quorate_sim::eventual::runs();
 }
 
 /// A line of `seeds.txt` is the command that the finding named.

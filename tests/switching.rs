@@ -37,3 +37,10 @@ fn groups_switch_under_all_faults() {
     assert_ne!(sum(|one| one.switches), 0);
     assert_ne!(sum(|one| one.left_behind), 0, "no replica has missed a seal");
 }
+
+#[test]
+fn fresh_seeds_violate_no_property() {
+    for seed in (crate::first_seed()..).take(2) {
+        run(seed, 3 + seed as usize % 2, Faults::ALL, 6_000);
+    }
+}

@@ -90,7 +90,7 @@ fn find(canary: Canary, finder: &Finder) -> Result<String, String> {
 
 /// The seeds that a finder may try: others for every commit.
 fn seeds(typical: u64) -> std::ops::Range<u64> {
-    let first = std::env::var("QUORATE_SEED").map_or(1, |text| text.parse().expect("a number"));
+    let first = crate::first_seed();
     first..first + typical * PATIENCE
 }
 

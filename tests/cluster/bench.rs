@@ -55,8 +55,7 @@ fn a_bench_starts_its_own_cluster_and_reports() {
 /// The histograms that it wrote say the same to a reader that shares no line with their writer.
 fn decode_elsewhere(results: &Path) {
     if !has("python3") {
-        eprintln!("skipped: python3 is not installed");
-        return;
+        return crate::skip("python3 is not installed");
     }
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/hlog.py");
     let out = Command::new("python3").arg(script).arg(results).output().expect("python3 runs");
@@ -142,8 +141,7 @@ fn a_bench_fails_when_most_commands_fail() {
 #[test]
 fn the_measure_script_passes_its_tests() {
     if !has("python3") {
-        eprintln!("skipped: python3 is not installed");
-        return;
+        return crate::skip("python3 is not installed");
     }
     let turn = Cluster::init("bench-measure", 1);
     let mut tests = Command::new("python3");

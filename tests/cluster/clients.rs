@@ -29,10 +29,9 @@ fn run(program: &str, args: &[&str]) -> String {
 #[test]
 fn redis_cli_and_redis_benchmark() {
     if !has("redis-cli") || !has("redis-benchmark") {
-        eprintln!("skipped: redis-cli and redis-benchmark are not installed");
-        return;
+        return crate::skip("redis-cli and redis-benchmark are not installed");
     }
-    GROUPS.iter().for_each(|start| try_redis_cli(&start("redis-cli").patient().serving()));
+    GROUPS.iter().for_each(|start| try_redis_cli(&start("redis-cli").alone().serving()));
 }
 
 fn try_redis_cli(cluster: &Cluster) {
@@ -77,10 +76,9 @@ fn try_redis_cli(cluster: &Cluster) {
 fn redis_py() {
     let probe = Command::new("python3").args(["-c", "import redis"]).output();
     if !probe.is_ok_and(|out| out.status.success()) {
-        eprintln!("skipped: redis-py is not installed");
-        return;
+        return crate::skip("redis-py is not installed");
     }
-    GROUPS.iter().for_each(|start| try_redis_py(&start("redis-py").patient().serving()));
+    GROUPS.iter().for_each(|start| try_redis_py(&start("redis-py").alone().serving()));
 }
 
 fn try_redis_py(cluster: &Cluster) {

@@ -113,7 +113,7 @@ fn stalled(target: SocketAddrV4, stranger: &Identity, host: u8, rounds: usize) -
 
 #[test]
 fn a_flood_of_strangers_does_not_displace_a_members_slow_handshake() {
-    let mut cluster = Cluster::init("eclipse-slow", 3);
+    let mut cluster = Cluster::init("eclipse-slow", 3).alone();
     cluster.start_node(1);
     let (member, stranger) = (identity(&cluster, true), identity(&cluster, false));
     let target = peer_port(&cluster);
@@ -124,8 +124,7 @@ fn a_flood_of_strangers_does_not_displace_a_members_slow_handshake() {
         ("from the member's address, without a hello", |_| 1, 0),
     ];
     for (name, host, rounds) in floods {
-        // On a busy machine, the handshake can run into its time limit.
-        let attempt = || {
+        let handshake = || {
             let mut dialer = Dialer::connect(target, &member, 1)?;
             dialer.advance()?;
             let held: Vec<_> =
@@ -135,7 +134,7 @@ fn a_flood_of_strangers_does_not_displace_a_members_slow_handshake() {
             dialer.advance()?;
             (dialer.advance()? && held.len() == FLOOD).then_some(())
         };
-        await_some(attempt, || format!("the member outlasts a flood {name}"));
+        assert!(handshake().is_some(), "the member was displaced by a flood {name}");
     }
     let were_evicted =
         || (FLOOD as u64 <= metric(&cluster, 1, "quorate_peer_strangers_evicted_total")).then_some(());

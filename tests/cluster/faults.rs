@@ -167,8 +167,7 @@ fn a_minority_answers_clusterdown_and_is_not_ready() {
 #[test]
 fn a_full_disk_of_a_follower_and_of_the_leader() {
     if !is_root() {
-        println!("skipped: a full disk needs root to mount a small file system");
-        return;
+        return crate::skip("a full disk needs root to mount a small file system");
     }
     fill_disks(Cluster::init("full", 5), SMALL_DISK, ["the disk of a follower", "the disk of the leader"]);
 }
@@ -177,8 +176,7 @@ fn a_full_disk_of_a_follower_and_of_the_leader() {
 #[test]
 fn a_full_disk_of_a_backup_and_of_the_primary() {
     if !is_root() {
-        println!("skipped: a full disk needs root to mount a small file system");
-        return;
+        return crate::skip("a full disk needs root to mount a small file system");
     }
     let cluster = Cluster::init("full-pbft", 4);
     (1..=4).for_each(|node| cluster.set(node, "group", "protocol", "pbft"));

@@ -14,7 +14,7 @@ const ELECTION_MAX: Duration = Duration::from_secs(3);
 /// `count` nodes of which the last lies on a small file system, and the file that fills that up. `None` where nobody may mount one.
 fn on_a_small_disk(name: &str, count: usize) -> Option<(Cluster, Mounted, PathBuf)> {
     if !is_root() {
-        println!("skipped: a full disk needs root to mount a small file system");
+        crate::skip("a full disk needs root to mount a small file system");
         return None;
     }
     let mut cluster = Cluster::init(name, count);
@@ -61,8 +61,7 @@ fn await_write(cluster: &Cluster, node: usize) {
 #[test]
 fn without_direct_writes_the_log_is_buffered_says_so_and_is_read_back() {
     if !is_root() {
-        println!("skipped: a file system without direct I/O needs root to be mounted");
-        return;
+        return crate::skip("a file system without direct I/O needs root to be mounted");
     }
     let mut cluster = Cluster::init("buffered", 1);
     let place = cluster.dir.join("place");
@@ -186,8 +185,7 @@ fn fill_btrfs(name: &str, is_snapshotted: bool) {
     let small = cluster.dir.join("small");
     std::fs::create_dir_all(&small).expect("a directory");
     let Some(mount) = is_root().then(|| Mounted::btrfs(&small, DISK_BYTES)).flatten() else {
-        println!("skipped: btrfs needs root, mkfs.btrfs and a loop device");
-        return;
+        return crate::skip("btrfs needs root, mkfs.btrfs and a loop device");
     };
     move_data(&cluster, 1, &small);
     cluster.start_node(1);

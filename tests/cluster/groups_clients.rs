@@ -141,13 +141,13 @@ fn stock_cluster_clients_work_without_redirects() {
         assert!(output.contains("all asserted"), "{output}");
         output.lines().filter(|line| line.contains("is not tested")).for_each(|line| eprintln!("{line}"));
     } else {
-        eprintln!("skipped: redis-py is not installed");
+        crate::skip("redis-py is not installed");
     }
     if has("redis-cli") {
         for key in ["foo", "bar", "a:1"] {
             assert_eq!(run("redis-cli", &["-c", "-h", host, "-p", port, "INCR", key]), "1\n");
         }
     } else {
-        eprintln!("skipped: redis-cli is not installed");
+        crate::skip("redis-cli is not installed");
     }
 }

@@ -8,7 +8,8 @@ use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU16, Ordering};
-use std::sync::{Condvar, Mutex, PoisonError};
+use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::thread::ThreadId;
 use std::time::{Duration, Instant};
 
 /// Waits are generous: they end on a condition, and only a broken node meets this bound.
@@ -20,35 +21,46 @@ const LEADER_ANSWERS: Duration = Duration::from_secs(3);
 /// Each cluster gets ports of its own: those of the last one may linger.
 static NEXT_BASE: AtomicU16 = AtomicU16::new(0);
 
-/// Two clusters at a time, or one that is large: more would fill a small machine, and one alone leaves half of it idle.
-const NODES_AT_A_TIME: usize = 9;
-static NODES: Mutex<usize> = Mutex::new(0);
+/// Four small clusters at a time, or one that is large. Most of them wait for timers.
+const NODES_AT_A_TIME: usize = 14;
+static RUNNING: Mutex<Vec<(ThreadId, usize)>> = Mutex::new(Vec::new());
 static FEWER: Condvar = Condvar::new();
+/// Held by the test that is next, so that small clusters do not starve a large one.
+static NEXT: Mutex<()> = Mutex::new(());
 
-/// A share of the machine, in nodes.
-struct Turn(usize);
+/// A test that failed has poisoned nothing that matters.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// A test's share of the machine, in nodes.
+struct Turn((ThreadId, usize));
 
 impl Turn {
-    /// Waits until there is room for so many nodes.
+    /// Waits until there is room for so many nodes. A test that has a turn already does not wait, because that could deadlock.
     fn of(nodes: usize) -> Turn {
-        let nodes = nodes.min(NODES_AT_A_TIME);
-        // A test that failed inside its turn has poisoned nothing that matters.
-        let running = NODES.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_full = |running: &mut usize| NODES_AT_A_TIME < *running + nodes;
-        *FEWER.wait_while(running, is_full).unwrap_or_else(PoisonError::into_inner) += nodes;
-        Turn(nodes)
+        let share @ (test, nodes) = (std::thread::current().id(), nodes.min(NODES_AT_A_TIME));
+        let waits = lock(&RUNNING).iter().all(|(other, _)| *other != test);
+        let _next = waits.then(|| lock(&NEXT));
+        let is_full = |running: &mut Vec<(ThreadId, usize)>| {
+            waits && NODES_AT_A_TIME < nodes + running.iter().map(|(_, nodes)| nodes).sum::<usize>()
+        };
+        FEWER.wait_while(lock(&RUNNING), is_full).unwrap_or_else(PoisonError::into_inner).push(share);
+        Turn(share)
     }
 }
 
 impl Drop for Turn {
     fn drop(&mut self) {
-        *NODES.lock().unwrap_or_else(PoisonError::into_inner) -= self.0;
+        let mut running = lock(&RUNNING);
+        let own = running.iter().position(|share| *share == self.0).expect("it was admitted");
+        running.swap_remove(own);
         FEWER.notify_all();
     }
 }
 
 pub struct Cluster {
-    turn: Turn,
+    turn: Option<Turn>,
     pub dir: PathBuf,
     pub nodes: Vec<Option<Process>>,
     /// Client addresses, by node (node 1 first).
@@ -65,8 +77,9 @@ pub struct Cluster {
     has_user: bool,
 }
 
+/// The binary under test: this build's, or the one that `TEST_BINARY` names.
 pub fn quorate() -> Command {
-    Command::new(env!("CARGO_BIN_EXE_quorate"))
+    Command::new(std::env::var_os("TEST_BINARY").unwrap_or_else(|| env!("CARGO_BIN_EXE_quorate").into()))
 }
 
 impl Cluster {
@@ -100,8 +113,8 @@ impl Cluster {
     /// Waits until no other cluster runs, for a test of how fast things happen.
     pub fn alone(mut self) -> Cluster {
         // Whoever waits holds nothing, or two would wait for each other.
-        drop(std::mem::replace(&mut self.turn, Turn(0)));
-        self.turn = Turn::of(NODES_AT_A_TIME);
+        drop(self.turn.take());
+        self.turn = Some(Turn::of(NODES_AT_A_TIME));
         self
     }
 
@@ -160,7 +173,7 @@ impl Cluster {
         cluster
     }
     fn init_with(program: Command, name: &str, count: usize, hosts: &[String], more: &[&str]) -> Cluster {
-        let turn = Turn::of(count);
+        let turn = Some(Turn::of(count));
         let dir = std::env::temp_dir().join(format!("quorate-test-{}-{name}", std::process::id()));
         let _ = std::fs::remove_dir_all(&dir);
         let base = free_base(count as u16);
@@ -201,7 +214,12 @@ impl Cluster {
         self.await_all();
         self
     }
-    /// Commands wait at its nodes for longer than a busy machine stands still: for who wants each of them carried out.
+    /// Healing moves no group onto a new voter, for a test that places groups itself.
+    pub fn without_rebalancing(self) -> Cluster {
+        (1..=self.nodes.len()).for_each(|node| self.set(node, "healing", "rebalance_after", "0s"));
+        self
+    }
+    /// Commands outwait any stall of a busy machine. Only for tests of what commands return: a test of availability keeps the defaults.
     pub fn patient(self) -> Cluster {
         for node in 1..=self.nodes.len() {
             self.set(node, "times", "write_wait", "30s");
@@ -278,15 +296,10 @@ impl Cluster {
             Some(space) => {
                 // It becomes the node: the process is the same.
                 let mut command = Command::new("ip");
-                command.args(["netns", "exec", space, env!("CARGO_BIN_EXE_quorate")]);
+                command.args(["netns", "exec", space]).arg(quorate().get_program());
                 command
             }
         };
-        // On a busy machine a test can last long enough for healing to move the groups that it has placed.
-        let text = std::fs::read_to_string(self.config_path(node)).unwrap_or_default();
-        if self.programs[node - 1].is_none() && !text.contains("rebalance_after") {
-            command.env("QUORATE_HEALING__REBALANCE_AFTER", "0s");
-        }
         // As `docs/OPERATIONS.md` says it: from the directory of the configuration, by its name alone.
         command
             .current_dir(&self.dir)

@@ -231,24 +231,19 @@ fn a_byzantine_tolerant_cluster_replaces_a_dead_node_by_what_the_operator_has_pr
 
 /// A cluster of four from `start` in which node 1 was convicted. `start` gets the flags of that node.
 ///
-/// A primary that is deposed before its signatures prove the attack is never trusted with another view, so that takes a new cluster.
+/// It signs false checkpoints, which leaves proof whichever node is the primary.
 #[cfg(feature = "byzantine")]
-pub fn with_conviction(start: impl Fn(Vec<String>) -> Cluster) -> Cluster {
-    let convicts = |cluster: &Cluster| {
-        let (begun, convicted) =
-            (std::time::Instant::now(), || get(cluster, 2, "/statusz")["convicted"].clone());
-        cluster.signal(1, libc::SIGUSR1);
-        while convicted() == json!([]) && begun.elapsed().as_secs() < 20 {
-            // Only a primary can equivocate.
-            if cluster.leader_of(&[2, 3, 4]).is_some() {
-                ctl(cluster, &["leader", "transfer"]);
-            }
-            (2..=4).for_each(|node| drop(cluster.client(node).command(&["INCR", "n"])));
-        }
-        convicted()[0]["node"] == 1
+pub fn with_conviction(start: impl FnOnce(Vec<String>) -> Cluster) -> Cluster {
+    let flags = ["--byzantine", "false-checkpoints", "--byzantine-waits", "--byzantine-seed", "1"];
+    let cluster = start(flags.map(String::from).to_vec());
+    cluster.signal(1, libc::SIGUSR1);
+    let mut client = cluster.client(2);
+    let convicted = || {
+        (0..16).for_each(|_| drop(client.command(&["INCR", "n"])));
+        get(&cluster, 2, "/statusz")["convicted"][0]["node"].as_u64()
     };
-    let flags = || ["--byzantine", "equivocating", "--byzantine-waits"].map(String::from).to_vec();
-    (0..4).map(|_| start(flags())).find(convicts).expect("one of four clusters convicts node 1")
+    assert_eq!(await_some(convicted, || "a conviction at the next checkpoint".into()), 1);
+    cluster
 }
 
 #[test]

@@ -18,7 +18,7 @@ impl Hsm {
     /// A token with the label `test`. `None` if SoftHSM is not installed.
     fn new(kind: &'static str) -> Option<Hsm> {
         if !has("softhsm2-util") || !Path::new(MODULE).exists() {
-            eprintln!("skipped: softhsm2 is not installed");
+            crate::skip("softhsm2 is not installed");
             return None;
         }
         let hsm = Hsm(tempfile::tempdir().expect("a directory"), kind);

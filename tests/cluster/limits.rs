@@ -40,16 +40,16 @@ fn give_to_nobody(path: &Path) {
 #[test]
 fn twenty_nodes_of_one_user_fit_into_what_a_user_may_lock() {
     const NODES: usize = 20;
-    let runs = || {
-        let mut command = quorate();
-        as_nobody(command.arg("version"));
-        command.output().is_ok_and(|out| out.status.success())
-    };
-    if !is_root() || !runs() {
-        println!("skipped: another user's processes need root, and a program that other users can run");
-        return;
+    if !is_root() {
+        return crate::skip("another user's processes need root");
     }
     let mut cluster = Cluster::init("twenty", NODES).patient();
+    // The build directory may be closed to other users. `cp` writes the copy, so that no child of ours inherits it open for writing.
+    let program = cluster.dir.join("quorate");
+    assert!(
+        Command::new("cp").arg(quorate().get_program()).arg(&program).status().expect("cp runs").success()
+    );
+    cluster.programs.fill(Some(program));
     for node in 1..=NODES {
         // Twenty nodes share a few cores: none must be taken for dead because it waits for its turn.
         cluster.set(node, "raft", "election_min", "2s");
@@ -133,8 +133,7 @@ fn a_low_soft_limit_of_locked_memory_is_raised_to_the_hard_limit() {
 #[test]
 fn without_a_network_a_node_exits_with_a_code_that_the_systemd_unit_restarts() {
     if !is_root() {
-        println!("skipped: a network namespace needs root");
-        return;
+        return crate::skip("a network namespace needs root");
     }
     let unit = include_str!("../../tuning/quorate@.service");
     assert!(

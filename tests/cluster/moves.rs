@@ -78,6 +78,7 @@ fn restart_all(cluster: &mut Cluster) {
 fn one_replace_moves_all_groups_of_a_dead_node_under_load_and_continues_after_an_interruption() {
     let flags = ["--shards", "2", "--partitions", "2", "--group", "rules:pbft:rules:"];
     let mut cluster = Cluster::init_flags("moves-replace", 4, &flags)
+        .without_rebalancing()
         .with_group("name = 'chat'\nprotocol = 'raft'\nprefix = 'chat:'\npartitions = 6")
         .serving();
     ctl_json(&cluster, "groups create --name few --protocol raft --prefix few: --nodes 2,3,4");
@@ -166,7 +167,7 @@ fn nodes_join_and_leave_single_classes_under_load_and_can_return() {
 #[test]
 fn a_pbft_cluster_with_several_groups_adds_a_node_and_rotates_a_key() {
     let flags = ["--protocol", "pbft", "--partitions", "2", "--group", "rules:pbft:rules:"];
-    let mut cluster = Cluster::init_flags("moves-pbft", 4, &flags).serving();
+    let mut cluster = Cluster::init_flags("moves-pbft", 4, &flags).without_rebalancing().serving();
     assert_eq!(redis(&cluster, 1, "SET rules:old v"), Reply::ok());
     cluster.join(5);
     // A node of a PBFT cluster can start only after it has been added, so the command waits for it.

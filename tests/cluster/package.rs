@@ -40,7 +40,7 @@ fn assert_is_complete(installed: &Path, prefix: &str) {
 #[test]
 fn an_unprivileged_user_runs_the_bench_from_an_installed_package() {
     if Command::new("dpkg-deb").arg("--version").output().is_err() {
-        return eprintln!("skipped: dpkg-deb is not installed");
+        return crate::skip("dpkg-deb is not installed");
     }
     let work = tempfile::tempdir().expect("a directory");
     let [from_tar, from_deb, home] = ["tar", "deb", "home"].map(|name| work.path().join(name));

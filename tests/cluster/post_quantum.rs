@@ -75,7 +75,7 @@ fn post_quantum_keys_and_the_setting_must_agree() {
 
 #[test]
 fn link_keys_are_renewed_under_load_without_a_failed_command() {
-    let cluster = Cluster::init("rekey", 3).patient();
+    let cluster = Cluster::init("rekey", 3).alone();
     for node in 1..=3 {
         cluster.set(node, "peer", "encrypt", true);
         cluster.set(node, "peer", "rekey_bytes", "64KiB");

@@ -76,7 +76,7 @@ impl Network {
     /// None, with a line that says why, where it cannot be made.
     pub fn make(nodes: usize) -> Option<Network> {
         if !is_root() || !has("ip") || !has("nft") {
-            println!("skipped: network namespaces need root, ip (iproute2) and nft (nftables)");
+            crate::skip("network namespaces need root, ip (iproute2) and nft (nftables)");
             return None;
         }
         // A test that panicked has taken its network down all the same.

@@ -79,7 +79,7 @@ fn check_config(cluster: &Cluster, node: usize) -> (Option<i32>, String) {
 /// After two rounds, no file has a key of the configuration.
 fn rotate_all(name: &str, nodes: usize, flags: &str, prefixes: &[&str], rounds: usize) {
     let flags: Vec<&str> = flags.split_whitespace().collect();
-    let mut cluster = Cluster::init_flags(name, nodes, &flags).patient().serving();
+    let mut cluster = Cluster::init_flags(name, nodes, &flags).alone().serving();
     under_load(&cluster, prefixes, || {
         for _ in 0..rounds {
             let before = listed_keys(&cluster, 1);
@@ -139,7 +139,7 @@ fn global_era(cluster: &Cluster, node: usize) -> Option<u64> {
 
 #[test]
 fn a_hierarchical_class_rotates_every_key_and_no_command_fails() {
-    let mut cluster = Cluster::init_flags("rotate-hierarchical", 8, &["--regions", "4"]).patient().serving();
+    let mut cluster = Cluster::init_flags("rotate-hierarchical", 8, &["--regions", "4"]).alone().serving();
     let await_era = |cluster: &Cluster, era| {
         for node in cluster.running() {
             let has_entered = || (global_era(cluster, node) == Some(era)).then_some(());
@@ -215,9 +215,9 @@ fn nodes_that_know_only_revoked_keys_are_brought_up_to_date() {
 #[test]
 fn certificates_are_renewed_with_the_keys_while_a_client_writes() {
     if !has("redis-cli") {
-        return eprintln!("skipped: redis-cli is not installed");
+        return crate::skip("redis-cli is not installed");
     }
-    let mut cluster = Cluster::init_flags("rotate-tls", 3, &["--tls"]).patient();
+    let mut cluster = Cluster::init_flags("rotate-tls", 3, &["--tls"]).alone();
     (1..=3).for_each(|node| cluster.start_node(node));
     let ask = |words: &[&str]| {
         let (host, port) = cluster.clients[0].rsplit_once(':').expect("a port");

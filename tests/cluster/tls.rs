@@ -109,6 +109,8 @@ fn every_client_and_tool_works_over_tls_and_none_without() {
     if has("redis-cli") && run(&cluster, Command::new("redis-cli"), "--help").1.contains("--tls") {
         let words = format!("-u rediss://{client} --cacert ca.crt STRLEN k");
         assert_eq!(run(&cluster, Command::new("redis-cli"), &words).1.trim(), (3 << 20).to_string());
+    } else {
+        crate::skip("redis-cli with TLS is not installed");
     }
 
     cluster.join(4);
@@ -142,6 +144,8 @@ fn reads_of_the_admin_endpoint_need_a_token_and_the_read_only_one_changes_nothin
             cluster.admins[0]
         );
         assert!(run(&cluster, Command::new("curl"), &words).1.contains("Quorate console"));
+    } else {
+        crate::skip("curl is not installed");
     }
 }
 

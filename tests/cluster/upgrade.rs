@@ -135,7 +135,7 @@ fn a_witness_learns_that_the_level_has_risen() {
 
 fn rolls_from_the_first_release(name: &str, count: usize, flags: &[&str]) {
     let Some(old) = std::env::var_os("QUORATE_OLD_BINARY").map(PathBuf::from) else {
-        return println!("skipped: QUORATE_OLD_BINARY names no binary of release 0.1.0");
+        return crate::skip("QUORATE_OLD_BINARY names no binary of release 0.1.0");
     };
     let mut cluster = Cluster::init_by(&old, name, count, flags);
     (1..=count).for_each(|node| cluster.set(node, "raft", "snapshot_threshold", 300));
@@ -200,7 +200,7 @@ fn write_what_the_level_decides(cluster: &Cluster, node: usize, prefix: &str) ->
 #[test]
 fn a_cluster_rolls_from_the_second_release_without_diverging() {
     let Some(old) = std::env::var_os("QUORATE_SECOND_BINARY").map(PathBuf::from) else {
-        return println!("skipped: QUORATE_SECOND_BINARY names no binary of commit 9eeb0afe");
+        return crate::skip("QUORATE_SECOND_BINARY names no binary of commit 9eeb0afe");
     };
     let (flags, prefixes) = (["--group", "rules:pbft:rules:"], &["", "rules:"]);
     let mut cluster = Cluster::init_by(&old, "upgrade-second", 4, &flags).serving();

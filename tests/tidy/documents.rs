@@ -232,19 +232,3 @@ fn the_page_of_metrics_lists_every_metric() {
     }
     assert!(100 < count, "{count} metrics were found");
 }
-
-#[test]
-fn every_file_of_tests_is_part_of_the_one_binary() {
-    let list = std::fs::read_to_string(root().join("tests/main.rs")).unwrap();
-    for file in tree() {
-        let Some(name) = file.path.strip_prefix("tests/").and_then(|p| p.strip_suffix(".rs")) else {
-            continue;
-        };
-        if !name.contains('/') && name != "main" {
-            assert!(
-                list.contains(&format!("mod {name};")),
-                "tests/main.rs does not name {name}: its tests never run"
-            );
-        }
-    }
-}

@@ -9,6 +9,8 @@ mod properties;
 mod protocols;
 mod shape;
 mod source;
+mod tally;
+mod unreached;
 
 use source::{File, tree};
 

@@ -1,4 +1,4 @@
-//! Directed scenarios, which show each merge rule, and the sweep.
+//! Directed scenarios, which show each merge rule. `tests/sweep.rs` runs random ones.
 
 use super::*;
 use crate::violation::violates;
@@ -30,17 +30,6 @@ fn agreed(cluster: &mut Cluster, command: &str) -> String {
         (0..cluster.nodes.len()).map(|node| read(cluster.store(node), command)).collect();
     assert!(replies.iter().all(|reply| *reply == replies[0]), "{command}: {replies:?}");
     replies[0].clone()
-}
-
-#[test]
-fn runs_under_all_faults_are_causal_and_converge() {
-    match std::env::var("QUORATE_EVENTUAL_SEEDS") {
-        Ok(count) => (0..count.parse().expect("a number")).for_each(|seed| {
-            crate::violation::catch(|| run(seed))
-                .unwrap_or_else(|violation| panic!("seed {seed}: {violation}"));
-        }),
-        Err(_) => runs(),
-    }
 }
 
 #[test]

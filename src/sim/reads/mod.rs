@@ -223,8 +223,10 @@ mod tests {
 
     #[test]
     fn every_mode_keeps_its_guarantee_under_random_faults() {
-        let seeds = std::env::var("QUORATE_READ_SEEDS").map_or(4, |text| text.parse().expect("a number"));
-        for seed in 0..seeds {
+        let setting =
+            |name, default| std::env::var(name).map_or(default, |text| text.parse().expect("a number"));
+        let first: u64 = setting("QUORATE_SEED", 0);
+        for seed in first..first + setting("QUORATE_READ_SEEDS", 4) {
             let (mut dice, size) = (Prng::from_seed(seed), 3 + 2 * (seed % 2));
             let mut cluster = Cluster::new(size as usize, seed);
             cluster.modes = vec![ReadMode::Lease, bounded(20 + dice.below(400)), ReadMode::Local];

@@ -158,8 +158,7 @@ fn batching_can_be_turned_off_and_the_flush_delay_changed_on_a_running_node() {
 #[test]
 fn the_flame_graph_script_folds_stacks_and_escapes_their_names() {
     if !has("awk") {
-        eprintln!("skipped: awk is not installed");
-        return;
+        return crate::skip("awk is not installed");
     }
     let turn = Cluster::init("bench-flamegraph", 1);
     let sample = |leaf: &str| format!("shard 0 \n\t 55d0 {leaf}\n\t 55c0 run\n\n");

@@ -96,48 +96,21 @@ fn peer_addresses_and_listen_move_a_link() {
     assert_eq!(engines[0].get_metrics().connected_peers, ids[1..2]);
 }
 
-/// Starts a cluster whose first primary, `ids[0]`, equivocates. Returns the nodes that the others convict, which are none if it loses
-/// its view before it leaves proof.
-#[cfg(feature = "byzantine")]
-fn convicted_after_equivocation(ids: &[String]) -> Vec<String> {
-    use std::time::{Duration, Instant};
-    /// Proof can still arrive for this long after the view has ended.
-    const GRACE: Duration = Duration::from_secs(3);
-
-    // A busy machine should not replace the primary before it has equivocated.
-    let config = ConsensusConfig { forward_proposals: true, election_timeout_ms: (2000, 4000), ..pbft() };
-    let start = |id: &String| {
-        let attack = (*id == ids[0]).then(|| "equivocating".to_string());
-        started(ConsensusEngine::new(ConsensusConfig { attack, ..config.clone() }), id, ids)
-    };
-    let engines: Vec<_> = ids.iter().map(start).collect();
-    for engine in &engines {
-        eventually(engine, |engine| engine.get_metrics().connected_peers.len() == ids.len() - 1);
-    }
-    let (correct, mut replaced) = (&engines[1..], None::<Instant>);
-    let outcome = || {
-        let proposals: Vec<_> = correct.iter().map(|engine| engine.propose(set("k", 1), "c")).collect();
-        proposals.into_iter().for_each(|one| drop(block_on(one).unwrap()));
-        let proved = correct.iter().flat_map(|engine| engine.get_metrics().byzantine_nodes);
-        let convicted: Vec<String> = proved.map(|faulty| faulty.node_id).collect();
-        let leads = correct.iter().any(|engine| engine.get_metrics().leader.as_ref() == Some(&ids[0]));
-        replaced = if leads { None } else { replaced.or_else(|| Some(Instant::now())) };
-        (!convicted.is_empty() || replaced.is_some_and(|at| GRACE < at.elapsed())).then_some(convicted)
-    };
-    let convicted = await_some(outcome, || format!("{:#?}", correct[0].get_metrics()));
-    engines.iter().for_each(|engine| block_on(engine.stop()).unwrap());
-    convicted
-}
-
+/// A false checkpoint leaves proof in any view. Whether an equivocation does depends on timing, so the core's tests script that.
 #[cfg(feature = "byzantine")]
 #[test]
-fn a_primary_that_equivocates_is_proved_faulty() {
-    // A replaced primary does not get its view back, so each attempt needs a fresh cluster.
-    let is_proved = (0..5).any(|_| {
-        let ids = ids(4);
-        let convicted = convicted_after_equivocation(&ids);
-        assert!(convicted.iter().all(|node| *node == ids[0]), "a correct node is among {convicted:?}");
-        !convicted.is_empty()
-    });
-    assert!(is_proved, "in five clusters the primary was replaced, and nobody held proof");
+fn a_node_that_signs_false_checkpoints_is_proved_faulty() {
+    let ids = ids(4);
+    let start = |id: &String| {
+        let attack = (*id == ids[3]).then(|| "false-checkpoints".to_string());
+        started(ConsensusEngine::new(ConsensusConfig { attack, forward_proposals: true, ..pbft() }), id, &ids)
+    };
+    let engines: Vec<_> = ids.iter().map(start).collect();
+    for engine in &engines[..3] {
+        eventually(engine, |engine| {
+            (0..16).for_each(|_| drop(block_on(engine.propose(set("k", 1), "c")).unwrap()));
+            !engine.get_metrics().byzantine_nodes.is_empty()
+        });
+        assert!(engine.get_metrics().byzantine_nodes.iter().all(|faulty| faulty.node_id == ids[3]));
+    }
 }

@@ -61,7 +61,7 @@ fn the_console_shows_every_node_and_a_fault_and_keeps_text_as_text() {
     };
     await_some(is_complete, || format!("{:?}", http_get(&cluster.admins[0], "/overview")));
     if !has("chromium") {
-        return eprintln!("skipped: chromium is not installed");
+        return crate::skip("chromium is not installed");
     }
     let healthy =
         ["link 1–2: healthy", "link 2–3: healthy", "node 3: healthy", "&lt;img/src=x&gt;*", ">replicate<"];

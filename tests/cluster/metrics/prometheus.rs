@@ -23,7 +23,7 @@ fn every_alert_is_silent_when_all_is_well_and_fires_on_its_cause() {
         assert!(CASES.contains(&format!("alertname=\"{alert}\"")), "no case makes {alert} fire");
     }
     if !has("promtool") {
-        return eprintln!("skipped: promtool is not installed");
+        return crate::skip("promtool is not installed");
     }
     for words in [["test", "rules", "alerts.test.yml"], ["check", "config", "prometheus.yml"]] {
         let out = Command::new("promtool").args(words).current_dir(DIRECTORY).output().unwrap();
@@ -110,7 +110,7 @@ fn every_expression_of_the_dashboard_and_every_metric_of_the_alerts_has_data() {
         "{page}"
     );
     if !has("prometheus") {
-        return eprintln!("skipped: prometheus is not installed");
+        return crate::skip("prometheus is not installed");
     }
     let prometheus = Prometheus::scraping(&cluster);
     let load = Load::with_prefixes(&cluster, &["", "rules:", "votes:"]);

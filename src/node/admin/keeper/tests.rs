@@ -342,7 +342,7 @@ fn a_snapshot_does_not_stay_in_the_page_cache() {
     plane.snapshot(1, &content);
     match quorate_runtime::io::page_cache::held_bytes(&fs::File::open(&path).unwrap()) {
         Some(held) => assert!(held < content.len() / 8, "{held} bytes are held"),
-        None => eprintln!("not checked: {} lies in memory", path.display()),
+        None => println!("skipped: the temporary directory is in memory"),
     }
     assert!(fs::read(&path).unwrap() == content);
     plane.stop();
