@@ -31,7 +31,7 @@ const SIZES: [usize; 3] = [4, 7, 16];
 
 /// A group whose `liars` are ready to play these attacks in turn.
 fn start(name: &str, nodes: usize, liars: &[usize], attacks: &[Attack], seed: u64) -> Cluster {
-    start_all(Cluster::init_pbft(name, nodes, 0), liars, attacks, seed)
+    start_all(Cluster::init_pbft(&format!("{name}-{nodes}"), nodes, 0), liars, attacks, seed)
 }
 
 fn start_all(mut cluster: Cluster, liars: &[usize], attacks: &[Attack], seed: u64) -> Cluster {
@@ -323,7 +323,12 @@ fn a_node_of_sixteen_that_lies_in_many_ways_in_turn() {
 /// Who has lost its state comes back as another node: its old name stands for what it has said. It asks the liar first.
 #[test]
 fn a_node_without_its_state_is_not_poisoned() {
-    SIZES.into_iter().for_each(replace_the_last_beside_a_poisoner);
+    replace_the_last_beside_a_poisoner(4);
+}
+
+#[test]
+fn a_node_of_seven_or_sixteen_without_its_state_is_not_poisoned() {
+    [7, 16].into_iter().for_each(replace_the_last_beside_a_poisoner);
 }
 
 fn replace_the_last_beside_a_poisoner(nodes: usize) {
@@ -357,8 +362,17 @@ fn replace_the_last_beside_a_poisoner(nodes: usize) {
 /// A native client, and nodes that verify for theirs, believe what `f + 1` stores replied.
 #[test]
 fn a_node_that_lies_about_replies_is_believed_by_nobody() {
-    for nodes in SIZES {
-        let cluster = Cluster::init_pbft("false-replies", nodes, 1);
+    endure_false_replies(&SIZES[..1]);
+}
+
+#[test]
+fn a_node_of_seven_or_sixteen_that_lies_about_replies_is_believed_by_nobody() {
+    endure_false_replies(&SIZES[1..]);
+}
+
+fn endure_false_replies(sizes: &[usize]) {
+    for &nodes in sizes {
+        let cluster = Cluster::init_pbft(&format!("false-replies-{nodes}"), nodes, 1);
         (1..=nodes).for_each(|node| cluster.set(node, "group", "verify", true));
         // With this seed the unfair one hears late of whoever asks it first, be it the native client or a node.
         let attacks = [Attack::FalseReplies, Attack::Unfair, Attack::Silent];
