@@ -171,7 +171,7 @@ fn dispatch(state: &mut State, command: &Command<'_>, reply: &mut Reply<'_>) -> 
         Ttl | Pttl | Expiretime | Pexpiretime => expiry::ttl(state, op, args, reply),
         Persist => expiry::persist(state, args, reply),
         Scan => metered(state, op, reply, |state, reply| scan::scan(state, args, reply)),
-        Randomkey => metered(state, op, reply, |state, reply| keys::randomkey(state, reply)),
+        Randomkey => metered(state, op, reply, keys::randomkey),
         Dbsize => keys::dbsize(state, reply),
         Flushall | Flushdb => keys::flushall(state, args, reply),
         Hset | Hmset => hashes::hset(state, op, args, reply),
