@@ -102,8 +102,7 @@ pub(super) fn words(mut text: &[u8]) -> impl Iterator<Item = Vec<u8>> {
 #[derive(Clone, Copy)]
 pub(super) struct Stemming {
     pub algorithm: Algorithm,
-    /// An index from below `level::METERING` stems short words too, but none with digits or punctuation. It keeps
-    /// the Greek stemmer that panics on some words.
+    /// An index from below `level::METERING` stems short words too, and keeps the Greek stemmer that panics on some words.
     pub is_legacy: bool,
 }
 
@@ -112,11 +111,11 @@ pub(super) fn stem(language: Option<Stemming>, word: &[u8]) -> Vec<u8> {
     query_stem(language.filter(|language| language.is_legacy || STEMMED_BYTES_MIN <= word.len()), word)
 }
 
-/// A word on which the stemmer fails is its own stem.
+/// A word on which the stemmer fails is its own stem. Words with digits or punctuation are identifiers: if `ann.note` found
+/// `ann.notes`, LangGraph would delete the keys of another namespace.
 pub(super) fn query_stem(language: Option<Stemming>, word: &[u8]) -> Vec<u8> {
     let is_prose = || word.iter().all(|b| !b.is_ascii() || b.is_ascii_alphabetic());
-    let language =
-        language.filter(|language| word.len() <= STEMMED_BYTES_MAX && (!language.is_legacy || is_prose()));
+    let language = language.filter(|_| word.len() <= STEMMED_BYTES_MAX && is_prose());
     let (Some(language), Ok(text)) = (language, std::str::from_utf8(word)) else {
         return word.to_vec();
     };

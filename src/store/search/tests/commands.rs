@@ -35,7 +35,7 @@ fn each_kind_of_clause_finds_its_documents() {
         ("%hone% *unni*", "1"),
         ("w'd?g'", "2"),
         (r"@t:user\\.memories it's", "3"),
-        (r"@t:user\\.memory", "3"),
+        (r"@t:user\\.memory", ""),
         ("@g:{RED}", "31"),
         (r"@g:{big\\ cat | bl*}", "21"),
         ("-@g:{red}", "2"),

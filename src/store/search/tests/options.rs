@@ -129,6 +129,7 @@ fn the_queries_of_langgraph_keep_namespaces_apart() {
     for store in &mut both(&[
         "FT.CREATE i SCHEMA prefix TEXT key TAG",
         r#"HSET a prefix "ann\\.memories" key food"#,
+        r#"HSET c prefix "ann\\.memory" key food"#,
         r#"HSET b prefix "will\\.memories" key food"#,
     ]) {
         for (query, expected) in [
